@@ -24,6 +24,7 @@ use crate::types::{Digest, Epoch, Position};
 use crate::vfs::Vfs;
 
 mod rewrite;
+mod scrub;
 mod shrink;
 mod stall;
 mod uptime;
@@ -161,7 +162,8 @@ impl<V: Vfs> Background<V> {
     }
 
     fn raise_high_water(&self, high: &HighWater) -> Result<()> {
-        self.high_water.raise(high).map_err(Error::io("write", highwater::NAME))?;
+        let history = self.segments.catalog().history.clone();
+        self.high_water.raise(high, &history).map_err(Error::io("write", highwater::NAME))?;
         self.queue.note_watermark(high.position);
         Ok(())
     }

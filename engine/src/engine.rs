@@ -15,7 +15,7 @@ use crate::log::preallocate::{self, SHARED_BLOCKS};
 use crate::mirror::MirrorControl;
 use crate::options::{CreateOptions, Options};
 use crate::recovery::facts::gather;
-use crate::recovery::{self, Recovered};
+use crate::recovery::{self, CatchUp, Recovered};
 use crate::report::{Misread, RecoveryReport};
 use crate::space::Space;
 use crate::sync::Mutex;
@@ -33,6 +33,7 @@ mod maintenance;
 mod mirror;
 mod read_corruption;
 mod reads;
+mod rebuild;
 mod records;
 mod repair;
 mod replacement;
@@ -67,8 +68,6 @@ pub struct Engine<V: Vfs = OsVfs> {
     /// Those that are known to be durable. After a failed directory sync, an open can see a feature that a power loss
     /// would still undo.
     durable_features: AtomicU32,
-    /// Where the last scrub stopped. The lock is held for the duration of a scrub.
-    scrubbed: Mutex<Option<scrub::Scrub>>,
     /// The number of unfinished snapshot writers.
     writers: Arc<AtomicUsize>,
     transfers: transfer::Transfers<V>,
@@ -106,10 +105,14 @@ impl<V: Vfs> Engine<V> {
 
     /// Like [`Engine::open`], on any file system.
     pub fn open_in(vfs: V, options: Options) -> Result<(Self, RecoveryReport)> {
+        Self::open_plain(vfs, options, false)
+    }
+
+    fn open_plain(vfs: V, options: Options, may_catch_up: bool) -> Result<(Self, RecoveryReport)> {
         options.check()?;
         let _span = tracing::info_span!("open").entered();
         let (lock, found) = identity::lock(&vfs)?;
-        let (engine, report) = Self::open_locked(vfs, lock, &found, options)?;
+        let (engine, report) = Self::recover(vfs, lock, &found, options, may_catch_up)?;
         engine.restore_records_feature()?;
         Ok((engine, report))
     }
@@ -121,10 +124,23 @@ impl<V: Vfs> Engine<V> {
         found: &identity::IdentityFile,
         options: Options,
     ) -> Result<(Self, RecoveryReport)> {
+        Self::recover(vfs, lock, found, options, false)
+    }
+
+    fn recover(
+        vfs: V,
+        lock: V::File,
+        found: &identity::IdentityFile,
+        options: Options,
+        may_catch_up: bool,
+    ) -> Result<(Self, RecoveryReport)> {
         let shape = found.shape;
         options.check_expected(&shape.identity)?;
         let space = Space::of(&shape, shape.longest(), u64::from(options.max_batch_bytes));
-        let (Recovered { log, mut report, blocking, usage }, suspects) = recovery::again_if_vanished(|| {
+        let has_records = found.features & identity::Feature::ApplicationRecords.bit() != 0;
+        let catch_up =
+            CatchUp { is_allowed: may_catch_up, has_records, is_replacement: found.is_replacement };
+        let (recovered, suspects, marked) = recovery::again_if_vanished(|| {
             let look = gather(&vfs, &shape, found.checksums())?;
             if look.facts.is_mirror_member {
                 return Err(Error::OneSide);
@@ -142,14 +158,20 @@ impl<V: Vfs> Engine<V> {
                 recovery::check_snapshots(&vfs, &shape, &verdict.after, has_snapshots, misread)?;
             let suspects =
                 recovery::check_suspects(&vfs, &look.facts, &shape, &verdict.after, &mut snapshots)?;
-            let plan = recovery::accept(verdict, &look.facts, snapshots, &options)?;
+            let plan = recovery::accept(verdict, &look.facts, snapshots, (&options, catch_up), V::planted)?;
             admission::check_state_size(state, &space)?;
             let is_unshared =
                 preallocate::unshare(&vfs, look.facts.spares.iter().map(|(name, _)| name.clone()));
-            let mut recovered = recovery::apply(&vfs, (&lock, found), &look, plan, &options)?;
+            let marked =
+                plan.begins_catch_up.then(|| identity::mark_as_replacement(&vfs, &lock)).transpose()?;
+            let identity = marked.as_ref().map_or((&lock, found), |(lock, found)| (lock, found));
+            let mut recovered = recovery::apply(&vfs, identity, &look, plan, &options)?;
             recovered.report.warn((!is_unshared).then_some(SHARED_BLOCKS));
-            Ok((recovered, suspects))
+            Ok((recovered, suspects, marked))
         })?;
+        let Recovered { log, mut report, blocking, damaged, usage } = recovered;
+        let is_replacement = found.is_replacement || marked.is_some();
+        let lock = marked.map_or(lock, |(lock, _)| lock);
         metrics::gauge!("commit_index_monotonic").set(1.0);
         metrics::counter!("seawall_invariant_violations").absolute(0);
         tracing::info!(epoch = report.epoch.0, position = report.position.0, "opened");
@@ -161,27 +183,25 @@ impl<V: Vfs> Engine<V> {
         let shared = Shared::start(log, options, space, losses, (usage, suspects), lock, dictionary)?;
         let caveat = shared.segments.vfs.caveat().map_err(Error::io("inspect", "the file system"))?;
         report.warn(caveat);
-        let (scrubbed, writers, claims) = Default::default();
-        let replacement = found.is_replacement.then(Mutex::default);
+        let (writers, claims) = Default::default();
+        let replacement = is_replacement.then(Mutex::default);
         let transfers = transfer::Transfers::new(&shared);
         let (features, mirror) = (found.features.into(), None);
-        Ok((
-            Self {
-                shared,
-                shape,
-                epoch,
-                features,
-                durable_features: (found.features & proven).into(),
-                scrubbed,
-
-                writers,
-                transfers,
-                claims,
-                replacement,
-                mirror,
-            },
-            report,
-        ))
+        let durable_features = (found.features & proven).into();
+        let engine = Self {
+            shared,
+            shape,
+            epoch,
+            features,
+            durable_features,
+            writers,
+            transfers,
+            claims,
+            replacement,
+            mirror,
+        };
+        engine.finish_repairs(&damaged, &mut report)?;
+        Ok((engine, report))
     }
 
     /// The cluster, node and unique id of this store.

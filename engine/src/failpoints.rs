@@ -203,4 +203,12 @@ bugs! {
     MappedFileTruncated: "a deleted segment is truncated while a reader has it mapped",
     ShrunkBelowState: "the reserve shrinks to segments that cannot hold the state",
     ShrunkBeforeSeal: "the reserve shrinks while recovery may still have to copy a large frame",
+    HistoryNotRepeated: "only the next frame repeats a frame's record headers, so two bad sectors can lose them",
+    GapAboveWatermark: "recovery continues past a torn frame that no watermark covers",
+    TruncationInGapIgnored: "a truncation in a destroyed frame is not applied, so its entries return",
+    VoteInGapIgnored: "a group goes on with its old vote after both copies of a newer one were destroyed",
+    UnidentifiedGapIgnored: "destroyed records that nothing identifies are taken for harmless",
+    CatchUpKeepsVote: "a group that must catch up keeps its vote",
+    CatchUpKeepsSuffix: "a group that must catch up keeps entries that may have been truncated",
+    TailHeadersOverwritten: "the high-water file moves on while it alone identifies the last entries",
 }

@@ -11,10 +11,13 @@ use std::io;
 
 use seawall_format::highwater::{FILE_LEN, SECOND_SLOT, SlotBytes};
 pub(crate) use seawall_format::highwater::{HighWater, NAME};
+use seawall_format::history::{self, History};
 use seawall_format::layout::Field;
 
 use crate::error::{Error, Result};
+use crate::record::Item;
 use crate::sync::{Mutex, lock};
+use crate::types::Position;
 use crate::vfs::bad_sectors::remap;
 use crate::vfs::{Access, File, Vfs, is_full, read_checked, read_or_fill, write_all_at};
 
@@ -42,6 +45,20 @@ pub(crate) fn look<V: Vfs>(vfs: &V, store: &[u8; 16], misread: &mut Vec<u64>) ->
     Ok(slot(0)?.max(slot(SECOND_SLOT)?))
 }
 
+/// The record headers that were stored with `high`, and the position of the last one. They identify the last frames of
+/// the log, which no later frame repeats.
+pub(crate) fn recent_headers<V: Vfs>(
+    vfs: &V,
+    store: &[u8; 16],
+    high: &HighWater,
+) -> Result<Option<(Position, Vec<Item>)>> {
+    let file = vfs.open(NAME, Access::Read).map_err(Error::io("open", NAME))?;
+    let mut raw = vec![0; file.len().map_err(Error::io("stat", NAME))?.min(FILE_LEN) as usize];
+    read_or_fill(&file, &mut raw, 0).map_err(Error::io("read", NAME))?;
+    let slot = high.encode(store);
+    Ok(raw.chunks(SECOND_SLOT as usize).filter(|raw| raw.starts_with(&slot)).find_map(history::after_slot))
+}
+
 /// The open file. Any thread may raise it, in any order, and it never moves back.
 pub(crate) struct HighWaterFile<V: Vfs> {
     /// `None` if there was no space to create it.
@@ -56,7 +73,7 @@ impl<V: Vfs> HighWaterFile<V> {
         let file = vfs.create(NAME)?;
         file.set_len(FILE_LEN)?;
         let file = Self { file: Some(file), store: *store, reached: Mutex::default() };
-        file.raise(high)?;
+        file.raise(high, &History::default())?;
         if file.is_incomplete() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(file) }
     }
 
@@ -85,8 +102,8 @@ impl<V: Vfs> HighWaterFile<V> {
     }
 
     /// Writes and syncs each slot in turn, unless the file is already that far. `high` must be durable. The
-    /// log position and the audit log's event number advance independently.
-    pub(crate) fn raise(&self, high: &HighWater) -> io::Result<()> {
+    /// log position and the audit log's event number advance independently. `history` has the newest record headers.
+    pub(crate) fn raise(&self, high: &HighWater, history: &History) -> io::Result<()> {
         let mut reached = lock(&self.reached);
         let evidence = high.evidence.max(reached.evidence);
         let high = HighWater { evidence, ..*high.max(&*reached) };
@@ -100,6 +117,8 @@ impl<V: Vfs> HighWaterFile<V> {
             Some(high),
             "the encoded bytes pass the decoder's checks"
         );
+        let mut raw = raw.to_vec();
+        history.append_to_slot(&mut raw);
         let Some(file) = &self.file else { return Ok(()) };
         for at in [0, SECOND_SLOT] {
             match write_all_at::<V>(file, &raw, at) {
@@ -117,7 +136,7 @@ impl<V: Vfs> HighWaterFile<V> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{Epoch, Position, SegmentId};
+    use crate::types::{Epoch, SegmentId};
     use crate::vfs::mem::MemVfs;
 
     #[test]
@@ -134,7 +153,7 @@ mod tests {
         for (raised, reached) in
             [(high(200, 2), high(200, 3)), (high(150, 4), high(200, 4)), (high(1, 1), high(200, 4))]
         {
-            file.raise(&raised).unwrap();
+            file.raise(&raised, &History::default()).unwrap();
             assert_eq!(read(&vfs, store).unwrap(), Some(reached));
         }
     }

@@ -8,8 +8,8 @@
 use seawall_format::FORMAT_VERSION;
 use seawall_format::envelope::{Dictionary, DictionaryTag};
 use seawall_format::identity::{
-    APPLICATION_RECORDS, COMPRESSED_ENTRIES, Copy, EXACT_PAYLOADS, LEGACY_CHECKSUMS, SECOND_COPY, decode,
-    dictionary, features, later_format, legacy_half, with_dictionary, with_features,
+    APPLICATION_RECORDS, COMPRESSED_ENTRIES, Copy, EXACT_PAYLOADS, LEGACY_CHECKSUMS, SECOND_COPY,
+    as_replacement, decode, dictionary, features, later_format, legacy_half, with_dictionary, with_features,
 };
 pub(crate) use seawall_format::identity::{FILE_LEN, NAME, NEW_NAME, REPLACEMENT, encode};
 use seawall_format::legacy::Checksums;
@@ -338,11 +338,27 @@ pub(crate) fn replace<V: Vfs>(
     feature: Feature,
     dictionary: Option<&Dictionary>,
 ) -> Result<V::File> {
+    replace_with(vfs, old, |whole| extended(whole, feature.bit(), dictionary))
+}
+
+/// Durably marks the store as a replacement, so that its groups without a vote are recovering. Returns the new file with
+/// the lock on it. The file is replaced even if it has the mark, because an earlier directory sync may have failed.
+pub(crate) fn mark_as_replacement<V: Vfs>(vfs: &V, old: &V::File) -> Result<(V::File, IdentityFile)> {
+    let file = replace_with(vfs, old, |whole| Ok(as_replacement(whole)))?;
+    sync_name(vfs)?;
+    read::<V>(&file).map(|found| (file, found))
+}
+
+fn replace_with<V: Vfs>(
+    vfs: &V,
+    old: &V::File,
+    change: impl FnOnce(&[u8]) -> Result<Vec<u8>>,
+) -> Result<V::File> {
     const DOING: &str = "enabling a format feature";
     let mut raw = vec![0; FILE_LEN];
     read_or_fill(old, &mut raw, 0).map_err(Error::io("read", NAME))?;
     let whole = identify(&raw, FILE_LEN)?.mend.unwrap_or(raw);
-    let whole = extended(&whole, feature.bit(), dictionary)?;
+    let whole = change(&whole)?;
     match vfs.remove(NEW_NAME) {
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(Error::io("remove", NEW_NAME)(e)),
         _ => {}

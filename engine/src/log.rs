@@ -10,6 +10,7 @@
 use std::io;
 use std::sync::Arc;
 
+use seawall_format::history::History;
 use seawall_format::layout::Field;
 
 use crate::audit_log::AuditLog;
@@ -52,6 +53,8 @@ pub(crate) struct Active<V: Vfs> {
     pub chain: u64,
     /// The last frame's record index, which the next frame repeats.
     pub echo: Vec<u8>,
+    /// The record headers of the last frames, which the next frame repeats as far as its padding allows.
+    history: History,
     /// The file handle for rotation and sealing.
     pub file: Arc<V::File>,
     /// Reads the segment through the same handle.
@@ -156,7 +159,8 @@ impl<V: Vfs> Log<V> {
             twin: false,
             apart: V::PIECE,
         };
-        frame::encode_in(std::mem::take(&mut self.room), &draft, &self.active.header.place())
+        let Active { header, history, .. } = &self.active;
+        frame::encode_with_history(std::mem::take(&mut self.room), &draft, &header.place(), history)
     }
 
     /// Whether the frame of these records fits, with the footer that the segment will need after it.
@@ -196,7 +200,10 @@ impl<V: Vfs> Log<V> {
         let (mut records, mut sizes, mut offset) =
             (records, &encoded.directory.sizes[..], encoded.payload_offset());
         let Self { segments, groups, position, .. } = self;
+        let headers = if V::planted(Bug::HistoryNotRepeated) { &[][..] } else { &encoded.directory.echo };
+        self.active.history.push(header.offset, header.last(), headers);
         let mut catalog = segments.catalog();
+        catalog.history.push(header.offset, header.last(), headers);
         for count in &encoded.directory.counts {
             let run = records.split_off(..*count as usize).expect("the record index lists these records");
             let own = sizes.split_off(..run.len()).expect("the record index lists each size");
@@ -300,6 +307,7 @@ impl<V: Vfs> Log<V> {
             assert_eq!(catalog.active, old, "one rotation ends before the next begins");
             catalog.active = next;
             catalog.pins.rotated(next);
+            catalog.history = History::default();
             catalog.reader = reader;
             std::mem::replace(&mut catalog.free, free)
         };
@@ -324,7 +332,7 @@ impl<V: Vfs> Log<V> {
     }
 
     fn write_high_water(&self, high: HighWater) -> Result<()> {
-        self.high.raise(&high).map_err(Error::io("write", highwater::NAME))
+        self.high.raise(&high, &self.active.history).map_err(Error::io("write", highwater::NAME))
     }
 
     /// Renames a spare to segment `id`, and syncs the directory.

@@ -109,7 +109,7 @@ pub enum Driver {
 }
 
 /// What a writable open does if acknowledged entries or snapshots are corrupt, and recovery can identify all of them. Any
-/// other loss always fails the open.
+/// other loss fails the open, unless [`Builder::catch_up_after_loss`](crate::Builder::catch_up_after_loss) covers it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RecoveryPolicy {
     /// Open the store and list the losses in the report. An affected group accepts no votes or entries until the data is

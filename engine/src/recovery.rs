@@ -6,14 +6,16 @@
 //! - Everything that an open returns is durable. Records above the durable watermark may exist only in the
 //!   page cache, so they are rewritten into a new segment and synced.
 //! - Corruption at or below the watermark is never taken for a torn tail. It is repaired if a redundant copy
-//!   exists, and otherwise reported in `lost`. Corrupt entry payloads and snapshots only block their group
-//!   until a peer supplies them. Any other loss, or any loss under `RecoveryPolicy::Refuse`, fails a writable
-//!   open.
+//!   exists, and otherwise reported in `lost`. Identified entries and snapshots only block their group until a
+//!   peer supplies them. If the application allows it, a group that may have lost a vote catches up like a
+//!   replacement. Any other loss, or any loss under `RecoveryPolicy::Refuse`, fails a writable open.
 //! - After a crash at any step, the next recovery reaches the same state.
 //! - Recovery seals or recycles an old segment only after the new one is durable.
 
 mod accept;
 mod apply;
+mod catch_up;
+mod damage;
 mod decide;
 pub(crate) mod facts;
 mod leftover;
@@ -27,8 +29,10 @@ mod view;
 
 pub(crate) use accept::accept;
 pub(crate) use apply::{Recovered, apply};
+pub(crate) use catch_up::CatchUp;
+pub(crate) use damage::SegmentDamage;
 pub(crate) use decide::decide;
-pub(crate) use repairs::{proven, repairable_ranges};
+pub(crate) use repairs::{Repairable, proven, repairable_ranges};
 pub(crate) use snapshots::{check_chunks, check_snapshots, check_suspects, owned, unknown_format};
 pub(crate) use verdict::Verdict;
 pub(crate) use view::{View, view};

@@ -242,24 +242,23 @@ impl RecoveryReport {
     }
 }
 
+/// Writes the first few items, so that a report fits on a screen. Its fields and its JSON have all of them.
+fn list(f: &mut fmt::Formatter<'_>, verb: &str, items: &[impl fmt::Display]) -> fmt::Result {
+    const SHOWN: usize = 6;
+    items.iter().take(SHOWN).try_for_each(|item| write!(f, ", {verb}{item}"))?;
+    if items.len() > SHOWN { write!(f, " and {} more", items.len() - SHOWN) } else { Ok(()) }
+}
+
 impl fmt::Display for RecoveryReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "epoch {}, position {}", self.epoch, self.position)?;
         if let Some(m) = self.maybe_acked {
             write!(f, ", durable watermark {} (records seen up to {})", m.above, m.observed)?;
         }
-        for lost in &self.lost {
-            write!(f, ", lost {lost}")?;
-        }
-        for repair in &self.repaired {
-            write!(f, ", repaired {repair}")?;
-        }
-        for misread in &self.misread {
-            write!(f, ", {misread}")?;
-        }
-        for copy in &self.quarantined {
-            write!(f, ", quarantined {copy}")?;
-        }
+        list(f, "lost ", &self.lost)?;
+        list(f, "repaired ", &self.repaired)?;
+        list(f, "", &self.misread)?;
+        list(f, "quarantined ", &self.quarantined)?;
         if let Some(out) = &self.side_out {
             write!(f, ", {out}")?;
         }

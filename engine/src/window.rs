@@ -5,7 +5,9 @@ use std::io;
 
 use seawall_format::legacy::Checksums;
 
+use crate::record::Item;
 use crate::segment::EntryRef;
+use crate::types::Position;
 use crate::vfs::File;
 use crate::vfs::bad_sectors::read_noting_bad;
 
@@ -31,6 +33,8 @@ pub struct Window<'a, F> {
     pub(crate) bad_sectors: BTreeSet<u64>,
     /// Lets the caller of a scan inspect entries without reading them again.
     pub(crate) visitor: Option<Visitor<'a>>,
+    /// Record headers from the high-water file, with the last one's position, for a scan that ends in a gap.
+    pub(crate) recent: Option<&'a (Position, Vec<Item>)>,
 }
 
 impl<'a, F: File> Window<'a, F> {
@@ -51,6 +55,7 @@ impl<'a, F: File> Window<'a, F> {
             misread: Vec::new(),
             bad_sectors: BTreeSet::new(),
             visitor: None,
+            recent: None,
         })
     }
 

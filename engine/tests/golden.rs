@@ -106,6 +106,11 @@ fn records_dir() -> PathBuf {
     golden_dir().with_file_name("golden-records")
 }
 
+/// The same store as it is written today, with more repeated record headers.
+fn with_history(dir: &Path) -> PathBuf {
+    PathBuf::from(format!("{}-history", dir.display()))
+}
+
 fn format_md() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/design/format.md")
 }
@@ -135,13 +140,13 @@ fn read_golden(dir: &Path, prefix: &str, out: &mut BTreeMap<String, Vec<u8>>) {
 
 #[test]
 fn the_golden_store_is_written_byte_for_byte() {
-    check_written(&golden_store(), &golden_dir());
-    check_written(&golden_store_with_records(), &records_dir());
+    check_written(&golden_store(), &with_history(&golden_dir()));
+    check_written(&golden_store_with_records(), &with_history(&records_dir()));
 }
 
 fn check_written(store: &MemVfs, dir: &Path) {
     let made = files(store);
-    if blessing() {
+    if blessing() && !dir.exists() {
         for (name, bytes) in &made {
             let path = dir.join(name);
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -173,7 +178,10 @@ fn open_golden(dir: &Path) -> Store<MemVfs> {
 
 #[test]
 fn the_golden_records_read_back() {
-    let store = open_golden(&records_dir());
+    [records_dir(), with_history(&records_dir())].iter().map(|dir| open_golden(dir)).for_each(check_records);
+}
+
+fn check_records(store: Store<MemVfs>) {
     assert_eq!(store.features(), [seawall::Feature::ApplicationRecords]);
     let expected = [("empty".into(), Vec::new()), ("peer/2".into(), "10.0.0.2".into())];
     assert_eq!(store.group_records(GroupId(1), "").unwrap(), expected);
@@ -215,7 +223,10 @@ fn an_identity_from_before_the_dictionary_is_detected_with_and_without_tags() {
 
 #[test]
 fn the_golden_store_reads_back() {
-    let store = open_golden(&golden_dir());
+    [golden_dir(), with_history(&golden_dir())].iter().map(|dir| open_golden(dir)).for_each(check_store);
+}
+
+fn check_store(store: Store<MemVfs>) {
     assert_eq!((store.identity().cluster, store.identity().node), (3, 4));
     let a = store.group(GroupId(1)).unwrap();
     assert_eq!((a.first, a.last, a.commit), (Index(2), LogId::new(3, 3), Index(2)));

@@ -27,9 +27,21 @@ pub(crate) fn plain_crc(bytes: &[u8]) -> u32 {
 #[must_use]
 #[inline]
 pub fn crc_suffix(from: u32, to: u32, len: usize) -> [u8; 4] {
+    ((0..8 * len).fold(!to, |state, _| shift_back(state)) ^ !from).to_le_bytes()
+}
+
+#[inline]
+fn shift_back(state: u32) -> u32 {
     const POLYNOMIAL: u32 = 0xedb8_8320;
-    let back = |state: u32, _| if state >> 31 == 1 { ((state ^ POLYNOMIAL) << 1) | 1 } else { state << 1 };
-    ((0..8 * len).fold(!to, back) ^ !from).to_le_bytes()
+    if state >> 31 == 1 { ((state ^ POLYNOMIAL) << 1) | 1 } else { state << 1 }
+}
+
+/// The one bit of `len` bytes whose flip changes their CRC-32 by `difference`, if there is one.
+pub(crate) fn flipped_bit(mut difference: u32, len: usize) -> Option<usize> {
+    (0..8 * len).rev().find(|_| {
+        difference = shift_back(difference);
+        difference == 1
+    })
 }
 
 /// 2^64 divided by the golden ratio. It is odd, so a product with it loses no bit.
@@ -95,6 +107,17 @@ mod tests {
         seal(&mut raw, 7);
         assert!(raw.starts_with(b"some bytes") && holds(&raw, 7) && !holds(&raw, 8) && !holds(&raw[1..], 7));
         assert!(!holds(&raw[..3], 7));
+    }
+
+    #[test]
+    fn each_flipped_bit_is_located() {
+        let bytes = *b"a record index of some length";
+        assert_eq!(flipped_bit(0, bytes.len()), None);
+        for bit in 0..8 * bytes.len() {
+            let mut flipped = bytes;
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(flipped_bit(crc(7, &bytes) ^ crc(7, &flipped), bytes.len()), Some(bit));
+        }
     }
 
     #[test]

@@ -4,17 +4,22 @@
 //! - It is valid if its checksums match, its padding is zero, and it is in the store, segment, epoch and
 //!   offset that its header names.
 //! - The record index (`directory`) and each payload have separate checksums, so a corrupt payload still has
-//!   a name. The next frame repeats the names (`echo`).
+//!   a name. The next frame repeats the names (`echo`), and later ones do if they have room.
 //! - A frame that must survive corruption has a duplicate (`twin`) at least [`TWIN_DISTANCE`] bytes later.
 
 use std::ops::Range;
 
 use crate::checksum::{crc, mix, seed};
 use crate::envelope::DictionaryTag;
+use crate::history::History;
 use crate::layout::{Field, Zeros, layout, numbered};
 use crate::legacy::Checksums;
 use crate::record::{Directory, Item, Name, Record, take_items};
 use crate::types::{END, Epoch, Position, SegmentId};
+
+mod damage;
+
+pub use damage::{correct_header, correct_index};
 
 /// The first four bytes of a frame.
 pub const MAGIC: [u8; 4] = *b"SWFR";
@@ -70,7 +75,7 @@ layout! {
         /// Whether this is the duplicate.
         pub is_twin: bool,
         /// On disk, the [`dictionary_tag`] and four zero bytes.
-pub reserved: Zeros<6>,
+        pub reserved: Zeros<6>,
         /// The frame's length, including padding.
         pub frame_len: u32,
         /// The length of the record index.
@@ -237,7 +242,7 @@ pub struct Frame {
     pub header: Header,
     /// The record index.
     pub items: Vec<Item>,
-    /// The previous frame's record index, without lengths and checksums.
+    /// The record headers of one or more frames that directly precede it, without lengths and checksums.
     pub echo: Vec<Item>,
     /// Where the payload starts in the segment, in the copy that was read.
     pub payload_offset: u32,
@@ -428,6 +433,12 @@ pub fn encode(draft: &Draft<'_>, place: &Place) -> Encoded {
 /// Like [`encode`], but reuses buffers.
 #[must_use]
 pub fn encode_in(room: Room, draft: &Draft<'_>, place: &Place) -> Encoded {
+    encode_with_history(room, draft, place, &History::default())
+}
+
+/// Like [`encode_in`], and repeats more of `history`, which must end with `draft.echo`, instead of padding.
+#[must_use]
+pub fn encode_with_history(room: Room, draft: &Draft<'_>, place: &Place, history: &History) -> Encoded {
     assert!(draft.offset.is_multiple_of(place.unit), "a frame starts on an alignment unit");
     assert!(draft.state.is_empty() || draft.kind == FrameKind::Checkpoint, "only state headers hold state");
     assert!(draft.apart > 0, "the zero-copy threshold is positive");
@@ -437,11 +448,16 @@ pub fn encode_in(room: Room, draft: &Draft<'_>, place: &Place) -> Encoded {
     bytes.extend_from_slice(&[0; HEADER_LEN]);
     directory.write(&mut bytes, draft.records, salt);
     let directory_len = bytes.len() - HEADER_LEN;
-    bytes.extend_from_slice(draft.echo);
-    let payload = bytes.len();
     let payload_len = directory.payload_len + draft.state.len();
+    let least = bytes.len() + draft.echo.len();
+    let frame_len = (least + payload_len).next_multiple_of(place.unit as usize);
+    // Damage to the repeated headers destroys the frame, so they must not spread it over another sector.
+    let sector_end = (draft.offset as usize + least).next_multiple_of(ZEROS.len()) - draft.offset as usize;
+    let longer = history.newest(sector_end.min(frame_len - payload_len) - bytes.len());
+    let echo = if longer.len() > draft.echo.len() { longer } else { draft.echo };
+    bytes.extend_from_slice(echo);
+    let payload = bytes.len();
     let content = payload + payload_len;
-    let frame_len = content.next_multiple_of(place.unit as usize);
     let twin = draft.twin || directory.wants_twin;
     let apart =
         payload_len >= draft.apart && !twin && draft.records.len() <= payload_len / draft.apart * SLICES;
@@ -465,7 +481,7 @@ pub fn encode_in(room: Room, draft: &Draft<'_>, place: &Place) -> Encoded {
         reserved: Zeros,
         frame_len,
         directory_len: len32(directory_len),
-        echo_len: len32(draft.echo.len()),
+        echo_len: len32(echo.len()),
         payload_len: len32(payload_len),
         records: len32(draft.records.len()),
         twin: u32::try_from(twin).expect("a frame fits a segment"),

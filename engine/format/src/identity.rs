@@ -116,6 +116,15 @@ pub fn with_features(file: &[u8], bits: u32) -> Vec<u8> {
     [first, MAGIC].map(|magic| rewritten(file, magic, refuse)).concat()
 }
 
+/// Sets [`REPLACEMENT`] in a file from [`Copy::Good`].
+#[must_use]
+pub fn as_replacement(file: &[u8]) -> Vec<u8> {
+    let copy = CopyBytes::take(&mut &file[..]).expect("a good copy");
+    let mut file = file.to_vec();
+    CopyBytes { read_only: copy.read_only | REPLACEMENT, ..copy }.put(&mut &mut file[..]);
+    with_features(&file, 0)
+}
+
 /// Where the fields of a copy end, unless it has a dictionary.
 const FIELDS_END: usize = CopyBytes::LEN - size_of::<u32>();
 

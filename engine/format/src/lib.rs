@@ -13,6 +13,7 @@ pub mod envelope;
 pub mod evidence;
 pub mod frame;
 pub mod highwater;
+pub mod history;
 pub mod identity;
 pub mod layout;
 pub mod legacy;

@@ -119,6 +119,12 @@ impl Name {
         plain_crc(payload) ^ seed(mix(salt, self.number()))
     }
 
+    /// What is stored, with a length of 0, for an entry whose payload and checksum are both lost.
+    #[must_use]
+    pub fn unknown_checksum(&self, salt: u64) -> u32 {
+        !self.checksum(salt, &[])
+    }
+
     /// A hash of the name, without the leader.
     #[inline]
     fn number(&self) -> u64 {

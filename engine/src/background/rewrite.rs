@@ -9,10 +9,10 @@ use super::Background;
 use crate::commit::CommitQueue;
 use crate::error::{Error, Result};
 use crate::log::preallocate::SHARED_BLOCKS;
-use crate::log::rewrite::RewritePacer;
+use crate::log::rewrite::{RebuildPlanner, RewritePacer};
 use crate::options::MergePolicy;
 use crate::sync::unwound;
-use crate::types::Position;
+use crate::types::{Position, SegmentId};
 use crate::vfs::Vfs;
 
 /// The thread checks whether a rewrite is due at this interval, and after each quarter of a segment is written.
@@ -74,6 +74,18 @@ impl<V: Vfs> Background<V> {
         }
         self.merger.measure();
         merged.unwrap_or_else(|e| Err(Error::io("merge", "segments")(e))).inspect_err(|e| queue.poison_on(e))
+    }
+
+    /// Rebuilds a damaged segment, at full speed.
+    pub(crate) fn rebuild(&self, id: SegmentId, plan: RebuildPlanner<'_, V>) -> Result<bool> {
+        let mut pace = RateLimiter {
+            queue: &self.queue,
+            has_threads: false,
+            bytes_per_second: u64::MAX,
+            since: Instant::now(),
+        };
+        unwound(|| self.merger.rebuild(id, &mut pace, plan))
+            .unwrap_or_else(|e| Err(Error::io("rebuild", "a segment")(e)))
     }
 
     pub(super) fn run_rewrites(&self) {

@@ -101,6 +101,15 @@ impl Codec {
         envelope.into()
     }
 
+    /// The stored form of one entry.
+    pub(crate) fn encode(&self, entry: &Arc<[u8]>, may_compress: bool) -> Arc<[u8]> {
+        may_compress.then(|| self.session().compress(entry)).flatten().unwrap_or_else(|| {
+            let mut entry = entry.clone();
+            self.escape_if_marked(&mut entry);
+            entry
+        })
+    }
+
     /// An envelope of exactly `len` bytes for an entry, to replace a corrupt one. Another version of zstd may have written
     /// that, so stronger levels are tried as well, and a shorter result is padded.
     pub(crate) fn encode_to_len(&self, entry: &[u8], len: usize) -> Option<Arc<[u8]>> {

@@ -42,6 +42,8 @@ pub struct Builder {
     max_snapshot_headroom: Option<u64>,
     mapped_reads: bool,
     compression: Compression,
+    catch_up_after_loss: bool,
+    scrub_rate: u64,
 }
 
 impl Engine<OsVfs> {
@@ -106,6 +108,27 @@ impl Builder {
         self
     }
 
+    /// Opens a store that may have lost a vote or unidentified records, which otherwise fails with [`Error::Corrupt`].
+    ///
+    /// The store becomes a [replacement](CreateOptions::replacement), for good. Each affected group keeps its snapshot and
+    /// the entries that it knows to be committed, and is [recovering](crate::GroupStatus::recovering) until it has
+    /// [caught up](Engine::rejoin_token). The report lists the loss. Use this only if the other nodes can form a quorum,
+    /// and if the application checks for recovering groups after every open.
+    ///
+    /// The open still fails for a mirror, under [`RecoveryPolicy::Refuse`](crate::RecoveryPolicy::Refuse), and if a file,
+    /// a snapshot or an application record may be lost.
+    pub fn catch_up_after_loss(mut self, is_enabled: bool) -> Self {
+        self.catch_up_after_loss = is_enabled;
+        self
+    }
+
+    /// Runs [`Engine::scrub`] continuously on a thread of its own, reading this many bytes a second on average. The default,
+    /// 0, starts no thread. What it finds appears in [`Engine::lost`].
+    pub fn scrub_rate(mut self, bytes_per_second: u64) -> Self {
+        self.scrub_rate = bytes_per_second;
+        self
+    }
+
     /// Creates an empty store, like [`Engine::create`]. A crash never leaves the store without its features.
     pub fn create(&self, dir: impl AsRef<Path>, options: &CreateOptions) -> Result<Identity> {
         let dir = dir.as_ref();
@@ -123,6 +146,9 @@ impl Builder {
 
     /// Opens a store for writing, like [`Engine::open`].
     pub fn open(&self, dir: impl AsRef<Path>) -> Result<(Engine, RecoveryReport)> {
+        if self.options.mirror.is_none() {
+            return self.open_in(OsVfs::at(dir));
+        }
         self.check()?;
         self.configure(Engine::open(dir, self.options.clone())?)
     }
@@ -130,7 +156,7 @@ impl Builder {
     /// Like [`Builder::open`], on any file system.
     pub fn open_in<V: Vfs>(&self, vfs: V) -> Result<(Engine<V>, RecoveryReport)> {
         self.check()?;
-        self.configure(Engine::open_in(vfs, self.options.clone())?)
+        self.configure(Engine::open_plain(vfs, self.options.clone(), self.catch_up_after_loss)?)
     }
 
     /// Opens a mirrored store on any file system, like [`Engine::open_mirrored_in`].
@@ -167,6 +193,9 @@ impl Builder {
             engine.enable_feature(feature)?;
         }
         engine.set_compression(self.compression)?;
+        if self.scrub_rate > 0 {
+            engine.scrub_in_background(self.scrub_rate)?;
+        }
         Ok(opened)
     }
 }

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use seawall_format::snapshot::FileName;
 
 use super::Shared;
-use super::submitted::{finder, read_found};
 use crate::audit_log::{Act, Event};
 use crate::error::{Error, Observer, Result};
 use crate::recovery::owned;
@@ -17,17 +16,13 @@ use crate::segment::parse_name;
 use crate::snapshot::SnapshotFault;
 use crate::snapshot::reader::SnapshotReader;
 use crate::sync::lock;
-use crate::types::{Digest, GroupId, Index, SegmentId, Term};
+use crate::types::{Digest, GroupId, Index, SegmentId};
 use crate::vfs::{Access, Vfs};
 
 impl<V: Vfs> Shared<V> {
     /// Records a corrupt entry. Returns the loss unless it was known, or the entry is gone by now.
-    pub(super) fn found_corrupt_entry(
-        &self,
-        group: GroupId,
-        index: Index,
-        term: Term,
-    ) -> Result<Option<Lost>> {
+    pub(super) fn record_corrupt(&self, group: GroupId, index: Index) -> Result<Option<Lost>> {
+        let Ok(term) = self.source(group, index).map(|source| source.name().0.term) else { return Ok(None) };
         let lost = Lost::Entries { group, from: index, to: index, term: Some(term) };
         let segment = self.queue.update_losses(|losses, groups, durable| {
             let is_written = groups.get(group).is_some_and(|g| {
@@ -41,6 +36,16 @@ impl<V: Vfs> Shared<V> {
         tracing::error!(group = group.0, index = index.0, "an entry is corrupt");
         self.audit(Event { group, index, ..Event::new(Act::Found, &segment.path, 0..0) })?;
         Ok(Some(lost))
+    }
+
+    /// Removes an entry that passed verification from the list of losses.
+    pub(super) fn forget_lost_entry(&self, group: GroupId, index: Index) {
+        self.queue.update_losses(|losses, _, _| {
+            if losses.holds_entry(group, index) {
+                losses.remove_entry(group, index);
+                lock(&self.found_by_reads).remove(&(group, index));
+            }
+        });
     }
 
     /// Records a corrupt or missing file of the snapshot with this digest.
@@ -129,10 +134,8 @@ impl<V: Vfs> Shared<V> {
     }
 
     pub(super) fn recheck_entry(&self, group: GroupId, index: Index) {
-        let find = || Ok(self.queue.read(|state| finder(self, state, group)(index))?.0);
-        if let Ok(source) = find()
-            && let Err(Error::Damaged { .. }) = read_found(&self.compressor, find)
-            && let Ok(Some(lost)) = self.found_corrupt_entry(group, index, source.name().0.term)
+        if let Err(Error::Damaged { .. }) = self.entry_unrecorded(group, index)
+            && let Ok(Some(lost)) = self.record_corrupt(group, index)
         {
             lock(&self.found_by_reads).insert((group, index), lost);
         }

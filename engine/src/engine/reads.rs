@@ -9,7 +9,7 @@ use std::ops::{ControlFlow, Range};
 use smallvec::SmallVec;
 
 use super::Engine;
-use super::submitted::{Buffers, EntrySource, finder, read_found};
+use super::submitted::{Buffers, EntrySource, finder};
 use crate::commit::State;
 use crate::error::{Error, Result};
 use crate::failpoints::Bug;
@@ -164,24 +164,16 @@ impl<V: Vfs> Engine<V> {
         EntryLocations { cut, runs, end: Ok(()) }
     }
 
-    pub(super) fn source(&self, group: GroupId, index: Index) -> Result<EntrySource<V>> {
-        Ok(self.shared.queue.read(|state| finder(&self.shared, state, group)(index))?.0)
-    }
-
     /// Reads one entry, and records it as lost if it is corrupt.
     fn entry(&self, group: GroupId, index: Index) -> Result<Entry> {
-        let read = self.entry_unrecorded(group, index);
+        let read = self.shared.entry_unrecorded(group, index);
         // The group is blocked even if the audit log cannot be written. The caller needs the read's own error.
         if let Err(Error::Damaged { .. }) = read
-            && let Ok(Some(lost)) = self.record_corrupt(group, index)
+            && let Ok(Some(lost)) = self.shared.record_corrupt(group, index)
         {
             lock(&self.shared.found_by_reads).insert((group, index), lost);
         }
         read
-    }
-
-    pub(super) fn entry_unrecorded(&self, group: GroupId, index: Index) -> Result<Entry> {
-        read_found(&self.shared.compressor, || self.source(group, index))
     }
 
     /// The term of an entry in the log, or of the last compacted entry.
@@ -196,6 +188,6 @@ impl<V: Vfs> Engine<V> {
 
     /// The log id and leader tag of an entry. The payload is not read, so this also works if the payload is corrupt.
     pub fn name(&self, group: GroupId, index: Index) -> Result<(LogId, LeaderTag)> {
-        Ok(self.source(group, index)?.name())
+        Ok(self.shared.source(group, index)?.name())
     }
 }

@@ -4,19 +4,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Engine;
+use super::rebuild::Offers;
 use super::submitted::EntrySource;
+use super::{Engine, Shared};
 use crate::audit_log::{Act, Event};
 use crate::error::{Error, Result};
 use crate::index::Location;
-use crate::log::repair::{Patch, Tables};
+use crate::log::repair::{Need, Patch, Tables};
 use crate::quarantine;
 use crate::recovery;
-use crate::report::Lost;
+use crate::report::{Lost, RecoveryReport, Repair};
+use crate::segment::file_name;
 use crate::snapshot::builder::SnapshotBuilder;
 use crate::snapshot::{DIR as SNAPSHOTS, collect, judged};
 use crate::sync::lock;
-use crate::types::{Digest, Entry, GroupId, SegmentId};
+use crate::types::{Digest, Entry, GroupId, SegmentId, SnapshotOwner};
 use crate::vfs::{Access, Vfs};
 
 /// The corrupt entries among those that were offered.
@@ -24,6 +26,8 @@ use crate::vfs::{Access, Vfs};
 struct RepairPlan<'a> {
     /// Those of sealed segments, by segment and offset.
     patches: BTreeMap<SegmentId, BTreeMap<u32, Patch<'a>>>,
+    /// Those that have no place to be patched into, by segment.
+    rebuilds: BTreeMap<SegmentId, Offers<'a>>,
     /// Whether one is in the active segment, which must be sealed first.
     needs_seal: bool,
     /// Why an entry was refused. Later ones were not examined.
@@ -33,15 +37,14 @@ struct RepairPlan<'a> {
 impl<V: Vfs> Engine<V> {
     /// Replaces a corrupt entry with a peer's copy. Returns `false` if the stored entry is intact. Durable on return.
     ///
-    /// The copy is accepted only if its identity, length and checksum are those of the acknowledged entry. The copy of a
-    /// compressed entry must compress to at most the stored length instead. **The peer must be trusted**: the checksum is a
-    /// CRC-32, which detects accidents but is easy to forge. If peers may lie, verify the entry yourself or install a snapshot.
+    /// The copy is accepted only if its identity and checksum are those of the acknowledged entry. If the entry's frame was
+    /// destroyed, the checksum is lost, and Raft's Log Matching property identifies the copy by its index, term and leader.
+    /// **The peer must be trusted**: the checksum is a CRC-32, which detects accidents but is easy to forge. If peers may
+    /// lie, verify the entry yourself or install a snapshot.
     ///
     /// The corrupt bytes are kept in `quarantine/`. The entry's whole segment is copied, so repair several entries in one
-    /// call of [`Engine::repair_range`] or [`Engine::repair_all`]. Other groups keep writing meanwhile.
-    ///
-    /// # Errors
-    /// `Damaged` if the segment's entry table is corrupt. The next open rebuilds it from the log.
+    /// call of [`Engine::repair_range`] or [`Engine::repair_all`]. Other groups keep writing meanwhile. With its last corrupt
+    /// entry, the segment loses all its other damage.
     pub fn repair(&self, group: GroupId, entry: &Entry) -> Result<bool> {
         self.repair_all([(group, entry)]).map(|repaired| repaired > 0)
     }
@@ -79,34 +82,127 @@ impl<V: Vfs> Engine<V> {
                 shared.seal()?;
                 continue;
             }
+            let mut patched = BTreeMap::new();
             for (segment, patches) in plan.patches {
                 let patches: Vec<_> = patches.into_values().collect();
                 let replaced = shared.segments.repair(&replace_lock, &shared.audit_log, segment, &patches);
                 // Poisoned before another repair or a merge can build on the files.
                 if replaced.inspect_err(|e| shared.poison_on(e))? {
-                    patches
-                        .iter()
-                        .for_each(|patch| self.forget_lost_entry(patch.group, patch.entry.id.index));
+                    let offers: Offers<'_> =
+                        patches.iter().map(|it| ((it.group, it.entry.id.index), it.entry)).collect();
+                    offers.keys().for_each(|(group, index)| shared.forget_lost_entry(*group, *index));
                     repaired += patches.len() as u64;
+                    patched.insert(segment, offers);
                 }
             }
-            return plan.refusal.map_or(Ok(repaired), Err);
+            drop(replace_lock);
+            let mut refusal = None;
+            for (segment, offers) in &plan.rebuilds {
+                let rebuilt = shared.rebuild(*segment, offers)?;
+                repaired += rebuilt.entries.iter().filter(|key| offers.contains_key(key)).count() as u64;
+                refusal = refusal.or(rebuilt.refusal);
+                patched.remove(segment);
+            }
+            for (segment, offers) in &patched {
+                shared.try_rebuild(*segment, offers)?;
+            }
+            return refusal.or(plan.refusal).map_or(Ok(repaired), Err);
         }
+    }
+
+    /// Repairs what needs no peer, and returns what is still [lost](Engine::lost). Durable on return.
+    ///
+    /// A corrupt entry is taken from a duplicate frame, or found without a corrupt entry table. If that fails and an intact
+    /// snapshot covers the entry, **the log is compacted** up to it. Call this while the group's Raft instance is stopped.
+    pub fn repair_locally(&self) -> Result<Vec<Lost>> {
+        let mut segments = BTreeSet::new();
+        for lost in self.lost() {
+            let Lost::Entries { group, from, to, .. } = lost else { continue };
+            let catalog = self.shared.segments.catalog();
+            let segment = |index| {
+                Some(match catalog.index.locate(group, crate::types::Index(index))? {
+                    Location::Sealed(_, segment, _) => segment,
+                    Location::Active(..) => catalog.active,
+                })
+            };
+            segments.extend((from.0..=to.0).filter_map(segment));
+        }
+        if segments.contains(&{ self.shared.segments.catalog().active }) {
+            self.shared.seal()?;
+        }
+        segments.iter().try_for_each(|id| self.shared.try_rebuild(*id, &Offers::new()).map(drop))?;
+        for group in self.lost().iter().filter_map(Lost::group).collect::<BTreeSet<_>>() {
+            self.compact_corrupt_entries(group)?;
+        }
+        segments.iter().try_for_each(|id| self.shared.try_rebuild(*id, &Offers::new()).map(drop))?;
+        self.shared.expire_findings();
+        Ok(self.lost())
+    }
+
+    /// Compacts a group up to the last corrupt entry that its snapshot covers, if that snapshot is intact.
+    fn compact_corrupt_entries(&self, group: GroupId) -> Result<()> {
+        let status = self.group(group)?;
+        let Some(snapshot) = status.snapshot else { return Ok(()) };
+        let covered = |lost: &Lost| match lost {
+            Lost::Entries { from, to, .. } if *from <= snapshot.id.index => Some(snapshot.id.index.min(*to)),
+            _ => None,
+        };
+        let Some(upto) = status.lost.iter().filter_map(covered).max() else { return Ok(()) };
+        if snapshot.owner == SnapshotOwner::Owned {
+            let read_all = |reader: crate::SnapshotReader<V>| {
+                reader
+                    .chunks()
+                    .iter()
+                    .try_for_each(|chunk| reader.read_chunk(chunk).map(drop).map_err(Error::from))
+            };
+            match self.snapshot_reader(group).and_then(read_all) {
+                Err(Error::Snapshot { fault }) if fault.corrupt_file().is_some() => return Ok(()),
+                read => read?,
+            }
+        }
+        self.compact_prefix(group, upto)
+    }
+
+    /// Rebuilds the segments in which an open saw corruption, and updates its report with the entries that this repairs.
+    pub(super) fn finish_repairs(&self, damaged: &[SegmentId], report: &mut RecoveryReport) -> Result<()> {
+        for id in damaged {
+            let mut rebuilt = self.shared.try_rebuild(*id, &Offers::new())?;
+            rebuilt.quarantined.retain(|copy| !report.quarantined.contains(copy));
+            report.quarantined.append(&mut rebuilt.quarantined);
+            if !rebuilt.entries.is_empty() {
+                report
+                    .repaired
+                    .push(Repair { file: file_name(*id), what: "entries, from a duplicate of their batch" });
+                report.lost.retain(|lost| !matches!(lost, Lost::Entries { .. }));
+                report
+                    .lost
+                    .extend(self.lost().into_iter().filter(|lost| matches!(lost, Lost::Entries { .. })));
+            }
+        }
+        Ok(())
     }
 
     fn plan<'a>(&self, entries: &[(GroupId, &'a Entry)]) -> RepairPlan<'a> {
         let (mut plan, mut tables) = (RepairPlan::default(), Tables::default());
         let examined = entries.iter().try_for_each(|&(group, entry)| {
-            let source = self.source(group, entry.id.index)?;
+            let source = self.shared.source(group, entry.id.index)?;
             let EntrySource::Disk(reader, location) = source else { return Ok(()) };
             let codec = self.shared.compressor.codec();
-            match (self.shared.segments.examine(&reader, &location, entry, codec, &mut tables)?, location) {
-                (None, _) => self.forget_lost_entry(group, entry.id.index),
-                // A segment is in the index as sealed before its rotation has ended.
-                (Some(patch), Location::Sealed(_, id, _)) if id < self.shared.segments.catalog().active => {
-                    plan.patches.entry(id).or_default().insert(patch.at.offset, patch);
+            let need = self.shared.segments.examine(&reader, &location, entry, codec, &mut tables)?;
+            // A segment is in the index as sealed before its rotation has ended.
+            let sealed = match location {
+                Location::Sealed(_, id, _) if id < self.shared.segments.catalog().active => Some(id),
+                _ => None,
+            };
+            match (need, sealed) {
+                (Need::Nothing, _) => self.shared.forget_lost_entry(group, entry.id.index),
+                (Need::Patch(patch), Some(id)) => {
+                    drop(plan.patches.entry(id).or_default().insert(patch.at.offset, patch))
                 }
-                (Some(_), _) => plan.needs_seal = true,
+                (Need::Rebuild, Some(id)) => {
+                    plan.rebuilds.entry(id).or_default().insert((group, entry.id.index), entry);
+                }
+                (_, None) => plan.needs_seal = true,
             }
             Ok(())
         });
@@ -123,14 +219,14 @@ impl<V: Vfs> Engine<V> {
     /// [`SnapshotReader::read_chunk`]: crate::SnapshotReader::read_chunk
     pub fn repair_chunk(&self, group: GroupId, raw: &[u8]) -> Result<bool> {
         let repaired =
-            self.restore_chunk(group, raw).and_then(|done| self.recheck_snapshots().map(|()| done));
+            self.restore_chunk(group, raw).and_then(|done| self.shared.recheck_snapshots().map(|()| done));
         repaired.inspect_err(|e| self.shared.poison_on(e))
     }
 
     fn restore_chunk(&self, group: GroupId, raw: &[u8]) -> Result<bool> {
         let shared = &self.shared;
         shared.check_writable()?;
-        let reader = self.open_snapshot(group)?;
+        let reader = shared.open_snapshot(group)?;
         let hash = Digest::of(raw);
         let part = reader.chunks().iter().find(|part| part.hash == hash).copied();
         let why = "no chunk of the group's snapshot has these bytes";
@@ -152,12 +248,14 @@ impl<V: Vfs> Engine<V> {
         lock(&shared.suspect_chunks).remove(&hash);
         Ok(true)
     }
+}
 
+impl<V: Vfs> Shared<V> {
     /// Unblocks the groups whose snapshots are intact again. Chunks are shared, so any snapshot that is written or
     /// received may have replaced the corrupt file of another.
     pub(super) fn recheck_snapshots(&self) -> Result<()> {
-        let (shared, vfs) = (&self.shared, &self.shared.segments.vfs);
-        let blocked = shared.queue.read(|state| {
+        let (vfs, shape) = (&self.segments.vfs, &self.segments.shape);
+        let blocked = self.queue.read(|state| {
             let is_snapshot = |lost: &&Lost| matches!(lost, Lost::SnapshotPointer { .. });
             let before: BTreeSet<Lost> = state.losses.all().iter().filter(is_snapshot).cloned().collect();
             let ids = before.iter().filter_map(Lost::group);
@@ -165,19 +263,18 @@ impl<V: Vfs> Engine<V> {
             (!before.is_empty() && state.poison.is_none()).then_some((before, groups))
         });
         let Some((before, groups)) = blocked else { return Ok(()) };
-        let suspects = lock(&shared.suspect_chunks).clone();
-        let left = recovery::check_snapshots(vfs, &self.shape, &groups, true, &mut Vec::new())?;
-        let (corrupt, intact) = recovery::check_chunks(vfs, &self.shape, &groups, &suspects)?;
+        let suspects = lock(&self.suspect_chunks).clone();
+        let left = recovery::check_snapshots(vfs, shape, &groups, true, &mut Vec::new())?;
+        let (corrupt, intact) = recovery::check_chunks(vfs, shape, &groups, &suspects)?;
         let left: BTreeSet<Lost> = left.into_iter().chain(corrupt).collect();
-        lock(&shared.suspect_chunks).retain(|hash| !intact.contains(hash));
-        collect::reload(vfs, &self.shape.identity, &shared.snapshots)
-            .map_err(Error::io("sweep", SNAPSHOTS))?;
+        lock(&self.suspect_chunks).retain(|hash| !intact.contains(hash));
+        collect::reload(vfs, &shape.identity, &self.snapshots).map_err(Error::io("sweep", SNAPSHOTS))?;
         let is_still_lost = |lost: &Lost| !before.contains(lost) || left.contains(lost);
-        shared.queue.update_losses(|losses, _, _| losses.retain(is_still_lost));
+        self.queue.update_losses(|losses, _, _| losses.retain(is_still_lost));
         Ok(())
     }
 
-    /// As [`Engine::recheck_snapshots`], after a call that has succeeded whatever this finds.
+    /// As [`Shared::recheck_snapshots`], after a call that has succeeded whatever this finds.
     pub(super) fn try_recheck_snapshots(&self) {
         if let Err(e) = self.recheck_snapshots() {
             tracing::warn!(%e, "corrupt snapshots were not checked again");

@@ -1,16 +1,21 @@
 //! Scrubbing, and the list of acknowledged data that is lost. `admission` blocks the groups on that list.
 
-use super::Engine;
+use std::sync::Arc;
+
+use super::rebuild::Offers;
+use super::{Engine, Shared};
 use crate::commit::State;
 use crate::error::{Error, Result};
 use crate::report::Lost;
 use crate::sync::lock;
-use crate::types::{GroupId, Index};
+use crate::types::{GroupId, Index, SegmentId};
 use crate::vfs::Vfs;
 
 /// The progress of a scrub pass: the remaining groups in reverse order, and the next index in the current group.
-/// The snapshots follow the entries of all groups.
+/// The structure of the segments comes before the entries of all groups, and the snapshots come after them.
 pub(super) struct Scrub {
+    /// The remaining sealed segments in reverse order, each with the length of its frames.
+    segments: Vec<(SegmentId, u64)>,
     groups: Vec<GroupId>,
     next: Index,
     /// The groups whose snapshots remain, in reverse order, and the next chunk of the current one.
@@ -44,18 +49,46 @@ impl<V: Vfs> Engine<V> {
     /// Corruption is added to [`Engine::lost`] and to the audit log, and blocks its group. Call this as often as the
     /// disk can afford. It reads through the page cache: cached bytes are read from the disk again only if they fail
     /// verification.
+    ///
+    /// A pass begins with the frames and footers of the sealed segments, and rebuilds each segment whose damage needs no
+    /// peer. A segment is read in one call, which may therefore exceed `max_bytes` by its size.
     pub fn scrub(&self, max_bytes: u64) -> Result<Scrubbed> {
-        let mut done = Scrubbed::default();
+        self.shared.scrub(max_bytes).map(|(done, _)| done)
+    }
+
+    pub(super) fn scrub_in_background(&self, bytes_per_second: u64) -> Result<()> {
+        let shared = Arc::downgrade(&self.shared);
+        let step = move |max_bytes| {
+            let (done, segment_bytes) =
+                shared.upgrade().map_or(Ok(Default::default()), |it| it.scrub(max_bytes))?;
+            Ok((done.bytes + segment_bytes, done.wrapped))
+        };
+        self.shared.background.start_scrub(bytes_per_second, step)
+    }
+}
+
+impl<V: Vfs> Shared<V> {
+    /// Also returns the bytes that were read to check the structure of segments.
+    fn scrub(self: &Arc<Self>, mut max_bytes: u64) -> Result<(Scrubbed, u64)> {
+        let (mut done, mut segment_bytes) = (Scrubbed::default(), 0);
         let mut scrub = lock(&self.scrubbed);
         while done.bytes < max_bytes {
-            let Some((group, index)) = self.next_entry(&mut scrub) else {
-                if self.scrub_snapshot(scrub.as_mut().expect("a pass has begun"), max_bytes, &mut done)? {
+            let pass = scrub.get_or_insert_with(|| self.begin_pass());
+            if let Some((id, len)) = pass.segments.pop() {
+                if self.check_writable().is_ok() {
+                    self.try_rebuild(id, &Offers::new())?;
+                }
+                (segment_bytes, max_bytes) = (segment_bytes + len, max_bytes.saturating_sub(len));
+                continue;
+            }
+            let Some((group, index)) = self.next_entry(pass) else {
+                if self.scrub_snapshot(pass, max_bytes, &mut done)? {
                     continue;
                 }
                 *scrub = None;
                 done.wrapped = true;
                 self.try_recheck_snapshots();
-                self.shared.expire_findings();
+                self.expire_findings();
                 break;
             };
             match self.entry_unrecorded(group, index) {
@@ -64,7 +97,7 @@ impl<V: Vfs> Engine<V> {
                     self.forget_lost_entry(group, index);
                 }
                 Err(Error::Damaged { .. }) => {
-                    let found_by_read = lock(&self.shared.found_by_reads).remove(&(group, index));
+                    let found_by_read = lock(&self.found_by_reads).remove(&(group, index));
                     let found = self.record_corrupt(group, index)?.or(found_by_read);
                     metrics::counter!("seawall_scrub_damaged").increment(found.is_some().into());
                     done.lost.extend(found);
@@ -73,23 +106,35 @@ impl<V: Vfs> Engine<V> {
                 Err(Error::Compacted { .. } | Error::PastEnd { .. } | Error::UnknownGroup { .. }) => continue,
                 Err(e) => {
                     // Retry this entry in the next call.
-                    if let Some(scrub) = scrub.as_mut() {
-                        scrub.next = index;
-                    }
+                    pass.next = index;
                     return Err(e);
                 }
             }
             done.entries += 1;
         }
         metrics::counter!("seawall_scrubbed_bytes").increment(done.bytes);
-        Ok(done)
+        Ok((done, segment_bytes))
+    }
+
+    fn begin_pass(&self) -> Scrub {
+        let mut groups: Vec<_> = self.queue.read(|state| state.groups.iter().map(|(id, _)| *id).collect());
+        groups.sort_unstable_by(|a, b| b.cmp(a));
+        let catalog = self.segments.catalog();
+        let sealed = catalog.sealed.iter().rev().filter(|(id, _)| catalog.index.is_live(**id));
+        let segments = sealed.filter_map(|(id, reader)| Some((*id, reader.trailer?.cut.into()))).collect();
+        Scrub { segments, snapshots: groups.clone(), groups, next: Index(0), next_chunk: 0 }
     }
 
     /// Verifies chunks of the next snapshot until `done` has `max_bytes`. Returns `false` if no snapshot is left.
-    fn scrub_snapshot(&self, scrub: &mut Scrub, max_bytes: u64, done: &mut Scrubbed) -> Result<bool> {
+    fn scrub_snapshot(
+        self: &Arc<Self>,
+        scrub: &mut Scrub,
+        max_bytes: u64,
+        done: &mut Scrubbed,
+    ) -> Result<bool> {
         let Some(&group) = scrub.snapshots.last() else { return Ok(false) };
         let is_snapshot = |lost: &&Lost| matches!(lost, Lost::SnapshotPointer { .. });
-        let lost = || self.shared.queue.read(|state| state.losses.of(group).find(is_snapshot).cloned());
+        let lost = || self.queue.read(|state| state.losses.of(group).find(is_snapshot).cloned());
         let known = lost();
         // The reader records the corruption that it finds.
         let is_finished = self.snapshot_reader(group).and_then(|reader| {
@@ -116,16 +161,11 @@ impl<V: Vfs> Engine<V> {
     }
 
     /// The next entry to scrub, by group and index. Returns `None` after the last.
-    fn next_entry(&self, scrub: &mut Option<Scrub>) -> Option<(GroupId, Index)> {
-        let Scrub { groups, next, .. } = scrub.get_or_insert_with(|| {
-            let mut groups = self.groups();
-            groups.reverse();
-            Scrub { snapshots: groups.clone(), groups, next: Index(0), next_chunk: 0 }
-        });
+    fn next_entry(&self, Scrub { groups, next, .. }: &mut Scrub) -> Option<(GroupId, Index)> {
         while let Some(group) = groups.last().copied() {
             let bounds =
                 |state: &State| state.groups.get(group).map(|g| (g.state.first(), g.state.last.index));
-            if let Some((first, last)) = self.shared.queue.read(bounds)
+            if let Some((first, last)) = self.queue.read(bounds)
                 && first.max(*next) <= last
             {
                 let index = first.max(*next);
@@ -136,21 +176,5 @@ impl<V: Vfs> Engine<V> {
             *next = Index(0);
         }
         None
-    }
-
-    /// Blocks the group of an entry that a read found corrupt. Returns the loss unless it was known, or the entry is gone.
-    pub(super) fn record_corrupt(&self, group: GroupId, index: Index) -> Result<Option<Lost>> {
-        let Ok(term) = self.term(group, index) else { return Ok(None) };
-        self.shared.found_corrupt_entry(group, index, term)
-    }
-
-    /// Removes an entry that passed verification from the list of losses.
-    pub(super) fn forget_lost_entry(&self, group: GroupId, index: Index) {
-        self.shared.queue.update_losses(|losses, _, _| {
-            if losses.holds_entry(group, index) {
-                losses.remove_entry(group, index);
-                lock(&self.shared.found_by_reads).remove(&(group, index));
-            }
-        });
     }
 }

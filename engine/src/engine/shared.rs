@@ -38,6 +38,8 @@ pub(super) struct Shared<V: Vfs> {
     pub(super) suspect_chunks: Mutex<BTreeSet<Digest>>,
     /// Corrupt entries that a read has found and the next scrub has yet to report.
     pub(super) found_by_reads: Mutex<BTreeMap<(GroupId, Index), Lost>>,
+    /// Where the last scrub stopped. The lock is held for the duration of a scrub.
+    pub(super) scrubbed: Mutex<Option<super::scrub::Scrub>>,
     pub(super) process: Process,
     pub(super) store_lock: Arc<StoreLock<V>>,
     pub(super) compressor: Compressor,
@@ -68,6 +70,7 @@ impl<V: Vfs> Shared<V> {
             snapshots,
             suspect_chunks: Mutex::new(suspect_chunks),
             found_by_reads: Mutex::default(),
+            scrubbed: Mutex::default(),
             process: Process::this(),
             store_lock,
             compressor: Compressor::new(dictionary),

@@ -12,13 +12,14 @@ use crate::snapshot::DIR as SNAPSHOTS;
 use crate::snapshot::builder::SnapshotBuilder;
 use crate::snapshot::reader::SnapshotReader;
 use crate::snapshot::{SnapshotFault, SnapshotIo, SnapshotSpec, collect};
+use crate::submit::SubmittedGroup;
 use crate::submit::{Op, WriteBatch};
 use crate::sync::lock;
 use crate::types::{Digest, GroupId, Incarnation, LogId, Outcome, SnapshotOwner, SnapshotPointer};
 use crate::vfs::Vfs;
 
-use super::Engine;
 use super::throttle::Stopwatch;
+use super::{Engine, Shared};
 
 /// Streams a snapshot to disk, chunk by chunk, through [`io::Write`]. Created by [`Engine::snapshot_writer`].
 pub struct SnapshotWriter<'a, V: Vfs> {
@@ -127,6 +128,44 @@ pub(super) fn count_failure(error: &Error) {
     metrics::counter!("snapshot_install_failures", "reason" => reason).increment(1);
 }
 
+impl<V: Vfs> Shared<V> {
+    fn pointer(&self, group: GroupId) -> Result<(Option<SnapshotPointer>, Incarnation)> {
+        let of = |g: &SubmittedGroup| (g.state.snapshot.map(|(_, pointer)| pointer), g.state.incarnation);
+        self.queue.read(|state| state.groups.get(group).map(of)).ok_or(Error::UnknownGroup { group })
+    }
+
+    /// A reader that records the corruption that it finds.
+    pub(super) fn snapshot_reader(self: &Arc<Self>, group: GroupId) -> Result<SnapshotReader<V>> {
+        loop {
+            let digest = self.pointer(group)?.0.map(|pointer| pointer.digest).unwrap_or(Digest([0; 32]));
+            let shared = Arc::downgrade(self);
+            let observer = move |fault: &SnapshotFault| {
+                shared.upgrade().inspect(|shared| shared.found_corrupt_snapshot(group, digest, fault));
+            };
+            let opened = self.open_snapshot(group);
+            if self.pointer(group)?.0.is_some_and(|pointer| pointer.digest != digest) {
+                // It was replaced meanwhile, and its files may be gone.
+                continue;
+            }
+            if let Err(Error::Snapshot { fault }) = &opened {
+                observer(fault);
+            }
+            return Ok(opened?.observed_by(Box::new(observer)).on_threads(self.options.unpacking_threads()));
+        }
+    }
+
+    /// A reader that records no corruption.
+    pub(super) fn open_snapshot(&self, group: GroupId) -> Result<SnapshotReader<V>> {
+        let (pointer, incarnation) = self.pointer(group)?;
+        let pointer =
+            pointer.filter(|p| p.owner == SnapshotOwner::Owned).ok_or(Error::NoSnapshot { group })?;
+        let (vfs, identity) = (&self.segments.vfs, &self.segments.shape.identity);
+        let reader = SnapshotReader::open_pinned(vfs, identity, pointer.digest, &self.snapshots)?;
+        reader.check_incarnation(incarnation)?;
+        Ok(reader)
+    }
+}
+
 impl<V: Vfs> Engine<V> {
     /// Starts a snapshot of a group whose last included entry is `id`. It has no effect until it is published or installed,
     /// which fails with [`Error::StaleHandle`] if the group was removed and created again meanwhile.
@@ -161,35 +200,7 @@ impl<V: Vfs> Engine<V> {
     /// A reader of a group's owned snapshot. It keeps returning that snapshot, even if the snapshot is replaced or the
     /// group removed meanwhile. Corruption that it finds is added to [`Engine::lost`] and blocks the group.
     pub fn snapshot_reader(&self, group: GroupId) -> Result<SnapshotReader<V>> {
-        loop {
-            let digest = self.snapshot(group)?.map(|pointer| pointer.digest).unwrap_or(Digest([0; 32]));
-            let shared = Arc::downgrade(&self.shared);
-            let observer = move |fault: &SnapshotFault| {
-                shared.upgrade().inspect(|shared| shared.found_corrupt_snapshot(group, digest, fault));
-            };
-            let opened = self.open_snapshot(group);
-            if self.snapshot(group)?.is_some_and(|pointer| pointer.digest != digest) {
-                // It was replaced meanwhile, and its files may be gone.
-                continue;
-            }
-            if let Err(Error::Snapshot { fault }) = &opened {
-                observer(fault);
-            }
-            return Ok(opened?
-                .observed_by(Box::new(observer))
-                .on_threads(self.shared.options.unpacking_threads()));
-        }
-    }
-
-    /// A reader that records no corruption.
-    pub(super) fn open_snapshot(&self, group: GroupId) -> Result<SnapshotReader<V>> {
-        let status = self.group(group)?;
-        let pointer = status.snapshot.filter(|p| p.owner == SnapshotOwner::Owned);
-        let pointer = pointer.ok_or(Error::NoSnapshot { group })?;
-        let (vfs, known) = (&self.shared.segments.vfs, &self.shared.snapshots);
-        let reader = SnapshotReader::open_pinned(vfs, &self.shape.identity, pointer.digest, known)?;
-        reader.check_incarnation(status.incarnation)?;
-        Ok(reader)
+        self.shared.snapshot_reader(group)
     }
 
     /// Logs the pointer to a finished snapshot. The pointer takes over the caller's references to the files.
@@ -202,7 +213,7 @@ impl<V: Vfs> Engine<V> {
     ) -> Result<SnapshotPointer> {
         let pointed = self.write_pointer(group, id, digest, op);
         self.shared.background.note_snapshot_sizes();
-        self.try_recheck_snapshots();
+        self.shared.try_recheck_snapshots();
         pointed
     }
 

@@ -160,6 +160,17 @@ pub(super) fn finder<V: Vfs>(
     }
 }
 
+impl<V: Vfs> Shared<V> {
+    pub(super) fn source(&self, group: GroupId, index: Index) -> Result<EntrySource<V>> {
+        Ok(self.queue.read(|state| finder(self, state, group)(index))?.0)
+    }
+
+    /// Reads one entry, and records no corruption.
+    pub(super) fn entry_unrecorded(&self, group: GroupId, index: Index) -> Result<Entry> {
+        read_found(&self.compressor, || self.source(group, index))
+    }
+}
+
 fn nowhere(group: GroupId, index: Index) -> ! {
     panic!("entry {index} of group {group} is within the log's bounds but missing from the index")
 }

@@ -143,7 +143,7 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
         let is_new = incoming.put(&part, stored).map_err(|e| self.failed(e)).inspect_err(count_failure)?;
         metrics::counter!("seawall_transfer_received_bytes").increment(chunk.len() as u64);
         if lock(&self.engine.shared.suspect_chunks).contains(&part.hash) {
-            self.engine.try_recheck_snapshots();
+            self.engine.shared.try_recheck_snapshots();
         }
         Ok(is_new)
     }
@@ -154,7 +154,7 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
     /// [`Refusal::Incomplete`] if chunks are missing, or [`Refusal::NotOffered`] if this is not the latest offer.
     pub fn finish(&self, manifest: &[u8]) -> Result<Received<V>> {
         let received = self.examine(manifest).and_then(|(digest, _)| self.seal(digest));
-        received.inspect(|_| self.engine.try_recheck_snapshots()).inspect_err(count_failure)
+        received.inspect(|_| self.engine.shared.try_recheck_snapshots()).inspect_err(count_failure)
     }
 
     /// Atomically replaces the group's snapshot and membership and updates its log, like

@@ -1,13 +1,13 @@
 //! Divides a scanned segment into frames and gaps. Does no I/O.
 //!
-//! Recovery stops at a destroyed frame. Listing and verification continue after it, with the frames that the scan found
-//! beyond its end, for as long as the damage is below the durable watermark.
+//! A scan ends early if its state header is destroyed, or its frames are not chained. Listing and verification then continue
+//! with the frames that it found beyond its end, for as long as the damage is below the durable watermark.
 
 use std::ops::Range;
 
 use crate::frame::{Frame, FrameKind, HEADER_LEN};
 use crate::record::Item;
-use crate::recovery::scan::{Scan, TrailingFrame, start_of};
+use crate::recovery::scan::{Scan, TrailingFrame, identify, is_stand_in, start_of};
 use crate::types::Position;
 
 /// What is reported for a [`Part::Gap`].
@@ -20,7 +20,7 @@ pub(super) enum Part {
     Frame(Frame),
     /// Bytes that held acknowledged frames.
     Gap(Range<u64>),
-    /// The record headers of the last frame of a gap, from the copy in the next frame.
+    /// Record headers of a gap, from their copies in later frames.
     Destroyed { first: Position, offset: u32, items: Vec<Item> },
 }
 
@@ -28,14 +28,31 @@ pub(super) enum Part {
 /// the latest.
 pub(super) fn parts(scan: Scan, durable: Position, end: u64) -> Vec<Part> {
     let (mut next, mut offset, mut later) = (scan.position.next(), scan.offset, scan.later);
-    let mut parts: Vec<_> = scan.frames.into_iter().map(Part::Frame).collect();
+    let (mut parts, mut gaps) = (Vec::new(), scan.gaps.into_iter().peekable());
+    let gap_part = |bytes: Range<u32>| Part::Gap(bytes.start.into()..bytes.end.into());
+    for frame in scan.frames {
+        let Frame { header, .. } = frame;
+        parts.extend(
+            std::iter::from_fn(|| gaps.next_if(|gap| gap.positions.start <= header.first))
+                .map(|gap| gap_part(gap.bytes)),
+        );
+        if scan.corrected.binary_search(&header.offset).is_ok() {
+            parts.push(gap_part(header.offset..frame.payload_offset));
+        }
+        parts.push(match is_stand_in(&frame) {
+            true => Part::Destroyed { first: header.first, offset: header.offset, items: frame.items },
+            false => Part::Frame(frame),
+        });
+    }
+    parts.extend(gaps.map(|gap| gap_part(gap.bytes)));
     if next > durable {
         return parts;
     }
     later.retain(|frame| frame.header.kind != FrameKind::Checkpoint && !frame.items.is_empty());
     // Of a frame's two copies, an intact one comes first.
     later.sort_by_key(|frame| (frame.header.first, !frame.whole));
-    for TrailingFrame { header, whole, items, echo } in later {
+    for frame in later {
+        let TrailingFrame { header, whole, .. } = frame;
         if header.first < next || start_of(&header) < offset {
             continue;
         }
@@ -44,19 +61,19 @@ pub(super) fn parts(scan: Scan, durable: Position, end: u64) -> Vec<Part> {
         }
         if header.first > next {
             parts.push(Part::Gap(offset.into()..start_of(&header).into()));
-            let repeated: u64 = echo.iter().map(|item| u64::from(item.count)).sum();
             // A record takes at least one byte, which bounds what a forged count can list.
-            if repeated <= (header.first.0 - next.0).min((start_of(&header) - offset).into()) {
-                parts.push(Part::Destroyed {
-                    first: Position(header.first.0 - repeated),
+            if header.first.0 - next.0 <= (start_of(&header) - offset).into() {
+                let found = identify(&(next..header.first), std::slice::from_ref(&frame), None);
+                parts.extend(found.into_iter().map(|(first, item)| Part::Destroyed {
+                    first,
                     offset,
-                    items: echo,
-                });
+                    items: vec![item.clone()],
+                }));
             }
         }
         (next, offset) = (header.last().next(), start_of(&header) + header.span());
         let payload_offset = header.offset + HEADER_LEN as u32 + header.directory_len + header.echo_len;
-        parts.push(Part::Frame(Frame { header, items, echo: Vec::new(), payload_offset }));
+        parts.push(Part::Frame(Frame { header, items: frame.items, echo: Vec::new(), payload_offset }));
     }
     if next <= durable {
         parts.push(Part::Gap(offset.into()..end.max(offset.into())));

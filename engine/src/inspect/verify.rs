@@ -19,7 +19,7 @@ use crate::frame::Frame;
 use crate::record::Name;
 use crate::recovery::facts::{SegmentFact, StoreScan, gather};
 use crate::recovery::scan::{holds, places};
-use crate::recovery::{self, Verdict, owned};
+use crate::recovery::{self, Repairable, Verdict, owned};
 use crate::segment::{EntryRef, Header, file_name};
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::snapshot::reader::{SnapshotReader, SnapshotVerifier};
@@ -163,7 +163,12 @@ impl<V: Vfs> SegmentVerifier<'_, V> {
             found.extend(self.verdict.is_none().then(|| (0..fact.len, NO_DATA.into())));
             return Ok(found);
         };
-        for (range, part) in recovery::repairable_ranges(facts, at, newest, &scan) {
+        // Destroyed headers are reported below, as gaps.
+        let is_gap = |part: &Repairable| matches!(part, Repairable::FlippedBit | Repairable::RecordHeaders);
+        for (range, part) in recovery::repairable_ranges(facts, at, newest, &scan)
+            .into_iter()
+            .filter(|(_, part)| !is_gap(part))
+        {
             found.push((range, format!("damaged, but repairable: {}", part.what())));
         }
         let next = facts.segments.get(at + 1).filter(|_| at < newest).and_then(SegmentFact::known_header);

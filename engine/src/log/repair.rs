@@ -52,9 +52,18 @@ impl Patch<'_> {
     }
 }
 
+/// What a peer's copy of an entry is needed for.
+pub(crate) enum Need<'a> {
+    /// The stored entry is intact.
+    Nothing,
+    Patch(Patch<'a>),
+    /// The entry's place is unknown, or the copy does not fit there. The copy's bytes have not been verified.
+    Rebuild,
+}
+
 /// The entry tables that have been verified, so that a repair reads each one once.
 #[derive(Default)]
-pub(crate) struct Tables(BTreeMap<SegmentId, Vec<EntryRef>>);
+pub(crate) struct Tables(BTreeMap<SegmentId, Option<Vec<EntryRef>>>);
 
 impl<V: Vfs> Segments<V> {
     /// Keeps merges and other repairs from replacing a sealed segment.
@@ -62,7 +71,7 @@ impl<V: Vfs> Segments<V> {
         alone(&self.replace_lock)
     }
 
-    /// Checks a peer's copy against the entry at `location`. `None` if the stored entry is intact.
+    /// Checks a peer's copy against the entry at `location`.
     pub(crate) fn examine<'a>(
         &self,
         reader: &SegmentReader<V>,
@@ -70,21 +79,28 @@ impl<V: Vfs> Segments<V> {
         entry: &'a Entry,
         codec: Option<&Codec>,
         tables: &mut Tables,
-    ) -> Result<Option<Patch<'a>>> {
+    ) -> Result<Need<'a>> {
         let name = *location.name();
         let mismatch = |why| Error::RepairMismatch { group: name.group, offered: entry.id, why };
-        if (name.id, name.leader, name.kind) != (entry.id, entry.leader, Kind::of_entry(entry.kind)) {
-            return Err(mismatch("an entry of another term, leader or kind is at this index"));
+        const ANOTHER: &str = "an entry of another term, leader or kind is at this index";
+        if (name.id, name.leader) != (entry.id, entry.leader) {
+            return Err(mismatch(ANOTHER));
         }
+        // The kind of an entry that was identified from its neighbours is a guess.
+        let check_kind =
+            || (name.kind == Kind::of_entry(entry.kind)).then_some(()).ok_or_else(|| mismatch(ANOTHER));
         let decode =
             |stored: Entry| codec.map_or(Some(stored.data.clone()), |codec| codec.decode(stored.data));
         match reader.read(location).map(decode) {
-            Ok(Some(present)) if present == entry.data => return Ok(None),
-            Ok(Some(_)) => return Err(Error::Conflict { group: name.group, id: entry.id }),
+            Ok(Some(present)) if present == entry.data => return check_kind().map(|()| Need::Nothing),
+            Ok(Some(_)) => return check_kind().and(Err(Error::Conflict { group: name.group, id: entry.id })),
             Ok(None) | Err(Error::Damaged { .. }) => {}
             Err(e) => return Err(e),
         }
-        let at = self.place(reader, location, tables)?;
+        let Some(at) = self.place(reader, location, tables)?.filter(|at| at.len > 0) else {
+            return Ok(Need::Rebuild);
+        };
+        check_kind()?;
         // An envelope has the checksum of the original bytes.
         let holds = reader.cached.checksums().verify(&name, reader.salt, &entry.data, at.crc)
             || V::planted(Bug::RepairUnchecked);
@@ -93,26 +109,33 @@ impl<V: Vfs> Segments<V> {
                 entry.data.iter().copied().take(at.len as usize).collect()
             }
             Some(codec) if holds && at.len as usize != entry.data.len() => {
-                let stored = codec.encode_to_len(&entry.data, at.len as usize);
-                stored.ok_or_else(|| mismatch("these bytes do not compress to the stored length"))?
+                let Some(stored) = codec.encode_to_len(&entry.data, at.len as usize) else {
+                    return Ok(Need::Rebuild);
+                };
+                stored
             }
             _ => entry.data.clone(),
         };
         if at.len as usize != stored.len() || !holds {
             return Err(mismatch("these are not the bytes that were acknowledged"));
         }
-        Ok(Some(Patch { group: name.group, entry, stored, at }))
+        Ok(Need::Patch(Patch { group: name.group, entry, stored, at }))
     }
 
     /// Where the bytes of an entry are. The whole table is verified first: a corrupt row may point at another entry, which
-    /// the repair would overwrite.
-    fn place(&self, reader: &SegmentReader<V>, location: &Location, tables: &mut Tables) -> Result<EntryRef> {
+    /// the repair would overwrite. `None` if the table is corrupt.
+    fn place(
+        &self,
+        reader: &SegmentReader<V>,
+        location: &Location,
+        tables: &mut Tables,
+    ) -> Result<Option<EntryRef>> {
         let (Some(trailer), Location::Sealed(_, _, n)) = (&reader.trailer, location) else {
-            return Ok(reader.place(location)?.1);
+            return Ok(Some(reader.place(location)?.1));
         };
         let Trailer { store, segment, epoch, .. } = *trailer;
         if let Some(table) = tables.0.get(&segment) {
-            return Ok(table[*n as usize]);
+            return Ok(table.as_ref().map(|table| table[*n as usize]));
         }
         let place = Place { store, segment, epoch, unit: self.shape.unit };
         let ([part, ..], file, mut misread) = (trailer.parts(), reader.file()?, Vec::new());
@@ -121,11 +144,7 @@ impl<V: Vfs> Segments<V> {
         });
         let table = table.map_err(Error::io("read", &reader.path))?;
         tell_misread(&reader.path, &misread);
-        if let Some(table) = table {
-            return Ok(tables.0.entry(segment).or_insert(table)[*n as usize]);
-        }
-        let what = "the entry table is corrupt: the next open rebuilds it";
-        Err(Error::Damaged { file: reader.path.clone(), offset: u64::from(trailer.footer), what })
+        Ok(tables.0.entry(segment).or_insert(table).as_ref().map(|table| table[*n as usize]))
     }
 
     /// Repairs entries of one sealed segment, given in the order of their offsets. Durable on return. `false` if a

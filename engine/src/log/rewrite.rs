@@ -25,11 +25,13 @@ use crate::vfs::Vfs;
 
 mod choose;
 mod live_bytes;
+mod rebuild;
 mod sources;
 mod write;
 
 use choose::{Choice, RewriteCandidate, choose};
 use live_bytes::LiveSize;
+pub(crate) use rebuild::{RebuildPlanner, Substitute, Substitutes};
 use sources::DropRate;
 
 /// The caller's clock and throttle for a rewrite. An error aborts the rewrite.

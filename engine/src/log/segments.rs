@@ -10,6 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use seawall_format::envelope::DictionaryTag;
+use seawall_format::history::History;
 
 use super::file_cache::FileCache;
 use super::pins::{Pins, tell_missed};
@@ -64,6 +65,8 @@ pub(crate) struct Catalog<V: Vfs> {
     /// Snapshots whose files await deletion, each with the position of the record that replaced or removed it.
     pub retired: Vec<(Position, Digest)>,
     pub pins: Pins,
+    /// A copy of the active segment's newest record headers, for the high-water file.
+    pub history: History,
 }
 
 impl<V: Vfs> Catalog<V> {
@@ -258,6 +261,7 @@ impl<V: Vfs> Segments<V> {
             dropped: Position(0),
             retired: Vec::new(),
             pins: Pins::default(),
+            history: History::default(),
         };
         let (vfs, catalog) = (cache.vfs.clone(), Mutex::new(catalog));
         let (headroom, spares_lock, rewrite_lock, replace_lock, opening) = Default::default();

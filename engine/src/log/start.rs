@@ -68,6 +68,7 @@ pub(crate) fn start_segment<V: Vfs>(
         offset,
         chain: first.header.chain_after(),
         echo: Vec::new(),
+        history: Default::default(),
         reader: Arc::new(SegmentReader::new(cache.pin(path, file.clone()), place.salt(), None)),
         file,
         space: Space::new(header.size, header.unit, u64::MAX),

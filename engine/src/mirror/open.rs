@@ -41,6 +41,8 @@ pub(crate) struct OpenMirror<V: Vfs> {
 
 /// One member, as an unmirrored open would find it.
 struct InspectedMember {
+    /// Whether recovery has to continue past destroyed frames.
+    has_gaps: bool,
     shape: Shape,
     reach: Option<Freshness>,
     /// Its files, and its usable spares.
@@ -175,7 +177,10 @@ impl<'a> Chooser<'a> {
                 looks[side] = inspect_member(side);
                 // Filling gaps was not enough. Both ran the same calls, so the other may have the missing
                 // tail.
-                if self.named.is_none() && looks[side].as_ref().is_some_and(|look| reach(look).is_err()) {
+                let lacks_frames = |look: &Result<InspectedMember>| {
+                    reach(look).is_err() || look.as_ref().is_ok_and(|look| look.has_gaps)
+                };
+                if self.named.is_none() && looks[side].as_ref().is_some_and(lacks_frames) {
                     heal(side, &shape, true)?;
                     looks[side] = inspect_member(side);
                 }
@@ -269,10 +274,13 @@ fn scan_locked<V: Vfs>(
     let size = verdict.state_size_bound();
     let limit = Space::of(&shape, shape.longest(), u64::from(options.max_batch_bytes)).state();
     let fits = if size > limit { Err(Error::StateFull { size, limit }) } else { Ok(()) };
-    let accepted = recovery::accept(verdict, &facts, snapshots, options).and(fits);
+    let accepted =
+        recovery::accept(verdict, &facts, snapshots, (options, Default::default()), V::planted).and(fits);
     let mut files = tree(vfs).map_err(Error::io("list", "."))?.files;
     files.retain(|path| !is_set_aside(path));
-    Ok(InspectedMember { shape, reach, files: (files, facts.spares), accepted })
+    let has_gaps =
+        facts.segments.iter().filter_map(|fact| fact.scan.as_ref()).any(|scan| !scan.gaps.is_empty());
+    Ok(InspectedMember { shape, reach, has_gaps, files: (files, facts.spares), accepted })
 }
 
 /// Whether an error on one member fails the whole open, because it is not damage that the other can cover.

@@ -67,6 +67,8 @@ pub(crate) struct Recovered<V: Vfs> {
     pub report: RecoveryReport,
     /// Losses that block a single group.
     pub blocking: Vec<Lost>,
+    /// The old segments in which corruption was seen.
+    pub damaged: Vec<SegmentId>,
     /// The reference counts of the remaining snapshot files.
     pub usage: ChunkUse,
 }
@@ -79,7 +81,15 @@ pub(crate) fn apply<V: Vfs>(
     plan: Plan,
     options: &Options,
 ) -> Result<Recovered<V>> {
-    let Plan { mut verdict, blocking } = plan;
+    let Plan { mut verdict, blocking, begins_catch_up } = plan;
+    let damaged = std::mem::take(&mut verdict.damaged);
+    if begins_catch_up {
+        // No record is copied, so the entries above the watermark stay where they are.
+        let path = file_name(look.facts.segments[verdict.newest].id);
+        vfs.open(&path, Access::ReadWrite)
+            .and_then(|file| file.sync_data())
+            .map_err(Error::io("sync", &path))?;
+    }
     let shape = &identified.shape;
     // Upgrading the identity file would overwrite its corrupt copy, so quarantine the file first.
     let is_upgraded = identified.checksums() != Checksums::Current;
@@ -128,7 +138,7 @@ pub(crate) fn apply<V: Vfs>(
     }
     // No snapshot is left to delete: `collect::sweep` removed those that the records copied by recovery made obsolete.
     log.segments.catalog().retired.clear();
-    Ok(Recovered { log, report, blocking, usage })
+    Ok(Recovered { log, report, blocking, damaged, usage })
 }
 
 /// Maps `NoSpace` to `None`, for a step that the open can skip.
@@ -269,12 +279,16 @@ fn replace<V: Vfs>(
     failpoint!(RecycledBeforeCarry, adopt(log, look, &Resealed::new(), 0..=*newest, *watermark));
     failpoint!(RecycledBeforeCarry, log.segments.recycle(log.position)?);
     failpoint!(CutNotSynced skips log.active.sync()?);
+    // The new segment now holds the state durably, so the old ones may change. If the high-water file identifies entries
+    // of one of them, that segment's footer must list them before the file moves on.
+    let needs_high_water = facts.segments.iter().any(|fact| fact.recent.is_some());
+    let early =
+        (needs_high_water && !V::planted(Bug::TailHeadersOverwritten)).then(reseal_all).transpose()?;
     log.raise_high_water()?;
-    // The new segment now holds the state durably, so the old ones may change.
     let min_segment_len = log.segments.catalog().lengths.min_segment_len;
     remove_sparse(vfs, facts, min_segment_len)?;
     log.segments.catalog().note_emptied(*watermark);
-    let resealed = reseal_all()?;
+    let resealed = early.map_or_else(reseal_all, Ok)?;
     for (at, _) in resealed.iter().filter(|(_, footer)| matches!(footer, NewFooter::Postponed(_))) {
         postpone(&file_name(facts.segments[*at].id), report);
     }
@@ -366,6 +380,9 @@ fn audit_and_quarantine<V: Vfs>(
         let event = Event::new(Act::Cut, file_name(fact.id), u64::from(ending.cut)..fact.len);
         audit_log.note(Event { position: report.position, ..event })?;
     }
+    for old in unsealed {
+        audit_gaps(vfs, audit_log, look, old, report)?;
+    }
     for repair in report.repaired.clone() {
         let segment = unsealed.iter().find(|old| file_name(segments[old.at].id) == repair.file);
         let bytes = match segment {
@@ -378,6 +395,33 @@ fn audit_and_quarantine<V: Vfs>(
             keep_copy(vfs, &repair.file, &*file, bytes.clone(), report)?;
         }
         audit_log.note(Event::new(Act::Mended, format!("{}: {}", repair.file, repair.what), bytes))?;
+    }
+    Ok(())
+}
+
+/// Quarantines the gaps of a segment, and records those that lost more than entries. Records after such a gap may be
+/// discarded, so they are kept too.
+fn audit_gaps<V: Vfs>(
+    vfs: &V,
+    audit_log: &AuditLog<V>,
+    look: &StoreScan<V>,
+    old: &Unsealed,
+    report: &mut RecoveryReport,
+) -> Result<()> {
+    let fact = &look.facts.segments[old.at];
+    let Some((scan, first)) = fact.scan.as_ref().and_then(|scan| Some((scan, scan.gaps.first()?))) else {
+        return Ok(());
+    };
+    let is_cut = report.lost.iter().any(|lost| matches!(lost, Lost::Unnamed { .. } | Lost::Vote { .. }));
+    let end = if is_cut { scan.offset } else { scan.gaps.last().unwrap_or(first).bytes.end };
+    let (path, bytes) = (file_name(fact.id), first.bytes.start.into()..end.into());
+    if is_cut || first.unidentified.is_empty() {
+        keep_copy(vfs, &path, &*look.file(old.at)?, bytes.clone(), report)?;
+    }
+    if is_cut {
+        let event =
+            Event::new(Act::Cut, format!("{path}: records are lost, and their groups must catch up"), bytes);
+        audit_log.note(Event { position: Position(first.positions.start.0 - 1), ..event })?;
     }
     Ok(())
 }

@@ -5,7 +5,7 @@
 use super::facts::{Facts, SegmentFact};
 use super::lost;
 use super::repairs::{self, Repairable};
-use super::scan::{Scan, items, replay, start_of};
+use super::scan::{Scan, Stopped, items, replay, start_of};
 use super::verdict::{Unsealed, Verdict, entries_above};
 use crate::audit_log;
 use crate::control::Groups;
@@ -121,6 +121,7 @@ pub(crate) fn decide(facts: &Facts, shape: &Shape, injected: impl Injected) -> R
         unsealed: Vec::new(),
         corrupt_payloads: Vec::new(),
         unfinished,
+        damaged: Vec::new(),
         report,
     };
     older_segments(facts, &mut verdict, injected);
@@ -140,6 +141,13 @@ pub(crate) fn decide(facts: &Facts, shape: &Shape, injected: impl Injected) -> R
         verdict.report.lost.extend(stale);
     }
     verdict.report.repaired.extend(repairs::repairs(facts, verdict.newest));
+    let is_damaged = |fact: &&SegmentFact| {
+        let name = file_name(fact.id);
+        verdict.corrupt_payloads.iter().any(|corrupt| corrupt.segment == fact.id)
+            || fact.scan.as_ref().is_some_and(|scan| !scan.hollow.is_empty() || !scan.gaps.is_empty())
+            || verdict.report.repaired.iter().any(|repair| repair.file == name)
+    };
+    verdict.damaged = facts.segments.iter().filter(is_damaged).map(|fact| fact.id).collect();
     lost::keep_live(&mut verdict);
     assert!(verdict.watermark <= verdict.report.position, "a log ends at its watermark or above");
     Ok(verdict)
@@ -194,7 +202,7 @@ fn older_segments(facts: &Facts, verdict: &mut Verdict, injected: impl Injected)
         let (offset, chain, taken) = take_frames(scan, cut, &mut verdict.index);
         let (entries, runs) = verdict.index.tables();
         verdict.index.seal(fact.id, &runs);
-        let lost = lost::of_frames(fact.id, scan, taken, verdict, injected);
+        let lost = lost::of_frames(fact.id, scan, (taken, &entries), verdict, injected);
         // If the segments in between are gone, the cut may lie beyond this segment's records.
         let follows = successor.is_some_and(|h| h.previous == fact.id && !h.is_merged());
         let position = if follows { cut } else { cut.min(scan.position) };
@@ -215,7 +223,7 @@ fn take_frames(scan: &Scan, cut: Position, index: &mut Index) -> (u32, u64, usiz
             chain = frame.header.chain;
             break;
         }
-        take_entries(frame, index);
+        take_entries(frame, &scan.stopped, index);
         taken += 1;
     }
     assert!(offset.is_multiple_of(scan.header.unit), "frames fill whole alignment units");
@@ -223,9 +231,10 @@ fn take_frames(scan: &Scan, cut: Position, index: &mut Index) -> (u32, u64, usiz
 }
 
 /// Adds a frame's entries to the index, and applies its truncations.
-pub(super) fn take_entries(frame: &Frame, index: &mut Index) {
+pub(super) fn take_entries(frame: &Frame, stopped: &Stopped, index: &mut Index) {
     for (Item { name, sizes, .. }, begin) in items(frame) {
         match name.kind {
+            _ if stopped.ignores(name, frame.header.first) => {}
             Kind::Command | Kind::Membership => index.push(name, EntryRef::following(sizes, begin)),
             Kind::Truncate => index.truncate(name.group, name.id.index),
             _ => {}
@@ -251,33 +260,37 @@ fn newest_segment(facts: &Facts, verdict: &mut Verdict, injected: impl Injected)
     let scan = fact.scan.as_ref().expect("an unsealed candidate was scanned");
     let checkpoint = scan.checkpoint.as_ref().expect("a complete segment has a state header");
     verdict.watermark = scan.mark();
+    verdict.report.lost.extend(lost::of_gaps(scan, injected));
     if verdict.watermark > scan.position && !injected(Bug::RotTakenForTorn) {
-        verdict.report.lost.extend(lost::between(scan, verdict.watermark));
+        verdict.report.lost.push(Lost::Unnamed { from: scan.position.next(), to: verdict.watermark });
     }
     // Acknowledged frames may be in that sector, unless it belongs to the footer.
     let is_footer = (fact.len < scan.header.size && scan.known_durable == scan.position)
         || u64::from(scan.offset + scan.header.unit) >= fact.len
         || fact.bad_footer.is_some_and(|trailer| trailer.position == scan.position);
-    if scan.ends_in_bad_sector && !is_footer && verdict.report.lost.is_empty() {
+    if scan.ends_in_bad_sector && !is_footer && verdict.watermark <= scan.position {
         let from = scan.position.next();
         verdict.report.lost.push(Lost::Unnamed { from, to: scan.observed().max(from) });
     }
     verdict.watermark = verdict.watermark.min(scan.position);
-    if injected(Bug::CacheExposed) || injected(Bug::SyncedNotRewritten) {
+    // After such a loss, an open either fails or changes the state, so it cannot copy records on top of that state.
+    let has_loss = !verdict.report.lost.is_empty();
+    if has_loss || injected(Bug::CacheExposed) || injected(Bug::SyncedNotRewritten) {
         verdict.watermark = scan.position;
     }
     let (offset, chain, taken) = take_frames(scan, verdict.watermark, &mut verdict.index);
     verdict.chain = chain;
     let (below, above) = scan.frames.split_at(taken);
     // Frames become durable as a whole, so round a watermark inside a frame up to the frame's end.
-    verdict.watermark = below.last().map_or(verdict.watermark, |frame| frame.header.last());
+    verdict.watermark =
+        below.last().map_or(verdict.watermark, |frame| frame.header.last().max(verdict.watermark));
     assert!(scan.header.cut <= verdict.watermark, "a segment's watermark is not below its cut");
     assert!(verdict.watermark <= scan.position, "the watermark is within the scanned frames");
     verdict.groups = checkpoint.groups.clone();
     let mut controls = &scan.controls[..];
-    let unsound = replay(below, &mut controls, &mut verdict.groups);
+    let unsound = replay(below, &mut controls, &mut verdict.groups, &scan.stopped);
     verdict.after = verdict.groups.clone();
-    let unsound = unsound.or(replay(above, &mut controls, &mut verdict.after));
+    let unsound = unsound.or(replay(above, &mut controls, &mut verdict.after, &scan.stopped));
     assert!(controls.is_empty(), "each control record is replayed once");
     verdict.report.lost.extend(unsound.map(|(position, group)| Lost::Unsound { position, group }));
     verdict.above = above.to_vec();
@@ -285,7 +298,7 @@ fn newest_segment(facts: &Facts, verdict: &mut Verdict, injected: impl Injected)
     verdict.index.settle(&verdict.groups);
     let (entries, runs) = verdict.index.tables();
     verdict.index.seal(fact.id, &runs);
-    let lost = lost::of_frames(fact.id, scan, taken, verdict, injected);
+    let lost = lost::of_frames(fact.id, scan, (taken, &entries), verdict, injected);
     let (next, position) = (SegmentId(0), verdict.watermark);
     let ending = Ending { seal: Seal::Recovered, next, position, chain, cut: offset, lost };
     assert!(verdict.unsealed.last().is_none_or(|old| old.at < verdict.newest), "the newest comes last");

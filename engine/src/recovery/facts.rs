@@ -25,7 +25,7 @@ use crate::identity;
 use crate::log::file_cache::{CachedFile, FileCache};
 use crate::log::repair;
 use crate::quarantine;
-use crate::record::Name;
+use crate::record::{Item, Name};
 use crate::report::Misread;
 use crate::segment::{
     EntryRef, Header, HeaderFact, Run, Trailer, TrailerBytes, file_name, is_spare, parse_name,
@@ -81,6 +81,8 @@ pub struct SegmentFact {
     pub misread: Vec<u64>,
     /// The payload checksums that it may contain.
     pub checksums: Checksums,
+    /// The record headers in the high-water file, and the last one's position. Read only to identify a gap.
+    pub recent: Option<(Position, Vec<Item>)>,
 }
 
 impl SegmentFact {
@@ -161,7 +163,7 @@ impl SegmentFact {
 
     /// Like [`SegmentFact::walk_to`], with a visitor of the entries.
     pub(crate) fn visit<'a, V: Vfs>(
-        &self,
+        &'a self,
         file: &'a V::File,
         shape: &Shape,
         durable: Position,
@@ -171,7 +173,7 @@ impl SegmentFact {
         let template = Header { segment: self.id, size, ..Header::first(shape) };
         let mut window =
             Window::up_to(file, self.most(shape)).map_err(Error::io("read", file_name(self.id)))?;
-        window.visitor = visitor;
+        (window.visitor, window.recent) = (visitor, self.recent.as_ref());
         match scan::<V>(
             &mut window.accepting(self.checksums),
             &self.header,
@@ -262,16 +264,25 @@ impl<V: Vfs> StoreScan<V> {
         for at in 1..self.files.len() {
             let (fact, next) = (&self.facts.segments[at - 1], self.facts.segments[at].header);
             let (Some(scan), HeaderFact::Ours(next)) = (&fact.scan, next) else { continue };
-            if next.previous == fact.id
-                && !next.is_merged()
-                && scan.broken.is_some()
-                && scan.position < next.cut
-            {
+            if next.previous == fact.id && !next.is_merged() && scan.position < next.cut {
                 let (file, fact) = (self.file(at - 1)?, &mut self.facts.segments[at - 1]);
                 fact.known_durable = fact.known_durable.max(next.cut);
                 fact.scan = fact.walk::<V>(&file, shape)?;
             }
         }
+        Ok(())
+    }
+
+    /// Rescans the segment that the high-water file refers to with the record headers in that file, if a gap needs them.
+    fn identify_tail(&mut self, vfs: &V, shape: &Shape) -> Result<()> {
+        let Some(high) = self.facts.high else { return Ok(()) };
+        let has_unidentified = |scan: &Scan| scan.gaps.iter().any(|gap| !gap.unidentified.is_empty());
+        let is_needy =
+            |fact: &SegmentFact| fact.id == high.segment && fact.scan.as_ref().is_some_and(has_unidentified);
+        let Some(at) = self.facts.segments.iter().position(is_needy) else { return Ok(()) };
+        let (file, fact) = (self.file(at)?, &mut self.facts.segments[at]);
+        fact.recent = highwater::recent_headers(vfs, &shape.identity.store, &high)?;
+        fact.scan = fact.walk::<V>(&file, shape)?;
         Ok(())
     }
 
@@ -390,6 +401,7 @@ pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape, checksums: Checksums) -> Re
     let mut look = StoreScan { cache, files, facts };
     look.walk_to_cuts(shape)?;
     look.read_states(shape)?;
+    look.identify_tail(vfs, shape)?;
     Ok(look)
 }
 
@@ -476,6 +488,7 @@ pub(crate) fn scan_with<V: Vfs>(
         scan: None,
         misread,
         checksums,
+        recent: None,
     };
     if let HeaderFact::Ours(header) = header
         && !fact.is_overlong(shape)

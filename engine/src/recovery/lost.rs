@@ -7,13 +7,13 @@
 use std::collections::BTreeMap;
 
 use super::facts::SegmentFact;
-use super::scan::{Scan, TrailingFrame};
+use super::scan::{Scan, is_stand_in, places};
 use super::verdict::{CorruptPayload, Verdict, entries_above};
 use crate::failpoints::{Bug, Injected};
 use crate::index::Location;
-use crate::record::{Item, Kind};
+use crate::record::{Kind, Name};
 use crate::report::{Lost, Repair};
-use crate::segment::file_name;
+use crate::segment::{EntryRef, file_name};
 use crate::types::{Position, SegmentId};
 
 /// The corrupt entries of a sealed segment.
@@ -22,26 +22,31 @@ pub(super) fn of_table(fact: &SegmentFact) -> impl Iterator<Item = CorruptPayloa
 }
 
 /// Adds to the verdict the corrupt entries of the first `taken` frames that are still indexed. Returns how
-/// many.
+/// many. `entries` is the entry table of those frames.
 pub(super) fn of_frames(
     segment: SegmentId,
     scan: &Scan,
-    taken: usize,
+    (taken, entries): (usize, &[EntryRef]),
     verdict: &mut Verdict,
     injected: impl Injected,
 ) -> u32 {
     let before = verdict.corrupt_payloads.len();
-    for hollow in scan.hollow.iter().filter(|hollow| hollow.frame < taken) {
-        let index = &verdict.index;
-        let owned = hollow.corrupt_payloads.iter().map(|(name, _)| *name).filter(|name| {
-            let there = index.locate(name.group, name.id.index);
-            matches!(there, Some(Location::Sealed(n, s, _)) if n == *name && s == segment)
-        });
-        verdict.corrupt_payloads.extend(owned.map(|name| CorruptPayload { segment, name }));
-        if hollow.corrupt_payloads.is_empty() {
-            let what = "a batch's padding, which holds nothing";
-            verdict.report.repaired.push(Repair { file: file_name(segment), what });
+    let hollow = scan.hollow.iter().filter(|hollow| hollow.frame < taken);
+    let stand_ins = scan.frames[..taken].iter().filter(|frame| is_stand_in(frame)).flat_map(places);
+    let corrupt = hollow.clone().flat_map(|hollow| hollow.corrupt_payloads.iter().copied()).chain(stand_ins);
+    // An entry that was truncated may have been written again under the same name.
+    let is_indexed = |(name, at): &(Name, EntryRef)| match verdict.index.locate(name.group, name.id.index) {
+        Some(Location::Sealed(found, of, row)) => {
+            found == *name && of == segment && entries[row as usize] == *at
         }
+        _ => false,
+    };
+    let indexed: Vec<_> =
+        corrupt.filter(is_indexed).map(|(name, _)| CorruptPayload { segment, name }).collect();
+    verdict.corrupt_payloads.extend(indexed);
+    for _ in hollow.filter(|hollow| hollow.corrupt_payloads.is_empty()) {
+        let what = "a batch's padding, which holds nothing";
+        verdict.report.repaired.push(Repair { file: file_name(segment), what });
     }
     if injected(Bug::RotForgotten) {
         return 0;
@@ -68,7 +73,9 @@ pub(super) fn keep_live(verdict: &mut Verdict) {
 /// Coalesces corrupt entries into ranges of one group and term, which a peer can repair.
 pub(super) fn repairable(corrupt_payloads: &[CorruptPayload]) -> Vec<Lost> {
     let mut lost: Vec<Lost> = Vec::new();
-    for name in corrupt_payloads.iter().map(|r| &r.name) {
+    let mut names: Vec<_> = corrupt_payloads.iter().map(|corrupt| &corrupt.name).collect();
+    names.sort_by_key(|name| (name.group, name.id.index));
+    for name in names {
         match lost.last_mut() {
             Some(Lost::Entries { group, to, term, .. })
                 if *group == name.group && to.next() == name.id.index && *term == Some(name.id.term) =>
@@ -86,58 +93,42 @@ pub(super) fn repairable(corrupt_payloads: &[CorruptPayload]) -> Vec<Lost> {
     lost
 }
 
-/// Lists the acknowledged records between the end of the scan and the watermark. Their names come from any
-/// record index that survives, including the copy that the following frame repeats.
-pub(super) fn between(scan: &Scan, watermark: Position) -> Vec<Lost> {
-    assert!(scan.position < watermark, "the scan ended below the watermark");
-    let mut named: BTreeMap<Position, Vec<Item>> = BTreeMap::new();
-    if let Some(broken) = &scan.broken {
-        named.insert(scan.position.next(), broken.items.clone());
+/// The records of the newest segment's gaps that the state depends on, and that no stand-in replaces.
+pub(super) fn of_gaps(scan: &Scan, injected: impl Injected) -> Vec<Lost> {
+    if scan.has_all_records() {
+        return Vec::new();
     }
-    for TrailingFrame { header, items, echo, .. } in &scan.later {
-        named.entry(header.first).or_insert_with(|| items.clone());
-        let before: u64 = echo.iter().map(|i| u64::from(i.count)).sum();
-        if let Some(first) = header.first.0.checked_sub(before) {
-            let slot = named.entry(Position(first)).or_default();
-            if slot.is_empty() {
-                slot.clone_from(echo);
-            }
-        }
+    // For each group, the position of its last frame with a record of each kind, other than an application record.
+    let mut last = BTreeMap::new();
+    for frame in &scan.frames {
+        let names = frame.items.iter().map(|item| &item.name).filter(|name| !name.is_application());
+        last.extend(names.map(|name| ((name.group, name.kind), frame.header.first)));
     }
     let mut lost = Vec::new();
-    let mut next = scan.position.next();
-    for (first, items) in named.into_iter().filter(|(_, items)| !items.is_empty()) {
-        if first < next || first > watermark {
-            continue;
+    for gap in &scan.gaps {
+        let unidentified = gap.unidentified.iter().filter(|_| !injected(Bug::UnidentifiedGapIgnored));
+        lost.extend(
+            unidentified.map(|range| Lost::Unnamed { from: range.start, to: Position(range.end.0 - 1) }),
+        );
+        for (position, name) in &gap.without_payload {
+            let (group, index) = (name.group, name.id.index);
+            let (loss, replaced_by): (_, &[Kind]) = match name.kind {
+                Kind::Vote if name.is_application() => (Lost::GroupEvent { group }, &[Kind::RemoveGroup]),
+                Kind::Vote if injected(Bug::VoteInGapIgnored) => continue,
+                Kind::Vote => (Lost::Vote { group }, &[Kind::Vote, Kind::RemoveGroup]),
+                Kind::Snapshot => (
+                    Lost::SnapshotPointer { group, index },
+                    &[Kind::Snapshot, Kind::Install, Kind::RemoveGroup],
+                ),
+                _ => (Lost::SnapshotPointer { group, index }, &[]),
+            };
+            let is_replaced = |kind: &Kind| {
+                last.get(&(group, *kind)).is_some_and(|at| at > position && !scan.stopped.ignores(name, *at))
+            };
+            lost.extend((!replaced_by.iter().any(is_replaced)).then_some(loss));
         }
-        if first > next {
-            lost.push(Lost::Unnamed { from: next, to: Position(first.0 - 1) });
-        }
-        next = Position(first.0 + items.iter().map(|i| u64::from(i.count)).sum::<u64>());
-        lost.extend(items.iter().map(lost_item));
     }
-    if next <= watermark {
-        lost.push(Lost::Unnamed { from: next, to: watermark });
-    }
+    lost.extend(scan.stopped.never_created().map(|group| Lost::GroupEvent { group }));
+    lost.dedup();
     lost
-}
-
-fn lost_item(item: &Item) -> Lost {
-    let name = &item.name;
-    let (group, index) = (name.group, name.id.index);
-    match name.kind {
-        Kind::Command | Kind::Membership => Lost::Entries {
-            group,
-            from: index,
-            to: name.at(item.count - 1).id.index,
-            term: Some(name.id.term),
-        },
-        Kind::Vote if name.is_application() => Lost::GroupEvent { group },
-        Kind::Vote => Lost::Vote { group },
-        Kind::Commit => Lost::Commit { group, index },
-        Kind::Truncate => Lost::Truncate { group, from: index },
-        Kind::Compact => Lost::Purge { group, to: index },
-        Kind::Snapshot | Kind::Install => Lost::SnapshotPointer { group, index },
-        Kind::CreateGroup | Kind::RemoveGroup => Lost::GroupEvent { group },
-    }
 }

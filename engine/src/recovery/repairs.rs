@@ -19,6 +19,8 @@ pub(crate) enum Repairable {
     StateHeader,
     StatePart,
     Batch,
+    FlippedBit,
+    RecordHeaders,
 }
 
 impl Repairable {
@@ -30,6 +32,8 @@ impl Repairable {
             Self::StateHeader => "the state header, from its duplicate",
             Self::StatePart => "a part of the state header, from parity",
             Self::Batch => "a batch, from its duplicate",
+            Self::FlippedBit => "a flipped bit in a batch's headers, from their checksum",
+            Self::RecordHeaders => "the record headers of destroyed batches, from their later copies",
         }
     }
 }
@@ -84,6 +88,12 @@ pub(crate) fn repairable_ranges(
     let twins = scan.frames.iter().filter(|f| f.header.is_twin && f.header.last() <= limit);
     let first_copy = |frame: &Frame| frame.header.offset - frame.header.twin;
     ranges.extend(twins.map(|twin| (unit_at(first_copy(twin)), Repairable::Batch)));
+    ranges.extend(scan.corrected.iter().map(|at| (unit_at(*at), Repairable::FlippedBit)));
+    // A dead segment that was being recycled may have been shortened, which leaves a gap that nothing identifies.
+    let identified = scan.gaps.iter().filter(|gap| gap.unidentified.is_empty());
+    ranges.extend(
+        identified.map(|gap| (gap.bytes.start.into()..gap.bytes.end.into(), Repairable::RecordHeaders)),
+    );
     ranges
 }
 

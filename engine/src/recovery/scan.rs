@@ -3,6 +3,7 @@
 //! - A frame is accepted if it is valid and its position and chain value follow the previous frame's.
 //! - A frame with corrupt entry payloads is also accepted if a durable watermark covers it: it was
 //!   acknowledged, and a peer can supply the payloads.
+//! - Destroyed frames that a durable watermark covers become a [`Gap`], and the scan continues after them.
 //! - A frame counts as missing or corrupt only after a second read, past the page cache, agrees.
 //! - The scan reports where it stopped and what lies beyond. `recovery` decides whether that is a torn tail.
 //! - Memory is bounded by one read buffer plus the record names and control records of one segment.
@@ -27,6 +28,12 @@ use crate::vfs::bad_sectors::SECTOR;
 use crate::vfs::{File, Vfs, forget_around};
 use crate::window::Window;
 
+mod gaps;
+mod neighbours;
+
+pub(crate) use gaps::{Gap, identify, is_stand_in};
+pub(crate) use neighbours::Stopped;
+
 /// A record that was valid can no longer be read, as the payload of an [`io::Error`]. After a failed fsync, a
 /// frame may exist only in the page cache, which can drop it at any time.
 #[derive(Debug, thiserror::Error)]
@@ -42,7 +49,7 @@ pub struct TrailingFrame {
     pub whole: bool,
     /// Its record index.
     pub items: Vec<Item>,
-    /// Its copy of the previous frame's record index.
+    /// The record headers that it repeats. They are kept only for frames that closely follow damage.
     pub echo: Vec<Item>,
 }
 
@@ -66,7 +73,7 @@ pub struct Scan {
     pub known_durable: Position,
     /// The state header.
     pub checkpoint: Option<StateHeader>,
-    /// The batches in order.
+    /// The batches in order, with stand-ins for the identified records of `gaps`.
     pub frames: Vec<Frame>,
     /// The offset at which the scan stopped.
     pub offset: u32,
@@ -80,6 +87,12 @@ pub struct Scan {
     pub controls: Vec<u8>,
     /// The accepted frames that are partly corrupt.
     pub hollow: Vec<CorruptFrame>,
+    /// The acknowledged frames that are destroyed, in order.
+    pub gaps: Vec<Gap>,
+    /// The groups that cannot be followed across a gap.
+    pub stopped: Stopped,
+    /// Offsets of the frames in which one flipped bit was corrected.
+    pub corrected: Vec<u32>,
     /// Offsets of the frames that were read from their duplicate.
     pub from_twin: Vec<u32>,
     /// Parts of the state header that were rebuilt from the other parts.
@@ -100,7 +113,10 @@ impl Scan {
     pub fn mark(&self) -> Position {
         let walked = self.frames.iter().map(|f| f.header.mark);
         let later = self.later.iter().map(|l| l.header.mark);
-        walked.chain(later).fold(self.header.cut.max(self.known_durable), Position::max)
+        walked
+            .chain(later)
+            .chain(self.gaps.iter().map(|gap| gap.watermark))
+            .fold(self.header.cut.max(self.known_durable), Position::max)
     }
 
     /// The highest position in any valid header.
@@ -115,14 +131,20 @@ impl Scan {
         self.checkpoint.is_some() && self.position >= self.header.recovered_to
     }
 
+    /// Whether every record is present, or its header is and says all that it does to the state.
+    #[must_use]
+    pub fn has_all_records(&self) -> bool {
+        self.gaps.iter().all(|gap| gap.unidentified.is_empty() && gap.without_payload.is_empty())
+    }
+
     /// The state after the frame that ends at `position`, if all records up to it are present and consistent.
     #[must_use]
     pub fn state_at(&self, position: Position) -> Option<Groups> {
         let frames = &self.frames[..self.frames.partition_point(|frame| frame.header.first <= position)];
         let end = frames.last().map_or(self.header.cut, |frame| frame.header.last());
         let mut groups = self.checkpoint.as_ref()?.groups.clone();
-        let is_sound = replay(frames, &mut &self.controls[..], &mut groups).is_none();
-        (self.is_complete() && end == position && is_sound).then_some(groups)
+        let is_sound = replay(frames, &mut &self.controls[..], &mut groups, &self.stopped).is_none();
+        (self.is_complete() && self.has_all_records() && end == position && is_sound).then_some(groups)
     }
 
     /// Whether a batch was submitted to this segment, which proves that it was once complete.
@@ -168,6 +190,9 @@ pub fn scan<V: Vfs>(
             broken: None,
             controls: Vec::new(),
             hollow: Vec::new(),
+            gaps: Vec::new(),
+            stopped: Stopped::default(),
+            corrected: Vec::new(),
             from_twin: Vec::new(),
             rebuilt: Vec::new(),
             dictionary_tag: DictionaryTag::NONE,
@@ -226,8 +251,12 @@ impl TrailingFrames {
 
     /// The highest watermark in a header at or after an offset; 0 if none.
     fn watermark_from(&self, at: u32) -> Position {
-        let from = self.found.partition_point(|l| l.header.offset < at);
-        self.marks.get(from).copied().unwrap_or(Position(0))
+        self.marks.get(self.found.len() - self.from(at).len()).copied().unwrap_or(Position(0))
+    }
+
+    /// The headers at or after an offset.
+    fn from(&self, at: u32) -> &[TrailingFrame] {
+        &self.found[self.found.partition_point(|l| l.header.offset < at)..]
     }
 }
 
@@ -273,12 +302,15 @@ impl<V: Vfs> Walk<'_, '_, V> {
                 Err(bad) => self.reason = self.reason.take().or(Some(bad)),
             }
         }
-        let Some(frame) = self.reason.as_mut().and_then(|bad| bad.hollow.take()) else { return Ok(false) };
+        failpoint!(RotTakenForTorn, return Ok(false));
+        let Some(frame) = self.reason.as_mut().and_then(|bad| bad.hollow.take()) else {
+            return self.bridge();
+        };
         let last = frame.header.last();
         let marked = V::planted(Bug::HollowAboveMark)
             || self.scan.known_durable >= last
             || self.survey()?.watermark_from(at) >= last;
-        if V::planted(Bug::RotTakenForTorn) || !marked {
+        if !marked {
             return Ok(false);
         }
         let corrupt_payloads = corrupt_payloads(self.window, places(&frame), self.salt)?;
@@ -363,7 +395,7 @@ impl<V: Vfs> Walk<'_, '_, V> {
                 self.window.visitor = Some(visit);
             }
             self.scan.position = header.last();
-            self.scan.frames.push(frame);
+            self.scan.frames.push(Frame { echo: Vec::new(), ..frame });
         }
         self.scan.chain = header.chain_after();
         self.scan.offset = end;
@@ -410,21 +442,30 @@ impl<V: Vfs> Walk<'_, '_, V> {
             let mut found = Vec::new();
             let mut at = self.scan.offset;
             let mut broken = self.window.file_len();
+            // The number of headers since the last place that may be a gap.
+            let mut since_damage = 0;
             while u64::from(at) < self.window.file_len() {
                 let mut taken = self.place.unit;
                 if let Some(header) = self.probe(at)? {
-                    let later = match self.open(&header)? {
+                    let mut later = match self.open(&header)? {
                         Ok(f) => TrailingFrame { header, whole: true, items: f.items, echo: f.echo },
                         Err(bad) => {
-                            TrailingFrame { header, whole: false, items: bad.items, echo: Vec::new() }
+                            let echo = bad.hollow.map_or(Vec::new(), |frame| frame.echo);
+                            TrailingFrame { header, whole: false, items: bad.items, echo }
                         }
                     };
+                    since_damage = if later.whole { since_damage + 1 } else { 1 };
+                    if since_damage > gaps::WITNESSES {
+                        later.echo = Vec::new();
+                    }
                     match broken.checked_sub(u64::from(header.frame_len)) {
                         Some(left) if !later.whole => broken = left,
                         _ => taken = header.frame_len,
                     }
                     assert!(taken > 0, "the search for later frames advances");
                     found.push(later);
+                } else {
+                    since_damage = 0;
                 }
                 let Some(next) = at.checked_add(taken) else { break };
                 at = next;
@@ -441,12 +482,20 @@ impl<V: Vfs> Walk<'_, '_, V> {
         self.survey()?;
         let survey = self.survey.take().expect("just made");
         self.scan.misread = std::mem::take(&mut self.window.misread);
-        self.scan.later = survey.found.into_iter().filter(|l| l.header.offset >= end).collect();
+        // A gap at the end of the log extends over the frames above the watermark.
+        let last_gap = self.scan.gaps.last().filter(|gap| gap.positions.end > self.scan.position);
+        let is_after = |gap: &Gap, l: &TrailingFrame| {
+            l.header.offset >= gap.bytes.start && l.header.first >= gap.positions.end
+        };
+        let is_later =
+            |l: &TrailingFrame| l.header.offset >= end || last_gap.is_some_and(|gap| is_after(gap, l));
+        self.scan.later = survey.found.into_iter().filter(is_later).collect();
         let next = self.scan.later.first().filter(|next| next.header.offset == end);
         let stop = u64::from(end) / SECTOR * SECTOR
             ..u64::from(end) + next.map_or(1, |next| next.header.frame_len.into());
         self.scan.ends_in_bad_sector = self.window.bad_sectors.range(stop).next().is_some();
         self.scan.broken = self.reason;
+        neighbours::infer(&mut self.scan);
         Ok(self.scan)
     }
 }
@@ -494,6 +543,7 @@ pub(crate) fn replay(
     frames: &[Frame],
     controls: &mut &[u8],
     groups: &mut Groups,
+    stopped: &Stopped,
 ) -> Option<(Position, GroupId)> {
     let mut unsound = None;
     for frame in frames {
@@ -506,13 +556,14 @@ pub(crate) fn replay(
                 bytes.into()
             });
             let mut record = Record { name: *name, data };
-            let group = name.group;
-            if unsound.is_none() && !transition::follows(groups.get(&group), first, &record) {
-                unsound = Some((first, group));
+            let (group, last) = (name.group, Position(first.0 + u64::from(count - 1)));
+            if !stopped.ignores(name, first) {
+                if unsound.is_none() && !transition::follows(groups.get(&group), first, &record) {
+                    unsound = Some((first, group));
+                }
+                record.name = name.at(count - 1);
+                transition::apply(groups, last, &record);
             }
-            let last = Position(first.0 + u64::from(count - 1));
-            record.name = name.at(count - 1);
-            transition::apply(groups, last, &record);
             first = last.next();
         }
         assert_eq!(first, frame.header.last().next(), "the record index lists each record");

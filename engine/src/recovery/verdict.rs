@@ -49,6 +49,8 @@ pub(crate) struct Verdict {
     pub(super) corrupt_payloads: Vec<CorruptPayload>,
     /// Segments that a crash left unfinished, as indexes into `Facts::segments`.
     pub(super) unfinished: Vec<usize>,
+    /// The segments in which corruption was seen, whether or not anything is lost.
+    pub damaged: Vec<SegmentId>,
     pub report: RecoveryReport,
 }
 

@@ -28,7 +28,7 @@ pub(crate) fn view(facts: &Facts, verdict: Verdict) -> View {
     let Verdict { after: groups, mut index, newest, above, unsealed, corrupt_payloads, mut report, .. } =
         verdict;
     report.lost.extend(lost::repairable(&corrupt_payloads));
-    above.iter().for_each(|frame| decide::take_entries(frame, &mut index));
+    above.iter().for_each(|frame| decide::take_entries(frame, &Default::default(), &mut index));
     index.settle(&groups);
     let tables = unsealed.into_iter().map(|u| (facts.segments[u.at].id, u.entries)).collect();
     View { groups, index, newest, tables, report }

@@ -13,7 +13,8 @@ use seawall_format::snapshot::{
 use crate::failpoints::{Bug, failpoint};
 use crate::snapshot::SnapshotFault;
 use crate::types::{Digest, Identity};
-use crate::vfs::{Access, File, Vfs, read_checked, read_or_fill, tell_misread};
+use crate::vfs::bad_sectors::read_small_or_fill;
+use crate::vfs::{Access, File, Vfs, read_checked, tell_misread};
 
 /// Reads and verifies a manifest. Also returns the offsets of transient misreads.
 pub(super) fn read_manifest<V: Vfs>(
@@ -58,7 +59,7 @@ fn read_manifest_in<V: Vfs>(
     let mut misread = Vec::new();
     let manifest = read_checked(&file, 0..len, &mut misread, Result::is_ok, || {
         let mut bytes = vec![0; usize::try_from(len).expect("bounded above")];
-        read_or_fill(&file, &mut bytes, 0).map_err(unreadable)?;
+        read_small_or_fill(vfs, &file, &mut bytes, 0).map_err(unreadable)?;
         Ok(Manifest::decode(&bytes, &digest))
     })?;
     let manifest = manifest.map_err(|flaw| SnapshotFault::of(flaw, &path))?;
@@ -112,13 +113,13 @@ pub(super) fn load_unchecked_on_error<V: Vfs>(
     let mut misread = Vec::new();
     let loaded = read_checked(&file, 0..len, &mut misread, Result::is_ok, || {
         let mut head = [0; ChunkBytes::LEN];
-        read_or_fill(&file, &mut head, 0).map_err(unreadable)?;
+        read_small_or_fill(vfs, &file, &mut head, 0).map_err(unreadable)?;
         let header = match examine::<V>(&head, len, store, part) {
             Ok(header) => header,
             Err(flaw) => return Ok(Err(flaw)),
         };
         scratch.stored.resize(usize::try_from(header.stored_len).expect("64-bit"), 0);
-        read_or_fill(&file, &mut scratch.stored, ChunkBytes::LEN as u64).map_err(unreadable)?;
+        read_small_or_fill(vfs, &file, &mut scratch.stored, ChunkBytes::LEN as u64).map_err(unreadable)?;
         Ok(unpack::<V>(&header, &scratch.stored, &mut scratch.raw, &mut scratch.zstd))
     })?;
     tell_misread(&path, &misread);

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::io;
 use std::ops::Range;
 
-use super::{File, Vfs, read_exact_at, write_all_at};
+use super::{Access, File, Vfs, read_exact_at, write_all_at};
 
 /// The unit in which the page cache fails a read.
 pub(crate) const SECTOR: u64 = super::PAGE;
@@ -39,6 +39,21 @@ pub(crate) fn read_noting_bad(
         Err(e) if is_media_error(&e) => read_each_sector(file, buf, offset, bad)?.then_some(()).ok_or(e),
         read => read,
     }
+}
+
+/// Like [`read_or_fill`], for a file that may have no other sector. The identity file then shows that the disk is online.
+pub(crate) fn read_small_or_fill<V: Vfs>(
+    vfs: &V,
+    file: &V::File,
+    buf: &mut [u8],
+    offset: u64,
+) -> io::Result<()> {
+    let Err(e) = read_or_fill(file, buf, offset) else { return Ok(()) };
+    let is_online = |identity: V::File| has_readable_neighbour(&identity, 0);
+    let is_bad = is_media_error(&e)
+        && vfs.open(seawall_format::identity::NAME, Access::Again).is_ok_and(is_online)
+        && read_exact_at(file, buf, offset).is_err_and(|e| is_media_error(&e));
+    is_bad.then(|| buf.fill(FILLER)).ok_or(e)
 }
 
 /// Returns whether there is a bad sector. If not, the error was transient, and the caller reports it.

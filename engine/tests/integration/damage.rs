@@ -1,5 +1,6 @@
 //! Corruption of acknowledged data: what recovery reports, what the group may still do, and repair from a peer.
 
+mod gaps;
 mod repair;
 
 use std::io::Write;
@@ -704,64 +705,6 @@ fn a_retried_recovery_logs_each_audit_event_once() {
     let events = Store::evidence_in(&vfs).unwrap().events;
     let (cut, mended) = (&events[1].event, &events[2].event);
     assert_eq!((cut.position, &mended.bytes), (report.position, &(0..bytes.len() as u64)));
-}
-
-/// If all copies of a frame's record headers are corrupt, the lost records are identified from the headers that the next
-/// frame repeats, and later records from their own. If the next frame is corrupt too, only their positions are known.
-#[test]
-fn corrupt_record_headers_are_recovered_from_the_next_frame() {
-    let vfs = MemVfs::new();
-    let create = CreateOptions { seed: Some([5; 16]), ..segments_of(128 << 10) };
-    let identity = Engine::create_in(&vfs, &create).unwrap();
-    let (engine, _) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
-    engine.create_group(G).unwrap();
-    engine.append(G, &[entry(1), entry(2), entry(3)]).unwrap();
-    engine.save_vote(G, Vote::new(2, 0, *b"v")).unwrap();
-    engine.commit(G, Index(2)).unwrap();
-    engine.truncate_suffix(G, Index(3)).unwrap();
-    engine.record_external_snapshot(G, LogId::new(2, 1), Digest([1; 32])).unwrap();
-    engine.compact_prefix(G, Index(2)).unwrap();
-    engine.remove_group(G).unwrap();
-    // The last frame is above the durable watermark.
-    engine.create_group(OTHER).unwrap();
-    drop(engine);
-    let expected = [
-        Lost::GroupEvent { group: G },
-        lost(1, 3),
-        Lost::Vote { group: G },
-        Lost::Commit { group: G, index: Index(2) },
-        Lost::Truncate { group: G, from: Index(3) },
-        Lost::SnapshotPointer { group: G, index: Index(2) },
-        Lost::Purge { group: G, to: Index(2) },
-        Lost::GroupEvent { group: G },
-    ];
-    let name = vfs.list("").unwrap().into_iter().rfind(|name| name.ends_with(".seg")).unwrap();
-    let file = vfs.open(&name, seawall::vfs::Access::Read).unwrap();
-    let shape = Shape { identity, unit: 512, size: create.segment_bytes, halvings: 0 };
-    let id = segment::parse_name(&name).unwrap();
-    let frames = look::<MemVfs>(&file, id, &shape, Position(0), false).unwrap().scan.unwrap().frames;
-    assert_eq!(frames.len(), expected.len() + 1);
-    for first in 0..expected.len() {
-        for (count, part) in [(1, 0), (1, frame::HEADER_LEN), (2, frame::HEADER_LEN)] {
-            let Some(corrupted) = frames[..expected.len()].get(first..first + count) else { continue };
-            let mut image = vfs.image();
-            let mut bytes = image.read(&name).unwrap();
-            for header in corrupted.iter().map(|frame| &frame.header) {
-                let copies = if header.twin > 0 { vec![0, header.twin] } else { vec![0] };
-                copies.iter().for_each(|copy| bytes[(header.offset + copy) as usize + part] ^= 1);
-            }
-            image.put(&name, &bytes);
-            let mut named = expected[first..].to_vec();
-            if count == 2 {
-                let header = &corrupted[0].header;
-                named[0] = Lost::Unnamed { from: header.first, to: header.last() };
-            }
-            match Engine::open_in(MemVfs::from_image(image), small_chunks()).map(drop) {
-                Err(Error::Corrupt { report }) => assert_eq!(report.lost, named, "{first}, {count}, {part}"),
-                other => panic!("{first}, {count}, {part}: {other:?}"),
-            }
-        }
-    }
 }
 
 /// A corrupt entry is not a loss if later records remove it, even if they are above the durable watermark.

@@ -216,7 +216,11 @@ fn a_corrupt_vote_is_recovered_from_its_duplicate_frame() {
         let named: Vec<_> = damage.iter().map(|damage| (damage.from, damage.to)).collect();
         assert_eq!(named, if marked { vec![(first, first + unit)] } else { vec![] });
         let (engine, report) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
-        assert_eq!((report.repaired.len(), report.quarantined.len()), (usize::from(marked), 0), "{report}");
+        assert_eq!(
+            (report.repaired.len(), report.quarantined.len()),
+            (usize::from(marked), usize::from(marked)),
+            "{report}"
+        );
         assert_eq!(engine.group(G).unwrap().vote, Some(vote));
         // A frame above the durable watermark is copied to the new segment, and the old segment ends before it.
         let fact = look::<MemVfs>(&file, parse_name(&name).unwrap(), &shape, Position(0), false).unwrap();

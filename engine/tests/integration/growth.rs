@@ -287,7 +287,12 @@ fn a_segment_truncated_to_a_smaller_valid_segment_size_is_reported() {
         let mut image = vfs.image();
         image.put(&name, &file.to_bytes()[..16 << 10]);
         let opened = Engine::open_in(MemVfs::from_image(image), Options::default()).map(|(_, report)| report);
-        assert!(matches!(opened, Err(Error::Corrupt { .. })), "{name}: {opened:?}");
+        let lost = match opened {
+            Ok(report) => report.lost,
+            Err(Error::Corrupt { report }) => report.lost,
+            Err(e) => panic!("{name}: {e}"),
+        };
+        assert_ne!(lost, [], "{name}");
     }
 }
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use seawall_format::envelope::DictionaryTag;
 use seawall_format::merged::{ENTRY_WEIGHT, NEW_NAME, RECOVERED_TO};
 
-use super::{Attempt, Interruption, Merger, RewritePacer, SourceSegment};
+use super::{Attempt, Interruption, Merger, RewritePacer, SourceSegment, Substitute, Substitutes};
 use crate::control::{self, Groups};
 use crate::error::{Error, Result};
 use crate::failpoints::{Bug, failpoint};
@@ -22,6 +22,7 @@ use crate::log::segments::alone;
 use crate::log::{Active, start_segment};
 use crate::record::Record;
 use crate::segment::{Ending, EntryRef, Footer, Header, Run, Trailer};
+use crate::sync::AbortableGuard;
 use crate::types::{GroupId, Position, SegmentId};
 use crate::vfs::{File, Vfs, write_all_at};
 
@@ -41,8 +42,8 @@ struct Output<V: Vfs> {
 
 impl<V: Vfs> Output<V> {
     /// Writes and syncs one frame, so that a concurrent append's fsync waits for at most one. Returns its
-    /// length.
-    fn put(&mut self, records: &[Record], tag: DictionaryTag) -> Result<u64> {
+    /// length. `lost` has the number and checksum of each record whose payload is lost.
+    fn put(&mut self, records: &[Record], lost: &[(usize, u32)], tag: DictionaryTag) -> Result<u64> {
         let Active { header, offset, chain, echo, file, .. } = &mut self.segment;
         let draft = Draft {
             kind: FrameKind::Batch,
@@ -57,6 +58,9 @@ impl<V: Vfs> Output<V> {
             apart: usize::MAX,
         };
         let mut encoded = frame::encode(&draft, &header.place());
+        if !lost.is_empty() {
+            encoded.replace_checksums(lost, header.place().salt());
+        }
         encoded.set_dictionary_tag(tag, header.place().salt());
         assert!(encoded.header.adds_up(header.unit), "the encoded bytes pass the decoder's checks");
         write_all_at::<V>(file, &encoded.bytes, u64::from(*offset)).map_err(Error::space(DOING, NEW_NAME))?;
@@ -84,6 +88,18 @@ impl<V: Vfs> Merger<V> {
         for source in sources {
             runs.extend(self.live_runs(source)?.into_iter().map(|run| (*source, run)));
         }
+        self.replace_sources(sources, runs, None, pace)
+    }
+
+    /// Replaces the sources with a segment that holds `runs`. A rebuild passes its substitutes, and the lock that it
+    /// holds against repairs.
+    pub(super) fn replace_sources(
+        &self,
+        sources: &[&SourceSegment<V>],
+        mut runs: Vec<(&SourceSegment<V>, Run)>,
+        rebuild: Option<(&Substitutes, &AbortableGuard<'_>)>,
+        pace: &mut dyn RewritePacer,
+    ) -> Attempt<Option<u64>> {
         runs.sort_unstable_by_key(|(_, run)| order(run));
         // The records that dropped the omitted entries must be durable first.
         let dropped = self.segments.catalog().dropped;
@@ -93,10 +109,12 @@ impl<V: Vfs> Merger<V> {
         let vfs = &self.segments.vfs;
         let file =
             self.segments.cache.make_way(|| vfs.create(NEW_NAME)).map_err(Error::space(DOING, NEW_NAME))?;
-        let merged = self.write(file, sources, &runs, pace).and_then(|(trailer, runs)| {
-            pace.spent(0)?;
-            Ok(self.publish(sources, trailer, &runs)?.then_some(trailer.cut.into()))
-        });
+        let merged = self
+            .write(file, sources, &runs, rebuild.map(|(substitutes, _)| substitutes), pace)
+            .and_then(|(trailer, runs)| {
+                pace.spent(0)?;
+                Ok(self.publish(sources, trailer, &runs, rebuild.is_some())?.then_some(trailer.cut.into()))
+            });
         match merged {
             Ok(Some(_)) | Err(Interruption::Other(Error::Io { .. } | Error::Poisoned { .. })) => {}
             _ => vfs.remove(NEW_NAME).map_err(Error::io("remove", NEW_NAME))?,
@@ -110,6 +128,7 @@ impl<V: Vfs> Merger<V> {
         file: V::File,
         sources: &[&SourceSegment<V>],
         runs: &[(&SourceSegment<V>, Run)],
+        substitutes: Option<&Substitutes>,
         pace: &mut dyn RewritePacer,
     ) -> Attempt<(Trailer, Vec<Run>)> {
         let (last, others) = sources.split_last().expect("a rewrite has a source segment");
@@ -121,13 +140,15 @@ impl<V: Vfs> Merger<V> {
         };
         let count = runs.iter().map(|(_, run)| u64::from(run.count)).sum();
         let cut = Position(position.0.checked_sub(count).filter(|_| segment.0 > 0).ok_or_else(impossible)?);
+        let (size, frame) = substitutes
+            .map_or((self.shape.size, self.merged().frame()), |_| self.rebuilt_sizes(&last.trailer));
         let header = Header {
             segment,
             epoch,
             previous,
             cut,
             recovered_to: RECOVERED_TO,
-            size: self.shape.size,
+            size,
             ..Header::first(&self.shape)
         };
         let started =
@@ -137,18 +158,27 @@ impl<V: Vfs> Merger<V> {
             other => other,
         });
         let mut output = Output { segment: started?, position: cut, index: Index::default() };
-        let (mut records, mut weight, mut ahead) = (Vec::new(), 0, ReadBuffers::default());
+        let (mut records, mut lost, mut weight, mut ahead) =
+            (Vec::new(), Vec::new(), 0, ReadBuffers::default());
         let mut entries =
             runs.iter().flat_map(|(source, run)| (0..run.count).map(move |n| (source, run, n))).peekable();
         while let Some((source, run, n)) = entries.next() {
-            let record = source.record(run, n, &mut ahead).map_err(source.unreadable())?;
+            let name = run.name.at(n);
+            let record = match substitutes.and_then(|all| all.get(&(name.group, name.id.index))) {
+                None => source.record(run, n, &mut ahead).map_err(source.unreadable())?,
+                Some(Substitute::Copy(record)) => record.clone(),
+                Some(Substitute::Lost(checksum)) => {
+                    lost.push((records.len(), *checksum));
+                    Record { name, data: [].into() }
+                }
+            };
             weight += record.data.len() as u64 + ENTRY_WEIGHT;
             records.push(record);
-            if u64::from(output.segment.offset) + weight > self.shape.size {
+            if u64::from(output.segment.offset) + weight > size {
                 return Err(impossible());
-            } else if weight >= self.merged().frame() || entries.peek().is_none() {
-                pace.spent(output.put(&records, self.segments.dictionary_tag())?)?;
-                (records, weight) = (Vec::new(), 0);
+            } else if weight >= frame || entries.peek().is_none() {
+                pace.spent(output.put(&records, &lost, self.segments.dictionary_tag())?)?;
+                (records, lost, weight) = (Vec::new(), Vec::new(), 0);
             }
         }
         assert_eq!(output.position, position, "each entry is written once");
@@ -156,14 +186,18 @@ impl<V: Vfs> Merger<V> {
         let (entries, mut linked) = output.index.tables();
         for run in &mut linked {
             let from = runs.binary_search_by_key(&order(run), |(_, from)| order(from));
-            run.step = runs[from.expect("a run starts where a source's run does")].1.step;
+            // A substitute of another kind splits its run.
+            run.step = from.map_or(0, |from| runs[from].1.step);
         }
         assert_eq!(entries.len() as u64, count, "no entry took the place of another");
         let footer = Footer { entries, runs: linked, state: Vec::new() };
-        let ending = Ending { seal, next, position, chain, cut: offset, lost: 0 };
+        let lost =
+            substitutes.into_iter().flatten().filter(|(_, it)| matches!(it, Substitute::Lost(_))).count()
+                as u32;
+        let ending = Ending { seal, next, position, chain, cut: offset, lost };
         let (bytes, trailer) =
             footer.encode_tagged(&header.place(), &ending, offset, self.segments.dictionary_tag());
-        if u64::from(offset) + bytes.len() as u64 > self.shape.size {
+        if u64::from(offset) + bytes.len() as u64 > size {
             return Err(impossible());
         }
         write_all_at::<V>(&file, &bytes, offset.into()).map_err(Error::space(DOING, NEW_NAME))?;
@@ -172,13 +206,21 @@ impl<V: Vfs> Merger<V> {
     }
 
     /// Replaces the sources with the output. Returns `false` if the highest source has been recycled or
-    /// pinned.
-    fn publish(&self, sources: &[&SourceSegment<V>], trailer: Trailer, runs: &[Run]) -> Attempt<bool> {
+    /// pinned. A pin does not stop a rebuild, which a blocked group may be waiting for.
+    fn publish(
+        &self,
+        sources: &[&SourceSegment<V>],
+        trailer: Trailer,
+        runs: &[Run],
+        is_rebuild: bool,
+    ) -> Attempt<bool> {
         let (segments, id) = (&*self.segments, trailer.segment);
-        let no_repair = alone(&segments.replace_lock)?;
+        let no_repair = (!is_rebuild).then(|| alone(&segments.replace_lock)).transpose()?;
         let spares_lock = alone(&segments.spares_lock)?;
         let old = segments.catalog().sealed.get(&id).cloned();
-        let Some(old) = old.as_ref().filter(|_| !segments.catalog().is_pinned(id)) else { return Ok(false) };
+        let Some(old) = old.as_ref().filter(|_| is_rebuild || !segments.catalog().is_pinned(id)) else {
+            return Ok(false);
+        };
         // Pin the old file's handle, because its name is about to refer to the output.
         let file = old.file().map_err(|e| Interruption::Unreadable(id, e))?;
         let open = segments.cache.pin(old.path.clone(), file.clone());

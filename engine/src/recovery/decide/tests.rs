@@ -76,6 +76,9 @@ fn segment(id: u64, found: Found) -> SegmentFact {
         broken: None,
         controls: Vec::new(),
         hollow: Vec::new(),
+        gaps: Vec::new(),
+        stopped: Default::default(),
+        corrected: Vec::new(),
         from_twin: Vec::new(),
         dictionary_tag: Default::default(),
         ends_in_bad_sector: false,
@@ -94,6 +97,7 @@ fn segment(id: u64, found: Found) -> SegmentFact {
         corrupt_payloads: Vec::new(),
         scan: (!sealed).then_some(scan),
         misread: Vec::new(),
+        recent: None,
         checksums: Default::default(),
     }
 }

@@ -55,10 +55,9 @@ fn a_repair_does_not_trust_a_corrupt_table() {
     let (vfs, engine, named) = open(&image);
     assert_eq!(named, [], "the tables of sealed segments are not read at open");
     assert!(matches!(engine.read(G, Index(2)..Index(3), 1), Err(Error::Damaged { .. })));
-    let refused = engine.repair(G, &entry(2));
-    assert!(matches!(refused, Err(Error::Damaged { .. })), "{refused:?}");
-    assert_eq!(engine.read(G, Index(3)..Index(6), u64::MAX).unwrap(), [3, 4, 5].map(entry));
-    assert_eq!(engine.scrub(u64::MAX).unwrap().lost, [lost(2, 2)]);
+    assert!(engine.repair(G, &entry(2)).unwrap());
+    assert_eq!(engine.read(G, Index(1)..Index(6), u64::MAX).unwrap(), [1, 2, 3, 4, 5].map(entry));
+    assert_eq!(engine.lost(), []);
     drop(engine);
     let (_, engine, named) = open(&vfs.image());
     assert_eq!(named, []);

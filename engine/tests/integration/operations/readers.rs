@@ -35,10 +35,23 @@ fn listing(store: &Store<MemVfs>) -> String {
 }
 
 #[test]
+fn a_frame_with_a_corrected_bit_is_reported_and_listed() {
+    for (vfs, byte) in [0, 20, 110].into_iter().flat_map(|byte| stores().map(|vfs| (vfs, byte))) {
+        let (name, at) = locate(&vfs.image(), &entry(G, 2, 100).data);
+        flip(&vfs, &name, at / 512 * 512 + byte);
+        let (store, report) = Store::open_read_only_in(vfs).unwrap();
+        assert_eq!(
+            (&*listing(&store), store.verify().unwrap().damage.len(), report.lost),
+            ("1 gap 2 3 4 5 6", 1, vec![])
+        );
+    }
+}
+
+#[test]
 fn records_and_verify_continue_after_destroyed_frames() {
     let cases: [(&[u64], &[u64], &str, usize); 5] = [
         (&[2], &[], "1 gap (2) 3 4 5 6", 1),
-        (&[2, 3], &[5], "1 gap (3) 4 (5) 6", 2),
+        (&[2, 3], &[5], "1 gap (2) (3) 4 (5) 6", 2),
         (&[1, 4], &[], "gap (1) 2 3 gap (4) 5 6", 2),
         (&[6], &[], "1 2 3 4 5 gap", 1),
         (&[], &[6], "1 2 3 4 5 (6)", 1),
@@ -47,7 +60,8 @@ fn records_and_verify_continue_after_destroyed_frames() {
         for (ending, vfs) in stores().into_iter().enumerate() {
             for index in headers {
                 let (name, at) = locate(&vfs.image(), &entry(G, *index, 100).data);
-                flip(&vfs, &name, at / 512 * 512 + 20);
+                // One flipped bit would be corrected.
+                [20, 21].into_iter().for_each(|byte| flip(&vfs, &name, at / 512 * 512 + byte));
             }
             payloads.iter().for_each(|index| corrupt(&vfs, &entry(G, *index, 100).data));
             let (store, _) = Store::open_read_only_in(vfs).unwrap();

@@ -1,0 +1,210 @@
+//! Rebuilds a damaged segment from what is intact in it, and from a peer's copies.
+//!
+//! A repair in place needs an intact entry table and room for each entry, and leaves any other damage where it is. A
+//! rebuild has neither limit, but the segment loses its history, as in any segment rewrite. The corrupt bytes are
+//! quarantined, and the repair is in the audit log, before the file changes.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use super::Shared;
+use crate::audit_log::{Act, Event};
+use crate::error::{Error, Result};
+use crate::index::Location;
+use crate::log::SegmentReader;
+use crate::log::rewrite::{Substitute, Substitutes};
+use crate::quarantine;
+use crate::record::{Kind, Name, Record};
+use crate::recovery::SegmentDamage;
+use crate::segment::{Run, Trailer};
+use crate::types::{Entry, GroupId, Index, SegmentId};
+use crate::vfs::Vfs;
+
+/// A peer's copies of entries, by group and index.
+pub(super) type Offers<'a> = BTreeMap<(GroupId, Index), &'a Entry>;
+
+/// Beyond this many corrupt ranges in a segment, one quarantine file holds them all.
+const MAX_COPIES: usize = 16;
+
+/// The outcome of a rebuild.
+#[derive(Default)]
+pub(super) struct Rebuilt {
+    /// Whether the segment was replaced.
+    pub is_replaced: bool,
+    /// The corrupt entries that are now intact.
+    pub entries: Vec<(GroupId, Index)>,
+    /// The files that hold copies of the corrupt bytes.
+    pub quarantined: Vec<String>,
+    /// The reason for refusing the first offer that is not the acknowledged entry.
+    pub refusal: Option<Error>,
+}
+
+impl<V: Vfs> Shared<V> {
+    /// Rebuilds a sealed segment if that repairs an entry, or leaves no damage. Reads the whole segment.
+    pub(super) fn rebuild(&self, id: SegmentId, offers: &Offers<'_>) -> Result<Rebuilt> {
+        let (mut rebuilt, mut has_written) = (Rebuilt::default(), false);
+        let mut plan = |reader: &SegmentReader<V>, trailer: &Trailer, runs: &[Run]| {
+            let damage = self.find_damage(reader, trailer)?;
+            if damage.ranges.is_empty() {
+                return Ok(None);
+            }
+            let substitutes = self.substitutes(reader, runs, &damage, offers, &mut rebuilt)?;
+            // A mirror repairs the file from its other member. A backup or the archive needs the segment's history more
+            // than `verify` needs to pass.
+            let is_left_to_mirror = offers.is_empty() && reader.cached.copies().next().is_some();
+            let is_cleanup =
+                substitutes.is_empty() && !is_left_to_mirror && !self.segments.catalog().is_pinned(id);
+            if rebuilt.entries.is_empty() && !is_cleanup {
+                return Ok(None);
+            }
+            has_written = true;
+            rebuilt.quarantined = self.record_rebuild(
+                reader,
+                damage.ranges,
+                rebuilt.entries.iter().filter(|key| offers.contains_key(key)),
+            )?;
+            Ok(Some(substitutes))
+        };
+        let replaced = self.background.rebuild(id, &mut plan);
+        if let (Err(e), true) = (&replaced, has_written) {
+            self.poison_on(e);
+        }
+        rebuilt.is_replaced = replaced?;
+        rebuilt.entries.retain(|_| rebuilt.is_replaced);
+        rebuilt.entries.iter().for_each(|(group, index)| self.forget_lost_entry(*group, *index));
+        if rebuilt.is_replaced {
+            metrics::counter!("seawall_entries_repaired").increment(rebuilt.entries.len() as u64);
+            tracing::warn!(segment = id.0, entries = rebuilt.entries.len(), "rebuilt a damaged segment");
+        }
+        Ok(rebuilt)
+    }
+
+    /// Rebuilds a segment from what is intact in it. If that cannot be done now, the damage stays and is not an error.
+    pub(super) fn try_rebuild(&self, id: SegmentId, offers: &Offers<'_>) -> Result<Rebuilt> {
+        // Most segments are intact, so look first without the locks, which a slow rewrite may hold.
+        let Some(reader) = self.segments.catalog().sealed.get(&id).cloned() else {
+            return Ok(Rebuilt::default());
+        };
+        if reader
+            .trailer
+            .is_none_or(|trailer| self.find_damage(&reader, &trailer).is_ok_and(|it| it.ranges.is_empty()))
+        {
+            return Ok(Rebuilt::default());
+        }
+        match self.rebuild(id, offers) {
+            Err(e) if !matches!(e, Error::Io { .. }) => {
+                tracing::warn!(%e, segment = id.0, "a damaged segment was not rebuilt");
+                Ok(Rebuilt::default())
+            }
+            rebuilt => rebuilt,
+        }
+    }
+
+    fn find_damage(&self, reader: &SegmentReader<V>, trailer: &Trailer) -> Result<SegmentDamage> {
+        SegmentDamage::find::<V>(&*reader.file()?, trailer, &self.segments.shape, reader.cached.checksums())
+    }
+
+    /// Finds a substitute for each live entry that cannot be read: a local copy first, then an offer.
+    fn substitutes(
+        &self,
+        reader: &SegmentReader<V>,
+        runs: &[Run],
+        damage: &SegmentDamage,
+        offers: &Offers<'_>,
+        rebuilt: &mut Rebuilt,
+    ) -> Result<Substitutes> {
+        let (places, mut substitutes) = (damage.places(), Substitutes::new());
+        let id = reader.trailer.expect("the segment is sealed").segment;
+        for (name, row) in runs.iter().flat_map(|run| (0..run.count).map(|n| (run.name.at(n), run.start + n)))
+        {
+            let key = (name.group, name.id.index);
+            if if_intact(reader.read(&Location::Sealed(name, id, row)))?
+                .is_some_and(|entry| self.decodes(&entry))
+            {
+                continue;
+            }
+            let listed = damage.table.as_ref().map(|table| table[row as usize].crc);
+            let in_frame = places
+                .get(&key)
+                .filter(|(found, at)| *found == name && listed.is_none_or(|crc| crc == at.crc));
+            let local =
+                in_frame.map_or(Ok(None), |(_, at)| if_intact(reader.read(&Location::Active(name, *at))))?;
+            let checksum =
+                listed.or(in_frame.map(|(_, at)| at.crc)).unwrap_or(name.unknown_checksum(reader.salt));
+            let copy = match (local.filter(|entry| self.decodes(entry)), offers.get(&key)) {
+                (Some(entry), _) => Some(Record { name, data: entry.data }),
+                (None, Some(offer)) => self
+                    .verify_offer(reader, name, checksum, offer)
+                    .map_err(|e| rebuilt.refusal.get_or_insert(e))
+                    .ok(),
+                (None, None) => None,
+            };
+            rebuilt.entries.extend(copy.is_some().then_some(key));
+            substitutes.insert(key, copy.map_or(Substitute::Lost(checksum), Substitute::Copy));
+        }
+        Ok(substitutes)
+    }
+
+    fn decodes(&self, stored: &Entry) -> bool {
+        self.compressor.codec().is_none_or(|codec| codec.decode(stored.data.clone()).is_some())
+    }
+
+    /// Checks a peer's copy against the entry's checksum. If that is lost, the copy's index, term and leader, which the
+    /// caller has compared, identify it: that is Raft's Log Matching property.
+    fn verify_offer(
+        &self,
+        reader: &SegmentReader<V>,
+        name: Name,
+        checksum: u32,
+        offer: &Entry,
+    ) -> Result<Record> {
+        let offered = Name { kind: Kind::of_entry(offer.kind), ..name };
+        let is_known = checksum != name.unknown_checksum(reader.salt);
+        if is_known
+            && !(offered == name
+                && reader.cached.checksums().verify(&name, reader.salt, &offer.data, checksum))
+        {
+            let why = "these are not the bytes that were acknowledged";
+            return Err(Error::RepairMismatch { group: name.group, offered: offer.id, why });
+        }
+        // Only a tag proves that the dictionary is durable.
+        let may_compress = self.segments.dictionary_tag() != Default::default();
+        let data = self
+            .compressor
+            .codec()
+            .map_or(offer.data.clone(), |codec| codec.encode(&offer.data, may_compress));
+        Ok(Record { name: offered, data })
+    }
+
+    /// Quarantines the ranges and writes the audit events. Returns the quarantine files.
+    fn record_rebuild<'a>(
+        &self,
+        reader: &SegmentReader<V>,
+        mut ranges: Vec<Range<u64>>,
+        from_peer: impl Iterator<Item = &'a (GroupId, Index)>,
+    ) -> Result<Vec<String>> {
+        let span =
+            ranges.iter().cloned().reduce(|a, b| a.start.min(b.start)..a.end.max(b.end)).unwrap_or(0..0);
+        if ranges.len() > MAX_COPIES {
+            ranges = vec![span.clone()];
+        }
+        let keep = |bytes| quarantine::keep(&self.segments.vfs, &reader.path, &*reader.file()?, bytes);
+        let copies = ranges.into_iter().map(keep).collect::<Result<_>>()?;
+        for &(group, index) in from_peer {
+            self.audit_log.note(Event {
+                group,
+                index,
+                ..Event::new(Act::Restored, &reader.path, span.clone())
+            })?;
+        }
+        let text = format!("{}: rebuilt from its live entries", reader.path);
+        self.audit_log.note(Event::new(Act::Mended, text, span)).map(|()| copies)
+    }
+}
+
+fn if_intact(read: Result<Entry>) -> Result<Option<Entry>> {
+    match read {
+        Err(Error::Damaged { .. }) => Ok(None),
+        read => read.map(Some),
+    }
+}

@@ -1,0 +1,63 @@
+//! Turns the groups that may have lost a vote or an acknowledgement into recovering groups. Does no I/O.
+//!
+//! Such a group is in the position of a replacement: it may have promised anything. It loses its vote, which makes it
+//! reject votes and entries until it has caught up. A catch-up appends committed entries to the log, so the group keeps
+//! only the entries that it knows to be committed.
+
+use std::collections::BTreeSet;
+
+use super::{Verdict, lost};
+use crate::failpoints::{Bug, Injected};
+use crate::report::Lost;
+use crate::types::{GroupId, LogId, Vote};
+
+/// What a catch-up can make up for in a store.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct CatchUp {
+    /// The application has asked for it.
+    pub is_allowed: bool,
+    /// The store may hold application records, which no peer can supply.
+    pub has_records: bool,
+    pub is_replacement: bool,
+}
+
+impl CatchUp {
+    /// The groups that must catch up after these losses, or `None` if that would not make the store safe.
+    pub(super) fn groups(self, verdict: &Verdict) -> Option<BTreeSet<GroupId>> {
+        let (mut groups, mut is_any) = (BTreeSet::new(), false);
+        for lost in &verdict.report.lost {
+            match lost {
+                Lost::Vote { group } => drop(groups.insert(*group)),
+                Lost::Unnamed { .. } if !self.has_records => is_any = true,
+                _ => return None,
+            }
+        }
+        self.is_allowed.then(|| if is_any { verdict.after.keys().copied().collect() } else { groups })
+    }
+
+    /// Changes the recovered state so that `groups` are recovering once the store is marked as a replacement.
+    pub(super) fn begin(self, groups: &BTreeSet<GroupId>, verdict: &mut Verdict, injected: impl Injected) {
+        assert!(verdict.above.is_empty(), "no record is copied on top of the changed state");
+        for (id, group) in &mut verdict.after {
+            if !groups.contains(id) {
+                // In a replacement, a group without a vote would be recovering.
+                if !self.is_replacement {
+                    group.vote.get_or_insert((verdict.watermark, Vote::new(0, 0, [])));
+                }
+                continue;
+            }
+            if !injected(Bug::CatchUpKeepsVote) {
+                group.vote = None;
+            }
+            let covered = group.snapshot.map_or(group.purged, |(_, pointer)| pointer.id).index;
+            let index = group.commit.max(covered).max(group.purged.index);
+            if index < group.last.index && !injected(Bug::CatchUpKeepsSuffix) {
+                let entry = verdict.index.locate(*id, index).filter(|_| index > group.purged.index);
+                group.last = entry.map_or(group.purged, |entry| LogId { index, ..entry.name().id });
+            }
+        }
+        verdict.groups = verdict.after.clone();
+        verdict.index.settle(&verdict.after);
+        lost::keep_live(verdict);
+    }
+}

@@ -1,0 +1,91 @@
+//! Finds all the damage in one sealed segment of an open store, and the places where its entries may still be intact.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use seawall_format::legacy::Checksums;
+
+use super::facts::{self, SegmentFact};
+use super::scan::{Scan, is_stand_in, places, start_of};
+use crate::error::{Error, Result};
+use crate::footer;
+use crate::frame::Place;
+use crate::record::Name;
+use crate::segment::{EntryRef, HeaderFact, Trailer, file_name};
+use crate::types::{GroupId, Index, Shape};
+use crate::vfs::{Vfs, read_checked};
+
+/// The condition of a sealed segment.
+pub(crate) struct SegmentDamage {
+    /// The corrupt byte ranges, in no particular order.
+    pub ranges: Vec<Range<u64>>,
+    /// The entry table, if it is intact.
+    pub table: Option<Vec<EntryRef>>,
+    scan: Option<Scan>,
+    trailer: Trailer,
+}
+
+impl SegmentDamage {
+    /// Reads the whole segment that was sealed with `trailer`.
+    pub(crate) fn find<V: Vfs>(
+        file: &V::File,
+        trailer: &Trailer,
+        shape: &Shape,
+        checksums: Checksums,
+    ) -> Result<Self> {
+        let Trailer { store, segment, epoch, position, .. } = *trailer;
+        let mut fact = facts::scan_with::<V>(file, segment, shape, position, false, checksums)?;
+        let scan = fact.scan.take().map_or_else(|| fact.walk::<V>(file, shape), |scan| Ok(Some(scan)))?;
+        let (place, [part, _, state]) = (Place { store, segment, epoch, unit: shape.unit }, trailer.parts());
+        let table = read_checked(file, part, &mut Vec::new(), Option::is_some, || {
+            footer::read_table(file, trailer, &place)
+        });
+        let table = table.map_err(Error::io("read", file_name(segment)))?;
+        let has_state = state.is_empty()
+            || read_checked(file, state, &mut Vec::new(), Option::is_some, || fact.sealed_state(file))?
+                .is_some();
+        let mut ranges = scan.as_ref().map_or(vec![0..fact.len], |scan| of_frames(&fact, scan, trailer));
+        if table.is_none() || !has_state || fact.footer.is_none() {
+            ranges.push(trailer.footer.into()..fact.len);
+        }
+        Ok(Self { ranges, table, scan, trailer: *trailer })
+    }
+
+    /// Where the frames have each entry, as of the seal. That may be a duplicate frame, which the entry table lacks.
+    pub(crate) fn places(&self) -> BTreeMap<(GroupId, Index), (Name, EntryRef)> {
+        // A frame that cannot be read may have replaced an entry with another of the same name.
+        let is_complete = |scan: &&Scan| {
+            scan.position >= self.trailer.position && scan.gaps.iter().all(|gap| gap.unidentified.is_empty())
+        };
+        let frames = self
+            .scan
+            .iter()
+            .filter(|scan| self.table.is_some() || is_complete(scan))
+            .flat_map(|scan| &scan.frames);
+        let sealed = frames.filter(|frame| frame.header.first <= self.trailer.position);
+        let entries = sealed.flat_map(places).filter(|(name, _)| name.kind.is_entry());
+        entries.map(|(name, at)| ((name.group, name.id.index), (name, at))).collect()
+    }
+}
+
+/// The corrupt ranges before the footer. Frames beyond the seal are a torn tail, or copies that recovery has made obsolete.
+fn of_frames(fact: &SegmentFact, scan: &Scan, trailer: &Trailer) -> Vec<Range<u64>> {
+    let unit = scan.header.unit;
+    let mut ranges: Vec<_> = scan.gaps.iter().map(|gap| gap.bytes.clone()).collect();
+    ranges.extend((!matches!(fact.header, HeaderFact::Ours(_))).then_some(0..unit));
+    ranges.extend(scan.from_twin.contains(&unit).then_some(unit..2 * unit));
+    ranges.extend(scan.corrected.iter().map(|at| *at..at + unit));
+    ranges.extend(
+        (scan.position < trailer.position || scan.checkpoint.is_none()).then_some(scan.offset..trailer.cut),
+    );
+    for (n, frame) in scan.frames.iter().enumerate().filter(|(_, frame)| !is_stand_in(frame)) {
+        let is_corrupt =
+            frame.header.is_twin || scan.hollow.binary_search_by_key(&n, |hollow| hollow.frame).is_ok();
+        let start = start_of(&frame.header);
+        ranges.extend(
+            (is_corrupt && frame.header.first <= trailer.position)
+                .then_some(start..start + frame.header.frame_len),
+        );
+    }
+    ranges.into_iter().map(|bytes| bytes.start.into()..bytes.end.into()).chain(scan.rebuilt.clone()).collect()
+}

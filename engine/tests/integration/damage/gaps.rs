@@ -1,0 +1,263 @@
+//! Destroyed frames: what recovery keeps, how a peer repairs the rest, and when a group must catch up.
+
+use seawall::{Compression, EntryKind, Witness};
+
+use super::*;
+
+const SECTOR: usize = 4096;
+
+fn empty() -> (MemVfs, Engine<MemVfs>) {
+    let vfs = new_store(&CreateOptions { segment_bytes: 256 << 10, ..CreateOptions::new(1, 1) });
+    let (engine, _) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
+    (vfs, engine)
+}
+
+/// Two groups that have voted. The first has eight committed entries, each in a sector of its own.
+fn filled() -> (MemVfs, Engine<MemVfs>) {
+    let (vfs, engine) = empty();
+    for group in [OTHER, G] {
+        engine.create_group(group).unwrap();
+        engine.save_vote(group, Vote::new(1, 0, format!("first vote of {group}").into_bytes())).unwrap();
+    }
+    (1..=8).for_each(|index| engine.append(G, &[entry(index)]).unwrap());
+    engine.commit(G, Index(8)).unwrap();
+    (vfs, engine)
+}
+
+/// Zeros `count` sectors, starting `skipped` sectors after the one that holds `bytes`.
+fn zero(image: &mut Image, bytes: &[u8], skipped: usize, count: usize) {
+    let (name, at) = locate(image, bytes);
+    image
+        .files
+        .get_mut(&name)
+        .unwrap()
+        .write(((at / SECTOR + skipped) * SECTOR) as u64, &vec![0; count * SECTOR]);
+}
+
+fn verify(vfs: &MemVfs) -> Vec<seawall::Damage> {
+    Store::open_read_only_in(vfs.clone()).unwrap().0.verify().unwrap().damage
+}
+
+fn refusal(opened: seawall::Result<(Engine<MemVfs>, seawall::RecoveryReport)>) -> Vec<Lost> {
+    match opened.map(drop) {
+        Err(Error::Corrupt { report }) => report.lost,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn catching_up(options: Options) -> seawall::Builder {
+    Engine::builder().options(options).catch_up_after_loss(true)
+}
+
+#[test]
+fn entries_of_destroyed_frames_are_repaired_one_by_one_across_restarts() {
+    let mut image = filled().0.image();
+    zero(&mut image, &entry(3).data, 0, 4);
+    let strict = Options { recovery: RecoveryPolicy::Refuse, ..small_chunks() };
+    assert_eq!(refusal(Engine::open_in(MemVfs::from_image(image.clone()), strict)), [lost(3, 6)]);
+    for index in 3..=6 {
+        let (vfs, engine, named) = open(&image);
+        assert_eq!(named, [lost(index, 6)]);
+        assert!(matches!(engine.save_vote(G, Vote::new(2, 0, [])), Err(Error::Blocked { .. })));
+        engine.save_vote(OTHER, Vote::new(index, 0, [])).unwrap();
+        let of_another_term = Entry { id: LogId::new(index, 2), ..entry(index) };
+        assert!(matches!(engine.repair(G, &of_another_term), Err(Error::RepairMismatch { .. })));
+        assert!(engine.repair(G, &entry(index)).unwrap());
+        assert_eq!(verify(&vfs).is_empty(), index == 6);
+        image = vfs.image();
+    }
+    let (_, engine, named) = open(&image);
+    assert_eq!(named, []);
+    assert_eq!(engine.read(G, Index(1)..Index(9), u64::MAX).unwrap(), Vec::from_iter((1..=8).map(entry)));
+}
+
+#[test]
+fn a_rebuild_keeps_the_checksum_of_an_entry_that_it_cannot_repair() {
+    let mut image = filled().0.image();
+    zero(&mut image, &entry(3).data, 0, 1);
+    corrupt_image(&mut image, &entry(6).data);
+    let (vfs, engine, _) = open(&image);
+    assert!(engine.repair(G, &entry(3)).unwrap());
+    let forged = Entry { data: (*b"other bytes").into(), ..entry(6) };
+    assert!(matches!(engine.repair(G, &forged), Err(Error::RepairMismatch { .. })));
+    assert!(engine.repair(G, &entry(6)).unwrap());
+    assert_eq!((engine.lost(), verify(&vfs)), (vec![], vec![]));
+}
+
+#[test]
+fn a_destroyed_truncation_and_commit_are_recovered_from_their_headers() {
+    let (vfs, engine) = filled();
+    engine.append(G, &[entry(9), entry(10)]).unwrap();
+    engine.truncate_suffix(G, Index(10)).unwrap();
+    engine.commit(G, Index(9)).unwrap();
+    engine.maintain().unwrap();
+    let mut image = vfs.image();
+    zero(&mut image, &entry(9).data, 1, 2);
+    let (vfs, engine, named) = open(&image);
+    let status = engine.group(G).unwrap();
+    assert_eq!((named, status.last.index, status.commit), (vec![], Index(9), Index(9)));
+    assert_eq!(verify(&vfs), [], "the open rebuilds the segment");
+}
+
+#[test]
+fn a_lost_vote_costs_only_its_group_a_catch_up() {
+    let (vfs, engine) = filled();
+    engine.create_group(GroupId(3)).unwrap();
+    engine.save_vote(G, Vote::new(2, 0, *b"the lost vote")).unwrap();
+    engine.append(G, &[Entry::command(9, 2, *b"uncommitted")]).unwrap();
+    engine.append(OTHER, &[entry(1)]).unwrap();
+    let mut image = vfs.image();
+    zero(&mut image, b"the lost vote", 0, 2);
+    let vfs = MemVfs::from_image(image.clone());
+    assert_eq!(refusal(Engine::open_in(vfs.clone(), small_chunks())), [Lost::Vote { group: G }]);
+    let strict = Options { recovery: RecoveryPolicy::Refuse, ..small_chunks() };
+    assert_eq!(refusal(catching_up(strict).open_in(vfs.clone())), [Lost::Vote { group: G }]);
+    assert!(vfs.image() == image, "a refused open changes nothing");
+
+    let witness = Some(Witness { commits: [(G, Index(9))].into(), ..Witness::default() });
+    let (engine, report) = catching_up(Options { witness, ..small_chunks() }).open_in(vfs.clone()).unwrap();
+    assert_eq!(report.lost, [Lost::Vote { group: G }]);
+    assert!(matches!(Engine::open_in(vfs.clone(), small_chunks()).map(drop), Err(Error::Locked)));
+    drop(engine);
+    let (_, engine, _) = open(&vfs.image());
+    assert!(matches!(engine.save_vote(G, Vote::new(2, 1, [])), Err(Error::Recovering { .. })));
+    assert_eq!(
+        engine.read_present(G, Index(1)..Index(10), u64::MAX).unwrap(),
+        Vec::from_iter((1..=8).map(entry))
+    );
+    assert_eq!(engine.read(OTHER, Index(1)..Index(2), 0).unwrap(), [entry(1)]);
+    [OTHER, GroupId(3)].into_iter().for_each(|group| engine.save_vote(group, Vote::new(2, 0, [])).unwrap());
+}
+
+#[test]
+fn a_destroyed_vote_that_a_later_one_replaces_costs_nothing() {
+    let (vfs, engine) = filled();
+    engine.save_vote(G, Vote::new(2, 0, [])).unwrap();
+    let mut image = vfs.image();
+    zero(&mut image, b"first vote of 1", 0, 2);
+    let (_, engine, named) = open(&image);
+    assert_eq!((named, engine.group(G).unwrap().vote), (vec![], Some(Vote::new(2, 0, []))));
+}
+
+#[test]
+fn no_catch_up_replaces_an_application_record_or_a_snapshot_pointer() {
+    let mut record = WriteBatch::new();
+    record.put_record(G, "key", [0xee; 32]);
+    let mut pointer = WriteBatch::new();
+    pointer.external_snapshot(G, LogId::new(4, 1), Digest([0xee; 32]));
+    for (batch, expected) in [
+        (record, Lost::GroupEvent { group: G }),
+        (pointer, Lost::SnapshotPointer { group: G, index: Index(4) }),
+    ] {
+        let (vfs, engine) = filled();
+        assert_eq!(engine.write(batch).unwrap().wait(), Outcome::Durable);
+        engine.maintain().unwrap();
+        let mut image = vfs.image();
+        zero(&mut image, &[0xee; 32], 0, 2);
+        assert_eq!(refusal(catching_up(small_chunks()).open_in(MemVfs::from_image(image))), [expected]);
+    }
+}
+
+/// More sectors than any frame repeats, so the first ones are identified only by the entries around them.
+#[test]
+fn entries_between_two_of_the_same_leader_are_kept_through_a_catch_up() {
+    let (vfs, engine) = filled();
+    let log = |index| Entry {
+        kind: if index == 11 { EntryKind::Membership } else { EntryKind::Command },
+        ..entry(index)
+    };
+    (9..=32).for_each(|index| engine.append(G, &[log(index)]).unwrap());
+    engine.commit(G, Index(31)).unwrap();
+    let mut image = vfs.image();
+    zero(&mut image, &entry(10).data, 0, 20);
+    let vfs = MemVfs::from_image(image);
+    assert!(matches!(
+        refusal(Engine::open_in(vfs.clone(), small_chunks()))[..],
+        [Lost::Unnamed { .. }, Lost::Entries { .. }]
+    ));
+    let (engine, _) = catching_up(small_chunks()).open_in(vfs.clone()).unwrap();
+    assert!([G, OTHER].iter().all(|group| engine.group(*group).unwrap().recovering));
+    assert_eq!(engine.lost(), [lost(10, 29)]);
+    assert_eq!(engine.repair_range(G, &Vec::from_iter((10..30).map(log))).unwrap(), 20);
+    assert_eq!(
+        engine.read_present(G, Index(1)..Index(40), u64::MAX).unwrap(),
+        Vec::from_iter((1..=31).map(log))
+    );
+    assert_eq!(verify(&vfs), []);
+}
+
+#[test]
+fn compressed_entries_of_destroyed_frames_are_repaired() {
+    let (vfs, engine) = empty();
+    engine.set_compression(Compression::Zstd).unwrap();
+    engine.create_group(G).unwrap();
+    let large =
+        |index: u64| Entry::command(index, 1, format!("entry {index} of some; ").repeat(400).into_bytes());
+    (1..=30).for_each(|index| engine.append(G, &[large(index)]).unwrap());
+    let mut image = vfs.image();
+    zero(&mut image, b"entry 1 of some", 6, 16);
+    let (vfs, engine, named) = open(&image);
+    assert_ne!(named, []);
+    engine.repair_range(G, &Vec::from_iter((1..=30).map(large))).unwrap();
+    assert_eq!(engine.read(G, Index(1)..Index(31), u64::MAX).unwrap(), Vec::from_iter((1..=30).map(large)));
+    assert_eq!((engine.lost(), verify(&vfs)), (vec![], vec![]));
+}
+
+#[test]
+fn a_local_repair_compacts_only_what_an_intact_snapshot_covers() {
+    for is_snapshot_intact in [true, false] {
+        let (vfs, engine) = filled();
+        let mut snapshot = engine.snapshot_writer(G, LogId::new(4, 1), b"").unwrap();
+        snapshot.write_all(b"the state up to entry 4").unwrap();
+        snapshot.publish().unwrap();
+        let mut image = vfs.image();
+        [3, 6].into_iter().for_each(|index| zero(&mut image, &entry(index).data, 0, 1));
+        if !is_snapshot_intact {
+            corrupt_image(&mut image, b"the state up to entry 4");
+        }
+        let (_, engine, _) = open(&image);
+        let left = engine.repair_locally().unwrap();
+        let snapshot = Lost::SnapshotPointer { group: G, index: Index(4) };
+        let expected = if is_snapshot_intact {
+            (4, vec![lost(6, 6)])
+        } else {
+            (1, vec![lost(3, 3), lost(6, 6), snapshot])
+        };
+        assert_eq!((engine.group(G).unwrap().first.0, left), expected);
+    }
+}
+
+#[test]
+fn a_background_scrub_finds_corruption_and_ends_with_the_store() {
+    let (vfs, engine) = filled();
+    engine.close().unwrap();
+    corrupt(&vfs, &entry(5).data);
+    let (engine, report) = Engine::builder().scrub_rate(1 << 30).open_in(vfs.clone()).unwrap();
+    assert_eq!(report.lost, []);
+    while engine.lost().is_empty() {
+        std::thread::yield_now();
+    }
+    assert_eq!(engine.lost(), [lost(5, 5)]);
+    drop(engine);
+    // At this rate the thread would sleep for hours after its first step.
+    Engine::builder().scrub_rate(1).open_in(vfs).unwrap().0.close().unwrap();
+}
+
+#[test]
+fn a_report_of_many_losses_stays_short() {
+    let (vfs, engine) = empty();
+    let (mut create, mut append) = (WriteBatch::new(), WriteBatch::new());
+    for group in (1..=100).map(GroupId) {
+        create.create_group(group);
+        append.append(group, entry(1));
+    }
+    [create, append]
+        .into_iter()
+        .for_each(|batch| assert_eq!(engine.write(batch).unwrap().wait(), Outcome::Durable));
+    engine.maintain().unwrap();
+    let mut image = vfs.image();
+    zero(&mut image, &entry(1).data, 0, 1);
+    let (_, report) = Engine::open_in(MemVfs::from_image(image), small_chunks()).unwrap();
+    assert_eq!(report.lost.len(), 100);
+    assert!(report.to_string().contains(" and 94 more") && report.to_string().len() < 500, "{report}");
+}
