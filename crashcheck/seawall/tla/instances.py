@@ -9,6 +9,8 @@ LOG_INVARIANTS = "P5 P6 P2 P3 P10 P16 P12 P14Mark P15 P14 P5Rot P15Rot P4 P1 P11
 
 SNAPSHOT_INVARIANTS = "P6 P7 P8 P9 P11 P12 P1"
 
+GAP_INVARIANTS = "P3Gap P5Gap P6Gap P13Gap P31Gap P44Gap"
+
 
 @dataclasses.dataclass(frozen=True)
 class Instance:
@@ -92,6 +94,12 @@ def replacement(name, **changed):
     return Instance(name, "SeawallReplacement", "P31Leader P31Kept", {**constants, **changed})
 
 
+def gap(name, records, **changed):
+    """An instance of recovery past destroyed frames."""
+    constants = {"MaxRecords": str(records), "MaxIndex": "3", "MaxTerm": "3", "Scattered": "FALSE", "Bug": '"none"'}
+    return Instance(name, "SeawallGap", GAP_INVARIANTS, {**constants, **changed})
+
+
 # What the gate goes through completely.
 GATE = [
     log("log, votes, a crash in recovery", "MenuCrash", 3, MaxCrashes="2"),
@@ -107,7 +115,10 @@ GATE = [
     snapshot("snapshots, installed", '{"I", "E", "P"}', 2, 1),
     snapshot("snapshots, a crash in open", '{"S", "P"}', 2, 1, MaxCrashes="3"),
     snapshot("snapshots, a failed sync", '{"S", "I"}', 2, 2, MaxErrors="1"),
+    gap("gaps, scattered", 4, Scattered="TRUE"),
 ]
+# Checked whatever --every is, because a sample of GATE would leave out the module.
+ALWAYS = [gap("gaps, one run", 5)]
 # What a release goes through besides.
 FULL = [
     log("log, merges and a crash in recovery", "MenuMerges", 3, Slots="1", MaxCrashes="2", Merges="TRUE"),
@@ -115,6 +126,7 @@ FULL = [
     replacement("replacement of one in five", Nodes="{1, 2, 3, 4, 5}", Candidacies="{12, 23, 24}", MaxEntries="2"),
     mirror("mirror, all of it", outs=2, stops=2),
     snapshot("snapshots, all of it", '{"S", "I", "X", "E", "C", "P"}', 3, 2, MaxErrors="1", MaxCrashes="2"),
+    gap("gaps, scattered in a longer log", 6, Scattered="TRUE"),
 ]
 
 
@@ -147,6 +159,12 @@ def snapshot_bug(name, law, caught_by, text, ops='{"S", "P"}', records=2, snapsh
     """A planted bug of the snapshots and the least instance that shows it."""
     whole = snapshot(name, ops, records, snapshots, Bug=f'"{name}"', **changed)
     return Bug(name, law, text, caught_by, dataclasses.replace(whole, invariants=caught_by))
+
+
+def gap_bug(name, caught_by, text, records=3):
+    """An injected bug of recovery past destroyed frames."""
+    instance = dataclasses.replace(gap(name, records, Bug=f'"{name}"'), invariants=caught_by)
+    return Bug(name, caught_by.split("Gap")[0], text, caught_by, instance)
 
 
 BUGS = [
@@ -232,4 +250,14 @@ BUGS = [
     snapshot_bug("ChunkSyncRetried", "L9", "P7", "a chunk whose sync failed is taken for synced", MaxErrors="1"),
     snapshot_bug("NamesTrustedAgain", "L9", "P7", "names are trusted after a sync of the directory failed",
                  snapshots=2, MaxErrors="1"),
+    gap_bug("VoteInGapIgnored", "P5Gap", "a group continues with its old vote after a newer one was destroyed"),
+    gap_bug("TruncationInGapIgnored", "P3Gap", "a truncation in a destroyed frame is not applied"),
+    gap_bug("UnidentifiedGapIgnored", "P3Gap P5Gap", "unidentified records are treated as harmless"),
+    gap_bug("CatchUpKeepsVote", "P5Gap", "a group that must catch up keeps its vote"),
+    gap_bug("CatchUpKeepsSuffix", "P31Gap", "a group that must catch up keeps entries that may have been truncated"),
+    gap_bug("CatchUpMarkedLate", "P5Gap", "the vote is cleared before the store is marked as a replacement"),
+    gap_bug("CommitInGapIgnored", "P6Gap", "a commit index in a destroyed frame is not applied"),
+    gap_bug("LostEntryUnreported", "P13Gap", "an entry in a destroyed frame is not reported as lost"),
+    gap_bug("UncommittedNeighbour", "P31Gap", "an entry after a gap vouches for an uncommitted one of another term", 5),
+    gap_bug("ReplacedVoteIsLost", "P44Gap", "a destroyed vote fails the open although a later vote survives"),
 ]
