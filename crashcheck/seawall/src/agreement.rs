@@ -117,11 +117,18 @@ fn check_engine(disk: &MemVfs, reads: &Reads, reported: &[Lost]) -> Result<(), S
         Ok(opened) => opened,
         Err(e) => return ensure(!reported.is_empty(), || format!("only the writable open fails: {e}")),
     };
-    ensure(report.lost == reported, || {
-        format!("the open reports {:?}, a read-only open {reported:?}", report.lost)
-    })?;
+    // Both may repair an entry from a duplicate frame or without the entry table, which a read-only handle does not use.
+    let is_repaired =
+        |(group, index): &Item| index.is_some_and(|at| engine.read(*group, at..at.next(), 0).is_ok());
+    let agrees = |own: &[Lost], other: &BTreeSet<Item>| {
+        items(own).is_subset(other) && other.difference(&items(own)).all(is_repaired)
+    };
+    ensure(
+        report.lost == reported || (!report.repaired.is_empty() && agrees(&report.lost, &items(reported))),
+        || format!("the open reports {:?}, a read-only open {reported:?}", report.lost),
+    )?;
     engine.scrub(u64::MAX).map_err(|e| format!("P43: the scrub fails: {e}"))?;
-    ensure(items(&engine.lost()) == reads.failed, || {
+    ensure(agrees(&engine.lost(), &reads.failed), || {
         format!("a scrub finds {:?}, reads {:?}", engine.lost(), reads.failed)
     })
 }

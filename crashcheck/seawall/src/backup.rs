@@ -15,6 +15,7 @@ mod pins;
 mod workload;
 
 pub(crate) use copies::{restores, restores_for};
+pub(crate) use workload::crashes;
 use workload::{Judged, OPERATIONS};
 
 const PURPOSES: [Purpose; 3] = [Purpose::Checkpoint, Purpose::Original, Purpose::Replacement];

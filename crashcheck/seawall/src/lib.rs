@@ -4,7 +4,7 @@
 //! ([`execute`]), recovers every crash state ([`subject`]), and checks the result ([`observe`], [`judge`]) against an
 //! in-memory model ([`oracle`]). [`certificate`] reports what was covered.
 //!
-//! - Corruption: [`media`], [`flip`], [`misread`] and [`replicas`].
+//! - Corruption: [`media`], [`availability`], [`flip`], [`misread`] and [`replicas`].
 //! - Individual features: [`mirror`], [`backup`], [`transfer`] and node [`replacement`].
 //! - Real processes and directories: [`kill`].
 //! - Independent checks: a second [`reader`] of the format, and traces for the TLA+ [`spec`].
@@ -35,6 +35,7 @@ macro_rules! table {
 
 mod agreement;
 pub mod audit;
+pub mod availability;
 pub mod backup;
 pub mod calls;
 pub mod campaign;

@@ -5,8 +5,8 @@
 //!
 //! - A report excuses only what it names, and `maybe_acked` excuses nothing below a surviving watermark (P14).
 //! - A store that raised an alarm must report the same losses when it is opened again.
-//! - One bad sector may cost only identified entries, commit indexes, truncations and compactions, or the snapshot that
-//!   it belongs to. Votes, application records, groups, the state header and the identity must be repaired.
+//! - One bad sector may cost only identified entries, or the snapshot that it belongs to. Everything else must be
+//!   repaired, and the open must succeed.
 
 use std::collections::BTreeSet;
 use std::mem::ManuallyDrop;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use seawall::vfs::mem::{Content, Image, MemVfs, PAGE};
 use seawall::{
-    CreateOptions, Engine, Entry, Error, GroupId, Index, Lost, Position, RecoveryReport, Store, WriteBatch,
+    CreateOptions, Engine, Entry, GroupId, Index, Lost, Position, RecoveryReport, Store, WriteBatch,
 };
 use seawall_format::types;
 
@@ -184,10 +184,9 @@ impl Known {
         let (engine, report) = match open(mem) {
             Ok(opened) => opened,
             Err(e) => {
-                let minor = |file| matches!(&e, Error::Corrupt { report } if is_minor(&report.lost, file));
                 let text = e.to_string();
-                let unhealed = sector.is_some_and(|file| !minor(file));
-                let outcome = if unhealed { Outcome::Unrepaired(text) } else { Outcome::Refused(text) };
+                let outcome =
+                    if sector.is_some() { Outcome::Unrepaired(text) } else { Outcome::Refused(text) };
                 return Opened { outcome, alarm: None, found_by_reads: Vec::new(), above, unknown: None };
             }
         };
@@ -306,7 +305,7 @@ impl Outcome {
     /// Counts one case with this outcome, and records a finding if it is a violation.
     #[must_use]
     pub fn tally(self, case: &str) -> Tally {
-        let mut tally = Tally::of("cases exact repaired reported refused silent unhealed panics");
+        let mut tally = Tally::of("cases exact repaired reported refused silent unhealed needless panics");
         tally["cases"] = 1;
         match self {
             Self::Exact => tally["exact"] = 1,
@@ -314,7 +313,10 @@ impl Outcome {
             Self::Reported => tally["reported"] = 1,
             Self::Refused(_) => tally["refused"] = 1,
             Self::Silent(text) => tally.wrong("silent", format!("SILENT {case}: {text}")),
-            Self::Unrepaired(text) => tally.wrong("unhealed", format!("UNHEALED {case}: {text}")),
+            Self::Unrepaired(text) => {
+                tally["needless"] = 1;
+                tally.wrong("unhealed", format!("UNHEALED {case}: {text}"));
+            }
             Self::Panic(text) => tally.wrong("panics", format!("PANIC {case}: {text}")),
         }
         tally
@@ -325,7 +327,6 @@ impl Outcome {
 fn is_minor(lost: &[Lost], file: &str) -> bool {
     lost.iter().all(|lost| match lost {
         Lost::Entries { term, .. } => term.is_some(),
-        Lost::Commit { .. } | Lost::Truncate { .. } | Lost::Purge { .. } => true,
         Lost::SnapshotPointer { .. } => file.starts_with("snapshots/"),
         _ => false,
     })

@@ -22,7 +22,7 @@ use super::generate::{Plan, Sequence};
 use super::inject::{Fault, Unchecked, with};
 use super::media::{Known, Outcome, damaged_files, damaged_sectors, flip};
 use super::tally::{each, seconds};
-use super::{backup, kill, list, mirror, misread, quiet_result, replacement, replicas, within};
+use super::{availability, backup, kill, list, mirror, misread, quiet_result, replacement, replicas, within};
 use crashcheck_core::choices::{Bounds, Tears};
 use crashcheck_core::method::{Method, WEAKER};
 
@@ -126,6 +126,17 @@ const OF_REPLICAS: &[Bug] = &[Bug::RepairUnchecked, Bug::BlockedVotes, Bug::Stal
 /// Bugs in node replacement, which the cluster test catches.
 const OF_REPLACEMENT: &[Bug] =
     &[Bug::RecoveringVotes, Bug::RecoveringAppends, Bug::AnyEntryRejoins, Bug::TokenOfNode, Bug::OneToken];
+
+/// Bugs in the rules for destroyed frames, which the availability test catches.
+const OF_GAPS: &[Bug] = &[
+    Bug::HistoryNotRepeated,
+    Bug::TruncationInGapIgnored,
+    Bug::VoteInGapIgnored,
+    Bug::UnidentifiedGapIgnored,
+    Bug::CatchUpKeepsVote,
+    Bug::CatchUpKeepsSuffix,
+    Bug::TailHeadersOverwritten,
+];
 
 /// How a bug was found.
 #[derive(Clone, Debug, Serialize)]
@@ -273,6 +284,7 @@ impl BugSearch {
             Fault::Bug(Bug::TrailerWithTables) => return self.torn(),
             Fault::Bug(Bug::EvidenceAfterAct) => return self.all(hints(), 1),
             Fault::Bug(bug) if OF_REPLICAS.contains(&bug) => return self.replicas(),
+            Fault::Bug(bug) if OF_GAPS.contains(&bug) => return self.gaps(),
             Fault::Bug(bug) if OF_REPLACEMENT.contains(&bug) => return self.replacement(),
             Fault::Bug(bug) if bug.name().starts_with("Backup") => {
                 return hunt_in_backups(self.fault, backup::cases(backup::STRIDE));
@@ -316,6 +328,13 @@ impl BugSearch {
         let finding = within(HANG, move || with(Some(fault), || replicas::first_finding(2))).ok()??;
         control(replicas::first_finding(2));
         Some(self.kill("P13", finding))
+    }
+
+    /// Searches in the availability test.
+    fn gaps(&self) -> Option<Kill> {
+        let failure = with(Some(self.fault), availability::first_failure)?;
+        control(availability::first_failure());
+        Some(self.kill(if failure.counter == "needless" { "P44" } else { "P13" }, failure.text))
     }
 
     /// Searches in the node replacement test.

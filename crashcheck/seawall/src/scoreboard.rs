@@ -1,6 +1,6 @@
 //! The scoreboard: one row of test results for each kind of fault.
 //!
-//! A row counts its cases, silent failures, false alarms and panics, and lists its first few findings. Cases are
+//! A row counts its cases, silent failures, false alarms, needless losses and panics, and lists its first few findings. Cases are
 //! numbered, so that a row can be run in slices ([`Piece`]) and resumed later.
 
 use std::borrow::Cow;
@@ -21,6 +21,7 @@ use crashcheck_core::choices::{Bounds, Tears};
 use crashcheck_core::counts::Counters;
 use crashcheck_core::explore::Sink;
 
+mod availability;
 mod backups;
 mod bytes;
 mod compression;
@@ -49,8 +50,9 @@ impl Size {
     }
 }
 
-/// A row's counters. A case is a crash state, a corrupted store or a corrupted frame. Hangs count as panics.
-const COUNTED: &str = "cases silent false_alarms panics";
+/// A row's counters. A case is a crash state, a corrupted store or a corrupted frame. Hangs count as panics. A
+/// refusal, a blocked group or a lost entry is needless if the fault does not explain it.
+const COUNTED: &str = "cases silent false_alarms needless panics";
 
 /// One kind of fault.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -96,7 +98,7 @@ impl Row {
     /// Returns whether any case failed.
     #[must_use]
     pub fn is_wrong(&self) -> bool {
-        let wrong = ["silent", "false_alarms", "panics"].iter().any(|name| self.tally[name] > 0);
+        let wrong = ["silent", "false_alarms", "needless", "panics"].iter().any(|name| self.tally[name] > 0);
         wrong || !self.tally.findings.is_empty()
     }
 
@@ -140,6 +142,9 @@ pub const ROWS: &[(&str, Make)] = &[
     ("extension", extension),
     ("sectors", sectors),
     ("files", files),
+    ("availability: sectors", availability::sectors),
+    ("availability: bits", availability::bits),
+    ("availability: crashes", availability::crashes),
     ("sync failure", sync_failure),
     ("errors", errors),
     ("two errors", two_errors),

@@ -64,6 +64,11 @@ impl Tally {
         self.tell(finding);
     }
 
+    /// Adds a counter with this value, unless the tally has it.
+    pub fn include(&mut self, name: impl Into<Cow<'static, str>>, value: u64) {
+        self.numbers.entry(name.into()).or_insert(value);
+    }
+
     /// Adds another tally's findings, and those of its counters that this tally also has.
     pub fn add(&mut self, other: Self) {
         for (name, number) in &mut self.numbers {

@@ -18,7 +18,7 @@ use crate::error::{Error, Result};
 use crate::frame::Frame;
 use crate::record::Name;
 use crate::recovery::facts::{SegmentFact, StoreScan, gather};
-use crate::recovery::scan::{holds, places};
+use crate::recovery::scan::{holds, is_stand_in, places};
 use crate::recovery::{self, Repairable, Verdict, owned};
 use crate::segment::{EntryRef, Header, file_name};
 use crate::snapshot::DIR as SNAPSHOTS;
@@ -180,7 +180,8 @@ impl<V: Vfs> SegmentVerifier<'_, V> {
             let bytes = header.offset.into()..u64::from(header.offset + header.frame_len);
             found.extend((header.last() <= proven).then(|| (bytes, "a batch's padding is not zero".into())));
         }
-        let was_in_service = trailer.is_some() || scan.was_live() || self.verdict.is_none();
+        let has_stand_ins = scan.frames.iter().any(is_stand_in);
+        let was_in_service = trailer.is_some() || scan.was_live() || has_stand_ins || self.verdict.is_none();
         let (header, stop, is_cut_short) = (scan.header, u64::from(scan.offset), scan.position < proven);
         suspects
             .extend(scan.hollow.iter().flat_map(|hollow| &hollow.corrupt_payloads).map(|(_, at)| at.offset));

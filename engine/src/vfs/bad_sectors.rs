@@ -1,6 +1,6 @@
 //! Makes a sector that cannot be read look like a corrupt one, so that checksums decide what it costs.
 //!
-//! A sector counts as bad only if reading it fails both before and after a successful read of a nearby sector from the
+//! A sector counts as bad only if reading it fails both before and after a successful read of another sector from the
 //! disk. A disk that is offline fails that read too, and its errors are returned as they are.
 
 use std::borrow::Cow;
@@ -13,7 +13,7 @@ use super::{Access, File, Vfs, read_exact_at, write_all_at};
 pub(crate) const SECTOR: u64 = super::PAGE;
 /// Stands in for unreadable bytes. Zeros would pass for padding or for unused space.
 const FILLER: u8 = 0xbd;
-/// The distances, in sectors, at which a readable one is looked for.
+/// The distances, in sectors, at which a readable one is looked for. The file's first and last are tried too.
 const NEIGHBOURS: [u64; 4] = [1, 4, 16, 64];
 const EIO: i32 = 5;
 
@@ -92,7 +92,9 @@ fn read_each_sector(
 fn has_readable_neighbour(file: &(impl File + ?Sized), sector: u64) -> bool {
     let around =
         NEIGHBOURS.into_iter().flat_map(|n| [sector.checked_sub(n * SECTOR), Some(sector + n * SECTOR)]);
-    around.flatten().any(|at| {
+    let last = file.len().ok().and_then(|len| len.checked_sub(1)).map(|last| last / SECTOR * SECTOR);
+    let ends = [Some(0), last].into_iter().filter(|end| *end != Some(sector));
+    around.chain(ends).flatten().any(|at| {
         file.forget(at, SECTOR);
         read_exact_at(file, &mut [0], at).is_ok()
     })

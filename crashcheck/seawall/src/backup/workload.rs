@@ -114,7 +114,7 @@ impl Workload {
 }
 
 /// Checks each crash state of the recording and returns their number. `judge` is told whether the marker was reached.
-pub(super) fn crashes(disk: &MemVfs, judge: &(dyn Fn(Image, bool) -> Judged + Sync)) -> Judged<u64> {
+pub(crate) fn crashes(disk: &MemVfs, judge: &(dyn Fn(Image, bool) -> Judged + Sync)) -> Judged<u64> {
     let (subject, bounds) =
         (Judge(judge, false.into()), Bounds { max_subset_units: 4, omissions: 1, ..Bounds::default() });
     let mut sink = Sink { stop: Some(&subject.1), ..Sink::new(0, 0) };

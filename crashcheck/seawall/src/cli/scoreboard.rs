@@ -58,8 +58,10 @@ fn earlier(args: &ScoreboardArgs, size: Size) -> anyhow::Result<Scored> {
     };
     let scored =
         std::fs::read(file).map_err(anyhow::Error::from).and_then(|b| Ok(serde_json::from_slice(&b)?));
-    let scored: Scored = scored.with_context(|| format!("cannot resume from {}", file.display()))?;
+    let mut scored: Scored = scored.with_context(|| format!("cannot resume from {}", file.display()))?;
     ensure!(scored.size == size, "{} was written by a scoreboard of a different size", file.display());
+    // Release ea81978 had no such counter.
+    scored.rows.iter_mut().for_each(|row| row.tally.include("needless", 0));
     Ok(scored)
 }
 
@@ -79,8 +81,8 @@ pub(super) fn run(args: &ScoreboardArgs) -> anyhow::Result<Exit> {
     }
     let end = args.seconds.map(|seconds| Instant::now() + Duration::from_secs(seconds));
     print(&format!(
-        "{:34} {:>9} {:>7} {:>12} {:>7} {:>8}\n",
-        "fault", "cases", "silent", "false alarms", "panics", "seconds"
+        "{:34} {:>9} {:>7} {:>12} {:>8} {:>7} {:>8}\n",
+        "fault", "cases", "silent", "false alarms", "needless", "panics", "seconds"
     ))?;
     let bar = bar(wanted.len() as u64);
     let mut rows = Vec::new();
@@ -115,11 +117,12 @@ pub(super) fn run(args: &ScoreboardArgs) -> anyhow::Result<Exit> {
         let tally = &row.tally;
         let rest = if row.finished { String::new() } else { format!("; resumes at case {}", row.next) };
         let line = format!(
-            "{:34} {:9} {:7} {:12} {:7} {:8.1}  {}{rest}\n",
+            "{:34} {:9} {:7} {:12} {:8} {:7} {:8.1}  {}{rest}\n",
             row.name,
             tally["cases"],
             tally["silent"],
             tally["false_alarms"],
+            tally["needless"],
             tally["panics"],
             tally.seconds,
             row.what
