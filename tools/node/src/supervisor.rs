@@ -3,13 +3,15 @@
 //! openraft stops at its first storage error. After corruption or a full disk the store is still usable, so the node
 //! repairs it and starts openraft again. After a failed or hanging write it is not, and the process exits.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use openraft::BasicNode;
 use openraft::storage::RaftLogStorage;
-use seawall_openraft::seawall::Error;
+use seawall_openraft::Intent;
+use seawall_openraft::seawall::{Engine, Error, Options};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -32,10 +34,19 @@ pub(crate) fn open_store(settings: &Settings) -> anyhow::Result<seawall_openraft
     let Settings { dir, intent, cluster, id, .. } = settings;
     let path = guard::path(settings)?;
     let guard = Guard::for_start(settings, &path)?;
-    let started = seawall_openraft::Node::start_with(dir, *intent, *cluster, id, |_, options| {
-        options.witness = guard.map(Guard::witness);
-        options.mark_when_idle = Some(Duration::from_millis(100));
-    });
+    let start = |guard: Option<Guard>| {
+        seawall_openraft::Node::start_with(dir, *intent, *cluster, id, |_, options| {
+            options.witness = guard.map(Guard::witness);
+            options.mark_when_idle = Some(Duration::from_millis(100));
+        })
+    };
+    let started = match start(guard) {
+        // A catch-up needs a quorum of the others.
+        Err(Error::Corrupt { .. }) if settings.members.len() > 2 && *intent == Intent::Restart => {
+            begin_catch_up(settings, guard, &path)?.and_then(|guard| start(Some(guard)))
+        }
+        started => started,
+    };
     let (store, report) = started.map_err(|e| {
         let advice = match e {
             Error::RolledBack { .. } => format!("it is an old copy: {REPLACE} (keep the directory if `seawall restore` has just made it)"),
@@ -65,6 +76,28 @@ pub(crate) fn open_store(settings: &Settings) -> anyhow::Result<seawall_openraft
         std::process::exit(1);
     })?;
     Ok(store)
+}
+
+/// Makes a store that may have lost a vote catch up like a replacement. Returns its new guard, or why it stays refused.
+fn begin_catch_up(
+    settings: &Settings,
+    guard: Option<Guard>,
+    path: &Path,
+) -> anyhow::Result<Result<Guard, Error>> {
+    let (witness, expect) = (guard.map(Guard::witness), Some((settings.cluster, settings.id)));
+    let builder = Engine::builder().options(Options { witness, expect, ..Options::default() });
+    let (engine, report) = match builder.catch_up_after_loss(true).open(&settings.dir) {
+        Ok(opened) => opened,
+        Err(e) => return Ok(Err(e)),
+    };
+    tracing::warn!("the store must catch up with its peers: {report}");
+    let current = Guard::of(&engine);
+    ensure!(
+        guard.is_none_or(|guard| guard.store == current.store),
+        "this store has been replaced since: {REPLACE}"
+    );
+    current.write(path).with_context(|| format!("cannot write {}: change --guard-file", path.display()))?;
+    Ok(engine.close().map(|()| current))
 }
 
 pub(crate) async fn run<L: RaftLogStorage<Types>>(
