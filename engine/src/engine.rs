@@ -162,8 +162,10 @@ impl<V: Vfs> Engine<V> {
             admission::check_state_size(state, &space)?;
             let is_unshared =
                 preallocate::unshare(&vfs, look.facts.spares.iter().map(|(name, _)| name.clone()));
-            let marked =
-                plan.begins_catch_up.then(|| identity::mark_as_replacement(&vfs, &lock)).transpose()?;
+            let marked = plan
+                .begins_catch_up
+                .then(|| identity::mark_as_replacement(&vfs, &lock, found))
+                .transpose()?;
             let identity = marked.as_ref().map_or((&lock, found), |(lock, found)| (lock, found));
             let mut recovered = recovery::apply(&vfs, identity, &look, plan, &options)?;
             recovered.report.warn((!is_unshared).then_some(SHARED_BLOCKS));

@@ -121,7 +121,10 @@ impl<V: Vfs> HighWaterFile<V> {
         history.append_to_slot(&mut raw);
         let Some(file) = &self.file else { return Ok(()) };
         for at in [0, SECOND_SLOT] {
-            match write_all_at::<V>(file, &raw, at) {
+            let write = |len| write_all_at::<V>(file, &raw[..len], at);
+            // With small blocks the record headers may need a new one, and the slot can do without them.
+            let can_shorten = |e: &io::Error| is_full(e) && raw.len() > SlotBytes::LEN;
+            match write(raw.len()).or_else(|e| if can_shorten(&e) { write(SlotBytes::LEN) } else { Err(e) }) {
                 // A full disk is tolerated only until both slots have their blocks.
                 Err(e) if is_full(&e) && *reached == HighWater::default() => return Ok(()),
                 written => written?,
@@ -138,6 +141,17 @@ mod tests {
     use super::*;
     use crate::types::{Epoch, SegmentId};
     use crate::vfs::mem::MemVfs;
+
+    #[test]
+    fn a_full_disk_costs_only_the_record_headers() {
+        let (vfs, store, mut history) = (MemVfs::new(), b"high-water store", History::default());
+        let high = |position| HighWater { position: Position(position), ..HighWater::default() };
+        let file = HighWaterFile::create(&vfs, store, &high(1)).unwrap();
+        vfs.set_capacity(Some(0));
+        history.push(0, Position(2), &[1; 3000]);
+        file.raise(&high(2), &history).unwrap();
+        assert_eq!(read(&vfs, store).unwrap(), Some(high(2)));
+    }
 
     #[test]
     fn the_log_position_and_audit_event_number_never_decrease() {

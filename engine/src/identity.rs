@@ -343,7 +343,12 @@ pub(crate) fn replace<V: Vfs>(
 
 /// Durably marks the store as a replacement, so that its groups without a vote are recovering. Returns the new file with
 /// the lock on it. The file is replaced even if it has the mark, because an earlier directory sync may have failed.
-pub(crate) fn mark_as_replacement<V: Vfs>(vfs: &V, old: &V::File) -> Result<(V::File, IdentityFile)> {
+pub(crate) fn mark_as_replacement<V: Vfs>(
+    vfs: &V,
+    old: &V::File,
+    found: &IdentityFile,
+) -> Result<(V::File, IdentityFile)> {
+    upgrade::<V>(old, found)?;
     let file = replace_with(vfs, old, |whole| Ok(as_replacement(whole)))?;
     sync_name(vfs)?;
     read::<V>(&file).map(|found| (file, found))
@@ -374,4 +379,31 @@ fn replace_with<V: Vfs>(
 /// Makes what [`replace`] did durable.
 pub(crate) fn sync_name<V: Vfs>(vfs: &V) -> Result<()> {
     vfs.sync_dir("").map_err(Error::io("sync the directory for", NAME))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::Identity;
+    use crate::vfs::mem::MemVfs;
+
+    #[test]
+    fn a_store_of_948f855_keeps_its_checksums_when_it_is_marked_as_a_replacement() {
+        let shape = Shape {
+            identity: Identity { cluster: 1, node: 2, store: [3; 16] },
+            unit: 512,
+            size: 16 << 10,
+            halvings: 0,
+        };
+        let half = legacy_half(&with_features(&encode(&shape, 0), LEGACY_CHECKSUMS)).unwrap();
+        let vfs = MemVfs::new();
+        write_all_at::<MemVfs>(&Vfs::create(&vfs, NAME).unwrap(), &half.repeat(2), 0).unwrap();
+        let (file, found) = lock(&vfs).unwrap();
+        assert!(found.needs_upgrade);
+        let (_, marked) = mark_as_replacement(&vfs, &file, &found).unwrap();
+        assert_eq!(
+            (marked.is_replacement, marked.checksums(), marked.mend),
+            (true, Checksums::CurrentOrLegacy, None)
+        );
+    }
 }

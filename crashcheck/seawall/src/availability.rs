@@ -144,6 +144,9 @@ pub fn first_failure() -> Option<Failure> {
     };
     let check =
         |fixture: &Fixture, count| zeroed(fixture, count).iter().find_map(|it| fixture.check(it).err());
-    (check(&idle, 1).or_else(|| check(&idle, 2)).or_else(|| check(&old, 2)))
-        .or_else(|| idle.check_crashes(zeroed(&idle, 1).last().expect("it has frames")).err())
+    let crashes_in_last_frame = || {
+        let is_in_frame = |damage: &Damage| matches!(idle.check(damage), Ok(Outcome::Peer));
+        idle.check_crashes(&zeroed(&idle, 1).into_iter().rfind(is_in_frame)?).err()
+    };
+    check(&idle, 1).or_else(|| check(&idle, 2)).or_else(|| check(&old, 2)).or_else(crashes_in_last_frame)
 }

@@ -42,7 +42,7 @@ const TRIED: usize = 48;
 /// "the absence of" limit an entry to ignoring the error, or to omitting the call.
 pub const EXPLAINED: &str = "\
 creating the file, which comes next, fails if the old one still exists
-    audit_log.rs recreate remove; log/repair.rs replace remove; identity.rs replace remove; log/preallocate.rs prepare remove
+    audit_log.rs recreate remove; log/repair.rs replace remove; identity.rs replace_with remove; log/preallocate.rs prepare remove
     snapshot/writer.rs write_file remove
 the same directory is synced for the new segment before anything that an event describes is changed
     audit_log.rs recreate sync_dir; highwater.rs open_or_create sync_dir
@@ -72,6 +72,8 @@ this matters only after a second fault: an earlier failed sync of the file
     log/preallocate.rs sync_length set_len; mirror/resync.rs begin set_len; the error of mirror/resync.rs begin sync_all
 this matters only after two faults: a kill before the member file is synced, and a power loss
     mirror/claim.rs claim sync_data
+this matters only after three faults: a kill before the log is synced, corruption that needs a catch-up, and a power loss
+    recovery/apply.rs apply sync_data
 the first frame's sync makes the length durable, and this one only makes that sync faster
     log/preallocate.rs sync_length sync_all
 this only keeps concurrent syncs short, and the whole file is synced at the end
@@ -89,7 +91,7 @@ on the modelled file systems, syncing a directory also makes its own name durabl
 this matters only after an open that could neither sync nor remove the copy
     quarantine.rs is_copy write_at; quarantine.rs is_copy sync_all
 the next open removes what is left
-    recovery/apply.rs continue_in_new_segment remove; recovery/apply.rs remove_sparse remove; log/rewrite/write.rs merge remove
+    recovery/apply.rs continue_in_new_segment remove; recovery/apply.rs remove_sparse remove; log/rewrite/write.rs replace_sources remove
 only a torn sector shows this, which the injected bug TrailerWithTables covers
     recovery/apply.rs reseal sync_data
 the next open writes the footer again, from the frames
@@ -107,6 +109,9 @@ const RENAMED: &[(&str, &str)] = &[
     ("log/preallocate.rs", "log/spares.rs"),
     ("log/repair.rs replace", "log/repair.rs exchange"),
     ("log/repair.rs write_copy", "log/repair.rs exchange"),
+    ("identity.rs replace_with", "identity.rs replace"),
+    ("log/rewrite/write.rs replace_sources", "log/rewrite/write.rs merge"),
+    ("log/rewrite/write.rs replace_sources", "log/merge/write.rs merge"),
     ("log/rewrite/", "log/merge/"),
     ("mirror/repair.rs", "mirror/heal.rs"),
     ("recovery/apply.rs continue_in_new_segment", "recovery/apply.rs carry"),
@@ -114,8 +119,9 @@ const RENAMED: &[(&str, &str)] = &[
 ];
 
 fn is_selected(name: &str, part: &str) -> bool {
-    let released = RENAMED.iter().find_map(|(now, then)| Some([then, name.strip_prefix(now)?].concat()));
-    name.contains(part) || released.is_some_and(|name| name.contains(part))
+    let mut released =
+        RENAMED.iter().filter_map(|(now, then)| Some([then, name.strip_prefix(now)?].concat()));
+    name.contains(part) || released.any(|name| name.contains(part))
 }
 
 /// The reason why a mutation cannot be detected, if there is one.

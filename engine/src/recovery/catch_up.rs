@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use super::{Verdict, lost};
 use crate::failpoints::{Bug, Injected};
 use crate::report::Lost;
-use crate::types::{GroupId, LogId, Vote};
+use crate::types::{GroupId, Vote};
 
 /// What a catch-up can make up for in a store.
 #[derive(Clone, Copy, Debug, Default)]
@@ -49,11 +49,13 @@ impl CatchUp {
             if !injected(Bug::CatchUpKeepsVote) {
                 group.vote = None;
             }
-            let covered = group.snapshot.map_or(group.purged, |(_, pointer)| pointer.id).index;
-            let index = group.commit.max(covered).max(group.purged.index);
+            let stored = |index| Some(verdict.index.locate(*id, index)?.name().id);
+            // A snapshot proves a prefix committed only if the log has its last entry.
+            let covered =
+                group.snapshot.map(|(_, pointer)| pointer.id).filter(|id| stored(id.index) == Some(*id));
+            let index = covered.map_or(group.commit, |covered| covered.index.max(group.commit));
             if index < group.last.index && !injected(Bug::CatchUpKeepsSuffix) {
-                let entry = verdict.index.locate(*id, index).filter(|_| index > group.purged.index);
-                group.last = entry.map_or(group.purged, |entry| LogId { index, ..entry.name().id });
+                group.last = stored(index).unwrap_or(group.purged);
             }
         }
         verdict.groups = verdict.after.clone();

@@ -222,10 +222,14 @@ impl App {
         lacking(self.engine())
     }
 
-    /// Checks that the open after a clean close reports everything that the scrub found.
+    /// Checks that the open after a clean close reports everything that the scrub found, unless it repairs it.
     pub(super) fn must_name(&mut self, found: &BTreeSet<(GroupId, Index)>) {
         let copy = MemVfs::from_image(self.disk.0.image());
-        let named = open(&copy).map(|(engine, _)| lacking(&engine));
+        let named = open(&copy).map(|(engine, _)| {
+            let mut named = lacking(&engine);
+            named.extend(found.iter().filter(|(group, at)| engine.read(*group, *at..at.next(), 0).is_ok()));
+            named
+        });
         if !matches!(&named, Ok(named) if named.is_superset(found)) {
             self.fault("P13", format!("a scrub found {found:?}, and the next open names {named:?}"));
         }

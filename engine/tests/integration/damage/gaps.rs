@@ -130,6 +130,19 @@ fn a_lost_vote_costs_only_its_group_a_catch_up() {
 }
 
 #[test]
+fn a_snapshot_ahead_of_the_log_does_not_make_its_entries_committed() {
+    let (vfs, engine) = filled();
+    engine.append(G, &[entry(9)]).unwrap();
+    engine.record_external_snapshot(G, LogId::new(20, 3), Digest([1; 32])).unwrap();
+    engine.save_vote(G, Vote::new(3, 0, *b"the lost vote")).unwrap();
+    engine.maintain().unwrap();
+    let mut image = vfs.image();
+    zero(&mut image, b"the lost vote", 0, 2);
+    let (engine, _) = catching_up(small_chunks()).open_in(MemVfs::from_image(image)).unwrap();
+    assert_eq!(engine.group(G).unwrap().last, LogId::new(8, 1));
+}
+
+#[test]
 fn a_destroyed_vote_that_a_later_one_replaces_costs_nothing() {
     let (vfs, engine) = filled();
     engine.save_vote(G, Vote::new(2, 0, [])).unwrap();
