@@ -6,6 +6,7 @@ I own the words and their order; a test of the engine's own reader writes the sa
 import evidence
 import files
 import frames
+import gaps
 import segments
 import snapshots
 from blake3 import blake3
@@ -98,7 +99,10 @@ def identity(data):
 def highwater(data, store):
     """The high-water file."""
     found = files.highwater(data, store)
-    return "none" if found is None else "%d %d %d %d" % found
+    if found is None:
+        return "none"
+    headers = (f"{recent[0]} {all_items(recent[1])}" if recent else "" for _, recent in gaps.headers_of_slots(data, store))
+    return "%d %d %d %d" % found + "".join(f" headers [{text}]" for text in headers)
 
 
 def events(data, store):
@@ -114,10 +118,10 @@ def events(data, store):
     return f"[{noted}] gone {found.gone} half {found.half}"
 
 
-def segment(data, number, shape):
+def segment(data, number, shape, floor=0):
     """One segment file."""
     try:
-        found = Segment(number, data, shape)
+        found = Segment(number, data, shape, floor)
         walked = found.walk()
     except Refused as refused:
         return f"refused {refused.args[0]}"
@@ -162,14 +166,34 @@ def walk_text(found):
     if found.checkpoint is not None:
         previous, recovered_to, groups = found.checkpoint
         start = f"{previous} {recovered_to} {all_groups(groups)}"
-    walked = ",".join(f"{f.header.at}:{f.header.first}+{f.header.records}" for f in found.frames)
+    read = [f for f in found.frames if f.header.kind != gaps.STAND_IN]
+    walked = ",".join(f"{f.header.at}:{f.header.first}+{f.header.records}" for f in read)
+    hollow = [f.header.at for f in read if f.grade == frames.HOLLOW]
     later = ",".join(f"{f.header.at}:{f.header.first}+{f.header.records}{how_much(f)}" for f in found.later)
+    stopped = " ".join(f"{id_} {incarnation} {at}" for (id_, incarnation), at in sorted(found.stopped.items()))
     broken = "-" if found.broken is None else all_items(found.broken.items)
     return (
         f"{int(found.is_good)} {segment_header(found.header)} checkpoint {start} frames [{walked}]"
-        f" end {found.offset} {found.position} {found.chain:x} hollow {found.hollow} twins {found.from_twin}"
+        f" end {found.offset} {found.position} {found.chain:x} hollow {hollow} twins {found.from_twin}"
         f" rebuilt {found.rebuilt} later [{later}] broken {broken} mark {found.mark()} observed {found.observed()}"
         f" complete {int(found.is_complete())} live {int(found.was_live())}"
+        f" corrected {found.corrected} gaps [{'; '.join(map(gap_text, found.gaps))}] stopped [{stopped}]"
+    )
+
+
+def gap_text(gap):
+    """A gap, and the records that stand in for the destroyed ones."""
+
+    def span(numbers):
+        return f"{numbers.start}..{numbers.stop}"
+
+    def records(found):
+        return " ".join(f"{at}:{r.kind}.{r.group}.{r.incarnation}.{r.index}.{r.term}.{r.leader.hex()}" for at, r in found)
+
+    return (
+        f"{span(gap.offsets)} {span(gap.positions)} below {gap.watermark}"
+        f" unidentified [{' '.join(map(span, gap.unidentified))}] identified [{records(gap.identified)}]"
+        f" inferred [{records(gap.inferred)}] unapplied [{records(gap.unapplied)}]"
     )
 
 

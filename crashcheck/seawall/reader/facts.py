@@ -12,6 +12,7 @@ import walk
 from coding import END
 from files import FOREIGN, NEWER
 from frames import Place
+from gaps import STAND_IN
 from segments import OURS, RECYCLED
 
 
@@ -22,10 +23,10 @@ class Refused(Exception):
 class Segment:
     """One segment file."""
 
-    def __init__(self, id_, data, shape, floor=0, suspect=False):
+    def __init__(self, id_, data, shape, floor=0, suspect=False, recent=None):
         self.id, self.data, self.shape = id_, data, shape
         # A position in it that the high-water file calls durable; 0 for none.
-        self.floor, self.suspect = floor, suspect
+        self.floor, self.suspect, self.recent = floor, suspect, recent
         self.kind, self.header = segments.header(data, id_, shape)
         # The lengths at which it is whole, and the most that its file may have.
         self.whole = [self.header.size] if self.kind == OURS else files.lengths(shape)
@@ -62,7 +63,8 @@ class Segment:
         if self._walk is None:
             header = self.header if self.kind == OURS else None
             try:
-                self._walk = (walk.walk(self.data[: self.most], self.id, self.kind, header, self.shape, self.floor),)
+                data = self.data[: self.most]
+                self._walk = (walk.walk(data, self.id, self.kind, header, self.shape, self.floor, self.recent),)
             except walk.Unparsed:
                 raise Refused("unparsed") from None
         return self._walk[0]
@@ -87,7 +89,8 @@ class Segment:
         if self.footer is not None:
             tags = [row[8] for row in segments.RUN.iter_unpack(segments.parts(self.data, self.footer[0])[1])]
         else:
-            tags = [self.data[f.header.at + 10 : f.header.at + 12] for f in (self.walk().frames if self.walk() else [])]
+            read = [f.header.at for f in (self.walk().frames if self.walk() else []) if f.header.kind != STAND_IN]
+            tags = [self.walk().data[at + 10 : at + 12] for at in read]
         return max((int.from_bytes(tag, "little") for tag in tags), default=0)
 
     def up_to_trailer(self):

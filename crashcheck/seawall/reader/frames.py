@@ -83,7 +83,7 @@ class Frame:
     names do. nameless: not even they.
     """
 
-    __slots__ = ("header", "grade", "items", "echo", "places", "bad")
+    __slots__ = ("header", "grade", "items", "echo", "places", "bad", "ignored")
 
     def __init__(self, head):
         self.header = head
@@ -93,6 +93,12 @@ class Frame:
         self.places = []
         # Which of them do not hold.
         self.bad = []
+        # The positions of the records whose groups were stopped at a gap.
+        self.ignored = set()
+
+    def applied(self):
+        """The position and the place of each record that is not ignored."""
+        return [(n, *place) for n, place in enumerate(self.places, self.header.first) if n not in self.ignored]
 
 
 def read(data, head, place):

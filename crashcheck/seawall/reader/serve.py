@@ -84,7 +84,8 @@ class Reader:
         """One segment file of a directory."""
         directory, shape, _ = self.changed(case)
         name = case.text()
-        return answer.segment(directory[name], segment_number(name), shape)
+        number, high = segment_number(name), files.highwater(directory.get("HIGHWATER", b""), shape.store)
+        return answer.segment(directory[name], number, shape, high[2] if high and high[1] == number else 0)
 
     def identity(self, case):
         """The identity file."""

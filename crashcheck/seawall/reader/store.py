@@ -9,15 +9,13 @@ from collections import namedtuple
 import envelopes
 import evidence
 import files
+import gaps
 import segments
 import snapshots
 from entries import Entry, Index, Name
 from facts import Refused, Segment, segment_number, spare, stray
 from frames import payload_verifies
-from records import (
-    COMMIT, COMPACT, CREATE, INSTALL, MEMBERSHIP, OWNED, REMOVE, SNAPSHOT, TRUNCATE, VOTE, apply, copied, follows,
-    DELETE, PUT,
-)  # fmt: skip
+from records import MEMBERSHIP, OWNED, TRUNCATE, apply, copied, follows
 from segments import CLOSED, OURS, RECOVERED, RECYCLED
 
 OTHERS = ("IDENTITY", "IDENTITY.new", "HIGHWATER", "EVIDENCE", "MIRROR", "quarantine", "repair.new", "snapshots", "lost+found")
@@ -28,6 +26,7 @@ SEALED, WHOLE_TAIL, TORN = "sealed", "whole", "torn"
 # What redundancy made good.
 FOOTER, HEADER, CHECKPOINT, PART = "footer", "header", "checkpoint", "part"
 BATCH, PADDING, SLOTS = "batch", "padding", "slots"
+BIT, RECORD_HEADERS = "bit", "headers"
 
 # An entry whose name is known and whose bytes do not hold.
 Rotten = namedtuple("Rotten", "segment group index name")
@@ -112,16 +111,18 @@ class Look:
             head = after.header
             if after.kind == OURS and head.previous == segment.id and head.recovered_to != MERGED and segment.footer is None:
                 found = segment.walk()
-                if found is not None and found.broken is not None and found.position < head.cut:
-                    self.segments[at] = Segment(segment.id, segment.data, self.shape, max(found.floor, head.cut), segment.suspect)
+                if found is not None and found.position < head.cut:
+                    floor = max(found.floor, head.cut)
+                    self.segments[at] = Segment(segment.id, segment.data, self.shape, floor, segment.suspect, segment.recent)
 
     def _segment(self, number, data):
         floor = self.high[2] if self.high is not None and self.high[1] == number else 0
         suspect = self._is_suspect("%016x.seg" % number)
-        key = (number, floor, suspect, data)
+        high = self.files["HIGHWATER"] if self.high is not None and self.high[1] == number else b""
+        key = (number, floor, suspect, data, high)
         kept = self.keep.get(key)
         if kept is None or kept.shape != self.shape:
-            kept = Segment(number, data, self.shape, floor, suspect)
+            kept = Segment(number, data, self.shape, floor, suspect, gaps.recent_headers(high, self.shape.store))
             if len(self.keep) < 64:
                 self.keep[key] = kept
         return kept
@@ -220,7 +221,7 @@ class Look:
         return len(found.frames)
 
     def _index_frame(self, segment, frame):
-        for item, number, *place in frame.places:
+        for _, item, number, *place in frame.applied():
             if item.kind <= MEMBERSHIP:
                 name = Name(item.kind, item.incarnation, item.term, item.leader)
                 self.index.put(item.group, item.index + number, Entry(name, segment.id, tuple(place)))
@@ -232,10 +233,10 @@ class Look:
             if n >= taken:
                 continue
             frame = found.frames[n]
-            for item, number, *_ in (frame.places[bad] for bad in frame.bad):
+            for item, number, *place in (frame.places[bad] for bad in frame.bad if frame.header.first + bad not in frame.ignored):
                 name = Name(item.kind, item.incarnation, item.term, item.leader)
                 there = self.index.get(item.group, item.index + number)
-                if there is not None and (there.name, there.segment) == (name, segment.id):
+                if there == Entry(name, segment.id, tuple(place)):
                     self.rotten.append(Rotten(segment.id, item.group, item.index + number, name))
             if not frame.bad:
                 self.repaired.append((segment.id, PADDING))
@@ -250,8 +251,10 @@ class Look:
             return
         found = segment.walk()
         self.mark = mark = found.mark()
+        self.lost += gaps.losses(found)
         if mark > found.position:
-            self.lost += _names_lost(found, mark)
+            self.lost.append(("unnamed", found.position + 1, mark))
+        if self.lost:
             self.mark = found.position
         taken = self._take_frames(segment, found, self.mark)
         self.above = found.frames[taken:]
@@ -335,7 +338,7 @@ class Look:
             known = [(run.group, run.incarnation, run.index - 1, run.term + 1 - run.step) for run in runs]
         elif (found := segment.walk()) is not None and found.checkpoint is not None:
             state = found.checkpoint[2]
-            items = (item for frame in found.frames for item in frame.items if item.kind == TRUNCATE)
+            items = (item for frame in found.frames for _, item, *_ in frame.applied() if item.kind == TRUNCATE)
             known = [(item.group, item.incarnation, item.index - 1, item.term) for item in items]
         return known + [(id_, group.incarnation, *group.last) for id_, group in state.items()]
 
@@ -355,7 +358,7 @@ class Look:
     def _lost_rot(self, lowest):
         """Rotten entries that the state still has, as runs of one group and term."""
         lost = []
-        for rot in self.rotten:
+        for rot in sorted(self.rotten, key=lambda rot: (rot.group, rot.index)):
             there, group = self.index.get(rot.group, rot.index), self.groups.get(rot.group)
             owned = there is not None and (there.name, there.segment) == (rot.name, rot.segment)
             kept = (
@@ -388,6 +391,10 @@ class Look:
             limit = found.mark() if after is None else min(after.cut, found.mark())
             if any(f.header.is_twin and f.header.last() <= limit for f in found.frames):
                 self.repaired.append((segment.id, BATCH))
+            if found.corrected:
+                self.repaired.append((segment.id, BIT))
+            if any(not gap.unidentified for gap in found.gaps):
+                self.repaired.append((segment.id, RECORD_HEADERS))
 
     # Snapshots, and reads of entries.
 
@@ -424,6 +431,8 @@ class Look:
         if not _holds(segment, group, index, entry.name, entry.place):
             return None
         offset, length, _ = entry.place
+        if segment.footer is not None and offset + length > segment.footer[0].cut:
+            return None
         return envelopes.original(segment.data[offset : offset + length], self.shape.dictionary)
 
 
@@ -443,7 +452,7 @@ def _holds(segment, group, index, name, place):
 def _state_at(segment, position):
     """Every group after the frame that ends at a position; None unless all is there and sound up to it."""
     found = segment.walk()
-    if found is None or not found.is_complete():
+    if found is None or not found.is_complete() or any(gap.unidentified or gap.unapplied for gap in found.gaps):
         return None
     frames, groups = [frame for frame in found.frames if frame.header.first <= position], copied(found.checkpoint[2])
     end = frames[-1].header.last() if frames else found.header.cut
@@ -454,49 +463,10 @@ def _replay(data, frames, groups):
     """Changes the groups as the frames' records say; names the records that do not follow."""
     unsound = []
     for frame in frames:
-        position = frame.header.first - 1
-        for item, number, offset, length, _ in frame.places:
-            position += 1
+        for position, item, number, offset, length, _ in frame.applied():
             payload = data[offset : offset + length] if item.kind > MEMBERSHIP else b""
             record = (item.kind, item.incarnation, item.index + number, item.term, payload)
             if not unsound and not follows(groups.get(item.group), position, *record):
                 unsound.append(("unsound", position, item.group))
             apply(groups, position, item.group, *record)
     return unsound
-
-
-def _names_lost(found, mark):
-    """What was acknowledged between the end of the walk and the mark, by the names that survive."""
-    named = {}
-    if found.broken is not None:
-        named[found.position + 1] = found.broken.items
-    for frame in found.later:
-        named.setdefault(frame.header.first, frame.items)
-        before = sum(item.count for item in frame.echo) if frame.grade == "whole" else 0
-        first = frame.header.first - before
-        if before and first >= 0 and not named.get(first):
-            named[first] = frame.echo
-    lost, wanted = [], found.position + 1
-    for first in sorted(first for first in named if named[first]):
-        if not wanted <= first <= mark:
-            continue
-        if first > wanted:
-            lost.append(("unnamed", wanted, first - 1))
-        wanted = first + sum(item.count for item in named[first])
-        lost += [_lost_item(item) for item in named[first]]
-    if wanted <= mark:
-        lost.append(("unnamed", wanted, mark))
-    return lost
-
-
-def _lost_item(item):
-    group, index = item.group, item.index
-    if item.kind <= MEMBERSHIP:
-        return ("entries", group, index, index + item.count - 1, item.term)
-    if item.kind == VOTE and index in (PUT, DELETE):
-        return ("event", group)
-    return {
-        VOTE: ("vote", group), COMMIT: ("commit", group, index), TRUNCATE: ("truncate", group, index),
-        COMPACT: ("purge", group, index), SNAPSHOT: ("snapshot", group, index),
-        INSTALL: ("snapshot", group, index), CREATE: ("event", group), REMOVE: ("event", group),
-    }[item.kind]  # fmt: skip

@@ -7,6 +7,7 @@ from functools import reduce
 from operator import xor
 
 import frames
+import gaps
 from coding import Bad, Cursor, u64, up
 from frames import BATCH, CHECKPOINT, HOLLOW, MAGIC, WHOLE, Place
 from records import state
@@ -20,11 +21,15 @@ class Unparsed(Exception):
 class Walk:
     """What a walk found."""
 
-    def __init__(self, data, place, found, is_good, floor):
+    def __init__(self, data, place, found, is_good, floor, recent):
         self.data, self.place = data, place
         self.header, self.is_good = found, is_good
         # A position of this segment that the high-water file calls durable; 0 for none.
         self.floor = floor
+        # The record headers in the high-water file, if they are of this segment.
+        self.recent = recent
+        # The gaps, the offsets of frames with a corrected bit, and where each (group, incarnation) was stopped.
+        self.gaps, self.corrected, self.stopped = [], [], {}
         # (PREVIOUS, RECOVERED_TO, groups) of the checkpoint.
         self.checkpoint = None
         # The batches that count, each as the copy that was read.
@@ -44,7 +49,8 @@ class Walk:
 
     def mark(self):
         """The largest mark."""
-        return max([self.header.cut, self.floor] + [frame.header.mark for frame in self.frames + self.later])
+        marks = [self.header.cut, self.floor] + [gap.watermark for gap in self.gaps]
+        return max(marks + [frame.header.mark for frame in self.frames + self.later])
 
     def observed(self):
         """The highest position that a header names."""
@@ -62,7 +68,8 @@ class Walk:
         """Walks to the end."""
         while self._step():
             pass
-        self.later = [frame for frame in self._surveyed() if frame.header.at >= self.offset]
+        self.later += [frame for frame in self._surveyed() if frame.header.at >= self.offset]
+        gaps.finish(self)
 
     def _step(self):
         at, self.broken = self.offset, None
@@ -73,14 +80,38 @@ class Walk:
         if twin is not None and self._follows(twin) and (frame := self._whole(twin)):
             self.from_twin.append(at)
             return self._accept(frame)
+        ahead = [frame for frame in self._surveyed() if frame.header.at >= at]
+        mark = max([self.floor] + [frame.header.mark for frame in ahead])
         if self.broken is None or self.broken.grade != HOLLOW:
-            return False
-        last = self.broken.header.last()
-        marks = (frame.header.mark for frame in self._surveyed() if frame.header.at >= at)
-        if self.floor < last and not any(mark >= last for mark in marks):
+            if self.checkpoint is None or mark <= self.position:
+                return False
+            return self._correct(mark) or self._cross_gap(ahead, mark)
+        if mark < self.broken.header.last():
             return False
         self.hollow.append(len(self.frames))
         return self._accept(self.broken)
+
+    def _correct(self, mark):
+        """Accepts the frame at the offset if flipping bits back makes it valid."""
+        data, frame = gaps.correct(self.data, self.offset, self.place) or (None, None)
+        if frame is None or frame.header.is_twin or not self._follows(frame.header) or frame.header.last() > mark:
+            return False
+        self.data = data
+        self.corrected.append(self.offset)
+        return self._accept(frame)
+
+    def _cross_gap(self, ahead, mark):
+        """Accepts a gap at the offset; returns whether the scan continues after it."""
+        gap, after = gaps.find(self, ahead, mark) or (None, None)
+        if gap is None:
+            return False
+        self.gaps.append(gap)
+        self.offset, self.position, self.broken = gap.offsets.stop, gap.positions.stop - 1, None
+        if after is None:
+            self.later = [frame for frame in ahead if frame.header.at < self.offset and frame.header.first > mark]
+            return False
+        self.chain = after.chain
+        return True
 
     def _whole(self, head):
         frame = frames.read(self.data, head, self.place)
@@ -175,16 +206,16 @@ class Walk:
         return self._survey
 
 
-def walk(data, segment, kind, found, shape, floor=0):
+def walk(data, segment, kind, found, shape, floor=0, recent=None):
     """Walks a segment file; None if no byte of this segment is in it."""
     if kind == OURS:
-        result = Walk(data, Place(shape.store, segment, found.epoch, shape.unit, shape.legacy), found, True, floor)
+        result = Walk(data, Place(shape.store, segment, found.epoch, shape.unit, shape.legacy), found, True, floor, recent)
     else:
         epoch = _find_epoch(data, segment, shape)
         if epoch is None:
             return None
         place = Place(shape.store, segment, epoch, shape.unit, shape.legacy)
-        result = Walk(data, place, Header(segment, epoch, 0, 0, 0, 0), False, floor)
+        result = Walk(data, place, Header(segment, epoch, 0, 0, 0, 0), False, floor, recent)
     result.run()
     return result
 

@@ -9,6 +9,7 @@ mod bases;
 mod cases;
 mod control;
 mod damage;
+mod gaps;
 mod pipe;
 
 use std::collections::BTreeMap;
@@ -40,7 +41,7 @@ pub struct Counts {
     pub tally: Tally,
     /// Cases of each kind.
     pub kinds: BTreeMap<&'static str, u64>,
-    /// The number of whole-store answers in each category.
+    /// The number of whole-store answers in each category, and of cases that used each rule for destroyed frames.
     pub answers: BTreeMap<String, u64>,
     /// The injected bugs that were detected, each with the first case that revealed it.
     pub controls: BTreeMap<&'static str, u64>,
@@ -53,13 +54,16 @@ const BATCH: usize = 256;
 type Answered = (u64, ReaderCase, String, String);
 
 impl Counts {
-    fn note(&mut self, (number, case, ours, theirs): Answered) {
+    fn note(&mut self, bases: &BaseStores, (number, case, ours, theirs): Answered) {
         let panicked = ours.starts_with("panic");
         self.tally["cases"] += 1;
         self.tally["panics"] += u64::from(panicked);
         *self.kinds.entry(case.kind).or_default() += 1;
         if matches!(case.ask, DecodeRequest::Directory) {
             *self.answers.entry(amount(&ours)).or_default() += 1;
+        }
+        for rule in gaps::rules_applied(bases, &case, &ours) {
+            *self.answers.entry(rule.into()).or_default() += 1;
         }
         if ours == theirs {
             self.tally["agreed"] += 1;
@@ -120,7 +124,7 @@ pub fn run(
     let each = |_, from, _: &_| Some(one(from));
     pool(piece.jobs, 0, batches, piece.limit, each, |_, answered| match answered {
         Ok(answered) => {
-            answered.into_iter().for_each(|one| counts.note(one));
+            answered.into_iter().for_each(|one| counts.note(&bases, one));
             progress(&counts.tally);
             ControlFlow::Continue(())
         }

@@ -19,7 +19,7 @@ use seawall_format::frame::{self, Place, Probe};
 use seawall_format::record::{self, Item, Name};
 use seawall_format::segment::{self, HeaderFact, Trailer};
 use seawall_format::types::Shape;
-use seawall_format::{checksum, identity};
+use seawall_format::{checksum, highwater, history, identity};
 
 use crate::inject::FaultyVfs;
 use crate::list;
@@ -146,11 +146,25 @@ fn refusal(error: &Error) -> String {
 pub(super) fn high_water(vfs: &FaultyVfs, store: &[u8; 16]) -> String {
     match read_high_water(vfs, store) {
         Ok(Some(high)) => {
-            format!("{} {} {} {}", high.epoch, high.segment, high.position, high.evidence)
+            let headers = high_water_headers(vfs, store);
+            format!("{} {} {} {}{headers}", high.epoch, high.segment, high.position, high.evidence)
         }
         Ok(None) => "none".into(),
         Err(e) => format!("{e:?}"),
     }
+}
+
+/// The record headers after each valid slot.
+fn high_water_headers(vfs: &FaultyVfs, store: &[u8; 16]) -> String {
+    let bytes = vfs.0.image().files[highwater::NAME].to_bytes();
+    list(bytes.chunks(4096).take(2), "", |raw| {
+        let slot = raw.first_chunk().and_then(|slot| highwater::HighWater::decode(slot, store));
+        let found = slot.and_then(|_| history::after_slot(raw));
+        format!(
+            " headers [{}]",
+            found.map_or_else(String::new, |(last, all)| format!("{last} {}", items(&all)))
+        )
+    })
 }
 
 /// The audit log.
@@ -172,7 +186,9 @@ pub(super) fn events(vfs: &FaultyVfs, store: &[u8; 16]) -> String {
 pub(super) fn segment(vfs: &FaultyVfs, name: &str, shape: &Shape) -> String {
     let id = segment::parse_name(name).expect("the case names a segment");
     let file = vfs.open(name, Access::Read).expect("the case has the segment");
-    let looked = look::<FaultyVfs>(&file, id, shape, Position(0), false).and_then(|mut fact| {
+    let high = read_high_water(vfs, &shape.identity.store).ok().flatten();
+    let durable = high.filter(|high| high.segment == id).map_or(Position(0), |high| high.position);
+    let looked = look::<FaultyVfs>(&file, id, shape, durable, false).and_then(|mut fact| {
         let text = ends(&fact, &file)?;
         let scan =
             fact.scan.take().map_or_else(|| fact.walk::<FaultyVfs>(&file, shape), |scan| Ok(Some(scan)));
@@ -220,13 +236,20 @@ fn walk(scan: &Scan) -> String {
         |c| format!("{} {} {}", c.previous, c.recovered_to, groups(Some(&c.groups))),
     );
     let place = |h: &frame::Header| format!("{}:{}+{}", h.offset, h.first, h.records);
-    let walked = list(&scan.frames, ",", |f| place(&f.header));
+    let is_read = |f: &&frame::Frame| !scan.gaps.iter().any(|gap| gap.positions.contains(&f.header.first));
+    let walked = list(scan.frames.iter().filter(is_read), ",", |f| place(&f.header));
     let later = list(&scan.later, ",", |l| {
         let names = if l.items.is_empty() { "x" } else { "n" };
         format!("{}{}", place(&l.header), if l.whole { "w" } else { names })
     });
     let broken = scan.broken.as_ref().map_or_else(|| "-".to_owned(), |b| items(&b.items));
-    let hollow: Vec<_> = scan.hollow.iter().map(|hollow| hollow.frame).collect();
+    let hollow: Vec<_> = scan
+        .hollow
+        .iter()
+        .map(|hollow| &scan.frames[hollow.frame])
+        .filter(is_read)
+        .map(|f| f.header.offset)
+        .collect();
     let (good, header, mark) = (u8::from(scan.header_good), header(&scan.header), scan.mark());
     let (observed, complete, live) =
         (scan.observed(), u8::from(scan.is_complete()), u8::from(scan.was_live()));
@@ -235,8 +258,42 @@ fn walk(scan: &Scan) -> String {
     format!(
         "{good} {header} checkpoint {checkpoint} frames [{walked}] end {offset} {position} {chain:x} hollow {hollow:?} \
          twins {from_twin:?} rebuilt {rebuilt:?} later [{later}] broken {broken} mark {mark} observed {observed} \
-         complete {complete} live {live}"
+         complete {complete} live {live} {}",
+        gaps(scan)
     )
+}
+
+/// The corrected frames, the gaps with the records that stand in for the destroyed ones, and the stopped groups.
+fn gaps(scan: &Scan) -> String {
+    let records: Vec<(Position, Name)> = (scan.frames.iter())
+        .filter(|f| scan.gaps.iter().any(|gap| gap.positions.contains(&f.header.first)))
+        .flat_map(|f| {
+            let names = f.items.iter().flat_map(|item| (0..item.count).map(|n| item.name.at(n)));
+            (f.header.first.0..).map(Position).zip(names)
+        })
+        .collect();
+    let record = |(position, n): &(Position, Name)| format!("{position}:{}", name(n));
+    let gaps = list(&scan.gaps, "; ", |gap| {
+        let own = records.iter().filter(|(position, _)| gap.positions.contains(position));
+        let (inferred, identified): (Vec<_>, Vec<_>) =
+            own.partition(|(position, _)| gap.unidentified.iter().any(|range| range.contains(position)));
+        format!(
+            "{:?} {}..{} below {} unidentified [{}] identified [{}] inferred [{}] unapplied [{}]",
+            gap.bytes,
+            gap.positions.start,
+            gap.positions.end,
+            gap.watermark,
+            list(&gap.unidentified, " ", |range| format!("{}..{}", range.start, range.end)),
+            list(identified, " ", record),
+            list(inferred, " ", record),
+            list(&gap.without_payload, " ", record),
+        )
+    });
+    // The engine exports the stopped groups only through `Debug`: a group, an incarnation and a position for each.
+    let stopped = format!("{:?}", scan.stopped);
+    let stopped =
+        list(stopped.split(|c: char| !c.is_ascii_digit()).filter(|n| !n.is_empty()), " ", str::to_owned);
+    format!("corrected {:?} gaps [{gaps}] stopped [{stopped}]", scan.corrected)
 }
 
 /// Describes an owned snapshot's manifest and any faults in its chunks.
@@ -309,6 +366,8 @@ fn made_good(what: &'static str) -> &'static str {
         "a part of the state header, from parity" => "part",
         "a batch, from its duplicate" => "batch",
         "a batch's padding, which holds nothing" => "padding",
+        "a flipped bit in a batch's headers, from their checksum" => "bit",
+        "the record headers of destroyed batches, from their later copies" => "headers",
         "both slots, from the log" => "slots",
         "the audit log, recreated empty: its events are gone" => "empty",
         "the audit log's hash chain, restarted: events are gone" => "chain",

@@ -1,8 +1,9 @@
 //! Builds the stores that the differential cases corrupt.
 //!
 //! They are the stores of the corruption tests, one with a torn tail, the golden store, the results of random
-//! sequences, and what remains when an open, a rotation or a close stops at each of its calls.
+//! sequences, stores with long segments, and what remains when an open, a rotation or a close stops at each of its calls.
 
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -15,6 +16,7 @@ use seawall_format::segment::parse_name;
 use seawall_format::types::Shape;
 use seawall_format::{identity, mend};
 
+use super::gaps::long_stores;
 use crate::execute::{execute, open};
 use crate::generate::{Random, Sequence};
 use crate::media::{Known, damaged_files, torn_tail};
@@ -42,6 +44,10 @@ pub(super) struct BaseStores {
     pub(super) frames: Vec<FrameLocation>,
     /// The first two stores with each whole-file fault applied.
     pub(super) coarse: Vec<(usize, Image)>,
+    /// The stores with many frames in a segment.
+    pub(super) long: Range<usize>,
+    /// More such stores, which repeat only the record headers that release ea81978 did.
+    pub(super) old: Range<usize>,
 }
 
 /// How many of the stores get every bit flipped in turn.
@@ -78,13 +84,28 @@ impl BaseStores {
         for (base, known) in known.iter().enumerate() {
             coarse.extend(damaged_files(known).iter().map(|damage| (base, damage.on(&known.image))));
         }
-        let mut made = Self { images: Vec::new(), shapes: Vec::new(), frames: Vec::new(), coarse };
+        let mut made = Self {
+            images: Vec::new(),
+            shapes: Vec::new(),
+            frames: Vec::new(),
+            coarse,
+            long: 0..0,
+            old: 0..0,
+        };
         for image in images {
             if !made.images.contains(&image) {
                 made.add(image)?;
             }
         }
+        made.long = made.add_all(long_stores(&mut random, false)?)?;
+        made.old = made.add_all(long_stores(&mut random, true)?)?;
         Ok(made)
+    }
+
+    fn add_all(&mut self, images: Vec<Image>) -> Result<Range<usize>, String> {
+        let first = self.images.len();
+        images.into_iter().try_for_each(|image| self.add(image))?;
+        Ok(first..self.images.len())
     }
 
     fn add(&mut self, image: Image) -> Result<(), String> {

@@ -1,7 +1,7 @@
 //! Generates the inputs for both readers. A case depends only on the seed and its number.
 //!
 //! Inputs are whole stores, segments, frames, metadata files, snapshots and bare encodings. They are corrupted as a
-//! disk might corrupt them, modified with their checksums recomputed, or random. The kinds repeat every sixteen cases.
+//! disk might corrupt them, modified with their checksums recomputed, or random. The kinds repeat every twenty cases.
 
 use seawall::vfs::mem::{Content, Image};
 use seawall::{Digest, SegmentId};
@@ -12,6 +12,7 @@ use seawall_format::{evidence, highwater, identity, mend, record, segment, state
 
 use super::bases::{BaseStores, FrameLocation, PLAIN};
 use super::damage::{damage, poke};
+use super::gaps;
 use crate::generate::Random;
 use crate::media::flip_bit;
 
@@ -59,8 +60,8 @@ const STRIDE: u64 = 1_000_003;
 pub(super) fn make(bases: &BaseStores, seed: u64, number: u64) -> ReaderCase {
     let mut random = Random::new(seed.rotate_left(32) ^ number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let r = &mut random;
-    let round = number / 16;
-    match number % 16 {
+    let round = number / 20;
+    match number % 20 {
         0 => bit_of_a_store(bases, round),
         1 => coarse(bases, r),
         2 => several(bases, r),
@@ -79,7 +80,8 @@ pub(super) fn make(bases: &BaseStores, seed: u64, number: u64) -> ReaderCase {
         12 => small_file(bases, r),
         13 => snapshot(bases, r),
         14 => coded_state(bases, r),
-        _ => coded_items(bases, r),
+        15 => coded_items(bases, r),
+        _ => gaps::case(bases, r),
     }
 }
 
@@ -345,6 +347,7 @@ fn small_file(bases: &BaseStores, r: &mut Random) -> ReaderCase {
     match (r.below(3), image.files.get_mut(file)) {
         (0, Some(_)) => change_file(r, &mut image, small),
         (1, Some(content)) => (0..=r.below(3)).for_each(|_| damage(r, file, content, &others)),
+        (_, Some(content)) if file == highwater::NAME && r.below(2) == 0 => gaps::damage_headers(r, content),
         (_, Some(content)) => {
             for at in [0, second_copy(file, content.len)] {
                 (0..=r.below(2)).for_each(|_| flip_bit(content, (at + r.below(len as u64)) * 8 + r.below(8)));

@@ -15,10 +15,10 @@ use crate::inject::{Fault, Unchecked, with};
 /// Runs with fewer cases skip the control.
 pub(super) const LEAST: u64 = 10_000;
 /// A bug counts as missed if this many cases do not reveal it.
-const MAX_CASES: u64 = 16_384;
+const MAX_CASES: u64 = 20_480;
 
 /// The injected bugs in scanning, recovery and reading, in addition to the skipped checksums.
-const BUGS: [Bug; 16] = [
+const BUGS: [Bug; 20] = [
     Bug::PaddingAsserted,
     Bug::ReadUnchecked,
     Bug::HolesUnseen,
@@ -35,6 +35,10 @@ const BUGS: [Bug; 16] = [
     Bug::RecoveredToIgnored,
     Bug::MaybeAckedUnsaid,
     Bug::HollowAboveMark,
+    Bug::GapAboveWatermark,
+    Bug::TruncationInGapIgnored,
+    Bug::VoteInGapIgnored,
+    Bug::UnidentifiedGapIgnored,
 ];
 
 /// Returns the first case that reveals each bug.
