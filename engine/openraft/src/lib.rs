@@ -98,12 +98,13 @@ impl Node {
         node: u64,
         options: Options,
     ) -> Result<(Self, RecoveryReport)> {
-        Self::open_in(OsVfs::at(dir.as_ref()), cluster, node, options)
+        let (engine, report) = Engine::open(dir, Options { expect: Some((cluster, node)), ..options })?;
+        Ok((Self { engine: Arc::new(engine), id: None }, report))
     }
 }
 
 impl<V: Vfs> Node<V> {
-    /// As [`Node::open`], on any file system.
+    /// As [`Node::open`], on any file system, and without a mirror.
     ///
     /// # Errors
     /// As [`Node::open`].

@@ -64,6 +64,7 @@ impl Node {
     }
 
     /// Like [`Node::start`], with options that `configure` may change. The intent and the ids take precedence.
+    /// With a [mirror](Options::mirror), a store in either directory counts as an existing store.
     ///
     /// # Errors
     /// As [`Node::start`].
@@ -75,12 +76,16 @@ impl Node {
         configure: impl FnOnce(&mut CreateOptions, &mut Options),
     ) -> Result<(Self, RecoveryReport)> {
         let dir = dir.as_ref();
-        Start::new(intent, cluster, id, configure)?.run(OsVfs::at(dir), &|options| Self::create(dir, options))
+        let start = Start::new(intent, cluster, id, configure)?;
+        let second = start.options.mirror.as_ref().map(|mirror| OsVfs::at(&mirror.dir));
+        start.prepare(&OsVfs::at(dir), second, &|options| Self::create(dir, options))?;
+        let (node, report) = Self::open(dir, cluster, start.create.node, start.options)?;
+        Ok((Self { id: Some(start.id.into()), ..node }, report))
     }
 }
 
 impl<V: Vfs> Node<V> {
-    /// As [`Node::start_with`], on any file system.
+    /// As [`Node::start_with`], on any file system, and without a mirror.
     ///
     /// # Errors
     /// As [`Node::start`].
@@ -92,7 +97,10 @@ impl<V: Vfs> Node<V> {
         configure: impl FnOnce(&mut CreateOptions, &mut Options),
     ) -> Result<(Self, RecoveryReport)> {
         let create = |options: &_| Engine::builder().feature(Feature::ExactPayloads).create_in(&vfs, options);
-        Start::new(intent, cluster, id, configure)?.run(vfs.clone(), &create)
+        let start = Start::new(intent, cluster, id, configure)?;
+        start.prepare(&vfs, None, &create)?;
+        let (node, report) = Self::open_in(vfs, cluster, start.create.node, start.options)?;
+        Ok((Self { id: Some(start.id.into()), ..node }, report))
     }
 }
 
@@ -118,25 +126,36 @@ impl Start {
         Ok(Self { intent, id, create: CreateOptions { cluster, node, replacement, ..create }, options })
     }
 
-    fn run<V: Vfs>(
-        self,
-        vfs: V,
+    /// Creates the store if the intent calls for that, and refuses an existing one that the intent rules out. `second` is
+    /// the directory of a mirror's second member.
+    fn prepare<V: Vfs>(
+        &self,
+        vfs: &V,
+        second: Option<V>,
         create: &dyn Fn(&CreateOptions) -> Result<Identity>,
-    ) -> Result<(Node<V>, RecoveryReport)> {
-        if self.intent != Intent::Restart {
-            match create(&self.create) {
-                Ok(_) => {}
-                Err(not_empty @ Error::NotEmpty { .. }) => match Store::open_read_only_in(vfs.clone()) {
-                    Ok((store, _)) if self.create.replacement && is_unused_replacement(&store) => {}
-                    Ok(_) => return Err(Error::StoreExists),
-                    Err(Error::NotAStore { .. }) => return Err(not_empty),
-                    Err(e) => return Err(e),
-                },
-                Err(e) => return Err(e),
-            }
+    ) -> Result<()> {
+        if self.intent == Intent::Restart {
+            return Ok(());
         }
-        let (node, report) = Node::open_in(vfs, self.create.cluster, self.create.node, self.options)?;
-        Ok((Node { id: Some(self.id.into()), ..node }, report))
+        // A second member that went on alone opens whatever the first directory holds. One that cannot be read, for
+        // example in the middle of a resync, is left for the open to judge.
+        if let Some(Ok((store, _))) = second.map(Store::open_read_only_in) {
+            self.check_existing(&store)?;
+            return Store::open_read_only_in(vfs.clone())
+                .map_or(Ok(()), |(first, _)| self.check_existing(&first));
+        }
+        match create(&self.create) {
+            Err(not_empty @ Error::NotEmpty { .. }) => match Store::open_read_only_in(vfs.clone()) {
+                Ok((store, _)) => self.check_existing(&store),
+                Err(Error::NotAStore { .. }) => Err(not_empty),
+                Err(e) => Err(e),
+            },
+            created => created.map(drop),
+        }
+    }
+
+    fn check_existing<V: Vfs>(&self, store: &Store<V>) -> Result<()> {
+        if self.create.replacement && is_unused_replacement(store) { Ok(()) } else { Err(Error::StoreExists) }
     }
 }
 

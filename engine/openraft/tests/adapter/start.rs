@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use seawall::{Entry, Error, GroupId, Vote};
+use seawall::{Entry, Error, GroupId, Mirror, MirrorMode, Side, Vote};
 use seawall_openraft::{Intent, Node, node_number};
 
 fn start(dir: &Path, intent: &str, id: &str) -> seawall::Result<Node> {
@@ -77,6 +77,34 @@ async fn a_replacement_does_not_resume_once_any_group_can_vote() {
         assert!(matches!(start(dir.path(), "replacement", "a"), Err(Error::StoreExists)));
         assert!(start(dir.path(), "restart", "a").unwrap().engine().group(GroupId(1)).unwrap().recovering);
     }
+}
+
+#[tokio::test]
+async fn a_store_on_either_member_of_a_mirror_is_an_existing_store() {
+    let dir = tempfile::tempdir().unwrap();
+    let [first, second] = ["first", "second"].map(|name| dir.path().join(name));
+    std::fs::create_dir(&second).unwrap();
+    let start = |intent, go_on_with| {
+        let started = Node::start_with(&first, intent, 1, "a", |create, options| {
+            create.segment_bytes = 256 << 10;
+            options.mirror = Some(Mirror { go_on_with, ..Mirror::new(&second, MirrorMode::Both) });
+        });
+        started.map(|(node, _)| node)
+    };
+    for _ in 0..2 {
+        let node = start(Intent::Replacement, None).unwrap();
+        node.engine().resync().unwrap();
+        close(node).await;
+    }
+    std::fs::remove_dir_all(&first).unwrap();
+    let node = start(Intent::Restart, Some(Side::Second)).unwrap();
+    node.engine().create_new_group(GroupId(1)).unwrap();
+    close(node).await;
+    for intent in [Intent::NewCluster, Intent::Replacement] {
+        assert!(matches!(start(intent, None), Err(Error::StoreExists)), "{intent:?}");
+        assert!(!first.exists());
+    }
+    assert_eq!(start(Intent::Restart, None).unwrap().engine().groups(), [GroupId(1)]);
 }
 
 #[test]
