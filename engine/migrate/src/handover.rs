@@ -9,7 +9,7 @@ mod tests;
 
 use std::path::{Path, PathBuf};
 
-use crate::inventory::{is_seawall, owner};
+use crate::inventory::{is_seawall, owner, splits_a_mirror};
 use crate::{Error, Result};
 use files::Lock;
 use marker::{Content, Marker, Role};
@@ -210,6 +210,11 @@ impl Handover {
                 "the source is retired to this path; delete or move what an earlier migration left there";
             return Err(Error::path(&self.retired, why));
         }
+        if splits_a_mirror(&self.source) {
+            let why = "it holds one member of a mirror, and the node could still start on the other; close the store \
+                       while both are in sync, and remove the other member and this one's MIRROR file";
+            return Err(Error::path(&self.source, why));
+        }
         files::check_not_mount_point(&self.source)?;
         files::check_unlocked(&self.source)
     }
@@ -295,7 +300,8 @@ impl Handover {
             Content::Marker(found) if found != self.reserved_marker() && self.has_displaced()? => return Ok(()),
             Content::Marker(found) if found != self.reserved_marker() => format!("it is {found}"),
             Content::Marker(_) if Content::of(&self.staging)? == Content::Store => return self.publish(),
-            _ => "the source was migrated to it, but the store is missing; restore it, or start the node as a replacement"
+            _ => "the source was migrated to it, but the store is missing; restore it, or start the node as a replacement, \
+                  for which the application sets `Migration::allow_no_store`"
                 .into(),
         };
         Err(Error::path(&self.target, found))

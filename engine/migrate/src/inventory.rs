@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Read;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use seawall::{SnapshotOwner, Store};
 
@@ -31,6 +31,19 @@ pub(crate) fn owner(path: &Path) -> seawall::Result<(u64, u64)> {
     Ok((identity.cluster, identity.node))
 }
 
+/// Whether the path holds one member of a mirror without the other.
+pub(crate) fn splits_a_mirror(path: &Path) -> bool {
+    if is_seawall(path) {
+        return path.join("MIRROR").exists();
+    }
+    subdirectories(path).filter(|dir| splits_a_mirror(dir)).count() % 2 == 1
+}
+
+fn subdirectories(path: &Path) -> impl Iterator<Item = PathBuf> {
+    let entries = fs::read_dir(path).into_iter().flatten().flatten();
+    entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).map(|dir| dir.path())
+}
+
 /// What a source is known to hold.
 #[derive(Default)]
 pub(crate) struct Inventory {
@@ -50,9 +63,7 @@ impl Inventory {
     /// A group is identified by its store's id and its own, so a checkpoint of the store adds none.
     fn add_tree(&mut self, path: &Path, groups: &mut BTreeSet<([u8; 16], u64)>) -> Result<(), BoxError> {
         if !is_seawall(path) {
-            let entries = fs::read_dir(path).into_iter().flatten().flatten();
-            let mut dirs = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-            return dirs.try_for_each(|dir| self.add_tree(&dir.path(), groups));
+            return subdirectories(path).try_for_each(|dir| self.add_tree(&dir, groups));
         }
         let (store, _) = Store::open_read_only(path)?;
         for group in store.groups() {

@@ -6,7 +6,7 @@ use std::{fs, io};
 use openraft_0_10::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft_0_10::type_config::alias::{EntryOf, LeaderIdOf, LogIdOf, SnapshotMetaOf};
 use openraft_0_10::{EntryPayload, RaftLogReader, Vote};
-use seawall::{GroupId, WriteBatch};
+use seawall::{GroupId, Mirror, MirrorMode, Side, WriteBatch};
 use seawall_openraft::v0_10::{Log, Snapshots};
 use seawall_openraft::{Codec, Intent, Node};
 
@@ -215,4 +215,32 @@ async fn a_remaining_source_does_not_recreate_a_lost_target() {
     fs::remove_dir_all(&new).unwrap();
     assert_fails(run(&second, &new, 2, Intent::Replacement).await, "the store is missing");
     assert_holds(&second, &[2]).await;
+}
+
+#[tokio::test]
+async fn one_member_of_a_mirror_is_not_retired_without_the_other() {
+    let dir = tempfile::tempdir().unwrap();
+    let [old, new, lost] = ["old", "new", "lost"].map(|name| dir.path().join(name));
+    let [first, second] = ["first", "second"].map(|name| old.join(name));
+    let mirrored = |path: &Path, go_on_with| {
+        let mirror = Mirror { go_on_with, ..Mirror::new(path.with_file_name("second"), MirrorMode::Both) };
+        Node::start_with(path, Intent::Restart, 1, &1, |_, options| options.mirror = Some(mirror)).unwrap().0
+    };
+    filled(&first, &[1]).await;
+    fs::create_dir(&second).unwrap();
+    mirrored(&first, None).engine().resync().unwrap();
+    // The second member goes on alone, and from now on opens without the first.
+    fs::rename(&first, &lost).unwrap();
+    drop(mirrored(&first, Some(Side::Second)));
+    fs::rename(&lost, &first).unwrap();
+    let run = async |source: &Path| {
+        migrate(
+            Migration::new(source, &new, 1),
+            async |_| Ok(Source::of_node(Log::<Types>::open(&mirrored(&first, None), 1)?, 1)),
+            async |path, is_new| Ok(Log::open(&open(path, is_new), 1)?),
+        )
+        .await
+    };
+    assert_fails(run(&first).await, "one member of a mirror");
+    assert_eq!(run(&old).await.unwrap(), MIGRATED);
 }
