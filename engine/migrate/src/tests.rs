@@ -3,6 +3,7 @@
 mod log;
 mod openraft;
 mod raft_rs;
+mod readme;
 mod start;
 
 use std::fmt::Debug;
