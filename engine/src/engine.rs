@@ -37,7 +37,7 @@ mod rebuild;
 mod records;
 mod repair;
 mod replacement;
-mod restore;
+pub(crate) mod restore;
 mod scrub;
 mod shared;
 mod snapshots;

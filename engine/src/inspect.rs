@@ -28,7 +28,7 @@ use crate::vfs::os::OsVfs;
 use crate::vfs::{Access, Vfs};
 
 mod application;
-mod contents;
+pub(crate) mod contents;
 mod history;
 mod records;
 mod verify;

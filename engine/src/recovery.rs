@@ -23,7 +23,7 @@ mod lost;
 mod repairs;
 pub(crate) mod scan;
 mod snapshots;
-mod stale;
+pub(crate) mod stale;
 mod verdict;
 mod view;
 

@@ -15,7 +15,7 @@ pub(super) const GAP: &str = "acknowledged records are damaged";
 /// What is reported for a file without a segment header or a frame.
 pub(super) const NO_DATA: &str = "the file contains no valid data of this segment";
 
-pub(super) enum Part {
+pub(crate) enum Part {
     /// A frame with an intact record index. Its payloads may be corrupt.
     Frame(Frame),
     /// Bytes that held acknowledged frames.
@@ -26,7 +26,7 @@ pub(super) enum Part {
 
 /// The parts of a segment in log order. It was acknowledged up to `durable`, and its frames end at the offset `end` at
 /// the latest.
-pub(super) fn parts(scan: Scan, durable: Position, end: u64) -> Vec<Part> {
+pub(crate) fn parts(scan: Scan, durable: Position, end: u64) -> Vec<Part> {
     let (mut next, mut offset, mut later) = (scan.position.next(), scan.offset, scan.later);
     let (mut parts, mut gaps) = (Vec::new(), scan.gaps.into_iter().peekable());
     let gap_part = |bytes: Range<u32>| Part::Gap(bytes.start.into()..bytes.end.into());

@@ -35,7 +35,7 @@ pub(super) fn stale(facts: &Facts, verdict: &Verdict) -> Vec<Lost> {
 }
 
 /// Entry IDs that were in the log while this segment was being written.
-fn known(fact: &SegmentFact) -> impl Iterator<Item = (GroupId, Incarnation, LogId)> {
+pub(crate) fn known(fact: &SegmentFact) -> impl Iterator<Item = (GroupId, Incarnation, LogId)> {
     let before = |name: &Name, term: Term| {
         Some((name.group, name.incarnation, LogId { index: Index(name.id.index.0.checked_sub(1)?), term }))
     };
