@@ -5,7 +5,7 @@
 //! only a backup from [`Engine::backup`](crate::Engine::backup) pins the files that it needs.
 
 use std::any::Any;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -19,8 +19,9 @@ use crate::identity::IdentityFile;
 use crate::inspect::identify;
 use crate::recovery::facts::{Facts, SegmentFact, gather};
 use crate::recovery::{self, View, owned};
-use crate::report::RecoveryReport;
+use crate::report::{Lost, RecoveryReport};
 use crate::segment::{Seal, file_name, parse_name};
+use crate::sync::{Mutex, lock};
 use crate::types::{Digest, Identity, Position, SegmentId, Shape};
 use crate::vfs::Vfs;
 use crate::vfs::os::OsVfs;
@@ -30,7 +31,7 @@ mod check;
 pub(crate) mod copy;
 pub(crate) mod entries;
 pub(crate) mod files;
-mod member;
+pub(crate) mod member;
 mod point_in_time;
 mod snapshots;
 pub(crate) mod target;
@@ -59,17 +60,6 @@ pub enum Purpose {
     Original,
 }
 
-/// What a backup was taken from.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Origin {
-    /// A store that this process has open.
-    Engine,
-    /// A directory that may be a node's store.
-    Directory,
-    /// A checkpoint or an archive, which never changes.
-    Backup,
-}
-
 /// The files of a store as of one position.
 pub struct Backup {
     pub(crate) files: Files,
@@ -77,7 +67,6 @@ pub struct Backup {
     facts: Facts,
     /// Its report lists only losses that block single groups.
     pub(crate) view: View,
-    origin: Origin,
     caveat: Option<&'static str>,
     /// The last position that was certainly durable in the store.
     durable: Position,
@@ -90,6 +79,10 @@ pub struct Backup {
     pub(crate) observer: Option<Observer>,
     /// For an open mirror, the same backup from each member, in case the first is corrupt.
     pub(crate) members: Option<Box<dyn Fn() -> Vec<Self> + Send + Sync>>,
+    /// Whether another backup of the same mirror is tried if this one is corrupt.
+    pub(crate) has_alternative: bool,
+    /// The losses that copying has found, shared with the backups that retries use.
+    found: Arc<Mutex<BTreeSet<Lost>>>,
 }
 
 /// Where a log ends.
@@ -115,7 +108,7 @@ impl Backup {
     /// is refused, because it may be behind; see [`Backup::of_member`].
     ///
     /// Corruption that only blocks single groups is not an error here, so that the other groups can be
-    /// [restored](Backup::write_to).
+    /// [restored](Backup::write_to). [`Backup::lost`] lists it.
     pub fn of(dir: impl AsRef<Path>) -> Result<Self> {
         Self::of_vfs(OsVfs::at(dir))
     }
@@ -130,7 +123,7 @@ impl Backup {
         let identified = identify(&vfs)?;
         let (mut before, mut lost, mut attempts) = (String::new(), Vec::new(), 1..ATTEMPTS);
         loop {
-            match Self::scan_unlocked(&vfs, &identified, Origin::Directory, accepts_member) {
+            match Self::scan_unlocked(&vfs, &identified, false, accepts_member) {
                 Ok(found) if found.view.report.lost.is_empty() || found.view.report.lost == lost => {
                     let again = move || Self::of_directory(vfs.clone(), accepts_member);
                     return Ok(Self { again: Some(Box::new(again)), caveat, ..found });
@@ -146,10 +139,11 @@ impl Backup {
         }
     }
 
+    /// `is_backup` is set for files that are known never to change.
     fn scan_unlocked<V: Vfs>(
         vfs: &V,
         identified: &IdentityFile,
-        origin: Origin,
+        is_backup: bool,
         accepts_member: bool,
     ) -> Result<Self> {
         let (shape, checksums) = (&identified.shape, identified.checksums());
@@ -172,20 +166,19 @@ impl Backup {
         };
         let end = LogEnd { segment: fact.id, len, position: report.position };
         let durable = report.maybe_acked.map_or(end.position, |maybe| maybe.above.min(end.position));
-        let origin = if facts.is_backup { Origin::Backup } else { origin };
         let segments: Vec<_> = facts.segments.iter().map(|fact| fact.id).collect();
         // A backup normally ends exactly there already, and its newest segment need not be read again.
-        let is_exact = origin == Origin::Backup
+        let is_exact = (is_backup || facts.is_backup)
             && (segments.last(), fact.len) == (Some(&end.segment), end.len)
             && facts.high.is_some_and(|high| (high.segment, high.position) == (end.segment, end.position));
         let known = is_exact.then_some(found);
-        Ok(Self { durable, ..Self::assemble(&Source::of(vfs), segments.into_iter(), end, origin, known)? })
+        Ok(Self { durable, ..Self::assemble(&Source::of(vfs), segments.into_iter(), end, known)? })
     }
 
     /// Reconstructs a backup from its [files](Backup::files), and validates them as an open would.
     pub fn from_files(files: BTreeMap<String, BackupFile>) -> Result<Self> {
         let files = Files::from(files);
-        Self::scan_unlocked(&files, &identify(&files)?, Origin::Backup, false)
+        Self::scan_unlocked(&files, &identify(&files)?, true, false)
     }
 
     /// Builds a backup from the segments up to `end` and the other files that a store needs. `known` is the
@@ -194,7 +187,6 @@ impl Backup {
         source: &Source,
         segments: impl Iterator<Item = SegmentId>,
         end: LogEnd,
-        origin: Origin,
         known: Option<RecoveryPreview>,
     ) -> Result<Self> {
         let mut files = Files::default();
@@ -235,7 +227,6 @@ impl Backup {
             shape,
             facts,
             view,
-            origin,
             caveat: None,
             durable,
             chunks,
@@ -243,6 +234,8 @@ impl Backup {
             again: None,
             observer: None,
             members: None,
+            has_alternative: false,
+            found: Arc::default(),
         })
     }
 
@@ -285,7 +278,11 @@ impl Backup {
                     .any(|(path, file)| now.files.get(path).map(BackupFile::tag) != Some(file.tag()))
             };
             let again = || self.again.as_ref().and_then(|again| again().ok()).filter(differs);
-            newer = Some(members.next().or_else(again).ok_or(error)?);
+            let next = members.next().or_else(again).ok_or(error)?;
+            if !next.has_alternative {
+                lock(&self.found).extend(next.view.report.lost.iter().cloned());
+            }
+            newer = Some(Self { found: self.found.clone(), ..next });
         }
         call(newer.as_ref().unwrap_or(self))
     }

@@ -133,6 +133,20 @@ fn check_engine(disk: &MemVfs, reads: &Reads, reported: &[Lost]) -> Result<(), S
     })
 }
 
+/// Checks a backup that carries over the corruption of its source.
+pub(crate) fn check_carried(source: Image, copy: Image, purpose: Purpose) -> Result<(), String> {
+    let disk = |image| FaultyVfs(MemVfs::from_image(image));
+    let (source, _) = Store::open_read_only_in(disk(source)).map_err(|e| e.to_string())?;
+    let mut reads = Reads::of(&source);
+    if purpose == Purpose::Replacement {
+        reads.entries.retain(|(group, index), _| {
+            let status = source.group(*group).expect("the group is listed");
+            *index > status.snapshot.map(|pointer| pointer.id.index) && *index <= Some(status.commit)
+        });
+    }
+    check_copy(disk(copy), &reads, purpose)
+}
+
 /// A copy has everything that its source can read, and its open reports the rest.
 fn check_copy(copy: FaultyVfs, source: &Reads, purpose: Purpose) -> Result<(), String> {
     let (store, report) = Store::open_read_only_in(copy)

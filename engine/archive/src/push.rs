@@ -46,6 +46,9 @@ pub struct Pushed {
 
 impl Archive {
     /// Archives all that was submitted to a store, and [unpins](seawall::Options::unarchived_segments) its segments.
+    ///
+    /// A corrupt entry or snapshot is archived as it is, and blocks only its own group after a restore. [`Engine::lost`]
+    /// lists it.
     pub fn push<V: Vfs>(&self, engine: &Engine<V>) -> Result<Pushed> {
         let backup = engine.backup()?;
         let pushed = self.push_backup(&backup)?;
@@ -54,7 +57,8 @@ impl Archive {
         Ok(pushed)
     }
 
-    /// Archives a backup, for example of a store that another process has open.
+    /// Archives a backup, for example of a store that another process has open. [`Backup::lost`] then lists the
+    /// corrupt entries and snapshots that the push has found.
     pub fn push_backup(&self, backup: &Backup) -> Result<Pushed> {
         self.add(backup, false)
     }
@@ -74,7 +78,6 @@ impl Archive {
 
     fn add(&self, backup: &Backup, repairs: bool) -> Result<Pushed> {
         self.objects.dir().map_or(Ok(()), seawall::backup::refuse_inside_store)?;
-        backup.check_lost()?;
         let _pushing = self.objects.lock(File::lock_shared);
         let mut attempts = 1..ATTEMPTS;
         loop {
@@ -111,14 +114,14 @@ impl Archive {
         let is_whole = is_trusted && present.len() == previous.len();
         let sender = Sender::new(&self.objects, (incremental, generation), &previous, present);
         let mut attempt = |backup: &Backup| -> Result<(Record, bool)> {
-            backup.check_lost()?;
             let (bookmark, position) = (backup.bookmark()?, backup.position().0);
             let unbroken = match &last {
                 Some(last)
                     if (last.bookmark, last.position, last.incremental)
                         == (bookmark, position, incremental)
                         && is_whole
-                        && has_identity_file(&known, backup) =>
+                        && has_identity_file(&known, backup)
+                        && has_intact_files(&known, backup) =>
                 {
                     return Ok((last.clone(), false));
                 }
@@ -210,8 +213,10 @@ impl Archive {
         let progress: Arc<dyn Fn(u64) + Send + Sync> =
             Arc::new(move |bytes| report(done.fetch_add(bytes, Ordering::Relaxed) + bytes, total));
         for (path, file) in new {
-            let blocks = sender.send_file(backup, path, known.get(path).map(|old| &old.blocks), &progress)?;
-            known.insert(path.clone(), Listed { tag: tag(file), blocks });
+            let previous = known.get(path).map(|old| &old.blocks);
+            let (blocks, is_intact) = sender.send_file(backup, path, previous, &progress)?;
+            // A repair may not change the tag. Without one, each push reads the file again until it is intact.
+            known.insert(path.clone(), Listed { tag: tag(file).filter(|_| is_intact), blocks });
         }
         Ok(backup.files().keys().map(|path| (path.clone(), known[path].clone())).collect())
     }
@@ -224,4 +229,12 @@ fn has_identity_file(list: &List, backup: &Backup) -> bool {
     let mut bytes = vec![0; usual_len(file.bytes())];
     read_exact_at(file, &mut bytes, 0).is_ok()
         && listed.blocks.0.iter().map(|block| block.hash).eq([Digest::of(&bytes)])
+}
+
+/// Whether a list has an intact copy of each sealed file. A repair changes such a file without writing a record.
+fn has_intact_files(list: &List, backup: &Backup) -> bool {
+    backup.files().iter().filter(|(_, file)| file.tag().is_some()).all(|(path, _)| {
+        // A segment that a rewrite has replaced may be absent.
+        list.get(path).map_or(!path.contains('/'), |listed| listed.tag.is_some())
+    })
 }

@@ -93,14 +93,14 @@ impl Sender {
     }
 
     /// Sends a file and checks it, in one pass: each slot is sent when the check first reads it. So the bytes that are checked
-    /// are the bytes that were sent.
+    /// are the bytes that were sent. Also returns whether the file is intact in the store.
     pub(crate) fn send_file(
         &self,
         backup: &Backup,
         path: &str,
         previous: Option<&Blocks>,
         progress: &Arc<dyn Fn(u64) + Send + Sync>,
-    ) -> Result<Blocks> {
+    ) -> Result<(Blocks, bool)> {
         let file = backup.files()[path].clone();
         let starts = (0..file.bytes()).step_by(BLOCK);
         // The cache needs a distinct key for each slot.
@@ -117,16 +117,19 @@ impl Sender {
             progress(if is_new { slot.len as u64 } else { 0 });
             Ok(bytes)
         });
-        let checked = backup.check(path, &sending).and_then(|()| {
+        let checked = backup.check_or_carry(path, &sending).and_then(|is_intact| {
             let mut unread = starts.filter(|at| !lock(&self.state).slots.contains_key(at));
             let read = unread.try_for_each(|at| read_exact_at(&sending, &mut [0], at));
-            read.map_err(|source| seawall::Error::Io { doing: "read", path: path.to_owned(), source })
+            read.map(|()| is_intact).map_err(|source| seawall::Error::Io {
+                doing: "read",
+                path: path.to_owned(),
+                source,
+            })
         });
         let mut state = lock(&self.state);
         let sent = std::mem::take(&mut state.slots);
         state.failed.take().map_or(Ok(()), Err)?;
-        checked?;
-        Ok(Blocks(sent.into_values().flat_map(|(_, blocks)| blocks).collect()))
+        Ok((Blocks(sent.into_values().flat_map(|(_, blocks)| blocks).collect()), checked?))
     }
 
     /// Waits for the blocks of files, and returns how many bytes were sent.

@@ -1,22 +1,24 @@
 //! Verifies copies of a backup's files, and decides whether corruption is an error.
 //!
-//! A backup of a node's store fails on corruption, because the store can still be repaired from a peer. A
-//! restore has no better source, so it carries the corruption over, and the restored store blocks the
-//! affected groups.
+//! Corruption that blocks single groups is carried over into the copy and reported, so that it does not cost the other groups
+//! their backup. It is an error only while another member of a mirror remains to be tried.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use seawall_format::snapshot::FileName;
 
 use super::files::{Files, small};
-use super::{Backup, BackupFile, Origin, Purpose, lacks};
+use super::{Backup, BackupFile, lacks};
 use crate::error::{Error, Result};
 use crate::index::Location;
 use crate::record::Name;
 use crate::recovery::facts::{self, SegmentFact};
+use crate::recovery::owned;
+use crate::report::Lost;
 use crate::segment::{file_name, parse_name};
 use crate::snapshot::SnapshotFault;
 use crate::snapshot::reader::{SnapshotReader, verify_chunk};
+use crate::sync::lock;
 use crate::vfs::{File, read_exact_at};
 
 /// Bytes that are compared at once.
@@ -30,6 +32,66 @@ impl Backup {
     /// be corrupt or have been recycled during the copy.
     pub fn check(&self, path: &str, copy: &BackupFile) -> Result<()> {
         self.check_copy(path, copy).inspect_err(|e| self.observe(e))
+    }
+
+    /// Like [`Backup::check`], but accepts a faithful copy of a file that is corrupt in the store itself. It then returns
+    /// `false`, and [`Backup::lost`] lists what that costs.
+    ///
+    /// # Errors
+    /// As [`Backup::check`], if the copy differs from the store's file or the file has been recycled.
+    pub fn check_or_carry(&self, path: &str, copy: &BackupFile) -> Result<bool> {
+        let Err(error) = self.check_copy(path, copy) else { return Ok(true) };
+        if !self.is_cause_of(&error, path, copy)? {
+            self.observe(&error);
+            return Err(error);
+        }
+        self.carry_over(error)?;
+        let lost = self.lost_in(path, copy)?;
+        lock(&self.found).extend(lost);
+        Ok(false)
+    }
+
+    /// The entries and snapshots that are known to be corrupt or missing: those that an open of the store reports, and those
+    /// that [`Backup::check_or_carry`] has found since. Each blocks only its own group after a restore.
+    #[must_use]
+    pub fn lost(&self) -> Vec<Lost> {
+        let mut all: BTreeSet<_> = lock(&self.found).clone();
+        all.extend(self.view.report.lost.iter().cloned());
+        let mut merged = Vec::new();
+        for lost in all {
+            match (merged.last_mut(), &lost) {
+                (
+                    Some(Lost::Entries { group, to, term, .. }),
+                    Lost::Entries { group: of, from, to: end, term: next },
+                ) if (*group, *term) == (*of, *next) && *from <= to.next() => {
+                    *to = *end.max(to);
+                }
+                _ => merged.push(lost),
+            }
+        }
+        merged
+    }
+
+    /// What is lost in a corrupt file.
+    fn lost_in(&self, path: &str, copy: &BackupFile) -> Result<Vec<Lost>> {
+        if let Some(known) = parse_name(path).and_then(|id| self.fact(id)) {
+            let scanned = self.scan_segment(copy, known, true)?;
+            let lost = |Name { group, id, .. }: &Name| Lost::Entries {
+                group: *group,
+                from: id.index,
+                to: id.index,
+                term: Some(id.term),
+            };
+            return Ok(self.corrupt_entries(&scanned).map(lost).collect());
+        }
+        let is_lost = |digest| {
+            SnapshotReader::open(&self.files, &self.shape.identity, digest).ok().is_none_or(|reader| {
+                reader.chunks().iter().any(|chunk| FileName::Chunk(chunk.hash).path() == path)
+            })
+        };
+        let snapshots = owned(self.view.groups.iter().map(|(id, group)| (*id, group)));
+        let lost = snapshots.filter(|(_, digest, _)| is_lost(*digest));
+        Ok(lost.map(|(group, _, index)| Lost::SnapshotPointer { group, index }).collect())
     }
 
     fn check_copy(&self, path: &str, copy: &BackupFile) -> Result<()> {
@@ -59,8 +121,8 @@ impl Backup {
             .ok_or_else(|| damaged("the file or its copy fails verification, at this byte or a later one"))
     }
 
-    /// Checks that no group is known to have lost an entry or a snapshot file. Reads nothing. Call it before you store the
-    /// [files](Backup::files) somewhere, because a missing file is not among them.
+    /// Checks that no group is known to have lost an entry or a snapshot file. Reads nothing. A missing file is not among
+    /// the [files](Backup::files), so call this or [`Backup::lost`] when you store them somewhere.
     ///
     /// # Errors
     /// [`Error::Corrupt`], which lists what is lost.
@@ -68,23 +130,15 @@ impl Backup {
         if self.view.report.lost.is_empty() { Ok(()) } else { Err(lacks(&self.view.report)) }
     }
 
-    /// Whether writing it for this purpose is a restore, as opposed to a backup of a node's store.
-    pub(crate) fn carries_corruption(&self, purpose: Purpose) -> bool {
-        match self.origin {
-            Origin::Engine => false,
-            Origin::Directory => purpose != Purpose::Checkpoint,
-            Origin::Backup => true,
-        }
+    /// Carries over the losses that are known already.
+    pub(crate) fn carry_known_losses(&self) -> Result<()> {
+        self.check_lost().or_else(|e| self.carry_over(e))
     }
 
-    /// Refuses or logs the losses that are known already.
-    pub(crate) fn check_for(&self, purpose: Purpose) -> Result<()> {
-        self.check_lost().or_else(|e| self.carry_over(e, purpose))
-    }
-
-    /// Returns the error, unless this purpose carries corruption over.
-    pub(crate) fn carry_over(&self, error: Error, purpose: Purpose) -> Result<()> {
-        if !self.carries_corruption(purpose) {
+    /// Reports corruption of the store itself. Returns it as an error if a mirror member may have an intact copy.
+    pub(crate) fn carry_over(&self, error: Error) -> Result<()> {
+        self.observe(&error);
+        if self.has_alternative {
             return Err(error);
         }
         tracing::error!(%error, "the backup is corrupt; an open of the restored store reports what is lost");
@@ -93,7 +147,7 @@ impl Backup {
 
     /// Whether a failed check of a copy is due to corruption in the backup itself. The alternatives are a failed or wrong
     /// read or write, and a file that a writer has reused since.
-    pub(super) fn is_cause_of(&self, error: &Error, path: &str, copy: &BackupFile) -> Result<bool> {
+    fn is_cause_of(&self, error: &Error, path: &str, copy: &BackupFile) -> Result<bool> {
         let segment = parse_name(path).and_then(|id| self.fact(id));
         let is_corruption = match error {
             Error::Damaged { .. } => segment.is_some(),
@@ -135,14 +189,19 @@ impl Backup {
                 .as_ref()
                 .map(|scan| (scan.position, scan.chain, scan.from_twin.clone(), scan.rebuilt.clone()))
         };
-        let is_live = |name: &Name| match self.view.index.locate(name.group, name.id.index) {
-            Some(Location::Sealed(_, segment, _)) => segment == known.id,
-            other => other.is_some(),
+        (&known.header, &known.footer, walk(known)) == (&copy.header, &copy.footer, walk(copy))
+            && self.corrupt_entries(copy).next().is_none()
+    }
+
+    /// The live entries that are corrupt in a copy of a segment.
+    fn corrupt_entries<'a>(&'a self, copy: &'a SegmentFact) -> impl Iterator<Item = &'a Name> {
+        let is_live = |name: &&Name| match self.view.index.locate(name.group, name.id.index) {
+            Some(Location::Sealed(found, segment, _)) => (found, segment) == (**name, copy.id),
+            other => other.is_some_and(|found| found.name() == *name),
         };
         let hollow =
             copy.scan.iter().flat_map(|scan| &scan.hollow).flat_map(|hollow| &hollow.corrupt_payloads);
-        (&known.header, &known.footer, walk(known)) == (&copy.header, &copy.footer, walk(copy))
-            && !hollow.map(|(name, _)| name).chain(&copy.corrupt_payloads).any(is_live)
+        hollow.map(|(name, _)| name).chain(&copy.corrupt_payloads).filter(is_live)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Writes a backup into a directory.
 //!
 //! The identity file gets its name last, after every file was read back, checked and synced, so a directory is either
-//! complete or reports that it is not. A copy that fails frees its space. Corruption that a restore carries over is recorded
+//! complete or reports that it is not. A copy that fails frees its space. Corruption that is carried over is recorded
 //! in the copy in a form that every open detects.
 
 use std::collections::BTreeMap;
@@ -44,7 +44,6 @@ pub(crate) struct Target<'a, V: Vfs> {
 impl<V: Vfs> Target<'_, V> {
     /// Writes the backup. It is durable on return.
     pub(crate) fn write(&self, backup: &Backup) -> Result<Position> {
-        backup.check_for(self.purpose)?;
         let lock = self.claim()?;
         let write = || -> Result<Position> {
             fill::<V>(&lock, NEW_NAME, &backup.files[NAME], &|_| ())?;
@@ -89,7 +88,7 @@ impl<V: Vfs> Target<'_, V> {
 
     /// Copies the files that earlier attempts have not.
     fn copy(&self, backup: &Backup, copied: &mut CopyProgress) -> Result<Position> {
-        backup.check_for(self.purpose)?;
+        backup.carry_known_losses()?;
         let CopyProgress { there, has_corruption } = copied;
         let files = backup.files.iter().filter(|(path, _)| *path != NAME && backup.needs(path));
         let files: BTreeMap<_, _> = files.collect();
@@ -107,13 +106,15 @@ impl<V: Vfs> Target<'_, V> {
         for (path, file) in files {
             if !there.contains_key(path) {
                 there.insert(path.clone(), None);
-                if backup.is_sealed(path) && (self.link)(path)? {
+                let progress = |at| (self.progress)(done + at, total);
+                let is_linked = backup.is_sealed(path) && (self.link)(path)?;
+                if is_linked {
                     // Sync the new link count.
                     sync(&self.vfs.open(path, Access::Read).map_err(Error::io("open", path))?, path)?;
                 } else {
-                    create(self.vfs, path, file, &|at| (self.progress)(done + at, total))?;
+                    create(self.vfs, path, file, &progress)?;
                 }
-                failpoint!(BackupBelieved skips *has_corruption |= self.read_back(backup, path)?);
+                failpoint!(BackupBelieved skips *has_corruption |= self.read_back(backup, path, is_linked)?);
                 there.insert(path.clone(), file.tag());
             }
             done += file.bytes();
@@ -125,17 +126,19 @@ impl<V: Vfs> Target<'_, V> {
         Ok(backup.position())
     }
 
-    /// Checks the copy of a file. Returns `true` if it has corruption of the backup that this purpose carries over.
-    fn read_back(&self, backup: &Backup, path: &str) -> Result<bool> {
-        let copy = Source::of(self.vfs).file(path)?;
-        let Err(error) = backup.check(path, &copy) else { return Ok(false) };
-        if !backup.carries_corruption(self.purpose) || !backup.is_cause_of(&error, path, &copy)? {
-            return Err(error);
+    /// Checks the copy of a file. Returns `true` if it has corruption that is carried over from the backup.
+    fn read_back(&self, backup: &Backup, path: &str, is_linked: bool) -> Result<bool> {
+        if backup.check_or_carry(path, &Source::of(self.vfs).file(path)?)? {
+            return Ok(false);
         }
-        let Some(id) = parse_name(path) else {
-            // An open notices a missing snapshot file, but does not read the chunks.
-            return self.vfs.remove(path).map(|()| true).map_err(Error::io("remove", path));
-        };
+        let remove = || self.vfs.remove(path).map_err(Error::io("remove", path));
+        // An open notices a missing snapshot file, but does not read the chunks.
+        let Some(id) = parse_name(path) else { return remove().map(|()| true) };
+        if is_linked {
+            // The trailer is about to change, and the store's own file must not.
+            remove().and_then(|()| create(self.vfs, path, &backup.files[path], &|_| ()))?;
+            return self.read_back(backup, path, false);
+        }
         let file = self.vfs.open(path, Access::ReadWrite).map_err(Error::io("open", path))?;
         let fact =
             facts::scan_with::<V>(&file, id, &backup.shape, Position(0), true, backup.newest().checksums)?;
@@ -181,7 +184,7 @@ pub(crate) fn revert_placeholders<V: Vfs>(vfs: &V, shape: &Shape, entries: &[Cor
         let Some(entries) = by_segment.get(&fact.id) else { continue };
         let path = file_name(fact.id);
         let file = vfs.open(&path, Access::ReadWrite).map_err(Error::io("open", &path))?;
-        let table = entry_table::<V>(&file, fact, &found.view, shape)?;
+        let table = entry_table::<V>(&file, fact, shape)?.expect("a closed store has footers");
         for (row, entry) in entries {
             let at = table[*row as usize].end() - entry.tail.len() as u64;
             write_all_at::<V>(&file, &entry.tail, at).map_err(Error::space(DOING, &path))?;

@@ -1,26 +1,27 @@
-//! Reads the entries of many groups from a backup in one sequential pass.
+//! Reads the entries of many groups from a backup or a damaged store in one sequential pass.
 //!
 //! Entries come in the order in which they are stored, so each byte is read once however the groups are interleaved. The
 //! entries of each group come in index order. Memory is one entry table, and one cursor for each group.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use seawall_format::legacy::Checksums;
 
-use super::files::Files;
-use super::{Backup, Purpose};
+use super::Backup;
 use crate::checksum::{crc, crc_suffix};
 use crate::error::{Error, Result};
 use crate::footer;
-use crate::index::Location;
+use crate::index::{Index as EntryIndex, Location};
+use crate::inspect::contents::{Part, parts};
 use crate::record::Name;
 use crate::recovery::View;
-use crate::recovery::facts::SegmentFact;
-use crate::recovery::scan::{corrupt_payloads, places};
+use crate::recovery::facts::{FooterFact, SegmentFact};
+use crate::recovery::scan::{holds, places};
 use crate::segment::{EntryRef, file_name};
 use crate::types::{Entry, GroupId, Index, SegmentId, Shape};
-use crate::vfs::{Vfs, read_checked};
+use crate::vfs::{Access, Vfs, read_checked};
 use crate::window::Window;
 
 /// An entry whose payload fails its checksum in the backup.
@@ -37,24 +38,54 @@ pub(crate) struct CorruptEntry {
 /// The entries of a group that are still to come.
 pub(crate) type Wanted = (GroupId, RangeInclusive<Index>);
 
-impl Backup {
-    /// Calls `visit` with each wanted entry, or with a placeholder for a corrupt one. Returns the corrupt ones.
-    pub(crate) fn visit_entries(
+/// Where an entry is stored.
+pub(crate) struct StoredEntry {
+    pub segment: SegmentId,
+    pub salt: u64,
+    pub name: Name,
+    pub at: EntryRef,
+}
+
+impl StoredEntry {
+    /// The entry with this payload.
+    pub(crate) fn with(&self, data: Arc<[u8]>) -> Entry {
+        let kind = self.name.kind.entry().expect("the index holds entries");
+        Entry { id: self.name.id, leader: self.name.leader, kind, data }
+    }
+}
+
+/// The segments of a store, and the index of their entries.
+pub(crate) struct StoredLog<'a, V> {
+    pub vfs: &'a V,
+    pub shape: &'a Shape,
+    /// Ascending. Entries at a [`Location::Active`] are in the last.
+    pub segments: &'a [SegmentFact],
+    pub index: &'a EntryIndex,
+    /// The entry tables of the segments that have no footer.
+    pub tables: &'a BTreeMap<SegmentId, Vec<EntryRef>>,
+}
+
+impl<V: Vfs> StoredLog<'_, V> {
+    /// Calls `visit` with each wanted entry, unverified. Once it returns `false`, the rest of that group is skipped.
+    pub(crate) fn visit(
         &self,
         wanted: impl Iterator<Item = Wanted>,
-        mut visit: impl FnMut(GroupId, Entry) -> Result<()>,
-    ) -> Result<Vec<CorruptEntry>> {
-        let (mut waiting, mut corrupt) = (BTreeMap::<SegmentId, Vec<Wanted>>::new(), Vec::new());
+        mut visit: impl FnMut(&mut Window<'_, V::File>, &StoredEntry) -> Result<bool>,
+    ) -> Result<()> {
+        let mut waiting = BTreeMap::<SegmentId, Vec<Wanted>>::new();
         for wanted in wanted.filter(|(_, range)| !range.is_empty()) {
             waiting.entry(self.locate(&wanted)?.0).or_default().push(wanted);
         }
         while let Some((id, mut advanced)) = waiting.pop_first() {
-            let (fact, path) =
-                (self.fact(id).expect("the index was built from these segments"), file_name(id));
-            let salt = fact.known_header().expect("it has entries").place().salt();
-            let (file, corrupt_before) = (&self.files[&path], corrupt.len());
-            let table = entry_table::<Files>(file, fact, &self.view, &self.shape)?;
-            let mut window = Window::new(file).map_err(Error::io("read", &path))?.accepting(fact.checksums);
+            let (fact, path) = (self.fact(id), file_name(id));
+            let header = fact.known_header().or(fact.scan.as_ref().map(|scan| &scan.header));
+            let salt = header.expect("it has entries").place().salt();
+            let file = self.vfs.open(&path, Access::Read).map_err(Error::io("open", &path))?;
+            let read = entry_table::<V>(&file, fact, self.shape)?;
+            let table = read.as_ref().or(self.tables.get(&id)).map_or(&[][..], Vec::as_slice);
+            let end = fact.footer.as_ref().map_or(u64::MAX, |footer| footer.trailer.cut.into());
+            let window = Window::up_to(&file, end).map_err(Error::io("read", &path))?;
+            let mut window = window.accepting(fact.checksums);
             // The next entry of each group in this segment, by offset.
             let mut next = BTreeMap::new();
             loop {
@@ -70,37 +101,67 @@ impl Backup {
                     next.insert((at.offset, name.group), (name, at, *wanted.1.end()));
                 }
                 let Some((_, (name, at, last))) = next.pop_first() else { break };
-                let (entry, tail) =
-                    read(&mut window, &name, at, salt).map_err(|e| Error::io("read", &path)(e))?;
-                if let Some(tail) = tail {
-                    // The placeholder might get a checksum that the lost payload does not have, and no peer could repair it.
-                    if fact.checksums != Checksums::Current {
-                        let what = "an entry is corrupt, and may have the checksum of release 948f855";
-                        return Err(damaged(id, at.offset, what));
-                    }
-                    self.carry_over(
-                        damaged(id, at.offset, "an entry fails its checksum"),
-                        Purpose::Replacement,
-                    )?;
-                    corrupt.push(CorruptEntry { group: name.group, index: name.id.index, tail });
+                if visit(&mut window, &StoredEntry { segment: id, salt, name, at })? {
+                    advanced.push((name.group, name.id.index.next()..=last));
                 }
-                visit(name.group, entry)?;
-                advanced.push((name.group, name.id.index.next()..=last));
-            }
-            if corrupt.len() > corrupt_before && !self.is_unchanged(fact)? {
-                return Err(damaged(id, 0, "a writer reused the segment while it was read"));
             }
         }
-        Ok(corrupt)
+        Ok(())
+    }
+
+    /// A segment that the index refers to.
+    pub(crate) fn fact(&self, id: SegmentId) -> &SegmentFact {
+        let at = self.segments.binary_search_by_key(&id, |fact| fact.id);
+        &self.segments[at.expect("the index was built from these segments")]
     }
 
     /// Where the first wanted entry is.
     fn locate(&self, (group, range): &Wanted) -> Result<(SegmentId, Location)> {
-        match self.view.index.locate(*group, *range.start()) {
+        let newest = self.segments.last().expect("there is at least one segment").id;
+        match self.index.locate(*group, *range.start()) {
             Some(location @ Location::Sealed(_, segment, _)) => Ok((segment, location)),
-            Some(location) => Ok((self.newest().id, location)),
-            None => Err(damaged(self.newest().id, 0, "an entry is missing from the index")),
+            Some(location) => Ok((newest, location)),
+            None => Err(damaged(newest, 0, "an entry is missing from the index")),
         }
+    }
+}
+
+impl Backup {
+    /// Calls `visit` with each wanted entry, or with a placeholder for a corrupt one. Returns the corrupt ones.
+    ///
+    /// A group's entries end before a corrupt one whose checksum is unknown, because no peer could repair a placeholder for it.
+    pub(crate) fn visit_entries(
+        &self,
+        wanted: impl Iterator<Item = Wanted>,
+        mut visit: impl FnMut(GroupId, Entry) -> Result<()>,
+    ) -> Result<Vec<CorruptEntry>> {
+        let (View { index, tables, newest, .. }, vfs, shape) = (&self.view, &self.files, &self.shape);
+        let log = StoredLog { vfs, shape, segments: &self.facts.segments[..=*newest], index, tables };
+        let (mut corrupt, mut corrupt_segments) = (Vec::new(), BTreeSet::new());
+        log.visit(wanted, |window, stored| {
+            let StoredEntry { segment, salt, name, at } = *stored;
+            let failed = |e| Error::io("read", file_name(segment))(e);
+            let is_intact = holds(window, &name, at, salt).map_err(failed)?;
+            let checksums = window.checksums;
+            let bytes = window.get(at.offset.into(), at.len as usize).map_err(failed)?;
+            if is_intact {
+                return visit(name.group, stored.with(bytes.into())).map(|()| true);
+            }
+            if corrupt_segments.insert(segment) {
+                self.carry_over(damaged(segment, at.offset, "an entry fails its checksum"))?;
+            }
+            // The stored checksum may be that of release 948f855, which a placeholder would not get.
+            let found = placeholder(bytes, stored).filter(|_| checksums == Checksums::Current);
+            let Some((placeholder, tail)) = found else { return Ok(false) };
+            corrupt.push(CorruptEntry { group: name.group, index: name.id.index, tail });
+            visit(name.group, stored.with(placeholder.into())).map(|()| true)
+        })?;
+        for id in corrupt_segments {
+            if !self.is_unchanged(log.fact(id))? {
+                return Err(damaged(id, 0, "a writer reused the segment while it was read"));
+            }
+        }
+        Ok(corrupt)
     }
 }
 
@@ -108,64 +169,55 @@ fn damaged(segment: SegmentId, offset: u32, what: &'static str) -> Error {
     Error::Damaged { file: file_name(segment), offset: offset.into(), what }
 }
 
-/// Reads an entry. For a corrupt one, returns a placeholder and the bytes that were replaced to make it.
-fn read(
-    window: &mut Window<'_, super::BackupFile>,
-    name: &Name,
-    at: EntryRef,
-    salt: u64,
-) -> std::io::Result<(Entry, Option<Vec<u8>>)> {
-    let is_corrupt = !corrupt_payloads(window, std::iter::once((*name, at)), salt)?.is_empty();
-    let stored = window.get(at.offset.into(), at.len as usize)?;
-    let (data, tail) = if is_corrupt {
-        let (head, tail) = stored.split_at(stored.len().saturating_sub(4));
-        // A stored checksum is the payload's CRC, xor a value that depends only on the name and the salt.
-        let suffix = crc_suffix(crc(0, head), at.crc ^ name.checksum(salt, &[]), tail.len());
-        let placeholder = [head, &suffix[..tail.len()]].concat();
-        if placeholder.len() != at.len as usize || name.checksum(salt, &placeholder) != at.crc {
-            return Err(std::io::Error::other("an entry's stored length and checksum are inconsistent"));
-        }
-        (placeholder.into(), Some(tail.to_vec()))
-    } else {
-        (stored.into(), None)
-    };
-    let kind = name.kind.entry().expect("the index holds entries");
-    Ok((Entry { id: name.id, leader: name.leader, kind, data }, tail))
+/// The placeholder for a corrupt payload, and the bytes that were replaced to make it. `None` if no payload of the stored
+/// length has the stored checksum, as for an entry whose frame is destroyed.
+fn placeholder(
+    corrupt: &[u8],
+    StoredEntry { salt, name, at, .. }: &StoredEntry,
+) -> Option<(Vec<u8>, Vec<u8>)> {
+    let (head, tail) = corrupt.split_at(corrupt.len().saturating_sub(4));
+    // A stored checksum is the payload's CRC, xor a value that depends only on the name and the salt.
+    let suffix = crc_suffix(crc(0, head), at.crc ^ name.checksum(*salt, &[]), tail.len());
+    let placeholder = [head, &suffix[..tail.len()]].concat();
+    let matches = placeholder.len() == at.len as usize && name.checksum(*salt, &placeholder) == at.crc;
+    matches.then(|| (placeholder, tail.to_vec()))
 }
 
-/// The entry table of a segment. A corrupt table is rebuilt from the frames.
+/// The entry table of a segment, or `None` if it has no footer. A corrupt table is rebuilt from the frames, with an empty row
+/// for each entry whose frame is destroyed too.
 pub(super) fn entry_table<V: Vfs>(
     file: &V::File,
     fact: &SegmentFact,
-    view: &View,
     shape: &Shape,
-) -> Result<Vec<EntryRef>> {
-    let (Some(footer), Some(header)) = (&fact.footer, fact.known_header()) else {
-        return Ok(view.tables.get(&fact.id).cloned().unwrap_or_default());
+) -> Result<Option<Vec<EntryRef>>> {
+    let (Some(FooterFact { trailer, runs, .. }), Some(header)) = (&fact.footer, fact.known_header()) else {
+        return Ok(None);
     };
-    let [part, ..] = footer.trailer.parts();
-    let read = || footer::read_table(file, &footer.trailer, &header.place());
+    let [part, ..] = trailer.parts();
+    let read = || footer::read_table(file, trailer, &header.place());
     let table = read_checked(file, part, &mut Vec::new(), Option::is_some, read);
     if let Some(table) = table.map_err(Error::io("read", file_name(fact.id)))? {
-        return Ok(table);
+        return Ok(Some(table));
     }
-    let frames = fact
-        .walk_to::<V>(file, shape, footer.trailer.position)?
-        .filter(|scan| scan.position >= footer.trailer.position);
-    let lost = || damaged(fact.id, footer.trailer.footer, "the entry table and a frame are damaged");
-    let frames = frames.ok_or_else(lost)?.frames;
-    let sealed = frames.iter().take_while(|frame| frame.header.first <= footer.trailer.position);
-    // Of two entries with one index, the later one is live.
+    let scan = fact.walk_to::<V>(file, shape, trailer.position)?;
     let mut found = BTreeMap::new();
-    for (name, at) in sealed.flat_map(places).filter(|(name, _)| name.kind.is_entry()) {
-        found.insert((name.group, name.id.index), at);
+    for part in scan.into_iter().flat_map(|scan| parts(scan, trailer.position, trailer.cut.into())) {
+        if let Part::Frame(frame) = part
+            && frame.header.first <= trailer.position
+        {
+            let entries = places(&frame).filter(|(name, _)| name.kind.is_entry());
+            found.extend(entries.map(|(name, at)| ((name.group, name.id.index), (name, at))));
+        }
     }
-    let mut table = vec![EntryRef { offset: 0, len: 0, crc: 0 }; footer.trailer.entries as usize];
-    for (run, n) in footer.runs.iter().flat_map(|run| (0..run.count).map(move |n| (run, n))) {
-        let at = found.get(&(run.name.group, run.name.at(n).id.index));
-        table[(run.start + n) as usize] = *at.ok_or_else(lost)?;
+    let mut table = vec![EntryRef { offset: 0, len: 0, crc: 0 }; trailer.entries as usize];
+    for (run, n) in runs.iter().flat_map(|run| (0..run.count).map(move |n| (run, n))) {
+        let name = run.name.at(n);
+        // Of two entries with one index, the later one is live, unless a destroyed frame replaced it.
+        if let Some((_, at)) = found.get(&(name.group, name.id.index)).filter(|(found, _)| *found == name) {
+            table[(run.start + n) as usize] = *at;
+        }
     }
-    Ok(table)
+    Ok(Some(table))
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ impl Backup {
 }
 
 /// Why a directory may be behind the other member of its mirror. `None` if it is not, or is not a member.
-pub(super) fn caveat<V: Vfs>(vfs: &V) -> Result<Option<&'static str>> {
+pub(crate) fn caveat<V: Vfs>(vfs: &V) -> Result<Option<&'static str>> {
     let file = match vfs.open(NAME, Access::Read) {
         Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(None),
         file => file.map_err(Error::io("open", NAME))?,

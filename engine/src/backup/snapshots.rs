@@ -11,7 +11,7 @@ use seawall_format::snapshot::{ChunkBytes, ChunkRef, FileName, Manifest};
 
 use super::check::is_corruption;
 use super::files::{Files, Source};
-use super::{Backup, BackupFile, Purpose};
+use super::{Backup, BackupFile};
 use crate::control::Group;
 use crate::error::{Error, Result};
 use crate::recovery::{View, owned};
@@ -90,6 +90,12 @@ impl Backup {
         Ok(found)
     }
 
+    /// Whether the backup has an intact manifest with this digest.
+    pub(crate) fn has_manifest(&self, digest: Digest) -> bool {
+        self.view.report.lost.is_empty()
+            || SnapshotReader::open(&self.files, &self.shape.identity, digest).is_ok()
+    }
+
     /// The chunks of all snapshots, each once.
     pub(crate) fn chunks(&self) -> impl ExactSizeIterator<Item = &ChunkRef> {
         self.chunks.values()
@@ -111,7 +117,7 @@ impl Backup {
         // This reads it again, past the page cache.
         match self.check(&path, file) {
             Err(Error::Snapshot { fault }) if is_corruption(&fault) => {
-                self.carry_over(fault.into(), Purpose::Replacement).map(|()| None)
+                self.carry_over(fault.into()).map(|()| None)
             }
             checked => {
                 let what = "two reads gave different bytes";

@@ -27,6 +27,14 @@ pub(crate) fn refuse_inside<V: Vfs>(target: &V, source: &Identity) -> Result<()>
     refuse(affected(target.root()).iter().flat_map(|dir| dir.ancestors().skip(1)), |found| found == source)
 }
 
+/// Refuses a directory of the real file system that is `source` or is below it, even if `source` has lost its identity file.
+pub(crate) fn refuse_within<T: Vfs, V: Vfs>(target: &T, source: &V) -> Result<()> {
+    let paths =
+        |vfs: &dyn Any| vfs.downcast_ref::<OsVfs>().map(|vfs| affected(vfs.root())).unwrap_or_default();
+    let store = paths(source).pop().filter(|store| paths(target).iter().any(|dir| dir.starts_with(store)));
+    store.map_or(Ok(()), |store| Err(Error::InsideStore { store }))
+}
+
 fn refuse<'a>(mut dirs: impl Iterator<Item = &'a Path>, is_source: impl Fn(&Identity) -> bool) -> Result<()> {
     let store = dirs.find(|dir| {
         dir.join(identity::NAME).is_file()

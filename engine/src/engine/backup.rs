@@ -9,10 +9,11 @@ use std::sync::Arc;
 use super::Engine;
 use crate::backup::copy::Target;
 use crate::backup::files::Source;
-use crate::backup::{Backup, Bookmark, LogEnd, Origin, Purpose, target};
+use crate::backup::{Backup, Bookmark, LogEnd, Purpose, target};
 use crate::error::{Error, Result};
 use crate::failpoints::{Bug, failpoint};
 use crate::identity;
+use crate::report::Lost;
 use crate::snapshot::reader::SnapshotReader;
 use crate::types::{Outcome, Position, SegmentId};
 use crate::vfs::Vfs;
@@ -24,6 +25,9 @@ impl Engine<OsVfs> {
     ///
     /// On the same file system, sealed segments and snapshots are hard-linked and never modified. Such a checkpoint does
     /// not protect against a disk failure. Read it with [`Store`](crate::Store), or restore it with [`Backup::write_to`].
+    ///
+    /// A corrupt entry or snapshot does not fail the checkpoint. It blocks its group in this store and is listed in
+    /// [`Engine::lost`], and every open of the checkpoint reports it.
     ///
     /// # Errors
     /// An error in the target directory does not affect this store. Opening a partial copy fails with
@@ -64,20 +68,32 @@ impl<V: Vfs> Engine<V> {
         drop(everything);
         self.await_position(end.position)?;
         let sealed: Vec<_> = segments.catalog().sealed.keys().copied().collect();
+        let (observer, vfs) = (shared.corruption_observer(), segments.vfs.clone());
         let of = move |vfs: &V| {
-            let backup =
-                Backup::assemble(&Source::of(vfs), sealed.iter().copied(), end, Origin::Engine, None)?;
-            backup.check_lost().map(|()| backup)
+            let mut backup = Backup::assemble(&Source::of(vfs), sealed.iter().copied(), end, None)?;
+            backup.observer = Some(observer.clone());
+            Ok(backup)
         };
-        let (whole, vfs) = (of(&segments.vfs), segments.vfs.clone());
-        let members = move || vfs.copies(identity::NAME).iter().flat_map(&of).collect::<Vec<_>>();
-        let mut backup = whole.or_else(|e| members().pop().ok_or(e)).inspect_err(|e| shared.recheck(e))?;
-        backup.observer = Some(shared.corruption_observer());
-        backup.members = Some(Box::new(members));
+        let mut backup = if self.status().mirror.is_some() { of_mirror(vfs, of) } else { of(&vfs) }
+            .inspect_err(|e| shared.recheck(e))?;
+        if let Err(error) = backup.check_lost() {
+            shared.recheck(&error);
+            // A full disk releases the pins, so a file may be missing from the backup although the store has lost nothing.
+            let is_real = |lost: &Lost| match lost {
+                Lost::SnapshotPointer { group, .. } => {
+                    self.group(*group).is_ok_and(|g| g.lost.contains(lost))
+                }
+                _ => true,
+            };
+            if !backup.lost().iter().all(is_real) {
+                return Err(error);
+            }
+        }
         let hold = |digest| {
             SnapshotReader::open_pinned(&segments.vfs, &self.shape.identity, digest, &shared.snapshots)
         };
-        let held = backup.snapshots().map(hold).collect::<std::result::Result<Vec<_>, _>>()?;
+        let readable = backup.snapshots().filter(|digest| backup.has_manifest(*digest));
+        let held = readable.map(hold).collect::<std::result::Result<Vec<_>, _>>()?;
         failpoint!(BackupSnapshotsNotPinned skips backup.pins.push(Arc::new(std::sync::Mutex::new(held))));
         failpoint!(BackupSegmentsNotPinned skips backup.pins.push(pin));
         Ok(backup)
@@ -110,4 +126,19 @@ impl<V: Vfs> Engine<V> {
             None => Err(Error::Closed),
         }
     }
+}
+
+/// The backup of a mirror. If it is corrupt, retries read each member by itself, and only the last carries corruption over.
+fn of_mirror<V: Vfs>(vfs: V, of: impl Fn(&V) -> Result<Backup> + Send + Sync + 'static) -> Result<Backup> {
+    let intact = |backup: Result<Backup>| {
+        let mut backup = backup.ok().filter(|backup| backup.check_lost().is_ok())?;
+        backup.has_alternative = true;
+        Some(backup)
+    };
+    let members = move |vfs: &V, of: &dyn Fn(&V) -> Result<Backup>| -> Vec<_> {
+        vfs.copies(identity::NAME).iter().map(of).filter_map(intact).collect()
+    };
+    let Some(mut backup) = intact(of(&vfs)).or_else(|| members(&vfs, &of).pop()) else { return of(&vfs) };
+    backup.members = Some(Box::new(move || members(&vfs, &of).into_iter().chain(of(&vfs)).collect()));
+    Ok(backup)
 }

@@ -8,10 +8,12 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::Duration;
 
-use seawall_format::snapshot::FileName;
+use seawall_format::envelope::Dictionary;
+use seawall_format::snapshot::{ChunkRef, FileName, Manifest};
 
 use super::Engine;
 use crate::admission::MissingSpace;
+use crate::audit_log::Event;
 use crate::backup::copy::{Target, clear, create, finish, revert_placeholders, sync_names};
 use crate::backup::entries::CorruptEntry;
 use crate::backup::{Backup, BackupFile, Purpose, target};
@@ -26,7 +28,7 @@ use crate::snapshot::DIR as SNAPSHOTS;
 use crate::space::Space;
 use crate::submit::{EncodedChange, Op, WriteBatch};
 use crate::types::{
-    Digest, GroupId, Identity, Incarnation, Index, Position, Shape, SnapshotOwner, SnapshotPointer, Vote,
+    Digest, Entry, GroupId, Incarnation, Index, Position, Shape, SnapshotOwner, SnapshotPointer, Vote,
 };
 use crate::vfs::os::OsVfs;
 use crate::vfs::{Vfs, read_exact_at};
@@ -35,10 +37,9 @@ impl Backup {
     /// Writes the backup into a missing or empty directory, and returns its last position. Durable on return. `progress` is
     /// called with the amount of work done and the total.
     ///
-    /// A corrupt entry, or a corrupt or missing snapshot file, does not fail a restore. It is logged, every open of the new
-    /// directory reports it in [`RecoveryReport::lost`](crate::RecoveryReport::lost), and its group is blocked until it is
-    /// [repaired](Engine::repair). It does fail a [checkpoint](Purpose::Checkpoint) of a node's store, and any write of an
-    /// [`Engine::backup`]: repair that store first.
+    /// A corrupt entry, or a corrupt or missing snapshot file, is not an error. It is logged, every open of the new directory
+    /// reports it in [`RecoveryReport::lost`](crate::RecoveryReport::lost), and its group is blocked until it is
+    /// [repaired](Engine::repair). A replacement's log may instead end before a corrupt entry, and catch up from there.
     ///
     /// # Errors
     /// [`Error::InsideStore`] changes nothing. After any other error, the space of the partial copy is freed, and opening
@@ -70,21 +71,90 @@ impl Backup {
     }
 
     fn replace<V: Vfs>(&self, vfs: &V, progress: &dyn Fn(u64, u64)) -> Result<()> {
-        self.check_for(Purpose::Replacement)?;
-        let Shape { identity: Identity { cluster, node, store }, unit, size, .. } = self.shape;
-        // Hash in the old id, so that the new one differs even if the entropy is simulated.
-        let fresh = Digest::of(&[store, vfs.entropy().map_err(Error::io("read", "entropy"))?].concat());
-        let seed =
-            if V::planted(Bug::BackupKeepsTokens) { Some(store) } else { fresh.0.first_chunk().copied() };
-        let usual = CreateOptions {
-            first_segment_bytes: self.shape.at_least(0),
-            ..CreateOptions::new(cluster, node)
+        self.carry_known_losses()?;
+        let old = identify(&self.files)?;
+        let options = CreateOptions { replacement: true, ..options_like(&self.shape) };
+        let new = NewStore {
+            options,
+            old_id: self.shape.identity.store,
+            features: old.features,
+            dictionary: old.dictionary,
         };
-        let (lock, _) = crate::create::unnamed(
-            vfs,
-            &CreateOptions { segment_bytes: size, unit, seed, replacement: true, ..usual },
-            0,
-        )?;
+        new.write(vfs, |loader| self.load(loader, progress))
+    }
+
+    /// Writes all groups, then all snapshots, then all entries, then the commit indexes. Returns the entries that were
+    /// written as placeholders.
+    fn load<V: Vfs>(&self, loader: &Loader<'_, V>, progress: &dyn Fn(u64, u64)) -> Result<Vec<CorruptEntry>> {
+        let groups = &self.view.groups;
+        let wanted = || groups.iter().map(|(id, group)| (*id, kept_entries::<V>(group)));
+        let entries: u64 =
+            wanted().map(|(_, range)| range.end().next().0.saturating_sub(range.start().0)).sum();
+        let (mut done, total) = (0, (groups.len() + self.chunks().len()) as u64 + entries);
+        let mut step = || {
+            done += 1;
+            progress(done, total);
+        };
+        loader.reserve(groups.len() as u64 * Group::new(Incarnation(0)).weight())?;
+        for (id, group) in groups {
+            loader.create_group(*id, group)?;
+            if let Some((_, pointer)) = group.snapshot {
+                let is_owned = pointer.owner == SnapshotOwner::Owned;
+                let manifest = if is_owned { self.manifest(*id, pointer.digest)? } else { None };
+                loader.install(*id, pointer, manifest)?;
+            }
+            step();
+        }
+        for chunk in self.chunks() {
+            if let Some(file) = self.chunk_for(chunk, loader.store())? {
+                loader.write_chunk(chunk, &file)?;
+            }
+            step();
+        }
+        loader.begin_entries()?;
+        let corrupt = self.visit_entries(wanted(), |group, entry| {
+            step();
+            loader.append(group, entry)
+        })?;
+        wanted().try_for_each(|(group, range)| loader.commit(group, *range.end())).map(|()| corrupt)
+    }
+}
+
+/// The options for a store with the owner and the geometry of another.
+pub(crate) fn options_like(shape: &Shape) -> CreateOptions {
+    CreateOptions {
+        segment_bytes: shape.size,
+        first_segment_bytes: shape.at_least(0),
+        unit: shape.unit,
+        ..CreateOptions::new(shape.identity.cluster, shape.identity.node)
+    }
+}
+
+/// A store that is created with the data of an old one.
+pub(crate) struct NewStore {
+    pub options: CreateOptions,
+    pub old_id: [u8; 16],
+    /// The features and the dictionary that the data may depend on.
+    pub features: u32,
+    pub dictionary: Option<Dictionary>,
+}
+
+impl NewStore {
+    /// Creates the store and lets `load` fill it, which returns the entries that it appended as placeholders. The identity
+    /// file gets its name last, so no open succeeds before the store is complete and durable.
+    pub(crate) fn write<V: Vfs>(
+        &self,
+        vfs: &V,
+        load: impl FnOnce(&Loader<'_, V>) -> Result<Vec<CorruptEntry>>,
+    ) -> Result<()> {
+        // Hash in the old id, so that the new one differs even if the entropy is simulated.
+        let fresh = Digest::of(&[self.old_id, vfs.entropy().map_err(Error::io("read", "entropy"))?].concat());
+        let seed = if V::planted(Bug::BackupKeepsTokens) {
+            Some(self.old_id)
+        } else {
+            fresh.0.first_chunk().copied()
+        };
+        let (lock, _) = crate::create::unnamed(vfs, &CreateOptions { seed, ..self.options.clone() }, 0)?;
         // Accept any entry that the old store accepted. The loader limits the bytes in flight itself.
         let options = Options {
             driver: Driver::Caller,
@@ -102,7 +172,9 @@ impl Backup {
             if let Some(dictionary) = &found.dictionary {
                 new.shared.segments.set_dictionary_tag(dictionary.tag());
             }
-            let corrupt = Loader { backup: self, new: &new, queued: Cell::new(0) }.load(progress)?;
+            let loader = Loader { new: &new, queued: Cell::new(0) };
+            let corrupt = load(&loader)?;
+            loader.sync()?;
             new.close()?;
             revert_placeholders(vfs, &found.shape, &corrupt)
         };
@@ -110,18 +182,17 @@ impl Backup {
         finish(vfs)
     }
 
-    /// Gives the unfinished identity file of a replacement the features and dictionary that the entries may depend on.
+    /// Adds the features and the dictionary to the unfinished identity file.
     fn copy_features<V: Vfs>(&self, file: &V::File) -> Result<()> {
         // Every entry is written again, with the current checksum.
-        let old = identify(&self.files)?;
-        let features = old.features & !identity::Feature::LegacyChecksums.bit();
+        let features = self.features & !identity::Feature::LegacyChecksums.bit();
         let mut bytes = vec![0; identity::FILE_LEN];
         if features == 0 {
             return Ok(());
         }
         read_exact_at(file, &mut bytes, 0).map_err(Error::io("read", identity::NEW_NAME))?;
-        let dictionary = old.dictionary.filter(|_| !V::planted(Bug::DictionaryNotRestored));
-        identity::mend::<V>(file, &identity::extended(&bytes, features, dictionary.as_ref())?)
+        let dictionary = self.dictionary.as_ref().filter(|_| !V::planted(Bug::DictionaryNotRestored));
+        identity::mend::<V>(file, &identity::extended(&bytes, features, dictionary)?)
     }
 }
 
@@ -133,81 +204,90 @@ const RECORD_BYTES: u64 = 256;
 /// record may describe a vote, an uncommitted entry or a state machine that the new node does not have.
 const KEPT_RECORDS: &[u8] = b"seawall/openraft/";
 
-/// Fills an empty replacement from a backup.
-struct Loader<'a, V: Vfs> {
-    backup: &'a Backup,
+/// Fills a [`NewStore`]: first its groups and snapshots, then the entries.
+pub(crate) struct Loader<'a, V: Vfs> {
     new: &'a Engine<V>,
     /// Bytes that were submitted since the last sync.
     queued: Cell<u64>,
 }
 
 impl<V: Vfs> Loader<'_, V> {
-    /// Writes all groups, then all snapshots, then all entries, then the commit indexes. Returns the entries that were
-    /// written as placeholders.
-    fn load(&self, progress: &dyn Fn(u64, u64)) -> Result<Vec<CorruptEntry>> {
-        let (groups, vfs) = (&self.backup.view.groups, &self.new.shared.segments.vfs);
-        let wanted = || groups.iter().map(|(id, group)| (*id, kept_entries::<V>(group)));
-        let entries: u64 =
-            wanted().map(|(_, range)| range.end().next().0.saturating_sub(range.start().0)).sum();
-        let (mut done, total) = (0, (groups.len() + self.backup.chunks().len()) as u64 + entries);
-        let mut step = || {
-            done += 1;
-            progress(done, total);
-        };
-        self.reserve_for(groups.len() as u64)?;
-        for (id, group) in groups {
-            self.submit(*id, Op::Create, 0)?;
-            for (key, value) in group.records.with_prefix(KEPT_RECORDS) {
-                self.submit(*id, Op::Record(EncodedChange::new(key, Some(value))), value.len() as u64)?;
-            }
-            if let Some((_, pointer)) = group.snapshot {
-                self.submit(*id, Op::Install(self.copy_manifest(*id, pointer)?), 0)?;
-            }
-            step();
-        }
-        for chunk in self.backup.chunks() {
-            if let Some(file) = self.backup.chunk_for(chunk, self.new.shape.identity.store)? {
-                create(vfs, &FileName::Chunk(chunk.hash).path(), &file, &|_| ())?;
-            }
-            step();
-        }
-        sync_names(vfs, SNAPSHOTS)?;
-        // A frame with these records is written twice. No entry may share it: that would double its size, and leave a second
-        // copy of a placeholder.
-        self.sync()?;
-        let corrupt = self.backup.visit_entries(wanted(), |group, entry| {
-            step();
-            let bytes = entry.data.len() as u64;
-            self.submit(group, Op::Append(entry), bytes)
-        })?;
-        for (group, range) in wanted().filter(|(_, range)| !range.is_empty()) {
-            self.submit(group, Op::Commit(*range.end()), 0)?;
-        }
-        self.sync().map(|()| corrupt)
+    /// The id of the new store.
+    pub(crate) fn store(&self) -> [u8; 16] {
+        self.new.shape.identity.store
     }
 
-    /// Sizes the reserved segments for the state of all groups at once. Growing them step by step would leave a segment of
+    /// Sizes the reserved segments for a state of this many bytes at once. Growing them step by step would leave a segment of
     /// each smaller size behind.
-    fn reserve_for(&self, groups: u64) -> Result<()> {
-        let (shape, state) = (&self.new.shape, groups * Group::new(Incarnation(0)).weight());
+    pub(crate) fn reserve(&self, state: u64) -> Result<()> {
+        let shape = &self.new.shape;
         let min_segment_len = shape.shortest(|len| Space::of(shape, len, u64::MAX).state() >= state);
         let request = self.new.shared.queue.request_space(MissingSpace::SegmentSize(min_segment_len));
         self.new.shared.background.serve(request, Priority::Urgent)
     }
 
-    /// Writes the manifest of an owned snapshot under the new identity, and returns the pointer to it. If the backup has lost
-    /// the manifest, the pointer refers to no file, which blocks the group.
-    fn copy_manifest(&self, group: GroupId, pointer: SnapshotPointer) -> Result<SnapshotPointer> {
-        if pointer.owner != SnapshotOwner::Owned {
-            return Ok(pointer);
+    /// Creates a group with the vote and the application records of `old`. A replacement gets only [`KEPT_RECORDS`].
+    pub(crate) fn create_group(&self, id: GroupId, old: &Group) -> Result<()> {
+        let is_replacement = self.new.replacement.is_some();
+        self.submit(id, Op::Create, 0)?;
+        for (key, value) in old.records.with_prefix(if is_replacement { KEPT_RECORDS } else { b"" }) {
+            self.submit(id, Op::Record(EncodedChange::new(key, Some(value))), value.len() as u64)?;
         }
-        let Some(mut manifest) = self.backup.manifest(group, pointer.digest)? else { return Ok(pointer) };
-        manifest.spec.identity = self.new.shape.identity;
-        manifest.spec.incarnation = self.new.group(group)?.incarnation;
-        let bytes = manifest.encode();
-        let (digest, vfs) = (Digest::of(&bytes), &self.new.shared.segments.vfs);
-        create(vfs, &FileName::Manifest(digest).path(), &BackupFile::holding(bytes), &|_| ())?;
-        Ok(SnapshotPointer { digest, ..pointer })
+        let vote = old.vote.as_ref().filter(|_| !is_replacement);
+        vote.map_or(Ok(()), |(_, vote)| {
+            self.submit(id, Op::Vote(Box::new(vote.clone())), vote.data.len() as u64)
+        })
+    }
+
+    /// Starts a group's log at a snapshot, and writes its manifest under the new identity. Without a manifest, the pointer of
+    /// an owned snapshot refers to no file, which blocks the group.
+    pub(crate) fn install(
+        &self,
+        group: GroupId,
+        mut pointer: SnapshotPointer,
+        manifest: Option<Manifest>,
+    ) -> Result<()> {
+        if let Some(mut manifest) = manifest {
+            manifest.spec.identity = self.new.shape.identity;
+            manifest.spec.incarnation = self.new.group(group)?.incarnation;
+            let bytes = manifest.encode();
+            pointer.digest = Digest::of(&bytes);
+            self.write_file(FileName::Manifest(pointer.digest), &BackupFile::holding(bytes))?;
+        }
+        self.submit(group, Op::Install(pointer), 0)
+    }
+
+    pub(crate) fn write_chunk(&self, chunk: &ChunkRef, file: &BackupFile) -> Result<()> {
+        self.write_file(FileName::Chunk(chunk.hash), file)
+    }
+
+    fn write_file(&self, name: FileName, file: &BackupFile) -> Result<()> {
+        create(&self.new.shared.segments.vfs, &name.path(), file, &|_| ())
+    }
+
+    /// Makes the groups and snapshots durable.
+    pub(crate) fn begin_entries(&self) -> Result<()> {
+        sync_names(&self.new.shared.segments.vfs, SNAPSHOTS)?;
+        // A frame with these records is written twice. No entry may share it: that would double its size, and leave a second
+        // copy of a placeholder.
+        self.sync()
+    }
+
+    /// Appends an entry as it was stored.
+    pub(crate) fn append(&self, group: GroupId, entry: Entry) -> Result<()> {
+        let bytes = entry.data.len() as u64;
+        self.submit(group, Op::Append(entry), bytes)
+    }
+
+    /// Raises the commit index as far towards `index` as the log reaches.
+    pub(crate) fn commit(&self, group: GroupId, index: Index) -> Result<()> {
+        let status = self.new.group(group)?;
+        let index = index.min(status.last.index);
+        if index > status.commit { self.submit(group, Op::Commit(index), 0) } else { Ok(()) }
+    }
+
+    pub(crate) fn audit(&self, event: Event) -> Result<()> {
+        self.new.shared.audit_log.note(event)
     }
 
     fn submit(&self, group: GroupId, op: Op, payload: u64) -> Result<()> {

@@ -113,6 +113,22 @@ fn a_linked_segment_is_not_repaired_in_place() {
 }
 
 #[test]
+fn a_corrupt_segment_is_copied_instead_of_linked() {
+    let home = tempfile::tempdir().unwrap();
+    let (engine, dir, copy) = running(home.path());
+    let find = |(path, bytes): (PathBuf, Vec<u8>)| {
+        Some((path, bytes.windows(64).position(|part| *part == entry(3).data[..64])?))
+    };
+    let (path, at) = files(&dir).0.into_iter().find_map(find).unwrap();
+    fs::File::options().write(true).open(&path).unwrap().write_all_at(b"bad", at as u64).unwrap();
+    let before = fs::read(&path).unwrap();
+    engine.checkpoint(&copy).unwrap();
+    assert!(fs::read(&path).unwrap() == before && !files(&dir).1.contains(&path));
+    assert!(matches!(engine.lost()[..], [Lost::Entries { from: Index(3), to: Index(3), .. }]));
+    assert_eq!(Store::open_read_only(&copy).unwrap().1.lost, engine.lost());
+}
+
+#[test]
 fn a_mirror_is_copied() {
     let home = tempfile::tempdir().unwrap();
     let ((_, dir, copy), second) = (running(home.path()), home.path().join("second"));

@@ -245,14 +245,63 @@ fn a_corrupt_entry_table_in_a_backup_loses_nothing() {
 }
 
 #[test]
-fn no_checkpoint_is_made_of_a_corrupt_store() {
-    for ending in ["active", "closed"] {
-        let mut image = three_groups(ending).image();
-        let place = locate(&image, &entry(2, 2, 50).data);
-        flip(&mut image, place);
-        let made = Backup::of_vfs(MemVfs::from_image(image))
-            .and_then(|backup| backup.write_in(&MemVfs::new(), Purpose::Checkpoint, &|_, _| ()));
-        assert!(matches!(made, Err(Error::Corrupt { .. } | Error::Damaged { .. })), "{ending}: {made:?}");
+fn a_checkpoint_of_a_corrupt_store_blocks_only_the_corrupt_group() {
+    let (group, sound) = (GroupId(2), entry(2, 2, 50));
+    let lost = Lost::Entries { group, from: Index(2), to: Index(2), term: Some(Term(1)) };
+    for (ending, is_open) in [("active", false), ("closed", false), ("rotated", true), ("closed", true)] {
+        let vfs = three_groups(ending);
+        let engine = is_open.then(|| open(&vfs));
+        crate::fixtures::corrupt(&vfs, &sound.data);
+        let backup = engine.as_ref().map_or_else(|| Backup::of_vfs(vfs), Engine::backup).unwrap();
+        let copy = written(&backup, Purpose::Checkpoint);
+        assert_eq!(backup.lost(), std::slice::from_ref(&lost), "{ending}");
+        assert!(engine.is_none_or(|engine| engine.lost() == backup.lost()));
+        check_blocked(&copy.image(), &lost, |engine| assert!(engine.repair(group, &sound).unwrap()));
+    }
+}
+
+#[test]
+fn an_open_store_is_backed_up_without_a_lost_snapshot() {
+    let lost = [Lost::SnapshotPointer { group: GroupId(2), index: Index(1) }];
+    for needle in [&b"[state 2.500]"[..], b"SWALLMAN"] {
+        let vfs = three_groups("closed");
+        let engine = open(&vfs);
+        match engine.group(GroupId(2)).unwrap().snapshot.filter(|_| needle == b"SWALLMAN") {
+            Some(pointer) => {
+                crate::fixtures::flip(&vfs, &format!("snapshots/{}.manifest", pointer.digest), 20)
+            }
+            None => crate::fixtures::corrupt(&vfs, needle),
+        }
+        let backup = engine.backup().unwrap();
+        let (_, report) = Store::open_read_only_in(written(&backup, Purpose::Checkpoint)).unwrap();
+        assert_eq!([report.lost, backup.lost(), engine.lost()], [&lost; 3]);
+    }
+}
+
+#[test]
+fn a_zeroed_or_unreadable_sector_of_a_sealed_segment_costs_a_backup_only_its_entries() {
+    let (image, lost_in) =
+        (three_groups("rotated").image(), |vfs| Store::open_read_only_in(vfs).unwrap().1.lost);
+    let (path, _) = locate(&image, &entry(2, 2, 50).data);
+    let bytes = image.read(&path).unwrap();
+    let used = (0..).zip(bytes.chunks(PAGE)).filter(|(_, sector)| sector.iter().any(|byte| *byte != 0));
+    for ((sector, _), is_zeroed) in used.flat_map(|used| [(used, false), (used, true)]) {
+        let vfs = MemVfs::from_image(image.clone());
+        let engine = open(&vfs);
+        match is_zeroed {
+            true => drop(vfs.open(&path).unwrap().write_at(&[0; PAGE], (sector * PAGE) as u64).unwrap()),
+            false => vfs.add_bad_sector(&path, (sector * PAGE) as u64).unwrap(),
+        }
+        let group =
+            (1..=3).find(|group| locate(&image, &entry(*group, 2, 50).data).1 / PAGE == sector).map(GroupId);
+        let lost =
+            group.map(|group| Lost::Entries { group, from: Index(1), to: Index(3), term: Some(Term(1)) });
+        let (backup, lost) = (engine.backup().unwrap(), Vec::from_iter(lost));
+        let copy = written(&backup, Purpose::Checkpoint);
+        assert_eq!([lost_in(copy.clone()), backup.lost()], [lost.clone(), lost.clone()], "sector {sector}");
+        let copy = Backup::of_vfs(copy).unwrap();
+        assert_eq!(open(&written(&copy, Purpose::Original)).lost(), lost, "sector {sector}");
+        assert!(lost_in(written(&copy, Purpose::Replacement)).iter().all(|lost| lost.group() == group));
     }
 }
 
@@ -309,8 +358,9 @@ fn a_target_inside_the_store_is_refused() {
 }
 
 #[test]
-fn a_checkpoint_of_a_mirror_is_made_from_the_member_that_is_not_corrupt() {
-    for (corrupt, is_sealed) in [(0, false), (0, true), (1, false), (1, true)] {
+fn a_checkpoint_of_a_mirror_is_corrupt_only_if_both_members_are() {
+    for (corrupt, is_sealed) in [&[0][..], &[1], &[0, 1]].into_iter().flat_map(|on| [(on, false), (on, true)])
+    {
         let home = tempfile::tempdir().unwrap();
         let [members @ .., copy] = ["first", "second", "copy"].map(|name| home.path().join(name));
         Engine::create(&members[0], &CreateOptions::new(1, 1)).unwrap();
@@ -331,12 +381,15 @@ fn a_checkpoint_of_a_mirror_is_made_from_the_member_that_is_not_corrupt() {
                 .and_then(|file| file.write_all_at(b"?", at as u64))
                 .ok()
         };
-        assert_eq!(
-            fs::read_dir(&members[corrupt]).unwrap().filter_map(|file| spoil(file.unwrap().path())).count(),
-            1
-        );
+        let files = corrupt.iter().flat_map(|member| fs::read_dir(&members[*member]).unwrap());
+        assert_eq!(files.filter_map(|file| spoil(file.unwrap().path())).count(), corrupt.len());
         engine.checkpoint(&copy).unwrap();
-        let (store, _) = Store::open_read_only(&copy).unwrap();
+        let (store, report) = Store::open_read_only(&copy).unwrap();
+        if corrupt.len() == members.len() {
+            assert!(report.lost.len() == 1 && report.lost == engine.lost(), "{report}");
+            continue;
+        }
+        assert_eq!(engine.lost(), []);
         assert_eq!(store.verify().unwrap().damage, []);
         assert_eq!(store.read(GroupId(1), Index(1)..Index(2), 0).unwrap(), [sound]);
     }

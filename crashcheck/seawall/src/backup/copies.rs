@@ -162,7 +162,14 @@ pub(super) fn rotting(purpose: Purpose) -> Judged<u64> {
             must("corrupt", raw.write_at(&[byte ^ 1], at))?;
             let disk = MemVfs::new();
             let is_done = write(&backup, &disk, purpose).is_ok();
-            judge(disk.image(), purpose, &PAST.1[TAKEN], is_done)?;
+            let opened = Store::open_read_only_in(FaultyVfs(MemVfs::from_image(disk.image())));
+            if is_done && opened.is_ok_and(|(_, report)| report.is_alarm()) {
+                // P42: corrupt data in a backup blocks its group, and costs nothing else.
+                let carried = crate::agreement::check_carried(life.disk.image(), disk.image(), purpose);
+                ensure(carried.is_ok(), "P42", || format!("{path} at {at}: {carried:?}"))?;
+            } else {
+                judge(disk.image(), purpose, &PAST.1[TAKEN], is_done)?;
+            }
             must("mend", raw.write_at(&[byte], at))?;
             cases += 1;
         }

@@ -194,7 +194,7 @@ fn an_external_push_succeeds_during_concurrent_writes() {
 }
 
 #[test]
-fn corruption_in_the_store_is_not_archived() {
+fn corruption_in_the_store_is_archived_and_reported_until_it_is_repaired() {
     let ((engine, vfs), (archive, _)) = (node(1, 99), empty());
     push_at(&archive, &engine, &[2]);
     HISTORY.run_to(&engine, 19).unwrap();
@@ -203,8 +203,21 @@ fn corruption_in_the_store_is_not_archived() {
         |path| Some((path, image.read(path)?.windows(32).position(|bytes| *bytes == entry.data[..32])?));
     let (path, at) = image.files.keys().map(String::as_str).find_map(find).unwrap();
     vfs.open(path).unwrap().write_at(b"bad", at as u64).unwrap();
-    assert!(matches!(archive.push(&engine), Err(Error::Store(seawall::Error::Damaged { .. }))));
-    assert_eq!(restore(&archive, None).unwrap(), 2);
+    let restored_loss = || {
+        let restored = MemVfs::new();
+        archive.restore_in(None, &restored, Purpose::Original).unwrap();
+        Store::open_read_only_in(restored).unwrap().1.lost
+    };
+    for _ in 0..2 {
+        let backup = engine.backup().unwrap();
+        archive.push_backup(&backup).unwrap();
+        assert!(
+            engine.lost().len() == 1 && backup.lost() == engine.lost() && restored_loss() == engine.lost()
+        );
+    }
+    assert!(engine.repair(GroupId(1), &entry).unwrap());
+    archive.push(&engine).unwrap();
+    assert_eq!(restored_loss(), []);
 }
 
 #[test]
