@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crate::mirror_types::{Side, SideFault};
 use crate::report::{Lost, RecoveryReport};
+use crate::salvage_report::SalvageReport;
 use crate::snapshot::SnapshotFault;
 use crate::snapshot::wire::Refusal;
 use crate::types::{GroupId, Identity, Index, LogId, Outcome, Term, VoteKey};
@@ -93,7 +94,7 @@ pub enum Error {
         /// What was found instead.
         why: String,
     },
-    /// A `create`, a checkpoint or a restore was interrupted. The directory holds no acknowledged data.
+    /// A `create`, a checkpoint, a restore or a salvage was interrupted. The directory holds no acknowledged data.
     #[error(
         "creation of the store was cut short, so it holds no data; remove the directory and create it again"
     )]
@@ -176,7 +177,7 @@ pub enum Error {
     },
     /// Recovery found that acknowledged data is corrupt or missing, and refused to open the store. Nothing was changed.
     #[error(
-        "the store is corrupt: {report}; nothing was changed; open it read-only to salvage data, then move it aside and create a replacement"
+        "the store is corrupt: {report}; nothing was changed; move it aside and create a replacement or, if no peer has the data, run `seawall salvage DIR --dry-run`"
     )]
     Corrupt {
         /// The report that lists what is lost.
@@ -542,6 +543,20 @@ pub enum Error {
         /// The error.
         source: io::Error,
     },
+    /// A [salvage](crate::Salvage) would lose data, and that was not accepted. No store was made.
+    #[error("the salvage would lose data; review its report, and then accept the loss")]
+    LossNotAccepted {
+        /// What would be kept and lost.
+        report: Box<SalvageReport>,
+    },
+    /// The directory to salvage holds files of more than one store.
+    #[error("{file} and {other} belong to different stores; move the files of one store elsewhere")]
+    MixedStores {
+        /// A file of one store.
+        file: String,
+        /// A file of another.
+        other: String,
+    },
 }
 
 impl From<SnapshotFault> for Error {
@@ -613,6 +628,7 @@ impl Error {
             Self::NotAStore { .. }
             | Self::CreationIncomplete
             | Self::WrongIdentity { .. }
+            | Self::MixedStores { .. }
             | Self::Mirror { .. }
             | Self::UnsupportedVersion { .. }
             | Self::UnsupportedFeature { .. }
@@ -624,6 +640,7 @@ impl Error {
             | Self::Closed
             | Self::Io { .. } => ErrorKind::Fatal,
             Self::Corrupt { .. }
+            | Self::LossNotAccepted { .. }
             | Self::RolledBack { .. }
             | Self::NumbersSpent { .. }
             | Self::Damaged { .. }

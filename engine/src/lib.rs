@@ -64,6 +64,8 @@ mod options;
 mod quarantine;
 mod recovery;
 mod report;
+mod salvage;
+mod salvage_report;
 
 mod snapshot;
 mod status;
@@ -85,6 +87,8 @@ pub use inspect::{Damage, DumpRecord, Membership, MembershipSource, Proof, Store
 pub use mirror_types::{Mirror, MirrorMode, MirrorStatus, Side, SideFault, SideOut};
 pub use options::{CreateOptions, Driver, MergePolicy, Options, RecoveryPolicy, Witness};
 pub use report::{Lost, MaybeAcked, Misread, RecoveryReport, Repair, Tail};
+pub use salvage::Salvage;
+pub use salvage_report::{LossCause, SalvageReport, SalvagedGroup};
 #[doc(inline)]
 pub use seawall_format::{
     evidence::{Act, Event, Evidence, Noted},

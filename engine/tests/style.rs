@@ -19,12 +19,13 @@ const LAYERS: &[(&str, &str)] = &[
     ("failpoints", ""),
     ("mirror_types", ""),
     ("report", "caveat mirror_types"),
+    ("salvage_report", "report"),
     ("sync", ""),
     // The only place that touches files.
     ("vfs", "caveat failpoints mirror_types sync"),
     // Snapshot files. This is below `error`, because errors carry its faults.
     ("snapshot", "failpoints sync vfs"),
-    ("error", "report mirror_types snapshot vfs"),
+    ("error", "report salvage_report mirror_types snapshot vfs"),
     ("options", "error mirror_types"),
     ("status", "report mirror_types"),
     // Pure: no file is opened here.
@@ -82,6 +83,12 @@ const LAYERS: &[(&str, &str)] = &[
         "engine",
         "admission background backup inspect commit compression create error audit_log identity index log mirror \
          options failpoints quarantine recovery report mirror_types snapshot status store_lock submit sync vfs",
+    ),
+    // A new store from a damaged one.
+    (
+        "salvage",
+        "backup caveat compression create engine error audit_log identity index inspect options recovery report \
+         salvage_report snapshot transition vfs window",
     ),
     // The interface for checkers and fuzzers.
     (

@@ -194,13 +194,15 @@ impl Decoder {
     }
 }
 
-/// The marker of a payload that has the structure of an envelope with a zstd frame. This needs no dictionary.
+/// The marker of a payload that has the structure of an envelope with a zstd frame, which a repair may have padded with
+/// zeros. This needs no dictionary.
 pub(crate) fn apparent_marker(payload: &[u8]) -> Option<[u8; envelope::MARKER_LEN]> {
     let (Method::Zstd, body) = envelope::unwrap(payload)? else { return None };
     let frame = [&MAGIC, body].concat();
     let original_len = zstd_safe::get_frame_content_size(&frame).ok()??;
+    let padding = frame.get(zstd_safe::find_frame_compressed_size(&frame).ok()?..)?;
     let is_plausible = (payload.len() as u64 + 1..=MAX_COMPRESSED_ENTRY as u64).contains(&original_len)
-        && zstd_safe::find_frame_compressed_size(&frame) == Ok(frame.len());
+        && padding.iter().all(|byte| *byte == 0);
     payload.first_chunk().copied().filter(|_| is_plausible)
 }
 

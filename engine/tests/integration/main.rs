@@ -26,6 +26,7 @@ mod recorded_metrics;
 mod replacement;
 mod restarts;
 mod restore;
+mod salvage;
 mod shrink;
 mod stalls;
 mod submitted;
