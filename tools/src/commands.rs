@@ -12,6 +12,7 @@ pub(crate) mod dump;
 pub(crate) mod history;
 pub(crate) mod metrics;
 pub(crate) mod read;
+pub(crate) mod salvage;
 pub(crate) mod snapshot;
 pub(crate) mod status;
 pub(crate) mod top;
@@ -24,7 +25,7 @@ use std::path::Path;
 use seawall::{Error, GroupId, GroupStatus, Lost, RecoveryReport, Store};
 use seawall_monitor::Reading;
 
-use crate::exit::{Exit, Failure};
+use crate::exit::{Exit, Failure, list_damage};
 
 /// The most entry bytes to request in one read.
 pub(crate) const READ_BYTES: u64 = 1 << 20;
@@ -51,7 +52,7 @@ pub(crate) fn print_from(
                 "{}: the store has lost {lost}, so the output may be incomplete or outdated",
                 dir.display()
             ),
-            "`seawall verify` lists the damaged byte ranges",
+            list_damage(dir),
         )),
         (result, _) => result,
     }

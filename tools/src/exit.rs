@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 use std::process::ExitCode;
 
-use crashcheck_console::escape::word;
+use crashcheck_console::escape::{lines, shell, word};
 use seawall::{Error, SnapshotFault};
 
 /// The table of exit codes, as `--help` shows it.
@@ -62,10 +62,11 @@ impl Failure {
 
     /// Converts a library error.
     pub(crate) fn store(dir: &Path, error: Error) -> Self {
-        let (exit, next) = advice(&error);
+        let (exit, next) = advice(dir, &error);
         let what = match &error {
             // Omit the library's own advice, which would repeat the next step.
             Error::NotAStore { why } => format!("not a store: {why}"),
+            Error::Corrupt { report } => format!("the store is corrupt: {report}; nothing was changed"),
             _ => chain(&error),
         };
         Self::new(exit, format!("{}: {what}", dir.display()), next)
@@ -80,7 +81,7 @@ impl Failure {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}\n  next: {}", word(&self.what), word(&self.next))
+        write!(f, "{}\n  next: {}", word(&self.what), lines(&self.next))
     }
 }
 
@@ -105,16 +106,33 @@ fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
+/// The next step after some damage was found.
+pub(crate) fn list_damage(dir: &Path) -> String {
+    format!("list the damaged byte ranges with `seawall verify {}`", shell([dir]))
+}
+
+/// The next step once the damage is known.
+pub(crate) fn repair_or_salvage(dir: &Path) -> String {
+    format!(
+        "repair or replace the node from a peer; without one, run `seawall salvage {} --dry-run`",
+        shell([dir])
+    )
+}
+
 /// The exit code and next step for a library error.
-fn advice(error: &Error) -> (Exit, &'static str) {
-    match error {
+fn advice(dir: &Path, error: &Error) -> (Exit, String) {
+    let (exit, next) = match error {
         Error::UnsupportedVersion { .. }
         | Error::UnsupportedFeature { .. }
         | Error::Snapshot { fault: SnapshotFault::Unsupported { .. } } => {
             (Exit::Refused, "keep the store as it is, and use the release that last wrote it, or a later one")
         }
-        Error::Corrupt { .. } | Error::Damaged { .. } | Error::Snapshot { .. } => {
-            (Exit::Damage, "keep a copy of the directory; `seawall verify` lists the damaged byte ranges")
+        // `verify` cannot read a store that has lost its state or its identity.
+        Error::Corrupt { .. } => return (Exit::Damage, repair_or_salvage(dir)),
+        Error::Damaged { file, .. } if file == "IDENTITY" => return (Exit::Damage, repair_or_salvage(dir)),
+        Error::Damaged { .. } | Error::Snapshot { .. } => return (Exit::Damage, list_damage(dir)),
+        Error::MixedStores { .. } => {
+            (Exit::Refused, "copy the files of one store into a new directory, and salvage that")
         }
         Error::Unusual { .. } => (Exit::Damage, "check the file types and link counts with `ls -lR`"),
         Error::Locked => (
@@ -135,7 +153,7 @@ fn advice(error: &Error) -> (Exit, &'static str) {
         }
         Error::CreationIncomplete => (
             Exit::Refused,
-            "remove the directory, then repeat the interrupted command, such as `seawall create` or `restore`",
+            "remove the directory, then repeat the interrupted command, such as `seawall create`, `restore` or `salvage`",
         ),
         Error::NotEmpty { .. } => (Exit::Refused, "choose a new or empty directory"),
         Error::NotAStore { .. } => (
@@ -149,5 +167,6 @@ fn advice(error: &Error) -> (Exit, &'static str) {
         Error::IsBackup => (Exit::Refused, "use `seawall restore` to create a store from it"),
         Error::Recovering { .. } => (Exit::Refused, "start the node so that it can catch up with its peers"),
         _ => (Exit::Refused, "run `seawall status` on the directory to inspect it"),
-    }
+    };
+    (exit, next.into())
 }

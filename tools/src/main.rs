@@ -37,6 +37,7 @@ enum Command {
     Doctor(commands::doctor::Args),
     Checkpoint(commands::backup::Checkpoint),
     Restore(commands::backup::Restore),
+    Salvage(commands::salvage::Args),
     #[cfg(feature = "archive")]
     Archive(commands::archive::Args),
     Generate(crashcheck_console::manual::Generate),
@@ -59,6 +60,7 @@ impl Command {
             Self::Doctor(args) => args.run(out),
             Self::Checkpoint(args) => args.run(out),
             Self::Restore(args) => args.run(out),
+            Self::Salvage(args) => args.run(out),
             #[cfg(feature = "archive")]
             Self::Archive(args) => args.run(out),
             Self::Generate(args) => match args.run(Cli::command(), EXAMPLES, out) {

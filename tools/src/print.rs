@@ -37,6 +37,24 @@ pub(crate) fn json(out: &mut impl io::Write, value: &impl Serialize) -> io::Resu
     writeln!(out, "{}", escape::json(value)?)
 }
 
+/// The most lines of a list in a report, so that the report fits on a screen.
+pub(crate) const MAX_LINES: usize = 12;
+
+/// Prints the first `most` lines of a list, and counts the rest.
+pub(crate) fn abridged(
+    out: &mut impl io::Write,
+    most: usize,
+    mut lines: impl Iterator<Item = String>,
+) -> io::Result<()> {
+    lines.by_ref().take(most).try_for_each(|line| writeln!(out, "{line}"))?;
+    more(lines.count()).map_or(Ok(()), |line| writeln!(out, "{line}"))
+}
+
+/// The line that stands for the items that a list omits.
+pub(crate) fn more(omitted: usize) -> Option<String> {
+    (omitted > 0).then(|| format!("... and {omitted} more; --json lists all"))
+}
+
 /// The name that a unit variant has in JSON, so that text output uses the same word.
 pub(crate) fn name(variant: &impl Serialize) -> String {
     serde_json::json!(variant).as_str().unwrap_or_default().to_owned()

@@ -13,6 +13,7 @@ mod cli {
     pub(crate) mod full;
     pub(crate) mod history;
     pub(crate) mod read;
+    pub(crate) mod salvage;
     pub(crate) mod snapshot;
     pub(crate) mod status;
     pub(crate) mod top;

@@ -13,7 +13,7 @@ use indicatif::ProgressBar;
 use seawall::{CreateOptions, Engine, Entry, Error, GroupId, Index, Options, Outcome, WriteBatch};
 use seawall_monitor::{Monitor, Recorder, SOCKET};
 
-use crate::exit::{Exit, Failure};
+use crate::exit::{Exit, Failure, repair_or_salvage};
 
 /// Append the lines of FILE or of standard input as entries (writes).
 #[derive(clap::Args)]
@@ -79,11 +79,11 @@ impl Args {
                 "no data was lost, so you can retry; `seawall history` shows the repair",
             ));
         }
-        if report.is_alarm() {
+        if report.lost.iter().any(|lost| super::may_concern(lost, GroupId(self.group))) {
             return Err(Failure::new(
                 Exit::Refused,
                 format!("{}: recovery reports data loss, so nothing was appended", self.dir.display()),
-                "run `seawall status` to see what was lost, and repair it first",
+                repair_or_salvage(&self.dir),
             ));
         }
         let engine = Arc::new(engine);

@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crashcheck_console::count;
-use seawall::Position;
 use seawall::backup::Purpose;
-use seawall_archive::{Archive, Error, Format, Point, Pruned, Retention};
+use seawall::{Lost, Position};
+use seawall_archive::{Archive, Error, Format, Point, Pruned, Pushed, Retention};
 
 use super::backup::{self, OUTSIDE, Target, progress, source, written};
 use crate::exit::{Exit, Failure};
-use crate::print::json;
+use crate::print::{MAX_LINES, json, more};
 
 /// Back up a store incrementally to a directory or S3, and restore it to a log position.
 #[derive(clap::Args)]
@@ -109,7 +109,6 @@ impl Args {
         match &self.what {
             What::Push { dir, archive, repair, format } => {
                 let backup = source(dir)?;
-                backup.check_lost().map_err(|e| Failure::store(dir, e))?;
                 let format = format.map(|name| match name {
                     FormatName::Compatible => Format::Compatible,
                     FormatName::Incremental => Format::Incremental,
@@ -118,11 +117,7 @@ impl Args {
                 let pushed = Archive::create(archive)
                     .and_then(|to| push(&format.into_iter().fold(shown(to), Archive::with_format), &backup))
                     .map_err(failure(archive, dir))?;
-                self.say(
-                    out,
-                    &pushed,
-                    &format!("{}; sent {} bytes", line(&pushed.point, false), pushed.sent),
-                )?;
+                self.report_push(out, &pushed, &backup.lost(), dir)?;
                 if pushed.unrepaired == 0 {
                     return Ok(Exit::Ok);
                 }
@@ -151,8 +146,13 @@ impl Args {
                 let found = Archive::open(archive)
                     .and_then(|found| shown(found).verify())
                     .map_err(failure(archive, archive))?;
-                let mut lines: Vec<_> =
-                    found.damage.iter().map(|(object, what)| format!("{object} {what}")).collect();
+                let mut lines: Vec<_> = found
+                    .damage
+                    .iter()
+                    .take(MAX_LINES)
+                    .map(|(object, what)| format!("{object} {what}"))
+                    .collect();
+                lines.extend(more(found.damage.len() - lines.len()));
                 let (word, exit) =
                     if lines.is_empty() { ("ok", Exit::Ok) } else { ("DAMAGED", Exit::Damage) };
                 lines.extend(found.pruned.iter().map(|point| format!("point {point} was pruned meanwhile")));
@@ -175,9 +175,30 @@ impl Args {
                 let restore = |from| shown(from).restore(position.map(Position), &target.to, purpose);
                 let position =
                     Archive::open(archive).and_then(restore).map_err(failure(archive, &target.to))?;
-                written(out, &target.to, position, purpose, self.json)
+                written(out, &target.to, &target.to, position, purpose, self.json)
             }
         }
+    }
+
+    fn report_push(
+        &self,
+        out: &mut impl Write,
+        pushed: &Pushed,
+        lost: &[Lost],
+        dir: &Path,
+    ) -> std::io::Result<()> {
+        #[derive(serde::Serialize)]
+        struct View<'a> {
+            #[serde(flatten)]
+            pushed: &'a Pushed,
+            #[serde(skip_serializing_if = "<[_]>::is_empty")]
+            lost: &'a [Lost],
+        }
+        if self.json {
+            return json(out, &View { pushed, lost });
+        }
+        writeln!(out, "{}; sent {} bytes", line(&pushed.point, false), pushed.sent)?;
+        backup::list_lost(out, lost, dir)
     }
 
     fn say(&self, out: &mut impl Write, value: &impl serde::Serialize, text: &str) -> Result<Exit, Failure> {

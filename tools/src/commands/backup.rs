@@ -8,7 +8,8 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use seawall::backup::{Backup, Purpose};
 use seawall::{Error, Lost, Position, Store};
 
-use crate::exit::{Exit, Failure};
+use crate::exit::{Exit, Failure, repair_or_salvage};
+use crate::print::{MAX_LINES, abridged};
 
 /// Make a verified copy of a store, which may be running (writes only the copy).
 #[derive(clap::Args)]
@@ -33,13 +34,13 @@ pub(crate) struct Restore {
 }
 
 #[derive(clap::Args)]
-struct Output {
+pub(super) struct Output {
     /// Do not show progress.
     #[arg(long)]
-    quiet: bool,
+    pub quiet: bool,
     /// Print one JSON object instead of text.
     #[arg(long)]
-    json: bool,
+    pub json: bool,
 }
 
 #[derive(clap::Args)]
@@ -83,7 +84,7 @@ fn copy(
             matches!(e, Error::Corrupt { .. } | Error::Damaged { .. } | Error::Snapshot { .. });
         failure(if is_of_source { from } else { to }, e)
     })?;
-    written(out, to, position, purpose, output.json)
+    written(out, from, to, position, purpose, output.json)
 }
 
 /// Opens a store, checkpoint or mirror member as a backup source. Warns if it may lack acknowledged writes.
@@ -113,6 +114,7 @@ pub(super) const OUTSIDE: &str = "nothing was changed; run it again with another
 /// Reports what kind of directory was written, and any data that it lacks.
 pub(super) fn written(
     out: &mut impl Write,
+    from: &Path,
     to: &Path,
     position: Position,
     purpose: Purpose,
@@ -147,24 +149,23 @@ pub(super) fn written(
             "it has {entries} entries; --keep-votes also restores those that are not known to be committed"
         )?;
     }
-    for lost in &report.lost {
-        match lost {
-            Lost::Entries { group, from, to, .. } => {
-                writeln!(out, "LOST: entries {from} to {to} of group {group}")
-            }
-            Lost::SnapshotPointer { group, .. } => {
-                writeln!(out, "LOST: a file of the snapshot of group {group}")
-            }
-            other => writeln!(out, "LOST: {}", word(&other.to_string())),
-        }?;
-    }
-    if !report.lost.is_empty() {
-        writeln!(
-            out,
-            "the backup is corrupt there; those groups are blocked until the node repairs them from a peer"
-        )?;
-    }
+    list_lost(out, &report.lost, if purpose == Purpose::Checkpoint { from } else { to })?;
     Ok(Exit::Ok)
+}
+
+/// Reports the data that a backup lacks. `store` is the directory that needs the repair.
+pub(super) fn list_lost(out: &mut impl Write, lost: &[Lost], store: &Path) -> std::io::Result<()> {
+    let line = |lost: &Lost| match lost {
+        Lost::Entries { group, from, to, .. } => format!("LOST: entries {from} to {to} of group {group}"),
+        Lost::SnapshotPointer { group, .. } => format!("LOST: a file of the snapshot of group {group}"),
+        other => format!("LOST: {}", word(&other.to_string())),
+    };
+    abridged(out, MAX_LINES, lost.iter().map(line))?;
+    if !lost.is_empty() {
+        writeln!(out, "the backup is corrupt there; in a restored store, only those groups are blocked")?;
+        writeln!(out, "next: {}", repair_or_salvage(store))?;
+    }
+    Ok(())
 }
 
 /// A progress callback that draws a bar on a terminal and clears it when dropped.

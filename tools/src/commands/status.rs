@@ -1,14 +1,14 @@
 //! `seawall status`: prints a store's identity, its groups and any damage that recovery would report.
 
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crashcheck_console::escape::word;
 use seawall::{Feature, GroupStatus, Identity, RecoveryReport};
 use serde::Serialize;
 
 use super::open_read_only;
-use crate::exit::{Exit, Failure};
+use crate::exit::{Exit, Failure, list_damage};
 use crate::print::{GroupView, base16, json};
 
 /// Show the store's identity, its groups and what recovery would report (read-only).
@@ -50,14 +50,14 @@ impl Args {
         if self.json {
             json(out, &view)?;
         } else {
-            view.text(out)?;
+            view.text(out, &self.dir)?;
         }
         Ok(if view.alarm { Exit::Damage } else { Exit::Ok })
     }
 }
 
 impl View<'_> {
-    fn text(&self, out: &mut impl Write) -> Result<(), Failure> {
+    fn text(&self, out: &mut impl Write, dir: &Path) -> Result<(), Failure> {
         let Identity { cluster, node, store } = &self.identity;
         let kind = if self.replacement { ", a replacement" } else { "" };
         writeln!(out, "store {}: cluster {cluster}, node {node}{kind}", base16(store))?;
@@ -81,7 +81,7 @@ impl View<'_> {
         }
         if self.alarm {
             writeln!(out, "DAMAGED; recovery would report:\n{}", word(&self.report.to_string()))?;
-            writeln!(out, "next: `seawall verify` lists the damaged byte ranges")?;
+            writeln!(out, "next: {}", list_damage(dir))?;
         }
         Ok(())
     }

@@ -1,15 +1,15 @@
 //! `seawall verify`: checks every byte of a store and reports the damaged ranges. It repairs nothing.
 
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crashcheck_console::escape::word;
-use seawall::{RecoveryReport, VerifyReport};
+use seawall::{Damage, RecoveryReport, VerifyReport};
 use serde::Serialize;
 
 use super::open_read_only;
-use crate::exit::{Exit, Failure};
-use crate::print::json;
+use crate::exit::{Exit, Failure, repair_or_salvage};
+use crate::print::{MAX_LINES, abridged, json};
 
 /// Verify every byte and report the damaged ranges (read-only).
 #[derive(clap::Args)]
@@ -40,23 +40,31 @@ impl Args {
         if self.json {
             json(out, &View { ok, found: &found, report: &report })?;
         } else {
-            text(out, &found, ok)?;
+            text(out, &self.dir, &found, &report, ok)?;
         }
         Ok(if ok { Exit::Ok } else { Exit::Damage })
     }
 }
 
-fn text(out: &mut impl Write, found: &VerifyReport, ok: bool) -> Result<(), Failure> {
-    for damage in &found.damage {
-        writeln!(
-            out,
-            "{}: bytes {}..{}: {}",
-            word(&damage.file),
-            damage.from,
-            damage.to,
-            word(&damage.what)
-        )?;
-    }
+/// One line for each damaged range or, if they would not fit on a screen, for each file.
+fn lines(damage: &[Damage]) -> impl Iterator<Item = String> {
+    damage.chunk_by(|a, b| damage.len() > MAX_LINES && a.file == b.file).map(|ranges| {
+        let Damage { file, from, to, what } = &ranges[0];
+        let (from, to) =
+            ranges.iter().fold((*from, *to), |(from, to), next| (from.min(next.from), to.max(next.to)));
+        let more = if ranges.len() > 1 { format!(", and {} more", ranges.len() - 1) } else { String::new() };
+        format!("{}: bytes {from}..{to}: {}{more}", word(file), word(what))
+    })
+}
+
+fn text(
+    out: &mut impl Write,
+    dir: &Path,
+    found: &VerifyReport,
+    report: &RecoveryReport,
+    ok: bool,
+) -> Result<(), Failure> {
+    abridged(out, MAX_LINES, lines(&found.damage))?;
     writeln!(
         out,
         "{}: {} segments, {} records, {} bytes read, {} damaged ranges",
@@ -66,11 +74,11 @@ fn text(out: &mut impl Write, found: &VerifyReport, ok: bool) -> Result<(), Fail
         found.bytes,
         found.damage.len()
     )?;
+    if found.damage.is_empty() && !ok {
+        writeln!(out, "recovery would report: {}", word(&report.to_string()))?;
+    }
     if !ok {
-        writeln!(
-            out,
-            "next: keep a copy of the directory; `seawall status` shows what recovery would report"
-        )?;
+        writeln!(out, "next: {}", repair_or_salvage(dir))?;
     }
     Ok(())
 }

@@ -5,7 +5,7 @@ use seawall::{Driver, Engine, Mirror, MirrorMode, Options};
 use crate::{Bench, run};
 
 /// Runs each command line, and checks its exit code and a substring of its output. `@` is the test directory.
-fn check(bench: &Bench, lines: &[(&str, i32, &str)]) {
+pub(crate) fn check(bench: &Bench, lines: &[(&str, i32, &str)]) {
     for (line, code, said) in lines {
         let words: Vec<_> =
             line.split(' ').map(|word| word.replace('@', bench.dir.path().to_str().unwrap())).collect();
@@ -35,8 +35,29 @@ fn a_checkpoint_can_be_read_and_restored_but_not_written() {
         ],
     );
     assert!(bench.bytes() == before);
+}
+
+#[test]
+fn a_backup_of_a_corrupt_store_reports_the_loss_and_holds_the_rest() {
+    let bench = Bench::with_lines("a needle\nsecond\n");
+    check(&bench, &[("append @/store --group 2", 0, "")]);
     bench.damage(b"a needle");
-    check(&bench, &[("checkpoint @/store @/bad", 1, "damaged"), ("status @/bad", 3, "cut short")]);
+    let lost = "LOST: entries 1 to 1 of group 1";
+    let restored = [("append @/node --group 2", 0, "through index 2"), ("append @/node", 3, "data loss")];
+    check(&bench, &[("checkpoint @/store @/copy", 0, lost), ("restore @/copy @/node --keep-votes", 0, lost)]);
+    check(&bench, &restored);
+    if cfg!(feature = "archive") {
+        std::fs::remove_dir_all(bench.dir.path().join("node")).unwrap();
+        check(
+            &bench,
+            &[
+                ("archive push @/store @/archive", 0, lost),
+                ("archive push @/store @/archive --json", 0, "\"lost\":[{"),
+                ("archive restore @/archive @/node --keep-votes", 0, lost),
+            ],
+        );
+        check(&bench, &restored);
+    }
 }
 
 #[cfg(feature = "archive")]
