@@ -185,9 +185,17 @@ impl Backup {
     /// Whether a copy of a segment has the same metadata, and all its live entries are intact.
     fn is_same(&self, known: &SegmentFact, copy: &SegmentFact) -> bool {
         let walk = |fact: &SegmentFact| {
-            fact.scan
-                .as_ref()
-                .map(|scan| (scan.position, scan.chain, scan.from_twin.clone(), scan.rebuilt.clone()))
+            fact.scan.as_ref().map(|scan| {
+                let gaps: Vec<_> = scan.gaps.iter().map(|gap| gap.positions.clone()).collect();
+                (
+                    scan.position,
+                    scan.chain,
+                    scan.from_twin.clone(),
+                    scan.rebuilt.clone(),
+                    gaps,
+                    scan.corrected.clone(),
+                )
+            })
         };
         (&known.header, &known.footer, walk(known)) == (&copy.header, &copy.footer, walk(copy))
             && self.corrupt_entries(copy).next().is_none()

@@ -17,7 +17,7 @@ use crate::index::Index as EntryIndex;
 use crate::inspect::contents::{Part, parts};
 use crate::record::{Item, Kind, Name, Record};
 use crate::recovery::facts::{Facts, SegmentFact};
-use crate::recovery::scan::{holds, places};
+use crate::recovery::scan::{Scan, holds, places};
 use crate::recovery::{self, stale};
 use crate::report::Lost;
 use crate::segment::{EntryRef, file_name};
@@ -113,20 +113,22 @@ impl Remains {
         let successor = successor.filter(|next| next.previous == fact.id && !next.is_merged());
         let cut = successor.map(|next| next.cut).or(fact.trailer().map(|trailer| trailer.position));
         let (header, durable) = (scan.header, cut.unwrap_or(scan.mark()));
+        let salt = header.place().salt();
         let mut position = if replays { self.position } else { header.cut };
         if replays && header.is_merged() {
             // A rewrite keeps only entries, and gives them synthetic positions.
             self.skip(position, durable, (fact.id, 0), true);
             position = durable;
         }
-        for part in parts(scan, durable, fact.len) {
+        for part in identified_parts(scan, durable, fact.len) {
             let (first, offset, records): (_, _, Vec<_>) = match &part {
                 Part::Frame(frame) => (frame.header.first, frame.header.offset, places(frame).collect()),
                 Part::Destroyed { first, offset, items } => {
-                    let at = EntryRef { offset: *offset, len: 0, crc: 0 };
+                    let at =
+                        |name: &Name| EntryRef { offset: *offset, len: 0, crc: name.unknown_checksum(salt) };
                     let names =
                         items.iter().flat_map(|Item { name, count, .. }| (0..*count).map(|n| name.at(n)));
-                    (*first, *offset, names.map(|name| (name, at)).collect())
+                    (*first, *offset, names.map(|name| (name, at(&name))).collect())
                 }
                 Part::Gap(_) => continue,
             };
@@ -141,7 +143,7 @@ impl Remains {
                     _ => {}
                 }
                 if replays {
-                    let data = payload(&file, fact, header.place().salt(), &name, at);
+                    let data = payload(&file, fact, salt, &name, at);
                     self.apply(own, name, data.map_err(Error::io("read", &path))?);
                 }
                 position = position.max(own);
@@ -258,6 +260,25 @@ fn segments_in_service<V: Vfs>(source: &Source<V>, facts: &Facts) -> Result<(usi
     let missing = facts.high.map(|high| high.segment).filter(|newest| *newest > fact.id).or(next);
     lost.extend(missing.map(|id| Lost::File { name: file_name(id) }));
     Ok((at + 1, lost))
+}
+
+/// The parts of a segment in log order, with the destroyed records that the scan has no stand-ins for.
+fn identified_parts(scan: Scan, durable: Position, end: u64) -> Vec<Part> {
+    let mut found = Vec::new();
+    for gap in &scan.gaps {
+        found.extend(gap.without_payload.iter().map(|&(first, name)| Part::Destroyed {
+            first,
+            offset: gap.bytes.start,
+            items: vec![Item { name, sizes: Vec::new(), count: 1 }],
+        }));
+    }
+    found.extend(parts(scan, durable, end));
+    found.sort_by_key(|part| match part {
+        Part::Frame(frame) => frame.header.first,
+        Part::Destroyed { first, .. } => *first,
+        Part::Gap(_) => Position(0),
+    });
+    found
 }
 
 /// The latest state that a segment holds, and its position.

@@ -308,6 +308,20 @@ fn a_copy_that_needs_repair_from_a_duplicate_frame_or_parity_is_rejected() {
 }
 
 #[test]
+fn a_copy_with_a_destroyed_frame_is_rejected() {
+    let (vfs, engine) = with_group(&small(), without_threads());
+    (1..=3).for_each(|index| engine.append(G, &[entry(index)]).unwrap());
+    let (backup, (name, mut bytes)) = (engine.backup().unwrap(), newest_segment(&vfs.image()));
+    let frame = crate::fixtures::locate(&vfs.image(), &entry(2).data).1 / 512 * 512;
+    bytes[frame..frame + 512].fill(0);
+    let copy = BackupFile::new(backup.files()[&name].bytes(), move |out, at| {
+        out.copy_from_slice(&bytes[usize::try_from(at).unwrap()..][..out.len()]);
+        Ok(())
+    });
+    assert!(matches!(backup.check_or_carry(&name, &copy), Err(Error::Damaged { .. })));
+}
+
+#[test]
 fn a_state_header_torn_during_recovery_is_not_corruption_in_a_backup() {
     for at in IN_A_CHECKPOINT {
         let crashed = MemVfs::from_image(with_a_large_state().0.image());

@@ -306,6 +306,25 @@ fn a_zeroed_or_unreadable_sector_of_a_sealed_segment_costs_a_backup_only_its_ent
 }
 
 #[test]
+fn a_destroyed_frame_costs_a_backup_only_its_entries() {
+    for (ending, is_opened) in [("active", false), ("active", true), ("rotated", false)] {
+        let (vfs, group) = (MemVfs::from_image(three_groups(ending).image()), GroupId(2));
+        let (path, at) = locate(&vfs.image(), &entry(2, 2, 50).data);
+        vfs.open(&path).unwrap().write_at(&[0; PAGE], (at / PAGE * PAGE) as u64).unwrap();
+        is_opened.then(|| open(&vfs));
+        let copy = written(&Backup::of_vfs(vfs).unwrap(), Purpose::Checkpoint);
+        let lost = Lost::Entries { group, from: Index(1), to: Index(3), term: Some(Term(1)) };
+        let backup = Backup::of_vfs(copy).unwrap();
+        let (original, replacement) =
+            (open(&written(&backup, Purpose::Original)), open(&written(&backup, Purpose::Replacement)));
+        assert_eq!(original.lost(), [lost], "{ending}");
+        assert_eq!(original.repair_range(group, &[1, 2, 3].map(|index| entry(2, index, 50))).unwrap(), 3);
+        assert!(replacement.lost().iter().all(|lost| lost.group() == Some(group)));
+        assert_eq!(replacement.group(GroupId(3)).unwrap().commit, Index(3));
+    }
+}
+
+#[test]
 fn a_read_error_blocks_no_group() {
     let image = checkpoint("rotated");
     for purpose in PURPOSES {

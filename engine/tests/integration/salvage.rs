@@ -242,6 +242,19 @@ fn a_truncated_entry_is_dropped_or_reported_if_its_truncation_is_lost() {
 }
 
 #[test]
+fn a_lost_vote_is_reported_and_the_term_does_not_go_back() {
+    let mut image = history(false);
+    for _ in ["the frame", "its duplicate"] {
+        let (name, at) = locate(&image, b"second");
+        zero(&mut image, &name, at / SECTOR * SECTOR, SECTOR);
+    }
+    let (report, to) = salvage(&image, Some(NEW_CLUSTER));
+    assert_eq!(report.lost, [Lost::Vote { group: G }, Lost::GroupEvent { group: G }]);
+    assert_eq!(summary(&report), [(11, 0, 0, None), (12, 0, 0, None)]);
+    assert_eq!(store(&to).group(G).unwrap().vote, Some(Vote::new(3, 0, [])));
+}
+
+#[test]
 fn an_unreadable_sector_costs_what_a_zeroed_one_does() {
     let (mut image, lost) = (history(true), entry(G, 6, 2));
     let ((name, at), vfs) = (locate(&image, &lost.data), MemVfs::from_image(image.clone()));
