@@ -80,7 +80,8 @@ fn dump_and_history_report_a_destroyed_frame_and_continue() {
     engine.close().expect("the store closes");
     for (path, mut bytes) in bench.bytes() {
         if let Some(at) = bytes.windows(9).position(|part| part == b"destroyed") {
-            bytes[at / 4096 * 4096 + 20] ^= 1;
+            // A single flipped bit would be corrected.
+            bytes[at / 4096 * 4096 + 20] ^= 0xff;
             std::fs::write(path, bytes).expect("a file that was just read");
         }
     }
