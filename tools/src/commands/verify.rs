@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use crashcheck_console::escape::word;
+use crashcheck_console::escape::{shell, word};
 use seawall::{Damage, RecoveryReport, VerifyReport};
 use serde::Serialize;
 
@@ -77,7 +77,13 @@ fn text(
     if found.damage.is_empty() && !ok {
         writeln!(out, "recovery would report: {}", word(&report.to_string()))?;
     }
-    if !ok {
+    if report.lost.is_empty() && !report.repaired.is_empty() {
+        writeln!(
+            out,
+            "next: restart the node, which repairs what it can, then run `seawall verify {}`",
+            shell([dir])
+        )?;
+    } else if !ok {
         writeln!(out, "next: {}", repair_or_salvage(dir))?;
     }
     Ok(())

@@ -40,3 +40,11 @@ fn a_bad_byte_in_the_page_cache_is_not_reported_as_disk_corruption() {
         assert!(ran.as_ref().is_ok_and(|ran| ran.status.success()), "{ran:?}");
     }
 }
+
+#[test]
+fn damage_that_an_open_repairs_is_no_reason_to_salvage() {
+    let bench = Bench::with_lines("a\n");
+    bench.file("store/HIGHWATER", b"");
+    let text = bench.run("verify", &[], b"").expect_code(1).out();
+    assert!(text.contains("repaired HIGHWATER") && text.contains("next: restart the node"), "{text}");
+}
