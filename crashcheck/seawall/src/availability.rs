@@ -93,7 +93,11 @@ impl Fixture {
                 fault,
             })
         };
-        starts.into_iter().flat_map(with_faults).collect()
+        // Appends of less than a sector cannot make the disk remap it, so they fail like any other write.
+        let fails_appends = |it: &Damage| {
+            self.has_small_units && it.fault == Fault::Unreadable && it.file.starts_with("spare-")
+        };
+        starts.into_iter().flat_map(with_faults).filter(|damage| !fails_appends(damage)).collect()
     }
 
     /// Each bit of each used page, flipped.

@@ -58,6 +58,8 @@ after a crash the corruption is found, reported and repaired again
     the error of identity.rs mend sync_all
 the first copy or the other parts exist, so this matters only after a second fault
     log.rs put write_at 2; log/start.rs start_segment write_at 2
+a repair reads its segment again, and rebuilds it with the peer's copy if the entry is still corrupt
+    the error of log/repair.rs replace rename; the error of log/repair.rs write_copy write_at
 a trailer that overstates the corruption only makes the next open scan the segment
     log/repair.rs write_copy write_at 2
 a preallocated segment is renamed, and the directory synced, before it is written

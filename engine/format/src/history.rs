@@ -36,9 +36,10 @@ impl History {
         self.last = last;
         self.frames.push_back((offset, headers.len()));
         self.len += headers.len();
-        while let Some((_, len)) =
-            self.frames.pop_front_if(|(at, _)| self.len > CAPACITY || offset.wrapping_sub(*at) >= REACH)
+        while let Some(&(at, len)) = self.frames.front()
+            && (self.len > CAPACITY || offset.wrapping_sub(at) >= REACH)
         {
+            self.frames.pop_front();
             self.len -= len;
         }
         if self.bytes.len() > 2 * CAPACITY {

@@ -113,7 +113,7 @@ impl Builder {
     /// The store becomes a [replacement](CreateOptions::replacement), for good. Each affected group keeps its snapshot and
     /// the entries that it knows to be committed, and is [recovering](crate::GroupStatus::recovering) until it has
     /// [caught up](Engine::rejoin_token). The report lists the loss. Use this only if the other nodes can form a quorum,
-    /// and if the application checks for recovering groups after every open.
+    /// if the application checks for recovering groups after every open, and if it never reuses the id of a removed group.
     ///
     /// The open still fails for a mirror, under [`RecoveryPolicy::Refuse`](crate::RecoveryPolicy::Refuse), and if a file,
     /// a snapshot or an application record may be lost.

@@ -39,11 +39,9 @@ impl CatchUp {
     pub(super) fn begin(self, groups: &BTreeSet<GroupId>, verdict: &mut Verdict, injected: impl Injected) {
         assert!(verdict.above.is_empty(), "no record is copied on top of the changed state");
         for (id, group) in &mut verdict.after {
-            if !groups.contains(id) {
-                // In a replacement, a group without a vote would be recovering.
-                if !self.is_replacement {
-                    group.vote.get_or_insert((verdict.watermark, Vote::new(0, 0, [])));
-                }
+            // In a replacement, every group without a vote is recovering. An interrupted open may have made it one.
+            if !groups.contains(id) && (group.vote.is_some() || !self.is_replacement) {
+                group.vote.get_or_insert((verdict.watermark, Vote::new(0, 0, [])));
                 continue;
             }
             if !injected(Bug::CatchUpKeepsVote) {

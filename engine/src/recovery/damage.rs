@@ -44,7 +44,8 @@ impl SegmentDamage {
         let has_state = state.is_empty()
             || read_checked(file, state, &mut Vec::new(), Option::is_some, || fact.sealed_state(file))?
                 .is_some();
-        let mut ranges = scan.as_ref().map_or(vec![0..fact.len], |scan| of_frames(&fact, scan, trailer));
+        let mut ranges =
+            scan.as_ref().map_or(Vec::from_iter(Some(0..fact.len)), |scan| of_frames(&fact, scan, trailer));
         if table.is_none() || !has_state || fact.footer.is_none() {
             ranges.push(trailer.footer.into()..fact.len);
         }

@@ -222,9 +222,12 @@ fn a_corrupt_vote_is_recovered_from_its_duplicate_frame() {
             "{report}"
         );
         assert_eq!(engine.group(G).unwrap().vote, Some(vote));
-        // A frame above the durable watermark is copied to the new segment, and the old segment ends before it.
-        let fact = look::<MemVfs>(&file, parse_name(&name).unwrap(), &shape, Position(0), false).unwrap();
-        assert_eq!(u64::from(fact.trailer().unwrap().cut) == first, !marked);
+        assert_eq!(Store::open_read_only_in(vfs.clone()).unwrap().0.verify().unwrap().damage, []);
+        if !marked {
+            // A frame above the durable watermark is copied to the new segment, and the old segment ends before it.
+            let fact = look::<MemVfs>(&file, parse_name(&name).unwrap(), &shape, Position(0), false).unwrap();
+            assert_eq!(u64::from(fact.trailer().unwrap().cut), first);
+        }
     }
 }
 

@@ -47,6 +47,7 @@ pub struct Fixture {
     pub(super) states: Vec<(Position, State)>,
     pub(super) marks: Marks,
     pub(super) layout: Layout,
+    pub(super) has_small_units: bool,
 }
 
 /// Two groups that are busy, one that is idle, and one that is removed.
@@ -64,7 +65,14 @@ impl Fixture {
         let (image, states) = if writer == Writer::Ea81978 { with(old, write) } else { write() };
         let closed = states.last().filter(|_| ending == Ending::Closed).map(|(position, _)| *position);
         let (marks, layout) = (Marks::of(&image, closed), Layout::of(&image, writer, ending));
-        Self { name: format!("{writer:?} store, {ending:?}"), image, states, marks, layout }
+        Self {
+            name: format!("{writer:?} store, {ending:?}"),
+            image,
+            states,
+            marks,
+            layout,
+            has_small_units: writer == Writer::Small,
+        }
     }
 }
 

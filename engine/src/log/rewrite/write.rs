@@ -33,6 +33,17 @@ fn order(run: &Run) -> (GroupId, u64) {
     (run.name.group, run.name.id.index.0)
 }
 
+/// The output's tables. Each run keeps the step of the source's run that it starts with.
+fn linked_tables<S>(index: &Index, sources: &[(S, Run)]) -> (Vec<EntryRef>, Vec<Run>) {
+    let (entries, mut runs) = index.tables();
+    for run in &mut runs {
+        let from = sources.binary_search_by_key(&order(run), |(_, from)| order(from));
+        // A substitute of another kind splits its run.
+        run.step = from.map_or(0, |from| sources[from].1.step);
+    }
+    (entries, runs)
+}
+
 /// The output segment while it is being written.
 struct Output<V: Vfs> {
     segment: Active<V>,
@@ -183,12 +194,7 @@ impl<V: Vfs> Merger<V> {
         }
         assert_eq!(output.position, position, "each entry is written once");
         let Active { offset, chain, file, .. } = output.segment;
-        let (entries, mut linked) = output.index.tables();
-        for run in &mut linked {
-            let from = runs.binary_search_by_key(&order(run), |(_, from)| order(from));
-            // A substitute of another kind splits its run.
-            run.step = from.map_or(0, |from| runs[from].1.step);
-        }
+        let (entries, linked) = linked_tables(&output.index, runs);
         assert_eq!(entries.len() as u64, count, "no entry took the place of another");
         let footer = Footer { entries, runs: linked, state: Vec::new() };
         let lost =

@@ -143,6 +143,29 @@ fn a_snapshot_ahead_of_the_log_does_not_make_its_entries_committed() {
 }
 
 #[test]
+fn no_interrupted_open_leaves_a_recovering_group_with_uncommitted_entries() {
+    let ((vfs, engine), voteless) = (filled(), GroupId(3));
+    engine.create_group(voteless).and_then(|()| engine.append(voteless, &[entry(1)])).unwrap();
+    engine.save_vote(G, Vote::new(2, 0, *b"the lost vote")).unwrap();
+    engine.maintain().unwrap();
+    let mut image = vfs.image();
+    zero(&mut image, b"the lost vote", 0, 2);
+    for failing in 0.. {
+        let vfs = MemVfs::from_image(image.clone());
+        vfs.set_faults(Some(std::sync::Arc::new(move |call: &Call| {
+            (call.number >= failing).then_some(Fault::Errno(5))
+        })));
+        if catching_up(small_chunks()).open_in(vfs.clone()).is_ok() {
+            break;
+        }
+        let (engine, _) = catching_up(small_chunks()).open_in(MemVfs::from_image(vfs.image())).unwrap();
+        let status = engine.group(voteless).unwrap();
+        assert!(engine.group(G).unwrap().recovering, "call {failing}");
+        assert_eq!(status.last.index, Index((!status.recovering).into()), "call {failing}");
+    }
+}
+
+#[test]
 fn a_destroyed_vote_that_a_later_one_replaces_costs_nothing() {
     let (vfs, engine) = filled();
     engine.save_vote(G, Vote::new(2, 0, [])).unwrap();
@@ -207,12 +230,15 @@ fn compressed_entries_of_destroyed_frames_are_repaired() {
     let large =
         |index: u64| Entry::command(index, 1, format!("entry {index} of some; ").repeat(400).into_bytes());
     (1..=30).for_each(|index| engine.append(G, &[large(index)]).unwrap());
+    engine.seal_now().unwrap();
+    (31..=40).for_each(|index| engine.append(G, &[large(index)]).unwrap());
     let mut image = vfs.image();
-    zero(&mut image, b"entry 1 of some", 6, 16);
+    let newest = image.files.iter_mut().rfind(|(name, _)| name.ends_with(".seg")).unwrap().1;
+    newest.write(4 * SECTOR as u64, &[0; 3 * SECTOR]);
     let (vfs, engine, named) = open(&image);
-    assert_ne!(named, []);
-    engine.repair_range(G, &Vec::from_iter((1..=30).map(large))).unwrap();
-    assert_eq!(engine.read(G, Index(1)..Index(31), u64::MAX).unwrap(), Vec::from_iter((1..=30).map(large)));
+    assert_eq!(named, [lost(32, 34)]);
+    engine.repair_range(G, &Vec::from_iter((1..=40).map(large))).unwrap();
+    assert_eq!(engine.read(G, Index(1)..Index(41), u64::MAX).unwrap(), Vec::from_iter((1..=40).map(large)));
     assert_eq!((engine.lost(), verify(&vfs)), (vec![], vec![]));
 }
 
