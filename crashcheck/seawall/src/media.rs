@@ -68,17 +68,17 @@ impl Known {
     pub fn with_records() -> Self {
         const WITH_RECORDS: &str =
             "record.2,record.1,reopen.0,record.4,record.7,reopen.0,record.0,append.0,append.1";
-        Self { ancestry: WITH_RECORDS, ..Self::after("with records", WITH_RECORDS) }
+        Self::after("with records", WITH_RECORDS)
     }
 
     /// A store that was left open, with compressed entries in a sealed segment and in the newest one.
     pub fn compressed() -> Self {
         const COMPRESSED: &str = "append.0,compress.1,vote.0,reopen.0,compress.2,compress.1,append.1";
-        Self { ancestry: COMPRESSED, ..Self::after("compressed", COMPRESSED) }
+        Self::after("compressed", COMPRESSED)
     }
 
-    fn after(name: &'static str, steps: &str) -> Self {
-        let steps = step::parse(steps).expect("the steps are well-formed");
+    fn after(name: &'static str, ancestry: &'static str) -> Self {
+        let steps = step::parse(ancestry).expect("the steps are well-formed");
         let run = execute(&Sequence::of(steps));
         let moments = &run.history.moments;
         let last = moments.last().expect("never empty");
@@ -91,7 +91,7 @@ impl Known {
             states.push((before.allowed.last().expect("never empty").clone(), Some(position)));
         }
         let marks = Marks::of(&run.image, None);
-        Self { name, image: run.image, states, marks, before: None, ancestry: STEPS }
+        Self { name, image: run.image, states, marks, before: None, ancestry }
     }
 
     /// The same store, closed.

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use seawall::internals::Bug;
 use seawall::vfs::mem::Image;
+use seawall_format::frame::FrameKind;
 use serde::Serialize;
 
 use super::campaign::{first_failure, minimise};
@@ -117,7 +118,7 @@ pub fn hints() -> impl Iterator<Item = Sequence> {
 }
 
 /// Name fragments of bugs in the read path, which corruption reveals sooner than crashes do.
-const OF_MEDIA: &str = "Unchecked Padding Foreign OneVoteCopy OneCarriedCopy Unseen RotTakenForTorn RotForgotten \
+const OF_MEDIA: &str = "Unchecked Padding Foreign OneCarriedCopy Unseen RotTakenForTorn RotForgotten \
                         ShortChunk ZerosEndLog Forgiven DamageEndsRead HighWaterNotRaised TwinIgnored";
 
 /// Bugs in repair, which the replica test catches.
@@ -284,6 +285,7 @@ impl BugSearch {
             Fault::Bug(Bug::TrailerWithTables) => return self.torn(),
             Fault::Bug(Bug::EvidenceAfterAct) => return self.all(hints(), 1),
             Fault::Bug(bug) if OF_REPLICAS.contains(&bug) => return self.replicas(),
+            Fault::Once(FrameKind::Batch) => return self.gaps(),
             Fault::Bug(bug) if OF_GAPS.contains(&bug) => return self.gaps(),
             Fault::Bug(bug) if OF_REPLACEMENT.contains(&bug) => return self.replacement(),
             Fault::Bug(bug) if bug.name().starts_with("Backup") => {

@@ -267,3 +267,21 @@ fn released_names_still_work() {
     let _: PlantedVfs = PlantedVfs(seawall::vfs::mem::MemVfs::new().anew());
     assert!(Fault::planted().eq(Fault::named()));
 }
+
+#[test]
+fn destroyed_sectors_cost_no_more_than_they_held() {
+    assert!(
+        seawall_check::availability::first_failure().inspect(|failure| println!("{failure:?}")).is_none()
+    );
+}
+
+#[test]
+fn all_readers_agree_about_a_flipped_bit_in_a_footer() {
+    let known = Known::clean();
+    for (name, content) in known.image.files.iter().filter(|(name, _)| name.ends_with(".seg")) {
+        for bit in (8 * (content.len - 512)..8 * content.len).step_by(61) {
+            let outcome = known.probe_all_readers(flip(&known.image, name, bit));
+            assert!(!outcome.is_wrong(), "bit {bit} of {name}: {outcome:?}");
+        }
+    }
+}

@@ -136,7 +136,8 @@ impl Layout {
                 }
                 match name.kind {
                     Kind::Command | Kind::Membership => _ = cost.entries.insert((name.group, name.id.index)),
-                    _ if !is_newest || !is_scanned => {}
+                    // A record that needs its payload has two copies, so the loss of an only one is no excuse.
+                    _ if !is_newest || !is_scanned || copies.len() == 1 => {}
                     Kind::Vote if name.is_vote() => _ = cost.votes.insert(name.group),
                     Kind::Vote | Kind::Snapshot | Kind::Install => cost.needs_salvage = true,
                     _ => {}

@@ -111,6 +111,7 @@ impl<V: Vfs> Walk<'_, '_, V> {
     /// Handles an offset with no usable frame. Returns whether the scan continues.
     pub(super) fn bridge(&mut self) -> io::Result<bool> {
         let (at, first) = (self.scan.offset, self.scan.position.next());
+        failpoint!(ZerosEndLog if self.window.get(at.into(), 4)? == [0; 4], return Ok(false));
         let mut watermark = self.scan.known_durable.max(self.survey()?.watermark_from(at));
         failpoint!(
             GapAboveWatermark,
