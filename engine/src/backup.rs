@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use seawall_format::highwater::{FILE_LEN, SECOND_SLOT};
+use seawall_format::history::History;
 use seawall_format::legacy::Checksums;
 use seawall_format::snapshot::ChunkRef;
 
@@ -17,6 +18,7 @@ use crate::error::{Error, Observer, Result};
 use crate::highwater::{self, HighWater};
 use crate::identity::IdentityFile;
 use crate::inspect::identify;
+use crate::record::{Item, put_items};
 use crate::recovery::facts::{Facts, SegmentFact, gather};
 use crate::recovery::{self, View, owned};
 use crate::report::{Lost, RecoveryReport};
@@ -171,8 +173,9 @@ impl Backup {
         let is_exact = (is_backup || facts.is_backup)
             && (segments.last(), fact.len) == (Some(&end.segment), end.len)
             && facts.high.is_some_and(|high| (high.segment, high.position) == (end.segment, end.position));
-        let known = is_exact.then_some(found);
-        Ok(Self { durable, ..Self::assemble(&Source::of(vfs), segments.into_iter(), end, known)? })
+        let recent = fact.recent.clone();
+        let (source, known) = (Source::of(vfs), is_exact.then_some(found));
+        Ok(Self { durable, ..Self::assemble(&source, segments.into_iter(), end, recent.as_ref(), known)? })
     }
 
     /// Reconstructs a backup from its [files](Backup::files), and validates them as an open would.
@@ -181,12 +184,14 @@ impl Backup {
         Self::scan_unlocked(&files, &identify(&files)?, true, false)
     }
 
-    /// Builds a backup from the segments up to `end` and the other files that a store needs. `known` is the
-    /// result of scanning exactly these files, if the caller has it.
+    /// Builds a backup from the segments up to `end` and the other files that a store needs. `recent` holds the
+    /// frame headers from the store's high-water file, which may be all that identifies its last frames.
+    /// `known` is the result of scanning exactly these files, if the caller has it.
     pub(crate) fn assemble(
         source: &Source,
         segments: impl Iterator<Item = SegmentId>,
         end: LogEnd,
+        recent: Option<&(Position, Vec<Item>)>,
         known: Option<RecoveryPreview>,
     ) -> Result<Self> {
         let mut files = Files::default();
@@ -200,7 +205,8 @@ impl Backup {
         let identified = identify(&files)?;
         let shape = identified.shape;
         let mut high = HighWater { segment: end.segment, position: end.position, ..HighWater::default() };
-        files.insert(highwater::NAME, high_water(&high, &shape));
+        let high_water = |high: &HighWater| high_water(high, recent, &shape);
+        files.insert(highwater::NAME, high_water(&high));
         let RecoveryPreview { facts, mut view, .. } = known
             .map_or_else(|| look(&files, &shape, identified.checksums()), Ok)?
             .ending_at(end.position)?;
@@ -216,7 +222,7 @@ impl Backup {
             }
         }
         high.epoch = facts.epoch;
-        files.insert(highwater::NAME, high_water(&high, &shape));
+        files.insert(highwater::NAME, high_water(&high));
         for fact in &facts.segments {
             files.settle(fact, &shape);
         }
@@ -343,10 +349,16 @@ fn lacks(report: &RecoveryReport) -> Error {
     Error::Corrupt { report: Box::new(report.clone()) }
 }
 
-fn high_water(high: &HighWater, shape: &Shape) -> BackupFile {
-    let mut bytes = Vec::new();
+fn high_water(high: &HighWater, recent: Option<&(Position, Vec<Item>)>, shape: &Shape) -> BackupFile {
+    let (mut bytes, mut slot) = (Vec::new(), high.encode(&shape.identity.store).to_vec());
+    if let Some((last, items)) = recent {
+        let (mut headers, mut history) = (Vec::new(), History::default());
+        put_items(&mut headers, items, true);
+        history.push(0, *last, &headers);
+        history.append_to_slot(&mut slot);
+    }
     for end in [SECOND_SLOT, FILE_LEN] {
-        bytes.extend(high.encode(&shape.identity.store));
+        bytes.extend(&slot);
         bytes.resize(usize::try_from(end).expect("small"), 0);
     }
     BackupFile::holding(bytes)

@@ -16,7 +16,7 @@ use std::path::Path;
 
 use crate::audit_log::{Act, Event};
 use crate::backup::target;
-use crate::engine::restore::{Loader, NewStore, options_like};
+use crate::engine::restore::{AUDITED_LOSSES, Loader, NewStore, options_like};
 use crate::error::{Error, Result};
 use crate::identity::Feature;
 use crate::options::CreateOptions;
@@ -27,9 +27,6 @@ use crate::vfs::Vfs;
 use crate::vfs::os::OsVfs;
 use replay::Remains;
 use source::Source;
-
-/// The most losses that get an audit event of their own. The audit log holds 64 events.
-const AUDITED_LOSSES: usize = 16;
 
 /// A damaged store, from which a new one can be made with each group's snapshot and longest intact log.
 ///

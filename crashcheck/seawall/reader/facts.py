@@ -53,10 +53,17 @@ class Segment:
         if found == NEWER:
             raise Refused(found)
         runs = segments.run_table(self.data, found, self.place)
-        if runs is None or ((found.lost or self.suspect) and not segments.table_holds(self.data, found, self.place)):
+        if runs is None or ((found.lost or self.suspect) and not segments.table_holds(self.data, found, self.place) and self._frames_replace_table(found)):
             self.bad_footer = found.seal
         else:
             self.footer = (found, runs)
+
+    def _frames_replace_table(self, trailer) -> bool:
+        """Whether a scan reaches the trailer's position with every record applied."""
+        found = self.walk()
+        self._walk = None
+        has_gap = any(gap.unidentified or gap.unapplied for gap in found.gaps)
+        return found.checkpoint is not None and not has_gap and found.position >= trailer.position
 
     def walk(self):
         """The walk through it; None if no byte of this segment is there."""

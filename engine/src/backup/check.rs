@@ -166,14 +166,19 @@ impl Backup {
         known: &SegmentFact,
         reads_entries: bool,
     ) -> Result<SegmentFact> {
-        facts::scan_with::<Files>(
+        let mut fact = facts::scan_with::<Files>(
             file,
             known.id,
             &self.shape,
             known.known_durable,
             reads_entries,
             known.checksums,
-        )
+        )?;
+        if known.recent.is_some() && fact.scan.is_some() {
+            fact.recent.clone_from(&known.recent);
+            fact.scan = fact.walk::<Files>(file, &self.shape)?;
+        }
+        Ok(fact)
     }
 
     /// Whether a segment's file still holds that segment.

@@ -70,7 +70,7 @@ impl<V: Vfs> Engine<V> {
         let sealed: Vec<_> = segments.catalog().sealed.keys().copied().collect();
         let (observer, vfs) = (shared.corruption_observer(), segments.vfs.clone());
         let of = move |vfs: &V| {
-            let mut backup = Backup::assemble(&Source::of(vfs), sealed.iter().copied(), end, None)?;
+            let mut backup = Backup::assemble(&Source::of(vfs), sealed.iter().copied(), end, None, None)?;
             backup.observer = Some(observer.clone());
             Ok(backup)
         };

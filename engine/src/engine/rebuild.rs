@@ -49,11 +49,15 @@ impl<V: Vfs> Shared<V> {
                 return Ok(None);
             }
             let substitutes = self.substitutes(reader, runs, &damage, offers, &mut rebuilt)?;
-            // A mirror repairs the file from its other member. A backup or the archive needs the segment's history more
+            // A mirror repairs the file from an intact member. A backup or the archive needs the segment's history more
             // than `verify` needs to pass.
-            let is_left_to_mirror = offers.is_empty() && reader.cached.copies().next().is_some();
-            let is_cleanup =
-                substitutes.is_empty() && !is_left_to_mirror && !self.segments.catalog().is_pinned(id);
+            let is_intact = |cached| {
+                let copy = SegmentReader::new(cached, reader.salt, Some(*trailer));
+                self.find_damage(&copy, trailer).is_ok_and(|damage| damage.ranges.is_empty())
+            };
+            let is_cleanup = substitutes.is_empty()
+                && !self.segments.catalog().is_pinned(id)
+                && !reader.cached.copies().any(is_intact);
             if rebuilt.entries.is_empty() && !is_cleanup {
                 return Ok(None);
             }
@@ -190,7 +194,9 @@ impl<V: Vfs> Shared<V> {
         }
         let keep = |bytes| quarantine::keep(&self.segments.vfs, &reader.path, &*reader.file()?, bytes);
         let copies = ranges.into_iter().map(keep).collect::<Result<_>>()?;
-        for &(group, index) in from_peer {
+        // One event for each group, with its first entry, so that a large repair does not push all others out of the log.
+        let mut previous = None;
+        for &(group, index) in from_peer.filter(|(group, _)| previous.replace(*group) != Some(*group)) {
             self.audit_log.note(Event {
                 group,
                 index,

@@ -13,7 +13,7 @@ use seawall_format::snapshot::{ChunkRef, FileName, Manifest};
 
 use super::Engine;
 use crate::admission::MissingSpace;
-use crate::audit_log::Event;
+use crate::audit_log::{Act, Event};
 use crate::backup::copy::{Target, clear, create, finish, revert_placeholders, sync_names};
 use crate::backup::entries::CorruptEntry;
 use crate::backup::{Backup, BackupFile, Purpose, target};
@@ -116,9 +116,22 @@ impl Backup {
             step();
             loader.append(group, entry)
         })?;
+        let missing = wanted().filter_map(|(group, range)| {
+            let from = loader.new.group(group).ok()?.last.index.next();
+            range.contains(&from).then(|| (group, from, *range.end()))
+        });
+        for (group, from, to) in missing.take(AUDITED_LOSSES) {
+            let text = format!(
+                "entries {from} to {to} of group {group}, because the first is destroyed; the catch-up fetches them"
+            );
+            loader.audit(Event { group, index: from, ..Event::new(Act::Cut, text, 0..0) })?;
+        }
         wanted().try_for_each(|(group, range)| loader.commit(group, *range.end())).map(|()| corrupt)
     }
 }
+
+/// The most losses that get an audit event of their own. The audit log holds 64 events.
+pub(crate) const AUDITED_LOSSES: usize = 16;
 
 /// The options for a store with the owner and the geometry of another.
 pub(crate) fn options_like(shape: &Shape) -> CreateOptions {

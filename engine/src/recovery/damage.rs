@@ -53,16 +53,9 @@ impl SegmentDamage {
     }
 
     /// Where the frames have each entry, as of the seal. That may be a duplicate frame, which the entry table lacks.
+    /// A destroyed frame may have replaced one of them, but Raft never gives two entries the same name.
     pub(crate) fn places(&self) -> BTreeMap<(GroupId, Index), (Name, EntryRef)> {
-        // A frame that cannot be read may have replaced an entry with another of the same name.
-        let is_complete = |scan: &&Scan| {
-            scan.position >= self.trailer.position && scan.gaps.iter().all(|gap| gap.unidentified.is_empty())
-        };
-        let frames = self
-            .scan
-            .iter()
-            .filter(|scan| self.table.is_some() || is_complete(scan))
-            .flat_map(|scan| &scan.frames);
+        let frames = self.scan.iter().flat_map(|scan| &scan.frames);
         let sealed = frames.filter(|frame| frame.header.first <= self.trailer.position);
         let entries = sealed.flat_map(places).filter(|(name, _)| name.kind.is_entry());
         entries.map(|(name, at)| ((name.group, name.id.index), (name, at))).collect()

@@ -490,16 +490,40 @@ pub(crate) fn scan_with<V: Vfs>(
         checksums,
         recent: None,
     };
+    let mut without_table = None;
     if let HeaderFact::Ours(header) = header
         && !fact.is_overlong(shape)
     {
-        read_footer(&mut fact, file, &header, suspect).map_err(|e| match footer::unknown_version(&e) {
-            Some(found) => Error::UnsupportedVersion { file: name, found, supported: FORMAT_VERSION },
-            None => Error::io("read", &name)(e),
+        without_table = read_footer(&mut fact, file, &header, suspect).map_err(|e| {
+            match footer::unknown_version(&e) {
+                Some(found) => {
+                    Error::UnsupportedVersion { file: name.clone(), found, supported: FORMAT_VERSION }
+                }
+                None => Error::io("read", &name)(e),
+            }
         })?;
     }
     if fact.footer.is_none() {
         fact.scan = fact.walk::<V>(file, shape)?;
+    }
+    // If the frames cannot replace the entry table, the run table still names every entry.
+    if let (Some(footer), Some(scan)) = (without_table, &fact.scan)
+        && !(scan.checkpoint.is_some() && scan.has_all_records() && scan.position >= footer.trailer.position)
+    {
+        let salt = scan.header.place().salt();
+        let [part, ..] = footer.trailer.parts();
+        let mut table: Vec<_> =
+            read_part(file, id, part)?.as_chunks().0.iter().map(EntryRef::decode).collect();
+        // Intact rows do not overlap, which bounds what corrupt ones can make this read.
+        let mut budget = 2 * len;
+        for row in &mut table {
+            match budget.checked_sub(row.len.into()).filter(|_| row.end() <= len) {
+                Some(left) => budget = left,
+                None => row.len = 0,
+            }
+        }
+        verify_entries(&mut fact, file, &footer, &table, salt).map_err(Error::io("read", &name))?;
+        (fact.footer, fact.bad_footer, fact.scan) = (Some(footer), None, None);
     }
     Ok(fact)
 }
@@ -521,32 +545,48 @@ pub(crate) fn read_header<F: File>(
 }
 
 /// Reads the trailer and the run table. If the segment is known to have corrupt entries, verifies every
-/// entry.
-fn read_footer<F: File>(fact: &mut SegmentFact, file: &F, header: &Header, suspect: bool) -> io::Result<()> {
+/// entry. Returns the footer instead of accepting it if its entry table then turns out to be corrupt.
+fn read_footer<F: File>(
+    fact: &mut SegmentFact,
+    file: &F,
+    header: &Header,
+    suspect: bool,
+) -> io::Result<Option<FooterFact>> {
     let (place, misread) = (header.place(), &mut fact.misread);
     let end = fact.len.saturating_sub(TrailerBytes::LEN as u64)..fact.len;
     let trailer = read_checked(file, end, misread, Option::is_some, || footer::read_trailer(file, &place))?;
-    let Some(trailer) = trailer else { return Ok(()) };
+    let Some(trailer) = trailer else { return Ok(None) };
     fact.bad_footer = Some(trailer);
     let [table, runs, _] = trailer.parts();
     let runs = read_checked(file, runs, misread, Option::is_some, || {
         footer::read_tagged_runs(file, &trailer, &place)
     })?;
-    let Some((runs, dictionary_tag)) = runs else { return Ok(()) };
+    let Some((runs, dictionary_tag)) = runs else { return Ok(None) };
     let found = FooterFact { trailer, runs, dictionary_tag };
     if trailer.lost > 0 || suspect {
         let table = read_checked(file, table, misread, Option::is_some, || {
             footer::read_table(file, &trailer, &place)
         })?;
-        let Some(table) = table else { return Ok(()) };
-        let mut window = Window::new(file)?.accepting(fact.checksums);
-        let corrupt_payloads = corrupt_payloads(&mut window, found.entries(&table), place.salt())?;
-        fact.corrupt_payloads = corrupt_payloads.into_iter().map(|(name, _)| name).collect();
-        fact.corrupt_payloads.sort_unstable_by_key(|name| (name.group, name.id.index));
-        misread.append(&mut window.misread);
+        let Some(table) = table else { return Ok(Some(found)) };
+        verify_entries(fact, file, &found, &table, place.salt())?;
     }
     fact.bad_footer = None;
     fact.footer = Some(found);
+    Ok(None)
+}
+
+fn verify_entries<F: File>(
+    fact: &mut SegmentFact,
+    file: &F,
+    footer: &FooterFact,
+    table: &[EntryRef],
+    salt: u64,
+) -> io::Result<()> {
+    let mut window = Window::new(file)?.accepting(fact.checksums);
+    let corrupt_payloads = corrupt_payloads(&mut window, footer.entries(table), salt)?;
+    fact.corrupt_payloads = corrupt_payloads.into_iter().map(|(name, _)| name).collect();
+    fact.corrupt_payloads.sort_unstable_by_key(|name| (name.group, name.id.index));
+    fact.misread.append(&mut window.misread);
     Ok(())
 }
 

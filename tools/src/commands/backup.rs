@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use crashcheck_console::escape::{path, word};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use seawall::backup::{Backup, Purpose};
-use seawall::{Error, Lost, Position, Store};
+use seawall::{Act, Error, Lost, Position, Store};
 
 use crate::exit::{Exit, Failure, repair_or_salvage};
 use crate::print::{MAX_LINES, abridged};
@@ -121,10 +121,18 @@ pub(super) fn written(
     json: bool,
 ) -> Result<Exit, Failure> {
     let (store, report) = Store::open_read_only(to).map_err(|e| Failure::store(to, e))?;
+    // A replacement's log ends before an entry that no peer could repair in it. Only its audit log records that.
+    let events =
+        Store::evidence(to).map_err(|e| Failure::store(to, e))?.events.into_iter().map(|noted| noted.event);
+    let omitted: Vec<_> =
+        events.filter(|it| purpose == Purpose::Replacement && it.act == Act::Cut).map(|it| it.text).collect();
     if json {
         let mut answer = serde_json::json!({ "position": position });
         if !report.lost.is_empty() {
             answer["lost"] = serde_json::json!(report.lost);
+        }
+        if !omitted.is_empty() {
+            answer["omitted"] = serde_json::json!(omitted);
         }
         crate::print::json(out, &answer)?;
         return Ok(Exit::Ok);
@@ -149,7 +157,9 @@ pub(super) fn written(
             "it has {entries} entries; --keep-votes also restores those that are not known to be committed"
         )?;
     }
-    list_lost(out, &report.lost, if purpose == Purpose::Checkpoint { from } else { to })?;
+    abridged(out, MAX_LINES, omitted.iter().map(|text| format!("LOST: {}", word(text))))?;
+    // A restored replacement has less to salvage than its source.
+    list_lost(out, &report.lost, from)?;
     Ok(Exit::Ok)
 }
 

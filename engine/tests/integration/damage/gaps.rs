@@ -1,5 +1,6 @@
 //! Destroyed frames: what recovery keeps, how a peer repairs the rest, and when a group must catch up.
 
+use seawall::backup::{Backup, Purpose};
 use seawall::{Compression, EntryKind, Witness};
 
 use super::*;
@@ -236,10 +237,56 @@ fn compressed_entries_of_destroyed_frames_are_repaired() {
     let newest = image.files.iter_mut().rfind(|(name, _)| name.ends_with(".seg")).unwrap().1;
     newest.write(4 * SECTOR as u64, &[0; 3 * SECTOR]);
     let (vfs, engine, named) = open(&image);
-    assert_eq!(named, [lost(32, 34)]);
+    assert_eq!(named, [lost(31, 33)]);
     engine.repair_range(G, &Vec::from_iter((1..=40).map(large))).unwrap();
     assert_eq!(engine.read(G, Index(1)..Index(41), u64::MAX).unwrap(), Vec::from_iter((1..=40).map(large)));
     assert_eq!((engine.lost(), verify(&vfs)), (vec![], vec![]));
+}
+
+/// What a checkpoint of the store reports, and the last entry and the audit log of a replacement that is restored from it.
+fn backed_up(image: &Image) -> (Vec<Lost>, Index, Vec<Act>) {
+    let [copy, replacement] = [Purpose::Original, Purpose::Replacement].map(|purpose| {
+        let target = MemVfs::new();
+        Backup::of_vfs(MemVfs::from_image(image.clone()))
+            .unwrap()
+            .write_in(&target, purpose, &|_, _| ())
+            .unwrap();
+        target
+    });
+    let acts = Store::evidence_in(&replacement).unwrap().events.iter().map(|noted| noted.event.act).collect();
+    (open(&copy.image()).2, open(&replacement.image()).1.group(G).unwrap().last.index, acts)
+}
+
+#[test]
+fn a_backup_keeps_what_identifies_a_destroyed_last_frame() {
+    let (vfs, engine) = filled();
+    engine.append(G, &[entry(9)]).unwrap();
+    engine.maintain().unwrap();
+    let mut image = vfs.image();
+    zero(&mut image, &entry(9).data, 0, 1);
+    assert_eq!(backed_up(&image).0, [lost(9, 9)]);
+}
+
+#[test]
+fn the_run_table_names_the_entries_if_the_last_frames_and_the_entry_table_are_destroyed() {
+    let (vfs, engine) = filled();
+    // The entry table of so many entries fills a sector, and a close puts it directly after the last frame.
+    engine.append(G, &Vec::from_iter((9..=400).map(entry))).unwrap();
+    let mut batch = WriteBatch::new();
+    batch.append(G, entry(401)).commit(G, Index(401));
+    assert_eq!(engine.write(batch).unwrap().wait(), Outcome::Durable);
+    engine.close().unwrap();
+    drop(Engine::open_in(vfs.clone(), small_chunks()).unwrap());
+    let mut image = vfs.image();
+    zero(&mut image, &entry(401).data, 0, 2);
+    let (copy_lost, last, acts) = backed_up(&image);
+    assert_eq!((copy_lost, last, acts.contains(&Act::Cut)), (vec![lost(401, 401)], Index(400), true));
+    let (vfs, engine, _) = open(&image);
+    assert!(matches!(engine.read(G, Index(1)..Index(2), 0), Err(Error::Damaged { .. })));
+    let (vfs, engine, named) = open(&vfs.image());
+    assert_eq!(named, [lost(401, 401)]);
+    assert!(engine.repair(G, &entry(401)).unwrap());
+    assert_eq!(verify(&vfs), []);
 }
 
 #[test]

@@ -241,7 +241,12 @@ impl<V: Vfs> Session<'_, V> {
                 256 + reader.chunks().iter().map(|chunk| u64::from(chunk.raw_len) + 128).sum::<u64>()
             })
             .sum();
-        must("scrub", self.metered(Budget::reads(entries, bytes + snapshots), || engine.scrub(u64::MAX)))?;
+        // The structure of each segment is checked too: its frames, its tables, and again where the frames end.
+        let segments = 2 * self.world.disks.bytes_in(".seg");
+        must(
+            "scrub",
+            self.metered(Budget::reads(entries, bytes + snapshots + segments), || engine.scrub(u64::MAX)),
+        )?;
         for (id, group) in self.world.state.groups.clone() {
             let Some((index, entry)) = group.entries.last_key_value() else { continue };
             let budget = Budget::reads(1, entry.data.len() as u64);
