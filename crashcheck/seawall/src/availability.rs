@@ -1,6 +1,6 @@
 //! Checks that corruption costs no more than it destroyed (P44).
 //!
-//! Each case damages a [`fixture`] with known contents, and [`layout`] works out from the intact bytes what that destroys.
+//! Each case damages a `fixture` with known contents, and `layout` works out from the intact bytes what that destroys.
 //! `judge` then does what a node would: open, scrub, repair from a peer and, if the open is refused, catch up.
 
 use std::ops::Range;

@@ -229,9 +229,11 @@ impl<V: Vfs> Session<'_, V> {
     }
 
     pub(super) fn scrub(&mut self) -> Checked {
+        // The first pass may rebuild a segment with corruption in discarded entries. The next has nothing to do.
+        must("scrub", self.engine.scrub(u64::MAX))?;
         // A corrupt entry is read several times.
         if self.world.damage.blocks_any() {
-            return must("scrub", self.engine.scrub(u64::MAX)).map(drop);
+            return Ok(());
         }
         let (engine, (entries, bytes)) = (self.engine, self.live());
         // Each snapshot is read once: its manifest, and each chunk with its header and its row in the manifest.
