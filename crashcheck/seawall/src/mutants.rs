@@ -35,7 +35,7 @@ const FAULTS: &str = "
     publish.7,commit.2,maintain.17 publish.2,commit.2,maintain.17 publish.4,commit.3,maintain.17
     rotate.0,overlap.4 rotate.0,overlap.20 rotate.0,fail-sync.0 rotate.0,fail-sync.4
     append.4,group.1,group.2,append.0 reopen.2,publish.7 restarts.0 no-space.132 no-space.148
-    rot.146,maintain.2 rotate.0,rot.141,close.1
+    rot.146,maintain.2 rot.141,close.1 rotate.0,rot.141,close.1
     errno.5,fail.2 errno.5,fail.10 errno.5,fail.18 errno.5,fail.26 errno.5,fail.34
     storm.0 storm.6 stall.0
     rot.0 rot.4 rot.8 rotate.0,rot.4 rotate.0,rot.8
