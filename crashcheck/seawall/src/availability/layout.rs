@@ -159,7 +159,9 @@ impl Layout {
             .filter(|copy| copy.header.last() <= proven)
             .map(|copy| copy.bytes().end);
         let all_end = segment.frames.iter().flatten().map(|copy| copy.bytes().end).max().unwrap_or(0);
-        let tail = ends.max().unwrap_or(0)..all_end.next_multiple_of(SECTOR) + 1;
+        // If the last frames are destroyed, nothing shows where they ended. Their records may have fitted one sector.
+        let intact_end = survivors.iter().map(|copy| copy.bytes().end).max().unwrap_or(0);
+        let tail = ends.max().unwrap_or(0).min(intact_end + SECTOR)..all_end.next_multiple_of(SECTOR) + 1;
         cost.unidentified |= is_newest && is_scanned && damage.fault == Fault::Unreadable && hits(&tail);
     }
 }
