@@ -6,6 +6,7 @@
 //! `Driver::Caller` no threads are started, and the application runs the same work through `Engine::maintain`.
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use crate::admission::MissingSpace;
 use crate::audit_log::AuditLog;
@@ -93,6 +94,30 @@ impl<V: Vfs> Background<V> {
         let thread = Worker::start(name, move || run(&this))?;
         lock(&self.threads).push(thread);
         Ok(())
+    }
+
+    /// Calls `work` at an interval until the store is closed or poisoned, unless it runs without threads. Only the first of
+    /// consecutive errors is logged.
+    pub(crate) fn repeat(
+        self: &Arc<Self>,
+        name: &'static str,
+        interval: Duration,
+        work: impl Fn() -> Result<()> + Send + 'static,
+    ) -> Result<()> {
+        let run = move |this: &Self| {
+            let mut has_failed = false;
+            while this.queue.check_writable().is_ok() {
+                has_failed = work()
+                    .inspect_err(|e| {
+                        if !has_failed {
+                            tracing::warn!(%e, "{name} failed")
+                        }
+                    })
+                    .is_err();
+                this.queue.wait_for_close(interval);
+            }
+        };
+        if self.has_threads { self.spawn(name, run).map_err(Error::io("start", name)) } else { Ok(()) }
     }
 
     /// Waits for the threads of a closed queue, except the current one: a callback may have dropped the engine.

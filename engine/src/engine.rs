@@ -5,7 +5,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize};
 
 use crate::admission::{self, Losses};
 use crate::error::{Error, Result};
@@ -29,6 +29,7 @@ mod claim;
 mod compression;
 mod features;
 mod garbage_collection;
+mod guard;
 mod maintenance;
 mod mirror;
 mod read_corruption;
@@ -44,6 +45,7 @@ mod snapshots;
 mod space;
 mod status;
 mod submitted;
+mod supervision;
 mod throttle;
 mod transfer;
 mod write;
@@ -53,6 +55,7 @@ pub use claim::Claim;
 pub use scrub::Scrubbed;
 use shared::Shared;
 pub use snapshots::SnapshotWriter;
+pub(crate) use throttle::Stopwatch;
 pub use transfer::{Received, SnapshotReceiver, SnapshotSender};
 
 /// A store that is open for writing: one write-ahead log and one snapshot store, shared by any number of Raft groups.
@@ -75,6 +78,11 @@ pub struct Engine<V: Vfs = OsVfs> {
     /// Set if this store replaces a lost one.
     replacement: Option<replacement::Replacement>,
     mirror: Option<Arc<dyn MirrorControl>>,
+    /// Updates the guard file, if there is one.
+    record_progress: Option<Arc<dyn Fn() -> Result<()> + Send + Sync>>,
+    is_scrubbed: AtomicBool,
+    /// Whether a supervisor has started the stall watchdog.
+    is_watched: AtomicBool,
 }
 
 impl Engine<OsVfs> {
@@ -201,6 +209,9 @@ impl<V: Vfs> Engine<V> {
             claims,
             replacement,
             mirror,
+            record_progress: None,
+            is_scrubbed: false.into(),
+            is_watched: false.into(),
         };
         engine.finish_repairs(&damaged, &mut report)?;
         Ok((engine, report))
@@ -228,6 +239,7 @@ impl<V: Vfs> Engine<V> {
         background.remove_retired_snapshots()?;
         queue.seal_closed()?;
         queue.trim_segments()?;
+        self.update_guard();
         self.mirror.as_deref().inspect(|mirror| mirror.closed());
         Ok(())
     }

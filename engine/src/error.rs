@@ -14,6 +14,10 @@ use crate::snapshot::wire::Refusal;
 use crate::types::{GroupId, Identity, Index, LogId, Outcome, Term, VoteKey};
 use crate::vfs::{OutOfDescriptors, Unusual, is_full};
 
+mod kind;
+
+pub use kind::ErrorKind;
+
 /// The result type of this library.
 pub type Result<T> = std::result::Result<T, Error>;
 
@@ -42,22 +46,6 @@ impl fmt::Display for OverloadReason {
             Self::Snapshots => "too many snapshots are being written or received",
         })
     }
-}
-
-/// How a caller should react to an [`Error`]. Returned by [`Error::kind`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub enum ErrorKind {
-    /// A resource is busy or exhausted, or a snapshot transfer must resend something. Back off and try again.
-    Retry,
-    /// The call was rejected because of its arguments or the group's state, and the store is unharmed. This is usually a
-    /// bug in the caller, but a read can also lose a race with a compaction, and a peer can send an outdated snapshot.
-    InvalidRequest,
-    /// Stored data is corrupt, missing or rolled back. Repair it from a peer, or replace the store.
-    Corruption,
-    /// The store cannot be opened or used until an operator steps in or it is reopened. This includes every I/O error,
-    /// although a failed read need not [poison](crate::Status::poison) the handle.
-    Fatal,
 }
 
 fn in_group(group: Option<GroupId>) -> String {
@@ -186,7 +174,7 @@ pub enum Error {
     /// The store is older than the [rollback guard](crate::Witness) allows. Nothing was changed.
     #[error("the store was rolled back: expected {what} {witnessed} or later{}, but found {found}; move it aside and create a replacement", in_group(*group))]
     RolledBack {
-        /// "epoch" or "commit index".
+        /// "epoch", "position" or "commit index".
         what: &'static str,
         /// The group, for a commit index.
         group: Option<GroupId>,
@@ -557,6 +545,14 @@ pub enum Error {
         /// A file of another.
         other: String,
     },
+    /// The [guard file](crate::Builder::guard_file) rules out this store, or cannot be read. Nothing was changed.
+    #[error("the guard file {file} {why}")]
+    Guard {
+        /// Its path.
+        file: String,
+        /// What it shows, and what to do.
+        why: &'static str,
+    },
 }
 
 impl From<SnapshotFault> for Error {
@@ -572,84 +568,6 @@ impl From<SnapshotFault> for Error {
 }
 
 impl Error {
-    /// Classifies the error by how a caller should react to it.
-    #[must_use]
-    pub fn kind(&self) -> ErrorKind {
-        match self {
-            Self::Transfer { refusal, .. } => match refusal {
-                Refusal::Malformed(_)
-                | Refusal::NotOffered
-                | Refusal::Incomplete(_)
-                | Refusal::ForeignChunk
-                | Refusal::ShortChunk
-                | Refusal::OversizedChunk
-                | Refusal::AlteredChunk => ErrorKind::Retry,
-                Refusal::Newer(_)
-                | Refusal::OtherCluster(_)
-                | Refusal::OtherGroup(_)
-                | Refusal::OtherIncarnation
-                | Refusal::TooLarge { .. } => ErrorKind::InvalidRequest,
-            },
-            Self::Locked
-            | Self::MemberBehind
-            | Self::Overloaded { .. }
-            | Self::TimedOut { .. }
-            | Self::NoSpace { .. }
-            | Self::OutOfDescriptors { .. } => ErrorKind::Retry,
-            Self::NotEmpty { .. }
-            | Self::OneSide
-            | Self::IsBackup
-            | Self::InsideStore { .. }
-            | Self::NotInBackup { .. }
-            | Self::Recovering { .. }
-            | Self::RepairMismatch { .. }
-            | Self::OutOfRange { .. }
-            | Self::StateFull { .. }
-            | Self::TooLarge { .. }
-            | Self::Gap { .. }
-            | Self::Conflict { .. }
-            | Self::WouldOverwrite { .. }
-            | Self::Compacted { .. }
-            | Self::PastEnd { .. }
-            | Self::TermRegression { .. }
-            | Self::StaleVote { .. }
-            | Self::CommitOutOfRange { .. }
-            | Self::Committed { .. }
-            | Self::NotCovered { .. }
-            | Self::StaleSnapshot { .. }
-            | Self::NoSnapshot { .. }
-            | Self::UnknownGroup { .. }
-            | Self::StaleHandle { .. }
-            | Self::GroupExists { .. }
-            | Self::GroupInUse { .. }
-            | Self::StoreExists
-            | Self::WrongEncoding { .. }
-            | Self::InvalidOption { .. } => ErrorKind::InvalidRequest,
-            Self::NotAStore { .. }
-            | Self::CreationIncomplete
-            | Self::WrongIdentity { .. }
-            | Self::MixedStores { .. }
-            | Self::Mirror { .. }
-            | Self::UnsupportedVersion { .. }
-            | Self::UnsupportedFeature { .. }
-            | Self::Snapshot {
-                fault: SnapshotFault::Unreadable { .. } | SnapshotFault::Unsupported { .. },
-            }
-            | Self::Poisoned { .. }
-            | Self::NotAcknowledged { .. }
-            | Self::Closed
-            | Self::Io { .. } => ErrorKind::Fatal,
-            Self::Corrupt { .. }
-            | Self::LossNotAccepted { .. }
-            | Self::RolledBack { .. }
-            | Self::NumbersSpent { .. }
-            | Self::Damaged { .. }
-            | Self::Unusual { .. }
-            | Self::Blocked { .. }
-            | Self::Snapshot { .. } => ErrorKind::Corruption,
-        }
-    }
-
     pub(crate) fn io(doing: &'static str, path: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         move |source| {

@@ -50,7 +50,9 @@ mod error;
 
 mod failpoints;
 mod footer;
+mod founding;
 mod group_map;
+mod guard;
 mod highwater;
 mod identity;
 mod index;
@@ -63,6 +65,7 @@ mod mirror_types;
 mod options;
 mod quarantine;
 mod recovery;
+pub mod replica;
 mod report;
 mod salvage;
 mod salvage_report;
@@ -82,6 +85,7 @@ pub use engine::{
     Builder, Claim, Engine, Received, Scrubbed, SnapshotReceiver, SnapshotSender, SnapshotWriter,
 };
 pub use error::{Error, ErrorKind, OverloadReason, Result};
+pub use founding::{Comparison, Founding};
 pub use identity::{Feature, Release};
 pub use inspect::{Damage, DumpRecord, Membership, MembershipSource, Proof, Store, VerifyReport};
 pub use mirror_types::{Mirror, MirrorMode, MirrorStatus, Side, SideFault, SideOut};

@@ -29,7 +29,7 @@ mod view;
 
 pub(crate) use accept::accept;
 pub(crate) use apply::{Recovered, apply};
-pub(crate) use catch_up::CatchUp;
+pub(crate) use catch_up::{CatchUp, HISTORY_KEY};
 pub(crate) use damage::SegmentDamage;
 pub(crate) use decide::decide;
 pub(crate) use repairs::{Repairable, proven, repairable_ranges};

@@ -53,6 +53,14 @@ pub struct Salvage<V: Vfs = OsVfs> {
     remains: Remains,
     new_cluster: Option<u64>,
     accepts_loss: bool,
+    /// Set for a [`Founding`](crate::Founding), which commits the entries itself.
+    is_founding: bool,
+}
+
+/// The group in which the openraft adapter keeps the snapshots of a log. It stores each under an index that is one higher than
+/// that of its last entry.
+pub(crate) fn snapshot_group(log: GroupId) -> GroupId {
+    GroupId(log.0 | 1 << 63)
 }
 
 impl Salvage<OsVfs> {
@@ -71,7 +79,7 @@ impl<V: Vfs> Salvage<V> {
     pub fn of_vfs(vfs: V) -> Result<Self> {
         let (source, facts) = Source::open(vfs)?;
         let remains = Remains::of(&source, facts)?;
-        Ok(Self { source, remains, new_cluster: None, accepts_loss: false })
+        Ok(Self { source, remains, new_cluster: None, accepts_loss: false, is_founding: false })
     }
 
     /// Makes a store that is writable at once, and also keeps votes, application records and uncommitted entries. It gets
@@ -80,6 +88,10 @@ impl<V: Vfs> Salvage<V> {
     #[must_use]
     pub fn new_cluster(self, cluster: u64) -> Self {
         Self { new_cluster: Some(cluster), ..self }
+    }
+
+    pub(crate) fn for_founding(self, cluster: u64) -> Self {
+        Self { is_founding: true, ..self.new_cluster(cluster) }
     }
 
     /// Allows a new store that lacks data. The loss is recorded in its audit log.
@@ -108,6 +120,17 @@ impl<V: Vfs> Salvage<V> {
 
     /// Like [`Salvage::write_to`], on any file system.
     pub fn write_in<T: Vfs>(&self, vfs: &T, progress: &dyn Fn(u64, u64)) -> Result<SalvageReport> {
+        self.write_with(vfs, None, progress, |_, _| Ok(()))
+    }
+
+    /// Gives the new store to another `node`, if that is set. `finish` may change it before it is complete.
+    pub(crate) fn write_with<T: Vfs>(
+        &self,
+        vfs: &T,
+        node: Option<u64>,
+        progress: &dyn Fn(u64, u64),
+        finish: impl FnOnce(&Loader<'_, T>, &SalvageReport) -> Result<()>,
+    ) -> Result<SalvageReport> {
         self.check_cluster()?;
         target::refuse_within(vfs, &self.source.vfs)?;
         target::refuse_inside(vfs, &self.source.shape.identity)?;
@@ -117,16 +140,17 @@ impl<V: Vfs> Salvage<V> {
             self.check_loss(self.dry_run(progress)?)?;
         }
         let mut written = None;
-        self.new_store().write(vfs, |loader| {
-            let report = self.check_loss(self.copy(Some(loader), progress)?)?;
-            audit(loader, written.insert(report)).map(|()| Vec::new())
+        self.new_store(node).write(vfs, |loader| {
+            let report = written.insert(self.check_loss(self.copy(Some(loader), progress)?)?);
+            audit(loader, report)?;
+            finish(loader, report).map(|()| Vec::new())
         })?;
         Ok(written.expect("the store was loaded"))
     }
 
     fn check_cluster(&self) -> Result<()> {
         if self.new_cluster == Some(self.source.shape.identity.cluster) {
-            let why = "must differ from the damaged store's cluster id, in which the new store must not vote";
+            let why = "must differ from the source's cluster id, in which the new store must not vote";
             return Err(Error::InvalidOption { option: "new_cluster", why });
         }
         Ok(())
@@ -139,10 +163,11 @@ impl<V: Vfs> Salvage<V> {
         Ok(report)
     }
 
-    fn new_store(&self) -> NewStore {
+    fn new_store(&self, node: Option<u64>) -> NewStore {
         let Source { shape, dictionary, .. } = &self.source;
         let mut options = CreateOptions { replacement: self.new_cluster.is_none(), ..options_like(shape) };
         options.cluster = self.new_cluster.unwrap_or(options.cluster);
+        options.node = node.unwrap_or(options.node);
         if self.source.is_identity_lost {
             // The segments may not have grown to their full size yet.
             let usual = CreateOptions::new(0, 0);
@@ -150,7 +175,14 @@ impl<V: Vfs> Salvage<V> {
             options.first_segment_bytes = usual.first_segment_bytes;
         }
         let has_records = self.remains.groups.values().any(|group| group.records.weight() > 0);
-        let features = self.source.features | if has_records { Feature::ApplicationRecords.bit() } else { 0 };
+        let mut features = self.source.features;
+        if has_records || self.is_founding {
+            features |= Feature::ApplicationRecords.bit();
+        }
+        // A loader cannot enable a feature, and the membership that an adapter encodes may need this one.
+        if self.is_founding {
+            features |= Feature::ExactPayloads.bit();
+        }
         NewStore { options, old_id: shape.identity.store, features, dictionary: dictionary.clone() }
     }
 }

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use serde::Serialize;
 
 use crate::report::Lost;
-use crate::types::{GroupId, Identity, Index};
+use crate::types::{GroupId, Identity, Index, LogId};
 
 /// What a [salvage](crate::Salvage) keeps and loses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -48,6 +48,12 @@ pub struct SalvagedGroup {
     pub lost: Option<RangeInclusive<Index>>,
     /// The lost entries that the damaged store knew to be committed. Its commit index may lag behind the cluster's.
     pub lost_committed: Option<RangeInclusive<Index>>,
+    /// The last entry that the new store has, in its log or its snapshot.
+    #[serde(skip)]
+    pub last: LogId,
+    /// The source's commit index.
+    #[serde(skip)]
+    pub commit: Index,
     /// Why the first lost entry is not kept.
     pub cause: Option<LossCause>,
 }

@@ -39,6 +39,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("highwater", "error sync vfs"),
     ("audit_log", "error failpoints sync vfs"),
     ("identity", "error failpoints vfs"),
+    ("guard", "error vfs"),
     ("quarantine", "error vfs"),
     // The only one that writes segments.
     (
@@ -81,7 +82,7 @@ const LAYERS: &[(&str, &str)] = &[
     // The writable handle.
     (
         "engine",
-        "admission background backup inspect commit compression create error audit_log identity index log mirror \
+        "admission background backup inspect commit compression create error audit_log guard identity index log mirror \
          options failpoints quarantine recovery report mirror_types snapshot status store_lock submit sync vfs",
     ),
     // A new store from a damaged one.
@@ -90,6 +91,9 @@ const LAYERS: &[(&str, &str)] = &[
         "backup caveat compression create engine error audit_log identity index inspect options recovery report \
          salvage_report snapshot transition vfs window",
     ),
+    // What the adapters' supervisors share, and the first store of a new cluster.
+    ("replica", "engine error recovery report snapshot submit sync vfs"),
+    ("founding", "audit_log backup engine error replica salvage salvage_report vfs"),
     // The interface for checkers and fuzzers.
     (
         "internals",
@@ -135,7 +139,7 @@ const RULES: &[Rule] = &[
         everywhere: true,
     },
     Rule {
-        name: "readers never write: only create, a backup's copy, recovery, log, identity, highwater, audit_log, quarantine, mirror and snapshot change files",
+        name: "readers never write: only create, a backup's copy, recovery, log, identity, guard, highwater, audit_log, quarantine, mirror and snapshot change files",
         words: &["write_all_at", ".write_at(", ".set_len(", "vfs.remove(", "vfs.rename(", "vfs.create("],
         within: &["engine/src"],
         except: &[
@@ -145,6 +149,7 @@ const RULES: &[Rule] = &[
             "engine/src/log",
             "engine/src/recovery/apply.rs",
             "engine/src/identity",
+            "engine/src/guard.rs",
             "engine/src/highwater",
             "engine/src/audit_log",
             "engine/src/quarantine",

@@ -103,13 +103,20 @@ impl File for BackupFile {
         }
     }
 
+    /// A backup has no writer to exclude.
+    fn try_lock(&self) -> io::Result<bool> {
+        Ok(true)
+    }
+
+    fn is_named(&self, _: &str) -> io::Result<bool> {
+        Ok(true)
+    }
+
     refused! {
         write_at(&[u8], u64) -> usize;
         set_len(u64) -> ();
         sync_data() -> ();
         sync_all() -> ();
-        try_lock() -> bool;
-        is_named(&str) -> bool;
     }
 }
 

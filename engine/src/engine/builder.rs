@@ -3,18 +3,20 @@
 //! `Options` and `CreateOptions` are exhaustive, so a new field would break every struct literal that lists all fields.
 //! Each new setting is therefore a method of [`Builder`], whose fields are private.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::Engine;
+use super::guard::check_before_open;
 use crate::compression::Compression;
 use crate::error::{Error, Result};
-use crate::identity::{Feature, Release};
+use crate::guard::Guard;
+use crate::identity::{self, Feature, Release};
 use crate::mirror_types::Side;
 use crate::options::{CreateOptions, Options};
 use crate::report::RecoveryReport;
 use crate::types::Identity;
 use crate::vfs::os::OsVfs;
-use crate::vfs::{Mirrored, Vfs};
+use crate::vfs::{Access, Mirrored, Vfs};
 
 /// Creates and opens stores with settings that [`CreateOptions`] and [`Options`] do not have.
 ///
@@ -44,6 +46,7 @@ pub struct Builder {
     compression: Compression,
     catch_up_after_loss: bool,
     scrub_rate: u64,
+    guard_file: Option<PathBuf>,
 }
 
 impl Engine<OsVfs> {
@@ -57,6 +60,12 @@ impl Builder {
     /// Sets the options for opening the store.
     pub fn options(mut self, options: Options) -> Self {
         self.options = options;
+        self
+    }
+
+    /// Changes some of the options that are set so far.
+    pub fn adjust_options(mut self, adjust: impl FnOnce(&mut Options)) -> Self {
+        adjust(&mut self.options);
         self
     }
 
@@ -129,6 +138,17 @@ impl Builder {
         self
     }
 
+    /// Records the store's progress in a file outside it, and refuses a store that is older than that record. Keep the file out
+    /// of backups.
+    ///
+    /// An open then fails with [`Error::RolledBack`] for an old copy, and with [`Error::Guard`] for a store that has been
+    /// replaced. Creating a store fails too if the node has had one, unless the new one is a replacement. The file is updated
+    /// once a second, or by [`Engine::maintain`], so a younger copy may pass. An update needs no disk space.
+    pub fn guard_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.guard_file = Some(path.into());
+        self
+    }
+
     /// Creates an empty store, like [`Engine::create`]. A crash never leaves the store without its features.
     pub fn create(&self, dir: impl AsRef<Path>, options: &CreateOptions) -> Result<Identity> {
         let dir = dir.as_ref();
@@ -141,22 +161,27 @@ impl Builder {
     /// Like [`Builder::create`], on any file system.
     pub fn create_in<V: Vfs>(&self, vfs: &V, options: &CreateOptions) -> Result<Identity> {
         self.check()?;
+        // A directory that holds a store is refused below, with advice of its own.
+        if let Some(guard) = self.guard()?.filter(|_| !options.replacement)
+            && vfs.open(identity::NAME, Access::Read).is_err()
+        {
+            guard.check_unused((options.cluster, options.node))?;
+        }
         crate::create::create(vfs, options, self.needed_feature_bits())
     }
 
     /// Opens a store for writing, like [`Engine::open`].
     pub fn open(&self, dir: impl AsRef<Path>) -> Result<(Engine, RecoveryReport)> {
-        if self.options.mirror.is_none() {
-            return self.open_in(OsVfs::at(dir));
-        }
-        self.check()?;
-        self.configure(Engine::open(dir, self.options.clone())?)
+        let Some(mirror) = &self.options.mirror else { return self.open_in(OsVfs::at(dir)) };
+        let members = [dir.as_ref(), &mirror.dir].map(OsVfs::at);
+        self.open_checked(members, || Engine::open(dir, self.options.clone()))
     }
 
     /// Like [`Builder::open`], on any file system.
     pub fn open_in<V: Vfs>(&self, vfs: V) -> Result<(Engine<V>, RecoveryReport)> {
-        self.check()?;
-        self.configure(Engine::open_plain(vfs, self.options.clone(), self.catch_up_after_loss)?)
+        self.open_checked([vfs.clone()], || {
+            Engine::open_plain(vfs, self.options.clone(), self.catch_up_after_loss)
+        })
     }
 
     /// Opens a mirrored store on any file system, like [`Engine::open_mirrored_in`].
@@ -164,8 +189,26 @@ impl Builder {
         &self,
         members: impl Fn(Side) -> V + Send + Sync + 'static,
     ) -> Result<(Engine<Mirrored<V>>, RecoveryReport)> {
+        let both = [Side::First, Side::Second].into_iter().filter(|_| self.guard_file.is_some());
+        let both: Vec<_> = both.map(&members).collect();
+        self.open_checked(both, || Engine::open_mirrored_in(members, self.options.clone()))
+    }
+
+    fn guard(&self) -> Result<Option<Guard>> {
+        self.guard_file.as_deref().map(Guard::at).transpose()
+    }
+
+    fn open_checked<M: Vfs, V: Vfs>(
+        &self,
+        members: impl IntoIterator<Item = M>,
+        open: impl FnOnce() -> Result<(Engine<V>, RecoveryReport)>,
+    ) -> Result<(Engine<V>, RecoveryReport)> {
         self.check()?;
-        self.configure(Engine::open_mirrored_in(members, self.options.clone())?)
+        let guard = self.guard()?;
+        guard.as_ref().map_or(Ok(()), |guard| check_before_open(guard, members))?;
+        let (mut engine, report) = open()?;
+        guard.map_or(Ok(()), |guard| engine.start_guard(guard, &report))?;
+        self.configure((engine, report))
     }
 
     fn needed_feature_bits(&self) -> u32 {

@@ -19,6 +19,7 @@ impl<V: Vfs> Engine<V> {
             mirror.maintain();
         }
         self.end_stale_offers();
+        self.update_guard();
         self.shared.try_recheck_snapshots();
         if self.shared.check_writable().is_ok() && !self.shared.segments.unshare() {
             tracing::warn!("{SHARED_BLOCKS}");

@@ -6,6 +6,7 @@
 use std::cell::Cell;
 use std::ops::RangeInclusive;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use seawall_format::envelope::Dictionary;
@@ -185,10 +186,11 @@ impl NewStore {
             if let Some(dictionary) = &found.dictionary {
                 new.shared.segments.set_dictionary_tag(dictionary.tag());
             }
+            let new = Arc::new(new);
             let loader = Loader { new: &new, queued: Cell::new(0) };
             let corrupt = load(&loader)?;
             loader.sync()?;
-            new.close()?;
+            Arc::into_inner(new).ok_or(Error::Locked)?.close()?;
             revert_placeholders(vfs, &found.shape, &corrupt)
         };
         fill().inspect_err(|_| clear(vfs))?;
@@ -213,13 +215,13 @@ impl NewStore {
 const MAX_QUEUED_BYTES: u64 = 1 << 20;
 /// About what admission counts for a record besides its payload.
 const RECORD_BYTES: u64 = 256;
-/// The prefix of the only application records that a replacement keeps. Its entries cannot be decoded without them. Any other
-/// record may describe a vote, an uncommitted entry or a state machine that the new node does not have.
-const KEPT_RECORDS: &[u8] = b"seawall/openraft/";
+/// The prefixes of the only application records that a replacement keeps: the history of its entries, and what they cannot be
+/// decoded without. Any other record may describe a vote, an uncommitted entry or a state machine that the new node lacks.
+const KEPT_RECORDS: [&[u8]; 2] = [crate::recovery::HISTORY_KEY, b"seawall/openraft/"];
 
 /// Fills a [`NewStore`]: first its groups and snapshots, then the entries.
 pub(crate) struct Loader<'a, V: Vfs> {
-    new: &'a Engine<V>,
+    new: &'a Arc<Engine<V>>,
     /// Bytes that were submitted since the last sync.
     queued: Cell<u64>,
 }
@@ -228,6 +230,11 @@ impl<V: Vfs> Loader<'_, V> {
     /// The id of the new store.
     pub(crate) fn store(&self) -> [u8; 16] {
         self.new.shape.identity.store
+    }
+
+    /// The new store, with all that was loaded so far durable.
+    pub(crate) fn engine(&self) -> Result<&Arc<Engine<V>>> {
+        self.sync().map(|()| self.new)
     }
 
     /// Sizes the reserved segments for a state of this many bytes at once. Growing them step by step would leave a segment of
@@ -243,7 +250,8 @@ impl<V: Vfs> Loader<'_, V> {
     pub(crate) fn create_group(&self, id: GroupId, old: &Group) -> Result<()> {
         let is_replacement = self.new.replacement.is_some();
         self.submit(id, Op::Create, 0)?;
-        for (key, value) in old.records.with_prefix(if is_replacement { KEPT_RECORDS } else { b"" }) {
+        let is_kept = |key: &[u8]| !is_replacement || KEPT_RECORDS.iter().any(|kept| key.starts_with(kept));
+        for (key, value) in old.records.with_prefix(b"").filter(|(key, _)| is_kept(key)) {
             self.submit(id, Op::Record(EncodedChange::new(key, Some(value))), value.len() as u64)?;
         }
         let vote = old.vote.as_ref().filter(|_| !is_replacement);

@@ -1,6 +1,7 @@
 //! Scrubbing, and the list of acknowledged data that is lost. `admission` blocks the groups on that list.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::rebuild::Offers;
 use super::{Engine, Shared};
@@ -57,6 +58,9 @@ impl<V: Vfs> Engine<V> {
     }
 
     pub(super) fn scrub_in_background(&self, bytes_per_second: u64) -> Result<()> {
+        if self.is_scrubbed.swap(true, Ordering::Relaxed) {
+            return Ok(());
+        }
         let shared = Arc::downgrade(&self.shared);
         let step = move |max_bytes| {
             let (done, segment_bytes) =

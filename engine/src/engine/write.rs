@@ -172,7 +172,7 @@ impl<V: Vfs> Engine<V> {
         self.await_durable(&self.write(batch)?)
     }
 
-    pub(super) fn await_durable(&self, ticket: &Ticket<V>) -> Result<()> {
+    pub(crate) fn await_durable(&self, ticket: &Ticket<V>) -> Result<()> {
         let outcome = ticket.wait();
         if outcome == Outcome::Durable {
             self.tidy(ticket.position());

@@ -11,6 +11,9 @@ use crate::failpoints::{Bug, Injected};
 use crate::report::Lost;
 use crate::types::{GroupId, Vote};
 
+/// The record that holds a group's history id. Any peer can supply it again.
+pub(crate) const HISTORY_KEY: &[u8] = b"seawall/history";
+
 /// What a catch-up can make up for in a store.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct CatchUp {
@@ -25,10 +28,13 @@ impl CatchUp {
     /// The groups that must catch up after these losses, or `None` if that would not make the store safe.
     pub(super) fn groups(self, verdict: &Verdict) -> Option<BTreeSet<GroupId>> {
         let (mut groups, mut is_any) = (BTreeSet::new(), false);
+        // If the history id explains the feature, the application finds no records, as in any replacement.
+        let mut keys = verdict.after.values().flat_map(|group| group.records.with_prefix(b"")).peekable();
+        let has_only_history = keys.peek().is_some() && keys.all(|(key, _)| key == HISTORY_KEY);
         for lost in &verdict.report.lost {
             match lost {
                 Lost::Vote { group } => drop(groups.insert(*group)),
-                Lost::Unnamed { .. } if !self.has_records => is_any = true,
+                Lost::Unnamed { .. } if !self.has_records || has_only_history => is_any = true,
                 _ => return None,
             }
         }

@@ -8,9 +8,9 @@ use std::ops::RangeInclusive;
 use seawall_format::layout::Field;
 use seawall_format::snapshot::{ChunkBytes, Manifest};
 
-use super::Salvage;
 use super::prefix::{Commits, Prefix};
 use super::replay::{Remains, intact};
+use super::{Salvage, snapshot_group};
 use crate::backup::BackupFile;
 use crate::backup::entries::StoredLog;
 use crate::control::Group;
@@ -39,7 +39,7 @@ struct Pass<'a, V: Vfs, T: Vfs> {
 
 /// What is kept of a group.
 struct Kept {
-    snapshot: Option<Index>,
+    snapshot: Option<LogId>,
     log: Prefix,
     /// The commit index and the last index in the damaged store.
     commit: Index,
@@ -64,14 +64,23 @@ impl<V: Vfs> Salvage<V> {
         let weight =
             |group: &Group| if self.new_cluster.is_some() { group.weight() } else { group.raft.weight() };
         pass.write(|loader| loader.reserve(groups.values().map(weight).sum()))?;
-        let kept = groups.iter().map(|(id, group)| Ok((*id, pass.start_group(*id, group)?)));
-        let mut kept = kept.collect::<Result<BTreeMap<_, _>>>()?;
+        let (mut kept, mut order) = (BTreeMap::new(), Vec::from_iter(groups));
+        if self.is_founding {
+            // A snapshot group then comes before its log.
+            order.reverse();
+        }
+        for (id, group) in order {
+            let snapshots = kept.get(&snapshot_group(*id));
+            let started = pass.start_group(*id, group, snapshots)?;
+            kept.insert(*id, started);
+        }
         pass.write(Loader::begin_entries)?;
         pass.copy_entries(&mut kept)?;
-        for (id, Kept { commit, log, .. }) in &kept {
+        for (id, Kept { commit, log, .. }) in kept.iter().filter(|_| !self.is_founding) {
             pass.write(|loader| loader.commit(*id, log.certain.min(*commit)))?;
         }
-        let (lost, groups) = (pass.lost, kept.iter().map(|(id, kept)| kept.report(*id)).collect());
+        let (lost, groups) =
+            (pass.lost, kept.iter().map(|(id, kept)| kept.report(*id, &self.remains)).collect());
         progress(total, total);
         Ok(SalvageReport { source: self.source.shape.identity, groups, lost, caveat: self.source.caveat })
     }
@@ -83,9 +92,14 @@ impl<V: Vfs, T: Vfs> Pass<'_, V, T> {
     }
 
     /// Writes a group and its snapshot, and decides which entries to read.
-    fn start_group(&mut self, id: GroupId, group: &Group) -> Result<Kept> {
+    fn start_group(&mut self, id: GroupId, group: &Group, snapshots: Option<&Kept>) -> Result<Kept> {
         let Salvage { source, remains, new_cluster, .. } = self.salvage;
-        let (pointer, manifest) = self.copy_snapshot(id, group)?.unzip();
+        let (mut pointer, manifest) = self.copy_snapshot(id, group)?.unzip();
+        if let Some(snapshots) =
+            snapshots.filter(|_| pointer.is_none_or(|it| it.owner != SnapshotOwner::Owned))
+        {
+            pointer = remains.start_of_log(id, pointer, snapshots.snapshot.unwrap_or_default());
+        }
         let start = pointer.map_or(LogId::default(), |pointer| pointer.id);
         let covered = group.snapshot.map_or(Index(0), |(_, old)| old.id.index);
         let mut log = remains.prefix(source, (id, group), start, &mut self.commits)?;
@@ -116,7 +130,7 @@ impl<V: Vfs, T: Vfs> Pass<'_, V, T> {
             loader.create_group(id, &new)?;
             pointer.map_or(Ok(()), |pointer| loader.install(id, pointer, manifest.flatten()))
         })?;
-        let snapshot = pointer.map(|pointer| pointer.id.index);
+        let snapshot = pointer.map(|pointer| pointer.id);
         Ok(Kept { snapshot, log, commit, last: group.last.index.max(commit) })
     }
 
@@ -190,15 +204,18 @@ impl<V: Vfs, T: Vfs> Pass<'_, V, T> {
 
 impl Kept {
     fn first(&self) -> Index {
-        self.snapshot.unwrap_or_default().next()
+        self.snapshot.unwrap_or_default().index.next()
     }
 
-    fn report(&self, group: GroupId) -> SalvagedGroup {
+    fn report(&self, group: GroupId, remains: &Remains) -> SalvagedGroup {
         let range = |from, to| Some(from..=to).filter(|range: &RangeInclusive<Index>| !range.is_empty());
         let lost = range(self.log.end.next(), self.last);
+        let last_kept = remains.locate(group, self.log.end).filter(|_| self.log.end >= self.first());
         SalvagedGroup {
             group,
-            snapshot: self.snapshot,
+            snapshot: self.snapshot.map(|id| id.index),
+            last: last_kept.map(|(name, _)| name.id).or(self.snapshot).unwrap_or_default(),
+            commit: self.commit,
             kept: range(self.first(), self.log.end),
             unconfirmed: range(self.first().max(self.log.certain.next()), self.log.end),
             lost_committed: range(self.log.end.next(), self.commit),

@@ -17,7 +17,7 @@ use crate::record::Name;
 use crate::report::Lost;
 use crate::salvage_report::LossCause;
 use crate::segment::file_name;
-use crate::types::{GroupId, Index, LogId, SegmentId};
+use crate::types::{Digest, GroupId, Index, LogId, SegmentId, SnapshotOwner, SnapshotPointer};
 use crate::vfs::{Access, Vfs};
 
 /// A place after every record.
@@ -42,6 +42,24 @@ impl Remains {
     pub(super) fn locate(&self, group: GroupId, index: Index) -> Option<(Name, Place)> {
         let Location::Sealed(name, segment, row) = self.index.locate(group, index)? else { return None };
         Some((name, (segment, self.tables.get(&segment).map_or(0, |table| table[row as usize].offset))))
+    }
+
+    /// The pointer at which a log of the openraft adapter starts, given the snapshot that its snapshot group keeps. Corruption
+    /// that the snapshot covers then costs nothing, and entries that follow a lost snapshot are not kept.
+    pub(super) fn start_of_log(
+        &self,
+        group: GroupId,
+        purged: Option<SnapshotPointer>,
+        snapshot: LogId,
+    ) -> Option<SnapshotPointer> {
+        let id = LogId { index: Index(snapshot.index.0.saturating_sub(1)), ..snapshot };
+        let Some((name, _)) = self.locate(group, id.index).filter(|(name, _)| name.id == id) else {
+            return purged.filter(|purged| purged.id.index <= id.index);
+        };
+        // The adapter keeps the leader of the last purged entry in the digest.
+        let (mut digest, leader) = (Digest([0; 32]), name.leader.as_bytes());
+        digest.0[..leader.len()].copy_from_slice(leader);
+        Some(SnapshotPointer { id, owner: SnapshotOwner::External, digest })
     }
 
     /// The entries of a group after `start`, up to the first that is missing or known to have been replaced.

@@ -99,6 +99,25 @@ pub(crate) fn chunk<V: Vfs>(
     bytes: &[u8],
     named: impl FnOnce(Digest) -> Option<ChunkRef>,
 ) -> Result<(ChunkRef, &[u8]), Refusal> {
+    let (header, part, stored) = split(bytes, named)?;
+    failpoint!(TransferTakesAnyBytes skips unpack::<V>(&header, stored, &mut Vec::new(), &mut None).map_err(|_| Refusal::AlteredChunk)?);
+    Ok((part, stored))
+}
+
+/// Like [`chunk`], but returns the uncompressed bytes.
+pub(crate) fn raw_chunk<V: Vfs>(
+    bytes: &[u8],
+    named: impl FnOnce(Digest) -> Option<ChunkRef>,
+) -> Result<Vec<u8>, Refusal> {
+    let ((header, _, stored), mut raw) = (split(bytes, named)?, Vec::new());
+    unpack::<V>(&header, stored, &mut raw, &mut None).map(|()| raw).map_err(|_| Refusal::AlteredChunk)
+}
+
+/// Decodes a chunk's header, and checks its lengths.
+fn split(
+    bytes: &[u8],
+    named: impl FnOnce(Digest) -> Option<ChunkRef>,
+) -> Result<(ChunkHeader, ChunkRef, &[u8]), Refusal> {
     let (head, stored) = bytes.split_at_checked(ChunkBytes::LEN).ok_or(Refusal::ShortChunk)?;
     let header = ChunkHeader::decode(head).map_err(|_| Refusal::AlteredChunk)?;
     let part = named(header.hash).ok_or(Refusal::ForeignChunk)?;
@@ -107,6 +126,5 @@ pub(crate) fn chunk<V: Vfs>(
             return Err(if found < said { Refusal::ShortChunk } else { Refusal::OversizedChunk });
         }
     }
-    failpoint!(TransferTakesAnyBytes skips unpack::<V>(&header, stored, &mut Vec::new(), &mut None).map_err(|_| Refusal::AlteredChunk)?);
-    Ok((part, stored))
+    Ok((header, part, stored))
 }

@@ -1,0 +1,81 @@
+//! Checks a store against its guard file when it is opened, and keeps that file up to date.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Engine;
+use crate::error::{Error, Result};
+use crate::guard::{Guard, Progress};
+use crate::inspect::Store;
+use crate::report::{Lost, RecoveryReport};
+use crate::status::GroupStatus;
+use crate::sync::{Mutex, lock};
+use crate::types::{GroupId, Identity};
+use crate::vfs::Vfs;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// What an open finds in a store. `None` if its age does not matter, because it cannot vote before it has caught up.
+fn progress(
+    identity: Identity,
+    epoch: u64,
+    report: &RecoveryReport,
+    is_replacement: bool,
+    groups: &[(GroupId, GroupStatus)],
+) -> Option<Progress> {
+    let statuses = || groups.iter().map(|(_, status)| status);
+    let has_voted = statuses().any(|group| group.vote.as_ref().is_some_and(|vote| vote.key.term.0 > 0));
+    if is_replacement && !has_voted && (groups.is_empty() || statuses().any(|group| group.recovering)) {
+        return None;
+    }
+    let first = groups.iter().find(|(id, _)| *id == GroupId(1));
+    let commit = first.map_or(0, |(_, status)| status.last.index.0);
+    Some(Progress { commit, ..Progress::new(identity, epoch, report.position.0) })
+}
+
+/// Refuses an old copy before a writable open changes it. One current member of a mirror is enough. A directory that
+/// cannot be read, or has lost more than a repair can replace, is left for that open to judge.
+pub(super) fn check_before_open<V: Vfs>(guard: &Guard, members: impl IntoIterator<Item = V>) -> Result<()> {
+    let is_repairable = |lost: &Lost| matches!(lost, Lost::Entries { .. } | Lost::SnapshotPointer { .. });
+    let mut verdict = Ok(());
+    for member in members {
+        let Ok((store, report)) = Store::open_read_only_in(member) else { return Ok(()) };
+        let groups = store.groups().into_iter().map(|id| Ok((id, store.group(id)?)));
+        let groups = groups.collect::<Result<Vec<_>>>()?;
+        let found = progress(store.identity(), report.epoch.0, &report, store.is_replacement(), &groups);
+        verdict =
+            found.filter(|_| report.lost.iter().all(is_repairable)).map_or(Ok(()), |it| guard.check(it));
+        if verdict.is_ok() {
+            break;
+        }
+    }
+    verdict
+}
+
+impl<V: Vfs> Engine<V> {
+    /// Checks the store that has just been opened, and starts to record its progress.
+    pub(super) fn start_guard(&mut self, guard: Guard, report: &RecoveryReport) -> Result<()> {
+        let (identity, epoch) = (self.identity(), self.epoch.0);
+        let groups: Vec<_> = self.status().groups.into_iter().collect();
+        let found = progress(identity, epoch - 1, report, self.replacement.is_some(), &groups);
+        found.map_or(Ok(()), |found| guard.check(found))?;
+        let (guard, queue) = (Mutex::new(guard), self.shared.queue.clone());
+        let record: Arc<dyn Fn() -> Result<()> + Send + Sync> = Arc::new(move || {
+            let mut guard = lock(&guard);
+            guard.record(Progress::new(identity, epoch, queue.read(|state| state.frames.durable.0)))
+        });
+        match record() {
+            Err(e @ Error::NoSpace { .. }) => tracing::warn!(%e, "the guard file will be written later"),
+            recorded => recorded?,
+        }
+        self.record_progress = Some(record.clone());
+        self.shared.background.repeat("seawall-guard", INTERVAL, move || record())
+    }
+
+    /// An outdated guard file only detects less, so an error is not fatal.
+    pub(super) fn update_guard(&self) {
+        if let Some(Err(e)) = self.record_progress.as_ref().map(|record| record()) {
+            tracing::warn!(%e, "the guard file was not updated");
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! The history id, which distinguishes two clusters that were given the same cluster id.
+//!
+//! One node chooses the id, and the others take it from any peer. In a founded cluster, the founding chooses it. In any
+//! other, the leader that wrote the committed entry at [`FIRST_ENTRY`] does, so there is never more than one. A cluster whose
+//! first leader fails at once, or that is older than this mechanism, has none.
+//!
+//! The id is an application record: eight little-endian bytes and, on a founder, eight more with the index of its first
+//! membership entry.
+
+use std::time::Duration;
+
+use super::Summary;
+use crate::engine::Engine;
+use crate::error::Result;
+use crate::recovery::HISTORY_KEY;
+use crate::submit::WriteBatch;
+use crate::sync::{Mutex, lock};
+use crate::types::{Digest, GroupId, Identity, Index};
+use crate::vfs::Vfs;
+
+/// The first leader's first entry. Both Raft libraries use index 1 for the initial membership.
+const FIRST_ENTRY: Index = Index(2);
+/// The id of a replica that has committed entries which its peers do not have.
+const DIVERGED: u64 = 0;
+
+/// The id that this handle has chosen or taken. It counts even if the disk has no room for the record yet.
+#[derive(Default)]
+pub(crate) struct History(Mutex<Option<u64>>);
+
+impl History {
+    /// The id that this store gives to a history that it begins.
+    pub(crate) fn id_of(identity: Identity) -> u64 {
+        let hash = Digest::of(&[&identity.store[..], &identity.node.to_le_bytes()].concat());
+        hash.0.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes)).max(DIVERGED + 1)
+    }
+
+    fn field<V: Vfs>(engine: &Engine<V>, group: GroupId, nth: usize) -> Option<u64> {
+        let value = engine.record(group, HISTORY_KEY).ok()??;
+        value.get(8 * nth..)?.first_chunk().map(|bytes| u64::from_le_bytes(*bytes))
+    }
+
+    pub(super) fn founded_at<V: Vfs>(engine: &Engine<V>, group: GroupId) -> Option<Index> {
+        Self::field(engine, group, 1).map(Index)
+    }
+
+    pub(super) fn id<V: Vfs>(&self, engine: &Engine<V>, group: GroupId) -> Option<u64> {
+        { *lock(&self.0) }.or_else(|| Self::field(engine, group, 0))
+    }
+
+    pub(super) fn has_diverged<V: Vfs>(&self, engine: &Engine<V>, group: GroupId) -> bool {
+        self.id(engine, group) == Some(DIVERGED)
+    }
+
+    /// Takes `offered` unless the replica has an id, and returns the id. Stores it if that has not succeeded yet.
+    pub(super) fn adopt<V: Vfs>(
+        &self,
+        engine: &Engine<V>,
+        group: GroupId,
+        offered: Option<u64>,
+    ) -> Option<u64> {
+        let stored = Self::field(engine, group, 0);
+        let id = {
+            let mut own = lock(&self.0);
+            *own = own.or(stored).or(offered.filter(|id| *id != DIVERGED));
+            *own
+        };
+        if let Some(id) = id.filter(|_| id != stored)
+            && let Err(e) = Self::store(engine, group, &[id])
+        {
+            tracing::debug!(%e, "the history id will be stored later");
+        }
+        id
+    }
+
+    /// Chooses the id if this leader wrote the first entry.
+    pub(super) fn begin<V: Vfs>(&self, engine: &Engine<V>, group: GroupId, own: &Summary) {
+        let is_first =
+            own.commit >= FIRST_ENTRY.0 && engine.term(group, FIRST_ENTRY).is_ok_and(|it| it.0 == own.term);
+        self.adopt(engine, group, is_first.then(|| Self::id_of(engine.identity())));
+    }
+
+    pub(super) fn mark_diverged<V: Vfs>(&self, engine: &Engine<V>, group: GroupId) {
+        *lock(&self.0) = Some(DIVERGED);
+        self.adopt(engine, group, None);
+    }
+
+    /// Writes the record. Durable on return.
+    pub(crate) fn store<V: Vfs>(engine: &Engine<V>, group: GroupId, fields: &[u64]) -> Result<()> {
+        let mut batch = WriteBatch::new();
+        batch.put_record(
+            group,
+            HISTORY_KEY,
+            fields.iter().flat_map(|it| it.to_le_bytes()).collect::<Vec<_>>(),
+        );
+        engine.await_durable(&engine.write_timeout(batch, Duration::MAX)?)
+    }
+}

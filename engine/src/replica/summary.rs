@@ -1,0 +1,190 @@
+//! What replicas report to each other, and the conclusions that follow from it. Does no I/O.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+/// What a node's Raft instance is doing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Role {
+    /// It is not running, for example during a repair.
+    #[default]
+    Stopped,
+    /// It is running, and does not lead.
+    Follower,
+    /// It considers itself the leader.
+    Leader,
+}
+
+/// The newest membership that a node knows. In a joint configuration, the voters are those of both parts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Members {
+    /// The engine's index of the entry that it comes from, or any later one at which it is known to hold.
+    pub index: u64,
+    /// The voters.
+    pub voters: BTreeSet<u64>,
+    /// The members that do not vote.
+    pub learners: BTreeSet<u64>,
+}
+
+impl Members {
+    /// Whether a node is a voter or a learner.
+    #[must_use]
+    pub fn contains(&self, node: u64) -> bool {
+        self.voters.contains(&node) || self.learners.contains(&node)
+    }
+
+    /// Whether these nodes include a majority of the voters.
+    pub fn is_quorum(&self, nodes: impl IntoIterator<Item = u64>) -> bool {
+        2 * self.voters.intersection(&nodes.into_iter().collect()).count() > self.voters.len()
+    }
+}
+
+/// The state of one replica, from [`Replica::summary`](super::Replica::summary).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Summary {
+    /// The node.
+    pub node: u64,
+    /// Its role.
+    pub role: Role,
+    /// Its membership.
+    pub members: Members,
+    /// The term of its vote.
+    pub term: u64,
+    /// The last index that it knows to be committed.
+    pub commit: u64,
+    /// It is a replacement that has not caught up.
+    pub is_recovering: bool,
+    /// Its disk is nearly full.
+    pub is_low_on_space: bool,
+    /// The cluster and the group.
+    pub(super) scope: (u64, u64),
+    pub(super) history: Option<u64>,
+    /// The first index, the last index and the term of the newest committed runs of entries.
+    pub(super) terms: Vec<(u64, u64, u64)>,
+}
+
+impl Summary {
+    /// Encodes it for a peer. A later release may add fields, which this one ignores.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("numbers can be serialized")
+    }
+
+    /// Returns `None` if the bytes are not a summary.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        serde_json::from_slice(bytes).ok()
+    }
+
+    /// For each range of indexes that both describe, whether they have the same term there.
+    fn overlaps<'a>(&'a self, peer: &'a Self) -> impl Iterator<Item = bool> {
+        let pairs = self.terms.iter().flat_map(|own| peer.terms.iter().map(move |other| (own, other)));
+        pairs.filter(|(a, b)| a.0.max(b.0) <= a.1.min(b.1)).map(|(a, b)| a.2 == b.2)
+    }
+
+    /// Whether the two have committed different entries at one index, which Raft alone never does.
+    pub(super) fn has_diverged_from(&self, peer: &Self) -> bool {
+        let is_other_founding = self.history.zip(peer.history).is_some_and(|(own, other)| own != other);
+        self.scope == peer.scope && !is_other_founding && self.overlaps(peer).any(|is_same| !is_same)
+    }
+
+    /// Whether the two belong to different clusters, groups or histories.
+    #[must_use]
+    pub fn conflicts_with(&self, peer: &Self) -> bool {
+        self.scope != peer.scope
+            || self.history.zip(peer.history).is_some_and(|(own, other)| own != other)
+            || self.has_diverged_from(peer)
+    }
+
+    /// A replica takes a peer's history id if it has committed nothing, or has some committed entry in common with it.
+    pub(super) fn may_adopt_from(&self, peer: &Self) -> bool {
+        !self.conflicts_with(peer) && (self.commit == 0 || self.overlaps(peer).next().is_some())
+    }
+
+    /// Whether this is a current leader that has committed a membership without `other`. A node that has nothing may still
+    /// be waiting to be added.
+    pub(super) fn has_removed(&self, other: &Self) -> bool {
+        let is_current = self.term >= other.term && self.members.index >= other.members.index;
+        self.role == Role::Leader
+            && is_current
+            && (1..=self.commit).contains(&self.members.index)
+            && !self.members.contains(other.node)
+            && (other.commit > 0 || other.is_recovering)
+    }
+
+    /// The voter to hand the leadership to, if this node leads on a nearly full disk and a quorum of the others can write.
+    #[must_use]
+    pub fn successor(&self, peers: &[Self]) -> Option<u64> {
+        let can_write = |peer: &&Self| self.is_working_peer(peer) && !peer.is_low_on_space;
+        let voters = || peers.iter().filter(can_write);
+        let should = self.role == Role::Leader && self.is_low_on_space;
+        let best = voters().max_by_key(|peer| peer.commit).map(|peer| peer.node);
+        best.filter(|_| should && self.members.is_quorum(voters().map(|peer| peer.node)))
+    }
+
+    /// Whether the group can still commit without this member: a majority of the remaining voters is running.
+    #[must_use]
+    pub fn can_remove(&self, member: u64, peers: &[Self]) -> bool {
+        let mut remaining = self.members.clone();
+        let running = peers.iter().filter(|peer| self.is_working_peer(peer)).map(|peer| peer.node);
+        !remaining.voters.remove(&member) || remaining.is_quorum(running.chain([self.node]))
+    }
+
+    fn is_working_peer(&self, peer: &Self) -> bool {
+        peer.role != Role::Stopped && peer.node != self.node && self.members.voters.contains(&peer.node)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node(node: u64, role: Role, terms: &[(u64, u64, u64)]) -> Summary {
+        let members = Members { index: 1, voters: [1, 2, 3].into(), learners: [].into() };
+        let commit = terms.first().map_or(0, |run| run.1);
+        Summary { node, role, members, commit, terms: terms.to_vec(), ..Summary::default() }
+    }
+
+    #[test]
+    fn logs_conflict_if_a_committed_index_has_two_terms() {
+        let leader = node(1, Role::Leader, &[(31, 50, 2), (10, 30, 1)]);
+        for (terms, conflicts, adopts) in [
+            (&[][..], false, true),
+            (&[(1, 25, 1)], false, true),
+            (&[(1, 9, 1)], false, false),
+            (&[(1, 31, 1)], true, false),
+            (&[(41, 50, 2), (1, 40, 1)], true, false),
+        ] {
+            let other = node(2, Role::Follower, terms);
+            assert_eq!(other.conflicts_with(&leader), conflicts, "{terms:?}");
+            assert_eq!(leader.conflicts_with(&other), conflicts, "{terms:?}");
+            assert_eq!(other.may_adopt_from(&leader), adopts, "{terms:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_current_leader_with_a_committed_membership_proves_a_removal() {
+        let (mut leader, removed) =
+            (node(1, Role::Leader, &[(1, 9, 1)]), node(3, Role::Follower, &[(1, 5, 1)]));
+        assert!(!leader.has_removed(&removed));
+        leader.members = Members { index: 9, voters: [1, 2].into(), learners: [].into() };
+        assert!(leader.has_removed(&removed));
+        assert!(!leader.has_removed(&node(4, Role::Follower, &[])), "it may be added next");
+        assert!(!leader.has_removed(&Summary { term: 2, ..removed.clone() }));
+        assert!(!Summary { commit: 8, ..leader.clone() }.has_removed(&removed));
+        assert!(!Summary { role: Role::Follower, ..leader }.has_removed(&removed));
+    }
+
+    #[test]
+    fn a_handover_or_a_removal_must_leave_a_working_quorum() {
+        let leader = Summary { is_low_on_space: true, ..node(1, Role::Leader, &[]) };
+        let peers = |role| [node(2, Role::Follower, &[(1, 7, 1)]), node(3, role, &[])];
+        assert_eq!(leader.successor(&peers(Role::Follower)), Some(2));
+        assert_eq!(leader.successor(&peers(Role::Stopped)), None);
+        assert_eq!([1, 2, 3].map(|id| leader.can_remove(id, &peers(Role::Stopped))), [false, false, true]);
+        assert_eq!([1, 2, 3].map(|id| leader.can_remove(id, &peers(Role::Follower))), [true; 3]);
+    }
+}
