@@ -120,6 +120,10 @@ impl<V: Vfs> Founding<V> {
     ) -> Result<SalvageReport> {
         self.0.write_with(vfs, Some(node), &|_, _| (), |loader, report| {
             let (engine, old) = (loader.engine()?, report.source);
+            if report.groups.iter().all(|group| group.last.index == Index(0)) {
+                let why = "has no entry or snapshot that can be kept; choose another store or a backup";
+                return Err(Error::InvalidOption { option: "source", why });
+            }
             let history = History::id_of(engine.identity());
             for SalvagedGroup { group, .. } in report.logs() {
                 set_members(engine, *group)?;

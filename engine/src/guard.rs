@@ -130,6 +130,13 @@ impl<V: Vfs> Guard<V> {
         })
     }
 
+    /// Like [`Guard::check`], for a replacement that cannot vote before it has caught up. It may be a new store, and may lack
+    /// records.
+    pub(crate) fn check_recovering(&self, found: Progress) -> Result<()> {
+        let is_same = self.newest.is_some_and(|(recorded, _)| recorded.store == found.store);
+        if is_same { self.check(Progress { position: u64::MAX, commit: u64::MAX, ..found }) } else { Ok(()) }
+    }
+
     /// Fails if a store that has come this far is not the node's current one.
     pub(crate) fn check(&self, found: Progress) -> Result<()> {
         let Some(recorded) = self.of_owner(found.owner)? else { return Ok(()) };

@@ -101,8 +101,9 @@ impl Distribution {
 }
 
 impl Reading {
-    /// The metrics that come from the store's status.
-    pub(crate) fn of<V: Vfs>(engine: &Engine<V>, seconds: f64) -> Self {
+    /// The metrics that come from the store's status, for an application with an exporter of its own. This may block on the
+    /// disk.
+    pub fn of<V: Vfs>(engine: &Engine<V>, seconds: f64) -> Self {
         let status = engine.status();
         let groups = status.groups.iter().map(|(id, group)| GroupReading {
             group: id.0,

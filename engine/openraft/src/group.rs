@@ -16,8 +16,9 @@ use std::any::Any;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
+use seawall::replica::Replica;
 use seawall::vfs::Vfs;
 use seawall::{
     Claim, Digest, Engine, Entry, EntryKind, Error, GroupId, GroupStatus, Incarnation, Index, LeaderTag,
@@ -26,6 +27,7 @@ use seawall::{
 use serde::{Deserialize, Serialize};
 
 use crate::entries::{AnyCodec, Types};
+use crate::own_snapshots::Hook;
 use crate::records::Changes;
 use crate::retry::retry;
 use commit::CommitIndex;
@@ -72,7 +74,7 @@ impl Id {
     }
 
     /// The id under which the snapshot group stores a snapshot that ends here.
-    fn of_snapshot(self) -> LogId {
+    pub(crate) fn of_snapshot(self) -> LogId {
         LogId::new(self.index.saturating_add(2), self.term)
     }
 
@@ -134,6 +136,11 @@ pub(crate) struct Group<V: Vfs> {
     pub(crate) codec: Option<AnyCodec>,
     /// The application's records that go with the next write.
     pub(crate) staged: Mutex<Changes>,
+    pub(crate) replica: Replica<V>,
+    /// Set if the application stores its snapshots itself, and has given access to them.
+    pub(crate) own_snapshots: OnceLock<Hook>,
+    /// The bytes of the entries that were appended since the supervisor last saw a new snapshot.
+    pub(crate) appended_bytes: AtomicU64,
     _claim: Claim,
 }
 
@@ -166,6 +173,9 @@ impl<V: Vfs> Group<V> {
             node_ids: NodeIds::default(),
             codec: None,
             staged: Mutex::default(),
+            replica: Replica::new(engine, GroupId(group), GroupId(group | SNAPSHOTS)),
+            own_snapshots: OnceLock::new(),
+            appended_bytes: AtomicU64::new(0),
             _claim: claim,
         })
     }
@@ -197,7 +207,22 @@ impl<V: Vfs> Group<V> {
 
     /// The id of the snapshot that `Snapshots` has stored for this group. An error if the application does not use it.
     fn snapshot_id(&self) -> Result<Option<LogId>> {
+        if self.own_snapshots.get().is_some() {
+            return Err(Error::UnknownGroup { group: self.snapshot_group() });
+        }
         Ok(self.engine.snapshot(self.snapshot_group())?.map(|pointer| pointer.id))
+    }
+
+    /// The engine's index of the last entry that the snapshot is known to cover, or 0.
+    pub(crate) fn snapshot_index(&self) -> u64 {
+        let purged = self.status().map_or(0, |status| status.purged.index.0);
+        self.snapshot_id().ok().flatten().map_or(purged, |id| id.index.0 - 1)
+    }
+
+    /// The size of the stored snapshot. That of the application's own is unknown, and counts as unlimited.
+    pub(crate) fn snapshot_bytes(&self) -> u64 {
+        let stored = || self.engine.snapshot_reader(self.snapshot_group()).map_or(0, |reader| reader.len());
+        if self.snapshot_id().is_ok() { stored() } else { u64::MAX }
     }
 
     /// The id of an entry. It is known even if the payload is corrupt.
@@ -246,6 +271,27 @@ impl<V: Vfs> Group<V> {
 
     pub(crate) fn read_message(&self, from: Index, to: Index) -> io::Result<Vec<Entry>> {
         self.read_stored(from, to, MESSAGE_BYTES)
+    }
+
+    /// Like [`Self::read_message`], but leaves out the corrupt entries.
+    pub(crate) fn read_intact(&self, from: Index, to: Index) -> io::Result<Vec<Entry>> {
+        let is_corrupt = |e: &io::Error| e.kind() == io::ErrorKind::InvalidData;
+        match self.read_message(from, to) {
+            Err(e) if is_corrupt(&e) => {}
+            read => return read,
+        }
+        let (lost, to) = (self.lost_entries(), to.min(self.status()?.last.index.next()));
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        for index in (from.0..to.0).filter(|index| !lost.iter().any(|range| range.contains(&(index - 1)))) {
+            match self.read_message(Index(index), Index(index + 1)) {
+                Err(e) if is_corrupt(&e) => continue,
+                read => entries.extend(read?.into_iter().inspect(|entry| bytes += entry.data.len() as u64)),
+            }
+            if bytes >= MESSAGE_BYTES {
+                break;
+            }
+        }
+        Ok(entries)
     }
 
     fn read_stored(&self, from: Index, to: Index, max_bytes: u64) -> io::Result<Vec<Entry>> {

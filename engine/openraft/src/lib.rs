@@ -2,8 +2,8 @@
 //! `v0_9` for openraft 0.9 (feature `v0_9`, on by default).
 //!
 //! All Raft groups of a process share one store and its fsyncs. Call [`Node::start`] at each start. Then open a `Log` for
-//! each group, and `Snapshots` for its state machine. Call `Log::check_command` before each proposal. The adapter needs a
-//! tokio runtime with timers.
+//! each group, and `Snapshots` for its state machine, and let the log's [`Supervisor`] start Raft. Call `Log::check_command`
+//! before each proposal. The adapter needs a tokio runtime with timers.
 //!
 //! | openraft requires | the adapter |
 //! | --- | --- |
@@ -16,12 +16,12 @@
 //! | `save_committed` is cheap | writes the index with the next batch, or after 50 ms |
 //! | no stale read after a restart | before 0.10.2, reports the node's own committed vote as uncommitted, which forces an election |
 //! | no hole and no short read | reads one consistent view with [`Engine::read_present`] |
-//! | a group with corrupt data does not vote | returns [`Error::Blocked`] until `Log::repair_from` has repaired it |
-//! | a node that lost its store does not vote | returns [`Error::Recovering`] until `Log::rejoin` has caught up |
+//! | a group with corrupt data does not vote | returns [`Error::Blocked`] until it is repaired |
+//! | a node that lost its store does not vote | returns [`Error::Recovering`] until it has caught up |
 //!
 //! openraft stops a group at its first storage error. The adapter therefore retries a lack of file descriptors for
 //! 30 s, and an append on a full disk for 3 s. With 0.10 the source of an error is the [`seawall::Error`]; 0.9 keeps
-//! only its text. The manual describes how to recover from corruption and from a full disk.
+//! only its text. The supervisor repairs the store and starts the group again.
 #![deny(missing_docs)]
 #![cfg_attr(
     not(any(feature = "v0_9", feature = "v0_10")),
@@ -30,12 +30,15 @@
 
 mod codec;
 mod entries;
+mod found;
 mod group;
+mod own_snapshots;
 mod peer;
 mod records;
 mod retry;
 mod shipment;
 mod start;
+mod supervisor;
 mod transfer;
 mod transport;
 #[cfg(feature = "v0_10")]
@@ -56,10 +59,12 @@ use serde::de::DeserializeOwned;
 
 pub use entries::Codec;
 pub use group::node_number;
+pub use own_snapshots::OwnSnapshots;
 pub use records::Records;
 /// The engine, whose options, reports and errors appear in this crate's API.
 pub use seawall;
 pub use start::Intent;
+pub use supervisor::{Supervisor, SupervisorStatus};
 pub use transfer::{Parcel, Transfer};
 pub use transport::Transport;
 

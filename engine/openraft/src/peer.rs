@@ -1,5 +1,7 @@
 //! Fetches what a group lacks from a peer, and serves such requests: the catch-up of a replacement, and repair.
 
+mod repair;
+
 use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
@@ -21,17 +23,17 @@ const POLLS: u32 = 500;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl<V: Vfs> Group<V> {
-    fn scope(&self) -> Scope {
+    pub(crate) fn scope(&self) -> Scope {
         Scope { cluster: self.engine.identity().cluster, group: self.id.0 }
     }
 
     /// The peer's reply, and whether it has version 2.
     async fn call(&self, peer: &mut impl Transport, request: Pull) -> io::Result<(Vec<u8>, bool)> {
-        let request = self.scope().request(&request)?;
+        let request = self.scope().request(&request, &[])?;
         self.scope().open_reply(peer.call(request).await?)
     }
 
-    async fn ask<H: DeserializeOwned>(
+    pub(crate) async fn ask<H: DeserializeOwned>(
         &self,
         peer: &mut impl Transport,
         request: Pull,
@@ -109,33 +111,6 @@ impl<V: Vfs> Group<V> {
         Ok(skipped)
     }
 
-    /// Repairs corrupt entries with the peer's copies, and whatever remains with its snapshot.
-    pub(crate) async fn repair_from<T: Types>(self: &Arc<Self>, mut peer: impl Transport) -> io::Result<()> {
-        for mut range in self.lost_entries() {
-            while !range.is_empty() {
-                let entries = self.fetch::<T>(&mut peer, (range.start, range.end), Purpose::Repair).await?;
-                let Some(copies) = entries.and_then(|entries| self.encodings::<T>(&entries).ok()) else {
-                    break;
-                };
-                let (group, count) = (self.clone(), copies.len() as u64);
-                if count == 0 || spawn_blocking(move || group.repair(&copies)).await?.is_err() {
-                    break;
-                }
-                range.start += count;
-            }
-        }
-        let Some(lost) = self.lost().into_iter().next() else { return Ok(()) };
-        let remains = |why: &dyn Display| {
-            format!("{lost} could not be repaired ({why}): trigger a snapshot on the peer, and try again")
-        };
-        self.fetch_snapshot::<T>(&mut peer).await.map_err(|e| io::Error::new(e.kind(), remains(&e)))?;
-        if self.lost().is_empty() {
-            let Some(purged) = self.state()?.0 else { return Ok(()) };
-            return self.raise_vote::<T>(purged).await;
-        }
-        Err(io::Error::new(io::ErrorKind::InvalidData, remains(&"the peer's snapshot is too old")))
-    }
-
     /// Stores the peer's snapshot, unless the stored one is newer, and purges the log up to it.
     async fn fetch_snapshot<T: Types>(self: &Arc<Self>, peer: &mut impl Transport) -> io::Result<()> {
         let ((), manifest) = self.ask(peer, Pull::Manifest).await?;
@@ -160,8 +135,12 @@ impl<V: Vfs> Group<V> {
         let stored = self.engine.snapshot_sender(self.snapshot_group()).map_err(io_error)?;
         let last = T::snapshot_id(&self.node_ids, &stored.spec().membership)?;
         let Some(last) = last else { return Ok(()) };
+        let group = self.clone();
+        spawn_blocking(move || group.install_staged_snapshot(last)).await??;
         self.purge(last).await?;
-        self.sync().await
+        self.sync().await?;
+        let group = self.clone();
+        Ok(spawn_blocking(move || group.remove_staged_snapshot()).await?)
     }
 
     /// One step of receiving a snapshot. `None` if a newer one is stored.
@@ -180,14 +159,23 @@ impl<V: Vfs> Group<V> {
         request: Vec<u8>,
         commit: impl FnOnce(String) -> F,
     ) -> io::Result<Vec<u8>> {
-        let (request, is_scoped) = self.scope().open_request(request)?;
+        let (request, probe) = self.scope().open_request(request)?;
+        self.answer::<T, E, F>(request, probe.is_some(), commit).await
+    }
+
+    pub(crate) async fn answer<T: Types, E: Display, F: Future<Output = Result<u64, E>>>(
+        self: &Arc<Self>,
+        request: Pull,
+        is_scoped: bool,
+        commit: impl FnOnce(String) -> F,
+    ) -> io::Result<Vec<u8>> {
         let reply = match request {
             Pull::Commit(token) => {
                 pack(&commit(token).await.map_err(|e| io::Error::other(e.to_string()))?, &[])
             }
             Pull::Entries { from, to, committed_only } => {
                 let purpose = if committed_only { Purpose::Rejoin } else { Purpose::Repair };
-                match (self.read_for_peer(from, to, purpose)?, is_scoped) {
+                match (self.read_for_peer((from, to), purpose, is_scoped)?, is_scoped) {
                     (Some(entries), true) => {
                         self.ship::<T>(&entries).and_then(|(items, body)| pack(&Some(items), &body))
                     }
@@ -198,6 +186,7 @@ impl<V: Vfs> Group<V> {
             }
             Pull::Manifest => self.serve_snapshot(None).await,
             Pull::Chunk(hash) => self.serve_snapshot(Some(Digest(hash))).await,
+            Pull::Snapshot => Err(io::Error::other("the peer has no supervisor: trigger a snapshot on it")),
         }?;
         if is_scoped { self.scope().reply(&reply) } else { Ok(reply) }
     }
@@ -206,19 +195,24 @@ impl<V: Vfs> Group<V> {
     async fn serve_snapshot(self: &Arc<Self>, chunk: Option<Digest>) -> io::Result<Vec<u8>> {
         let group = self.clone();
         let read = move || {
-            let sender = group.engine.snapshot_sender(group.snapshot_group())?;
-            chunk.map_or_else(|| Ok(sender.manifest()), |hash| sender.chunk(hash))
+            chunk.map_or_else(|| group.offer_snapshot(), |hash| group.replica.chunk(hash).map_err(io_error))
         };
-        pack(&(), &spawn_blocking(read).await?.map_err(io_error)?)
+        pack(&(), &spawn_blocking(read).await??)
     }
 
-    /// `None` if `from` is purged.
-    fn read_for_peer(&self, from: u64, mut to: u64, purpose: Purpose) -> io::Result<Option<Vec<Entry>>> {
+    /// `None` if `from` is purged. A repair gets the intact entries, unless it is of a release that expects no gaps.
+    fn read_for_peer(
+        &self,
+        (from, mut to): (u64, u64),
+        purpose: Purpose,
+        is_scoped: bool,
+    ) -> io::Result<Option<Vec<Entry>>> {
         if purpose == Purpose::Rejoin {
             to = to.min(self.committed()?.map_or(0, |id| id.index.saturating_add(1)));
         }
         let [from, to] = [from, to.max(from)].map(|index| Index(index.saturating_add(1)));
-        let entries = self.read_message(from, to)?;
+        let may_skip = is_scoped && purpose == Purpose::Repair;
+        let entries = if may_skip { self.read_intact(from, to)? } else { self.read_message(from, to)? };
         // Checked after the read, which starts later if the log is purged meanwhile.
         Ok((from >= self.status()?.first).then_some(entries))
     }

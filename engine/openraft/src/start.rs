@@ -3,12 +3,14 @@
 //! "Create the store if it is missing" is the mistake that this prevents: a node whose disk is lost or not mounted would
 //! then vote with an empty log.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
-use seawall::{CreateOptions, Engine, Error, Feature, Identity, Options, RecoveryReport, Result, Store};
+use seawall::{
+    Builder, CreateOptions, Engine, Error, Feature, Identity, Options, RecoveryReport, Result, Store,
+};
 use serde::Serialize;
 
 use crate::group::{encode_id, is_log};
@@ -25,7 +27,7 @@ pub enum Intent {
     #[default]
     Restart,
     /// The node has lost its store and keeps its id. The directory must be missing or empty, or hold a replacement store
-    /// in which no group can vote yet. Its groups cannot start until `Log::rejoin` has returned. Once one has caught up,
+    /// in which no group can vote yet. Its groups cannot start until they have caught up. Once one has caught up,
     /// use `Restart`, which also lets the others continue.
     Replacement,
 }
@@ -75,12 +77,23 @@ impl Node {
         id: &N,
         configure: impl FnOnce(&mut CreateOptions, &mut Options),
     ) -> Result<(Self, RecoveryReport)> {
-        let dir = dir.as_ref();
-        let start = Start::new(intent, cluster, id, configure)?;
-        let second = start.options.mirror.as_ref().map(|mirror| OsVfs::at(&mirror.dir));
-        start.prepare(&OsVfs::at(dir), second, &|options| Self::create(dir, options))?;
-        let (node, report) = Self::open(dir, cluster, start.create.node, start.options)?;
-        Ok((Self { id: Some(start.id.into()), ..node }, report))
+        Self::start_from(&Builder::default(), dir, intent, cluster, id, configure)
+    }
+
+    /// Like [`Node::start_with`], with the settings of a [`Builder`], such as a [guard file](Builder::guard_file),
+    /// compression, or a [catch-up after a loss](Builder::catch_up_after_loss).
+    ///
+    /// # Errors
+    /// As [`Node::start`].
+    pub fn start_from<N: Serialize + ?Sized>(
+        builder: &Builder,
+        dir: impl AsRef<Path>,
+        intent: Intent,
+        cluster: u64,
+        id: &N,
+        configure: impl FnOnce(&mut CreateOptions, &mut Options),
+    ) -> Result<(Self, RecoveryReport)> {
+        Start::new(builder, intent, cluster, id, configure)?.at(dir.as_ref())
     }
 }
 
@@ -96,11 +109,24 @@ impl<V: Vfs> Node<V> {
         id: &N,
         configure: impl FnOnce(&mut CreateOptions, &mut Options),
     ) -> Result<(Self, RecoveryReport)> {
-        let create = |options: &_| Engine::builder().feature(Feature::ExactPayloads).create_in(&vfs, options);
-        let start = Start::new(intent, cluster, id, configure)?;
-        start.prepare(&vfs, None, &create)?;
-        let (node, report) = Self::open_in(vfs, cluster, start.create.node, start.options)?;
-        Ok((Self { id: Some(start.id.into()), ..node }, report))
+        Self::start_from_in(&Builder::default(), vfs, intent, cluster, id, configure)
+    }
+
+    /// As [`Node::start_from`], on any file system, and without a mirror.
+    ///
+    /// # Errors
+    /// As [`Node::start`].
+    pub fn start_from_in<N: Serialize + ?Sized>(
+        builder: &Builder,
+        vfs: V,
+        intent: Intent,
+        cluster: u64,
+        id: &N,
+        configure: impl FnOnce(&mut CreateOptions, &mut Options),
+    ) -> Result<(Self, RecoveryReport)> {
+        let start = Start::new(builder, intent, cluster, id, configure)?;
+        start.prepare(&vfs, None, &|options| start.creator().create_in(&vfs, options))?;
+        start.builder.open_in(vfs).map(|opened| start.node(opened))
     }
 }
 
@@ -108,22 +134,50 @@ struct Start {
     intent: Intent,
     id: Vec<u8>,
     create: CreateOptions,
-    options: Options,
+    builder: Builder,
+    /// The directory of a mirror's second member.
+    mirror: Option<PathBuf>,
 }
 
 impl Start {
     fn new<N: Serialize + ?Sized>(
+        builder: &Builder,
         intent: Intent,
         cluster: u64,
         id: &N,
         configure: impl FnOnce(&mut CreateOptions, &mut Options),
     ) -> Result<Self> {
         let (node, replacement) = (node_number(id), intent == Intent::Replacement);
-        let (mut create, mut options) = (CreateOptions::new(cluster, node), Options::default());
-        configure(&mut create, &mut options);
+        let (mut create, mut mirror) = (CreateOptions::new(cluster, node), None);
+        let builder = builder.clone().adjust_options(|options| {
+            configure(&mut create, options);
+            options.expect = Some((cluster, node));
+            mirror = options.mirror.as_ref().map(|mirror| mirror.dir.clone());
+        });
         let id =
             encode_id(id).map_err(|_| Error::InvalidOption { option: "id", why: "must be serializable" })?;
-        Ok(Self { intent, id, create: CreateOptions { cluster, node, replacement, ..create }, options })
+        Ok(Self {
+            intent,
+            id,
+            create: CreateOptions { cluster, node, replacement, ..create },
+            builder,
+            mirror,
+        })
+    }
+
+    /// Only a new store gets the feature at once: an open would add it to an old one.
+    fn creator(&self) -> Builder {
+        self.builder.clone().feature(Feature::ExactPayloads)
+    }
+
+    fn at(self, dir: &Path) -> Result<(Node, RecoveryReport)> {
+        let second = self.mirror.as_ref().map(OsVfs::at);
+        self.prepare(&OsVfs::at(dir), second, &|options| self.creator().create(dir, options))?;
+        self.builder.open(dir).map(|opened| self.node(opened))
+    }
+
+    fn node<V: Vfs>(&self, (engine, report): (Engine<V>, RecoveryReport)) -> (Node<V>, RecoveryReport) {
+        (Node { engine: engine.into(), id: Some(self.id[..].into()) }, report)
     }
 
     /// Creates the store if the intent calls for that, and refuses an existing one that the intent rules out. `second` is

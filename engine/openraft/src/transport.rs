@@ -58,6 +58,8 @@ pub(crate) enum Pull {
     Manifest,
     /// The response's body is a chunk of that snapshot.
     Chunk([u8; 32]),
+    /// Asks the peer's supervisor for a new snapshot. Release ea81978 does not know it.
+    Snapshot,
 }
 
 /// The log that a message is about.
@@ -68,18 +70,19 @@ pub(crate) struct Scope {
 }
 
 impl Scope {
-    pub(crate) fn request(self, request: &Pull) -> io::Result<Vec<u8>> {
-        pack(request, &pack(&self, &[])?)
+    /// `probe` is empty, except in a supervisor's probe.
+    pub(crate) fn request(self, request: &Pull, probe: &[u8]) -> io::Result<Vec<u8>> {
+        pack(request, &pack(&self, probe)?)
     }
 
-    /// Checks a request. Also returns whether it has a scope, and so expects [`Self::reply`].
-    pub(crate) fn open_request(self, message: Vec<u8>) -> io::Result<(Pull, bool)> {
+    /// Checks a request. If it has a scope, and so expects [`Self::reply`], also returns its probe.
+    pub(crate) fn open_request(self, message: Vec<u8>) -> io::Result<(Pull, Option<Vec<u8>>)> {
         let (request, body) = unpack(message)?;
-        let is_scoped = !body.is_empty();
-        if is_scoped {
-            Self::check(unpack(body)?.0, self)?;
+        if body.is_empty() {
+            return Ok((request, None));
         }
-        Ok((request, is_scoped))
+        let (caller, probe) = unpack(body)?;
+        Self::check(caller, self).map(|()| (request, Some(probe)))
     }
 
     pub(crate) fn reply(self, message: &[u8]) -> io::Result<Vec<u8>> {

@@ -3,6 +3,7 @@
 //! This module translates openraft's types. The [crate documentation](crate) describes the behavior.
 
 mod callback;
+mod supervised;
 mod types;
 
 use std::fmt::{Debug, Display};

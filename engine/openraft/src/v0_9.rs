@@ -3,6 +3,7 @@
 //! This module translates openraft's types and errors. The [crate documentation](crate) describes the behavior.
 
 mod ids;
+mod supervised;
 
 use std::fmt::{Debug, Display};
 use std::io;

@@ -10,27 +10,25 @@ use crate::inspect::Store;
 use crate::report::{Lost, RecoveryReport};
 use crate::status::GroupStatus;
 use crate::sync::{Mutex, lock};
-use crate::types::{GroupId, Identity};
+use crate::types::GroupId;
 use crate::vfs::Vfs;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// What an open finds in a store. `None` if its age does not matter, because it cannot vote before it has caught up.
-fn progress(
-    identity: Identity,
-    epoch: u64,
-    report: &RecoveryReport,
+/// Checks what an open has found in a store.
+fn check(
+    guard: &Guard,
+    found: Progress,
     is_replacement: bool,
     groups: &[(GroupId, GroupStatus)],
-) -> Option<Progress> {
+) -> Result<()> {
     let statuses = || groups.iter().map(|(_, status)| status);
     let has_voted = statuses().any(|group| group.vote.as_ref().is_some_and(|vote| vote.key.term.0 > 0));
     if is_replacement && !has_voted && (groups.is_empty() || statuses().any(|group| group.recovering)) {
-        return None;
+        return guard.check_recovering(found);
     }
     let first = groups.iter().find(|(id, _)| *id == GroupId(1));
-    let commit = first.map_or(0, |(_, status)| status.last.index.0);
-    Some(Progress { commit, ..Progress::new(identity, epoch, report.position.0) })
+    guard.check(Progress { commit: first.map_or(0, |(_, status)| status.last.index.0), ..found })
 }
 
 /// Refuses an old copy before a writable open changes it. One current member of a mirror is enough. A directory that
@@ -40,11 +38,12 @@ pub(super) fn check_before_open<V: Vfs>(guard: &Guard, members: impl IntoIterato
     let mut verdict = Ok(());
     for member in members {
         let Ok((store, report)) = Store::open_read_only_in(member) else { return Ok(()) };
+        if !report.lost.iter().all(is_repairable) {
+            return Ok(());
+        }
         let groups = store.groups().into_iter().map(|id| Ok((id, store.group(id)?)));
-        let groups = groups.collect::<Result<Vec<_>>>()?;
-        let found = progress(store.identity(), report.epoch.0, &report, store.is_replacement(), &groups);
-        verdict =
-            found.filter(|_| report.lost.iter().all(is_repairable)).map_or(Ok(()), |it| guard.check(it));
+        let found = Progress::new(store.identity(), report.epoch.0, report.position.0);
+        verdict = check(guard, found, store.is_replacement(), &groups.collect::<Result<Vec<_>>>()?);
         if verdict.is_ok() {
             break;
         }
@@ -57,8 +56,12 @@ impl<V: Vfs> Engine<V> {
     pub(super) fn start_guard(&mut self, guard: Guard, report: &RecoveryReport) -> Result<()> {
         let (identity, epoch) = (self.identity(), self.epoch.0);
         let groups: Vec<_> = self.status().groups.into_iter().collect();
-        let found = progress(identity, epoch - 1, report, self.replacement.is_some(), &groups);
-        found.map_or(Ok(()), |found| guard.check(found))?;
+        check(
+            &guard,
+            Progress::new(identity, epoch - 1, report.position.0),
+            self.replacement.is_some(),
+            &groups,
+        )?;
         let (guard, queue) = (Mutex::new(guard), self.shared.queue.clone());
         let record: Arc<dyn Fn() -> Result<()> + Send + Sync> = Arc::new(move || {
             let mut guard = lock(&guard);

@@ -7,15 +7,14 @@ use std::time::Duration;
 use seawall::vfs::Vfs;
 use seawall::{Entry, Error, Lost, WriteBatch};
 
-use super::{Ballot, Group, Id, SNAPSHOTS, io_error};
+use super::{Ballot, Group, Id, io_error};
 use crate::entries::Committed;
 use crate::retry::retry_blocking;
 
 impl<V: Vfs> Group<V> {
     /// The known corruption in the group's log and snapshot.
     pub(crate) fn lost(&self) -> Vec<Lost> {
-        let own = |lost: &Lost| lost.group().is_some_and(|g| g.0 & !SNAPSHOTS == self.id.0 & !SNAPSHOTS);
-        self.engine.lost().into_iter().filter(own).collect()
+        self.replica.lost()
     }
 
     /// The corrupt entries, in openraft's indexes.

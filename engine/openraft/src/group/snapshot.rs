@@ -21,7 +21,9 @@ impl<V: Vfs> Group<V> {
     ) -> io::Result<bool> {
         // A snapshot of the empty state sorts below all others.
         let id = last.map_or(LogId::new(1, 0), Id::of_snapshot);
-        let mut writer = retry_blocking(|| self.engine.snapshot_writer(self.id, id, meta).map_err(io_error))?;
+        let mut writer = retry_blocking(|| {
+            self.engine.snapshot_writer(self.snapshot_group(), id, meta).map_err(io_error)
+        })?;
         self.status()?;
         write(&mut writer)?;
         match writer.install() {

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::{cmp, io};
 
 use seawall::vfs::Vfs;
-use seawall::{Entry, Error, GroupStatus, Index, Vote};
+use seawall::{Entry, Error, GroupStatus, Index, Vote, WriteBatch};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -110,11 +110,15 @@ impl<V: Vfs> Group<V> {
     pub(crate) async fn save_vote(&self, ballot: Ballot) -> io::Result<()> {
         let changes = self.take_staged();
         self.check_intact()?;
-        let mut batch = self.batch()?;
-        batch.vote(self.id, ballot.stored(self.leadership.one_per_term));
-        self.put_node_ids(&mut batch, [(ballot.term, ballot.node)])?;
+        let mut batch = self.vote_batch(&ballot)?;
         self.add_changes(&mut batch, &changes);
         self.write_durably(batch).await
+    }
+
+    pub(crate) fn vote_batch(&self, ballot: &Ballot) -> io::Result<WriteBatch> {
+        let mut batch = self.batch()?;
+        batch.vote(self.id, ballot.stored(self.leadership.one_per_term));
+        self.put_node_ids(&mut batch, [(ballot.term, ballot.node)]).map(|()| batch)
     }
 
     /// Raises the vote to the leader of a peer's snapshot. openraft assumes that no entry is newer than the vote, and
@@ -177,7 +181,7 @@ impl<V: Vfs> Group<V> {
         if last.index > self.commit.get(&status) && self.ballot(&status)?.is_some_and(is_foreign) {
             self.leadership.replicated.fetch_max(last.index.0, Ordering::Relaxed);
             if status.durable_last < last.index {
-                return self.write_durably(seawall::WriteBatch::new()).await;
+                return self.write_durably(WriteBatch::new()).await;
             }
         }
         Ok(())

@@ -62,6 +62,8 @@ impl<V: Vfs> Group<V> {
     pub(crate) async fn append(&self, mut entries: &[Entry]) -> io::Result<Ticket<V>> {
         let changes = self.take_staged();
         self.check_intact()?;
+        self.appended_bytes
+            .fetch_add(entries.iter().map(|entry| entry.data.len() as u64).sum(), Ordering::Relaxed);
         let (mut take, mut urgent, mut merged) = (entries.len(), false, false);
         let mut backoff = Backoff::default();
         loop {
@@ -88,7 +90,7 @@ impl<V: Vfs> Group<V> {
         }
     }
 
-    fn batch_of(&self, entries: &[Entry], urgent: bool) -> io::Result<WriteBatch> {
+    pub(crate) fn batch_of(&self, entries: &[Entry], urgent: bool) -> io::Result<WriteBatch> {
         let status = self.status()?;
         let mut batch = self.commit.batch(&status);
         // An empty log may start at any index. openraft's test suites start at 1.
@@ -174,15 +176,22 @@ impl<V: Vfs> Group<V> {
         if upto.stored().index.0 >= self.released.load(Ordering::SeqCst) {
             self.released.store(0, Ordering::SeqCst);
         }
+        self.replica.release_idle_snapshots();
         self.compact(upto, self.take_staged()).await
     }
 
     async fn compact(&self, upto: Id, changes: Changes) -> io::Result<()> {
+        let Some(batch) = self.compaction(upto, &changes)? else { return Ok(()) };
+        self.submit(batch).await.map(drop)
+    }
+
+    /// The batch that purges the log up to an id, or `None` if there is nothing to write.
+    pub(crate) fn compaction(&self, upto: Id, changes: &Changes) -> io::Result<Option<WriteBatch>> {
         let (status, id) = (self.status()?, upto.stored());
         let (mut batch, commit) = (self.commit.batch(&status), self.commit.get(&status));
-        self.add_changes(&mut batch, &changes);
+        self.add_changes(&mut batch, changes);
         if id.index < status.purged.index || purged(&status).is_some_and(|last| last.index == upto.index) {
-            return if changes.is_empty() { Ok(()) } else { self.submit(batch).await.map(drop) };
+            return Ok((!changes.is_empty()).then_some(batch));
         }
         if self.conflicts_with(upto)? {
             // The snapshot comes from another leader's log, so none of the uncommitted entries is valid.
@@ -197,7 +206,7 @@ impl<V: Vfs> Group<V> {
             self.delete_node_ids(&mut batch, upto.term, &[upto.node, voted_for])?;
             self.put_node_ids(&mut batch, [(upto.term, upto.node)])?;
         }
-        self.submit(batch).await.map(drop)
+        Ok(Some(batch))
     }
 
     /// Drops entries that are already purged. Only openraft 0.9's test suite appends such entries.

@@ -85,7 +85,7 @@ pub(super) fn log_id<C: AnyConfig>(node_ids: &NodeIds, id: Id) -> io::Result<Log
 }
 
 /// The types of a configuration.
-pub(super) struct Of<C>(PhantomData<C>);
+pub struct Of<C>(PhantomData<C>);
 
 impl<C: AnyConfig> Types for Of<C> {
     type NodeId = C::NodeId;

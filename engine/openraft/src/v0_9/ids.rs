@@ -45,7 +45,7 @@ pub(super) fn log_id<N: NodeId>(node_ids: &NodeIds, id: Id) -> io::Result<LogId<
 }
 
 /// The types of a configuration.
-pub(super) struct Of<C>(PhantomData<C>);
+pub struct Of<C>(PhantomData<C>);
 
 impl<C: RaftTypeConfig> Types for Of<C> {
     type NodeId = C::NodeId;

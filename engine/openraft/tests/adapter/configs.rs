@@ -264,7 +264,7 @@ async fn a_repair_with_a_successors_snapshot_drops_conflicting_entries_and_raise
             .unwrap();
         store.snapshot(id::<Named>(2, 4));
         let mut image = store.vfs.durable_image();
-        image.files.retain(|name, _| !name.ends_with(".chunk"));
+        image.files.retain(|name, _| !name.ends_with(".manifest"));
         let store = Store::<Named>::open(MemVfs::from_image(image), Intent::Restart, Encoding::Default);
         store.log.repair_from(|request| peer.serve(request)).await.unwrap();
         let mut log = store.after_power_loss().log;

@@ -1,0 +1,62 @@
+//! Founds a new cluster from one store, for both versions of openraft.
+//!
+//! Each log gets one more entry: the new membership, under a new term. The engine commits it with all that precedes it.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use seawall::vfs::Vfs;
+use seawall::{Error, Founding, Result, SalvageReport, WriteBatch};
+
+use crate::entries::Types;
+use crate::group::{Group, Id, NodeIds, durable, encode_id, io_error};
+use crate::records::Changes;
+use crate::{Node, node_number};
+
+/// `entry` builds the membership entry with the given id, and `open` opens a log of the new store.
+pub(crate) fn found<'a, T: Types, S: Vfs, V: Vfs>(
+    founding: &Founding<S>,
+    vfs: &V,
+    (id, mut members): (&T::NodeId, impl Iterator<Item = &'a T::NodeId>),
+    open: impl Fn(&Node<V>, u64) -> Result<Arc<Group<V>>>,
+    entry: impl Fn(&NodeIds, Id) -> io::Result<T::Entry>,
+) -> Result<SalvageReport> {
+    let own = encode_id(id).ok().filter(|_| members.any(|member| member == id));
+    let own: Arc<[u8]> =
+        own.ok_or(Error::InvalidOption { option: "id", why: "must be one of the members" })?.into();
+    founding.write_in(vfs, node_number(id), |engine, group| {
+        let log = open(&Node { engine: engine.clone(), id: Some(own.clone()) }, group.0)?;
+        log.append_founding_entry::<T>(id, &entry).map_err(|source| match source.downcast() {
+            Ok(of_engine) => of_engine,
+            Err(source) => {
+                Error::Io { doing: "write the membership of", path: format!("group {group}"), source }
+            }
+        })
+    })
+}
+
+impl<V: Vfs> Group<V> {
+    fn append_founding_entry<T: Types>(
+        &self,
+        own: &T::NodeId,
+        entry: impl Fn(&NodeIds, Id) -> io::Result<T::Entry>,
+    ) -> io::Result<()> {
+        let write = |batch: WriteBatch| {
+            durable(self.engine.write_timeout(batch, Duration::MAX).map_err(io_error)?.wait())
+        };
+        // The source may have stopped between storing a leader's snapshot and purging its log.
+        let covered = self.snapshot_meta()?.map(|meta| T::snapshot_id(&self.node_ids, &meta)).transpose()?;
+        if let Some(batch) =
+            covered.flatten().map(|last| self.compaction(last, &Changes::new())).transpose()?.flatten()
+        {
+            write(batch)?;
+        }
+        let status = self.status()?;
+        let term = status.vote.map_or(0, |vote| vote.key.term.0).max(status.last.term.0) + 1;
+        let ballot = self.new_ballot(term, own, false)?;
+        let entry = entry(&self.node_ids, Id { index: status.last.index.0, term, node: ballot.node })?;
+        write(self.vote_batch(&ballot)?)?;
+        write(self.batch_of(&self.encode::<T>(&[entry])?, true)?)
+    }
+}
