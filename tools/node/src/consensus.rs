@@ -80,7 +80,7 @@ pub(crate) async fn lead(node: &Node, request: LeaderRequest) -> Result<Done, Fa
             let linearizer = raft.get_read_linearizer(ReadPolicy::ReadIndex).await.map_err(|_| NO_LEADER)?;
             Ok((linearizer.read_log_id().index(), Vec::new()))
         }
-        LeaderRequest::ChangeMembers(change) => Ok((members::change(&raft, change).await?, Vec::new())),
+        LeaderRequest::ChangeMembers(change) => Ok((members::change(node, &raft, change).await?, Vec::new())),
     }
 }
 
@@ -124,12 +124,13 @@ pub(crate) async fn applied(node: &Node, index: u64, deadline: Instant) -> Resul
     raft.wait(Some(left)).applied_index_at_least(Some(index), "a read").await.map(drop).map_err(|_| NO_LEADER)
 }
 
-/// Commits a replacement's token, and returns its index.
-pub(crate) async fn commit_token(node: &Arc<Node>, token: String) -> anyhow::Result<u64> {
-    let (request, deadline) = (LeaderRequest::Propose(Command::Token(token), true), Instant::now() + TIMEOUT);
+/// Commits a token, and waits until this node has applied it.
+pub(crate) async fn commit_token(node: &Arc<Node>, token: String) -> anyhow::Result<()> {
+    let (request, deadline) =
+        (LeaderRequest::Propose(Command::Token(token), false), Instant::now() + TIMEOUT);
     let commit = async {
         let (index, _) = ask_leader(node, request, deadline).await?;
-        applied(node, index, deadline).await.map(|()| index)
+        applied(node, index, deadline).await
     };
     commit.await.map_err(|e| anyhow::anyhow!("the cluster did not commit an entry: {e:?}"))
 }
@@ -145,7 +146,7 @@ struct Write {
 /// the two queues.
 pub(crate) struct Batcher {
     writes: mpsc::UnboundedSender<Write>,
-    reads: mpsc::UnboundedSender<oneshot::Sender<Result<(), Failure>>>,
+    reads: mpsc::UnboundedSender<oneshot::Sender<Result<u64, Failure>>>,
 }
 
 impl Batcher {
@@ -164,8 +165,8 @@ impl Batcher {
         result.await.unwrap_or(Err(Failure::Unknown))
     }
 
-    /// Returns once this node has applied every write that completed before the call.
-    pub(crate) async fn read_barrier(&self) -> Result<(), Failure> {
+    /// Returns once this node has applied every write that completed before the call, with an index that covers them.
+    pub(crate) async fn read_barrier(&self) -> Result<u64, Failure> {
         let (reply, result) = oneshot::channel();
         drop(self.reads.send(reply));
         timeout_at(Instant::now() + TIMEOUT, result).await.ok().and_then(Result::ok).unwrap_or(Err(NO_LEADER))
@@ -210,13 +211,13 @@ async fn propose(node: &Arc<Node>, batch: Vec<Write>) {
 /// A confirmation serves only the reads that arrived before it was requested.
 async fn batch_reads(
     node: Arc<Node>,
-    mut queue: mpsc::UnboundedReceiver<oneshot::Sender<Result<(), Failure>>>,
+    mut queue: mpsc::UnboundedReceiver<oneshot::Sender<Result<u64, Failure>>>,
 ) {
     let mut batch = Vec::new();
     while queue.recv_many(&mut batch, usize::MAX).await > 0 {
         let deadline = Instant::now() + TIMEOUT;
         let result = match ask_leader(&node, LeaderRequest::ReadIndex, deadline).await {
-            Ok((index, _)) => applied(&node, index, deadline).await,
+            Ok((index, _)) => applied(&node, index, deadline).await.map(|()| index),
             Err(failure) => Err(failure),
         };
         batch.drain(..).for_each(|reply| drop(reply.send(result.clone())));

@@ -31,6 +31,7 @@ pub(crate) enum Method {
     MemberList,
     MemberAdd,
     MemberRemove,
+    MemberUpdate,
 }
 
 /// Asked just before a read builds its response.
@@ -60,6 +61,7 @@ impl Service {
             "Cluster/MemberList" => Method::MemberList,
             "Cluster/MemberAdd" => Method::MemberAdd,
             "Cluster/MemberRemove" => Method::MemberRemove,
+            "Cluster/MemberUpdate" => Method::MemberUpdate,
             _ => return Err(unsupported("this method")),
         })
     }
@@ -96,6 +98,7 @@ impl Service {
             Method::MemberList => unary(request, |list| self.list_members(list)).await,
             Method::MemberAdd => unary(request, |add| self.add_member(add)).await,
             Method::MemberRemove => unary(request, |remove| self.remove_member(remove)).await,
+            Method::MemberUpdate => unary(request, |update| self.update_member(update)).await,
         }
     }
 
@@ -104,9 +107,12 @@ impl Service {
         let mut all = operations(&txn.success).chain(operations(&txn.failure));
         let has_put = all.clone().any(|operation| matches!(operation, PbTxnOpRequest::RequestPut(_)));
         let mut response = if all.all(|operation| matches!(operation, PbTxnOpRequest::RequestRange(_))) {
-            self.batcher.read_barrier().await?;
+            let index = self.batcher.read_barrier().await?;
             may_respond()?;
-            self.node.machine.state().map.execute(&txn, &mut { MAX_RESPONSE_BYTES })?
+            let mut state = self.node.machine.state();
+            // The state is behind again while it is reloaded from a snapshot.
+            state.meta.last_log_id.filter(|applied| applied.index >= index).ok_or(Refusal::NoLeader)?;
+            state.map.execute(&txn, &mut { MAX_RESPONSE_BYTES })?
         } else if has_put && self.node.machine.state().map.bytes() >= self.node.settings.quota_bytes {
             return Err(Refusal::Quota.into());
         } else {
@@ -143,20 +149,21 @@ impl Service {
             is_learner: raft.membership_config.membership().voter_ids().all(|id| id != raft.id),
             ..PbStatusResponse::default()
         });
-        status.ok_or_else(|| Status::unavailable("the node is starting, catching up or repairing its store"))
+        let why = || self.node.supervisor.status().waiting.map(|why| format!(": {why}")).unwrap_or_default();
+        status.ok_or_else(|| {
+            Status::unavailable(format!("the node is starting, catching up or repairing its store{}", why()))
+        })
     }
 
-    /// The members as this node has applied them. It knows only its own address for clients.
+    /// The members as this node has applied them.
     fn members(&self) -> Vec<PbMember> {
-        let (stored, own) = (self.node.machine.state().meta.last_membership.clone(), &self.node.settings);
+        let state = self.node.machine.state();
+        let (stored, url) = (&state.meta.last_membership, |address: &String| format!("http://{address}"));
         let member = |(&id, node): (&u64, &openraft::BasicNode)| PbMember {
             id,
             name: format!("{id:x}"),
-            peer_ur_ls: vec![format!("http://{}", node.addr)],
-            client_ur_ls: (id == own.id)
-                .then(|| format!("http://{}", own.listen_client))
-                .into_iter()
-                .collect(),
+            peer_ur_ls: vec![url(&node.addr)],
+            client_ur_ls: state.client_addresses.get(&id).map(url).into_iter().collect(),
             is_learner: stored.voter_ids().all(|voter| voter != id),
         };
         stored.nodes().map(member).collect()
@@ -182,17 +189,13 @@ impl Service {
     }
 
     async fn add_member(&self, add: PbMemberAddRequest) -> Result<PbMemberAddResponse, Status> {
-        let address = match &add.peer_ur_ls[..] {
-            _ if add.is_learner => return Err(unsupported("a permanent learner")),
-            [url] => {
-                url.strip_prefix("http://").filter(|address| address.contains(':') && address.len() < 300)
-            }
-            _ => None,
-        };
-        let address = address.ok_or_else(|| invalid("give one peer URL, as http://HOST:PORT"))?;
+        if add.is_learner {
+            return Err(unsupported("a permanent learner"));
+        }
+        let address = peer_address(&add.peer_ur_ls)?;
         // An id must never be used twice.
         let id = fastrand::u64(1 << 32..);
-        let members = self.change_members(Change::Add(id, address.into())).await?;
+        let members = self.change_members(Change::Add(id, address)).await?;
         let member = PbMember { id, peer_ur_ls: add.peer_ur_ls, is_learner: true, ..PbMember::default() };
         Ok(PbMemberAddResponse { header: self.header(None), member: Some(member), members })
     }
@@ -201,6 +204,20 @@ impl Service {
         let members = self.change_members(Change::Remove(remove.id)).await?;
         Ok(PbMemberRemoveResponse { header: self.header(None), members })
     }
+
+    async fn update_member(&self, update: PbMemberUpdateRequest) -> Result<PbMemberUpdateResponse, Status> {
+        let members =
+            self.change_members(Change::Update(update.id, peer_address(&update.peer_ur_ls)?)).await?;
+        Ok(PbMemberUpdateResponse { header: self.header(None), members })
+    }
+}
+
+fn peer_address(urls: &[String]) -> Result<String, Status> {
+    let address = match urls {
+        [url] => url.strip_prefix("http://").filter(|address| address.contains(':') && address.len() < 300),
+        _ => None,
+    };
+    address.map(str::to_owned).ok_or_else(|| invalid("give one peer URL, as http://HOST:PORT"))
 }
 
 /// Decodes a request, and encodes what `method` returns.

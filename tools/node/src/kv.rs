@@ -7,15 +7,16 @@ use std::sync::Arc;
 
 use etcd_client::proto::*;
 use etcd_client::{CompareOp, SortOrder};
-use serde::{Deserialize, Serialize};
 
 use crate::Refusal;
+
+mod stream;
 
 /// The bytes that a key counts for, in addition to its name and value.
 const OVERHEAD: usize = 64;
 
 /// Keys and values are shared, so that a snapshot can copy the map quickly.
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Default)]
 pub(crate) struct Map {
     /// The number of transactions that have changed something.
     changes: i64,
@@ -23,7 +24,7 @@ pub(crate) struct Map {
     records: BTreeMap<Arc<[u8]>, Record>,
 }
 
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Default)]
 struct Record {
     created: i64,
     modified: i64,

@@ -8,12 +8,12 @@
 //! 4. openraft stores it in seawall, and replicates it through `network`, `messages` and `wire`.
 //! 5. `machine` applies it to the map in `kv`.
 //!
-//! `supervisor` holds everything that concerns storage faults: the start, the catch-up of a replacement, and repair.
+//! `storage` opens the store and starts the adapter's supervisor. `found` makes the first store of a new cluster from an old one.
 
 mod admission;
 mod consensus;
 mod etcd;
-mod guard;
+mod found;
 mod http;
 mod kv;
 mod machine;
@@ -21,7 +21,7 @@ mod members;
 mod messages;
 mod network;
 mod settings;
-mod supervisor;
+mod storage;
 mod telemetry;
 mod wire;
 
@@ -33,8 +33,9 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::storage::RaftLogStorage;
 use seawall_openraft::v0_10::{self, Snapshots};
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
+use tokio::signal::unix::{SignalKind, signal};
 
+pub use found::{FoundSettings, found};
 pub use settings::Settings;
 
 openraft::declare_raft_types!(
@@ -58,7 +59,8 @@ const GROUP: u64 = 1;
 pub enum Command {
     /// Encoded `TxnRequest`s, each applied atomically.
     Transactions(Vec<Bytes>),
-    /// Changes nothing. A replacement node knows that it has caught up when it sees its token committed.
+    /// Changes no key. A replacement node knows that it has caught up when it sees its token committed. Each node also
+    /// publishes its address for clients in one, because release ea81978 could not decode a new kind of command.
     Token(String),
 }
 
@@ -100,14 +102,14 @@ struct Node {
     snapshots: Snapshots<Types>,
     machine: machine::Machine,
     peers: wire::Peers,
-    /// `None` while the node catches up or repairs its store.
-    raft: watch::Sender<Option<Raft>>,
+    supervisor: seawall_openraft::Supervisor<Raft>,
     telemetry: telemetry::Telemetry,
 }
 
 impl Node {
+    /// `None` while the node catches up or repairs its store.
     fn raft(&self) -> Option<Raft> {
-        self.raft.borrow().clone()
+        self.supervisor.raft()
     }
 
     /// Reads openraft's view of this node, if openraft is running.
@@ -121,7 +123,7 @@ impl Node {
 /// `wrap_log` is `|log| log` for a real node. The fault test uses it to inject bugs.
 ///
 /// # Errors
-/// If the node cannot start, or its store fails. It is then safe to start it again.
+/// If the node cannot start, or meets a fault that needs an operator. It is then safe to start it again.
 pub async fn serve<L: RaftLogStorage<Types>>(
     settings: Settings,
     wrap_log: impl Fn(Log) -> L,
@@ -129,14 +131,24 @@ pub async fn serve<L: RaftLogStorage<Types>>(
     let peers = wire::Peers::new(settings.cluster, settings.id, &settings.secret()?);
     let telemetry = telemetry::Telemetry::install()?;
     let (client_listener, peer_listener) = settings.listen().await?;
-    let store = supervisor::open_store(&settings)?;
+    let store = storage::open(&settings)?;
     let (log, snapshots) = (Log::open(&store, GROUP)?, Snapshots::open(&store, GROUP)?);
-    let (machine, raft) = (machine::Machine::new(snapshots.clone()), watch::Sender::new(None));
-    let node = Arc::new(Node { settings, store, log, snapshots, machine, peers, raft, telemetry });
+    let machine = machine::Machine::new(snapshots.clone());
+    let supervisor = log.supervisor(settings.id, Command::Token).with_seeds(settings.nodes());
+    let node = Arc::new(Node { settings, store, log, snapshots, machine, peers, supervisor, telemetry });
     tokio::spawn(network::serve(node.clone(), peer_listener));
     tokio::spawn(http::serve(etcd::Service::new(node.clone()), client_listener));
     tokio::spawn(members::complete_changes(node.clone()));
-    supervisor::run(node, wrap_log).await
+    tokio::spawn(members::publish_client_address(node.clone()));
+    tokio::spawn(telemetry::sample_store(node.clone()));
+    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    // Nothing needs to be flushed before an exit: whatever was acknowledged is durable.
+    tokio::select! {
+        failed = storage::run(&node, wrap_log) => failed,
+        () = telemetry::sample_raft(&node) => Ok(()),
+        _ = terminate.recv() => Ok(()),
+        _ = interrupt.recv() => Ok(()),
+    }
 }
 
 /// Every value under these locks stays consistent if its holder panics, or the panic stops openraft.

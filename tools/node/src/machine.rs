@@ -1,6 +1,7 @@
 //! The state machine: a map in memory, and snapshots that stay in the store and are sent in chunks.
 
-use std::io::{self, Read, Write};
+use std::collections::BTreeMap;
+use std::io::{self, BufWriter, Read, Write};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures_util::{Stream, TryStreamExt};
@@ -18,15 +19,18 @@ use crate::{Command, Outcome, Refusal, Types, lock};
 /// The limit on what one read, or all transactions of one entry, return. It must be the same on all nodes.
 pub(crate) const MAX_RESPONSE_BYTES: usize = 8 << 20;
 
+/// A token with this prefix continues with a node's id, a space and its address for clients.
+pub(crate) const CLIENT_ADDRESS: &str = "client address ";
+
 pub(crate) type Snapshot = SnapshotOf<Types, Parcel>;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct State {
     /// The last entry and the last membership that were applied.
     pub(crate) meta: SnapshotMetaOf<Types>,
     pub(crate) map: Map,
-    /// The bytes of the transactions since the last snapshot.
-    pub(crate) log_bytes: usize,
+    /// In a snapshot they follow the map. Release ea81978 ignores them there, and does not write them.
+    pub(crate) client_addresses: BTreeMap<u64, String>,
 }
 
 #[derive(Clone)]
@@ -46,12 +50,14 @@ impl Machine {
 
     /// Replaces the state with the stored snapshot. openraft then applies the rest of the log.
     pub(crate) async fn load(&self) -> io::Result<()> {
+        // Two states need not fit in memory. Reads are refused meanwhile, because nothing is applied.
+        *self.state() = State::default();
         let transfer = self.snapshots.transfer();
         let read = move || -> io::Result<State> {
             let Some((meta, mut reader)) = transfer.reader()? else { return Ok(State::default()) };
-            let mut bytes = Vec::new();
-            reader.read_to_end(&mut bytes)?;
-            Ok(State { meta, map: postcard::from_bytes(&bytes).map_err(io::Error::other)?, log_bytes: 0 })
+            let (map, mut rest) = (Map::read_from(&mut reader).map_err(io::Error::other)?, Vec::new());
+            reader.read_to_end(&mut rest)?;
+            Ok(State { meta, map, client_addresses: postcard::from_bytes(&rest).unwrap_or_default() })
         };
         *self.state() = spawn_blocking(read).await??;
         Ok(())
@@ -59,10 +65,15 @@ impl Machine {
 }
 
 impl State {
+    fn note_client_address(&mut self, token: &str) {
+        let published = token.strip_prefix(CLIENT_ADDRESS).and_then(|rest| rest.split_once(' '));
+        self.client_addresses
+            .extend(published.and_then(|(id, address)| Some((id.parse().ok()?, address.into()))));
+    }
+
     fn execute(&mut self, transactions: Vec<bytes::Bytes>) -> Vec<Outcome> {
         let mut budget = MAX_RESPONSE_BYTES;
         let execute = |encoded: bytes::Bytes| {
-            self.log_bytes += encoded.len();
             let txn = Message::decode(encoded).map_err(|_| Refusal::Malformed)?;
             Ok(self.map.execute(&txn, &mut budget)?.encode_to_vec().into())
         };
@@ -88,8 +99,13 @@ impl RaftStateMachine<Types> for Machine {
             state.meta.last_log_id = Some(entry.log_id);
             let outcomes = match entry.payload {
                 EntryPayload::Normal(Command::Transactions(transactions)) => state.execute(transactions),
-                EntryPayload::Normal(Command::Token(_)) | EntryPayload::Blank => Vec::new(),
+                EntryPayload::Normal(Command::Token(token)) => {
+                    state.note_client_address(&token);
+                    Vec::new()
+                }
+                EntryPayload::Blank => Vec::new(),
                 EntryPayload::Membership(members) => {
+                    state.client_addresses.retain(|id, _| members.get_node(id).is_some());
                     state.meta.last_membership =
                         StoredMembershipOf::<Types>::new(Some(entry.log_id), members);
                     Vec::new()
@@ -120,13 +136,14 @@ impl RaftSnapshotBuilder<Types> for Machine {
     type SnapshotData = Parcel;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        let (meta, map) = {
-            let mut state = self.state();
-            state.log_bytes = 0;
-            (state.meta.clone(), state.map.clone())
+        let State { meta, map, client_addresses } = self.state().clone();
+        let write = move |out: &mut dyn Write| {
+            let mut out = BufWriter::new(out);
+            let written =
+                map.write_to(&mut out).and_then(|()| postcard::to_io(&client_addresses, &mut out).map(drop));
+            // postcard hides the error of a write, which the flush repeats.
+            out.flush().and(written.map_err(io::Error::other))
         };
-        let write =
-            move |out: &mut dyn Write| out.write_all(&postcard::to_stdvec(&map).map_err(io::Error::other)?);
         let snapshots = self.snapshots.clone();
         spawn_blocking(move || snapshots.save_with(&meta, write)).await??;
         self.get_current_snapshot().await?.ok_or_else(|| io::Error::other("the new snapshot is missing"))

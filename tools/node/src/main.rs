@@ -17,12 +17,15 @@ enum Command {
     Serve(seawall_node::Settings),
     /// Run three nodes on this machine
     Dev(dev::Settings),
+    /// Found a new cluster from one store or backup, after a majority is lost for good
+    Found(seawall_node::FoundSettings),
 }
 
 #[tokio::main]
 async fn main() {
     // openraft logs every failed call to a peer. The node reports what needs attention.
     let levels = Targets::new().with_default(Level::WARN).with_target("seawall_node", Level::INFO);
+    let levels = levels.with_target("seawall_openraft", Level::INFO);
     let levels = levels.with_target("openraft", tracing::level_filters::LevelFilter::OFF);
     tracing_subscriber::registry()
         .with(tracing_subscriber::fmt::layer().with_writer(std::io::stderr))
@@ -31,6 +34,7 @@ async fn main() {
     let result = match Command::parse() {
         Command::Serve(settings) => seawall_node::serve(settings, |log| log).await,
         Command::Dev(settings) => dev::run(settings).await,
+        Command::Found(settings) => seawall_node::found(&settings),
     };
     if let Err(e) = &result {
         eprintln!("seawall-node: {e:#}");

@@ -7,7 +7,8 @@ use std::time::Duration;
 use openraft::{BasicNode, ChangeMembers, RaftMetrics};
 use serde::{Deserialize, Serialize};
 
-use crate::consensus::Failure;
+use crate::consensus::{self, Failure};
+use crate::machine::CLIENT_ADDRESS;
 use crate::{Node, Raft, Types};
 
 /// A learner is promoted when it lacks at most this many entries.
@@ -18,20 +19,27 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) enum Change {
     Add(u64, String),
     Remove(u64),
+    Update(u64, String),
 }
 
 /// Makes a change on the leader, and returns the index of its last entry.
-pub(crate) async fn change(raft: &Raft, change: Change) -> Result<u64, Failure> {
+pub(crate) async fn change(node: &Node, raft: &Raft, change: Change) -> Result<u64, Failure> {
     let stored = raft.with_raft_state(|state| state.membership_state.effective().clone()).await;
     let stored = stored.map_err(|_| Failure::Refused(crate::Refusal::NoLeader))?;
     let members = stored.membership();
     let written = match change {
-        Change::Add(_, address) if members.nodes().any(|(_, node)| node.addr == address) => {
+        Change::Add(id, address) | Change::Update(id, address)
+            if members.nodes().any(|(other, node)| *other != id && node.addr == address) =>
+        {
             return Err(Failure::Invalid("etcdserver: Peer URLs already exists".into()));
         }
         Change::Add(id, address) => raft.add_learner(id, BasicNode::new(address), false).await?,
-        Change::Remove(id) if members.get_node(&id).is_none() => {
+        Change::Remove(id) | Change::Update(id, _) if members.get_node(&id).is_none() => {
             return Err(Failure::Invalid("etcdserver: member not found".into()));
+        }
+        Change::Update(id, address) => {
+            raft.change_membership(ChangeMembers::SetNodes([(id, BasicNode::new(address))].into()), true)
+                .await?
         }
         Change::Remove(id) if members.voter_ids().all(|voter| voter != id) => {
             raft.change_membership(ChangeMembers::RemoveNodes([id].into()), false).await?
@@ -39,11 +47,13 @@ pub(crate) async fn change(raft: &Raft, change: Change) -> Result<u64, Failure> 
         Change::Remove(_) if members.voter_ids().count() == 1 => {
             return Err(Failure::Invalid("the last voter cannot be removed".into()));
         }
-        // This takes two entries, and an error may come after the first.
-        Change::Remove(id) => raft
-            .change_membership(ChangeMembers::RemoveVoters([id].into()), false)
-            .await
-            .map_err(|_| Failure::Unknown)?,
+        Change::Remove(id) => {
+            let unhealthy = |e| Failure::Invalid(format!("etcdserver: unhealthy cluster: {e}"));
+            node.supervisor.check_removal(&id).await.map_err(unhealthy)?;
+            // This takes two entries, and an error may come after the first.
+            let removed = raft.change_membership(ChangeMembers::RemoveVoters([id].into()), false).await;
+            removed.map_err(|_| Failure::Unknown)?
+        }
     };
     Ok(written.log_id.index)
 }
@@ -56,6 +66,28 @@ pub(crate) async fn complete_changes(node: Arc<Node>) {
             // After an error, the next round tries again.
             drop(raft.change_membership(ChangeMembers::AddVoterIds(promoted), false).await);
         }
+    }
+}
+
+/// Makes this node's address for clients known to all members, so that each can list it.
+pub(crate) async fn publish_client_address(node: Arc<Node>) {
+    let (id, listening) = (node.settings.id, node.settings.listen_client);
+    loop {
+        let unpublished = {
+            let state = node.machine.state();
+            let peer = state.meta.last_membership.membership().get_node(&id);
+            let address = peer.map(|peer| match peer.addr.rsplit_once(':') {
+                Some((host, _)) if listening.ip().is_unspecified() => format!("{host}:{}", listening.port()),
+                _ => listening.to_string(),
+            });
+            address.filter(|address| state.client_addresses.get(&id) != Some(address))
+        };
+        if let Some(address) = unpublished
+            && consensus::commit_token(&node, format!("{CLIENT_ADDRESS}{id} {address}")).await.is_err()
+        {
+            tokio::time::sleep(10 * CHECK_INTERVAL).await;
+        }
+        tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
 

@@ -22,9 +22,9 @@ pub(crate) enum Request {
     TransferLeader(TransferLeaderRequest<Types>),
     /// One step of a snapshot that the leader sends.
     Transfer(Bytes),
-    /// One step of a replacement's catch-up, or of a repair.
+    /// A request of the supervisor: a probe, or one step of a catch-up or a repair.
     Fetch(Bytes),
-    /// Asks for a snapshot that covers more than the log does now.
+    /// Asks for a snapshot that covers more than the log does now. Only release ea81978 sends it.
     TakeSnapshot,
     ForLeader(LeaderRequest),
 }

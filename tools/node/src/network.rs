@@ -10,6 +10,7 @@ use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable}
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::*;
 use openraft::type_config::alias::VoteOf;
+use seawall_openraft::Transport;
 use serde::de::DeserializeOwned;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
@@ -38,12 +39,23 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
+    /// A connection to a peer that has the same history. If this fails, the peer has executed no request.
     pub(crate) async fn connect(&self) -> io::Result<Connection> {
-        self.node.peers.connect(self.id, &self.address).await
+        let mut connection = self.node.peers.connect(self.id, &self.address).await?;
+        if !connection.is_checked {
+            timeout(TIMEOUT, self.node.supervisor.check_peer(Probe(self, &mut connection))).await??;
+            connection.is_checked = true;
+        }
+        Ok(connection)
     }
 
     pub(crate) async fn call<T: DeserializeOwned>(&self, request: Request) -> io::Result<T> {
-        self.call_on(self.connect().await?, request).await
+        let connection = match request {
+            // The supervisor checks the history itself.
+            Request::Fetch(_) => self.node.peers.connect(self.id, &self.address).await?,
+            _ => self.connect().await?,
+        };
+        self.call_on(connection, request).await
     }
 
     /// If this fails, the peer may have executed the request.
@@ -52,21 +64,40 @@ impl Peer {
         mut connection: Connection,
         request: Request,
     ) -> io::Result<T> {
-        let is_slow = matches!(request, Request::Transfer(_) | Request::Fetch(_) | Request::TakeSnapshot);
+        let reply = self.exchange(&mut connection, request).await?;
+        self.node.peers.reuse(self.id, &self.address, connection);
+        decode(&reply.map_err(io::Error::other)?)
+    }
+
+    async fn exchange(
+        &self,
+        connection: &mut Connection,
+        request: Request,
+    ) -> io::Result<Result<Bytes, String>> {
+        let is_slow = matches!(request, Request::Transfer(_) | Request::Fetch(_));
         let exchange = async {
             connection.send(&request).await?;
-            connection.receive::<Result<Bytes, String>>().await
+            connection.receive().await
         };
         let reply = timeout(if is_slow { TRANSFER_TIMEOUT } else { TIMEOUT }, exchange).await;
-        let reply =
-            reply.unwrap_or_else(|e| Err(e.into())).inspect_err(|_| self.node.peers.disconnect(self.id))?;
-        self.node.peers.reuse(self.id, connection);
-        decode(&reply.map_err(io::Error::other)?)
+        reply
+            .unwrap_or_else(|e| Err(e.into()))
+            .inspect_err(|_| self.node.peers.disconnect(self.id, &self.address))
     }
 
     /// The transport for the adapter's protocols.
     pub(crate) async fn carry(&self, kind: fn(Bytes) -> Request, request: Vec<u8>) -> io::Result<Vec<u8>> {
         self.call::<Bytes>(kind(request.into())).await.map(Vec::from)
+    }
+}
+
+/// The supervisor's transport over one particular connection.
+struct Probe<'a>(&'a Peer, &'a mut Connection);
+
+impl Transport for Probe<'_> {
+    async fn call(&mut self, request: Vec<u8>) -> io::Result<Vec<u8>> {
+        let reply = self.0.exchange(self.1, Request::Fetch(request.into())).await?;
+        decode::<Bytes>(&reply.map_err(io::Error::other)?).map(Vec::from)
     }
 }
 
@@ -114,10 +145,7 @@ async fn answer(node: &Arc<Node>, request: Request) -> anyhow::Result<Bytes> {
             let reply = node.snapshots.transfer().serve(request.into(), install).await;
             encode(&Bytes::from(reply.inspect_err(|e| tracing::warn!("refused a part of a snapshot: {e}"))?))
         }
-        Request::Fetch(request) => {
-            let reply = node.log.serve(request.into(), |token| consensus::commit_token(node, token)).await?;
-            encode(&Bytes::from(reply))
-        }
+        Request::Fetch(request) => encode(&Bytes::from(node.supervisor.serve(request.into()).await?)),
         Request::TakeSnapshot => {
             consensus::commit_token(node, String::new()).await?;
             encode(&raft()?.trigger().snapshot().await?)

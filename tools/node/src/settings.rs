@@ -1,11 +1,13 @@
 //! The command-line settings of one node.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::num::ParseIntError;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use openraft::BasicNode;
 use seawall_openraft::Intent;
 use tokio::net::TcpListener;
 
@@ -26,10 +28,10 @@ pub struct Settings {
     /// Why the node is started: new-cluster (its first start), restart, or replacement (it has lost its store)
     #[arg(long, default_value = "restart")]
     pub intent: Intent,
-    /// The founding members, or any current ones to repair from, as ID=HOST:PORT,...
+    /// The founding members, or any current ones to catch up from, as ID=HOST:PORT,...
     #[arg(long, required = true, value_delimiter = ',', value_parser = parse_member)]
     pub members: Vec<(u64, String)>,
-    /// Wait to be contacted by an existing cluster, after `etcdctl member add`, instead of founding one
+    /// Wait to be contacted by an existing cluster, after `etcdctl member add` or `found`, instead of founding one
     #[arg(long)]
     pub join: bool,
     /// The address for clients, and for /metrics
@@ -58,16 +60,31 @@ pub struct Settings {
     pub quota_bytes: usize,
 }
 
-fn parse_id(text: &str) -> Result<u64, ParseIntError> {
+pub(crate) fn parse_id(text: &str) -> Result<u64, ParseIntError> {
     u64::from_str_radix(text, 16)
 }
 
-fn parse_member(text: &str) -> anyhow::Result<(u64, String)> {
+pub(crate) fn parse_member(text: &str) -> anyhow::Result<(u64, String)> {
     let (id, address) = text.split_once('=').context("expected ID=HOST:PORT")?;
     Ok((parse_id(id)?, address.to_owned()))
 }
 
+pub(crate) fn nodes(members: &[(u64, String)]) -> BTreeMap<u64, BasicNode> {
+    members.iter().map(|(id, address)| (*id, BasicNode::new(address))).collect()
+}
+
 impl Settings {
+    pub(crate) fn nodes(&self) -> BTreeMap<u64, BasicNode> {
+        nodes(&self.members)
+    }
+
+    pub(crate) fn guard_path(&self) -> std::io::Result<PathBuf> {
+        // Collecting the components drops a trailing slash.
+        let mut default = std::path::absolute(&self.dir)?.components().collect::<PathBuf>().into_os_string();
+        default.push(".guard");
+        Ok(self.guard_file.clone().unwrap_or(default.into()))
+    }
+
     /// The shared secret, which is empty for a cluster on loopback that has none.
     pub(crate) fn secret(&self) -> anyhow::Result<Vec<u8>> {
         let Some(path) = &self.secret_file else {

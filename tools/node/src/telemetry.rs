@@ -1,18 +1,73 @@
 //! Prometheus metrics. The engine reports its own to the same recorder.
 
 use std::collections::VecDeque;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use metrics::{counter, gauge};
-use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
+use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
+use metrics_util::layers::FanoutBuilder;
 use openraft::RaftMetrics;
+use seawall_monitor::{Kind, METRICS, Monitor, Reading, Recorder};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
 
-use crate::{Types, lock};
+use crate::{Node, Types, lock};
 
 /// The number of recent entries that the latency percentile covers.
 const LATENCY_WINDOW: usize = 1000;
 const MINUTE: Duration = Duration::from_secs(60);
+const RAFT_INTERVAL: Duration = Duration::from_millis(100);
+const STORE_INTERVAL: Duration = Duration::from_secs(1);
+/// The alert rules need the buckets of this histogram. The others are exported as summaries.
+const SYNC_SECONDS: &str = "seawall_sync_seconds";
+
+/// Keeps the metrics of Raft and of the supervisor current, also while Raft is stopped.
+pub(crate) async fn sample_raft(node: &Node) {
+    loop {
+        let is_running = |raft: &RaftMetrics<Types>| raft.running_state.is_ok();
+        if node.observe(|raft| is_running(raft).then(|| node.telemetry.note_raft(raft))).flatten().is_none() {
+            ["raft_has_leader", "raft_is_leader", "raft_leader"]
+                .into_iter()
+                .for_each(|name| gauge!(name).set(0));
+        }
+        let status = node.supervisor.status();
+        gauge!("raft_is_running").set(f64::from(node.observe(is_running) == Some(true)));
+        let counts = [
+            ("raft_starts", status.starts),
+            ("completed_repairs", status.repairs),
+            ("completed_replacements", status.catch_ups),
+        ];
+        counts
+            .into_iter()
+            .filter(|(_, count)| *count > 0)
+            .for_each(|(name, count)| counter!(name).absolute(count));
+        sleep(RAFT_INTERVAL).await;
+    }
+}
+
+/// Serves `seawall top`, and exports the metrics of the store's status.
+pub(crate) async fn sample_store(node: Arc<Node>) {
+    let engine = node.store.engine();
+    let _monitor = Monitor::start(engine.clone(), &node.settings.dir).inspect_err(|e| {
+        tracing::warn!("`seawall top` will not work, because its socket cannot be created: {e}")
+    });
+    loop {
+        let engine = engine.clone();
+        let Ok(reading) = spawn_blocking(move || Reading::of(&engine, 0.0)).await else { return };
+        for (metric, value) in
+            METRICS.iter().filter_map(|metric| Some((metric, *reading.values.get(metric.name)?)))
+        {
+            match metric.kind {
+                Kind::Counter => counter!(metric.name).absolute(value as u64),
+                _ => gauge!(metric.name).set(value),
+            }
+        }
+        // The samples of histograms would otherwise pile up until the next scrape.
+        node.telemetry.exporter.run_upkeep();
+        sleep(STORE_INTERVAL).await;
+    }
+}
 
 pub(crate) struct Telemetry {
     exporter: PrometheusHandle,
@@ -23,8 +78,18 @@ pub(crate) struct Telemetry {
 
 impl Telemetry {
     pub(crate) fn install() -> anyhow::Result<Self> {
-        let exporter = PrometheusBuilder::new().install_recorder()?;
+        let mut builder = PrometheusBuilder::new();
+        if let Some(Kind::Histogram(bounds)) =
+            METRICS.iter().find(|it| it.name == SYNC_SECONDS).map(|it| it.kind)
+        {
+            builder = builder.set_buckets_for_metric(Matcher::Full(SYNC_SECONDS.into()), bounds)?;
+        }
+        let prometheus = builder.build_recorder();
+        let exporter = prometheus.handle();
+        let both = FanoutBuilder::default().add_recorder(prometheus).add_recorder(Recorder).build();
+        metrics::set_global_recorder(both).map_err(|e| anyhow::anyhow!("{e}"))?;
         // An alert on a rate needs the counter before its first event.
+        counter!("seawall_misreads").absolute(0);
         counter!("snapshot_install_failures").absolute(0);
         counter!("rejected_requests_due_to_admission_control").absolute(0);
         Ok(Self { exporter, latencies: Mutex::default(), leaders: Mutex::default() })
@@ -37,7 +102,7 @@ impl Telemetry {
         latencies.push_front(latency);
     }
 
-    pub(crate) fn note_raft(&self, raft: &RaftMetrics<Types>) {
+    fn note_raft(&self, raft: &RaftMetrics<Types>) {
         let index =
             |id: Option<openraft::type_config::alias::LogIdOf<Types>>| id.map_or(0.0, |id| id.index as f64);
         gauge!("raft_term").set(raft.current_term as f64);
@@ -55,11 +120,6 @@ impl Telemetry {
         }
         changes.retain(|changed| changed.elapsed() < MINUTE);
         gauge!("leader_changes_per_minute").set(changes.len() as f64);
-    }
-
-    /// Folds the samples of histograms into summaries. They would otherwise pile up until the next scrape.
-    pub(crate) fn upkeep(&self) {
-        self.exporter.run_upkeep();
     }
 
     pub(crate) fn render(&self) -> String {

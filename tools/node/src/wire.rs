@@ -25,30 +25,35 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_HANDSHAKE_BYTES: usize = 256;
 const MAX_MESSAGE_BYTES: usize = 32 << 20;
 
-pub(crate) struct Connection(Framed<TcpStream, LengthDelimitedCodec>);
+pub(crate) struct Connection {
+    frames: Framed<TcpStream, LengthDelimitedCodec>,
+    /// Whether the peer is known to have the same history, so that Raft may use the connection.
+    pub(crate) is_checked: bool,
+}
 
 impl Connection {
     fn new(stream: TcpStream) -> io::Result<Self> {
         stream.set_nodelay(true)?;
-        Ok(Self(LengthDelimitedCodec::builder().max_frame_length(MAX_HANDSHAKE_BYTES).new_framed(stream)))
+        let frames = LengthDelimitedCodec::builder().max_frame_length(MAX_HANDSHAKE_BYTES).new_framed(stream);
+        Ok(Self { frames, is_checked: false })
     }
 
     fn authenticated(mut self) -> Self {
-        self.0.codec_mut().set_max_frame_length(MAX_MESSAGE_BYTES);
+        self.frames.codec_mut().set_max_frame_length(MAX_MESSAGE_BYTES);
         self
     }
 
     pub(crate) async fn send(&mut self, message: &impl Serialize) -> io::Result<()> {
-        self.0.send(encode(message)?).await
+        self.frames.send(encode(message)?).await
     }
 
     pub(crate) async fn receive<T: DeserializeOwned>(&mut self) -> io::Result<T> {
-        decode(&self.0.next().await.ok_or(io::ErrorKind::UnexpectedEof)??)
+        decode(&self.frames.next().await.ok_or(io::ErrorKind::UnexpectedEof)??)
     }
 
     /// An idle connection becomes readable only when the peer closes it.
     fn is_open(&self) -> bool {
-        self.0.get_ref().try_read(&mut [0]).is_err_and(|e| e.kind() == io::ErrorKind::WouldBlock)
+        self.frames.get_ref().try_read(&mut [0]).is_err_and(|e| e.kind() == io::ErrorKind::WouldBlock)
     }
 }
 
@@ -76,7 +81,7 @@ pub(crate) struct Peers {
     cluster: u64,
     id: u64,
     key: [u8; 32],
-    idle: Mutex<HashMap<u64, Vec<Connection>>>,
+    idle: Mutex<HashMap<(u64, String), Vec<Connection>>>,
 }
 
 impl Peers {
@@ -98,7 +103,7 @@ impl Peers {
 
     /// Takes an idle connection, or makes a new one. If this fails, the peer has received no request.
     pub(crate) async fn connect(&self, id: u64, address: &str) -> io::Result<Connection> {
-        let idle = || lock(&self.idle).get_mut(&id)?.pop();
+        let idle = || lock(&self.idle).get_mut(&(id, address.to_owned()))?.pop();
         if let Some(connection) = std::iter::from_fn(idle).find(Connection::is_open) {
             return Ok(connection);
         }
@@ -106,13 +111,13 @@ impl Peers {
     }
 
     /// Keeps a connection whose request has been answered.
-    pub(crate) fn reuse(&self, id: u64, connection: Connection) {
-        lock(&self.idle).entry(id).or_default().push(connection);
+    pub(crate) fn reuse(&self, id: u64, address: &str, connection: Connection) {
+        lock(&self.idle).entry((id, address.to_owned())).or_default().push(connection);
     }
 
     /// After a failed request, the other connections to that peer are likely to be dead too.
-    pub(crate) fn disconnect(&self, id: u64) {
-        lock(&self.idle).remove(&id);
+    pub(crate) fn disconnect(&self, id: u64, address: &str) {
+        lock(&self.idle).remove(&(id, address.to_owned()));
     }
 
     async fn dial(&self, callee: u64, address: &str) -> io::Result<Connection> {
