@@ -47,15 +47,23 @@ pub(super) struct Output {
 pub(super) struct Target {
     /// Directory for the new store; must be empty or not exist.
     pub to: PathBuf,
-    /// Restore the exact state, including votes, instead of creating a replacement. Unsafe if the cluster has run since the
-    /// backup: the node forgets its later votes and acknowledged entries.
+    /// Restore the exact state, including votes, instead of creating a replacement. Meant for a single node: members
+    /// of a cluster forget their later votes and acknowledged entries, and can diverge.
     #[arg(long)]
     keep_votes: bool,
 }
 
 impl Target {
     pub(super) fn purpose(&self) -> Purpose {
-        if self.keep_votes { Purpose::Original } else { Purpose::Replacement }
+        if !self.keep_votes {
+            return Purpose::Replacement;
+        }
+        drop(writeln!(
+            std::io::stderr(),
+            "warning: nodes that are restored with --keep-votes can diverge. Restore a member of a running cluster \
+             without it. If a majority is lost, found a new cluster from one backup"
+        ));
+        Purpose::Original
     }
 }
 
