@@ -94,7 +94,7 @@ impl Replica {
     fn maintain(&mut self) -> raft::Result<()> {
         let group = self.raw.store().clone();
         if self.stopped {
-            // This fails while the group is blocked. A real node would now repair `group.lost()` from a peer.
+            // This fails while the group is blocked. A real node leaves the repair to a `Supervisor`.
             self.raw = start(group.clone().resume_at(self.applied, &self.conf)?, self.raw.raft.id)?;
             self.stopped = false;
         }

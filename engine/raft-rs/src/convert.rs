@@ -51,7 +51,12 @@ pub(crate) fn stored(entry: &Entry) -> seawall::Entry {
 
 /// The entry of raft that was stored.
 pub(crate) fn found(entry: &seawall::Entry) -> Result<Entry, Error> {
-    let (flags, mut rest) = entry.data.split_first().ok_or_else(|| malformed("an entry"))?;
+    found_at(entry.id, &entry.data)
+}
+
+/// The entry of raft with this id and these stored bytes.
+pub(crate) fn found_at(id: LogId, stored: &[u8]) -> Result<Entry, Error> {
+    let (flags, mut rest) = stored.split_first().ok_or_else(|| malformed("an entry"))?;
     let mut back = Entry::default();
     back.set_entry_type(match flags & 3 {
         0 => EntryType::EntryNormal,
@@ -59,8 +64,8 @@ pub(crate) fn found(entry: &seawall::Entry) -> Result<Entry, Error> {
         2 => EntryType::EntryConfChangeV2,
         _ => return Err(malformed("an entry")),
     });
-    back.index = entry.id.index.0;
-    back.term = entry.id.term.0;
+    back.index = id.index.0;
+    back.term = id.term.0;
     back.sync_log = flags & SYNC_LOG != 0;
     if flags & CONTEXT != 0 {
         let len = take_u32(&mut rest).ok_or_else(|| malformed("an entry"))?;

@@ -18,7 +18,8 @@ use seawall::{
 
 use crate::convert::{from_vec, stored, stored_configuration, stored_len};
 use crate::error::{UsageError, failed, misused, snapshot_write_failed};
-use crate::records::{APPLIED, Applied, RESERVED, SNAPSHOT};
+use crate::founding::record_index;
+use crate::records::{APPLIED, Applied, FOUNDED, RESERVED, SNAPSHOT};
 use crate::terms::Terms;
 use crate::writer::check_durable;
 
@@ -64,10 +65,12 @@ pub struct Group<V: Vfs = OsVfs> {
     /// Declared before the engine so that it is dropped first: releasing a snapshot's files needs the engine.
     held: Arc<Mutex<Held<V>>>,
     sends_chunks: bool,
-    external: Option<Arc<dyn ExternalSnapshots>>,
+    pub(crate) external: Option<Arc<dyn ExternalSnapshots>>,
     fetcher: Option<Arc<Fetcher<V>>>,
     /// The applied index and configuration that were given to [`Group::resume_at`].
     resumed: Option<(u64, ConfState)>,
+    /// The index of the founding entry in a store that [`found`](crate::found) has written, or 0.
+    pub(crate) founded_at: u64,
     pub(crate) terms: Arc<Terms>,
     pub(crate) engine: Arc<Engine<V>>,
     pub(crate) id: GroupId,
@@ -112,6 +115,7 @@ impl<V: Vfs> Group<V> {
             external: None,
             fetcher: None,
             resumed: None,
+            founded_at: record_index(engine, id, FOUNDED)?,
             terms: Arc::default(),
             engine: engine.clone(),
             id,
@@ -128,13 +132,13 @@ impl<V: Vfs> Group<V> {
 
     /// Stores a new group's first configuration and state, as a snapshot at index 1 and term 1. Every node of the group
     /// must pass the same values. Returns `false`, and does nothing, if the group already has a snapshot or a stored
-    /// applied index.
+    /// applied index, or was [founded](crate::found).
     ///
     /// # Errors
     /// If the snapshot cannot be written.
     pub fn bootstrap(&self, conf: &ConfState, data: &[u8]) -> Result<bool> {
         self.settle_install()?;
-        if self.status()?.snapshot.is_some() || self.stored(APPLIED)?.is_some() {
+        if self.status()?.snapshot.is_some() || self.stored(APPLIED)?.is_some() || self.founded_at > 0 {
             return Ok(false);
         }
         let Some(application) = &self.external else {

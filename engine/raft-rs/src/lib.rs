@@ -1,7 +1,8 @@
 //! A [`seawall`] store as the storage of raft-rs (`raft` 0.7), with either of its codecs.
 //!
 //! A [`Group`] is the [`raft::Storage`] of one Raft group. A [`Writer`] collects the readies of any number of groups and
-//! makes them durable together, usually with one fsync.
+//! makes them durable together, usually with one fsync. A [`Supervisor`] repairs a group from its peers and lets a
+//! replacement catch up, and [`found`] starts a new cluster from one store after the quorum is lost for good.
 //!
 //! ```
 //! # use std::sync::Arc;
@@ -73,7 +74,7 @@
 //! | --- | --- |
 //! | `NoSpace` | Save a snapshot and compact. The vote, the entries that fit and their commit index were stored. |
 //! | `OutOfDescriptors` | Try again later. |
-//! | `Blocked` | Fetch what [`Group::lost`] lists from a peer, for [`Group::repair`] or [`Group::repair_with_snapshot`]. |
+//! | `Blocked` | Drop the `RawNode`, and let the [`Supervisor`] repair what [`Group::lost`] lists. |
 //! | `TooLarge` | The entry can never be stored. Call [`Group::check_proposal`] before proposing. |
 //!
 //! Then either write the same `Ready` again, or drop it and create a new `RawNode` from [`Group::resume_at`]. Prefer the
@@ -84,14 +85,19 @@
 )]
 #![deny(missing_docs)]
 
+mod conf_change;
 mod convert;
 mod error;
+mod founding;
 mod group;
 mod import;
 mod records;
+mod supervisor;
 mod terms;
 mod writer;
 
 pub use error::{UsageError, engine_error, is_recoverable, usage_error};
+pub use founding::{found, found_in};
 pub use group::{ExternalSnapshots, Fetch, Fetched, Group};
+pub use supervisor::{Action, Running, Supervisor, Wait};
 pub use writer::{Refused, Writer, Written};

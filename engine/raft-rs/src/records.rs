@@ -1,11 +1,12 @@
-//! The records that this crate keeps in a group, and their encoding. A group that uses neither [`Writer::applied`] nor
-//! external snapshots has none.
+//! The records that this crate keeps in a group, and their encoding. A group has none unless it was founded, or
+//! uses [`Writer::applied`] or external snapshots.
 //!
 //! | key | value | meaning |
 //! | --- | --- | --- |
 //! | `seawall/raft/applied` | index, configuration | the state machine is durable up to the index |
 //! | `seawall/raft/snapshot` | index, configuration | the configuration of the external snapshot pointer, written with it |
 //! | `seawall/raft/installing` | term, index, configuration | the application may have installed this snapshot |
+//! | `seawall/raft/founded` | index, configuration | the founding entry, and the configuration that replaces all before it |
 //!
 //! Terms and indexes take eight bytes, little-endian. `convert` describes the configuration.
 //!
@@ -21,6 +22,7 @@ use crate::error::malformed;
 pub(crate) const RESERVED: &[u8] = b"seawall/";
 pub(crate) const APPLIED: &str = "seawall/raft/applied";
 pub(crate) const SNAPSHOT: &str = "seawall/raft/snapshot";
+pub(crate) const FOUNDED: &str = "seawall/raft/founded";
 pub(crate) const INSTALLING: &str = "seawall/raft/installing";
 
 /// An applied index, and the configuration as of that index.

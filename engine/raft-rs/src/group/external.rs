@@ -32,7 +32,7 @@ pub trait ExternalSnapshots: Send + Sync {
     /// configuration and its data, which may be a mere reference to files that the application sends itself. If the term
     /// is left at 0, it is taken from the log.
     ///
-    /// This is called in raft's loop. To build the snapshot in the background, return
+    /// This is called in raft's loop and by [`Supervisor::serve`](crate::Supervisor::serve). To build the snapshot in the background, return
     /// [`StorageError::SnapshotTemporarilyUnavailable`] until it is ready: raft asks again after each heartbeat. If the
     /// snapshot's configuration lacks the peer, this is called again with a higher `min_index`.
     ///
@@ -77,7 +77,7 @@ impl<V: Vfs> Group<V> {
     }
 
     /// The application's snapshot, if it has one that the peer accepts and that the log continues.
-    pub(super) fn external_snapshot(
+    pub(crate) fn external_snapshot(
         &self,
         application: &dyn ExternalSnapshots,
         request_index: u64,
@@ -213,13 +213,13 @@ impl<V: Vfs> Group<V> {
         batch.external_snapshot(self.id, id, Digest::of(&record)).put_record(self.id, SNAPSHOT, record);
     }
 
-    fn batch(&self) -> WriteBatch {
+    pub(crate) fn batch(&self) -> WriteBatch {
         let mut batch = WriteBatch::new();
         batch.expect_incarnation(self.id, self.incarnation);
         batch
     }
 
-    fn submit(&self, batch: WriteBatch) -> Result<Ticket<V>> {
+    pub(crate) fn submit(&self, batch: WriteBatch) -> Result<Ticket<V>> {
         self.engine.write_timeout(batch, Duration::MAX).map_err(failed)
     }
 }

@@ -12,16 +12,17 @@
 //!
 //! Terms and the log's bounds come from memory, so corruption, descriptors and a failed write do not affect them.
 
-use std::ops::{ControlFlow, Range};
+use std::ops::{ControlFlow, Range, RangeInclusive};
 
 use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
 use seawall::vfs::Vfs;
-use seawall::{Engine, EntryKind, GroupId, GroupStatus, Index, Lost, SnapshotSpec};
+use seawall::{Engine, EntryKind, EntryView, GroupId, GroupStatus, Index, Lost, SnapshotSpec};
 
 use super::{Group, owned_snapshot_index, snapshot_index};
 use crate::convert::{found, found_configuration, from_vec};
 use crate::error::{failed, malformed};
+use crate::records::FOUNDED;
 
 /// Why `Storage::entries` was called.
 enum Purpose {
@@ -79,17 +80,21 @@ impl<V: Vfs> Storage for Group<V> {
         context: GetEntriesContext,
     ) -> Result<Vec<Entry>> {
         let (range, limit) = (Index(low)..Index(high), max_size.into().unwrap_or(u64::MAX));
+        // Raft then sends a snapshot instead. `crate::founding` explains why.
+        if low <= self.founded_at && self.founded_at > 0 && context.can_async() {
+            return Err(Error::Store(StorageError::Compacted));
+        }
         if let Some(fetcher) = self.fetcher_for(&range, &context) {
             return self.fetch(fetcher, range, limit, context);
         }
         let error = match read_entries(&self.engine, self.id, range.clone(), limit) {
             Err(error @ Error::Store(StorageError::Other(_))) => error,
-            entries_or_out_of_bounds => return entries_or_out_of_bounds,
+            entries_or_out_of_bounds => return entries_or_out_of_bounds.map(|it| self.hide_old_changes(it)),
         };
         let answer = match Purpose::of(&context) {
             Purpose::Application => return Err(error),
             Purpose::Send => Err(Error::Store(StorageError::LogTemporarilyUnavailable)),
-            Purpose::Apply => Ok(self.readable_prefix(range, limit)),
+            Purpose::Apply => Ok(self.hide_old_changes(self.readable_prefix(range, limit))),
             Purpose::FindConfChange => {
                 let mut placeholder = Entry::default();
                 placeholder.set_entry_type(EntryType::EntryConfChangeV2);
@@ -121,6 +126,8 @@ impl<V: Vfs> Storage for Group<V> {
     ///
     /// To read the snapshot whatever its configuration, pass 0 or the store's own node id as `to`.
     fn snapshot(&self, request_index: u64, to: u64) -> Result<Snapshot> {
+        let request_index =
+            if self.is_local(to) { request_index } else { request_index.max(self.founded_at) };
         let usable = self.status().and_then(|status| self.usable_snapshot(&status, request_index, to));
         let usable = usable.unwrap_or_else(|error| {
             self.held().report(self.id, error);
@@ -153,7 +160,12 @@ impl<V: Vfs> Group<V> {
     }
 
     /// The configuration as of [`Group::applied`]. It is empty for a group that has stored none.
-    fn initial_configuration(&self, status: &GroupStatus) -> Result<ConfState> {
+    pub(crate) fn initial_configuration(&self, status: &GroupStatus) -> Result<ConfState> {
+        if let Some(founded) = self.stored(FOUNDED)?
+            && self.applied()? <= founded.index
+        {
+            return Ok(founded.conf);
+        }
         let declared = self.declared(status)?;
         if let Some((applied, conf)) = &self.resumed
             && *applied > declared.as_ref().map_or(snapshot_index(status), |declared| declared.index)
@@ -185,6 +197,28 @@ impl<V: Vfs> Group<V> {
             ControlFlow::Continue(())
         });
         entries
+    }
+
+    /// Visits the entries of a range that the log has, and skips those that are corrupt.
+    pub(crate) fn scan_intact(
+        &self,
+        range: RangeInclusive<u64>,
+        mut each: impl FnMut(EntryView<'_>) -> ControlFlow<()>,
+    ) -> Result<()> {
+        let status = self.status()?;
+        let (mut next, last) =
+            (Index(*range.start()).max(status.first), Index(*range.end()).min(status.last.index));
+        while next <= last {
+            let scanned = self.engine.scan(self.id, next..last.next(), |entry| {
+                next = entry.id.index.next();
+                each(entry)
+            });
+            match scanned {
+                Err(seawall::Error::Damaged { .. }) => next = next.next(),
+                scanned => return scanned.map_err(failed),
+            }
+        }
+        Ok(())
     }
 
     /// The stored snapshot, if it is intact and the peer would accept it.
@@ -238,7 +272,7 @@ impl<V: Vfs> Group<V> {
         to == 0 || to == self.engine.identity().node
     }
 
-    fn want_snapshot(&self, index: u64, peer: u64) {
+    pub(crate) fn want_snapshot(&self, index: u64, peer: u64) {
         if std::mem::replace(&mut self.held().wanted, index) != index {
             tracing::info!(group = self.id.0, peer, index, "a peer needs a newer snapshot; save one");
         }
