@@ -13,6 +13,7 @@ use fastrand::Rng;
 use seawall::vfs::mem::{CallKind, Fault, MemVfs, PAGE};
 use seawall::{CreateOptions, Engine};
 
+const SECTOR: usize = 512;
 const EIO: i32 = 5;
 const EMFILE: i32 = 24;
 const NEVER: u64 = u64::MAX;
@@ -53,9 +54,14 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    pub(crate) fn create(node: u64) -> Self {
+    pub(crate) fn create(node: u64, replacement: bool) -> Self {
         let vfs = MemVfs::new();
-        let options = CreateOptions { segment_bytes: 32 << 10, unit: 512, ..CreateOptions::new(1, node) };
+        let options = CreateOptions {
+            segment_bytes: 32 << 10,
+            unit: SECTOR as u32,
+            replacement,
+            ..CreateOptions::new(1, node)
+        };
         Engine::create_in(&vfs, &options).unwrap();
         let switches = Arc::new(Switches { calls_left: NEVER.into(), no_descriptors: false.into() });
         let disk = Self { vfs, switches, capacity: None };
@@ -152,6 +158,18 @@ impl Disk {
     fn used_blocks(&self) -> u64 {
         self.vfs.set_capacity(Some(HUGE));
         HUGE - self.vfs.available_space().unwrap() / PAGE as u64
+    }
+
+    /// Zeroes a random sector among those that satisfy `is_target`. Returns whether there was one.
+    pub(crate) fn zero_sector(&self, rng: &mut Rng, path: &str, is_target: impl Fn(&[u8]) -> bool) -> bool {
+        let file = self.vfs.open(path).unwrap();
+        let mut bytes = vec![0; usize::try_from(file.len().unwrap()).unwrap()];
+        file.read_at(&mut bytes, 0).unwrap();
+        let targets: Vec<_> = bytes.chunks(SECTOR).zip(0..).filter(|(sector, _)| is_target(sector)).collect();
+        let Some((sector, nth)) = rng.choice(targets) else { return false };
+        file.write_at(&vec![0; sector.len()], nth * SECTOR as u64).unwrap();
+        file.sync_data().unwrap();
+        true
     }
 
     /// Flips a bit at a random offset whose next eight bytes satisfy `is_target`. Gives up after eight tries.

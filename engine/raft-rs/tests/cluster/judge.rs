@@ -17,7 +17,8 @@ impl Machine {
         assert_eq!(entry.index, self.applied + 1, "an entry was skipped or applied twice");
         let mut hasher = blake3::Hasher::new();
         hasher.update(&self.hash.to_le_bytes()).update(&entry.term.to_le_bytes());
-        let hash = hasher.update(&entry.context).update(&entry.data).finalize();
+        // A context is a replacement's token, which is random. Its bytes would keep a seed from replaying.
+        let hash = hasher.update(&entry.context.len().to_le_bytes()).update(&entry.data).finalize();
         (self.applied, self.hash) =
             (entry.index, u64::from_le_bytes(*hash.as_bytes().first_chunk().unwrap()));
     }
@@ -79,6 +80,14 @@ events![
     CorruptionHiddenFromRaft,
     RepairedWithEntry,
     RepairedWithSnapshot,
+    RepairedWithChunk,
+    RepairedByCompaction,
+    SectorZeroed,
+    StoreLost,
+    TokenProposed,
+    Rejoined,
+    LeadershipHandedOver,
+    RemovalRefused,
     OtherGroupWroteWhileBlocked,
     ReadWithoutDescriptor,
     WriteWithoutDescriptor,
@@ -131,6 +140,20 @@ impl Judge {
         }
         let first = self.configurations.entry((group, index)).or_insert_with(|| conf.clone());
         assert_eq!(*first, conf, "group {group} has two configurations at index {index}");
+    }
+
+    /// Forgets a group whose only copy is gone.
+    pub(crate) fn forget(&mut self, group: u64) {
+        self.history.retain(|(of, _), _| *of != group);
+        self.configurations.retain(|(of, _), _| *of != group);
+    }
+
+    /// Whether a configuration of the group that was applied at `index` or later lacks the node.
+    pub(crate) fn was_removed(&self, group: u64, node: u64, index: u64) -> bool {
+        let mut later = self.configurations.range((group, index)..(group + 1, 0)).map(|(_, conf)| conf);
+        later.any(|conf| {
+            [&conf.voters, &conf.learners, &conf.voters_outgoing].iter().all(|ids| !ids.contains(&node))
+        })
     }
 
     pub(crate) fn acknowledged(&self, group: u64) -> u64 {

@@ -1,29 +1,31 @@
 //! A seeded cluster of four raft-rs nodes on simulated disks, with faults.
 //!
-//! Each seed picks a `Ready` loop, a place for the state machine and a way to read entries for each node. It mixes
-//! writes, linearizable reads and membership changes with partitions, crashes, corruption, a lack of file descriptors and
-//! full disks. Then the faults stop, and the cluster must make progress. A seed fails on a panic, a stale read, a lost
+//! Each seed picks a `Ready` loop, a place for the state machine, compression and a way to read entries for each node, and
+//! may start one as a replacement. It mixes writes, linearizable reads and membership changes with partitions, crashes,
+//! flipped bits, zeroed sectors, lost stores, a lack of file descriptors and full disks. Only the supervisors repair.
+//! Then the faults stop, and the cluster must make progress. A seed fails on a panic, a stale read, a lost
 //! write, a useless snapshot, an error that no fault explains, or a node that cannot restart.
 //!
 //! `SEAWALL_SEEDS=N` sets the number of seeds, and `SEAWALL_SEED=S` replays one.
 //!
-//! The tests in `contract` share this binary, so that raft and the engine are instantiated once.
+//! The tests in `contract` and `scenarios` share this binary, so that raft and the engine are instantiated once.
 
 mod contract;
 mod disk;
 mod external;
 mod judge;
 mod node;
+mod scenarios;
 
 use std::collections::BTreeSet;
 use std::panic::catch_unwind;
 
 use fastrand::Rng;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, Message, MessageType};
-use raft::{GetEntriesContext, ProgressState, SnapshotStatus, StateRole, Storage, StorageError};
+use raft::{ProgressState, SnapshotStatus, StateRole};
 use seawall::vfs::mem::MemVfs;
 use seawall::{Error, GroupId, Lost};
-use seawall_raft::{Group, engine_error, is_recoverable};
+use seawall_raft::{Group, engine_error};
 
 use judge::{Counts, EVENTS, Event, Judge};
 use node::{Node, SHARED};
@@ -32,7 +34,7 @@ const NODES: u64 = 4;
 const DEFAULT_SEEDS: u64 = 50;
 const ROUNDS_WITH_FAULTS: usize = 100;
 const ROUNDS_TO_RECOVER: usize = 400;
-/// The only node whose data gets corrupted, so that a majority always has intact copies.
+/// The only node whose data gets corrupted or lost, so that a majority always has intact copies.
 const UNLUCKY: u64 = 1;
 /// The byte that fills the shared group's commands, by which a bit flip finds them on disk.
 const FILLER: u8 = 0xA5;
@@ -57,9 +59,20 @@ impl Cluster {
     fn new(seed: u64) -> Self {
         let (mut rng, mut judge) = (Rng::with_seed(seed), Judge::default());
         let mut nodes: Vec<_> = (1..=NODES).map(|id| Node::new(id, &mut rng)).collect();
+        let replaced = rng.bool().then(|| rng.u64(1..=3));
+        replaced.inspect(|id| nodes[slot(*id)].replace_store(&mut judge));
         nodes.iter_mut().for_each(|node| node.boot(&mut judge));
-        let heeds_low_space = rng.bool();
-        Self { rng, judge, nodes, network: Vec::new(), isolated: None, has_faults: true, heeds_low_space }
+        let (heeds_low_space, network) = (rng.bool(), Vec::new());
+        let mut cluster =
+            Self { rng, judge, nodes, network, isolated: None, has_faults: false, heeds_low_space };
+        if let Some(id) = replaced {
+            let has_rejoined = |_: &usize| {
+                cluster.round();
+                cluster.nodes[slot(id)].raw(SHARED).is_some()
+            };
+            (0..ROUNDS_TO_RECOVER).find(has_rejoined).expect("the replacement must rejoin");
+        }
+        Self { has_faults: true, ..cluster }
     }
 
     fn one_in(&mut self, n: u32) -> bool {
@@ -73,6 +86,7 @@ impl Cluster {
 
     /// Every node ticks, takes a turn and receives its messages. Dead nodes restart sooner or later.
     fn round(&mut self) {
+        self.supervise();
         let Self { rng, judge, nodes, network, has_faults, .. } = self;
         for node in nodes {
             if node.disk.is_dead() {
@@ -88,7 +102,9 @@ impl Cluster {
         }
         for message in std::mem::take(&mut self.network) {
             let is_cut = self.isolated.is_some_and(|node| node == message.from || node == message.to);
-            let is_lost = is_cut || (self.has_faults && self.one_in(50));
+            let is_admitted =
+                self.nodes[slot(message.to)].shared().is_some_and(|it| it.supervisor.admits(message.from));
+            let is_lost = is_cut || !is_admitted || (self.has_faults && self.one_in(50));
             if message.get_msg_type() == MessageType::MsgSnapshot {
                 self.deliver_snapshot(message, is_lost);
             } else if self.has_faults && self.one_in(30) {
@@ -195,6 +211,10 @@ impl Cluster {
                 _ => vec![(AddNode, other)],
             },
         };
+        let supervisor = &self.nodes[slot(leader)].shared().unwrap().supervisor;
+        if changes.iter().any(|(kind, node)| *kind != AddNode && !supervisor.can_remove(*node)) {
+            return self.judge.count(Event::RemovalRefused);
+        }
         let mut change = ConfChangeV2::default();
         for (kind, node) in changes {
             let mut single = ConfChangeSingle { node_id: node, ..ConfChangeSingle::default() };
@@ -222,11 +242,15 @@ impl Cluster {
                 let after = self.rng.bool();
                 self.nodes.iter().for_each(|node| node.die_in_next_install(Some(after)));
             }
+            64 => {
+                self.nodes[slot(UNLUCKY)].replace_store(&mut self.judge);
+                self.judge.count(Event::StoreLost);
+            }
             _ => {}
         }
     }
 
-    /// Flips bits in the shared group's entries or snapshot, and often restarts the node so that it reads them.
+    /// Flips bits in the shared group's entries or snapshot, or zeroes a sector with a part of an entry, and often restarts the node so that it reads them.
     fn corrupt(&mut self) {
         let node = &self.nodes[slot(UNLUCKY)];
         let (Some(replica), Some(process)) = (node.shared(), &node.process) else { return };
@@ -238,18 +262,27 @@ impl Cluster {
             (Ok(()), Err(error)) if matches!(engine_error(&error), Some(Error::NoSnapshot { .. })) => None,
             _ => return,
         };
+        let mut segments = node.disk.vfs.list("").unwrap();
+        segments.retain(|path| path.ends_with(".seg"));
         if let Some(snapshot) = snapshot.filter(|_| self.rng.u8(..3) == 0) {
             let manifest = process.engine.snapshot(GroupId(SHARED)).unwrap().unwrap().digest;
             let names = [format!("{manifest}.manifest"), format!("{}.chunk", snapshot.chunks()[0].hash)];
             let name = self.rng.choice(names).unwrap();
             node.disk.flip(&mut self.rng, &format!("snapshots/{name}"), |_| true);
-        } else {
-            for path in node.disk.vfs.list("").unwrap().iter().filter(|path| path.ends_with(".seg")) {
-                node.disk.flip(&mut self.rng, path, |bytes| bytes == [FILLER; 8]);
+        } else if self.rng.u8(..3) == 0 {
+            let has_filler = |sector: &[u8]| sector.as_chunks().0.contains(&[FILLER; 8]);
+            self.rng.shuffle(&mut segments);
+            if segments.iter().any(|path| node.disk.zero_sector(&mut self.rng, path, has_filler)) {
+                self.nodes[slot(UNLUCKY)].has_zeroed_sector = true;
+                self.judge.count(Event::SectorZeroed);
             }
+        } else {
+            segments
+                .iter()
+                .for_each(|path| node.disk.flip(&mut self.rng, path, |bytes| bytes == [FILLER; 8]));
         }
         if self.rng.bool() {
-            node.disk.die_at(0);
+            self.nodes[slot(UNLUCKY)].disk.die_at(0);
         }
     }
 
@@ -269,40 +302,25 @@ impl Cluster {
         }
     }
 
-    /// After a delay, repairs the blocked group from the leader: entry by entry if it can, otherwise with a snapshot.
-    fn repair(&mut self) -> Option<()> {
-        let lost = self.nodes[slot(UNLUCKY)].shared()?.group.lost().into_iter().next()?;
-        self.one_in(3).then_some(())?;
-        let is_entry = matches!(lost, Lost::Entries { .. });
-        self.judge.count(if is_entry { Event::CorruptEntryFound } else { Event::CorruptSnapshotFound });
-        self.check_local_group(UNLUCKY);
-        let group = self.nodes[slot(UNLUCKY)].shared()?.group.clone();
-        self.nodes[slot(UNLUCKY)].process.as_mut()?.replicas[0].stop();
-        let peer = self.nodes[slot(self.leader()?)].shared()?;
-        let (repaired, event) = if let Lost::Entries { from, .. } = lost
-            && peer.group.term(from.0).is_ok_and(|term| group.term(from.0) == Ok(term))
-            && let Ok(copy) = peer.group.entries(from.0, from.0 + 1, None, GetEntriesContext::empty(false))
-        {
-            (group.repair(&copy[0]), Event::RepairedWithEntry)
-        } else {
-            peer.snapshot(0).ok()?;
-            let snapshot = peer.group.snapshot(0, 0).ok()?;
-            if let Some(sender) = peer.group.sender(0) {
-                for hash in group.offer(&snapshot).ok()? {
-                    group.put(&sender.chunk(hash).ok()?).ok()?;
+    /// Steps the supervisors: in most rounds for a stopped group, and in some for a running one.
+    fn supervise(&mut self) {
+        for id in 1..=NODES {
+            let Some(replica) = self.nodes[slot(id)].shared() else { continue };
+            let (is_running, lost) = (replica.raw.is_some(), replica.group.lost());
+            if self.rng.u8(..6) < if is_running { 1 } else { 5 } {
+                if let Some(lost) = lost.first() {
+                    let is_entry = matches!(lost, Lost::Entries { .. });
+                    self.judge.count(if is_entry {
+                        Event::CorruptEntryFound
+                    } else {
+                        Event::CorruptSnapshotFound
+                    });
+                    self.check_local_group(id);
                 }
-                group.finish(&snapshot).ok()?;
+                self.step(id, SHARED);
             }
-            (group.repair_with_snapshot(&snapshot), Event::RepairedWithSnapshot)
-        };
-        match repaired {
-            Ok(_) => self.judge.count(event),
-            Err(raft::Error::Store(StorageError::SnapshotOutOfDate)) => {}
-            Err(error) => {
-                assert!(is_recoverable(&error) || self.nodes[slot(UNLUCKY)].disk.is_dead(), "{error}")
-            }
+            self.step(id, id);
         }
-        Some(())
     }
 
     /// A node's local group must take a write while its shared group is blocked, unless the node has another fault.
@@ -313,9 +331,10 @@ impl Cluster {
         }
         let before = self.judge.acknowledged(id);
         for _ in 0..100 {
+            self.step(id, id);
             self.propose(id, id, 40);
             self.network.extend(self.nodes[slot(id)].turn(&mut self.rng, &mut self.judge));
-            if self.nodes[slot(id)].disk.is_dead() {
+            if self.nodes[slot(id)].shared().is_none() {
                 return;
             } else if self.judge.acknowledged(id) > before {
                 return self.judge.count(Event::OtherGroupWroteWhileBlocked);
@@ -340,7 +359,6 @@ impl Cluster {
         let first_read = self.judge.begin_read(SHARED);
         for _ in 0..ROUNDS_TO_RECOVER {
             self.round();
-            self.repair();
             let stuck: Vec<_> =
                 (1..=NODES).filter(|id| self.judge.acknowledged(*id) <= local[slot(*id)]).collect();
             stuck.iter().for_each(|id| self.propose(*id, *id, 40));
@@ -365,7 +383,8 @@ impl Cluster {
         for replica in self.nodes.iter().filter_map(Node::shared) {
             let raft = replica.raw.as_ref().map(|raw| &raw.raft);
             let state = raft.map(|raft| (raft.id, raft.state, raft.term, raft.raft_log.to_string()));
-            eprintln!("{state:?}, {:?}, lost {:?}", replica.machine.conf, replica.group.lost());
+            let status = replica.group.engine().group(GroupId(SHARED));
+            eprintln!("{state:?}, {:?}, {status:?}", replica.machine.conf);
         }
         panic!("no progress past index {shared} after the faults stopped");
     }
@@ -377,7 +396,6 @@ fn run(seed: u64) -> Counts {
         cluster.inject_faults();
         cluster.run_clients();
         cluster.round();
-        cluster.repair();
     }
     cluster.recover();
     cluster.judge.counts

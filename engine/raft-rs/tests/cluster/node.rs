@@ -10,12 +10,15 @@ use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeV2, ConfState, Entry, EntryType, Message};
 use raft::{Config, RawNode, ReadState, Ready, StateRole, Storage, StorageError};
 use seawall::vfs::mem::MemVfs;
-use seawall::{Driver, Engine, Error, GroupId, MergePolicy, Options, SnapshotOwner, WriteBatch};
-use seawall_raft::{Fetch, Fetched, Group, Writer, engine_error, is_recoverable, usage_error};
+use seawall::{Compression, Engine, Error, GroupId, MergePolicy, SnapshotOwner, WriteBatch};
+use seawall_raft::{Fetch, Fetched, Group, Supervisor, Writer, engine_error, is_recoverable, usage_error};
 
 use crate::disk::Disk;
 use crate::external::OwnStore;
 use crate::judge::{Event, Judge, Machine};
+
+mod boot;
+mod supervision;
 
 /// The id of the group that all nodes replicate. Each node also has a local group, of which it is the only voter.
 pub(crate) const SHARED: u64 = 100;
@@ -61,8 +64,9 @@ struct InFlight {
 /// One group on one node.
 pub(crate) struct Replica {
     pub(crate) id: u64,
+    pub(crate) supervisor: Supervisor<MemVfs>,
     pub(crate) group: Group<MemVfs>,
-    /// Absent before the first start, and after a refused `Ready`.
+    /// Absent until the supervisor lets it start, and after a refused `Ready`.
     pub(crate) raw: Option<RawNode<Group<MemVfs>>>,
     pub(crate) machine: Machine,
     home: Home,
@@ -87,6 +91,12 @@ pub(crate) struct Node {
     pub(crate) disk: Disk,
     pub(crate) process: Option<Process>,
     style: Style,
+    compression: Compression,
+    is_replacement: bool,
+    /// Whether it also bootstraps the shared group in a replacement store, which otherwise starts empty.
+    always_bootstraps: bool,
+    /// Such damage can hit any record, and so the local group too.
+    pub(crate) has_zeroed_sector: bool,
     in_chunks: bool,
     /// Entries that are this far from the end of the log are fetched asynchronously.
     fetches_beyond: Option<u64>,
@@ -117,7 +127,7 @@ impl Turn<'_> {
             Err(_) if self.disk.is_dead() => return None,
             Err(error) => error,
         };
-        let is_corrupt = replica.id == SHARED && !replica.group.lost().is_empty();
+        let is_corrupt = !replica.group.lost().is_empty();
         match engine_error(&error) {
             Some(Error::NoSpace { .. }) if self.disk.is_limited() => self.out_of_space = true,
             Some(Error::OutOfDescriptors { .. }) if self.disk.has_no_descriptors() => {}
@@ -244,6 +254,10 @@ impl Replica {
     /// Snapshots the state machine, and compacts all but the last `keep` entries that the snapshot covers.
     pub(crate) fn snapshot(&self, keep: u64) -> raft::Result<()> {
         let Machine { applied, conf, .. } = &self.machine;
+        // The state machine has not been loaded yet, or a repair has overtaken it.
+        if *applied < self.group.applied()?.max(1) {
+            return Ok(());
+        }
         if let Home::External(store) = &self.home {
             if *applied < store.state().durable.applied {
                 return Ok(());
@@ -252,16 +266,17 @@ impl Replica {
             let mut writer = Writer::new(self.group.engine());
             writer.applied(&self.group, *applied, conf)?;
             writer.submit()?.wait()?;
-            return self.group.compact(applied.saturating_sub(keep));
+            return self.group.compact(self.supervisor.compaction_limit(applied.saturating_sub(keep)));
         }
-        if *applied > self.snapshot_index() || self.group.snapshot_wanted() == Some(*applied) {
+        let is_wanted = self.group.snapshot_wanted().is_some() || !self.group.lost().is_empty();
+        if *applied > self.snapshot_index() || is_wanted {
             self.group.save_snapshot(*applied, conf, &self.machine.to_bytes(self.id))?;
         }
-        self.group.compact(self.snapshot_index().saturating_sub(keep))
+        self.group.compact(self.supervisor.compaction_limit(self.snapshot_index().saturating_sub(keep)))
     }
 
     fn snapshot_index(&self) -> u64 {
-        self.group.engine().snapshot(GroupId(self.id)).unwrap().unwrap().id.index.0
+        self.group.engine().snapshot(GroupId(self.id)).unwrap().map_or(0, |pointer| pointer.id.index.0)
     }
 
     /// Adds the state machine to the writer, if it is kept in records and has changed.
@@ -296,7 +311,7 @@ impl Replica {
     }
 
     fn snapshot_if_due(&self, every: u64, turn: &mut Turn<'_>) {
-        let mut wanted = self.group.snapshot_wanted();
+        let mut wanted = None;
         if let Home::External(store) = &self.home {
             let mut state = store.state();
             state.live.iter_mut().for_each(|live| live.clone_from(&self.machine));
@@ -431,138 +446,7 @@ impl Process {
     }
 }
 
-/// Stores the first state as a migration would: the log is compacted, and no snapshot has its data.
-fn start_as_migrated(group: &Group<MemVfs>, conf: &ConfState) -> raft::Result<()> {
-    if group.last_index()? == 0 {
-        group.start_log_after(1, 1)?;
-    }
-    let (mut machine, mut writer) = (Machine::default(), Writer::new(group.engine()));
-    machine.applied = 1;
-    writer.put_record(group, STATE, machine.to_record())?;
-    writer.applied(group, 1, conf)?;
-    writer.submit()?.wait()
-}
-
 impl Node {
-    pub(crate) fn new(id: u64, rng: &mut Rng) -> Self {
-        let styles = [Style::SavesCommit, Style::SkipsCommit, Style::AppliesFirst, Style::Async];
-        let (disk, home) = (Disk::create(id), rng.u8(..7));
-        let homes = [SHARED, id].map(|group| match home {
-            0 | 1 => Home::Snapshot,
-            2 | 3 => Home::Durable(Machine::default()),
-            4 => Home::Records,
-            _ => Home::External(Arc::new(OwnStore::new(group, disk.fuse(), home == 5))),
-        });
-        Self {
-            id,
-            disk,
-            process: None,
-            style: rng.choice(styles).unwrap(),
-            in_chunks: rng.bool(),
-            fetches_beyond: rng.choice([None, None, Some(0), Some(4)]).unwrap(),
-            homes,
-            // These start as migrated nodes, and must often lead before their first snapshot.
-            snapshot_every: rng.choice(if home == 4 { [20, 200, 200] } else { [6, 20, 60] }).unwrap(),
-        }
-    }
-
-    /// Opens the store. That must work after every crash, also on a full disk.
-    pub(crate) fn boot(&mut self, judge: &mut Judge) {
-        let options = Options {
-            driver: Driver::Caller,
-            max_batch_bytes: MAX_BATCH_BYTES,
-            max_in_flight_bytes: 2 * u64::from(MAX_BATCH_BYTES),
-            zstd_level: None,
-            chunk_bytes: 1024,
-            ..Options::default()
-        };
-        let engine = match Engine::open_in(self.disk.vfs.clone(), options) {
-            Ok((engine, _)) => Arc::new(engine),
-            Err(_) if self.disk.is_dead() => return,
-            Err(error) => panic!("node {} cannot restart: {error}", self.id),
-        };
-        if self.disk.is_limited() {
-            judge.count(Event::RestartOnFullDisk);
-        }
-        let [shared, local] = self.homes.clone();
-        let groups = [(SHARED, vec![1, 2, 3], shared), (self.id, vec![self.id], local)];
-        let replicas = groups.map(|(id, voters, home)| self.open_replica(&engine, (id, voters), home, judge));
-        match replicas {
-            [Ok(shared), Ok(local)] => {
-                let replicas = [shared, local];
-                self.process = Some(Process { replicas, engine, callbacks: Vec::new(), out_of_space: false });
-            }
-            _ if self.disk.is_dead() => {}
-            [Err(error), _] | [_, Err(error)] => panic!("node {} cannot open a group: {error}", self.id),
-        }
-    }
-
-    fn open_replica(
-        &self,
-        engine: &Arc<Engine<MemVfs>>,
-        (id, voters): (u64, Vec<u64>),
-        home: Home,
-        judge: &mut Judge,
-    ) -> raft::Result<Replica> {
-        let opened = Group::open(engine, id).map_err(|error| StorageError::Other(error.into()));
-        let (mut group, (sender, fetches)) = (opened?, mpsc::channel());
-        if self.in_chunks {
-            group = group.in_chunks();
-        }
-        if let Some(recent) = self.fetches_beyond {
-            group = group.with_async_fetch(recent, move |fetch| drop(sender.send(fetch)));
-        }
-        if let Home::External(store) = &home {
-            let was_interrupted = group.initial_state().is_err_and(|error| usage_error(&error).is_some());
-            let before = group.applied()?;
-            group = group.with_external_snapshots(store.clone())?;
-            if was_interrupted {
-                let has_moved = group.applied()? > before;
-                judge.count(if has_moved {
-                    Event::InstallFinishedAtRestart
-                } else {
-                    Event::InstallCancelledAtRestart
-                });
-            }
-        }
-        let conf = ConfState::from((voters, []));
-        if matches!(home, Home::Records) && group.record(STATE)?.is_none() {
-            start_as_migrated(&group, &conf)?;
-        }
-        group.bootstrap(&conf, &Machine::default().to_bytes(id))?;
-        let machine = if let Home::Durable(machine) = &home { machine.clone() } else { Machine::default() };
-        let (reads, in_flight, fetched) = Default::default();
-        Ok(Replica { id, group, raw: None, machine, home, reads, in_flight, fetches, fetched })
-    }
-
-    /// See [`State::dies_after_install`](crate::external::State::dies_after_install).
-    pub(crate) fn die_in_next_install(&self, after: Option<bool>) {
-        if let Home::External(store) = &self.homes[0] {
-            store.state().dies_after_install = after;
-        }
-    }
-
-    /// Ends a process whose disk calls have begun to fail.
-    pub(crate) fn crash(&mut self, rng: &mut Rng, judge: &mut Judge) {
-        for (replica, home) in
-            self.process.take().iter().flat_map(|process| &process.replicas).zip(&mut self.homes)
-        {
-            match home {
-                Home::Durable(machine) => machine.clone_from(&replica.machine),
-                Home::External(store) => {
-                    store.state().live.iter_mut().for_each(|live| *live = Machine::default())
-                }
-                Home::Snapshot | Home::Records => {}
-            }
-        }
-        self.disk.revive();
-        if rng.bool() {
-            judge.count(Event::Killed);
-        } else if self.disk.lose_power(rng) {
-            judge.count(Event::PowerLossDroppedWrites);
-        }
-    }
-
     pub(crate) fn shared(&self) -> Option<&Replica> {
         Some(&self.process.as_ref().filter(|_| !self.disk.is_dead())?.replicas[0])
     }
@@ -584,10 +468,6 @@ impl Node {
     pub(crate) fn turn(&mut self, rng: &mut Rng, judge: &mut Judge) -> Vec<Message> {
         let Some(process) = self.process.as_mut().filter(|_| !self.disk.is_dead()) else { return Vec::new() };
         let mut turn = Turn { disk: &self.disk, judge, out: Vec::new(), out_of_space: false };
-        for replica in process.replicas.iter_mut().filter(|replica| replica.raw.is_none()) {
-            let started = replica.start(self.id, turn.judge);
-            turn.check(replica, started);
-        }
         // The local group is not ticked. Raft skips a campaign while it cannot read its unapplied entries, so try again.
         if let Some(raw) =
             process.replicas[1].raw.as_mut().filter(|raw| raw.raft.state == StateRole::Follower)

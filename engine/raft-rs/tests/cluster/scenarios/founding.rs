@@ -1,0 +1,127 @@
+//! Founding a new cluster from one store of an old one.
+
+use raft::eraftpb::ConfChangeType::{AddNode, RemoveNode};
+use raft::{GetEntriesContext, Storage, StorageError};
+use seawall::replica::Fault;
+use seawall::vfs::Vfs;
+use seawall::vfs::mem::MemVfs;
+use seawall::{Error, Founding};
+use seawall_raft::found_in;
+
+use super::{MODES, Mode, Remains, Sim, commands};
+
+const NEW_CLUSTER: u64 = 2;
+const VOTERS: [u64; 3] = [5, 2, 3];
+
+/// The stores of the nodes 1 and 2. Node 1 has a snapshot, two configuration changes after it, and the commands 0 to 4, of
+/// which the last was never committed.
+fn old_stores(mode: Mode) -> [Remains; 2] {
+    let mut sim = Sim::new(mode, 3);
+    sim.write(0..2);
+    sim.members[&1].snapshot(1);
+    sim.change(AddNode, 4);
+    sim.write(2..4);
+    sim.change(RemoveNode, 3);
+    sim.muted.insert(1);
+    sim.raw(1).propose(Vec::new(), commands([4])).unwrap();
+    sim.round();
+    [1, 2].map(|id| sim.kill(id))
+}
+
+fn founder(source: &Remains, node: u64, entropy: usize) -> Remains {
+    let vfs = MemVfs::new();
+    // A simulated disk draws the same store ids as any other.
+    (0..entropy).for_each(|_| _ = vfs.entropy().unwrap());
+    let founding = Founding::of_vfs(source.vfs.copy(), NEW_CLUSTER).unwrap().accept_loss();
+    found_in(&founding, &vfs, node, &VOTERS).unwrap();
+    Remains { vfs, state: source.state.clone() }
+}
+
+fn new_cluster(mode: Mode, founder: Remains) -> Sim {
+    let joiners = [2, 3].map(|id| (id, Remains::empty(NEW_CLUSTER, id, false)));
+    Sim::of(mode, joiners.into_iter().chain([(5, founder)]))
+}
+
+#[test]
+fn all_members_get_the_founders_data_and_only_the_new_configuration() {
+    for mode in MODES {
+        let mut sim = new_cluster(mode, founder(&old_stores(mode)[0], 5, 0));
+        sim.write([5]);
+        // The joiners must carry on without the founder, which then restarts.
+        let founder = sim.kill(5);
+        sim.write([6]);
+        sim.boot(5, founder);
+        sim.check_service(0..7);
+        for member in sim.members.values() {
+            let mut conf = member.state.conf.clone();
+            conf.voters.sort_unstable();
+            assert_eq!(conf, ([2, 3, 5], []).into(), "{mode:?}");
+        }
+    }
+}
+
+#[test]
+fn no_joiner_gets_a_part_of_the_old_log() {
+    for mode in MODES {
+        let mut sim = new_cluster(mode, founder(&old_stores(mode)[0], 5, 0));
+        let (group, status) = (sim.members[&5].group.clone(), sim.members[&5].status());
+        let sent = group.entries(status.first.0, status.first.0 + 1, None, GetEntriesContext::empty(true));
+        assert_eq!(sent, Err(StorageError::Compacted.into()));
+        assert_eq!(group.snapshot(0, 2), Err(StorageError::SnapshotTemporarilyUnavailable.into()));
+        drop(group);
+        sim.run_until("the joiners", |sim| {
+            let logs = [2, 3].map(|id| sim.members[&id].status().last.index);
+            assert!(logs.iter().all(|last| last.0 == 0 || *last >= status.last.index), "{logs:?}");
+            logs.iter().all(|last| last.0 > 0)
+        });
+        sim.kill(5);
+        sim.check_service(0..5);
+    }
+}
+
+#[test]
+fn nodes_of_the_old_cluster_and_of_a_second_founding_are_refused() {
+    for mode in MODES {
+        let [first, second] = old_stores(mode);
+        let mut sim = new_cluster(mode, founder(&first, 5, 0));
+        sim.write([5]);
+        let member = sim.kill(2);
+        for intruder in [founder(&second, 2, 1), founder(&first, 2, 2), second] {
+            sim.boot(2, intruder);
+            sim.run(20);
+            assert!(
+                [3, 5]
+                    .iter()
+                    .all(|id| !sim.members[id].supervisor.admits(2) && sim.members[id].fault.is_none())
+            );
+            let intruder = &sim.members[&2];
+            assert!(!intruder.supervisor.admits(3) && !intruder.supervisor.admits(5));
+            assert!(!intruder.state.data.ends_with(&commands([5])));
+            // A node of the old cluster stops only if a majority of its own members refuse it.
+            if intruder.group.address().0 == NEW_CLUSTER {
+                assert_eq!(intruder.fault, Some(Fault::OtherHistory));
+            }
+        }
+        sim.boot(2, member);
+        sim.check_service(0..6);
+    }
+}
+
+#[test]
+fn a_durable_state_machine_makes_up_for_a_lost_end_of_the_log() {
+    for mode in [Mode::AppliedIndex, Mode::ExternalSnapshots] {
+        let [source, _] = old_stores(mode);
+        source.zero(&source.sectors_of(2, ".seg"));
+        new_cluster(mode, founder(&source, 5, 0)).check_service(0..4);
+    }
+}
+
+#[test]
+fn the_founder_must_be_a_voter() {
+    let [source, _] = old_stores(Mode::StoredSnapshots);
+    let founding = Founding::of_vfs(source.vfs, NEW_CLUSTER).unwrap();
+    for voters in [&[][..], &[2, 3], &[0, 1]] {
+        let refused = found_in(&founding, &MemVfs::new(), 1, voters);
+        assert!(matches!(refused, Err(Error::InvalidOption { option: "voters", .. })), "{refused:?}");
+    }
+}

@@ -1,0 +1,181 @@
+//! One test for each remedy and each fault of the supervisor.
+
+use raft::eraftpb::ConfChangeType::{AddNode, RemoveNode};
+use seawall::replica::Fault;
+use seawall::{Index, Lost};
+use seawall_raft::Wait;
+
+use super::{MODES, Mode, Remains, Sim, commands};
+
+/// A cluster that has written the commands 0 to 3.
+fn cluster(mode: Mode, size: u64) -> Sim {
+    let mut sim = Sim::new(mode, size);
+    sim.write(0..4);
+    sim
+}
+
+/// Kills a node, and destroys its copy of a command in the files with this suffix.
+fn damaged(sim: &mut Sim, id: u64, command: u8, suffix: &str) -> Remains {
+    let remains = sim.kill(id);
+    remains.zero(&remains.sectors_of(command, suffix));
+    remains
+}
+
+#[test]
+fn a_single_node_compacts_a_corrupt_entry_that_its_snapshot_covers() {
+    for mode in [Mode::StoredSnapshots, Mode::ExternalSnapshots] {
+        let mut sim = cluster(mode, 1);
+        if mode == Mode::StoredSnapshots {
+            sim.members[&1].snapshot(u64::MAX);
+        }
+        let remains = damaged(&mut sim, 1, 1, ".seg");
+        sim.boot(1, remains);
+        sim.check_service(0..4);
+        assert_eq!(sim.members[&1].status().purged.index, Index(4));
+    }
+}
+
+#[test]
+fn a_single_node_saves_its_running_state_machine_or_names_what_is_lost() {
+    let mut sim = cluster(Mode::StoredSnapshots, 1);
+    let stopped = damaged(&mut sim, 1, 1, ".seg");
+    sim.boot(1, stopped);
+    sim.run_until("a fault", |sim| sim.members[&1].fault.is_some());
+    let Some(Fault::Unrepairable { lost }) = &sim.members[&1].fault else { panic!("another fault") };
+    assert!(matches!(lost[..], [Lost::Entries { from: Index(4), to: Index(4), .. }]), "{lost:?}");
+    assert!(!sim.members[&1].has_started);
+
+    let mut sim = cluster(Mode::StoredSnapshots, 1);
+    let running = Remains { vfs: sim.members[&1].vfs.clone(), state: Default::default() };
+    running.zero(&running.sectors_of(1, ".seg"));
+    sim.run_until("a snapshot", |sim| sim.members[&1].status().purged.index > Index(4));
+    let remains = sim.kill(1);
+    sim.boot(1, remains);
+    sim.check_service(0..4);
+}
+
+#[test]
+fn a_corrupt_chunk_is_fetched_by_its_hash_without_a_quorum() {
+    let mut sim = cluster(Mode::StoredSnapshots, 3);
+    sim.members.values().for_each(|member| member.snapshot(0));
+    let before = sim.members[&2].status().snapshot;
+    sim.write([4]);
+    sim.members[&1].snapshot(0);
+    sim.kill(3);
+    let remains = damaged(&mut sim, 2, 0, ".chunk");
+    sim.boot(2, remains);
+    sim.check_service(0..5);
+    assert_eq!(sim.members[&2].status().snapshot, before);
+}
+
+#[test]
+fn a_corrupt_entry_is_truncated_only_after_another_is_committed() {
+    let mut sim = cluster(Mode::StoredSnapshots, 3);
+    sim.muted.insert(1);
+    sim.raw(1).propose(Vec::new(), commands([8])).unwrap();
+    sim.round();
+    sim.raw(1).propose(Vec::new(), commands([9])).unwrap();
+    sim.round();
+    let (remains, third) = (damaged(&mut sim, 1, 9, ".seg"), sim.kill(3));
+    sim.muted.clear();
+    sim.boot(1, remains);
+    sim.run(20);
+    assert!(matches!(sim.members[&1].wait, Some(Wait::NoIntactCopy { .. })), "node 3 might have the entry");
+    sim.boot(3, third);
+    sim.check_service(0..4);
+    assert_eq!(sim.members[&1].status().purged.index, Index(1), "no snapshot was needed");
+}
+
+#[test]
+fn a_snapshot_repairs_an_entry_that_the_peers_have_compacted_and_raises_the_term() {
+    for mode in MODES {
+        let mut sim = cluster(mode, 3);
+        // The leader is killed before it applies the entry, so it has no other copy of it.
+        sim.raw(1).propose(Vec::new(), commands([4])).unwrap();
+        let mail = sim.members.get_mut(&1).unwrap().handle_ready().unwrap();
+        mail.into_iter().for_each(|message| sim.deliver(message));
+        let remains = damaged(&mut sim, 1, 4, ".seg");
+        sim.run(30);
+        sim.members.values().for_each(|member| member.snapshot(0));
+        sim.boot(1, remains);
+        sim.muted.insert(1);
+        sim.run_until("the repair", |sim| sim.members[&1].raw.is_some());
+        let (repaired, peer) = (sim.members[&1].status(), sim.members[&2].status());
+        assert_eq!((repaired.purged, repaired.vote.unwrap().key.term), (peer.purged, peer.purged.term));
+        sim.muted.clear();
+        sim.check_service(0..5);
+    }
+}
+
+#[test]
+fn a_replacement_resumes_its_download_while_the_peers_write_and_compact() {
+    for (mode, repeats) in [(Mode::StoredSnapshots, 2), (Mode::ExternalSnapshots, 50)] {
+        let mut sim = Sim::new(mode, 3);
+        let (leader, mut expected) = (sim.elect(), Vec::new());
+        for nth in 0..repeats {
+            sim.raw(leader).propose(Vec::new(), commands(nth..nth + 60)).unwrap();
+            expected.extend(nth..nth + 60);
+            sim.round();
+        }
+        sim.run(5);
+        sim.members.values().for_each(|member| member.snapshot(0));
+        sim.boot(3, Remains::empty(1, 3, true));
+        (sim.fails_every, sim.reply_bytes) = (if repeats == 2 { 17 } else { 5 }, 0);
+        for nth in 130..250 {
+            sim.raw(leader).propose(Vec::new(), commands([nth])).unwrap();
+            expected.push(nth);
+            sim.round();
+            [1, 2].iter().filter(|_| nth % 4 == 0).for_each(|id| sim.members[id].snapshot(0));
+            if sim.members[&3].raw.is_some() {
+                break;
+            }
+        }
+        assert!(sim.members[&3].raw.is_some(), "{mode:?}: {:?}", sim.members[&3].wait);
+        // Each reply also has a summary, which is large only compared with these small chunks.
+        let sent = sim.reply_bytes.saturating_sub(sim.calls * 250);
+        assert!(sent < expected.len() * 1500, "{mode:?}: {sent} bytes for {} commands", expected.len());
+        sim.fails_every = 0;
+        sim.check_service(expected);
+    }
+}
+
+#[test]
+fn members_that_only_the_log_mentions_are_asked() {
+    // Node 1 keeps its first snapshot, in which it is alone.
+    let mut sim = Sim::new(Mode::StoredSnapshots, 1);
+    sim.boot(2, Remains::empty(1, 2, false));
+    sim.members[&2].group.bootstrap(&([1], []).into(), b"").unwrap();
+    sim.change(AddNode, 2);
+    sim.write(0..4);
+    let remains = damaged(&mut sim, 1, 1, ".seg");
+    sim.boot(1, remains);
+    sim.step(1);
+    assert!(sim.members[&1].raw.is_some(), "node 2 has not called yet, and was asked");
+    sim.check_service(0..4);
+}
+
+#[test]
+fn a_removal_must_leave_a_quorum_and_stops_the_removed_node() {
+    let mut sim = cluster(Mode::StoredSnapshots, 3);
+    let dead = sim.kill(3);
+    sim.step(1);
+    assert_eq!([2, 3].map(|id| sim.members[&1].supervisor.can_remove(id)), [false, true]);
+    sim.change(RemoveNode, 3);
+    sim.boot(3, dead);
+    sim.run_until("a fault", |sim| sim.members[&3].fault.is_some());
+    assert_eq!(sim.members[&3].fault, Some(Fault::Removed));
+}
+
+#[test]
+fn a_malformed_request_gets_no_reply() {
+    let sim = cluster(Mode::StoredSnapshots, 3);
+    let mut request = Vec::new();
+    let action = sim.members[&1].supervisor.step(None, |_, sent| {
+        request = sent.to_vec();
+        Some(b"not a reply".to_vec())
+    });
+    assert!(matches!(action, Ok(seawall_raft::Action::Start)), "{action:?}");
+    let peer = &sim.members[&2].supervisor;
+    assert!(!peer.serve(&request).is_empty());
+    assert!((0..request.len()).all(|len| peer.serve(&request[..len]).is_empty()));
+}
