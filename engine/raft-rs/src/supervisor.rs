@@ -170,6 +170,9 @@ impl<V: Vfs> Supervisor<V> {
             Some(raft) => self.step_running(raft, &mut progress, &mut call)?,
             None => self.step_stopped(&mut progress, &mut call)?,
         };
+        if matches!(action, Action::Stop) {
+            self.view().role = Role::Stopped;
+        }
         self.replica.check().map(|()| action)
     }
 

@@ -165,11 +165,10 @@ impl<V: Vfs> Session<'_, V> {
             // The entries may never mention the first configuration, so an empty log starts with a snapshot.
             if progress.download.is_none() && next > 1 && self.append_committed(next)? {
                 has_advanced = true;
-            } else if !self.peers_at(next).is_empty() {
+            } else if progress.download.is_some() || !self.peers_at(next).is_empty() {
                 let may_fetch = next == 1 || progress.download.is_some() || progress.fruitless_steps > 0;
                 return Ok(may_fetch && self.fetch_snapshot(next, progress)? || has_advanced);
             } else {
-                progress.download = None;
                 let leaders = self.peers.iter().filter(|peer| peer.role == Role::Leader);
                 if let Some(leader) = leaders.max_by_key(|peer| peer.term).map(|peer| peer.node) {
                     self.ask(leader, &Request::Propose { token: token.into_bytes() });

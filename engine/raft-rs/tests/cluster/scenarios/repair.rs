@@ -3,7 +3,7 @@
 use raft::eraftpb::ConfChangeType::{AddNode, RemoveNode};
 use seawall::replica::Fault;
 use seawall::{Index, Lost};
-use seawall_raft::Wait;
+use seawall_raft::{Action, Running, Wait};
 
 use super::{MODES, Mode, Remains, Sim, commands};
 
@@ -167,6 +167,53 @@ fn a_removal_must_leave_a_quorum_and_stops_the_removed_node() {
 }
 
 #[test]
+fn compaction_waits_for_a_member_only_while_it_answers() {
+    let mut sim = cluster(Mode::StoredSnapshots, 3);
+    let behind = sim.members[&3].state.applied;
+    sim.muted.insert(3);
+    sim.write(4..6);
+    sim.step(1);
+    assert_eq!(sim.members[&1].supervisor.compaction_limit(behind + 2), behind);
+    sim.kill(3);
+    sim.step(1);
+    assert_eq!(sim.members[&1].supervisor.compaction_limit(behind + 2), behind + 2);
+}
+
+#[test]
+fn a_leader_that_is_low_on_space_hands_over() {
+    let mut sim = cluster(Mode::StoredSnapshots, 3);
+    assert_eq!(sim.elect(), 1);
+    sim.members[&1].group.engine().set_snapshot_headroom(1 << 40);
+    sim.members[&1].vfs.set_capacity(Some(1 << 20));
+    let is_low = |sim: &Sim| sim.members[&1].group.engine().is_low_on_space();
+    for nth in (4..=200).cycle().take(2000) {
+        if is_low(&sim) {
+            break;
+        }
+        sim.write([nth]);
+    }
+    assert!(is_low(&sim));
+    let step = || {
+        let leader = &sim.members[&1];
+        let call = |to, request: &[u8]| Some(sim.members[&to].supervisor.serve(request));
+        leader.supervisor.step(leader.raw.as_ref().map(Running::of), call).unwrap()
+    };
+    let tasks = [step(), step()];
+    assert!(tasks.iter().any(|task| matches!(task, Action::Snapshot)), "{tasks:?}");
+    assert!(tasks.iter().any(|task| matches!(task, Action::TransferLeader(2 | 3))), "{tasks:?}");
+}
+
+#[test]
+fn a_failed_store_is_a_fault_and_serves_no_peer() {
+    let mut sim = cluster(Mode::StoredSnapshots, 3);
+    sim.members[&3].group.engine().abandon();
+    sim.step(1);
+    assert!(!sim.members[&1].supervisor.can_remove(2), "node 3 must not count as running");
+    sim.step(3);
+    assert!(matches!(sim.members[&3].fault, Some(Fault::Poisoned { .. })));
+}
+
+#[test]
 fn a_malformed_request_gets_no_reply() {
     let sim = cluster(Mode::StoredSnapshots, 3);
     let mut request = Vec::new();
@@ -174,7 +221,7 @@ fn a_malformed_request_gets_no_reply() {
         request = sent.to_vec();
         Some(b"not a reply".to_vec())
     });
-    assert!(matches!(action, Ok(seawall_raft::Action::Start)), "{action:?}");
+    assert!(matches!(action, Ok(Action::Start)), "{action:?}");
     let peer = &sim.members[&2].supervisor;
     assert!(!peer.serve(&request).is_empty());
     assert!((0..request.len()).all(|len| peer.serve(&request[..len]).is_empty()));
