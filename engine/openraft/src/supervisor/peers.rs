@@ -172,7 +172,8 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         call: &impl Fn(R::NodeId, R::Node, Vec<u8>) -> F,
     ) -> io::Result<Round<R>> {
         self.state().rounds_begun += 1;
-        let (number, own) = (self.state().rounds_begun, &self.describe().await?);
+        let number = self.state().rounds_begun;
+        let own = &self.describe().await?;
         let probes = self.addresses().into_iter().map(|(id, node)| async move {
             let (to, at) = (id.clone(), node.clone());
             let mut transport = move |request| call(to.clone(), at.clone(), request);
