@@ -101,6 +101,7 @@ const CASES: &[(&str, fn())] = cases![
     cluster::nothing_is_acknowledged_after_the_cut,
     cluster::seed_decides_what_is_lost,
     cluster::disk_faults_affect_one_node,
+    cluster::a_marked_sector_is_unreadable_until_it_is_overwritten,
     cluster::nodes_join_network_namespaces,
     cluster::ordinary_user_keeps_ids_and_modes,
     cluster::bad_requests_are_refused,

@@ -34,6 +34,7 @@ use crate::trace::recording::Note;
 use crate::trace::sparse;
 use crashcheck_console::names;
 
+mod bad_sectors;
 mod changes;
 pub(crate) mod nodes;
 
@@ -161,6 +162,12 @@ impl Recorder {
         let mut bytes = vec![0; size as usize];
         let have = sparse::read_at(file, &mut bytes, offset)?;
         bytes.truncate(have);
+        if let Some(power) = &self.power
+            && bad_sectors::is_any_in(file, offset, &bytes)?
+        {
+            power.count_fault();
+            return Err(Errno::IO.into());
+        }
         Ok(bytes)
     }
 

@@ -124,6 +124,11 @@ impl Power {
         self.state().faulted += u64::from(errno == Some(ENOSPC));
     }
 
+    /// Counts a call that the recorder has failed because of a disk fault.
+    pub(crate) fn count_fault(&self) {
+        self.state().faulted += 1;
+    }
+
     /// How many calls failed or blocked because of a disk fault.
     pub(crate) fn faulted(&self) -> u64 {
         self.state().faulted

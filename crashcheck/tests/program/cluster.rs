@@ -182,6 +182,19 @@ pub(crate) fn seed_decides_what_is_lost() {
     assert!(found.split_whitespace().all(|name| fixture.path("state").join(name).exists()));
 }
 
+pub(crate) fn a_marked_sector_is_unreadable_until_it_is_overwritten() {
+    let cluster = Cluster::start(&[]);
+    let write = "dd of=data/a bs=4096 seek=1 count=1 iflag=fullblock oflag=direct conv=notrunc,fsync";
+    let read = |sector: u32| format!("dd if=data/a of=/dev/null bs=4096 count=1 skip={sector}");
+    let only_one_fails = format!("{} && ! {} && {}", read(0), read(1), read(2));
+    let create = "head -c 12288 /dev/zero > data/a && sync data/a data";
+    cluster.boot("data", &format!("{create} && yes crashcheck:bad! | {write} && {only_one_fails}"), "all");
+    let status = cluster.boot("data", &format!("{only_one_fails} && yes | {write} && {}", read(1)), "all");
+    assert!(status["faulted_calls"].as_u64() >= Some(2), "{status}");
+    assert!(cluster.log("data").contains("Input/output error"));
+    cluster.quit();
+}
+
 pub(crate) fn disk_faults_affect_one_node() {
     let cluster = Cluster::start(&[]);
     cluster.boot("data", "fallocate -l 64K data/reserved; sync data/reserved data", "all");
