@@ -11,7 +11,7 @@ use seawall::vfs::Vfs;
 use tokio::task::spawn_blocking;
 
 use crate::entries::Types;
-use crate::group::{Group, io_error};
+use crate::group::{Group, Id, io_error};
 use crate::shipment::Purpose;
 use crate::transport::{Pull, Transport};
 
@@ -20,7 +20,9 @@ impl<V: Vfs> Group<V> {
     pub(crate) async fn repair_from<T: Types>(self: &Arc<Self>, mut peer: impl Transport) -> io::Result<()> {
         let copied = self.repair_with_copies::<T>(&mut peer).await;
         self.repair_locally::<T>().await?;
-        let Some(lost) = self.lost().into_iter().next() else { return Ok(()) };
+        let Some(lost) = self.lost().into_iter().next() else {
+            return self.raise_vote_to_snapshot::<T>().await;
+        };
         copied?;
         let remains = |why: &dyn Display| {
             format!("{lost} could not be repaired ({why}): trigger a snapshot on the peer, and try again")
@@ -60,10 +62,9 @@ impl<V: Vfs> Group<V> {
         }
         self.repair_segments().await?;
         let Some(first) = self.lost_entries().first().map(|range| range.start) else { return Ok(()) };
-        let group = self.clone();
-        let meta = spawn_blocking(move || group.snapshot_meta()).await?.ok().flatten();
-        let last = meta.map(|meta| T::snapshot_id(&self.node_ids, &meta)).transpose()?.flatten();
-        let Some(last) = last.filter(|last| last.index >= first) else { return Ok(()) };
+        let Some(last) = self.snapshot_last::<T>().await?.filter(|last| last.index >= first) else {
+            return Ok(());
+        };
         if self.damaged_chunks().await?.is_empty() && self.is_snapshot_intact() {
             self.purge(last).await?;
             self.sync().await?;
@@ -137,8 +138,19 @@ impl<V: Vfs> Group<V> {
         peer: &mut impl Transport,
     ) -> io::Result<()> {
         self.fetch_snapshot::<T>(peer).await?;
-        let purged = self.state()?.0.filter(|_| self.lost().is_empty());
-        let Some(purged) = purged else { return Ok(()) };
-        self.raise_vote::<T>(purged).await
+        if self.lost().is_empty() { self.raise_vote_to_snapshot::<T>().await } else { Ok(()) }
+    }
+
+    /// A blocked group cannot store a vote, so a peer's snapshot may have left the vote behind.
+    pub(crate) async fn raise_vote_to_snapshot<T: Types>(self: &Arc<Self>) -> io::Result<()> {
+        let Some(last) = self.snapshot_last::<T>().await?.or(self.state()?.0) else { return Ok(()) };
+        self.raise_vote::<T>(last).await
+    }
+
+    /// The last entry that the snapshot covers, if its metadata can be read.
+    async fn snapshot_last<T: Types>(self: &Arc<Self>) -> io::Result<Option<Id>> {
+        let group = self.clone();
+        let meta = spawn_blocking(move || group.snapshot_meta()).await?.ok().flatten();
+        Ok(meta.map(|meta| T::snapshot_id(&self.node_ids, &meta)).transpose()?.flatten())
     }
 }

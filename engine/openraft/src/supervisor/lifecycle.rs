@@ -41,7 +41,10 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
             self.restore(call).await?;
             let (mut config, began) = (config.clone(), Instant::now());
             self.state().policy = R::take_over(&mut config, self.group.replica.must_compact_to().is_none());
-            let started = start(Arc::new(config)).await.map_err(|e| Stop::Failed(format!("{e:#}")));
+            let started = match self.group.raise_vote_to_snapshot::<R::Types>().await {
+                Ok(()) => start(Arc::new(config)).await.map_err(|e| Stop::Failed(format!("{e:#}"))),
+                Err(e) => Err(Stop::Failed(e.to_string())),
+            };
             let stop = match started {
                 Ok(raft) => self.operate(raft, paused_until, call).await,
                 Err(stop) => stop,
