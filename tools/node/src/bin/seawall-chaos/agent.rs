@@ -5,7 +5,6 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Write};
-use std::os::unix::fs::FileExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
@@ -16,11 +15,15 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, anyhow, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, to_value};
+
+use crate::damage::{self, Damage, Harm, Place};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-const SECTOR: usize = 512;
 
+/// The reply is a list of [`Damage`] for the requests that do damage, and otherwise a [`Process`].
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Request {
     /// Starts the server with this command line.
@@ -31,8 +34,16 @@ pub enum Request {
     Poll,
     /// Deletes every file, durably.
     Erase,
-    /// Flips a few bits, durably.
+    /// Copies the store to this directory, outside the machine.
+    CopyTo(PathBuf),
+    /// Flips a few bits, one of them in the entry that writes this key.
     FlipBits {
+        key: String,
+        seed: u64,
+    },
+    DestroySector {
+        place: Place,
+        harm: Harm,
         seed: u64,
     },
 }
@@ -69,11 +80,11 @@ impl Agent {
         }
     }
 
-    pub fn call(&mut self, request: &Request) -> anyhow::Result<Process> {
+    pub fn call<T: DeserializeOwned>(&mut self, request: &Request) -> anyhow::Result<T> {
         let mut line = String::new();
         send(self.0.get_mut(), request)?;
         self.0.read_line(&mut line)?;
-        let reply: Result<Process, String> = serde_json::from_str(&line).context("an agent has ended")?;
+        let reply: Result<T, String> = serde_json::from_str(&line).context("an agent has ended")?;
         reply.map_err(|e| anyhow!("an agent could not execute {request:?}: {e}"))
     }
 }
@@ -93,7 +104,7 @@ pub fn serve(dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn execute(request: Request, dir: &Path, server: &mut Option<Child>) -> anyhow::Result<Process> {
+fn execute(request: Request, dir: &Path, server: &mut Option<Child>) -> anyhow::Result<Value> {
     match request {
         Request::Start(command) => {
             let log = File::options().append(true).create(true).open(log_path(dir))?;
@@ -106,7 +117,7 @@ fn execute(request: Request, dir: &Path, server: &mut Option<Child>) -> anyhow::
                 && child.try_wait()?.is_none()
             {
                 kill(Pid::from_raw(child.id().try_into()?), Signal::try_from(signal)?)?;
-                return Ok(Process::Running);
+                return Ok(to_value(Process::Running)?);
             }
         }
         Request::MoveTo(cgroup) => {
@@ -119,12 +130,23 @@ fn execute(request: Request, dir: &Path, server: &mut Option<Child>) -> anyhow::
         }
         Request::Poll => {}
         Request::Erase => erase(dir)?,
-        Request::FlipBits { seed } => flip_bits(dir, &mut fastrand::Rng::with_seed(seed))?,
+        Request::CopyTo(copy) => damage::copy_store(dir, &copy)?,
+        Request::FlipBits { key, seed } => return log_damage(dir, &damage::flip_bits(dir, &key, seed)?),
+        Request::DestroySector { place, harm, seed } => {
+            return log_damage(dir, &damage::destroy_sector(dir, &place, harm, seed)?);
+        }
     }
-    let Some(child) = server else { return Ok(Process::NotStarted) };
-    Ok(child.try_wait()?.map_or(Process::Running, |status| {
+    let Some(child) = server else { return Ok(to_value(Process::NotStarted)?) };
+    Ok(to_value(child.try_wait()?.map_or(Process::Running, |status| {
         status.code().map_or(Process::Signaled(status.signal().unwrap_or(0)), Process::Exited)
-    }))
+    }))?)
+}
+
+/// Adds the damage to the server's log, and returns the reply.
+fn log_damage(dir: &Path, done: &[Damage]) -> anyhow::Result<Value> {
+    let lines: Vec<_> = done.iter().map(|damage| format!("seawall-chaos: {damage}\n")).collect();
+    File::options().append(true).create(true).open(log_path(dir))?.write_all(lines.concat().as_bytes())?;
+    Ok(to_value(done)?)
 }
 
 fn erase(dir: &Path) -> io::Result<()> {
@@ -133,34 +155,4 @@ fn erase(dir: &Path) -> io::Result<()> {
         if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }?;
     }
     File::open(dir)?.sync_all()
-}
-
-/// Most of a store is zero-filled or obsolete, so this chooses among the sectors that hold data, and prefers the later
-/// ones of a file.
-fn flip_bits(dir: &Path, rng: &mut fastrand::Rng) -> anyhow::Result<()> {
-    let mut paths = fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
-    paths.sort();
-    let mut files = Vec::new();
-    for path in paths.into_iter().filter(|path| path.is_file()) {
-        let bytes = fs::read(&path)?;
-        let used = bytes.chunks(SECTOR).enumerate().filter(|(_, sector)| *sector != [0; SECTOR]);
-        let sectors: Vec<_> = used.map(|(number, sector)| (number * SECTOR, sector.to_vec())).collect();
-        files.push((path, sectors));
-    }
-    let sectors: Vec<_> =
-        files.iter().flat_map(|(path, used)| used.iter().map(move |sector| (path, sector))).collect();
-    ensure!(!sectors.is_empty(), "the store has no data");
-    let mut log = File::options().append(true).create(true).open(log_path(dir))?;
-    // Mostly one: among several, one tends to hit a structure that cannot be repaired.
-    for _ in 0..1 + rng.usize(..3) * rng.usize(..3) {
-        let first = if rng.bool() { sectors.len().saturating_sub(400) } else { 0 };
-        let (path, (start, bytes)) = sectors[rng.usize(first..sectors.len())];
-        let used: Vec<_> = (0..bytes.len()).filter(|at| bytes[*at] != 0).collect();
-        let at = rng.choice(used).unwrap_or(0);
-        let file = File::options().write(true).open(path)?;
-        file.write_all_at(&[bytes[at] ^ (1 << rng.u32(0..8))], (start + at) as u64)?;
-        file.sync_all()?;
-        writeln!(log, "seawall-chaos: flipped a bit at offset {} of {}", start + at, path.display())?;
-    }
-    Ok(())
 }

@@ -1,12 +1,14 @@
-//! The servers under test: their command lines, their power, and a supervisor that restarts them.
+//! The servers under test: their power, and a supervisor that restarts them.
 //!
 //! The supervisor runs whenever the test waits. A server may exit by itself only because of a disk fault that it was
-//! exposed to, or because it refuses a store with flipped bits. Any other exit fails the run.
+//! exposed to, because it is no longer a member, or because it refuses a store whose damage justifies that. Any other exit
+//! fails the run.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use std::{env, fs, thread};
+use std::{env, fs};
 
 use anyhow::{Context, bail};
 use nix::sys::signal::Signal;
@@ -14,23 +16,20 @@ use tokio::runtime::Runtime;
 
 use crate::agent::{self, Agent, Process, Request};
 use crate::bugs::Bug;
+use crate::counters::ProcessCounters;
+use crate::damage::{Damage, justifies_refusal};
 use crate::freezer::Freezer;
-use crate::history::{Action, Recorder};
+use crate::history::Recorder;
 use crate::judge::{Kind, Problem};
 use crate::machines::{Disk, Lose, Machines, name, names};
-use crate::network::{CLIENT_PORT, Network, PEER_PORT, address};
-use crate::observer;
-use crate::options::{self, Options};
+use crate::network::Network;
+use crate::options::Options;
 
-/// How long the cluster may take for anything that it must do.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(25);
 const RESTART_DELAY: Duration = Duration::from_millis(300);
 /// How long after the end of a disk fault a server that was exposed to it may still exit.
 const EXIT_GRACE: Duration = Duration::from_secs(10);
-pub const STALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// Small, so that snapshots are built and sent during most faults.
-const SNAPSHOT_ENTRIES: u64 = 500;
+/// How many restarts of Raft one exposure to a failing or full disk explains.
+const RESTARTS_PER_DISK_FAULT: u64 = 5;
 
 /// Why a server is started.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -43,12 +42,16 @@ pub enum Start {
 
 pub struct Server {
     pub id: u64,
+    pub cluster: u64,
     /// The reason for its next start. Every later one is a restart.
     pub start: Start,
     pub uses_other_build: bool,
     /// Whether the supervisor keeps it running.
     pub is_wanted: bool,
-    pub has_flipped_bits: bool,
+    /// What was done to its store since the disk was last erased.
+    pub damage: Vec<Damage>,
+    /// Whether its store belongs to a removed member or to an old cluster, so that it may exit with an error.
+    pub is_expelled: bool,
     /// `None` while the power is off.
     agent: Option<Agent>,
     /// From its start until its exit is noticed.
@@ -65,8 +68,14 @@ pub struct Server {
 pub struct Events {
     pub starts: u64,
     pub exits_on_disk_faults: u64,
-    pub repairs: u64,
     pub refused_stores: u64,
+    pub transfers_after_purge: u64,
+    /// For each kind of place: how many sectors were destroyed, and how many repairs followed.
+    pub sectors: BTreeMap<String, (u64, u64)>,
+    /// How long a healthy majority took to serve, each time that this was required.
+    pub majority_waits: Vec<Duration>,
+    /// For each founding: the time from the loss of the majority until the new cluster served.
+    pub foundings: Vec<Duration>,
     /// For each time that the leader lost its disk: how long until a write was acknowledged, and until it could vote.
     pub leader_replacements: Vec<(Duration, Duration)>,
     /// Each action of the test, with its time.
@@ -81,7 +90,7 @@ pub struct Cluster<'a> {
     pub network: Network,
     pub servers: Vec<Server>,
     pub events: Events,
-    program: PathBuf,
+    pub program: PathBuf,
     /// Dropped after `machines`, when no process is left in its cgroup.
     freezer: Option<Freezer>,
 }
@@ -97,7 +106,9 @@ impl<'a> Cluster<'a> {
             start: Start::Found,
             uses_other_build: false,
             is_wanted: true,
-            has_flipped_bits: false,
+            cluster: 1,
+            damage: Vec::new(),
+            is_expelled: false,
             agent: None,
             is_running: false,
             is_stopping: false,
@@ -170,16 +181,44 @@ impl<'a> Cluster<'a> {
         self.machines.set_disk(nodes, disk)?;
         for &node in nodes {
             (self.servers[node].disk, self.servers[node].may_exit_until) = (disk, self.now() + EXIT_GRACE);
+            self.allow_restarts(node, restarts_explained_by(disk));
         }
         Ok(())
     }
 
+    fn allow_restarts(&self, node: usize, count: u64) {
+        if let Some(process) = self.recorder.history().nodes[node].processes.last_mut() {
+            process.allowed_restarts += count;
+        }
+    }
+
+    fn agent(&mut self, node: usize) -> anyhow::Result<&mut Agent> {
+        self.servers[node].agent.as_mut().with_context(|| format!("{} has no power", name(node)))
+    }
+
     pub fn ask_agent(&mut self, node: usize, request: &Request) -> anyhow::Result<Process> {
-        self.servers[node]
-            .agent
-            .as_mut()
-            .with_context(|| format!("{} has no power", name(node)))?
-            .call(request)
+        self.agent(node)?.call(request)
+    }
+
+    /// Sends a request that damages a store, and returns what it has done.
+    pub fn damage(&mut self, node: usize, request: &Request) -> anyhow::Result<Vec<Damage>> {
+        let done: Vec<Damage> = self.agent(node)?.call(request)?;
+        done.iter().for_each(|damage| self.note(&format!("{damage} on"), &[node]));
+        if self.servers[node].is_running {
+            self.allow_restarts(node, done.len() as u64);
+        }
+        self.servers[node].damage.extend_from_slice(&done);
+        Ok(done)
+    }
+
+    pub fn describe_damage(&self, node: usize) -> String {
+        let all: Vec<_> = self.servers[node].damage.iter().map(Damage::to_string).collect();
+        format!("after the test had only {}", all.join(", and "))
+    }
+
+    pub fn last_log_line(&self, node: usize) -> anyhow::Result<String> {
+        let output = fs::read(agent::log_path(Path::new(&name(node))))?;
+        Ok(String::from_utf8_lossy(&output).lines().last().unwrap_or_default().to_owned())
     }
 
     /// Returns whether the server was running.
@@ -217,98 +256,14 @@ impl<'a> Cluster<'a> {
         self.ask_agent(node, &Request::Erase)?;
         self.recorder.history().nodes[node].erasures += 1;
         let server = &mut self.servers[node];
-        server.has_flipped_bits = false;
+        (server.damage, server.is_expelled) = (Vec::new(), false);
         server.start =
             if self.options.bug == Some(Bug::VotingReplacement) { Start::Join } else { Start::Replace };
         Ok(())
     }
 
-    pub fn sleep(&mut self, duration: Duration) -> anyhow::Result<()> {
-        self.wait_at_most(duration, |_| false).map(drop)
-    }
-
-    /// Returns whether the condition became true.
-    pub fn wait_at_most(
-        &mut self,
-        limit: Duration,
-        mut is_done: impl FnMut(&Self) -> bool,
-    ) -> anyhow::Result<bool> {
-        let deadline = self.now() + limit;
-        loop {
-            self.supervise()?;
-            if is_done(self) {
-                return Ok(true);
-            } else if self.now() >= deadline {
-                return Ok(false);
-            }
-            thread::sleep(POLL_INTERVAL);
-        }
-    }
-
-    /// Waits for something that a working cluster does, and fails the run if it does not happen.
-    pub fn require(&mut self, what: &str, is_done: impl FnMut(&Self) -> bool) -> anyhow::Result<()> {
-        if !self.wait_at_most(RECOVERY_TIMEOUT, is_done)? {
-            bail!(Problem::new(Kind::NoRecovery, format!("waited {RECOVERY_TIMEOUT:?} for {what}")));
-        }
-        Ok(())
-    }
-
-    /// Waits until a node is a voter, and has acknowledged a new read and a new write.
-    pub fn require_service(&mut self, nodes: &[usize]) -> anyhow::Result<()> {
-        let since = self.now();
-        for &node in nodes {
-            self.require(&format!("{} to serve reads and writes as a voter", name(node)), |cluster| {
-                let history = cluster.recorder.history();
-                let has = |is_read| {
-                    history
-                        .acknowledged_since(since)
-                        .any(|done| done.node == node && (done.action == Action::Get) == is_read)
-                };
-                has(true)
-                    && has(false)
-                    && history.status_since(node, since).is_some_and(|status| status.is_voter)
-            })?;
-        }
-        Ok(())
-    }
-
-    /// Waits until a node answers Status, which needs no quorum.
-    pub fn require_status(&mut self, node: usize) -> anyhow::Result<()> {
-        let since = self.now();
-        self.require(&format!("{} to start", name(node)), |cluster| cluster.has_answered(node, since))
-    }
-
-    pub fn require_open_store(&mut self, node: usize) -> anyhow::Result<()> {
-        self.require(&format!("{} to open its store", name(node)), |_| {
-            observer::metric(node, "raft_term").is_some()
-        })
-    }
-
-    pub fn has_answered(&self, node: usize, since: Duration) -> bool {
-        self.recorder.history().status_since(node, since).is_some()
-    }
-
-    /// The node among `nodes` that has claimed the highest term as its own since a time.
-    pub fn leader_since(&self, nodes: &[usize], since: Duration) -> Option<usize> {
-        let history = self.recorder.history();
-        let statuses = nodes.iter().filter_map(|&node| Some((node, history.status_since(node, since)?)));
-        statuses
-            .filter(|(_, status)| status.leader == status.id)
-            .max_by_key(|(_, status)| status.term)
-            .map(|(node, _)| node)
-    }
-
-    pub fn require_leader(&mut self, nodes: &[usize]) -> anyhow::Result<usize> {
-        let (since, mut leader) = (self.now(), None);
-        self.require("a leader", |cluster| {
-            leader = cluster.leader_since(nodes, since);
-            leader.is_some()
-        })?;
-        leader.context("there is no leader")
-    }
-
     /// Notices exits, and starts the servers that should be running.
-    fn supervise(&mut self) -> anyhow::Result<()> {
+    pub fn supervise(&mut self) -> anyhow::Result<()> {
         for node in self.all() {
             if self.servers[node].is_running {
                 match self.ask_agent(node, &Request::Poll)? {
@@ -322,6 +277,9 @@ impl<'a> Cluster<'a> {
                     // The rollback guard belongs to the machine's previous member. etcd has none.
                     drop(fs::remove_file(format!("{}.guard", name(node))));
                 }
+                let (restarts, damage) = (restarts_explained_by(server.disk), server.damage.len() as u64);
+                let counters = ProcessCounters::new(self.now(), restarts, damage);
+                self.recorder.history().nodes[node].processes.push(counters);
                 self.ask_agent(node, &Request::Start(self.command(node)))?;
                 self.events.starts += 1;
                 let server = &mut self.servers[node];
@@ -338,19 +296,24 @@ impl<'a> Cluster<'a> {
         if server.is_stopping {
             return Ok(());
         }
-        let output = fs::read(agent::log_path(Path::new(&name(node))))?;
-        let output = String::from_utf8_lossy(&output);
-        let last_line = output.lines().last().unwrap_or_default();
+        let (last_line, server) = (self.last_log_line(node)?, &mut self.servers[node]);
         // etcd panics on some disk errors. seawall-node must report them.
         let is_orderly = ended == Process::Exited(1) || self.options.etcd.is_some();
         if is_orderly && (server.disk != Disk::Healthy || now < server.may_exit_until) {
             server.restart_at = now + RESTART_DELAY;
             self.events.exits_on_disk_faults += 1;
             self.note("a disk fault ended", &[node]);
+        } else if is_orderly && server.is_expelled {
+            self.note("the loss of its membership ended", &[node]);
         } else if is_orderly
-            && server.has_flipped_bits
+            && !server.damage.is_empty()
             && last_line.contains("start with --intent replacement")
         {
+            if self.options.has_supervisor && !justifies_refusal(&server.damage) {
+                let message =
+                    format!("{} refused its store {}: {last_line}", name(node), self.describe_damage(node));
+                bail!(Problem::new(Kind::UnjustifiedRefusal, message));
+            }
             self.events.refused_stores += 1;
             self.note("the corrupt store was refused by", &[node]);
             self.erase(node)?;
@@ -360,51 +323,12 @@ impl<'a> Cluster<'a> {
         }
         Ok(())
     }
+}
 
-    fn command(&self, node: usize) -> Vec<String> {
-        let (program, arguments) = match (&self.options.etcd, &self.options.other_build) {
-            (Some(etcd), _) => (etcd, self.etcd_arguments(node)),
-            (None, Some(other)) if self.servers[node].uses_other_build => (other, self.node_arguments(node)),
-            (None, _) => (self.options.build.as_ref().unwrap_or(&self.program), self.node_arguments(node)),
-        };
-        [program.display().to_string()]
-            .into_iter()
-            .chain(arguments.split_whitespace().map(String::from))
-            .collect()
-    }
-
-    fn node_arguments(&self, node: usize) -> String {
-        let member = |node: usize| format!("{:x}={}:{PEER_PORT}", self.servers[node].id, address(node));
-        let members = self.all().into_iter().map(member).collect::<Vec<_>>().join(",");
-        let (Server { id, start, .. }, dir, host) = (&self.servers[node], name(node), address(node));
-        let intent = match start {
-            Start::Found => "new-cluster",
-            Start::Join => "new-cluster --join",
-            Start::Replace => "replacement",
-            Start::Restart => "restart",
-        };
-        let bug = self.options.bug.map(|bug| format!("--bug {}", options::name(&bug))).unwrap_or_default();
-        format!(
-            "serve --id {id:x} --dir {dir} --intent {intent} --members {members} --secret-file secret \
-             --listen-client {host}:{CLIENT_PORT} --listen-peer {host}:{PEER_PORT} \
-             --snapshot-entries {SNAPSHOT_ENTRIES} --stall-timeout {}ms {bug}",
-            STALL_TIMEOUT.as_millis()
-        )
-    }
-
-    fn etcd_arguments(&self, node: usize) -> String {
-        let member = |node: usize| format!("{}=http://{}:{PEER_PORT}", name(node), address(node));
-        let members = self.all().into_iter().map(member).collect::<Vec<_>>().join(",");
-        let (start, dir, host) = (self.servers[node].start, name(node), address(node));
-        let state = if start == Start::Found { "new" } else { "existing" };
-        let no_fsync =
-            if self.options.unsafe_no_fsync && start == Start::Restart { "--unsafe-no-fsync" } else { "" };
-        format!(
-            "--name {dir} --data-dir {dir} --initial-cluster {members} --initial-cluster-state {state} \
-             --listen-client-urls http://{host}:{CLIENT_PORT} --advertise-client-urls http://{host}:{CLIENT_PORT} \
-             --listen-peer-urls http://{host}:{PEER_PORT} --initial-advertise-peer-urls http://{host}:{PEER_PORT} \
-             --heartbeat-interval 50 --election-timeout 500 --pre-vote --strict-reconfig-check=false \
-             --snapshot-count {SNAPSHOT_ENTRIES} {no_fsync}"
-        )
+/// A disk that hangs explains none: the node either waits or exits.
+fn restarts_explained_by(disk: Disk) -> u64 {
+    match disk {
+        Disk::Eio | Disk::SyncEio | Disk::Full => RESTARTS_PER_DISK_FAULT,
+        Disk::Hang | Disk::Healthy => 0,
     }
 }

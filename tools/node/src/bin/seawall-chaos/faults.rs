@@ -1,6 +1,10 @@
 //! The faults. Each starts on a healthy cluster, undoes what it did, and returns whether it took effect.
 //!
-//! Data is destroyed on only one node at a time. Every other fault may hit any number of nodes.
+//! Every fault but `disaster` leaves an intact copy of all data, and the votes of a majority.
+
+mod corruption;
+mod disaster;
+mod quorum;
 
 use std::ops::Range;
 use std::time::Duration;
@@ -8,9 +12,10 @@ use std::time::Duration;
 use anyhow::Result;
 use nix::sys::signal::Signal;
 
-use crate::agent::Request;
-use crate::cluster::{Cluster, STALL_TIMEOUT};
+use crate::cluster::Cluster;
+use crate::command::STALL_TIMEOUT;
 use crate::conditions::Condition;
+use crate::damage::Harm;
 use crate::history::Action;
 use crate::machines::{Disk, Lose};
 use crate::observer::metric;
@@ -60,6 +65,18 @@ pub enum Fault {
     Upgrade,
     /// A network fault, a disk fault and a process fault overlap
     Combined,
+    /// The disks of a bare majority hang, and no write may succeed
+    HungMajority,
+    /// Only the leader's disk is full, and another node must take over
+    LeaderDiskFull,
+    /// A sector of the log or the snapshot is zeroed on one or two nodes, running or stopped
+    ZeroedSector,
+    /// A sector of the log or the snapshot cannot be read on one or two nodes, running or stopped
+    UnreadableSector,
+    /// A node falls behind and needs a snapshot of many chunks, and then two nodes lose a chunk each
+    LargeSnapshot,
+    /// A majority is lost, a new cluster is founded from the survivor, and an old node returns
+    Disaster,
 }
 
 impl Fault {
@@ -73,7 +90,13 @@ impl Fault {
                 | Self::LostDisk
                 | Self::LostDiskLagging
                 | Self::Upgrade
-        )
+                | Self::LargeSnapshot
+        ) && !self.needs_supervisor()
+    }
+
+    /// Release ea81978 does not claim to survive these.
+    pub fn needs_supervisor(self) -> bool {
+        matches!(self, Self::LeaderDiskFull | Self::ZeroedSector | Self::UnreadableSector | Self::Disaster)
     }
 
     /// `round` counts the earlier injections of this fault. Even rounds hit the leader.
@@ -82,19 +105,25 @@ impl Fault {
         let mut order = cluster.others(&[leader]);
         rng.shuffle(&mut order);
         order.insert(if round.is_multiple_of(2) { 0 } else { rng.usize(1..=order.len()) }, leader);
-        let mut scene = Scene { cluster, rng, leader, target: order[0], order };
+        let mut scene = Scene { cluster, rng, round, leader, target: order[0], order };
         match self {
-            Self::PowerOne => scene.power_loss(vec![scene.target], 200..1200),
+            Self::PowerOne => {
+                let (off, duration) = (scene.power_off(vec![scene.target]), scene.duration(200..1200));
+                scene.hold_on_minority(off, duration)
+            }
             Self::PowerRolling => scene.power_rolling(),
             Self::PowerAll => scene.power_loss(scene.cluster.all(), 200..400),
             Self::PowerHungDisks => scene.power_hung_disks(),
             Self::PowerHungLeader => scene.power_hung_leader(),
             Self::PowerElection => scene.power_election(),
             Self::PowerTruncation => scene.power_truncation(),
-            Self::Kill => scene.hold(Condition::Killed(scene.target), 200..1200),
-            Self::Pause => scene.hold(Condition::Paused(scene.target), 1000..2200),
-            Self::Partition => scene.partition().hold(scene.cluster, ELECTION + ELECTION / 3),
-            Self::OneWay => scene.one_way(scene.target).hold(scene.cluster, ELECTION + ELECTION / 3),
+            Self::Kill => scene.hold_on_target(Condition::Killed, 200..1200),
+            Self::Pause => scene.hold_on_target(Condition::Paused, 1000..2200),
+            Self::Partition | Self::OneWay => {
+                let cut =
+                    if self == Self::Partition { scene.partition() } else { scene.one_way(scene.target) };
+                scene.hold_on_minority(cut, ELECTION + ELECTION / 3)
+            }
             Self::DiskError => scene.disk_error(),
             Self::DiskHang => scene.disk_hang(),
             Self::DiskFull => scene.disk_full(),
@@ -112,18 +141,28 @@ impl Fault {
                     & scene.cluster.roll_out(&scene.order, false)?)
             }
             Self::Combined => scene.combined(),
+            Self::HungMajority => scene.hung_majority(),
+            Self::LeaderDiskFull => scene.leader_disk_full(),
+            Self::ZeroedSector => scene.bad_sectors(Harm::Zeroed),
+            Self::UnreadableSector => scene.bad_sectors(Harm::Unreadable),
+            Self::LargeSnapshot => scene.large_snapshot(),
+            Self::Disaster => scene.disaster(),
         }
     }
 }
 
-fn has_caught_up(node: usize) -> bool {
-    metric(node, "completed_replacements").is_some_and(|count| count > 0.0)
+/// The metric follows the start of Raft with a delay.
+fn has_caught_up(cluster: &mut Cluster<'_>, node: usize) -> Result<bool> {
+    let is_counted =
+        |_: &Cluster<'_>| metric(node, "completed_replacements").is_some_and(|count| count > 0.0);
+    cluster.wait_at_most(Duration::from_millis(500), is_counted)
 }
 
 /// The choices for one injection.
 struct Scene<'s, 'a> {
     cluster: &'s mut Cluster<'a>,
     rng: fastrand::Rng,
+    round: usize,
     leader: usize,
     target: usize,
     /// All nodes in a random order, starting with `target`.
@@ -135,17 +174,30 @@ impl Scene<'_, '_> {
         self.cluster.sleep(Duration::from_millis(self.rng.u64(milliseconds)))
     }
 
-    fn hold(&mut self, condition: Condition, milliseconds: Range<u64>) -> Result<bool> {
-        condition.hold(self.cluster, Duration::from_millis(self.rng.u64(milliseconds)))
+    fn duration(&mut self, milliseconds: Range<u64>) -> Duration {
+        Duration::from_millis(self.rng.u64(milliseconds))
+    }
+
+    fn hold_on_target(
+        &mut self,
+        condition: impl FnOnce(usize) -> Condition,
+        milliseconds: Range<u64>,
+    ) -> Result<bool> {
+        let duration = self.duration(milliseconds);
+        self.hold_on_minority(condition(self.target), duration)
     }
 
     fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
         choices[self.rng.usize(..choices.len())]
     }
 
+    fn power_off(&mut self, nodes: Vec<usize>) -> Condition {
+        Condition::PowerOff(nodes, self.pick(&[Lose::Random, Lose::Random, Lose::All]))
+    }
+
     fn power_loss(&mut self, nodes: Vec<usize>, milliseconds: Range<u64>) -> Result<bool> {
-        let lose = self.pick(&[Lose::Random, Lose::Random, Lose::All]);
-        self.hold(Condition::PowerOff(nodes, lose), milliseconds)
+        let duration = self.duration(milliseconds);
+        self.power_off(nodes).hold(self.cluster, duration)
     }
 
     fn power_rolling(&mut self) -> Result<bool> {
@@ -236,7 +288,7 @@ impl Scene<'_, '_> {
     /// whether it relied on that data.
     fn disk_error(&mut self) -> Result<bool> {
         let disk = self.pick(&[Disk::Eio, Disk::SyncEio]);
-        let took_effect = self.hold(Condition::Disk(vec![self.target], disk), 200..1000)?;
+        let took_effect = self.hold_on_target(|node| Condition::Disk(vec![node], disk), 200..1000)?;
         self.cluster.require_service(&[self.target])?;
         self.power_loss(vec![self.target], 0..100)?;
         Ok(took_effect)
@@ -250,42 +302,29 @@ impl Scene<'_, '_> {
         } else {
             self.cluster.sleep(STALL_TIMEOUT + STALL_TIMEOUT / 4)?;
             if self.cluster.options.etcd.is_none() {
-                self.cluster.require_service(&self.order[1..])?;
+                self.cluster.require_majority(&self.order[1..])?;
             }
         }
         hung.end(self.cluster)
     }
 
-    /// seawall checks the free space before it writes, so the effect may be a refused request instead of a failed call.
+    /// seawall checks the free space before it writes, so the effect may be a refused request or a new leader instead of a
+    /// failed call.
     fn disk_full(&mut self) -> Result<bool> {
         const REFUSALS: &str = "rejected_requests_due_to_admission_control{reason=\"disk_full\"}";
         let all = self.cluster.all();
         let nodes = if self.rng.u32(..3) == 0 { all.clone() } else { vec![self.target] };
         let refusals = || all.iter().map(|node| metric(*node, REFUSALS)).sum::<Option<f64>>();
         let before = refusals();
+        let (is_alone, since) = (nodes.len() == 1, self.cluster.now());
         let full = Condition::Disk(nodes, Disk::Full).begin(self.cluster)?;
         self.sleep(2000..3000)?;
         let has_refused = before.is_some() && refusals() > before;
-        Ok(full.end(self.cluster)? || has_refused)
-    }
-
-    /// Takes effect if the node notices: it either repairs the store, or refuses it and is replaced.
-    fn bit_flip(&mut self) -> Result<bool> {
-        let (cluster, node) = (&mut *self.cluster, self.target);
-        let refused = cluster.events.refused_stores;
-        cluster.shut_down(node, Signal::SIGKILL)?;
-        cluster.note("flip bits on", &[node]);
-        cluster.ask_agent(node, &Request::FlipBits { seed: self.rng.u64(..) })?;
-        (cluster.servers[node].has_flipped_bits, cluster.servers[node].is_wanted) = (true, true);
-        cluster.require_service(&[node])?;
-        let was_refused = cluster.events.refused_stores > refused;
-        // The scrub may find what recovery did not read.
-        let is_repaired =
-            |_: &Cluster<'_>| metric(node, "completed_repairs").is_some_and(|repairs| repairs > 0.0);
-        let was_repaired = !was_refused && cluster.wait_at_most(Duration::from_secs(2), is_repaired)?;
-        cluster.events.repairs += u64::from(was_repaired);
-        cluster.servers[node].has_flipped_bits = false;
-        Ok(was_refused || was_repaired)
+        let has_handed_over = self.cluster.leader_since(&all, since).is_some_and(|now| now != self.leader);
+        if is_alone && self.cluster.options.has_supervisor {
+            self.cluster.require_majority(&self.order[1..])?;
+        }
+        Ok(full.end(self.cluster)? || has_refused || (has_handed_over && self.target == self.leader))
     }
 
     /// The replacement loses power while it catches up, or soon after.
@@ -297,7 +336,7 @@ impl Scene<'_, '_> {
         self.power_loss(vec![self.target], 0..100)?;
         self.cluster.require_status(self.target)?;
         // The count is 0 if the first process had already caught up.
-        Ok(has_caught_up(self.target))
+        has_caught_up(self.cluster, self.target)
     }
 
     fn lost_leader_disk(&mut self) -> Result<bool> {
@@ -317,7 +356,8 @@ impl Scene<'_, '_> {
         if let Some(written) = writes.map(|request| request.returned).min() {
             cluster.events.leader_replacements.push((written - lost, votes - lost));
         }
-        Ok(has_caught_up(node))
+        drop(history);
+        has_caught_up(cluster, node)
     }
 
     /// The replacement and the lagging nodes are a majority. If it voted, they would elect a leader without those writes.

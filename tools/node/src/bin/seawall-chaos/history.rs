@@ -1,8 +1,11 @@
 //! What the clients and the observer saw. All times are measured from the start of the run.
 
 use std::fmt;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use crate::counters::ProcessCounters;
 
 /// A value. No two writes of a run have the same one.
 pub type Value = u64;
@@ -64,6 +67,8 @@ pub struct Status {
 #[derive(Default)]
 pub struct NodeHistory {
     pub statuses: Vec<Status>,
+    /// In the order in which they were started.
+    pub processes: Vec<ProcessCounters>,
     pub erasures: u32,
 }
 
@@ -78,12 +83,15 @@ pub struct History {
 pub struct Recorder {
     started: Instant,
     history: Mutex<History>,
+    /// While this is set, the clients only read, so that no new snapshot makes damaged data obsolete.
+    pub is_read_only: AtomicBool,
 }
 
 impl Recorder {
     pub fn new(nodes: usize) -> Self {
         let nodes = (0..nodes).map(|_| NodeHistory::default()).collect();
-        Self { started: Instant::now(), history: Mutex::new(History { requests: Vec::new(), nodes }) }
+        let history = Mutex::new(History { requests: Vec::new(), nodes });
+        Self { started: Instant::now(), history, is_read_only: AtomicBool::new(false) }
     }
 
     pub fn now(&self) -> Duration {

@@ -20,6 +20,13 @@ pub enum Kind {
     NodeFailed,
     NoRecovery,
     FaultWithoutEffect,
+    /// A write was acknowledged that could not be durable on a majority.
+    EarlyAck,
+    /// A node gave up a store that it could have repaired.
+    UnjustifiedRefusal,
+    UnexplainedRestart,
+    /// The nodes were not seen to do something that they must, such as taking a snapshot.
+    MissingEvidence,
     /// The test itself could not finish. This is neither a pass nor a failure.
     NotMeasured,
 }
@@ -52,6 +59,10 @@ impl fmt::Display for Problem {
             Kind::NodeFailed => "node failed",
             Kind::NoRecovery => "no recovery",
             Kind::FaultWithoutEffect => "fault without effect",
+            Kind::EarlyAck => "acknowledged too early",
+            Kind::UnjustifiedRefusal => "unjustified refusal",
+            Kind::UnexplainedRestart => "unexplained restart",
+            Kind::MissingEvidence => "missing evidence",
             Kind::NotMeasured => "not measured",
         };
         write!(f, "{kind}: {}", self.message)
@@ -217,7 +228,8 @@ mod tests {
                 is_voter: true,
                 erasures,
             };
-            let node = NodeHistory { statuses: [(5, 0), second].map(status).into(), erasures: 0 };
+            let node =
+                NodeHistory { statuses: [(5, 0), second].map(status).into(), ..NodeHistory::default() };
             assert_eq!(
                 judge(&History { requests: Vec::new(), nodes: vec![node] }, true).len(),
                 problems,

@@ -1,15 +1,21 @@
 //! The `seawall-chaos` command: a fault test for a real cluster of `seawall-node` or etcd.
 //!
 //! - `network` and `machines` provide a network that can be partitioned, and machines that can lose power.
-//! - `cluster` supervises one server on each machine, through that machine's `agent`.
-//! - `faults` holds the schedules, which are built from `conditions`, `freezer` and `operator`.
+//! - `cluster` supervises one server on each machine. That machine's `agent` runs its `command`, and does the `damage`.
+//! - `faults` holds the schedules, which are built from `conditions`, `freezer`, `ballast`, `operator` and `waiting`.
 //! - `workload` and `observer` record a `history`, which `judge` checks against `model`.
+//! - `counters` records the nodes' metrics, and `coverage` requires evidence that the nodes did their work.
 //! - `report` and `page` present the result, and `bugs` holds the controls that must fail.
 
 mod agent;
+mod ballast;
 mod bugs;
 mod cluster;
+mod command;
 mod conditions;
+mod counters;
+mod coverage;
+mod damage;
 mod faults;
 mod freezer;
 mod history;
@@ -23,6 +29,7 @@ mod options;
 mod page;
 mod report;
 mod run;
+mod waiting;
 mod workload;
 
 use std::path::PathBuf;

@@ -44,6 +44,16 @@ pub async fn observe(recorder: Arc<Recorder>, node: usize) -> Result<(), etcd_cl
 /// The sum of the series that start with `prefix`, or `None` if the node does not answer. A node answers once it has
 /// opened its store.
 pub fn metric(node: usize, prefix: &str) -> Option<f64> {
+    scrape(node).map(|text| sum(&text, prefix))
+}
+
+pub fn sum(metrics: &str, prefix: &str) -> f64 {
+    let series = metrics.lines().filter(|line| line.starts_with(prefix));
+    series.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
+}
+
+/// All metrics of a node, in Prometheus's text format.
+pub fn scrape(node: usize) -> Option<String> {
     let mut stream =
         TcpStream::connect_timeout(&format!("{}:{CLIENT_PORT}", address(node)).parse().ok()?, TIMEOUT)
             .ok()?;
@@ -51,7 +61,5 @@ pub fn metric(node: usize, prefix: &str) -> Option<f64> {
     stream.set_read_timeout(Some(TIMEOUT)).ok()?;
     stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n").ok()?;
     stream.read_to_string(&mut text).ok()?;
-    let series = text.lines().filter(|line| line.starts_with(prefix));
-    text.starts_with("HTTP/1.1 200")
-        .then(|| series.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum())
+    text.starts_with("HTTP/1.1 200").then_some(text)
 }

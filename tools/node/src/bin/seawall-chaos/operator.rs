@@ -1,15 +1,19 @@
-//! What an operator does to a cluster: found it, exchange a disk or a member, and change the build.
+//! What an operator does to a cluster: found it, exchange a disk or a member, change the build, and found it again.
 
 use std::time::Duration;
+use std::{fs, thread};
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use etcd_client::Client;
 use nix::sys::signal::Signal;
 use tokio::time::timeout;
 
+use crate::agent::{Process, Request};
 use crate::cluster::{Cluster, Start};
+use crate::judge::{Kind, Problem};
 use crate::machines::{Lose, name};
 use crate::network::{PEER_PORT, address};
+use crate::waiting::RECOVERY_TIMEOUT;
 use crate::workload::connect;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -50,6 +54,38 @@ impl Cluster<'_> {
         self.erase(node)
     }
 
+    /// Boots a machine that is off, and replaces its store with the first one of a new cluster. Its server stays down.
+    pub fn found_from(&mut self, node: usize) -> anyhow::Result<()> {
+        // A machine has only one directory, so the old store is moved out of it.
+        let old = format!("{}.old", name(node));
+        self.servers[node].is_wanted = false;
+        self.power_on(&[node])?;
+        self.ask_agent(node, &Request::CopyTo(old.clone().into()))?;
+        self.erase(node)?;
+        fs::remove_file(format!("{}.guard", name(node)))?;
+        self.note("found a new cluster from", &[node]);
+        self.servers[node].cluster += 1;
+        self.servers[node].start = Start::Restart;
+        let command = self.found_command(node, &old).context("a founding needs --build")?;
+        let deadline = self.now() + RECOVERY_TIMEOUT;
+        let mut process = self.ask_agent(node, &Request::Start(command))?;
+        while process == Process::Running && self.now() < deadline {
+            self.sleep(Duration::from_millis(25))?;
+            process = self.ask_agent(node, &Request::Poll)?;
+        }
+        if process != Process::Exited(0) {
+            let message = format!("`found` on {} ({process:?}): {}", name(node), self.last_log_line(node)?);
+            bail!(Problem::new(Kind::NodeFailed, message));
+        }
+        Ok(())
+    }
+
+    /// Starts a server with an empty disk in the cluster that another has founded.
+    pub fn join(&mut self, node: usize, founder: usize) {
+        let (cluster, server) = (self.servers[founder].cluster, &mut self.servers[node]);
+        (server.cluster, server.start, server.is_wanted) = (cluster, Start::Join, true);
+    }
+
     /// Removes a member, and adds its machine again as a new member with an empty disk. Returns whether it now serves
     /// under another id. With `cut_after`, the other nodes lose power that long after each change is requested.
     pub fn exchange_member(
@@ -60,8 +96,8 @@ impl Cluster<'_> {
     ) -> anyhow::Result<bool> {
         let (old, url) = (self.servers[node].id, format!("http://{}:{PEER_PORT}", address(node)));
         self.note("remove the member", &[node]);
-        // A removed etcd member exits. A removed seawall-node keeps running, and must not serve stale reads.
-        (self.servers[node].is_wanted, self.servers[node].is_stopping) = (false, self.options.etcd.is_some());
+        // A removed member exits, except in release ea81978. Until then, it must not serve stale reads.
+        (self.servers[node].is_wanted, self.servers[node].is_expelled) = (false, true);
         let remove = async move { connect(through).await?.member_remove(old).await.map(drop) };
         self.interrupt(remove, node, cut_after)?;
         // Either change may have an unknown outcome, so the member list decides.
@@ -101,7 +137,7 @@ impl Cluster<'_> {
     ) -> anyhow::Result<()> {
         let Some(delay) = delay else { return Ok(()) };
         let (request, others) = (self.runtime.spawn(request), self.others(&[spared]));
-        std::thread::sleep(delay);
+        thread::sleep(delay);
         self.power_off(&others, Lose::Random)?;
         request.abort();
         self.power_on(&others)
@@ -113,7 +149,8 @@ impl Cluster<'_> {
         Some(list.members().iter().find(|member| member.peer_urls() == [url]).map(|member| member.id()))
     }
 
-    fn call<T>(
+    /// Sends one request on a new connection. Returns `None` after any error.
+    pub fn call<T>(
         &self,
         node: usize,
         request: impl AsyncFnOnce(&mut Client) -> Result<T, etcd_client::Error>,

@@ -1,6 +1,7 @@
 //! The options of a run, and the command that replays it.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::{env, fs};
 
 use anyhow::{Context, ensure};
@@ -44,6 +45,9 @@ pub struct Options {
     /// Inject a bug into every node. The run should fail. Without --faults, selects the fault that exposes it
     #[arg(long, conflicts_with = "etcd")]
     pub bug: Option<Bug>,
+    /// Whether the nodes run under the adapter's supervisor. It came with `found`, after release ea81978.
+    #[arg(skip)]
+    pub has_supervisor: bool,
 }
 
 impl Options {
@@ -57,6 +61,13 @@ impl Options {
             let build = self.build.unwrap_or(env::current_exe()?.with_file_name("seawall-node"));
             self.build = Some(find_program(&build, "--build")?);
         }
+        self.has_supervisor = match &self.build {
+            Some(build) => {
+                let help = Command::new(build).args(["found", "--help"]).output();
+                help.with_context(|| format!("cannot run {}", build.display()))?.status.success()
+            }
+            None => self.bug.is_some(),
+        };
         if let (Some(one), Some(other)) = (&self.build, &self.other_build) {
             ensure!(fs::read(one)? != fs::read(other)?, "--other-build must differ from {}", one.display());
         }
@@ -79,9 +90,13 @@ impl Options {
     }
 
     /// Why a fault cannot be part of this run.
-    fn obstacle(&self, fault: Fault) -> Option<&'static str> {
+    pub fn obstacle(&self, fault: Fault) -> Option<&'static str> {
         if self.etcd.is_some() && !fault.applies_to_etcd() {
             Some("does not apply to etcd")
+        } else if fault.needs_supervisor() && !self.has_supervisor {
+            Some("needs a build that has `found`")
+        } else if fault == Fault::Disaster && self.bug.is_some() {
+            Some("cannot be combined with --bug")
         } else {
             (fault == Fault::Upgrade && self.other_build.is_none()).then_some("needs --other-build")
         }

@@ -46,6 +46,11 @@ pub fn render(report: &Report<'_>) -> String {
                 h1.pass[report.verdict() == Verdict::Pass] { (report.headline()) }
                 p { "Replay: " code { (replay_command()) } }
                 table { @for (label, figures) in report.summary() { tr { th { (label) } td { (figures) } } } }
+                @let checks = report.checks();
+                @if !checks.is_empty() {
+                    h2 { "Checked and skipped" }
+                    table { @for (result, check, detail) in checks { tr { td { (result) } th.name { (check) } td { (detail) } } } }
+                }
                 h2 { "Timeline" }
                 (timeline(report))
                 @if !report.problems.is_empty() { h2 { "Problems" } }

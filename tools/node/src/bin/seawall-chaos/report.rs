@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::cluster::Events;
+use crate::coverage::Finding;
 use crate::faults::Fault;
 use crate::history::{History, Key, Outcome, Request};
 use crate::judge::{Kind, Problem};
@@ -105,8 +106,7 @@ impl Report<'_> {
         let (done, refused, unknown) =
             (acknowledged().count(), with(Outcome::Refused), with(Outcome::Unknown));
         let final_reads = self.history.requests.len() - self.requests().count();
-        let Events { starts, exits_on_disk_faults, repairs, refused_stores, leader_replacements, .. } =
-            &self.events;
+        let Events { starts, exits_on_disk_faults, foundings, leader_replacements, .. } = &self.events;
         let mut lines = vec![
             (
                 "requests",
@@ -125,11 +125,8 @@ impl Report<'_> {
                 format!("{starts}, of which {exits_on_disk_faults} after an exit on a disk fault"),
             ),
         ];
-        if self.options.faults.contains(&Fault::BitFlip) {
-            lines.push((
-                "corrupt stores",
-                format!("{repairs} repaired from a peer, {refused_stores} refused and replaced"),
-            ));
+        if !foundings.is_empty() {
+            lines.push(("majority lost, until the new cluster serves", spread(foundings.clone())));
         }
         if !leader_replacements.is_empty() {
             let (writes, votes): (Vec<_>, Vec<_>) = leader_replacements.iter().copied().unzip();
@@ -139,6 +136,19 @@ impl Report<'_> {
         lines
     }
 
+    /// For a run that has passed: "checked" or "skipped", the check's name, and its evidence or the reason.
+    pub fn checks(&self) -> Vec<(&'static str, &'static str, String)> {
+        let row = |(check, finding)| match finding {
+            _ if self.verdict() != Verdict::Pass => None,
+            Finding::Checked(evidence) => Some(("checked", check, evidence)),
+            Finding::Skipped(reason) => Some(("skipped", check, reason)),
+            Finding::Missing(_) => None,
+        };
+        let mut rows: Vec<_> = self.coverage().into_iter().filter_map(row).collect();
+        rows.sort_by_key(|(result, ..)| *result);
+        rows
+    }
+
     pub fn print(&self) {
         println!("\n{:<20} {:>8} {:>12}", "fault", "injected", "took effect");
         for (name, injected, effective) in self.fault_counts() {
@@ -146,6 +156,7 @@ impl Report<'_> {
         }
         println!();
         self.summary().iter().for_each(|(label, figures)| println!("{label}: {figures}"));
+        self.checks().iter().for_each(|(result, check, detail)| println!("{result} {check}: {detail}"));
         for problem in &self.problems {
             println!("{problem}");
             let Some((offender, around)) = &problem.evidence else { continue };

@@ -8,6 +8,7 @@ use anyhow::Context;
 use tokio::time::timeout;
 
 use crate::cluster::Cluster;
+use crate::counters::{check_restarts, keep_sampling};
 use crate::faults::Fault;
 use crate::history::Recorder;
 use crate::judge::{Kind, Problem, judge};
@@ -38,6 +39,9 @@ pub fn run(options: &Options) -> anyhow::Result<Verdict> {
     );
     for node in cluster.all() {
         runtime.spawn(observer::observe(recorder.clone(), node));
+        if options.etcd.is_none() {
+            runtime.spawn(keep_sampling(recorder.clone(), node));
+        }
     }
     let workload = Workload::start(&runtime, &recorder, options.nodes, options.seed);
     let mut injections = Vec::new();
@@ -59,6 +63,8 @@ pub fn run(options: &Options) -> anyhow::Result<Verdict> {
     let history = std::mem::take(&mut *recorder.history());
     // etcd reports the term of the last entry that it applied, and applies its log again after a restart.
     let mut problems = judge(&history, options.etcd.is_none());
+    problems.extend(check_restarts(&history));
+    let has_finished = finished.is_ok();
     match finished {
         Ok(()) => problems.extend(faults_without_effect(&options.faults, &injections)),
         Err(e) => {
@@ -66,7 +72,11 @@ pub fn run(options: &Options) -> anyhow::Result<Verdict> {
         }
     }
     let elapsed = recorder.now();
-    let report = Report { options, history, injections, events, power_losses, problems, stopped, elapsed };
+    let mut report =
+        Report { options, history, injections, events, power_losses, problems, stopped, elapsed };
+    if has_finished {
+        report.problems.extend(report.missing_evidence());
+    }
     let out = options.out.as_ref().context("the page has no path")?;
     let written =
         fs::write(out, page::render(&report)).with_context(|| format!("cannot write {}", out.display()));
@@ -109,6 +119,9 @@ fn inject_faults(cluster: &mut Cluster<'_>, injections: &mut Vec<Injection>) -> 
             injections.push(injection);
             result?;
             cluster.sleep(CALM)?;
+            if cluster.options.etcd.is_none() {
+                cluster.all().into_iter().for_each(|node| cluster.recorder.sample(node));
+            }
         }
         if injections.len() == before {
             break;

@@ -73,6 +73,7 @@ async fn run_client(shared: Arc<Shared>, node: usize, mut rng: fastrand::Rng) ->
         let new = shared.last_value.fetch_add(1, Relaxed) + 1;
         // After an error, most requests are reads: a stale one is likeliest just when the node is back.
         let (key, action) = match rng.u32(..if is_served { 100 } else { 300 }) {
+            _ if shared.recorder.is_read_only.load(Relaxed) => (key, Action::Get),
             0..15 => (Key::Once(new), Action::Put(new)),
             15..40 => (key, Action::Put(new)),
             40..60 => (key, Action::Swap { expected: last_seen.get(&key).copied().flatten(), new }),
@@ -176,7 +177,8 @@ fn decode(key: Key, bytes: &[u8]) -> Value {
 pub async fn read_back(recorder: &Recorder, node: usize) -> Result<(), Error> {
     const PAGE: i64 = 2000;
     let (mut client, called) = (connect(node).await?, recorder.now());
-    let (mut pairs, mut from) = (BTreeMap::new(), vec![0]);
+    // The ballast sorts before this.
+    let (mut pairs, mut from) = (BTreeMap::new(), b"once/".to_vec());
     loop {
         let mut page = client.get(from, Some(GetOptions::new().with_from_key().with_limit(PAGE))).await?;
         pairs.extend(page.take_kvs().into_iter().map(|pair| (pair.key().to_vec(), pair)));
