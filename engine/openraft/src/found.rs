@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seawall::vfs::Vfs;
-use seawall::{Error, Founding, Result, SalvageReport, WriteBatch};
+use seawall::{Error, Founding, Result, SalvageReport, SnapshotReader, WriteBatch};
 
 use crate::entries::Types;
 use crate::group::{Group, Id, NodeIds, durable, encode_id, io_error};
@@ -27,7 +27,7 @@ pub(crate) fn found<'a, T: Types, S: Vfs, V: Vfs>(
         own.ok_or(Error::InvalidOption { option: "id", why: "must be one of the members" })?.into();
     founding.write_in(vfs, node_number(id), |engine, group| {
         let log = open(&Node { engine: engine.clone(), id: Some(own.clone()) }, group.0)?;
-        log.append_founding_entry::<T>(id, &entry).map_err(|source| match source.downcast() {
+        log.append_founding_entry::<T>(vfs, id, &entry).map_err(|source| match source.downcast() {
             Ok(of_engine) => of_engine,
             Err(source) => {
                 Error::Io { doing: "write the membership of", path: format!("group {group}"), source }
@@ -37,8 +37,20 @@ pub(crate) fn found<'a, T: Types, S: Vfs, V: Vfs>(
 }
 
 impl<V: Vfs> Group<V> {
+    /// Like [`Self::snapshot_meta`]. The engine of a store that is being founded does not know the files that were copied into
+    /// it, so they are read directly.
+    fn founded_snapshot_meta(&self, vfs: &V) -> io::Result<Option<Vec<u8>>> {
+        let stored = self.engine.snapshot(self.snapshot_group()).ok().flatten();
+        let Some(pointer) = stored.filter(|_| self.own_snapshots.get().is_none()) else {
+            return self.snapshot_meta();
+        };
+        let reader = SnapshotReader::open(vfs, &self.engine.identity(), pointer.digest);
+        Ok(Some(reader.map_err(io::Error::other)?.membership().to_vec()))
+    }
+
     fn append_founding_entry<T: Types>(
         &self,
+        vfs: &V,
         own: &T::NodeId,
         entry: impl Fn(&NodeIds, Id) -> io::Result<T::Entry>,
     ) -> io::Result<()> {
@@ -46,7 +58,8 @@ impl<V: Vfs> Group<V> {
             durable(self.engine.write_timeout(batch, Duration::MAX).map_err(io_error)?.wait())
         };
         // The source may have stopped between storing a leader's snapshot and purging its log.
-        let covered = self.snapshot_meta()?.map(|meta| T::snapshot_id(&self.node_ids, &meta)).transpose()?;
+        let covered =
+            self.founded_snapshot_meta(vfs)?.map(|meta| T::snapshot_id(&self.node_ids, &meta)).transpose()?;
         if let Some(batch) =
             covered.flatten().map(|last| self.compaction(last, &Changes::new())).transpose()?.flatten()
         {
