@@ -4,7 +4,7 @@
 //! chunks, and resumably. The staged copy is removed when the transfer is over.
 
 use std::io::{self, Read};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use seawall::vfs::Vfs;
 use seawall::{Error, Index};
@@ -47,7 +47,7 @@ impl Hook {
         decode: fn(&[u8]) -> io::Result<M>,
     ) -> Self {
         let (for_current, for_install) = {
-            let shared = std::sync::Arc::new(snapshots);
+            let shared = Arc::new(snapshots);
             (shared.clone(), shared)
         };
         let current = move || {
@@ -70,6 +70,18 @@ impl<V: Vfs> Group<V> {
             Err(Error::NoSnapshot { .. } | Error::UnknownGroup { .. }) => Ok(None),
             Err(e) => Err(io_error(e)),
         }
+    }
+
+    /// Whether the application has given access to its own snapshots, and has none yet that covers `id`.
+    #[cfg(feature = "v0_9")]
+    pub(crate) async fn is_own_snapshot_before(self: &Arc<Self>, id: Id) -> io::Result<bool> {
+        if self.own_snapshots.get().is_none() {
+            return Ok(false);
+        }
+        let group = self.clone();
+        let read = move || group.own_snapshots.get().map_or(Ok(None), |hook| (hook.current)());
+        let last = tokio::task::spawn_blocking(read).await??.and_then(|(last, ..)| last);
+        Ok(last.is_none_or(|last| last.index < id.index))
     }
 
     /// The manifest of the snapshot for a peer. The application's own snapshot is staged first.

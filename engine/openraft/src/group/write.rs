@@ -217,18 +217,20 @@ impl<V: Vfs> Group<V> {
         Ok(entries)
     }
 
-    /// Waits until `Snapshots` has stored a snapshot that covers `upto`, if the application uses it.
+    /// Waits until a snapshot that covers `upto` is stored, if the application uses `Snapshots` or `OwnSnapshots`.
     ///
     /// openraft 0.9 purges before its state machine has installed the leader's snapshot, and a crash between the two
     /// would leave neither entries nor snapshot. Its test suite purges without a snapshot, but also without a leader.
     #[cfg(feature = "v0_9")]
-    pub(crate) async fn await_install(&self, upto: Id) -> io::Result<()> {
+    pub(crate) async fn await_install(self: &std::sync::Arc<Self>, upto: Id) -> io::Result<()> {
         const POLL: Duration = Duration::from_millis(2);
         if !self.vote().is_ok_and(|vote| vote.is_some_and(|vote| vote.committed)) {
             return Ok(());
         }
         let (index, mut waited) = (upto.of_snapshot().index, Duration::ZERO);
-        while self.snapshot_id().is_ok_and(|id| id.is_none_or(|id| id.index < index)) {
+        while self.snapshot_id().is_ok_and(|id| id.is_none_or(|id| id.index < index))
+            || self.is_own_snapshot_before(upto).await?
+        {
             if waited > TIMEOUT {
                 let group = self.snapshot_group();
                 return Err(io_error(Error::NotCovered { group, index, covered: None }));
