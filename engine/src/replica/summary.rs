@@ -107,7 +107,10 @@ impl Summary {
     /// Whether this is a current leader that has committed a membership without `other`. A node that has nothing may still
     /// be waiting to be added.
     pub(super) fn has_removed(&self, other: &Self) -> bool {
-        let is_current = self.term >= other.term && self.members.index >= other.members.index;
+        // A voter that the leader no longer contacts campaigns, so its term says nothing about a newer leader.
+        let may_campaign = other.members.voters.contains(&other.node);
+        let is_newest = if may_campaign { self.commit >= other.commit } else { self.term >= other.term };
+        let is_current = is_newest && self.members.index >= other.members.index;
         self.role == Role::Leader
             && is_current
             && (1..=self.commit).contains(&self.members.index)
@@ -173,7 +176,12 @@ mod tests {
         leader.members = Members { index: 9, voters: [1, 2].into(), learners: [].into() };
         assert!(leader.has_removed(&removed));
         assert!(!leader.has_removed(&node(4, Role::Follower, &[])), "it may be added next");
-        assert!(!leader.has_removed(&Summary { term: 2, ..removed.clone() }));
+        assert!(leader.has_removed(&Summary { term: 2, ..removed.clone() }), "it has campaigned since");
+        assert!(!leader.has_removed(&Summary { term: 2, commit: 10, ..removed.clone() }));
+        assert!(
+            !leader.has_removed(&Summary { term: 2, node: 4, ..removed.clone() }),
+            "a newer leader adds it"
+        );
         assert!(!Summary { commit: 8, ..leader.clone() }.has_removed(&removed));
         assert!(!Summary { role: Role::Follower, ..leader }.has_removed(&removed));
     }
