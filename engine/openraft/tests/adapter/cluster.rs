@@ -1,5 +1,7 @@
 //! Clusters of real openraft nodes on simulated disks, under seeded faults, for both versions of openraft.
 //!
+//! Each node runs under the adapter's supervisor, and the test repairs nothing itself. A seed draws the configuration.
+//!
 //! A seed fails on a stale read, a lost or changed write, a panic in any task, a node that stops without cause or cannot
 //! restart, and a cluster that makes no progress once a fault has ended.
 //!
@@ -7,10 +9,20 @@
 //! machine cannot make a seed fail. A seed fixes the faults and their nodes, but not the order in which openraft polls
 //! futures that are ready at the same time, so a replay may need a few attempts.
 
+mod corruption;
+mod ctrl;
 mod disk;
+mod faults;
+mod founding;
+mod group;
 mod history;
-mod v0_10;
-mod v0_9;
+mod network;
+mod node;
+mod numbered;
+mod scenarios;
+mod settings;
+mod uuids;
+mod world;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -18,9 +30,12 @@ use std::io::Write;
 use std::sync::{Once, mpsc};
 use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
 use history::{Event, History};
+use settings::{Settings, Version};
+use world::World;
 
-const DEFAULT_SEEDS: u64 = 30;
+const DEFAULT_SEEDS: u64 = 32;
 const MAX_FAILURES: usize = 5;
 /// Real time after which a seed, which normally takes a fraction of a second, is considered to hang.
 const HANG: Duration = Duration::from_secs(120);
@@ -58,8 +73,32 @@ fn variable(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|value| value.parse().unwrap_or_else(|e| panic!("{name}={value}: {e}")))
 }
 
-fn run_seeds(test: &str, run: impl AsyncFn(u64, History) -> anyhow::Result<()>) {
+/// Runs a simulation on a paused clock, and records its failure in the history.
+fn simulate(history: &History, replay: &str, run: LocalBoxFuture<'_, anyhow::Result<()>>) {
     watch_panics();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    let (runtime, _watch) = (runtime.unwrap(), watch_for_hang(replay.to_owned()));
+    if let Err(e) = tokio::task::LocalSet::new().block_on(&runtime, run) {
+        history.violation(format!("{e:#}"));
+    }
+    if PANICKED.take() {
+        history.violation("a task panicked".to_owned());
+    }
+}
+
+/// Runs a script on a new cluster of `size` nodes, with all the checks of a seed.
+fn scenario(settings: Settings, size: u64, script: impl AsyncFnOnce(&mut World) -> anyhow::Result<()>) {
+    let history = History::new(variable("SEAWALL_SEED").unwrap_or(0));
+    let run = async {
+        let mut world = World::new(history.clone(), settings);
+        world.form(size).await?;
+        script(&mut world).await
+    };
+    simulate(&history, &format!("in {:?}", std::thread::current().name()), Box::pin(run));
+    history.finish(&mut BTreeMap::new()).unwrap_or_else(|report| panic!("{report}"));
+}
+
+fn run_seeds(test: &str, version: Version) {
     let seeds = match variable("SEAWALL_SEED") {
         Some(seed) => seed..seed + 1,
         None => 0..variable("SEAWALL_SEEDS").unwrap_or(DEFAULT_SEEDS),
@@ -67,17 +106,11 @@ fn run_seeds(test: &str, run: impl AsyncFn(u64, History) -> anyhow::Result<()>) 
     let mut counts = BTreeMap::from(Event::ALL.map(|event| (event, 0)));
     let mut failed = Vec::new();
     for seed in seeds.clone() {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         let replay = format!(
             "replay: SEAWALL_SEED={seed} cargo test -p seawall-openraft --test adapter cluster::{test}"
         );
-        let (history, _watch) = (History::new(seed), watch_for_hang(replay.clone()));
-        if let Err(e) = runtime.unwrap().block_on(run(seed, history.clone())) {
-            history.violation(format!("{e:#}"));
-        }
-        if PANICKED.take() {
-            history.violation("a task panicked".to_owned());
-        }
+        let history = History::new(seed);
+        simulate(&history, &replay, Box::pin(faults::run(version, seed, history.clone())));
         if let Err(report) = history.finish(&mut counts) {
             println!("{report}\n{replay}\n");
             failed.push(seed);
@@ -94,10 +127,10 @@ fn run_seeds(test: &str, run: impl AsyncFn(u64, History) -> anyhow::Result<()>) 
 
 #[test]
 fn openraft_0_9() {
-    run_seeds("openraft_0_9", v0_9::faults::run);
+    run_seeds("openraft_0_9", Version::V0_9);
 }
 
 #[test]
 fn openraft_0_10() {
-    run_seeds("openraft_0_10", v0_10::faults::run);
+    run_seeds("openraft_0_10", Version::V0_10);
 }

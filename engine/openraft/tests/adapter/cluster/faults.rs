@@ -1,70 +1,169 @@
-//! The faults that a seed injects, one after the other. Compiled once for each version of openraft.
+//! The faults that a seed injects, one after the other.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
+use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use futures_util::future::join_all;
-use seawall::{Entry, GroupId};
+use seawall::Founding;
+use seawall::vfs::mem::MemVfs;
+use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::metrics;
-use super::node::Process;
-use super::openraft::{BasicNode, LogIdOptionExt, RaftLogReader};
-use super::world::{World, flush};
-use crate::cluster::disk::SEGMENT_BYTES;
-use crate::cluster::history::{Event, History};
+use crate::cluster::disk::{Damage, SEGMENT_BYTES};
+use crate::cluster::group::{RaftCall, Source};
+use crate::cluster::history::{Command, Event, History};
+use crate::cluster::node::Process;
+use crate::cluster::settings::{Encoding, Origin, Settings, Storage, Version};
+use crate::cluster::world::World;
 
-const KINDS: u64 = 10;
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Fault {
+    Crash,
+    ClusterCrash,
+    MembershipChange,
+    Lag,
+    NoDescriptors,
+    LargestCommand,
+    CorruptEntry(Damage),
+    CorruptSnapshot,
+    CorruptChunkWithNodeDown,
+    FullDisk,
+    FullDisks,
+    FullLeader,
+    LostStore,
+    Founding,
+}
+
+const FAULTS: [Fault; 16] = [
+    Fault::Crash,
+    Fault::ClusterCrash,
+    Fault::MembershipChange,
+    Fault::Lag,
+    Fault::NoDescriptors,
+    Fault::LargestCommand,
+    Fault::CorruptEntry(Damage::Bit),
+    Fault::CorruptEntry(Damage::Zeroed),
+    Fault::CorruptEntry(Damage::Unreadable),
+    Fault::CorruptSnapshot,
+    Fault::CorruptChunkWithNodeDown,
+    Fault::FullDisk,
+    Fault::FullDisks,
+    Fault::FullLeader,
+    Fault::LostStore,
+    Fault::Founding,
+];
 const FAULTS_PER_SEED: usize = 3;
+/// A store trains its dictionary on this much, and compresses only what follows.
+const TRAINING_BYTES: u64 = 64 << 10;
+/// How often a leader on a full disk may start Raft again before the cluster has another leader.
+const MAX_RESTARTS_ON_FULL_DISK: u64 = 2;
 
 /// The seed picks the first fault in turn, so that a few seeds cover every kind.
-pub(crate) async fn run(seed: u64, history: History) -> Result<()> {
+pub(crate) async fn run(version: Version, seed: u64, history: History) -> Result<()> {
     // Drawn first, because later draws depend on the order in which tasks run. The first kinds get a larger share.
+    let kinds = FAULTS.len() as u64;
     let mut plan =
-        [(); FAULTS_PER_SEED].map(|()| (history.random(0..KINDS + 4) % KINDS, history.random(0..12)));
-    plan[0].0 = seed % KINDS;
-    let mut world = World::new(history.clone(), if seed % 7 == 6 { 100 } else { 0 });
-    for id in 1..=3 {
-        world.add(id).await?;
+        [(); FAULTS_PER_SEED].map(|()| (history.random(0..kinds + 4) % kinds, history.random(0..12)));
+    plan[0].0 = seed % kinds;
+    let mut world = World::new(history.clone(), Settings::draw(version, &history));
+    world.form(3).await?;
+    for _ in (0..=TRAINING_BYTES).step_by(2 << 10).filter(|_| world.settings.compresses) {
+        world.commit(2 << 10).await?;
     }
-    world.process(1).raft.initialize(BTreeMap::from([1, 2, 3].map(|id| (id, BasicNode::default())))).await?;
-    world.settle().await?;
+    if world.settings.origin == Origin::Replaced {
+        world.replace(1 + seed % 3).await?;
+    }
     for (kind, choice) in plan {
         world.traffic().await;
-        let victim = 1 + choice % world.ids().len() as u64;
-        history.step(format!("fault {kind} on node {victim}"));
-        match kind {
-            0 => world.crash_and_restart(vec![victim]).await?,
-            1 => world.crash_and_restart(world.ids()).await?,
-            2 => world.change_membership(victim).await?,
-            3 => world.lag(victim, false).await?,
-            4 => world.lag(victim, true).await?,
-            5 => world.propose_largest().await?,
-            6 => world.corrupt_entry(victim).await?,
-            7 => world.corrupt_snapshot(victim).await?,
-            8 => world.fill_disks(vec![victim], seed / KINDS % 3).await?,
-            _ => world.fill_disks(world.ids(), seed / KINDS % 3).await?,
+        if world.settings.has_records {
+            world.write_records().await;
         }
+        let victim = 1 + choice % world.ids().len() as u64;
+        world.inject(FAULTS[kind as usize], victim, (seed + seed / kinds) % 3).await?;
         world.settle().await?;
+        world.forbid_restarts();
     }
     Ok(())
 }
 
 impl World {
+    async fn inject(&mut self, fault: Fault, victim: u64, variant: u64) -> Result<()> {
+        self.history.step(format!("{fault:?} on node {victim}"));
+        match fault {
+            Fault::Crash => self.crash_and_restart(vec![victim]).await,
+            Fault::ClusterCrash => self.crash_and_restart(self.ids()).await,
+            Fault::MembershipChange => self.change_membership(victim).await,
+            Fault::Lag => self.lag(victim, false).await,
+            Fault::NoDescriptors => self.lag(victim, true).await,
+            Fault::LargestCommand => self.propose_largest().await,
+            Fault::CorruptEntry(damage) => self.corrupt_entry(victim, damage).await,
+            // The application's own snapshots are not the store's to repair.
+            Fault::CorruptSnapshot | Fault::CorruptChunkWithNodeDown
+                if self.settings.storage == Storage::Own =>
+            {
+                self.corrupt_entry(victim, Damage::Bit).await
+            }
+            Fault::CorruptSnapshot => self.corrupt_snapshot(victim, None).await,
+            Fault::CorruptChunkWithNodeDown => {
+                self.corrupt_snapshot(victim, Some(self.history.pick(&self.others(victim)))).await
+            }
+            Fault::FullDisk => self.fill_disks(vec![victim], variant).await,
+            Fault::FullDisks => self.fill_disks(self.ids(), variant).await,
+            Fault::FullLeader => self.fill_leader().await,
+            Fault::LostStore => self.replace(victim).await,
+            Fault::Founding => self.found_from(victim).await,
+        }
+    }
+
+    fn any_command(&self) -> Command {
+        self.history.any_command(self.settings.encoding == Encoding::Default)
+    }
+
     /// A few concurrent writes and a read on each node that claims to lead.
-    async fn traffic(&self) {
+    pub(crate) async fn traffic(&self) {
         for leader in self.leaders() {
-            let commands = (0..self.history.random(1..5)).map(|_| self.history.any_command());
-            let writes = commands.filter(|c| leader.store.check_command(c).is_ok()).map(|c| leader.write(c));
+            let commands = (0..self.history.random(1..5)).map(|_| self.any_command());
+            let writes = commands.filter(|c| leader.group.check_command(c).is_ok()).map(|c| leader.write(c));
             tokio::join!(join_all(writes), leader.read());
             leader.read().await;
         }
     }
 
-    async fn compact(&self, ids: &[u64]) {
-        join_all(ids.iter().map(async |id| self.process(*id).compact().await)).await;
+    /// A node loses its store, perhaps after its peers have purged their logs. It may crash while it catches up.
+    async fn replace(&mut self, victim: u64) -> Result<()> {
+        self.settle().await?;
+        if self.history.one_in(2) {
+            self.compact(&self.ids()).await;
+        }
+        let replacement = self.lose_store(victim)?;
+        self.supervise(&replacement);
+        self.traffic().await;
+        if self.history.one_in(3) {
+            sleep(Duration::from_millis(self.history.random(0..40))).await;
+            self.crash(&[victim], true).await?;
+            self.start(victim)?;
+        }
+        self.settle().await?;
+        self.history.count(Event::StoreReplaced);
+        Ok(())
+    }
+
+    /// All nodes but one are lost for good, and a new cluster is founded from that one.
+    async fn found_from(&mut self, survivor: u64) -> Result<()> {
+        self.settle().await?;
+        self.kill(&self.ids());
+        let founding = Founding::of_vfs(self.disks[&survivor].vfs.clone(), self.cluster + 1)?;
+        let (founder, _) = self.found(Source::Disk(&founding), survivor, MemVfs::new())?;
+        self.start_founded(survivor, founder)?;
+        if self.history.one_in(3) {
+            sleep(Duration::from_millis(self.history.random(0..700))).await;
+            self.crash(&[survivor], true).await?;
+            self.start(survivor)?;
+        }
+        self.history.count(Event::Founding);
+        Ok(())
     }
 
     /// Crashes nodes right after an acknowledgement, or with writes in flight. The old leader restarts first.
@@ -72,8 +171,8 @@ impl World {
         let (leader, _) = self.commit(10).await?;
         if self.history.one_in(2) {
             for delay in [0, 3, 6].map(Duration::from_millis) {
-                let (leader, command) = (leader.clone(), self.history.any_command());
-                tokio::spawn(async move { (sleep(delay).await, leader.write(command).await) });
+                let (leader, command) = (leader.clone(), self.any_command());
+                spawn_local(async move { (sleep(delay).await, leader.write(command).await) });
             }
             sleep(Duration::from_millis(self.history.random(1..16))).await;
         }
@@ -83,7 +182,7 @@ impl World {
         }
         ids.sort_by_key(|id| *id != leader.id);
         for id in ids {
-            self.start(id).await?;
+            self.start(id)?;
             if self.history.one_in(4) {
                 self.traffic().await;
             } else if id == leader.id {
@@ -98,22 +197,22 @@ impl World {
         let since = Instant::now();
         if !self.disks.contains_key(&4) {
             self.compact(&self.ids()).await;
-            self.add(4).await?;
-            while self.commit(0).await?.0.raft.add_learner(4, BasicNode::default(), false).await.is_err() {
+            self.add(4)?;
+            while self.commit(0).await?.0.group.raft(RaftCall::AddLearner(4)).await.is_err() {
                 self.wait(since, "a new learner").await?;
             }
         }
-        let voters: BTreeSet<u64> = (1..=4).filter(|id| *id != demoted).collect();
+        let change = RaftCall::ChangeVoters(self.others(demoted), true);
         let (leader, _) = self.commit(0).await?;
         let crashes = self.history.one_in(3);
         let patience = Duration::from_millis(if crashes { self.history.random(1..30) } else { 5000 });
-        if matches!(timeout(patience, leader.raft.change_membership(voters, true)).await, Ok(Ok(_))) {
+        if matches!(timeout(patience, leader.group.raft(change)).await, Ok(Ok(_))) {
             self.history.count(Event::MembershipChange);
         }
         if crashes {
             self.crash(&self.ids(), true).await?;
             for id in self.ids() {
-                self.start(id).await?;
+                self.start(id)?;
             }
         }
         Ok(())
@@ -147,7 +246,7 @@ impl World {
                 sleep(Duration::from_millis(3)).await;
             }
             self.crash(&[victim], true).await?;
-            self.start(victim).await?;
+            self.start(victim)?;
         }
         self.settle().await?;
         self.disks.values().for_each(|disk| disk.vfs.set_faults(None));
@@ -160,7 +259,7 @@ impl World {
         let mut bytes = leader.store.engine().max_entry_bytes();
         loop {
             let command = self.history.text(bytes);
-            let Err(e) = leader.store.check_command(&command) else {
+            let Err(e) = leader.group.check_command(&command) else {
                 if leader.write(command).await {
                     self.history.count(Event::LargestCommand);
                 }
@@ -172,113 +271,52 @@ impl World {
         }
     }
 
-    /// Flips a bit in a committed entry. Sometimes the peers have purged it.
-    async fn corrupt_entry(&mut self, victim: u64) -> Result<()> {
-        self.settle().await?;
-        let marker = format!("<command {}>", self.settle().await?);
-        for _ in 0..self.history.pick(&[0, 8]) {
-            self.commit(SEGMENT_BYTES / 8).await?;
-        }
-        self.settle().await?;
-        if self.history.one_in(4) {
-            self.compact(&self.ids().into_iter().filter(|id| *id != victim).collect::<Vec<_>>()).await;
-        }
-        let mut process = self.process(victim);
-        flush(process.store.engine());
-        let find = |bytes: &[u8]| bytes.windows(marker.len()).position(|window| window == marker.as_bytes());
-        self.disks[&victim].flip_bit(".seg", find, &self.history);
-        let restarts = self.history.one_in(2);
-        if restarts {
-            self.crash(&[victim], false).await?;
-            process = self.start(victim).await?;
-        }
-        let found = process.log.try_get_log_entries(..).await.is_err();
-        // A restart may have found and repaired it already.
-        if found || !restarts {
-            self.repair_in_place(process).await?;
-        }
-        Ok(())
-    }
-
-    async fn corrupt_snapshot(&mut self, victim: u64) -> Result<()> {
-        self.settle().await?;
-        self.compact(&[victim]).await;
-        self.settle().await?;
-        let process = self.process(victim);
-        process.store.engine().maintain()?;
-        let extension = self.history.pick(&[".chunk", ".chunk", ".manifest"]);
-        let anywhere = |bytes: &[u8]| Some(bytes.len() / 2);
-        self.disks[&victim].flip_bit(extension, anywhere, &self.history);
-        if self.history.one_in(2) {
-            self.crash(&[victim], false).await?;
-            return self.start(victim).await.map(drop);
-        }
-        ensure!(process.machine.snapshots.load().is_err(), "a corrupt snapshot was loaded");
-        self.repair_in_place(process).await
-    }
-
-    /// After a read found corruption: requires that it is reported and that another group can still write. Then repairs
-    /// and restarts the group without closing the store.
-    async fn repair_in_place(&mut self, process: Process) -> Result<()> {
-        let Process { id, raft, store, log, machine, .. } = process;
-        ensure!(!log.lost().is_empty(), "node {id} does not report the corruption that a read found");
-        self.traffic().await;
-        let (engine, other) = (store.engine(), GroupId(2));
-        engine.create_group(other)?;
-        engine.append(other, &[Entry::command(1, 1, *b"another group")])?;
-        engine.remove_group(other)?;
-        self.routes().processes.remove(&id);
-        drop(raft.shutdown().await);
-        if self.history.one_in(2) {
-            // If it was the leader, it now gets the data of a successor.
-            self.settle().await?;
-        }
-        self.start_group(id, store, log, machine.snapshots).await.map(drop)
-    }
-
     /// Writes until disks are full, and requires that the cluster recovers without getting more space.
     ///
-    /// In variant 0 the application heeds the low-space signal, and no node may stop. In the others it ignores the
-    /// signal. In variant 2 it takes a snapshot, but does not purge.
+    /// In variant 0 the clients pause at the low-space signal, and no Raft may stop. In the others they write on, faster than
+    /// the supervisor reacts. In variant 2 there is a snapshot by then, but no purge.
     async fn fill_disks(&mut self, ids: Vec<u64>, variant: u64) -> Result<()> {
         self.settle().await?;
         self.compact(&self.ids()).await;
         for id in &ids {
-            self.disks.get_mut(id).unwrap().limit(Some(self.history.random(5..7) * SEGMENT_BYTES));
+            let free_bytes = self.history.random(5..7) * SEGMENT_BYTES;
+            self.disk(*id).limit(Some(free_bytes));
         }
         let victims: Vec<_> = ids.iter().map(|id| self.process(*id)).collect();
-        let since = Instant::now();
-        while !victims.iter().any(|victim| victim.store.is_low_on_space()) {
-            ensure!(self.write_through(&victims).await?, "an append was refused before the low-space signal");
+        let is_low = || victims.iter().any(|victim| victim.store.is_low_on_space());
+        while !is_low() {
+            self.write_through(&victims, &is_low).await?;
         }
         self.history.count(Event::LowSpace);
         if variant > 0 {
-            self.may_stop.extend(&ids);
+            self.may_restart.extend(&ids);
             if variant == 2 {
-                join_all(victims.iter().map(Process::snapshot)).await;
+                join_all(victims.iter().map(|victim| victim.snapshot())).await;
             }
-            while self.write_through(&victims).await? && !victims.iter().any(purged_by_adapter) {}
-            if victims.iter().any(purged_by_adapter) {
-                self.history.count(Event::PurgedByAdapter);
-            }
-            self.wait(since, "a restart").await?;
+            self.flood(&victims).await;
         }
-        self.compact(&ids).await;
+        self.until("free space", |_| !is_low()).await?;
         self.commit(SEGMENT_BYTES / 8).await?;
         self.settle().await?;
-        self.compact(&ids).await;
-        self.may_stop.clear();
+        if victims.iter().any(|victim| victim.has_restarted()) {
+            self.history.count(Event::StoppedOnFullDisk);
+        }
         self.disks.values_mut().for_each(|disk| disk.limit(None));
         Ok(())
     }
 
-    /// Writes a large command and waits until `nodes` have applied it. Returns `false` if one of them stops instead.
-    async fn write_through(&self, nodes: &[Process]) -> Result<bool> {
+    /// Writes a large command and waits until `nodes` have applied it, or until `is_done`.
+    async fn write_through(&self, nodes: &[Arc<Process>], is_done: &dyn Fn() -> bool) -> Result<()> {
         let since = Instant::now();
         let mut written = None;
-        while !written.is_some_and(|id| nodes.iter().all(|node| node.has_applied(id))) {
-            if nodes.iter().any(|node| node.failure().is_some()) {
-                return Ok(false);
+        while !written.is_some_and(|id| nodes.iter().all(|node| node.has_applied(id))) && !is_done() {
+            if let Some(node) = nodes.iter().find(|node| !node.is_running()) {
+                sleep(Duration::from_millis(150)).await;
+                bail!(
+                    "node {} stopped before the low-space signal: {:?}",
+                    node.id,
+                    (node.group.status(), &node.end)
+                );
             }
             ensure!(since.elapsed() < Duration::from_secs(60), "a node neither writes nor stops");
             if let Some(leader) = self.leaders().first().filter(|_| written.is_none()) {
@@ -286,14 +324,51 @@ impl World {
                 let id = command.id;
                 written = leader.write(command).await.then_some(id);
             }
-            sleep(Duration::from_millis(10)).await;
+            sleep(Duration::from_millis(1)).await;
         }
-        Ok(true)
+        Ok(())
+    }
+
+    /// Proposes more than fits on a disk that is low on space, without `check_command`.
+    async fn flood(&self, victims: &[Arc<Process>]) {
+        let Some(leader) = self.leaders().into_iter().next() else { return };
+        let writes = join_all((0..10).map(|_| leader.write(self.history.text(SEGMENT_BYTES / 6))));
+        let watch = async {
+            while !victims.iter().any(|victim| is_purged_by_adapter(victim)) {
+                sleep(Duration::from_millis(2)).await;
+            }
+            self.history.count(Event::PurgedByAdapter);
+        };
+        let _ = tokio::join!(writes, timeout(Duration::from_millis(200), watch));
+    }
+
+    /// Another program fills the leader's disk, so that not even a snapshot helps. The leader must hand over.
+    async fn fill_leader(&mut self) -> Result<()> {
+        self.settle().await?;
+        self.compact(&self.ids()).await;
+        let (full, since) = (self.commit(0).await?.0, Instant::now());
+        let starts = full.starts();
+        self.may_restart.insert(full.id);
+        while self.leaders().first().is_none_or(|leader| leader.id == full.id) {
+            self.disk(full.id).limit(Some(0));
+            let command = self.history.text(SEGMENT_BYTES / 6 * u64::from(!full.store.is_low_on_space()));
+            if full.group.check_command(&command).is_ok() {
+                full.write(command).await;
+            }
+            self.wait(since, "another leader").await?;
+        }
+        while self.commit(SEGMENT_BYTES / 8).await?.0.id == full.id {
+            self.wait(since, "a write through another leader").await?;
+        }
+        let restarts = full.starts() - starts;
+        ensure!(restarts <= MAX_RESTARTS_ON_FULL_DISK, "the leader has restarted {restarts} times");
+        self.history.count(Event::Handover);
+        self.disk(full.id).limit(None);
+        Ok(())
     }
 }
 
 /// Whether the store has purged more than openraft asked for.
-fn purged_by_adapter(process: &Process) -> bool {
-    let stored = process.store.engine().group(GroupId(1)).unwrap().purged.index.0;
-    stored > metrics(&process.raft, |m| m.purged.next_index())
+fn is_purged_by_adapter(process: &Process) -> bool {
+    process.group.view().is_some_and(|view| process.stored().purged.index.0 > view.purged)
 }

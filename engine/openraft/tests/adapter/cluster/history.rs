@@ -12,9 +12,19 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Command {
     pub(crate) id: u64,
-    /// Lets a test find the entry's bytes on disk.
-    pub(crate) marker: String,
+    marker: String,
     payload: Payload,
+}
+
+impl Command {
+    /// The command that carries a replacement's rejoin token. It changes nothing.
+    pub(crate) fn token(marker: String) -> Self {
+        Self { id: u64::MAX, marker, payload: Payload::Patch(None) }
+    }
+
+    pub(crate) fn is_token(&self) -> bool {
+        self.id == u64::MAX
+    }
 }
 
 impl fmt::Display for Command {
@@ -58,16 +68,28 @@ pub(crate) enum Event {
     Purge,
     SnapshotInstalled,
     EntryRepaired,
+    ZeroedSectorRepaired,
+    UnreadableSectorRepaired,
     SnapshotRepaired,
-    RepairedByAdapter,
+    ChunkRepairedWithNodeDown,
     NoDescriptor,
     LowSpace,
     StoppedOnFullDisk,
     PurgedByAdapter,
+    Handover,
+    StoreReplaced,
+    Founding,
+    RecordWritten,
+    WithUuids,
+    WithCustomCodec,
+    WithOwnSnapshots,
+    WithMigratedStores,
+    WithReplacedStore,
+    WithCompression,
 }
 
 impl Event {
-    pub(crate) const ALL: [Self; 18] = [
+    pub(crate) const ALL: [Self; 30] = [
         Self::Write,
         Self::Read,
         Self::OversizedRefused,
@@ -80,16 +102,28 @@ impl Event {
         Self::Purge,
         Self::SnapshotInstalled,
         Self::EntryRepaired,
+        Self::ZeroedSectorRepaired,
+        Self::UnreadableSectorRepaired,
         Self::SnapshotRepaired,
-        Self::RepairedByAdapter,
+        Self::ChunkRepairedWithNodeDown,
         Self::NoDescriptor,
         Self::LowSpace,
         Self::StoppedOnFullDisk,
         Self::PurgedByAdapter,
+        Self::Handover,
+        Self::StoreReplaced,
+        Self::Founding,
+        Self::RecordWritten,
+        Self::WithUuids,
+        Self::WithCustomCodec,
+        Self::WithOwnSnapshots,
+        Self::WithMigratedStores,
+        Self::WithReplacedStore,
+        Self::WithCompression,
     ];
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Inner {
     rng: fastrand::Rng,
     proposed: Vec<Command>,
@@ -97,6 +131,8 @@ struct Inner {
     promised: BTreeSet<u64>,
     /// The term and the command that the first node applied at each index.
     applied: BTreeMap<u64, (u64, Option<u64>)>,
+    /// Nodes may apply different entries at one index.
+    may_diverge: bool,
     events: Vec<Event>,
     steps: Vec<String>,
     violations: Vec<String>,
@@ -109,6 +145,11 @@ pub(crate) struct History(Arc<Mutex<Inner>>);
 impl History {
     pub(crate) fn new(seed: u64) -> Self {
         Self(Arc::new(Mutex::new(Inner { rng: fastrand::Rng::with_seed(seed), ..Inner::default() })))
+    }
+
+    /// An independent record that continues this one, with other random numbers.
+    pub(crate) fn fork(&self, seed: u64) -> Self {
+        Self(Arc::new(Mutex::new(Inner { rng: fastrand::Rng::with_seed(seed), ..self.lock().clone() })))
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
@@ -129,6 +170,10 @@ impl History {
 
     pub(crate) fn count(&self, event: Event) {
         self.lock().events.push(event);
+    }
+
+    pub(crate) fn count_of(&self, event: Event) -> usize {
+        self.lock().events.iter().filter(|other| **other == event).count()
     }
 
     /// Adds a line to the report of a failed seed.
@@ -152,17 +197,31 @@ impl History {
         inner.proposed[inner.proposed.len() - 1].clone()
     }
 
+    /// A command that compression shrinks by about a quarter.
     pub(crate) fn text(&self, bytes: u64) -> Command {
-        self.command(Payload::Text("x".repeat(bytes as usize)))
+        self.random_text(bytes, b'0'..b'p')
     }
 
-    pub(crate) fn any_command(&self) -> Command {
+    /// A command that usually looks too random to be compressed.
+    pub(crate) fn noise(&self, bytes: u64) -> Command {
+        self.random_text(bytes, 0..128)
+    }
+
+    fn random_text(&self, bytes: u64, alphabet: Range<u8>) -> Command {
+        let mut text = vec![0; bytes as usize];
+        self.lock().rng.fill(&mut text);
+        text.iter_mut().for_each(|byte| *byte = alphabet.start + *byte % (alphabet.end - alphabet.start));
+        self.command(Payload::Text(String::from_utf8(text).unwrap()))
+    }
+
+    /// Only a self-describing codec can store a tagged enum.
+    pub(crate) fn any_command(&self, may_be_tagged: bool) -> Command {
         let labels = BTreeMap::from([("weight".to_owned(), 200)]);
         self.command(match self.random(0..8) {
             0 => Payload::Patch(self.pick(&[None, Some(None), Some(Some(()))])),
             1 => Payload::Bytes(vec![0xff; self.random(0..64) as usize]),
             2 => Payload::Wide(i128::MIN),
-            3 => Payload::Tagged(Tagged::Route { via: [10, 0, 0, 1].into(), labels }),
+            3 if may_be_tagged => Payload::Tagged(Tagged::Route { via: [10, 0, 0, 1].into(), labels }),
             _ => Payload::Text("x".repeat(self.random(0..3000) as usize)),
         })
     }
@@ -174,6 +233,18 @@ impl History {
 
     pub(crate) fn promised(&self) -> BTreeSet<u64> {
         self.lock().promised.clone()
+    }
+
+    /// After a founding, the new cluster writes its own entries from this index on.
+    pub(crate) fn forget_applied_from(&self, index: u64) {
+        self.lock().applied.split_off(&index);
+    }
+
+    /// Withdraws all promises, because the nodes are restored from backups.
+    pub(crate) fn allow_divergence(&self) {
+        let mut inner = self.lock();
+        inner.may_diverge = true;
+        inner.promised.clear();
     }
 
     /// Checks a linearizable read against what was promised before it began.
@@ -189,7 +260,7 @@ impl History {
     pub(crate) fn applied(&self, index: u64, term: u64, command: Option<&Command>) {
         let this = (term, command.map(|command| command.id));
         let first = *self.lock().applied.entry(index).or_insert(this);
-        if first != this {
+        if first != this && !self.lock().may_diverge {
             self.violation(format!("index {index} was applied as {first:?} and as {this:?}"));
         }
         if let Some(command) =

@@ -1,14 +1,8 @@
-//! The cluster's state machine and network as openraft 0.10's traits.
+//! The cluster's state machine and network as openraft 0.10's traits. Compiled once for each type of node id.
 
 #[expect(clippy::duplicate_mod, reason = "it is compiled with the types of each version")]
-#[path = "faults.rs"]
-pub(crate) mod faults;
-#[expect(clippy::duplicate_mod, reason = "as above")]
-#[path = "node.rs"]
-mod node;
-#[expect(clippy::duplicate_mod, reason = "as above")]
-#[path = "world.rs"]
-mod world;
+#[path = "application.rs"]
+mod application;
 
 use std::io;
 
@@ -26,10 +20,13 @@ use openraft::type_config::alias::{
 use openraft::{BasicNode, OptionalSend, RaftMetrics, RaftSnapshotBuilder, ReadPolicy};
 use seawall::vfs::mem::MemVfs;
 
+use super::{Id, raft_id};
 use crate::cluster::history::Command;
-use node::{Link, Machine};
+use crate::cluster::network::Link;
+pub(crate) use application::BUILD;
+use application::{Machine, Position, number_of, send};
 
-openraft::declare_raft_types!(Types: D = Command, R = ());
+openraft::declare_raft_types!(Types: D = Command, R = (), NodeId = Id);
 
 type Raft = openraft::Raft<Types, Machine>;
 type Entry = EntryOf<Types>;
@@ -49,10 +46,8 @@ async fn confirm_leadership(raft: &Raft) -> bool {
     raft.ensure_linearizable(ReadPolicy::ReadIndex).await.is_ok()
 }
 
-fn snapshot_of(machine: &Machine) -> (Meta, Vec<u8>) {
-    let state = machine.state();
-    let meta = Meta { last_log_id: state.applied, last_membership: state.membership.clone() };
-    (meta, serde_json::to_vec(&*state).unwrap())
+fn meta_of(position: Position) -> Meta {
+    Meta { last_log_id: position.applied, last_membership: position.membership }
 }
 
 fn unreachable() -> Unreachable<Types> {
@@ -62,8 +57,8 @@ fn unreachable() -> Unreachable<Types> {
 impl RaftNetworkFactory<Types> for Link {
     type Network = Self;
 
-    async fn new_client(&mut self, to: u64, _: &BasicNode) -> Self {
-        Self { to, ..self.clone() }
+    async fn new_client(&mut self, to: Id, _: &BasicNode) -> Self {
+        self.to(number_of(to))
     }
 }
 
@@ -75,14 +70,13 @@ impl RaftNetworkV2<Types> for Link {
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
     ) -> Sent<AppendResult<Types>> {
-        Ok(self
-            .call(|peer| async move { peer.append_entries(request).await })
+        Ok(send(self, |peer| async move { peer.append_entries(request).await })
             .await
             .ok_or_else(unreachable)?)
     }
 
     async fn vote(&mut self, request: VoteRequest<Types>, _: RPCOption) -> Sent<VoteResponse<Types>> {
-        Ok(self.call(|peer| async move { peer.vote(request).await }).await.ok_or_else(unreachable)?)
+        Ok(send(self, |peer| async move { peer.vote(request).await }).await.ok_or_else(unreachable)?)
     }
 
     async fn full_snapshot(
@@ -92,7 +86,7 @@ impl RaftNetworkV2<Types> for Link {
         _: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let installed = self.call(|peer| async move { peer.install_full_snapshot(vote, snapshot).await });
+        let installed = send(self, |peer| async move { peer.install_full_snapshot(vote, snapshot).await });
         Ok(installed.await.ok_or_else(unreachable)?)
     }
 }
@@ -101,9 +95,7 @@ impl RaftSnapshotBuilder<Types> for Machine {
     type SnapshotData = Vec<u8>;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        let (meta, snapshot) = snapshot_of(self);
-        self.snapshots.save(&meta, &snapshot).inspect_err(|e| self.build_failed(e))?;
-        Ok(Snapshot { meta, snapshot })
+        self.build().map(|(meta, snapshot)| Snapshot { meta, snapshot })
     }
 }
 
@@ -112,8 +104,8 @@ impl RaftStateMachine<Types> for Machine {
     type SnapshotBuilder = Self;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, Membership)> {
-        let state = self.state();
-        Ok((state.applied, state.membership.clone()))
+        let Position { applied, membership } = self.position();
+        Ok((applied, membership))
     }
 
     async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
@@ -134,12 +126,10 @@ impl RaftStateMachine<Types> for Machine {
     }
 
     async fn install_snapshot(&mut self, meta: &Meta, snapshot: Vec<u8>) -> io::Result<()> {
-        self.snapshots.save(meta, &snapshot)?;
-        self.installed(&snapshot);
-        Ok(())
+        self.install(meta, &snapshot).await
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        Ok(self.snapshots.load()?.map(|(meta, snapshot)| Snapshot { meta, snapshot }))
+        Ok(self.load()?.map(|(meta, snapshot)| Snapshot { meta, snapshot }))
     }
 }

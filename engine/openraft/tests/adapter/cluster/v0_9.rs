@@ -1,14 +1,8 @@
-//! The cluster's state machine and network as openraft 0.9's traits.
+//! The cluster's state machine and network as openraft 0.9's traits. Compiled once for each type of node id.
 
 #[expect(clippy::duplicate_mod, reason = "it is compiled with the types of each version")]
-#[path = "faults.rs"]
-pub(crate) mod faults;
-#[expect(clippy::duplicate_mod, reason = "as above")]
-#[path = "node.rs"]
-mod node;
-#[expect(clippy::duplicate_mod, reason = "as above")]
-#[path = "world.rs"]
-mod world;
+#[path = "application.rs"]
+mod application;
 
 use std::io::{self, Cursor};
 
@@ -24,22 +18,25 @@ use openraft::storage::{RaftStateMachine, Snapshot};
 use openraft::{BasicNode, OptionalSend, RaftMetrics, RaftSnapshotBuilder};
 use seawall::vfs::mem::MemVfs;
 
+use super::{Id, raft_id};
 use crate::cluster::history::Command;
-use node::{Link, Machine};
+use crate::cluster::network::Link;
+pub(crate) use application::BUILD;
+use application::{Machine, Position, number_of, send};
 
-openraft::declare_raft_types!(Types: D = Command, R = (), Node = BasicNode);
+openraft::declare_raft_types!(Types: D = Command, R = (), NodeId = Id, Node = BasicNode);
 
 type Raft = openraft::Raft<Types>;
 type Entry = openraft::Entry<Types>;
-type LogId = openraft::LogId<u64>;
-type Membership = openraft::StoredMembership<u64, BasicNode>;
-type Meta = openraft::SnapshotMeta<u64, BasicNode>;
+type LogId = openraft::LogId<Id>;
+type Membership = openraft::StoredMembership<Id, BasicNode>;
+type Meta = openraft::SnapshotMeta<Id, BasicNode>;
 type Log = seawall_openraft::v0_9::Log<Types, MemVfs>;
 type Snapshots = seawall_openraft::v0_9::Snapshots<Types, MemVfs>;
-type Stored<T> = Result<T, openraft::StorageError<u64>>;
-type Sent<T, E = Infallible> = Result<T, RPCError<u64, BasicNode, RaftError<u64, E>>>;
+type Stored<T> = Result<T, openraft::StorageError<Id>>;
+type Sent<T, E = Infallible> = Result<T, RPCError<Id, BasicNode, RaftError<Id, E>>>;
 
-fn metrics<T>(raft: &Raft, read: impl FnOnce(&RaftMetrics<u64, BasicNode>) -> T) -> T {
+fn metrics<T>(raft: &Raft, read: impl FnOnce(&RaftMetrics<Id, BasicNode>) -> T) -> T {
     read(&raft.metrics().borrow())
 }
 
@@ -47,10 +44,16 @@ async fn confirm_leadership(raft: &Raft) -> bool {
     raft.ensure_linearizable().await.is_ok()
 }
 
-fn snapshot_of(machine: &Machine) -> (Meta, Vec<u8>) {
-    let state = machine.state();
-    let (last_membership, snapshot_id) = (state.membership.clone(), format!("{:?}", state.applied));
-    (Meta { last_log_id: state.applied, last_membership, snapshot_id }, serde_json::to_vec(&*state).unwrap())
+fn meta_of(Position { applied, membership }: Position) -> Meta {
+    Meta { last_log_id: applied, last_membership: membership, snapshot_id: format!("{applied:?}") }
+}
+
+fn snapshot((meta, content): (Meta, Vec<u8>)) -> Snapshot<Types> {
+    Snapshot { meta, snapshot: Box::new(Cursor::new(content)) }
+}
+
+fn failure(e: io::Error) -> openraft::StorageError<Id> {
+    openraft::StorageIOError::write_snapshot(None, &e).into()
 }
 
 fn unreachable() -> Unreachable {
@@ -60,8 +63,8 @@ fn unreachable() -> Unreachable {
 impl RaftNetworkFactory<Types> for Link {
     type Network = Self;
 
-    async fn new_client(&mut self, to: u64, _: &BasicNode) -> Self {
-        Self { to, ..self.clone() }
+    async fn new_client(&mut self, to: Id, _: &BasicNode) -> Self {
+        self.to(number_of(to))
     }
 }
 
@@ -70,9 +73,8 @@ impl RaftNetwork<Types> for Link {
         &mut self,
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Sent<AppendEntriesResponse<u64>> {
-        Ok(self
-            .call(|peer| async move { peer.append_entries(request).await })
+    ) -> Sent<AppendEntriesResponse<Id>> {
+        Ok(send(self, |peer| async move { peer.append_entries(request).await })
             .await
             .ok_or_else(unreachable)?)
     }
@@ -81,23 +83,20 @@ impl RaftNetwork<Types> for Link {
         &mut self,
         request: InstallSnapshotRequest<Types>,
         _: RPCOption,
-    ) -> Sent<InstallSnapshotResponse<u64>, InstallSnapshotError> {
-        Ok(self
-            .call(|peer| async move { peer.install_snapshot(request).await })
+    ) -> Sent<InstallSnapshotResponse<Id>, InstallSnapshotError> {
+        Ok(send(self, |peer| async move { peer.install_snapshot(request).await })
             .await
             .ok_or_else(unreachable)?)
     }
 
-    async fn vote(&mut self, request: VoteRequest<u64>, _: RPCOption) -> Sent<VoteResponse<u64>> {
-        Ok(self.call(|peer| async move { peer.vote(request).await }).await.ok_or_else(unreachable)?)
+    async fn vote(&mut self, request: VoteRequest<Id>, _: RPCOption) -> Sent<VoteResponse<Id>> {
+        Ok(send(self, |peer| async move { peer.vote(request).await }).await.ok_or_else(unreachable)?)
     }
 }
 
 impl RaftSnapshotBuilder<Types> for Machine {
     async fn build_snapshot(&mut self) -> Stored<Snapshot<Types>> {
-        let (meta, content) = snapshot_of(self);
-        self.snapshots.save(&meta, &content).inspect_err(|e| self.build_failed(e))?;
-        Ok(Snapshot { meta, snapshot: Box::new(Cursor::new(content)) })
+        self.build().map(snapshot).map_err(failure)
     }
 }
 
@@ -105,8 +104,8 @@ impl RaftStateMachine<Types> for Machine {
     type SnapshotBuilder = Self;
 
     async fn applied_state(&mut self) -> Stored<(Option<LogId>, Membership)> {
-        let state = self.state();
-        Ok((state.applied, state.membership.clone()))
+        let Position { applied, membership } = self.position();
+        Ok((applied, membership))
     }
 
     async fn apply<I>(&mut self, entries: I) -> Stored<Vec<()>>
@@ -125,15 +124,10 @@ impl RaftStateMachine<Types> for Machine {
     }
 
     async fn install_snapshot(&mut self, meta: &Meta, snapshot: Box<Cursor<Vec<u8>>>) -> Stored<()> {
-        self.snapshots.save(meta, snapshot.get_ref())?;
-        self.installed(snapshot.get_ref());
-        Ok(())
+        self.install(meta, snapshot.get_ref()).await.map_err(failure)
     }
 
     async fn get_current_snapshot(&mut self) -> Stored<Option<Snapshot<Types>>> {
-        Ok(self
-            .snapshots
-            .load()?
-            .map(|(meta, content)| Snapshot { meta, snapshot: Box::new(Cursor::new(content)) }))
+        Ok(self.load().map_err(failure)?.map(snapshot))
     }
 }

@@ -1,245 +1,322 @@
-//! The cluster and its operator: starts, crashes, repairs, and the check for progress. Compiled once for each version
-//! of openraft.
+//! The cluster and its operator: starts, crashes, replacements, foundings, and the check for progress. All repairs and
+//! restarts of Raft are left to the supervisors.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
+use futures_util::future::join_all;
 use seawall::vfs::mem::MemVfs;
-use seawall::{Driver, Engine, Feature, Options};
-use seawall_openraft::Node;
+use seawall::{Compression, Driver, Engine, Feature, SalvageReport};
+use seawall_openraft::{Intent, node_number};
+use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep};
 
-use super::node::{Link, Machine, Process, Routes};
-use super::openraft::storage::RaftLogStorage;
-use super::openraft::{Config, RaftLogReader, ServerState};
-use super::{Log, Raft, Snapshots, metrics, snapshot_of};
-use crate::cluster::disk::Disk;
-use crate::cluster::history::{Event, History};
+use crate::cluster::disk::{Disk, create_options};
+use crate::cluster::group::{Context, RaftCall, Source, lock};
+use crate::cluster::history::{Command, Event, History};
+use crate::cluster::network::{Link, Routes};
+use crate::cluster::node::Process;
+use crate::cluster::settings::{Ids, Origin, Settings};
+use crate::types::Uuid;
 
 /// Simulated time in which the cluster must make progress.
 const DEADLINE: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(20);
-const GROUP: u64 = 1;
+const RECORD_KEY: &str = "counter";
 
 type Engines = Arc<Mutex<BTreeMap<u64, Arc<Engine<MemVfs>>>>>;
 
-pub(super) struct World {
-    pub(super) history: History,
-    pub(super) disks: BTreeMap<u64, Disk>,
-    /// Nodes that may stop, because their disk has filled up.
-    pub(super) may_stop: BTreeSet<u64>,
+pub(crate) struct World {
+    pub(crate) history: History,
+    pub(crate) settings: Settings,
+    /// The id of the cluster that new stores belong to.
+    pub(crate) cluster: u64,
+    pub(crate) disks: BTreeMap<u64, Disk>,
+    /// Nodes whose Raft may be restarted, because their disk is corrupt or full.
+    pub(crate) may_restart: BTreeSet<u64>,
+    /// Nodes whose supervisor may end.
+    pub(crate) may_end: BTreeSet<u64>,
     routes: Arc<Mutex<Routes>>,
     engines: Engines,
-    /// Added to a Raft id to get the store's node id. Most applications use the same id for both.
-    store_id_offset: u64,
 }
 
 /// Does the work of the engines' background threads, after random delays in simulated time.
 async fn drive(engines: Engines, history: History) {
     for tick in 0u64.. {
         sleep(Duration::from_millis(history.random(2..9))).await;
-        for engine in engines.lock().unwrap().values().filter(|_| !history.one_in(4)) {
+        for engine in lock(&engines).values().filter(|_| !history.one_in(4)) {
             flush(engine);
             // A full disk and a lack of descriptors make this fail. Any other error poisons, and stops the node.
-            if tick % 32 == 0 {
+            if tick % 32 == 31 {
                 let _ = engine.maintain();
             }
         }
     }
 }
 
-pub(super) fn flush(engine: &Engine<MemVfs>) {
+pub(crate) fn flush(engine: &Engine<MemVfs>) {
     while let Ok(Some(frame)) = engine.begin_flush() {
         frame.sync().acknowledge().unwrap();
     }
 }
 
 impl World {
-    pub(super) fn new(history: History, store_id_offset: u64) -> Self {
-        let (disks, may_stop, routes, engines) = Default::default();
-        let world = Self { history, disks, may_stop, routes, engines, store_id_offset };
+    pub(crate) fn new(history: History, settings: Settings) -> Self {
+        history.step(format!("{settings:?}"));
+        let (disks, may_restart, may_end, routes, engines) = Default::default();
+        let world = Self { history, settings, cluster: 1, disks, may_restart, may_end, routes, engines };
         tokio::spawn(drive(world.engines.clone(), world.history.clone()));
         world
     }
 
-    pub(super) fn routes(&self) -> MutexGuard<'_, Routes> {
-        self.routes.lock().unwrap()
+    /// Starts a new cluster of the nodes from 1 to `size`.
+    pub(crate) async fn form(&mut self, size: u64) -> Result<()> {
+        (1..=size).try_for_each(|id| self.add(id))?;
+        self.until("the first start", |world| world.processes().iter().all(|it| it.is_running())).await?;
+        self.process(1).group.raft(RaftCall::Initialize(self.ids())).await?;
+        self.settle().await.map(drop)
     }
 
-    pub(super) fn ids(&self) -> Vec<u64> {
+    pub(crate) fn routes(&self) -> MutexGuard<'_, Routes> {
+        lock(&self.routes)
+    }
+
+    pub(crate) fn ids(&self) -> Vec<u64> {
         self.disks.keys().copied().collect()
     }
 
-    pub(super) fn process(&self, id: u64) -> Process {
+    pub(crate) fn others(&self, id: u64) -> Vec<u64> {
+        self.disks.keys().copied().filter(|other| *other != id).collect()
+    }
+
+    pub(crate) fn disk(&mut self, id: u64) -> &mut Disk {
+        self.disks.get_mut(&id).unwrap()
+    }
+
+    pub(crate) fn process(&self, id: u64) -> Arc<Process> {
         self.routes().processes[&id].clone()
     }
 
-    pub(super) fn processes(&self) -> Vec<Process> {
+    pub(crate) fn processes(&self) -> Vec<Arc<Process>> {
         self.routes().processes.values().cloned().collect()
     }
 
+    pub(crate) fn link(&self, from: u64, to: u64) -> Link {
+        Link { routes: self.routes.clone(), from: self.process(from).context.clone(), to }
+    }
+
     /// The running nodes that consider themselves the leader, newest term first.
-    pub(super) fn leaders(&self) -> Vec<Process> {
+    pub(crate) fn leaders(&self) -> Vec<Arc<Process>> {
+        let term = |process: &Process| process.group.view().filter(|view| view.leads).map(|view| view.term);
         let mut leaders = self.processes();
-        leaders.retain(|p| metrics(&p.raft, |m| m.state == ServerState::Leader));
-        leaders.sort_by_key(|p| std::cmp::Reverse(metrics(&p.raft, |m| m.current_term)));
+        leaders.retain(|process| term(process).is_some());
+        leaders.sort_by_key(|process| std::cmp::Reverse(term(process)));
         leaders
     }
 
-    /// Creates and starts a node. Half of the stores start in the old payload encoding.
-    pub(super) async fn add(&mut self, id: u64) -> Result<()> {
-        self.disks.insert(id, Disk::create(id + self.store_id_offset)?);
-        let store = self.start(id).await?.store;
-        if self.history.one_in(2) {
-            store.engine().enable_feature(Feature::ExactPayloads)?;
+    /// Creates and starts a new member. Half of the migrated stores stay in the old payload encoding.
+    pub(crate) fn add(&mut self, id: u64) -> Result<()> {
+        self.disks.insert(id, Disk::holding(MemVfs::new()));
+        if self.settings.origin != Origin::Migrated {
+            return self.open(id, Intent::NewCluster).map(|process| self.supervise(&process));
         }
-        Ok(())
-    }
-
-    pub(super) async fn start(&self, id: u64) -> Result<Process> {
-        self.history.step(format!("start {id}"));
-        let options = Options { driver: Driver::Caller, ..Options::default() };
-        let opened = Node::open_in(self.disks[&id].vfs.clone(), 1, id + self.store_id_offset, options);
-        let (store, _) = opened.with_context(|| format!("node {id} cannot open its store"))?;
-        self.engines.lock().unwrap().insert(id, store.engine().clone());
-        let (log, snapshots) = (Log::open(&store, GROUP)?, Snapshots::open(&store, GROUP)?);
-        self.start_group(id, store, log, snapshots).await
-    }
-
-    /// Starts Raft on an open store, and repairs the corruption that is known or that the start finds.
-    pub(super) async fn start_group(
-        &self,
-        id: u64,
-        store: Node<MemVfs>,
-        mut log: Log,
-        snapshots: Snapshots,
-    ) -> Result<Process> {
-        // A range of one value, because openraft's own random numbers cannot be seeded.
-        let election_timeout_min = self.history.random(250..500);
-        let election_timeout_max = election_timeout_min + 1;
-        let config = Config {
-            heartbeat_interval: 100,
-            election_timeout_min,
-            election_timeout_max,
-            ..Config::default()
+        let node = match self.settings.ids {
+            Ids::Numbers => id,
+            Ids::OtherNumbers => id + 100,
+            Ids::Uuids => node_number(&Uuid::from(id)),
         };
-        let (config, alive) = (Arc::new(config.validate()?), Arc::new(AtomicBool::new(true)));
-        let (routes, history) = (self.routes.clone(), self.history.clone());
-        let link = Link { routes, history, alive: alive.clone(), from: id, to: id };
-        loop {
-            self.repair(id, &mut log, &snapshots)
-                .await
-                .with_context(|| format!("node {id} cannot be repaired"))?;
-            let started = async {
-                let machine = Machine::restore(&snapshots, &self.history, &alive)?;
-                let raft = Raft::new(id, config.clone(), link.clone(), log.clone(), machine.clone()).await?;
-                anyhow::Ok((machine, raft))
-            };
-            match started.await {
-                Ok((machine, raft)) => {
-                    let process = Process { id, raft, store, log, machine, alive };
-                    self.routes().processes.insert(id, process.clone());
-                    return Ok(process);
-                }
-                Err(e) => ensure!(!log.lost().is_empty(), "node {id} cannot restart: {e:#}"),
-            }
+        let options = create_options(self.settings, &self.history, self.cluster, node);
+        Engine::create_in(&self.disks[&id].vfs, &options)?;
+        let process = self.start(id)?;
+        if self.history.one_in(2) {
+            process.store.engine().enable_feature(Feature::ExactPayloads)?;
         }
+        Ok(())
     }
 
-    /// Repairs entries from a peer's log, and whatever remains from a peer's snapshot.
-    async fn repair(&self, id: u64, log: &mut Log, snapshots: &Snapshots) -> Result<()> {
-        if log.lost().is_empty() {
-            return Ok(());
+    pub(crate) fn context(&self, id: u64) -> Arc<Context> {
+        Context::new(id, self.settings, &self.history, &self.disks[&id].own)
+    }
+
+    /// Opens a node's store and lets it answer its peers, but does not run its supervisor.
+    pub(crate) fn open(&self, id: u64, intent: Intent) -> Result<Arc<Process>> {
+        self.history.step(format!("start {id}: {intent:?}"));
+        let (disk, build) = (&self.disks[&id], self.settings.build());
+        let builder = Engine::builder()
+            .adjust_options(|options| options.driver = Driver::Caller)
+            .compression(if self.settings.compresses { Compression::Zstd } else { Compression::None })
+            .catch_up_after_loss(disk.has_lost_sectors);
+        let context = self.context(id);
+        let store = (build.start)(&builder, disk.vfs.clone(), intent, self.cluster, &context)
+            .with_context(|| format!("node {id} cannot open its store"))?;
+        lock(&self.engines).insert(id, store.engine().clone());
+        let group = (build.open)(&store, &context, self.ids())?;
+        let record = group.records().get(RECORD_KEY)?;
+        let record = record.map_or(0, |bytes| u64::from_le_bytes(bytes.try_into().unwrap()));
+        ensure!(record >= disk.record, "node {id} has record {record}, and not {}", disk.record);
+        let process =
+            Arc::new(Process { id, context, group, store, end: OnceLock::new(), explained_starts: 1.into() });
+        let mut routes = self.routes();
+        routes.checked.retain(|(from, to)| *from != id && *to != id);
+        routes.processes.insert(id, process.clone());
+        Ok(process)
+    }
+
+    pub(crate) fn supervise(&self, process: &Arc<Process>) {
+        let (process, link) = (process.clone(), self.link(process.id, process.id));
+        spawn_local(async move { process.end.set(process.group.run(link).await) });
+    }
+
+    pub(crate) fn start(&self, id: u64) -> Result<Arc<Process>> {
+        self.open(id, Intent::Restart).inspect(|process| self.supervise(process))
+    }
+
+    /// Gives a node an empty disk, and opens a replacement store on it.
+    pub(crate) fn lose_store(&mut self, id: u64) -> Result<Arc<Process>> {
+        self.kill(&[id]);
+        self.disks.insert(id, Disk::holding(MemVfs::new()));
+        self.open(id, Intent::Replacement)
+    }
+
+    /// The disk of the first node of a new cluster, whose id is the next one. The node keeps its own snapshot.
+    pub(crate) fn found(
+        &self,
+        source: Source<'_>,
+        id: u64,
+        target: MemVfs,
+    ) -> seawall::Result<(Disk, SalvageReport)> {
+        let report = (self.settings.build().found)(source, &target, &self.context(id), &self.ids())?;
+        Ok((self.disks[&id].with_store(target), report))
+    }
+
+    /// Starts a founded node, and all other members with empty disks.
+    pub(crate) fn start_founded(&mut self, id: u64, founder: Disk) -> Result<()> {
+        self.cluster += 1;
+        // A founding gives the store the number of the Raft id.
+        if self.settings.ids == Ids::OtherNumbers {
+            self.settings.ids = Ids::Numbers;
         }
-        self.history.step(format!("repair {id}: {:?}", log.lost()));
-        let peers = self.processes().into_iter().filter(|peer| peer.id != id);
-        let mut peer = peers.max_by_key(|peer| peer.machine.state().applied).context("no peer is running")?;
-        // Only `repair_from` keeps a deposed leader with another id than its store from resuming its term.
-        if self.store_id_offset != 0 || id == 2 {
-            peer.snapshot().await;
-            self.history.count(Event::RepairedByAdapter);
-            return Ok(log
-                .repair_from(|request| peer.log.serve(request, |_| async { Err("no token") }))
-                .await?);
+        self.disks.insert(id, founder);
+        let last = self.start(id)?.stored().last.index;
+        self.history.forget_applied_from(last.0 - 1);
+        self.others(id).into_iter().try_for_each(|id| self.add(id))
+    }
+
+    fn cut_off(&self, ids: &[u64]) -> Vec<Arc<Process>> {
+        let victims: Vec<_> = ids.iter().filter_map(|id| self.routes().processes.remove(id)).collect();
+        victims.iter().for_each(|victim| victim.context.has_crashed.store(true, Ordering::Relaxed));
+        victims
+    }
+
+    fn end(&self, victim: Arc<Process>) {
+        lock(&self.engines).remove(&victim.id);
+        victim.store.engine().abandon();
+        spawn_local(async move { victim.group.raft(RaftCall::Shutdown).await });
+    }
+
+    /// Kills nodes once they have written all that they have submitted.
+    pub(crate) fn kill(&mut self, ids: &[u64]) {
+        self.history.step(format!("kill {ids:?} after a flush"));
+        for victim in self.cut_off(ids) {
+            flush(victim.store.engine());
+            *self.disk(victim.id) = self.disks[&victim.id].copy();
+            self.end(victim);
         }
-        for range in log.lost_entries() {
-            for entry in peer.log.try_get_log_entries(range).await? {
-                ensure!(log.repair(&entry)?, "{} was reported as corrupt, but is intact", entry.log_id);
-                self.history.count(Event::EntryRepaired);
-            }
-        }
-        if !log.lost().is_empty() {
-            let (meta, content) = snapshot_of(&peer.machine);
-            ensure!(snapshots.save(&meta, &content)?, "the peer's snapshot is too old");
-            log.purge(meta.last_log_id.context("the peer has applied nothing")?).await?;
-            self.history.count(Event::SnapshotRepaired);
-        }
-        ensure!(log.lost().is_empty(), "still corrupt: {:?}", log.lost());
-        Ok(())
     }
 
     /// Cuts nodes off at the same moment and lets them run on briefly. Each then crashes at some point of that time.
-    pub(super) async fn crash(&mut self, ids: &[u64], power_loss: bool) -> Result<()> {
+    pub(crate) async fn crash(&mut self, ids: &[u64], power_loss: bool) -> Result<()> {
         self.history.step(format!("{} {ids:?}", if power_loss { "power loss" } else { "kill" }));
         self.check_running()?;
-        let victims: Vec<_> = ids.iter().filter_map(|id| self.routes().processes.remove(id)).collect();
+        let victims = self.cut_off(ids);
         for victim in &victims {
-            victim.alive.store(false, Ordering::Relaxed);
             self.disks[&victim.id].mark_isolated();
             if self.history.one_in(3) {
                 let victim = victim.clone();
-                tokio::spawn(async move { victim.compact().await });
+                spawn_local(async move { victim.compact().await });
             }
         }
         sleep(Duration::from_millis(self.history.random(0..10))).await;
-        for Process { id, raft, store, .. } in victims {
-            flush(store.engine());
-            self.engines.lock().unwrap().remove(&id);
-            self.disks.get_mut(&id).unwrap().crash(power_loss, &self.history);
-            store.engine().abandon();
-            tokio::spawn(async move { drop(raft.shutdown().await) });
+        for victim in victims {
+            flush(victim.store.engine());
+            self.disks.get_mut(&victim.id).unwrap().crash(power_loss, &self.history);
+            self.end(victim);
         }
         Ok(())
     }
 
-    /// Fails if a node has stopped without cause. Returns the nodes that a full disk has stopped.
-    fn check_running(&self) -> Result<Vec<u64>> {
-        let mut stopped = Vec::new();
-        for (id, failure) in self.processes().iter().filter_map(|p| Some((p.id, p.failure()?))) {
-            let is_full = failure.contains("no space") || failure.contains("disk was full");
-            let is_corrupt = !self.process(id).log.lost().is_empty();
-            ensure!(is_corrupt || (is_full && self.may_stop.contains(&id)), "node {id} stopped: {failure}");
-            stopped.extend(is_full.then_some(id));
+    /// Fails if a supervisor has ended, or has restarted Raft, without cause.
+    fn check_running(&self) -> Result<()> {
+        for process in self.routes().processes.values() {
+            let id = process.id;
+            if let Some(end) = process.end.get().filter(|_| !self.may_end.contains(&id)) {
+                bail!("the supervisor of node {id} has ended: {end:?}");
+            }
+            ensure!(!process.has_restarted() || self.may_restart.contains(&id), "node {id} has restarted");
         }
-        Ok(stopped)
+        Ok(())
     }
 
-    /// Lets time pass. Restarts the nodes that a full disk has stopped, and takes a snapshot there at once.
-    pub(super) async fn wait(&mut self, since: Instant, goal: &str) -> Result<()> {
+    /// Ends a fault: from now on, no Raft may be restarted.
+    pub(crate) fn forbid_restarts(&mut self) {
+        self.may_restart.clear();
+        for process in self.processes() {
+            process.explained_starts.store(process.starts().max(1), Ordering::Relaxed);
+        }
+    }
+
+    /// Lets time pass.
+    pub(crate) async fn wait(&self, since: Instant, goal: &str) -> Result<()> {
         ensure!(!self.history.has_failed(), "stopped early");
         if since.elapsed() > DEADLINE {
-            let states: Vec<_> =
-                self.processes().iter().map(|p| metrics(&p.raft, ToString::to_string)).collect();
+            let describe = |it: &Arc<Process>| {
+                let (view, status, stored) =
+                    (it.group.view(), (it.group.status(), it.end.get()), it.stored());
+                format!("node {}: {view:?}, {status:?}, {:?} to {:?}", it.id, stored.purged, stored.last)
+            };
+            let states: Vec<_> = self.processes().iter().map(describe).collect();
             bail!("no progress: waited for {goal}\n{}", states.join("\n"));
         }
         sleep(POLL).await;
-        for id in self.check_running()? {
-            self.history.count(Event::StoppedOnFullDisk);
-            self.crash(&[id], false).await?;
-            self.start(id).await?.compact().await;
+        self.check_running()
+    }
+
+    pub(crate) async fn until(&self, goal: &str, is_reached: impl Fn(&Self) -> bool) -> Result<()> {
+        let since = Instant::now();
+        while !is_reached(self) {
+            self.wait(since, goal).await?;
         }
         Ok(())
     }
 
+    pub(crate) async fn compact(&self, ids: &[u64]) {
+        join_all(ids.iter().map(async |id| self.process(*id).compact().await)).await;
+    }
+
+    /// Writes an application record on each node. One that is acknowledged must be there at the next start.
+    pub(crate) async fn write_records(&mut self) {
+        for process in self.processes().into_iter().filter(|process| process.is_running()) {
+            let next = self.disks[&process.id].record + 1;
+            if process.group.records().write([(RECORD_KEY, Some(next.to_le_bytes()))]).await.is_ok() {
+                self.history.count(Event::RecordWritten);
+                self.disk(process.id).record = next;
+            }
+        }
+    }
+
     /// Commits a command of about `bytes` bytes, through whichever node leads. Returns the leader and the command's id.
-    pub(super) async fn commit(&mut self, bytes: u64) -> Result<(Process, u64)> {
+    pub(crate) async fn commit(&self, bytes: u64) -> Result<(Arc<Process>, u64)> {
+        self.commit_with(&|| self.history.text(bytes)).await
+    }
+
+    async fn commit_with(&self, command: &dyn Fn() -> Command) -> Result<(Arc<Process>, u64)> {
         let since = Instant::now();
         loop {
             for leader in self.leaders() {
-                let command = self.history.text(bytes);
+                let command = command();
                 let id = command.id;
                 if leader.write(command).await {
                     return Ok((leader, id));
@@ -249,8 +326,22 @@ impl World {
         }
     }
 
+    /// Commits a command that is unlikely to be compressed, so that it can be found on the disks. Returns its index in the
+    /// engine, once all nodes have applied it.
+    pub(crate) async fn commit_findable(&self) -> Result<u64> {
+        let (leader, id) = self.commit_with(&|| self.history.noise(1000)).await?;
+        let index = leader.stored().last.index.0;
+        self.await_applied(id).await.map(|()| index)
+    }
+
+    async fn await_applied(&self, id: u64) -> Result<()> {
+        let has_it =
+            |it: &Arc<Process>| self.may_end.contains(&it.id) || (it.has_applied(id) && it.is_running());
+        self.until("all nodes to catch up", |world| world.processes().iter().all(has_it)).await
+    }
+
     /// Reads from every node that claims to lead, until one serves the read.
-    pub(super) async fn read(&mut self) -> Result<()> {
+    async fn read(&self) -> Result<()> {
         let since = Instant::now();
         loop {
             for leader in self.leaders() {
@@ -263,17 +354,15 @@ impl World {
     }
 
     /// Requires a read, a write, and that every node then has all acknowledged commands. Returns the write's id.
-    pub(super) async fn settle(&mut self) -> Result<u64> {
+    pub(crate) async fn settle(&self) -> Result<u64> {
         self.read().await?;
-        let (promised, since) = (self.history.promised(), Instant::now());
+        let promised = self.history.promised();
         let (_, last) = self.commit(0).await?;
-        while !self.processes().iter().all(|process| process.has_applied(last)) {
-            self.wait(since, "all nodes to catch up").await?;
-        }
-        for process in self.processes() {
-            let lost = promised.difference(&process.machine.state().ids).next().copied();
+        self.await_applied(last).await?;
+        for process in self.processes().iter().filter(|process| !self.may_end.contains(&process.id)) {
+            let lost = promised.difference(&process.applied()).next().copied();
             ensure!(lost.is_none(), "node {} lost the acknowledged command {lost:?}", process.id);
         }
-        self.check_running().map(|_| last)
+        self.check_running().map(|()| last)
     }
 }
