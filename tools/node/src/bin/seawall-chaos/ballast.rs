@@ -17,10 +17,12 @@ use crate::workload::connect;
 
 /// It sorts before the keys of the workload.
 const PREFIX: &str = "ballast/";
-const VALUES_PER_MIB: u64 = 8;
+pub const VALUE_BYTES: u64 = 128 << 10;
+const VALUES_PER_MIB: u64 = (1 << 20) / VALUE_BYTES;
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Incompressible values. A chunk of a snapshot holds at most 1 MiB, and on average about 0.6.
+/// Copies of one incompressible value. A chunk of a snapshot holds at most 1 MiB, but such repetition ends it after about a
+/// quarter of that, so that a small state has many chunks.
 #[derive(Clone, Copy)]
 pub struct Ballast {
     pub mebibytes: u64,
@@ -29,12 +31,10 @@ pub struct Ballast {
 
 impl Ballast {
     fn pairs(self) -> impl Iterator<Item = (String, Vec<u8>)> {
-        let mut rng = fastrand::Rng::with_seed(self.seed);
-        (0..self.mebibytes * VALUES_PER_MIB).map(move |number| {
-            let mut value = vec![0; (1 << 20) / VALUES_PER_MIB as usize];
-            rng.fill(&mut value);
-            (format!("{PREFIX}{:x}/{number:03}", self.seed), value)
-        })
+        let mut value = vec![0; VALUE_BYTES as usize];
+        fastrand::Rng::with_seed(self.seed).fill(&mut value);
+        let pair = move |number| (format!("{PREFIX}{:x}/{number:03}", self.seed), value.clone());
+        (0..self.mebibytes * VALUES_PER_MIB).map(pair)
     }
 
     pub fn write(self, cluster: &mut Cluster<'_>, through: usize) -> Result<()> {
@@ -71,13 +71,20 @@ impl Ballast {
 }
 
 impl Cluster<'_> {
+    /// Keeps writing values of this length through some nodes, until the result is dropped.
+    pub fn lengthen_log(&self, through: &[usize], value_bytes: usize) -> JoinSet<()> {
+        let mut writers = JoinSet::new();
+        // A node has two entries in progress at a time.
+        for node in through.repeat(2) {
+            writers.spawn_on(keep_writing(node, value_bytes), self.runtime.handle());
+        }
+        writers
+    }
+
     /// Lengthens the log until each of the nodes has a snapshot beyond an index.
     pub fn require_snapshots(&mut self, nodes: &[usize], beyond: u64) -> Result<()> {
-        let (leader, mut writers) = (self.require_leader(nodes)?, JoinSet::new());
-        // The node has two entries in progress at a time.
-        for _ in 0..2 {
-            writers.spawn_on(lengthen_log(leader), self.runtime.handle());
-        }
+        let leader = self.require_leader(nodes)?;
+        let mut writers = self.lengthen_log(nodes, 0);
         let recorder = self.recorder.clone();
         let lagging = || nodes.iter().find(|node| recorder.latest(**node, Counter::SnapshotIndex) <= beyond);
         self.wait_at_most(RECOVERY_TIMEOUT, |_| {
@@ -96,9 +103,10 @@ impl Cluster<'_> {
     }
 }
 
-async fn lengthen_log(node: usize) {
+async fn keep_writing(node: usize, value_bytes: usize) {
+    let (key, value) = (format!("{PREFIX}entry"), vec![b'x'; value_bytes]);
     while let Ok(mut client) = connect(node).await {
-        while let Ok(Ok(_)) = timeout(TIMEOUT, client.put(format!("{PREFIX}entry"), "", None)).await {}
+        while let Ok(Ok(_)) = timeout(TIMEOUT, client.put(&*key, &*value, None)).await {}
         sleep(Duration::from_millis(50)).await;
     }
 }

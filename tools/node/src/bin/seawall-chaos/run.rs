@@ -21,7 +21,7 @@ use crate::{observer, page};
 /// How often a fault is tried before the run fails because it has no effect.
 const ATTEMPTS: usize = 12;
 /// The time between a recovery and the next fault.
-const CALM: Duration = Duration::from_millis(400);
+const CALM: Duration = Duration::from_millis(200);
 const READ_BACK_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub fn run(options: &Options) -> anyhow::Result<Verdict> {

@@ -10,7 +10,7 @@ use nix::sys::signal::Signal;
 
 use super::Scene;
 use crate::agent::Request;
-use crate::ballast::Ballast;
+use crate::ballast::{Ballast, VALUE_BYTES};
 use crate::cluster::Cluster;
 use crate::command::SNAPSHOT_ENTRIES;
 use crate::counters::Counter;
@@ -127,7 +127,7 @@ impl Scene<'_, '_> {
     /// A stopped node falls behind the others' logs, so it needs a snapshot of many chunks. Two nodes then lose a chunk each.
     /// Takes effect if the node has received that snapshot, which also shows that the leader had purged its log.
     pub(super) fn large_snapshot(&mut self) -> Result<bool> {
-        let ballast = Ballast { mebibytes: if self.round % 3 == 1 { 12 } else { 4 }, seed: self.rng.u64(..) };
+        let ballast = Ballast { mebibytes: if self.round % 3 == 1 { 8 } else { 2 }, seed: self.rng.u64(..) };
         let (cluster, node, others) = (&mut *self.cluster, self.target, &self.order[1..]);
         let received = cluster.recorder.count(node, Counter::ReceivedChunkBytes);
         cluster.shut_down(node, Signal::SIGKILL)?;
@@ -146,7 +146,8 @@ impl Scene<'_, '_> {
         cluster.servers[node].is_wanted = true;
         cluster.require_service(&[node])?;
         let received = cluster.recorder.count(node, Counter::ReceivedChunkBytes) - received;
-        let took_effect = received >= ballast.mebibytes << 20;
+        // Each chunk is compressed to about one value.
+        let took_effect = received >= ballast.mebibytes * VALUE_BYTES;
         cluster.events.transfers_after_purge += u64::from(took_effect);
         if took_effect && cluster.options.has_supervisor {
             let second = if self.round.is_multiple_of(2) { State::Stopped } else { State::Running };

@@ -43,9 +43,11 @@ impl Scene<'_, '_> {
         let (cluster, others) = (&mut *self.cluster, self.order.iter().filter(|node| **node != self.leader));
         let others: Vec<_> = others.copied().collect();
         let full = Condition::Disk(vec![self.leader], Disk::Full).begin(cluster)?;
-        let since = cluster.now();
+        // The log must first use up its preallocated segments.
+        let (since, writers) = (cluster.now(), cluster.lengthen_log(&[self.leader], 32 << 10));
         let has_handed_over = cluster
             .wait_at_most(HANDOVER_TIMEOUT, |cluster| cluster.leader_since(&others, since).is_some())?;
+        drop(writers);
         cluster.require_majority(&others)?;
         full.end(cluster)?;
         Ok(has_handed_over)
