@@ -107,7 +107,7 @@ impl<V: Vfs> Founding<V> {
     /// For adapters: writes the store of `node` into a missing or empty directory. Durable on return.
     ///
     /// `set_members` is called for each Raft group, when its log is complete and none of it is committed. It must append the new
-    /// membership under a new term, and keep no handle of the engine.
+    /// membership under a new term. It must not replace a snapshot, or keep a handle of the engine.
     ///
     /// # Errors
     /// As [`Salvage::write_to`]. After a crash, the directory is unchanged or complete, or opening it fails with

@@ -23,6 +23,8 @@ pub use summary::{Members, Role, Summary};
 
 /// How much the log may grow while compaction waits for a peer.
 const MAX_PINNED_BYTES: u64 = 1 << 30;
+/// For how many rounds it goes on waiting for a peer that does not answer. A transfer can make a node slow to respond.
+const MAX_MISSED_ROUNDS: u32 = 15;
 /// How many of the newest terms of the committed log a summary describes.
 const SUMMARY_TERMS: usize = 16;
 
@@ -74,13 +76,22 @@ fn list(lost: &[Lost]) -> String {
     lost.iter().map(Lost::to_string).collect::<Vec<_>>().join(", ")
 }
 
+/// The member that compaction is waiting for.
+#[derive(Clone, Copy)]
+struct Pin {
+    node: u64,
+    commit: Index,
+    missed_rounds: u32,
+    /// The size of the log when the wait began.
+    log_bytes: u64,
+}
+
 /// One node's copy of a Raft group.
 pub struct Replica<V: Vfs = OsVfs> {
     /// Declared before the engine so that it is dropped first: releasing a snapshot's files needs the engine.
     outgoing: chunks::Outgoing<V>,
     history: History,
-    /// The size of the log when compaction began to wait for a peer.
-    pinned_at: Mutex<Option<u64>>,
+    pin: Mutex<Option<Pin>>,
     engine: Arc<Engine<V>>,
     log: GroupId,
     snapshots: GroupId,
@@ -90,8 +101,8 @@ impl<V: Vfs> Replica<V> {
     /// The replica whose log and snapshot are in these groups of the engine, which may be the same.
     #[must_use]
     pub fn new(engine: &Arc<Engine<V>>, log: GroupId, snapshots: GroupId) -> Self {
-        let (outgoing, history, pinned_at) = Default::default();
-        Self { outgoing, history, pinned_at, engine: engine.clone(), log, snapshots }
+        let (outgoing, history, pin) = Default::default();
+        Self { outgoing, history, pin, engine: engine.clone(), log, snapshots }
     }
 
     /// Scrubs the store, at 1 MiB/s unless it has a [rate](crate::Builder::scrub_rate), and
@@ -195,18 +206,27 @@ impl<V: Vfs> Replica<V> {
     /// How far the log may be compacted now, if a snapshot covers it up to `wanted`.
     ///
     /// A member that is catching up needs the entries after its snapshot, or it would have to start again with a newer one.
-    /// They are kept while it answers, until the log has grown by 1 GiB or the disk is low on space.
+    /// They are kept until it has missed 15 rounds, the log has grown by 1 GiB or the disk is low on space.
     #[must_use]
     pub fn compaction_limit(&self, wanted: Index, own: &Summary, peers: &[Summary]) -> Index {
-        let members =
-            peers.iter().filter(|peer| own.members.contains(peer.node) && !own.conflicts_with(peer));
-        let needed = members.map(|peer| Index(peer.commit)).min().filter(|needed| *needed < wanted);
-        let (mut pinned_at, size) = (lock(&self.pinned_at), self.engine.live_bytes());
-        let has_room =
-            !own.is_low_on_space && size.saturating_sub(pinned_at.unwrap_or(size)) < MAX_PINNED_BYTES;
-        let needed = needed.filter(|_| has_room);
-        *pinned_at = needed.map(|_| pinned_at.unwrap_or(size));
-        needed.unwrap_or(wanted)
+        let (mut pin, size) = (lock(&self.pin), self.engine.live_bytes());
+        let log_bytes = pin.map_or(size, |pin| pin.log_bytes);
+        let answered = peers.iter().filter(|peer| !own.conflicts_with(peer));
+        let answered = answered.map(|peer| Pin {
+            node: peer.node,
+            commit: Index(peer.commit),
+            missed_rounds: 0,
+            log_bytes,
+        });
+        let silent = pin.filter(|pin| {
+            pin.missed_rounds < MAX_MISSED_ROUNDS && peers.iter().all(|it| it.node != pin.node)
+        });
+        let silent = silent.map(|pin| Pin { missed_rounds: pin.missed_rounds + 1, ..pin });
+        let behind =
+            answered.chain(silent).filter(|pin| own.members.contains(pin.node) && pin.commit < wanted);
+        let has_room = !own.is_low_on_space && size.saturating_sub(log_bytes) < MAX_PINNED_BYTES;
+        *pin = behind.min_by_key(|pin| pin.commit).filter(|_| has_room);
+        pin.map_or(wanted, |pin| pin.commit)
     }
 
     /// In a store that was [founded](crate::Founding), the index up to which the log must be compacted before Raft may talk

@@ -11,6 +11,7 @@ mod fixtures;
 mod forged;
 mod full_disk_open;
 mod growth;
+mod guard;
 mod io_errors;
 mod limits;
 mod mapped;

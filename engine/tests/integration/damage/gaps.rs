@@ -347,3 +347,16 @@ fn a_report_of_many_losses_stays_short() {
     assert_eq!(report.lost.len(), 100);
     assert!(report.to_string().contains(" and 94 more") && report.to_string().len() < 500, "{report}");
 }
+
+#[test]
+fn a_history_id_alone_does_not_prevent_a_catch_up() {
+    for (keys, catches_up) in [(&["seawall/history"][..], true), (&["seawall/history", "other"], false)] {
+        let ((vfs, engine), mut batch) = (filled(), WriteBatch::new());
+        keys.iter().for_each(|key| _ = batch.put_record(G, key, [1; 8]));
+        assert_eq!(engine.write(batch).unwrap().wait(), Outcome::Durable);
+        (9..=32).for_each(|index| engine.append(G, &[entry(index)]).unwrap());
+        let mut image = vfs.image();
+        zero(&mut image, &entry(10).data, 0, 20);
+        assert_eq!(catching_up(small_chunks()).open_in(MemVfs::from_image(image)).is_ok(), catches_up);
+    }
+}

@@ -1,0 +1,83 @@
+//! The guard file, through `Builder::guard_file`.
+
+use seawall::vfs::mem::MemVfs;
+use seawall::{Builder, CreateOptions, Engine, Entry, Error, Mirror, MirrorMode, Side, Vote};
+
+use crate::fixtures::{G, segments_of, without_threads};
+
+fn guarded() -> (tempfile::TempDir, Builder) {
+    let dir = tempfile::tempdir().unwrap();
+    let builder = Engine::builder().options(without_threads()).guard_file(dir.path().join("guard"));
+    (dir, builder)
+}
+
+fn started(builder: &Builder, create: &CreateOptions) -> seawall::Result<(MemVfs, Engine<MemVfs>)> {
+    let vfs = MemVfs::new();
+    builder.create_in(&vfs, create)?;
+    let (engine, _) = builder.open_in(vfs.clone())?;
+    engine.create_group(G).map(|()| (vfs, engine))
+}
+
+#[test]
+fn a_copy_that_lacks_a_vote_or_an_open_is_refused_and_not_changed() {
+    let (_dir, builder) = guarded();
+    let (vfs, engine) = started(&builder, &segments_of(65_536)).unwrap();
+    let refusal = |copy: &MemVfs| {
+        let before = copy.image();
+        let Err(Error::RolledBack { what, .. }) = builder.open_in(copy.clone()) else { panic!("it opens") };
+        assert!(before.files.keys().all(|name| before.read(name) == copy.image().read(name)));
+        what
+    };
+    let without_vote = MemVfs::from_image(vfs.image());
+    engine.save_vote(G, Vote::new(1, 0, [])).and_then(|()| engine.maintain()).unwrap();
+    assert_eq!(refusal(&without_vote), "position");
+    let [crashed, without_open] = [(); 2].map(|()| MemVfs::from_image(vfs.image()));
+    builder.open_in(crashed.clone()).unwrap().0.close().unwrap();
+    assert_eq!(refusal(&without_open), "epoch");
+    builder.open_in(crashed).unwrap();
+}
+
+#[test]
+fn a_node_that_has_run_gets_only_a_replacement_which_rules_out_the_old_store() {
+    let ((_dir, builder), create) = (guarded(), segments_of(65_536));
+    let (old, engine) = started(&builder, &create).unwrap();
+    engine.close().unwrap();
+    assert!(matches!(started(&builder, &create), Err(Error::Guard { .. })));
+    assert!(matches!(builder.create_in(&old, &create), Err(Error::NotEmpty { .. })));
+    started(&builder, &CreateOptions { replacement: true, seed: Some([9; 16]), ..create.clone() }).unwrap();
+    assert!(matches!(builder.open_in(old), Err(Error::Guard { .. })));
+    started(&builder, &CreateOptions { node: 2, ..create }).unwrap();
+}
+
+#[test]
+fn an_unreadable_file_refuses_all_but_a_replacement() {
+    let ((dir, builder), create) = (guarded(), segments_of(65_536));
+    let (vfs, engine) = started(&builder, &create).unwrap();
+    engine.close().unwrap();
+    for garbage in [&b""[..], b"{", &[0; 1536], &[b' '; 100_000]] {
+        std::fs::write(dir.path().join("guard"), garbage).unwrap();
+        assert!(matches!(builder.open_in(vfs.clone()), Err(Error::Guard { .. })));
+    }
+    let (new, engine) = started(&builder, &CreateOptions { replacement: true, ..create }).unwrap();
+    engine.close().unwrap();
+    builder.open_in(new).unwrap();
+}
+
+#[test]
+fn a_mirror_opens_with_one_old_member_but_not_with_two() {
+    let (_dir, builder) = guarded();
+    let builder =
+        builder.adjust_options(|options| options.mirror = Some(Mirror::new("second", MirrorMode::Both)));
+    let open = |members: [MemVfs; 2]| builder.open_mirrored_in(move |side: Side| members[side].clone());
+    let members = [MemVfs::new(), MemVfs::new()];
+    Engine::create_in(&members[0], &segments_of(65_536)).unwrap();
+    let (engine, _) = open(members.clone()).unwrap();
+    engine.create_group(G).unwrap();
+    engine.resync().unwrap();
+    engine.close().unwrap();
+    let (images, (engine, _)) = (members.each_ref().map(MemVfs::image), open(members.clone()).unwrap());
+    engine.append(G, &[Entry::command(1, 1, *b"later")]).and_then(|()| engine.close()).unwrap();
+    assert!(matches!(open(images.clone().map(MemVfs::from_image)), Err(Error::RolledBack { .. })));
+    let (engine, _) = open([MemVfs::from_image(images[0].clone()), members[1].clone()]).unwrap();
+    assert_eq!(engine.group(G).unwrap().last.index.0, 1);
+}
