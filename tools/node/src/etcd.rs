@@ -1,6 +1,7 @@
 //! The methods of etcd's v3 API. Range, Put and DeleteRange are transactions with one operation.
 
 use std::collections::BTreeSet;
+use std::mem::discriminant;
 use std::sync::Arc;
 
 use etcd_client::SortTarget;
@@ -102,7 +103,8 @@ impl Service {
         }
     }
 
-    async fn txn(&self, txn: PbTxnRequest, may_respond: MayRespond<'_>) -> Result<PbTxnResponse, Status> {
+    async fn txn(&self, mut txn: PbTxnRequest, may_respond: MayRespond<'_>) -> Result<PbTxnResponse, Status> {
+        txn.compare.iter_mut().try_for_each(normalize)?;
         check(&txn)?;
         let mut all = operations(&txn.success).chain(operations(&txn.failure));
         let has_put = all.clone().any(|operation| matches!(operation, PbTxnOpRequest::RequestPut(_)));
@@ -242,19 +244,34 @@ fn invalid(message: &str) -> Status {
     Status::new(Refusal::Malformed.count().0, message)
 }
 
+/// etcd compares the field that `target` selects, with zero if the value is for another field. The map looks only at the value.
+fn normalize(compare: &mut PbCompare) -> Result<(), Status> {
+    use PbTargetUnion::{CreateRevision, ModRevision, Value, Version};
+    if compare.key.is_empty() {
+        return Err(invalid("etcdserver: key is not provided"));
+    }
+    let zeros = [Version(0), CreateRevision(0), ModRevision(0), Value(Vec::new())];
+    let zero = usize::try_from(compare.target).ok().and_then(|target| zeros.into_iter().nth(target));
+    let zero = zero.ok_or_else(|| unsupported("this comparison"))?;
+    let given = compare.target_union.take().filter(|given| discriminant(given) == discriminant(&zero));
+    compare.target_union = Some(given.unwrap_or(zero));
+    Ok(())
+}
+
 /// Refuses what is invalid for etcd, and every option that would otherwise be ignored.
 fn check(txn: &PbTxnRequest) -> Result<(), Status> {
     if [txn.compare.len(), txn.success.len(), txn.failure.len()].iter().any(|count| *count > MAX_OPERATIONS) {
         return Err(invalid("etcdserver: too many operations in txn request"));
-    } else if txn
-        .compare
-        .iter()
-        .any(|compare| matches!(compare.target_union, None | Some(PbTargetUnion::Lease(_))))
-    {
-        return Err(unsupported("this comparison"));
     }
     for branch in [&txn.success, &txn.failure] {
         let mut put_keys = BTreeSet::new();
+        let is_deleted = |key: &Vec<u8>| {
+            operations(branch).any(|operation| match operation {
+                PbTxnOpRequest::RequestDeleteRange(it) if it.range_end.is_empty() => *key == it.key,
+                PbTxnOpRequest::RequestDeleteRange(it) => (&it.key..&it.range_end).contains(&key),
+                _ => false,
+            })
+        };
         for operation in branch {
             let key = match &operation.request {
                 Some(PbTxnOpRequest::RequestRange(get)) => check_range(get).map(|()| &get.key)?,
@@ -263,7 +280,9 @@ fn check(txn: &PbTxnRequest) -> Result<(), Status> {
                 {
                     return Err(unsupported("leases or ignore_value"));
                 }
-                Some(PbTxnOpRequest::RequestPut(put)) if !put_keys.insert(&put.key) => {
+                Some(PbTxnOpRequest::RequestPut(put))
+                    if !put_keys.insert(&put.key) || is_deleted(&put.key) =>
+                {
                     return Err(invalid("etcdserver: duplicate key given in txn request"));
                 }
                 Some(PbTxnOpRequest::RequestPut(put)) => &put.key,

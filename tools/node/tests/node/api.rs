@@ -2,10 +2,11 @@
 
 use std::process::{Command, Stdio};
 
-use etcd_client::proto::{PbTxnOpResponse, PbTxnResponse};
+use etcd_client::proto::*;
 use etcd_client::{Client, Compare, CompareOp, DeleteOptions, GetOptions, PutOptions, SortOrder, SortTarget};
 use etcd_client::{Txn, TxnOp};
 use fastrand::Rng;
+use prost::Message;
 use tonic::Code;
 
 use crate::cluster::{Cluster, eventually, status};
@@ -114,6 +115,24 @@ async fn everything_else_is_unimplemented() {
     ];
     assert_eq!(errors.map(|error| status(error.unwrap()).code()), [Code::Unimplemented; 5]);
     assert_eq!(cluster.get(1, "a").await, b"");
+}
+
+#[tokio::test]
+async fn unusual_transactions_are_judged_as_etcd_does() {
+    let cluster = Cluster::running(1, "").await;
+    let mut client = cluster.client(1).await;
+    let without_key = Txn::new().when([Compare::version("", CompareOp::Equal, 0)]);
+    let put_and_deleted = Txn::new().and_then([TxnOp::put("k", "v", None), TxnOp::delete("k", None)]);
+    for txn in [without_key, put_and_deleted] {
+        assert_eq!(status(client.txn(txn).await.unwrap_err()).code(), Code::InvalidArgument);
+    }
+    // The key's version is 1, but the target selects its revision, which is compared with zero.
+    let (key, target_union) = ("started".into(), Some(PbTargetUnion::Version(1)));
+    let compare =
+        vec![PbCompare { key, target: PbCompareTarget::Mod.into(), target_union, ..PbCompare::default() }];
+    let txn = PbTxnRequest { compare, ..PbTxnRequest::default() };
+    let response = crate::bad_input::call(&cluster, "Txn", &txn.encode_to_vec()).await;
+    assert!(!PbTxnResponse::decode(response).unwrap().succeeded);
 }
 
 #[tokio::test]

@@ -42,6 +42,12 @@ async fn send(
     response
 }
 
+/// Sends an encoded request to the first node, and returns the encoded response.
+pub async fn call(cluster: &Cluster, method: &str, request: &[u8]) -> Bytes {
+    let response = send(&connect(cluster).await, method, framed(request)).await.await.unwrap();
+    response.into_body().data().await.unwrap().unwrap().slice(5..)
+}
+
 #[tokio::test]
 async fn malformed_and_oversized_requests() {
     let cluster = Cluster::running(1, "--quota-bytes 9000000").await;
@@ -101,7 +107,8 @@ async fn a_peer_with_the_wrong_secret_or_cluster() {
         cluster.start(3, &format!("--intent new-cluster {flags}"));
         cluster.counted(1, &format!("refused_peers{{reason=\"{reason}\"}}")).await;
         eventually(advice, async || cluster.log(3).contains(advice).then_some(())).await;
-        assert_eq!(cluster.client(3).await.status().await.unwrap().raft_applied_index(), 0);
+        let status = eventually("it runs", async || cluster.client(3).await.status().await.ok()).await;
+        assert_eq!(status.raft_applied_index(), 0);
         cluster.kill(3);
     }
     TcpStream::connect(cluster.address(1, 2380))
@@ -193,8 +200,11 @@ async fn an_intent_that_is_left_in_the_command_line() {
     assert!(cluster.refusal(1, "--intent new-cluster").await.contains("start with --intent replacement"));
     assert!(!store.exists(), "the refused start created a store");
 
-    // Without a peer, the replacement cannot catch up.
-    cluster.start(1, &format!("--intent replacement --members 1={}", cluster.address(1, 2380)));
+    // It knows no peer and no peer reaches it, so the replacement cannot catch up.
+    cluster.start(
+        1,
+        &format!("--intent replacement --members 1={0} --listen-peer {0}", cluster.address(4, 2380)),
+    );
     eventually("it waits", async || cluster.log(1).contains("another node").then_some(())).await;
     cluster.kill(1);
     assert!(Command::new("cp").arg("-r").args([&store, &copy]).status().unwrap().success());

@@ -109,6 +109,11 @@ impl Cluster {
     /// Starts a node that must refuse to run, and returns its message.
     pub async fn refusal(&mut self, n: usize, flags: &str) -> String {
         self.start(n, flags);
+        self.failure(n).await
+    }
+
+    /// Waits until a node has exited with an error, and returns its log.
+    pub async fn failure(&mut self, n: usize) -> String {
         let exit =
             eventually("the node exits", async || self.processes[n].as_mut()?.try_wait().unwrap()).await;
         self.processes[n] = None;

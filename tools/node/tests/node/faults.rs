@@ -2,10 +2,26 @@
 
 use std::fs;
 use std::os::unix::fs::FileExt;
+use std::path::Path;
 
 use tonic::Code;
 
 use crate::cluster::{Cluster, eventually, status};
+
+/// Zeroes the 4 KiB of a store's log that hold these bytes.
+pub fn zero_sector(store: &Path, held: &[u8]) {
+    let paths = fs::read_dir(store).unwrap().map(|file| file.unwrap().path());
+    let find =
+        |path| Some((fs::read(&path).ok()?.windows(held.len()).position(|bytes| bytes == held)?, path));
+    let (at, path) =
+        paths.filter(|path| path.extension().is_some_and(|end| end == "seg")).find_map(find).unwrap();
+    fs::File::options()
+        .write(true)
+        .open(path)
+        .unwrap()
+        .write_all_at(&[0; 4096], at as u64 / 4096 * 4096)
+        .unwrap();
+}
 
 #[tokio::test]
 async fn a_write_survives_its_leader_and_a_restart_of_all() {

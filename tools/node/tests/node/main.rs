@@ -4,4 +4,6 @@ mod api;
 mod bad_input;
 mod cluster;
 mod faults;
+mod operator;
 mod released;
+mod runbook;
