@@ -1,16 +1,17 @@
-//! The manual's example: three nodes of openraft 0.10 with string ids write, are killed, restart and read.
-//! Every line that concerns storage is marked.
+//! The manual's example: three nodes of openraft 0.10 with string ids write, are killed, restart and read. Then one
+//! loses a sector and another its disk. Every line that concerns storage is marked.
 //!
 //! `cargo run -p seawall-openraft --features v0_10 --example quickstart`
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::io::{self, BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use futures_util::{Stream, TryStreamExt};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
@@ -19,7 +20,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf};
 use openraft::{BasicNode, Config, EntryPayload, RaftSnapshotBuilder};
 use openraft_0_10 as openraft; // Remove this line in your own project.
-use seawall_openraft::{Node, v0_10}; // storage
+use seawall_openraft::{Node, Supervisor, v0_10}; // storage
 
 openraft::declare_raft_types!(Types: D = String, R = (), NodeId = String);
 
@@ -29,37 +30,68 @@ type Snapshot = SnapshotOf<Types, Vec<u8>>;
 
 const NODES: [&str; 3] = ["amber", "birch", "cedar"];
 
-/// Starts the three nodes, and writes lines until it is killed, or reads them.
-async fn run(dir: &Path, intent: &str) -> Result<Vec<String>> {
-    let config = Config { election_timeout_min: 500, election_timeout_max: 1000, ..Config::default() };
-    let (config, network, mut nodes) = (Arc::new(config.validate()?), Network::default(), Vec::new());
-    for id in NODES {
-        let (store, _report) = Node::start(dir.join(id), intent.parse()?, 1, id)?; // storage
-        let log = v0_10::Log::open(&store, 1)?; // storage
-        let snapshots = v0_10::Snapshots::open(&store, 1)?; // storage
-        let machine = Machine { snapshots, state: Arc::default() };
-        let raft =
-            Raft::new(id.to_owned(), config.clone(), network.clone(), log.clone(), machine.clone()).await?;
-        network.nodes.lock().unwrap().insert(id.to_owned(), raft.clone());
-        nodes.push((raft, machine, log));
-    }
-    let write = async |line: String| {
-        let begun = Instant::now();
-        while begun.elapsed() < Duration::from_secs(60) {
-            for (raft, machine, log) in &nodes {
-                log.check_command(&line)?; // storage
-                if raft.client_write(line.clone()).await.is_ok() {
-                    return Ok((raft.clone(), machine.clone()));
-                }
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        bail!("no leader accepts a write")
+/// Starts a node. Its supervisor repairs the store if necessary, and then starts Raft.
+fn start(dir: &Path, id: &'static str, intent: &str, network: &Network) -> Result<Member> {
+    let (store, _report) = Node::start(dir.join(id), intent.parse()?, 1, id)?; // storage
+    let log = v0_10::Log::open(&store, 1)?; // storage
+    let machine = Machine { snapshots: v0_10::Snapshots::open(&store, 1)?, state: Arc::default() }; // storage
+    let supervisor = log.supervisor(id.to_owned(), |token| token); // storage
+    let member = Member { supervisor, log, machine };
+    network.nodes.lock().unwrap().insert(id.to_owned(), member.clone());
+    let (own, for_raft, for_calls) = (member.clone(), network.clone(), network.clone());
+    let start_raft = move |config| {
+        *own.machine.state.lock().unwrap() = Default::default();
+        Raft::new(id.to_owned(), config, for_raft.clone(), own.log.clone(), own.machine.clone())
     };
-    if intent == "new-cluster" {
-        nodes[0].0.initialize(BTreeMap::from(NODES.map(|id| (id.to_owned(), BasicNode::default())))).await?;
+    let call = move |target, _, request| Network { target, ..for_calls.clone() }.call(request);
+    let config = Config { election_timeout_min: 500, election_timeout_max: 1000, ..Config::default() };
+    let running = member.supervisor.clone().run(config.validate()?, start_raft, call); // storage
+    tokio::spawn(async move { running.await.inspect_err(|e| eprintln!("{id} has stopped: {e}")) });
+    Ok(member)
+}
+
+#[derive(Clone)]
+struct Member {
+    supervisor: Supervisor<Raft>,
+    log: v0_10::Log<Types>, // storage
+    machine: Machine,
+}
+
+async fn pause() {
+    tokio::time::sleep(Duration::from_millis(20)).await;
+}
+
+/// Commits a line through whichever node leads, and returns that node's Raft.
+async fn write(members: &[Member], line: &str) -> Result<Raft> {
+    loop {
+        for Member { supervisor, log, .. } in members {
+            log.check_command(&line.to_owned())?; // storage
+            if let Some(raft) = supervisor.raft()
+                && raft.client_write(line.to_owned()).await.is_ok()
+            {
+                return Ok(raft);
+            }
+        }
+        pause().await;
+    }
+}
+
+/// Runs the three nodes. A new cluster writes lines until it is killed. Any other prints the lines that all nodes have.
+async fn run(dir: &Path, intents: &[String]) -> Result<()> {
+    let network = Network::default();
+    let members = NODES.iter().zip(intents).map(|(id, intent)| start(dir, id, intent, &network));
+    let members = members.collect::<Result<Vec<_>>>()?;
+    if intents[0] == "new-cluster" {
+        let first = loop {
+            let Some(raft) = members[0].supervisor.raft() else {
+                pause().await;
+                continue;
+            };
+            break raft;
+        };
+        first.initialize(BTreeMap::from(NODES.map(|id| (id.to_owned(), BasicNode::default())))).await?;
         for number in 0..u64::MAX {
-            let (leader, _) = write(format!("line {number}")).await?;
+            let leader = write(&members, &format!("line {number}")).await?;
             println!("line {number}");
             if number % 40 == 39 {
                 leader.trigger().snapshot().await?;
@@ -67,31 +99,60 @@ async fn run(dir: &Path, intent: &str) -> Result<Vec<String>> {
             }
         }
     }
-    let (_, machine) = write("restarted".to_owned()).await?;
-    let lines = machine.state.lock().unwrap().1.clone();
-    for (raft, ..) in &nodes {
-        raft.shutdown().await?;
+    let lines = |member: &Member| member.machine.state.lock().unwrap().1.clone();
+    for step in ["restarted", "written", "read"] {
+        let line = format!("{step} in process {}", std::process::id());
+        write(&members, &line).await?;
+        while !members
+            .iter()
+            .all(|member| lines(member).contains(&line) && lines(member) == lines(&members[0]))
+        {
+            pause().await;
+        }
     }
-    Ok(lines)
+    lines(&members[0]).iter().for_each(|line| println!("{line}"));
+    Ok(())
+}
+
+/// Zeroes the 4 KiB of a node's log that hold a text.
+fn destroy_sector(store: &Path, text: &[u8]) -> Result<()> {
+    let paths = fs::read_dir(store)?.map(|file| Ok(file?.path())).collect::<Result<Vec<_>>>()?;
+    let holds_text = |path| {
+        let bytes = fs::read(path).ok()?;
+        Some((path, bytes.windows(text.len()).position(|part| part == text)? / 4096, bytes))
+    };
+    let (path, sector, mut bytes) = paths.iter().find_map(holds_text).context("no file has the text")?;
+    bytes[sector * 4096..][..4096].fill(0);
+    Ok(fs::write(path, bytes)?)
 }
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    if let Some(dir) = std::env::args().nth(1) {
-        return run(dir.as_ref(), "new-cluster").await.map(drop);
+    if let [_, dir, intents @ ..] = &Vec::from_iter(std::env::args())[..] {
+        return tokio::time::timeout(Duration::from_secs(120), run(dir.as_ref(), intents)).await?;
     }
-    let dir = tempfile::tempdir()?;
-    let mut writer = Command::new(std::env::current_exe()?).arg(dir.path()).stdout(Stdio::piped()).spawn()?;
+    let (dir, program) = (tempfile::tempdir()?, std::env::current_exe()?);
+    let spawn = |intents| Command::new(&program).arg(dir.path()).args(intents).stdout(Stdio::piped()).spawn();
+    let mut writer = spawn(["new-cluster"; 3])?;
     let mut output = BufReader::new(writer.stdout.take().context("a pipe")?).lines();
     let acknowledged: Vec<String> = output.by_ref().take(100).collect::<io::Result<_>>()?;
     writer.kill()?;
     writer.wait()?;
     ensure!(acknowledged.len() == 100, "the writer ended early");
-    println!("killed all three nodes after 100 acknowledged writes");
-    let lines = run(dir.path(), "restart").await?;
-    ensure!(acknowledged.iter().all(|line| lines.contains(line)), "an acknowledged write is missing");
-    println!("restarted, and read all 100 back");
-    Ok(())
+    let restart = |what: &str, intents| {
+        let lines = String::from_utf8(spawn(intents)?.wait_with_output()?.stdout)?;
+        ensure!(
+            acknowledged.iter().all(|line| lines.lines().any(|it| it == line)),
+            "{what}: a write is missing"
+        );
+        println!("{what}: every node has all 100 acknowledged writes");
+        Ok(())
+    };
+    restart("killed all three nodes", ["restart"; 3])?;
+    destroy_sector(&dir.path().join("amber"), b"restarted in process")?;
+    restart("zeroed a sector of amber", ["restart"; 3])?;
+    fs::remove_dir_all(dir.path().join("birch"))?;
+    restart("lost the disk of birch", ["restart", "replacement", "restart"])
 }
 
 /// A list of lines in memory. At a restart, openraft installs the stored snapshot and applies the rest of the log.
@@ -160,7 +221,7 @@ impl RaftStateMachine<Types> for Machine {
 /// In one process, an RPC is a call on the other node's handle.
 #[derive(Clone, Default)]
 struct Network {
-    nodes: Arc<Mutex<BTreeMap<String, Raft>>>,
+    nodes: Arc<Mutex<BTreeMap<String, Member>>>,
     target: String,
 }
 
@@ -169,8 +230,17 @@ fn failed(e: impl std::fmt::Display) -> NetworkError<Types> {
 }
 
 impl Network {
+    fn member(&self) -> Option<Member> {
+        self.nodes.lock().unwrap().get(&self.target).cloned()
+    }
+
     fn target(&self) -> Result<Raft, NetworkError<Types>> {
-        self.nodes.lock().unwrap().get(&self.target).cloned().ok_or_else(|| failed("the node is down"))
+        self.member().and_then(|member| member.supervisor.raft()).ok_or_else(|| failed("the node is down"))
+    }
+
+    /// The one RPC that the supervisors need.
+    async fn call(self, request: Vec<u8>) -> io::Result<Vec<u8>> {
+        self.member().ok_or(io::ErrorKind::NotConnected)?.supervisor.serve(request).await // storage
     }
 }
 

@@ -6,6 +6,7 @@
 use std::io;
 use std::time::Duration;
 
+use futures_util::TryFutureExt;
 use seawall::replica::{Fault, Role};
 use seawall::vfs::Vfs;
 use tokio::time::{Instant, sleep};
@@ -21,13 +22,16 @@ const LONGEST_RETRY_DELAY: Duration = Duration::from_secs(1);
 const RESCUE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The transport to one peer. Whatever its errors are, they count as temporary.
-fn connect<'a, R: Handle, F: Future<Output = io::Result<Vec<u8>>>>(
-    call: &'a impl Fn(R::NodeId, R::Node, Vec<u8>) -> F,
-    peer: &'a Peer<R>,
-) -> impl Transport {
-    move |request| {
-        let sent = call(peer.id.clone(), peer.node.clone(), request);
-        async move { sent.await.map_err(io::Error::other) }
+struct Link<'a, R: Handle, C>(&'a C, &'a Peer<R>);
+
+impl<R: Handle, C, F> Transport for Link<'_, R, C>
+where
+    C: Fn(R::NodeId, R::Node, Vec<u8>) -> F,
+    F: Future<Output = io::Result<Vec<u8>>>,
+{
+    fn call(&mut self, request: Vec<u8>) -> impl Future<Output = io::Result<Vec<u8>>> {
+        let Self(call, peer) = self;
+        call(peer.id.clone(), peer.node.clone(), request).map_err(io::Error::other)
     }
 }
 
@@ -64,12 +68,12 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         let mut error = group.repair_locally::<R::Types>().await.err();
         let can_be_local = error.is_some();
         for peer in &round.peers {
-            error = group.repair_with_copies::<R::Types>(&mut connect(call, peer)).await.err().or(error);
+            error = group.repair_with_copies::<R::Types>(&mut Link(call, peer)).await.err().or(error);
         }
         // The copies may have completed a snapshot that covers the remaining entries.
         error = group.repair_locally::<R::Types>().await.err().or(error);
         for peer in &round.peers {
-            error = self.replace_corrupt_data(peer, &mut connect(call, peer)).await.err().or(error);
+            error = self.replace_corrupt_data(peer, &mut Link(call, peer)).await.err().or(error);
         }
         let lost = group.lost();
         if lost.is_empty() {
@@ -125,7 +129,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
                        good, found a new cluster, whose other members start as new nodes and not as replacements"
             .to_owned();
         for peer in round.peers.iter().filter(|peer| peer.leads() || peer.summary.is_none()) {
-            match self.group.rejoin::<R::Types>(connect(call, peer)).await {
+            match self.group.rejoin::<R::Types>(Link(call, peer)).await {
                 Ok(()) => {
                     tracing::info!(group = self.group.id.0, from = ?peer.id, "caught up");
                     self.state().status.catch_ups += 1;
@@ -148,7 +152,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         let (group, round) = (&self.group, self.last_round.borrow().clone());
         drop(group.repair_segments().await);
         for peer in round.iter().flat_map(|round| &round.peers) {
-            drop(group.repair_with_copies::<R::Types>(&mut connect(call, peer)).await);
+            drop(group.repair_with_copies::<R::Types>(&mut Link(call, peer)).await);
         }
         let (view, since) = (raft.view(), Instant::now());
         let is_covered =
