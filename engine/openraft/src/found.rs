@@ -60,6 +60,12 @@ impl<V: Vfs> Group<V> {
         // The source may have stopped between storing a leader's snapshot and purging its log.
         let covered =
             self.founded_snapshot_meta(vfs)?.map(|meta| T::snapshot_id(&self.node_ids, &meta)).transpose()?;
+        let purged = self.state()?.0.filter(|_| self.own_snapshots.get().is_some());
+        if purged.map(|id| id.index) > covered.flatten().map(|id| id.index) {
+            let why = "has purged entries that the application's own snapshot does not cover; restore that snapshot, or \
+                       choose another store";
+            return Err(io_error(Error::InvalidOption { option: "source", why }));
+        }
         if let Some(batch) =
             covered.flatten().map(|last| self.compaction(last, &Changes::new())).transpose()?.flatten()
         {

@@ -118,6 +118,27 @@ impl<V: Vfs> Group<V> {
         (hook.install)(&meta, &mut reader)
     }
 
+    /// Removes a staged snapshot that does not cover `id`, before the log is purged up to there. A founding would take it for
+    /// the state machine's snapshot, and the purged entries for lost. A peer that is fetching it keeps its files.
+    pub(crate) async fn remove_staged_snapshot_before(self: &Arc<Self>, id: Id) -> io::Result<()> {
+        let is_stale = move |group: &Self| {
+            let staged = group.engine.snapshot(group.snapshot_group()).ok().flatten();
+            staged.is_some_and(|staged| staged.id.index < id.of_snapshot().index)
+        };
+        if self.own_snapshots.get().is_none() || !is_stale(self) {
+            return Ok(());
+        }
+        let group = self.clone();
+        let remove = move || {
+            if let Some(Ok(_staging)) = group.own_snapshots.get().map(|hook| hook.staging.try_lock())
+                && is_stale(&group)
+            {
+                drop(group.engine.remove_group(group.snapshot_group()));
+            }
+        };
+        Ok(tokio::task::spawn_blocking(remove).await?)
+    }
+
     /// Removes the staged snapshot if it is corrupt, or if neither this node nor a peer is fetching it. After an error, the next
     /// call tries again.
     pub(crate) fn remove_staged_snapshot(&self) {

@@ -5,6 +5,7 @@
 //! snapshot headroom. Then entries that the stored snapshot covers are purged. Only after a timeout is it an error.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -172,12 +173,14 @@ impl<V: Vfs> Group<V> {
     }
 
     /// Removes the entries up to an id, which a snapshot of the state machine covers.
-    pub(crate) async fn purge(&self, upto: Id) -> io::Result<()> {
+    pub(crate) async fn purge(self: &Arc<Self>, upto: Id) -> io::Result<()> {
         if upto.stored().index.0 >= self.released.load(Ordering::SeqCst) {
             self.released.store(0, Ordering::SeqCst);
         }
         self.replica.release_idle_snapshots();
-        self.compact(upto, self.take_staged()).await
+        let changes = self.take_staged();
+        self.remove_staged_snapshot_before(upto).await?;
+        self.compact(upto, changes).await
     }
 
     async fn compact(&self, upto: Id, changes: Changes) -> io::Result<()> {
@@ -222,7 +225,7 @@ impl<V: Vfs> Group<V> {
     /// openraft 0.9 purges before its state machine has installed the leader's snapshot, and a crash between the two
     /// would leave neither entries nor snapshot. Its test suite purges without a snapshot, but also without a leader.
     #[cfg(feature = "v0_9")]
-    pub(crate) async fn await_install(self: &std::sync::Arc<Self>, upto: Id) -> io::Result<()> {
+    pub(crate) async fn await_install(self: &Arc<Self>, upto: Id) -> io::Result<()> {
         const POLL: Duration = Duration::from_millis(2);
         if !self.vote().is_ok_and(|vote| vote.is_some_and(|vote| vote.committed)) {
             return Ok(());

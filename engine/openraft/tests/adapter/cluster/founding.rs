@@ -131,6 +131,38 @@ fn a_purged_log_whose_snapshot_is_lost_founds_nothing() {
 }
 
 #[test]
+fn a_purged_log_whose_own_snapshot_is_lost_founds_nothing() {
+    for settings in each_with(&[Storage::Own]) {
+        scenario(settings, 1, async |world| {
+            world.fill().await?;
+            world.kill(&[1]);
+            *world.disk(1) = Disk::holding(world.disks[&1].vfs.copy());
+            let refused = world.found_from_store(1).map(|(_, report)| report);
+            assert!(matches!(refused, Err(Error::InvalidOption { option: "source", .. })), "{refused:?}");
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn an_own_snapshot_that_was_staged_for_a_peer_does_not_limit_a_founding() {
+    for settings in each_with(&[Storage::Own]) {
+        scenario(settings, 3, async |world| {
+            world.fill().await?;
+            let leader = world.commit(0).await?.0.id;
+            let replacement = world.lose_store(world.others(leader)[0])?;
+            world.supervise(&replacement);
+            world.settle().await?;
+            assert!(world.routes().chunk_requests > 0);
+            world.fill().await?;
+            world.kill(&world.ids());
+            let (founder, _) = world.found_from_store(leader)?;
+            world.check_founded(leader, founder).await
+        });
+    }
+}
+
+#[test]
 fn a_log_that_is_whole_makes_up_for_a_lost_snapshot() {
     for settings in each_with(&[Storage::Stored]) {
         scenario(settings, 3, async |world| {

@@ -54,7 +54,7 @@ impl World {
         Ok([leader, self.others(leader)[0], self.others(leader)[1]])
     }
 
-    async fn backup(&self, id: u64) -> Result<Disk> {
+    fn backup(&self, id: u64) -> Result<Disk> {
         let copy = MemVfs::new();
         self.process(id).store.engine().backup()?.write_in(&copy, Purpose::Original, &|_, _| ())?;
         Ok(Disk::holding(copy))
@@ -266,12 +266,12 @@ fn a_removal_is_refused_if_it_leaves_no_running_majority() {
 async fn restore_from_backups(world: &mut World, newest: u64) -> Result<()> {
     let mut backups = BTreeMap::new();
     for id in world.others(newest) {
-        backups.insert(id, world.backup(id).await?);
+        backups.insert(id, world.backup(id)?);
     }
     for _ in 0..5 {
         world.settle().await?;
     }
-    backups.insert(newest, world.backup(newest).await?);
+    backups.insert(newest, world.backup(newest)?);
     world.kill(&world.ids());
     world.disks = backups;
     world.history.allow_divergence();
