@@ -78,10 +78,15 @@ impl Condition {
 }
 
 impl Active {
+    /// Whether the condition's counter of effects has risen so far.
+    pub fn was_counted(&self, cluster: &mut Cluster<'_>) -> anyhow::Result<bool> {
+        Ok(self.condition.count(cluster)? > self.count)
+    }
+
     /// Returns whether the condition took effect: packets were dropped, disk calls failed or blocked, or a running
     /// server stopped answering.
     pub fn end(self, cluster: &mut Cluster<'_>) -> anyhow::Result<bool> {
-        let was_counted = self.condition.count(cluster)? > self.count;
+        let was_counted = self.was_counted(cluster)?;
         let is_silent =
             |node: &usize| self.had_target && !cluster.has_answered(*node, self.began + STOP_DELAY);
         let took_effect = match &self.condition {

@@ -308,25 +308,6 @@ impl Scene<'_, '_> {
         hung.end(self.cluster)
     }
 
-    /// seawall checks the free space before it writes, so the effect may be a refused request or a new leader instead of a
-    /// failed call.
-    fn disk_full(&mut self) -> Result<bool> {
-        const REFUSALS: &str = "rejected_requests_due_to_admission_control{reason=\"disk_full\"}";
-        let all = self.cluster.all();
-        let nodes = if self.rng.u32(..3) == 0 { all.clone() } else { vec![self.target] };
-        let refusals = || all.iter().map(|node| metric(*node, REFUSALS)).sum::<Option<f64>>();
-        let before = refusals();
-        let (is_alone, since) = (nodes.len() == 1, self.cluster.now());
-        let full = Condition::Disk(nodes, Disk::Full).begin(self.cluster)?;
-        self.sleep(2000..3000)?;
-        let has_refused = before.is_some() && refusals() > before;
-        let has_handed_over = self.cluster.leader_since(&all, since).is_some_and(|now| now != self.leader);
-        if is_alone && self.cluster.options.has_supervisor {
-            self.cluster.require_majority(&self.order[1..])?;
-        }
-        Ok(full.end(self.cluster)? || has_refused || (has_handed_over && self.target == self.leader))
-    }
-
     /// The replacement loses power while it catches up, or soon after.
     fn lost_follower_disk(&mut self) -> Result<bool> {
         self.cluster.power_off(&[self.target], Lose::All)?;
