@@ -222,6 +222,18 @@ mod tests {
     }
 
     #[test]
+    fn each_record_survives_a_power_loss() {
+        let vfs = MemVfs::new();
+        vfs.track();
+        vfs.create_root().unwrap();
+        for position in [10, 20, 30] {
+            reopen(&vfs).record(at(position)).unwrap();
+            let after = reopen(&MemVfs::from_image(vfs.durable_image()));
+            assert_eq!(after.newest.map(|(newest, _)| newest), Some(at(position)));
+        }
+    }
+
+    #[test]
     fn an_update_needs_no_space_and_leaves_a_file_that_is_one_json_object() {
         let vfs = written(&[10]);
         vfs.set_capacity(Some(0));

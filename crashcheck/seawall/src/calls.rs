@@ -86,6 +86,8 @@ on the modelled file systems, changes to one name become durable in order
     vfs/mirrored/dir.rs vacate sync_dir
 engine/tests/integration/operations/features.rs checks each crash state and each failing call of enabling a feature
     identity.rs sync_name sync_dir
+no sequence has a guard file: a test in guard.rs checks that each record survives a power loss
+    guard.rs overwrite sync_data; guard.rs replace sync_all; guard.rs replace sync_dir
 no sequence opens a store of the first release: tools/releases judges each crash state and each failing call of its upgrade
     identity.rs upgrade sync_data
 on the modelled file systems, syncing a directory also makes its own name durable
