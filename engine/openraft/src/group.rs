@@ -225,6 +225,11 @@ impl<V: Vfs> Group<V> {
         if self.snapshot_id().is_ok() { stored() } else { u64::MAX }
     }
 
+    /// Whether the adapter has purged entries on a full disk that openraft believes it still has.
+    pub(crate) fn has_released_entries(&self) -> bool {
+        self.released.load(Ordering::SeqCst) > 0
+    }
+
     /// The id of an entry. It is known even if the payload is corrupt.
     pub(crate) fn id_at(&self, index: Index) -> io::Result<Id> {
         let (id, leader) = self.engine.name(self.id, index).map_err(io_error)?;

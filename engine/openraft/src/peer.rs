@@ -212,8 +212,8 @@ impl<V: Vfs> Group<V> {
         }
         let [from, to] = [from, to.max(from)].map(|index| Index(index.saturating_add(1)));
         let may_skip = is_scoped && purpose == Purpose::Repair;
-        let entries = if may_skip { self.read_intact(from, to)? } else { self.read_message(from, to)? };
-        // Checked after the read, which starts later if the log is purged meanwhile.
-        Ok((from >= self.status()?.first).then_some(entries))
+        let entries = if may_skip { self.read_intact(from, to) } else { self.read_message(from, to) };
+        // Checked after the read, which starts later if the log is purged meanwhile, and fails if a full disk was the reason.
+        (from >= self.status()?.first).then_some(entries).transpose()
     }
 }

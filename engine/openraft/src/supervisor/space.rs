@@ -54,7 +54,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
             self.state().is_log_large |= is_large;
             raft.take_snapshot().await;
         }
-        if low.is_some() && view.snapshot > view.purged {
+        if (low.is_some() || self.group.has_released_entries()) && view.snapshot > view.purged {
             raft.purge(view.snapshot).await;
         }
     }

@@ -37,8 +37,8 @@ use world::World;
 
 const DEFAULT_SEEDS: u64 = 32;
 const MAX_FAILURES: usize = 5;
-/// Real time after which a seed, which normally takes a fraction of a second, is considered to hang.
-const HANG: Duration = Duration::from_secs(120);
+/// Real time after which a seed, which normally takes about a second, is considered to hang.
+const HANG: Duration = Duration::from_secs(600);
 
 thread_local! {
     /// tokio catches the panics of spawned tasks. All tasks of a seed run on its test's thread.

@@ -2,6 +2,7 @@
 //!
 //! The code under test is shared by both versions, so most cases use 0.10. `cluster` runs both in a real cluster.
 
+use std::cell::Cell;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,7 +16,7 @@ use openraft::vote::leader_id_adv::LeaderId;
 use openraft_0_10 as openraft;
 use seawall::vfs::mem::{CallKind, Content, Fault, MemVfs, PAGE};
 use seawall::{CreateOptions, Driver, Engine, Feature, GroupId, Index, Options, WriteBatch};
-use seawall_openraft::{Node, v0_9, v0_10};
+use seawall_openraft::{Intent, Node, v0_9, v0_10};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -323,6 +324,24 @@ async fn an_append_on_a_full_disk_purges_what_the_snapshot_covers_and_no_read_co
         store.after_power_loss().log.get_log_state().await.unwrap().last_purged_log_id,
         meta(next - 2).last_log_id
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_peer_gets_the_snapshot_in_place_of_entries_that_were_purged_on_a_full_disk() {
+    let mut store = Store::new();
+    let next = store.fill().await;
+    store.snapshots.save(&meta(next - 2), b"state").unwrap();
+    store.append(entry(1, next, text(8000))).await.unwrap();
+    let cluster = store.node.engine().identity().cluster;
+    let (node, _) = Node::start_in(MemVfs::new(), Intent::Replacement, cluster, &2, |create, _| {
+        (create.segment_bytes, create.seed) = (256 << 10, Some([2; 16]));
+    })
+    .unwrap();
+    // Only the first token is committed, at an index that the snapshot covers.
+    let (mut log, index) = (v0_10::Log::<Types, _>::open(&node, 1).unwrap(), Cell::new(Some(next - 2)));
+    let peer = |request| store.log.serve(request, |_| async { index.take().ok_or("no quorum") });
+    assert_eq!(log.rejoin(peer).await.unwrap_err().to_string(), "no quorum");
+    assert_eq!(log.get_log_state().await.unwrap().last_purged_log_id, meta(next - 2).last_log_id);
 }
 
 #[tokio::test(start_paused = true)]

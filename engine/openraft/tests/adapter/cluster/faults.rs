@@ -298,6 +298,8 @@ impl World {
         self.until("free space", |_| !is_low()).await?;
         self.commit(SEGMENT_BYTES / 8).await?;
         self.settle().await?;
+        self.until("openraft to learn of the purge", |_| !victims.iter().any(|it| is_purged_by_adapter(it)))
+            .await?;
         if victims.iter().any(|victim| victim.has_restarted()) {
             self.history.count(Event::StoppedOnFullDisk);
         }
