@@ -87,8 +87,14 @@ impl Cluster<'_> {
         let mut writers = self.lengthen_log(nodes, 0);
         let recorder = self.recorder.clone();
         let lagging = || nodes.iter().find(|node| recorder.latest(**node, Counter::SnapshotIndex) <= beyond);
+        let length = || recorder.latest(leader, Counter::AppliedIndex);
+        // On a busy machine the log grows slowly, so the time limit starts only when a snapshot is overdue.
+        while lagging().is_some() && length() <= beyond + SNAPSHOT_ENTRIES {
+            let before = length();
+            self.require("the log to grow", |_| length() > before || lagging().is_none())?;
+        }
         self.wait_at_most(RECOVERY_TIMEOUT, |_| {
-            if recorder.latest(leader, Counter::AppliedIndex) > beyond + 2 * SNAPSHOT_ENTRIES {
+            if length() > beyond + 2 * SNAPSHOT_ENTRIES {
                 writers.abort_all();
             }
             lagging().is_none()
