@@ -250,7 +250,7 @@ fn two_foundings_that_start_together_never_mix() {
 fn contents(vfs: &MemVfs) -> Result<Option<String>> {
     let options = Options { driver: seawall::Driver::Caller, ..Options::default() };
     let (engine, group) = match Engine::open_in(vfs.clone(), options) {
-        Err(Error::NotAStore { .. } | Error::CreationIncomplete { .. }) => return Ok(None),
+        Err(Error::NotAStore { .. } | Error::CreationIncomplete) => return Ok(None),
         opened => (opened?.0, GroupId(GROUP)),
     };
     let events = Store::evidence_in(vfs)?.events;
