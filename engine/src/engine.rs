@@ -83,6 +83,7 @@ pub struct Engine<V: Vfs = OsVfs> {
     is_scrubbed: AtomicBool,
     /// Whether a supervisor has started the stall watchdog.
     is_watched: AtomicBool,
+    snapshots_without_space: AtomicUsize,
 }
 
 impl Engine<OsVfs> {
@@ -212,6 +213,7 @@ impl<V: Vfs> Engine<V> {
             record_progress: None,
             is_scrubbed: false.into(),
             is_watched: false.into(),
+            snapshots_without_space: 0.into(),
         };
         engine.finish_repairs(&damaged, &mut report)?;
         Ok((engine, report))

@@ -56,7 +56,7 @@ impl Founding<OsVfs> {
     /// the highest term and then the highest index is ahead. The best candidate is ahead in the most groups.
     ///
     /// # Errors
-    /// [`Error::InvalidOption`] if there is no candidate, or they belong to different clusters.
+    /// [`Error::InvalidOption`] if there is no candidate, or they belong to different clusters or histories.
     pub fn compare(candidates: &[SalvageReport]) -> Result<Comparison> {
         if candidates
             .first()
@@ -68,9 +68,14 @@ impl Founding<OsVfs> {
             });
         }
         let rank = |log: &SalvagedGroup| (log.last.term, log.last.index);
-        let mut furthest = BTreeMap::new();
+        let (mut furthest, mut histories) = (BTreeMap::new(), BTreeMap::new());
         for log in candidates.iter().flat_map(SalvageReport::logs) {
             let (last, commit) = furthest.entry(log.group).or_insert((rank(log), log.commit));
+            if log.history.is_some_and(|id| *histories.entry(log.group).or_insert(id) != id) {
+                let why =
+                    "come from different foundings, or one has diverged; choose among those of one history";
+                return Err(Error::InvalidOption { option: "candidates", why });
+            }
             (*last, *commit) = (rank(log).max(*last), log.commit.max(*commit));
         }
         let score = |report: &SalvageReport| {

@@ -125,7 +125,7 @@ impl<V: Vfs> Guard<V> {
         self.of_owner(Some(owner))?.map_or(Ok(()), |_| {
             self.refuse(
                 "shows that this node has run before; if its store is lost, create a replacement. Delete the file only \
-                 if the node has a new id, or the whole cluster starts again without data",
+                 if the node has a new id, joins a cluster that was just founded, or the whole cluster starts again without data",
             )
         })
     }
@@ -142,7 +142,8 @@ impl<V: Vfs> Guard<V> {
         let Some(recorded) = self.of_owner(found.owner)? else { return Ok(()) };
         if recorded.store != found.store {
             return self.refuse(
-                "shows that this store has been replaced since; move it aside and create a replacement",
+                "shows that this store has been replaced since; move it aside and create a replacement, or delete the file if \
+                 the store has just been founded",
             );
         }
         let measures = [

@@ -6,7 +6,8 @@ use std::io;
 use std::ops::Range;
 
 use crate::error::{Error, Result};
-use crate::vfs::{Access, File, Vfs, read_or_fill, write_all_at};
+use crate::vfs::bad_sectors::read_small_or_fill;
+use crate::vfs::{Access, File, Vfs, write_all_at};
 
 /// The directory's name.
 pub const DIR: &str = "quarantine";
@@ -31,7 +32,7 @@ pub(crate) fn keep<V: Vfs>(vfs: &V, path: &str, file: &V::File, bytes: Range<u64
         let copy = format!("{DIR}/{name}");
         if !taken.contains(&name) {
             let into = vfs.create(&copy).map_err(Error::space(DOING, &copy))?;
-            let copied = fill::<V>(&into, file, &bytes).and_then(|()| into.sync_all());
+            let copied = fill(vfs, &into, file, &bytes).and_then(|()| into.sync_all());
             copied.map_err(|e| {
                 drop(vfs.remove(&copy));
                 Error::space(DOING, &copy)(e)
@@ -50,16 +51,16 @@ fn windows(bytes: &Range<u64>) -> impl Iterator<Item = Range<u64>> {
     (bytes.start..end).step_by(1 << 20).map(move |at| at..end.min(at + WINDOW))
 }
 
-fn read<V: Vfs>(file: &V::File, bytes: Range<u64>) -> io::Result<Vec<u8>> {
+fn read<V: Vfs>(vfs: &V, file: &V::File, bytes: Range<u64>) -> io::Result<Vec<u8>> {
     let mut raw = vec![0; usize::try_from(bytes.end - bytes.start).expect("a window is small")];
-    read_or_fill(file, &mut raw, bytes.start)?;
+    read_small_or_fill(vfs, file, &mut raw, bytes.start)?;
     Ok(raw)
 }
 
-fn fill<V: Vfs>(into: &V::File, file: &V::File, bytes: &Range<u64>) -> io::Result<()> {
+fn fill<V: Vfs>(vfs: &V, into: &V::File, file: &V::File, bytes: &Range<u64>) -> io::Result<()> {
     windows(bytes).try_for_each(|window| {
         let at = window.start - bytes.start;
-        write_all_at::<V>(into, &read::<V>(file, window)?, at)
+        write_all_at::<V>(into, &read(vfs, file, window)?, at)
     })
 }
 
@@ -72,8 +73,8 @@ fn is_copy<V: Vfs>(vfs: &V, copy: &str, file: &V::File, bytes: &Range<u64>) -> i
     }
     for window in windows(bytes) {
         let (from, to) = (window.start - bytes.start, window.end - bytes.start);
-        let raw = read::<V>(file, window)?;
-        if read::<V>(&kept, from..to)? != raw {
+        let raw = read(vfs, file, window)?;
+        if read(vfs, &kept, from..to)? != raw {
             return Ok(false);
         }
         // Rewrite it: after a failed sync, the bytes may exist only in the page cache.

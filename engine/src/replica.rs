@@ -49,7 +49,9 @@ pub enum Fault {
     /// The node's log and its peers' do not continue the same history.
     #[error(
         "the two nodes have different histories: they come from different foundings, or were restored with their votes. \
-         Move the store of the one that is in the minority aside, and start it as a replacement"
+         Find out which has the right data before you change either. If a majority has it, move the other's store aside and \
+         start it as a replacement. Otherwise stop the majority, which may have started as a cluster of its own after a \
+         founding, and let its nodes join with empty directories"
     )]
     OtherHistory,
     /// The node cannot be reached at the address that the membership has for it.
@@ -132,6 +134,12 @@ impl<V: Vfs> Replica<V> {
         self.engine.lost().into_iter().filter(is_own).collect()
     }
 
+    /// How many snapshots of the store have failed for lack of space since it was opened. The log may still have enough.
+    #[must_use]
+    pub fn snapshots_without_space(&self) -> usize {
+        self.engine.snapshots_without_space()
+    }
+
     /// Describes this replica to its peers. `node` is the number that stands for it in `members`.
     pub fn summary(&self, node: u64, role: Role, members: Members) -> Result<Summary> {
         let status = self.engine.group(self.log)?;
@@ -146,6 +154,8 @@ impl<V: Vfs> Replica<V> {
             is_low_on_space: self.engine.is_low_on_space(),
             scope: (self.engine.identity().cluster, self.log.0),
             history: self.history.id(&self.engine, self.log),
+            founded_at: History::founded_at(&self.engine, self.log).map(|index| index.0),
+            last: status.last.index.0,
             terms: self.committed_terms(status.purged.index.max(Index(1)), commit),
         })
     }

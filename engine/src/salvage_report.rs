@@ -54,6 +54,8 @@ pub struct SalvagedGroup {
     /// The source's commit index.
     #[serde(skip)]
     pub commit: Index,
+    #[serde(skip)]
+    pub(crate) history: Option<[u8; 8]>,
     /// Why the first lost entry is not kept.
     pub cause: Option<LossCause>,
 }

@@ -262,8 +262,9 @@ impl<V: Vfs> Engine<V> {
         Ok(pointer)
     }
 
-    /// Poisons the handle if the error is a failed write or fsync of a snapshot file.
+    /// Poisons the handle if the error is a failed write or fsync of a snapshot file, and counts a lack of space.
     pub(super) fn doubt(&self, error: &io::Error) {
+        self.snapshots_without_space.fetch_add(crate::vfs::is_full(error).into(), Ordering::Relaxed);
         if SnapshotIo::is_failure(error) {
             self.shared.queue.poison(&format!("writing a snapshot: {error}"));
         }

@@ -41,6 +41,10 @@ impl<V: Vfs> Engine<V> {
         self.shared.queue.read(|state| state.poison.clone())
     }
 
+    pub(crate) fn snapshots_without_space(&self) -> usize {
+        self.snapshots_without_space.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn is_deleted(&self) -> bool {
         !self.shared.store_lock.is_in_place()
     }

@@ -62,6 +62,10 @@ pub struct Summary {
     /// The cluster and the group.
     pub(super) scope: (u64, u64),
     pub(super) history: Option<u64>,
+    /// On a founder, the index of the founding's last entry.
+    pub(super) founded_at: Option<u64>,
+    /// The last index of its log.
+    pub(super) last: u64,
     /// The first index, the last index and the term of the newest committed runs of entries.
     pub(super) terms: Vec<(u64, u64, u64)>,
 }
@@ -85,10 +89,18 @@ impl Summary {
         pairs.filter(|(a, b)| a.0.max(b.0) <= a.1.min(b.1)).map(|(a, b)| a.2 == b.2)
     }
 
-    /// Whether the two have committed different entries at one index, which Raft alone never does.
+    /// Whether the two began with one history, and have since committed different entries at one index. Raft alone never does
+    /// that.
     pub(super) fn has_diverged_from(&self, peer: &Self) -> bool {
-        let is_other_founding = self.history.zip(peer.history).is_some_and(|(own, other)| own != other);
-        self.scope == peer.scope && !is_other_founding && self.overlaps(peer).any(|is_same| !is_same)
+        (self.scope, self.history) == (peer.scope, peer.history)
+            && self.overlaps(peer).any(|is_same| !is_same)
+    }
+
+    /// Whether this is a founder, and `other` has followed another leader before it got a history id. The founder's own members
+    /// start with a snapshot that covers the founding.
+    fn is_rival_of(&self, other: &Self) -> bool {
+        other.history.is_none()
+            && self.founded_at.is_some_and(|founded_at| (2..founded_at).contains(&other.last))
     }
 
     /// Whether the two belong to different clusters, groups or histories.
@@ -96,7 +108,9 @@ impl Summary {
     pub fn conflicts_with(&self, peer: &Self) -> bool {
         self.scope != peer.scope
             || self.history.zip(peer.history).is_some_and(|(own, other)| own != other)
-            || self.has_diverged_from(peer)
+            || self.overlaps(peer).any(|is_same| !is_same)
+            || self.is_rival_of(peer)
+            || peer.is_rival_of(self)
     }
 
     /// A replica takes a peer's history id if it has committed nothing, or has some committed entry in common with it.
@@ -165,6 +179,27 @@ mod tests {
             assert_eq!(other.conflicts_with(&leader), conflicts, "{terms:?}");
             assert_eq!(leader.conflicts_with(&other), conflicts, "{terms:?}");
             assert_eq!(other.may_adopt_from(&leader), adopts, "{terms:?}");
+        }
+    }
+
+    #[test]
+    fn a_founder_refuses_a_cluster_that_has_no_history_id_yet_and_has_not_diverged_from_it() {
+        let founder =
+            Summary { history: Some(7), founded_at: Some(40), ..node(1, Role::Follower, &[(40, 40, 5)]) };
+        for (terms, last, conflicts) in [
+            (&[][..], 0, false),
+            (&[], 1, false),
+            (&[], 3, true),
+            (&[(1, 45, 1)], 45, true),
+            (&[(40, 40, 5)], 40, false),
+        ] {
+            let other = Summary { last, ..node(2, Role::Follower, terms) };
+            assert_eq!(
+                [founder.conflicts_with(&other), other.conflicts_with(&founder)],
+                [conflicts; 2],
+                "{last}"
+            );
+            assert!(!founder.has_diverged_from(&other));
         }
     }
 

@@ -16,6 +16,7 @@ use crate::backup::entries::StoredLog;
 use crate::control::Group;
 use crate::engine::restore::Loader;
 use crate::error::{Error, Result};
+use crate::recovery::HISTORY_KEY;
 use crate::recovery::scan::holds;
 use crate::report::Lost;
 use crate::salvage_report::{LossCause, SalvageReport, SalvagedGroup};
@@ -216,6 +217,10 @@ impl Kept {
             snapshot: self.snapshot.map(|id| id.index),
             last: last_kept.map(|(name, _)| name.id).or(self.snapshot).unwrap_or_default(),
             commit: self.commit,
+            history: remains.groups[&group]
+                .records
+                .get(HISTORY_KEY)
+                .and_then(|value| value.first_chunk().copied()),
             kept: range(self.first(), self.log.end),
             unconfirmed: range(self.first().max(self.log.certain.next()), self.log.end),
             lost_committed: range(self.log.end.next(), self.commit),

@@ -17,6 +17,7 @@ use crate::consensus::{self, Batcher, Failure, LeaderRequest};
 use crate::kv::operations;
 use crate::machine::MAX_RESPONSE_BYTES;
 use crate::members::Change;
+use crate::settings::is_address;
 use crate::{Node, Refusal};
 
 /// etcd's default limit for each part of a transaction.
@@ -216,7 +217,7 @@ impl Service {
 
 fn peer_address(urls: &[String]) -> Result<String, Status> {
     let address = match urls {
-        [url] => url.strip_prefix("http://").filter(|address| address.contains(':') && address.len() < 300),
+        [url] => url.strip_prefix("http://").filter(|address| is_address(address)),
         _ => None,
     };
     address.map(str::to_owned).ok_or_else(|| invalid("give one peer URL, as http://HOST:PORT"))

@@ -1,12 +1,16 @@
 //! The `found` command: compares the stores that are left of a cluster, and founds a new cluster from the best.
 
-use std::path::PathBuf;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail, ensure};
-use seawall_openraft::seawall::{Comparison, Founding, SalvageReport};
+use anyhow::{Context, ensure};
+use seawall_openraft::seawall::{Comparison, Error, Founding, Identity, SalvageReport};
 
 use crate::Log;
-use crate::settings::{nodes, parse_id, parse_member};
+use crate::settings::{guard_of, is_address, nodes, parse_id, parse_member};
+
+const AVOID_LOSS: &str = "Data would be lost. First run the remaining nodes together, with any backup restored as a \
+                          replacement: they repair each other without a quorum. If the loss remains, pass --accept-loss";
 
 /// The settings of a founding.
 #[derive(Clone, Debug, clap::Args)]
@@ -39,67 +43,100 @@ pub struct FoundSettings {
 /// # Errors
 /// If a source cannot be read, data would be lost without `--accept-loss`, or the new store cannot be written.
 pub fn found(settings: &FoundSettings) -> anyhow::Result<()> {
-    let open = |dir: &PathBuf| {
-        let founding = Founding::of(dir, settings.cluster.unwrap_or(u64::MAX))?;
-        founding.dry_run().map(|report| (founding, report))
-    };
-    let advice = |dir: &PathBuf| {
-        format!("cannot use {}; check --cluster, stop its node, or leave it out of --from", dir.display())
-    };
-    let opened = settings.from.iter().map(|dir| open(dir).with_context(|| advice(dir)));
+    check_arguments(settings)?;
+    let opened = settings.from.iter().map(|dir| open(dir, settings.cluster.unwrap_or(u64::MAX)));
     let (mut foundings, reports): (Vec<_>, Vec<_>) = opened.collect::<anyhow::Result<_>>()?;
+    print_candidates(&settings.from, &reports);
     let comparison = Founding::compare(&reports).context("check --from")?;
-    print_comparison(&settings.from, &reports, &comparison);
-    let has_loss = reports[comparison.best].has_loss() || !comparison.lost.is_empty();
+    let best = &reports[comparison.best];
+    println!("most advanced: {}", settings.from[comparison.best].display());
+    print_losses(best, &comparison);
+    ensure!(
+        best.groups.iter().any(|it| it.last.index.0 > 0),
+        "it has no data that can be kept: find another store or a backup"
+    );
+    let has_loss = best.has_loss() || !comparison.lost.is_empty();
     let FoundSettings { cluster: Some(cluster), id: Some(id), dir: Some(dir), dry_run: false, .. } = settings
     else {
-        let flags = if has_loss { " --accept-loss" } else { "" };
         println!(
-            "nothing was written; to go on, replace --dry-run with --cluster, --id, --dir, --members{flags}"
+            "nothing was written; to go on, replace --dry-run with --cluster, --id, --dir and --members"
         );
+        if has_loss {
+            println!("{AVOID_LOSS}");
+        }
         return Ok(());
     };
-    let members = nodes(&settings.members);
-    ensure!(members.len() == settings.members.len(), "--members lists an id twice");
-    if has_loss && !settings.accept_loss {
-        bail!("nothing was written, because data would be lost; find a better copy, or pass --accept-loss");
-    }
-    let founding = foundings.swap_remove(comparison.best).accept_loss();
-    Log::found(&founding, dir, id, &members)
-        .with_context(|| format!("cannot found a cluster in {}", dir.display()))?;
+    ensure!(!has_loss || settings.accept_loss, "nothing was written. {AVOID_LOSS}");
+    let (founding, members) =
+        (foundings.swap_remove(comparison.best).accept_loss(), nodes(&settings.members));
+    Log::found(&founding, dir, id, &members).map_err(|e| {
+        let advice = match e {
+            Error::NoSpace { .. } => "; remove that directory, and allow twice the size of the source",
+            _ => "",
+        };
+        anyhow::Error::new(e).context(format!("cannot found a cluster in {}{advice}", dir.display()))
+    })?;
+    // The guard of an earlier attempt would refuse the new store.
+    drop(std::fs::remove_file(guard_of(dir)?));
     let listed: Vec<_> = members.iter().map(|(id, node)| format!("{id:x}={}", node.addr)).collect();
     let common = format!("--cluster {cluster} --members {}", listed.join(","));
     println!("founded cluster {cluster} in {}; keep the nodes of the old cluster stopped", dir.display());
-    println!("start node {id:x} with:   --id {id:x} --dir {} {common}", dir.display());
+    println!("first start node {id:x} with: --id {id:x} --dir {} {common}", dir.display());
     if members.len() > 1 {
-        println!("start the others with: --id ID --dir EMPTY {common} --intent new-cluster --join");
+        println!("then the others with: --id ID --dir EMPTY {common} --intent new-cluster --join");
     }
     Ok(())
 }
 
-/// The indexes are Raft's, as `etcdctl endpoint status` shows them. The store's are one higher.
-fn print_comparison(dirs: &[PathBuf], reports: &[SalvageReport], comparison: &Comparison) {
-    let raft = |index: u64| index.saturating_sub(1);
-    println!("{:<18}{:<6}{:<12}{:<12}directory", "node", "term", "last entry", "committed");
+fn check_arguments(FoundSettings { from, members, .. }: &FoundSettings) -> anyhow::Result<()> {
+    for (at, (id, address)) in members.iter().enumerate() {
+        ensure!(is_address(address), "{address} in --members is not of the form HOST:PORT");
+        let is_repeated = members[..at].iter().any(|other| other.0 == *id || other.1 == *address);
+        ensure!(!is_repeated, "--members has the id or the address of {id:x}={address} twice");
+    }
+    ensure!(from.iter().collect::<BTreeSet<_>>().len() == from.len(), "--from has a directory twice");
+    Ok(())
+}
+
+fn open(dir: &Path, cluster: u64) -> anyhow::Result<(Founding, SalvageReport)> {
+    let opened =
+        Founding::of(dir, cluster).and_then(|founding| founding.dry_run().map(|report| (founding, report)));
+    opened.map_err(|e| {
+        let why = match e {
+            Error::Locked => "it is locked: stop its node first".into(),
+            Error::NotAStore { .. } => {
+                "it is not a store: check the path. For an archive, run `seawall archive restore --checkpoint` first".into()
+            }
+            Error::InvalidOption { .. } => "--cluster must differ from its cluster id: choose one that was never used".into(),
+            e => format!("{e}; or leave it out of --from"),
+        };
+        anyhow::anyhow!("cannot use {}: {why}", dir.display())
+    })
+}
+
+fn print_candidates(dirs: &[PathBuf], reports: &[SalvageReport]) {
+    println!("{:<9}{:<18}{:<6}{:<12}{:<12}directory", "cluster", "node", "term", "last entry", "committed");
     for (dir, report) in dirs.iter().zip(reports) {
         let (last, commit) = report.logs().next().map(|log| (log.last, log.commit)).unwrap_or_default();
-        let (node, term, damage) =
-            (report.source.node, last.term.0, if report.has_loss() { " (damaged)" } else { "" });
+        let (Identity { cluster, node, .. }, damage) =
+            (report.source, if report.has_loss() { " (damaged)" } else { "" });
         println!(
-            "{node:<18x}{term:<6}{:<12}{:<12}{}{damage}",
-            raft(last.index.0),
-            raft(commit.0),
+            "{cluster:<8} {node:<18x}{:<6}{:<12}{:<12}{}{damage}",
+            last.term.0,
+            last.index.0,
+            commit.0,
             dir.display()
         );
     }
-    let best = &reports[comparison.best];
-    println!("most advanced: {}", dirs[comparison.best].display());
+}
+
+fn print_losses(best: &SalvageReport, comparison: &Comparison) {
     best.lost.iter().for_each(|lost| println!("LOST: {lost}"));
     for (lost, cause) in best.logs().filter_map(|log| log.lost.clone().zip(log.cause)) {
-        println!("LOST: its entries {} to {} ({cause})", raft(lost.start().0), raft(lost.end().0));
+        println!("LOST: its entries {} to {} ({cause})", lost.start(), lost.end());
     }
     for lost in comparison.lost.values() {
-        println!("LOST: entries {} to {}, which were committed", raft(lost.start().0), raft(lost.end().0));
+        println!("LOST: entries {} to {}, which were committed", lost.start(), lost.end());
     }
     best.caveat.inspect(|caveat| println!("warning: {caveat}"));
     println!(

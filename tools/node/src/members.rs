@@ -27,6 +27,7 @@ pub(crate) async fn change(node: &Node, raft: &Raft, change: Change) -> Result<u
     let stored = raft.with_raft_state(|state| state.membership_state.effective().clone()).await;
     let stored = stored.map_err(|_| Failure::Refused(crate::Refusal::NoLeader))?;
     let members = stored.membership();
+    let unhealthy = |e| Failure::Invalid(format!("etcdserver: unhealthy cluster: {e}"));
     let written = match change {
         Change::Add(id, address) | Change::Update(id, address)
             if members.nodes().any(|(other, node)| *other != id && node.addr == address) =>
@@ -38,6 +39,10 @@ pub(crate) async fn change(node: &Node, raft: &Raft, change: Change) -> Result<u
             return Err(Failure::Invalid("etcdserver: member not found".into()));
         }
         Change::Update(id, address) => {
+            // The new address may be wrong, and the cluster must then be able to correct it.
+            if members.voter_ids().count() > 1 {
+                node.supervisor.check_removal(&id).await.map_err(unhealthy)?;
+            }
             raft.change_membership(ChangeMembers::SetNodes([(id, BasicNode::new(address))].into()), true)
                 .await?
         }
@@ -48,7 +53,6 @@ pub(crate) async fn change(node: &Node, raft: &Raft, change: Change) -> Result<u
             return Err(Failure::Invalid("the last voter cannot be removed".into()));
         }
         Change::Remove(id) => {
-            let unhealthy = |e| Failure::Invalid(format!("etcdserver: unhealthy cluster: {e}"));
             node.supervisor.check_removal(&id).await.map_err(unhealthy)?;
             // This takes two entries, and an error may come after the first.
             let removed = raft.change_membership(ChangeMembers::RemoveVoters([id].into()), false).await;

@@ -113,7 +113,7 @@ pub(crate) async fn serve(node: Arc<Node>, listener: TcpListener) {
         tokio::spawn(async move {
             match node.peers.accept(stream).await {
                 Ok(connection) => drop(serve_connection(&node, connection).await),
-                Err(e) => tracing::warn!(%address, "refused a peer: {e}"),
+                Err(e) => node.peers.warn(format!("refused a peer at {}: {e}", address.ip())),
             }
             drop(slot);
         });

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::num::ParseIntError;
-use std::path::PathBuf;
+use std::num::{NonZeroU16, ParseIntError};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -69,6 +69,22 @@ pub(crate) fn parse_member(text: &str) -> anyhow::Result<(u64, String)> {
     Ok((parse_id(id)?, address.to_owned()))
 }
 
+/// Whether this has the form `HOST:PORT`.
+pub(crate) fn is_address(text: &str) -> bool {
+    let is_valid = |(host, port): (&str, &str)| {
+        (1..300).contains(&host.len()) && !host.contains('/') && port.parse::<NonZeroU16>().is_ok()
+    };
+    text.rsplit_once(':').is_some_and(is_valid)
+}
+
+/// The default guard file of a store.
+pub(crate) fn guard_of(dir: &Path) -> std::io::Result<PathBuf> {
+    // Collecting the components drops a trailing slash.
+    let mut path = std::path::absolute(dir)?.components().collect::<PathBuf>().into_os_string();
+    path.push(".guard");
+    Ok(path.into())
+}
+
 pub(crate) fn nodes(members: &[(u64, String)]) -> BTreeMap<u64, BasicNode> {
     members.iter().map(|(id, address)| (*id, BasicNode::new(address))).collect()
 }
@@ -79,10 +95,7 @@ impl Settings {
     }
 
     pub(crate) fn guard_path(&self) -> std::io::Result<PathBuf> {
-        // Collecting the components drops a trailing slash.
-        let mut default = std::path::absolute(&self.dir)?.components().collect::<PathBuf>().into_os_string();
-        default.push(".guard");
-        Ok(self.guard_file.clone().unwrap_or(default.into()))
+        self.guard_file.clone().map_or_else(|| guard_of(&self.dir), Ok)
     }
 
     /// The shared secret, which is empty for a cluster on loopback that has none.

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::sync::Mutex;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
@@ -22,6 +22,8 @@ use crate::lock;
 mod tests;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
+const MAX_WARNINGS: usize = 32;
 const MAX_HANDSHAKE_BYTES: usize = 256;
 const MAX_MESSAGE_BYTES: usize = 32 << 20;
 
@@ -82,6 +84,7 @@ pub(crate) struct Peers {
     id: u64,
     key: [u8; 32],
     idle: Mutex<HashMap<(u64, String), Vec<Connection>>>,
+    warned: Mutex<HashMap<String, Instant>>,
 }
 
 impl Peers {
@@ -91,6 +94,7 @@ impl Peers {
             id,
             key: blake3::derive_key("seawall-node peer handshake 1", secret),
             idle: Mutex::default(),
+            warned: Mutex::default(),
         }
     }
 
@@ -131,9 +135,19 @@ impl Peers {
                 Err(refuse("wrong_secret", format!("{address} has another secret: check --secret-file")))
             }
             Err(why) => {
-                tracing::warn!("{address} refused this node: {why}");
+                self.warn(format!("{address} refused this node: {why}"));
                 Err(io::Error::other(why))
             }
+        }
+    }
+
+    /// Logs a refusal, unless the same one was logged recently. Raft retries many times a second.
+    pub(crate) fn warn(&self, message: String) {
+        let mut warned = lock(&self.warned);
+        warned.retain(|_, when| when.elapsed() < WARNING_INTERVAL);
+        if warned.len() < MAX_WARNINGS && !warned.contains_key(&message) {
+            tracing::warn!("{message}");
+            warned.insert(message, Instant::now());
         }
     }
 
@@ -148,7 +162,11 @@ impl Peers {
         let verdict = if hello.cluster != self.cluster {
             Err(refuse(
                 "wrong_cluster",
-                format!("cluster {} is another cluster: check --cluster", hello.cluster),
+                format!(
+                    "a node of cluster {} called one of cluster {}: check --cluster. After a founding, a node of the old cluster \
+                     must join with an empty directory",
+                    hello.cluster, self.cluster
+                ),
             ))
         } else if hello.callee != self.id {
             Err(refuse(

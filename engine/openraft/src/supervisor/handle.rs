@@ -24,8 +24,9 @@ pub trait Handle: Clone {
     #[doc(hidden)]
     type Types: Types;
 
-    /// Turns openraft's own purges off, and its elections unless `may_elect` is set. Returns what the application had chosen.
-    fn take_over(config: &mut Self::Config, may_elect: bool) -> Policy;
+    /// Turns openraft's own purges off, and its elections and snapshots unless they are allowed. Returns what the application
+    /// had chosen.
+    fn take_over(config: &mut Self::Config, may_elect: bool, may_snapshot: bool) -> Policy;
     fn roster_of_entry(entry: &<Self::Types as Types>::Entry) -> Option<RosterOf<Self>>;
     fn roster_of_snapshot(meta: &[u8]) -> Option<RosterOf<Self>>;
 
@@ -50,6 +51,8 @@ pub(crate) struct Policy {
     /// The number of entries to keep behind a snapshot.
     pub(crate) keep: u64,
     pub(crate) takes_snapshots: bool,
+    /// The number of entries after which a snapshot is due, if openraft does not take it.
+    pub(crate) deferred_snapshots: Option<u64>,
     pub(crate) elects: bool,
 }
 

@@ -18,7 +18,8 @@ use super::state::{POLL_INTERVAL, Shared};
 const MAX_FAILURES: u32 = 5;
 const STABLE: Duration = Duration::from_secs(30);
 const RESTART_DELAY: Duration = Duration::from_millis(200);
-/// The pause after the second stop in a row on a full disk. It doubles with each further one, five times.
+/// The pause after a snapshot that did not fit, or the second stop in a row on a full disk. It doubles with each further stop,
+/// five times.
 const FULL_DISK_PAUSE: Duration = Duration::from_secs(10);
 /// How long a leader that has stepped down waits for its successor.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,10 +38,14 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         F: Future<Output = io::Result<Vec<u8>>>,
     {
         let (mut failures, mut stops_when_full, mut paused_until) = (0, 0_u32, Instant::now());
+        // openraft would try the snapshot again at once, and stop again.
+        let (replica, mut snapshot_lacked_space) = (&self.group.replica, false);
         loop {
             self.restore(call).await?;
-            let (mut config, began) = (config.clone(), Instant::now());
-            self.state().policy = R::take_over(&mut config, self.group.replica.must_compact_to().is_none());
+            let (mut config, began, failed_snapshots) =
+                (config.clone(), Instant::now(), replica.snapshots_without_space());
+            self.state().policy =
+                R::take_over(&mut config, replica.must_compact_to().is_none(), !snapshot_lacked_space);
             let started = match self.group.raise_vote_to_snapshot::<R::Types>().await {
                 Ok(()) => start(Arc::new(config)).await.map_err(|e| Stop::Failed(format!("{e:#}"))),
                 Err(e) => Err(Stop::Failed(e.to_string())),
@@ -56,12 +61,13 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
             if began.elapsed() >= STABLE {
                 failures = 0;
             }
-            let is_full = self.group.engine.is_low_on_space();
+            snapshot_lacked_space = replica.snapshots_without_space() > failed_snapshots;
+            let is_full = snapshot_lacked_space || self.group.engine.is_low_on_space();
             stops_when_full = if is_full { stops_when_full + 1 } else { 0 };
             match stop {
                 Stop::Requested => return Ok(()),
                 Stop::Panicked => return Err(io::Error::other("Raft has panicked")),
-                Stop::Corrupt(lost) => self.report(format!("it was stopped to repair {lost}")),
+                Stop::Corrupt(lost) => self.report(format!("it restarts because of corruption in {lost}")),
                 Stop::StepDown => self.await_successor().await,
                 Stop::Failed(why) => {
                     failures += u32::from(!is_full && self.group.lost().is_empty());
@@ -71,14 +77,15 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
                     self.report(why);
                 }
             }
-            let pause = stops_when_full.checked_sub(2).map(|more| FULL_DISK_PAUSE * (1 << more.min(5)));
+            let pause = stops_when_full.checked_sub(if snapshot_lacked_space { 1 } else { 2 });
+            let pause = pause.map(|more| FULL_DISK_PAUSE * (1 << more.min(5)));
             paused_until = Instant::now() + pause.unwrap_or_default();
             sleep(RESTART_DELAY).await;
             self.await_space(paused_until).await;
         }
     }
 
-    /// Watches a running Raft until it stops or must be stopped. It requests no snapshot on a full disk before `paused_until`.
+    /// Watches a running Raft until it stops or must be stopped. It requests no snapshot before `paused_until`.
     async fn operate<F: Future<Output = io::Result<Vec<u8>>>>(
         &self,
         raft: R,
@@ -106,7 +113,8 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
             self.compact_if_due(&raft, &view, &mut requests, Instant::now() >= paused_until).await;
             match self.group.replica.must_compact_to() {
                 Some(index) if view.snapshot >= index.0 => raft.purge(view.snapshot).await,
-                Some(_) => raft.take_snapshot().await,
+                Some(_) if Instant::now() >= paused_until => raft.take_snapshot().await,
+                Some(_) => {}
                 None if is_ready => {}
                 None => {
                     let mut state = self.state();

@@ -13,7 +13,7 @@ use seawall::vfs::Vfs;
 use seawall::{EntryKind, Index};
 use serde::de::IgnoredAny;
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::handle::{Handle, RosterOf};
 use super::state::{Peer, Round, Shared};
@@ -23,6 +23,8 @@ use crate::{Transport, codec, node_number};
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The lack of a quorum is logged once it has lasted this long.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 /// A node whose address has changed stops after this many rounds in which nobody has reached it.
 const ROUNDS_UNTIL_MOVED: u32 = 6;
 
@@ -155,11 +157,21 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         &self,
         call: &impl Fn(R::NodeId, R::Node, Vec<u8>) -> F,
     ) -> io::Result<()> {
+        let (mut had_quorum_at, mut has_warned) = (Instant::now(), false);
         loop {
             // A member that starts to fetch this snapshot, or an older one, is seen in the round that follows.
             let purge = self.wanted_purge();
             let round = Arc::new(self.round(call).await?);
             self.manage_space(&round, purge).await;
+            if round.has_quorum() {
+                (had_quorum_at, has_warned) = (Instant::now(), false);
+            } else if had_quorum_at.elapsed() >= QUORUM_TIMEOUT && !std::mem::replace(&mut has_warned, true) {
+                let group = self.group.id.0;
+                tracing::warn!(
+                    group,
+                    "no majority of the voters answers; if they are lost for good, found a new cluster"
+                );
+            }
             self.last_round.send_replace(Some(round));
             if timeout(ROUND_INTERVAL, self.hurry.notified()).await.is_err() {
                 self.check_address()?;

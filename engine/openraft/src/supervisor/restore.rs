@@ -49,7 +49,10 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
                 obstacle => obstacle,
             };
             let Some(why) = obstacle else { return Ok(()) };
-            self.report(why);
+            // The first attempts of a replacement may only be too early.
+            if delay == LONGEST_RETRY_DELAY || !self.group.lost().is_empty() {
+                self.report(why);
+            }
             sleep(delay).await;
             delay = LONGEST_RETRY_DELAY.min(2 * delay);
         }
@@ -88,7 +91,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         let (answered, error) = (round.peers.len(), error.map(|e| format!(" ({e})")).unwrap_or_default());
         Ok(Some(format!(
             "{} must be repaired, and none of the {answered} peers that answer has a copy yet{error}. Start the other \
-             members; if no copy is left, found a new cluster",
+             members, or one from a backup that has a copy; if none is left, found a new cluster",
             lost.join(", ")
         )))
     }
@@ -123,7 +126,11 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         if !self.group.status()?.recovering {
             return Ok(None);
         } else if self.addresses().is_empty() {
-            return Ok(Some("the store needs data from another node, but knows the address of none".into()));
+            return Ok(Some(
+                "the store needs data from another node, but knows the address of none. If there is no other, found a new \
+                 cluster from this store"
+                    .into(),
+            ));
         }
         let mut why = "no peer leads. A replacement needs a quorum of the other members. If a majority is lost for \
                        good, found a new cluster, whose other members start as new nodes and not as replacements"

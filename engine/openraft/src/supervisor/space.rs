@@ -47,9 +47,10 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         let is_large = appended > LARGE_LOG_BYTES
             && self.state().policy.takes_snapshots
             && appended > *requests.snapshot_bytes.get_or_insert_with(|| self.group.snapshot_bytes());
-        let is_due =
-            low.map_or(is_large, |space| may_snapshot && space.available_bytes >= MIN_SNAPSHOT_SPACE);
-        if is_due && view.applied > view.snapshot.max(requests.applied) {
+        let deferred = self.state().policy.deferred_snapshots;
+        let is_long = deferred.is_some_and(|entries| view.applied.saturating_sub(view.snapshot) >= entries);
+        let is_due = low.map_or(is_large || is_long, |space| space.available_bytes >= MIN_SNAPSHOT_SPACE);
+        if is_due && may_snapshot && view.applied > view.snapshot.max(requests.applied) {
             requests.applied = view.applied;
             self.state().is_log_large |= is_large;
             raft.take_snapshot().await;

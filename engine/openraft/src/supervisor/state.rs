@@ -64,6 +64,15 @@ pub(super) struct Round<R: Handle> {
     pub(super) peers: Vec<Peer<R>>,
 }
 
+impl<R: Handle> Round<R> {
+    /// Whether a majority of the voters has answered and has a store, or this node knows no voters.
+    pub(super) fn has_quorum(&self) -> bool {
+        let all = self.peers.iter().map(Peer::assumed_summary).chain([self.own.clone()]);
+        let members = &self.own.members;
+        members.voters.is_empty() || members.is_quorum(all.filter(|it| !it.is_recovering).map(|it| it.node))
+    }
+}
+
 pub(super) struct State<R: Handle> {
     /// The running Raft, and whether the application may use it yet.
     pub(super) raft: Option<(R, bool)>,

@@ -113,11 +113,17 @@ impl<C: AnyConfig, SM: RaftStateMachine<C>> Handle for Raft<C, SM> {
     type Config = Config;
     type Types = Of<C>;
 
-    fn take_over(config: &mut Config, may_elect: bool) -> Policy {
+    fn take_over(config: &mut Config, may_elect: bool, may_snapshot: bool) -> Policy {
         let keep = std::mem::replace(&mut config.max_in_snapshot_log_to_keep, u64::MAX);
         let elects = config.enable_elect;
         config.enable_elect &= may_elect;
-        Policy { keep, takes_snapshots: config.snapshot_policy != SnapshotPolicy::Never, elects }
+        let SnapshotPolicy::LogsSinceLast(entries) = config.snapshot_policy else {
+            return Policy { keep, elects, ..Policy::default() };
+        };
+        if !may_snapshot {
+            config.snapshot_policy = SnapshotPolicy::Never;
+        }
+        Policy { keep, elects, takes_snapshots: true, deferred_snapshots: (!may_snapshot).then_some(entries) }
     }
 
     fn roster_of_entry(entry: &C::Entry) -> Option<Roster<C::NodeId, C::Node>> {

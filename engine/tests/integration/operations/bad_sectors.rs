@@ -128,12 +128,18 @@ fn a_rewrite_verify_and_a_restore_find_the_entries_of_a_bad_sector() {
 
 #[test]
 fn a_chunk_with_a_bad_sector_is_repaired() {
-    let ((vfs, engine), state) = (store(), noise(7, 4096));
-    writer(&engine, G, 1, &state).install().unwrap();
-    spoil(&vfs, &state);
-    assert_eq!(engine.scrub(u64::MAX).unwrap().lost, [Lost::SnapshotPointer { group: G, index: Index(1) }]);
-    assert!(engine.repair_chunk(G, &state).unwrap() && engine.lost().is_empty());
-    assert!(snapshot_of(&engine, G).unwrap() == state);
+    // The smaller chunk has no other sector.
+    for state in [noise(7, 4096), noise(7, 100)] {
+        let (vfs, engine) = store();
+        writer(&engine, G, 1, &state).install().unwrap();
+        spoil(&vfs, &state);
+        assert_eq!(
+            engine.scrub(u64::MAX).unwrap().lost,
+            [Lost::SnapshotPointer { group: G, index: Index(1) }]
+        );
+        assert!(engine.repair_chunk(G, &state).unwrap() && engine.lost().is_empty());
+        assert!(snapshot_of(&engine, G).unwrap() == state);
+    }
 }
 
 #[test]

@@ -23,6 +23,9 @@ async fn only_the_dead_member_can_be_removed_and_it_exits_when_it_returns() {
     let mut client = cluster.client(leader).await;
     let refused = status(client.member_remove(3 - leader as u64).await.unwrap_err());
     assert!(refused.message().contains("unhealthy cluster"), "{refused}");
+    let refused =
+        status(client.member_update(3 - leader as u64, ["http://127.0.0.1:9".to_owned()]).await.unwrap_err());
+    assert!(refused.message().contains("unhealthy cluster"), "{refused}");
     eventually("it is removed", async || client.member_remove(3).await.ok()).await;
     assert!(cluster.refusal(3, "").await.contains("was removed"));
     cluster.put(1, "key", "again").await;
@@ -68,6 +71,7 @@ async fn a_founding_takes_the_best_store_and_refuses_the_old_cluster_and_a_secon
     }
     assert!(found(&cluster, "--from 3,2 --cluster 2 --id 1 --dir new1").0);
     assert!(found(&cluster, "--from 3 --cluster 2 --id 3 --dir new3").0);
+    assert!(found(&cluster, "--from new1,new3 --dry-run").1.contains("different foundings"));
 
     cluster.start(1, "--cluster 2 --dir new1");
     cluster.start(2, "--cluster 2 --dir new2 --intent new-cluster --join");
@@ -77,6 +81,41 @@ async fn a_founding_takes_the_best_store_and_refuses_the_old_cluster_and_a_secon
     cluster.counted(1, "refused_peers{reason=\"wrong_cluster\"}").await;
     cluster.put(1, "new", "value").await;
     assert!(cluster.client(3).await.get("started", None).await.is_err());
+}
+
+#[tokio::test]
+async fn a_founder_keeps_its_data_if_the_others_start_without_join() {
+    let mut cluster = Cluster::running(3, "").await;
+    cluster.get(1, "started").await;
+    (1..=3).for_each(|n| cluster.kill(n));
+    assert!(found(&cluster, "--from 1 --cluster 2 --id 1 --dir new1").0);
+    (2..=3).for_each(|n| cluster.start(n, &format!("--cluster 2 --dir wrong{n} --intent new-cluster")));
+    cluster.put(2, "key", "of an empty cluster").await;
+    assert!(cluster.refusal(1, "--cluster 2 --dir new1").await.contains("a cluster of its own"));
+    assert_eq!(cluster.get(3, "key").await, b"of an empty cluster");
+    (2..=3).for_each(|n| cluster.kill(n));
+    (2..=3).for_each(|n| cluster.start(n, &format!("--cluster 2 --dir new{n} --intent new-cluster --join")));
+    cluster.start(1, "--cluster 2 --dir new1");
+    assert_eq!(cluster.get(3, "started").await, b"yes");
+}
+
+#[tokio::test]
+async fn a_founding_checks_its_members_and_can_be_repeated_in_one_directory() {
+    let mut cluster = Cluster::running(1, "").await;
+    cluster.kill(1);
+    for (member, advice) in [("2=host", "HOST:PORT"), ("2=http://host:1", "HOST:PORT"), ("1=host:1", "twice")]
+    {
+        let (succeeded, output) =
+            found(&cluster, &format!("--from 1 --cluster 2 --id 1 --dir new --members {member}"));
+        assert!(!succeeded && output.contains(advice), "{output}");
+    }
+    for _ in 0..2 {
+        drop(fs::remove_dir_all(cluster.dir.path().join("new")));
+        assert!(found(&cluster, "--from 1 --cluster 2 --id 1 --dir new").0);
+        cluster.start(1, "--cluster 2 --dir new");
+        assert_eq!(cluster.get(1, "started").await, b"yes");
+        cluster.kill(1);
+    }
 }
 
 #[tokio::test]

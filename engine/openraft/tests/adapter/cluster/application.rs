@@ -15,7 +15,9 @@ use seawall::{Builder, Founding, Lost, SalvageReport};
 use seawall_openraft::{Intent, Node, OwnSnapshots, Records, Supervisor, SupervisorStatus};
 use serde::{Deserialize, Serialize};
 
-use super::openraft::{BasicNode, Config, EntryPayload, LogIdOptionExt, RaftLogReader, ServerState};
+use super::openraft::{
+    BasicNode, Config, EntryPayload, LogIdOptionExt, RaftLogReader, ServerState, SnapshotPolicy,
+};
 use super::{Entry, Id, Log, LogId, Membership, Meta, Raft, Snapshots};
 use super::{confirm_leadership, meta_of, metrics, raft_id};
 use crate::cluster::disk::{OwnStore, create_options};
@@ -126,7 +128,8 @@ impl Machine {
         let meta = meta_of(position);
         // A full disk may stop a node, but must always leave room for its snapshot.
         self.save(&meta, &content).inspect_err(|e| {
-            if e.to_string().to_lowercase().contains("space") && self.context.is_alive() {
+            let must_fit = self.context.is_alive() && self.context.settings.snapshot_entries.is_none();
+            if must_fit && e.to_string().to_lowercase().contains("space") {
                 self.context.history.violation(format!("no room for a snapshot: {e}"));
             }
         })?;
@@ -238,6 +241,9 @@ impl Group for Application {
             election_timeout_min,
             election_timeout_max: election_timeout_min + 1,
             max_in_snapshot_log_to_keep: self.context.settings.kept_entries,
+            snapshot_policy: SnapshotPolicy::LogsSinceLast(
+                self.context.settings.snapshot_entries.unwrap_or(5000),
+            ),
             ..Config::default()
         };
         let for_raft = link.clone();

@@ -97,6 +97,25 @@ fn a_single_node_stops_at_a_corrupt_entry_that_no_snapshot_covers() {
     }
 }
 
+#[test]
+fn a_node_whose_snapshot_does_not_fit_keeps_serving_and_takes_it_later() {
+    for settings in each_with(&[Storage::Stored]) {
+        let settings = Settings { padding_bytes: 2 << 20, snapshot_entries: Some(10), ..settings };
+        scenario(settings, 1, async |world| {
+            world.disk(1).limit(Some(1 << 20));
+            world.may_restart.insert(1);
+            for _ in 0..30 {
+                world.settle().await?;
+                sleep(Duration::from_millis(200)).await;
+            }
+            let process = world.process(1);
+            assert_eq!((process.starts(), process.store.is_low_on_space()), (2, false));
+            world.disk(1).limit(None);
+            world.until("a snapshot", |_| process.group.view().is_some_and(|view| view.snapshot > 0)).await
+        });
+    }
+}
+
 /// Without the hook, the error must name it. With it, the node must have the snapshot and then follow the cluster.
 async fn check_fetch(world: &World, process: &Arc<Process>, call: StoreCall) -> Result<()> {
     let fetched = process.group.store(call).await;

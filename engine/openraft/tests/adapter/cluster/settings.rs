@@ -68,6 +68,8 @@ pub(crate) struct Settings {
     pub(crate) padding_bytes: usize,
     /// The number of entries that the supervisor keeps behind a snapshot.
     pub(crate) kept_entries: u64,
+    /// If set, openraft takes a snapshot after this many entries, and the disk may be too small for it.
+    pub(crate) snapshot_entries: Option<u64>,
 }
 
 impl Settings {
@@ -84,6 +86,7 @@ impl Settings {
             geometry: (SEGMENT_BYTES, 512),
             padding_bytes: 0,
             kept_entries: 1000,
+            snapshot_entries: None,
         }
     }
 
