@@ -106,8 +106,10 @@ async fn one_bad_sector() {
         &cluster.dir.path().join("n3"),
         format!("value of key {};", KEYS - 3).as_bytes(),
     );
-    follow(&mut cluster, "One bad sector").await;
+    let damaged = Instant::now();
     cluster.counted(3, "completed_repairs").await;
+    println!("the sector was found and repaired after {:.1?}", damaged.elapsed());
+    follow(&mut cluster, "One bad sector").await;
 }
 
 #[tokio::test]
