@@ -75,7 +75,7 @@ fn a_mirror_opens_with_one_old_member_but_not_with_two() {
     engine.create_group(G).unwrap();
     engine.resync().unwrap();
     engine.close().unwrap();
-    let (images, (engine, _)) = (members.each_ref().map(MemVfs::image), open(members.clone()).unwrap());
+    let (images, (engine, _)) = (members.each_ref().map(|disk| disk.image()), open(members.clone()).unwrap());
     engine.append(G, &[Entry::command(1, 1, *b"later")]).and_then(|()| engine.close()).unwrap();
     assert!(matches!(open(images.clone().map(MemVfs::from_image)), Err(Error::RolledBack { .. })));
     let (engine, _) = open([MemVfs::from_image(images[0].clone()), members[1].clone()]).unwrap();
