@@ -186,7 +186,6 @@ impl<V: Vfs> Engine<V> {
         metrics::gauge!("commit_index_monotonic").set(1.0);
         metrics::counter!("seawall_invariant_violations").absolute(0);
         tracing::info!(epoch = report.epoch.0, position = report.position.0, "opened");
-        let epoch = report.epoch;
         // A record is accepted only when its feature is durable.
         let has_records = log.groups.iter().any(|(_, group)| group.records.weight() > 0);
         let proven = if has_records { identity::Feature::ApplicationRecords.bit() } else { 0 };
@@ -194,22 +193,20 @@ impl<V: Vfs> Engine<V> {
         let shared = Shared::start(log, options, space, losses, (usage, suspects), lock, dictionary)?;
         let caveat = shared.segments.vfs.caveat().map_err(Error::io("inspect", "the file system"))?;
         report.warn(caveat);
-        let (writers, claims) = Default::default();
         let replacement = is_replacement.then(Mutex::default);
         let transfers = transfer::Transfers::new(&shared);
-        let (features, mirror) = (found.features.into(), None);
         let durable_features = (found.features & proven).into();
         let engine = Self {
             shared,
             shape,
-            epoch,
-            features,
+            epoch: report.epoch,
+            features: found.features.into(),
             durable_features,
-            writers,
+            writers: Arc::default(),
             transfers,
-            claims,
+            claims: claim::Claims::default(),
             replacement,
-            mirror,
+            mirror: None,
             record_progress: None,
             is_scrubbed: false.into(),
             is_watched: false.into(),

@@ -199,6 +199,10 @@ impl<V: Vfs> Replica<V> {
         self.check()?;
         self.engine.scrub_unless_threaded();
         self.release_idle_snapshots();
+        if let Some(pin) = &mut *lock(&self.pin) {
+            let has_answered = peers.iter().any(|peer| peer.node == pin.node);
+            pin.missed_rounds = if has_answered { 0 } else { pin.missed_rounds.saturating_add(1) };
+        }
         if own.role == Role::Leader {
             self.history.begin(&self.engine, self.log, own);
         }
@@ -231,7 +235,6 @@ impl<V: Vfs> Replica<V> {
         let silent = pin.filter(|pin| {
             pin.missed_rounds < MAX_MISSED_ROUNDS && peers.iter().all(|it| it.node != pin.node)
         });
-        let silent = silent.map(|pin| Pin { missed_rounds: pin.missed_rounds + 1, ..pin });
         let behind =
             answered.chain(silent).filter(|pin| own.members.contains(pin.node) && pin.commit < wanted);
         let has_room = !own.is_low_on_space && size.saturating_sub(log_bytes) < MAX_PINNED_BYTES;

@@ -125,8 +125,19 @@ pub(crate) fn fingerprint(value: &impl Serialize) -> [Option<u64>; 2] {
 }
 
 /// Every encoding that a store may have chosen for a value, to match against a stored checksum. Changes nothing.
-pub(crate) fn encodings<T: Serialize>(value: &T) -> Vec<Vec<u8>> {
-    MESSAGE_PACK_FIRST.iter().filter_map(|encoding| encoding.encode(value).ok()).collect()
+///
+/// An entry whose frame was destroyed has no checksum, and accepts the first encoding that it is offered. Those that would
+/// change the value are therefore left out, unless serde itself changes it.
+pub(crate) fn encodings<T: Serialize + DeserializeOwned>(value: &T) -> Vec<Vec<u8>> {
+    let (original, mut faithful, mut changed) = (fingerprint(value), Vec::new(), Vec::new());
+    for bytes in MESSAGE_PACK_FIRST.iter().filter_map(|encoding| encoding.encode(value).ok()) {
+        match parse::<T>(&bytes) {
+            Ok(copy) if fingerprint(&copy) == original => faithful.push(bytes),
+            Ok(_) => changed.push(bytes),
+            Err(_) => {}
+        }
+    }
+    if faithful.is_empty() { changed } else { faithful }
 }
 
 fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {

@@ -64,7 +64,7 @@ fn an_unreadable_file_refuses_all_but_a_replacement() {
 }
 
 #[test]
-fn a_mirror_opens_with_one_old_member_but_not_with_two() {
+fn two_old_members_are_refused_and_one_is_left_for_the_mirror_to_judge() {
     let (_dir, builder) = guarded();
     let builder =
         builder.adjust_options(|options| options.mirror = Some(Mirror::new("second", MirrorMode::Both)));
@@ -78,6 +78,7 @@ fn a_mirror_opens_with_one_old_member_but_not_with_two() {
     let (images, (engine, _)) = (members.each_ref().map(|disk| disk.image()), open(members.clone()).unwrap());
     engine.append(G, &[Entry::command(1, 1, *b"later")]).and_then(|()| engine.close()).unwrap();
     assert!(matches!(open(images.clone().map(MemVfs::from_image)), Err(Error::RolledBack { .. })));
-    let (engine, _) = open([MemVfs::from_image(images[0].clone()), members[1].clone()]).unwrap();
-    assert_eq!(engine.group(G).unwrap().last.index.0, 1);
+    let one_old = open([MemVfs::from_image(images[0].clone()), members[1].clone()]);
+    assert!(matches!(one_old, Err(Error::Mirror { side: Side::First, .. })));
+    open(members).unwrap();
 }

@@ -251,3 +251,11 @@ fn a_store_gets_the_feature_with_the_first_value_that_needs_it() {
     assert!(is_exact(&encode(&engine, &plain).unwrap()));
     assert_eq!(encode_portable(&engine, &plain).unwrap(), [1]);
 }
+
+#[test]
+fn a_repair_is_offered_no_encoding_that_changes_the_value() {
+    let value = Some(None::<u8>);
+    let decoded: Vec<Option<Option<u8>>> =
+        encodings(&value).iter().map(|bytes| decode(bytes).unwrap()).collect();
+    assert!(!decoded.is_empty() && decoded.iter().all(|copy| *copy == value), "{decoded:?}");
+}

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use seawall::{Entry, GroupId, Index};
 use tokio::time::sleep;
 
-use crate::cluster::disk::{Damage, Place, SEGMENT_BYTES};
+use crate::cluster::disk::{Damage, Place, SECTOR, SEGMENT_BYTES};
 use crate::cluster::group::{GROUP, StoreCall};
 use crate::cluster::history::Event;
 use crate::cluster::world::{World, flush};
@@ -39,6 +39,10 @@ impl World {
         }
         let (places, restarts) = (self.places_of(victim, index)?, self.history.one_in(2));
         ensure!(!places.is_empty() || self.settings.compresses, "entry {index} is not on the disk");
+        // With a unit of 512 bytes, a segment's first or last sector holds both copies of its state header, or its last frames
+        // and their run table. The fault model lists these as unavoidable refusals.
+        let is_at_edge = |(_, at): &Place| !(SECTOR as u64..SEGMENT_BYTES - SECTOR as u64).contains(at);
+        let damage = if places.iter().any(is_at_edge) { Damage::Bit } else { damage };
         self.history.step(format!("{damage:?} in entry {index}: {places:?}"));
         self.may_restart.insert(victim);
         if restarts {
@@ -49,6 +53,8 @@ impl World {
             self.start(victim)?;
         }
         self.await_repair(victim, StoreCall::ReadLog).await?;
+        // The segment is reused later, and appends of that unit would cover only a part of the bad sector.
+        self.disk(victim).remap_bad_sectors();
         if self.process(victim).group.status().repairs > 0 {
             self.history.count(match damage {
                 Damage::Bit => Event::EntryRepaired,

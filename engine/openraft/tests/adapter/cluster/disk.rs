@@ -214,4 +214,15 @@ impl Disk {
             (self.has_lost_sectors, self.record) = (true, 0);
         }
     }
+
+    /// Overwrites each unreadable sector with zeros.
+    pub(crate) fn remap_bad_sectors(&self) {
+        for file in self.vfs.image().files.keys().filter_map(|path| self.vfs.open(path).ok()) {
+            let len = file.len().unwrap();
+            for at in (0..len).step_by(SECTOR).filter(|at| file.read_at(&mut [0], *at).is_err()) {
+                file.write_at(&[0; SECTOR][..SECTOR.min((len - at) as usize)], at).unwrap();
+                file.sync_data().unwrap();
+            }
+        }
+    }
 }

@@ -167,7 +167,7 @@ fn a_removal_must_leave_a_quorum_and_stops_the_removed_node() {
 }
 
 #[test]
-fn compaction_waits_for_a_member_only_while_it_answers() {
+fn compaction_waits_for_a_member_until_it_has_long_been_silent() {
     let mut sim = cluster(Mode::StoredSnapshots, 3);
     let behind = sim.members[&3].state.applied;
     sim.muted.insert(3);
@@ -175,8 +175,10 @@ fn compaction_waits_for_a_member_only_while_it_answers() {
     sim.step(1);
     assert_eq!(sim.members[&1].supervisor.compaction_limit(behind + 2), behind);
     sim.kill(3);
-    sim.step(1);
-    assert_eq!(sim.members[&1].supervisor.compaction_limit(behind + 2), behind + 2);
+    for (steps, limit) in [(1, behind), (15, behind + 2)] {
+        (0..steps).for_each(|_| _ = sim.step(1));
+        assert_eq!(sim.members[&1].supervisor.compaction_limit(behind + 2), limit);
+    }
 }
 
 #[test]
