@@ -15,7 +15,7 @@ mod write;
 use std::any::Any;
 use std::io;
 use std::ops::{Bound, RangeBounds};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use seawall::replica::Replica;
@@ -141,6 +141,8 @@ pub(crate) struct Group<V: Vfs> {
     pub(crate) own_snapshots: OnceLock<Hook>,
     /// The bytes of the entries that were appended since the supervisor last saw a new snapshot.
     pub(crate) appended_bytes: AtomicU64,
+    /// Whether the last append has found the disk full. Several large entries may not fit before the disk counts as low on space.
+    pub(crate) lacks_space: AtomicBool,
     _claim: Claim,
 }
 
@@ -176,6 +178,7 @@ impl<V: Vfs> Group<V> {
             replica: Replica::new(engine, GroupId(group), GroupId(group | SNAPSHOTS)),
             own_snapshots: OnceLock::new(),
             appended_bytes: AtomicU64::new(0),
+            lacks_space: AtomicBool::new(false),
             _claim: claim,
         })
     }

@@ -74,12 +74,16 @@ impl<V: Vfs> Group<V> {
                 self.add_changes(&mut batch, &changes);
             }
             match self.try_submit(&batch).await {
-                Ok(ticket) if later.is_empty() => return Ok(ticket),
+                Ok(ticket) if later.is_empty() => {
+                    self.lacks_space.store(false, Ordering::Relaxed);
+                    return Ok(ticket);
+                }
                 Ok(_) => (entries, urgent, backoff) = (later, false, Backoff::default()),
                 // A large batch needs large segments, for which there may be no space.
                 Err(Error::TooLarge { .. } | Error::NoSpace { .. }) if now.len() > 1 => take = now.len() / 2,
                 Err(Error::NoSpace { .. }) if !urgent && self.is_needed_by_raft(now)? => urgent = true,
                 Err(e @ Error::NoSpace { .. }) => {
+                    self.lacks_space.store(true, Ordering::Relaxed);
                     if self.release_covered().await? || !merged {
                         merged = true;
                         self.reclaim_space().await;

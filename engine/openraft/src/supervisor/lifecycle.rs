@@ -5,6 +5,7 @@
 use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use seawall::vfs::Vfs;
@@ -62,7 +63,9 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
                 failures = 0;
             }
             snapshot_lacked_space = replica.snapshots_without_space() > failed_snapshots;
-            let is_full = snapshot_lacked_space || self.group.engine.is_low_on_space();
+            let log_lacks_space =
+                self.group.lacks_space.load(Ordering::Relaxed) || self.group.engine.is_low_on_space();
+            let is_full = snapshot_lacked_space || log_lacks_space;
             stops_when_full = if is_full { stops_when_full + 1 } else { 0 };
             match stop {
                 Stop::Requested => return Ok(()),

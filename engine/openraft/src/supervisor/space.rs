@@ -42,7 +42,8 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
             self.group.appended_bytes.store(0, Ordering::Relaxed);
             self.hurry.notify_one();
         }
-        let low = self.group.engine.space().ok().filter(|space| space.is_low);
+        let lacks_space = self.group.lacks_space.load(Ordering::Relaxed);
+        let low = self.group.engine.space().ok().filter(|space| space.is_low || lacks_space);
         let appended = self.group.appended_bytes.load(Ordering::Relaxed);
         let is_large = appended > LARGE_LOG_BYTES
             && self.state().policy.takes_snapshots

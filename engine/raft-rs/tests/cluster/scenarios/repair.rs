@@ -176,7 +176,7 @@ fn compaction_waits_for_a_member_until_it_has_long_been_silent() {
     assert_eq!(sim.members[&1].supervisor.compaction_limit(behind + 2), behind);
     sim.kill(3);
     for (steps, limit) in [(1, behind), (15, behind + 2)] {
-        (0..steps).for_each(|_| _ = sim.step(1));
+        (0..steps).for_each(|_| sim.step(1));
         assert_eq!(sim.members[&1].supervisor.compaction_limit(behind + 2), limit);
     }
 }
