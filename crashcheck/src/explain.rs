@@ -2,6 +2,7 @@
 
 pub mod baseline;
 pub mod classes;
+pub(crate) mod coverage;
 pub mod html;
 mod random_names;
 pub mod report;

@@ -3,6 +3,7 @@
 pub mod checker;
 pub(crate) mod damage;
 pub mod expect;
+pub(crate) mod footprint;
 pub(crate) mod options;
 pub mod rerun;
 pub mod search;

@@ -5,6 +5,7 @@ pub mod power;
 pub mod ptrace;
 pub(crate) mod served;
 pub mod session;
+pub(crate) mod several;
 pub mod stacks;
 pub mod stalling;
 pub(crate) mod syscalls;

@@ -31,12 +31,14 @@ mod program {
     pub(crate) mod kills;
     pub(crate) mod metadata;
     pub(crate) mod mount;
+    pub(crate) mod negative_controls;
     pub(crate) mod one_step;
     pub(crate) mod ordinary_user;
     pub(crate) mod output_limits;
     pub(crate) mod ptrace;
     pub(crate) mod reports;
     pub(crate) mod roles;
+    pub(crate) mod scope;
     pub(crate) mod search;
     pub(crate) mod servers;
     pub(crate) mod sparse_files;
@@ -162,6 +164,15 @@ const CASES: &[(&str, fn())] = cases![
     mount::hangs_syncs_and_flips_bits,
     mount::injects_errors_and_fills_the_disk,
     mount::reacts_to_signals_and_renames,
+    negative_controls::pass_names_the_control_that_was_caught,
+    negative_controls::unrecognised_acknowledgements_do_not_pass,
+    negative_controls::buffered_acknowledgements_are_pointed_out,
+    negative_controls::data_outside_the_directory_does_not_pass,
+    negative_controls::check_that_cannot_miss_a_write_does_not_pass,
+    negative_controls::test_of_consistency_alone_passes,
+    negative_controls::several_directories_are_recorded_together,
+    negative_controls::mount_and_fault_run_controls,
+    negative_controls::cluster_node_with_its_data_outside_does_not_pass,
     one_step::finds_a_bug_without_a_checker,
     one_step::checks_a_command_that_runs_only_once,
     one_step::matches_record_and_explore,
@@ -191,6 +202,9 @@ const CASES: &[(&str, fn())] = cases![
     reports::sync_and_syncfs_are_recorded,
     reports::syncfs_of_another_file_system_is_ignored,
     reports::tracing_keeps_signals_and_exit_codes,
+    scope::client_comes_first_and_can_be_searched_alone,
+    scope::ignored_files_make_no_states,
+    scope::pruning_changes_no_result,
     search::expect_opens,
     search::expect_sqlite,
     search::expect_log_kv_and_consensus,

@@ -1,16 +1,18 @@
-//! Explores a recording: checks the final state, searches until the budget ends, and classifies the failures.
+//! Explores a recording: checks the final state and the negative controls, searches until the budget ends, and
+//! classifies the failures.
 //!
 //! If the checker fails on the final state with nothing lost, the harness is broken and nothing else is tried. The
 //! budget limits how far the search goes but not its order, so equal state budgets give equal states. The time budget
 //! also covers classification and nested crashes.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::explain::classes::{self, Checks};
+use crate::campaign::controls;
+use crate::explain::classes;
+use crate::explain::coverage::Coverage;
 pub use crate::explain::summary::{Explored, Progress};
-use crate::explore::checker::Reason;
+use crate::explore::expect::Expect;
 pub use crate::explore::options::{Failure, GRACE, Options, Tally};
 use crate::explore::rerun::Reruns;
 use crate::explore::search::Space;
@@ -20,10 +22,15 @@ use crate::trace::file;
 use crashcheck_core::doubt::{Advance, Doubt};
 
 mod budget;
+mod diagnosis;
 mod nested;
+mod pruning;
+mod scope;
 
 use budget::Run;
 pub use nested::descend;
+use pruning::Pruning;
+pub(crate) use scope::{Prune, Scope};
 
 /// Explores a recording, and reports progress to `watch`. Call [`sandbox::enter`](crate::program::sandbox::enter)
 /// first.
@@ -35,54 +42,68 @@ pub fn explore(
     stop: &AtomicBool,
     watch: &mut dyn FnMut(&Explored),
 ) -> anyhow::Result<Explored> {
+    Ok(explore_within(options, &Scope::default(), stop, watch)?.0)
+}
+
+/// Explores one of many recordings, without negative controls.
+pub(crate) fn explore_part(options: &Options, stop: &AtomicBool) -> anyhow::Result<Explored> {
+    let scope = Scope { without_controls: true, ..Scope::default() };
+    Ok(explore_within(options, &scope, stop, &mut |_| ())?.0)
+}
+
+/// Like [`explore`], and also returns what was covered.
+pub(crate) fn explore_within(
+    options: &Options,
+    scope: &Scope,
+    stop: &AtomicBool,
+    watch: &mut dyn FnMut(&Explored),
+) -> anyhow::Result<(Explored, Coverage)> {
     let begun = Instant::now();
     // Nested crashes get half of each budget.
     let parts = if options.nested > 0 { 2 } else { 1 };
     let (time, states) = (options.time.map(|time| time / parts), options.states);
     let own = Options { time, states: states.map(|most| most.div_ceil(parts.into())), ..options.clone() };
     let recording = file::read(&options.trace)?;
+    let [cuts, first] = scope.cuts(&recording, options.from)?;
     let mut workers = WorkerPool::start_on(&recording, options)?;
     let end = time.map(|time| begun + time + GRACE);
     workers.until(end);
-    let micro = MicroTrace::of(&recording, options.profile, options.unit);
+    let micro =
+        MicroTrace::of(&recording, options.profile, options.unit).ignoring(&scope.ignored, &recording.trace);
     let complete = Loss { cut: micro.steps.len(), ..Loss::default() };
     let (mut reruns, limit) = (Reruns::default(), Duration::from_millis(options.checker.limit_millis));
+    let asked = Instant::now();
     let control = reruns.control(complete, limit, &mut |loss| workers.ask(loss))?;
+    let prunes = scope.prunes(&options.checker, asked.elapsed());
+    let mut coverage = Coverage {
+        crash_points: cuts.clone().count(),
+        crash_points_left_out: (options.from..=micro.steps.len()).filter(|cut| !cuts.contains(cut)).count(),
+        ignored: scope.ignored.texts(),
+        acknowledgements: recording.acks().count(),
+        ..Coverage::default()
+    };
     let (idle, most_free) = (recording.idle(), most_free(&micro));
     let mut explored = Explored { recording, idle, most_free, ..Explored::default() };
     if !matches!(control, Some(Ok(()))) {
         explored.broken = control.and_then(Result::err);
         explored.seconds = begun.elapsed().as_secs_f64();
-        return Ok(explored);
+        return Ok((explored, coverage));
+    }
+    if !scope.without_controls && explored.idle.is_none() {
+        coverage.controls =
+            controls::run(&explored.recording, &options.checker, &scope.ignored, &mut workers)?;
+        explored.idle = coverage.controls.objection.clone();
     }
     let kinds = classes::kinds(&explored.recording, &micro);
-    let space = Space::new(&micro, &kinds, options.from, options.reach);
+    let space = Space::within(&micro, &kinds, cuts, &first, options.reach);
+    let has_oracle = options.checker.expect.as_ref().is_some_and(Expect::needs_history);
+    let pruning = prunes.then(|| Pruning::new(&explored.recording, &micro, has_oracle));
     let run = Run::new(&own, begun, workers, stop, watch, &mut explored, &space);
-    let (mut workers, tally) = run.run(&mut reruns)?;
-    let mut ask_all = |losses: &[Loss]| ask_all(&mut workers, losses);
-    let checks = Checks { ask_all: &mut ask_all, reruns: &mut reruns, end };
-    let (classes, flakes) = classes::classify_with(&explored.recording, &micro, options, &tally, checks)?;
-    flakes.into_iter().for_each(|flake| *budget::counter(&mut explored, options, &flake.loss) -= 1);
-    (explored.classes, explored.flakes) = (classes, reruns.flakes);
-    drop(workers);
+    let tally = run.pruned_by(pruning).run(reruns, &mut coverage)?;
     descend(options, &micro, &tally, &mut explored, begun, stop)?;
     explored.interrupted = stop.load(Ordering::Relaxed);
     explored.seconds = begun.elapsed().as_secs_f64();
-    Ok(explored)
-}
-
-/// Checks states in parallel. Returns the results in order, up to the first that missed the deadline.
-fn ask_all(workers: &mut WorkerPool, losses: &[Loss]) -> anyhow::Result<Vec<Result<(), Reason>>> {
-    let (mut numbers, mut results) = (Vec::new(), BTreeMap::new());
-    loop {
-        match losses.get(numbers.len()).filter(|_| workers.has_room()) {
-            Some(loss) => numbers.push(workers.give(loss)?),
-            None => match workers.take()? {
-                Some((number, result)) => drop(results.insert(number, result)),
-                None => return Ok(numbers.iter().map_while(|number| results.remove(number)).collect()),
-            },
-        }
-    }
+    Ok((explored, coverage))
 }
 
 /// The largest number of unsynced micro-operations at any crash point.

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use anyhow::Context;
 use serde::Serialize;
 
-use crate::campaign::explore;
+use crate::campaign::{controls, explore};
 use crate::explain::classes::Class;
 use crate::explain::report::{self, Verdict};
 use crate::explore::checker::CheckerOptions;
@@ -95,7 +95,11 @@ pub fn inject(options: &Options, stop: &AtomicBool, each: &mut dyn FnMut(&Run)) 
     };
     // Count the calls, in a run whose fault is never reached.
     let met = Arc::default();
-    run(u64::MAX, &met)?;
+    let Recorded { recording, end } = run(u64::MAX, &met)?;
+    // An error may end a run before it acknowledges anything, so the negative controls use this one.
+    let checker = options.check.as_ref().filter(|_| end == End::Ended && recording.idle().is_none());
+    let objection = checker.map(|checker| controls::of(&recording, checker)).transpose()?;
+    let objection = objection.and_then(|controls| controls.objection);
     let calls = met.load(Ordering::Relaxed);
     let wanted: Vec<u64> = options.nth.map_or((1..=calls.min(options.most)).collect(), |nth| vec![nth]);
     let mut runs = Vec::new();
@@ -103,7 +107,10 @@ pub fn inject(options: &Options, stop: &AtomicBool, each: &mut dyn FnMut(&Run)) 
         if stop.load(Ordering::Relaxed) {
             break;
         }
-        let done = judge(options, nth, run(nth, &Arc::default())?, stop)?;
+        let mut done = judge(options, nth, run(nth, &Arc::default())?, stop)?;
+        if done.verdict == Some(Verdict::Pass) && objection.is_some() {
+            (done.verdict, done.reason) = (Some(Verdict::NotMeasured), objection.clone());
+        }
         each(&done);
         runs.push(done);
     }
@@ -129,10 +136,10 @@ fn judge(options: &Options, nth: u64, recorded: Recorded, stop: &AtomicBool) -> 
         jobs: 2,
         ..explore::Options::new(held.path(), at, checker)
     };
-    let mut explored = explore::explore(&options, stop, &mut |_| ())?;
+    let mut explored = explore::explore_part(&options, stop)?;
     // A failure of the final state is a finding here, so it must repeat even if it was a timeout.
     if let Some(reason) = explored.broken.take() {
-        explored = explore::explore(&options, stop, &mut |_| ())?;
+        explored = explore::explore_part(&options, stop)?;
         if explored.broken.is_none() {
             explored.flakes.note(&reason);
         }

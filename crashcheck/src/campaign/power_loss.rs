@@ -16,9 +16,11 @@ use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
 
 use crate::advice;
+use crate::campaign::controls;
 use crate::campaign::explore::{self, Failure, Tally};
 use crate::console::{Missing, Usage};
 use crate::explain::classes::{self, Class};
+use crate::explain::coverage::{Controls, Durability};
 use crate::explain::report;
 use crate::explore::checker::{CheckerOptions, Reason};
 use crate::explore::expect::Expect;
@@ -27,14 +29,13 @@ use crate::explore::search::picks::Rng;
 use crate::explore::worker::WorkerPool;
 use crate::record::power::{Plan, Power};
 use crate::record::session::{self, End, Recorded};
+use crate::record::several;
 use crate::record::trace_writer::STEP;
-use crate::sandbox::multi_dir::{self, Part};
 use crate::sandbox::namespaces;
 use crate::sandbox::privileges::Rights;
 use crate::sandbox::temp_dirs::named;
 use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace, State, Torn};
 use crate::trace::file;
-use crate::trace::metadata::Metadata;
 use crate::trace::recording::Recording;
 use crate::trace::state_dir::StateDir;
 use crashcheck_console::names;
@@ -42,13 +43,14 @@ use crashcheck_core::body::Entry;
 use crashcheck_core::image::{PAGE, mix};
 use crashcheck_core::micro::tear_places;
 use crashcheck_core::profile::{Profile, Unit};
-use crashcheck_core::trace::Ino;
 
 pub(crate) mod cluster;
 pub(crate) mod control;
 pub(crate) mod node;
 pub(crate) mod protocol;
 
+/// How many boots get negative controls, until one is caught.
+const MOST_CONTROLLED: u32 = 8;
 /// The time budget for classifying a failure.
 const EXPLAINING: Duration = Duration::from_secs(60);
 
@@ -113,6 +115,10 @@ pub(crate) struct Machine<'m> {
     pub(crate) has_hung: bool,
     /// The reliability of the checker, over all boots.
     pub(crate) reruns: Reruns,
+    /// The negative controls of the last boot that had them.
+    controls: Option<Controls>,
+    /// How many boots had them.
+    controlled: u32,
 }
 
 impl<'m> Machine<'m> {
@@ -121,12 +127,14 @@ impl<'m> Machine<'m> {
         let dir = session::directory(&options.record.dir)?;
         let recording = match &options.record.parts[..] {
             [] => session::read_start(&dir, options.record.limit)?.recording,
-            several => read_parts(several, options.record.limit)?,
+            parts => several::read_parts(parts, options.record.limit)?,
         };
         let micro = MicroTrace::of(&recording, options.profile, Unit::Sector);
         let (loss, flipped) = Default::default();
         Ok(Self {
             reruns: Reruns::default(),
+            controls: None,
+            controlled: 0,
             options,
             dir,
             stop,
@@ -175,7 +183,7 @@ impl<'m> Machine<'m> {
         let carried: u64 = before.iter().map(|note| STEP + note.text().len() as u64).sum();
         let limit = how.limit.saturating_sub(carried);
         let how = session::Options { power: Some(Arc::clone(power)), limit, ..how.clone() };
-        let recorded = session::record_in(&how, self.dir.clone(), disk, self.stop);
+        let recorded = session::record_in(&how, self.dir.clone(), disk, None, self.stop);
         namespaces::unmount(&self.dir);
         self.check_interrupt()?;
         self.recording = Recording { before, ..whole(recorded?)? };
@@ -252,7 +260,33 @@ impl<'m> Machine<'m> {
         let mut reruns = std::mem::take(&mut self.reruns);
         let finding = self.finding(checker, &mut reruns);
         self.reruns = reruns;
+        let is_shown =
+            self.controls.as_ref().is_some_and(|controls| controls.durability == Durability::Tested);
+        let has_acks = self.recording.acks().next().is_some();
+        if matches!(finding, Ok(None)) && has_acks && !is_shown && self.controlled < MOST_CONTROLLED {
+            // A short boot may have no control that the checker can catch.
+            let new = self.run_controls(checker)?;
+            let is_better = |old: &Controls| {
+                old.durability == Durability::NotTested || new.durability == Durability::Tested
+            };
+            if self.controls.as_ref().is_none_or(is_better)
+                && (self.controls.is_none() || !new.controls.is_empty())
+            {
+                self.controls = Some(new);
+            }
+        }
         finding
+    }
+
+    /// The negative controls of a run in which every state passed.
+    pub(crate) fn controls(&mut self, checker: &CheckerOptions) -> anyhow::Result<Controls> {
+        self.controls.take().map_or_else(|| self.run_controls(checker), Ok)
+    }
+
+    fn run_controls(&mut self, checker: &CheckerOptions) -> anyhow::Result<Controls> {
+        self.controlled += 1;
+        let controls = controls::of(&self.recording, checker);
+        self.check_interrupt().and(controls)
     }
 
     fn finding(&self, checker: &CheckerOptions, reruns: &mut Reruns) -> anyhow::Result<Option<Finding>> {
@@ -295,27 +329,6 @@ impl<'m> Machine<'m> {
         let classes = classes::classify(&self.recording, &self.micro, &options, &tally, &mut ask)?;
         Ok(Some(Finding { reason, classes }))
     }
-}
-
-/// Reads several directories into the initial state of one recording.
-fn read_parts(parts: &[Part], mut limit: u64) -> anyhow::Result<Recording> {
-    let mut all = Recording::default();
-    for part in parts {
-        let start = session::read_start(&part.dir(), limit)?;
-        limit -= start.bytes;
-        let (Recording { trace, modes, .. }, first) = (start.recording, u32::try_from(all.modes.len())?);
-        let (moved, number) = (|path| format!("{}/{path}", part.name), |ino: Ino| Ino(first + ino.0));
-        let tree = &mut all.trace.initial;
-        tree.dirs.extend(part.name.match_indices('/').map(|(at, _)| part.name[..at].to_owned()));
-        tree.dirs.extend(trace.initial.dirs.into_iter().map(moved).chain([part.name.clone()]));
-        tree.files.extend(trace.initial.files.into_iter().map(|(path, file)| (moved(path), file)));
-        tree.links.extend(trace.initial.links.into_iter().map(|(path, link)| (moved(path), link)));
-        all.trace.inos.extend(trace.inos.into_iter().map(|(path, ino)| (moved(path), number(ino))));
-        all.modes.extend(modes.into_iter().map(|(ino, mode)| (number(ino), mode)));
-    }
-    all.metadata = Metadata::read(&all.trace, &multi_dir::top(parts).unwrap_or_else(|| "/".into()))?;
-    all.origin.here = true;
-    Ok(all)
 }
 
 /// Flips bits of a materialized state, each in a different non-zero sector. Only the first directory is affected,

@@ -37,7 +37,7 @@ with `crashcheck node` or with JSON lines on the socket in $CRASHCHECK_SOCKET. N
 in-memory copy at the same path. All nodes end when the harness exits. Without a HARNESS, they end on a quit request \
 or when the parent process exits.
 Exit codes: 0 the harness succeeded, or sent quit; 1 the harness failed; 2 usage error; 3 mounting is not possible \
-here; 4 a node changed nothing, a limit was reached, the parent exited, or the run was interrupted.";
+here; 4 a node changed nothing or keeps its data elsewhere, a limit was reached, the parent exited, or the run was interrupted.";
 
 #[derive(Args, Debug)]
 pub(super) struct ClusterArgs {
@@ -203,6 +203,18 @@ fn report(args: &ClusterArgs, exit: Option<i32>, nodes: &[Status]) -> anyhow::Re
             "node {node} changed nothing before it lost power: name the directory that it writes to"
         )));
     }
+    let outside =
+        |node: &Status| escape::word(&Vec::from_iter(node.outside.iter().cloned()).join(", ")).to_string();
+    // A node that never syncs its directory should not have got through a power loss, unless its data is elsewhere.
+    let is_suspect = |node: &&Status| node.boots > 1 && !node.synced && !node.outside.is_empty();
+    if let Some(node) = nodes.iter().find(is_suspect).filter(|_| exit == Some(0)) {
+        bail!(Missing(format!(
+            "the test could not have failed: node {} never synced its directory, and wrote to {}, which no power loss \
+             affects; keep all of a node's files in its directory",
+            node.node,
+            outside(node)
+        )));
+    }
     let sum = |of: fn(&Status) -> u64| nodes.iter().map(of).sum::<u64>();
     let (losses, lossy, seed) = (sum(|node| node.losses), sum(|node| node.lossy), args.seed);
     let verdict = match exit {
@@ -219,6 +231,16 @@ fn report(args: &ClusterArgs, exit: Option<i32>, nodes: &[Status]) -> anyhow::Re
     }
     let counted = count(losses, "power loss");
     print(&format!("{verdict}: {counted} by --seed {seed}, of which {lossy} lost something\n"))?;
+    if verdict == "PASS" {
+        let (failed, all) = (nodes.iter().filter(|node| node.losses > 0).count(), count(nodes.len(), "node"));
+        print(&format!(
+            "covered: power losses of {failed} of {all}, judged by the harness without a negative control\n"
+        ))?;
+    }
+    for node in nodes.iter().filter(|node| reason.is_none() && !node.outside.is_empty()) {
+        let name = escape::word(&node.node);
+        print(&format!("note: no power loss affects {}, written outside {name}\n", outside(node)))?;
+    }
     let summary = json!({ "verdict": verdict, "reason": reason, "seed": seed, "losses": losses, "lossy": lossy, "nodes": nodes });
     print_json(args.json, &summary)?;
     Ok(if reason.is_some() { Exit::Finding } else { Exit::Pass })

@@ -4,17 +4,20 @@ use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use clap::Args;
 use serde_json::json;
 
 use super::checker::{CheckArgs, checker_options};
 use super::setup::{check_output_dirs, isolate};
-use crate::campaign::explore;
+use crate::campaign::explore::{self, Prune, Scope};
 use crate::console::{Exit, Usage, bar, complain, names, print, print_json, values};
+use crate::explain::coverage::Coverage;
 use crate::explain::{baseline, html, report};
 use crate::explore::search::{Reach, Tears};
+use crate::sandbox::multi_dir::Part;
 use crate::trace::file;
+use crate::trace::ignored::Ignored;
 use crate::trace::location::{self, MemoryFile};
 use crate::trace::recording::Recording;
 use crashcheck_core::profile::{Profile, Unit};
@@ -35,7 +38,8 @@ announced and acknowledged operations. log: one line per entry. kv: `KEY VALUE` 
 DATA` and `truncate INDEX`.
 Exit codes: 0 no state failed, or --ratchet lists every finding; 1 a finding; 2 usage error; 3 the harness is broken \
 (the checker cannot run or fails without a crash, or the operations cannot be parsed); 4 too little was checked for \
-a pass: the recording has gaps, the first two search stages did not finish, or the checker is flaky.";
+a pass: the recording has gaps, the first two search stages did not finish, the checker is flaky, or a check of \
+durability could not have failed.";
 
 #[derive(Args, Debug)]
 pub(super) struct ExploreArgs {
@@ -107,6 +111,15 @@ pub(super) struct SearchArgs {
     /// Also crash during recovery, for this many passing states that the checker modifies
     #[arg(long, default_value_t = 0, value_name = "STATES", conflicts_with_all = ["persistent", "server"])]
     nested: usize,
+    /// With a server: crash only while its client runs, and not while the server starts or stops
+    #[arg(long)]
+    pub(super) client_only: bool,
+    /// Never lose changes to the files that match this shell pattern, such as '*.tmp'; may be repeated
+    #[arg(long, value_name = "PATTERN")]
+    ignore: Vec<String>,
+    /// When to skip states that differ from a passing one only in what the checker did not read
+    #[arg(long, value_enum, default_value = "auto", value_name = "WHEN")]
+    prune: Prune,
     /// Seed for the random states
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -128,9 +141,25 @@ pub(super) struct SearchArgs {
 }
 
 impl SearchArgs {
-    /// Checks that the reports can be written.
+    fn scope(&self) -> Result<Scope, Usage> {
+        let ignored = Ignored::new(&self.ignore).map_err(|e| Usage(format!("--ignore: {}", e.msg)))?;
+        Ok(Scope { client_only: self.client_only, ignored, prune: self.prune, without_controls: false })
+    }
+
+    /// Checks the patterns, and that the reports can be written.
     pub(super) fn validate(&self) -> Result<(), Usage> {
+        self.scope()?;
         check_output_dirs([&self.html, &self.junit, &self.ratchet].map(Option::as_ref))
+    }
+
+    /// Checks that the search supports these directories.
+    pub(super) fn validate_for(&self, parts: &[Part]) -> Result<(), Usage> {
+        if self.nested > 0 && !parts.is_empty() {
+            return Err(Usage(
+                "--nested supports only one directory: combine them with `explore --at DIR`".into(),
+            ));
+        }
+        Ok(())
     }
 
     /// Applies the bounds to `options`.
@@ -187,24 +216,29 @@ pub(super) fn explore(args: &ExploreArgs) -> anyhow::Result<Exit> {
     args.search.validate()?;
     let (_, options, _held) = args.recording.open()?;
     let options = explore::Options { resume: args.resume, ..args.search.apply(options) };
-    if options.nested > 0 && !options.checker.parts.is_empty() {
-        bail!(Usage("--nested supports only one directory: combine them with --at DIR".into()));
-    }
+    args.search.validate_for(&options.checker.parts)?;
     let stop = isolate(&options.at, &options.checker.parts)?;
-    let explored = search(&options, &stop)?;
+    let explored = search(&args.search, &options, &stop)?;
     print_report(&args.search, &explored, &options)
 }
 
 /// Explores with a progress bar.
-pub(super) fn search(options: &explore::Options, stop: &AtomicBool) -> anyhow::Result<explore::Explored> {
+pub(super) fn search(
+    args: &SearchArgs,
+    options: &explore::Options,
+    stop: &AtomicBool,
+) -> anyhow::Result<(explore::Explored, Coverage)> {
     let bar = bar(0);
     let mut has_warned = false;
-    let explored = explore::explore(options, stop, &mut |explored| {
+    let explored = explore::explore_within(options, &args.scope()?, stop, &mut |explored| {
         if let Some(needed) = explored.needs_seconds.filter(|_| !has_warned) {
             has_warned = true;
+            let has_client = explored.recording.metadata.context.client.is_some() && !args.client_only;
+            let instead =
+                if has_client { ", or leave out the server's start and stop with --client-only" } else { "" };
             let warning = format!(
                 "the time budget can find failures, but is too short for a pass: at this rate, that needs about \
-                 --seconds {needed}"
+                 --seconds {needed}{instead}"
             );
             // A closed stderr must not end the search.
             let _ = bar.suspend(|| complain(&warning));
@@ -219,15 +253,16 @@ pub(super) fn search(options: &explore::Options, stop: &AtomicBool) -> anyhow::R
 /// Prints the result, writes the requested reports and returns the exit code.
 pub(super) fn print_report(
     args: &SearchArgs,
-    explored: &explore::Explored,
+    (explored, coverage): &(explore::Explored, Coverage),
     options: &explore::Options,
 ) -> anyhow::Result<Exit> {
     print(&report::text(explored, options))?;
+    print(&coverage.text(report::verdict(explored) == report::Verdict::Pass, explored.distinct))?;
     let compared = ratchet(args, explored, options)?;
     write(args.html.as_ref(), || html::html(explored, options, compared.as_ref()))?;
     write(args.junit.as_ref(), || report::junit(explored, compared.as_ref()))?;
     let mut machine = report::machine(explored, options);
-    machine["ratchet"] = json!(compared);
+    (machine["ratchet"], machine["coverage"]) = (json!(compared), json!(coverage));
     super::server::report(explored, options, &mut machine)?;
     print_json(args.json, &machine)?;
     let counted = || explored.classes.iter().filter(|class| !class.only_torn);
@@ -252,6 +287,8 @@ fn ratchet(
     let is_measured = matches!(report::verdict(explored), report::Verdict::Pass | report::Verdict::Fail);
     let Some(path) = args.ratchet.as_deref().filter(|_| is_measured) else { return Ok(None) };
     let whole = options.resume == 0
+        && !args.client_only
+        && args.ignore.is_empty()
         && explored.next.is_none()
         && !explored.interrupted
         && explored.classes.iter().all(|class| class.has_cause());

@@ -215,7 +215,7 @@ impl Adapter<'_> {
             jobs: std::thread::available_parallelism().map_or(1, usize::from),
             ..explore::Options::new(held.path(), self.dir.into(), checker)
         };
-        let explored = explore::explore(&options, self.stop, &mut |_| ());
+        let explored = explore::explore_part(&options, self.stop);
         // Ctrl-C also kills the adapter, which must not count as a failure.
         if self.stop.load(Ordering::Relaxed) {
             return Ok(Tried::Over);

@@ -1,7 +1,7 @@
 //! `crashcheck mount`: restarts a program after each simulated power loss.
 //!
-//! The first finding ends the run. It cannot pass without a checker, if the program changed nothing, or if a requested
-//! fault was never injected.
+//! The first finding ends the run. It cannot pass without a checker, if the program changed nothing, if a requested
+//! fault was never injected, or if a check of durability catches no negative control.
 
 use std::ffi::OsString;
 use std::ops::RangeInclusive;
@@ -23,6 +23,7 @@ use crate::campaign::power_loss::{Finding, LossPolicy, Machine, Options};
 use crate::console::{Exit, Missing, Usage, print, print_json};
 use crate::escape;
 use crate::explain::classes::Class;
+use crate::explain::coverage::Controls;
 use crate::explain::report::{class_text, count};
 use crate::explore::checker::CheckerOptions;
 use crate::explore::expect::Expect;
@@ -44,8 +45,8 @@ exits. Its processes are killed, some unsynced changes are dropped, the checker 
 command restarts on the result. With several DIRs, all lose power at the same instant; `cluster` fails them one at a time. No DIR is \
 modified: the command sees an in-memory copy at the same path.
 Exit codes: 0 nothing failed; 1 the checker or the command failed after a power loss; 2 usage error; 3 mounting is \
-not possible here, or the checker never passes; 4 the command failed on its first start or changed nothing, a limit \
-was reached, or the run was interrupted.";
+not possible here, or the checker never passes; 4 the command failed on its first start or changed nothing, a check of \
+durability could not have failed, a limit was reached, or the run was interrupted.";
 
 #[derive(Args, Debug)]
 pub(super) struct MountArgs {
@@ -154,6 +155,8 @@ struct MountSummary {
     classes: Vec<Class>,
     /// The failures of the checker that did not repeat.
     flaky: Flakes,
+    /// The negative controls, if no state failed.
+    coverage: Option<Controls>,
 }
 
 /// Runs a command through power losses.
@@ -170,21 +173,24 @@ pub(super) fn mount(args: &MountArgs) -> anyhow::Result<Exit> {
     let stop = isolate(&dirs[0], &origin.parts)?;
     print(&format!("seed {}; `kill -USR1 {}` cuts the power\n", args.seed, std::process::id()))?;
     let mut summary = run(args, Machine::new(&options, &stop)?, checker.as_ref())?;
-    summary.verdict = match (&summary.reason, is_checked) {
-        (Some(_), _) => "FAIL",
-        (None, true) if summary.flaky.count > 0 => "FLAKY",
-        (None, true) => "PASS",
-        (None, false) => "UNCHECKED",
+    let objection = summary.coverage.as_ref().and_then(|controls| controls.objection.clone());
+    let exit;
+    (summary.verdict, exit) = match (&summary.reason, is_checked) {
+        (Some(_), _) => ("FAIL", Exit::Finding),
+        (None, true) if summary.flaky.count > 0 => ("FLAKY", Exit::NotMeasured),
+        (None, true) if objection.is_some() => ("NOT-MEASURED", Exit::NotMeasured),
+        (None, true) => ("PASS", Exit::Pass),
+        (None, false) => ("UNCHECKED", Exit::Pass),
     };
     print(&text(args, &summary))?;
+    match (&summary.coverage, &objection) {
+        (_, Some(why)) => print(&format!("no verdict: {}\n", escape::word(why)))?,
+        (Some(controls), None) => print(&controls.text(&count(summary.losses, "state"), summary.acks))?,
+        (None, None) => {}
+    }
+    summary.reason = summary.reason.or(objection);
     print_json(args.json, &serde_json::to_value(&summary)?)?;
-    Ok(if summary.reason.is_some() {
-        Exit::Finding
-    } else if summary.flaky.count > 0 {
-        Exit::NotMeasured
-    } else {
-        Exit::Pass
-    })
+    Ok(exit)
 }
 
 fn options(args: &MountArgs, parts: Vec<Part>) -> anyhow::Result<Options> {
@@ -283,6 +289,9 @@ fn run(
         bail!(Missing(format!("the sync given to --hang was never made: name an earlier one{later}")));
     } else if args.flip > 0 && summary.flipped == 0 {
         bail!(Missing(format!("no later boot found data for --flip: raise --losses{later}")));
+    }
+    if let Some(checker) = checker.filter(|_| summary.reason.is_none() && machine.reruns.flakes.count == 0) {
+        summary.coverage = Some(machine.controls(checker)?);
     }
     Ok(MountSummary { flaky: machine.reruns.flakes, ..summary })
 }

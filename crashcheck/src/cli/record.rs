@@ -17,7 +17,9 @@ use crate::explain::report;
 use crate::record::ptrace::{self, Stops};
 use crate::record::served::{Phase, Served};
 use crate::record::session::{self, End, Options, Recorded};
-use crate::record::trace_writer::Onward;
+use crate::record::several;
+use crate::record::trace_writer::{Onward, notes};
+use crate::sandbox::multi_dir::{self, Part};
 use crate::sandbox::namespaces;
 use crate::sandbox::privileges::Rights;
 use crate::sandbox::server::ServerOptions;
@@ -58,9 +60,10 @@ pub(super) struct RecordArgs {
 /// The workload to record, and how to record it.
 #[derive(Args, Debug)]
 pub(super) struct WorkloadArgs {
-    /// The directory that the command writes to; its initial contents count as durable
-    #[arg(long)]
-    pub(super) dir: PathBuf,
+    /// The directory that the command writes to; its initial contents count as durable. If this is repeated, the
+    /// command runs on in-memory copies, and the directories do not change
+    #[arg(long, required = true)]
+    dir: Vec<PathBuf>,
     /// Size limit of the recording: DIR's initial data plus all writes, excluding holes; a plain number is MiB
     #[arg(long, default_value = "1G", value_name = "SIZE", value_parser = values::mib_as_bytes)]
     limit: u64,
@@ -100,8 +103,18 @@ impl WorkloadArgs {
         match self.by {
             RecorderKind::Ptrace if self.no_ptrace => Err(Usage("--no-ptrace requires --by fuse".into())),
             RecorderKind::Fuse if self.allow_rings => Err(Usage("--allow-rings requires --by ptrace".into())),
+            RecorderKind::Ptrace if self.dir.len() > 1 => {
+                Err(Usage("several --dir require --by fuse".into()))
+            }
             _ => Ok(()),
         }
+    }
+
+    /// The canonical directories, and their parts if there are several.
+    pub(super) fn dirs(&self) -> anyhow::Result<(Vec<PathBuf>, Vec<Part>)> {
+        let dirs = self.dir.iter().map(|dir| session::directory(dir)).collect::<anyhow::Result<Vec<_>>>()?;
+        let parts = multi_dir::of(&dirs)?;
+        Ok((dirs, parts))
     }
 }
 
@@ -116,7 +129,7 @@ fn options(args: &WorkloadArgs, user: Option<Rights>) -> Options {
             RecorderKind::Ptrace if args.allow_rings => Some(Stops::CallsAndRings),
             RecorderKind::Ptrace => Some(Stops::Calls),
         },
-        ..Options::new(&args.dir, &args.command, user, args.limit)
+        ..Options::new(&args.dir[0], &args.command, user, args.limit)
     }
 }
 
@@ -170,16 +183,20 @@ pub(super) fn run(
     if args.by == RecorderKind::Ptrace && !ptrace::is_supported() {
         bail!("--by ptrace needs x86_64 or aarch64: use --by fuse");
     }
-    let dir = session::directory(&args.dir)?;
-    let _claim = location::claim(&dir)?;
-    let mut options = options(args, user);
+    let (dirs, parts) = args.dirs()?;
+    let _claims = dirs.iter().map(|dir| location::claim(dir)).collect::<anyhow::Result<Vec<_>>>()?;
+    let mut options = Options { parts, ..options(args, user) };
     let mut served = None;
     if let Some(server) = server {
-        let (run, command) = Served::new(server, &dir, &options.command)?;
+        let (run, command) = Served::new(server, &dirs[0], &options.command)?;
         (served, options.command) = (Some(run), command);
         options.patience = options.patience.or(Some(SERVER_TIME));
     }
-    let mut recorded = session::record(&options, stop)?;
+    let events = served.as_ref().map(Served::events).transpose()?;
+    let mut recorded = match options.parts[..] {
+        [] => session::record_with(&options, events, stop)?,
+        _ => several::record(options, user, events, stop)?,
+    };
     if recorded.end == End::Full {
         let most = args.limit as f64 / f64::from(1 << 20);
         let why = format!("the recording reached its limit of {most} MiB: raise --limit, or record less");
@@ -189,7 +206,7 @@ pub(super) fn run(
     }
     if let Some(served) = served {
         recorded.recording.origin.command = args.command.iter().map(|word| names::text(word)).collect();
-        if let Some(exit) = report_server(served, &recorded, json)? {
+        if let Some(exit) = report_server(served, &mut recorded, json)? {
             return Ok(Err(exit));
         }
     }
@@ -210,8 +227,12 @@ pub(super) fn run(
 }
 
 /// Prints what went wrong with a server or its client, if anything did. Returns an exit code if the recording is useless.
-fn report_server(served: Served, recorded: &Recorded, json: bool) -> anyhow::Result<Option<Exit>> {
+fn report_server(served: Served, recorded: &mut Recorded, json: bool) -> anyhow::Result<Option<Exit>> {
     let (phase, output) = served.finish()?;
+    let near_miss = &mut recorded.recording.metadata.context.near_miss;
+    *near_miss = near_miss
+        .take()
+        .or_else(|| output.lines().find_map(notes::near_miss).map(|line| format!("the server's {line}")));
     let (why, exit) = match (&phase, recorded.end) {
         (Phase::Starting, End::Interrupted) => {
             ("interrupted before the server was ready", Some(Exit::NotMeasured))

@@ -9,6 +9,7 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
 use std::time::Duration;
 
+use anyhow::bail;
 use clap::Args;
 
 use super::checker::{CheckArgs, checker_options};
@@ -16,11 +17,11 @@ use super::explore::{SearchArgs, print_report, search};
 use super::record::{WorkloadArgs, ended, recorded, run};
 use super::setup::{check_output_dirs, guard, resume, stop_flag};
 use crate::campaign::explore;
-use crate::console::{Exit, complain, names};
+use crate::console::{Exit, Usage, complain, names};
 use crate::escape;
 use crate::explore::checker::CheckerOptions;
 use crate::explore::expect::Expect;
-use crate::record::session::{self, End, Recorded};
+use crate::record::session::{End, Recorded};
 use crate::sandbox::{namespaces, privileges};
 use crate::trace::recording::{Origin, Recording};
 use crate::trace::{file, location};
@@ -38,7 +39,7 @@ With --server and --ready, COMMAND is the server's client. The server is started
 where it must become ready and pass the check. After --time-limit or a signal, what was recorded is explored.
 Exit codes: 0 no state failed, or --ratchet lists every finding; 1 a finding; 2 usage error; 3 recording is not \
 possible here, or the checker fails without a crash; 4 too little was checked for a pass: the command failed, was killed or \
-changed nothing, or too few states were tried.";
+changed nothing, too few states were tried, or a check of durability could not have failed.";
 
 #[derive(Args, Debug)]
 pub(super) struct TestArgs {
@@ -58,7 +59,12 @@ pub(super) fn test(args: &TestArgs) -> anyhow::Result<Exit> {
     args.search.validate()?;
     check_output_dirs([args.output.as_ref()])?;
     // Report bad arguments before running anything.
-    location::allow(&session::directory(&args.workload.dir)?)?;
+    let (dirs, parts) = args.workload.dirs()?;
+    dirs.iter().try_for_each(|dir| location::allow(dir))?;
+    args.search.validate_for(&parts)?;
+    if args.search.client_only && args.checker.serving.server.is_none() {
+        bail!(Usage("--client-only needs --server".into()));
+    }
     if args.checker.check.is_some() || args.checker.expect.is_some() {
         let mut alone = args.checker.clone();
         alone.serving.server = None;
@@ -77,29 +83,29 @@ pub(super) fn test(args: &TestArgs) -> anyhow::Result<Exit> {
         None => held.insert(file::held(&recording)?).path(),
     };
     let dir = PathBuf::from(names::name(&recording.origin.dir));
-    guard(&dir)?;
+    dirs.iter().try_for_each(|dir| guard(dir))?;
     let options = |checker| {
         let options = args.search.apply(explore::Options::new(trace.clone(), dir.clone(), checker));
         explore::Options { time: options.time.or(Some(TIME)), ..options }
     };
     if args.checker.is_given() {
         let options = options(checker_options(&args.checker, &recording.origin)?);
-        return print_report(&args.search, &search(&options, &stop)?, &options);
+        return print_report(&args.search, &search(&args.search, &options, &stop)?, &options);
     }
     let mut options = options(again(args, &recording)?);
     if end != End::Ended {
         // It would not exit this time either.
         options.checker.command.clear();
     }
-    let mut explored = search(&options, &stop)?;
-    let asked = match explored.broken.take() {
+    let mut explored = search(&args.search, &options, &stop)?;
+    let asked = match explored.0.broken.take() {
         None if end != End::Ended => "the command is not run again",
         None => "the command must succeed when run again",
         Some(reason) => {
             options.checker.command.clear();
-            let spent = Duration::from_secs_f64(explored.seconds);
+            let spent = Duration::from_secs_f64(explored.0.seconds);
             options.time = options.time.map(|time| time.saturating_sub(spent));
-            explored = search(&options, &stop)?;
+            explored = search(&args.search, &options, &stop)?;
             complain(&format!(
                 "the command fails when run again, even without a crash: {}",
                 escape::word(&reason)

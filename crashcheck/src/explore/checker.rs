@@ -28,6 +28,7 @@ use crate::trace::recording::Note;
 use crashcheck_console::names;
 
 mod forked;
+mod probing;
 pub(crate) mod reading;
 mod served;
 

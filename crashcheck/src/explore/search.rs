@@ -137,8 +137,8 @@ pub struct Space<'s> {
     /// The kind of each step. Similar steps have the same number.
     kinds: &'s [u32],
     reach: Reach,
-    /// The first crash point.
-    from: usize,
+    /// The crash points to try.
+    cuts: RangeInclusive<usize>,
     groups: Vec<Vec<usize>>,
     /// The same crash points, in the order of [`Stage::Part`].
     part_groups: Vec<Vec<usize>>,
@@ -150,20 +150,37 @@ impl<'s> Space<'s> {
     /// The states of all crash points starting at `from`.
     #[must_use]
     pub fn new(micro: &'s MicroTrace, kinds: &'s [u32], from: usize, reach: Reach) -> Self {
+        let cuts = from..=micro.steps.len();
+        Self::within(micro, kinds, cuts.clone(), &cuts, reach)
+    }
+
+    /// The states of some crash points. Those in `first` come before the others.
+    pub(crate) fn within(
+        micro: &'s MicroTrace,
+        kinds: &'s [u32],
+        cuts: RangeInclusive<usize>,
+        first: &RangeInclusive<usize>,
+        reach: Reach,
+    ) -> Self {
         Self {
             micro,
             kinds,
             reach,
-            from,
-            groups: order::groups(micro, kinds, from),
-            part_groups: order::part_groups(micro, kinds, from),
+            groups: order::groups(order::cuts(micro, kinds, &cuts), first),
+            part_groups: order::groups(order::part_cuts(micro, kinds, &cuts), first),
+            cuts,
             notes: notes_before(micro),
         }
     }
 
+    /// The recording's micro-operations.
+    pub(crate) fn micro(&self) -> &'s MicroTrace {
+        self.micro
+    }
+
     /// The number of crash points.
     fn cuts(&self) -> usize {
-        self.micro.steps.len() + 1 - self.from
+        self.cuts.end() + 1 - self.cuts.start()
     }
 
     /// The crash points at which a stage has the same states as at `cut`. When everything unsynced is lost, only syncs
@@ -176,7 +193,7 @@ impl<'s> Space<'s> {
         let changes = |op: &Op| matches!(op, Op::Mark(_)) || is_sync(op);
         let first = before.iter().rposition(|step| changes(&step.op)).map_or(0, |last| last + 1);
         let more = after.iter().take_while(|step| !changes(&step.op)).count();
-        first.max(self.from)..=cut + more
+        first.max(*self.cuts.start())..=(cut + more).min(*self.cuts.end())
     }
 }
 
@@ -219,6 +236,11 @@ impl<'s> Search<'s> {
             false => (stream.whole.len() * 100 / self.space.cuts()).min(99),
         };
         self.streams.iter().map(|stream| (stream.stage, share(stream))).collect()
+    }
+
+    /// Whether the stages that a pass needs have generated all their states.
+    pub(crate) fn has_required_states(&self) -> bool {
+        self.streams.iter().take(STAGES_OF_A_PASS).all(|stream| stream.is_whole(self.space))
     }
 
     /// The fraction of crash points at which the state with nothing lost was generated.

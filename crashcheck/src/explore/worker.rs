@@ -4,6 +4,7 @@
 //! worker is PID 1 of a namespace, with a tmpfs over the recorded directory and private temporary directories. It maps
 //! the recording from a file that all workers share. Harness errors are kept separate from failing states.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::Path;
@@ -22,32 +23,67 @@ use crate::escape;
 use crate::explore::checker::{Checker, Reason};
 use crate::explore::expect::Expect;
 use crate::explore::expect::files::Files;
+use crate::explore::footprint::{self, Footprint};
 use crate::explore::options::Options;
 use crate::sandbox::multi_dir;
 use crate::sandbox::namespaces::{self, Supervised};
 use crate::sandbox::temp_dirs::{self, TempDirs};
-use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace};
+use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace, State};
 use crate::trace::file;
 use crate::trace::location::MemoryFile;
 use crate::trace::recording::{Note, Recording};
 use crate::trace::shared;
 use crate::trace::state_dir::StateDir;
 
+pub(crate) mod control;
 pub(crate) mod corruption;
 mod queue;
 
+use control::Control;
 use queue::{MOST_EXTRA, Pace, Queue};
 
 /// The internal subcommand that runs a worker.
 pub const WORK: &str = "__work";
 
 /// A state to check.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Job {
     loss: Loss,
     /// The step of a sync to treat as removed.
     dropped: Option<usize>,
+    purpose: Purpose,
 }
+
+/// Why a state is checked.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) enum Purpose {
+    /// For its result.
+    #[default]
+    Check,
+    /// For its result, and for what the checker reads.
+    Observe,
+    /// As a negative control.
+    Control(Control),
+}
+
+/// A worker's answer to a job.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Reply {
+    pub(crate) result: Result<(), Reason>,
+    /// With [`Purpose::Observe`], what the checker read, if it passed the state while it was observed.
+    pub(crate) footprint: Option<Footprint>,
+    /// With [`Purpose::Control`], whether the checker read the file of acknowledgements.
+    pub(crate) read_acks: bool,
+}
+
+impl From<Result<(), Reason>> for Reply {
+    fn from(result: Result<(), Reason>) -> Self {
+        Self { result, footprint: None, read_acks: false }
+    }
+}
+
+/// A job's number and its reply. The error is a harness failure.
+type Done = (u64, anyhow::Result<Reply>);
 
 /// The checker's result for a state. The outer error is a harness failure.
 pub type Outcome = anyhow::Result<Result<(), Reason>>;
@@ -78,7 +114,12 @@ pub fn serve(arguments: &[OsString]) -> anyhow::Result<()> {
         let asks_files = options.checker.expect == Some(Expect::Files);
         let mut files = asks_files.then(|| Files::new(&recording, &micro));
         while let Some(job) = next.take_if(|job| job.dropped == dropped) {
-            let outcome = worker.check(&mut point, files.as_mut(), &job.loss);
+            point.go(job.loss.cut);
+            let outcome = match &job.purpose {
+                Purpose::Check => worker.check(&mut point, files.as_mut(), &job.loss).map(Reply::from),
+                Purpose::Observe => worker.observe(&mut point, &job.loss),
+                Purpose::Control(control) => worker.control(&micro, files.as_mut(), &job.loss, control),
+            };
             let mut out = io::stdout().lock();
             writeln!(out, "{}", serde_json::to_string(&outcome.map_err(|e| format!("{e:#}")))?)?;
             out.flush()?;
@@ -91,8 +132,6 @@ pub fn serve(arguments: &[OsString]) -> anyhow::Result<()> {
 struct Worker<'w> {
     options: &'w Options,
     recording: &'w Recording,
-    /// All acknowledgements, from before the recording too.
-    acks: Vec<String>,
     stage: StateDir<'w>,
     checker: Checker,
     /// The temporary directories to reset after each state.
@@ -124,11 +163,9 @@ impl<'w> Worker<'w> {
         let states = namespaces::mount_states(dir, user)?;
         // From here on, use the working directory: the path could be redirected.
         std::env::set_current_dir(temp_dirs::named(&states)).with_context(|| dir.display().to_string())?;
-        let acks = recording.before.iter().chain(&recording.notes).filter_map(Note::ack);
         Ok(Self {
             options,
             recording,
-            acks: acks.map(str::to_owned).collect(),
             // Unlike `.`, this path needs no permission on the directory itself.
             stage: StateDir::new(Path::new("/proc/self/cwd"), recording)?.owned_by(user, persistent),
             checker: Checker::new(options.checker.clone(), dir)?,
@@ -139,19 +176,46 @@ impl<'w> Worker<'w> {
     }
 
     fn check(&mut self, point: &mut CrashPoint<'_>, files: Option<&mut Files<'_>>, loss: &Loss) -> Outcome {
-        let Self { options, recording, .. } = self;
-        point.go(loss.cut);
         if let Some(Err(reason)) = files.map(|files| files.judge(point, loss)) {
             return Ok(Err(reason));
         }
-        let acks = recording.acks_at(loss.cut).count();
-        let history = match &options.checker.expect {
+        let (acks, history) = self.promises(loss.cut);
+        self.on(&point.state(loss), loss, |checker| checker.check(&acks, &history, &loss.to_string()))
+    }
+
+    /// Checks a state, and records what the checker reads. Only a pass counts: to be observed can disturb a checker, so
+    /// after a failure it runs again on its own.
+    fn observe(&mut self, point: &mut CrashPoint<'_>, loss: &Loss) -> anyhow::Result<Reply> {
+        let ((acks, history), state) = (self.promises(loss.cut), point.state(loss));
+        let observed = self.on(&state, loss, |checker| {
+            footprint::observe(&state, || checker.check_afresh(&acks, &history, &loss.to_string()))
+        })?;
+        match observed {
+            Some((Ok(Ok(())), footprint)) => Ok(Reply { footprint: Some(footprint), ..Ok(()).into() }),
+            _ => self.check(point, None, loss).map(Reply::from),
+        }
+    }
+
+    /// The acknowledgements before a crash point, and the history if an oracle needs it.
+    fn promises(&self, cut: usize) -> (Vec<String>, Vec<Note>) {
+        let history = match &self.options.checker.expect {
             Some(expect) if expect.needs_history() => {
-                [&recording.before[..], &recording.told_before(loss.cut)].concat()
+                [&self.recording.before[..], &self.recording.told_before(cut)].concat()
             }
             _ => Vec::new(),
         };
-        self.stage.show(&point.state(loss)).with_context(|| format!("materializing state {loss}"))?;
+        (self.recording.acks_at(cut).map(str::to_owned).collect(), history)
+    }
+
+    /// Mounts a state, and runs the checker on it.
+    fn on<T>(
+        &mut self,
+        state: &State<'_>,
+        loss: &Loss,
+        run: impl FnOnce(&mut Checker) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let options = self.options;
+        self.stage.show(state).with_context(|| format!("materializing state {loss}"))?;
         if self.stage.lacks_watches() && std::mem::take(&mut self.warns) {
             let slow =
                 "every state is rebuilt in full, which is slow: raise the sysctl fs.inotify.max_user_watches";
@@ -159,7 +223,7 @@ impl<'w> Worker<'w> {
         }
         still_shown(&options.at)?;
         multi_dir::show(&options.checker.parts, Path::new("."))?;
-        let outcome = self.checker.check(&self.acks[..acks], &history, &loss.to_string());
+        let outcome = run(&mut self.checker);
         multi_dir::hide(&options.checker.parts);
         still_shown(&options.at)?;
         if let Some(places) = &mut self.places {
@@ -180,7 +244,7 @@ fn still_shown(dir: &Path) -> anyhow::Result<()> {
 #[derive(Debug)]
 pub struct WorkerPool {
     jobs: Option<SyncSender<(u64, Job)>>,
-    done: Receiver<(u64, Outcome)>,
+    done: Receiver<Done>,
     processes: Vec<Supervised>,
     /// The recording, which a worker opens when it starts.
     shared: Option<MemoryFile>,
@@ -237,7 +301,7 @@ impl WorkerPool {
         Ok(workers)
     }
 
-    fn new(jobs: SyncSender<(u64, Job)>, done: Receiver<(u64, Outcome)>, most: usize) -> Self {
+    fn new(jobs: SyncSender<(u64, Job)>, done: Receiver<Done>, most: usize) -> Self {
         let (processes, end) = (Vec::new(), None);
         Self {
             jobs: Some(jobs),
@@ -259,6 +323,11 @@ impl WorkerPool {
         self.waiting < self.most + self.pace.extra()
     }
 
+    /// How many jobs have been answered.
+    pub(crate) fn answered(&self) -> u64 {
+        self.next - self.waiting as u64
+    }
+
     /// Sets the deadline for results.
     pub fn until(&mut self, end: Option<Instant>) {
         self.end = end;
@@ -274,9 +343,14 @@ impl WorkerPool {
     /// # Errors
     /// If every worker has exited: the first error that one reported.
     pub fn give(&mut self, loss: &Loss) -> anyhow::Result<u64> {
+        self.give_for(loss, Purpose::Check)
+    }
+
+    /// The same, for any purpose.
+    pub(crate) fn give_for(&mut self, loss: &Loss, purpose: Purpose) -> anyhow::Result<u64> {
         let number = self.next;
         let jobs = self.jobs.as_ref().context("the worker pool was shut down")?;
-        let job = Job { loss: loss.clone(), dropped: self.dropped };
+        let job = Job { loss: loss.clone(), dropped: self.dropped, purpose };
         if jobs.send((number, job)).is_err() {
             // The error that stopped them may still be queued.
             let why = self.done.try_iter().find_map(|(_, outcome)| outcome.err());
@@ -292,6 +366,11 @@ impl WorkerPool {
     /// # Errors
     /// If the harness is broken.
     pub fn take(&mut self) -> anyhow::Result<Option<(u64, Result<(), Reason>)>> {
+        Ok(self.take_reply()?.map(|(number, reply)| (number, reply.result)))
+    }
+
+    /// The same, with the whole reply.
+    pub(crate) fn take_reply(&mut self) -> anyhow::Result<Option<(u64, Reply)>> {
         if self.waiting == 0 {
             return Ok(None);
         }
@@ -305,6 +384,23 @@ impl WorkerPool {
         };
         self.waiting -= 1;
         Ok(Some((number, outcome?)))
+    }
+
+    /// Runs jobs in parallel. Returns the replies in order, up to the first that missed the deadline.
+    pub(crate) fn ask_all(
+        &mut self,
+        jobs: impl IntoIterator<Item = (Loss, Purpose)>,
+    ) -> anyhow::Result<Vec<Reply>> {
+        let (mut jobs, mut numbers, mut replies) = (jobs.into_iter().peekable(), Vec::new(), BTreeMap::new());
+        loop {
+            match jobs.next_if(|_| self.has_room()) {
+                Some((loss, purpose)) => numbers.push(self.give_for(&loss, purpose)?),
+                None => match self.take_reply()? {
+                    Some((number, reply)) => drop(replies.insert(number, reply)),
+                    None => return Ok(numbers.iter().map_while(|number| replies.remove(number)).collect()),
+                },
+            }
+        }
     }
 
     /// Checks one state synchronously. Returns `None` at the deadline.
@@ -337,7 +433,7 @@ fn attend(
     output: ChildStdout,
     source: &Queue,
     pace: Option<&Pace>,
-    results: &Sender<(u64, Outcome)>,
+    results: &Sender<Done>,
 ) {
     let (mut output, mut last) = (BufReader::new(output), None);
     while let Some((number, job)) = source.take(last.filter(|_| pace.is_some_and(|pace| pace.extra() > 0))) {
@@ -352,12 +448,12 @@ fn attend(
     }
 }
 
-fn converse(input: &mut ChildStdin, output: &mut BufReader<ChildStdout>, job: &Job) -> Outcome {
+fn converse(input: &mut ChildStdin, output: &mut BufReader<ChildStdout>, job: &Job) -> anyhow::Result<Reply> {
     let line = serde_json::to_string(job)? + "\n";
     input.write_all(line.as_bytes()).context("a worker has died")?;
     let mut answer = String::new();
     output.read_line(&mut answer).context("a worker's answer")?;
-    let reply: Result<Result<(), Reason>, String> =
+    let reply: Result<Reply, String> =
         serde_json::from_str(&answer).map_err(|_| anyhow!("a worker died while checking a state"))?;
     reply.map_err(anyhow::Error::msg)
 }
@@ -368,13 +464,23 @@ impl WorkerPool {
     pub(crate) fn idle() -> (Self, impl Sized) {
         tests::workers()
     }
+
+    /// A pool that answers with a function.
+    pub(crate) fn answering(check: fn(&Loss) -> Result<(), Reason>) -> Self {
+        let (mut workers, (given, results)) = tests::workers();
+        workers.until(None);
+        std::thread::spawn(move || {
+            given.iter().try_for_each(|(n, job)| results.send((n, Ok(check(&job.loss).into()))).ok())
+        });
+        workers
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    type Ends = (Receiver<(u64, Job)>, Sender<(u64, Outcome)>);
+    type Ends = (Receiver<(u64, Job)>, Sender<Done>);
 
     /// A pool whose deadline has passed, and the other ends of its channels.
     pub(super) fn workers() -> (WorkerPool, Ends) {
@@ -388,7 +494,9 @@ mod tests {
     fn ended(outcomes: Vec<Outcome>) -> WorkerPool {
         let (mut workers, (_, results)) = workers();
         (workers.waiting, workers.next) = (outcomes.len(), outcomes.len() as u64);
-        (0..).zip(outcomes).for_each(|outcomes| results.send(outcomes).unwrap());
+        (0..)
+            .zip(outcomes)
+            .for_each(|(number, outcome)| results.send((number, outcome.map(Reply::from))).unwrap());
         workers
     }
 
@@ -410,7 +518,7 @@ mod tests {
         workers.give(&loss).unwrap();
         assert!(workers.take().unwrap().is_none(), "its worker still has it");
         // A result that has already arrived is still returned.
-        results.send((0, Ok(Ok(())))).unwrap();
+        results.send((0, Ok(Ok(()).into()))).unwrap();
         assert_eq!(workers.take().unwrap(), Some((0, Ok(()))));
     }
 }

@@ -76,7 +76,7 @@ impl Stops {
         let trace = |calls: &[i64]| filter(calls, SeccompAction::Trace(0));
         let seen = [SEEN, OLDER, NEWER].concat();
         Ok(match self {
-            Self::Syncs => vec![trace(&[libc::SYS_sync, libc::SYS_syncfs])?],
+            Self::Syncs => vec![trace(&[libc::SYS_sync, libc::SYS_syncfs, libc::SYS_openat])?],
             Self::Calls => vec![filter(RINGS, refused)?, trace(&seen)?],
             Self::CallsAndRings => vec![trace(&[RINGS, &seen].concat())?],
         })

@@ -2,11 +2,12 @@
 //!
 //! The recorded command is [`serve`], which enters a private network, starts the server, runs the client once the server
 //! is ready, and then sends the server SIGTERM. It reports each [`Phase`] and the server's output through two inherited
-//! pipes, so that [`Served`] in the recorder has both even if the run is killed.
+//! pipes, so that [`Served`] in the recorder has both even if the run is killed. A third pipe places the client's start
+//! and exit among the recorded steps.
 
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal, PipeReader, Write};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -21,6 +22,7 @@ use nix::sys::signal::Signal;
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use serde::{Deserialize, Serialize};
 
+use crate::record::trace_writer::notes::{CLIENT_EXITED, CLIENT_STARTS};
 use crate::sandbox::pipes::wait;
 use crate::sandbox::server::{FOREGROUND, Log, Server, ServerOptions, TICK, signal_group};
 use crate::sandbox::{namespaces, network, user_namespace};
@@ -50,8 +52,8 @@ struct ServeArgs {
     server: ServerOptions,
     #[serde(with = "names::as_text")]
     dir: PathBuf,
-    /// The pipes for the server's output and for the phases.
-    pipes: [RawFd; 2],
+    /// The pipes for the server's output, for the phases and for the client's events.
+    pipes: [RawFd; 3],
 }
 
 /// The recorder's side of a run.
@@ -59,7 +61,8 @@ struct ServeArgs {
 pub(crate) struct Served {
     output: Log,
     phases: Log,
-    _inherited: [OwnedFd; 2],
+    events: PipeReader,
+    _inherited: [OwnedFd; 3],
 }
 
 impl Served {
@@ -70,12 +73,19 @@ impl Served {
         client: &[OsString],
     ) -> anyhow::Result<(Self, Vec<OsString>)> {
         let ((output, output_end), (phases, phases_end)) = (Log::new()?, Log::new()?);
+        let (events, events_end) = io::pipe()?;
         // `dup` clears close-on-exec.
-        let inherited = [rustix::io::dup(output_end)?, rustix::io::dup(phases_end)?];
+        let inherited =
+            [rustix::io::dup(output_end)?, rustix::io::dup(phases_end)?, rustix::io::dup(events_end)?];
         let pipes = inherited.each_ref().map(AsRawFd::as_raw_fd);
         let plan = serde_json::to_string(&ServeArgs { server: server.clone(), dir: dir.to_owned(), pipes })?;
         let command = [&["/proc/self/exe".into(), SERVE.into(), plan.into()], client].concat();
-        Ok((Self { output, phases, _inherited: inherited }, command))
+        Ok((Self { output, phases, events, _inherited: inherited }, command))
+    }
+
+    /// The stream of the client's events, for the recorder.
+    pub(crate) fn events(&self) -> io::Result<PipeReader> {
+        self.events.try_clone()
     }
 
     /// The last phase that the run reached, and the server's output.
@@ -89,9 +99,16 @@ impl Served {
 pub(crate) fn serve(arguments: &[OsString]) -> anyhow::Result<i32> {
     let [plan, client @ ..] = arguments else { bail!("no server") };
     let plan: ServeArgs = serde_json::from_slice(plan.as_encoded_bytes()).context("how to run the server")?;
-    let [output, phases] = plan.pipes.map(namespaces::inherited);
-    let (output, mut phases) = (output?, phases?);
-    let mut enter = |phase| anyhow::Ok(phases.write_all((serde_json::to_string(&phase)? + "\n").as_bytes())?);
+    let [output, phases, events] = plan.pipes.map(namespaces::inherited);
+    let (output, mut phases, mut events) = (output?, phases?, events?);
+    let mut enter = |phase| {
+        match phase {
+            Phase::Writing => writeln!(events, "{CLIENT_STARTS}")?,
+            Phase::Stopping => writeln!(events, "{CLIENT_EXITED}")?,
+            _ => {}
+        }
+        anyhow::Ok(phases.write_all((serde_json::to_string(&phase)? + "\n").as_bytes())?)
+    };
     run(&plan, client, output, &mut enter).or_else(|e| enter(Phase::Failed(format!("{e:#}"))).map(|()| 1))
 }
 

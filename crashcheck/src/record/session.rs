@@ -125,9 +125,18 @@ pub struct Recorded {
 /// # Errors
 /// If it cannot be recorded here.
 pub fn record(options: &Options, stop: &AtomicBool) -> anyhow::Result<Recorded> {
+    record_with(options, None, stop)
+}
+
+/// The same, with a stream that tells when a server's client starts and exits.
+pub(crate) fn record_with(
+    options: &Options,
+    events: Option<io::PipeReader>,
+    stop: &AtomicBool,
+) -> anyhow::Result<Recorded> {
     let dir = directory(&options.dir)?;
     let under = at(&dir).with_context(|| dir.display().to_string())?;
-    record_in(options, dir, &under, stop)
+    record_in(options, dir, &under, events, stop)
 }
 
 /// `under` is the backing directory, which stays reachable whatever happens to its path.
@@ -135,6 +144,7 @@ pub(crate) fn record_in(
     options: &Options,
     dir: PathBuf,
     under: &File,
+    events: Option<io::PipeReader>,
     stop: &AtomicBool,
 ) -> anyhow::Result<Recorded> {
     raise_file_limit();
@@ -143,6 +153,9 @@ pub(crate) fn record_in(
     let beneath = parts.chain([Ok((dir.clone(), under.try_clone()?))]).collect::<io::Result<_>>()?;
     let walker = options.stacks.then(|| Walker::start(Sites::new(beneath)));
     let trace = Arc::new(SharedTrace::new(start, options.limit, walker.transpose()?));
+    if let Some(events) = events {
+        trace.listen(Pipe::new(events, Onward::Nowhere)?);
+    }
     let (end, exit) = match options.calls() {
         None => on_file_system(options, &dir, under, &trace, stop)?,
         Some(stops) => run(options, &trace, stop, |prepare| {
@@ -169,13 +182,24 @@ pub fn record_on(
     owner: Option<Rights>,
     stop: &AtomicBool,
 ) -> anyhow::Result<Recorded> {
+    on_copy(&Options { own_temp_dirs: true, ..options }, (recording, micro, loss), owner, None, stop)
+}
+
+/// The same, with any options.
+pub(super) fn on_copy(
+    options: &Options,
+    (recording, micro, loss): (&Recording, &MicroTrace, &Loss),
+    owner: Option<Rights>,
+    events: Option<io::PipeReader>,
+    stop: &AtomicBool,
+) -> anyhow::Result<Recorded> {
     let dir = directory(&options.dir)?;
     let states = namespaces::mount_states(&dir, owner)?;
     let laid_out = StateDir::new(&named(&states), recording)
         .and_then(|stage| stage.owned_by(owner, false).show(&CrashPoint::at(micro, loss.cut).state(loss)));
     let recorded = laid_out
         .context("materializing the initial state")
-        .and_then(|()| record_in(&Options { own_temp_dirs: true, ..options }, dir.clone(), &states, stop));
+        .and_then(|()| record_in(options, dir.clone(), &states, events, stop));
     namespaces::unmount(&dir);
     recorded
 }

@@ -20,10 +20,12 @@ use crate::record::ptrace::Stops;
 use crate::record::trace_writer::SharedTrace;
 
 mod changes;
+mod elsewhere;
 mod mapped;
 mod thread;
 
 pub(super) use changes::Change;
+pub(super) use elsewhere::Elsewhere;
 use mapped::Mappings;
 use thread::Thread;
 
@@ -88,6 +90,9 @@ impl Calls {
 
     /// A thread is about to make a call.
     pub(super) fn begins(&mut self, pid: Pid) -> anyhow::Result<Go> {
+        if self.stops == Stops::Syncs && Thread::stopped(pid)?.call == nix::libc::SYS_openat {
+            return Ok(Go::On);
+        }
         let Some(change) = self.change(Thread::stopped(pid)?) else { return Ok(Go::On) };
         if self.power.as_ref().is_some_and(|power| !power.count()) {
             // The power is off: the thread stays stopped until it is killed.

@@ -13,16 +13,18 @@ use std::time::Instant;
 
 use crate::lock;
 use crate::record::stacks::walker::Walker;
-use crate::sandbox::pipes::{Lines, MOST_LINE, read_present, unwaiting};
+use crate::sandbox::pipes::{Lines, read_present, unwaiting};
 use crate::trace::recording::{Gap, Meta, Note, Recording, Task, names};
 use crashcheck_core::trace::{Ino, Op, Step};
 
 mod arena;
 mod metadata;
+pub(crate) mod notes;
 mod sync_all;
 pub mod tree;
 
 use arena::Arena;
+use notes::Line;
 
 /// What begins a line that is an acknowledgement.
 pub const ACK: &str = "durable-ack ";
@@ -106,14 +108,13 @@ impl Pipe {
         Ok(Self { from: unwaiting(from)?, to, lines: Lines::default(), closed: false })
     }
 
-    /// Forwards the available output and collects its notes, each with whether it was truncated. A read error ends the
-    /// stream.
-    fn drain(&mut self, notes: &mut Vec<(Note, bool)>) {
+    /// Forwards the available output and collects the lines that mean something. A read error ends the stream.
+    fn drain(&mut self, heard: &mut Vec<Line>) {
         let Self { from, to, lines, closed } = self;
         *closed = *closed
             || read_present(from, &mut |bytes| {
                 to.pass_on(bytes);
-                lines.take(bytes, &mut |line, over| notes.extend(parse_note(line).map(|note| (note, over))));
+                lines.take(bytes, &mut |line, over| heard.extend(Line::parse(line, over)));
             })
             .unwrap_or(true);
     }
@@ -128,12 +129,6 @@ impl Onward {
             Self::Nowhere => Ok(()),
         };
     }
-}
-
-/// Parses an acknowledgement or announcement.
-fn parse_note(line: &str) -> Option<Note> {
-    let ack = line.strip_prefix(ACK).map(|text| Note::Ack(text.to_owned()));
-    ack.or_else(|| line.strip_prefix(BEGIN).map(|text| Note::Begin(text.to_owned())))
 }
 
 impl SharedTrace {
@@ -180,17 +175,9 @@ impl SharedTrace {
     /// Locks the trace, and records all notes that the program has printed so far.
     pub fn lock(&self) -> MutexGuard<'_, TraceWriter> {
         let mut writer = lock(&self.inner);
-        let mut notes = Vec::new();
-        lock(&self.pipes).iter_mut().for_each(|pipe| pipe.drain(&mut notes));
-        for (note, over) in notes {
-            if over {
-                let what =
-                    format!("what the program said of itself in a line of more than {MOST_LINE} bytes");
-                writer.gap(String::new(), &(what + " is not known"));
-            } else {
-                writer.say(note);
-            }
-        }
+        let mut heard = Vec::new();
+        lock(&self.pipes).iter_mut().for_each(|pipe| pipe.drain(&mut heard));
+        heard.into_iter().for_each(|line| writer.hear(line));
         writer
     }
 
@@ -213,6 +200,7 @@ impl SharedTrace {
         let mut writer = self.lock();
         let TraceWriter { written, recording, .. } = &mut *writer;
         written.give_to(&mut recording.trace.steps);
+        notes::complete_client(recording);
         Recording { sites, modules, ..std::mem::take(recording) }
     }
 }

@@ -19,7 +19,7 @@ use rustix::process::{WaitOptions, WaitStatus};
 use crate::advice;
 use crate::record::power::Power;
 use crate::record::ptrace::{Registers, Stops, TRACED};
-use crate::record::syscalls::{Calls, Change, Go};
+use crate::record::syscalls::{Calls, Change, Elsewhere, Go};
 use crate::record::trace_writer::SharedTrace;
 use crate::sandbox::namespaces::{ProcessSet, Supervised, starter};
 use crate::sandbox::user_namespace;
@@ -39,7 +39,7 @@ pub fn start(
 ) -> anyhow::Result<Supervised> {
     let (command, threads) = (command.to_vec(), ProcessSet::default());
     power.iter().for_each(|power| power.supplies(&threads));
-    let calls = Calls::new(trace, power, stops, dir)?;
+    let (calls, elsewhere) = (Calls::new(Arc::clone(&trace), power, stops, dir)?, Elsewhere::new(dir, stops));
     // Only the thread that spawns a program can trace it.
     Supervised::by(threads.clone(), move || {
         if stops == Stops::Syncs {
@@ -48,7 +48,7 @@ pub fn start(
         if command.first().is_some_and(|program| user_namespace::is_helper(program)) {
             user_namespace::pass_on()?;
         }
-        let mut tracer = Tracer::start(stops, &command, prepare, threads, calls)?;
+        let mut tracer = Tracer::start(stops, &command, prepare, threads, calls, elsewhere)?;
         let code = tracer.run()?;
         match stops {
             _ if tracer.is_met => {}
@@ -63,6 +63,7 @@ pub fn start(
             tracer.step()?;
         }
         tracer.calls.finish();
+        trace.lock().wrote_outside(tracer.elsewhere.paths());
         Ok(code)
     })
 }
@@ -77,6 +78,7 @@ struct Tracer {
     begun: HashMap<Pid, Change>,
     /// What its calls do.
     calls: Calls,
+    elsewhere: Elsewhere,
 }
 
 impl Tracer {
@@ -90,13 +92,14 @@ impl Tracer {
         prepare: impl FnOnce(&mut Command),
         threads: ProcessSet,
         calls: Calls,
+        elsewhere: Elsewhere,
     ) -> anyhow::Result<Self> {
         let mut traced = Command::new("/proc/self/exe");
         traced.arg(TRACED).arg(starter()?).arg(serde_json::to_string(&stops)?).args(command);
         prepare(&mut traced);
         let child = Pid::from_raw(traced.spawn().context("starting")?.id().cast_signed());
         threads.lock().insert(child);
-        Ok(Self { child, is_met: false, threads, begun: HashMap::new(), calls })
+        Ok(Self { child, is_met: false, threads, begun: HashMap::new(), calls, elsewhere })
     }
 
     /// Traces the program until it exits, and returns its exit code. Its children may still be running.
@@ -157,8 +160,10 @@ impl Tracer {
             return Ok(ptrace::cont(pid, None)?);
         }
         if signal == libc::SIGTRAP | 0x80 {
+            let result = Registers::of(pid)?.result;
+            self.elsewhere.returned(pid, result);
             if let Some(call) = self.begun.remove(&pid) {
-                self.calls.returned(pid, call, Registers::of(pid)?.result);
+                self.calls.returned(pid, call, result);
             }
             return Ok(ptrace::cont(pid, None)?);
         }
@@ -192,7 +197,9 @@ impl Tracer {
 
     /// A thread is about to make one of the calls.
     fn begins(&mut self, pid: Pid) -> anyhow::Result<()> {
+        let opens_for_writing = self.elsewhere.begins(pid)?;
         match self.calls.begins(pid)? {
+            Go::On if opens_for_writing => Ok(ptrace::syscall(pid, None)?),
             Go::On => Ok(ptrace::cont(pid, None)?),
             Go::ToReturn(call) => {
                 self.begun.insert(pid, call);

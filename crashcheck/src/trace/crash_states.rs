@@ -11,9 +11,11 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::trace::checkpoints::Checkpoints;
-use crate::trace::recording::Recording;
+use crate::trace::ignored::Ignored;
+use crate::trace::recording::{Recording, parent};
 use crashcheck_core::body::{Body, Entry, Listed, Tree};
 use crashcheck_core::doubt::{Advance, Doubt, Pending};
+use crashcheck_core::image::{PAGE, page_hash, page_of, page_term};
 use crashcheck_core::micro::{Micro, MicroOp, split, tear_places};
 use crashcheck_core::profile::{Profile, Unit};
 use crashcheck_core::trace::{Ino, Step, Trace};
@@ -98,6 +100,10 @@ pub struct MicroTrace {
     changing: BTreeSet<Ino>,
     /// The micro-operations that change directories, ascending.
     naming: Vec<usize>,
+    /// The files that the search leaves out.
+    ignored: Ignored,
+    /// The micro-operations that change only those, ascending.
+    ignored_ops: Vec<u32>,
 }
 
 impl MicroTrace {
@@ -108,7 +114,14 @@ impl MicroTrace {
         let split = split(&tree, &trace.steps, profile, unit);
         let changing = split.ops.iter().filter_map(|op| op.effect.file()).collect();
         let naming = (0..split.ops.len()).filter(|op| split.ops[*op].effect.file().is_none()).collect();
-        Self { tree, steps: trace.steps.clone(), split, sites: Vec::new(), changing, naming }
+        let (sites, ignored, ignored_ops) = Default::default();
+        Self { tree, steps: trace.steps.clone(), split, sites, changing, naming, ignored, ignored_ops }
+    }
+
+    /// Leaves files of `trace`, the one that was split, out of the search: see [`Ignored`].
+    pub(crate) fn ignoring(self, ignored: &Ignored, trace: &Trace) -> Self {
+        let ignored_ops = ignored.steps(trace).into_iter().flat_map(|step| self.ops(step)).collect();
+        Self { ignored: ignored.clone(), ignored_ops, ..self }
     }
 
     /// The position before the first step. It leaves out the files that never change, so that it is cheap to copy.
@@ -225,6 +238,38 @@ impl State<'_> {
         let Listing { list, changing, fixed } = &*self.listing;
         changing.iter().map(|at| list[*at].term(file)).fold(*fixed, u128::wrapping_add)
     }
+
+    /// Replaces the data of every file that the trace changes, for a negative control. Lengths and holes stay.
+    pub(crate) fn garble(&mut self) {
+        let garbage = page_of(&[b'Z'; PAGE]);
+        let hash = page_hash(garbage.as_ref());
+        for ino in self.changing {
+            let Some(mut body) = self.body(*ino).cloned() else { continue };
+            for index in body.pages.from(0).map(|(index, _)| index).collect::<Vec<_>>() {
+                body.set(index, garbage.clone(), page_term(index, hash));
+            }
+            body.clip();
+            self.touched.insert(*ino, body);
+        }
+    }
+
+    /// Takes the ignored files from another state, for a negative control.
+    pub(crate) fn take_ignored(&mut self, other: &State<'_>, ignored: &Ignored) {
+        let mut list: Vec<Listed> =
+            self.list.iter().filter(|own| !ignored.matches(&own.path)).cloned().collect();
+        for listed in other.list.iter().filter(|listed| ignored.matches(&listed.path)) {
+            let above = parent(&listed.path);
+            if above.is_empty()
+                || list.iter().any(|dir| *dir.path == *above && matches!(dir.entry, Entry::Dir(_)))
+            {
+                list.push(listed.clone());
+                if let Entry::File(ino) = listed.entry {
+                    self.touched.insert(ino, other.body(ino).cloned().unwrap_or_default());
+                }
+            }
+        }
+        self.list = Arc::new(list);
+    }
 }
 
 impl<'a> CrashPoint<'a> {
@@ -268,7 +313,8 @@ impl<'a> CrashPoint<'a> {
     /// The micro-operations that a crash here may lose, ascending.
     #[must_use]
     pub fn free(&self) -> Vec<u32> {
-        self.doubt.pending.iter().filter(|p| !p.forced).map(number).collect()
+        let unsynced = self.doubt.pending.iter().filter(|p| !p.forced).map(number);
+        unsynced.filter(|op| self.micro.ignored_ops.binary_search(op).is_err()).collect()
     }
 
     /// Extends the sorted `lost` by everything that depends on it. Returns `None` if any of that is durable.
@@ -359,6 +405,7 @@ impl<'a> CrashPoint<'a> {
         let initial = |ino| self.micro.tree.bodies.get(&ino).map_or((0, 0), |body| (body.sum, body.len));
         for (at, listed) in list.iter().enumerate() {
             match listed.entry {
+                _ if self.micro.ignored.matches(&listed.path) => {}
                 Entry::File(ino) if self.micro.changing.contains(&ino) => changing.push(at),
                 _ => fixed = fixed.wrapping_add(listed.term(initial)),
             }

@@ -1,16 +1,16 @@
 //! The file format of recordings.
 //!
-//! Format 7 is little-endian: 8 bytes of magic, a 4-byte version, the BLAKE3 hash of the payload (32 bytes), a seal (32
+//! Format 8 is little-endian: 8 bytes of magic, a 4-byte version, the BLAKE3 hash of the payload (32 bytes), a seal (32
 //! bytes: a keyed hash of that hash under the user's key, or zeros), then the payload, a zstd frame with the recording
-//! in postcard encoding, followed by its metadata. Format 6 is the same without the metadata, and is still written for a
-//! recording that has none. Every released format can be read (see `format_2`); any other is reported as unsupported,
-//! not as damaged. Invalid traces are neither read nor written.
+//! in postcard encoding, followed by its metadata and its context. Format 7 is the same without the context, and format
+//! 6 without either. A recording is written in the oldest of these that holds it. Every released format can be read (see
+//! `format_2`); any other is reported as unsupported, not as damaged. Invalid traces are neither read nor written.
 //!
 //! To stop decompression bombs, a payload may expand to at most 4 MiB plus 64 times its size. The writer pads one that
 //! compresses better with a skippable zstd frame.
 
 use std::io::Read;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::path::Path;
 
 use anyhow::{Context, anyhow, bail, ensure};
@@ -22,7 +22,8 @@ use crashcheck_core::sound;
 mod format_2;
 
 const MAGIC: [u8; 8] = *b"ccTRACE\n";
-const VERSION: u32 = 7;
+const VERSION: u32 = 8;
+const WITHOUT_CONTEXT: u32 = 7;
 const WITHOUT_METADATA: u32 = 6;
 const VERSION_AT: Range<usize> = MAGIC.len()..MAGIC.len() + 4;
 const HASH_AT: Range<usize> = VERSION_AT.end..VERSION_AT.end + 32;
@@ -43,9 +44,13 @@ const MOST: usize = 8 << 30;
 /// If memory runs out.
 #[must_use]
 pub fn encode(recording: &Recording) -> Vec<u8> {
-    let (version, bytes) = match recording.metadata.is_empty() {
-        true => (WITHOUT_METADATA, postcard::to_allocvec(recording)),
-        false => (VERSION, postcard::to_allocvec(&(recording, &recording.metadata))),
+    let metadata = &recording.metadata;
+    let (version, bytes) = if metadata.context != Default::default() {
+        (VERSION, postcard::to_allocvec(&(recording, metadata, &metadata.context)))
+    } else if metadata.is_empty() {
+        (WITHOUT_METADATA, postcard::to_allocvec(recording))
+    } else {
+        (WITHOUT_CONTEXT, postcard::to_allocvec(&(recording, metadata)))
     };
     let bytes = bytes.expect("a recording can be serialised");
     let mut packed = zstd::bulk::compress(&bytes, LEVEL).expect("in-memory compression cannot fail");
@@ -78,7 +83,7 @@ pub fn decode(bytes: &[u8], path: &Path) -> anyhow::Result<Recording> {
     let damaged = |what: anyhow::Error| anyhow!("{path} is damaged: {what}; record it again");
     let version = version(bytes).ok_or_else(|| damaged(anyhow!("its header is truncated")))?;
     let header_len = match version {
-        VERSION | WITHOUT_METADATA => SEAL_AT.end,
+        WITHOUT_METADATA..=VERSION => SEAL_AT.end,
         format_2::VERSION => HASH_AT.end,
         ..WITHOUT_METADATA => bail!(
             "{path} is a recording of the unreleased format {version}, which this program does not read any more: \
@@ -116,12 +121,16 @@ fn verified(bytes: &[u8], header_len: usize) -> anyhow::Result<&[u8]> {
     Ok(packed)
 }
 
-/// Decodes format 6 or 7. `len` is its unpacked length, if that is within the limit.
+/// Decodes formats 6 to 8. `len` is its unpacked length, if that is within the limit.
 fn unpack(version: u32, packed: &[u8], len: Option<usize>) -> anyhow::Result<Recording> {
     let bytes = zstd::bulk::decompress(packed, len.context("its decompressed size exceeds the limit")?)?;
     let (mut recording, rest) = postcard::take_from_bytes::<Recording>(&bytes)?;
-    if version != WITHOUT_METADATA {
-        recording.metadata = postcard::from_bytes(rest)?;
+    if version >= WITHOUT_CONTEXT {
+        let (metadata, rest) = postcard::take_from_bytes(rest)?;
+        recording.metadata = metadata;
+        if version == VERSION {
+            recording.metadata.context = postcard::from_bytes(rest)?;
+        }
     }
     Ok(recording)
 }
@@ -141,6 +150,9 @@ fn check(recording: &Recording) -> anyhow::Result<()> {
         recording.metas.len() == recording.trace.steps.len(),
         "its steps and their metadata differ in number"
     );
+    let is_within =
+        |client: &RangeInclusive<usize>| !client.is_empty() && *client.end() <= recording.metas.len();
+    ensure!(recording.metadata.context.client.iter().all(is_within), "its client's steps are out of range");
     Ok(())
 }
 

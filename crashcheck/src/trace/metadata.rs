@@ -9,11 +9,12 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use anyhow::Context;
+use anyhow::Context as _;
 use rustix::fs::{getxattr, listxattr};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
+use crate::trace::context::Context;
 use crashcheck_console::names;
 use crashcheck_core::trace::{Ino, Trace};
 
@@ -87,6 +88,9 @@ pub struct Metadata {
     stats: BTreeMap<Node, History<Stat>>,
     /// Only for nodes that ever had extended attributes.
     xattrs: BTreeMap<Node, History<Xattrs>>,
+    /// The metadata of the run as a whole. The file stores it after the other fields.
+    #[serde(skip)]
+    pub(crate) context: Context,
 }
 
 impl Metadata {

@@ -168,14 +168,27 @@ fn format_7_keeps_its_encoding_and_its_metadata() {
 }
 
 #[test]
+fn format_8_keeps_its_encoding_and_its_context() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/format-8.trace");
+    let golden = fs::read(path).unwrap();
+    let written = file::encode(&file::decode(&golden, Path::new(path)).unwrap());
+    let parts = |file: &[u8]| (file[8], zstd::decode_all(&file[76..]).unwrap());
+    assert!(golden[8] == 8 && parts(&written) == parts(&golden));
+
+    let Some(home) = for_exploring() else { return };
+    let ran = run(&home, &["explore", path, "--at", "data", "--check", "true", "--client-only"], 0);
+    ran.prints("left out: 4 crash points").prints("INFO durable-ack a").prints("/elsewhere");
+}
+
+#[test]
 fn a_recording_of_an_unknown_format_is_not_called_damaged() {
     let recording = fs::read(golden("7ededbd", "rename.trace")).unwrap();
-    for version in [0, 1, 3, 4, 5, 8, u32::MAX] {
+    for version in [0, 1, 3, 4, 5, 9, u32::MAX] {
         for rest in [&recording[12..], &[]] {
             let bytes = [&recording[..8], &version.to_le_bytes(), rest].concat();
             let error = file::decode(&bytes, Path::new("run")).unwrap_err().to_string();
             assert!(error.contains(&format!("format {version}")) && !error.contains("damaged"), "{error}");
-            assert_eq!(error.contains("use a newer one"), version > 7, "{error}");
+            assert_eq!(error.contains("use a newer one"), version > 8, "{error}");
         }
     }
 }

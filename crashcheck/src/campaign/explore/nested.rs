@@ -89,7 +89,7 @@ pub fn descend(
             nested: 0,
             ..options.clone()
         };
-        let mut found = super::explore(&inner, stop, &mut |_| ())?;
+        let mut found = super::explore_part(&inner, stop)?;
         if outer.torn.is_some() && options.reach.tears == Tears::Apart {
             found.torn += std::mem::take(&mut found.failed);
             for class in found.classes.iter_mut().filter(|class| !class.only_torn) {

@@ -45,6 +45,9 @@ pub(super) const SUBCOMMAND: &str = "cluster-node";
 /// How often a running command is checked for its exit.
 const POLL: Duration = Duration::from_millis(20);
 
+/// How many files outside its directory a node reports.
+const MOST_OUTSIDE: usize = 3;
+
 /// What a node process answers.
 pub(super) type Answer = Result<Status, Refusal>;
 
@@ -275,6 +278,9 @@ impl NodeProcess<'_> {
         status.losses += 1;
         status.lossy += u64::from(!status.lost.is_empty());
         status.changed |= machine.recording.changes();
+        status.synced |= machine.recording.syncs() > 0;
+        let outside = machine.recording.metadata.context.outside.iter().cloned();
+        status.outside.extend(outside.take(MOST_OUTSIDE.saturating_sub(status.outside.len())));
         let mut event = format!("power loss {}", status.losses);
         event.extend(status.lost.iter().map(|lost| format!("\n  lost: {}", escape::word(lost))));
         if let Some(dir) = &self.settings.output {

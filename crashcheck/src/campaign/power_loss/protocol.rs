@@ -2,6 +2,7 @@
 //!
 //! The keys and values are a stable interface, documented in `docs/crashcheck/cluster.md`.
 
+use std::collections::BTreeSet;
 use std::io::{self, BufRead, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
@@ -84,6 +85,10 @@ pub(crate) struct Status {
     pub(crate) lossy: u64,
     /// Whether the node changed its directory before any power loss so far.
     pub(crate) changed: bool,
+    /// Whether it synced anything in its directory before any of them.
+    pub(crate) synced: bool,
+    /// The first files outside its directory that it wrote before any of them.
+    pub(crate) outside: BTreeSet<String>,
     /// The ID of the state after the last power loss; `lost` lists what it dropped.
     pub(crate) state: Option<String>,
     pub(crate) lost: Vec<String>,

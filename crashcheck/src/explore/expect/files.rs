@@ -59,12 +59,27 @@ impl<'r> Files<'r> {
                 _ => return Err(format!("{path} is there in part")),
             }
         }
-        let acks = self.recording.acks_before(loss.cut);
-        if acks == 0 {
+        if self.recording.acks_before(loss.cut) == 0 {
             return Ok(());
         }
         let left = self.standing(&state);
-        let before = self.standing(&point.state(&Loss { cut: loss.cut, ..Loss::default() }));
+        self.judge_lines(&left, point, loss.cut)
+    }
+
+    /// Checks that a state has the acknowledged lines of the lossless state at `point`, which is at `cut`.
+    pub(crate) fn judge_as_of(
+        &mut self,
+        state: &State<'_>,
+        point: &mut CrashPoint<'_>,
+        cut: usize,
+    ) -> Result<(), Reason> {
+        let left = self.standing(state);
+        self.judge_lines(&left, point, cut)
+    }
+
+    fn judge_lines(&mut self, left: &[usize], point: &mut CrashPoint<'_>, cut: usize) -> Result<(), Reason> {
+        let acks = self.recording.acks_before(cut);
+        let before = self.standing(&point.state(&Loss { cut, ..Loss::default() }));
         let lost = before.into_iter().find(|ack| *ack <= acks && !left.contains(ack));
         match lost.and_then(|ack| self.recording.acks().nth(ack - 1)) {
             Some(text) => Err(format!("acknowledged, but in no file any more: \"{text}\"")),

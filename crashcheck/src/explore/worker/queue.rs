@@ -75,7 +75,7 @@ mod tests {
         let (jobs, source) = std::sync::mpsc::channel();
         let queue = Queue::new(source);
         let give = |number, cut| {
-            jobs.send((number, Job { loss: Loss { cut, ..Loss::default() }, dropped: None })).unwrap()
+            jobs.send((number, Job { loss: Loss { cut, ..Loss::default() }, ..Job::default() })).unwrap()
         };
         let take = |near| queue.take(near).unwrap().0;
         (0..).zip([90, 80, 10, 20]).for_each(|(number, cut)| give(number, cut));

@@ -1,0 +1,273 @@
+//! Negative controls, which show whether a test of durability could have failed.
+//!
+//! A control is an early state with later acknowledgements. It is *caught* if the checker rejects it, but accepts the
+//! same state with the acknowledgements that belong to it. If none is caught, the checker either tests consistency
+//! alone, which is fine, or it is meant to test durability and cannot, which rules out a pass. Further experiments
+//! distinguish the two.
+
+use std::path::PathBuf;
+
+use crate::advice;
+use crate::console::{count, names};
+use crate::explain::coverage::{Controls, Durability, Shown};
+use crate::explore::checker::CheckerOptions;
+use crate::explore::expect::Expect;
+use crate::explore::options::Options;
+use crate::explore::worker::control::Control;
+use crate::explore::worker::{Purpose, WorkerPool};
+use crate::trace::crash_states::Loss;
+use crate::trace::ignored::Ignored;
+use crate::trace::recording::{Recording, is_sync};
+use crashcheck_core::trace::Op;
+
+/// How many acknowledgements are tried one by one, if the last ones are not missed together.
+const MOST_SINGLE: usize = 3;
+
+/// The time budget ended before a control was checked.
+#[derive(Debug, thiserror::Error)]
+#[error("time ran out before the negative controls were checked")]
+struct Late;
+
+/// Like [`run`], with a worker of its own.
+pub(crate) fn of(recording: &Recording, checker: &CheckerOptions) -> anyhow::Result<Controls> {
+    let options = Options::new(PathBuf::new(), names::name(&recording.origin.dir).into(), checker.clone());
+    run(recording, checker, &Ignored::default(), &mut WorkerPool::start_on(recording, &options)?)
+}
+
+/// Runs the controls for a recording whose final state has passed. No other job may be pending.
+pub(crate) fn run(
+    recording: &Recording,
+    checker: &CheckerOptions,
+    ignored: &Ignored,
+    workers: &mut WorkerPool,
+) -> anyhow::Result<Controls> {
+    let is_ack = |op: &Op| matches!(op, Op::Mark(note) if recording.notes[*note as usize].ack().is_some());
+    let acks = (1..).zip(&recording.trace.steps).filter(|(_, step)| is_ack(&step.op)).map(|(cut, _)| cut);
+    let mut trial = Trial {
+        recording,
+        expect: checker.expect.as_ref(),
+        has_then: checker.then.is_some(),
+        ignored: ignored.texts(),
+        workers,
+        acks: acks.collect(),
+        reads_acks: false,
+        result: Controls::default(),
+    };
+    let objection = if trial.acks.is_empty() { trial.without_acks() } else { trial.with_acks() };
+    let mut result = trial.result;
+    result.objection = match objection {
+        // The search cannot finish either, which is reported.
+        Err(e) if e.is::<Late>() => None,
+        objection => objection?,
+    };
+    let outside = recording.metadata.context.outside_text();
+    result
+        .notes
+        .extend(outside.map(|files| format!("no crash affects {files}, written outside the directory")));
+    Ok(result)
+}
+
+struct Trial<'t> {
+    recording: &'t Recording,
+    expect: Option<&'t Expect>,
+    has_then: bool,
+    ignored: Vec<String>,
+    workers: &'t mut WorkerPool,
+    /// The crash point after each acknowledgement.
+    acks: Vec<usize>,
+    /// Whether the checker has read the file of acknowledgements.
+    reads_acks: bool,
+    result: Controls,
+}
+
+impl Trial<'_> {
+    /// Returns the objection to a pass, if the program acknowledged nothing.
+    fn without_acks(&mut self) -> anyhow::Result<Option<String>> {
+        let near_miss = self.recording.metadata.context.near_miss.as_deref();
+        let has_oracle = self.expect.is_some_and(Expect::needs_history);
+        let needs_acks = has_oracle
+            || (self.accepts_acks() && self.rejects_made_up(self.start(), "1")?)
+            || (near_miss.is_some() && (self.reads_acks || self.expect == Some(&Expect::Files)));
+        let hint = match near_miss {
+            Some(line) => format!(
+                "{line} is no acknowledgement: the recorded command must print a line that starts with \
+                 `durable-ack `, including the space"
+            ),
+            None => "print `durable-ack TEXT` on a line of its own after each durable write, and flush it"
+                .to_owned(),
+        };
+        if !needs_acks {
+            self.result.notes.extend(near_miss.map(|_| hint));
+            return Ok(None);
+        }
+        Ok(Some(format!("the check is of durability, but nothing was acknowledged; {hint}")))
+    }
+
+    /// Returns the objection to a pass, if the program acknowledged something.
+    fn with_acks(&mut self) -> anyhow::Result<Option<String>> {
+        if !self.accepts_acks() {
+            return Ok(None);
+        }
+        let (count, first, last) = (self.acks.len(), self.acks[0], self.acks[self.acks.len() - 1]);
+        // The state at an acknowledgement is a better control than the initial one, which may fail only because the
+        // store does not exist yet.
+        let singles = (1..count).rev().take(MOST_SINGLE).filter(|_| count > 2).map(|ack| (ack, ack + 1));
+        let mut later: Vec<(usize, usize)> = [(1, count)].into_iter().chain(singles).collect();
+        later.retain(|(at, promised)| self.changes_between(self.acks[at - 1], self.acks[promised - 1]));
+        let is_caught_later = self.catches_any(&later)?;
+        let initial = [(0, count), (0, 1)];
+        if is_caught_later || (self.has_store_at_start() && self.catches_any(&initial[..count.min(2)])?) {
+            if !is_caught_later && !later.is_empty() && self.needs_outside()? {
+                return Ok(Some(self.could_not_fail(&self.outside_cause())));
+            }
+            let steps = &self.recording.trace.steps[first..last];
+            let is_batch = count > 1 && steps.iter().all(|step| matches!(step.op, Op::Mark(_)));
+            self.result.durability = if is_batch { Durability::AllAtOnce } else { Durability::Tested };
+            self.result.notes.extend(is_batch.then(|| {
+                "all acknowledgements arrived together; if the program made them earlier, its output is buffered or \
+                 piped, and durability was not tested in between: flush each line"
+                    .to_owned()
+            }));
+            return Ok(None);
+        }
+        Ok(self.cause()?.map(|cause| self.could_not_fail(&cause)))
+    }
+
+    /// Why no control was caught, or `None` if the checker does not test durability or nothing is known.
+    fn cause(&mut self) -> anyhow::Result<Option<String>> {
+        if self.result.controls.is_empty() {
+            return Ok(None);
+        }
+        let (end, last) =
+            (self.recording.trace.steps.len(), self.recording.acks().last().unwrap_or_default());
+        let needs_acks =
+            self.expect.is_some_and(Expect::needs_history) || self.rejects_made_up(end, &unlike(last))?;
+        if !needs_acks && !self.reads_acks {
+            return Ok(None);
+        }
+        Ok(if self.needs_outside()? {
+            Some(self.outside_cause())
+        } else if needs_acks && !self.ignored.is_empty() {
+            Some("its data may be in the files given to --ignore".to_owned())
+        } else if needs_acks {
+            Some("it finds the acknowledged data elsewhere: start from a directory that lacks it, and record every directory that the program writes to".to_owned())
+        } else if !self.rejects(Control { garbled: true, ..self.at(end) })? {
+            Some("it also accepts garbage in every changed file: make it read them, and exit with an error if they are wrong".to_owned())
+        } else {
+            None
+        })
+    }
+
+    fn could_not_fail(&self, cause: &str) -> String {
+        format!(
+            "the test could not have failed, because the checker accepts states that lack acknowledged writes; {cause}"
+        )
+    }
+
+    fn outside_cause(&self) -> String {
+        let files = self.recording.metadata.context.outside_text().unwrap_or_default();
+        let how = if advice::offers("--by") { "give each with --dir" } else { "record all of them" };
+        format!(
+            "it depends on what was written outside the directory, to {files}: if there are several directories, {how}"
+        )
+    }
+
+    /// Whether acknowledgements can affect the result. SQLite's integrity check does not look at the rows.
+    fn accepts_acks(&self) -> bool {
+        self.has_then || !matches!(self.expect, Some(Expect::Sqlite(_)))
+    }
+
+    /// The built-in check rejects a missing SQLite file after any acknowledgement, which says nothing about its rows.
+    fn has_store_at_start(&self) -> bool {
+        !matches!(self.expect, Some(Expect::Sqlite(path)) if !self.recording.trace.inos.contains_key(path))
+    }
+
+    /// The crash point before the writes that are acknowledged.
+    fn start(&self) -> usize {
+        self.recording.metadata.context.client.as_ref().map_or(0, |client| *client.start())
+    }
+
+    fn changes_between(&self, from: usize, to: usize) -> bool {
+        self.recording.trace.steps[from..to]
+            .iter()
+            .any(|step| !is_sync(&step.op) && !matches!(step.op, Op::Mark(_)))
+    }
+
+    /// A control with the acknowledgements of a crash point.
+    fn at(&self, promised: usize) -> Control {
+        Control { promised, ignored: self.ignored.clone(), ..Control::default() }
+    }
+
+    /// Tries controls until one is caught. Each is the number of the acknowledgement whose state is shown, or 0 for the
+    /// initial state, and the number of acknowledgements that the checker gets.
+    fn catches_any(&mut self, controls: &[(usize, usize)]) -> anyhow::Result<bool> {
+        for (at, promised) in controls.iter().copied() {
+            let cut = at.checked_sub(1).map_or(self.start(), |ack| self.acks[ack]);
+            let Some(caught) = self.compare(cut, self.at(self.acks[promised - 1]))? else { continue };
+            let state = if at == 0 {
+                "the initial state".to_owned()
+            } else {
+                format!("the state at acknowledgement {at}")
+            };
+            let control = format!("{state} with {}", count(promised, "acknowledgement"));
+            self.result.controls.push(Shown { control, caught });
+            if caught {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Whether the checker's result depends on the acknowledgements.
+    fn rejects_made_up(&mut self, cut: usize, text: &str) -> anyhow::Result<bool> {
+        let control = Control { made_up: Some(text.to_owned()), ..self.at(cut) };
+        Ok(self.compare(cut, control)? == Some(true))
+    }
+
+    /// Whether the final state fails once the files that were written outside the directory are empty.
+    fn needs_outside(&mut self) -> anyhow::Result<bool> {
+        let emptied = self.recording.metadata.context.outside.clone();
+        // The paths in a recording from elsewhere are not trusted.
+        Ok(self.recording.origin.here
+            && !emptied.is_empty()
+            && self.rejects(Control { emptied, ..self.at(self.recording.trace.steps.len()) })?)
+    }
+
+    /// Whether the checker rejects a variant of the final state.
+    fn rejects(&mut self, control: Control) -> anyhow::Result<bool> {
+        let [passes] = self.passes([(control.promised, Purpose::Control(control))])?;
+        Ok(!passes)
+    }
+
+    /// Whether the checker rejects a control. Returns `None` if it also rejects the real state at that crash point.
+    fn compare(&mut self, cut: usize, control: Control) -> anyhow::Result<Option<bool>> {
+        let [real, control] = self.passes([(cut, Purpose::Check), (cut, Purpose::Control(control))])?;
+        Ok(real.then_some(!control))
+    }
+
+    fn passes<const N: usize>(&mut self, jobs: [(usize, Purpose); N]) -> anyhow::Result<[bool; N]> {
+        let replies =
+            self.workers.ask_all(jobs.map(|(cut, purpose)| (Loss { cut, ..Loss::default() }, purpose)))?;
+        self.reads_acks |= replies.iter().any(|reply| reply.read_acks);
+        let passes: Vec<bool> = replies.iter().map(|reply| reply.result.is_ok()).collect();
+        Ok(passes.try_into().map_err(|_| Late)?)
+    }
+}
+
+/// An acknowledgement of the same form as `text`, so that a checker can parse it, but of another write.
+fn unlike(text: &str) -> String {
+    if !text.contains(|c: char| c.is_ascii_digit()) {
+        return format!("{text}x");
+    }
+    let runs = text.as_bytes().chunk_by(|one, next| one.is_ascii_digit() == next.is_ascii_digit());
+    let longer = runs.flat_map(|run| [run, if run[0].is_ascii_digit() { b"9" } else { b"" }]);
+    String::from_utf8_lossy(&longer.collect::<Vec<_>>().concat()).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_made_up_acknowledgement_keeps_the_form() {
+        assert_eq!(["3", "set key12 é4", "put a"].map(super::unlike), ["39", "set key129 é49", "put ax"]);
+    }
+}

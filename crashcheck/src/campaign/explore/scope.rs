@@ -1,0 +1,65 @@
+//! What an exploration may leave out.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use crate::console::Usage;
+use crate::explore::checker::CheckerOptions;
+use crate::explore::expect::Expect;
+use crate::trace::ignored::Ignored;
+use crate::trace::recording::Recording;
+
+/// Observing a checker costs more than it saves, unless a check takes this long.
+const WORTH_OBSERVING: Duration = Duration::from_millis(200);
+
+/// When to skip states that the checker cannot tell from one that it has passed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Prune {
+    /// If the checker is slow
+    #[default]
+    Auto,
+    /// Whenever that is possible
+    Always,
+    /// Run the checker on every state
+    Never,
+}
+
+/// The settings of an exploration that [`Options`](super::Options) lacks.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Scope {
+    /// Whether to search only the crash points during the run of a server's client.
+    pub(crate) client_only: bool,
+    pub(crate) ignored: Ignored,
+    pub(crate) prune: Prune,
+    /// Whether to skip the negative controls, for a recording that is one of many.
+    pub(crate) without_controls: bool,
+}
+
+impl Scope {
+    /// The crash points to search from `from` on, and those to search first.
+    pub(super) fn cuts(
+        &self,
+        recording: &Recording,
+        from: usize,
+    ) -> Result<[RangeInclusive<usize>; 2], Usage> {
+        if let Some(pattern) = self.ignored.unused(&recording.trace) {
+            return Err(Usage(format!(
+                "--ignore {pattern} matches no file that was changed: `crashcheck show` lists their paths"
+            )));
+        }
+        let all = from..=recording.trace.steps.len();
+        match (recording.metadata.context.client.clone(), self.client_only) {
+            (None, true) => Err(Usage("--client-only needs a client: record again with --server".into())),
+            (None, false) => Ok([all.clone(), all]),
+            (Some(client), true) => Ok([client.clone(), client]),
+            (Some(client), false) => Ok([all, client]),
+        }
+    }
+
+    /// Whether to observe a checker that took this long for one state. A persistent one remembers earlier states, and
+    /// the built-in check of files reads all of them.
+    pub(super) fn prunes(&self, checker: &CheckerOptions, took: Duration) -> bool {
+        let is_wanted = self.prune == Prune::Always || (self.prune == Prune::Auto && took >= WORTH_OBSERVING);
+        is_wanted && !checker.persistent && checker.expect != Some(Expect::Files)
+    }
+}

@@ -1,0 +1,100 @@
+//! Seccomp user notification, which reports system calls before they run. See seccomp_unotify(2).
+//!
+//! Unlike ptrace, this leaves the signals and the parents of the observed processes alone.
+
+use std::io;
+use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
+
+use nix::libc::{self, sock_filter};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+
+/// `AUDIT_ARCH_X86_64` or `AUDIT_ARCH_AARCH64`. On other processors, every call counts as foreign.
+const ARCH: u32 = if cfg!(target_arch = "aarch64") { 0xc000_00b7 } else { 0xc000_003e };
+/// The highest system call number that was reviewed for what it reveals about a file. x32 calls are above it too.
+const NEWEST: u32 = 467;
+/// The offsets of the fields of `seccomp_data`.
+const NUMBER_AT: u32 = 0;
+const ARCH_AT: u32 = 4;
+
+/// A system call that a thread is about to make.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Call {
+    pub(super) thread: u32,
+    /// Its number, or `None` if it belongs to another ABI or is newer than this code.
+    pub(super) number: Option<i64>,
+    pub(super) arguments: [u64; 6],
+}
+
+/// Receives the calls of the thread that created it, and of all that descend from that thread.
+#[derive(Debug)]
+pub(super) struct Listener(OwnedFd);
+
+#[expect(unsafe_code, reason = "no safe wrapper offers seccomp user notification without libseccomp")]
+impl Listener {
+    /// Makes `calls`, and all unknown ones, wait for the listener. This cannot be undone for the calling thread.
+    pub(super) fn install(calls: &[i64]) -> io::Result<Self> {
+        let mut program = filter(calls);
+        let program = libc::sock_fprog { len: program.len() as u16, filter: program.as_mut_ptr() };
+        let (mode, flags) = (libc::SECCOMP_SET_MODE_FILTER, libc::SECCOMP_FILTER_FLAG_NEW_LISTENER);
+        // SAFETY: `program` points to `len` instructions, which the kernel copies before the call returns.
+        let fd = unsafe { libc::syscall(libc::SYS_seccomp, mode, flags, &raw const program) };
+        let fd = i32::try_from(fd).ok().filter(|fd| *fd >= 0).ok_or_else(io::Error::last_os_error)?;
+        // SAFETY: the call returned a new descriptor, which nothing else owns.
+        Ok(Self(unsafe { OwnedFd::from_raw_fd(fd) }))
+    }
+
+    /// Passes each call to `each` and then lets it run, until `done` is readable or closed.
+    pub(super) fn serve(&self, done: &impl AsFd, mut each: impl FnMut(Call)) -> io::Result<()> {
+        loop {
+            let mut polled = [self.0.as_fd(), done.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
+            match poll(&mut polled, PollTimeout::NONE) {
+                Err(nix::Error::EINTR) => continue,
+                polled => polled?,
+            };
+            if polled[1].any() == Some(true) {
+                return Ok(());
+            }
+            if polled[0].revents().is_some_and(|events| events.contains(PollFlags::POLLIN)) {
+                self.pass(&mut each)?;
+            }
+        }
+    }
+
+    fn pass(&self, each: &mut impl FnMut(Call)) -> io::Result<()> {
+        // A signal may cancel the call at any time. If the thread repeats it, it is reported again.
+        let unless_cancelled = |result: i32| match (result, io::Error::last_os_error()) {
+            (0, _) => Ok(true),
+            (_, e) if matches!(e.raw_os_error(), Some(libc::ENOENT | libc::EINTR)) => Ok(false),
+            (_, e) => Err(e),
+        };
+        let data = libc::seccomp_data { nr: 0, arch: 0, instruction_pointer: 0, args: [0; 6] };
+        let mut request = libc::seccomp_notif { id: 0, pid: 0, flags: 0, data };
+        let fd = self.0.as_raw_fd();
+        // SAFETY: the request's number encodes the size of `seccomp_notif`, and the kernel writes no more.
+        if !unless_cancelled(unsafe { libc::ioctl(fd, libc::SECCOMP_IOCTL_NOTIF_RECV, &raw mut request) })? {
+            return Ok(());
+        }
+        let libc::seccomp_data { nr, arch, args, .. } = request.data;
+        let number = (arch == ARCH && nr.cast_unsigned() <= NEWEST).then_some(nr.into());
+        each(Call { thread: request.pid, number, arguments: args });
+        let flags = libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32;
+        let response = libc::seccomp_notif_resp { id: request.id, val: 0, error: 0, flags };
+        // SAFETY: the kernel only reads one `seccomp_notif_resp`.
+        unless_cancelled(unsafe { libc::ioctl(fd, libc::SECCOMP_IOCTL_NOTIF_SEND, &raw const response) })
+            .map(drop)
+    }
+}
+
+/// A BPF program in which every test falls through to "notify" or skips that instruction.
+fn filter(calls: &[i64]) -> Vec<sock_filter> {
+    let instruction = |code: u32, k, jt, jf| sock_filter { code: code as u16, jt, jf, k };
+    let load = |at| instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, at, 0, 0);
+    let notify = instruction(libc::BPF_RET, libc::SECCOMP_RET_USER_NOTIF, 0, 0);
+    let notify_if = |test: u32, value| [instruction(libc::BPF_JMP | test, value, 0, 1), notify];
+    let mut program =
+        vec![load(ARCH_AT), instruction(libc::BPF_JMP | libc::BPF_JEQ, ARCH, 1, 0), notify, load(NUMBER_AT)];
+    program.extend(notify_if(libc::BPF_JGT, NEWEST));
+    program.extend(calls.iter().flat_map(|call| notify_if(libc::BPF_JEQ, *call as u32)));
+    program.push(instruction(libc::BPF_RET, libc::SECCOMP_RET_ALLOW, 0, 0));
+    program
+}

@@ -1,0 +1,164 @@
+//! A test of durability that could not have failed does not pass, and a test of consistency alone says what it is.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+
+use serde_json::json;
+
+use super::fixture::RECORDERS;
+use crate::common::{Fixture, Ran};
+
+/// Requires that every acknowledged text is a line of the log.
+const DURABLE: &str = r#"for n in $(cat "$CRASHCHECK_ACKS"); do grep -qx "$n" wal/log || exit 1; done"#;
+
+/// A store that appends two lines to its log, and runs `after` for each.
+fn store(after: &str) -> String {
+    format!("echo running >data/pid; for n in 1 2; do echo $n >>data/wal/log; {after}; done")
+}
+
+fn with_log() -> Fixture {
+    let fixture = Fixture::new();
+    fs::create_dir(fixture.path("data/wal")).unwrap();
+    fixture.write("data/wal/log", "");
+    fixture
+}
+
+/// A fixture whose log is behind a link that leaves the directory.
+fn with_log_outside() -> Fixture {
+    let fixture = Fixture::new();
+    fs::create_dir(fixture.path("wal")).unwrap();
+    fixture.write("wal/log", "");
+    symlink(fixture.path("wal"), fixture.path("data/wal")).unwrap();
+    fixture
+}
+
+fn test(fixture: &Fixture, options: &[&str], script: &str) -> Ran {
+    let head = ["test", "--json", "--tears", "0", "-k", "1", "--dir", "data"];
+    fixture.run(&[&head, options, &["--", "sh", "-c", script]].concat())
+}
+
+#[track_caller]
+fn passes(ran: Ran, durability: &str) -> Ran {
+    assert_eq!(ran.json()["coverage"]["durability"], durability, "{}", ran.out);
+    ran.ends(0)
+}
+
+pub(crate) fn pass_names_the_control_that_was_caught() {
+    let script = store("sync data/wal/log; echo durable-ack $n");
+    for check in [&["--check", DURABLE][..], &["--expect", "files"]] {
+        let ran = passes(test(&with_log(), check, &script), "tested");
+        let control = "the state at acknowledgement 1 with 2 acknowledgements";
+        assert_eq!(ran.json()["coverage"]["controls"], json!([{ "control": control, "caught": true }]));
+        ran.out_has(&format!("the durability of 2 acknowledgements; negative control caught: {control}\n"));
+    }
+}
+
+pub(crate) fn unrecognised_acknowledgements_do_not_pass() {
+    for (ack, hint) in [
+        ("echo INFO durable-ack $n", "line \"INFO durable-ack 1\" is no acknowledgement"),
+        ("echo durable_ack $n >&2", "line \"durable_ack 1\""),
+        ("echo durable-ack: $n", "line \"durable-ack: 1\""),
+        ("echo stored $n", "print `durable-ack TEXT`"),
+        ("echo durable-ack $n >/dev/null", "print `durable-ack TEXT`"),
+    ] {
+        test(&with_log(), &["--check", DURABLE], &store(ack)).ends(4).out_has(hint);
+    }
+    // The built-in check, and one that looks for one particular acknowledgement.
+    for check in
+        [["--expect", "files"], ["--check", r#"! grep -qx 2 "$CRASHCHECK_ACKS" || grep -q 2 wal/log"#]]
+    {
+        test(&with_log(), &check, &store("echo durable-ack: $n")).ends(4).out_has("nothing was acknowledged");
+    }
+}
+
+pub(crate) fn buffered_acknowledgements_are_pointed_out() {
+    let script = format!("{}; sync data/wal/log; seq -f 'durable-ack %g' 2", store(":"));
+    passes(test(&with_log(), &["--check", DURABLE], &script), "all-at-once").out_has("flush each line");
+}
+
+pub(crate) fn data_outside_the_directory_does_not_pass() {
+    let script = store("echo durable-ack $n");
+    for by in RECORDERS {
+        let fixture = with_log_outside();
+        let ran = test(&fixture, &[&by[..], &["-o", "run.trace", "--check", DURABLE]].concat(), &script);
+        let cause = format!("outside the directory, to {}", fixture.path("wal/log").display());
+        ran.ends(4).out_has(&cause);
+        fixture.explore_with(&["--check", DURABLE]).ends(4).out_has(&cause);
+        assert_eq!(fixture.read("wal/log"), "1\n2\n");
+    }
+    // The initial state fails for the lack of another file, and the log is replaced by a rename.
+    let check = r#"[ ! -s "$CRASHCHECK_ACKS" ] || { [ -e pid ] && grep -q 2 wal/log; }"#;
+    let script = "for n in 1 2; do echo $n >data/pid; sync data; echo $n >wal/new; mv wal/new wal/log; echo durable-ack $n; done";
+    test(&with_log_outside(), &["--check", check], script).ends(4).out_has("wal/log: if there are several");
+}
+
+pub(crate) fn check_that_cannot_miss_a_write_does_not_pass() {
+    let script = store("echo durable-ack $n");
+    let used = with_log();
+    used.write("data/wal/log", "1\n2\n");
+    test(&used, &["--check", DURABLE], &script).ends(4).out_has("start from a directory that lacks it");
+    let swallowed = format!("({DURABLE}); true");
+    test(&with_log(), &["--check", &swallowed], &script).ends(4).out_has("it also accepts garbage");
+    test(&with_log(), &["--check", DURABLE, "--ignore", "log"], &script).ends(4).out_has("given to --ignore");
+}
+
+pub(crate) fn test_of_consistency_alone_passes() {
+    let script = format!("echo started >out.log; {}", store("echo durable-ack $n"));
+    let intact = "! tr -d '\\000' <wal/log | grep -q '[^12]'";
+    for check in ["true", intact, &format!("cat \"$CRASHCHECK_ACKS\"; {intact}")] {
+        let ran = passes(test(&with_log(), &["--check", check], &script), "not-tested");
+        ran.out_has("consistency only; durability was not tested").out_has("out.log, written outside");
+    }
+    passes(test(&with_log(), &["--check", intact], &store("echo INFO durable-ack $n")), "not-tested");
+}
+
+pub(crate) fn several_directories_are_recorded_together() {
+    let check = format!("cd data; {DURABLE}");
+    for (after, code) in [("echo durable-ack $n", 1), ("sync wal/log; echo durable-ack $n", 0)] {
+        let fixture = with_log_outside();
+        let options = ["--dir", "wal", "-o", "run.trace", "--check", &check];
+        let ran = test(&fixture, &options, &store(after)).ends(code);
+        if code == 0 {
+            passes(ran, "tested");
+        } else {
+            ran.finds("", "fsync of wal/log");
+        }
+        fixture.explore_with(&["--check", &check, "--fail-fast"]).ends(code);
+        assert_eq!(fixture.read("wal/log"), "");
+        fixture.leaves_nothing();
+    }
+    test(&with_log_outside(), &["--dir", "wal", "--by", "ptrace"], "true").ends(2).err_has("--by fuse");
+    test(&with_log(), &["--dir", "data/wal"], "true").ends(2).err_has("none within another");
+}
+
+pub(crate) fn mount_and_fault_run_controls() {
+    for subcommand in [
+        &["mount", "data", "--losses", "2"][..],
+        &["fault", "--dir", "data", "--call", "fsync", "--error", "EIO"],
+    ] {
+        let run = |fixture: &Fixture, ack: &str| {
+            let script = store(&format!("sync data/wal/log || exit; {ack}"));
+            fixture.run(&[subcommand, &["--json", "--check", DURABLE, "--", "sh", "-c", &script]].concat())
+        };
+        run(&with_log(), "echo durable_ack $n").ends(4).out_has("durable_ack 1");
+        let sound = run(&with_log(), "echo durable-ack $n").ends(0);
+        if subcommand[0] == "mount" {
+            passes(sound, "tested");
+            run(&with_log_outside(), "echo durable-ack $n").ends(4).out_has("wal/log: if there are several");
+        }
+    }
+}
+
+pub(crate) fn cluster_node_with_its_data_outside_does_not_pass() {
+    let run = |node: &str| {
+        let node = format!("$CC node power-on data -- sh -c '{node}'; $CC node wait data");
+        let harness =
+            format!("CC={}; {node}; $CC node power-off data --lose all; {node}", crate::common::CRASHCHECK);
+        with_log_outside().run(&["cluster", "data", "--", "sh", "-ec", &harness])
+    };
+    run(&store(":")).ends(4).err_has("never synced its directory").err_has("wal/log");
+    run(&store("sync data/pid"))
+        .ends(0)
+        .out_has("covered: power losses of 1 of 1 node")
+        .out_has("wal/log, written");
+}
