@@ -7,6 +7,7 @@
 
 use std::fs::{self, File, Permissions};
 use std::io;
+use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
@@ -123,7 +124,12 @@ impl Layer {
         mount(Some("crashcheck"), &self.place, Some("overlay"), flags, Some(&*options))?;
         for (path, file) in &self.inner {
             let none = None::<&str>;
-            mount(Some(&named(file)), path, none, MsFlags::MS_BIND | MsFlags::MS_REC, none)?;
+            match mount(Some(&named(file)), path, none, MsFlags::MS_BIND | MsFlags::MS_REC, none) {
+                // Another process may have moved or removed the mount point, which also detaches our copy of the mount.
+                Ok(()) | Err(Errno::ENOENT | Errno::ENOTDIR | Errno::ESTALE) => {}
+                Err(_) if !is_attached(file)? => {}
+                Err(e) => return Err(e.into()),
+            }
         }
         Ok(())
     }
@@ -203,7 +209,16 @@ fn mounts_below(place: &Path) -> io::Result<Vec<(PathBuf, File)>> {
     points.retain(|point| point != place && point.starts_with(place));
     points.sort();
     points.dedup_by(|later, earlier| later.starts_with(earlier));
-    points.into_iter().map(|point| Ok((point.clone(), at(&point)?))).collect()
+    let opened = points.into_iter().map(|point| at(&point).map(|file| (point, file)));
+    opened.filter(|opened| !opened.as_ref().is_err_and(|e| e.kind() == io::ErrorKind::NotFound)).collect()
+}
+
+/// Whether the mount that holds a file is still in this namespace.
+fn is_attached(file: &File) -> io::Result<bool> {
+    let info = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd()))?;
+    let id = info.lines().find_map(|line| line.strip_prefix("mnt_id:")).unwrap_or_default().trim();
+    let table = fs::read("/proc/self/mountinfo")?;
+    Ok(String::from_utf8_lossy(&table).lines().any(|line| line.split(' ').next() == Some(id)))
 }
 
 /// Decodes the octal escapes in a path from `mountinfo`.
