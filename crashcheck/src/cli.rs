@@ -16,6 +16,7 @@ use crate::console::{self, EXIT_CODES, complain, escape};
 use crate::explore::worker::{self, WORK, corruption};
 use crate::record::ptrace::{self, TRACED};
 use crate::record::served::{self, SERVE};
+use crate::sandbox::crash_watch;
 use crate::sandbox::namespaces::{self, SUPERVISE, TIED, die_with_parent};
 use crate::sandbox::privileges::{self, AS, leave_machine};
 
@@ -210,6 +211,9 @@ fn inner() -> Option<ExitCode> {
         Err(e) => {
             let _ = complain(&escape::word(&format!("{e:#}")));
             ExitCode::from(127)
+        SUPERVISE if rest.first().is_some_and(|kind| kind == crash_watch::WATCH) => {
+            crash_watch::run(&rest[1..])
+        }
         }
     })
 }

@@ -1,5 +1,7 @@
 //! Isolation of the programs that crashcheck runs: namespaces, privileges, private temporary directories and bounded pipes.
 
+pub(crate) mod activity;
+pub(crate) mod crash_watch;
 pub(crate) mod ipc;
 pub mod multi_dir;
 pub mod namespaces;

@@ -2,6 +2,7 @@
 //!
 //! The comparison is meaningful only if the read command is deterministic and depends on the files, so both are checked
 //! first. A finding must repeat before it counts, alternating with reads of the intact directory that must stay right.
+//! A sweep without a finding must also pass the negative [`controls`].
 
 use std::ffi::OsStr;
 use std::ops::ControlFlow;
@@ -20,7 +21,11 @@ use crate::explore::worker::corruption::Reader;
 use crate::lock;
 use crashcheck_core::pool::pool;
 
+pub(crate) mod controls;
+mod elsewhere;
 pub(crate) mod report;
+
+use controls::{Contents, Controls};
 
 /// How often the intact directory is read again before the sweep, and after a result that did not repeat.
 const CONTROLS: usize = 3;
@@ -62,18 +67,19 @@ pub(crate) struct Case {
     pub(crate) detail: String,
 }
 
-/// Runs the planned corruptions, until the time budget ends or `stop` is set. `removals` remove every file.
+/// Runs the planned corruptions, until the time budget ends or `stop` is set.
 pub(crate) fn sweep(
     options: &Options,
     planned: &[Damage],
-    removals: &[Damage],
+    contents: &Contents,
     stop: &AtomicBool,
     progress: &mut dyn FnMut(),
-) -> anyhow::Result<Vec<Case>> {
+) -> anyhow::Result<(Vec<Case>, Controls)> {
     let jobs = options.jobs.clamp(1, planned.len().max(1));
     let mut readers: Vec<Reader> =
         (0..jobs).map(|index| Reader::start(options, index == 0)).collect::<anyhow::Result<_>>()?;
-    let intact = Intact::read(&mut readers, removals)?;
+    let intact = Intact::read(&mut readers)?;
+    let mut controls = Controls::before(&intact, &mut readers[0], contents)?;
     let idle = Mutex::new(readers);
     let run = |_, damage: &Damage, _: &AtomicBool| {
         let mut reader = lock(&idle).pop().expect("there is a reader for each thread");
@@ -89,35 +95,34 @@ pub(crate) fn sweep(
         progress();
         flow
     });
-    let cases = cases.into_iter().collect::<anyhow::Result<_>>()?;
+    let cases: Vec<Case> = cases.into_iter().collect::<anyhow::Result<_>>()?;
     // A command that has begun to fail for another reason would look like a program that refuses everything.
     lock(&idle).iter_mut().try_for_each(|reader| intact.control(reader))?;
-    Ok(cases)
+    if cases.len() == planned.len() && cases.iter().all(|case| case.outcome <= Outcome::Refused) {
+        controls.after(&intact, &mut lock(&idle)[0], contents, &cases)?;
+    }
+    Ok((cases, controls))
 }
 
 /// The output for the intact directory.
 struct Intact(Vec<u8>);
 
 impl Intact {
-    /// Reads the intact directory, and checks that the command can tell it from a corrupt one.
-    fn read(readers: &mut [Reader], removals: &[Damage]) -> anyhow::Result<Self> {
-        let Reading { end, message, output } = readers[0].read(&[])?;
+    /// Reads the intact directory, and checks that the command prints something, and always the same.
+    fn read(readers: &mut [Reader]) -> anyhow::Result<Self> {
+        let Reading { end, message, output, .. } = readers[0].read(&[])?;
         ensure!(
             end == End::Succeeded,
             "the read command does not succeed on the intact directory ({message}): it runs in a copy of the \
              directory, and must print the data and exit with code 0 within --read-limit"
         );
         ensure!(
-            !output.is_empty(),
+            !output.trim_ascii().is_empty(),
             "the read command prints nothing for the intact directory, so wrong data would go unnoticed: make it \
              print all the data on standard output"
         );
         let intact = Self(output);
         (1..=CONTROLS).try_for_each(|run| intact.control(&mut readers[run % readers.len()]))?;
-        ensure!(
-            intact.judge(readers[0].read(removals)?).0 != Outcome::Right,
-            "the read command prints the same when every file is removed: make it print the data in the directory"
-        );
         Ok(intact)
     }
 
@@ -152,7 +157,7 @@ impl Intact {
         Ok(Case { damage: damage.clone(), outcome, detail })
     }
 
-    fn judge(&self, Reading { end, message, output }: Reading) -> (Outcome, String) {
+    fn judge(&self, Reading { end, message, output, .. }: Reading) -> (Outcome, String) {
         match end {
             End::Succeeded if output == self.0 => (Outcome::Right, message),
             End::Succeeded if message.is_empty() => (Outcome::SilentlyWrong, difference(&self.0, &output)),

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::server::ServerArgs;
 use super::setup::isolate;
-use crate::campaign::corruption::{self, report::Report};
+use crate::campaign::corruption::{self, controls::Contents, report::Report};
 use crate::console::{Exit, Missing, Usage, bar, names, print, print_json, values};
 use crate::escape;
 use crate::explore::checker::{self, CheckerOptions, Serving};
@@ -18,6 +18,7 @@ use crate::explore::damage::{self, Damage, Kind};
 use crate::explore::options::Options;
 use crate::record::session;
 use crate::sandbox::privileges::{self, Rights};
+use crate::sandbox::server::ServerOptions;
 use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace};
 use crate::trace::recording::Recording;
 use crate::trace::state_dir::StateDir;
@@ -30,10 +31,11 @@ DIR is not modified: the read command runs in an in-memory copy at the same path
 fixed order, and exit with a code other than 0 if the program reports an error. A result is right if the output equals \
 that for the intact directory, refused if the command fails, and SILENTLY WRONG if it succeeds with other output. A \
 signal or sanitizer report is a crash, and a timeout is a hang. Findings are run again before they count. With \
---server, a server that exits has refused, and one that never becomes ready hangs.
+--server, a server that exits has refused, one of whose processes dies of a signal has crashed, and one that never \
+becomes ready hangs.
 Exit codes: 0 every result is right or refused; 1 a result is silently wrong, a crash or a hang; 2 usage error; 3 the \
 read command fails on the intact directory, is not deterministic, or does not print the data; 4 there is no file, the \
-sweep did not finish, or a result did not repeat.";
+sweep did not finish, a result did not repeat, or the command could not have noticed the corruptions.";
 
 /// The shell that runs a read command with a pipeline, if it is installed.
 const BASH: &str = "/bin/bash";
@@ -108,7 +110,7 @@ pub(super) fn corrupt(args: &CorruptArgs) -> anyhow::Result<Exit> {
         print_json(args.json, &json!({ "case": case.to_string(), "into": names::text(into.as_os_str()) }))?;
         return Ok(Exit::Pass);
     }
-    let removals: Vec<Damage> = intact.trace.initial.files.keys().map(|path| Damage::removal(path)).collect();
+    let contents = Contents::new(&intact.trace.initial, &dir, args.file.is_empty() && args.case.is_none());
     let held = file::held(&intact)?;
     drop(intact);
     let all = || std::thread::available_parallelism().map_or(1, usize::from);
@@ -119,9 +121,10 @@ pub(super) fn corrupt(args: &CorruptArgs) -> anyhow::Result<Exit> {
     };
     let stop = isolate(&dir, &[])?;
     let bar = bar(planned.len() as u64);
-    let cases = corruption::sweep(&options, &planned, &removals, &stop, &mut || bar.inc(1));
+    let swept = corruption::sweep(&options, &planned, &contents, &stop, &mut || bar.inc(1));
     bar.finish_and_clear();
-    let report = Report { cases: cases?, planned: planned.len(), seed: args.seed };
+    let (cases, controls) = swept?;
+    let report = Report { cases, planned: planned.len(), seed: args.seed, controls };
     print(&report.text(&names::text(args.dir.as_os_str())))?;
     print_json(args.json, &report.json())?;
     Ok(report.verdict().into())
@@ -136,11 +139,13 @@ fn read_options(args: &CorruptArgs, dir: &Path) -> anyhow::Result<CheckerOptions
     if text.contains('|') && Path::new(BASH).exists() {
         words.splice(..1, [BASH, "-o", "pipefail"].map(str::to_owned));
     }
+    let server =
+        args.serving.options(args.user)?.map(|server| ServerOptions { logs_crashes: true, ..server });
     Ok(CheckerOptions {
         command: privileges::confined(args.user, &words),
         limit_millis: args.read_limit,
         user: args.user,
-        server: args.serving.options(args.user)?.map(Serving::new).transpose()?,
+        server: server.map(Serving::new).transpose()?,
         ..CheckerOptions::default()
     })
 }

@@ -35,7 +35,7 @@ impl ServerArgs {
     pub(super) fn options(&self, user: Option<Rights>) -> anyhow::Result<Option<ServerOptions>> {
         let (Some(command), Some(ready)) = (self.server.clone(), self.ready.clone()) else { return Ok(None) };
         let cwd = names::text(std::env::current_dir()?.as_os_str());
-        Ok(Some(ServerOptions { command, ready, cwd, limit: self.server_limit, user }))
+        Ok(Some(ServerOptions { command, ready, cwd, limit: self.server_limit, user, logs_crashes: false }))
     }
 }
 

@@ -1,8 +1,8 @@
 //! Runs the user's checker on a state.
 //!
 //! A one-shot checker runs once per state, and everything that it started is killed afterwards. Exit code 0 passes;
-//! otherwise the last line of stderr is the reason. A persistent checker exchanges one JSON line per state, and is
-//! restarted if it dies. An unsolicited answer ends the run, because it cannot be matched to a state. Signals,
+//! otherwise a line of stderr, usually the last, is the reason. A persistent checker exchanges one JSON line per state,
+//! and is restarted if it dies. An unsolicited answer ends the run, because it cannot be matched to a state. Signals,
 //! sanitizer reports and timeouts are failures. With an [`Expect`], the command's output is judged here. This code must
 //! run as PID 1 of a namespace.
 
@@ -21,22 +21,25 @@ use crate::explore::expect::Expect;
 pub use crate::explore::expect::Reason;
 use crate::sandbox::multi_dir::{self, Part};
 use crate::sandbox::namespaces;
-use crate::sandbox::pipes::{Capture, Feed, Keep, last_line, ready, wait};
+use crate::sandbox::pipes::{Capture, Feed, Keep, ready, wait};
 use crate::sandbox::privileges::{self, Rights};
 use crate::trace::location::MemoryFile;
 use crate::trace::recording::Note;
 use crashcheck_console::names;
 
+pub(crate) mod error_line;
 mod forked;
+mod limit;
 pub(crate) mod reading;
 mod served;
 
 use forked::Forked;
+pub(crate) use limit::Limit;
 use served::Host;
 pub use served::Serving;
 
 /// How much of the end of stderr is kept.
-const TAIL: usize = 8192;
+const TAIL: usize = 64 << 10;
 /// The limit on output that an oracle judges.
 const MOST_OUTPUT: usize = 64 << 20;
 /// How long an answer may be.
@@ -171,7 +174,9 @@ impl Checker {
     /// If there is no memory for its file.
     pub fn new(options: CheckerOptions, dir: &Path) -> anyhow::Result<Self> {
         let acks = (MemoryFile::new(&[])?, 0);
-        let host = options.server.as_ref().map(|serving| Host::new(serving, dir)).transpose()?;
+        let has_client =
+            options.then.is_some() || privileges::own(&options.command).iter().any(|word| word != "true");
+        let host = options.server.as_ref().map(|serving| Host::new(serving, dir, has_client)).transpose()?;
         Ok(Self { options, dir: dir.to_owned(), acks, process: None, forked: None, host, runs: 0 })
     }
 
@@ -224,7 +229,7 @@ impl Checker {
         history: &[Note],
     ) -> anyhow::Result<Result<(), Reason>> {
         if let Expect::Sqlite(path) = expect
-            && !self.dir.join(path).exists()
+            && !multi_dir::top(&self.options.parts).unwrap_or_else(|| self.dir.clone()).join(path).exists()
         {
             // Opening it would create it.
             return Ok(if acked { Err(format!("{path} is not there")) } else { Ok(()) });
@@ -310,7 +315,7 @@ impl Checker {
     }
 
     fn silence(&self) -> Reason {
-        format!("no answer within {} ms", self.options.limit_millis)
+        format!("{}{} ms", limit::NO_ANSWER, self.options.limit_millis)
     }
 
     fn ask(&mut self, acks: &[String], pending: &str) -> anyhow::Result<Result<(), Reason>> {
@@ -411,7 +416,7 @@ fn judge(status: ExitStatus, tail: &[u8]) -> Result<(), Reason> {
     if let Some(report) = report {
         return Err(report.to_owned());
     }
-    let last = last_line(tail);
+    let last = error_line::of_checker(tail);
     match (status.code(), status.signal()) {
         (Some(0), _) => Ok(()),
         (_, Some(signal)) => {

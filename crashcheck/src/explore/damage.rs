@@ -11,6 +11,8 @@ use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::Path;
 use std::str::FromStr;
 
+use rustix::fs::{SeekFrom, seek};
+use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 use strum::IntoStaticStr;
 
@@ -105,9 +107,11 @@ impl Damage {
     pub(crate) fn apply(&self, root: &Path) -> io::Result<()> {
         let path = root.join(names::name(&self.path));
         let changed = if self.kind == Kind::Remove { path.parent().unwrap_or(root) } else { &path };
-        let before = fs::metadata(changed)?;
-        fs::set_permissions(changed, Permissions::from_mode(before.permissions().mode() | 0o600))?;
-        let open = || File::options().read(true).write(true).open(&path);
+        unnoticed(changed, |len| self.change(&path, len))
+    }
+
+    fn change(&self, path: &Path, len: u64) -> io::Result<()> {
+        let open = || File::options().read(true).write(true).open(path);
         match self.kind {
             Kind::Flip => {
                 let (file, mut byte) = (open()?, [0]);
@@ -116,14 +120,40 @@ impl Damage {
             }
             Kind::Truncate => open()?.set_len(self.offset)?,
             Kind::Zero => {
-                let len = before.len().saturating_sub(self.offset).min(self.extent);
+                let len = len.saturating_sub(self.offset).min(self.extent);
                 open()?.write_all_at(&vec![0; len as usize], self.offset)?;
             }
-            Kind::Remove => fs::remove_file(&path)?,
+            Kind::Remove => fs::remove_file(path)?,
         }
-        File::open(changed)?.set_modified(before.modified()?)?;
-        fs::set_permissions(changed, before.permissions())
+        Ok(())
     }
+}
+
+/// Changes every byte of a file outside its holes, and keeps its length. Doing so twice, through a hard link, does not
+/// restore it.
+pub(crate) fn overwrite(path: &Path) -> io::Result<()> {
+    unnoticed(path, |_| {
+        let (file, mut block, mut at) = (File::options().read(true).write(true).open(path)?, [0; PAGE], 0);
+        loop {
+            at = match seek(&file, SeekFrom::Data(at)) {
+                Err(Errno::NXIO) => return Ok(()),
+                data => data?,
+            };
+            let len = file.read_at(&mut block, at)?;
+            block.iter_mut().for_each(|byte| *byte = byte.wrapping_add(1));
+            file.write_all_at(&block[..len], at)?;
+            at += PAGE as u64;
+        }
+    })
+}
+
+/// Runs `change`, which gets the length of a file or directory, and then restores its mode and modification time.
+fn unnoticed(path: &Path, change: impl FnOnce(u64) -> io::Result<()>) -> io::Result<()> {
+    let before = fs::metadata(path)?;
+    fs::set_permissions(path, Permissions::from_mode(before.permissions().mode() | 0o600))?;
+    change(before.len())?;
+    File::open(path)?.set_modified(before.modified()?)?;
+    fs::set_permissions(path, before.permissions())
 }
 
 /// The corruptions of one file, with at most `places` of each kind: at the first and last nonzero byte, and one in each

@@ -6,6 +6,7 @@ use crate::trace::recording::Note;
 use crashcheck_core::oracle::Oracle;
 
 pub mod files;
+pub(crate) mod sqlite;
 
 /// Why a state failed.
 pub type Reason = String;

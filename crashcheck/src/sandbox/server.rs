@@ -20,6 +20,7 @@ use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
 use crate::lock;
+use crate::sandbox::crash_watch;
 use crate::sandbox::pipes::{Capture, Keep, last_line, ready, wait};
 use crate::sandbox::privileges::{self, Rights};
 use crashcheck_console::names;
@@ -30,6 +31,8 @@ const MOST_OUTPUT: usize = 256 << 10;
 const MOST_PROBE_OUTPUT: usize = 1024;
 /// How often a server is checked for having exited, and the shortest pause between readiness tests.
 pub(crate) const TICK: Duration = Duration::from_millis(10);
+/// The words for a server that timed out.
+pub(crate) const NOT_READY: &str = "it was not ready within --server-limit";
 
 /// How a server is run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,11 +47,15 @@ pub(crate) struct ServerOptions {
     pub(crate) limit: Duration,
     /// The user that runs both commands, if not ours.
     pub(crate) user: Option<Rights>,
+    /// Whether to run the server under [`crash_watch`].
+    pub(crate) logs_crashes: bool,
 }
 
 impl ServerOptions {
-    fn shell(&self, text: &str, dir: &Path, output: File) -> anyhow::Result<Child> {
-        let words = privileges::confined(self.user, &["/bin/sh", "-c", text].map(str::to_owned));
+    fn shell(&self, text: &str, is_watched: bool, dir: &Path, output: File) -> anyhow::Result<Child> {
+        let words: &[&str] = if is_watched { &crash_watch::command(text) } else { &["/bin/sh", "-c", text] };
+        let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
+        let words = privileges::confined(self.user, &words);
         let mut command = Command::new(&words[0]);
         command.args(&words[1..]).current_dir(names::name(&self.cwd)).process_group(0);
         // A server must recover without knowing what was acknowledged.
@@ -65,6 +72,8 @@ pub(crate) enum ServerFailure {
     Exited(ExitStatus),
     /// It did not become ready. The text has the time limit, and what the readiness test last said.
     NotReady(String),
+    /// It was ready, and then exited before anything had used it.
+    Quit(ExitStatus),
     /// It was ready, and then exited with an error while it was in use.
     Died(ExitStatus),
 }
@@ -80,7 +89,10 @@ impl fmt::Display for ServerFailure {
             }
             Self::Exited(status) => write!(f, "the server did not start: it {}", ended(*status)),
             Self::NotReady(why) => {
-                write!(f, "the server did not start: it was not ready within --server-limit, {why}")
+                write!(f, "the server did not start: {NOT_READY}, {why}")
+            }
+            Self::Quit(status) => {
+                write!(f, "the server did not start: it seemed ready, and then {}", ended(*status))
             }
             Self::Died(status) => write!(f, "the server {} while it was in use", ended(*status)),
         }
@@ -98,7 +110,7 @@ pub(crate) struct Server<'s> {
 impl<'s> Server<'s> {
     /// Starts the server on the data in `dir`, with its stdout and stderr going to `output`.
     pub(crate) fn start(options: &'s ServerOptions, dir: &'s Path, output: File) -> anyhow::Result<Self> {
-        Ok(Self { options, dir, child: options.shell(&options.command, dir, output)? })
+        Ok(Self { options, dir, child: options.shell(&options.command, options.logs_crashes, dir, output)? })
     }
 
     /// Repeats the readiness test until it succeeds. The inner error says why the server did not become ready.
@@ -121,6 +133,20 @@ impl<'s> Server<'s> {
         }
     }
 
+    /// Gives a server that is no longer ready some time to exit.
+    pub(crate) fn await_exit_unless_ready(&mut self) -> anyhow::Result<()> {
+        let patience = self.options.limit / 10;
+        if self.exited()?.is_none() && self.probe(Instant::now() + patience, true)? != Some(Ok(())) {
+            wait(&mut self.child, &mut [], patience).context("watching the server")?;
+        }
+        Ok(())
+    }
+
+    /// How long it may take to become ready.
+    pub(crate) fn limit(&self) -> Duration {
+        self.options.limit
+    }
+
     /// Whether the readiness test succeeds although the server's command has exited.
     pub(crate) fn left_a_daemon(&mut self) -> anyhow::Result<bool> {
         Ok(self.probe(Instant::now() + self.options.limit, false)? == Some(Ok(())))
@@ -136,7 +162,7 @@ impl<'s> Server<'s> {
         }
         let (output, end) = io::pipe()?;
         let mut output = [Capture::new(output, Keep::Last(MOST_PROBE_OUTPUT))?];
-        let mut test = self.options.shell(&self.options.ready, self.dir, OwnedFd::from(end).into())?;
+        let mut test = self.options.shell(&self.options.ready, false, self.dir, OwnedFd::from(end).into())?;
         while Instant::now() < until && !(watch && self.exited()?.is_some()) {
             if let Some(status) = wait(&mut test, &mut output, TICK).context("watching the readiness test")? {
                 let said = || last_line(output[0].bytes()).unwrap_or_else(|| ended(status));

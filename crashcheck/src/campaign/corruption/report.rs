@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
+use super::controls::Controls;
 use super::{Case, Outcome};
 use crate::console::count;
 use crate::escape;
@@ -30,6 +31,7 @@ pub(crate) struct Report {
     /// How many cases a complete sweep has.
     pub(crate) planned: usize,
     pub(crate) seed: u64,
+    pub(crate) controls: Controls,
 }
 
 fn total<'c>(cases: impl IntoIterator<Item = &'c Case>, outcome: Outcome) -> usize {
@@ -56,8 +58,37 @@ impl Report {
                 "the sweep stopped after {done} of {planned} corruptions: allow more time, or narrow it with --file"
             ));
         }
-        let unstable = (unstable > 0).then(|| count(unstable, "result"))?;
-        Some(format!("{unstable} did not repeat: run each again with --case"))
+        if unstable > 0 {
+            return Some(format!("{} did not repeat: run each again with --case", count(unstable, "result")));
+        }
+        self.controls.objection.clone()
+    }
+
+    /// The files in which the command noticed a corruption.
+    fn noticed(&self) -> Vec<&str> {
+        let files = self.files().into_iter();
+        files
+            .filter(|(_, cases)| cases.iter().any(|case| case.outcome != Outcome::Right))
+            .map(|(path, _)| path)
+            .collect()
+    }
+
+    /// What a pass covered, in one line.
+    fn coverage(&self) -> String {
+        let caught = self.controls.caught.iter().map(|(control, outcome)| {
+            format!(
+                "{} ({})",
+                control.label(),
+                if *outcome == Outcome::SilentlyWrong { "other output" } else { outcome.label() }
+            )
+        });
+        format!(
+            "covered: {} of {} in the directory, with corruption refused in {}; controls caught: {}\n",
+            self.files().len(),
+            count(self.controls.files, "file"),
+            self.noticed().len(),
+            caught.collect::<Vec<_>>().join(", ")
+        )
     }
 
     /// The cases of each file.
@@ -137,8 +168,10 @@ impl Report {
             count(self.files().len(), "file"),
             self.columns().iter().map(tally).collect::<Vec<_>>().join(", ")
         );
-        text.extend(self.incomplete().map(|why| format!("; {why}")));
-        text + "\n"
+        text.extend(self.incomplete().map(|why| format!("; {}", escape::word(&why))));
+        text.push('\n');
+        text.extend((self.verdict() == Verdict::Pass).then(|| self.coverage()));
+        text
     }
 
     pub(crate) fn json(&self) -> Value {
@@ -157,12 +190,21 @@ impl Report {
                 "detail": detail,
             })
         });
+        let caught = self.controls.caught.iter();
+        let caught =
+            caught.map(|(control, outcome)| json!({ "control": control.name(), "result": name(*outcome) }));
         json!({
             "verdict": self.verdict(),
             "reason": self.incomplete(),
             "seed": self.seed,
             "planned": self.planned,
             "totals": totals,
+            "coverage": {
+                "files_in_directory": self.controls.files,
+                "files_corrupted": self.files().keys().collect::<Vec<_>>(),
+                "files_noticed": self.noticed(),
+                "controls_caught": caught.collect::<Vec<_>>(),
+            },
             "cases": cases.collect::<Vec<_>>(),
         })
     }

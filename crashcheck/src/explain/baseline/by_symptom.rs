@@ -2,12 +2,14 @@
 //!
 //! A class matches an entry if the checker reported the entry's symptom for it and both need a sync of the same file or
 //! directory, or neither needs one. The step after which the sync belongs is ignored, because the two releases choose
-//! different steps where several would do.
+//! different steps where several would do. So is a symptom that explains nothing, such as the last line of a stack
+//! trace, because a class has the line with the error instead.
 
 use serde::Deserialize;
 
 use super::Known;
 use crate::explain::classes::{Class, normalised};
+use crate::explore::checker::error_line::is_trailer;
 
 /// One known finding. Both texts are [`normalised`].
 #[derive(Deserialize)]
@@ -19,7 +21,14 @@ pub(super) struct Entry {
 impl Entry {
     fn matches(&self, class: &Class) -> bool {
         let mut symptoms = std::iter::once(&class.symptom).chain(&class.also);
-        symptoms.any(|symptom| normalised(symptom) == self.symptom) && self.needs_same_sync(class)
+        let is_same = symptoms.any(|symptom| normalised(symptom) == self.symptom);
+        (is_same || self.ends_in_trailer()) && self.needs_same_sync(class)
+    }
+
+    /// Whether the checker's line in the symptom is a trailer. It may follow a prefix such as `killed by SIGABRT: `.
+    fn ends_in_trailer(&self) -> bool {
+        let starts = self.symptom.match_indices(": ").map(|(at, colon)| at + colon.len());
+        std::iter::once(0).chain(starts).any(|start| is_trailer(&self.symptom[start..]))
     }
 
     fn needs_same_sync(&self, class: &Class) -> bool {

@@ -9,21 +9,11 @@ use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 
 use super::served::quoting;
-use super::{Checker, MOST_OUTPUT, SANITIZERS, TAIL};
+use super::{Checker, MOST_OUTPUT, SANITIZERS, TAIL, error_line};
+use crate::sandbox::crash_watch::{self, FATAL};
 use crate::sandbox::namespaces;
-use crate::sandbox::pipes::{Capture, Keep, last_line, wait};
+use crate::sandbox::pipes::{Capture, Keep, wait};
 use crate::sandbox::server::ServerFailure;
-
-/// The signals of a crash. A shell reports them as exit code 128 plus their number.
-const FATAL: [Signal; 7] = [
-    Signal::SIGILL,
-    Signal::SIGTRAP,
-    Signal::SIGABRT,
-    Signal::SIGBUS,
-    Signal::SIGFPE,
-    Signal::SIGKILL,
-    Signal::SIGSEGV,
-];
 
 /// How a read ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,35 +33,36 @@ pub(crate) struct Reading {
     pub(crate) end: End,
     /// Why it did not succeed, or else the last line of its stderr, if any.
     pub(crate) message: String,
+    /// Whether any overwritten file was opened. The worker sets this.
+    pub(crate) was_opened: bool,
     /// Its stdout, if it succeeded.
     #[serde(skip)]
     pub(crate) output: Vec<u8>,
 }
 
 impl Reading {
-    fn hung(message: String) -> Self {
-        Self { end: End::Hung, message, output: Vec::new() }
+    fn new(end: End, message: String) -> Self {
+        Self { end, message, was_opened: false, output: Vec::new() }
     }
 
     /// The reading for a server that failed. One that exits, even with code 0, has served no wrong data.
     fn without_server(down: &ServerFailure, log: &str) -> Self {
         let end = match down {
             ServerFailure::NotReady(_) => End::Hung,
-            ServerFailure::Exited(status) | ServerFailure::Died(status) => {
-                match Self::ended(*status, log.as_bytes()).end {
-                    End::Crashed => End::Crashed,
-                    _ => End::Failed,
-                }
+            ServerFailure::Exited(status) | ServerFailure::Quit(status) | ServerFailure::Died(status) => {
+                // A shell reports a signal as 128 plus its number.
+                let is_signal = status.code().is_none_or(|code| Signal::try_from(code - 128).is_ok());
+                if is_signal { End::Crashed } else { End::Failed }
             }
         };
-        Self { end, message: quoting(down.to_string(), log), output: Vec::new() }
+        Self::new(end, quoting(down.to_string(), log))
     }
 
     /// The reading of a process that ended, given the end of its stderr.
     fn ended(status: ExitStatus, errors: &[u8]) -> Self {
         let text = String::from_utf8_lossy(errors);
-        let report = text.lines().find(|line| SANITIZERS.iter().any(|mark| line.contains(mark)));
-        let last = last_line(errors);
+        let report = sanitizer_report(&text);
+        let last = error_line::of_checker(errors);
         let with_last =
             |how: String| last.as_ref().map_or_else(|| how.clone(), |last| format!("{how}: {last}"));
         let of_shell = FATAL.into_iter().find(|signal| status.code() == Some(128 + *signal as i32));
@@ -87,20 +78,33 @@ impl Reading {
                 (End::Crashed, with_last(format!("killed by {}", signal.map_or("a signal", Signal::as_str))))
             }
         };
-        Self { end, message, output: Vec::new() }
+        Self::new(end, message)
     }
+}
+
+fn sanitizer_report(text: &str) -> Option<&str> {
+    text.lines().find(|line| SANITIZERS.iter().any(|mark| line.contains(mark)))
 }
 
 impl Checker {
     /// Runs the command on the mounted state, with the server if there is one, and then ends every process.
-    pub(crate) fn read(&self) -> anyhow::Result<Reading> {
-        let Some(host) = &self.host else {
+    pub(crate) fn read(&mut self) -> anyhow::Result<Reading> {
+        let Some(mut host) = self.host.take() else {
             let reading = self.read_once();
             namespaces::end_all_others();
             return reading;
         };
-        let (outcome, log) = host.run(|| self.read_once())?;
-        Ok(outcome.unwrap_or_else(|down| Reading::without_server(&down, &log)))
+        let ran = host.run(|| self.read_once(), |reading| reading.end == End::Failed);
+        self.host = Some(host);
+        let (outcome, log) = ran?;
+        let reading = outcome.unwrap_or_else(|down| Reading::without_server(&down, &log));
+        Ok(match crash_watch::crash(&log).or_else(|| sanitizer_report(&log)) {
+            Some(crash) if reading.end != End::Succeeded && !reading.message.contains(crash) => {
+                Reading::new(End::Crashed, format!("{crash}; {}", reading.message))
+            }
+            Some(_) if reading.end != End::Succeeded => Reading { end: End::Crashed, ..reading },
+            _ => reading,
+        })
     }
 
     fn read_once(&self) -> anyhow::Result<Reading> {
@@ -113,8 +117,10 @@ impl Checker {
         let ended = wait(&mut child, &mut streams, self.limit()).context("watching the read command")?;
         let [errors, output] = streams;
         let mut reading = match ended {
-            _ if output.is_over() => Reading::hung(format!("it printed more than {MOST_OUTPUT} bytes")),
-            None => Reading::hung(self.silence()),
+            _ if output.is_over() => {
+                Reading::new(End::Hung, format!("it printed more than {MOST_OUTPUT} bytes"))
+            }
+            None => Reading::new(End::Hung, self.silence()),
             Some(status) => Reading::ended(status, errors.bytes()),
         };
         if reading.end == End::Succeeded {

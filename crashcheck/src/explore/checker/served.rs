@@ -1,6 +1,6 @@
 //! Checks a state through a server: starts it on the state in a new network, runs the checker, and kills it.
 //!
-//! A server that does not start, or that fails during the check, fails the state. Workers append the server's output
+//! A server that does not start, or that fails before it is idle after the check, fails the state. Workers append the server's output
 //! for each failing state to one in-memory file, from which the reports take it.
 
 use std::fs::File;
@@ -13,17 +13,13 @@ use anyhow::Context;
 use rustix::fs::{MemfdFlags, memfd_create};
 use serde::{Deserialize, Serialize};
 
-use super::Reason;
-use crate::sandbox::pipes::last_line;
+use super::{Reason, error_line};
+use crate::sandbox::activity::{self, Activity, Evidence};
 use crate::sandbox::server::{Log, Server, ServerFailure, ServerOptions};
 use crate::sandbox::{namespaces, network};
 
 /// How many bytes of output are kept for all failing states together.
 const MOST_KEPT: u64 = 256 << 20;
-/// Words that mark the line in which a server says why it stops.
-const ALARMS: [&str; 5] = ["panic", "fatal", "error", "corrupt", "bad "];
-/// How many characters of that line a reason quotes.
-const MOST_QUOTED: usize = 300;
 /// The kernel reuses no process ID below this one.
 const RESERVED_PIDS: usize = 300;
 
@@ -72,25 +68,36 @@ pub(super) struct Host {
     options: ServerOptions,
     dir: PathBuf,
     kept: File,
+    activity: Activity,
+    /// Whether there is a check that could use the server.
+    has_client: bool,
 }
 
 impl Host {
     /// Call this once in a worker, which must be PID 1 of its namespace.
-    pub(super) fn new(serving: &Serving, dir: &Path) -> anyhow::Result<Self> {
+    pub(super) fn new(serving: &Serving, dir: &Path, has_client: bool) -> anyhow::Result<Self> {
         // The recorded server had a low process ID, which its lock file may hold. If a readiness test had the same ID,
         // the server would take the lock to be in use. Each thread uses up one ID.
         for _ in 0..RESERVED_PIDS {
             let _ = thread::Builder::new().spawn(|| ())?.join();
         }
         let kept = namespaces::inherited(serving.kept).context("the file for the server's output")?;
-        Ok(Self { options: serving.options.clone(), dir: dir.to_owned(), kept })
+        Ok(Self {
+            options: serving.options.clone(),
+            dir: dir.to_owned(),
+            kept,
+            activity: Activity::default(),
+            has_client,
+        })
     }
 
     /// Runs `check` while the server is running on the mounted state, and then kills all other processes. Returns the
-    /// result of `check` unless the server failed, and the server's output.
+    /// result of `check` unless the server failed, and the server's output. After a result that `is_suspect`, a dying
+    /// server gets time to exit.
     pub(super) fn run<T>(
-        &self,
+        &mut self,
         check: impl FnOnce() -> anyhow::Result<T>,
+        is_suspect: impl FnOnce(&T) -> bool,
     ) -> anyhow::Result<(Result<T, ServerFailure>, String)> {
         network::enter()?;
         let (log, end) = Log::new()?;
@@ -98,8 +105,21 @@ impl Host {
         let outcome = match server.await_ready()? {
             Err(down) => Err(down),
             Ok(()) => {
+                let before = activity::connections();
                 let checked = check()?;
-                server.died()?.map_or(Ok(checked), Err)
+                let is_suspect = is_suspect(&checked);
+                let evidence = match activity::connections() > before {
+                    _ if is_suspect || !self.has_client => Evidence::Nothing,
+                    true => Evidence::Connected,
+                    false => Evidence::Indirect,
+                };
+                self.activity.await_idle(&mut server, evidence)?;
+                if is_suspect {
+                    server.await_exit_unless_ready()?;
+                }
+                let down =
+                    if self.has_client { server.died()? } else { server.exited()?.map(ServerFailure::Quit) };
+                down.map_or(Ok(checked), Err)
             }
         };
         namespaces::end_all_others();
@@ -112,7 +132,7 @@ impl Host {
         state: &str,
         check: impl FnOnce() -> anyhow::Result<Result<(), Reason>>,
     ) -> anyhow::Result<Result<(), Reason>> {
-        let (outcome, output) = self.run(check)?;
+        let (outcome, output) = self.run(check, |_| false)?;
         let outcome = outcome.unwrap_or_else(|down| Err(quoting(down.to_string(), &output)));
         if let Err(reason) = &outcome
             && self.kept.metadata()?.len() < MOST_KEPT
@@ -126,22 +146,8 @@ impl Host {
 
 /// Adds the line of a server's output that most likely explains its failure.
 pub(super) fn quoting(reason: Reason, output: &str) -> Reason {
-    let alarm = |word: &str| output.lines().rfind(|line| line.to_lowercase().contains(word));
-    match ALARMS.into_iter().find_map(alarm).map(str::to_owned).or_else(|| last_line(output.as_bytes())) {
-        Some(line) => format!("{reason}: {}", line.trim().chars().take(MOST_QUOTED).collect::<String>()),
+    match error_line::of_log(output) {
+        Some(line) => format!("{reason}: {line}"),
         None => reason,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::quoting;
-
-    #[test]
-    fn a_reason_quotes_the_most_alarming_line() {
-        let check = |output: &str, expected: &str| assert_eq!(quoting("down".to_owned(), output), expected);
-        check("", "down");
-        check("starting\nbye\n\n", "down: bye");
-        check("PANIC: no checkpoint\nFATAL: starting up\nshut down\n", "down: PANIC: no checkpoint");
     }
 }

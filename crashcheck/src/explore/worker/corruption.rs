@@ -1,7 +1,7 @@
 //! A worker for the corruption sweep, with the same sandbox and state directory as one that checks crash states.
 //!
-//! Each request is one JSON line, a list of corruptions. The worker restores the intact directory, applies them and runs
-//! the read command. It answers with one JSON line, followed by the command's output.
+//! Each request is one JSON line with the changes to make. The worker restores the intact directory, applies them and
+//! runs the read command. It answers with one JSON line, followed by the command's output.
 
 use std::ffi::OsString;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -10,17 +10,28 @@ use std::process::{ChildStdin, ChildStdout, Stdio};
 use std::sync::mpsc::channel;
 
 use anyhow::{Context, anyhow};
+use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
+use serde::{Deserialize, Serialize};
 
 use super::{WORK, Worker, still_shown};
 use crate::explore::checker::reading::Reading;
-use crate::explore::damage::Damage;
+use crate::explore::damage::{self, Damage};
 use crate::explore::options::Options;
 use crate::sandbox::namespaces::{self, Supervised};
 use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace, State};
 use crate::trace::file;
+use crashcheck_console::names;
 
 /// Follows [`WORK`] in the arguments of such a worker.
 pub(crate) const CORRUPT: &str = "corrupt";
+
+/// What to do to the directory before a read.
+#[derive(Serialize, Deserialize)]
+struct Changes {
+    damages: Vec<Damage>,
+    /// The files in which to overwrite all data.
+    overwritten: Vec<String>,
+}
 
 /// A reading and the length of its output, or a failure of the harness.
 type Reply = Result<(Reading, usize), String>;
@@ -36,8 +47,8 @@ pub(crate) fn serve(arguments: &[OsString]) -> anyhow::Result<()> {
     let mut point = CrashPoint::at(&micro, 0);
     let intact = point.state(&Loss::default());
     for line in io::stdin().lock().lines() {
-        let damages: Vec<Damage> = serde_json::from_str(&line?).context("a job")?;
-        let reading = worker.read(&intact, &damages).map_err(|e| format!("{e:#}"));
+        let changes: Changes = serde_json::from_str(&line?).context("a job")?;
+        let reading = worker.read(&intact, &changes).map_err(|e| format!("{e:#}"));
         let output = reading.as_ref().map_or(&[][..], |reading| &reading.output);
         let mut out = io::stdout().lock();
         writeln!(
@@ -52,20 +63,36 @@ pub(crate) fn serve(arguments: &[OsString]) -> anyhow::Result<()> {
 }
 
 impl Worker<'_> {
-    fn read(&mut self, intact: &State<'_>, damages: &[Damage]) -> anyhow::Result<Reading> {
+    fn read(&mut self, intact: &State<'_>, changes: &Changes) -> anyhow::Result<Reading> {
         // The state directory undoes the previous corruption, as it does any change by a checker.
         self.stage.show(intact).context("copying the directory")?;
-        for damage in damages {
+        for damage in &changes.damages {
             damage.apply(Path::new(".")).with_context(|| damage.to_string())?;
         }
+        for path in &changes.overwritten {
+            damage::overwrite(Path::new(&names::name(path)))
+                .with_context(|| format!("overwriting {path}"))?;
+        }
+        let opens = (!changes.overwritten.is_empty()).then(|| watch_opens(&changes.overwritten));
         still_shown(&self.options.at)?;
         let reading = self.checker.read();
+        // A file that cannot be watched may have been opened.
+        let was_opened =
+            opens.is_some_and(|opens| opens.ok().is_none_or(|opens| opens.read_events().is_ok()));
         still_shown(&self.options.at)?;
         if let Some(places) = &mut self.places {
             places.renew(&self.options.at).context("resetting the temporary directories")?;
         }
-        reading
+        Ok(Reading { was_opened, ..reading? })
     }
+}
+
+fn watch_opens(paths: &[String]) -> nix::Result<Inotify> {
+    let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
+    for path in paths {
+        inotify.add_watch(Path::new(&names::name(path)), AddWatchFlags::IN_OPEN)?;
+    }
+    Ok(inotify)
 }
 
 /// A running worker, which ends when this is dropped.
@@ -94,7 +121,16 @@ impl Reader {
 
     /// Runs the read command on a copy of the directory with these corruptions.
     pub(crate) fn read(&mut self, damages: &[Damage]) -> anyhow::Result<Reading> {
-        let request = serde_json::to_string(damages)? + "\n";
+        self.ask(&Changes { damages: damages.to_vec(), overwritten: Vec::new() })
+    }
+
+    /// Runs the read command on a copy of the directory in which all data of these files is overwritten.
+    pub(crate) fn read_overwritten(&mut self, paths: &[String]) -> anyhow::Result<Reading> {
+        self.ask(&Changes { damages: Vec::new(), overwritten: paths.to_vec() })
+    }
+
+    fn ask(&mut self, changes: &Changes) -> anyhow::Result<Reading> {
+        let request = serde_json::to_string(changes)? + "\n";
         // The cause is dropped, because a broken pipe would be taken for a closed stdout.
         let died = || anyhow!("a worker died during a read");
         self.input.write_all(request.as_bytes()).map_err(|_| died())?;
