@@ -27,6 +27,7 @@ mod confirm;
 mod diagnose;
 mod names;
 mod race;
+mod remedy;
 mod spans;
 mod synced;
 mod timeline;
@@ -37,10 +38,10 @@ pub use cause::kinds;
 use cause::{Causes, Object, STORE};
 pub use class::{Class, Fate, Line};
 pub use confirm::UNORDERED_STORES;
-use confirm::{NO_TIME, UNCLEAR};
+use confirm::{BETWEEN_NOTES, NO_TIME, UNCLEAR, timed_out};
 use diagnose::Diagnosis;
 use spans::Span;
-use timeline::{Timeline, words_of};
+use timeline::{Timeline, phrases};
 
 /// The maximum number of classes. Further failures are counted with the last one.
 const MOST_CLASSES: usize = 24;
@@ -48,8 +49,6 @@ const MOST_CLASSES: usize = 24;
 const MOST_ATTEMPTS: usize = 3;
 /// How many failures must be traced back to a write that tears, before similar ones join its class unchecked.
 const ENOUGH_TEARS: usize = 24;
-/// The advice for a non-atomic update.
-const MAKE_ATOMIC: &str = "write a temporary file and rename it, or make the reader detect a partial update";
 /// The name of the class of failures whose cause was not found.
 const UNKNOWN: &str = "unknown cause";
 /// The label of a class that only fails with a torn sector.
@@ -321,7 +320,7 @@ impl<'f> Sorter<'_, 'f, '_> {
             Diagnosis::Sync(after) => return self.causes.after(*after).to_owned(),
             Diagnosis::Span(span) => return self.causes.between(span.ends()),
             Diagnosis::Part => self.causes.part(state.cut - 1),
-            Diagnosis::Unknown => UNKNOWN.to_owned(),
+            Diagnosis::Notes | Diagnosis::Unknown => UNKNOWN.to_owned(),
         };
         if state.torn.is_some() { self.torn(&name) } else { name }
     }
@@ -335,6 +334,7 @@ impl<'f> Sorter<'_, 'f, '_> {
     ) -> anyhow::Result<ClassBuilder<'f>> {
         let (mut state, mut symptom, mut after) = (simplest.loss, simplest.reason, Vec::new());
         let messages = BTreeSet::from([normalised(&symptom)]);
+        let mut doubt = None;
         let cure = match diagnosis {
             Diagnosis::Sync(step) => {
                 (state, symptom) = self.likely(state, symptom)?;
@@ -343,9 +343,14 @@ impl<'f> Sorter<'_, 'f, '_> {
             }
             Diagnosis::Span(span) => {
                 (state, symptom) = (Loss { cut: span.from, ..Loss::default() }, span.symptom.clone());
-                self.order(&span)?
+                doubt = self.doubt(&state)?.or(self.doubt(&Loss { cut: span.to - 1, ..Loss::default() })?);
+                self.order(&span, &mut doubt)?
             }
             Diagnosis::Part => self.whole(state.cut - 1),
+            Diagnosis::Notes => {
+                doubt = Some(BETWEEN_NOTES);
+                Fix::Unknown
+            }
             Diagnosis::Unknown => Fix::Unknown,
         };
         let unconfirmed = match cure {
@@ -355,6 +360,7 @@ impl<'f> Sorter<'_, 'f, '_> {
             // `confirm` clears this for a sync.
             Fix::After | Fix::Unknown => Some(NO_TIME),
         };
+        let unconfirmed = timed_out(&symptom).or(doubt).or(unconfirmed);
         Ok(ClassBuilder {
             name,
             state,
@@ -368,6 +374,14 @@ impl<'f> Sorter<'_, 'f, '_> {
         })
     }
 
+    /// Why the checker's result for a state is no evidence, if so.
+    fn doubt(&mut self, state: &Loss) -> anyhow::Result<Option<&'static str>> {
+        Ok(match self.answers.ask(state)? {
+            None => Some(NO_TIME),
+            Some(result) => result.err().and_then(|reason| timed_out(&reason)),
+        })
+    }
+
     /// Widens a state to one that a journaling file system can produce, if that fails too.
     fn likely(&mut self, state: Loss, symptom: Reason) -> anyhow::Result<(Loss, Reason)> {
         for journal in &self.journals {
@@ -378,15 +392,17 @@ impl<'f> Sorter<'_, 'f, '_> {
             if wider == state {
                 break;
             }
-            if let Some(Err(reason)) = self.answers.ask(&wider)? {
+            if let Some(Err(reason)) = self.answers.ask(&wider)?
+                && timed_out(&reason).is_none()
+            {
                 return Ok((wider, reason));
             }
         }
         Ok((state, symptom))
     }
 
-    /// The fix for an update that spans several steps.
-    fn order(&mut self, span: &Span) -> anyhow::Result<Fix> {
+    /// The fix for an update that spans several steps. Sets `doubt` if an experiment gives no result.
+    fn order(&mut self, span: &Span, doubt: &mut Option<&'static str>) -> anyhow::Result<Fix> {
         let (begin, end) = span.ends();
         let last = self.step_label(end);
         if self.recording.call(end) == STORE {
@@ -402,16 +418,27 @@ impl<'f> Sorter<'_, 'f, '_> {
         if matches!(self.micro.steps[begin].op, Op::Mark(_)) {
             return Ok(Fix::Other(format!("{last} must come before {first}, and be synced")));
         }
+        if matches!(self.micro.steps[end].op, Op::Mark(_)) {
+            return Ok(Fix::Other(format!(
+                "the checker rejects {first} until {last}: announce the operation first, or accept it unacknowledged"
+            )));
+        }
         // If the state with only the first step undone passes, the steps are just in the wrong order.
         let other = CrashPoint::at(self.micro, span.to).losing(self.micro.ops(begin));
         let other = other.filter(|loss| {
             !self.causes.begins(begin, end) && loss.lost.iter().copied().eq(self.micro.ops(begin))
         });
-        let answer = other.map_or(Ok(None), |other| self.answers.ask(&other))?;
-        let is_order = answer.is_some_and(|outcome| outcome.is_ok());
+        let mut is_order = false;
+        if let Some(other) = other {
+            is_order = self.answers.ask(&other)? == Some(Ok(()));
+            *doubt = doubt.or(self.doubt(&other)?);
+        }
         Ok(Fix::Other(match is_order {
             true => format!("{last} must come before {first}, with a sync between them"),
-            false => format!("the update from {first} to {last} is not atomic: {MAKE_ATOMIC}"),
+            false => {
+                let remedy = remedy::for_update(self.micro, begin..=end);
+                format!("the update from {first} to {last} is not atomic: {remedy}")
+            }
         }))
     }
 
@@ -426,11 +453,11 @@ impl<'f> Sorter<'_, 'f, '_> {
         }
         let is_write = matches!(self.causes.object(step), Some(Object::File(_)));
         let how = if is_write { "can tear, even if a sync follows at once" } else { "is not atomic" };
-        Fix::Other(format!("{label} {how}: {MAKE_ATOMIC}"))
+        Fix::Other(format!("{label} {how}: {}", remedy::for_update(self.micro, step..=step)))
     }
 
     fn step_label(&self, step: usize) -> String {
-        format!("step {step} ({})", words_of(self.recording, [step]).concat())
+        format!("step {step} ({})", phrases(self.recording, [step]).concat())
     }
 
     /// The sync of what a step changes.
@@ -557,7 +584,7 @@ pub(crate) fn lost(recording: &Recording, micro: &MicroTrace, state: &Loss) -> V
     Timeline::new(recording, micro, state).losses().0
 }
 
-/// Describes a step, with its system call.
+/// Describes a step for the listing of a recording, with its system call.
 #[must_use]
 pub fn words(recording: &Recording, op: &Op, at: usize, paths: &Paths) -> String {
     let step = &recording.trace.steps[at];

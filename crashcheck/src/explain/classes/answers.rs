@@ -122,6 +122,11 @@ impl<'s, 'c> Answers<'s, 'c> {
         }
     }
 
+    /// Like `ask`, for the state in which nothing is lost at a crash point.
+    pub(super) fn lossless(&mut self, cut: usize) -> Answer {
+        self.ask(&Loss { cut, ..Loss::default() })
+    }
+
     /// Like `ask`, with a failure in the form that the search gives it.
     pub(super) fn check(&mut self, loss: Loss) -> anyhow::Result<Option<Result<(), Failure>>> {
         let (answer, state) = (self.ask(&loss)?, self.hash(&loss));
@@ -143,6 +148,7 @@ impl<'s, 'c> Answers<'s, 'c> {
         let Checks { ask_all, reruns, .. } = &mut self.checks;
         let rerun =
             reruns.settle(loss, reason, &mut |loss| Ok(ask_all(std::slice::from_ref(loss))?.pop()))?;
+        self.is_late |= rerun == Rerun::Untried;
         if rerun != Rerun::Untried {
             self.settled.insert(state);
             self.known.insert(state, if rerun == Rerun::Flake { Ok(()) } else { Err(reason.to_owned()) });

@@ -3,13 +3,14 @@
 //! The syncs of all classes are inserted together, wherever the program repeats the call that they follow, because a
 //! program may need several. The exploration covers the crash points from just before the class's sync to its last
 //! failure. A failure that remains is classified like any other, and may become a new class. The sync is confirmed if
-//! every such failure has another cause.
+//! every such failure has another cause. A check that timed out has shown neither a failure nor a pass.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use super::synced::Synced;
 use super::{Fix, Sorter, normalised};
+use crate::explore::checker::Limit;
 use crate::explore::search::{Reach, STAGES, Search, Space, Tears};
 use crate::trace::crash_states::Loss;
 
@@ -28,9 +29,17 @@ pub(super) const NO_TIME: &str =
     "time ran out before the cause was shown; `crashcheck explore` can give it longer";
 /// Why a cause is unconfirmed: the experiments gave no clear result.
 pub(super) const UNCLEAR: &str = "no single sync was shown to remove the failure";
+/// Why a cause is unconfirmed: the result depends on the acknowledgements alone.
+pub(super) const BETWEEN_NOTES: &str = "with nothing lost, the checker fails after one acknowledgement or announcement \
+    and passes after a later one: make it accept every prefix of them";
 /// Why a cause is unconfirmed: the sync cannot be placed in the recording.
 pub const UNORDERED_STORES: &str =
     "the recording does not show when stores to a mapping were made, so this sync cannot be tested";
+
+/// Why a cause that rests on this failure is unconfirmed, if the failure is a timeout.
+pub(super) fn timed_out(reason: &str) -> Option<&'static str> {
+    Limit::exceeded(reason).map(Limit::hint)
+}
 
 impl Sorter<'_, '_, '_> {
     /// Runs the second exploration for each class that has not had one, including those that it finds.
@@ -70,7 +79,20 @@ impl Sorter<'_, '_, '_> {
             for state in states {
                 let Some(result) = self.answers.check(state)? else { return Ok(Some(NO_TIME)) };
                 let Err(failure) = result else { continue };
-                let Some(class) = self.class_of(&failure)? else { continue };
+                if let Some(hint) = timed_out(&failure.reason) {
+                    return Ok(Some(hint));
+                }
+                let class = self.class_of(&failure)?;
+                // Once time has run out, failures are assigned to classes by resemblance.
+                if self.answers.is_late() {
+                    return Ok(Some(NO_TIME));
+                }
+                let Some(class) = class else {
+                    if self.answers.is_dismissed(&failure) {
+                        continue;
+                    }
+                    return Ok(Some(UNCLEAR));
+                };
                 if matches!(self.found[class].cure, Fix::Unknown) && normalised(&failure.reason) == message {
                     return Ok(self.found[class].unconfirmed);
                 }

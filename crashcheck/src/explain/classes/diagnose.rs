@@ -3,15 +3,18 @@
 //! The failure is minimized first. A sync is then proposed only if two states pass: the same losses in a crash just
 //! before that sync, and the failing state with the sync in place. If either fails, it is a simpler failure, and the
 //! diagnosis continues from there. That is how a torn write is traced back to the moment at which no sync can help.
+//! That no sync helps is concluded only after the checker has run on the crash points on both sides of the update.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::spans::Span;
 use super::synced::Synced;
 use super::{Sorter, normalised};
+use crate::explore::checker::Limit;
 use crate::explore::options::Failure;
 use crate::trace::crash_states::{CrashPoint, Loss};
 use crashcheck_core::minimise::ddmin;
+use crashcheck_core::trace::Op;
 
 /// The maximum number of checker runs to minimize one state.
 const MOST_MINIMISING_RUNS: usize = 200;
@@ -28,6 +31,8 @@ pub(super) enum Diagnosis {
     Span(Span),
     /// The last step is not atomic.
     Part,
+    /// The checker fails from one acknowledgement or announcement until another, which no order of writes explains.
+    Notes,
     /// The experiments did not finish.
     Unknown,
 }
@@ -52,17 +57,16 @@ impl Sorter<'_, '_, '_> {
             if self.span(&failure).is_none() {
                 failure = self.smallest(failure, keeps_message)?;
             }
-            if let Some(span) = self.span(&failure) {
-                return Ok((Diagnosis::Span(span.clone()), failure));
+            if let Some(span) = self.span(&failure).cloned() {
+                return Ok((self.verify_span(span)?, failure));
             }
             if failure.loss.lost.is_empty() {
                 // The search did not reach this span.
-                let span = Span::at(self.micro, failure.loss.cut, &failure.reason);
-                return Ok((Diagnosis::Span(span), failure));
+                return Ok((self.span_around(failure.loss.cut, &failure.reason)?, failure));
             }
             let (lost, mut simpler) = (self.causes.lost(&failure.loss), None);
             if lost.is_empty() {
-                return Ok((Diagnosis::Part, failure));
+                return Ok((self.verify_part(failure.loss.cut)?, failure));
             }
             for lost in lost.iter().take(MOST_PLACES) {
                 let after = self.causes.latest(lost);
@@ -79,6 +83,41 @@ impl Sorter<'_, '_, '_> {
             }
         }
         Ok((Diagnosis::Unknown, failure))
+    }
+
+    /// Accepts a span if the crash points just outside it pass, and otherwise searches for its real ends.
+    fn verify_span(&mut self, span: Span) -> anyhow::Result<Diagnosis> {
+        for cut in span.from.checked_sub(1).into_iter().chain([span.to]) {
+            match self.answers.lossless(cut)? {
+                Some(Ok(())) => {}
+                Some(Err(_)) => return self.span_around(span.from, &span.symptom),
+                None => return Ok(Diagnosis::Unknown),
+            }
+        }
+        Ok(self.of_span(span))
+    }
+
+    /// Blames the step before a crash point if the states without it and with all of it pass.
+    fn verify_part(&mut self, cut: usize) -> anyhow::Result<Diagnosis> {
+        for cut in [cut, cut - 1] {
+            match self.answers.lossless(cut)? {
+                Some(Ok(())) => {}
+                Some(Err(reason)) => return self.span_around(cut, &reason),
+                None => return Ok(Diagnosis::Unknown),
+            }
+        }
+        Ok(Diagnosis::Part)
+    }
+
+    fn span_around(&mut self, cut: usize, message: &str) -> anyhow::Result<Diagnosis> {
+        let span = Span::around(self.micro, cut, message, &mut |loss| self.answers.ask(loss))?;
+        Ok(span.map_or(Diagnosis::Unknown, |span| self.of_span(span)))
+    }
+
+    fn of_span(&self, span: Span) -> Diagnosis {
+        let (begin, end) = span.ends();
+        let is_note = |step: usize| matches!(self.micro.steps[step].op, Op::Mark(_));
+        if begin.is_some_and(is_note) && is_note(end) { Diagnosis::Notes } else { Diagnosis::Span(span) }
     }
 
     /// Tests a sync after a step. Returns the failure that remains despite it, or `None` when time has run out.
@@ -130,6 +169,8 @@ impl Sorter<'_, '_, '_> {
         // If the checker fails here even with nothing lost, a smaller state must fail with the same message.
         let is_within = Span::near(&self.spans, cut).is_some_and(|span| cut < span.to);
         let message = (is_within || keeps_message).then(|| normalised(&failure.reason));
+        // A timeout is weaker evidence than the failure that it would replace.
+        let is_timeout = Limit::exceeded(&failure.reason).is_some();
         let (point, torn) = (CrashPoint::at(micro, cut), failure.loss.torn);
         let (mut needed, mut asked, mut broken) = (failure.loss.lost.clone(), 0, None);
         for level in 0..3 {
@@ -154,7 +195,8 @@ impl Sorter<'_, '_, '_> {
                 let Some(loss) = point.losing(lost.iter().copied()) else { return false };
                 match self.answers.check(Loss { torn: torn.filter(|torn| lost.contains(&torn.op)), ..loss }) {
                     Ok(Some(Err(smaller)))
-                        if message.as_ref().is_none_or(|own| *own == normalised(&smaller.reason)) =>
+                        if message.as_ref().is_none_or(|own| *own == normalised(&smaller.reason))
+                            && (is_timeout || Limit::exceeded(&smaller.reason).is_none()) =>
                     {
                         failure = smaller;
                         return true;

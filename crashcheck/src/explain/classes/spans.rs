@@ -31,7 +31,7 @@ pub(super) struct Span {
 
 impl Span {
     /// The spans of a recording. `boundaries` holds the hash of the lossless state at each crash point that the search
-    /// reached. The checker is run to find ends that the search did not reach.
+    /// reached. The checker is run to find ends that the search did not reach. If it gets no turn, an end is a guess.
     pub(super) fn all(
         micro: &MicroTrace,
         boundaries: &BTreeMap<usize, u128>,
@@ -60,7 +60,7 @@ impl Span {
                 };
                 let (before, symptom) = stretch(message, |far| fails(cut.checked_sub(far)))?;
                 let (after, _) = stretch(message, |far| fails(cut.checked_add(far)))?;
-                let to = Self::at(micro, cut + after, message).to;
+                let to = (cut + after + 1).min(micro.steps.len());
                 spans.push(Self { from: cut - before, to, symptom, messages: BTreeSet::new() });
             }
             spans.last_mut().expect("the list is not empty").messages.insert(normalised(message));
@@ -68,10 +68,25 @@ impl Span {
         Ok(spans)
     }
 
-    /// A span of one crash point. It is empty at the end of the recording, which only a flaky checker fails.
-    pub(super) fn at(micro: &MicroTrace, cut: usize, symptom: &str) -> Self {
-        let to = (cut + 1).min(micro.steps.len());
-        Self { from: cut, to, symptom: symptom.to_owned(), messages: BTreeSet::new() }
+    /// The span that contains a failing crash point. Unlike those of [`all`](Self::all), it has ends that the checker
+    /// has shown. Returns `None` if time runs out, or if no later crash point passes.
+    pub(super) fn around(
+        micro: &MicroTrace,
+        cut: usize,
+        message: &str,
+        ask: &mut Ask<'_>,
+    ) -> anyhow::Result<Option<Self>> {
+        let mut is_answered = true;
+        let mut fails = |at: Option<usize>| {
+            let Some(cut) = at.filter(|at| *at <= micro.steps.len()) else { return Ok(None) };
+            let answer = ask(&Loss { cut, ..Loss::default() })?;
+            is_answered &= answer.is_some();
+            Ok(answer.and_then(Result::err))
+        };
+        let (before, symptom) = stretch(message, |far| fails(cut.checked_sub(far)))?;
+        let (after, _) = stretch(message, |far| fails(cut.checked_add(far)))?;
+        let span = Self { from: cut - before, to: cut + after + 1, symptom, messages: BTreeSet::new() };
+        Ok((is_answered && span.to <= micro.steps.len()).then_some(span))
     }
 
     /// The span that contains a crash point, or else the last one before it.

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use crate::console::count;
-use crate::explain::classes::{Fate, Line, words};
+use crate::explain::classes::cause::STORE;
+use crate::explain::classes::{Fate, Line};
 use crate::explain::symbols::Symbols;
 use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace};
 use crate::trace::recording::{Recording, is_sync, names};
@@ -39,7 +40,7 @@ impl<'s> Timeline<'s> {
     }
 
     fn describe(&self, steps: &BTreeSet<usize>) -> Vec<String> {
-        let all = words_of(self.recording, steps.iter().copied().take(MOST_LISTED));
+        let all = phrases(self.recording, steps.iter().copied().take(MOST_LISTED));
         let texts = steps.iter().zip(all).map(|(step, words)| format!("step {step}: {words}"));
         let more = steps.len().saturating_sub(MOST_LISTED);
         texts.chain((more > 0).then(|| format!("and {}", count(more, "more step")))).collect()
@@ -97,15 +98,34 @@ impl<'s> Timeline<'s> {
 }
 
 /// Describes steps, given in ascending order, with the file names of their time.
-pub(super) fn words_of(recording: &Recording, steps: impl IntoIterator<Item = usize>) -> Vec<String> {
+pub(super) fn phrases(recording: &Recording, steps: impl IntoIterator<Item = usize>) -> Vec<String> {
     let mut paths = Paths::new(&recording.trace);
     let (trace, mut passed) = (&recording.trace.steps, 0);
     let texts = steps.into_iter().map(|at| {
         trace[passed..at].iter().for_each(|step| paths.pass(step));
         passed = at;
-        words(recording, &trace[at].op, at, &paths)
+        phrase(recording, at, &paths)
     });
     texts.collect()
+}
+
+/// Describes a step as a noun phrase without an article.
+fn phrase(recording: &Recording, at: usize, paths: &Paths) -> String {
+    let step = &recording.trace.steps[at];
+    match &step.op {
+        Op::Mark(n) => format!("{} {}", recording.call(at), recording.notes[*n as usize].text()),
+        Op::CreateDir { path } => format!("creation of the directory {path}"),
+        Op::Link { path, ino } => format!("link {path} to {}", paths.of(*ino)),
+        Op::SetLen { ino, len } => format!("resize of {} to {}", paths.of(*ino), count(len, "byte")),
+        Op::Write { ino, offset, data } => {
+            let how = if recording.call(at) == STORE { STORE } else { "write" };
+            format!("{how} of {} to {} at offset {offset}", count(data.len(), "byte"), paths.of(*ino))
+        }
+        _ => {
+            let text = step_text(step, paths);
+            text.strip_prefix("the ").unwrap_or(&text).to_owned()
+        }
+    }
 }
 
 /// The file, or the directory whose names change.
