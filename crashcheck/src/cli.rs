@@ -33,11 +33,14 @@ mod mutate;
 mod node;
 mod record;
 mod replay;
+mod report_files;
 mod server;
 mod setup;
 mod show;
 mod subjects;
 mod test;
+
+use report_files::ReportFiles;
 
 /// The first arguments with which crashcheck re-executes itself. A program that embeds crashcheck must pass them to
 /// [`main`].
@@ -153,14 +156,26 @@ pub fn main() -> ExitCode {
         return console::end(console::print(FIRST).map(|()| Exit::Usage));
     }
     advice::set_subcommand(words[1].to_string_lossy().into_owned(), Cli::command);
-    let cli: Cli = match console::parse(words, EXAMPLES) {
+    let cli: Cli = match console::parse(words.clone(), EXAMPLES) {
         Ok(cli) => cli,
-        Err(exit) => return exit,
+        Err(exit) => {
+            if exit == Exit::Usage.into() {
+                ReportFiles::after_usage_error(&words);
+            }
+            return exit;
+        }
     };
-    if let Err(e) = leave_machine() {
-        return console::end(Err(e));
-    }
-    console::end(match cli.command {
+    let reports = match &cli.command {
+        Command::Test(args) => args.report_files(),
+        Command::Explore(args) => args.report_files(),
+        _ => ReportFiles::default(),
+    };
+    console::end(reports.around(|| run(cli.command)))
+}
+
+fn run(command: Command) -> anyhow::Result<Exit> {
+    leave_machine()?;
+    match command {
         Command::Test(args) => test::test(&args),
         Command::Init(args) => init::init(&args),
         Command::Record(args) => record::record(&args),
@@ -187,7 +202,7 @@ pub fn main() -> ExitCode {
         Command::CalibrateControl => calibrate::control::work().map(|()| Exit::Pass),
         Command::BlockMounter => block::mounter::serve().map(|()| Exit::Pass),
         Command::BlockServer { max_log } => block::server::serve(max_log).map(|()| Exit::Pass),
-    })
+    }
 }
 
 /// Handles the internal subcommands with which crashcheck re-executes itself.
@@ -196,6 +211,9 @@ fn inner() -> Option<ExitCode> {
     let what = arguments.next()?;
     let rest = arguments.collect::<Vec<OsString>>();
     let done = match what.to_str()? {
+        SUPERVISE if rest.first().is_some_and(|kind| kind == crash_watch::WATCH) => {
+            crash_watch::run(&rest[1..])
+        }
         namespaces::SUPERVISE => namespaces::supervise(&rest),
         ptrace::TRACED => ptrace::traced(&rest),
         privileges::AS => privileges::step_down(&rest),
@@ -211,9 +229,6 @@ fn inner() -> Option<ExitCode> {
         Err(e) => {
             let _ = complain(&escape::word(&format!("{e:#}")));
             ExitCode::from(127)
-        SUPERVISE if rest.first().is_some_and(|kind| kind == crash_watch::WATCH) => {
-            crash_watch::run(&rest[1..])
-        }
         }
     })
 }

@@ -2,8 +2,10 @@
 
 pub mod baseline;
 pub mod classes;
+mod finding;
 pub mod html;
 mod random_names;
 pub mod report;
 pub(crate) mod summary;
 pub mod symbols;
+pub(crate) mod unfinished;

@@ -13,9 +13,11 @@ use anyhow::Context;
 use serde::Serialize;
 
 use crate::campaign::explore;
+use crate::console::Missing;
 use crate::explain::classes::Class;
 use crate::explain::report::{self, Verdict};
 use crate::explore::checker::CheckerOptions;
+use crate::explore::expect::sqlite;
 use crate::record::fuse::Fault;
 use crate::record::session::{self, End, Recorded, read_start};
 use crate::sandbox::privileges::Rights;
@@ -95,7 +97,10 @@ pub fn inject(options: &Options, stop: &AtomicBool, each: &mut dyn FnMut(&Run)) 
     };
     // Count the calls, in a run whose fault is never reached.
     let met = Arc::default();
-    run(u64::MAX, &met)?;
+    let recording = run(u64::MAX, &met)?.recording;
+    if let Some(why) = options.check.as_ref().and_then(|checker| sqlite::wrong_path(checker, &recording)) {
+        return Err(Missing(why).into());
+    }
     let calls = met.load(Ordering::Relaxed);
     let wanted: Vec<u64> = options.nth.map_or((1..=calls.min(options.most)).collect(), |nth| vec![nth]);
     let mut runs = Vec::new();

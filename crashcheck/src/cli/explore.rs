@@ -9,10 +9,12 @@ use clap::Args;
 use serde_json::json;
 
 use super::checker::{CheckArgs, checker_options};
+use super::report_files::ReportFiles;
 use super::setup::{check_output_dirs, isolate};
 use crate::campaign::explore;
 use crate::console::{Exit, Usage, bar, complain, names, print, print_json, values};
 use crate::explain::{baseline, html, report};
+use crate::explore::expect::sqlite;
 use crate::explore::search::{Reach, Tears};
 use crate::trace::file;
 use crate::trace::location::{self, MemoryFile};
@@ -23,7 +25,7 @@ pub(super) const EXPLORE_HELP: &str = "\
 The checker runs once per crash state. The state appears at the recorded directory's original path, which is also \
 the checker's working directory and the value of CRASHCHECK_DIR. CRASHCHECK_ACKS is a file with the acknowledgements \
 made before the crash, one per line. Exit code 0 passes the state. Any other code, a signal, a sanitizer report or a \
-timeout fails it, with the last line of stderr as the reason.
+timeout fails it, with the last line of stderr as the reason, or the error before a stack trace or \"Aborting\".
 With --persistent the checker starts once. It reads one JSON object per line ({\"dir\", \"acks\", \"pending\"}) and \
 answers each with one line ({\"ok\": true} or {\"ok\": false, \"reason\": \"..\"}). It must close the state's files \
 before it answers.
@@ -46,6 +48,12 @@ pub(super) struct ExploreArgs {
     /// Skip this many states, already checked by an earlier run with the same seed and bounds
     #[arg(long, default_value_t = 0, value_name = "STATES")]
     resume: u64,
+}
+
+impl ExploreArgs {
+    pub(super) fn report_files(&self) -> ReportFiles {
+        self.search.report_files(Some(&self.recording.trace))
+    }
 }
 
 /// A recording, and the checker for its states.
@@ -122,6 +130,9 @@ pub(super) struct SearchArgs {
     /// Baseline of known findings: only new ones fail the run. Created if it does not exist
     #[arg(long, value_name = "FILE")]
     ratchet: Option<PathBuf>,
+    /// Also print the timeline of each finding, and how far each search stage got
+    #[arg(long)]
+    verbose: bool,
     /// Print a JSON summary as the last line
     #[arg(long)]
     pub(super) json: bool,
@@ -131,6 +142,12 @@ impl SearchArgs {
     /// Checks that the reports can be written.
     pub(super) fn validate(&self) -> Result<(), Usage> {
         check_output_dirs([&self.html, &self.junit, &self.ratchet].map(Option::as_ref))
+    }
+
+    /// The reports of a run with this recording.
+    pub(super) fn report_files(&self, trace: Option<&PathBuf>) -> ReportFiles {
+        let kept = self.ratchet.iter().chain(trace).cloned().collect();
+        ReportFiles { html: self.html.clone(), junit: self.junit.clone(), kept }
     }
 
     /// Applies the bounds to `options`.
@@ -199,7 +216,7 @@ pub(super) fn explore(args: &ExploreArgs) -> anyhow::Result<Exit> {
 pub(super) fn search(options: &explore::Options, stop: &AtomicBool) -> anyhow::Result<explore::Explored> {
     let bar = bar(0);
     let mut has_warned = false;
-    let explored = explore::explore(options, stop, &mut |explored| {
+    let mut explored = explore::explore(options, stop, &mut |explored| {
         if let Some(needed) = explored.needs_seconds.filter(|_| !has_warned) {
             has_warned = true;
             let warning = format!(
@@ -213,6 +230,10 @@ pub(super) fn search(options: &explore::Options, stop: &AtomicBool) -> anyhow::R
         bar.set_message(format!("states, {} failed", explored.failed));
     })?;
     bar.finish_and_clear();
+    if let Some(why) = sqlite::wrong_path(&options.checker, &explored.recording) {
+        explored.broken = explored.broken.map(|reason| format!("{reason}; {why}"));
+        explored.idle.get_or_insert(why);
+    }
     Ok(explored)
 }
 
@@ -222,7 +243,7 @@ pub(super) fn print_report(
     explored: &explore::Explored,
     options: &explore::Options,
 ) -> anyhow::Result<Exit> {
-    print(&report::text(explored, options))?;
+    print(&if args.verbose { report::verbose(explored, options) } else { report::text(explored, options) })?;
     let compared = ratchet(args, explored, options)?;
     write(args.html.as_ref(), || html::html(explored, options, compared.as_ref()))?;
     write(args.junit.as_ref(), || report::junit(explored, compared.as_ref()))?;

@@ -25,7 +25,7 @@ use crate::escape;
 use crate::explain::classes::Class;
 use crate::explain::report::{class_text, count};
 use crate::explore::checker::CheckerOptions;
-use crate::explore::expect::Expect;
+use crate::explore::expect::{Expect, sqlite};
 use crate::explore::rerun::Flakes;
 use crate::record::fuse::Fault;
 use crate::record::power::Plan;
@@ -227,7 +227,7 @@ fn run(
 ) -> anyhow::Result<MountSummary> {
     let is_to_fail = || args.fail.as_ref().is_some_and(|fault| fault.met.load(Ordering::Relaxed) < fault.nth);
     let (mut summary, mut has_changed) = (MountSummary { seed: args.seed, ..MountSummary::default() }, false);
-    let mut report = String::new();
+    let (mut report, mut wrong_path) = (String::new(), None);
     while summary.losses < args.losses && summary.reason.is_none() {
         let was_to_fail = is_to_fail();
         let exit = machine.boot()?;
@@ -254,6 +254,9 @@ fn run(
         summary.lossy += u64::from(!summary.lost.is_empty());
         summary.acks += machine.recording.acks().count();
         has_changed |= machine.recording.changes();
+        if summary.losses == 1 || wrong_path.is_some() {
+            wrong_path = checker.and_then(|checker| sqlite::wrong_path(checker, &machine.recording));
+        }
         if let Some(path) = &args.output {
             file::write(&machine.recording, path)?;
         }
@@ -274,6 +277,8 @@ fn run(
         print(&report)?;
     } else if !has_changed {
         bail!(Missing(format!("the command changed nothing: name the directory that it writes to{later}")));
+    } else if let Some(why) = wrong_path {
+        bail!(Missing(why));
     } else if is_to_fail() {
         bail!(Missing(
             "the call given to --fail was never made: keep a recording with -o, and `crashcheck show` lists its calls"

@@ -14,6 +14,7 @@ use clap::Args;
 use super::checker::{CheckArgs, checker_options};
 use super::explore::{SearchArgs, print_report, search};
 use super::record::{WorkloadArgs, ended, recorded, run};
+use super::report_files::ReportFiles;
 use super::setup::{check_output_dirs, guard, resume, stop_flag};
 use crate::campaign::explore;
 use crate::console::{Exit, complain, names};
@@ -51,6 +52,12 @@ pub(super) struct TestArgs {
     /// Keep the recording, for explore, replay and show
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
+}
+
+impl TestArgs {
+    pub(super) fn report_files(&self) -> ReportFiles {
+        self.search.report_files(self.output.as_ref())
+    }
 }
 
 pub(super) fn test(args: &TestArgs) -> anyhow::Result<Exit> {

@@ -2,19 +2,16 @@
 //!
 //! It loads no scripts, fonts or images. All text is escaped, and colour is never the only signal.
 
-use std::ffi::OsStr;
-
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use crate::escape;
 use crate::explain::baseline::Compared;
 use crate::explain::classes::{Class, Fate, Line, ONLY_TORN};
+use crate::explain::finding::replay_command;
 use crate::explain::report::{self, Verdict};
 use crate::explain::summary::Explored;
 use crate::explore::options::Options;
 use crate::sandbox::privileges;
-use crate::trace::location::MemoryFile;
-use crashcheck_core::profile::{Profile, Unit};
 
 mod chart;
 
@@ -153,9 +150,7 @@ fn overview(explored: &Explored) -> Markup {
 }
 
 fn finding(number: usize, class: &Class, options: &Options, is_known: bool) -> Markup {
-    // A nested crash is replayed from the state in which the recovery started.
-    let (id, is_nested) = class.id.split_once('/').map_or((&*class.id, false), |(outer, _)| (outer, true));
-    let replay = replay(id, options);
+    let is_nested = class.id.contains('/');
     html! {
         article id=(format!("class-{number}")) {
             h2 { span.ordinal { (number) } (class.symptom) @if is_known { " " span.known { "known" } } @if class.only_torn { " " span.known { (ONLY_TORN) } } }
@@ -174,27 +169,15 @@ fn finding(number: usize, class: &Class, options: &Options, is_known: bool) -> M
             (chart::chart(class))
             (timeline(class))
             p.replay {
-                @if MemoryFile::is_one(&options.trace) {
-                    "To see this state, keep the recording: " code { "crashcheck test -o FILE .." }
-                } @else {
+                @if let Some(replay) = replay_command(number, class, options) {
                     @if is_nested { "See the state in which the checker begins: " } @else { "See this state: " }
                     code { (replay) }
+                } @else {
+                    "To see this state, keep the recording: " code { "crashcheck test -o FILE .." }
                 }
             }
         }
     }
-}
-
-/// The `replay` command for a state.
-fn replay(id: &str, options: &Options) -> String {
-    let trace = options.trace.as_os_str();
-    let mut words = ["crashcheck", "replay", id].map(OsStr::new).to_vec();
-    words.extend([trace, OsStr::new("--into"), OsStr::new("state")]);
-    if options.profile != Profile::PosixStrict {
-        words.extend(["--profile", options.profile.name()].map(OsStr::new));
-    }
-    words.extend((options.unit == Unit::Block).then_some(OsStr::new("--blocks")));
-    escape::shell(words)
 }
 
 fn cure(class: &Class) -> Markup {

@@ -14,17 +14,20 @@ use crate::console::Exit;
 pub use crate::console::count;
 use crate::escape;
 use crate::explain::baseline::Compared;
-use crate::explain::classes::{Class, Fate, ONLY_TORN};
+use crate::explain::classes::{Class, ONLY_TORN};
+use crate::explain::finding::{self, Detail};
 use crate::explain::summary::{Explored, Progress};
+use crate::explore::checker::Limit;
 use crate::explore::options::Options;
 pub use crate::explore::search::STAGES_OF_A_PASS;
 use crate::explore::search::{STAGES, Stage, Tears};
 use crate::sandbox::privileges;
+use crate::trace::location::MemoryFile;
 use crate::trace::recording::Gap;
 use crashcheck_core::image::PAGE;
 use crashcheck_core::profile::Profile;
 
-/// How many classes the text report shows in full. The rest are abbreviated.
+/// How many classes the brief report explains. The rest get only their symptom and fix.
 const MOST_SHOWN: usize = 10;
 
 /// The caveat in every report under the btrfs profile.
@@ -184,23 +187,38 @@ pub fn certificate(explored: &Explored, options: &Options) -> String {
         }
     });
     text.push_str(&parts.collect::<Vec<_>>().join(", "));
-    let Explored { nested, nested_states, put_off, next, interrupted, recording, .. } = explored;
+    let put_off = explored.put_off;
+    let skipped = (put_off > 0).then(|| format!("{put_off} skipped as similar to known failures"));
+    text.extend(skipped.into_iter().chain(notes(explored, options)).map(|note| format!("; {note}")));
+    text
+}
+
+/// What qualifies the verdict, and how to continue a search that stopped early.
+fn notes(explored: &Explored, options: &Options) -> impl Iterator<Item = String> {
+    let Explored { nested, nested_states, next, interrupted, recording, .. } = explored;
     let (resume, exit) = (options.resume, recording.origin.exit);
-    let more = [
+    let notes = [
         (options.profile == Profile::Btrfs).then(|| BTRFS_IS_INCOMPLETE.to_owned()),
         (*nested > 0)
             .then(|| format!("crashes within {nested} recoveries of the checker: {nested_states} states")),
-        (*put_off > 0).then(|| format!("{put_off} skipped as similar to known failures")),
-        next.map(|next| match advice::offers("--resume") {
-            true => format!("continue with --resume {next}"),
-            false => format!("with a recording from -o, continue with `crashcheck explore --resume {next}`"),
+        next.map(|next| {
+            let how = match (advice::offers("--resume"), MemoryFile::is_one(&options.trace)) {
+                (true, _) => format!("continue with --resume {next}"),
+                (false, true) => {
+                    format!("with a recording from -o, continue with `crashcheck explore --resume {next}`")
+                }
+                (false, false) => {
+                    let trace = escape::shell([&options.trace]);
+                    format!("continue with `crashcheck explore {trace} --resume {next}` and the same checker")
+                }
+            };
+            format!("the search stopped early: {how}")
         }),
         (resume > 0).then(|| format!("the first {resume} states were left to an earlier run")),
         interrupted.then(|| "interrupted".to_owned()),
         (exit != 0).then(|| format!("the recorded command exited with code {exit}")),
     ];
-    text.extend(more.into_iter().flatten().map(|more| format!("; {more}")));
-    text
+    notes.into_iter().flatten()
 }
 
 /// The JUnit report: one test case per class, and one for the run. Known and torn-sector classes are marked as skipped.
@@ -229,7 +247,8 @@ pub fn junit(explored: &Explored, compared: Option<&Compared>) -> String {
         explored.distinct,
     );
     for (number, class) in explored.classes.iter().enumerate() {
-        let (symptom, words) = (escaped(&class.symptom), escape::xml(&class_text(number + 1, class)));
+        let (symptom, words) =
+            (escaped(&class.symptom), escape::xml(&finding::text(number + 1, class, Detail::Full)));
         let body = match skipped(class) {
             Some(why) => format!("<skipped message=\"{why}: {symptom}\"/><system-out>{words}</system-out>"),
             None => format!("<failure message=\"{symptom}\">{words}</failure>"),
@@ -241,45 +260,56 @@ pub fn junit(explored: &Explored, compared: Option<&Compared>) -> String {
     text
 }
 
-/// The text report.
+/// The text report: each class in brief, and the verdict.
 #[must_use]
 pub fn text(explored: &Explored, options: &Options) -> String {
+    text_with(explored, options, Detail::Brief)
+}
+
+/// The text report with a timeline for each class, and the [`certificate`].
+pub(crate) fn verbose(explored: &Explored, options: &Options) -> String {
+    text_with(explored, options, Detail::Full)
+}
+
+fn text_with(explored: &Explored, options: &Options, detail: Detail) -> String {
     let mut text = String::new();
     if let Some(reason) = &explored.broken {
+        let next = Limit::exceeded(reason)
+            .map_or("its working directory is the recorded one: make it pass there first", Limit::hint);
         let (reason, command) =
             (escape::word(reason), escape::shell(privileges::own(&options.checker.command)));
         let _ = writeln!(
             text,
             "HARNESS-BROKEN: the checker fails on the complete state, in which nothing is lost: {reason}\n\
              it was run as: {command}\n\
-             its working directory is the recorded one: make it pass there first"
+             {next}"
         );
         return text;
     }
     for (number, class) in explored.classes.iter().enumerate() {
-        if number < MOST_SHOWN {
-            text.push_str(&class_text(number + 1, class));
+        if number < MOST_SHOWN || detail == Detail::Full {
+            text += &finding::text(number + 1, class, detail);
         } else {
             let (symptom, cure) = (escape::word(&class.symptom), class.cure());
             let _ = writeln!(text, "class {}: {symptom}\n  {}", number + 1, escape::word(&cure));
         }
+        text += &finding::replay_line(number + 1, class, options);
     }
     for gap in &explored.recording.gaps {
         let _ = writeln!(text, "{}", self::gap(gap));
     }
     let torn = explored.classes.iter().filter(|class| class.only_torn).count();
-    let first =
-        explored.first_failure.map_or(String::new(), |first| format!(", the first after {first:.1} s"));
-    let _ = writeln!(
-        text,
-        "{}: {} of {} states failed, in {}{first}; {:.1} s, {} states per second",
-        verdict(explored).name(),
-        explored.failed,
-        explored.distinct,
-        count(explored.classes.len() - torn, "class"),
-        explored.seconds,
-        per_second(explored)
-    );
+    let (failed, distinct, seconds) = (explored.failed, explored.distinct, explored.seconds);
+    let _ = write!(text, "{}: {failed} of {distinct} states failed", verdict(explored).name());
+    if explored.classes.len() > torn {
+        let _ = write!(text, ", in {}", count(explored.classes.len() - torn, "class"));
+    }
+    let _ = write!(text, "; {seconds:.1} s");
+    if detail == Detail::Full {
+        let _ = write!(text, ", {} states per second", per_second(explored));
+        text.extend(explored.first_failure.map(|first| format!(", the first failure after {first:.1} s")));
+    }
+    text.push('\n');
     if torn > 0 {
         let _ = writeln!(
             text,
@@ -294,42 +324,16 @@ pub fn text(explored: &Explored, options: &Options) -> String {
     {
         let _ = writeln!(text, "no verdict: {}", escape::word(&why));
     }
-    let _ = writeln!(text, "certificate: {}", certificate(explored, options));
+    match detail {
+        Detail::Brief => text.extend(notes(explored, options).map(|note| format!("note: {note}\n"))),
+        Detail::Full => text += &format!("certificate: {}\n", certificate(explored, options)),
+    }
     text
 }
 
+/// A class in brief, for the subcommands that have their own way to replay a finding.
 pub(crate) fn class_text(number: usize, class: &Class) -> String {
-    let class = &class.shown();
-    let rows = |what: &str, texts: &[String]| -> String {
-        texts.iter().map(|text| format!("  {what}: {text}\n")).collect()
-    };
-    let profiles = class.profiles.join(", ");
-    let torn = if class.only_torn { format!(", {ONLY_TORN}") } else { String::new() };
-    let mut text = format!("class {number}{torn}: {}\n{}", class.symptom, rows("also", &class.also));
-    let states = count(class.states, "state");
-    let _ = writeln!(text, "  {states}; the smallest is {}, under {profiles}", class.id);
-    let _ = writeln!(text, "  {}", class.cure());
-    text.push_str(&rows("called from", class.call_site.as_slice()));
-    text.extend(class.narrow_race.map(|note| format!("  likelihood: {note}\n")));
-    text.push_str(&rows("lost", &class.lost));
-    text.push_str(&rows("survived", &class.survived));
-    for line in &class.timeline {
-        let fate = match line.fate {
-            Fate::Partly | Fate::Lost => line.fate.word().to_uppercase(),
-            Fate::After => "not yet".to_owned(),
-            fate => fate.word(),
-        };
-        if line.fate == Fate::After {
-            text.push_str("    ------ crash ------\n");
-        }
-        let site = line.site.as_ref().map_or(String::new(), |site| format!(" at {site}"));
-        let (step, call) = (line.step, &line.call);
-        let _ = writeln!(text, "    {step:5} {fate:8} {call:9} {} {}{site}", line.text, line.task);
-    }
-    if class.timeline.last().is_none_or(|line| line.fate != Fate::After) {
-        text.push_str("    ------ crash ------\n");
-    }
-    text
+    finding::text(number, class, Detail::Brief)
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@ use crate::trace::file;
 use crate::trace::location::MemoryFile;
 use crate::trace::recording::Recording;
 use crashcheck_console::names;
+use crashcheck_core::profile::Profile;
 
 /// How many states of each recovery are checked.
 const STATES: u64 = 300;
@@ -96,7 +97,9 @@ pub fn descend(
                 (class.only_torn, class.cause) = (true, format!("{}, {ONLY_TORN}", class.cause));
             }
         }
-        add(explored, outer, found);
+        // State IDs use the numbering of posix-strict.
+        let named = MicroTrace::new(&explored.recording.trace, Profile::PosixStrict, options.unit);
+        add(explored, &micro.translate(outer, &named).unwrap_or_else(|| (*outer).clone()), found);
     }
     // Drop a torn-sector class if the same cause also fails without tearing.
     let torn: Vec<String> =
