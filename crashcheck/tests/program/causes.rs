@@ -1,5 +1,9 @@
 //! A cause is stated only after it was shown, and a failure counts only if it repeats.
 
+use crashcheck::program::checker::CheckerOptions;
+use crashcheck::program::classes::classify;
+use crashcheck::program::crash_states::{Loss, MicroTrace};
+use crashcheck::program::explore::{Failure, Options, Tally};
 use serde_json::{Value, json};
 
 use crate::common::{Fixture, Ran};
@@ -79,6 +83,78 @@ pub(crate) fn cause_is_unconfirmed_when_time_runs_out() {
         assert!(!report.contains("fsync of") && !report.contains("sync helps"), "{report}");
     }
     assert!(!fixture.read("known.json").contains("gone"), "a failure without a cause is not accepted");
+}
+
+pub(crate) fn timeout_confirms_nothing() {
+    let fixture = recorded("conf", "old\n", "cd data; touch dirty; sync .; rm dirty; sync .");
+    let slow = "[ ! -e $CRASHCHECK_DIR/dirty ] || sleep 600";
+    let server = format!("{slow}; touch /dev/shm/up; exec tail -f /dev/null");
+    let served = ["--server", &server, "--ready", "test -e /dev/shm/up", "--server-limit", "1"];
+    for options in [&["--check", slow, "--check-limit", "1s"][..], &served] {
+        let ran = fixture.explore_with(options).ends(1);
+        assert!(!ran.out.contains(r#""confirmed":true"#), "{}", ran.out);
+        ran.out_has(&format!("raise {}", options[options.len() - 2]));
+    }
+}
+
+/// The checker fails from the first acknowledgement until the last step. Time runs out after each number of answers.
+pub(crate) fn unanswered_question_confirms_nothing() {
+    let script =
+        "cd data; seq 3 | sed 's/^/durable-ack /'; for n in $(seq 9); do echo >>other; done; echo >>journal";
+    let recording = recorded("other journal", "", script).recording();
+    let options = Options::new("trace".into(), "data".into(), CheckerOptions::default());
+    let micro = MicroTrace::of(&recording, options.profile, options.unit);
+    let failing = 1..micro.steps.len();
+    for is_boundary in [true, false] {
+        let failure =
+            Failure { loss: Loss { cut: 2, ..Loss::default() }, reason: "gone".to_owned(), state: 1 };
+        let boundaries = is_boundary.then_some((2, 1)).into_iter().collect();
+        let tally = Tally { failures: vec![failure], boundaries, ..Tally::default() };
+        let is_confirmed = |answers: usize| {
+            let mut turns = 0..answers;
+            let mut ask = |loss: &Loss| {
+                let result = if failing.contains(&loss.cut) { Err("gone".to_owned()) } else { Ok(()) };
+                Ok(turns.next().map(|_| result))
+            };
+            let class = classify(&recording, &micro, &options, &tally, &mut ask).unwrap().remove(0);
+            assert!(!class.has_cause() || class.cure().contains("journal"), "{answers}: {}", class.cure());
+            class.confirmed
+        };
+        assert!((0..100).any(is_confirmed));
+    }
+}
+
+pub(crate) fn acknowledgements_are_never_reordered() {
+    let fixture =
+        recorded("log", "", "echo >>data/log; sync data/log; echo durable-ack 1; echo durable-ack 2");
+    let ran = fixture.explore_with(&["--check", "[ $(wc -l <$CRASHCHECK_ACKS) != 1 ]"]).ends(1);
+    assert!(!ran.out.contains("must come before"), "{}", ran.out);
+    ran.out_has("make it accept every prefix");
+}
+
+pub(crate) fn torn_page_gets_advice_for_pages() {
+    let write =
+        "printf %01024d 0 | dd of=data/db bs=1024 seek=2 iflag=fullblock conv=notrunc,fsync status=none";
+    let fixture = recorded("db", &"a".repeat(8192), write);
+    let ran = fixture.explore_with(&["--check", "[ $(tr -d a <db | wc -c) != 512 ]", "--tears", "0"]).ends(1);
+    assert_eq!(confirmed(&ran), ["write of db in place"]);
+    assert!(!ran.out_has("doublewrite buffer").out.contains("rename"));
+}
+
+pub(crate) fn title_tells_the_error_and_old_baselines_match() {
+    let fixture = recorded("conf", "old\n", "cd data; echo new >tmp; mv tmp conf");
+    let sync = "fsync of tmp after step # (write: a write of # bytes at # of tmp)";
+    for (last, symptom) in [("Aborting", "Aborting"), ("\t/src/main.go:9 +0x1d", "/src/main.go:# +#x#")] {
+        fixture.write(
+            "known.json",
+            json!({ "classes": [{ "symptom": symptom, "missing_sync": sync }] }).to_string(),
+        );
+        let check = format!("{IS_WHOLE} || {{ echo 'bad conf' >&2; echo '{last}' >&2; exit 1; }}");
+        fixture
+            .explore_with(&["--check", &check, "--ratchet", "known.json"])
+            .ends(0)
+            .out_has("class 1: bad conf\n");
+    }
 }
 
 pub(crate) fn torn_overwrite_is_one_class_without_a_sync() {
@@ -175,7 +251,7 @@ pub(crate) fn narrow_races_and_incomplete_profiles_are_labelled() {
         let fixture = recorded(existing, "old\n", "cd data; echo new >tmp; mv tmp conf");
         let ran = fixture.explore_with(&["--check", check, "--profile", "btrfs"]).ends(1);
         assert_eq!(ran.json()["classes"][0]["narrow_race"].is_string(), is_race, "{}", ran.out);
-        assert_eq!(ran.out.contains("likelihood: on ext4"), is_race);
+        assert_eq!(ran.out.contains("ext4 (in a narrow race)"), is_race);
         ran.out_has("the btrfs profile is incomplete");
     }
 }

@@ -131,7 +131,7 @@ pub(crate) fn one_node_fails_while_another_runs() {
     cluster.on("data", "echo 1 > data/a; sync data/a data; exec 3>> data/a; echo 2 >&3; cat data/a; touch written; sleep 600");
     cluster.wait_for("written");
     let status = cluster.off("data", "all");
-    assert!(status["on"] == false && status["lost"].to_string().contains("a write of 2 bytes"), "{status}");
+    assert!(status["on"] == false && status["lost"].to_string().contains("write of 2 bytes"), "{status}");
     cluster.boot("data", "test \"$(cat data/a)\" = 1 && touch data/b", "none");
     cluster.boot("data", "test -e data/b && touch data/c && sync -f data", "all");
     cluster.boot("data", "test -e data/c", "all");

@@ -94,6 +94,53 @@ pub(crate) fn server_that_exits_refuses_and_one_that_is_killed_crashes() {
     run("echo other > data/served").ends(1).out_has("SILENTLY WRONG remove:value");
 }
 
+pub(crate) fn no_wrapper_hides_the_crash_of_a_server() {
+    // It drops the connection some time before it dies.
+    const SERVER: &str = "import os, socket, time
+listener = socket.create_server(('127.0.0.1', 7000))
+while True:
+    with listener.accept()[0] as client:
+        if not client.recv(9): continue
+        if not os.path.exists('data/value'): break
+        client.send(open('data/value', 'rb').read())
+time.sleep(0.05)
+os.kill(os.getpid(), 11)
+";
+    let fixture = store();
+    fixture.write("server.py", SERVER);
+    let read = "bash -ec 'exec 3<>/dev/tcp/127.0.0.1/7000; echo get >&3; read -r line <&3; echo $line'";
+    for wrapper in ["", "& wait", "; exit 1", "& exec tail -f /dev/null"] {
+        let server = format!("ulimit -c 0; python3 -S server.py {wrapper}");
+        let options = ["--case", "remove:value", "--server", &server, "--ready", "7000"];
+        sweep(&fixture, read, &options).ends(1).out_has("crashed remove:value").out_has("killed by SIGSEGV");
+    }
+}
+
+pub(crate) fn pass_needs_a_command_that_could_have_noticed() {
+    let fixture = store();
+    let run = |read, options: &[&str]| sweep(&fixture, read, &[&["--places", "2"], options].concat());
+    let ran = run(CHECKED, &[])
+        .ends(0)
+        .out_has("covered: 2 of 2 files")
+        .out_has("every file overwritten (refused)");
+    assert_eq!(ran.json()["coverage"]["controls_caught"][1]["control"], "all_overwritten");
+    run("test -e value && echo there", &[]).ends(4).out_has("prints the same when every file is overwritten");
+
+    fixture.write("data/copy", fixture.read("data/value"));
+    run(CHECKED, &["--file", "copy"]).ends(4).out_has("never opens the corrupted files");
+    let mirrored = format!("cksum < copy | cmp -s - sum && cat copy || {{ {CHECKED}; }}");
+    run(&mirrored, &["--file", "copy"]).ends(0);
+
+    fixture.write("outside", "data\n");
+    std::os::unix::fs::symlink("../outside", fixture.path("data/link")).unwrap();
+    run(CHECKED, &[]).ends(0);
+    let linked = format!("{CHECKED} && cat link");
+    run(&linked, &[]).ends(4).out_has("the link link leads out of the directory");
+
+    fixture.write("data/settings", "../outside");
+    run("cat \"$(cat settings)\"", &[]).ends(4).out_has("the output comes from");
+}
+
 pub(crate) fn unsuitable_command_is_an_error() {
     let fixture = store();
     for (read, message) in [

@@ -68,6 +68,17 @@ pub(crate) fn mounts_in_temporary_directories_stay_visible() {
     finish(&mut fixture.wrapped(&wrapper, &["explore", "run.trace", "--json", "--check", &check])).ends(0);
 }
 
+/// A mount below a temporary directory is removed while the first state is being checked.
+pub(crate) fn unrelated_mount_may_go_away() {
+    let fixture = prepared();
+    // The checker tells the wrapper through an inherited pipe that it is running, and waits for the answer.
+    let line = "mkdir other && mount --make-rprivate / && mount -t tmpfs none other && mkfifo asks answers && \
+                exec 8<>asks 9<>answers && { { read _ <&8; umount other; rmdir other; seq 999 >&9; } & exec \"$@\"; }";
+    let wrapper = ["unshare", "-m", "/bin/sh", "-c", line, "sh"];
+    let explore = ["explore", "run.trace", "--jobs", "1", "--check", "mktemp && echo >&8 && read _ <&9"];
+    finish(&mut fixture.wrapped(&wrapper, &explore)).ends(0);
+}
+
 /// If no overlay can be mounted, here because of the nesting limit, one warning lists what is shared.
 pub(crate) fn missing_overlay_is_reported() {
     let fixture = prepared();

@@ -44,7 +44,7 @@ pub(crate) fn restarts_on_the_crash_state() {
          mv data/a data/b; mkdir data/c; {CUT}; touch survived"
     );
     let ran = mount(&fixture, "--losses 3 --lose-all", "touch meddled", &script).ends(0);
-    assert!(ran.out.contains("found a 1 1.") && ran.out.contains("the rename of a to b"), "{}", ran.out);
+    assert!(ran.out.contains("found a 1 1.") && ran.out.contains("rename of a to b"), "{}", ran.out);
     assert!(!fixture.path("survived").exists());
     fixture.run(&["replay", ran.json()["state"].as_str().unwrap(), "run.trace", "--into", "state"]).ends(0);
     assert_eq!(fixture.read("state/a"), "1\n1\n1\n");

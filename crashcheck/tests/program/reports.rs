@@ -1,6 +1,8 @@
 //! The HTML and JUnit reports, and the syncs that only ptrace can see.
 
-use crate::common::{Fixture, Ran};
+use std::process::Command;
+
+use crate::common::{CRASHCHECK, Fixture, Ran, finish};
 
 /// Explores the recording, and returns the HTML and JUnit reports too.
 fn reports(fixture: &Fixture, role: &str, code: i32) -> (Ran, String, String) {
@@ -56,6 +58,51 @@ pub(crate) fn every_verdict_is_reported() {
     assert!(junit.contains("failures=\"0\" errors=\"0\""), "{junit}");
     let (_, page, junit) = reports(&fixture, "no-such-role", 3);
     assert!(page.contains("HARNESS-BROKEN") && junit.contains("<error"), "{junit}");
+}
+
+pub(crate) fn finding_is_brief_and_its_command_replays_it() {
+    let fixture = Fixture::new();
+    let test = |options: &[&str]| {
+        fixture.write("data/conf", "old\n");
+        let script = ["--", "sh", "-c", "echo new > data/tmp && mv data/tmp data/conf"];
+        fixture.run(&[&["test", "--dir", "data"], options, &script].concat()).ends(1)
+    };
+    let brief = test(&[]).out_has("  survived: step 2: rename of tmp to conf\n").out_has("with -o FILE").out;
+    assert!(brief.lines().all(|line| line.len() < 120) && !brief.contains("certificate"), "{brief}");
+    test(&["--verbose"]).out_has("certificate: ").out_has("  likelihood: ").out_has("-- crash --");
+    // The second command must not collide with the directory of the first.
+    for into in ["state-1", "state-1.2"] {
+        let out = test(&["--output=-a b.trace", "--profile", "ext4"]).out;
+        let command = out.lines().find_map(|line| line.strip_prefix("  replay: crashcheck")).unwrap();
+        finish(Command::new("sh").args(["-c", &format!("{CRASHCHECK}{command}")]).current_dir(&fixture.home))
+            .ends(0);
+        assert!(!fixture.read(&format!("{into}/conf")).contains("new"));
+    }
+    test(&["--states", "6", "-o", "run.trace"]).out_has("`crashcheck explore run.trace --resume 6`");
+}
+
+pub(crate) fn broken_run_leaves_no_earlier_report() {
+    let fixture = Fixture::of_shell(&[], "touch data/a");
+    let run = |line: &str| {
+        let words: Vec<&str> = line.split(' ').collect();
+        let reports = ["--html", "page.html", "--junit=junit.xml", "--ratchet", "known.json"];
+        fixture.run(&[&words[..1], &reports, &words[1..]].concat())
+    };
+    for (line, code, reason) in [
+        ("test --dir data --server false --ready 7000 -- true", 3, "before it reached a verdict"),
+        ("explore missing.trace --check true", 3, "missing.trace"),
+        ("explore run.trace", 2, "a checker is needed"),
+        ("explore run.trace --no-such-option", 2, "the arguments are invalid"),
+    ] {
+        run("explore run.trace --check true").ends(0);
+        run(line).ends(code);
+        for report in [fixture.read("page.html"), fixture.read("junit.xml")] {
+            assert!(report.contains("HARNESS-BROKEN") && report.contains(reason), "{line}: {report}");
+        }
+    }
+    let same = ["--check", "true", "--ratchet", "known.json", "--junit", "./known.json"];
+    fixture.explore_with(&same).ends(2).err_has("give the report another name");
+    assert!(fixture.read("known.json").contains("classes"));
 }
 
 /// Fails unless what was acknowledged is there.

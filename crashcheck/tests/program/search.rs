@@ -45,6 +45,26 @@ print('durable-ack rows')
     fixture.explore_with(&["--expect", "sqlite=none.db"]).ends(3).out_has("none.db is not there");
 }
 
+pub(crate) fn expect_sqlite_needs_the_changed_database() {
+    const MAKE: &str = "import sqlite3
+for path in 'data/db', 'outside.db': sqlite3.connect(path).execute('CREATE TABLE t (v)')";
+    let fixture = Fixture::new();
+    fixture.write("data/empty", "");
+    for (target, link) in [("db", "data/alias"), ("../outside.db", "data/exit")] {
+        std::os::unix::fs::symlink(target, fixture.path(link)).unwrap();
+    }
+    if fixture.record_command(&[], &["python3", "-c", MAKE]).code != 0 {
+        return crate::skip("there is no python3 with sqlite3");
+    }
+    let explore = |path: &str| fixture.explore_with(&["--expect", &format!("sqlite={path}"), "--tears", "0"]);
+    for path in ["data/db", "empty", "exit", "../outside.db"] {
+        explore(path).ends(4).out_has("use sqlite=db");
+    }
+    for path in ["./alias", fixture.path("data/db").to_str().unwrap()] {
+        explore(path).ends(0);
+    }
+}
+
 pub(crate) fn expect_log_kv_and_consensus() {
     let dump = ["--check", "[ ! -e store ] || cat store"];
     for (what, role, message) in [
@@ -55,7 +75,8 @@ pub(crate) fn expect_log_kv_and_consensus() {
         let options = [&["--expect", what][..], &dump].concat();
         let fixture = Fixture::new();
         fixture.record(role).json_has("acks", 3);
-        let ran = fixture.explore_with(&options).ends(1).finds(message, "fsync of the directory itself");
+        let verbose = [&options[..], &["--verbose"]].concat();
+        let ran = fixture.explore_with(&verbose).ends(1).finds(message, "fsync of the directory itself");
         assert!(ran.out.contains(" begin "), "the timeline has the announcements:\n{}", ran.out);
         let fixture = Fixture::of(&format!("{role}-synced"));
         fixture.explore_with(&options).ends(0);

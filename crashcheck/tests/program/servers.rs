@@ -76,6 +76,29 @@ pub(crate) fn refusal_to_start_fails_the_state() {
     test(&server, IS_UP, &[], UNSYNCED).ends(1).finds(symptom, "fsync of tmp");
 }
 
+/// The server recovers after it has begun to listen: before it accepts, or in another thread.
+pub(crate) fn listening_before_recovery_is_not_a_start() {
+    let server = |code: u8, recover: &str| {
+        format!(
+            "exec python3 -Sc 'import os, socket, threading, time
+listener = socket.create_server((\"127.0.0.1\", 7000))
+def recover(): os.path.getsize(\"data/conf\") or os._exit({code})
+{recover}
+while True: listener.accept()[0].close()'"
+        )
+    };
+    let (first, aside) = ("time.sleep(0.2); recover()", "threading.Timer(0.2, recover).start()");
+    let options = ["--fail-fast", "--tears", "0"];
+    for (server, check, message) in [
+        (server(0, first), &[][..], "it seemed ready, and then exited with code 0"),
+        (server(1, aside), &["--check", "test -d ."], "exited with code 1 while it was in use"),
+    ] {
+        test(&server, "7000", &[&options, check].concat(), &format!("sleep 0.3; {UNSYNCED}"))
+            .ends(1)
+            .finds(message, "fsync of tmp");
+    }
+}
+
 pub(crate) fn server_that_does_not_start_is_reported() {
     let idle = format!("echo loading; {IDLE}");
     for (server, ready, limit, message) in [
