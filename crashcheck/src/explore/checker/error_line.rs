@@ -20,7 +20,8 @@ const MOST_BETWEEN: usize = 3;
 /// Words that identify damaged data.
 const DAMAGE: [&str; 7] = ["corrupt", "checksum", "crc", "truncated", "torn ", "damaged", "malformed"];
 /// Words that suggest an error in a line without a level.
-const ALARMS: [&str; 8] = ["panic", "fatal", "error", "exception", "corrupt", "bad ", "failed", "cannot"];
+const ALARMS: [&str; 9] =
+    ["panic", "fatal", "assertion", "error", "exception", "corrupt", "bad ", "failed", "cannot"];
 /// Whole messages that only announce the end, without digits and punctuation at either end.
 const FAREWELLS: [&str; 17] = [
     "abort",
@@ -120,12 +121,14 @@ impl Entry {
             let bare = word.trim_start_matches("level=").trim_matches(['[', ']', ':']);
             let is_marked = word.starts_with(['[', 'l']) && word != bare || bare == bare.to_ascii_uppercase();
             // In a sentence, such a word is not a level.
-            let has_stamp = line[..start].contains(|c: char| c.is_ascii_digit() || c == '#')
-                && line[..start].contains(':');
+            let is_number = |byte: u8| byte.is_ascii_digit() || byte == b'#';
+            let is_time = |bytes: &[u8]| is_number(bytes[0]) && bytes[1] == b':' && is_number(bytes[2]);
+            let has_stamp = line.starts_with('[') || line.as_bytes()[..start].windows(3).any(is_time);
             if let Some(level) = Level::parse(bare).filter(|_| is_marked && (index == 0 || has_stamp)) {
                 let text = &line[start..];
                 // Log4j puts the thread and the class between the level and the message.
-                let message = text.find("] - ").map_or(piece.len(), |at| at + "] - ".len());
+                let dash = text.find(" - ").filter(|_| word == bare);
+                let message = dash.map_or(piece.len(), |at| at + " - ".len());
                 return Some(Self { level: Some(level), text: text.to_owned(), message });
             }
         }
@@ -135,10 +138,17 @@ impl Entry {
     fn is_trailer(&self) -> bool {
         let message = self.text[self.message..].to_lowercase();
         let words = message.trim_matches(|c: char| !c.is_alphabetic());
+        // The name of a program or logger may come first, as in `db: aborting`.
+        let is_source = |start: &str| {
+            let name = start.trim_end();
+            name.ends_with([':', ']']) && !name.contains(' ') && !self.mentions(&DAMAGE)
+        };
         // A lone bracket ends an object that Node.js prints after a stack trace.
         matches!(&*self.text, "" | "}")
             || self.is_frame()
             || FAREWELLS.contains(&words)
+            || FAREWELLS.iter().filter_map(|farewell| words.strip_suffix(farewell)).any(is_source)
+            || words.contains(" got signal")
             || FILLERS.iter().any(|filler| words.starts_with(filler))
     }
 
@@ -237,9 +247,15 @@ mod tests {
     use super::*;
 
     /// The output of a program, and the line that explains it.
-    const CASES: [(&str, &str); 11] = [
+    const CASES: [(&str, &str); 14] = [
         ("row 3 is lost\nAborting\n\n", "row 3 is lost"),
         ("Aborting\n", "Aborting"),
+        ("ERROR:root:no header\nERROR:root:Aborting\n", "ERROR:root:no header"),
+        ("db: no header\ndb: aborting.\n", "db: no header"),
+        (
+            "[main] ERROR a.Log - No snapshot\n[main] ERROR a.Utils - Exiting JVM with code 1\n",
+            "ERROR a.Log - No snapshot",
+        ),
         (
             "2026-01-02 10:00:00 0 [ERROR] Can't open the plugin table\n\
              2026-01-02 10:00:00 0 [Note] a\n2026-01-02 10:00:00 0 [Note] b\n\
@@ -299,7 +315,14 @@ mod tests {
 
     #[test]
     fn a_checker_keeps_its_own_last_line() {
-        for last in ["row 3 is lost", "at 4096: wrong byte", "LOG is empty", "key 3: INFO is missing", "17"] {
+        for last in [
+            "row 3 is lost",
+            "at 4096: wrong byte",
+            "LOG is empty",
+            "transaction 3: aborted",
+            "key 3: INFO is missing",
+            "17",
+        ] {
             let errors = format!("ERROR: recovered from a torn tail\n{last}\n");
             assert_eq!(of_checker(errors.as_bytes()).as_deref(), Some(last));
         }
