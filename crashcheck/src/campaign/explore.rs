@@ -12,7 +12,7 @@ use crate::campaign::controls;
 use crate::explain::classes;
 use crate::explain::coverage::Coverage;
 pub use crate::explain::summary::{Explored, Progress};
-use crate::explore::expect::Expect;
+use crate::explore::expect::{Expect, sqlite};
 pub use crate::explore::options::{Failure, GRACE, Options, Tally};
 use crate::explore::rerun::Reruns;
 use crate::explore::search::Space;
@@ -82,10 +82,11 @@ pub(crate) fn explore_within(
         acknowledgements: recording.acks().count(),
         ..Coverage::default()
     };
-    let (idle, most_free) = (recording.idle(), most_free(&micro));
+    let wrong_path = sqlite::wrong_path(&options.checker, &recording);
+    let (idle, most_free) = (recording.idle().or(wrong_path.clone()), most_free(&micro));
     let mut explored = Explored { recording, idle, most_free, ..Explored::default() };
     if !matches!(control, Some(Ok(()))) {
-        explored.broken = control.and_then(Result::err);
+        explored.broken = control.and_then(Result::err).map(|reason| wrong_path.iter().fold(reason, |reason, why| format!("{reason}; {why}")));
         explored.seconds = begun.elapsed().as_secs_f64();
         return Ok((explored, coverage));
     }

@@ -13,9 +13,11 @@ use anyhow::Context;
 use serde::Serialize;
 
 use crate::campaign::{controls, explore};
+use crate::console::Missing;
 use crate::explain::classes::Class;
 use crate::explain::report::{self, Verdict};
 use crate::explore::checker::CheckerOptions;
+use crate::explore::expect::sqlite;
 use crate::record::fuse::Fault;
 use crate::record::session::{self, End, Recorded, read_start};
 use crate::sandbox::privileges::Rights;
@@ -96,6 +98,9 @@ pub fn inject(options: &Options, stop: &AtomicBool, each: &mut dyn FnMut(&Run)) 
     // Count the calls, in a run whose fault is never reached.
     let met = Arc::default();
     let Recorded { recording, end } = run(u64::MAX, &met)?;
+    if let Some(why) = options.check.as_ref().and_then(|checker| sqlite::wrong_path(checker, &recording)) {
+        return Err(Missing(why).into());
+    }
     // An error may end a run before it acknowledges anything, so the negative controls use this one.
     let checker = options.check.as_ref().filter(|_| end == End::Ended && recording.idle().is_none());
     let objection = checker.map(|checker| controls::of(&recording, checker)).transpose()?;

@@ -9,6 +9,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::checker::{CheckArgs, checker_options};
+use super::report_files::ReportFiles;
 use super::setup::{check_output_dirs, isolate};
 use crate::campaign::explore::{self, Prune, Scope};
 use crate::console::{Exit, Usage, bar, complain, names, print, print_json, values};
@@ -26,7 +27,7 @@ pub(super) const EXPLORE_HELP: &str = "\
 The checker runs once per crash state. The state appears at the recorded directory's original path, which is also \
 the checker's working directory and the value of CRASHCHECK_DIR. CRASHCHECK_ACKS is a file with the acknowledgements \
 made before the crash, one per line. Exit code 0 passes the state. Any other code, a signal, a sanitizer report or a \
-timeout fails it, with the last line of stderr as the reason.
+timeout fails it, with the last line of stderr as the reason, or the error before a stack trace or \"Aborting\".
 With --persistent the checker starts once. It reads one JSON object per line ({\"dir\", \"acks\", \"pending\"}) and \
 answers each with one line ({\"ok\": true} or {\"ok\": false, \"reason\": \"..\"}). It must close the state's files \
 before it answers.
@@ -50,6 +51,12 @@ pub(super) struct ExploreArgs {
     /// Skip this many states, already checked by an earlier run with the same seed and bounds
     #[arg(long, default_value_t = 0, value_name = "STATES")]
     resume: u64,
+}
+
+impl ExploreArgs {
+    pub(super) fn report_files(&self) -> ReportFiles {
+        self.search.report_files(Some(&self.recording.trace))
+    }
 }
 
 /// A recording, and the checker for its states.
@@ -135,6 +142,9 @@ pub(super) struct SearchArgs {
     /// Baseline of known findings: only new ones fail the run. Created if it does not exist
     #[arg(long, value_name = "FILE")]
     ratchet: Option<PathBuf>,
+    /// Also print the timeline of each finding, and how far each search stage got
+    #[arg(long)]
+    verbose: bool,
     /// Print a JSON summary as the last line
     #[arg(long)]
     pub(super) json: bool,
@@ -160,6 +170,12 @@ impl SearchArgs {
             ));
         }
         Ok(())
+    }
+
+    /// The reports of a run with this recording.
+    pub(super) fn report_files(&self, trace: Option<&PathBuf>) -> ReportFiles {
+        let kept = self.ratchet.iter().chain(trace).cloned().collect();
+        ReportFiles { html: self.html.clone(), junit: self.junit.clone(), kept }
     }
 
     /// Applies the bounds to `options`.
@@ -256,11 +272,12 @@ pub(super) fn print_report(
     (explored, coverage): &(explore::Explored, Coverage),
     options: &explore::Options,
 ) -> anyhow::Result<Exit> {
-    print(&report::text(explored, options))?;
-    print(&coverage.text(report::verdict(explored) == report::Verdict::Pass, explored.distinct))?;
+    print(&if args.verbose { report::verbose(explored, options) } else { report::text(explored, options) })?;
+    let covered = coverage.text(report::verdict(explored) == report::Verdict::Pass, explored.distinct);
+    print(&covered)?;
     let compared = ratchet(args, explored, options)?;
-    write(args.html.as_ref(), || html::html(explored, options, compared.as_ref()))?;
-    write(args.junit.as_ref(), || report::junit(explored, compared.as_ref()))?;
+    write(args.html.as_ref(), || html::with_coverage(explored, options, compared.as_ref(), &covered))?;
+    write(args.junit.as_ref(), || report::junit_with_coverage(explored, compared.as_ref(), &covered))?;
     let mut machine = report::machine(explored, options);
     (machine["ratchet"], machine["coverage"]) = (json!(compared), json!(coverage));
     super::server::report(explored, options, &mut machine)?;

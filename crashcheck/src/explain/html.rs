@@ -2,19 +2,16 @@
 //!
 //! It loads no scripts, fonts or images. All text is escaped, and colour is never the only signal.
 
-use std::ffi::OsStr;
-
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use crate::escape;
 use crate::explain::baseline::Compared;
 use crate::explain::classes::{Class, Fate, Line, ONLY_TORN};
+use crate::explain::finding::replay_command;
 use crate::explain::report::{self, Verdict};
 use crate::explain::summary::Explored;
 use crate::explore::options::Options;
 use crate::sandbox::privileges;
-use crate::trace::location::MemoryFile;
-use crashcheck_core::profile::{Profile, Unit};
 
 mod chart;
 
@@ -35,6 +32,11 @@ const FATES: [(Fate, &str); 8] = [
 /// Renders the report.
 #[must_use]
 pub fn html(explored: &Explored, options: &Options, compared: Option<&Compared>) -> String {
+    with_coverage(explored, options, compared, "")
+}
+
+/// The same, with lines on what was covered and left out.
+pub(crate) fn with_coverage(explored: &Explored, options: &Options, compared: Option<&Compared>, coverage: &str) -> String {
     let verdict = report::verdict(explored);
     let command = escape::shell_of_names(&explored.recording.origin.command);
     let title = format!("{}: {command}", verdict.name());
@@ -52,6 +54,7 @@ pub fn html(explored: &Explored, options: &Options, compared: Option<&Compared>)
                 (head(explored, options, verdict))
                 main {
                     @if let Some(flaky) = explored.flakes.text().filter(|_| verdict == Verdict::Fail) { p { "Note: " (escape::word(&flaky)) "." } }
+                    @for line in coverage.lines() { p { (line) } }
                     (overview(explored))
                     @for (number, class) in explored.classes.iter().enumerate() {
                         (finding(number + 1, &class.shown(), options, compared.is_some_and(|compared| compared.knows(class))))
@@ -153,9 +156,7 @@ fn overview(explored: &Explored) -> Markup {
 }
 
 fn finding(number: usize, class: &Class, options: &Options, is_known: bool) -> Markup {
-    // A nested crash is replayed from the state in which the recovery started.
-    let (id, is_nested) = class.id.split_once('/').map_or((&*class.id, false), |(outer, _)| (outer, true));
-    let replay = replay(id, options);
+    let is_nested = class.id.contains('/');
     html! {
         article id=(format!("class-{number}")) {
             h2 { span.ordinal { (number) } (class.symptom) @if is_known { " " span.known { "known" } } @if class.only_torn { " " span.known { (ONLY_TORN) } } }
@@ -174,27 +175,15 @@ fn finding(number: usize, class: &Class, options: &Options, is_known: bool) -> M
             (chart::chart(class))
             (timeline(class))
             p.replay {
-                @if MemoryFile::is_one(&options.trace) {
-                    "To see this state, keep the recording: " code { "crashcheck test -o FILE .." }
-                } @else {
+                @if let Some(replay) = replay_command(number, class, options) {
                     @if is_nested { "See the state in which the checker begins: " } @else { "See this state: " }
                     code { (replay) }
+                } @else {
+                    "To see this state, keep the recording: " code { "crashcheck test -o FILE .." }
                 }
             }
         }
     }
-}
-
-/// The `replay` command for a state.
-fn replay(id: &str, options: &Options) -> String {
-    let trace = options.trace.as_os_str();
-    let mut words = ["crashcheck", "replay", id].map(OsStr::new).to_vec();
-    words.extend([trace, OsStr::new("--into"), OsStr::new("state")]);
-    if options.profile != Profile::PosixStrict {
-        words.extend(["--profile", options.profile.name()].map(OsStr::new));
-    }
-    words.extend((options.unit == Unit::Block).then_some(OsStr::new("--blocks")));
-    escape::shell(words)
 }
 
 fn cure(class: &Class) -> Markup {

@@ -57,9 +57,10 @@ impl Scope {
     }
 
     /// Whether to observe a checker that took this long for one state. A persistent one remembers earlier states, and
-    /// the built-in check of files reads all of them.
+    /// the built-in check of files reads all of them. A server without a check is judged by when it falls idle, which
+    /// observing it could change.
     pub(super) fn prunes(&self, checker: &CheckerOptions, took: Duration) -> bool {
         let is_wanted = self.prune == Prune::Always || (self.prune == Prune::Auto && took >= WORTH_OBSERVING);
-        is_wanted && !checker.persistent && checker.expect != Some(Expect::Files)
+        is_wanted && (checker.server.is_none() || checker.has_client()) && !checker.persistent && checker.expect != Some(Expect::Files)
     }
 }
