@@ -74,6 +74,8 @@ impl<'a> Doubt<'a> {
         }
         // A failed sync covers the same operations under every profile.
         let commits = self.micro.profile.journals_metadata() && !step.failed;
+        let (steps, micro) = (self.steps, self.micro);
+        let sets_len = |pending: &Pending, ino: Ino| matches!(steps[micro.ops[pending.id].step].op, Op::SetLen { ino: file, .. } if file == ino);
         let settled = match &step.op {
             // Without a journal, fdatasync persists a size only if the data needs it.
             Op::SyncData { ino } => {
@@ -82,9 +84,16 @@ impl<'a> Doubt<'a> {
             Op::SyncAll { ino } => {
                 self.sync(step, |_, e| e.file() == Some(*ino) || (commits && e.names(*ino)))
             }
+            Op::SyncRange { ino, len: 0, .. } => {
+                self.sync(step, |pending, e| sets_len(pending, *ino) || (commits && e.names(*ino)))
+            }
             Op::SyncRange { ino, offset, len } => {
-                let range = *offset..offset.saturating_add(*len);
-                self.sync(step, |_, e| e.file() == Some(*ino) && e.is_needed_for(&range))
+                let (range, began) = (*offset..offset.saturating_add(*len), step.since.unwrap_or(self.at));
+                self.sync(step, |pending, e| {
+                    let since = &steps[micro.ops[pending.id].step..began.min(steps.len())];
+                    e.file() == Some(*ino)
+                        && (e.is_needed_for(&range, since) || (commits && sets_len(pending, *ino)))
+                })
             }
             Op::SyncDir { .. } => {
                 let synced = self.micro.synced[&(self.at - 1)];
@@ -169,15 +178,26 @@ impl Effect {
         matches!(&names[..], [(_, new)] | [(_, None), (_, new)] if *new == Some(Entry::File(ino)))
     }
 
-    /// Returns whether it is needed to read the given range of its file.
-    fn is_needed_for(&self, range: &Range<u64>) -> bool {
+    /// Returns whether it is needed to read the given range of its file. `since` holds the steps from its own to the
+    /// start of the sync.
+    fn is_needed_for(&self, range: &Range<u64>, since: &[Step]) -> bool {
         let within = range.start / PAGE as u64..range.end.div_ceil(PAGE as u64);
         match self {
             // Rewriting identical bytes after a failed sync lists no pages, so any range covers it.
             Self::Data { pages, .. } => {
                 pages.is_empty() || pages.iter().any(|page| within.contains(&(page.index as u64)))
             }
-            Self::Size { from, to, .. } => from < to && *from < range.end,
+            // An append's size reaches the disk with the pages behind the old size. A hole has none to write back.
+            Self::Size { ino, from, to } => {
+                let grown = range.start.max(*from)..range.end.min(*to);
+                let fills = |step: &Step| match &step.op {
+                    Op::Write { ino: file, offset, data } => {
+                        file == ino && *offset < grown.end && grown.start < offset + data.len() as u64
+                    }
+                    _ => false,
+                };
+                !grown.is_empty() && (matches!(since[0].op, Op::SetLen { .. }) || since.iter().any(fills))
+            }
             Self::Names(_) => false,
         }
     }

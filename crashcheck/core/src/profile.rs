@@ -11,7 +11,7 @@
 //! | this sync | also makes durable | ext4 | XFS |
 //! | --- | --- | --- | --- |
 //! | fsync of a file | its creation, links and renames | `i_sync_tid`, set by `ext4_update_inode_fsync_trans` | `xfs_fsync_flush_log`; `xfs_rename` and `xfs_link` log the inode |
-//! | fdatasync | a truncation | `i_datasync_tid`, set when `i_disksize` changes | the same function, which skips only timestamps |
+//! | fdatasync, also of a range | a truncation | `i_datasync_tid`, set when `i_disksize` changes | the same function, which skips only timestamps |
 //! | fsync of a directory | both halves of a rename into or out of it | one handle in `ext4_rename` | one transaction in `xfs_rename` |
 //!
 //! fdatasync does not cover a rename, and fsync does not cover an exchange. For ext4 with `fast_commit` or without a

@@ -118,7 +118,9 @@ pub enum Op {
     },
     /// An event in the application's history, such as the start or acknowledgement of a call.
     Mark(u32),
-    /// msync: like fdatasync, but only for a range.
+    /// Like fdatasync, but only for a range: msync, or the sync that ends a synchronous write.
+    ///
+    /// An empty range stands for what `O_SYNC` adds to `O_DSYNC`: like fsync, but for none of the file's data.
     SyncRange {
         /// The file.
         ino: Ino,

@@ -99,7 +99,8 @@ fn ops(tree: &Tree, act: &Act) -> Vec<Op> {
             write(path, offset, letter, len)
         }
         Act::WriteDsync(path, offset, letter, len) => {
-            return vec![write(path, offset, letter, len), Op::SyncData { ino: file(path) }];
+            let sync = Op::SyncRange { ino: file(path), offset, len: len as u64 };
+            return vec![write(path, offset, letter, len), sync];
         }
         Act::SetLen(path, len) => Op::SetLen { ino: file(path), len },
         Act::Allocate(path, len) => {
