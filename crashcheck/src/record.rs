@@ -10,3 +10,4 @@ pub mod stalling;
 pub(crate) mod syscalls;
 pub mod trace_writer;
 pub(crate) mod tracer;
+mod writeback;

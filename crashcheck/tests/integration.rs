@@ -14,6 +14,7 @@ macro_rules! require {
 mod integration {
     mod block;
     mod crash_states;
+    mod recorders;
     mod releases;
     mod untrusted_images;
 }

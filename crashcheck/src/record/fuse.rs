@@ -2,12 +2,12 @@
 //!
 //! - A change is applied and recorded under the trace lock, so the trace has the real order.
 //! - A sync runs outside the lock and is recorded when it returns. It does not cover concurrent changes.
-//! - Stores into shared mappings arrive as page-cache writeback, at the latest before the sync that covers them.
-//! - The kernel sends an `O_DSYNC` write as a write followed by a sync. It implements `copy_file_range` and locks
-//!   itself.
+//! - Stores into shared mappings arrive as page-cache writeback, which is forced before each change and sync.
+//! - The kernel sends a synchronous write as a write followed by a sync from the same thread. That sync covers only the
+//!   written range. The kernel implements `copy_file_range` and locks itself.
 //! - A lookup in `.crashcheck/ack` is an acknowledgement, and one of `.crashcheck/power-loss` cuts the [`Power`].
 //! - Metadata is read back after each change. Special files are passed through without being recorded.
-//! - `sync` and `syncfs` never reach FUSE; ptrace catches them.
+//! - `sync`, `syncfs` and the range of an `msync` never reach FUSE; ptrace catches them.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -16,6 +16,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::thread;
 use std::time::{Duration, SystemTime};
 
 use fuser::{
@@ -47,6 +48,9 @@ const TTL: Duration = Duration::from_secs(3600);
 const TALK: u64 = u64::MAX - 2;
 const ACKS: u64 = u64::MAX - 3;
 
+/// The handle of the directory that the writeback thread opens. No other handle has this number.
+const BARRIER: FileHandle = FileHandle(0);
+
 /// Replies with a result or its error.
 macro_rules! answer {
     ($reply:ident, $done:expr, $value:ident => $good:expr) => {
@@ -72,10 +76,10 @@ pub struct Fault {
 }
 
 /// The file system.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Recorder {
     trace: Arc<SharedTrace>,
-    nodes: Nodes,
+    nodes: Arc<Nodes>,
     fault: Option<Fault>,
     silence: Arc<Mutex<()>>,
     pub(super) power: Option<Arc<Power>>,
@@ -92,7 +96,7 @@ impl Recorder {
     pub fn new(root: File, trace: Arc<SharedTrace>, fault: Option<Fault>) -> io::Result<Self> {
         Ok(Self {
             trace,
-            nodes: Nodes::new(root)?,
+            nodes: Arc::new(Nodes::new(root)?),
             fault,
             silence: Arc::default(),
             power: None,
@@ -171,16 +175,33 @@ impl Recorder {
         Ok(bytes)
     }
 
+    /// Answers a sync, after the stores that precede it are recorded.
+    fn answer_sync(&self, tid: u32, ino: INodeNo, fh: FileHandle, call: &'static str, reply: ReplyEmpty) {
+        let answer = move |recorder: &Self| {
+            answer!(reply, recorder.sync(tid, ino, fh, call), _done => reply.ok());
+        };
+        if !self.trace.writeback.is_needed() {
+            return answer(self);
+        }
+        // The serving threads must stay free to receive the stores. If no thread starts, the dropped reply gives EIO.
+        let recorder = self.clone();
+        let _ = thread::Builder::new().name("sync".to_owned()).spawn(move || {
+            recorder.trace.writeback.force();
+            answer(&recorder);
+        });
+    }
+
     /// Syncs a file or directory for real, and notes it once it returned.
-    fn sync(&self, req: &Request, ino: INodeNo, fh: FileHandle, call: &'static str) -> io::Result<()> {
+    fn sync(&self, tid: u32, ino: INodeNo, fh: FileHandle, call: &'static str) -> io::Result<()> {
         let node = self.nodes.get(ino)?;
         let of = node.fd.metadata()?;
-        self.power.iter().try_for_each(|power| power.hang(req.pid()))?;
+        let range = self.trace.lock().take_range(tid, node.backing_ino);
+        self.power.iter().try_for_each(|power| power.hang(tid))?;
         self.admit()?;
         if self.drop_dir_syncs && of.is_dir() {
             return Ok(());
         }
-        let who = self.trace.lock().who(call, req.pid());
+        let who = self.trace.lock().who(call, tid);
         let who = Who { site: self.trace.site(who.tid), ..who };
         let is_data = call == "fdatasync";
         let done = self.fail(call).and_then(|()| match &*self.nodes.handle(fh)? {
@@ -188,7 +209,10 @@ impl Recorder {
             Handle::File(file) => file.sync_all(),
             Handle::Dir(_) => node.open(0)?.sync_all(),
         });
-        self.trace.lock().synced(who, &of, is_data, done.is_err());
+        match range {
+            Some(range) => self.trace.lock().synced_part(who, &of, range, is_data, done.is_err()),
+            None => self.trace.lock().synced(who, &of, is_data, done.is_err()),
+        }
         done
     }
 
@@ -256,6 +280,8 @@ impl Filesystem for Recorder {
         // Both capabilities are optional.
         let _ = config.add_capabilities(InitFlags::FUSE_HANDLE_KILLPRIV_V2);
         let _ = config.add_capabilities(InitFlags::FUSE_PARALLEL_DIROPS);
+        // Forced writeback relies on background requests arriving one at a time, in order.
+        let _ = config.set_max_background(1);
         Ok(())
     }
 
@@ -384,6 +410,7 @@ impl Filesystem for Recorder {
         _lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
+        self.trace.writeback.saw_request(None);
         answer!(reply, self.read_at(fh, offset, size), bytes => reply.data(&bytes));
     }
 
@@ -395,12 +422,29 @@ impl Filesystem for Recorder {
         offset: u64,
         bytes: &[u8],
         write_flags: WriteFlags,
-        _flags: OpenFlags,
+        flags: OpenFlags,
         _lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let call = if write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) { "store" } else { "write" };
-        let write = || self.write_at(req, &*self.nodes.get(ino)?, fh, offset, bytes, call);
+        let write = || {
+            let node = self.nodes.get(ino)?;
+            if write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) {
+                return self.store(&node, fh, offset, bytes);
+            }
+            self.trace
+                .writeback
+                .force_before_change(Some((node.backing_ino, offset..offset + bytes.len() as u64)));
+            let written = self.write_at(req.pid(), &node, fh, offset, bytes, "write")?;
+            // The kernel sets this bit for `O_SYNC` and for the flags of a single call too.
+            if flags.0 & nix::libc::O_DSYNC != 0 {
+                self.trace.lock().expect_write_sync(
+                    req.pid(),
+                    node.backing_ino,
+                    offset..offset + u64::from(written),
+                );
+            }
+            Ok(written)
+        };
         answer!(reply, write(), written => reply.written(written));
     }
 
@@ -414,16 +458,20 @@ impl Filesystem for Recorder {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
+        self.trace.writeback.saw_request(None);
         self.nodes.drop_handle(fh);
         reply.ok();
     }
 
     fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, datasync: bool, reply: ReplyEmpty) {
         let call = if datasync { "fdatasync" } else { "fsync" };
-        answer!(reply, self.sync(req, ino, fh, call), _done => reply.ok());
+        self.answer_sync(req.pid(), ino, fh, call, reply);
     }
 
-    fn opendir(&self, _req: &Request, _ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
+    fn opendir(&self, req: &Request, _ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
+        if self.trace.writeback.is_thread(req.pid()) {
+            return reply.opened(BARRIER, FopenFlags::empty());
+        }
         reply.opened(self.nodes.add_handle(Handle::Dir(std::sync::Mutex::default())), FopenFlags::empty());
     }
 
@@ -439,12 +487,16 @@ impl Filesystem for Recorder {
         _flags: OpenFlags,
         reply: ReplyEmpty,
     ) {
+        self.trace.writeback.saw_request(None);
         self.nodes.drop_handle(fh);
         reply.ok();
+        if fh == BARRIER {
+            self.trace.writeback.barrier_arrived();
+        }
     }
 
     fn fsyncdir(&self, req: &Request, ino: INodeNo, fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
-        answer!(reply, self.sync(req, ino, fh, "fsync"), _done => reply.ok());
+        self.answer_sync(req.pid(), ino, fh, "fsync", reply);
     }
 
     fn statfs(&self, _req: &Request, _ino: INodeNo, reply: ReplyStatfs) {

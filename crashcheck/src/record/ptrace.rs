@@ -15,7 +15,10 @@ use nix::libc;
 use nix::sys::ptrace;
 use nix::sys::signal::{Signal, raise};
 use nix::unistd::Pid;
-use seccompiler::{BpfProgram, SeccompAction, SeccompFilter, SeccompRule, TargetArch};
+use seccompiler::{
+    BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter, SeccompRule,
+    TargetArch,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::sandbox::namespaces::die_with;
@@ -61,7 +64,7 @@ pub fn is_supported() -> bool {
 /// Which calls a program is stopped at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stops {
-    /// Only `sync` and `syncfs`.
+    /// `sync`, `syncfs`, and the other calls of which FUSE receives too little.
     Syncs,
     /// Every call that changes a directory. Setting up `io_uring` or AIO fails with `ENOSYS`.
     Calls,
@@ -76,7 +79,7 @@ impl Stops {
         let trace = |calls: &[i64]| filter(calls, SeccompAction::Trace(0));
         let seen = [SEEN, OLDER, NEWER].concat();
         Ok(match self {
-            Self::Syncs => vec![trace(&[libc::SYS_sync, libc::SYS_syncfs])?],
+            Self::Syncs => vec![compile(with_fuse()?, SeccompAction::Trace(0))?],
             Self::Calls => vec![filter(RINGS, refused)?, trace(&seen)?],
             Self::CallsAndRings => vec![trace(&[RINGS, &seen].concat())?],
         })
@@ -88,7 +91,36 @@ impl Stops {
 /// # Errors
 /// If there are no filters for this processor.
 pub fn filter(calls: &[i64], action: SeccompAction) -> anyhow::Result<BpfProgram> {
-    let calls: BTreeMap<i64, Vec<SeccompRule>> = calls.iter().map(|call| (*call, Vec::new())).collect();
+    compile(calls.iter().map(|call| (*call, Vec::new())).collect(), action)
+}
+
+/// System calls, each with the conditions on its arguments. A call without conditions always matches.
+type Rules = BTreeMap<i64, Vec<SeccompRule>>;
+
+/// The calls that are intercepted alongside FUSE.
+fn with_fuse() -> anyhow::Result<Rules> {
+    let flags = |argument, mask: i32, value: i32| {
+        let [mask, value] = [mask, value].map(|bits| u64::from(bits.cast_unsigned()));
+        let test =
+            SeccompCondition::new(argument, SeccompCmpArgLen::Dword, SeccompCmpOp::MaskedEq(mask), value)?;
+        anyhow::Ok(vec![SeccompRule::new(vec![test])?])
+    };
+    let always: &[i64] = numbers!(
+        SYS_sync SYS_syncfs SYS_truncate SYS_ftruncate SYS_renameat SYS_renameat2 SYS_linkat
+    );
+    let mut rules: Rules = always.iter().map(|call| (*call, Vec::new())).collect();
+    rules.insert(libc::SYS_msync, flags(2, libc::MS_SYNC, libc::MS_SYNC)?);
+    rules.insert(libc::SYS_mmap, flags(3, libc::MAP_SHARED | libc::MAP_ANONYMOUS, libc::MAP_SHARED)?);
+    rules.insert(libc::SYS_openat, flags(2, libc::O_TRUNC, libc::O_TRUNC)?);
+    #[cfg(target_arch = "x86_64")]
+    {
+        rules.extend([libc::SYS_rename, libc::SYS_link, libc::SYS_creat].map(|call| (call, Vec::new())));
+        rules.insert(libc::SYS_open, flags(1, libc::O_TRUNC, libc::O_TRUNC)?);
+    }
+    Ok(rules)
+}
+
+fn compile(calls: Rules, action: SeccompAction) -> anyhow::Result<BpfProgram> {
     let arch = TargetArch::try_from(std::env::consts::ARCH)?;
     let mut program = BpfProgram::try_from(SeccompFilter::new(calls, SeccompAction::Allow, action, arch)?)?;
     // seccompiler kills programs of another ABI. Let them run instead.

@@ -79,7 +79,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// The default way to record: FUSE, with ptrace for `sync` and `syncfs`, and with stacks.
+    /// The default way to record: FUSE, with ptrace for what FUSE does not receive, and with stacks.
     pub(crate) fn new(dir: &Path, command: &[OsString], user: Option<Rights>, limit: u64) -> Self {
         let command = user.map_or_else(|| command.to_vec(), |user| user.lent(command));
         Self {
@@ -151,7 +151,7 @@ pub(crate) fn record_in(
     };
     let mut recording = trace.take();
     recording.origin = origin(options, &dir, exit);
-    if end == End::Ended {
+    if end == End::Ended && !trace.lock().is_cut_short() {
         recording.gaps.extend(differences(&recording.trace, &named(under))?);
     }
     Ok(Recorded { recording, end })
@@ -219,7 +219,9 @@ fn on_file_system(
     // Several threads, so that a slow sync does not block the program's other calls.
     let session = mount(recorder, dir, 4)?;
     let awake = stay_awake();
-    let ended = run(options, trace, stop, |prepare| match options.stops.filter(|_| ptrace::is_supported()) {
+    let stops = options.stops.filter(|_| ptrace::is_supported());
+    let writeback = trace.writeback.start(dir, stops.is_some()).inspect_err(|_| namespaces::unmount(dir))?;
+    let ended = run(options, trace, stop, |prepare| match stops {
         Some(stops) => {
             let command = [&["/proc/self/exe".into()], &arguments[..]].concat();
             tracer::start(&command, stops, dir, Arc::clone(trace), options.power.clone(), prepare)
@@ -230,7 +232,7 @@ fn on_file_system(
     namespaces::unmount(dir);
     // A process outside the namespace may still be waiting for a reply.
     options.power.iter().for_each(|power| power.release());
-    drop((session, awake));
+    drop((writeback, session, awake));
     ended
 }
 

@@ -1,4 +1,4 @@
-//! Turns traced system calls into steps: only `sync` and `syncfs` alongside FUSE, or all changes without it.
+//! Turns traced system calls into steps: those that FUSE does not receive, or all changes without it.
 //!
 //! The effect of a call is read back from the directory when it returns. Changes are serialized, so that steps are in
 //! the order in which they happened. Syncs run concurrently, and cover the steps recorded before they began. Effects
@@ -19,10 +19,14 @@ use crate::record::power::Power;
 use crate::record::ptrace::Stops;
 use crate::record::trace_writer::SharedTrace;
 
+mod border;
 mod changes;
 mod mapped;
+mod mounts;
 mod thread;
+mod with_fuse;
 
+use border::Outside;
 pub(super) use changes::Change;
 use mapped::Mappings;
 use thread::Thread;
@@ -48,6 +52,7 @@ pub(super) struct Calls {
     /// Open handles for reading written data back, by host inode number.
     files: HashMap<u64, Arc<fs::File>>,
     mappings: Mappings,
+    outside: Outside,
 }
 
 /// How to resume a thread that is entering a call.
@@ -78,6 +83,7 @@ impl Calls {
             waiting: VecDeque::new(),
             files: HashMap::new(),
             mappings: Mappings::default(),
+            outside: Outside::default(),
         })
     }
 
@@ -89,7 +95,7 @@ impl Calls {
     /// A thread is about to make a call.
     pub(super) fn begins(&mut self, pid: Pid) -> anyhow::Result<Go> {
         let Some(change) = self.change(Thread::stopped(pid)?) else { return Ok(Go::On) };
-        if self.power.as_ref().is_some_and(|power| !power.count()) {
+        if change.is_sync && self.power.as_ref().is_some_and(|power| !power.count()) {
             // The power is off: the thread stays stopped until it is killed.
             return Ok(Go::Wait);
         }

@@ -13,6 +13,7 @@ use std::time::Instant;
 
 use crate::lock;
 use crate::record::stacks::walker::Walker;
+use crate::record::writeback::Writeback;
 use crate::sandbox::pipes::{Lines, MOST_LINE, read_present, unwaiting};
 use crate::trace::recording::{Gap, Meta, Note, Recording, Task, names};
 use crashcheck_core::trace::{Ino, Op, Step};
@@ -20,9 +21,11 @@ use crashcheck_core::trace::{Ino, Op, Step};
 mod arena;
 mod metadata;
 mod sync_all;
+mod sync_range;
 pub mod tree;
 
 use arena::Arena;
+use sync_range::RangeSyncs;
 
 /// What begins a line that is an acknowledgement.
 pub const ACK: &str = "durable-ack ";
@@ -38,6 +41,8 @@ pub struct SharedTrace {
     inner: Mutex<TraceWriter>,
     pipes: Mutex<Vec<Pipe>>,
     walker: Option<Walker>,
+    /// Brings stores to mappings into the trace, under FUSE.
+    pub(super) writeback: Writeback,
 }
 
 /// Writes a trace; held under its lock.
@@ -60,6 +65,9 @@ pub struct TraceWriter {
     limit: u64,
     full: bool,
     is_deaf: bool,
+    /// Whether the trace has ended at a call that cannot be modelled, although the program runs on.
+    is_cut_short: bool,
+    range_syncs: RangeSyncs,
     started: Instant,
 }
 
@@ -156,10 +164,12 @@ impl SharedTrace {
             limit,
             full: false,
             is_deaf: false,
+            is_cut_short: false,
+            range_syncs: RangeSyncs::default(),
             started: Instant::now(),
         };
         writer.number_initial_dirs();
-        Self { inner: Mutex::new(writer), pipes: Mutex::default(), walker }
+        Self { inner: Mutex::new(writer), pipes: Mutex::default(), walker, writeback: Writeback::default() }
     }
 
     /// The site of the call that a thread is blocked in, or 0. The trace lock must not be held.
@@ -261,7 +271,7 @@ impl TraceWriter {
         self.bytes += bytes.len() as u64;
         let step = self.steps();
         self.push(who, Op::Write { ino, offset, data: Arc::default() }.into());
-        if !self.full {
+        if self.steps() > step {
             self.written.take(step, bytes);
         }
     }
@@ -282,6 +292,9 @@ impl TraceWriter {
     }
 
     fn push(&mut self, who: Who, step: Step) {
+        if self.is_cut_short {
+            return;
+        }
         self.bytes += STEP + names_of(&step.op) as u64;
         self.full |= self.bytes > self.limit;
         if self.full {
@@ -297,6 +310,20 @@ impl TraceWriter {
     pub(super) fn freeze(&mut self) {
         self.stop_listening();
         self.full = true;
+    }
+
+    /// Ends the trace with a gap. Later crash states would be wrong, and could accuse a correct program.
+    pub(super) fn cut_short(&mut self, path: String, reason: &str) {
+        if !self.is_cut_short {
+            self.gap(path, reason);
+        }
+        self.stop_listening();
+        self.is_cut_short = true;
+    }
+
+    /// Whether the trace ends before the program did.
+    pub(super) fn is_cut_short(&self) -> bool {
+        self.is_cut_short
     }
 
     /// Ignores all further notes.

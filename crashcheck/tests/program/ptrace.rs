@@ -23,13 +23,7 @@ pub(crate) fn records_the_same_steps_as_fuse() {
     for role in ["publish", "publish-synced", "everything", "many", "dsync", "map-synced", "lookup", "pairs"]
     {
         let by_fuse = Fixture::of(role).recording();
-        let mut by_ptrace = Fixture::of_with(&PTRACE, role).recording();
-        for step in &mut by_ptrace.trace.steps {
-            // FUSE does not see the range of an msync.
-            if let Op::SyncRange { ino, offset: 4096, len: 4096 } = step.op {
-                step.op = Op::SyncData { ino };
-            }
-        }
+        let by_ptrace = Fixture::of_with(&PTRACE, role).recording();
         for (at, (one, other)) in by_fuse.trace.steps.iter().zip(&by_ptrace.trace.steps).enumerate() {
             assert_eq!(one, other, "{role}, at step {at}");
         }

@@ -3,6 +3,7 @@
 //! Failed requests are not recorded, except for the written part of a short write. An injected error replaces the
 //! change.
 
+use std::borrow::Cow;
 use std::ffi::OsStr;
 use std::fs::{self, Metadata};
 use std::io;
@@ -20,6 +21,7 @@ use super::Recorder;
 use super::nodes::{Handle, Node};
 use crate::record::trace_writer::tree::At;
 use crate::record::trace_writer::{TraceWriter, Who};
+use crate::trace::sparse;
 use crashcheck_console::names;
 
 const SETGID: u32 = 0o2000;
@@ -27,6 +29,10 @@ const SETGID: u32 = 0o2000;
 impl Recorder {
     /// Locks the trace for a change, or returns the injected error.
     fn begin(&self, req: &Request, call: &'static str) -> io::Result<(MutexGuard<'_, TraceWriter>, Who)> {
+        // The kernel holds back a file's writeback during its truncation, so the tracer forces it before that call.
+        if call != "truncate" {
+            self.trace.writeback.force_before_change(None);
+        }
         self.admit()?;
         let begun = self.lock_for(call, req.pid());
         self.fail(call)?;
@@ -40,9 +46,30 @@ impl Recorder {
         (writer, who)
     }
 
+    /// Takes the pages that the kernel writes back from a mapping.
+    pub(super) fn store(&self, node: &Node, fh: FileHandle, offset: u64, pages: &[u8]) -> io::Result<u32> {
+        self.trace.writeback.saw_mapping(true);
+        self.trace.writeback.saw_request(Some(node.backing_ino));
+        let mut pages = Cow::from(pages);
+        // A write that waits for this writeback is already in the page cache. It is recorded next, as its own step.
+        if let Some(write) = self.trace.writeback.waiting_write(node.backing_ino) {
+            let within = |at: u64| {
+                usize::try_from(at.saturating_sub(offset)).map_or(pages.len(), |at| at.min(pages.len()))
+            };
+            let part = within(write.start)..within(write.end);
+            if !part.is_empty() {
+                let old = &mut pages.to_mut()[part];
+                let have = sparse::read_at(&node.open(0)?, old, write.start.max(offset))?;
+                old[have..].fill(0);
+            }
+        }
+        // The thread that triggers writeback need not be the one that stored into the page.
+        self.write_at(0, node, fh, offset, &pages, "store")
+    }
+
     pub(super) fn write_at(
         &self,
-        req: &Request,
+        tid: u32,
         node: &Node,
         fh: FileHandle,
         offset: u64,
@@ -52,8 +79,7 @@ impl Recorder {
         let handle = self.nodes.handle(fh)?;
         let Handle::File(file) = &*handle else { return Err(Errno::ISDIR.into()) };
         self.admit()?;
-        // The thread that triggers writeback need not be the one that stored into the page.
-        let (mut writer, who) = self.lock_for(call, if call == "store" { 0 } else { req.pid() });
+        let (mut writer, who) = self.lock_for(call, tid);
         let bytes = match self.meet(call) {
             None => bytes,
             Some(0) => &bytes[..bytes.len().div_ceil(2)],

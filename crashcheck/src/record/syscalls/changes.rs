@@ -4,7 +4,6 @@
 //! directory itself. Failed calls are ignored, except for syncs.
 
 use std::fs::{self, File, Metadata};
-use std::io;
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -14,20 +13,22 @@ use nix::libc;
 use nix::unistd::Pid;
 use rustix::fs::FallocateFlags;
 
+use super::border::Touch;
+use super::mounts::Mounts;
 use super::thread::{Open, Thread, descriptor};
 use super::{Calls, device};
-use crate::record::ptrace::NEWER;
-use crate::record::stacks::Mapping;
+use crate::record::ptrace::{NEWER, Stops};
 use crate::record::trace_writer::tree::At;
 use crate::record::trace_writer::{ACK, TraceWriter, Who};
 use crate::trace::recording::Note;
-use crate::trace::sparse::each_piece;
 use crashcheck_console::names;
 
 /// The most that is read back at once.
 const PIECE: u64 = 1 << 20;
 /// `FICLONE` and `FICLONERANGE` (linux/fs.h): a file gets another's bytes without a write.
 const CLONES: [u64; 2] = [0x4004_9409, 0x4020_940d];
+/// `RWF_NOAPPEND` (linux/fs.h): one write ignores `O_APPEND`.
+const NO_APPEND: i32 = 0x20;
 /// The `fallocate` modes that shift the data after the range.
 const MOVING: FallocateFlags = FallocateFlags::COLLAPSE_RANGE.union(FallocateFlags::INSERT_RANGE);
 
@@ -36,13 +37,15 @@ type Effect = dyn FnOnce(&mut Calls, &mut TraceWriter, Who, i64) + Send;
 
 /// A call that has not returned.
 pub(in crate::record) struct Change {
-    /// The call's name in reports.
+    /// The call's name in reports, or empty if it is no step.
     call: &'static str,
     /// How many steps there were when it began.
     entered: usize,
     /// Whether other changes must wait for this one. False for calls that may block for long: syncs, and copies from a
     /// pipe.
     pub(super) is_exclusive: bool,
+    /// Whether it is a sync that the tracer records, and so needs power.
+    pub(super) is_sync: bool,
     note: Box<Effect>,
 }
 
@@ -57,7 +60,15 @@ impl Change {
                 note(calls, writer, who, result);
             }
         };
-        Self { call, entered: 0, is_exclusive: true, note: Box::new(note) }
+        Self { call, entered: 0, is_exclusive: true, is_sync: false, note: Box::new(note) }
+    }
+
+    /// A call that is no step. `note` receives its return value, which is a negated errno if it failed.
+    pub(super) fn watched(note: impl FnOnce(&mut Calls, &mut TraceWriter, i64) + Send + 'static) -> Self {
+        let note = move |calls: &mut Calls, writer: &mut TraceWriter, _: Who, result: i64| {
+            note(calls, writer, result)
+        };
+        Self { call: "", entered: 0, is_exclusive: false, is_sync: false, note: Box::new(note) }
     }
 
     /// A sync. `note` receives whether it failed.
@@ -69,7 +80,19 @@ impl Change {
                 note(writer, who, result < 0);
             }
         };
-        Self { call, entered: 0, is_exclusive: false, note: Box::new(note) }
+        Self { call, entered: 0, is_exclusive: false, is_sync: true, note: Box::new(note) }
+    }
+
+    /// Also calls `then` once the call has succeeded.
+    fn then(self, then: impl FnOnce(&mut Calls, &mut TraceWriter) + Send + 'static) -> Self {
+        let effect = self.note;
+        let note = move |calls: &mut Calls, writer: &mut TraceWriter, who: Who, result: i64| {
+            effect(calls, writer, who, result);
+            if result >= 0 {
+                then(calls, writer);
+            }
+        };
+        Self { note: Box::new(note), ..self }
     }
 
     /// A file gets another length.
@@ -82,14 +105,11 @@ impl Change {
 
     /// Also records the metadata at these paths once the call has succeeded.
     fn altering(self, paths: impl IntoIterator<Item = PathBuf>) -> Self {
-        let (effect, paths) = (self.note, paths.into_iter().collect::<Vec<_>>());
-        let note = move |calls: &mut Calls, writer: &mut TraceWriter, who: Who, result: i64| {
-            effect(calls, writer, who, result);
-            for path in paths.iter().filter(|path| result >= 0 && device(path) == Ok(calls.device)) {
-                writer.read_metadata(path);
-            }
-        };
-        Self { note: Box::new(note), ..self }
+        let paths: Vec<PathBuf> = paths.into_iter().collect();
+        self.then(move |calls, writer| {
+            let ours = paths.iter().filter(|path| device(path) == Ok(calls.device));
+            ours.for_each(|path| writer.read_metadata(path));
+        })
     }
 }
 
@@ -105,24 +125,24 @@ enum WriteOffset {
 
 /// A name in the recorded directory.
 #[derive(Debug)]
-struct Name {
-    dir: u64,
+pub(super) struct Name {
+    pub(super) dir: u64,
     name: String,
     /// The path under which the tracer can open it.
-    path: PathBuf,
+    pub(super) path: PathBuf,
 }
 
 impl Name {
-    fn at(&self) -> At<'_> {
+    pub(super) fn at(&self) -> At<'_> {
         At { dir: self.dir, name: &self.name }
     }
 
-    fn stat(&self) -> Option<Metadata> {
+    pub(super) fn stat(&self) -> Option<Metadata> {
         fs::symlink_metadata(&self.path).ok()
     }
 
     /// Records the modification time that its directory got from a change to this name.
-    fn changed(&self, writer: &mut TraceWriter) {
+    pub(super) fn changed(&self, writer: &mut TraceWriter) {
         let dir = self.path.parent().and_then(|dir| fs::metadata(dir).ok());
         dir.iter().filter(|dir| dir.ino() == self.dir).for_each(|dir| writer.saw(dir));
     }
@@ -131,7 +151,7 @@ impl Name {
 impl Calls {
     /// The change that a thread is about to make, or `None` if it is outside the recorded directory.
     pub(super) fn change(&mut self, thread: Thread) -> Option<Change> {
-        let change = self.before(thread)?;
+        let change = if self.stops == Stops::Syncs { self.with_fuse(thread) } else { self.before(thread) }?;
         let trace = Arc::clone(&self.trace);
         let mut writer = trace.lock();
         self.mappings.scan(&mut writer);
@@ -142,7 +162,8 @@ impl Calls {
     pub(super) fn note(&mut self, pid: Pid, change: Change, result: i64) {
         let trace = Arc::clone(&self.trace);
         let tid = pid.as_raw().cast_unsigned();
-        let who = Who { call: change.call, tid, entered: change.entered, site: trace.site(tid) };
+        let site = if change.call.is_empty() { 0 } else { trace.site(tid) };
+        let who = Who { call: change.call, tid, entered: change.entered, site };
         (change.note)(self, &mut trace.lock(), who, result);
     }
 
@@ -167,27 +188,23 @@ impl Calls {
                 self.writing(thread, call, 2, place, 0)
             }
             libc::SYS_ftruncate => Some(
-                Change::cut(self.file(&thread.stat(0)?)?, b)
+                Change::cut(self.changed_file(&thread.stat(0)?, Touch::Write)?, b)
                     .altering([descriptor(thread.pid, thread.int(0))]),
             ),
             libc::SYS_truncate => {
                 let path = first_path(thread)?;
-                Some(Change::cut(self.file(&fs::metadata(&path).ok()?)?, b).altering([path]))
+                Some(
+                    Change::cut(self.changed_file(&fs::metadata(&path).ok()?, Touch::Write)?, b)
+                        .altering([path]),
+                )
             }
             libc::SYS_fallocate => self.allocating(thread, c..c.saturating_add(d)),
-            libc::SYS_fsync | libc::SYS_fdatasync => {
-                let stat = thread.stat(0).filter(|stat| self.is_ours(stat))?;
-                let data = thread.call == libc::SYS_fdatasync;
-                let call = if data { "fdatasync" } else { "fsync" };
-                Some(Change::sync(call, move |writer, who, failed| writer.synced(who, &stat, data, failed)))
-            }
-            libc::SYS_sync => Some(Change::sync("sync", TraceWriter::note_whole_sync)),
-            libc::SYS_syncfs => (device(&descriptor(thread.pid, thread.int(0))) == Ok(self.device))
-                .then(|| Change::sync("syncfs", TraceWriter::note_whole_sync)),
+            libc::SYS_fsync | libc::SYS_fdatasync => self.syncing(thread),
+            libc::SYS_sync | libc::SYS_syncfs => self.syncing_all(thread),
             libc::SYS_msync if thread.int(2) & libc::MS_SYNC != 0 => self.syncing_stores(thread),
             libc::SYS_mmap => self.mapping(thread),
             libc::SYS_ioctl if CLONES.contains(&b) => {
-                self.file(&thread.stat(0)?)?;
+                self.changed_file(&thread.stat(0)?, Touch::Write)?;
                 let path = descriptor(thread.pid, thread.int(0));
                 gap(&mut self.trace.lock(), &self.dir, &path, "a range was cloned into it");
                 None
@@ -202,6 +219,35 @@ impl Calls {
             }
             _ => self.naming(thread).or_else(|| self.altering(thread)),
         }
+    }
+
+    /// `fsync` or `fdatasync`.
+    fn syncing(&mut self, thread: Thread) -> Option<Change> {
+        let stat = thread.stat(0).filter(|stat| stat.dev() == self.device)?;
+        let (data, ino) = (thread.call == libc::SYS_fdatasync, stat.ino());
+        if !self.is_ours(&stat) {
+            let began = self.outside.now();
+            return Some(
+                Change::watched(|_, _, _| ()).then(move |calls, _| calls.outside.synced(Some(ino), began)),
+            );
+        }
+        let (call, began) = (if data { "fdatasync" } else { "fsync" }, self.outside.now());
+        let change = Change::sync(call, move |writer, who, failed| writer.synced(who, &stat, data, failed));
+        Some(change.then(move |calls, _| calls.outside.synced(Some(ino), began)))
+    }
+
+    /// `sync`, or `syncfs` of the file system that holds the recorded directory.
+    pub(super) fn syncing_all(&self, thread: Thread) -> Option<Change> {
+        let (call, open) = match thread.call {
+            libc::SYS_sync => ("sync", None),
+            _ => ("syncfs", Some(descriptor(thread.pid, thread.int(0)))),
+        };
+        let covers = |open: PathBuf| {
+            device(&open) == Ok(self.device) || Mounts::of(thread.pid).share_file_system(&open, &self.dir)
+        };
+        let began = self.outside.now();
+        let change = Change::sync(call, TraceWriter::note_whole_sync);
+        open.is_none_or(covers).then(|| change.then(move |calls, _| calls.outside.synced(None, began)))
     }
 
     /// A call that changes metadata. If it alters a symbolic link and not its target, nothing new is read back.
@@ -243,8 +289,13 @@ impl Calls {
                 }))
             }
             libc::SYS_linkat => {
-                let name = self.name(thread.path(2, 3)?)?;
-                Some(Change::new("link", move |calls, writer, who, _| calls.linked(writer, who, &name)))
+                // A link outside is no step, but stores are ordered before it like before any other link.
+                let Some(name) = self.name(thread.path(2, 3)?) else {
+                    return Some(Change::watched(|_, _, _| ()));
+                };
+                Some(Change::new("link", move |calls, writer, who, _| {
+                    calls.arrived(writer, who, &name, None);
+                }))
             }
             libc::SYS_symlinkat => {
                 let (target, name) = (names::text(&thread.string(0)?), self.name(thread.path(1, 2)?)?);
@@ -273,6 +324,16 @@ impl Calls {
         (is_file && self.trace.lock().ino(stat.ino()).is_some()).then_some(stat.ino())
     }
 
+    /// Like [`file`](Self::file), for a file that is about to change. A change to a file outside is remembered, because
+    /// that file may be moved in later.
+    fn changed_file(&mut self, stat: &Metadata, touch: Touch) -> Option<u64> {
+        let ours = self.file(stat);
+        if ours.is_none() && stat.is_file() && stat.dev() == self.device {
+            self.outside.touched(stat.ino(), touch);
+        }
+        ours
+    }
+
     fn is_ours(&self, stat: &Metadata) -> bool {
         let is_dir = || stat.is_dir() && stat.dev() == self.device;
         self.file(stat).is_some() || (is_dir() && self.trace.lock().dir_path(stat.ino()).is_some())
@@ -280,7 +341,11 @@ impl Calls {
 
     /// A name in the recorded directory; `None` if a path leads elsewhere.
     fn name(&self, path: PathBuf) -> Option<Name> {
-        let dir = fs::metadata(path.parent()?).ok().filter(|dir| self.is_ours(dir))?;
+        let dir = fs::metadata(path.parent()?).ok().filter(|dir| dir.dev() == self.device)?;
+        if !self.is_ours(&dir) {
+            self.outside.changed_dir(&mut self.trace.lock(), dir.ino());
+            return None;
+        }
         let name = names::text(path.file_name()?);
         Some(Name { dir: dir.ino(), name, path })
     }
@@ -323,9 +388,13 @@ impl Calls {
                     if dir.is_some_and(|dir| writer.dir_path(dir.ino()).is_some()) {
                         calls.forget(file.ino());
                         writer.made_unnamed(who, &file);
+                    } else {
+                        calls.made_outside(writer, &file);
                     }
                 } else if was.is_none() {
                     calls.created(writer, who, &at, &file);
+                } else if flags & libc::O_TRUNC != 0 && writer.ino(file.ino()).is_none() {
+                    calls.outside.touched(file.ino(), Touch::Write);
                 } else if flags & libc::O_TRUNC != 0 {
                     writer.cut(who, file.ino(), 0);
                     writer.saw(&file);
@@ -342,6 +411,10 @@ impl Calls {
             && let Ok(dir) = fs::metadata(dir)
             && dir.dev() == self.device
         {
+            if writer.dir_path(dir.ino()).is_none() {
+                self.outside.changed_dir(writer, dir.ino());
+                return self.made_outside(writer, file);
+            }
             let name = names::text(name);
             self.made(writer, who, &Name { dir: dir.ino(), name, path }, file);
         }
@@ -368,14 +441,18 @@ impl Calls {
             }
             return None;
         };
-        let backing_ino = self.file(&stat)?;
+        if !stat.is_file() || stat.dev() != self.device {
+            return None;
+        }
         let flags = Open::of(pid, fd)?.flags;
-        let appends = flags & libc::O_APPEND != 0 || asked & libc::RWF_APPEND != 0;
+        let appends =
+            (flags & libc::O_APPEND != 0 && asked & NO_APPEND == 0) || asked & libc::RWF_APPEND != 0;
         // An append ignores the call's offset (pwrite(2), "BUGS"), and may not move the file position.
         let place = if appends { WriteOffset::Offset(stat.len()) } else { place };
         let has = |flag: i32| flags & flag == flag;
         let syncs_all = has(libc::O_SYNC) || asked & libc::RWF_SYNC != 0;
         let syncs = syncs_all || has(libc::O_DSYNC) || asked & libc::RWF_DSYNC != 0;
+        let backing_ino = self.changed_file(&stat, if syncs { Touch::SyncedWrite } else { Touch::Write })?;
         let change = Change::new(call, move |calls, writer, who, len| {
             let Some(file) = calls.readable(writer, &descriptor(pid, fd), backing_ino) else { return };
             let at = match place {
@@ -383,21 +460,21 @@ impl Calls {
                 WriteOffset::Position => Open::of(pid, fd).map(|open| open.position.saturating_sub(len)),
                 WriteOffset::Pointer(at) => thread.word(at).map(|after| after.saturating_sub(len)),
             };
-            if let Some(at) = at {
-                calls.wrote(writer, who, backing_ino, &file, at..at + len);
-                writer.saw_open(&file);
-            }
+            let Some(range) = at.map(|at| at..at + len).filter(|range| !range.is_empty()) else { return };
+            calls.wrote(writer, who, backing_ino, &file, range.clone());
+            let Ok(after) = file.metadata() else { return };
+            writer.saw(&after);
             if syncs {
                 let entered = writer.steps();
-                writer.synced(Who { entered, ..who }, &stat, !syncs_all, false);
+                writer.synced_part(Who { entered, ..who }, &after, range, !syncs_all, false);
             }
         });
         Some(Change { is_exclusive: call == "write", ..change })
     }
 
-    fn allocating(&self, thread: Thread, range: Range<u64>) -> Option<Change> {
+    fn allocating(&mut self, thread: Thread, range: Range<u64>) -> Option<Change> {
         let stat = thread.stat(0)?;
-        let backing_ino = self.file(&stat)?;
+        let backing_ino = self.changed_file(&stat, Touch::Write)?;
         let mode = FallocateFlags::from_bits_retain(thread.int(1).cast_unsigned());
         let change = Change::new("fallocate", move |calls, writer, who, _| {
             let path = descriptor(thread.pid, thread.int(0));
@@ -428,26 +505,28 @@ impl Calls {
                 if let (Some(from), Some(to)) = (&from, &to) {
                     return writer.renamed(who, [from.at(), to.at()], &moved, was.as_ref(), exchanged);
                 }
-                // The file moved out of the directory or into it. An exchange does both.
-                if let Some(name) = &from {
-                    writer.removed(who, name.at(), &moved);
+                if was.as_ref().is_some_and(|was| was.ino() == moved.ino()) {
+                    // Two names of one file: nothing happens.
+                    return;
                 }
-                if let (Some(name), Some(was)) = (&to, &was) {
-                    writer.removed(who, name.at(), was);
+                match (&from, &to) {
+                    (Some(name), _) if exchanged => calls.arrived(writer, who, name, Some(&moved)),
+                    (Some(name), _) => calls.left(writer, who, name, &moved),
+                    (_, Some(name)) => calls.arrived(writer, who, name, was.as_ref()),
+                    (None, None) => {}
                 }
-                let come = to.iter().chain(from.iter().filter(|_| exchanged));
-                come.for_each(|name| calls.linked(writer, who, name));
             })
             .altering(dirs)
         })
     }
 
-    fn mapping(&self, thread: Thread) -> Option<Change> {
+    fn mapping(&mut self, thread: Thread) -> Option<Change> {
         const SHARED: [i32; 2] = [libc::MAP_SHARED, libc::MAP_SHARED_VALIDATE];
         let is_shared = SHARED.contains(&(thread.int(3) & 0xf)) && thread.int(3) & libc::MAP_ANONYMOUS == 0;
         let stat = thread.stat(4).filter(|_| is_shared)?;
-        let (fd, backing_ino) = (thread.int(4), self.file(&stat)?);
-        let can_write = Open::of(thread.pid, fd)?.flags & libc::O_ACCMODE == libc::O_RDWR;
+        let fd = thread.int(4);
+        Open::of(thread.pid, fd).filter(Open::can_store)?;
+        let backing_ino = self.changed_file(&stat, Touch::Map)?;
         let change = Change::new("mmap", move |calls, writer, _, _| {
             let path = descriptor(thread.pid, fd);
             let file = calls.readable(writer, &path, backing_ino);
@@ -456,19 +535,13 @@ impl Calls {
                 gap(writer, &calls.dir, &path, reason);
             }
         });
-        can_write.then_some(Change { is_exclusive: false, ..change })
+        Some(Change { is_exclusive: false, ..change })
     }
 
     /// A sync of the mapped files in a range of a thread's memory.
     fn syncing_stores(&self, thread: Thread) -> Option<Change> {
-        let [from, len, ..] = thread.arguments;
-        let maps = fs::read_to_string(format!("/proc/{}/maps", thread.pid)).ok()?;
-        let pages =
-            from..from.checked_add(len)?.checked_next_multiple_of(rustix::param::page_size() as u64)?;
-        let ours = maps.lines().filter_map(Mapping::parse).filter(|mapping| self.mappings.has(mapping.inode));
-        let part = |mapping: Mapping<'_>| {
-            Some((mapping.shared(&pages)?, self.files.get(&mapping.inode)?.metadata().ok()?))
-        };
+        let ours = thread.mapped_ranges()?.into_iter().filter(|(inode, _)| self.mappings.has(*inode));
+        let part = |(inode, range)| Some((range, self.files.get(&inode)?.metadata().ok()?));
         let files: Vec<_> = ours.filter_map(part).collect();
         (!files.is_empty()).then(|| {
             Change::sync("msync", move |writer, who, failed| {
@@ -481,26 +554,6 @@ impl Calls {
         self.forget(file.ino());
         writer.made_file(who, name.at(), file);
         writer.read_metadata(&name.path);
-        name.changed(writer);
-    }
-
-    /// Records a new name, for a known file or for one that comes from outside.
-    fn linked(&mut self, writer: &mut TraceWriter, who: Who, name: &Name) {
-        let Some(stat) = name.stat() else { return };
-        if stat.is_symlink() {
-            if let Ok(target) = fs::read_link(&name.path) {
-                writer.made_symlink(who, name.at(), names::text(target.as_os_str()));
-            }
-        } else if !stat.is_file() {
-            gap(writer, &self.dir, &name.path, "it came from outside");
-        } else if writer.ino(stat.ino()).is_some() {
-            writer.linked(who, name.at(), &stat);
-        } else {
-            self.made(writer, who, name, &stat);
-            if came(writer, who, &stat, &name.path).is_err() {
-                gap(writer, &self.dir, &name.path, "it came from outside and cannot be read");
-            }
-        }
         name.changed(writer);
     }
 
@@ -547,7 +600,7 @@ impl Calls {
     }
 
     /// Drops what is cached for an inode number that was reused.
-    fn forget(&mut self, backing_ino: u64) {
+    pub(super) fn forget(&mut self, backing_ino: u64) {
         self.files.remove(&backing_ino);
         self.mappings.remove(backing_ino);
     }
@@ -563,18 +616,4 @@ fn first_path(thread: Thread) -> Option<PathBuf> {
 fn gap(writer: &mut TraceWriter, dir: &Path, path: &Path, reason: &str) {
     let real = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     writer.gap(names::text(real.strip_prefix(dir).unwrap_or(&real).as_os_str()), reason);
-}
-
-/// Records the contents of a file that came from outside.
-fn came(writer: &mut TraceWriter, who: Who, file: &Metadata, path: &Path) -> io::Result<()> {
-    let Some(ino) = writer.ino(file.ino()) else { return Ok(()) };
-    let (mut end, len) = (0, file.len());
-    each_piece(&File::open(path)?, &mut |at, bytes| {
-        end = at + bytes.len() as u64;
-        writer.note_piece(who, ino, at, bytes)
-    })?;
-    if end != len {
-        writer.cut(who, file.ino(), len);
-    }
-    Ok(())
 }

@@ -5,6 +5,7 @@
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Metadata};
+use std::ops::Range;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -13,6 +14,7 @@ use nix::libc;
 use nix::unistd::Pid;
 
 use crate::record::ptrace::Registers;
+use crate::record::stacks::Mapping;
 
 /// The longest path that the kernel takes.
 const MOST_PATH: usize = 4096;
@@ -93,6 +95,16 @@ impl Thread {
         fs::metadata(descriptor(self.pid, self.int(number))).ok()
     }
 
+    /// For `msync`: the inode number and file range of each shared mapping that the call covers, in order.
+    pub(super) fn mapped_ranges(&self) -> Option<Vec<(u64, Range<u64>)>> {
+        let [from, len, ..] = self.arguments;
+        let maps = fs::read(format!("/proc/{}/maps", self.pid)).ok()?;
+        let pages =
+            from..from.checked_add(len)?.checked_next_multiple_of(rustix::param::page_size() as u64)?;
+        let part = |mapping: Mapping<'_>| Some((mapping.inode, mapping.shared(&pages)?));
+        Some(String::from_utf8_lossy(&maps).lines().filter_map(Mapping::parse).filter_map(part).collect())
+    }
+
     /// Bytes of its memory.
     pub(super) fn memory(&self, from: u64, len: usize) -> Option<Vec<u8>> {
         let mut bytes = vec![0; len];
@@ -151,6 +163,11 @@ impl Thread {
 }
 
 impl Open {
+    /// Whether a shared mapping of it is writable, or can be made so.
+    pub(super) fn can_store(&self) -> bool {
+        self.flags & libc::O_ACCMODE == libc::O_RDWR
+    }
+
     /// Reads `/proc/PID/fdinfo/FD`.
     pub(super) fn of(pid: Pid, fd: i32) -> Option<Self> {
         let text = fs::read_to_string(format!("/proc/{pid}/fdinfo/{fd}")).ok()?;

@@ -23,7 +23,9 @@ impl TraceWriter {
     }
 
     fn node(&self, meta: &Metadata) -> Option<Node> {
-        if meta.is_dir() {
+        if self.is_cut_short {
+            None
+        } else if meta.is_dir() {
             self.dir_numbers.get(&meta.ino()).copied().map(Node::Dir)
         } else {
             self.ino(meta.ino()).filter(|_| meta.is_file()).map(Node::File)

@@ -55,7 +55,8 @@ impl Unsynced {
                 self.dirs.insert(path.clone(), at);
             }
             Op::RemoveDir { path } => {
-                self.dirs.remove(path);
+                // A directory that was moved out of the recorded one can have subdirectories.
+                take_out(&mut self.dirs, path);
             }
             Op::Rename { from, to } => {
                 take_out(&mut self.dirs, to);

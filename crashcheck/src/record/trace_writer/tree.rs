@@ -30,6 +30,7 @@ impl TraceWriter {
         if let Some(path) = self.path(at.dir, at.name) {
             let ino = self.new_ino(file.ino());
             self.note(who, Op::Create { path, ino });
+            self.range_syncs.changed_inode(file.ino());
             self.saw(file);
         }
     }
@@ -62,6 +63,7 @@ impl TraceWriter {
     pub fn linked(&mut self, who: Who, at: At<'_>, file: &Metadata) {
         if let (Some(path), Some(ino)) = (self.path(at.dir, at.name), self.ino(file.ino())) {
             self.note(who, Op::Link { path, ino });
+            self.range_syncs.changed_inode(file.ino());
         }
     }
 
@@ -74,6 +76,24 @@ impl TraceWriter {
         } else if is_recorded(was) {
             self.note(who, Op::Remove { path });
         }
+    }
+
+    /// A directory was moved out of the recorded one. Returns its host inode number and those of its subdirectories.
+    pub(crate) fn moved_out(&mut self, who: Who, at: At<'_>, dir: &Metadata) -> Vec<u64> {
+        let inside: Vec<u64> =
+            self.dirs.keys().copied().filter(|dir| self.dir_path(*dir).is_some()).collect();
+        self.removed(who, at, dir);
+        let gone: Vec<u64> = inside.into_iter().filter(|dir| self.dir_path(*dir).is_none()).collect();
+        for dir in &gone {
+            self.dirs.remove(dir);
+            self.dir_numbers.remove(dir);
+        }
+        gone
+    }
+
+    /// A host inode number was reused for a file outside the recorded directory.
+    pub(crate) fn forget_file(&mut self, backing_ino: u64) {
+        self.inos.remove(&backing_ino);
     }
 
     /// A rename. `was` is what the new name referred to before; after an exchange it has the old name.
@@ -96,6 +116,7 @@ impl TraceWriter {
             return;
         } else if is_recorded(moved) {
             self.note(who, Op::Rename { from: old, to: new });
+            self.range_syncs.changed_inode(moved.ino());
         } else if was.is_some_and(is_recorded) {
             self.note(who, Op::Remove { path: new });
         }
@@ -108,19 +129,7 @@ impl TraceWriter {
     pub fn cut(&mut self, who: Who, backing_ino: u64, len: u64) {
         if let Some(ino) = self.ino(backing_ino) {
             self.note(who, Op::SetLen { ino, len });
-        }
-    }
-
-    /// Some bytes of a file were synced.
-    pub fn synced_range(&mut self, who: Who, of: &Metadata, range: Range<u64>, failed: bool) {
-        if range.start == 0 && range.end >= of.len() {
-            self.synced(who, of, true, failed);
-        } else if let Some(ino) = self.ino(of.ino()) {
-            self.note_sync(
-                who,
-                Op::SyncRange { ino, offset: range.start, len: range.end - range.start },
-                failed,
-            );
+            self.range_syncs.changed_inode(backing_ino);
         }
     }
 
@@ -133,6 +142,9 @@ impl TraceWriter {
             self.ino(of.ino()).map(sync)
         };
         op.into_iter().for_each(|op| self.note_sync(who, op, failed));
+        if !data && !failed && who.entered + 1 >= self.steps() {
+            self.range_syncs.synced_inode(of.ino());
+        }
     }
 
     /// A range was allocated, zeroed or punched; the lengths are those before and after.
@@ -150,7 +162,7 @@ impl TraceWriter {
             self.note(who, Op::Zero { ino, offset: range.start, len });
         }
         if after != before {
-            self.note(who, Op::SetLen { ino, len: after });
+            self.cut(who, backing_ino, after);
         }
     }
 }

@@ -1,0 +1,165 @@
+//! What the recorders make of partial syncs, mappings, and calls that reach outside the recorded directory.
+
+use std::fs;
+
+use crashcheck::program::file;
+use crashcheck_core::trace::Op;
+
+use crate::common::{Fixture, Ran};
+
+const FUSE: &[&str] = &[];
+const UNTRACED: &[&str] = &["--no-ptrace"];
+const PTRACE: &[&str] = &["--by", "ptrace"];
+
+/// `data/f` has three blocks of `a`, and is open as `f`.
+const PRELUDE: &str = "import mmap, os\n\
+    f = os.open('data/f', os.O_RDWR)\n\
+    def mapped(fd): return mmap.mmap(fd, 0)\n\
+    def synchronous(flag): return os.open('data/f', os.O_WRONLY | flag)\n\
+    def ack(): print('durable-ack done', flush=True)\n";
+
+fn fixture() -> Fixture {
+    let fixture = Fixture::new();
+    fixture.write("data/f", [b'a'; 3 * 4096]);
+    fixture.write("data/conf", "old\n");
+    fs::create_dir(fixture.path("staging")).unwrap();
+    fixture
+}
+
+fn test(by: &[&str], check: &str, command: &[&str]) -> Ran {
+    let head = ["test", "--json", "--jobs", "1", "--states", "150", "--dir", "data", "--check", check];
+    fixture().run(&[&head, by, &["--"], command].concat())
+}
+
+/// Asserts the exit code for a Python program. The shell condition must hold once it has acknowledged.
+#[track_caller]
+fn check_python(by: &[&str], program: &str, holds: &str, code: i32) {
+    let check = format!("[ ! -s \"$CRASHCHECK_ACKS\" ] || {{ {holds}; }}");
+    let ran = test(by, &check, &["python3", "-c", &format!("{PRELUDE}{program}\nack()")]);
+    assert_eq!(ran.code, code, "{by:?} {program}: {}{}", ran.out, ran.err);
+}
+
+/// The steps that are recorded for a Python program.
+fn steps(by: &[&str], program: &str) -> Vec<Op> {
+    let (fixture, program) = (fixture(), format!("{PRELUDE}{program}"));
+    fixture
+        .run(&[&["record", "--dir", "data", "-o", "t"], by, &["--", "python3", "-c", &program]].concat())
+        .ends(0);
+    file::read(&fixture.path("t")).unwrap().trace.steps.into_iter().map(|step| step.op).collect()
+}
+
+#[test]
+fn a_synchronous_write_covers_only_its_range() {
+    require!("python3");
+    let plain = "os.pwrite(f, b'P', 0)";
+    let dsync = "os.pwrite(synchronous(os.O_DSYNC), b'S', 8192)";
+    let sync = "os.pwritev(f, [b'S'], 4096, os.RWF_SYNC)";
+    let long = "os.pwrite(synchronous(os.O_DSYNC), bytes(3 << 20), 12288)";
+    for by in [FUSE, PTRACE] {
+        check_python(by, &format!("{plain}; {dsync}"), "grep -q P f", 1);
+        check_python(by, &format!("{plain}; {sync}"), "grep -q P f", 1);
+        check_python(by, &format!("{plain}; {dsync}; os.fdatasync(f)"), "grep -q P f", 0);
+        check_python(
+            by,
+            &format!("os.ftruncate(f, 8192); {sync}"),
+            "grep -q S f && [ $(wc -c <f) = 8192 ]",
+            0,
+        );
+        check_python(by, "os.pwrite(synchronous(os.O_DSYNC), b'S', 20000)", "grep -aq S f", 0);
+        let last = steps(by, long).pop();
+        assert!(
+            matches!(last, Some(Op::SyncRange { offset: 12288, len: 0x30_0000, .. })),
+            "{by:?}: {last:?}"
+        );
+    }
+}
+
+#[test]
+fn msync_does_not_cover_a_write_outside_its_range() {
+    require!("python3");
+    for by in [FUSE, PTRACE] {
+        let program = "m = mapped(f); os.pwrite(f, b'P', 0); m[8192] = 83; m.flush(8192, 4096)";
+        check_python(by, program, "grep -q P f", 1);
+        check_python(by, &format!("{program}; os.fdatasync(f)"), "grep -q P f", 0);
+    }
+}
+
+#[test]
+fn stores_are_recorded_before_the_next_sync() {
+    require!("python3");
+    // There are more dirty files than the kernel writes back at once.
+    let program = "files = [os.open(f'data/{n}', os.O_RDWR | os.O_CREAT) for n in range(60)]\n\
+        for fd in files: os.ftruncate(fd, 4096)\n\
+        maps = [mapped(fd) for fd in files]\n\
+        for m in maps: m[0] = 1\n";
+    for (by, sync) in
+        [(FUSE, "os.fsync(f)"), (UNTRACED, "os.fsync(f)"), (FUSE, "ctypes.CDLL(None).syncfs(f)")]
+    {
+        let steps = steps(by, &format!("import ctypes\n{program}{sync}"));
+        let before = steps.iter().take_while(|op| !matches!(op, Op::SyncAll { .. }));
+        assert_eq!(before.filter(|op| matches!(op, Op::Write { .. })).count(), 60, "{by:?} {sync}");
+    }
+}
+
+#[test]
+fn stores_are_recorded_before_a_write_or_truncation_of_their_page() {
+    require!("python3");
+    let program = "m = mapped(f); m[0] = 83; os.pwrite(f, b'P', 1); m[2] = 84; os.ftruncate(f, 0)";
+    for by in [FUSE, PTRACE] {
+        let start = |op: Op| match op {
+            Op::Write { data, .. } => String::from_utf8_lossy(&data[..data.len().min(3)]).into_owned(),
+            _ => "cut".to_owned(),
+        };
+        assert_eq!(steps(by, program).into_iter().map(start).collect::<Vec<_>>(), ["Saa", "P", "SPT", "cut"]);
+    }
+}
+
+#[test]
+fn syncfs_on_the_parent_covers_the_directory() {
+    require!("python3");
+    let program = "import ctypes; os.pwrite(f, b'P', 0); ctypes.CDLL(None).syncfs(os.open('.', os.O_RDONLY))";
+    check_python(FUSE, program, "grep -q P f", 0);
+}
+
+/// `conf` must always be whole.
+fn crossing(by: &[&str], script: &str) -> Ran {
+    test(by, "grep -Eqx 'old|new' conf", &["sh", "-ec", script])
+}
+
+const STAGE: &str = "echo new >staging/conf; sync staging/conf";
+
+#[test]
+fn fuse_gives_no_verdict_after_a_move_or_link_across_the_border() {
+    require!();
+    for call in
+        ["mv staging/conf data", "mv data/conf staging", "ln staging/conf data/new", "mv staging data"]
+    {
+        crossing(FUSE, &format!("{STAGE}; {call}")).ends(4).out_has("crosses the border");
+    }
+    // What happened before is still explored.
+    crossing(FUSE, "echo new >data/conf; mv data/f staging").ends(1);
+    // A move from another file system is a copy in any case.
+    crossing(FUSE, "echo new >/dev/shm/conf; mv /dev/shm/conf data").ends(1);
+}
+
+#[test]
+fn ptrace_records_a_move_across_the_border_as_one_step() {
+    require!();
+    let moved = "mv staging/conf data";
+    for (script, code) in [
+        (format!("{STAGE}; {moved}"), 0),
+        (format!("{STAGE}; ln staging/conf data/new; mv data/new data/conf"), 0),
+        (format!("echo new | dd of=staging/conf oflag=dsync; {moved}"), 0),
+        (format!("rm data/f; {STAGE}; {moved}"), 0),
+        (format!("echo new >staging/conf; {moved}"), 1),
+        (format!("{STAGE}; echo new >staging/conf; {moved}"), 4),
+        ("mv staging data".to_owned(), 4),
+        ("mkdir -p data/d/e; mv data/d staging; sync -f data; rm -r staging".to_owned(), 0),
+        ("mkdir -p data/d/e; mv data/d staging; sync data; rm -r staging".to_owned(), 0),
+        ("mkdir -p data/d/e; mv data/d staging; rm -r staging".to_owned(), 4),
+    ] {
+        let ran = crossing(PTRACE, &script);
+        assert_eq!(ran.code, code, "{script}: {}{}", ran.out, ran.err);
+        assert!(!ran.out.contains("temporary file"), "{script}: {}", ran.out);
+    }
+}
