@@ -11,3 +11,4 @@ pub mod stalling;
 pub(crate) mod syscalls;
 pub mod trace_writer;
 pub(crate) mod tracer;
+mod writeback;

@@ -17,7 +17,8 @@ use crashcheck_console::values;
 use crate::block::mounts::file;
 use crate::block::present::Presenter;
 use crate::block::supervised;
-use crate::sandbox::pipes::{Capture, Keep, last_line};
+use crate::explore::checker::error_line;
+use crate::sandbox::pipes::{Capture, Keep};
 use crate::sandbox::privileges;
 
 /// How states are judged.
@@ -76,9 +77,9 @@ fn with_local_program(command: &str) -> String {
     }
 }
 
-/// The last line of stderr, or else the exit status.
+/// The line of stderr that tells the error, or else the exit status.
 fn reason(status: ExitStatus, words: &[u8]) -> String {
-    match (status.signal(), last_line(words)) {
+    match (status.signal(), error_line::of_checker(words)) {
         (Some(signal), _) => format!("the checker was killed by signal {signal}"),
         (None, Some(line)) => line,
         (None, None) => format!("the checker ended with {status} and said nothing"),

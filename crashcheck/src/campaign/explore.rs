@@ -86,7 +86,9 @@ pub(crate) fn explore_within(
     let (idle, most_free) = (recording.idle().or(wrong_path.clone()), most_free(&micro));
     let mut explored = Explored { recording, idle, most_free, ..Explored::default() };
     if !matches!(control, Some(Ok(()))) {
-        explored.broken = control.and_then(Result::err).map(|reason| wrong_path.iter().fold(reason, |reason, why| format!("{reason}; {why}")));
+        explored.broken = control
+            .and_then(Result::err)
+            .map(|reason| wrong_path.iter().fold(reason, |reason, why| format!("{reason}; {why}")));
         explored.seconds = begun.elapsed().as_secs_f64();
         return Ok((explored, coverage));
     }

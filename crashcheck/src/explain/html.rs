@@ -36,7 +36,12 @@ pub fn html(explored: &Explored, options: &Options, compared: Option<&Compared>)
 }
 
 /// The same, with lines on what was covered and left out.
-pub(crate) fn with_coverage(explored: &Explored, options: &Options, compared: Option<&Compared>, coverage: &str) -> String {
+pub(crate) fn with_coverage(
+    explored: &Explored,
+    options: &Options,
+    compared: Option<&Compared>,
+    coverage: &str,
+) -> String {
     let verdict = report::verdict(explored);
     let command = escape::shell_of_names(&explored.recording.origin.command);
     let title = format!("{}: {command}", verdict.name());

@@ -242,7 +242,11 @@ pub(crate) fn junit_with_coverage(explored: &Explored, compared: Option<&Compare
         .or_else(|| unmeasured(explored).map(|why| format!("{}: {why}", label.name())));
     let escaped = |text: &str| escape::xml(&escape::word(text));
     let error = why.map_or(String::new(), |why| format!("<error message=\"{}\"/>", escaped(&why)));
-    let covered = if covered.is_empty() { String::new() } else { format!("<system-out>{}</system-out>", escape::xml(covered)) };
+    let covered = if covered.is_empty() {
+        String::new()
+    } else {
+        format!("<system-out>{}</system-out>", escape::xml(covered))
+    };
     let mut text = format!(
         "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuite name=\"{}\" tests=\"{}\" failures=\"{}\" errors=\"{}\" skipped=\"{known}\">\n\
          <testcase classname=\"crashcheck\" name=\"{} states\">{error}{covered}</testcase>\n",

@@ -182,7 +182,11 @@ impl Checker {
     /// If there is no memory for its file.
     pub fn new(options: CheckerOptions, dir: &Path) -> anyhow::Result<Self> {
         let acks = (MemoryFile::new(&[])?, 0);
-        let host = options.server.as_ref().map(|serving| Host::new(serving, dir, options.has_client())).transpose()?;
+        let host = options
+            .server
+            .as_ref()
+            .map(|serving| Host::new(serving, dir, options.has_client()))
+            .transpose()?;
         Ok(Self { options, dir: dir.to_owned(), acks, process: None, forked: None, host, runs: 0 })
     }
 

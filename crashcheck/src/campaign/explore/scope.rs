@@ -61,6 +61,9 @@ impl Scope {
     /// observing it could change.
     pub(super) fn prunes(&self, checker: &CheckerOptions, took: Duration) -> bool {
         let is_wanted = self.prune == Prune::Always || (self.prune == Prune::Auto && took >= WORTH_OBSERVING);
-        is_wanted && (checker.server.is_none() || checker.has_client()) && !checker.persistent && checker.expect != Some(Expect::Files)
+        is_wanted
+            && (checker.server.is_none() || checker.has_client())
+            && !checker.persistent
+            && checker.expect != Some(Expect::Files)
     }
 }
