@@ -54,14 +54,16 @@ impl Calls {
         // The call has just looked these up, so the kernel answers from its cache.
         let parent = |path: &Path| path.parent().map(Path::to_owned);
         let ends: [PathBuf; 2] = [if is_open { from } else { parent(&from)? }, parent(&to)?];
-        if ends.iter().any(|end| device(end) == Ok(self.device))
+        let inside = ends.iter().filter(|end| device(end) == Ok(self.device)).count();
+        // The directories of a machine that loses power stand for separate mounts.
+        if (inside == 1 || (inside == 2 && self.power.is_none()))
             && Mounts::of(thread.pid).share_mount(&ends[0], &ends[1])
         {
             let (call, [from, to]) =
                 (if is_link { "link" } else { "rename" }, [thread.string(1)?, thread.string(3)?]);
             let reason = format!(
-                "the {call} of {} to {} crosses the border of the recorded directory, which FUSE does not allow, so the \
-                 recording ends there: record a directory that contains both{}",
+                "the {call} of {} to {} crosses the border of the recorded directory, which FUSE does not allow, so \
+                 the recording ends there: record a directory that contains both{}",
                 from.display(),
                 to.display(),
                 advice::with("--by", ", or use --by ptrace")
