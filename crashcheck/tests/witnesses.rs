@@ -1,6 +1,6 @@
 //! Tests the two recorders and real file systems against each other, with generated programs.
 //!
-//! - Every state that a crash leaves on ext4 or xfs must be predicted from each recording, by that file system's profile.
+//! - Every state that a crash leaves on ext4 or xfs must be predicted from each recording, by the matching profile.
 //! - Both recordings must predict the same states, unless one has a gap for a call that its recorder cannot follow.
 //!
 //! A seed gives one batch of programs. `CRASHCHECK_SEED` is the first seed, and `CRASHCHECK_PROGRAMS` the number of

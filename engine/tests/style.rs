@@ -133,7 +133,7 @@ const RULES: &[Rule] = &[
             "crashcheck/src/trace/shared.rs",
             "crashcheck/src/trace/state_dir/tests.rs",
             "crashcheck/tests/program/roles.rs",
-            "crashcheck/tests/witnesses/",
+            "crashcheck/tests/witnesses",
             "bench/peers/src/more/heed.rs",
             "bench/src/ring.rs",
         ],

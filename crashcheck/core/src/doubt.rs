@@ -75,7 +75,10 @@ impl<'a> Doubt<'a> {
         // A failed sync covers the same operations under every profile.
         let commits = self.micro.profile.journals_metadata() && !step.failed;
         let (steps, micro) = (self.steps, self.micro);
-        let sets_len = |pending: &Pending, ino: Ino| matches!(steps[micro.ops[pending.id].step].op, Op::SetLen { ino: file, .. } if file == ino);
+        let sets_len = |pending: &Pending, file: Ino| {
+            let op = &steps[micro.ops[pending.id].step].op;
+            matches!(op, Op::SetLen { ino, .. } if *ino == file)
+        };
         let settled = match &step.op {
             // Without a journal, fdatasync persists a size only if the data needs it.
             Op::SyncData { ino } => {

@@ -4,9 +4,9 @@
 //! kernel knows which pages are dirty, so the cost depends on their number and not on the size of the mapping.
 //!
 //! A dedicated thread opens the root of the mount, calls `syncfs` and closes it. `syncfs` need not wait for the writes,
-//! but they and the release of the directory are background requests, which the kernel sends one at a time and in order.
-//! When that release arrives, every store has been recorded. However, `syncfs` may skip files while the queue of those
-//! requests is long, so after a busy round there is another.
+//! but they and the release of the directory are background requests, which the kernel sends one at a time and in
+//! order. When that release arrives, every store has been recorded. However, `syncfs` may skip files while the queue of
+//! those requests is long, so after a busy round there is another.
 //!
 //! Two rules prevent deadlocks:
 //!
@@ -120,8 +120,8 @@ impl Writeback {
         }
     }
 
-    /// Like [`force`](Self::force), for a serving thread, but returns at once if writeback is already in progress. Stores
-    /// that are missed this way still precede the next sync. `write` is the change, if it is a write.
+    /// Like [`force`](Self::force), for a serving thread, but returns at once if writeback is already in progress.
+    /// Stores that are missed this way still precede the next sync. `write` is the change, if it is a write.
     pub(super) fn force_before_change(&self, write: Option<(u64, Range<u64>)>) {
         if self.stores.load(Ordering::Relaxed)
             && let Ok(worker) = self.worker.try_lock()

@@ -1,10 +1,12 @@
 //! Generates programs that use every way to write and sync two small files.
 //!
-//! Two rules keep the programs within what the model claims:
+//! Three rules keep the programs within what the model claims:
 //!
 //! - A step's call does not overwrite that step's stores. No recorder sees a value that is replaced between two calls.
 //! - A write extends a file across at most one block boundary. For a longer one, the model has only one of the possible
 //!   intermediate sizes.
+//! - Truncations, holes and zeroed ranges end at block boundaries. File systems zero a partial block with a separate
+//!   write, which the model does not have.
 
 use std::fmt;
 use std::ops::Range;

@@ -83,7 +83,7 @@ impl<'m> Device<'m> {
             let place = &timeline.places[rng.usize(from..(nth + 1) * count / CRASHES)];
             let mut kept = Mask::default();
             let unflushed = 0..timeline.in_doubt(place).min(MAX_FREE);
-            unflushed.filter(|_| nth % 2 == 0 && rng.bool()).for_each(|write| kept.insert(write));
+            unflushed.filter(|_| nth.is_multiple_of(2) && rng.bool()).for_each(|write| kept.insert(write));
             let disk = timeline.disk(place, &Choice { kept, tear: None }).context("no such state")?;
             let of = |number| {
                 let done = (place.marks + BATCH - 1 - number) / BATCH;
