@@ -227,7 +227,7 @@ pub fn step_text(step: &Step, paths: &Paths) -> String {
         Op::Remove { path } => format!("the removal of {path}"),
         Op::SyncRange { ino, len: 0, .. } => format!("a sync of the inode of {}", paths.of(*ino)),
         Op::SyncRange { ino, offset, len } => {
-            format!("a sync of {len} bytes at {offset} of {}", paths.of(*ino))
+            format!("msync of {len} bytes at {offset} of {}", paths.of(*ino))
         }
         Op::SyncData { ino } => format!("fdatasync of {}", paths.of(*ino)),
         Op::SyncAll { ino } => format!("fsync of {}", paths.of(*ino)),
