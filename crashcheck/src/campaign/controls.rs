@@ -14,7 +14,7 @@ use crate::explore::checker::CheckerOptions;
 use crate::explore::expect::Expect;
 use crate::explore::options::Options;
 use crate::explore::worker::control::Control;
-use crate::explore::worker::{Purpose, WorkerPool};
+use crate::explore::worker::{Purpose, Reply, WorkerPool};
 use crate::trace::crash_states::Loss;
 use crate::trace::ignored::Ignored;
 use crate::trace::recording::{Recording, is_sync};
@@ -245,12 +245,21 @@ impl Trial<'_> {
         Ok(real.then_some(!control))
     }
 
+    /// Checks the lossless states at some crash points. A failure counts only if it repeats.
     fn passes<const N: usize>(&mut self, jobs: [(usize, Purpose); N]) -> anyhow::Result<[bool; N]> {
-        let replies =
-            self.workers.ask_all(jobs.map(|(cut, purpose)| (Loss { cut, ..Loss::default() }, purpose)))?;
-        self.reads_acks |= replies.iter().any(|reply| reply.read_acks);
-        let passes: Vec<bool> = replies.iter().map(|reply| reply.result.is_ok()).collect();
-        Ok(passes.try_into().map_err(|_| Late)?)
+        let jobs = jobs.map(|(cut, purpose)| (Loss { cut, ..Loss::default() }, purpose));
+        let replies: [Reply; N] = self.workers.ask_all(jobs.clone())?.try_into().map_err(|_| Late)?;
+        let mut passes = [true; N];
+        for ((job, reply), passes) in jobs.into_iter().zip(replies).zip(&mut passes) {
+            self.reads_acks |= reply.read_acks;
+            if let Err(reason) = reply.result {
+                *passes = self.workers.ask_all([job])?.pop().ok_or(Late)?.result.is_ok();
+                if *passes {
+                    self.result.flakes.note(&reason);
+                }
+            }
+        }
+        Ok(passes)
     }
 }
 

@@ -95,6 +95,7 @@ pub(crate) fn explore_within(
     if !scope.without_controls && explored.idle.is_none() {
         coverage.controls =
             controls::run(&explored.recording, &options.checker, &scope.ignored, &mut workers)?;
+        reruns.flakes.add(coverage.controls.flakes.clone());
         explored.idle = coverage.controls.objection.clone();
     }
     let kinds = classes::kinds(&explored.recording, &micro);

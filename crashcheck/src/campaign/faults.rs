@@ -104,7 +104,7 @@ pub fn inject(options: &Options, stop: &AtomicBool, each: &mut dyn FnMut(&Run)) 
     // An error may end a run before it acknowledges anything, so the negative controls use this one.
     let checker = options.check.as_ref().filter(|_| end == End::Ended && recording.idle().is_none());
     let objection = checker.map(|checker| controls::of(&recording, checker)).transpose()?;
-    let objection = objection.and_then(|controls| controls.objection);
+    let objection = objection.and_then(|controls| controls.flakes.text().or(controls.objection));
     let calls = met.load(Ordering::Relaxed);
     let wanted: Vec<u64> = options.nth.map_or((1..=calls.min(options.most)).collect(), |nth| vec![nth]);
     let mut runs = Vec::new();

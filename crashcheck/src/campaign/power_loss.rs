@@ -286,7 +286,9 @@ impl<'m> Machine<'m> {
     fn run_controls(&mut self, checker: &CheckerOptions) -> anyhow::Result<Controls> {
         self.controlled += 1;
         let controls = controls::of(&self.recording, checker);
-        self.check_interrupt().and(controls)
+        let controls = self.check_interrupt().and(controls)?;
+        self.reruns.flakes.add(controls.flakes.clone());
+        Ok(controls)
     }
 
     fn finding(&self, checker: &CheckerOptions, reruns: &mut Reruns) -> anyhow::Result<Option<Finding>> {

@@ -203,17 +203,13 @@ fn report(args: &ClusterArgs, exit: Option<i32>, nodes: &[Status]) -> anyhow::Re
             "node {node} changed nothing before it lost power: name the directory that it writes to"
         )));
     }
-    let outside =
-        |node: &Status| escape::word(&Vec::from_iter(node.outside.iter().cloned()).join(", ")).to_string();
-    // A node that never syncs its directory should not have got through a power loss, unless its data is elsewhere.
-    let is_suspect = |node: &&Status| node.boots > 1 && !node.synced && !node.outside.is_empty();
-    if let Some(node) = nodes.iter().find(is_suspect).filter(|_| exit == Some(0)) {
-        bail!(Missing(format!(
-            "the test could not have failed: node {} never synced its directory, and wrote to {}, which no power loss \
-             affects; keep all of a node's files in its directory",
-            node.node,
-            outside(node)
-        )));
+    for Status { node, read_back, synced, .. } in nodes.iter().filter(|_| exit == Some(0)) {
+        if let (Some(file), false) = (read_back, synced) {
+            bail!(Missing(format!(
+                "the test could not have failed: node {node} never synced its directory, and after a power loss it read \
+                 {file}, which no power loss affects; keep all of a node's data in its directory"
+            )));
+        }
     }
     let sum = |of: fn(&Status) -> u64| nodes.iter().map(of).sum::<u64>();
     let (losses, lossy, seed) = (sum(|node| node.losses), sum(|node| node.lossy), args.seed);
@@ -238,8 +234,11 @@ fn report(args: &ClusterArgs, exit: Option<i32>, nodes: &[Status]) -> anyhow::Re
         ))?;
     }
     for node in nodes.iter().filter(|node| reason.is_none() && !node.outside.is_empty()) {
-        let name = escape::word(&node.node);
-        print(&format!("note: no power loss affects {}, written outside {name}\n", outside(node)))?;
+        let files = Vec::from_iter(node.outside.iter().cloned()).join(", ");
+        let read =
+            node.read_back.as_ref().map_or(String::new(), |file| format!("; after a restart it read {file}"));
+        let note = format!("no power loss affects {files}, written outside {}{read}", node.node);
+        print(&format!("note: {}\n", escape::word(&note)))?;
     }
     let summary = json!({ "verdict": verdict, "reason": reason, "seed": seed, "losses": losses, "lossy": lossy, "nodes": nodes });
     print_json(args.json, &summary)?;

@@ -184,6 +184,7 @@ pub(super) fn mount(args: &MountArgs) -> anyhow::Result<Exit> {
     };
     print(&text(args, &summary))?;
     match (&summary.coverage, &objection) {
+        _ if summary.flaky.count > 0 => {}
         (_, Some(why)) => print(&format!("no verdict: {}\n", escape::word(why)))?,
         (Some(controls), None) => print(&controls.text(&count(summary.losses, "state"), summary.acks))?,
         (None, None) => {}

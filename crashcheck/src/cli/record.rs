@@ -74,7 +74,8 @@ pub(super) struct WorkloadArgs {
     /// How to record: with a FUSE file system over DIR, or with ptrace alone
     #[arg(long, value_enum, default_value = "fuse")]
     by: RecorderKind,
-    /// Do not attach ptrace to the command; its sync and syncfs calls are then not recorded
+    /// Do not attach ptrace to the command; sync, syncfs, the range of an msync, and moves and writes outside DIR
+    /// are then not seen
     #[arg(long)]
     no_ptrace: bool,
     /// With --by ptrace: allow io_uring; its writes are not recorded, so a run that uses it cannot pass

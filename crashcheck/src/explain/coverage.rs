@@ -4,6 +4,7 @@ use serde::Serialize;
 
 use crate::console::count;
 use crate::escape;
+use crate::explore::rerun::Flakes;
 
 /// What a pass says about durability.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
@@ -35,6 +36,9 @@ pub(crate) struct Controls {
     /// Why there can be no pass, if the test could not have failed.
     #[serde(skip)]
     pub(crate) objection: Option<String>,
+    /// The failures that did not repeat.
+    #[serde(skip)]
+    pub(crate) flakes: Flakes,
 }
 
 impl Controls {

@@ -120,7 +120,8 @@ pub fn unmeasured(explored: &Explored) -> Option<String> {
 /// Describes a gap in one line.
 #[must_use]
 pub fn gap(gap: &Gap) -> String {
-    format!("not measured: {}: {}", escape::word(&gap.path), escape::word(&gap.reason))
+    let path = if gap.path.is_empty() { String::new() } else { format!("{}: ", escape::word(&gap.path)) };
+    format!("not measured: {path}{}", escape::word(&gap.reason))
 }
 
 /// The first stage that a pass needs and that did not come to its end.

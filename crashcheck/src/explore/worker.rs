@@ -45,6 +45,9 @@ use queue::{MOST_EXTRA, Pace, Queue};
 /// The internal subcommand that runs a worker.
 pub const WORK: &str = "__work";
 
+/// How often a state must pass on its own, after it has failed while the checker was observed.
+const RUNS_TO_OVERRULE: usize = 4;
+
 /// A state to check.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Job {
@@ -190,10 +193,16 @@ impl<'w> Worker<'w> {
         let observed = self.on(&state, loss, |checker| {
             footprint::observe(&state, || checker.check_afresh(&acks, &history, &loss.to_string()))
         })?;
-        match observed {
-            Some((Ok(Ok(())), footprint)) => Ok(Reply { footprint: Some(footprint), ..Ok(()).into() }),
-            _ => self.check(point, None, loss).map(Reply::from),
-        }
+        let runs = match observed {
+            Some((Ok(Ok(())), footprint)) => {
+                return Ok(Reply { footprint: Some(footprint), ..Ok(()).into() });
+            }
+            // The failure may also be a real one that does not show in every run.
+            Some(_) => RUNS_TO_OVERRULE,
+            None => 1,
+        };
+        let mut outcomes = (0..runs).map(|_| self.check(point, None, loss));
+        outcomes.find(|outcome| !matches!(outcome, Ok(Ok(())))).unwrap_or(Ok(Ok(()))).map(Reply::from)
     }
 
     /// The acknowledgements before a crash point, and the history if an oracle needs it.

@@ -5,6 +5,7 @@
 //! not started yet, and covers nothing if the power fails or its caller is killed. A disk fault lasts
 //! until it is replaced.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
@@ -59,6 +60,10 @@ pub struct Power {
     changed: Condvar,
     /// The program's live threads.
     threads: OnceLock<ProcessSet>,
+    /// The files outside its directory that the program wrote before the last power loss, as encoded names.
+    pub(crate) survivors: BTreeSet<String>,
+    /// The first of them that it opened for reading.
+    pub(crate) read_back: OnceLock<String>,
 }
 
 #[derive(Debug, Default)]
@@ -82,7 +87,8 @@ impl PowerState {
 
 impl Power {
     pub(crate) fn new(plan: Plan) -> Self {
-        Self { plan, state: Mutex::default(), changed: Condvar::new(), threads: OnceLock::new() }
+        let (state, changed, threads, survivors, read_back) = Default::default();
+        Self { plan, state, changed, threads, survivors, read_back }
     }
 
     fn state(&self) -> MutexGuard<'_, PowerState> {

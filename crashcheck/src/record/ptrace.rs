@@ -55,6 +55,13 @@ pub const NEWER: &[i64] = &[452, 463, 466];
 /// The calls that set up `io_uring` or AIO, whose writes ptrace cannot see.
 pub const RINGS: &[i64] = numbers!(SYS_io_uring_setup SYS_io_setup);
 
+/// The calls that can open a file for reading, besides `openat2`.
+const OPENS: &[i64] = &[
+    libc::SYS_openat,
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_open,
+];
+
 /// Whether ptrace recording supports this architecture.
 #[must_use]
 pub fn is_supported() -> bool {
@@ -142,13 +149,15 @@ fn compile(calls: Rules, action: SeccompAction) -> anyhow::Result<BpfProgram> {
 /// If it cannot be run.
 pub fn traced(arguments: &[OsString]) -> anyhow::Result<i32> {
     let [starter, stops, program, arguments @ ..] = arguments else { bail!("no command") };
-    let stops: Stops = serde_json::from_slice(stops.as_encoded_bytes()).context("no such stops")?;
+    let (stops, at_every_open): (Stops, bool) =
+        serde_json::from_slice(stops.as_encoded_bytes()).context("no such stops")?;
     // If the tracer died before setting its options, this process would stay stopped forever.
     die_with(starter)?;
     if ptrace::traceme().is_ok() {
         // The tracer sets its options while this is stopped: without them a filtered call would fail.
         raise(Signal::SIGSTOP)?;
-        for filter in stops.filters()? {
+        let opens = at_every_open.then(|| filter(OPENS, SeccompAction::Trace(0))).transpose()?;
+        for filter in stops.filters()?.into_iter().chain(opens) {
             seccompiler::apply_filter(&filter).context("a seccomp filter")?;
         }
     }

@@ -39,7 +39,8 @@ pub fn start(
 ) -> anyhow::Result<Supervised> {
     let (command, threads) = (command.to_vec(), ProcessSet::default());
     power.iter().for_each(|power| power.supplies(&threads));
-    let (calls, elsewhere) = (Calls::new(Arc::clone(&trace), power, stops, dir)?, Elsewhere::new(dir, stops));
+    let elsewhere = Elsewhere::new(dir, stops, power.clone());
+    let calls = Calls::new(Arc::clone(&trace), power, stops, dir)?;
     // Only the thread that spawns a program can trace it.
     Supervised::by(threads.clone(), move || {
         if stops == Stops::Syncs {
@@ -95,7 +96,11 @@ impl Tracer {
         elsewhere: Elsewhere,
     ) -> anyhow::Result<Self> {
         let mut traced = Command::new("/proc/self/exe");
-        traced.arg(TRACED).arg(starter()?).arg(serde_json::to_string(&stops)?).args(command);
+        traced
+            .arg(TRACED)
+            .arg(starter()?)
+            .arg(serde_json::to_string(&(stops, elsewhere.watches_reads()))?)
+            .args(command);
         prepare(&mut traced);
         let child = Pid::from_raw(traced.spawn().context("starting")?.id().cast_signed());
         threads.lock().insert(child);
@@ -197,9 +202,9 @@ impl Tracer {
 
     /// A thread is about to make one of the calls.
     fn begins(&mut self, pid: Pid) -> anyhow::Result<()> {
-        let opens_for_writing = self.elsewhere.begins(pid)?;
+        let is_watched = self.elsewhere.begins(pid)?;
         match self.calls.begins(pid)? {
-            Go::On if opens_for_writing => Ok(ptrace::syscall(pid, None)?),
+            Go::On if is_watched => Ok(ptrace::syscall(pid, None)?),
             Go::On => Ok(ptrace::cont(pid, None)?),
             Go::ToReturn(call) => {
                 self.begun.insert(pid, call);

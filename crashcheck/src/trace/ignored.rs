@@ -56,7 +56,7 @@ impl Ignored {
                     needed.extend((!self.matches(path)).then_some(*ino));
                 }
                 Op::Rename { .. } | Op::Exchange { .. } if names.iter().any(|name| self.matches(name)) => {
-                    needed.extend(named.iter().filter(|ino| !self.matches(&paths.of(**ino))));
+                    needed.extend(named.iter().filter(|ino| !self.matches(paths.of(**ino))));
                 }
                 _ => {}
             }

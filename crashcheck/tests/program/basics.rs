@@ -218,7 +218,7 @@ pub(crate) fn unreadable_recording_is_rejected() {
     }
     refuse(&whole[..whole.len() - 1], "damaged");
     let of_version = |version: u32| [&whole[..8], &version.to_le_bytes(), &whole[12..]].concat();
-    refuse(&of_version(8), "use a newer one");
+    refuse(&of_version(9), "use a newer one");
     refuse(&of_version(5), "does not read any more");
     refuse(b"#!/bin/sh\n", "is not a crashcheck recording");
 }

@@ -156,9 +156,10 @@ pub(crate) fn cluster_node_with_its_data_outside_does_not_pass() {
             format!("CC={}; {node}; $CC node power-off data --lose all; {node}", crate::common::CRASHCHECK);
         with_log_outside().run(&["cluster", "data", "--", "sh", "-ec", &harness])
     };
-    run(&store(":")).ends(4).err_has("never synced its directory").err_has("wal/log");
-    run(&store("sync data/pid"))
+    run(&store(":")).ends(0).out_has("wal/log, written outside data\n");
+    run(&store("cat data/wal/log")).ends(4).err_has("never synced its directory").err_has("wal/log");
+    run(&store("sync data/pid; cat data/wal/log"))
         .ends(0)
         .out_has("covered: power losses of 1 of 1 node")
-        .out_has("wal/log, written");
+        .out_has("after a restart it read");
 }

@@ -193,7 +193,11 @@ impl NodeProcess<'_> {
     /// Runs one boot. Returns what its power loss drops, or `None` if the cluster has ended.
     fn boot(&mut self, machine: &mut Machine<'_>, boot: &Boot) -> anyhow::Result<Option<LossPolicy>> {
         machine.begin_boot();
-        let (disk, power) = (machine.mount_disk()?, Arc::new(Power::new(Plan::default())));
+        let mut power = Power::new(Plan::default());
+        power
+            .survivors
+            .extend(self.status.outside.iter().chain(&machine.recording.metadata.context.outside).cloned());
+        let (disk, power) = (machine.mount_disk()?, Arc::new(power));
         if self.settings.disk.is_some() {
             allocate(&named(&disk), disk.metadata()?.dev());
         }
@@ -219,6 +223,7 @@ impl NodeProcess<'_> {
             lose
         });
         (self.status.on, self.status.faulted_calls) = (false, earlier + power.faulted());
+        self.note_read_back(&power);
         dup2_stderr(&self.stderr)?;
         lose
     }
@@ -238,6 +243,7 @@ impl NodeProcess<'_> {
                 self.report(&format!("the command exited with code {exit}"));
             }
             self.status.faulted_calls = earlier + power.faulted();
+            self.note_read_back(power);
             if std::mem::take(&mut must_answer) {
                 self.answer()?;
             }
@@ -257,6 +263,10 @@ impl NodeProcess<'_> {
             }
             must_answer = true;
         }
+    }
+
+    fn note_read_back(&mut self, power: &Power) {
+        self.status.read_back = self.status.read_back.take().or_else(|| power.read_back.get().cloned());
     }
 
     /// Shrinks the disk to its contents if it is to be full, and otherwise restores its size.

@@ -89,6 +89,8 @@ pub(crate) struct Status {
     pub(crate) synced: bool,
     /// The first files outside its directory that it wrote before any of them.
     pub(crate) outside: BTreeSet<String>,
+    /// A file outside its directory that it wrote before a power loss, and read after it.
+    pub(crate) read_back: Option<String>,
     /// The ID of the state after the last power loss; `lost` lists what it dropped.
     pub(crate) state: Option<String>,
     pub(crate) lost: Vec<String>,

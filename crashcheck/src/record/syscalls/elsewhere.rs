@@ -1,16 +1,18 @@
 //! Finds the files outside the recorded directory that a program writes. No crash state covers them, so they may explain
 //! why a test cannot fail.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use nix::libc;
 use nix::unistd::Pid;
 
 use super::device;
 use super::thread::{Thread, descriptor};
+use crate::record::power::Power;
 use crate::record::ptrace::Stops;
 use crate::sandbox::temp_dirs::{at, named};
 use crashcheck_console::names;
@@ -24,16 +26,24 @@ pub(in crate::record) struct Elsewhere {
     dir: PathBuf,
     /// The device of the FUSE mount, which also holds any further directories.
     mount: Option<u64>,
-    /// The threads that are opening a file for writing.
-    opening: HashSet<Pid>,
+    /// The power supply of a machine that wrote outside its directory before its last power loss.
+    restarted: Option<Arc<Power>>,
+    /// The threads that are opening a file, with their flags.
+    opening: HashMap<Pid, i32>,
     /// A handle of each file, by device and inode number. It follows the file through renames.
     files: BTreeMap<(u64, u64), File>,
 }
 
 impl Elsewhere {
-    pub(in crate::record) fn new(dir: &Path, stops: Stops) -> Self {
+    pub(in crate::record) fn new(dir: &Path, stops: Stops, power: Option<Arc<Power>>) -> Self {
         let mount = device(dir).ok().filter(|_| stops == Stops::Syncs);
-        Self { dir: dir.to_owned(), mount, opening: HashSet::new(), files: BTreeMap::new() }
+        let restarted = power.filter(|power| !power.survivors.is_empty());
+        Self { dir: dir.to_owned(), mount, restarted, opening: HashMap::new(), files: BTreeMap::new() }
+    }
+
+    /// Whether it must also see the files that are opened only for reading.
+    pub(in crate::record) fn watches_reads(&self) -> bool {
+        self.restarted.is_some()
     }
 
     /// A thread is about to make a call. Returns whether it must stop again when that returns.
@@ -44,17 +54,26 @@ impl Elsewhere {
             libc::SYS_openat2 => thread.word(thread.arguments[2]).map(|flags| flags as i32),
             _ => None,
         };
-        let writes = flags.is_some_and(|flags| flags & libc::O_ACCMODE != libc::O_RDONLY);
-        _ = if writes { self.opening.insert(pid) } else { self.opening.remove(&pid) };
-        Ok(writes)
+        let flags = flags.filter(|flags| flags & libc::O_ACCMODE != libc::O_RDONLY || self.watches_reads());
+        self.opening.remove(&pid);
+        self.opening.extend(flags.map(|flags| (pid, flags)));
+        Ok(flags.is_some())
     }
 
     /// A call returned.
     pub(in crate::record) fn returned(&mut self, pid: Pid, result: i64) {
-        if self.opening.remove(&pid)
-            && let Ok(fd @ 0..) = i32::try_from(result)
+        let (Some(flags), Ok(fd @ 0..)) = (self.opening.remove(&pid), i32::try_from(result)) else { return };
+        let link = descriptor(pid, fd);
+        if let Some(power) = &self.restarted
+            && flags & libc::O_ACCMODE != libc::O_WRONLY
+            && flags & libc::O_TRUNC == 0
+            && let Some(path) =
+                fs::read_link(&link).ok().and_then(|path| power.survivors.get(&names::text(path.as_os_str())))
         {
-            self.follow(&descriptor(pid, fd));
+            power.read_back.get_or_init(|| path.clone());
+        }
+        if flags & libc::O_ACCMODE != libc::O_RDONLY {
+            self.follow(&link);
         }
     }
 

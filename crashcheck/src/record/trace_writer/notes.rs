@@ -40,7 +40,7 @@ impl Line {
 
 /// Describes a line if it seems meant as an acknowledgement: with a prefix, other punctuation or a typing error.
 pub(crate) fn near_miss(line: &str) -> Option<String> {
-    let line = &line[..line.floor_char_boundary(MOST_QUOTED)];
+    let line = line.char_indices().nth(MOST_QUOTED).map_or(line, |(end, _)| &line[..end]);
     if !line.contains(['k', 'K']) {
         return None;
     }
