@@ -15,10 +15,11 @@ use crate::explore::expect::Expect;
 use crate::explore::options::Options;
 use crate::explore::worker::control::Control;
 use crate::explore::worker::{Purpose, Reply, WorkerPool};
-use crate::trace::crash_states::Loss;
+use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace};
 use crate::trace::ignored::Ignored;
 use crate::trace::recording::{Recording, is_sync};
-use crashcheck_core::trace::Op;
+use crashcheck_core::profile::{Profile, Unit};
+use crashcheck_core::trace::{Op, Step};
 
 /// How many acknowledgements are tried one by one, if the last ones are not missed together.
 const MOST_SINGLE: usize = 3;
@@ -60,6 +61,7 @@ pub(crate) fn run(
         Err(e) if e.is::<Late>() => None,
         objection => objection?,
     };
+    result.notes.extend(recording.metadata.context.near_miss.as_deref().map(not_recognised));
     let outside = recording.metadata.context.outside_text();
     result
         .notes
@@ -84,23 +86,19 @@ impl Trial<'_> {
     /// Returns the objection to a pass, if the program acknowledged nothing.
     fn without_acks(&mut self) -> anyhow::Result<Option<String>> {
         let near_miss = self.recording.metadata.context.near_miss.as_deref();
-        let has_oracle = self.expect.is_some_and(Expect::needs_history);
-        let needs_acks = has_oracle
+        // A persistent checker shows its interest in acknowledgements only by its result.
+        let needs_acks = self.expect.is_some_and(Expect::needs_history)
             || (self.accepts_acks() && self.rejects_made_up(self.start(), "1")?)
-            || (near_miss.is_some() && (self.reads_acks || self.expect == Some(&Expect::Files)));
-        let hint = match near_miss {
-            Some(line) => format!(
-                "{line} is no acknowledgement: the recorded command must print a line that starts with \
-                 `durable-ack `, including the space"
-            ),
-            None => "print `durable-ack TEXT` on a line of its own after each durable write, and flush it"
-                .to_owned(),
-        };
-        if !needs_acks {
-            self.result.notes.extend(near_miss.map(|_| hint));
-            return Ok(None);
-        }
-        Ok(Some(format!("the check is of durability, but nothing was acknowledged; {hint}")))
+            || self.reads_acks
+            || (near_miss.is_some() && self.expect == Some(&Expect::Files));
+        let hint = near_miss.map_or_else(
+            || {
+                "print `durable-ack TEXT` on a line of its own after each durable write, and flush it"
+                    .to_owned()
+            },
+            not_recognised,
+        );
+        Ok(needs_acks.then(|| format!("the check is of durability, but nothing was acknowledged; {hint}")))
     }
 
     /// Returns the objection to a pass, if the program acknowledged something.
@@ -108,7 +106,7 @@ impl Trial<'_> {
         if !self.accepts_acks() {
             return Ok(None);
         }
-        let (count, first, last) = (self.acks.len(), self.acks[0], self.acks[self.acks.len() - 1]);
+        let count = self.acks.len();
         // The state at an acknowledgement is a better control than the initial one, which may fail only because the
         // store does not exist yet.
         let singles = (1..count).rev().take(MOST_SINGLE).filter(|_| count > 2).map(|ack| (ack, ack + 1));
@@ -120,12 +118,13 @@ impl Trial<'_> {
             if !is_caught_later && !later.is_empty() && self.needs_outside()? {
                 return Ok(Some(self.could_not_fail(&self.outside_cause())));
             }
-            let steps = &self.recording.trace.steps[first..last];
-            let is_batch = count > 1 && steps.iter().all(|step| matches!(step.op, Op::Mark(_)));
+            let follows = |pair: &&[usize]| self.recording.trace.steps[pair[0]..pair[1]].iter().all(is_note);
+            let together = self.acks.windows(2).filter(follows).count();
+            let is_batch = count > 1 && together == count - 1;
             self.result.durability = if is_batch { Durability::AllAtOnce } else { Durability::Tested };
-            self.result.notes.extend(is_batch.then(|| {
-                "all acknowledgements arrived together; if the program made them earlier, its output is buffered or \
-                 piped, and durability was not tested in between: flush each line"
+            self.result.notes.extend((together * 2 >= count).then(|| {
+                "acknowledgements arrived in batches; if the program made them earlier, its output is buffered or piped, \
+                 and durability was not tested in between: flush each line"
                     .to_owned()
             }));
             return Ok(None);
@@ -149,11 +148,14 @@ impl Trial<'_> {
             Some(self.outside_cause())
         } else if needs_acks && !self.ignored.is_empty() {
             Some("its data may be in the files given to --ignore".to_owned())
-        } else if needs_acks {
+        } else if needs_acks || self.changes_nothing() {
             Some("it finds the acknowledged data elsewhere: start from a directory that lacks it, and record every directory that the program writes to".to_owned())
         } else if !self.rejects(Control { garbled: true, ..self.at(end) })? {
             Some("it also accepts garbage in every changed file: make it read them, and exit with an error if they are wrong".to_owned())
         } else {
+            let note =
+                "the checker reads the acknowledgements, but accepts states that lack acknowledged writes";
+            self.result.notes.push(note.to_owned());
             None
         })
     }
@@ -187,10 +189,15 @@ impl Trial<'_> {
         self.recording.metadata.context.client.as_ref().map_or(0, |client| *client.start())
     }
 
+    /// Whether the run leaves the directory as it found it, as the second run of the same test does.
+    fn changes_nothing(&self) -> bool {
+        let micro = MicroTrace::new(&self.recording.trace, Profile::PosixStrict, Unit::Block);
+        let hash = |cut| CrashPoint::at(&micro, cut).state(&Loss { cut, ..Loss::default() }).hash();
+        hash(0) == hash(micro.steps.len())
+    }
+
     fn changes_between(&self, from: usize, to: usize) -> bool {
-        self.recording.trace.steps[from..to]
-            .iter()
-            .any(|step| !is_sync(&step.op) && !matches!(step.op, Op::Mark(_)))
+        self.recording.trace.steps[from..to].iter().any(|step| !is_sync(&step.op) && !is_note(step))
     }
 
     /// A control with the acknowledgements of a crash point.
@@ -261,6 +268,17 @@ impl Trial<'_> {
         }
         Ok(passes)
     }
+}
+
+fn not_recognised(line: &str) -> String {
+    format!(
+        "{line} is no acknowledgement: the recorded command must print a line that starts with `durable-ack `, including \
+         the space"
+    )
+}
+
+fn is_note(step: &Step) -> bool {
+    matches!(step.op, Op::Mark(_))
 }
 
 /// An acknowledgement of the same form as `text`, so that a checker can parse it, but of another write.

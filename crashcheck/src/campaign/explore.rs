@@ -65,6 +65,7 @@ pub(crate) fn explore_within(
     let own = Options { time, states: states.map(|most| most.div_ceil(parts.into())), ..options.clone() };
     let recording = file::read(&options.trace)?;
     let [cuts, first] = scope.cuts(&recording, options.from)?;
+    scope.check_ignored(&recording, &options.checker)?;
     let mut workers = WorkerPool::start_on(&recording, options)?;
     let end = time.map(|time| begun + time + GRACE);
     workers.until(end);
@@ -72,9 +73,7 @@ pub(crate) fn explore_within(
         MicroTrace::of(&recording, options.profile, options.unit).ignoring(&scope.ignored, &recording.trace);
     let complete = Loss { cut: micro.steps.len(), ..Loss::default() };
     let (mut reruns, limit) = (Reruns::default(), Duration::from_millis(options.checker.limit_millis));
-    let asked = Instant::now();
     let control = reruns.control(complete, limit, &mut |loss| workers.ask(loss))?;
-    let prunes = scope.prunes(&options.checker, asked.elapsed());
     let mut coverage = Coverage {
         crash_points: cuts.clone().count(),
         crash_points_left_out: (options.from..=micro.steps.len()).filter(|cut| !cuts.contains(cut)).count(),
@@ -101,6 +100,7 @@ pub(crate) fn explore_within(
     let kinds = classes::kinds(&explored.recording, &micro);
     let space = Space::within(&micro, &kinds, cuts, &first, options.reach);
     let has_oracle = options.checker.expect.as_ref().is_some_and(Expect::needs_history);
+    let prunes = scope.prunes(&options.checker, workers.quickest);
     let pruning = prunes.then(|| Pruning::new(&explored.recording, &micro, has_oracle));
     let run = Run::new(&own, begun, workers, stop, watch, &mut explored, &space);
     let tally = run.pruned_by(pruning).run(reruns, &mut coverage)?;

@@ -106,7 +106,9 @@ pub fn inject(options: &Options, stop: &AtomicBool, each: &mut dyn FnMut(&Run)) 
     let objection = checker.map(|checker| controls::of(&recording, checker)).transpose()?;
     let objection = objection.and_then(|controls| controls.flakes.text().or(controls.objection));
     let calls = met.load(Ordering::Relaxed);
-    let wanted: Vec<u64> = options.nth.map_or((1..=calls.min(options.most)).collect(), |nth| vec![nth]);
+    let wanted: Vec<u64> = options.nth.map_or((1..=calls.min(options.most)).collect(), |nth| {
+        Vec::from_iter((1..=calls).contains(&nth).then_some(nth))
+    });
     let mut runs = Vec::new();
     for nth in wanted {
         if stop.load(Ordering::Relaxed) {

@@ -250,6 +250,11 @@ impl<'m> Machine<'m> {
         self.micro.translate(&self.loss, &named).expect("posix-strict has every state").to_string()
     }
 
+    /// Whether the last power loss could have dropped something.
+    pub(crate) fn had_unsynced(&self) -> bool {
+        !CrashPoint::at(&self.micro, self.loss.cut).free().is_empty()
+    }
+
     /// Describes the steps that were lost, wholly or in part.
     pub(crate) fn lost(&self) -> Vec<String> {
         classes::lost(&self.recording, &self.micro, &self.loss)

@@ -13,6 +13,7 @@ use super::report_files::ReportFiles;
 use super::setup::{check_output_dirs, isolate};
 use crate::campaign::explore::{self, Prune, Scope};
 use crate::console::{Exit, Usage, bar, complain, names, print, print_json, values};
+use crate::escape;
 use crate::explain::coverage::Coverage;
 use crate::explain::{baseline, html, report};
 use crate::explore::search::{Reach, Tears};
@@ -276,16 +277,19 @@ pub(super) fn print_report(
     let covered = coverage.text(report::verdict(explored) == report::Verdict::Pass, explored.distinct);
     print(&covered)?;
     let compared = ratchet(args, explored, options)?;
+    let counted = || explored.classes.iter().filter(|class| !class.only_torn);
+    let is_known = compared.as_ref().is_some_and(|compared| {
+        !compared.written && counted().all(|class| !class.has_cause() || compared.knows(class))
+    });
+    if let Some(why) = report::unmeasured(explored).filter(|_| is_known) {
+        print(&format!("no verdict: {}\n", escape::word(&why)))?;
+    }
     write(args.html.as_ref(), || html::with_coverage(explored, options, compared.as_ref(), &covered))?;
     write(args.junit.as_ref(), || report::junit_with_coverage(explored, compared.as_ref(), &covered))?;
     let mut machine = report::machine(explored, options);
     (machine["ratchet"], machine["coverage"]) = (json!(compared), json!(coverage));
     super::server::report(explored, options, &mut machine)?;
     print_json(args.json, &machine)?;
-    let counted = || explored.classes.iter().filter(|class| !class.only_torn);
-    let is_known = compared.is_some_and(|compared| {
-        !compared.written && counted().all(|class| !class.has_cause() || compared.knows(class))
-    });
     // Without its cause, a failure cannot be compared with the baseline.
     let is_open = report::unmeasured(explored).is_some() || !counted().all(|class| class.has_cause());
     Ok(match report::verdict(explored) {

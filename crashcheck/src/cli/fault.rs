@@ -83,6 +83,9 @@ fn fault_options(args: &FaultArgs) -> anyhow::Result<faults::Options> {
     };
     let nth = (args.nth != "all").then(|| args.nth.parse()).transpose();
     let nth = nth.map_err(|_| Usage("--nth takes a number, or `all`".into()))?;
+    if errno(&args.error)? == 0 && !matches!(&*args.call, "write" | "store") {
+        bail!(Usage("--error short applies only to --call write and store".into()));
+    }
     Ok(faults::Options {
         record: session::Options {
             patience: Some(args.time_limit),
@@ -113,6 +116,9 @@ pub(super) fn fault(args: &FaultArgs) -> anyhow::Result<Exit> {
         args.call,
         done.runs.len()
     ))?;
+    if options.nth.is_none() && done.calls > options.most {
+        print(&format!("note: only the first {} calls were tried: raise --most\n", options.most))?;
+    }
     if done.runs.is_empty() {
         print("NOT-MEASURED: no call failed; `crashcheck show --json` lists the calls of a recording\n")?;
     }

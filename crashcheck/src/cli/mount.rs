@@ -234,7 +234,7 @@ fn run(
 ) -> anyhow::Result<MountSummary> {
     let is_to_fail = || args.fail.as_ref().is_some_and(|fault| fault.met.load(Ordering::Relaxed) < fault.nth);
     let (mut summary, mut has_changed) = (MountSummary { seed: args.seed, ..MountSummary::default() }, false);
-    let (mut report, mut wrong_path) = (String::new(), None);
+    let (mut report, mut wrong_path, mut had_unsynced) = (String::new(), None, false);
     while summary.losses < args.losses && summary.reason.is_none() {
         let was_to_fail = is_to_fail();
         let exit = machine.boot()?;
@@ -260,6 +260,7 @@ fn run(
         summary.gave_up += u64::from(exit != 0);
         summary.lossy += u64::from(!summary.lost.is_empty());
         summary.acks += machine.recording.acks().count();
+        had_unsynced |= machine.had_unsynced();
         has_changed |= machine.recording.changes();
         if summary.losses == 1 || wrong_path.is_some() {
             wrong_path = checker.and_then(|checker| sqlite::wrong_path(checker, &machine.recording));
@@ -297,7 +298,18 @@ fn run(
         bail!(Missing(format!("no later boot found data for --flip: raise --losses{later}")));
     }
     if let Some(checker) = checker.filter(|_| summary.reason.is_none() && machine.reruns.flakes.count == 0) {
-        summary.coverage = Some(machine.controls(checker)?);
+        let mut controls = machine.controls(checker)?;
+        // After an injected error, to acknowledge nothing is what the program should do.
+        let may_give_up =
+            args.fail.is_some() || args.eio.is_some() || args.hang.is_some() || args.disk.is_some();
+        if may_give_up && summary.acks == 0 && machine.recording.metadata.context.near_miss.is_none() {
+            controls.objection = None;
+        }
+        let is_lucky = had_unsynced && summary.lossy == 0;
+        let note =
+            "there were unsynced changes, but no power loss dropped any: raise --losses, or use --lose-all";
+        controls.notes.extend(is_lucky.then(|| note.to_owned()));
+        summary.coverage = Some(controls);
     }
     Ok(MountSummary { flaky: machine.reruns.flakes, ..summary })
 }

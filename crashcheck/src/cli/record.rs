@@ -186,7 +186,9 @@ pub(super) fn run(
     }
     let (dirs, parts) = args.dirs()?;
     let _claims = dirs.iter().map(|dir| location::claim(dir)).collect::<anyhow::Result<Vec<_>>>()?;
-    let mut options = Options { parts, ..options(args, user) };
+    // A working directory that is inherited would stay beneath the recorder's mount.
+    let cwd = std::env::current_dir().ok().filter(|cwd| dirs.iter().any(|dir| cwd.starts_with(dir)));
+    let mut options = Options { parts, cwd, ..options(args, user) };
     let mut served = None;
     if let Some(server) = server {
         let (run, command) = Served::new(server, &dirs[0], &options.command)?;
@@ -196,7 +198,7 @@ pub(super) fn run(
     let events = served.as_ref().map(Served::events).transpose()?;
     let mut recorded = match options.parts[..] {
         [] => session::record_with(&options, events, stop)?,
-        _ => several::record(options, user, events, stop)?,
+        _ => several::record(&options, user, events, stop)?,
     };
     if recorded.end == End::Full {
         let most = args.limit as f64 / f64::from(1 << 20);

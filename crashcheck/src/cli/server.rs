@@ -1,12 +1,14 @@
 //! The server options that several subcommands share, and the server's output in their reports.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
+use anyhow::bail;
 use clap::Args;
 use serde_json::{Value, json};
 
 use crate::campaign::explore::{Explored, Options};
-use crate::console::{names, print, values};
+use crate::console::{Usage, names, print, values};
 use crate::escape;
 use crate::sandbox::privileges::Rights;
 use crate::sandbox::server::ServerOptions;
@@ -34,6 +36,11 @@ impl ServerArgs {
     /// How to run the server, if there is one.
     pub(super) fn options(&self, user: Option<Rights>) -> anyhow::Result<Option<ServerOptions>> {
         let (Some(command), Some(ready)) = (self.server.clone(), self.ready.clone()) else { return Ok(None) };
+        if ready.parse::<SocketAddr>().is_ok()
+            || (ready.parse::<u64>().is_ok() && ready.parse::<u16>().is_err())
+        {
+            bail!(Usage(format!("--ready {ready}: give a port number alone, such as 7000, or a command")));
+        }
         let cwd = names::text(std::env::current_dir()?.as_os_str());
         Ok(Some(ServerOptions { command, ready, cwd, limit: self.server_limit, user, logs_crashes: false }))
     }

@@ -114,7 +114,9 @@ pub fn compare(path: &Path, classes: &[Class], whole: bool) -> anyhow::Result<Co
         Err(e) if e.kind() == io::ErrorKind::NotFound => {
             let stored = BaselineFile { classes: found.clone() };
             let text = escape::json_lines(&stored)? + "\n";
-            fs::write(path, text).with_context(|| path.display().to_string())?;
+            // A partial baseline would be rejected by every later run.
+            let written = fs::write(path, text).inspect_err(|_| _ = fs::remove_file(path));
+            written.with_context(|| path.display().to_string())?;
             Ok(Compared { written: true, new: found, ..Compared::default() })
         }
         Err(e) => Err(e).with_context(|| path.display().to_string()),

@@ -105,6 +105,8 @@ pub fn command(text: &str, given: &str, dir: &Path, cwd: &Path) -> Vec<String> {
     let program = words[0].rsplit('/').next().unwrap_or_default();
     let interprets = program.starts_with("python") || matches!(program, "node" | "sh" | "bash");
     for (i, word) in words.iter_mut().enumerate().take(1 + usize::from(interprets)) {
+        // A shell operator may follow without a space.
+        let rest = word.split_off(word.find([';', '|', '&', '<', '>']).unwrap_or(word.len()));
         let is_run = if i == 0 { word.contains('/') } else { is_script(word) };
         if is_run && !word.starts_with('/') && cwd.join(&*word).exists() {
             // Quote the path if the command goes to a shell.
@@ -112,6 +114,7 @@ pub fn command(text: &str, given: &str, dir: &Path, cwd: &Path) -> Vec<String> {
             let is_word = text.chars().all(plain) || path.chars().all(|c| c != ' ' && plain(c));
             *word = if is_word { path } else { format!("'{}'", path.replace('\'', "'\\''")) };
         }
+        word.push_str(&rest);
     }
     if text.chars().all(plain) && !words[0].contains('=') {
         words.retain(|word| !word.is_empty());

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::{ChildStdin, ChildStdout, Stdio};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, ensure};
 use nix::sys::prctl::set_no_new_privs;
@@ -77,11 +77,13 @@ pub(crate) struct Reply {
     pub(crate) footprint: Option<Footprint>,
     /// With [`Purpose::Control`], whether the checker read the file of acknowledgements.
     pub(crate) read_acks: bool,
+    /// How long the worker needed.
+    took: Duration,
 }
 
 impl From<Result<(), Reason>> for Reply {
     fn from(result: Result<(), Reason>) -> Self {
-        Self { result, footprint: None, read_acks: false }
+        Self { result, footprint: None, read_acks: false, took: Duration::ZERO }
     }
 }
 
@@ -117,12 +119,14 @@ pub fn serve(arguments: &[OsString]) -> anyhow::Result<()> {
         let asks_files = options.checker.expect == Some(Expect::Files);
         let mut files = asks_files.then(|| Files::new(&recording, &micro));
         while let Some(job) = next.take_if(|job| job.dropped == dropped) {
+            let begun = Instant::now();
             point.go(job.loss.cut);
             let outcome = match &job.purpose {
                 Purpose::Check => worker.check(&mut point, files.as_mut(), &job.loss).map(Reply::from),
                 Purpose::Observe => worker.observe(&mut point, &job.loss),
                 Purpose::Control(control) => worker.control(&micro, files.as_mut(), &job.loss, control),
             };
+            let outcome = outcome.map(|reply| Reply { took: begun.elapsed(), ..reply });
             let mut out = io::stdout().lock();
             writeln!(out, "{}", serde_json::to_string(&outcome.map_err(|e| format!("{e:#}")))?)?;
             out.flush()?;
@@ -264,6 +268,8 @@ pub struct WorkerPool {
     pace: Arc<Pace>,
     dropped: Option<usize>,
     end: Option<Instant>,
+    /// The shortest time in which a state has passed.
+    pub(crate) quickest: Duration,
 }
 
 impl WorkerPool {
@@ -323,6 +329,7 @@ impl WorkerPool {
             pace: Arc::default(),
             dropped: None,
             end,
+            quickest: Duration::MAX,
         }
     }
 
@@ -392,7 +399,11 @@ impl WorkerPool {
             answer => answer.context("the workers have died")?,
         };
         self.waiting -= 1;
-        Ok(Some((number, outcome?)))
+        let reply = outcome?;
+        if reply.result.is_ok() {
+            self.quickest = self.quickest.min(reply.took);
+        }
+        Ok(Some((number, reply)))
     }
 
     /// Runs jobs in parallel. Returns the replies in order, up to the first that missed the deadline.

@@ -4,8 +4,6 @@
 use std::io::PipeReader;
 use std::sync::atomic::AtomicBool;
 
-use anyhow::Context;
-
 use crate::record::session::{self, Options, Recorded};
 use crate::sandbox::multi_dir::{self, Part};
 use crate::sandbox::privileges::Rights;
@@ -18,7 +16,7 @@ use crashcheck_core::trace::Ino;
 
 /// Like [`session::record_with`], for the directories in `options.parts`.
 pub(crate) fn record(
-    options: Options,
+    options: &Options,
     owner: Option<Rights>,
     events: Option<PipeReader>,
     stop: &AtomicBool,
@@ -26,9 +24,7 @@ pub(crate) fn record(
     options.parts.iter().try_for_each(|part| location::allow(&part.dir()))?;
     let start = read_parts(&options.parts, options.limit)?;
     let micro = MicroTrace::new(&start.trace, Profile::PosixStrict, Unit::Sector);
-    // If the working directory is inside one of them, the inherited one is hidden under its mount.
-    let options = Options { cwd: Some(std::env::current_dir().context("the working directory")?), ..options };
-    session::on_copy(&options, (&start, &micro, &Loss::default()), owner, events, stop)
+    session::on_copy(options, (&start, &micro, &Loss::default()), owner, events, stop)
 }
 
 /// Reads several directories into the initial state of one recording.

@@ -125,6 +125,10 @@ impl Pipe {
                 lines.take(bytes, &mut |line, over| heard.extend(Line::parse(line, over)));
             })
             .unwrap_or(true);
+        if *closed {
+            // The last line may lack its newline.
+            lines.take(b"\n", &mut |line, over| heard.extend(Line::parse(line, over)));
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use glob::{MatchOptions, Pattern};
 
-use crate::trace::recording::names;
+use crate::trace::recording;
 use crashcheck_core::replay::Paths;
 use crashcheck_core::trace::{Ino, Op, Trace};
 
@@ -46,7 +46,7 @@ impl Ignored {
         let mut named: BTreeSet<Ino> = trace.inos.values().copied().collect();
         for (at, step) in trace.steps.iter().enumerate() {
             paths.pass(step);
-            let names = names(&step.op);
+            let names = recording::names(&step.op);
             match &step.op {
                 Op::Write { ino, .. } | Op::SetLen { ino, .. } | Op::Zero { ino, .. } => {
                     changes.entry(*ino).or_default().push(at);
@@ -56,6 +56,18 @@ impl Ignored {
                     needed.extend((!self.matches(path)).then_some(*ino));
                 }
                 Op::Rename { .. } | Op::Exchange { .. } if names.iter().any(|name| self.matches(name)) => {
+                    // What was done in a directory matters once it has a name that is not ignored.
+                    if let Some(from) = names
+                        .iter()
+                        .find(|name| self.matches(name))
+                        .filter(|_| !names.iter().all(|name| self.matches(name)))
+                    {
+                        let is_inside =
+                            |name: &&str| name.strip_prefix(from).is_some_and(|rest| rest.starts_with('/'));
+                        steps.retain(|step: &usize| {
+                            !recording::names(&trace.steps[*step].op).iter().any(is_inside)
+                        });
+                    }
                     needed.extend(named.iter().filter(|ino| !self.matches(paths.of(**ino))));
                 }
                 _ => {}
@@ -103,6 +115,10 @@ mod tests {
         let steps = [create("a.tmp", 0), grow(0), create("b.tmp", 1), grow(1), rename];
         let trace = Trace { steps: steps.map(Step::from).into(), ..Trace::default() };
         assert_eq!(ignored("*.tmp").steps(&trace), BTreeSet::from([0, 1, 2]));
+        let publish = Op::Rename { from: "tmp".to_owned(), to: "snapshot".to_owned() };
+        let steps = [Op::CreateDir { path: "tmp".to_owned() }, create("tmp/a", 0), grow(0), publish];
+        let moved = Trace { steps: steps.map(Step::from).into(), ..Trace::default() };
+        assert_eq!(ignored("tmp").steps(&moved), BTreeSet::from([0]));
         assert_eq!(ignored("*.log").unused(&trace).as_deref(), Some("*.log"));
     }
 }

@@ -111,7 +111,7 @@ if NAMES == ['a', 'b']: raise KeyError('b')
     let explore = |before: &str, how: &str| {
         let script = if before.is_empty() { "check.py".into() } else { fixture.path("check.py") };
         let check = format!("{before}{python} {} {how}", script.display());
-        fixture.explore_with(&["--jobs", "1", "--check", &check])
+        fixture.explore_with(&["--jobs", "1", "--prune", "never", "--check", &check])
     };
     let [forked, anew] = ["", "env "].map(|before| explore(before, "ends").ends(1).json());
     assert_eq!((&forked["classes"], &forked["failed_states"]), (&anew["classes"], &4.into()));

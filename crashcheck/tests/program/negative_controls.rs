@@ -1,12 +1,13 @@
 //! A test of durability that could not have failed does not pass, and a test of consistency alone says what it is.
 
 use std::fs;
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::process::Command;
 
 use serde_json::json;
 
 use super::fixture::RECORDERS;
-use crate::common::{Fixture, Ran};
+use crate::common::{Fixture, Ran, finish};
 
 /// Requires that every acknowledged text is a line of the log.
 const DURABLE: &str = r#"for n in $(cat "$CRASHCHECK_ACKS"); do grep -qx "$n" wal/log || exit 1; done"#;
@@ -71,6 +72,46 @@ pub(crate) fn unrecognised_acknowledgements_do_not_pass() {
     }
 }
 
+pub(crate) fn acknowledgement_is_not_dropped_silently() {
+    let script = |last: &str| {
+        format!("{}; echo 3 >>data/wal/log; {last}", store("sync data/wal/log; echo durable-ack $n"))
+    };
+    test(&with_log(), &["--check", DURABLE], &script("printf 'durable-ack 3'")).ends(1);
+    test(&with_log(), &["--check", DURABLE], &script("echo durable_ack 3"))
+        .ends(0)
+        .out_has("note: line \"durable_ack 3\"");
+}
+
+pub(crate) fn working_directory_and_failed_clone_are_recorded() {
+    let fixture = with_log();
+    fixture.write("source", "1\n");
+    for by in RECORDERS {
+        fixture.write("data/wal/log", "");
+        let words = [
+            "--dir",
+            ".",
+            "--check",
+            DURABLE,
+            "--",
+            "sh",
+            "-c",
+            "cp ../source wal/log; sync wal/log; echo durable-ack 1",
+        ];
+        let mut command = fixture.command(&[&["test", "--json"], &by[..], &words].concat());
+        let ran = finish(command.current_dir(fixture.data()));
+        // On a file system with reflinks, the clone succeeds.
+        if !ran.out.contains("cloned")
+            || finish(
+                Command::new("cp").args(["--reflink=always", "source", "clone"]).current_dir(&fixture.home),
+            )
+            .code
+                != 0
+        {
+            passes(ran, "tested");
+        }
+    }
+}
+
 pub(crate) fn buffered_acknowledgements_are_pointed_out() {
     let script = format!("{}; sync data/wal/log; seq -f 'durable-ack %g' 2", store(":"));
     passes(test(&with_log(), &["--check", DURABLE], &script), "all-at-once").out_has("flush each line");
@@ -97,6 +138,19 @@ pub(crate) fn check_that_cannot_miss_a_write_does_not_pass() {
     let used = with_log();
     used.write("data/wal/log", "1\n2\n");
     test(&used, &["--check", DURABLE], &script).ends(4).out_has("start from a directory that lacks it");
+    let replaced = with_log();
+    replaced.write("data/conf", "new\n");
+    let is_saved = r#"! grep -q saved "$CRASHCHECK_ACKS" || grep -q new conf"#;
+    let save = "cd data; echo new >tmp; sync tmp; mv tmp conf; echo durable-ack saved";
+    test(&replaced, &["--check", is_saved], save).ends(4).out_has("start from a directory that lacks it");
+    test(&replaced, &["--check", is_saved], &format!("{save} >/dev/null"))
+        .ends(4)
+        .out_has("nothing was acknowledged");
+    test(&with_log(), &["--ignore", "*"], &script).ends(2).err_has("leaves nothing to test");
+    let piped = with_log();
+    piped.write("verify", DURABLE);
+    fs::set_permissions(piped.path("verify"), PermissionsExt::from_mode(0o755)).unwrap();
+    test(&piped, &["--check", "./verify|cat"], &script).ends(4).out_has("it also accepts garbage");
     let swallowed = format!("({DURABLE}); true");
     test(&with_log(), &["--check", &swallowed], &script).ends(4).out_has("it also accepts garbage");
     test(&with_log(), &["--check", DURABLE, "--ignore", "log"], &script).ends(4).out_has("given to --ignore");
@@ -141,12 +195,23 @@ pub(crate) fn mount_and_fault_run_controls() {
             fixture.run(&[subcommand, &["--json", "--check", DURABLE, "--", "sh", "-c", &script]].concat())
         };
         run(&with_log(), "echo durable_ack $n").ends(4).out_has("durable_ack 1");
+        run(&with_log(), "echo durable-ack $n >/dev/null").ends(4).out_has("nothing was acknowledged");
         let sound = run(&with_log(), "echo durable-ack $n").ends(0);
         if subcommand[0] == "mount" {
             passes(sound, "tested");
             run(&with_log_outside(), "echo durable-ack $n").ends(4).out_has("wal/log: if there are several");
         }
     }
+}
+
+pub(crate) fn fault_that_never_occurs_does_not_pass() {
+    let run = |options: &[&str]| {
+        let head = ["fault", "--dir", "data", "--call", "fsync", "--check", "true"];
+        with_log().run(&[&head, options, &["--", "sh", "-c", &store("sync data/wal/log")]].concat())
+    };
+    run(&["--error", "EIO", "--nth", "3"]).ends(4).out_has("no call failed");
+    run(&["--error", "EIO", "--most", "1"]).ends(0).out_has("raise --most");
+    run(&["--error", "short"]).ends(2);
 }
 
 pub(crate) fn cluster_node_with_its_data_outside_does_not_pass() {

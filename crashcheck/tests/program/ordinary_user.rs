@@ -50,7 +50,9 @@ pub(crate) fn keeps_their_ids_and_gains_no_capabilities() {
         return;
     }
     let workload = format!("{IS_PLAIN} && echo x >> data/f && sync data/f data && echo durable-ack f");
-    let check = format!("{IS_PLAIN} && cat \"$CRASHCHECK_ACKS\" && touch recovered");
+    let check = format!(
+        "{IS_PLAIN} && acks=$(cat \"$CRASHCHECK_ACKS\") && touch recovered && ([ -z \"$acks\" ] || grep -q x f)"
+    );
     let server = format!("{IS_PLAIN} && touch /dev/shm/up && exec sleep 600");
     let ready = format!("{IS_PLAIN} && test -e /dev/shm/up");
     for options in [

@@ -42,11 +42,6 @@ impl Scope {
         recording: &Recording,
         from: usize,
     ) -> Result<[RangeInclusive<usize>; 2], Usage> {
-        if let Some(pattern) = self.ignored.unused(&recording.trace) {
-            return Err(Usage(format!(
-                "--ignore {pattern} matches no file that was changed: `crashcheck show` lists their paths"
-            )));
-        }
         let all = from..=recording.trace.steps.len();
         match (recording.metadata.context.client.clone(), self.client_only) {
             (None, true) => Err(Usage("--client-only needs a client: record again with --server".into())),
@@ -54,6 +49,26 @@ impl Scope {
             (Some(client), true) => Ok([client.clone(), client]),
             (Some(client), false) => Ok([all, client]),
         }
+    }
+
+    /// Rejects patterns that ignore nothing, or that leave nothing to test.
+    pub(super) fn check_ignored(&self, recording: &Recording, checker: &CheckerOptions) -> Result<(), Usage> {
+        if let Some(pattern) = self.ignored.unused(&recording.trace) {
+            return Err(Usage(format!(
+                "--ignore {pattern} matches no file that was changed: patterns are relative to the recorded directory, \
+                 and `crashcheck show` lists the paths"
+            )));
+        }
+        let (ignored, steps) = (self.ignored.steps(&recording.trace), recording.trace.steps.len());
+        let is_database = matches!(&checker.expect, Some(Expect::Sqlite(path)) if self.ignored.matches(path));
+        let is_all =
+            !ignored.is_empty() && ignored.len() + recording.syncs() + recording.notes.len() == steps;
+        if is_database || is_all {
+            return Err(Usage(
+                "--ignore leaves nothing to test: name only files that the check does not need".into(),
+            ));
+        }
+        Ok(())
     }
 
     /// Whether to observe a checker that took this long for one state. A persistent one remembers earlier states, and

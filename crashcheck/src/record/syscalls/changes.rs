@@ -206,8 +206,9 @@ impl Calls {
             libc::SYS_ioctl if CLONES.contains(&b) => {
                 self.changed_file(&thread.stat(0)?, Touch::Write)?;
                 let path = descriptor(thread.pid, thread.int(0));
-                gap(&mut self.trace.lock(), &self.dir, &path, "a range was cloned into it");
-                None
+                Some(Change::new("ioctl", move |calls, writer, _, _| {
+                    gap(writer, &calls.dir, &path, "a range was cloned into it")
+                }))
             }
             libc::SYS_newfstatat | libc::SYS_statx | libc::SYS_faccessat | libc::SYS_faccessat2 => {
                 self.hear(&thread.path(0, 1)?);

@@ -49,7 +49,7 @@ pub(crate) fn near_miss(line: &str) -> Option<String> {
         |word: &str| word.len().abs_diff(wanted.len()) <= 2 && strsim::osa_distance(word, wanted) <= 2;
     let letters: String = lower.chars().filter(char::is_ascii_alphabetic).collect();
     (letters.contains("durableack") || lower.split_whitespace().any(is_near))
-        .then(|| format!("line {line:?}"))
+        .then(|| format!("line \"{line}\""))
 }
 
 impl TraceWriter {
