@@ -24,6 +24,8 @@ const RESTART_DELAY: Duration = Duration::from_millis(200);
 const FULL_DISK_PAUSE: Duration = Duration::from_secs(10);
 /// How long a leader that has stepped down waits for its successor.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a start after an append that did not fit waits for its snapshot and purge.
+const COMPACTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl<R: Handle, V: Vfs> Shared<R, V> {
     /// Returns when the application has shut Raft down, or with a permanent error.
@@ -100,7 +102,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
             (state.raft, state.rounds_leading_full) = (Some((raft.clone(), false)), 0);
             state.status.starts += 1;
         }
-        let (mut requests, mut is_ready) = (Requests::default(), false);
+        let (mut requests, mut is_ready, began) = (Requests::default(), false, Instant::now());
         loop {
             let mut view = raft.view();
             if let Some(stop) = view.stop.take() {
@@ -113,12 +115,18 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
             } else if self.state().rounds_leading_full >= ROUNDS_UNTIL_STEP_DOWN {
                 return Stop::StepDown;
             }
-            self.compact_if_due(&raft, &view, &mut requests, Instant::now() >= paused_until).await;
+            let is_compacting =
+                self.compact_if_due(&raft, &view, &mut requests, Instant::now() >= paused_until).await;
+            // An append that waits for space blocks openraft's core, and with it the purge that would make space. So the
+            // leader's entries are kept out until that is done. The first view may predate openraft's first metrics.
+            let needs_space = self.group.lacks_space.load(Ordering::Relaxed)
+                && (is_compacting || view.applied == 0)
+                && began.elapsed() < COMPACTION_TIMEOUT;
             match self.group.replica.must_compact_to() {
                 Some(index) if view.snapshot >= index.0 => raft.purge(view.snapshot).await,
                 Some(_) if Instant::now() >= paused_until => raft.take_snapshot().await,
                 Some(_) => {}
-                None if is_ready => {}
+                None if is_ready || needs_space => {}
                 None => {
                     let mut state = self.state();
                     raft.allow_elections(state.policy.elects);

@@ -29,14 +29,14 @@ pub(super) struct Requests {
 }
 
 impl<R: Handle, V: Vfs> Shared<R, V> {
-    /// Requests the snapshot or the purge that cannot wait for a round.
+    /// Requests the snapshot or the purge that cannot wait for a round. Returns whether either is still to come.
     pub(super) async fn compact_if_due(
         &self,
         raft: &R,
         view: &View<R::NodeId, R::Node>,
         requests: &mut Requests,
         may_snapshot: bool,
-    ) {
+    ) -> bool {
         if view.snapshot != requests.snapshot {
             (requests.snapshot, requests.snapshot_bytes) = (view.snapshot, None);
             self.group.appended_bytes.store(0, Ordering::Relaxed);
@@ -56,9 +56,11 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
             self.state().is_log_large |= is_large;
             raft.take_snapshot().await;
         }
-        if (low.is_some() || self.group.has_released_entries()) && view.snapshot > view.purged {
+        let must_purge = (low.is_some() || self.group.has_released_entries()) && view.snapshot > view.purged;
+        if must_purge {
             raft.purge(view.snapshot).await;
         }
+        must_purge || requests.applied > view.snapshot
     }
 
     /// The index up to which the application's policy would purge the log now.

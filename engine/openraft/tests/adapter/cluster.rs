@@ -135,11 +135,13 @@ fn openraft_0_10() {
     run_seeds("openraft_0_10", Version::V0_10);
 }
 
-/// In this seed, an append finds the disk full before the store counts as low on space.
+/// In the first seed, an append finds the disk full before the store counts as low on space. In the second, the leader's
+/// entries compete with the purge at each start.
 #[test]
 fn a_supervisor_outlasts_an_append_that_does_not_fit() {
-    let (seed, test) = (75, "a_supervisor_outlasts_an_append_that_does_not_fit");
-    let history = History::new(seed);
-    simulate(&history, test, Box::pin(faults::run(Version::V0_9, seed, history.clone())));
-    history.finish(&mut BTreeMap::new()).unwrap_or_else(|report| panic!("{report}"));
+    for seed in [75, 233] {
+        let (history, test) = (History::new(seed), "a_supervisor_outlasts_an_append_that_does_not_fit");
+        simulate(&history, test, Box::pin(faults::run(Version::V0_9, seed, history.clone())));
+        history.finish(&mut BTreeMap::new()).unwrap_or_else(|report| panic!("{report}"));
+    }
 }
