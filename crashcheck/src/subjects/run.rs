@@ -21,7 +21,7 @@ const WORKLOAD_SECONDS: &str = "60";
 /// How many milliseconds a checker may take for one state.
 const CHECK_MILLIS: &str = "30000";
 /// How many times longer the budget is for confirming the causes, if the usual one was too short.
-const LONGER: u64 = 4;
+const LONGER: u64 = 8;
 /// The maximum length of an adapter, which backs the claim that they are quick to write.
 const ADAPTER_LINES: usize = 40;
 /// The flag that tells both `explore` and the checker to run persistently.
