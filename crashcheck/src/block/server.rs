@@ -24,7 +24,7 @@ use nix::mount::{MntFlags, umount2};
 use nix::sched::{CloneFlags, unshare};
 use rustix::fs::{FallocateFlags, OFlags, fallocate};
 
-use crate::block::log::{ACK, Entry, FULL, LogWriter, SECTOR};
+use crate::block::log::{ACK, END, Entry, FULL, LogWriter, SECTOR};
 use crate::block::mounts::{DEVICE, file};
 use crate::lock;
 use crate::record::fuse::nodes::attr;
@@ -156,7 +156,9 @@ impl RequestLog {
 
     /// Logs the pending marks and acknowledgements.
     fn drain(&mut self) {
-        for text in self.marks.take() {
+        // The end of the workload is marked after it has exited, so all of its output comes before that mark.
+        let (ends, marks): (Vec<_>, Vec<_>) = self.marks.take().into_iter().partition(|text| text == END);
+        for text in marks {
             if text == SLOW {
                 self.is_slow = true;
             } else {
@@ -170,6 +172,7 @@ impl RequestLog {
                 let _ = writeln!(io::stderr(), "{text}");
             }
         }
+        ends.into_iter().for_each(|end| _ = self.stamp(&Entry::Mark(end)));
     }
 
     /// Logs a request, after any pending marks.

@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use crashcheck::block::fs::FileSystem;
+use crashcheck::block::log::{self, END, Entry, START};
 use crashcheck::block::mounts::{MOUNTED, file, is_free, unmount, within};
 use crashcheck::block::present::Loop;
 use serde_json::Value;
@@ -221,4 +222,19 @@ fn generated_programs_pass_and_detect_ignored_syncs() {
     let value = certify("1 --program 0 --mount-args nobarrier", 1);
     assert_eq!(value["fs"][0]["forgotten"], 1, "{value}");
     certify("1 --program 99999", 2);
+}
+
+/// No crash after the end of the workload is checked, so an acknowledgement that is logged there would be ignored.
+#[test]
+fn the_last_acknowledgement_is_logged_before_the_end_of_the_workload() {
+    require!("mkfs.ext4");
+    let home = Fixture::new();
+    // The two reach the log through different pipes, which are polled.
+    for _ in 0..8 {
+        let options = ["block", "--fs", "ext4", "--states", "1", "--check", "true", "--save", "log"];
+        home.run(&[&options[..], &["--", "sh", "-c", "echo x >f; echo durable-ack last"]].concat());
+        let entries = log::read(&mut &fs::read(home.path("log")).unwrap()[..]).unwrap();
+        let mark = |entry| if let Entry::Mark(text) = entry { Some(text) } else { None };
+        assert_eq!(Vec::from_iter(entries.into_iter().filter_map(mark)), [START, "durable-ack last", END]);
+    }
 }
