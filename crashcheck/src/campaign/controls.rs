@@ -5,6 +5,7 @@
 //! alone, which is fine, or it is meant to test durability and cannot, which rules out a pass. Further experiments
 //! distinguish the two.
 
+use std::collections::HashSet;
 use std::path::PathBuf;
 
 use crate::advice;
@@ -17,7 +18,7 @@ use crate::explore::worker::control::Control;
 use crate::explore::worker::{Purpose, Reply, WorkerPool};
 use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace};
 use crate::trace::ignored::Ignored;
-use crate::trace::recording::{Recording, is_sync};
+use crate::trace::recording::{Note, Recording, is_sync};
 use crashcheck_core::profile::{Profile, Unit};
 use crashcheck_core::trace::{Op, Step};
 
@@ -42,12 +43,18 @@ pub(crate) fn run(
     ignored: &Ignored,
     workers: &mut WorkerPool,
 ) -> anyhow::Result<Controls> {
+    // A later boot that promises nothing new starts from a state that already keeps its promises.
+    let earlier: HashSet<&str> = recording.before.iter().filter_map(Note::ack).collect();
+    if !earlier.is_empty() && recording.acks().all(|ack| earlier.contains(ack)) {
+        return Ok(Controls::default());
+    }
     let is_ack = |op: &Op| matches!(op, Op::Mark(note) if recording.notes[*note as usize].ack().is_some());
     let acks = (1..).zip(&recording.trace.steps).filter(|(_, step)| is_ack(&step.op)).map(|(cut, _)| cut);
     let mut trial = Trial {
         recording,
         expect: checker.expect.as_ref(),
         has_then: checker.then.is_some(),
+        is_persistent: checker.persistent,
         ignored: ignored.texts(),
         workers,
         acks: acks.collect(),
@@ -73,6 +80,7 @@ struct Trial<'t> {
     recording: &'t Recording,
     expect: Option<&'t Expect>,
     has_then: bool,
+    is_persistent: bool,
     ignored: Vec<String>,
     workers: &'t mut WorkerPool,
     /// The crash point after each acknowledgement.
@@ -86,11 +94,11 @@ impl Trial<'_> {
     /// Returns the objection to a pass, if the program acknowledged nothing.
     fn without_acks(&mut self) -> anyhow::Result<Option<String>> {
         let near_miss = self.recording.metadata.context.near_miss.as_deref();
-        // A persistent checker shows its interest in acknowledgements only by its result.
+        // A persistent checker and the built-in check of files get the acknowledgements without reading a file.
         let needs_acks = self.expect.is_some_and(Expect::needs_history)
             || (self.accepts_acks() && self.rejects_made_up(self.start(), "1")?)
             || self.reads_acks
-            || (near_miss.is_some() && self.expect == Some(&Expect::Files));
+            || (near_miss.is_some() && (self.is_persistent || self.expect == Some(&Expect::Files)));
         let hint = near_miss.map_or_else(
             || {
                 "print `durable-ack TEXT` on a line of its own after each durable write, and flush it"

@@ -64,6 +64,9 @@ pub(crate) fn unrecognised_acknowledgements_do_not_pass() {
     ] {
         test(&with_log(), &["--check", DURABLE], &store(ack)).ends(4).out_has(hint);
     }
+    let persistent = r#"while read -r state; do case $state in *'"acks":["2"'*) ok=false ;; *) ok=true ;; esac
+        echo "{\"ok\": $ok}"; done"#;
+    test(&with_log(), &["--persistent", "--check", persistent], &store("echo durable-ack: $n")).ends(4);
     // The built-in check, and one that looks for one particular acknowledgement.
     for check in
         [["--expect", "files"], ["--check", r#"! grep -qx 2 "$CRASHCHECK_ACKS" || grep -q 2 wal/log"#]]
