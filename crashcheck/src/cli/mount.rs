@@ -298,20 +298,29 @@ fn run(
         bail!(Missing(format!("no later boot found data for --flip: raise --losses{later}")));
     }
     if let Some(checker) = checker.filter(|_| summary.reason.is_none() && machine.reruns.flakes.count == 0) {
-        let mut controls = machine.controls(checker)?;
-        // After an injected error, to acknowledge nothing is what the program should do.
-        let may_give_up =
-            args.fail.is_some() || args.eio.is_some() || args.hang.is_some() || args.disk.is_some();
-        if may_give_up && summary.acks == 0 && machine.recording.metadata.context.near_miss.is_none() {
-            controls.objection = None;
-        }
-        let is_lucky = had_unsynced && summary.lossy == 0;
-        let note =
-            "there were unsynced changes, but no power loss dropped any: raise --losses, or use --lose-all";
-        controls.notes.extend(is_lucky.then(|| note.to_owned()));
-        summary.coverage = Some(controls);
+        summary.coverage = Some(coverage(args, &mut machine, checker, &summary, had_unsynced)?);
     }
     Ok(MountSummary { flaky: machine.reruns.flakes, ..summary })
+}
+
+/// The negative controls of a run in which every state passed.
+fn coverage(
+    args: &MountArgs,
+    machine: &mut Machine<'_>,
+    checker: &CheckerOptions,
+    summary: &MountSummary,
+    had_unsynced: bool,
+) -> anyhow::Result<Controls> {
+    let mut controls = machine.controls(checker)?;
+    // After an injected error, to acknowledge nothing is what the program should do.
+    let may_give_up = args.fail.is_some() || args.eio.is_some() || args.hang.is_some() || args.disk.is_some();
+    if may_give_up && summary.acks == 0 && machine.recording.metadata.context.near_miss.is_none() {
+        controls.objection = None;
+    }
+    let note =
+        "there were unsynced changes, but no power loss dropped any: raise --losses, or use --lose-all";
+    controls.notes.extend((had_unsynced && summary.lossy == 0).then(|| note.to_owned()));
+    Ok(controls)
 }
 
 fn text(args: &MountArgs, summary: &MountSummary) -> String {
