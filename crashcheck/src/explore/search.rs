@@ -167,7 +167,8 @@ impl<'s> Space<'s> {
             kinds,
             reach,
             groups: order::groups(order::cuts(micro, kinds, &cuts), first),
-            part_groups: order::groups(order::part_cuts(micro, kinds, &cuts), first),
+            // A database overwrites most pages in the checkpoint of its shutdown, so that must not wait.
+            part_groups: order::groups(order::part_cuts(micro, kinds, &cuts), &cuts),
             cuts,
             notes: notes_before(micro),
         }

@@ -1,6 +1,7 @@
 //! The order in which crash points are visited.
 //!
-//! With a server, the crash points during its client's run come before those of its start and its shutdown.
+//! With a server, the crash points during its client's run come before those of its start and its shutdown, except for
+//! partial writes.
 //!
 //! Crash points are of one kind if the steps before and after them are, and the kinds take turns. Within a kind, the
 //! end of the recording and the points after a note or before a sync come first: there the most is promised or
