@@ -129,7 +129,8 @@ impl Summary {
             && is_current
             && (1..=self.commit).contains(&self.members.index)
             && !self.members.contains(other.node)
-            && (other.commit > 0 || other.is_recovering)
+            // The commit index is stored lazily, so a node that was killed early may have only its membership.
+            && (other.commit > 0 || other.is_recovering || (may_campaign && other.members.index > 0))
     }
 
     /// The voter to hand the leadership to, if this node leads on a nearly full disk and a quorum of the others can write.
@@ -211,6 +212,11 @@ mod tests {
         leader.members = Members { index: 9, voters: [1, 2].into(), learners: [].into() };
         assert!(leader.has_removed(&removed));
         assert!(!leader.has_removed(&node(4, Role::Follower, &[])), "it may be added next");
+        let members = Members { index: 1, ..removed.members.clone() };
+        assert!(
+            leader.has_removed(&Summary { commit: 0, members, ..removed.clone() }),
+            "it never stored a commit"
+        );
         assert!(leader.has_removed(&Summary { term: 2, ..removed.clone() }), "it has campaigned since");
         assert!(!leader.has_removed(&Summary { term: 2, commit: 10, ..removed.clone() }));
         assert!(
