@@ -61,7 +61,7 @@ impl Admission {
             state_bytes,
             peak_state_bytes: log.shape.grows().then_some(state_bytes),
             longest,
-            space: Space::of(&log.shape, log.segments.catalog().lengths.min_segment_len, longest.frame),
+            space: Space::of(&log.shape, log.segments.catalog().policy.min_segment_len, longest.frame),
             tail,
             needs_reserve: false,
             is_in_headroom: false,

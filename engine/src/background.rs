@@ -13,7 +13,7 @@ use crate::audit_log::AuditLog;
 use crate::commit::{CommitQueue, SpaceRequest, State};
 use crate::error::{Error, Observer, Result};
 use crate::failpoints::Bug;
-use crate::highwater::{self, HighWater, HighWaterFile};
+use crate::highwater::{self, HighWater, HighWaterFile, Slots};
 use crate::log::rewrite::Merger;
 use crate::log::{ABANDONED, Log, Priority, Segments, Urgency};
 use crate::options::{Driver, MergePolicy, Options, RESERVED_SEGMENTS};
@@ -141,7 +141,9 @@ impl<V: Vfs> Background<V> {
     /// One round of maintenance: reclaims space, stores the durable watermark, and preallocates up to `total` segments.
     pub(crate) fn maintain(&self, total: usize, pace: Urgency) -> Result<()> {
         self.queue.read(State::check_poison)?;
-        let reclaimed = self.recycle().and_then(|()| self.remove_retired_snapshots());
+        let completed = self.high_water.complete().map_err(Error::io("write", highwater::NAME));
+        let reclaimed =
+            completed.and_then(|()| self.recycle()).and_then(|()| self.remove_retired_snapshots());
         // The watermark is stored before preallocation, which fails on a full disk.
         let result =
             reclaimed.and_then(|()| self.store_watermark()).and_then(|()| self.preallocate(total, pace));
@@ -188,7 +190,7 @@ impl<V: Vfs> Background<V> {
 
     fn raise_high_water(&self, high: &HighWater) -> Result<()> {
         let history = self.segments.catalog().history.clone();
-        self.high_water.raise(high, &history).map_err(Error::io("write", highwater::NAME))?;
+        self.high_water.raise(high, &history, Slots::Both).map_err(Error::io("write", highwater::NAME))?;
         self.queue.note_watermark(high.position);
         Ok(())
     }
@@ -280,7 +282,7 @@ impl<V: Vfs> Background<V> {
             }
             MissingSpace::SegmentSize(len) => {
                 self.segments.recycle(request.durable)?;
-                self.segments.raise_min_segment_len(len, priority)?;
+                self.segments.raise_min_segment_len(len, Urgency::AtOnce, priority)?;
             }
             MissingSpace::Segments { total, open } => {
                 self.segments.ensure_spares(total, open, request.durable, priority)?;

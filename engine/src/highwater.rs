@@ -2,7 +2,8 @@
 //!
 //! Only durable positions are recorded, so the file is a durable watermark like those in frames. A log that
 //! ends before it has lost data, even if it looks intact: a file was rolled back, or the newest one is
-//! missing. The two slots are written and synced in turn, so neither a crash nor one fault destroys both.
+//! missing. The two slots are written and synced in turn, the older one first, so neither a crash nor one fault destroys
+//! both.
 //!
 //! A file that was lost or truncated needs new blocks. On a full disk it stays behind the log, which is safe,
 //! and each later update tries again.
@@ -64,7 +65,16 @@ pub(crate) struct HighWaterFile<V: Vfs> {
     /// `None` if there was no space to create it.
     file: Option<V::File>,
     store: [u8; 16],
-    reached: Mutex<HighWater>,
+    /// What this handle has synced to each slot.
+    reached: Mutex<[HighWater; 2]>,
+}
+
+/// The slots that a raise waits for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Slots {
+    Both,
+    /// Recovery needs only one. The other, which protects against its corruption, is left to [`HighWaterFile::complete`].
+    One,
 }
 
 impl<V: Vfs> HighWaterFile<V> {
@@ -73,7 +83,7 @@ impl<V: Vfs> HighWaterFile<V> {
         let file = vfs.create(NAME)?;
         file.set_len(FILE_LEN)?;
         let file = Self { file: Some(file), store: *store, reached: Mutex::default() };
-        file.raise(high, &History::default())?;
+        file.raise(high, &History::default(), Slots::Both)?;
         if file.is_incomplete() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(file) }
     }
 
@@ -98,19 +108,28 @@ impl<V: Vfs> HighWaterFile<V> {
 
     /// Whether no raise has written both slots yet. After a raise, that means the disk was full.
     pub(crate) fn is_incomplete(&self) -> bool {
-        *lock(&self.reached) == HighWater::default()
+        lock(&self.reached).contains(&HighWater::default())
+    }
+
+    /// Writes the slot that a raise of [`Slots::One`] has left behind, if any.
+    pub(crate) fn complete(&self) -> io::Result<()> {
+        if self.is_incomplete() {
+            Ok(())
+        } else {
+            self.raise(&HighWater::default(), &History::default(), Slots::Both)
+        }
     }
 
     /// Writes and syncs each slot in turn, unless the file is already that far. `high` must be durable. The
     /// log position and the audit log's event number advance independently. `history` has the newest record headers.
-    pub(crate) fn raise(&self, high: &HighWater, history: &History) -> io::Result<()> {
+    pub(crate) fn raise(&self, high: &HighWater, history: &History, slots: Slots) -> io::Result<()> {
         let mut reached = lock(&self.reached);
-        let evidence = high.evidence.max(reached.evidence);
-        let high = HighWater { evidence, ..*high.max(&*reached) };
-        if high == *reached {
+        let (newest, is_incomplete) = (reached[0].max(reached[1]), reached.contains(&HighWater::default()));
+        let high = HighWater { evidence: high.evidence.max(newest.evidence), ..*high.max(&newest) };
+        if *reached == [high; 2] {
             return Ok(());
         }
-        assert!(high > *reached, "the high-water mark only increases");
+        assert!(high >= newest, "the high-water mark only increases");
         let raw = high.encode(&self.store);
         assert_eq!(
             HighWater::decode(&raw, &self.store),
@@ -120,18 +139,24 @@ impl<V: Vfs> HighWaterFile<V> {
         let mut raw = raw.to_vec();
         history.append_to_slot(&mut raw);
         let Some(file) = &self.file else { return Ok(()) };
-        for at in [0, SECOND_SLOT] {
-            let write = |len| write_all_at::<V>(file, &raw[..len], at);
+        for slot in if reached[1] < reached[0] { [1, 0] } else { [0, 1] } {
+            if reached[slot] == high {
+                continue;
+            }
+            let write = |len| write_all_at::<V>(file, &raw[..len], slot as u64 * SECOND_SLOT);
             // With small blocks the record headers may need a new one, and the slot can do without them.
             let can_shorten = |e: &io::Error| is_full(e) && raw.len() > SlotBytes::LEN;
             match write(raw.len()).or_else(|e| if can_shorten(&e) { write(SlotBytes::LEN) } else { Err(e) }) {
                 // A full disk is tolerated only until both slots have their blocks.
-                Err(e) if is_full(&e) && *reached == HighWater::default() => return Ok(()),
+                Err(e) if is_full(&e) && is_incomplete => continue,
                 written => written?,
             }
             file.sync_data()?;
+            reached[slot] = high;
+            if slots == Slots::One && !is_incomplete {
+                break;
+            }
         }
-        *reached = high;
         Ok(())
     }
 }
@@ -149,8 +174,26 @@ mod tests {
         let file = HighWaterFile::create(&vfs, store, &high(1)).unwrap();
         vfs.set_capacity(Some(0));
         history.push(0, Position(2), &[1; 3000]);
-        file.raise(&high(2), &history).unwrap();
+        file.raise(&high(2), &history, Slots::Both).unwrap();
         assert_eq!(read(&vfs, store).unwrap(), Some(high(2)));
+    }
+
+    #[test]
+    fn the_older_slot_is_overwritten_first_and_completed_later() {
+        let (vfs, store) = (MemVfs::new(), b"high-water store");
+        let high = |position| HighWater { position: Position(position), ..HighWater::default() };
+        let positions = || {
+            let raw = vfs.read(NAME).unwrap();
+            [0, SECOND_SLOT as usize]
+                .map(|at| HighWater::decode(raw[at..].first_chunk().unwrap(), store).unwrap().position.0)
+        };
+        let file = HighWaterFile::create(&vfs, store, &high(1)).unwrap();
+        for (position, slots) in [(2, [2, 1]), (3, [2, 3]), (4, [4, 3])] {
+            file.raise(&high(position), &History::default(), Slots::One).unwrap();
+            assert_eq!(positions(), slots);
+        }
+        file.complete().unwrap();
+        assert_eq!(positions(), [4, 4]);
     }
 
     #[test]
@@ -167,7 +210,7 @@ mod tests {
         for (raised, reached) in
             [(high(200, 2), high(200, 3)), (high(150, 4), high(200, 4)), (high(1, 1), high(200, 4))]
         {
-            file.raise(&raised, &History::default()).unwrap();
+            file.raise(&raised, &History::default(), Slots::Both).unwrap();
             assert_eq!(read(&vfs, store).unwrap(), Some(reached));
         }
     }

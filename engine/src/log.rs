@@ -19,7 +19,7 @@ use crate::error::{Error, Result};
 use crate::failpoints::{Bug, failpoint};
 use crate::frame::{self, Draft, Encoded, FrameKind, Room};
 use crate::group_map::ByGroup;
-use crate::highwater::{self, HighWater, HighWaterFile};
+use crate::highwater::{self, HighWater, HighWaterFile, Slots};
 use crate::options::RESERVED_SEGMENTS;
 use crate::record::{Kind, Record};
 use crate::segment::{self, Ending, EntryRef, Footer, Header, Seal, Trailer, TrailerBytes};
@@ -42,13 +42,17 @@ pub(crate) use segments::{ABANDONED, Catalog, Priority, Segments, Urgency, len_f
 pub(crate) use start::start_segment;
 
 use file_cache::FileCache;
-use preallocate::{NextSegment, SegmentHandles, drop_zeros, sync_handle};
+use preallocate::{NextSegment, SegmentHandles, sync_handle};
+use segments::Filled;
 
 /// The segment that is being appended to.
 pub(crate) struct Active<V: Vfs> {
     pub header: Header,
     /// Where the next frame starts.
     pub offset: u32,
+    /// Where the state header ends, and the number of frames after it.
+    start: u32,
+    frames: u64,
     /// The chain value there.
     pub chain: u64,
     /// The last frame's record index, which the next frame repeats.
@@ -193,6 +197,7 @@ impl<V: Vfs> Log<V> {
             write_all_at::<V>(file, &encoded.bytes, at + u64::from(header.twin))?;
         }
         self.active.offset += header.span();
+        self.active.frames += 1;
         self.active.chain = header.chain_after();
         self.active.footer = self.active.footer.and(&FooterBound::of(records, &encoded.directory));
         let end = u64::from(self.active.offset) + self.active.footer_bound(&FooterBound::default());
@@ -265,24 +270,30 @@ impl<V: Vfs> Log<V> {
         Ok(segments.catalog().take_spare().expect("only the writer takes segments"))
     }
 
+    /// Lets the pool's policy know that entries have sealed the active segment, and continue in one of `next` bytes.
+    fn note_filled(&self, next: u64) {
+        let Active { header: Header { size: len, .. }, frames, start, .. } = self.active;
+        let (used, state_bytes, mut catalog) = (self.tail_bound(), start.into(), self.segments.catalog());
+        let (live_bytes, is_archived) = (catalog.index.live_bytes(), catalog.pins.has_archive());
+        catalog
+            .policy
+            .note_rotation(Filled { len, used, frames, state_bytes, live_bytes, is_archived }, next);
+    }
+
     /// Seals the active segment and continues in a new one. Running out of space or file descriptors changes
     /// nothing. Any other error leaves the files in doubt.
-    pub(crate) fn rotate(&mut self, control: bool) -> Result<()> {
+    pub(crate) fn rotate(&mut self, control: bool, slots: Slots) -> Result<()> {
         let _span = tracing::debug_span!("rotate", from = self.active.header.segment.0).entered();
-        let NextSegment { name: spare, len: size, opened: SegmentHandles { file, free }, drops_cache } =
+        let NextSegment { name: spare, len: size, opened: SegmentHandles { file, free } } =
             self.take_spare(control)?;
-        if drops_cache {
-            drop_zeros(&*file, self.shape.unit);
-        }
-        // Segments grow only after one was more than half filled.
-        if !control && self.tail_bound() > self.active.header.size / 2 {
-            self.segments.catalog().lengths.ask_for(size + 1);
+        if !control {
+            self.note_filled(size);
         }
         let old = self.active.header.segment;
         self.in_doubt = true;
         failpoint!(
             HighWaterTooEarly,
-            self.write_high_water(self.high_water(self.active.header.epoch, old.next()))?
+            self.write_high_water(self.high_water(self.active.header.epoch, old.next()), slots)?
         );
         let next = if V::planted(Bug::SegmentIdReused) { SegmentId(old.0 ^ 1) } else { self.newest.next() };
         // Rename first, so that a durable footer proves that the successor exists.
@@ -301,7 +312,7 @@ impl<V: Vfs> Log<V> {
         self.active = start_segment(&segments.cache, file, header, self.coded_state(), self.groups.len())?;
         let reader = self.active.reader.clone();
         failpoint!(HeaderNotSynced skips self.active.sync()?);
-        self.raise_high_water()?;
+        self.write_high_water(self.high_water(self.active.header.epoch, next), slots)?;
         let before = {
             let mut catalog = self.segments.catalog();
             assert_eq!(catalog.active, old, "one rotation ends before the next begins");
@@ -321,7 +332,7 @@ impl<V: Vfs> Log<V> {
     /// Records the current position in the high-water file. Everything written must already be durable.
     pub(crate) fn raise_high_water(&self) -> Result<()> {
         let Header { epoch, segment, .. } = self.active.header;
-        self.write_high_water(self.high_water(epoch, segment))
+        self.write_high_water(self.high_water(epoch, segment), Slots::Both)
     }
 
     /// The high-water record for the current position.
@@ -331,8 +342,8 @@ impl<V: Vfs> Log<V> {
         HighWater { epoch, segment, position: self.position, evidence: self.audit_log.newest() }
     }
 
-    fn write_high_water(&self, high: HighWater) -> Result<()> {
-        self.high.raise(&high, &self.active.history).map_err(Error::io("write", highwater::NAME))
+    fn write_high_water(&self, high: HighWater, slots: Slots) -> Result<()> {
+        self.high.raise(&high, &self.active.history, slots).map_err(Error::io("write", highwater::NAME))
     }
 
     /// Renames a spare to segment `id`, and syncs the directory.

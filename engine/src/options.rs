@@ -14,7 +14,7 @@ use crate::types::{Epoch, GroupId, Identity, Index, Shape};
 /// may rewrite, and two in which control records alternate on a full disk.
 pub(crate) const RESERVED_SEGMENTS: usize = 4;
 /// The number of preallocated segments that recycling keeps. The surplus lets a log that is compacted as fast as it grows
-/// run without zero-filling or deleting segments. A store with growing segments keeps this many only while busy.
+/// run without zero-filling or deleting segments. A store with growing segments adapts this to its workload.
 pub(crate) const SEGMENTS_KEPT: usize = RESERVED_SEGMENTS + 4;
 
 /// The number of snapshot chunks that are compressed or decompressed in parallel, given enough processors.
@@ -29,8 +29,8 @@ pub struct CreateOptions {
     pub node: u64,
     /// The size of a full-size segment file. The default is 64 MiB.
     pub segment_bytes: u64,
-    /// The minimum size of the first segments. The default is 256 KiB. Segment sizes double with use up to `segment_bytes`,
-    /// or up to four times that if the state of all groups needs it.
+    /// The minimum size of the first segments. The default is 256 KiB. Segment sizes double as far as the size of batches
+    /// and of the live log requires, up to `segment_bytes`, or up to four times that if the state of all groups needs it.
     ///
     /// Set this to `segment_bytes` or more for fixed-size segments. No batch then waits for larger segments to be
     /// preallocated, but the store keeps five to nine full-size segments in addition to the sealed ones.
@@ -147,8 +147,9 @@ pub struct MergePolicy {
     ///
     /// A busy store skips segments that compaction is likely to free soon. These are segments that would be empty eight
     /// segments later at the current rate (unless few entries remain and a slow group has some of them), and the last four
-    /// segments if all their groups have compacted within them. With [`Driver::Threads`], a busy store also keeps up to
-    /// four free segments for reuse unless the disk is nearly full. A quiet or closed store keeps one.
+    /// segments if all their groups have compacted within them. Unless the disk is nearly full, a store also keeps the free
+    /// segments that it is likely to fill again. It keeps only one when it is closed, or when it is no longer busy and has
+    /// not sealed a segment for three times as long as usual.
     ///
     /// With [`Driver::Threads`], a store is idle once nothing has been written for three times this long. It then
     /// [shrinks](crate::Engine::shrink) if that frees more than an eighth of `dead_bytes`, and more than its entries take.

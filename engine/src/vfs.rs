@@ -341,7 +341,7 @@ pub(crate) fn pages_begun(offset: u64, len: u64, page: u64) -> Range<u64> {
 }
 
 /// The smallest page size.
-const PAGE: u64 = 4096;
+pub(crate) const PAGE: u64 = 4096;
 
 /// Like [`File::forget`], but also evicts the page in which the range starts. The caller must already have read everything
 /// that it needs from that page before the range.

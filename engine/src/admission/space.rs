@@ -80,7 +80,7 @@ impl Admission {
                 .then_some(MissingSpace::Segments { total: keep, open: 0 });
         }
         if !control {
-            catalog.lengths.ask_for(2 * need);
+            catalog.policy.ask_for(2 * need);
         }
         let fresh = self.segments_needed(catalog, backlog, content);
         self.needs_reserve = spares < Log::<V>::reserve(false) + fresh;
@@ -104,7 +104,7 @@ impl Admission {
         let frames = 1 + queued + usize::from(backlog.is_writing());
         let mut left = self.space.taken(all, frames as u64);
         // A rotation in progress has already taken its segment.
-        let rotating = catalog.lengths.taken.filter(|(from, _)| *from == self.tail.segment);
+        let rotating = catalog.taken.filter(|(from, _)| *from == self.tail.segment);
         // Fill the segments in rotation order. No frame needs more than one, so `frames` is a bound too.
         let lengths = rotating.map(|(_, len)| (0, len)).into_iter().chain((1..).zip(catalog.spare_lengths()));
         let mut fewest = frames.min(if_all_shortest(left));
@@ -153,9 +153,9 @@ impl Admission {
         space.spare(next, unsynced).is_some()
     }
 
-    /// Whether it is time to preallocate the successor of the active segment, which is when that is half full.
+    /// Whether it is time to prepare the successor of the active segment, which is when that is half full.
     pub(crate) fn wants_successor(&self) -> bool {
-        self.used() > self.tail.size / 2 && self.tail.spares <= RESERVED_SEGMENTS + 1
+        self.used() > self.tail.size / 2
     }
 
     pub(crate) fn space(&self) -> &Space {
@@ -186,6 +186,6 @@ impl Admission {
     /// Adopts the current minimum length of the preallocated segments.
     pub(crate) fn update_segment_size<V: Vfs>(&mut self, segments: &Segments<V>) {
         self.space =
-            Space::of(&segments.shape, segments.catalog().lengths.min_segment_len, self.longest.frame);
+            Space::of(&segments.shape, segments.catalog().policy.min_segment_len, self.longest.frame);
     }
 }

@@ -63,7 +63,9 @@ impl<V: Vfs> Background<V> {
             (&*self.queue, self.has_threads, policy.bytes_per_second);
         let mut pace = RateLimiter { queue, has_threads, bytes_per_second, since: Instant::now() };
         pace.spent(0)?;
-        if pace.since_rotation() >= policy.age || self.segments.keeps_too_much() {
+        let since_rotation = pace.since_rotation();
+        let is_quiet = self.segments.catalog().policy.is_quiet(since_rotation, policy.age);
+        if is_quiet || self.segments.keeps_too_much() {
             queue.trim_segments()?;
         }
         // A panic may leave the catalog and the directory inconsistent, so it counts as an I/O error.

@@ -43,7 +43,7 @@ impl<V: Vfs> Background<V> {
     }
 
     fn try_shrink(&self) -> Result<()> {
-        self.segments.catalog().lengths.forget_growth();
+        self.segments.catalog().policy.forget_growth();
         let sealed = if V::planted(Bug::ShrunkBeforeSeal) {
             Some(self.queue.read(|state| state.frames.submitted))
         } else {

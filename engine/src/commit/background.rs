@@ -113,24 +113,30 @@ impl<V: Vfs> CommitQueue<V> {
     /// Wakes the background threads that a write has made work for. `previous` is the end of the log before that write.
     pub(super) fn note_progress(&self, state: &mut State, previous: LogTail) {
         let tail = state.admission.tail();
+        let has_rotated = previous.segment != tail.segment;
+        if has_rotated {
+            self.note_rotation();
+        }
         if previous.quarter() != tail.quarter() {
-            self.note_quarter(previous.segment != tail.segment);
+            self.background.progress.notify_all();
         }
         let is_due = state.admission.wants_successor() && state.background.successor_of != tail.segment;
         if is_due && self.has_threads() {
-            (state.background.successor_of, state.background.needs_maintenance) = (tail.segment, true);
+            state.background.successor_of = tail.segment;
+        }
+        if (is_due || has_rotated) && self.has_threads() {
+            state.background.needs_maintenance = true;
             self.background.maintenance.notify_one();
         }
     }
 
     #[cold]
-    fn note_quarter(&self, has_rotated: bool) {
-        if has_rotated {
-            *lock(&self.background.rotated_at) = Instant::now();
-            // A busy store keeps extra segments. Only the rewrite thread would notice when it becomes quiet again.
-            self.segments.catalog().lengths.is_busy = self.has_threads() && self.options.merge.is_some();
+    fn note_rotation(&self) {
+        let gap = std::mem::replace(&mut *lock(&self.background.rotated_at), Instant::now()).elapsed();
+        // Only the rewrite thread would notice when the store becomes quiet again.
+        if self.has_threads() && self.options.merge.is_some() {
+            self.segments.catalog().policy.note_gap(gap);
         }
-        self.background.progress.notify_all();
     }
 
     /// Wakes the driver and all background threads, which exit when they find the queue closed.
@@ -199,10 +205,10 @@ impl<V: Vfs> CommitQueue<V> {
         let mut state =
             Some(self.lock()).filter(|state| state.frames.is_idle() && state.frames.submitted == sealed)?;
         let min_segment_len = {
-            let lengths = &mut self.segments.catalog().lengths;
-            lengths.min_segment_len = lengths.min_segment_len.min(state.shortest_segment(&self.segments));
-            lengths.forget_growth();
-            lengths.min_segment_len
+            let policy = &mut self.segments.catalog().policy;
+            policy.min_segment_len = policy.min_segment_len.min(state.shortest_segment(&self.segments));
+            policy.forget_growth();
+            policy.min_segment_len
         };
         state.admission.update_segment_size(&self.segments);
         Some(min_segment_len)

@@ -14,6 +14,7 @@ use crate::admission::MissingSpace;
 use crate::error::{Error, Result};
 use crate::failpoints::{Bug, failpoint};
 use crate::frame::{self, FrameKind};
+use crate::highwater::Slots;
 use crate::log::{Log, LogTail};
 use crate::record::{Kind, Record};
 use crate::segment::Seal;
@@ -110,7 +111,8 @@ impl<V: Vfs> CommitQueue<V> {
         let wrong_file = V::planted(Bug::SyncWrongFile).then(|| log.active.reader.clone());
         log.active.largest_state = largest_state;
         if !log.fits_active(&encoded, records) {
-            log.rotate(content.is_control())?;
+            // The maintenance thread is woken after this write, and completes the high-water file.
+            log.rotate(content.is_control(), if self.has_threads() { Slots::One } else { Slots::Both })?;
             log.active.largest_state = largest_state;
             encoded = log.encode(records, FrameKind::Batch, watermark);
             assert!(log.fits_active(&encoded, records), "an admitted frame fits a fresh segment");
@@ -194,8 +196,9 @@ impl<V: Vfs> CommitQueue<V> {
         let mut log = self.log();
         let is_due = when == Rotation::Always || log.position > log.active.header.cut;
         // A close may have sealed the segment while this thread waited for the log.
-        let rotated =
-            unwound(|| self.check_writable().and_then(|()| if is_due { log.rotate(false) } else { Ok(()) }));
+        let rotated = unwound(|| {
+            self.check_writable().and_then(|()| if is_due { log.rotate(false, Slots::Both) } else { Ok(()) })
+        });
         let sealed = rotated.unwrap_or_else(|e| Err(Error::io("seal", "a segment")(e)));
         let (last, tail) = (log.position, log.tail());
         drop(log);

@@ -44,8 +44,8 @@ impl<V: Vfs> Engine<V> {
     }
 
     /// Reclaims the space that an acknowledged batch has freed. An error here does not fail the batch: it poisons the
-    /// handle, and the next call reports it. Replaced snapshots, which may have thousands of files, and segments freed by
-    /// other batches are left to the background thread if there is one.
+    /// handle, and the next call reports it. The background thread, if there is one, gets what the caller need not wait
+    /// for: replaced snapshots, segments freed by other batches, and segments that stay in the pool.
     pub(super) fn tidy(&self, position: Position) {
         let Shared { queue, background, segments, .. } = &*self.shared;
         let durable = queue.read(|state| state.frames.durable);
@@ -54,7 +54,11 @@ impl<V: Vfs> Engine<V> {
             (catalog.has_dead(durable), catalog.has_retired(durable), catalog.dropped == position)
         };
         let retired = retired && !queue.request_maintenance();
-        let dead = dead && (has_dropped || !(queue.request_maintenance() || segments.is_maintained()));
+        let is_left = || match has_dropped {
+            true => segments.will_reuse_dead(durable) && queue.request_maintenance(),
+            false => queue.request_maintenance() || segments.is_maintained(),
+        };
+        let dead = dead && !is_left();
         let recycled = if dead { background.recycle() } else { Ok(()) };
         let dropped =
             recycled.and_then(|()| if retired { background.remove_retired_snapshots() } else { Ok(()) });

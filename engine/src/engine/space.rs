@@ -52,7 +52,7 @@ impl<V: Vfs> Engine<V> {
         let content =
             COMPANIONS.and(&Content { records: 1, entries: 1, payload: entry_bytes.min(u32::MAX.into()) });
         let holds = |len| Space::of(&self.shape, len, self.shared.space.frame).fits(&content);
-        let min_segment_len = self.shared.segments.catalog().lengths.min_segment_len;
+        let min_segment_len = self.shared.segments.catalog().policy.min_segment_len;
         let needed = if holds(min_segment_len) {
             entry_bytes
         } else {

@@ -151,7 +151,8 @@ impl<V: Vfs> Engine<V> {
     }
 
     /// Removes the entries up to and including `upto`, which a snapshot must cover, and recycles the segments that are no
-    /// longer needed. Durable on return.
+    /// longer needed. Durable on return. Once the log is compacted regularly, segments that stay in the pool are recycled in
+    /// the background.
     pub fn compact_prefix(&self, group: GroupId, upto: Index) -> Result<()> {
         let _span = tracing::debug_span!("compact", group = group.0, upto = upto.0).entered();
         self.durably(group, Op::Compact(upto))

@@ -33,6 +33,10 @@ impl Pins {
         Self { most, first_pinned: SegmentId(active.0.saturating_sub(most)), ..Self::default() }
     }
 
+    pub(super) fn has_archive(&self) -> bool {
+        self.most > 0
+    }
+
     pub(super) fn holds(&self, id: SegmentId) -> bool {
         (self.most > 0 && id >= self.first_pinned)
             || self.backups.iter().filter_map(Weak::upgrade).any(|last| id <= *last)

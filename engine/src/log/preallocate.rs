@@ -11,7 +11,7 @@ use std::sync::Arc;
 use super::file_cache::FileCache;
 use crate::error::{Error, Result};
 use crate::segment::spare_name;
-use crate::vfs::{Access, File, OutOfDescriptors, Vfs, write_all_at};
+use crate::vfs::{Access, File, OutOfDescriptors, PAGE, Vfs, write_all_at};
 use crate::{audit_log, highwater};
 
 /// A preallocated segment whose name is durable.
@@ -37,17 +37,19 @@ pub(crate) struct NextSegment<V: Vfs> {
     pub name: String,
     pub len: u64,
     pub opened: SegmentHandles<V>,
-    /// Whether to call [`drop_zeros`].
-    pub drops_cache: bool,
 }
 
 /// Evicts the zeros of a segment that is about to get small frames. The kernel caches a large write in large folios. A
 /// later write of one page then dirties a whole folio, which slows its fsync and is charged to the process in full.
 ///
-/// With a unit below the page size the zeros stay, because each new page would first have to be read from the disk.
-pub(crate) fn drop_zeros(file: &impl File, unit: u32) {
-    if unit >= 4096 {
-        file.drop_cache();
+/// With a unit below the page size, the first write to each page would then wait for a read. So the zeros are prefetched
+/// again, which caches them as single pages.
+pub(crate) fn drop_zeros(file: &impl File, len: u64, unit: u32) {
+    /// The kernel prefetches at most one readahead window for each request. This is its default.
+    const WINDOW: usize = 128 << 10;
+    file.drop_cache();
+    if u64::from(unit) < PAGE {
+        (0..len).step_by(WINDOW).for_each(|at| file.begin_read(at, WINDOW as u64));
     }
 }
 

@@ -138,7 +138,7 @@ impl<V: Vfs> Merger<V> {
 
     /// Whether the disk has no room for another segment.
     fn is_full(&self) -> bool {
-        let len = self.shape.size.max(self.segments.catalog().lengths.min_segment_len);
+        let len = self.shape.size.max(self.segments.catalog().policy.min_segment_len);
         self.segments.free_for_log().is_ok_and(|free| free < len)
     }
 

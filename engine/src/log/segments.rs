@@ -26,18 +26,23 @@ use crate::types::{Digest, GroupId, Index as EntryIndex, Position, SegmentId, Sh
 use crate::vfs::{File, Vfs};
 
 mod headroom;
+mod policy;
 mod reserve;
 mod zero_fill;
 
 use headroom::Headroom;
 pub(crate) use headroom::Priority;
-use reserve::Lengths;
+pub(crate) use policy::Filled;
+use policy::PoolPolicy;
 pub(crate) use reserve::len_for_overwrites;
 use zero_fill::Traffic;
 pub(crate) use zero_fill::Urgency;
 
 /// Dead segments, each with the position of the record that emptied it.
 type Dead<V> = Vec<(SegmentId, Position, Arc<SegmentReader<V>>)>;
+
+/// How many dead segments one round of recycling takes from the catalog.
+const ROUND: usize = SEGMENTS_KEPT + 2;
 
 /// The segments of a store and the locations of their entries.
 pub(crate) struct Catalog<V: Vfs> {
@@ -54,7 +59,9 @@ pub(crate) struct Catalog<V: Vfs> {
     pub sealed: BTreeMap<SegmentId, Arc<SegmentReader<V>>>,
     /// Preallocated segments, shortest first.
     spares: Vec<Preallocated<V>>,
-    pub lengths: Lengths,
+    pub policy: PoolPolicy,
+    /// The segment that the last rotation sealed, and the length of the spare that it took.
+    pub taken: Option<(SegmentId, u64)>,
     pub traffic: Traffic,
     /// Spare names that are reserved while a file is being created or renamed.
     reserved_names: Vec<String>,
@@ -77,8 +84,8 @@ impl<V: Vfs> Catalog<V> {
         self.index = index;
         self.spares = spares.into_iter().map(|(name, len)| Preallocated::found(name, len)).collect();
         self.spares.sort_by_key(|spare| spare.len);
-        self.lengths.min_segment_len = min_segment_len;
-        self.lengths.ask_for(self.spares.last().map_or(0, |spare| spare.len));
+        self.policy.min_segment_len = min_segment_len;
+        self.policy.ask_for(self.spares.last().map_or(0, |spare| spare.len));
     }
 
     /// The number of spares, and how many of them are open.
@@ -119,11 +126,18 @@ impl<V: Vfs> Catalog<V> {
         any
     }
 
+    /// The dead segments that can be recycled, oldest first, because their emptying record is durable. The active segment
+    /// is never among them, which also protects a rotation in progress.
+    fn due(&self, durable: Position) -> impl Iterator<Item = (SegmentId, Position)> {
+        let dead = self.dead.iter().map(|(id, at)| (*id, *at));
+        dead.filter(move |(id, at)| *id != self.active && *at <= durable && !self.index.is_live(*id))
+            .filter(|(id, _)| !self.is_pinned(*id) && self.sealed.contains_key(id))
+    }
+
     /// Whether any segment can be recycled.
     #[must_use]
     pub(crate) fn has_dead(&self, durable: Position) -> bool {
-        let mut free = self.dead.iter().filter(|(id, _)| !self.is_pinned(**id));
-        free.any(|(id, at)| *id != self.active && *at <= durable && self.sealed.contains_key(id))
+        self.due(durable).next().is_some()
     }
 
     /// Whether any retired snapshot can be removed.
@@ -157,15 +171,13 @@ impl<V: Vfs> Catalog<V> {
             .extend(others.iter().filter(|id| self.sealed.contains_key(id)).map(|id| (*id, Position(0))));
     }
 
-    /// Removes and returns the oldest dead segments whose emptying record is durable. The active segment is
-    /// never taken, which also protects a rotation in progress.
+    /// Removes and returns the oldest segments that can be recycled.
     fn take_dead(&mut self, durable: Position) -> Dead<V> {
-        let any = V::planted(Bug::RecycledBeforeDurable);
-        let is_due = |id: &SegmentId, at: &Position| *id != self.active && (*at <= durable || any);
-        let due = self.dead.iter().filter(|(id, at)| is_due(id, at) && !self.index.is_live(**id));
-        let due = due.filter(|(id, _)| !self.is_pinned(**id) && self.sealed.contains_key(id));
-        // One round turns at most `SEGMENTS_KEPT` into spares and deletes one. One more shows whether any remain.
-        let due: Vec<_> = due.take(SEGMENTS_KEPT + 2).map(|(id, at)| (*id, *at)).collect();
+        let durable = if V::planted(Bug::RecycledBeforeDurable) { Position(u64::MAX) } else { durable };
+        let due: Vec<_> = self.due(durable).take(ROUND).collect();
+        if !due.is_empty() {
+            self.policy.note_reclaim();
+        }
         let mut taken = Vec::new();
         for (id, at) in due {
             let Some(sealed) = self.sealed.remove(&id) else { continue };
@@ -186,11 +198,11 @@ impl<V: Vfs> Catalog<V> {
     /// Takes the longest open spare. Its name stays reserved until [`Catalog::release_name`].
     pub(crate) fn take_spare(&mut self) -> Option<NextSegment<V>> {
         let at = self.spares.iter().rposition(|spare| spare.opened.is_some())?;
-        let Preallocated { name, len, settled, is_recycled, opened } = self.spares.remove(at);
+        let Preallocated { name, len, settled, opened, .. } = self.spares.remove(at);
         assert!(settled, "a length is durable before a byte is written");
         self.reserved_names.push(name.clone());
-        self.lengths.taken = Some((self.active, len));
-        Some(NextSegment { name, len, opened: opened?, drops_cache: !is_recycled && self.traffic.is_small() })
+        self.taken = Some((self.active, len));
+        Some(NextSegment { name, len, opened: opened? })
     }
 
     /// Adds a spare whose name is durable.
@@ -254,7 +266,8 @@ impl<V: Vfs> Segments<V> {
             free,
             sealed: BTreeMap::new(),
             spares: Vec::new(),
-            lengths: Lengths::new(shape),
+            policy: PoolPolicy::new(shape),
+            taken: None,
             traffic: Traffic::default(),
             reserved_names: Vec::new(),
             dead: BTreeMap::new(),
@@ -334,7 +347,7 @@ impl<V: Vfs> Segments<V> {
             if catalog.spares.len() >= most {
                 return Ok(true);
             }
-            (catalog.next_length(&[]), catalog.lengths.min_segment_len)
+            (catalog.policy.next_length(catalog.spares_with(&[])), catalog.policy.min_segment_len)
         };
         let spare =
             match self.make_spare(len, pace, if len > min_segment_len { Priority::Normal } else { priority })
@@ -358,10 +371,10 @@ impl<V: Vfs> Segments<V> {
                 let closed = catalog.spares.iter().rfind(|spare| spare.opened.is_none());
                 closed
                     .filter(|_| catalog.usable_spares() < most)
-                    .map(|spare| (spare.name.clone(), spare.len, spare.settled))
+                    .map(|spare| (spare.name.clone(), spare.len, spare.settled, spare.is_recycled))
             };
-            let Some((path, len, settled)) = next else { return Ok(()) };
-            let opened = SegmentHandles::of(&self.cache, &path, self.sync_handles)?;
+            let Some((path, len, settled, is_recycled)) = next else { return Ok(()) };
+            let opened = self.open_spare(&path, len, is_recycled)?;
             if !settled {
                 sync_length::<V>(&opened.file, &path, len)?;
             }
@@ -411,10 +424,10 @@ impl<V: Vfs> Segments<V> {
     }
 
     /// Like [`Segments::recycle`], but stops after the first removal, which can be slow, so that a waiting
-    /// writer can proceed. Returns whether segments remain to be recycled.
+    /// writer can proceed. Returns whether segments may remain to be recycled.
     pub(super) fn recycle_some(&self, _keeping: &AbortableGuard<'_>, durable: Position) -> Result<bool> {
         let dead = self.catalog().take_dead(durable);
-        let mut renamed = Vec::new();
+        let (mut renamed, is_full_round) = (Vec::new(), dead.len() == ROUND);
         let (mut result, mut removed) = (Ok(()), None);
         let mut dead = dead.into_iter();
         for (id, at, sealed) in dead.by_ref() {
@@ -440,7 +453,7 @@ impl<V: Vfs> Segments<V> {
         }
         // Segments that were renamed before an error still become spares.
         let synced = if renamed.is_empty() && removed.is_none() { Ok(()) } else { self.vfs.sync_dir("") };
-        let (mut catalog, has_more) = (self.catalog(), dead.len() > 0);
+        let (mut catalog, has_more) = (self.catalog(), is_full_round || dead.len() > 0);
         for (id, at, sealed) in dead {
             catalog.dead.insert(id, at);
             catalog.sealed.insert(id, sealed);
@@ -471,7 +484,7 @@ impl<V: Vfs> Segments<V> {
         assert_ne!(id, self.catalog().active, "the active segment is never recycled");
         let path = segment::file_name(id);
         let len = file.len().map_err(Error::io("stat", &path))?;
-        let keep = self.catalog().wants(len, coming);
+        let keep = self.wants(len, coming);
         // Never reuse a hard-linked file: new writes would show through the other link.
         let whole = file.is_shared().and_then(|shared| Ok(!shared && !file.has_hole()?));
         if !whole.map_err(Error::io("stat", &path))? || !keep || self.vfs.unshare_blocks(&path).is_err() {

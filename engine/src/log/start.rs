@@ -66,6 +66,8 @@ pub(crate) fn start_segment<V: Vfs>(
     Ok(Active {
         header,
         offset,
+        start: offset,
+        frames: 0,
         chain: first.header.chain_after(),
         echo: Vec::new(),
         history: Default::default(),

@@ -228,7 +228,7 @@ fn continue_in_new_segment<V: Vfs>(
         // A bad sector may be why the last attempt did not finish this segment.
         remap::<V>(&file, 0..size).map_err(Error::io("write", file_name(segment)))?;
     }
-    drop_zeros(&*file, shape.unit);
+    drop_zeros(&*file, size, shape.unit);
     let active =
         start_segment(&look.cache, file, header, control::encode(&verdict.groups), verdict.groups.len())?;
     let mut log = Log::new(*shape, look.cache.clone(), active, options.max_syncs_in_flight, high, audit_log)?;
@@ -238,7 +238,7 @@ fn continue_in_new_segment<V: Vfs>(
     }
     log.groups = std::mem::take(&mut verdict.groups).into_iter().collect();
     log.segments.catalog().begin(std::mem::take(&mut verdict.index), spares, min_segment_len);
-    log.segments.catalog().lengths.ask_for(old.known_header().map_or(0, |old| old.size).max(size + 1));
+    log.segments.catalog().policy.ask_for(old.known_header().map_or(0, |old| old.size).max(size + 1));
     log.active.largest_state = weight + STATE_OVERHEAD;
     let pins = pins(vfs, options.unarchived_segments, &header);
     log.segments.catalog().pins = pins;
@@ -285,7 +285,7 @@ fn replace<V: Vfs>(
     let early =
         (needs_high_water && !V::planted(Bug::TailHeadersOverwritten)).then(reseal_all).transpose()?;
     log.raise_high_water()?;
-    let min_segment_len = log.segments.catalog().lengths.min_segment_len;
+    let min_segment_len = log.segments.catalog().policy.min_segment_len;
     remove_sparse(vfs, facts, min_segment_len)?;
     log.segments.catalog().note_emptied(*watermark);
     let resealed = early.map_or_else(reseal_all, Ok)?;
@@ -647,7 +647,7 @@ fn clear_unfinished<V: Vfs>(
     for at in unfinished.iter().filter(|at| Some(**at) != reused) {
         let path = file_name(look.facts.segments[*at].id);
         let len = look.facts.segments[*at].len;
-        let keep = log.segments.catalog().wants(len, &renamed);
+        let keep = log.segments.wants(len, &renamed);
         if keep && is_whole(look, *at, &log.shape)? {
             let spare = log.segments.catalog().reserve_name();
             vfs.rename(&path, &spare).map_err(Error::io("rename", &path))?;

@@ -397,12 +397,19 @@ fn a_small_commit_is_not_charged_for_a_whole_folio() {
         let counters = std::fs::read_to_string("/proc/thread-self/io").ok()?;
         counters.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse::<u64>().ok())
     };
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    Engine::create(&dir, &CreateOptions::new(1, 1)).unwrap();
-    let (engine, _) = Engine::open(&dir, without_threads()).unwrap();
-    engine.create_group(G).unwrap();
-    let Some(before) = charged() else { return println!("SKIPPED 1 test: the kernel does not count I/O") };
-    (1..=400).for_each(|index| engine.append(G, &[Entry::command(index, 1, *b"small")]).unwrap());
-    let each = (charged().unwrap() - before) / 400;
-    assert!(each < 64 * KIB, "{each} bytes for each commit, including the zero-fill");
+    for (unit, commits) in [(4096, 400), (512, 2000)] {
+        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        Engine::create(&dir, &CreateOptions { unit, ..CreateOptions::new(1, 1) }).unwrap();
+        let (engine, _) = Engine::open(&dir, without_threads()).unwrap();
+        engine.create_group(G).unwrap();
+        let Some(before) = charged() else {
+            return println!("SKIPPED 1 test: the kernel does not count I/O");
+        };
+        (1..=commits).for_each(|index| engine.append(G, &[Entry::command(index, 1, *b"small")]).unwrap());
+        let each = (charged().unwrap() - before) / commits;
+        assert!(
+            each < 64 * KIB,
+            "{each} bytes for each commit with a unit of {unit}, including the zero-fill"
+        );
+    }
 }

@@ -22,6 +22,7 @@ mod misread;
 mod model;
 mod operations;
 mod overwritten;
+mod pool;
 mod reads;
 mod recorded_metrics;
 mod replacement;

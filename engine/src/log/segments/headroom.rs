@@ -127,14 +127,14 @@ fn with_urgent_segment(headroom: u64, min_segment_len: u64) -> u64 {
 
 impl<V: Vfs> Catalog<V> {
     fn log_size(&self) -> LogSize {
-        let active = self.lengths.taken.map_or(0, |(_, len)| len);
+        let active = self.taken.map_or(0, |(_, len)| len);
         let surplus: u64 =
             self.spare_lengths().take(self.spares.len().saturating_sub(RESERVED_SEGMENTS)).sum();
         LogSize {
             live: self.index.live_bytes(),
             active: if self.index.begun > 0 { active } else { 0 },
             preallocated: active + surplus,
-            min_segment_len: self.lengths.min_segment_len,
+            min_segment_len: self.policy.min_segment_len,
         }
     }
 }

@@ -1,24 +1,21 @@
-//! The policy for the number and length of preallocated segments (spares).
+//! Creates, replaces and deletes preallocated segments (spares), as `policy` decides.
 //!
 //! Every spare has at least the minimum segment size, and admission accepts only what fits that size, so any spare can
 //! serve a rotation or a recovery. The minimum rises only once every reserve segment has the new size, and falls only when
 //! an idle store shrinks. Before a spare is replaced, its longer replacement is created, and opened if the old one was
 //! open, so an admitted batch never loses its space. A rotation takes the longest spare.
 
+use super::policy::Spares;
 use super::zero_fill::Urgency;
 use super::{Catalog, Priority, Segments, alone};
 use crate::control::Group;
 use crate::error::{Error, Result};
 use crate::failpoints::{Bug, failpoint};
-use crate::log::preallocate::{Preallocated, SegmentHandles, prepare, unshare};
-use crate::options::{RESERVED_SEGMENTS, SEGMENTS_KEPT};
+use crate::log::preallocate::{Preallocated, SegmentHandles, drop_zeros, prepare, unshare};
+use crate::options::RESERVED_SEGMENTS;
 use crate::space::{Content, Space};
-use crate::types::{SegmentId, Shape};
+use crate::types::{Position, Shape};
 use crate::vfs::Vfs;
-
-/// A reserve segment is at least `1 / RESERVE_SHARE` as long as a segment for entries. Its length limits the unsynced
-/// bytes, because recovery must be able to copy them all into one reserve segment.
-const RESERVE_SHARE: u64 = 8;
 
 /// The shortest segment that holds a batch which overwrites all application records. Spares that have grown are not made
 /// shorter than this, because they could not grow again on a full disk.
@@ -30,42 +27,6 @@ pub(crate) fn len_for_overwrites<'a>(shape: &Shape, groups: impl Iterator<Item =
     };
     let all = groups.fold(Content::default(), |all, group| all.and(&of(group)));
     shape.shortest(|len| Space::of(shape, len, u64::MAX).fits(&all))
-}
-
-/// The current and target lengths of spares.
-pub(crate) struct Lengths {
-    shape: Shape,
-    /// The minimum length of a spare.
-    pub min_segment_len: u64,
-    /// The target length of the next segments for entries.
-    ahead: u64,
-    /// The segment that the last rotation sealed, and the length of the spare that it took.
-    pub taken: Option<(SegmentId, u64)>,
-    /// Segments are filling quickly, so full-size dead ones are worth keeping for reuse.
-    pub is_busy: bool,
-}
-
-impl Lengths {
-    pub(super) fn new(shape: Shape) -> Self {
-        let min_segment_len = shape.at_least(0);
-        Self { shape, min_segment_len, ahead: min_segment_len, taken: None, is_busy: false }
-    }
-
-    /// Raises the target length to at least `bytes`, up to the full segment size.
-    pub(crate) fn ask_for(&mut self, bytes: u64) {
-        self.ahead = self.ahead.max(self.shape.at_least(bytes.min(self.shape.size)));
-    }
-
-    /// Lowers the target length to the minimum segment size.
-    pub(crate) fn forget_growth(&mut self) {
-        self.ahead = self.min_segment_len;
-    }
-
-    /// The target length of reserve segments, to which the minimum segment size will be raised.
-    #[must_use]
-    pub(crate) fn reserve(&self) -> u64 {
-        self.min_segment_len.max(self.shape.at_least(self.ahead / RESERVE_SHARE))
-    }
 }
 
 impl<V: Vfs> Catalog<V> {
@@ -81,28 +42,14 @@ impl<V: Vfs> Catalog<V> {
         self.spares.iter().filter(|spare| spare.opened.is_some() && spare.len >= closed).count()
     }
 
-    /// The length of the next spare to create, given that `coming` will be added. The reserve is filled first.
-    pub(super) fn next_length(&self, coming: &[Preallocated<V>]) -> u64 {
-        let reserve = self.lengths.reserve();
-        let has_longer = self.spares.iter().chain(coming).any(|spare| spare.len > reserve);
-        let is_reserve = self.spares.len() + coming.len() < RESERVED_SEGMENTS + usize::from(has_longer);
-        if is_reserve { reserve } else { reserve.max(self.lengths.ahead) }
+    /// The spares, counting those in `coming`.
+    pub(super) fn spares_with(&self, coming: &[Preallocated<V>]) -> Spares {
+        let longest = self.spares.iter().chain(coming).map(|spare| spare.len).max().unwrap_or(0);
+        Spares { count: self.spares.len() + coming.len(), longest }
     }
 
-    /// Whether there are more spares than an idle store keeps.
     fn has_surplus(&self) -> bool {
-        self.lengths.shape.grows() && self.spares.len() > RESERVED_SEGMENTS + 1
-    }
-
-    /// Whether an unused file of this length should become a spare, counting those in `coming`.
-    #[must_use]
-    pub(crate) fn wants(&self, len: u64, coming: &[Preallocated<V>]) -> bool {
-        let (Lengths { shape, min_segment_len, is_busy, .. }, count) =
-            (&self.lengths, self.spares.len() + coming.len());
-        let is_next = count == RESERVED_SEGMENTS && len == self.next_length(coming);
-        let keeps_more = !shape.grows() || (*is_busy && len == shape.size);
-        let is_needed = is_next || count < if keeps_more { SEGMENTS_KEPT } else { RESERVED_SEGMENTS };
-        is_needed && shape.has_length(len) && (len >= *min_segment_len || V::planted(Bug::ShortSegmentKept))
+        self.policy.has_surplus(self.spares_with(&[]))
     }
 }
 
@@ -118,10 +65,19 @@ impl<V: Vfs> Segments<V> {
         Ok(Preallocated { name, len, settled: true, is_recycled: false, opened: None })
     }
 
+    /// Opens a spare's handles, and prepares the page cache for the frames that it is likely to get.
+    pub(super) fn open_spare(&self, name: &str, len: u64, is_recycled: bool) -> Result<SegmentHandles<V>> {
+        let opened = SegmentHandles::of(&self.cache, name, self.sync_handles)?;
+        if !is_recycled && self.catalog().traffic.is_small() {
+            drop_zeros(&*opened.file, len, self.shape.unit);
+        }
+        Ok(opened)
+    }
+
     /// Grows the reserve to match the segments for entries, if there is space.
     pub(crate) fn grow_reserve(&self) -> Result<()> {
-        let reserve = self.catalog().lengths.reserve();
-        match self.raise_min_segment_len(reserve, Priority::Normal) {
+        let reserve = self.catalog().policy.reserve();
+        match self.raise_min_segment_len(reserve, Urgency::Unlikely, Priority::Normal) {
             Err(Error::NoSpace { .. } | Error::OutOfDescriptors { .. }) => Ok(()),
             raised => raised,
         }
@@ -129,8 +85,13 @@ impl<V: Vfs> Segments<V> {
 
     /// Replaces every spare that is shorter than `min_segment_len`. After an error, the old minimum still applies and the
     /// reserve is intact.
-    pub(crate) fn raise_min_segment_len(&self, min_segment_len: u64, priority: Priority) -> Result<()> {
-        if self.catalog().lengths.min_segment_len >= min_segment_len {
+    pub(crate) fn raise_min_segment_len(
+        &self,
+        min_segment_len: u64,
+        pace: Urgency,
+        priority: Priority,
+    ) -> Result<()> {
+        if self.catalog().policy.min_segment_len >= min_segment_len {
             return Ok(());
         }
         let _alone = alone(&self.spares_lock)?;
@@ -141,13 +102,13 @@ impl<V: Vfs> Segments<V> {
             let has_short = shortest.is_some_and(|spare| spare.len < min_segment_len);
             // The reserve must be complete too, because the active segment may be too short to be reused.
             let is_whole = !has_short && catalog.spares.len() >= RESERVED_SEGMENTS;
-            if is_whole || catalog.lengths.min_segment_len >= min_segment_len {
-                catalog.lengths.min_segment_len = catalog.lengths.min_segment_len.max(min_segment_len);
+            if is_whole || catalog.policy.min_segment_len >= min_segment_len {
+                catalog.policy.min_segment_len = catalog.policy.min_segment_len.max(min_segment_len);
                 return Ok(());
             }
             failpoint!(ReserveGivenUpFirst, catalog.spares.retain(|spare| spare.len >= min_segment_len));
             drop(catalog);
-            self.exchange(self.make_spare(min_segment_len, Urgency::AtOnce, priority)?)?;
+            self.exchange(self.make_spare(min_segment_len, pace, priority)?)?;
         }
     }
 
@@ -157,8 +118,7 @@ impl<V: Vfs> Segments<V> {
         let len = longer.len;
         // A rotation may take a spare meanwhile, but no other thread opens one.
         let is_open = self.catalog().spares.first().is_some_and(|spare| spare.opened.is_some());
-        let opened =
-            is_open.then(|| SegmentHandles::of(&self.cache, &longer.name, self.sync_handles)).transpose();
+        let opened = is_open.then(|| self.open_spare(&longer.name, len, false)).transpose();
         let opened = opened.map(|opened| longer.opened = opened);
         let mut catalog = self.catalog();
         let is_surplus = catalog.spares.len() >= RESERVED_SEGMENTS && catalog.spares[0].len < len;
@@ -188,17 +148,46 @@ impl<V: Vfs> Segments<V> {
         unshare(&self.vfs, names)
     }
 
+    /// Whether the disk is too full for a surplus of spares.
+    fn is_nearly_full(&self, spares: Spares) -> bool {
+        let needed = self.catalog().policy.min_free_space(spares);
+        self.free_for_log().is_ok_and(|free| free < needed)
+    }
+
+    /// Whether an unused file of this length should become a spare, counting those in `coming`.
+    #[must_use]
+    pub(crate) fn wants(&self, len: u64, coming: &[Preallocated<V>]) -> bool {
+        let catalog = self.catalog();
+        let (policy, spares) = (&catalog.policy, catalog.spares_with(coming));
+        let is_long_enough = len >= policy.min_segment_len || V::planted(Bug::ShortSegmentKept);
+        let is_wanted = self.shape.has_length(len) && is_long_enough && policy.keeps(len, spares);
+        let is_surplus = policy.has_surplus(Spares { count: spares.count + 1, ..spares });
+        drop(catalog);
+        is_wanted && !(is_surplus && self.is_nearly_full(spares))
+    }
+
+    /// Whether the dead segments would only join the pool, so that nobody needs to wait until they are recycled.
+    #[must_use]
+    pub(crate) fn will_reuse_dead(&self, durable: Position) -> bool {
+        let catalog = self.catalog();
+        let spares = catalog.spares_with(&[]);
+        let has_room = catalog.policy.will_reuse(catalog.due(durable).count(), spares);
+        drop(catalog);
+        has_room && !self.is_nearly_full(spares)
+    }
+
     /// Whether the disk is nearly full and there are surplus spares that could be deleted.
     #[must_use]
     pub(crate) fn keeps_too_much(&self) -> bool {
-        let has_surplus = self.catalog().has_surplus();
-        has_surplus && self.free_for_log().is_ok_and(|free| free < SEGMENTS_KEPT as u64 * self.shape.size)
+        let spares = self.catalog().spares_with(&[]);
+        let has_surplus = self.catalog().policy.has_surplus(spares);
+        has_surplus && self.is_nearly_full(spares)
     }
 
     /// Deletes the spares that were kept while the store was busy. `idle` returns a guard that blocks
     /// admission, or `None` if a batch is waiting for a segment.
     pub(crate) fn trim<G>(&self, idle: impl Fn() -> Option<G>) -> Result<()> {
-        self.catalog().lengths.is_busy = false;
+        self.catalog().policy.note_quiet();
         while self.catalog().has_surplus() {
             let (_alone, opening) = (alone(&self.spares_lock)?, alone(&self.opening)?);
             let Some(idle) = idle().filter(|_| self.catalog().has_surplus()) else { break };

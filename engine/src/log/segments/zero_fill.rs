@@ -33,6 +33,8 @@ pub(crate) enum Urgency {
     AtOnce,
     /// It is made in the background.
     Spread,
+    /// It is for the reserve, and may never be written.
+    Unlikely,
 }
 
 /// Statistics of recent appends.
@@ -65,6 +67,9 @@ impl Traffic {
     fn fill(&self, next: Piece) -> Option<Zeros> {
         let filled = self.filled.0 as f64 / self.filled.1.max(1) as f64;
         let is_urgent = next.pace == Urgency::AtOnce;
+        if next.pace == Urgency::Unlikely {
+            return Some(Zeros::Allocated);
+        }
         if !self.is_small() {
             let can_wait = !is_urgent && next.has_reserve && !next.blocks_others;
             return match can_wait {
@@ -172,6 +177,12 @@ mod tests {
         ] {
             assert_eq!(fill(10, pressed), Some(Zeros::Allocated));
         }
+    }
+
+    #[test]
+    fn a_growing_reserve_is_not_zero_filled() {
+        let piece = Piece { pace: Urgency::Unlikely, is_idle: true, ..BUSY };
+        assert_eq!(traffic(256, 10).fill(piece), Some(Zeros::Allocated));
     }
 
     #[test]
