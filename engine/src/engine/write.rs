@@ -17,9 +17,9 @@ use crate::vfs::Vfs;
 impl<V: Vfs> Engine<V> {
     /// Submits a batch without waiting for an fsync. It is readable on return, and durable when the ticket reports it.
     ///
-    /// A batch that is invalid, too large or over the in-flight limit ([`Error::Overloaded`]) is rejected as a whole. Only
-    /// a store's first [application record](WriteBatch::put_record) waits for the disk, and the one batch that completes
-    /// the samples for [compression](crate::Builder::compression).
+    /// A batch that is invalid, too large or over the in-flight limit ([`Error::Overloaded`]) is rejected as a whole. A
+    /// batch waits for the disk only if no suitable segment is preallocated, if it has the store's first
+    /// [application record](WriteBatch::put_record), or if it completes the samples for [compression](crate::Builder::compression).
     pub fn write(&self, mut batch: WriteBatch) -> Result<Ticket<V>> {
         Ok(self.submit(&mut batch)?.ticket())
     }
