@@ -19,7 +19,7 @@ use crate::error::{Error, Result};
 use crate::failpoints::{Bug, failpoint};
 use crate::frame::{self, Draft, Encoded, FrameKind, Room};
 use crate::group_map::ByGroup;
-use crate::highwater::{self, HighWater, HighWaterFile, Slots};
+use crate::highwater::{self, HighWater, HighWaterFile};
 use crate::options::RESERVED_SEGMENTS;
 use crate::record::{Kind, Record};
 use crate::segment::{self, Ending, EntryRef, Footer, Header, Seal, Trailer, TrailerBytes};
@@ -37,6 +37,7 @@ pub(crate) mod rewrite;
 mod segments;
 mod start;
 
+pub(crate) use crate::highwater::Slots;
 pub(crate) use reader::SegmentReader;
 pub(crate) use segments::{ABANDONED, Catalog, Priority, Segments, Urgency, len_for_overwrites};
 pub(crate) use start::start_segment;
