@@ -19,6 +19,7 @@ pub(crate) struct Sample {
     pub(crate) goodput: f64,
     /// Refusals for each second.
     pub(crate) refused: f64,
+    pub(crate) p50_ms: f64,
     pub(crate) p99_ms: f64,
 }
 
@@ -61,9 +62,12 @@ pub(crate) async fn run(address: &str, count: usize, time: Duration) -> anyhow::
         refusals += refused;
     }
     latencies.sort_unstable();
+    let percentile =
+        |n: usize| latencies.get(latencies.len() * n / 100).map_or(f64::NAN, |it| it.as_secs_f64() * 1e3);
     Ok(Sample {
         goodput: latencies.partition_point(|latency| *latency <= USEFUL) as f64 / time.as_secs_f64(),
         refused: f64::from(refusals) / time.as_secs_f64(),
-        p99_ms: latencies.get(latencies.len() * 99 / 100).map_or(f64::NAN, |p99| p99.as_secs_f64() * 1e3),
+        p50_ms: percentile(50),
+        p99_ms: percentile(99),
     })
 }

@@ -59,6 +59,14 @@ impl Cluster {
         Ok(cluster)
     }
 
+    /// Kills the servers and waits for them, so that none still writes when the directory is removed.
+    pub(crate) async fn stop(mut self) -> anyhow::Result<()> {
+        for member in &mut self.members {
+            member.process.kill().await?;
+        }
+        Ok(())
+    }
+
     pub(crate) async fn leader(&self) -> anyhow::Result<&Member> {
         for member in self.members.iter().cycle().take(600) {
             let status =

@@ -33,6 +33,12 @@ struct Settings {
     /// Where to write the plot of the overload test, as SVG
     #[arg(long)]
     plot: Option<PathBuf>,
+    /// Only measure a new cluster of this server once, and print the figures as JSON for `seawall-bench`
+    #[arg(long, value_parser = ["seawall", "etcd"], conflicts_with_all = ["rounds", "plot"])]
+    once: Option<String>,
+    /// The number of clients in that measurement
+    #[arg(long, default_value_t = 1, requires = "once", value_parser = clap::value_parser!(u16).range(1..))]
+    clients: u16,
 }
 
 /// The least, the median and the greatest value.
@@ -40,6 +46,19 @@ fn spread(values: impl Iterator<Item = f64>) -> [f64; 3] {
     let mut values: Vec<f64> = values.collect();
     values.sort_by(f64::total_cmp);
     [values[0], values[values.len() / 2], values[values.len() - 1]]
+}
+
+async fn once(settings: &Settings, server: Server<'_>) -> anyhow::Result<()> {
+    let cluster = Cluster::start(server).await?;
+    let Sample { goodput, p50_ms, p99_ms, .. } =
+        clients::run(&cluster.leader().await?.address, settings.clients.into(), settings.time).await?;
+    cluster.stop().await?;
+    anyhow::ensure!(goodput > 0.0, "no put succeeded in time: raise --time");
+    println!(
+        "{}",
+        serde_json::json!({ "entries_per_second": goodput, "p50_us": p50_ms * 1e3, "p99_us": p99_ms * 1e3 })
+    );
+    Ok(())
 }
 
 async fn compare(settings: &Settings) -> anyhow::Result<()> {
@@ -75,7 +94,7 @@ async fn overload(settings: &Settings) -> anyhow::Result<()> {
     );
     for clients in LEVELS {
         let leader = cluster.leader().await?;
-        let Sample { goodput, refused, p99_ms } =
+        let Sample { goodput, refused, p99_ms, .. } =
             clients::run(&leader.address, clients, 2 * settings.time).await?;
         let memory_mib = leader.memory_mib()?;
         println!("| {clients} | {goodput:.0} | {refused:.0} | {p99_ms:.1} | {memory_mib:.0} |");
@@ -102,6 +121,10 @@ async fn overload(settings: &Settings) -> anyhow::Result<()> {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
     let settings = Settings::parse();
+    if let Some(name) = &settings.once {
+        return once(&settings, if name == "etcd" { Server::Etcd(&settings.etcd) } else { Server::Seawall })
+            .await;
+    }
     compare(&settings).await?;
     overload(&settings).await
 }
