@@ -9,15 +9,24 @@ use std::time::{Duration, Instant};
 
 use memmap2::MmapMut;
 use nix::libc::{O_DIRECT, O_DSYNC};
+use seawall_bench::results::{figures, paired};
+use seawall_bench::table::{Column, Printer, TEXT};
+use serde_json::json;
 
 use crate::ring::Ring;
-use seawall_bench::stats::{Estimate, in_rounds, median};
 
 /// Sizes of a write.
 const SIZES: [usize; 3] = [512, 4096, 65536];
 const THREADS: [usize; 2] = [1, 8];
 /// The part of the file that a thread has.
 const PART: usize = 8 << 20;
+const COLUMNS: [Column<'_>; 5] = [
+    ("bytes", "bytes", 0),
+    ("threads", "threads", 0),
+    ("way", "way", TEXT),
+    ("writes/s", "rate", 0),
+    ("ratio", "ratio", 2),
+];
 
 /// A way to make bytes durable.
 #[derive(Clone, Copy, Debug)]
@@ -88,18 +97,17 @@ impl Args {
         let most = THREADS[THREADS.len() - 1];
         (0..most * PART / piece.len()).try_for_each(|_| zeros.write_all(&piece))?;
         zeros.as_file().sync_all()?;
-        let mut out = io::stdout().lock();
-        writeln!(out, "| bytes | threads | way | writes/s | ratio | 95 % |\n|---:|---:|---|---:|---:|---|")?;
+        let printer = Printer::new(false, &COLUMNS)?;
         for (bytes, threads) in SIZES.iter().flat_map(|bytes| THREADS.map(|threads| (*bytes, threads))) {
             let time = Duration::from_millis(self.milliseconds);
-            let mut all = WAYS.map(|(way, name)| (way, name, Vec::new()));
-            in_rounds(self.rounds, &mut all, |(way, _, rates)| {
-                rates.push(rate(*way, zeros.path(), bytes, threads, time)?);
-                Ok(())
+            let all = paired(self.rounds, &WAYS.map(|(_, name)| name), |at| {
+                Ok(figures([("rate", rate(WAYS[at].0, zeros.path(), bytes, threads, time)?)]))
             })?;
-            for (_, name, rates) in &all {
-                let (rate, ratio) = (median(rates), Estimate::of_ratios(rates, &all[0].2));
-                writeln!(out, "| {bytes} | {threads} | {name} | {rate:.0} | {ratio} |")?;
+            for series in &all {
+                let ratio = series.ratio(&all[0], "rate");
+                printer.row(&series.row(
+                    json!({ "bytes": bytes, "threads": threads, "way": series.engine, "ratio": ratio }),
+                ))?;
             }
         }
         Ok(())

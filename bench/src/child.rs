@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use crate::syncs::{Syncs, Tracer};
 
-/// Builds `bench/peers` or `bench/cluster` with these features and returns its executable.
+/// Builds a package, given by its path from `bench`, with these features and returns one of its executables.
 pub(crate) fn build(package: &str, features: &[&str]) -> anyhow::Result<PathBuf> {
     let manifest = Path::new(env!("CARGO_MANIFEST_DIR")).join(package).join("Cargo.toml");
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
@@ -30,6 +30,18 @@ pub(crate) fn build(package: &str, features: &[&str]) -> anyhow::Result<PathBuf>
     let executable =
         built.filter_map(|message| Some(PathBuf::from(message["executable"].as_str()?))).next_back();
     executable.with_context(|| format!("cargo reported no executable for bench/{package}"))
+}
+
+/// Returns the standard output of a command that must succeed.
+pub(crate) fn output(command: &mut Command) -> anyhow::Result<String> {
+    let program = command.get_program().display().to_string();
+    let output = command.output().with_context(|| format!("starting {program}"))?;
+    anyhow::ensure!(
+        output.status.success(),
+        "{program} failed: {}",
+        String::from_utf8_lossy(&output.stderr).trim()
+    );
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 /// A command that runs under strace if `slow` asks for a delay in each sync (see strace(1), "Tampering").

@@ -1,21 +1,21 @@
 //! `seawall-bench compare`: measures durable appends of several engines in rounds, relative to the raw baseline.
 
-use std::io::{self, Write};
-use std::os::unix::fs::FileExt;
+pub(crate) mod report;
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context;
-use seawall_bench::sample::Sample;
+use seawall_bench::results::{self, Case, paired};
+use seawall_bench::sample::{Latencies, Sample};
+use seawall_bench::table::note;
 use seawall_bench::workload::{APPENDS, Workload};
-use serde_json::json;
+use serde::Serialize;
+use serde_json::{Value, json};
 
 use crate::child::{self, Home, Served};
-use crate::engines::{ENGINES, Engine, HEAVY, RAW, named};
-use crate::environment::Environment;
-use crate::results::{Conditions, LeftOut, Record, Results, Table};
-use crate::syncs::Syncs;
-use seawall_bench::stats::in_rounds;
+use crate::engines::{ENGINES, Engine, HEAVY, RAW, named, with_versions};
+use crate::neighbour::{self, Neighbour};
 
 /// The engines of `--quick`.
 const QUICK: [&str; 6] = ["raw-8", "seawall", "seawall-512", "seawall-batched", "raft-engine", "okaywal"];
@@ -49,7 +49,7 @@ pub(crate) struct Args {
     /// Add this delay to every sync, to simulate a slow disk (needs strace).
     #[arg(long, value_name = "MICROSECONDS")]
     slow: Option<u32>,
-    /// Add disk load: a thread that continuously writes and syncs 1 MiB blocks.
+    /// Add disk load: a thread that writes and syncs a new 16 MiB file four times a second.
     #[arg(long)]
     neighbour: bool,
     /// Add CPU load: one spinning thread per CPU.
@@ -71,65 +71,86 @@ pub(crate) struct TableArgs {
 
 impl TableArgs {
     pub(crate) fn run(&self) -> anyhow::Result<()> {
-        let results = Results::read(&self.results)?;
-        Ok(write!(io::stdout(), "{}", Table(&results, &results.rows()?))?)
+        Ok(note(false, &report::page(&results::read(&self.results)?)?)?)
+    }
+}
+
+/// An engine that was not measured.
+#[derive(Serialize)]
+pub(crate) struct LeftOut {
+    engine: String,
+    /// The workload, if not all.
+    workload: Option<String>,
+    why: String,
+}
+
+impl LeftOut {
+    fn sentence(&self) -> String {
+        let on = self.workload.as_ref().map_or(String::new(), |workload| format!(" on {workload}"));
+        format!("{} was skipped{on}: {}.", self.engine, self.why)
     }
 }
 
 impl Args {
     pub(crate) fn run(&self, dir: &Path) -> anyhow::Result<()> {
-        let (engines, workloads) = (self.engines()?, self.workloads()?);
-        let (rounds, milliseconds) = self.effort();
-        let environment = Environment::of(dir)?;
-        let conditions = Conditions {
-            slow_us: self.slow,
-            neighbour: self.neighbour,
-            busy: self.busy,
-            warm_up_ms: Some(self.warm_up),
-        };
-        let mut left_out = Vec::new();
+        let (engines, workloads, mut left_out) = (self.engines()?, self.workloads()?, Vec::new());
         let executables = executables(&engines, &mut left_out)?;
-        let neighbour = self.neighbour.then(|| neighbour(dir)).transpose()?;
-        let busy = self.busy.then(|| busy(environment.processors));
-        let mut records = Vec::new();
-        for workload in workloads {
-            let mut all = Vec::new();
-            for (engine, executable) in executables.iter().filter(|(engine, _)| engine.takes(workload)) {
-                match start(engine.name, workload, executable, dir, self) {
-                    Ok(served) => all.push((engine.name, served, Vec::new())),
-                    Err(e) => leave_out(engine.name, Some(workload.name), &e, &mut left_out),
+        let (neighbour, busy) = (self.neighbour.then(|| Neighbour::start(dir)), self.busy.then(busy));
+        let cases =
+            workloads.into_iter().map(|workload| self.measure(workload, &executables, dir, &mut left_out));
+        let cases = cases.collect::<anyhow::Result<Vec<_>>>()?;
+        drop(busy);
+        neighbour.map(Neighbour::stop).transpose().context("the neighbour failed")?;
+        self.keep.iter().try_for_each(|path| results::write(path, &cases))?;
+        if !self.json {
+            return Ok(note(false, &report::page(&cases)?)?);
+        }
+        let (rounds, milliseconds) = self.effort();
+        let report = json!({
+            "environment": cases[0].environment, "rounds": rounds, "milliseconds": milliseconds,
+            "conditions": { "slow_us": self.slow, "neighbour": self.neighbour, "busy": self.busy, "warm_up_ms": self.warm_up },
+            "left_out": left_out, "rows": report::rows(&cases)?,
+        });
+        Ok(note(false, &report.to_string())?)
+    }
+
+    fn measure(
+        &self,
+        workload: &Workload,
+        engines: &[(Engine, PathBuf)],
+        dir: &Path,
+        left_out: &mut Vec<LeftOut>,
+    ) -> anyhow::Result<Case> {
+        let ((rounds, milliseconds), mut names, mut open) = (self.effort(), Vec::new(), Vec::new());
+        for (engine, executable) in engines.iter().filter(|(engine, _)| engine.takes(workload)) {
+            match warmed_up(engine.name, workload, executable, dir, self.slow, self.warm_up) {
+                Ok(served) => {
+                    names.push(engine.name);
+                    open.push((served, Latencies::default()));
                 }
-            }
-            eprintln!("{}: {}", workload.label, workload.what);
-            in_rounds(rounds, &mut all, |(_, served, samples)| {
-                samples.push(served.ask::<Sample>(&milliseconds)?);
-                Ok(())
-            })?;
-            for (engine, served, samples) in all {
-                // A process can have only one tracer, and `--slow` uses strace.
-                let counted = if self.slow.is_some() { None } else { count(engine, served) };
-                records.push(Record::new(workload, engine, &samples, counted));
+                Err(e) => leave_out(engine.name, Some(workload.name), &e, left_out),
             }
         }
-        drop((neighbour, busy));
-        let engines = executables.iter().map(|(engine, _)| engine.described()).collect();
-        let results = Results { environment, rounds, milliseconds, conditions, left_out, engines, records };
-        if let Some(path) = &self.keep {
-            results.write(path)?;
+        eprintln!("{}: {}", workload.label, workload.what);
+        let mut all = paired(rounds, &names, |at| {
+            let sample: Sample = open[at].0.ask(&milliseconds)?;
+            open[at].1.add(&sample.latencies);
+            Ok(sample.figures(workload.batch_entries()))
+        })?;
+        for (series, (served, latencies)) in all.iter_mut().zip(open) {
+            series.latencies = Some(latencies);
+            // A process can have only one tracer, and `--slow` uses strace.
+            series.details = if self.slow.is_some() { Value::Null } else { count(&series.engine, served) };
         }
-        let rows = results.rows()?;
-        let mut out = io::stdout().lock();
-        if self.json {
-            let Results { environment, conditions, left_out, .. } = &results;
-            let report = json!({
-                "environment": environment, "rounds": rounds, "milliseconds": milliseconds, "conditions": conditions,
-                "left_out": left_out, "rows": rows,
-            });
-            writeln!(out, "{report}")?;
-        } else {
-            write!(out, "{}", Table(&results, &rows))?;
-        }
-        Ok(())
+        let mut case =
+            with_versions(Case::new(dir, [workload.name, workload.title], milliseconds as f64 / 1e3, all)?);
+        case.notes.push(format!("Each engine warmed up for {} ms.", self.warm_up));
+        case.notes
+            .extend(self.slow.map(|micros| format!("Each sync took {micros} microseconds longer (strace).")));
+        case.notes.extend(self.neighbour.then(|| neighbour::DESCRIPTION.into()));
+        case.notes.extend(self.busy.then(|| "One spinning thread per CPU competed with the engines.".into()));
+        case.notes.extend(left_out.iter().map(LeftOut::sentence));
+        Ok(case)
     }
 
     fn engines(&self) -> anyhow::Result<Vec<Engine>> {
@@ -187,32 +208,13 @@ pub(crate) fn executables(
 fn leave_out(engine: &str, workload: Option<&str>, why: &anyhow::Error, left_out: &mut Vec<LeftOut>) {
     let workload = workload.map(str::to_owned);
     let left = LeftOut { engine: engine.to_owned(), workload, why: format!("{why:#}") };
-    eprintln!("{left}");
+    eprintln!("{}", left.sentence());
     left_out.push(left);
 }
 
-/// Writes and syncs 1 MiB blocks on a thread until the returned guard is dropped.
-fn neighbour(dir: &Path) -> anyhow::Result<Arc<()>> {
-    let file = tempfile::tempfile_in(dir)?;
-    let wanted = Arc::new(());
-    let still = Arc::downgrade(&wanted);
-    std::thread::spawn(move || {
-        let bytes = vec![7; 1 << 20];
-        for offset in (0..64).map(|mib| mib << 20).cycle() {
-            if still.strong_count() == 0 {
-                break;
-            }
-            if let Err(e) = file.write_all_at(&bytes, offset).and_then(|()| file.sync_data()) {
-                eprintln!("the background disk load stopped early: {e}");
-                break;
-            }
-        }
-    });
-    Ok(wanted)
-}
-
 /// Keeps every CPU busy until the returned guard is dropped.
-fn busy(processors: usize) -> Arc<()> {
+fn busy() -> Arc<()> {
+    let processors = std::thread::available_parallelism().map_or(1, usize::from);
     let wanted = Arc::new(());
     for still in std::iter::repeat_n(Arc::downgrade(&wanted), processors) {
         std::thread::spawn(move || while still.strong_count() > 0 {});
@@ -220,23 +222,27 @@ fn busy(processors: usize) -> Arc<()> {
     wanted
 }
 
-fn start(
+/// Opens a store for the steady state, and writes to it for `milliseconds`.
+pub(crate) fn warmed_up(
     engine: &str,
     workload: &Workload,
     executable: &Path,
     dir: &Path,
-    args: &Args,
+    slow: Option<u32>,
+    milliseconds: u64,
 ) -> anyhow::Result<Served> {
     let home = Home::new(executable, dir, &["--engine", engine, "--workload", workload.name])?;
-    let opened = home.serve("serve", args.slow);
-    let (mut served, ()) = opened.with_context(|| format!("{engine} on {}", workload.name))?;
-    served.ask::<Sample>(&args.warm_up)?;
+    let (mut served, ()) =
+        home.serve("serve", slow).with_context(|| format!("{engine} on {}", workload.name))?;
+    served.ask::<Sample>(&milliseconds)?;
     Ok(served)
 }
 
-/// Counts an engine's sync calls in an extra run. Returns `None` if ptrace is not permitted.
-fn count(engine: &str, served: Served) -> Option<(u64, Syncs)> {
-    let counted = served.count_syncs::<Sample>(&COUNTED);
-    let counted = counted.inspect_err(|e| eprintln!("{engine}: syncs are not counted: {e:#}")).ok();
-    counted.map(|(sample, syncs)| (sample.acks, syncs))
+/// Counts an engine's sync calls in an extra run. Returns null if ptrace is not permitted.
+fn count(engine: &str, served: Served) -> Value {
+    let counted = served
+        .count_syncs::<Sample>(&COUNTED)
+        .inspect_err(|e| eprintln!("{engine}: syncs are not counted: {e:#}"));
+    let Ok((sample, syncs)) = counted else { return Value::Null };
+    json!({ "syncs_per_ack": syncs.durable() as f64 / sample.acks as f64, "syncs": syncs })
 }

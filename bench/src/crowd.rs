@@ -8,16 +8,16 @@ use anyhow::{Context, ensure};
 use seawall::{
     CreateOptions, Digest, Engine, Entry, GroupId, Index, LogId, Options, Outcome, Vote, WriteBatch,
 };
-use seawall_bench::fresh::disk_kib;
+use seawall_bench::device::disk_kib;
 use seawall_bench::reopen::Cost;
+use seawall_bench::results::{Figures, figures, repeated};
 use seawall_bench::store::{create, durably};
+use seawall_bench::table::{Column, Printer};
 use seawall_bench::workload::Payloads;
-use serde::Serialize;
+use serde_json::{Value, json};
 
 use crate::child::Home;
 use crate::small::milliseconds;
-use crate::{print, print_head};
-use seawall_bench::stats::median;
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -32,43 +32,38 @@ pub(crate) struct Args {
     json: bool,
 }
 
-#[derive(Serialize)]
-struct Row {
-    groups: u64,
-    closed_ms: f64,
-    unclosed_ms: f64,
-    rotation_ms: f64,
-    rotation_kib: f64,
-    bytes_a_group: u64,
-    disk_mib: u64,
-}
+const COLUMNS: [Column<'_>; 7] = [
+    ("groups", "groups", 0),
+    ("open, ms", "closed_ms", 1),
+    ("open if not closed, ms", "unclosed_ms", 1),
+    ("rotation, ms", "rotation_ms", 1),
+    ("rotation writes, KiB", "rotation_kib", 0),
+    ("memory per group, B", "bytes_a_group", 0),
+    ("disk, MiB", "disk_mib", 0),
+];
 
 impl Args {
     pub(crate) fn run(&self, dir: &Path) -> anyhow::Result<()> {
-        let head = "| groups | open, ms | open if not closed, ms | rotation, ms | rotation writes, KiB | memory per group, B | disk, MiB |";
-        print_head(self.json, &format!("{head}\n|---:|---:|---:|---:|---:|---:|---:|"))?;
-        for groups in &self.groups {
-            let row = self.measure(dir, *groups)?;
-            let Row { closed_ms, unclosed_ms, rotation_ms, rotation_kib, bytes_a_group, disk_mib, .. } = row;
-            let times = format!("{closed_ms:.1} | {unclosed_ms:.1} | {rotation_ms:.1} | {rotation_kib:.0}");
-            print(self.json, &row, format_args!("| {groups} | {times} | {bytes_a_group} | {disk_mib} |"))?;
-        }
-        Ok(())
+        let printer = Printer::new(self.json, &COLUMNS)?;
+        self.groups.iter().try_for_each(|groups| Ok(printer.row(&self.measure(dir, *groups)?)?))
     }
 
-    fn measure(&self, dir: &Path, groups: u64) -> anyhow::Result<Row> {
+    fn measure(&self, dir: &Path, groups: u64) -> anyhow::Result<Value> {
         let executable = std::env::current_exe()?;
         let home = Home::new(&executable, dir, &["--engine", "seawall", "--mib", "0"])?;
         let store = home.path().join("store");
         fill(&create(&store, &CreateOptions::new(1, 1))?, groups)?;
         let disk_mib = disk_kib(&store)? >> 10;
         // The first open recovers a store that was not closed. Every open ends with a clean close.
-        let open = |_| Ok(home.serve("reopen", None)?.1);
-        let opens = (0..=self.rounds).map(open).collect::<anyhow::Result<Vec<Cost>>>()?;
-        let ms: Vec<_> = opens.iter().map(|cost| cost.seconds * 1e3).collect();
+        let open = || anyhow::Ok(home.serve::<Cost>("reopen", None)?.1);
+        let (unclosed_ms, mut bytes_a_group) = (open()?.seconds * 1e3, 0);
+        let opens = repeated(self.rounds, || {
+            let cost = open()?;
+            bytes_a_group = (cost.anonymous_kib << 10) / groups;
+            Ok(figures([("closed_ms", cost.seconds * 1e3)]))
+        })?;
         let (engine, _) = Engine::open(&store, Options::default())?;
-        let (rotations, written): (Vec<_>, Vec<_>) =
-            (0..self.rounds).map(|_| rotate(&engine, &store)).collect::<anyhow::Result<_>>()?;
+        let rotations = repeated(self.rounds, || rotate(&engine, &store))?;
         drop(engine);
         let (engine, report) = Engine::open(&store, Options::default())?;
         ensure!(!report.is_alarm(), "{report}");
@@ -79,9 +74,8 @@ impl Args {
                 "group {id} is not as it was"
             );
         }
-        let bytes_a_group = (opens[1].anonymous_kib << 10) / groups;
-        let (closed_ms, rotation_ms, rotation_kib) = (median(&ms[1..]), median(&rotations), median(&written));
-        Ok(Row { groups, closed_ms, unclosed_ms: ms[0], rotation_ms, rotation_kib, bytes_a_group, disk_mib })
+        let row = json!({ "groups": groups, "unclosed_ms": unclosed_ms, "bytes_a_group": bytes_a_group, "disk_mib": disk_mib });
+        Ok(rotations.row(opens.row(row)))
     }
 }
 
@@ -106,7 +100,7 @@ fn fill(engine: &Engine, groups: u64) -> anyhow::Result<()> {
 }
 
 /// Appends until a new segment starts. Returns the wait in milliseconds and the KiB written for that append.
-fn rotate(engine: &Engine, store: &Path) -> anyhow::Result<(f64, f64)> {
+fn rotate(engine: &Engine, store: &Path) -> anyhow::Result<Figures> {
     let newest = || -> anyhow::Result<_> {
         let paths = std::fs::read_dir(store)?.flatten().map(|entry| entry.path());
         Ok(paths.filter(|path| path.extension().is_some_and(|end| end == "seg")).max())
@@ -121,7 +115,7 @@ fn rotate(engine: &Engine, store: &Path) -> anyhow::Result<(f64, f64)> {
             Ok(())
         })?;
         if newest()? != before {
-            return Ok((ms, written_kib()? - written));
+            return Ok(figures([("rotation_ms", ms), ("rotation_kib", written_kib()? - written)]));
         }
     }
 }

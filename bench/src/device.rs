@@ -1,4 +1,4 @@
-//! Reads the kernel's write counters. Those of a block device (Documentation/block/stat.rst) include all its users.
+//! Reads disk use and the kernel's write counters. The counters of a block device (Documentation/block/stat.rst) include all its users.
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -37,4 +37,14 @@ impl Device {
 pub fn charged_bytes() -> f64 {
     let counters = std::fs::read_to_string("/proc/self/io").unwrap_or_default();
     counters.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse().ok()).unwrap_or(f64::NAN)
+}
+
+/// KiB of the blocks of a file, or of a directory and all in it. A file that is removed meanwhile counts as empty.
+pub fn disk_kib(path: &Path) -> io::Result<u64> {
+    let sum = || {
+        let found = std::fs::symlink_metadata(path)?;
+        let mut within = found.is_dir().then(|| std::fs::read_dir(path)).transpose()?.into_iter().flatten();
+        within.try_fold(found.blocks() / 2, |sum, entry| Ok(sum + disk_kib(&entry?.path())?))
+    };
+    sum().or_else(|e: io::Error| if e.kind() == io::ErrorKind::NotFound { Ok(0) } else { Err(e) })
 }

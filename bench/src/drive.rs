@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Barrier, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Barrier, Condvar, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
@@ -24,11 +24,23 @@ pub enum Limit {
     Batches(u64),
 }
 
+/// When a log is compacted.
+#[derive(Clone, Copy, Debug)]
+pub enum Compaction {
+    /// The log only grows.
+    Never,
+    /// The whole log is dropped after this many bytes.
+    AllAfter(u64),
+    /// Each group takes a snapshot after this many entries, and keeps as many.
+    Retain(u64),
+}
+
 /// A workload in progress on one engine.
 pub struct Run {
     subject: Arc<dyn Subject>,
     workload: Workload,
-    forget_bytes: u64,
+    compaction: Compaction,
+    stopped: AtomicBool,
     callers: Vec<Mutex<Caller>>,
     data: Payloads,
 }
@@ -37,21 +49,32 @@ pub struct Run {
 struct Caller {
     groups: Vec<u64>,
     next: u64,
-    kept: u64,
+    /// The index of the last snapshot.
+    snapshot: u64,
 }
 
 impl Run {
-    /// Starts a workload that compacts the log after every `forget_bytes`; 0 never compacts.
+    /// Starts a workload.
     #[must_use]
-    pub fn new(subject: Arc<dyn Subject>, workload: Workload, data: Payloads, forget_bytes: u64) -> Self {
+    pub fn new(
+        subject: Arc<dyn Subject>,
+        workload: Workload,
+        data: Payloads,
+        compaction: Compaction,
+    ) -> Self {
         let callers = match workload.shape {
             Shape::Callers(callers) => callers as u64,
             Shape::Deep(_) => 1,
         };
         let groups = |caller| if workload.groups > 1 { (0..workload.groups).collect() } else { vec![caller] };
         let callers =
-            (0..callers).map(|c| Mutex::new(Caller { groups: groups(c), next: 1, kept: 0 })).collect();
-        Self { subject, workload, forget_bytes, callers, data }
+            (0..callers).map(|c| Mutex::new(Caller { groups: groups(c), next: 1, snapshot: 0 })).collect();
+        Self { subject, workload, compaction, stopped: AtomicBool::new(false), callers, data }
+    }
+
+    /// Ends the current measurement before its limit, and all later ones.
+    pub fn stop(&self) {
+        self.stopped.store(true, Ordering::Relaxed);
     }
 
     /// Drives the workload until the limit is reached, at least one batch for each caller.
@@ -62,20 +85,25 @@ impl Run {
         }
     }
 
-    fn callers(&self, limit: Limit) -> anyhow::Result<Sample> {
-        let start = Barrier::new(self.callers.len() + 1);
-        let stop = AtomicBool::new(false);
-        let is_over = |batches| match limit {
-            Limit::Time(_) => stop.load(Ordering::Relaxed),
+    fn is_over(&self, limit: Limit, began: Instant, batches: u64) -> bool {
+        let is_reached = match limit {
+            Limit::Time(time) => began.elapsed() >= time,
             Limit::Batches(most) => batches >= most,
         };
+        is_reached || self.stopped.load(Ordering::Relaxed)
+    }
+
+    fn callers(&self, limit: Limit) -> anyhow::Result<Sample> {
+        let start = Barrier::new(self.callers.len());
+        let began = OnceLock::new();
         let one = |caller: &Mutex<Caller>| -> anyhow::Result<Latencies> {
             let mut latencies = Latencies::default();
             let mut caller = lock(caller);
             // With `--slow`, strace stops a new thread at every system call until it makes a traced one.
             std::hint::black_box(std::os::unix::process::parent_id());
             start.wait();
-            while latencies.count() == 0 || !is_over(latencies.count()) {
+            let began = *began.get_or_init(Instant::now);
+            while latencies.count() == 0 || !self.is_over(limit, began, latencies.count()) {
                 let begun = Instant::now();
                 self.subject.append(&self.batch(&mut caller))?;
                 latencies.record(begun.elapsed());
@@ -86,19 +114,11 @@ impl Run {
         std::thread::scope(|scope| {
             let one = &one;
             let threads: Vec<_> = self.callers.iter().map(|c| scope.spawn(move || one(c))).collect();
-            start.wait();
-            let begun = Instant::now();
-            if let Limit::Time(time) = limit {
-                std::thread::sleep(time);
-                stop.store(true, Ordering::Relaxed);
-            }
             let mut all = Latencies::default();
-            let mut elapsed = Duration::ZERO;
             for thread in threads {
                 all.add(&thread.join().expect("a caller does not panic")?);
-                elapsed = begun.elapsed();
             }
-            Ok(Sample::new(all, elapsed))
+            Ok(Sample::new(all, began.wait().elapsed()))
         })
     }
 
@@ -115,12 +135,18 @@ impl Run {
 
     fn forget(&self, caller: &mut Caller) -> anyhow::Result<()> {
         let each = (self.workload.bytes * self.callers.len() * caller.groups.len()) as u64;
-        if self.forget_bytes == 0 || (caller.next - 1 - caller.kept) * each < self.forget_bytes {
-            return Ok(());
+        let (last, previous) = (caller.next - 1, caller.snapshot);
+        match self.compaction {
+            Compaction::AllAfter(bytes) if (last - previous) * each >= bytes => {
+                caller.snapshot = last;
+                self.subject.forget(&caller.groups.iter().map(|group| (*group, last)).collect::<Vec<_>>())
+            }
+            Compaction::Retain(entries) if last - previous >= entries => {
+                caller.snapshot = last;
+                self.subject.snapshot(&caller.groups, last, last - entries)
+            }
+            _ => Ok(()),
         }
-        caller.kept = caller.next - 1;
-        let upto: Vec<_> = caller.groups.iter().map(|group| (*group, caller.kept)).collect();
-        self.subject.forget(&upto)
     }
 
     fn deep(&self, depth: usize, limit: Limit) -> anyhow::Result<Sample> {
@@ -132,11 +158,7 @@ impl Run {
             let begun = Instant::now();
             let mut result = Ok(());
             let first = caller.next;
-            let is_over = |next| match limit {
-                Limit::Time(time) => begun.elapsed() >= time,
-                Limit::Batches(most) => next - first >= most,
-            };
-            while !is_over(caller.next) && result.is_ok() {
+            while !self.is_over(limit, begun, caller.next - first) && result.is_ok() {
                 result = self.fill(depth, &window, &queue, &mut caller);
             }
             // What is in flight still counts: the clock stops when all of it is acknowledged.

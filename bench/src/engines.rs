@@ -1,6 +1,7 @@
 //! The engines that can be compared, with their settings.
 
 use anyhow::Context;
+use seawall_bench::results::Case;
 use seawall_bench::version;
 use seawall_bench::workload::{Shape, Workload};
 
@@ -20,6 +21,8 @@ pub(crate) const RAW: &str = "raw";
 /// The baseline that appends to a growing file.
 pub(crate) const GROWING: &str = "raw-growing";
 
+/// seawall in an earlier build.
+pub(crate) const EARLIER: &str = "earlier";
 /// seawall with compression.
 pub(crate) const COMPRESSED: &str = "seawall-zstd";
 /// seawall with mapped reads.
@@ -88,9 +91,10 @@ impl Engine {
         self.package.map(|package| (package, version(include_str!("../peers/Cargo.lock"), package)))
     }
 
-    /// A one-line description with the engine's version.
-    pub(crate) fn described(&self) -> String {
-        let locked = self.locked_package().map(|(package, version)| format!(" ({package} {version})"));
+    /// A one-line description, with the version that a case recorded.
+    pub(crate) fn described(&self, case: &Case) -> String {
+        let locked =
+            self.package.and_then(|package| Some(format!(" ({package} {})", case.versions.get(package)?)));
         format!("{}{}: {}.", self.name, locked.unwrap_or_default(), self.about)
     }
 
@@ -104,6 +108,14 @@ impl Engine {
             _ => true,
         }
     }
+}
+
+/// Records the versions of the peers in a case.
+pub(crate) fn with_versions(mut case: Case) -> Case {
+    let peers: Vec<_> =
+        ENGINES.iter().filter(|e| case.of(e.name).is_some()).filter_map(Engine::locked_package).collect();
+    case.versions.extend(peers.into_iter().map(|(package, version)| (package.into(), version.into())));
+    case
 }
 
 /// Looks up engines by name among those that `may` accepts.

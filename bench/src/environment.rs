@@ -7,36 +7,44 @@ use std::process::Command;
 use nix::sys::stat::{major, minor};
 use serde::{Deserialize, Serialize};
 
+/// A machine, a volume, a build and a day.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Environment {
-    pub(crate) kernel: String,
-    pub(crate) file_system: String,
-    pub(crate) device: String,
-    pub(crate) processors: usize,
+pub struct Environment {
+    /// The kernel's release.
+    pub kernel: String,
+    /// The file system's type.
+    pub file_system: String,
+    /// Whether the file system has a journal, if that is known. A journal makes a sync that allocates blocks much slower.
+    pub journal: Option<bool>,
+    /// The source of the mount.
+    pub device: String,
+    /// The number of processors.
+    pub processors: usize,
     /// The processor's model name.
-    #[serde(default = "unknown")]
-    pub(crate) cpu: String,
-    pub(crate) commit: String,
+    pub cpu: String,
+    /// The commit of the source tree.
+    pub commit: String,
     /// The day, in UTC.
-    pub(crate) date: String,
+    pub date: String,
 }
 
 impl std::fmt::Display for Environment {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { kernel, file_system, device, processors, cpu, commit, date } = self;
-        write!(
-            f,
-            "{date}, Linux {kernel}, {file_system} on {device}, {processors} processors ({cpu}), commit {commit}"
-        )
+        let Self { kernel, device, processors, cpu, commit, date, .. } = self;
+        let journaled = if self.journal == Some(true) { "journaled " } else { "" };
+        let device = if device.starts_with("/dev/loop") { "a loop device" } else { device };
+        write!(f, "{date}, Linux {kernel}, {journaled}{} on {device}, ", self.volume())?;
+        write!(f, "{processors} processors ({cpu}), commit {commit}")
     }
 }
 
 impl Environment {
     /// The environment of measurements in a directory.
-    pub(crate) fn of(dir: &Path) -> anyhow::Result<Self> {
+    pub fn of(dir: &Path) -> anyhow::Result<Self> {
         let (file_system, device) = mount_of(dir)?;
         Ok(Self {
             kernel: std::fs::read_to_string("/proc/sys/kernel/osrelease")?.trim().to_owned(),
+            journal: journal(&file_system, dir),
             file_system,
             device,
             processors: std::thread::available_parallelism()?.get(),
@@ -45,6 +53,23 @@ impl Environment {
             date: output_of("date", &["-u", "+%F"]).unwrap_or_else(unknown),
         })
     }
+
+    /// The volume's name in tables.
+    #[must_use]
+    pub fn volume(&self) -> String {
+        format!("{}{}", self.file_system, if self.journal == Some(false) { " without a journal" } else { "" })
+    }
+}
+
+/// xfs always has a journal. ext4 reports the id of its journal's thread, or `<none>`.
+fn journal(file_system: &str, dir: &Path) -> Option<bool> {
+    if file_system == "xfs" {
+        return Some(true);
+    }
+    let device = dir.metadata().ok()?.dev();
+    let block = std::fs::read_link(format!("/sys/dev/block/{}:{}", major(device), minor(device))).ok()?;
+    let task = Path::new("/sys/fs/ext4").join(block.file_name()?).join("journal_task");
+    Some(std::fs::read_to_string(task).ok()?.trim() != "<none>")
 }
 
 fn cpu() -> Option<String> {
@@ -56,7 +81,13 @@ fn cpu() -> Option<String> {
 /// The commit that this program was built from, if git can tell, and whether the tree had changes.
 fn commit() -> String {
     let tree = env!("CARGO_MANIFEST_DIR");
-    output_of("git", &["-C", tree, "describe", "--always", "--dirty", "--abbrev=12"]).unwrap_or_else(unknown)
+    let git = |command: &str| {
+        output_of("git", &["-C", tree].into_iter().chain(command.split(' ')).collect::<Vec<_>>())
+    };
+    // A run rewrites the stored results and the pages that show them, which does not change the program.
+    let changes = git("status --porcelain --untracked-files=no -- :/ :!results :!/docs :!/README.md");
+    let suffix = if changes.is_some_and(|changes| !changes.is_empty()) { "-dirty" } else { "" };
+    git("describe --always --abbrev=12").map_or_else(unknown, |commit| commit + suffix)
 }
 
 /// Returns a program's standard output, if it runs and succeeds.

@@ -2,19 +2,18 @@
 
 use std::fs::File;
 use std::hint::black_box;
-use std::io::{BufRead, Read, Write};
+use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use seawall::{Digest, Engine, Entry, GroupId, Index, LogId, Options, WriteBatch};
+use seawall_bench::results::{Series, figures, paired};
 use seawall_bench::sample::per_second;
 use seawall_bench::store::{at_full_size, create, durably};
+use seawall_bench::table::{Column, Printer, TEXT};
 use seawall_bench::workload::Payloads;
-use serde::Serialize;
-
-use crate::{print, print_head};
-use seawall_bench::stats::{Estimate, median};
+use serde_json::{Value, json};
 
 const GROUP: GroupId = GroupId(1);
 const KIB: usize = 1024;
@@ -36,171 +35,125 @@ pub(crate) struct Args {
     json: bool,
 }
 
-/// One figure: the medians of the rounds, and of their ratios.
-#[derive(Serialize)]
-struct Facet {
-    workload: &'static str,
-    what: &'static str,
-    unit: &'static str,
-    value: f64,
-    bound: &'static str,
-    bound_value: f64,
-    ratio: Estimate,
-}
+const COLUMNS: [Column<'_>; 6] = [
+    ("measurement", "what", TEXT),
+    ("unit", "unit", TEXT),
+    ("result", "value", 0),
+    ("baseline", "bound", TEXT),
+    ("its result", "bound_value", 0),
+    ("ratio", "ratio", 2),
+];
 
-impl Facet {
-    /// Summarizes `(value, baseline)` pairs.
-    fn new(
-        workload: &'static str,
-        what: &'static str,
-        unit: &'static str,
-        bound: &'static str,
-        pairs: &[(f64, f64)],
-    ) -> Self {
-        let (values, bounds): (Vec<f64>, Vec<f64>) = pairs.iter().copied().unzip();
-        let (value, bound_value) = (median(&values), median(&bounds));
-        Self { workload, what, unit, value, bound, bound_value, ratio: Estimate::of_ratios(&values, &bounds) }
-    }
+/// A row that compares the first series with the second, its baseline.
+fn facet(workload: &str, what: &str, unit: &str, pair: &[Series], figure: &str) -> Value {
+    json!({
+        "workload": workload, "what": what, "unit": unit, "value": pair[0].median(figure),
+        "bound": pair[1].engine, "bound_value": pair[1].median(figure), "ratio": pair[0].ratio(&pair[1], figure),
+    })
 }
 
 impl Args {
     pub(crate) fn run(&self, dir: &Path) -> anyhow::Result<()> {
         let temporary = tempfile::tempdir_in(dir)?;
-        let mut facets = Vec::new();
-        facets.extend(self.compaction(temporary.path())?);
-        facets.push(self.truncation(&temporary.path().join("truncation"))?);
-        facets.extend(self.snapshots(temporary.path())?);
-        let head =
-            "| measurement | result | baseline | its result | ratio | 95 % |\n|---|---:|---|---:|---:|---|";
-        print_head(self.json, head)?;
-        for facet in &facets {
-            let Facet { what, unit, value, bound, bound_value, ratio, .. } = facet;
-            print(
-                self.json,
-                facet,
-                format_args!("| {what} | {value:.0} {unit} | {bound} | {bound_value:.0} {unit} | {ratio} |"),
-            )?;
+        let (printer, dir) = (Printer::new(self.json, &COLUMNS)?, temporary.path());
+        for measure in [Self::compaction, Self::truncation, Self::snapshots] {
+            measure(self, dir)?.iter().try_for_each(|row| printer.row(row))?;
         }
         Ok(())
     }
 
-    fn pairs(&self, mut one: impl FnMut() -> anyhow::Result<(f64, f64)>) -> anyhow::Result<Vec<(f64, f64)>> {
-        (0..self.rounds).map(|_| one()).collect()
-    }
-
     /// Appends batches of 64 x 256 B, with and without a compaction every 4,096 entries.
-    fn compaction(&self, dir: &Path) -> anyhow::Result<[Facet; 2]> {
+    fn compaction(&self, dir: &Path) -> anyhow::Result<Vec<Value>> {
         let data = Payloads::new(1024, 256);
-        let (compacted, kept) = (new_store(&dir.join("compacted"))?, new_store(&dir.join("kept"))?);
-        let mut next = 1;
-        let mut rates = Vec::new();
-        let mut worst = Vec::new();
-        for _ in 0..self.rounds {
-            let range = next..next + 16 * COMPACTED;
-            next = range.end;
-            let (rate_of, worst_of) = appends(&compacted, range.clone(), &data, true)?;
-            let (rate_without, worst_without) = appends(&kept, range, &data, false)?;
-            rates.push((rate_of, rate_without));
-            worst.push((worst_of, worst_without));
-        }
-        let what = "64 x 256 B a batch, compacted";
-        Ok([
-            Facet::new("W7", what, "entries/s", "never compacted", &rates),
-            Facet::new("W7", "the worst of those appends", "us", "never compacted", &worst),
+        let (stores, mut next) =
+            ([new_store(&dir.join("compacted"))?, new_store(&dir.join("kept"))?], [1; 2]);
+        let pair = paired(self.rounds, &["compacted", "never compacted"], |at| {
+            let range = next[at]..next[at] + 16 * COMPACTED;
+            next[at] = range.end;
+            let (rate, worst) = appends(&stores[at], range, &data, at == 0)?;
+            Ok(figures([("rate", rate), ("worst", worst)]))
+        })?;
+        Ok(vec![
+            facet("W7", "64 x 256 B a batch, compacted", "entries/s", &pair, "rate"),
+            facet("W7", "the worst of those appends", "us", &pair, "worst"),
         ])
     }
 
     /// Compares a batch that truncates and rewrites 1,000 entries with one that only appends them.
-    fn truncation(&self, store: &Path) -> anyhow::Result<Facet> {
-        let engine = new_store(store)?;
-        let data = Payloads::new(1024, 256);
-        let mut last = 0;
-        let mut term = 1;
-        let mut append = |term: u64, from: Option<u64>| -> anyhow::Result<f64> {
-            let mut batch = WriteBatch::new();
-            if let Some(from) = from {
-                batch.truncate_suffix(GROUP, Index(from));
-                last = from - 1;
-            }
-            for index in last + 1..=last + TRUNCATED {
-                batch.append(GROUP, Entry::command(index, term, data.get(index)));
-            }
-            last += TRUNCATED;
-            let begun = Instant::now();
-            durably(&engine, batch)?;
-            Ok(micros(begun.elapsed()))
-        };
-        append(term, None)?;
-        let mut next = TRUNCATED + 1;
-        let pairs = self.pairs(|| {
-            let mut both = (f64::INFINITY, f64::INFINITY);
+    fn truncation(&self, dir: &Path) -> anyhow::Result<Vec<Value>> {
+        let (engine, data) = (new_store(&dir.join("truncation"))?, Payloads::new(1024, 256));
+        append(&engine, 1..1 + 2 * TRUNCATED, &data)?;
+        let (mut last, mut term) = (2 * TRUNCATED, 1);
+        let pair = paired(self.rounds, &["truncate", "append alone"], |at| {
+            let mut best = Duration::MAX;
             for _ in 0..20 {
-                both.1 = both.1.min(append(term, None)?);
-                term += 1;
-                both.0 = both.0.min(append(term, Some(next))?);
-                next += TRUNCATED;
+                let mut batch = WriteBatch::new();
+                if at == 0 {
+                    (last, term) = (last - TRUNCATED, term + 1);
+                    batch.truncate_suffix(GROUP, Index(last + 1));
+                }
+                for index in last + 1..=last + TRUNCATED {
+                    batch.append(GROUP, Entry::command(index, term, data.get(index)));
+                }
+                last += TRUNCATED;
+                let begun = Instant::now();
+                durably(&engine, batch)?;
+                best = best.min(begun.elapsed());
             }
-            Ok(both)
+            Ok(figures([("best", micros(best))]))
         })?;
-        let what = "truncate 1,000 x 256 B and append them again (the best of 20)";
-        Ok(Facet::new("W8", what, "us", "append alone", &pairs))
+        Ok(vec![facet(
+            "W8",
+            "truncate 1,000 x 256 B and append them again (the best of 20)",
+            "us",
+            &pair,
+            "best",
+        )])
     }
 
     /// Compares writing and reading a snapshot with zstd on a plain file.
-    fn snapshots(&self, dir: &Path) -> anyhow::Result<[Facet; 2]> {
+    fn snapshots(&self, dir: &Path) -> anyhow::Result<Vec<Value>> {
         let engine = new_store(&dir.join("snapshots"))?;
         append(&engine, 1..2, &Payloads::new(1024, KIB))?;
         let (level, chunk) = (Options::default().zstd_level, Options::default().chunk_bytes as usize);
         let level = level.context("chunks are compressed by default")?;
         let count = usize::try_from(self.mib << 20)? / chunk;
-        let mib = f64::from(u32::try_from((count * chunk) >> 20)?);
+        let mib = (count * chunk) as u64 >> 20;
         let plain = dir.join("plain");
         let mut random = fastrand::Rng::with_seed(2);
         let mut chunks: Vec<Vec<u8>> = (0..count).map(|_| half_random(&mut random, chunk)).collect();
-        let mut ins = Vec::new();
-        let outs = self.pairs(|| {
+        let mut pair = paired(self.rounds, &["seawall", "zstd and a file"], |at| {
             // Change every chunk, so that deduplication cannot skip any.
-            chunks
-                .iter_mut()
-                .flat_map(|chunk| chunk.chunks_mut(64 << 10))
-                .for_each(|part| random.fill(&mut part[..16]));
-            let begun = Instant::now();
-            let mut writer = engine.snapshot_writer(GROUP, LogId::new(1, 1), b"")?;
-            chunks.iter().try_for_each(|chunk| writer.write_all(chunk))?;
-            writer.publish()?;
-            let out = mib / begun.elapsed().as_secs_f64();
-            let begun = Instant::now();
-            let mut file = File::create(&plain)?;
-            for chunk in &chunks {
-                file.write_all(&zstd::bulk::compress(chunk, level)?)?;
-            }
-            file.sync_all()?;
-            let bound = mib / begun.elapsed().as_secs_f64();
-            ins.push(self.read_back(&engine, &plain, mib, chunk)?);
-            Ok((out, bound))
+            let parts = chunks.iter_mut().flat_map(|chunk| chunk.chunks_mut(64 << 10));
+            parts.for_each(|part| random.fill(&mut part[..16]));
+            let written = per_second(mib, || {
+                if at == 0 {
+                    let mut writer = engine.snapshot_writer(GROUP, LogId::new(1, 1), b"")?;
+                    chunks.iter().try_for_each(|chunk| writer.write_all(chunk))?;
+                    return Ok(writer.publish().map(drop)?);
+                }
+                let mut file = File::create(&plain)?;
+                chunks.iter().try_for_each(|chunk| file.write_all(&zstd::bulk::compress(chunk, level)?))?;
+                Ok(file.sync_all()?)
+            })?;
+            let read = per_second(mib, || match at {
+                0 => drain(engine.snapshot_reader(GROUP)?),
+                _ => drain(BufReader::with_capacity(chunk, zstd::Decoder::new(File::open(&plain)?)?)),
+            })?;
+            Ok(figures([("out", written), ("in", read)]))
         })?;
-        Ok([
-            Facet::new("W9", "snapshot out", "MiB/s", "zstd and a file", &outs),
-            Facet::new("W9", "snapshot in", "MiB/s", "a file and zstd", &ins),
-        ])
+        let out = facet("W9", "snapshot out", "MiB/s", &pair, "out");
+        pair[1].engine = "a file and zstd".into();
+        Ok(vec![out, facet("W9", "snapshot in", "MiB/s", &pair, "in")])
     }
+}
 
-    fn read_back(&self, engine: &Engine, plain: &Path, mib: f64, chunk: usize) -> anyhow::Result<(f64, f64)> {
-        let begun = Instant::now();
-        let mut reader = engine.snapshot_reader(GROUP)?;
-        while let piece @ [_, ..] = black_box(reader.fill_buf()?) {
-            let len = piece.len();
-            reader.consume(len);
-        }
-        let read = mib / begun.elapsed().as_secs_f64();
-        let begun = Instant::now();
-        let mut decoder = zstd::Decoder::new(File::open(plain)?)?;
-        let mut buffer = vec![0; chunk];
-        while decoder.read(&mut buffer)? > 0 {
-            black_box(&buffer);
-        }
-        Ok((read, mib / begun.elapsed().as_secs_f64()))
+fn drain(mut reader: impl BufRead) -> anyhow::Result<()> {
+    while let piece @ [_, ..] = black_box(reader.fill_buf()?) {
+        let len = piece.len();
+        reader.consume(len);
     }
+    Ok(())
 }
 
 fn new_store(store: &Path) -> anyhow::Result<Engine> {

@@ -1,11 +1,11 @@
 //! Measures the creation time and disk use of a new store, in a child process.
 
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
+use crate::device::disk_kib;
 use crate::serve::{Open, answer};
 use crate::subject::Item;
 use crate::workload::Payloads;
@@ -55,14 +55,4 @@ impl Fresh {
         items.chunks(self.batch).try_for_each(|batch| subject.append(batch))?;
         answer(&Cost { ready_ms, new_kib, filled_kib: rested()? }, |()| Ok(()))
     }
-}
-
-/// KiB of the blocks of a file, or of a directory and all in it.
-pub fn disk_kib(path: &Path) -> std::io::Result<u64> {
-    let found = std::fs::symlink_metadata(path)?;
-    let within = found.is_dir().then(|| std::fs::read_dir(path)).transpose()?;
-    within
-        .into_iter()
-        .flatten()
-        .try_fold(found.blocks() / 2, |sum, entry| Ok(sum + disk_kib(&entry?.path())?))
 }

@@ -5,11 +5,10 @@ use std::time::Instant;
 
 use anyhow::ensure;
 use seawall::{Entry, GroupId, Outcome, Vote, WriteBatch};
+use seawall_bench::results::{Figures, figures, repeated};
 use seawall_bench::store::{at_full_size, create, durably};
-use serde::Serialize;
-
-use crate::{print, print_head};
-use seawall_bench::stats::median;
+use seawall_bench::table::{Column, Printer, TEXT};
+use serde_json::json;
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -24,36 +23,27 @@ pub(crate) struct Args {
     json: bool,
 }
 
-/// A call at a size.
-#[derive(Serialize)]
-struct Row {
-    groups: u64,
-    call: &'static str,
-    micros: f64,
-    ratio_to_fewest: f64,
-}
-
-/// Microseconds of each call, in the order of [`CALLS`].
-type Costs = [f64; 3];
+const COLUMNS: [Column<'_>; 4] = [
+    ("groups", "groups", 0),
+    ("call", "call", TEXT),
+    ("us", "micros", 2),
+    ("ratio to the fewest", "ratio_to_fewest", 2),
+];
 const CALLS: [&str; 3] = ["vote, a group", "scrub, a group", "status, a group"];
 
 impl Args {
     pub(crate) fn run(&self, dir: &Path) -> anyhow::Result<()> {
         ensure!(self.groups.iter().all(|n| *n > 0), "--groups must be at least 1");
-        let temporary = tempfile::tempdir_in(dir)?;
-        print_head(self.json, "| groups | call | us | ratio to the fewest |\n|---:|---|---:|---:|")?;
-        let mut fewest = None;
+        let (printer, mut fewest) = (Printer::new(self.json, &COLUMNS)?, None);
         for groups in &self.groups {
-            let one = |round| measure(&temporary.path().join(format!("{groups}-{round}")), *groups);
-            let rounds = (0..self.rounds).map(one).collect::<anyhow::Result<Vec<Costs>>>()?;
-            let of = |call: usize| median(&rounds.iter().map(|costs| costs[call]).collect::<Vec<_>>());
-            let costs: Costs = std::array::from_fn(of);
-            let base = *fewest.get_or_insert(costs);
-            for (n, call) in CALLS.into_iter().enumerate() {
-                let (micros, ratio_to_fewest) = (costs[n], costs[n] / base[n]);
-                let row = Row { groups: *groups, call, micros, ratio_to_fewest };
-                let text = format_args!("| {groups} | {call} | {micros:.2} | {ratio_to_fewest:.2} |");
-                print(self.json, &row, text)?;
+            let series = repeated(self.rounds, || measure(tempfile::tempdir_in(dir)?.path(), *groups))?;
+            let fewest = fewest.get_or_insert_with(|| series.clone());
+            for call in CALLS {
+                let micros = series.median(call);
+                let ratio = micros.zip(fewest.median(call)).map(|(micros, base)| micros / base);
+                printer.row(
+                    &json!({ "groups": groups, "call": call, "micros": micros, "ratio_to_fewest": ratio }),
+                )?;
             }
         }
         Ok(())
@@ -61,7 +51,7 @@ impl Args {
 }
 
 /// Creates `groups` groups with one entry each, and returns each call's microseconds per group.
-fn measure(store: &Path, groups: u64) -> anyhow::Result<Costs> {
+fn measure(store: &Path, groups: u64) -> anyhow::Result<Figures> {
     let engine = create(store, &at_full_size())?;
     let ids: Vec<u64> = (1..=groups).collect();
     for some in ids.chunks(500) {
@@ -89,6 +79,5 @@ fn measure(store: &Path, groups: u64) -> anyhow::Result<Costs> {
     ensure!(engine.status().groups.len() as u64 == groups, "a group was passed over");
     let status = each(begun);
     engine.close()?;
-    std::fs::remove_dir_all(store)?;
-    Ok([vote, scrub, status])
+    Ok(figures(CALLS.into_iter().zip([vote, scrub, status])))
 }

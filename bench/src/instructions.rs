@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 use std::hint::black_box;
-use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -12,9 +11,13 @@ use std::sync::Arc;
 use anyhow::Context;
 use seawall::{CreateOptions, Engine, Entry, GroupId, Index, Options, Outcome, Store, WriteBatch};
 use seawall_bench::store::{at_full_size, create, durably};
+use seawall_bench::table::{Column, TEXT, note, render};
+use serde_json::json;
 
 const GROUP: GroupId = GroupId(1);
 const BYTES: usize = 256;
+const COLUMNS: [Column<'_>; 5] =
+    [("path", "0", TEXT), ("now", "1", 0), ("baseline", "2", 0), ("change, %", "3", 1), ("per", "4", TEXT)];
 
 /// A path that is counted: its name, how much of it is run, and what one unit is.
 struct Counted {
@@ -59,33 +62,20 @@ impl Args {
             Ok(text) => serde_json::from_str(&text).context("the baseline")?,
             Err(_) => BTreeMap::new(),
         };
-        let mut now = BTreeMap::new();
-        let mut out = io::stdout().lock();
-        if !self.json {
-            writeln!(out, "{:<12} {:>8} {:>9} {:>8}  per", "path", "now", "baseline", "change")?;
-        }
+        let (mut now, mut rows) = (BTreeMap::new(), Vec::new());
         for Counted { name, units, what } in PATHS {
             let cost = (count(dir, name, 2 * units)? - count(dir, name, *units)?) / units;
-            now.insert((*name).to_owned(), cost);
-            if !self.json {
-                let before = before.get(*name).copied();
-                let change = before.map_or("new".to_owned(), |before| change(before, cost));
-                let before = before.map_or("-".to_owned(), |n| n.to_string());
-                writeln!(out, "{name:<12} {cost:>8} {before:>9} {change:>8}  {what}")?;
-            }
+            now.insert(name, cost);
+            let change = before.get(*name).map(|before| (cost as f64 / *before as f64 - 1.0) * 100.0);
+            rows.push(json!([name, cost, before.get(*name), change, what]));
         }
-        if self.json {
-            writeln!(out, "{}", serde_json::json!({ "instructions": now, "baseline": before }))?;
-        }
+        let object = json!({ "instructions": now, "baseline": before });
+        note(false, &if self.json { object.to_string() } else { render(&COLUMNS, rows) })?;
         if self.write {
             std::fs::write(baseline(), serde_json::to_string_pretty(&now)? + "\n")?;
         }
         Ok(())
     }
-}
-
-fn change(before: u64, now: u64) -> String {
-    format!("{:+.1} %", (now as f64 / before as f64 - 1.0) * 100.0)
 }
 
 /// The instructions of a process that runs the path.

@@ -1,22 +1,24 @@
-//! The benchmark harness: workloads, the threads that drive them, and the child processes that host an engine.
+//! The benchmark harness: the result model, workloads, the threads that drive them, and the child processes that host an engine.
 //! `bench/peers` and `bench/cluster` reuse it for other projects' engines.
 
-pub mod cluster;
 pub mod device;
 pub mod drive;
-pub mod first_writes;
+pub mod environment;
 pub mod flight;
 pub mod fresh;
 pub mod grouped;
 pub mod json;
+pub mod life;
 pub mod raw;
 pub mod reopen;
+pub mod results;
 pub mod role;
 pub mod sample;
 pub mod serve;
 pub mod stats;
 pub mod store;
 pub mod subject;
+pub mod table;
 pub mod workload;
 
 use std::io;

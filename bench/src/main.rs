@@ -5,18 +5,17 @@ mod child;
 mod compare;
 mod crowd;
 mod engines;
-mod environment;
 mod facets;
 mod groups;
 mod instructions;
 mod manual;
 mod mirror;
 mod mixed;
+mod neighbour;
 mod open;
 mod pinned;
 mod plots;
 mod reads;
-mod results;
 mod ring;
 mod small;
 mod snapshots;
@@ -25,15 +24,13 @@ mod sustained;
 mod syncs;
 mod targets;
 mod throttle;
+mod volume;
 
-use std::fmt;
-use std::io::{self, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use seawall_bench::role::{self, Role};
-use serde::Serialize;
 
 /// Benchmark seawall against the raw disk and other storage engines.
 #[derive(Parser)]
@@ -48,11 +45,11 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Measure every performance target and print which are met. Takes about ten minutes.
+    /// Measure a node's life, Raft clusters and the reference node, and print which targets are met. Takes nine minutes for each volume.
     Targets(targets::Args),
     /// Measure the first writes to a new store, for chosen engines and workloads.
     NewStore(targets::new_store::Args),
-    /// Regenerate the figures in docs/benchmarks.md and README.md from bench/results.
+    /// Regenerate the figures and charts in docs/benchmarks.md and README.md from bench/results.
     Manual,
     /// Compare the throughput and latency of durable appends across engines.
     Compare(compare::Args),
@@ -123,15 +120,4 @@ fn main() -> ExitCode {
         Command::Role(role) => role.run(role::open),
     };
     seawall_bench::end("seawall-bench", done)
-}
-
-/// Prints a table's heading, unless the output is JSON.
-fn print_head(json: bool, text: &str) -> io::Result<()> {
-    if json { Ok(()) } else { writeln!(io::stdout(), "{text}") }
-}
-
-/// Prints a result as a line of JSON or as `text`.
-fn print(json: bool, result: &impl Serialize, text: fmt::Arguments<'_>) -> anyhow::Result<()> {
-    let mut out = io::stdout().lock();
-    Ok(if json { writeln!(out, "{}", serde_json::to_string(result)?) } else { writeln!(out, "{text}") }?)
 }

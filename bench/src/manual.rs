@@ -1,4 +1,4 @@
-//! `seawall-bench manual`: regenerates the figures in `docs/benchmarks.md` and `README.md` from `bench/results`.
+//! `seawall-bench manual`: regenerates the figures and charts of `docs/benchmarks.md` and `README.md` from `bench/results`.
 //!
 //! A generated block stands between the lines `<!-- generated: NAME -->` and `<!-- end -->`. The rest of a page is left
 //! as it is, and must therefore not repeat or interpret the figures.
@@ -6,12 +6,23 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use seawall_bench::workload::APPENDS;
+use seawall_bench::results::{self, Case, P99, THROUGHPUT};
 
-use crate::targets::data::Run;
-use crate::targets::{summary, tables};
+use crate::engines::EARLIER;
+use crate::plots;
+use crate::targets::rows::{self, DEFAULT_PARTS};
+use crate::targets::{FILE, summary, tables};
 
 const PAGES: [&str; 2] = ["docs/benchmarks.md", "README.md"];
+/// The file, the figure and the caption of each chart.
+const CHARTS: [(&str, &str, &str); 2] = [
+    (
+        "docs/images/bench-throughput.svg",
+        THROUGHPUT,
+        "throughput of seawall / other engine (higher is better)",
+    ),
+    ("docs/images/bench-p99.svg", P99, "p99 latency of seawall / other engine (lower is better)"),
+];
 const BEGIN: &str = "<!-- generated: ";
 const END: &str = "<!-- end -->";
 
@@ -20,17 +31,37 @@ fn path(from_root: &str) -> PathBuf {
 }
 
 pub(crate) fn regenerate() -> anyhow::Result<()> {
-    let run = Run::read(&path("bench/results"))?;
+    files()?.into_iter().try_for_each(|(file, text)| {
+        std::fs::write(path(file), text).with_context(|| format!("writing {file}"))
+    })
+}
+
+/// What each page and chart should contain. They show the default rows, without an earlier build.
+fn files() -> anyhow::Result<Vec<(&'static str, String)>> {
+    let (mut run, rows) = (results::read(&path("bench/results").join(FILE))?, rows::all());
+    run.retain(|case| rows.iter().any(|row| row.name == case.name && DEFAULT_PARTS.contains(&row.part)));
+    run.iter_mut().for_each(|case| case.series.retain(|series| series.engine != EARLIER));
+    let mut files = Vec::new();
     for page in PAGES {
-        let update =
-            || anyhow::Ok(std::fs::write(path(page), fill(&std::fs::read_to_string(path(page))?, &run)?)?);
-        update().with_context(|| format!("updating {page}"))?;
+        let filled = || fill(&std::fs::read_to_string(path(page))?, &run);
+        files.push((page, filled().with_context(|| format!("updating {page}"))?));
     }
-    Ok(())
+    for (file, figure, caption) in CHARTS {
+        let panel = |volume| {
+            let own = run.iter().filter(|case| case.environment.volume() == volume);
+            (
+                format!("{volume}: {caption}"),
+                own.flat_map(|case| plots::against_peers(case, figure)).collect(),
+            )
+        };
+        let panels: Vec<_> = tables::volumes(&run).into_iter().map(panel).collect();
+        files.push((file, plots::ratios(&panels, 0.1..10.0)?));
+    }
+    Ok(files)
 }
 
 /// Replaces the content of every generated block.
-fn fill(page: &str, run: &Run) -> anyhow::Result<String> {
+fn fill(page: &str, run: &[Case]) -> anyhow::Result<String> {
     let mut pieces = page.split(BEGIN);
     let mut filled = pieces.next().unwrap_or_default().to_owned();
     for piece in pieces {
@@ -41,22 +72,14 @@ fn fill(page: &str, run: &Run) -> anyhow::Result<String> {
     Ok(filled)
 }
 
-fn block(name: &str, run: &Run) -> anyhow::Result<String> {
+fn block(name: &str, run: &[Case]) -> anyhow::Result<String> {
     Ok(match name {
         "headline" => summary::headline(run),
         "behind" => summary::behind(run),
         "conditions" => tables::conditions(run),
-        "targets" => tables::targets(run),
-        "workloads" => {
-            let rows = APPENDS
-                .iter()
-                .map(|w| vec![w.title.into(), w.what.into(), format!("`{}`", w.label), w.name.into()]);
-            tables::table(&["workload", "definition", "`--workloads`", "in JSON output"], 4, rows)
-        }
-        part => {
-            let table = tables::details(run).into_iter().find(|(measured, _)| measured.to_string() == part);
-            table.with_context(|| format!("bench/results has no part {part}"))?.1
-        }
+        "workloads" => tables::workloads(run),
+        "tables" => tables::by_volume(run),
+        _ => anyhow::bail!("there is no block {name}"),
     })
 }
 
@@ -66,21 +89,19 @@ mod tests {
 
     #[test]
     fn the_pages_match_the_stored_results() {
-        let run = Run::read(&path("bench/results")).unwrap();
-        for page in PAGES {
-            let text = std::fs::read_to_string(path(page)).unwrap();
-            assert!(text.contains(BEGIN), "{page} has no generated block");
-            assert!(fill(&text, &run).unwrap() == text, "{page} is out of date: run `seawall-bench manual`");
+        for (file, expected) in files().unwrap() {
+            let text = std::fs::read_to_string(path(file)).unwrap();
+            assert!(text.contains(BEGIN) || !PAGES.contains(&file), "{file} has no generated block");
+            assert!(text == expected, "{file} is out of date: run `seawall-bench manual`");
         }
     }
 
     #[test]
     fn only_the_blocks_are_replaced() {
-        let run = Run::default();
-        let page = fill("a\n<!-- generated: targets -->\nstale\n<!-- end -->\nb\n", &run).unwrap();
+        let page = fill("a\n<!-- generated: behind -->\nstale\n<!-- end -->\nb\n", &[]).unwrap();
         assert!(page.starts_with("a\n") && page.ends_with("\nb\n"), "{page}");
-        assert!(page.contains("not measured") && !page.contains("stale"), "{page}");
-        assert!(fill("<!-- generated: targets -->\n", &run).is_err());
-        assert!(fill("<!-- generated: cluster -->\n<!-- end -->", &run).is_err());
+        assert!(page.contains("no such workload") && !page.contains("stale"), "{page}");
+        assert!(fill("<!-- generated: behind -->\n", &[]).is_err());
+        assert!(fill("<!-- generated: unknown -->\n<!-- end -->", &[]).is_err());
     }
 }

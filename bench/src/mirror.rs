@@ -14,9 +14,9 @@ use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
 use seawall::{CreateOptions, Engine, Entry, GroupId, Index, Mirror, MirrorMode, Options, Store};
 use seawall_bench::store::at_full_size;
+use seawall_bench::table::{Column, Printer, TEXT};
 use serde::Serialize;
-
-use crate::{print, print_head};
+use serde_json::json;
 
 mod troubled;
 
@@ -49,6 +49,17 @@ const PACE: Duration = Duration::from_millis(1);
 const BEFORE: u64 = 100;
 /// The run fails if the member has not rejoined by then.
 const LIMIT: Duration = Duration::from_secs(120);
+const COLUMNS: [Column<'_>; 9] = [
+    ("fault", "trouble", TEXT),
+    ("mirror", "mode", TEXT),
+    ("appends", "acknowledged", 0),
+    ("failed calls", "failed", 0),
+    ("lost", "lost", 0),
+    ("median, ms", "median_ms", 2),
+    ("max, ms", "worst_ms", 1),
+    ("rejoined after, ms", "back_ms", 0),
+    ("status", "status", TEXT),
+];
 
 #[derive(Default, Serialize)]
 struct Row {
@@ -80,25 +91,13 @@ fn ms(time: Duration) -> f64 {
 
 impl Args {
     pub(crate) fn run(&self, dir: &Path) -> anyhow::Result<()> {
-        let head = "| fault | store | appends | failed calls | lost | median, ms | max, ms | rejoined after, ms | status |\n\
-                    |---|---|---:|---:|---:|---:|---:|---:|---|";
-        print_head(self.json, head)?;
+        let printer = Printer::new(self.json, &COLUMNS)?;
         for trouble in [Trouble::None, Trouble::Killed, Trouble::Filled, Trouble::Stalled, Trouble::Rotted] {
             for mode in [None, Some(MirrorMode::Both), Some(MirrorMode::Either), Some(MirrorMode::Standby)] {
                 let row = self.measure(dir, mode, trouble)?;
-                let Row { acknowledged, failed, lost, median_ms, worst_ms, back_ms, status, .. } = &row;
-                let store = mode.map_or("one disk".into(), |mode| format!("{mode:?}"));
-                let what = format!("{trouble:?} | {store}").to_lowercase();
-                let times = format!("{median_ms:.2} | {worst_ms:.1} | {back_ms:.0}");
-                print(
-                    self.json,
-                    &row,
-                    format_args!("| {what} | {acknowledged} | {failed} | {lost} | {times} | {status} |"),
-                )?;
-                ensure!(
-                    mode.is_none() || failed + lost == 0,
-                    "the mirror did not mask the fault of one member"
-                );
+                printer.row(&json!(row))?;
+                let is_masked = mode.is_none() || row.failed + row.lost == 0;
+                ensure!(is_masked, "the mirror did not mask the fault of one member");
             }
         }
         Ok(())

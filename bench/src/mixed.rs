@@ -12,16 +12,23 @@ use seawall_bench::raw::Raw;
 use seawall_bench::sample::Latencies;
 use seawall_bench::store::Store;
 use seawall_bench::subject::{Item, Subject};
+use seawall_bench::table::{Column, Printer, TEXT, note};
 use seawall_bench::workload::Payloads;
-use serde_json::json;
-
-use crate::{print, print_head};
+use serde_json::{Value, json};
 
 const GROUPS: u64 = 100;
 /// This many groups never compact. The next group takes the snapshots.
 const SLOW: u64 = 2;
 const SNAPSHOT_BYTES: usize = 64 << 20;
-const HEAD: &str = "| writer | seconds | batches | p50 ms | p99 ms | p99.9 ms | worst ms |\n|---|---:|---:|---:|---:|---:|---:|";
+const COLUMNS: [Column<'_>; 7] = [
+    ("writer", "of", TEXT),
+    ("seconds", "seconds", 0),
+    ("batches", "batches", 0),
+    ("p50 ms", "p50_ms", 2),
+    ("p99 ms", "p99_ms", 2),
+    ("p99.9 ms", "p999_ms", 2),
+    ("worst ms", "worst_ms", 1),
+];
 
 /// A background task; the argument counts its calls.
 type Chore = fn(&Store, u64) -> Result<()>;
@@ -41,7 +48,7 @@ pub(crate) struct Args {
 
 impl Args {
     pub(crate) fn run(&self, dir: &Path) -> Result<()> {
-        print_head(self.json, HEAD)?;
+        let printer = Printer::new(self.json, &COLUMNS)?;
         let dir = tempfile::tempdir_in(dir)?;
         let store = Store::open(&dir.path().join("store"), GROUPS, &CreateOptions::new(1, 1))?;
         let (raw, engine) = (Raw::new(dir.path(), 1)?, store.engine());
@@ -54,37 +61,28 @@ impl Args {
             let (beside, ours) = (scope.spawn(|| append(&raw, end)), append(store, end));
             (ours, beside.join().expect("no panic"), chores.map(|chore| chore.join().expect("no panic")))
         });
-        self.print_row("seawall", self.seconds, &ours?)?;
-        self.print_row("raw, at the same time", self.seconds, &beside?)?;
+        printer.row(&row("seawall", self.seconds, &ours?))?;
+        printer.row(&row("raw, at the same time", self.seconds, &beside?))?;
         let status = engine.status();
         let (compactions, snapshots, scrubs, moved) =
             (compactions?, snapshots?, scrubs?, status.merge.moved_bytes >> 20);
         drop(store);
-        self.print_row(
-            "raw, alone",
-            self.alone,
-            &append(&raw, Instant::now() + Duration::from_secs(self.alone))?,
-        )?;
+        let alone = append(&raw, Instant::now() + Duration::from_secs(self.alone))?;
+        printer.row(&row("raw, alone", self.alone, &alone))?;
         let done = format!(
             "\n{} records, {compactions} compactions, {snapshots} snapshots of 64 MiB, {scrubs} scrubs of 4 MiB, {moved} MiB merged",
             status.durable.0
         );
-        Ok(print_head(self.json, &done)?)
+        Ok(note(self.json, &done)?)
     }
+}
 
-    fn print_row(&self, of: &str, seconds: u64, all: &Latencies) -> Result<()> {
-        let ([p50, p99, p999], batches) =
-            ([0.5, 0.99, 0.999].map(|share| all.quantile_us(share) / 1e3), all.count());
-        let worst = all.max_us() / 1e3;
-        let row = json!({
-            "of": of, "seconds": seconds, "batches": batches, "p50_ms": p50, "p99_ms": p99, "p999_ms": p999, "worst_ms": worst,
-        });
-        print(
-            self.json,
-            &row,
-            format_args!("| {of} | {seconds} | {batches} | {p50:.2} | {p99:.2} | {p999:.2} | {worst:.1} |"),
-        )
-    }
+fn row(of: &str, seconds: u64, all: &Latencies) -> Value {
+    let [p50, p99, p999] = [0.5, 0.99, 0.999].map(|share| all.quantile_us(share) / 1e3);
+    json!({
+        "of": of, "seconds": seconds, "batches": all.count(),
+        "p50_ms": p50, "p99_ms": p99, "p999_ms": p999, "worst_ms": all.max_us() / 1e3,
+    })
 }
 
 /// Calls `call` after every `pause` milliseconds until `end`, and returns the number of calls.

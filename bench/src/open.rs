@@ -7,16 +7,16 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use seawall_bench::reopen::Cost;
-use serde::Serialize;
+use seawall_bench::results::{figures, repeated};
+use seawall_bench::table::{Column, Printer, TEXT};
+use serde_json::{Value, json};
 
 use crate::child::Home;
 use crate::compare::executables;
 use crate::engines::{Engine, RAW, named};
-use crate::{print, print_head};
-use seawall_bench::stats::median;
 
 /// How often a closed store is opened.
-const OPENS: usize = 5;
+const OPENS: u32 = 5;
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -34,16 +34,17 @@ pub(crate) struct Args {
     json: bool,
 }
 
-#[derive(Serialize)]
-struct Row {
-    engine: &'static str,
-    mib: u64,
-    groups: u64,
-    closed: bool,
-    cache: &'static str,
-    #[serde(flatten)]
-    cost: Cost,
-}
+const COLUMNS: [Column<'_>; 9] = [
+    ("engine", "engine", TEXT),
+    ("MiB", "mib", 0),
+    ("groups", "groups", 0),
+    ("closed", "closed", TEXT),
+    ("cache", "cache", TEXT),
+    ("ms", "ms", 1),
+    ("anonymous memory KiB", "anonymous_kib", 0),
+    ("file-backed KiB", "file_kib", 0),
+    ("peak KiB", "peak_kib", 0),
+];
 
 /// Looks up engines and their executables. The raw baselines have no store to open.
 pub(crate) fn stores(names: &[String]) -> anyhow::Result<Vec<(Engine, PathBuf)>> {
@@ -69,15 +70,11 @@ pub(crate) fn filled<'a>(
 impl Args {
     pub(crate) fn run(&self, dir: &Path) -> anyhow::Result<()> {
         let engines = stores(&self.engines)?;
-        print_head(
-            self.json,
-            "| engine | MiB | groups | closed | cache | ms | anonymous memory KiB | file-backed KiB | peak KiB |\n\
-             |---|---:|---:|---|---|---:|---:|---:|---:|",
-        )?;
+        let printer = Printer::new(self.json, &COLUMNS)?;
         for (&mib, &groups) in self.sizes.iter().flat_map(|mib| self.groups.iter().map(move |g| (mib, g))) {
             for &(Engine { name, .. }, ref executable) in &engines {
                 match rows(name, executable, dir, (mib, groups)) {
-                    Ok(rows) => rows.iter().try_for_each(|row| row.print(self.json))?,
+                    Ok(rows) => rows.iter().try_for_each(|row| printer.row(row))?,
                     Err(e) => eprintln!("{name} was skipped: {e:#}"),
                 }
             }
@@ -86,51 +83,35 @@ impl Args {
     }
 }
 
-impl Row {
-    fn print(&self, json: bool) -> anyhow::Result<()> {
-        let Self { engine, mib, groups, closed, cache, cost } = self;
-        let (closed, ms) = (if *closed { "yes" } else { "no" }, cost.seconds * 1e3);
-        let Cost { anonymous_kib, file_kib, peak_kib, .. } = cost;
-        print(
-            json,
-            self,
-            format_args!(
-                "| {engine} | {mib} | {groups} | {closed} | {cache} | {ms:.1} | {anonymous_kib} | {file_kib} | {peak_kib} |"
-            ),
-        )
-    }
-}
-
 fn rows(
-    engine: &'static str,
+    engine: &str,
     executable: &Path,
     dir: &Path,
     (mib, groups): (u64, u64),
-) -> anyhow::Result<Vec<Row>> {
+) -> anyhow::Result<Vec<Value>> {
     let fill = |leave| filled(engine, executable, dir, (mib, groups), leave);
-    let mut rows = Vec::new();
-    let mut push = |closed, cache, costs: &[Cost]| {
-        let column = |of: fn(&Cost) -> f64| median(&costs.iter().map(of).collect::<Vec<_>>());
-        let seconds = column(|cost| cost.seconds);
+    let row = |home: &Home<'_>, closed, cache| {
+        let mut costs = Vec::<Cost>::new();
+        let series = repeated(if closed { OPENS } else { 1 }, || {
+            (cache == "cold").then(drop_cache).transpose()?;
+            let cost: Cost = home.serve("reopen", None)?.1;
+            costs.push(cost);
+            Ok(figures([("seconds", cost.seconds), ("ms", cost.seconds * 1e3)]))
+        })?;
         let most = costs.iter().max_by_key(|cost| cost.anonymous_kib).expect("an open was measured");
-        rows.push(Row { engine, mib, groups, closed, cache, cost: Cost { seconds, ..*most } });
-    };
-    let open = |home: &Home<'_>, cache| -> anyhow::Result<Cost> {
-        if cache == "cold" {
-            drop_cache()?;
-        }
-        Ok(home.serve("reopen", None)?.1)
+        anyhow::Ok(series.row(json!({
+            "engine": engine, "mib": mib, "groups": groups, "closed": closed, "cache": cache,
+            "anonymous_kib": most.anonymous_kib, "file_kib": most.file_kib, "peak_kib": most.peak_kib,
+        })))
     };
     // Only root can drop the page cache.
     let caches: &[_] = if nix::unistd::geteuid().is_root() { &["warm", "cold"] } else { &["warm"] };
     let closed = fill(false)?;
-    for &cache in caches {
-        let costs = (0..OPENS).map(|_| open(&closed, cache));
-        push(true, cache, &costs.collect::<anyhow::Result<Vec<Cost>>>()?);
-    }
+    let mut rows =
+        caches.iter().map(|cache| row(&closed, true, *cache)).collect::<anyhow::Result<Vec<_>>>()?;
     drop(closed);
-    for &cache in caches {
-        push(false, cache, &[open(&fill(true)?, cache)?]);
+    for cache in caches {
+        rows.push(row(&fill(true)?, false, *cache)?);
     }
     Ok(rows)
 }

@@ -4,7 +4,6 @@
 //! for noise. It is then repeated with every group compacting.
 
 use std::collections::BTreeSet;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,18 +12,27 @@ use anyhow::ensure;
 use seawall::{
     CreateOptions, Digest, Engine, Entry, GroupId, Index, LogId, MergePolicy, Options, WriteBatch,
 };
+use seawall_bench::device::disk_kib;
+use seawall_bench::results::{Figures, THROUGHPUT, figures, paired};
 use seawall_bench::store::durably;
-use serde::Serialize;
-
-use crate::{print, print_head};
-use seawall_bench::stats::{Estimate, in_rounds, median};
+use seawall_bench::table::{Column, Printer, TEXT};
+use serde_json::json;
 
 const BYTES: u64 = 256;
-/// The index of the throughput in the array that `measure` returns.
-const RATE: usize = 5;
 const MIB: f64 = (1 << 20) as f64;
-const HEAD: &str = "| lagging groups | rewrite | live MiB | bound MiB | peak MiB | final MiB | moved MiB | entries/s | ratio | 95 % | p99 ms | max ms |\n\
-                    |---:|---|---:|---:|---:|---:|---:|---:|---:|---|---:|---:|";
+const COLUMNS: [Column<'_>; 11] = [
+    ("lagging groups", "slow", 0),
+    ("rewrite", "merging", TEXT),
+    ("live MiB", "live_mib", 0),
+    ("bound MiB", "bound_mib", 0),
+    ("peak MiB", "most_mib", 0),
+    ("final MiB", "end_mib", 0),
+    ("moved MiB", "moved_mib", 0),
+    ("entries/s", "entries_per_second", 0),
+    ("ratio", "ratio", 2),
+    ("p99 ms", "p99_ms", 1),
+    ("max ms", "worst_ms", 1),
+];
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -48,62 +56,24 @@ pub(crate) struct Args {
     json: bool,
 }
 
-#[derive(Serialize)]
-struct Row {
-    slow: u64,
-    merging: bool,
-    live_mib: f64,
-    /// Twice the live bytes, and three segments.
-    bound_mib: f64,
-    most_mib: f64,
-    end_mib: f64,
-    moved_mib: f64,
-    entries_per_second: f64,
-    /// Throughput relative to the first run without rewriting.
-    ratio: Estimate,
-    p99_ms: f64,
-    worst_ms: f64,
-}
-
 impl Args {
     pub(crate) fn run(&self, dir: &Path) -> anyhow::Result<()> {
-        print_head(self.json, HEAD)?;
+        let (printer, rewrites) = (Printer::new(self.json, &COLUMNS)?, ["off", "on", "off"]);
         for slow in BTreeSet::from([self.slow, 0]).into_iter().rev() {
-            let mut all = [false, true, false].map(|merging| (merging, Vec::new()));
-            in_rounds(self.rounds, &mut all, |(merging, runs)| {
-                runs.push(self.measure(tempfile::tempdir_in(dir)?.path(), slow, *merging)?);
-                Ok(())
+            let all = paired(self.rounds, &rewrites, |at| {
+                self.measure(tempfile::tempdir_in(dir)?.path(), slow, rewrites[at] == "on")
             })?;
-            let column = |runs: &[[f64; 8]], n: usize| runs.iter().map(|run| run[n]).collect::<Vec<_>>();
-            for &(merging, ref runs) in &all {
-                let ratio = Estimate::of_ratios(&column(runs, RATE), &column(&all[0].1, RATE));
-                let [live_mib, bound_mib, most_mib, end_mib, moved_mib, entries_per_second, p99_ms, worst_ms] =
-                    std::array::from_fn(|n| median(&column(runs, n)));
-                let row = Row {
-                    slow,
-                    merging,
-                    live_mib,
-                    bound_mib,
-                    most_mib,
-                    end_mib,
-                    moved_mib,
-                    entries_per_second,
-                    ratio,
-                    p99_ms,
-                    worst_ms,
-                };
-                let text = format_args!(
-                    "| {slow} | {merging} | {live_mib:.0} | {bound_mib:.0} | {most_mib:.0} | {end_mib:.0} | {moved_mib:.0} | \
-                     {entries_per_second:.0} | {ratio} | {p99_ms:.1} | {worst_ms:.1} |"
-                );
-                print(self.json, &row, text)?;
+            for series in &all {
+                let ratio = series.ratio(&all[0], THROUGHPUT);
+                printer.row(
+                    &series.row(json!({ "slow": slow, "merging": series.engine == "on", "ratio": ratio })),
+                )?;
             }
         }
         Ok(())
     }
 
-    /// The figures of a [`Row`], in its order.
-    fn measure(&self, store: &Path, slow: u64, merging: bool) -> anyhow::Result<[f64; 8]> {
+    fn measure(&self, store: &Path, slow: u64, merging: bool) -> anyhow::Result<Figures> {
         // Flush the previous round's writes before timing this one.
         nix::unistd::syncfs(std::fs::File::open(store)?)?;
         let create = CreateOptions::new(1, 1);
@@ -131,9 +101,9 @@ impl Args {
                     .compact_prefix(id, Index(index));
             }
             durably(&engine, batch)?;
-            most = most.max(if index.is_multiple_of(16) { used(store)? } else { 0 });
+            most = most.max(if index.is_multiple_of(16) { disk_kib(store)? << 10 } else { 0 });
         }
-        let (end, status) = (used(store)?, engine.status());
+        let (end, status) = (disk_kib(store)? << 10, engine.status());
         let live: u64 = status.groups.values().map(|group| group.last.index.0 - group.purged.index.0).sum();
         let scrubbed = engine.scrub(u64::MAX)?;
         ensure!(scrubbed.bytes == live * BYTES && scrubbed.lost.is_empty(), "entries are missing");
@@ -141,19 +111,14 @@ impl Args {
         let rate = (batches * self.groups) as f64 / waits.iter().sum::<Duration>().as_secs_f64();
         waits.sort_unstable();
         let [p99, worst] = [waits.len() * 99 / 100, waits.len() - 1].map(|n| waits[n].as_secs_f64() * 1e3);
-        let bytes = [
-            live * BYTES,
-            2 * live * BYTES + 3 * create.segment_bytes,
-            most.max(end),
-            end,
-            status.merge.moved_bytes,
+        let sizes = [
+            ("live_mib", live * BYTES),
+            ("bound_mib", 2 * live * BYTES + 3 * create.segment_bytes),
+            ("most_mib", most.max(end)),
+            ("end_mib", end),
+            ("moved_mib", status.merge.moved_bytes),
         ];
-        let [live, bound, most, end, moved] = bytes.map(|bytes| bytes as f64 / MIB);
-        Ok([live, bound, most, end, moved, rate, p99, worst])
+        let sizes = sizes.map(|(name, bytes)| (name, bytes as f64 / MIB));
+        Ok(figures(sizes.into_iter().chain([(THROUGHPUT, rate), ("p99_ms", p99), ("worst_ms", worst)])))
     }
-}
-
-/// Bytes allocated to the files of an open store.
-fn used(store: &Path) -> std::io::Result<u64> {
-    Ok(std::fs::read_dir(store)?.filter_map(|entry| Some(entry.ok()?.metadata().ok()?.blocks() * 512)).sum())
 }

@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use plotters::prelude::*;
-use seawall_bench::cluster::Line;
+use seawall_bench::results::{self, Case, P50, P99, Series, THROUGHPUT};
 use seawall_bench::stats::Estimate;
 use seawall_bench::workload::{APPENDS, Workload};
 
+use crate::compare::report;
 use crate::engines::{ENGINES, GROWING, RAW};
-use crate::results::{Results, Row};
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -37,6 +37,7 @@ const COLORS: &[(&str, RGBColor)] = &[
     (RAW, RGBColor(0x20, 0x20, 0x20)),
     (GROWING, BLACK),
     ("raft-engine", RGBColor(0x1f, 0x77, 0xb4)),
+    ("raft-engine-tuned", RGBColor(0x0b, 0x3a, 0x66)),
     ("okaywal", RGBColor(0xe6, 0x7e, 0x22)),
     ("fjall", RGBColor(0x2c, 0x8c, 0x3c)),
     ("sqlite", RGBColor(0x8e, 0x44, 0xad)),
@@ -51,13 +52,12 @@ fn color(engine: &str) -> RGBColor {
 
 impl Args {
     pub(crate) fn run(&self) -> anyhow::Result<()> {
-        let results = Results::read(&self.results)?;
+        let results = results::read(&self.results)?;
         std::fs::create_dir_all(&self.output)
             .with_context(|| format!("creating {}", self.output.display()))?;
-        let rows = results.rows()?;
+        report::rows(&results).context("these are not results of `compare`")?;
         let mut drawn = vec![self.output.join("ratios.svg")];
-        ratios(&drawn[0], &of_engines(&rows), 0.01..2.0)
-            .map_err(|e| anyhow::anyhow!("drawing {}: {e}", drawn[0].display()))?;
+        std::fs::write(&drawn[0], ratios(&of_engines(&results), 0.01..2.0)?)?;
         for workload in APPENDS {
             let curves = curves(&results, workload);
             if !curves.is_empty() {
@@ -68,13 +68,8 @@ impl Args {
             }
         }
         if let Some(clusters) = &self.clusters {
-            let read = || anyhow::Ok(serde_json::from_slice::<Vec<Line>>(&std::fs::read(clusters)?)?);
-            let lines = read().with_context(|| {
-                format!("{} is not a results file of the cluster benchmark", clusters.display())
-            })?;
             let path = self.output.join("clusters.svg");
-            ratios(&path, &of_clusters(&lines), 0.1..5.0)
-                .map_err(|e| anyhow::anyhow!("drawing {}: {e}", path.display()))?;
+            std::fs::write(&path, ratios(&of_clusters(&results::read(clusters)?), 0.1..5.0)?)?;
             drawn.push(path);
         }
         drawn.push(page(&self.output, &results)?);
@@ -95,7 +90,7 @@ const SECTIONS: [(&str, &str); 5] = [
 ];
 
 /// Writes an HTML page that embeds every plot in `dir`, and returns its path.
-fn page(dir: &Path, results: &Results) -> anyhow::Result<PathBuf> {
+fn page(dir: &Path, results: &[Case]) -> anyhow::Result<PathBuf> {
     let mut names =
         std::fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name())).collect::<anyhow::Result<Vec<_>>>()?;
     names.sort();
@@ -105,7 +100,7 @@ fn page(dir: &Path, results: &Results) -> anyhow::Result<PathBuf> {
          <style>body{{font:16px sans-serif;max-width:{WIDTH}px;margin:2em auto}}svg{{max-width:100%;height:auto}}</style>\
          <h1>seawall benchmarks</h1><p>Bars are 95 % intervals. docs/benchmarks.md describes the method.\n\
          Appends were measured on {}.\n",
-        escaped(&results.environment.to_string()),
+        escaped(&results[0].environment.to_string()),
     );
     for (start, title) in SECTIONS {
         let own = names
@@ -118,58 +113,66 @@ fn page(dir: &Path, results: &Results) -> anyhow::Result<PathBuf> {
         }
     }
     page += "<ul>";
-    page.extend(results.engines.iter().map(|engine| format!("<li>{}\n", escaped(engine))));
+    page.extend(report::engines(results).iter().map(|engine| format!("<li>{}\n", escaped(engine))));
     let path = dir.join("index.html");
     std::fs::write(&path, page + "</ul>\n").with_context(|| format!("writing {}", path.display()))?;
     Ok(path)
 }
 
 /// A title, and under it names with their ratios.
-type Panel = (String, Vec<(String, Estimate)>);
+pub(crate) type Panel = (String, Vec<(String, Estimate)>);
 
 /// A panel for each workload, a line for each engine, the best first.
-fn of_engines(rows: &[Row]) -> Vec<Panel> {
-    let panel = |workload: &Workload| {
-        let own = rows.iter().filter(|r| r.workload == workload.name && r.synced && r.engine != RAW);
-        let ratio = |r: &Row| {
-            (r.engine.clone(), Estimate { median: r.ratio_to_raw, low: r.ratio_low, high: r.ratio_high })
-        };
-        let mut own: Vec<_> = own.map(ratio).collect();
+fn of_engines(cases: &[Case]) -> Vec<Panel> {
+    let panel = |case: &Case| {
+        let engines = case
+            .series
+            .iter()
+            .map(|series| &series.engine)
+            .filter(|e| *e != RAW && report::is_synced(cases, e));
+        let mut own: Vec<_> =
+            engines.filter_map(|e| Some((e.clone(), case.ratio([e, RAW], THROUGHPUT)?))).collect();
         own.sort_by(|(_, a), (_, b)| b.median.total_cmp(&a.median));
-        (format!("{}: {}", workload.label, workload.what), own)
+        (case.title.clone(), own)
     };
-    APPENDS.iter().map(panel).filter(|(_, own)| !own.is_empty()).collect()
+    cases.iter().map(panel).collect()
 }
 
-/// A panel for each load and other store.
-fn of_clusters(lines: &[Line]) -> Vec<Panel> {
-    let panel = |Line { framework, clients, store, version, ratios, .. }: &Line| {
-        let names = ["throughput", "p50 latency", "p99 latency"].map(str::to_owned);
-        (
-            format!("{framework}, clients: {clients}, relative to {store} {version}"),
-            names.into_iter().zip(*ratios).collect(),
-        )
+/// The first engine's figure as a ratio to each other's, labelled with the workload and that engine.
+pub(crate) fn against_peers(case: &Case, figure: &str) -> Vec<(String, Estimate)> {
+    let line = |peer: &Series| {
+        Some((format!("{}: {}", case.title, peer.engine), case.series[0].ratio(peer, figure)?))
     };
-    lines.iter().filter(|line| line.store != "seawall").map(panel).collect()
+    case.series.iter().skip(1).filter_map(line).collect()
 }
 
-/// Ratios outside of the range are drawn at its edge.
-fn ratios(path: &Path, panels: &[Panel], range: Range<f64>) -> Drawn {
+/// A panel for each figure.
+fn of_clusters(cases: &[Case]) -> Vec<Panel> {
+    let panel = |(title, figure): (&str, _)| {
+        (title.into(), cases.iter().flat_map(|case| against_peers(case, figure)).collect())
+    };
+    [("throughput", THROUGHPUT), ("p50 latency", P50), ("p99 latency", P99)].map(panel).into()
+}
+
+/// Returns an SVG image. Ratios outside of the range are drawn at its edge.
+pub(crate) fn ratios(panels: &[Panel], range: Range<f64>) -> anyhow::Result<String> {
     let height = |rows: &[_]| u32::try_from(rows.len()).expect("a small number") * ROW + MARGIN + 10;
     let all: u32 = panels.iter().map(|(_, rows)| height(rows)).sum();
-    let root = SVGBackend::new(path, (WIDTH, all)).into_drawing_area();
+    let longest = panels.iter().flat_map(|(_, rows)| rows).map(|(name, _)| name.len()).max().unwrap_or(0);
+    let mut image = String::new();
+    let root = SVGBackend::with_string(&mut image, (WIDTH, all)).into_drawing_area();
     root.fill(&WHITE)?;
     let mut rest = root.clone();
-    for (title, rows) in panels {
+    for (title, rows) in panels.iter().filter(|(_, rows)| !rows.is_empty()) {
         let (panel, below) = rest.split_vertically(height(rows));
         rest = below;
         panel.titled(title, ("sans-serif", 15))?;
         let lines = i32::try_from(rows.len())?;
         let mut chart = ChartBuilder::on(&panel)
             .margin_top(24)
-            .margin_right(20)
+            .margin_right(40)
             .x_label_area_size(22)
-            .y_label_area_size(110)
+            .y_label_area_size(20 + 6 * u32::try_from(longest)?)
             .build_cartesian_2d(range.clone().log_scale(), (0..lines - 1).into_segmented())?;
         let name = |at: &SegmentValue<i32>| match at {
             SegmentValue::CenterOf(n) => rows
@@ -197,7 +200,7 @@ fn ratios(path: &Path, panels: &[Panel], range: Range<f64>) -> Drawn {
         for (n, (name, ratio)) in (0..).zip(rows.iter()) {
             let at = SegmentValue::CenterOf(lines - 1 - n);
             let ends = [ratio.low, ratio.high].map(|ratio| (within(ratio), at.clone()));
-            let style = color(name);
+            let style = color(name.rsplit(": ").next().unwrap_or(name));
             chart.draw_series([PathElement::new(ends.to_vec(), style.stroke_width(2))])?;
             chart.draw_series([Circle::new((within(ratio.median), at), 4, style.filled())])?;
             let text = format!("{:.2}", ratio.median);
@@ -205,17 +208,19 @@ fn ratios(path: &Path, panels: &[Panel], range: Range<f64>) -> Drawn {
             chart.draw_series([EmptyElement::at(right) + Text::new(text, (4, -6), ("sans-serif", 11))])?;
         }
     }
-    Ok(root.present()?)
+    root.present()?;
+    drop((root, rest));
+    Ok(image)
 }
 
 /// For each engine, points `(n, latency)`: one in `n` acknowledgements took longer than `latency` microseconds.
 type Curves = BTreeMap<usize, (&'static str, Vec<(f64, f64)>)>;
 
-fn curves(results: &Results, workload: &Workload) -> Curves {
+fn curves(results: &[Case], workload: &Workload) -> Curves {
     let mut curves = Curves::new();
-    for record in results.records.iter().filter(|r| r.workload == workload.name) {
+    for record in results.iter().filter(|case| case.name == workload.name).flat_map(|case| &case.series) {
         let Some(at) = ENGINES.iter().position(|e| e.name == record.engine) else { continue };
-        let all = &record.latencies;
+        let Some(all) = &record.latencies else { continue };
         let count = all.count() as f64;
         let mut curve = Vec::new();
         let mut of = 2.0;

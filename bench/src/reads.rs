@@ -4,15 +4,15 @@
 
 use std::path::Path;
 
+use seawall_bench::environment::Environment;
 use seawall_bench::reopen::{Answer, Cost, MEMORY, Request};
-use serde::Serialize;
+use seawall_bench::results::{figures, paired};
+use seawall_bench::table::{Column, Printer, TEXT, note};
+use serde_json::json;
 
 use crate::child::Served;
 use crate::engines::Engine;
-use crate::environment::Environment;
 use crate::open::{filled, stores};
-use crate::{print, print_head};
-use seawall_bench::stats::{Estimate, in_rounds, median};
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -37,73 +37,42 @@ pub(crate) struct Args {
     json: bool,
 }
 
-/// An engine on one kind of reads.
-#[derive(Serialize)]
-struct Row<'a> {
-    workload: &'static str,
-    what: &'static str,
-    engine: &'a str,
-    entries_per_second: f64,
-    ratio_to_memory: Estimate,
-    /// The process's anonymous memory after all reads.
-    anonymous_kib: f64,
-}
-
-struct Measured<'a> {
-    name: &'a str,
-    served: Served,
-    /// Entries per second in each round: sequential, then random.
-    rates: [Vec<f64>; 2],
-}
-
+const COLUMNS: [Column<'_>; 5] = [
+    ("access", "what", TEXT),
+    ("engine", "engine", TEXT),
+    ("entries/s", "entries_per_second", 0),
+    ("ratio to memory", "ratio_to_memory", 3),
+    ("anonymous memory KiB", "anonymous_kib", 0),
+];
 const WHAT: [&str; 2] = ["scan", "random reads"];
 
 impl Args {
     pub(crate) fn run(&self, dir: &Path) -> anyhow::Result<()> {
         let engines = stores(&self.engines)?;
-        let environment = Environment::of(dir)?;
-        let own = std::env::current_exe()?;
-        let mut all = vec![measured(MEMORY, &own, dir, self.mib)?];
+        let (mut names, mut open) =
+            (vec![MEMORY], vec![warmed_up(MEMORY, &std::env::current_exe()?, dir, self.mib)?]);
         for &(Engine { name, .. }, ref executable) in &engines {
-            match measured(name, executable, dir, self.mib) {
-                Ok(one) => all.push(one),
+            match warmed_up(name, executable, dir, self.mib) {
+                Ok(served) => {
+                    names.push(name);
+                    open.push(served);
+                }
                 Err(e) => eprintln!("{name} was skipped: {e:#}"),
             }
         }
-        in_rounds(self.rounds, &mut all, |one| {
-            one.rates[0].push(one.served.ask(&Request::Scan(self.entries))?);
-            one.rates[1].push(one.served.ask(&Request::Random((self.entries / 8).max(1)))?);
-            Ok(())
+        let all = paired(self.rounds, &names, |at| {
+            let scan = open[at].ask(&Request::Scan(self.entries))?;
+            let random = open[at].ask(&Request::Random((self.entries / 8).max(1)))?;
+            Ok(figures(WHAT.into_iter().zip([scan, random])))
         })?;
-        self.print(&environment, &mut all)
-    }
-
-    fn print(&self, environment: &Environment, all: &mut [Measured<'_>]) -> anyhow::Result<()> {
-        let Environment { date, kernel, processors, commit, .. } = environment;
-        let Self { mib, rounds, json, .. } = self;
-        print_head(
-            *json,
-            &format!(
-                "{date}, Linux {kernel}, {processors} processors, commit {commit}, {mib} MiB, {rounds} rounds\n\n\
-                 | access | engine | entries/s | ratio to memory | 95 % | anonymous memory KiB |\n\
-                 |---|---|---:|---:|---|---:|"
-            ),
-        )?;
-        let memory = all[0].rates.clone();
-        for (kind, what) in WHAT.into_iter().enumerate() {
-            for Measured { name: engine, served, rates } in &mut *all {
-                let entries_per_second = median(&rates[kind]);
-                let ratio_to_memory = Estimate::of_ratios(&rates[kind], &memory[kind]);
-                let anonymous_kib = served.ask(&Request::Memory)?;
-                let row =
-                    Row { workload: "W6", what, engine, entries_per_second, ratio_to_memory, anonymous_kib };
-                print(
-                    self.json,
-                    &row,
-                    format_args!(
-                        "| {what} | {engine} | {entries_per_second:.0} | {ratio_to_memory:.3} | {anonymous_kib:.0} |"
-                    ),
-                )?;
+        note(self.json, &format!("{}, {} MiB, {} rounds\n", Environment::of(dir)?, self.mib, self.rounds))?;
+        let printer = Printer::new(self.json, &COLUMNS)?;
+        for what in WHAT {
+            for (series, served) in all.iter().zip(&mut open) {
+                printer.row(&json!({
+                    "workload": "W6", "what": what, "engine": series.engine, "entries_per_second": series.median(what),
+                    "ratio_to_memory": series.ratio(&all[0], what), "anonymous_kib": served.ask::<f64>(&Request::Memory)?,
+                }))?;
             }
         }
         Ok(())
@@ -111,9 +80,9 @@ impl Args {
 }
 
 /// Fills and reopens a store, and warms it up with one full scan.
-fn measured<'a>(name: &'a str, executable: &Path, dir: &Path, mib: u64) -> anyhow::Result<Measured<'a>> {
+fn warmed_up(name: &str, executable: &Path, dir: &Path, mib: u64) -> anyhow::Result<Served> {
     let (mut served, _) = filled(name, executable, dir, (mib, 1), false)?.serve::<Cost>("reopen", None)?;
     served.ask::<Answer>(&Request::Scan(mib << 10))?;
     served.ask::<Answer>(&Request::Random(1))?;
-    Ok(Measured { name, served, rates: Default::default() })
+    Ok(served)
 }

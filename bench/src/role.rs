@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use seawall::{Builder, Compression, CreateOptions, Engine};
 
-use crate::drive::{Limit, Run};
-use crate::first_writes::FirstWrites;
+use crate::drive::{Compaction, Limit, Run};
 use crate::fresh::Fresh;
+use crate::life::Life;
 use crate::raw::Raw;
 use crate::reopen::{Fill, Of};
 use crate::serve::{Open, answer};
@@ -22,9 +22,9 @@ pub enum Role {
     /// Serves measurements of one engine on one workload.
     #[command(hide = true)]
     Serve(Serve),
-    /// Measures the first writes to a new store.
+    /// Measures a node's life on a new store.
     #[command(hide = true)]
-    FirstWrites(FirstWrites),
+    Life(Life),
     /// Creates a store, appends a few entries and reports the cost.
     #[command(hide = true)]
     Fresh(Fresh),
@@ -58,10 +58,15 @@ impl Role {
                 let workload = Workload::parse(workload)?;
                 let payloads = workload.payloads();
                 let subject = open(engine, dir, workload.all_groups())?;
-                let run = Run::new(subject, *workload, payloads, u64::from(*compact) << 20);
+                let compaction = if *compact == 0 {
+                    Compaction::Never
+                } else {
+                    Compaction::AllAfter(u64::from(*compact) << 20)
+                };
+                let run = Run::new(subject, *workload, payloads, compaction);
                 answer(&(), |milliseconds| run.go(Limit::Time(Duration::from_millis(milliseconds))))
             }
-            Self::FirstWrites(first) => first.run(open),
+            Self::Life(life) => life.run(open),
             Self::Fresh(fresh) => fresh.run(open),
             Self::Fill(fill) => fill.run(open),
             Self::Reopen(of) => of.serve(open),

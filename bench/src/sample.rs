@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 use hdrhistogram::{Histogram, RecordError};
 use serde::{Deserialize, Serialize};
 
+use crate::results::{Figures, P50, P99, THROUGHPUT, figures};
+
 /// Latencies in nanoseconds, up to a minute, to two digits.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(into = "Counts", try_from = "Counts")]
@@ -81,6 +83,14 @@ impl Sample {
     #[must_use]
     pub fn new(latencies: Latencies, elapsed: Duration) -> Self {
         Self { acks: latencies.count(), seconds: elapsed.as_secs_f64(), latencies }
+    }
+
+    /// The duration, the throughput and the latencies, if each acknowledgement covers `entries` entries.
+    #[must_use]
+    pub fn figures(&self, entries: u64) -> Figures {
+        let [p50, p99] = [0.5, 0.99].map(|share| self.latencies.quantile_us(share));
+        let rate = (self.acks * entries) as f64 / self.seconds;
+        figures([("seconds", self.seconds), (THROUGHPUT, rate), (P50, p50), (P99, p99)])
     }
 }
 

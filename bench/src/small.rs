@@ -9,18 +9,25 @@ use anyhow::ensure;
 use nix::fcntl::{FallocateFlags, fallocate};
 use seawall::{CreateOptions, Engine};
 use seawall_bench::fresh::{Cost, ENTRY_BYTES};
+use seawall_bench::results::{figures, repeated};
+use seawall_bench::stats::median;
+use seawall_bench::table::{Column, Printer, TEXT, note};
 use serde_json::json;
 
 use crate::child::Home;
 use crate::open::stores;
-use crate::{print, print_head};
-use seawall_bench::stats::median;
 
 /// The command fails if a new store with default options is larger than this.
 const NEW_KIB: u64 = 2048;
 /// A flag of fallocate(2), available since Linux 6.17.
 const WRITE_ZEROES: FallocateFlags = FallocateFlags::from_bits_retain(0x80);
 const ZEROS: u32 = 4 << 20;
+/// A way that the file system does not support has no figures.
+const ZEROS_COLUMNS: [Column<'_>; 3] = [
+    ("4 MiB of zeros", "zeros", TEXT),
+    ("made, ms", "made_ms", 2),
+    ("a first write and its sync, ms", "sync_ms", 3),
+];
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -44,64 +51,53 @@ pub(crate) struct Args {
 impl Args {
     pub(crate) fn run(&self, dir: &Path) -> anyhow::Result<()> {
         let entries = self.entries.to_string();
-        let head = format!(
-            "| engine | create and open, ms | new, KiB | batch | with {entries} x {ENTRY_BYTES} B, KiB |"
-        );
-        print_head(self.json, &format!("{head}\n|---|---:|---:|---:|---:|"))?;
+        let filled = format!("with {entries} x {ENTRY_BYTES} B, KiB");
+        let columns = [
+            ("engine", "engine", TEXT),
+            ("create and open, ms", "cost/ready_ms", 1),
+            ("new, KiB", "cost/new_kib", 0),
+            ("batch", "batch", 0),
+            (&filled, "cost/filled_kib", 0),
+        ];
+        let printer = Printer::new(self.json, &columns)?;
         for (engine, executable) in stores(&self.engines)? {
             for batch in &self.batches {
                 let name = engine.name;
                 let arguments = ["--engine", name, "--entries", &entries, "--batch", &batch.to_string()];
-                let one = |_| Ok(Home::new(&executable, dir, &arguments)?.serve("fresh", None)?.1);
-                let mut costs = (0..self.rounds).map(one).collect::<anyhow::Result<Vec<Cost>>>()?;
+                let mut costs = Vec::<Cost>::new();
+                for _ in 0..self.rounds {
+                    costs.push(Home::new(&executable, dir, &arguments)?.serve("fresh", None)?.1);
+                }
                 costs.sort_by(|a, b| a.ready_ms.total_cmp(&b.ready_ms));
-                let cost @ Cost { ready_ms, new_kib, filled_kib } = costs[costs.len() / 2];
-                let row = json!({ "engine": name, "batch": batch, "cost": cost });
-                print(
-                    self.json,
-                    &row,
-                    format_args!("| {name} | {ready_ms:.1} | {new_kib} | {batch} | {filled_kib} |"),
-                )?;
+                let cost @ Cost { new_kib, .. } = costs[costs.len() / 2];
+                printer.row(&json!({ "engine": name, "batch": batch, "cost": cost }))?;
                 ensure!(name != "seawall" || new_kib <= NEW_KIB, "a new store takes over {NEW_KIB} KiB");
             }
         }
-        let create = |_| {
+        let creations = repeated(self.rounds, || {
             let home = tempfile::tempdir_in(dir)?;
-            milliseconds(|| Ok(Engine::create(home.path(), &CreateOptions::new(1, 1)).map(drop)?))
-        };
-        let ms = median(&(0..self.rounds).map(create).collect::<anyhow::Result<Vec<_>>>()?);
-        print(
-            self.json,
-            &json!({ "create_ms": ms }),
-            format_args!("\n`Engine::create` alone: {ms:.1} ms\n"),
-        )?;
+            let ms = milliseconds(|| Ok(Engine::create(home.path(), &CreateOptions::new(1, 1)).map(drop)?))?;
+            Ok(figures([("create_ms", ms)]))
+        })?;
+        note(self.json, "")?;
+        Printer::new(self.json, &[("`Engine::create` alone, ms", "create_ms", 1)])?
+            .row(&creations.row(json!({})))?;
+        note(self.json, "")?;
         self.zeros(dir)
     }
 
     /// Times the creation of a zero-filled file, and the first write and sync of each page.
     fn zeros(&self, dir: &Path) -> anyhow::Result<()> {
-        print_head(
-            self.json,
-            "| 4 MiB of zeros | made, ms | a first write and its sync, ms |\n|---|---:|---:|",
-        )?;
+        let printer = Printer::new(self.json, &ZEROS_COLUMNS)?;
         let allocated = Some(FallocateFlags::empty());
         for (way, flags) in
             [("written", None), ("fallocate", allocated), ("FALLOC_FL_WRITE_ZEROES", Some(WRITE_ZEROES))]
         {
-            match first_writes(&tempfile::tempfile_in(dir)?, flags) {
-                Ok((made, sync)) => {
-                    let row = json!({ "zeros": way, "made_ms": made, "sync_ms": sync });
-                    print(self.json, &row, format_args!("| {way} | {made:.2} | {sync:.3} |"))?;
-                }
-                Err(e) if e.downcast_ref() == Some(&nix::Error::EOPNOTSUPP) => {
-                    print(
-                        self.json,
-                        &json!({ "zeros": way }),
-                        format_args!("| {way} | not supported here | |"),
-                    )?;
-                }
+            printer.row(&match first_writes(&tempfile::tempfile_in(dir)?, flags) {
+                Ok((made, sync)) => json!({ "zeros": way, "made_ms": made, "sync_ms": sync }),
+                Err(e) if e.downcast_ref() == Some(&nix::Error::EOPNOTSUPP) => json!({ "zeros": way }),
                 Err(e) => return Err(e),
-            }
+            })?;
         }
         Ok(())
     }

@@ -19,13 +19,17 @@ use plotters::prelude::*;
 use seawall::vfs::os::OsVfs;
 use seawall::vfs::{File as _, Vfs, write_all_at};
 use seawall::{ChunkRef, CreateOptions, Digest, Entry, GroupId, LogId};
+use seawall_bench::results::{figures, paired};
+use seawall_bench::table::{Column, Printer, TEXT, note};
 use serde::Serialize;
+use serde_json::json;
 
 use crate::small::milliseconds;
-use seawall_bench::stats::median;
 use stores::Stores;
 
 const MIB: f64 = 1_048_576.0;
+const COLUMNS: [Column<'_>; 3] =
+    [("what", "what", TEXT), ("value", "value", 2), ("objective", "verdict", TEXT)];
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -61,7 +65,6 @@ enum Objective {
     AtLeast(f64),
 }
 
-#[derive(Serialize)]
 struct Figure {
     what: String,
     value: f64,
@@ -81,6 +84,7 @@ impl Figure {
 
 struct Run<'a> {
     args: &'a Args,
+    printer: Printer<'a>,
     stores: Stores,
     random: fastrand::Rng,
     figures: Vec<Figure>,
@@ -93,9 +97,11 @@ impl Args {
         let Self { mib, places, kills, seed, .. } = self;
         let again =
             format!("seawall-bench snapshots --mib {mib} --places {places} --kills {kills} --seed {seed}");
-        crate::print_head(self.json, &format!("{again}\n\n| what | | objective |\n|---|---:|---|"))?;
+        note(self.json, &format!("{again}\n"))?;
+        let printer = Printer::new(self.json, &COLUMNS)?;
         let (stores, random) = (Stores::new(dir)?, fastrand::Rng::with_seed(*seed));
-        let mut run = Run { args: self, file: stores.path("files.tar"), stores, random, figures: Vec::new() };
+        let mut run =
+            Run { args: self, printer, file: stores.path("files.tar"), stores, random, figures: Vec::new() };
         toolchain(&run.file, mib << 20)?;
         let whole = run.first()?;
         run.killed(whole)?;
@@ -118,12 +124,13 @@ impl Run<'_> {
     fn say(&mut self, what: &str, value: f64, objective: Objective) -> Result<()> {
         let figure = Figure { what: what.into(), value, objective };
         let verdict = if figure.share() > Some(1.0) { "MISSED" } else { "reached" };
-        let objective = match objective {
+        let verdict = match objective {
             Objective::None => String::new(),
             Objective::AtMost(most) => format!("at most {most}: {verdict}"),
             Objective::AtLeast(least) => format!("at least {least}: {verdict}"),
         };
-        crate::print(self.args.json, &figure, format_args!("| {what} | {value:.2} | {objective} |"))?;
+        self.printer
+            .row(&json!({ "what": what, "value": value, "objective": objective, "verdict": verdict }))?;
         self.figures.push(figure);
         Ok(())
     }
@@ -194,10 +201,12 @@ impl Run<'_> {
     }
 
     fn writing(&mut self) -> Result<()> {
-        let (chunks, group, mut rounds) = (self.stores.chunks()?, GroupId(1), Vec::new());
-        let mut order = [0, 1, 2, 3];
-        for round in 0..self.args.rounds {
-            let dir = self.stores.path(&format!("round-{round}"));
+        let (chunks, group, mut turns) = (self.stores.chunks()?, GroupId(1), 0);
+        let names =
+            ["seawall", "the zstd command", "zstd, a sync for each chunk", "zstd, eight files at once"];
+        let all = paired(self.args.rounds.try_into()?, &names, |way| {
+            turns += 1;
+            let dir = self.stores.path(&format!("turn-{turns}"));
             let create = CreateOptions { segment_bytes: 1 << 20, ..CreateOptions::new(1, 1) };
             let engine = seawall_bench::store::create(&dir, &create)?;
             engine.create_group(group)?;
@@ -210,19 +219,14 @@ impl Run<'_> {
             let theirs = |window| Ok(zstd_alone(&File::open(&self.file)?, &chunks, &dir, window)?);
             let ways: [&dyn Fn() -> Result<()>; 4] =
                 [&ours, &|| zstd_command(&self.file, &dir), &|| theirs(1), &|| theirs(8)];
-            let mut times = [0.0; 4];
-            self.random.shuffle(&mut order);
-            for way in order {
-                // Flush earlier writes before timing this one.
-                nix::unistd::syncfs(File::open(&dir)?)?;
-                times[way] = milliseconds(ways[way])?;
-            }
-            rounds.push(times);
+            // Flush earlier writes before timing this one.
+            nix::unistd::syncfs(File::open(&dir)?)?;
+            let ms = milliseconds(ways[way])?;
             drop(engine);
             empty_files(&dir)?;
-        }
-        let beside =
-            |way: usize| median(&rounds.iter().map(|times| times[way] / times[0]).collect::<Vec<_>>());
+            Ok(figures([("ms", ms)]))
+        })?;
+        let beside = |way: usize| all[way].ratio(&all[0], "ms").map_or(f64::NAN, |ratio| ratio.median);
         let least = Objective::AtLeast(0.9);
         self.say("writing, of the speed of the command zstd and one sync", beside(1), least)?;
         self.say("writing, of the speed of zstd and a sync for each chunk", beside(2), least)?;

@@ -16,9 +16,8 @@ use seawall::vfs::{Access, File, Vfs};
 use seawall::{CreateOptions, Digest, Engine, Entry, GroupId, Index, LogId, Options, WriteBatch};
 use seawall_bench::lock;
 use seawall_bench::store::at_full_size;
-use serde::Serialize;
-
-use crate::{print, print_head};
+use seawall_bench::table::{Column, Printer, TEXT};
+use serde_json::json;
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -42,34 +41,25 @@ const PACE: Duration = Duration::from_millis(1);
 /// Undisturbed time before the event.
 const CALM: Duration = Duration::from_secs(2);
 
-/// A caller in a situation.
-#[derive(Serialize)]
-struct Row {
-    situation: &'static str,
-    caller: &'static str,
-    beside_ms: f64,
-    during_ms: f64,
-    lasted_ms: f64,
-}
+const COLUMNS: [Column<'_>; 5] = [
+    ("event", "situation", TEXT),
+    ("duration, ms", "lasted_ms", 0),
+    ("call", "caller", TEXT),
+    ("longest wait, ms", "during_ms", 2),
+    ("without the event, ms", "beside_ms", 2),
+];
 
 impl Args {
     pub(crate) fn run(&self, dir: &Path) -> anyhow::Result<()> {
         let temporary = tempfile::tempdir_in(dir)?;
-        let head = "| event | duration, ms | call | longest wait, ms | without the event, ms |\n|---|---:|---|---:|---:|";
-        print_head(self.json, head)?;
+        let printer = Printer::new(self.json, &COLUMNS)?;
         for situation in ["a batch's sync stalls", "a rotation's sync stalls", "segments are recycled"] {
             let (lasted, waits) = self.measure(&temporary.path().join("store"), situation)?;
             for (caller, [during, beside]) in CALLERS.into_iter().zip(waits) {
-                let ms = |time: Duration| time.as_secs_f64() * 1e3;
-                let (beside_ms, during_ms, lasted_ms) = (ms(beside), ms(during), ms(lasted));
-                let row = Row { situation, caller, beside_ms, during_ms, lasted_ms };
-                print(
-                    self.json,
-                    &row,
-                    format_args!(
-                        "| {situation} | {lasted_ms:.0} | {caller} | {during_ms:.2} | {beside_ms:.2} |"
-                    ),
-                )?;
+                let [beside, during, lasted] = [beside, during, lasted].map(|time| time.as_secs_f64() * 1e3);
+                printer.row(&json!({
+                    "situation": situation, "caller": caller, "beside_ms": beside, "during_ms": during, "lasted_ms": lasted,
+                }))?;
             }
         }
         Ok(())

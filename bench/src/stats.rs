@@ -1,4 +1,4 @@
-//! Measurement rounds, medians and confidence intervals.
+//! Medians and confidence intervals.
 //!
 //! Absolute figures on a shared disk do not repeat, but ratios within a round do. The bootstrap has a fixed seed, so the
 //! same samples always give the same interval.
@@ -30,10 +30,9 @@ pub fn median(values: &[f64]) -> f64 {
 }
 
 impl fmt::Display for Estimate {
-    /// Two columns of a table.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (Self { median, low, high }, digits) = (self, f.precision().unwrap_or(2));
-        write!(f, "{median:.digits$} | {low:.digits$} to {high:.digits$}")
+        write!(f, "{median:.digits$} ({low:.digits$} to {high:.digits$})")
     }
 }
 
@@ -56,20 +55,6 @@ impl Estimate {
         let at = |per_mille: usize| medians[(RESAMPLES - 1) * per_mille / 1000];
         Self { median: median(values), low: at(25), high: at(975) }
     }
-}
-
-/// Measures every item once per round, rotating the order between rounds.
-pub fn in_rounds<T>(
-    rounds: u32,
-    all: &mut [T],
-    mut measure: impl FnMut(&mut T) -> anyhow::Result<()>,
-) -> anyhow::Result<()> {
-    for round in 0..usize::try_from(rounds)? {
-        for turn in 0..all.len() {
-            measure(&mut all[(round + turn) % all.len()])?;
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -99,6 +99,18 @@ impl Subject for Store {
         durably(self.engine(), batch)
     }
 
+    fn snapshot(&self, groups: &[u64], index: u64, upto: u64) -> anyhow::Result<()> {
+        let mut batch = WriteBatch::new();
+        for group in groups.iter().copied().map(GroupId) {
+            batch.external_snapshot(group, LogId::new(index, 1), Digest([1; 32]));
+            if upto > 0 {
+                batch.compact_prefix(group, Index(upto));
+            }
+        }
+        // If this write fails, so does the next append.
+        Ok(self.engine().write(batch).map(drop)?)
+    }
+
     fn read(&self, group: u64, first: u64, count: u64) -> anyhow::Result<u64> {
         let mut bytes = 0;
         self.engine().scan(GroupId(group), Index(first)..Index(first + count), |entry| {

@@ -37,6 +37,12 @@ pub trait Subject: Send + Sync {
         Ok(())
     }
 
+    /// Records that each group has a snapshot at `index`, and compacts it up to and including `upto`, which may be 0.
+    /// Neither has to be durable before the next append.
+    fn snapshot(&self, groups: &[u64], _index: u64, upto: u64) -> anyhow::Result<()> {
+        self.forget(&groups.iter().map(|group| (*group, upto)).collect::<Vec<_>>())
+    }
+
     /// Reads entries of a group, and gives how many bytes they have.
     ///
     /// # Errors

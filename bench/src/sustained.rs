@@ -6,22 +6,31 @@
 use std::path::{Path, PathBuf};
 
 use seawall_bench::device::Device;
+use seawall_bench::results::{Case, Figures, figures, paired};
 use seawall_bench::sample::{Latencies, Sample};
+use seawall_bench::table::{Column, Printer, TEXT, note};
 use seawall_bench::workload::Workload;
 use serde_json::json;
 
 use crate::child::Home;
-use crate::compare::executables;
-use crate::engines::named;
+use crate::compare::{executables, report};
+use crate::engines::{named, with_versions};
 use crate::plots::{Course, courses};
-use crate::{print, print_head};
-use seawall_bench::stats::{Estimate, in_rounds, median};
 
 const MIB: f64 = (1 << 20) as f64;
 /// Milliseconds between two points of a plot.
 const STEP: u64 = 200;
-const HEAD: &str = "| workload | compacted after MiB | engine | MiB | MiB/s | ratio to first | p99 ms | max ms | write amplification |\n\
-                    |---|---:|---|---:|---:|---:|---:|---:|---:|";
+const COLUMNS: [Column<'_>; 9] = [
+    ("workload", "label", TEXT),
+    ("compacted after MiB", "compact", TEXT),
+    ("engine", "engine", TEXT),
+    ("MiB", "mib", 0),
+    ("MiB/s", "mib_per_second", 1),
+    ("ratio to first", "ratio", 2),
+    ("p99 ms", "p99_ms", 1),
+    ("max ms", "worst_ms", 1),
+    ("write amplification", "write_amplification", 2),
+];
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -51,82 +60,63 @@ pub(crate) struct Args {
     json: bool,
 }
 
-/// One run of one engine on a new store.
-#[derive(Default)]
-struct Run {
-    mib: f64,
-    seconds: f64,
-    latencies: Latencies,
-    /// MiB written to the device; NaN if it has no counters.
-    written: f64,
-    course: Course,
-}
-
 impl Args {
     pub(crate) fn run(&self, dir: &Path) -> anyhow::Result<()> {
         let workloads =
             self.workloads.iter().map(|name| Workload::parse(name)).collect::<anyhow::Result<Vec<_>>>()?;
         let engines = executables(&named(&self.engines, |_| true)?, &mut Vec::new())?;
-        print_head(self.json, HEAD)?;
-        let mut panels = Vec::new();
+        let names: Vec<_> = engines.iter().map(|(engine, _)| engine.name).collect();
+        let (printer, mut panels, mut cases) = (Printer::new(self.json, &COLUMNS)?, Vec::new(), Vec::new());
         for (workload, compact) in workloads.iter().flat_map(|w| self.compact.iter().map(move |c| (*w, *c))) {
-            let mut all: Vec<_> =
-                engines.iter().map(|(engine, path)| (engine.name, path, Vec::new())).collect();
-            in_rounds(self.rounds, &mut all, |(engine, executable, runs)| {
+            let mut firsts = Vec::new();
+            let all = paired(self.rounds, &names, |at| {
                 let arguments =
-                    ["--engine", engine, "--workload", workload.name, "--compact", &compact.to_string()];
-                runs.push(self.measure(&Home::new(executable, dir, &arguments)?, workload)?);
-                Ok(())
+                    ["--engine", names[at], "--workload", workload.name, "--compact", &compact.to_string()];
+                let (figures, course) =
+                    self.measure(&Home::new(&engines[at].1, dir, &arguments)?, workload)?;
+                firsts.extend((firsts.len() < names.len()).then_some((names[at], course)));
+                Ok(figures)
             })?;
             let when = if compact == 0 { "never".to_owned() } else { compact.to_string() };
-            for (engine, _, runs) in &all {
-                self.print_row(workload, [&when, engine], runs, &all[0].2)?;
+            for series in &all {
+                printer.row(&series.row(json!({
+                    "workload": workload.name, "label": workload.label, "compact": when, "engine": series.engine,
+                    "ratio": series.ratio(&all[0], "mib_per_second").map(|ratio| ratio.median), "write_amplification": null,
+                })))?;
             }
-            let firsts = all.into_iter().map(|(engine, _, mut runs)| (engine, runs.swap_remove(0).course));
-            panels.push((format!("{}; compacted after MiB: {when}", workload.what), firsts.collect()));
+            panels.push((format!("{}; compacted after MiB: {when}", workload.what), firsts));
+            cases.push(with_versions(Case::new(
+                dir,
+                [workload.name, workload.title],
+                self.seconds.into(),
+                all,
+            )?));
         }
-        let described: Vec<_> =
-            engines.iter().map(|(engine, _)| format!("\n- {}", engine.described())).collect();
-        print_head(self.json, &described.concat())?;
+        note(self.json, &format!("\n- {}", report::engines(&cases).join("\n- ")))?;
         let Some(path) = &self.plot else { return Ok(()) };
         courses(path, &panels).map_err(|e| anyhow::anyhow!("drawing {}: {e}", path.display()))
     }
 
-    fn measure(&self, home: &Home<'_>, workload: &Workload) -> anyhow::Result<Run> {
+    /// Runs one engine on a new store.
+    fn measure(&self, home: &Home<'_>, workload: &Workload) -> anyhow::Result<(Figures, Course)> {
         let (mut served, ()) = home.serve("serve", None)?;
-        let (before, mut run) = (Device::synced(home.path())?, Run::default());
-        while run.mib < self.mib.into() && run.seconds < self.seconds.into() {
-            let Sample { acks, seconds, latencies } = served.ask(&STEP)?;
-            let mib = (acks * workload.batch_entries() * workload.bytes as u64) as f64 / MIB;
-            (run.mib, run.seconds) = (run.mib + mib, run.seconds + seconds);
-            run.latencies.add(&latencies);
-            run.course.push((run.seconds, mib / seconds));
+        let before = Device::synced(home.path())?.bytes;
+        let (mut mib, mut seconds, mut latencies, mut course) =
+            (0.0, 0.0, Latencies::default(), Course::new());
+        while mib < self.mib.into() && seconds < self.seconds.into() {
+            let step: Sample = served.ask(&STEP)?;
+            let written = (step.acks * workload.batch_bytes()) as f64 / MIB;
+            (mib, seconds) = (mib + written, seconds + step.seconds);
+            latencies.add(&step.latencies);
+            course.push((seconds, written / step.seconds));
         }
-        Ok(Run { written: (Device::synced(home.path())?.bytes - before.bytes) / MIB, ..run })
-    }
-
-    fn print_row(
-        &self,
-        workload: &Workload,
-        [compact, engine]: [&str; 2],
-        runs: &[Run],
-        first: &[Run],
-    ) -> anyhow::Result<()> {
-        let speeds = |runs: &[Run]| runs.iter().map(|run| run.mib / run.seconds).collect::<Vec<_>>();
-        let of = |figure: fn(&Run) -> f64| median(&runs.iter().map(figure).collect::<Vec<_>>());
-        let (speed, ratio) =
-            (median(&speeds(runs)), Estimate::of_ratios(&speeds(runs), &speeds(first)).median);
-        let (p99, worst) =
-            (of(|run| run.latencies.quantile_us(0.99) / 1e3), of(|run| run.latencies.max_us() / 1e3));
-        let (mib, amplification) = (of(|run| run.mib), of(|run| run.written / run.mib));
-        let row = json!({
-            "workload": workload.name, "compact": compact, "engine": engine, "mib": mib, "mib_per_second": speed,
-            "ratio": ratio, "p99_ms": p99, "worst_ms": worst, "write_amplification": amplification,
-        });
-        let text = format_args!(
-            "| {} | {compact} | {engine} | {mib:.0} | {speed:.1} | {ratio:.2} | {p99:.1} | {worst:.1} | {amplification:.2} |",
-            workload.label
-        );
-        print(self.json, &row, text)
+        let all = [
+            ("mib", mib),
+            ("mib_per_second", mib / seconds),
+            ("p99_ms", latencies.quantile_us(0.99) / 1e3),
+            ("worst_ms", latencies.max_us() / 1e3),
+            ("write_amplification", (Device::synced(home.path())?.bytes - before) / MIB / mib),
+        ];
+        Ok((figures(all), course))
     }
 }

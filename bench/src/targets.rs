@@ -1,124 +1,204 @@
-//! `seawall-bench targets`: measures every performance target and reports which are met.
+//! `seawall-bench targets`: measures rows on volumes, and reports which performance targets are met.
 //!
-//! A run consists of parts. Each part measures its engines in interleaved rounds and keeps the figures of every round
-//! (`data`), from which the verdicts (`verdicts`) and the detailed tables (`tables`) are computed.
+//! `rows` lists the workloads and `measure` runs one of them. The verdicts, the tables and the README's summary are
+//! computed from the stored rounds.
 
-mod clusters;
-pub(crate) mod data;
-mod idle;
+mod measure;
 pub(crate) mod new_store;
-mod reads;
+pub(crate) mod rows;
 mod setup;
-mod steady;
 pub(crate) mod summary;
 pub(crate) mod tables;
-pub(crate) mod verdicts;
+mod verdicts;
 
-use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use anyhow::{Context, ensure};
-use clap::ValueEnum;
+use seawall_bench::results::{self, Case};
+use seawall_bench::table::note;
 
-use crate::environment::Environment;
-use data::{Measured, Part, Run};
-use setup::{Effort, Setup};
+use crate::engines::EARLIER;
+use crate::volume::{self, FileSystem, Volume};
+use rows::{DEFAULT_PARTS, Kind, Part, Row};
+use setup::Programs;
+
+/// The results file in the directory of `--keep`.
+pub(crate) const FILE: &str = "run.jsonl";
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// An earlier build of seawall-bench, to check the steady state for regressions.
+    /// Make a 2 GiB loop volume in `--dir` for each of these file systems, measure on it and remove it (needs root).
+    #[arg(long, value_delimiter = ',')]
+    volumes: Vec<FileSystem>,
+    /// Measure in each of these directories, which should be on different file systems [default: `--dir`].
+    #[arg(long, value_delimiter = ',', value_name = "DIR")]
+    on: Vec<PathBuf>,
+    /// Groups of rows to run, separated by commas [default: life,cluster,node].
+    #[arg(long, value_delimiter = ',')]
+    parts: Vec<Part>,
+    /// Single rows to run, such as 1-writer, neighbour, batch or raft-rs-64. An unknown name lists them all.
+    #[arg(long, value_delimiter = ',')]
+    rows: Vec<String>,
+    #[command(flatten)]
+    effort: Effort,
+    /// An earlier build of seawall-bench, to measure in the same rounds. Cluster and node rows include it if its
+    /// seawall-bench-cluster or seawall-load is in the same directory.
     #[arg(long, value_name = "EXECUTABLE")]
     earlier: Option<PathBuf>,
     /// The commit of that build, to record with the results.
     #[arg(long, value_name = "COMMIT", requires = "earlier")]
     earlier_commit: Option<String>,
-    /// Save the results in this directory, one file for each part. Parts that are not run keep their files.
+    /// Take seawall-bench-peers, seawall-bench-cluster, seawall-load and seawall-node from here instead of building them.
+    #[arg(long, value_name = "DIR")]
+    programs: Option<PathBuf>,
+    /// Save the results in this directory. Results that it has for other rows or file systems are kept.
     #[arg(long, value_name = "DIR")]
     keep: Option<PathBuf>,
     /// Measure nothing, and print the results that `--keep` saved in this directory.
-    #[arg(long, value_name = "DIR", conflicts_with_all = ["earlier", "keep", "parts", "rounds", "seconds"])]
+    #[arg(long, value_name = "DIR")]
+    #[arg(conflicts_with_all = ["earlier", "keep", "parts", "rows", "volumes", "on", "rounds", "seconds"])]
     from: Option<PathBuf>,
-    /// Parts to run, separated by commas [default: all].
-    #[arg(long, value_delimiter = ',')]
-    parts: Vec<Part>,
-    #[command(flatten)]
-    effort: Effort,
     /// Also print the figures of every engine.
     #[arg(long)]
     details: bool,
 }
 
+/// The length of a run.
+#[derive(Clone, Copy, clap::Args)]
+struct Effort {
+    /// Number of rounds [default: depends on the row; 5 for new stores].
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: Option<u32>,
+    /// Duration of one measurement of a new store or a cluster [default: 10 for the row 1-writer, 1 or 2 for the others].
+    /// Turns in the steady state and the idle time are multiplied by it.
+    #[arg(long, value_parser = parse_seconds)]
+    seconds: Option<f64>,
+}
+
+fn parse_seconds(text: &str) -> Result<f64, &'static str> {
+    text.parse().ok().filter(|seconds| (0.01..=3600.0).contains(seconds)).ok_or("expected 0.01 to 3600")
+}
+
+impl Effort {
+    fn apply(self, row: Row) -> Row {
+        let scale = if matches!(row.kind, Kind::Steady { .. } | Kind::Idle) { row.seconds } else { 1.0 };
+        let seconds = self.seconds.map_or(row.seconds, |seconds| seconds * scale);
+        Row { seconds, rounds: self.rounds.unwrap_or(row.rounds), ..row }
+    }
+}
+
 impl Args {
     pub(crate) fn run(&self, dir: &Path) -> anyhow::Result<()> {
-        let run = match &self.from {
-            Some(from) => Run::read(from)?,
+        let (cases, failed) = match &self.from {
+            Some(from) => (results::read(&from.join(FILE))?, Vec::new()),
             None => self.measure(dir)?,
         };
-        ensure!(!run.0.is_empty(), "there are no results; `targets --keep DIR` saves them");
-        let mut out = io::stdout().lock();
-        writeln!(out, "{}\n", tables::conditions(&run))?;
-        if self.details {
-            for (_, table) in tables::details(&run) {
-                writeln!(out, "{table}\n")?;
-            }
+        let (targeted, others): (Vec<_>, Vec<_>) = cases.iter().cloned().partition(verdicts::has_target);
+        let mut sections = vec![tables::conditions(&cases)];
+        let detailed = if self.details { &cases } else { &others };
+        sections.extend((!detailed.is_empty()).then(|| tables::by_volume(detailed)));
+        sections.extend((!targeted.is_empty()).then(|| verdicts::table(&targeted)));
+        if !cases.is_empty() {
+            note(false, &sections.join("\n\n"))?;
         }
-        Ok(writeln!(out, "{}", tables::targets(&run))?)
+        ensure!(failed.is_empty(), "these rows failed, for the reasons above: {}", failed.join(", "));
+        Ok(())
     }
 
-    fn measure(&self, dir: &Path) -> anyhow::Result<Run> {
-        let parts = self.parts()?;
-        let mut run = Run::default();
-        if let Some(keep) = &self.keep {
+    /// Returns all results and the rows that failed. A failure does not stop the other rows.
+    fn measure(&self, dir: &Path) -> anyhow::Result<(Vec<Case>, Vec<String>)> {
+        let mut rows = self.rows()?;
+        if !self.volumes.is_empty() {
+            volume::check_root()?;
+        }
+        let (mut cases, mut failed) = (Vec::new(), Vec::new());
+        let file = self.keep.as_ref().map(|keep| keep.join(FILE));
+        if let Some((keep, file)) = self.keep.as_ref().zip(file.as_ref()) {
             std::fs::create_dir_all(keep).with_context(|| format!("creating {}", keep.display()))?;
-            run = Run::read(keep)?;
+            cases = if file.exists() { results::read(file)? } else { cases };
         }
-        // Child processes run in another directory, so the path must be absolute.
-        let find =
-            |path: &PathBuf| path.canonicalize().with_context(|| format!("finding {}", path.display()));
-        let earlier = self.earlier.as_ref().map(find).transpose()?;
-        let environment = Environment::of(dir)?;
-        // Build everything first, so that no compiler runs between two parts.
-        let has_peers = parts.iter().any(|part| ![Part::Idle, Part::Earlier, Part::Cluster].contains(part));
-        let setup = Setup::new(dir, self.effort, has_peers.then_some(&[]), earlier)?;
-        let cluster =
-            parts.contains(&Part::Cluster).then(|| crate::child::build("cluster", &[])).transpose()?;
-        for part in parts {
+        let mut dirs = self.on.clone();
+        dirs.extend((dirs.is_empty() && self.volumes.is_empty()).then(|| dir.to_owned()));
+        dirs.iter()
+            .try_for_each(|dir| anyhow::Ok(ensure!(dir.is_dir(), "{} is not a directory", dir.display())))?;
+        let programs = Programs::new(&rows, self.programs.as_deref(), self.earlier.as_deref())?;
+        for row in rows.iter_mut().filter(|row| DEFAULT_PARTS.contains(&row.part)) {
+            row.engines.extend(programs.host(row.kind, EARLIER).is_ok().then_some(EARLIER));
+        }
+        let volumes =
+            self.volumes.iter().map(|kind| Volume::make(dir, *kind)).collect::<Result<Vec<_>, _>>()?;
+        dirs.extend(volumes.iter().map(|volume| volume.path().to_owned()));
+        for (row, dir) in rows.iter().flat_map(|row| dirs.iter().map(move |dir| (row, dir))) {
             let begun = Instant::now();
-            let mut measured = Measured::new(environment.clone(), self.effort.seconds);
-            match part {
-                Part::NewStore => new_store::defaults(&setup, &mut measured)?,
-                Part::Compression => {
-                    new_store::json(&setup, &mut measured)?;
-                    steady::incompressible(&setup, &mut measured)?;
+            match measure::case(row, dir, &programs) {
+                Ok(mut case) => {
+                    eprintln!("{} on {} took {:.0?}", row.name, case.environment.volume(), begun.elapsed());
+                    let commit = self.earlier_commit.clone().filter(|_| row.engines.contains(&EARLIER));
+                    case.versions.extend(commit.map(|commit| (EARLIER.into(), commit)));
+                    replace(&mut cases, case);
+                    file.iter().try_for_each(|file| results::write(file, &cases))?;
                 }
-                Part::Idle => idle::measure(&setup, &mut measured)?,
-                Part::Reads => reads::mapped(&setup, &mut measured)?,
-                Part::Steady => steady::peers(&setup, &mut measured)?,
-                Part::Cluster => {
-                    clusters::measure(&setup, cluster.as_ref().expect("it was built"), &mut measured)?
-                }
-                Part::Earlier => {
-                    steady::earlier(&setup, &mut measured)?;
-                    reads::earlier(&setup, &mut measured)?;
-                    measured.notes.extend(
-                        self.earlier_commit.iter().map(|c| format!("The earlier build is commit {c}.")),
-                    );
+                Err(e) => {
+                    eprintln!("{} in {}: {e:#}", row.name, dir.display());
+                    failed.push(row.name.clone());
                 }
             }
-            eprintln!("{part} took {} s", begun.elapsed().as_secs());
-            if let Some(keep) = &self.keep {
-                measured.write(keep, part)?;
-            }
-            run.0.insert(part, measured);
         }
-        Ok(run)
+        Ok((cases, failed))
     }
 
-    fn parts(&self) -> anyhow::Result<Vec<Part>> {
-        let can_run = |part: &Part| *part != Part::Earlier || self.earlier.is_some();
-        ensure!(self.parts.iter().all(can_run), "the part `earlier` needs --earlier");
-        let all = if self.parts.is_empty() { Part::value_variants() } else { &self.parts };
-        Ok(all.iter().copied().filter(can_run).collect())
+    fn rows(&self) -> anyhow::Result<Vec<Row>> {
+        let mut rows = rows::all();
+        let names: Vec<_> = rows.iter().map(|row| row.name.as_str()).collect();
+        for name in &self.rows {
+            ensure!(names.contains(&name.as_str()), "unknown row {name:?}; choose from {}", names.join(", "));
+        }
+        let parts =
+            if self.parts.is_empty() && self.rows.is_empty() { &DEFAULT_PARTS } else { &self.parts[..] };
+        rows.retain(|row| parts.contains(&row.part) || self.rows.contains(&row.name));
+        let can_run = |row: &Row| row.part != Part::Earlier || self.earlier.is_some();
+        ensure!(rows.iter().all(can_run), "the part `earlier` needs --earlier");
+        Ok(rows.into_iter().map(|row| self.effort.apply(row)).collect())
+    }
+}
+
+/// Adds a case in place of an older one of the same row and file system, and keeps the cases in the order of the rows.
+fn replace(cases: &mut Vec<Case>, case: Case) {
+    cases.retain(|old| old.name != case.name || old.environment.volume() != case.environment.volume());
+    cases.push(case);
+    let rows = rows::all();
+    cases.sort_by_key(|case| (rows.iter().position(|row| row.name == case.name), case.environment.volume()));
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use seawall_bench::results::{Series, figures};
+
+    use super::*;
+
+    /// A case with one figure, given its value for each engine and round.
+    pub(crate) fn case(name: &str, file_system: &str, figure: &str, engines: &[(&str, &[f64])]) -> Case {
+        let series = engines.iter().map(|(engine, values)| Series {
+            engine: (*engine).into(),
+            rounds: values.iter().map(|value| figures([(figure, *value)])).collect(),
+            ..Series::default()
+        });
+        let mut case = Case::new(&std::env::temp_dir(), [name, name], 1.0, series.collect()).unwrap();
+        (case.environment.file_system, case.environment.journal) = (file_system.into(), Some(true));
+        case
+    }
+
+    #[test]
+    fn a_rerun_replaces_only_its_row_on_its_volume() {
+        let mut cases = Vec::new();
+        for (row, volume, rounds) in
+            [("batch", "xfs", 1), ("batch", "ext4", 1), ("1-writer", "xfs", 1), ("batch", "xfs", 2)]
+        {
+            replace(&mut cases, case(row, volume, "x", &[("seawall", &vec![1.0; rounds])]));
+        }
+        let kept: Vec<_> =
+            cases.iter().map(|c| format!("{} {} {}", c.name, c.environment.volume(), c.rounds())).collect();
+        assert_eq!(kept, ["1-writer xfs 1", "batch ext4 1", "batch xfs 2"]);
     }
 }

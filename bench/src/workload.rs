@@ -72,6 +72,12 @@ impl Workload {
         self.groups * self.entries
     }
 
+    /// Bytes of payload in one batch.
+    #[must_use]
+    pub fn batch_bytes(&self) -> u64 {
+        self.batch_entries() * self.bytes as u64
+    }
+
     /// The groups that the workload needs: one for each caller, or those of a batch.
     #[must_use]
     pub fn all_groups(&self) -> u64 {

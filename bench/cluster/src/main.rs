@@ -12,9 +12,10 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::Parser;
 use measure::Load;
-use seawall_bench::cluster::{HEAD, Line, Sample};
 use seawall_bench::device::Device;
-use seawall_bench::stats::in_rounds;
+use seawall_bench::results::{self, Case, DEVICE_BYTES, Figures, P50, P99, THROUGHPUT, paired};
+use seawall_bench::table::{Column, Printer, TEXT, note};
+use serde_json::json;
 
 /// Benchmark three-node Raft clusters on several stores.
 #[derive(Parser)]
@@ -38,15 +39,18 @@ struct Arguments {
     /// Numbers of concurrent clients
     #[arg(long, value_delimiter = ',', default_values_t = [1, 64])]
     clients: Vec<usize>,
-    /// Save the results to this JSON file, for `seawall-bench plots --clusters`
+    /// Save the results to this file, for `seawall-bench plots --clusters`
     #[arg(long)]
     keep: Option<PathBuf>,
     /// Instead, show when a single client's write reaches each openraft node, in microseconds
     #[arg(long, conflicts_with_all = ["frameworks", "clients", "keep"])]
     timeline: bool,
+    /// Measure this store once, under the first framework and number of clients, and print its figures as JSON
+    #[arg(long, value_name = "STORE", conflicts_with_all = ["timeline", "rounds", "keep"])]
+    once: Option<String>,
 }
 
-type Run = fn(&Path, Load) -> Result<Sample>;
+type Run = fn(&Path, Load) -> Result<Figures>;
 
 /// Frameworks and stores, by package name. The first store of a framework is compared with the others.
 /// All have their default options, except that `raft-log-tuned` has a group-commit delay of 10 us instead of 1 ms.
@@ -60,66 +64,86 @@ const CLUSTERS: [(&str, &str, Run); 5] = [
     ("raft", "raft-engine", raft_rs::run::<raft_rs::stores::RaftEngine>),
 ];
 
-/// Benchmarks each store of a framework, and returns one result row per store.
-fn compare(framework: &str, load: Load, rounds: u32, dir: &Path) -> Result<Vec<Line>> {
-    let stores = CLUSTERS.iter().filter(|(of, ..)| *of == framework);
-    let mut stores: Vec<_> = stores.map(|(_, store, run)| (*store, run, Vec::new())).collect();
-    in_rounds(rounds, &mut stores, |(_, run, samples)| {
-        // Flush the previous run's writes before timing this one.
-        Device::synced(dir)?;
-        samples.push(run(tempfile::tempdir_in(dir)?.path(), load)?);
-        Ok(())
-    })?;
-    let version = |package: &str| seawall_bench::version(include_str!("../Cargo.lock"), package);
-    let line = |(store, _, samples): &(&str, _, Vec<Sample>)| Line {
-        framework: format!("{framework} {}", version(framework)),
-        clients: load.clients,
-        store: (*store).to_owned(),
-        version: version(store.trim_end_matches("-tuned")).to_owned(),
-        medians: Sample::medians(samples),
-        ratios: Sample::ratios(&stores[0].2, samples),
-        rounds: samples.clone(),
-    };
-    Ok(stores.iter().map(line).collect())
+const COLUMNS: [Column<'_>; 11] = [
+    ("cluster", "cluster", TEXT),
+    ("store", "store", TEXT),
+    ("writes/s", THROUGHPUT, 0),
+    ("p50 us", P50, 0),
+    ("p99 us", P99, 0),
+    ("switches", "switches", 2),
+    ("flushes", "flushes", 2),
+    ("device bytes", DEVICE_BYTES, 2),
+    ("throughput ratio", "ratios/0", 2),
+    ("p50 ratio", "ratios/1", 2),
+    ("p99 ratio", "ratios/2", 2),
+];
+
+fn stores(framework: &str) -> Vec<&'static str> {
+    CLUSTERS.iter().filter(|(of, ..)| *of == framework).map(|(_, store, _)| *store).collect()
+}
+
+/// Measures one cluster on new stores.
+fn once(framework: &str, store: &str, load: Load, dir: &Path) -> Result<Figures> {
+    let found = CLUSTERS.iter().find(|(of, name, _)| (*of, *name) == (framework, store));
+    let (.., run) = found.with_context(|| format!("{framework} runs on {}", stores(framework).join(", ")))?;
+    // Flush the previous run's writes before timing this one.
+    Device::synced(dir)?;
+    run(tempfile::tempdir_in(dir)?.path(), load)
+}
+
+/// Benchmarks each store of a framework, and prints one row per store.
+fn compare(framework: &str, load: Load, rounds: u32, dir: &Path, printer: &Printer<'_>) -> Result<Case> {
+    let stores = stores(framework);
+    let series = paired(rounds, &stores, |at| once(framework, stores[at], load, dir))?;
+    let version =
+        |name: &str| seawall_bench::version(include_str!("../Cargo.lock"), name.trim_end_matches("-tuned"));
+    let title = format!("{framework} {}, clients: {}", version(framework), load.clients);
+    let mut case = Case::new(dir, [&format!("{framework}-{}", load.clients), &title], load.seconds, series)?;
+    case.versions.extend(stores.iter().map(|store| ((*store).into(), version(store).into())));
+    for (at, series) in case.series.iter().enumerate() {
+        let ratios =
+            [THROUGHPUT, P50, P99].map(|figure| case.series[0].ratio(series, figure).filter(|_| at > 0));
+        let store = format!("{} {}", series.engine, version(&series.engine));
+        printer.row(&series.row(json!({ "cluster": title, "store": store, "ratios": ratios })))?;
+    }
+    Ok(case)
 }
 
 /// Prints the timeline of each store of openraft.
 fn timelines(load: Load, rounds: u32, dir: &Path) -> Result<()> {
     let timeline: &timeline::Timeline = Box::leak(Box::default());
-    let stores = CLUSTERS.iter().filter(|(of, ..)| *of == "openraft");
-    let mut stores: Vec<_> = stores.map(|(_, store, run)| (*store, run, Vec::new())).collect();
-    in_rounds(rounds, &mut stores, |(_, run, rows)| {
-        Device::synced(dir)?;
-        run(tempfile::tempdir_in(dir)?.path(), Load { timeline: Some(timeline), ..load })?;
-        rows.push(timeline.take().context("no write reached all nodes: raise --milliseconds")?);
-        Ok(())
+    let stores = stores("openraft");
+    let all = paired(rounds, &stores, |at| {
+        once("openraft", stores[at], Load { timeline: Some(timeline), ..load }, dir)?;
+        timeline.take().context("no write reached all nodes: raise --milliseconds")
     })?;
-    println!("{}", timeline::HEAD);
-    for (store, _, rows) in stores {
-        let cells = timeline::medians(&rows).into_iter().flatten().map(|micros| format!(" {micros:.0} |"));
-        println!("| {store} |{}", cells.collect::<String>());
-    }
-    Ok(())
+    let columns: Vec<_> = [("store", "store", TEXT)]
+        .into_iter()
+        .chain(timeline::EVENTS.map(|event| (event, event, 0)))
+        .collect();
+    let printer = Printer::new(false, &columns)?;
+    Ok(all.iter().try_for_each(|series| printer.row(&series.row(json!({ "store": series.engine }))))?)
 }
 
 fn measure(arguments: Arguments) -> Result<()> {
-    let Arguments { dir, frameworks, rounds, milliseconds, bytes, clients, keep, timeline } = arguments;
+    let Arguments { dir, frameworks, rounds, milliseconds, bytes, clients, keep, timeline, once: store } =
+        arguments;
     let (dir, mut all) = (dir.unwrap_or_else(std::env::temp_dir), Vec::new());
     let alone = Load { clients: 1, bytes, seconds: f64::from(milliseconds) / 1e3, timeline: None };
     if timeline {
         return timelines(alone, rounds, &dir);
     }
-    println!("{HEAD}");
+    if let Some(store) = store {
+        let figures = once(&frameworks[0], &store, Load { clients: clients[0], ..alone }, &dir)?;
+        return Ok(note(false, &serde_json::to_string(&figures)?)?);
+    }
+    let printer = Printer::new(false, &COLUMNS)?;
     for framework in &frameworks {
         for &clients in &clients {
-            let load = Load { clients, ..alone };
-            all.extend(
-                compare(framework, load, rounds, &dir)?.into_iter().inspect(|line| println!("{line}")),
-            );
+            all.push(compare(framework, Load { clients, ..alone }, rounds, &dir, &printer)?);
         }
     }
-    let Some(path) = keep else { return Ok(()) };
-    std::fs::write(&path, serde_json::to_string(&all)?).with_context(|| format!("writing {}", path.display()))
+    keep.map_or(Ok(()), |path| results::write(&path, &all))
 }
 
 fn main() -> ExitCode {

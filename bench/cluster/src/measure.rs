@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use nix::sys::resource::{UsageWho, getrusage};
-pub(crate) use seawall_bench::cluster::Sample;
 use seawall_bench::device::Device;
 use seawall_bench::json::Commands;
-use seawall_bench::sample::Latencies;
+use seawall_bench::results::{DEVICE_BYTES, Figures, figures};
+use seawall_bench::sample::{Latencies, Sample};
 
 use crate::timeline::Timeline;
 
@@ -72,17 +72,15 @@ impl Measurement {
         })
     }
 
-    pub(crate) fn end(self, latencies: &Latencies) -> Result<Sample> {
+    pub(crate) fn end(self, load: Load, latencies: Latencies) -> Result<Figures> {
         ensure!(latencies.count() > 0, "nothing was written");
-        let (seconds, writes) = (self.began.elapsed().as_secs_f64(), latencies.count() as f64);
-        let device = Device::under(&self.dir)?;
-        Ok(Sample {
-            writes_per_second: writes / seconds,
-            p50_micros: latencies.quantile_us(0.5),
-            p99_micros: latencies.quantile_us(0.99),
-            switches: (switches()? - self.switches) / writes,
-            flushes: (device.flushes - self.device.flushes) / writes,
-            bytes: (device.bytes - self.device.bytes) / writes,
-        })
+        let sample = Sample::new(latencies, self.began.elapsed());
+        let (device, writes, mut all) = (Device::under(&self.dir)?, sample.acks as f64, sample.figures(1));
+        all.extend(figures([
+            ("switches", (switches()? - self.switches) / writes),
+            ("flushes", (device.flushes - self.device.flushes) / writes),
+            (DEVICE_BYTES, (device.bytes - self.device.bytes) / writes / load.bytes as f64),
+        ]));
+        Ok(all)
     }
 }

@@ -10,11 +10,12 @@ use machine::Machine;
 use openraft_0_10::storage::RaftLogStorage;
 use openraft_0_10::{self as openraft, BasicNode, Config, SnapshotPolicy};
 use seawall::{CreateOptions, Options};
+use seawall_bench::results::Figures;
 use seawall_bench::sample::Latencies;
 use seawall_openraft::{Node, v0_10};
 use wire::Wire;
 
-use crate::measure::{Load, Measurement, PATIENCE, RETAINED_ENTRIES, SNAPSHOT_INTERVAL, Sample};
+use crate::measure::{Load, Measurement, PATIENCE, RETAINED_ENTRIES, SNAPSHOT_INTERVAL};
 use crate::timeline::Timed;
 
 mod machine;
@@ -44,7 +45,7 @@ fn config() -> Result<Arc<Config>> {
 }
 
 /// Runs a cluster on seawall, through its own adapter.
-pub(crate) fn on_seawall(dir: &Path, load: Load) -> Result<Sample> {
+pub(crate) fn on_seawall(dir: &Path, load: Load) -> Result<Figures> {
     run(dir, load, |id, dir| {
         Node::create(dir, &CreateOptions::new(1, id))?;
         Ok(v0_10::Log::<Types>::open(&Node::open(dir, 1, id, Options::default())?.0, 1)?)
@@ -52,7 +53,7 @@ pub(crate) fn on_seawall(dir: &Path, load: Load) -> Result<Sample> {
 }
 
 /// Runs a cluster on raft-log, with its default group-commit delay unless `delay` is given.
-pub(crate) fn on_raft_log(dir: &Path, load: Load, delay: Option<Duration>) -> Result<Sample> {
+pub(crate) fn on_raft_log(dir: &Path, load: Load, delay: Option<Duration>) -> Result<Figures> {
     run(dir, load, |_, dir| Ok(raft_log::Log::open(dir, delay)?))
 }
 
@@ -61,14 +62,14 @@ fn run<L: RaftLogStorage<Types>>(
     dir: &Path,
     load: Load,
     open: impl Fn(u64, &Path) -> Result<L>,
-) -> Result<Sample> {
+) -> Result<Figures> {
     let logs = (1..=3).map(|id| open(id, &dir.join(id.to_string()))).collect::<Result<_>>()?;
     // Each run has its own runtime, so that none of its tasks is still running during the next.
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(4).enable_time().build()?;
     runtime.block_on(cluster(dir, load, logs))
 }
 
-async fn cluster(dir: &Path, load: Load, logs: Vec<impl RaftLogStorage<Types>>) -> Result<Sample> {
+async fn cluster(dir: &Path, load: Load, logs: Vec<impl RaftLogStorage<Types>>) -> Result<Figures> {
     let wire = Wire::default();
     let mut nodes = Vec::new();
     for (id, log) in (1..).zip(logs) {
@@ -82,7 +83,7 @@ async fn cluster(dir: &Path, load: Load, logs: Vec<impl RaftLogStorage<Types>>) 
     let leader = leader(&nodes).await?;
     let commands = load.commands();
     let measurement = Measurement::begin(dir)?;
-    let sample = measurement.end(&write(leader, load, &commands).await?);
+    let sample = measurement.end(load, write(leader, load, &commands).await?);
     wire.nodes.lock().expect("no panic under the lock").clear();
     for node in &nodes {
         node.shutdown().await?;

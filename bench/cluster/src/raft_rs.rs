@@ -14,9 +14,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use raft::eraftpb::{ConfState, Entry, Message};
 use raft::{Config, RawNode, Ready, StateRole, Storage};
+use seawall_bench::results::Figures;
 use seawall_bench::sample::Latencies;
 
-use crate::measure::{Load, Measurement, PATIENCE, RETAINED_ENTRIES, SNAPSHOT_INTERVAL, Sample};
+use crate::measure::{Load, Measurement, PATIENCE, RETAINED_ENTRIES, SNAPSHOT_INTERVAL};
 
 const NODES: [u64; 3] = [1, 2, 3];
 const TICK: Duration = Duration::from_millis(100);
@@ -106,7 +107,7 @@ impl<S: Store> Node<S> {
         Ok(())
     }
 
-    fn lead(&mut self, dir: &Path, load: Load) -> Result<Sample> {
+    fn lead(&mut self, dir: &Path, load: Load) -> Result<Figures> {
         let until = Instant::now() + PATIENCE;
         self.raw.campaign()?;
         while self.turn()?.is_empty() {
@@ -114,7 +115,7 @@ impl<S: Store> Node<S> {
         }
         let commands = load.commands();
         let measurement = Measurement::begin(dir)?;
-        measurement.end(&self.write(load, &commands)?)
+        measurement.end(load, self.write(load, &commands)?)
     }
 
     /// Runs the clients for the duration of the workload, and returns their latencies.
@@ -137,7 +138,7 @@ impl<S: Store> Node<S> {
 }
 
 /// Runs the workload on three nodes, each with a store in its own subdirectory of `dir`.
-pub(crate) fn run<S: Store>(dir: &Path, load: Load) -> Result<Sample> {
+pub(crate) fn run<S: Store>(dir: &Path, load: Load) -> Result<Figures> {
     let (peers, inboxes): (Vec<_>, Vec<_>) = NODES.map(|_| channel()).into_iter().unzip();
     let node = |(id, inbox): (u64, _)| {
         let store = S::create(&dir.join(id.to_string()), id, (NODES, []).into())?;

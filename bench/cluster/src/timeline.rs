@@ -12,12 +12,24 @@ use openraft_0_10::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft_0_10::type_config::TypeConfigExt;
 use openraft_0_10::type_config::alias::{EntryOf, LogIdOf, VoteOf};
 use seawall_bench::lock;
+use seawall_bench::results::{Figures, figures};
 use seawall_bench::stats::median;
 
 use crate::openraft::Types;
 
-pub(crate) const HEAD: &str = "| store | leader: called | returned | durable | first follower: called | returned | durable | \
-                               second: called | returned | durable | answer |\n|---|---:|---:|---:|---:|---:|---:|---:|---:|---:|---:|";
+/// The events of one write, in the order of the table's columns.
+pub(crate) const EVENTS: [&str; 10] = [
+    "leader: called",
+    "leader: returned",
+    "leader: durable",
+    "first follower: called",
+    "first: returned",
+    "first: durable",
+    "second follower: called",
+    "second: returned",
+    "second: durable",
+    "answer",
+];
 
 /// When a store's `append` was called, when it returned, and when it called back.
 type Append = [Instant; 3];
@@ -34,7 +46,7 @@ struct Write {
 }
 
 impl Write {
-    /// Microseconds from the client's call to each column of [`HEAD`]; `None` unless all were seen.
+    /// Microseconds from the client's call to each of the [`EVENTS`]; `None` unless all were seen.
     fn moments(self) -> Option<Vec<f64>> {
         let ([sent, answered], mut appends) = (self.client?, <[Append; 3]>::try_from(self.appends).ok()?);
         appends.sort_by_key(|[called, ..]| *called);
@@ -51,17 +63,13 @@ impl Timeline {
         lock(&self.0).entry(index).or_default().client = client;
     }
 
-    /// The median of each column, of the writes since the last call; `None` if no write reached all nodes.
-    pub(crate) fn take(&self) -> Option<Vec<f64>> {
-        let writes = std::mem::take(&mut *lock(&self.0));
-        medians(&writes.into_values().filter_map(Write::moments).collect::<Vec<_>>())
+    /// The median time of each event, over the writes since the last call; `None` if no write reached all nodes.
+    pub(crate) fn take(&self) -> Option<Figures> {
+        let writes: Vec<_> =
+            std::mem::take(&mut *lock(&self.0)).into_values().filter_map(Write::moments).collect();
+        let column = |n| median(&writes.iter().map(|write| write[n]).collect::<Vec<_>>());
+        (!writes.is_empty()).then(|| figures(EVENTS.into_iter().zip((0..EVENTS.len()).map(column))))
     }
-}
-
-/// The median of each column; `None` without a row.
-pub(crate) fn medians(rows: &[Vec<f64>]) -> Option<Vec<f64>> {
-    let column = |n| median(&rows.iter().map(|row| row[n]).collect::<Vec<_>>());
-    Some((0..rows.first()?.len()).map(column).collect())
 }
 
 /// Wraps a store, and records the timestamps of its appends in the timeline, if there is one.

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use ::raft_engine::env::DefaultFileSystem;
-use ::raft_engine::{Config, Engine, LogBatch, MessageExt, ReadableSize};
+use ::raft_engine::{Command, Config, Engine, LogBatch, MessageExt, ReadableSize};
 use raft_proto::eraftpb::Entry;
 use seawall_bench::subject::{Item, Subject};
 
@@ -66,6 +66,17 @@ impl Subject for Peer {
         self.0.fetch_entries_to::<Entries>(group + 1, first, first + count, None, &mut found)?;
         anyhow::ensure!(found.len() as u64 == count, "the read returned the wrong number of entries");
         Ok(found.iter().map(|entry| entry.data.len() as u64).sum())
+    }
+
+    fn snapshot(&self, groups: &[u64], index: u64, upto: u64) -> anyhow::Result<()> {
+        let mut batch = LogBatch::default();
+        for group in groups {
+            batch.put(group + 1, b"snapshot".to_vec(), index.to_le_bytes().to_vec())?;
+            batch.add_command(group + 1, Command::Compact { index: upto + 1 });
+        }
+        self.0.write(&mut batch, false)?;
+        self.0.purge_expired_files()?;
+        Ok(())
     }
 
     fn forget(&self, upto: &[(u64, u64)]) -> anyhow::Result<()> {

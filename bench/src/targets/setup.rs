@@ -1,69 +1,64 @@
-//! What all parts of `targets` share: the disk, the length of the run and the executables that host the engines.
+//! Finds or builds the executables that host the engines of a run.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use anyhow::Context;
 
+use super::rows::{Kind, Row};
 use crate::child::build;
-use crate::engines::ENGINES;
+use crate::engines::{EARLIER, ENGINES};
 
-/// The name of seawall in the earlier build.
-pub(super) const EARLIER: &str = "earlier";
+const PEERS: [&str; 2] = ["peers", "seawall-bench-peers"];
+const CLUSTER: [&str; 2] = ["cluster", "seawall-bench-cluster"];
+const LOAD: [&str; 2] = ["../tools/node", "seawall-load"];
 
-/// The length of a run.
-#[derive(Clone, Copy, clap::Args)]
-pub(super) struct Effort {
-    /// Number of rounds [default: depends on the part; 5 for new stores].
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
-    rounds: Option<u32>,
-    /// Duration of one measurement of a new store or a cluster. Other durations scale with it.
-    #[arg(long, default_value_t = 1.0, value_parser = parse_seconds)]
-    pub(super) seconds: f64,
-}
-
-fn parse_seconds(text: &str) -> Result<f64, &'static str> {
-    text.parse().ok().filter(|seconds| (0.01..=3600.0).contains(seconds)).ok_or("expected 0.01 to 3600")
-}
-
-pub(super) struct Setup<'a> {
-    pub(super) dir: &'a Path,
-    effort: Effort,
+/// Absolute paths, because child processes run in other directories.
+pub(crate) struct Programs {
     own: PathBuf,
-    peers: Option<PathBuf>,
     earlier: Option<PathBuf>,
+    others: BTreeMap<&'static str, PathBuf>,
 }
 
-impl<'a> Setup<'a> {
-    /// Builds the peers with the given features, if any are needed.
-    pub(super) fn new(
-        dir: &'a Path,
-        effort: Effort,
-        peers: Option<&[&str]>,
-        earlier: Option<PathBuf>,
-    ) -> anyhow::Result<Self> {
-        let peers = peers.map(|features| build("peers", features)).transpose()?;
-        Ok(Self { dir, effort, own: std::env::current_exe()?, peers, earlier })
+/// The package and the program that host an engine, unless `seawall-bench` does.
+fn package(kind: Kind, engine: &str) -> Option<[&'static str; 2]> {
+    match kind {
+        Kind::Cluster { .. } => Some(CLUSTER),
+        Kind::Node { .. } => Some(LOAD),
+        _ => ENGINES.iter().any(|e| e.name == engine && e.peer.is_some()).then_some(PEERS),
     }
+}
 
-    pub(super) fn rounds(&self, default: u32) -> u32 {
-        self.effort.rounds.unwrap_or(default)
-    }
+fn find(path: &Path) -> anyhow::Result<PathBuf> {
+    path.canonicalize().with_context(|| format!("finding {}", path.display()))
+}
 
-    /// Scales a default duration by `--seconds`.
-    pub(super) fn scaled(&self, milliseconds: u64) -> Duration {
-        Duration::from_millis(milliseconds).mul_f64(self.effort.seconds)
-    }
-
-    /// The executable that hosts an engine, and the engine's name there.
-    pub(super) fn host<'e>(&self, engine: &'e str) -> anyhow::Result<(&Path, &'e str)> {
-        if engine == EARLIER {
-            return Ok((self.earlier.as_deref().context("there is no earlier build")?, "seawall"));
+impl Programs {
+    /// Builds everything that the rows need, so that no compiler runs between two measurements.
+    pub(crate) fn new(rows: &[Row], prebuilt: Option<&Path>, earlier: Option<&Path>) -> anyhow::Result<Self> {
+        let (earlier, mut others) = (earlier.map(find).transpose()?, BTreeMap::new());
+        let engines = || rows.iter().flat_map(|row| row.engines.iter().map(|engine| (row.kind, *engine)));
+        let is_used = |name| engines().any(|(_, engine)| engine == name);
+        let features: Vec<_> = ENGINES.iter().filter(|e| is_used(e.name)).filter_map(|e| e.peer).collect();
+        for needed @ [package, program] in engines().filter_map(|(kind, engine)| package(kind, engine)) {
+            if !others.contains_key(program) {
+                let path = match prebuilt {
+                    Some(dir) => find(&dir.join(program))?,
+                    None => build(package, if needed == PEERS { &features } else { &[] })?,
+                };
+                others.insert(program, path.with_file_name(program));
+            }
         }
-        let is_peer = ENGINES.iter().any(|e| e.name == engine && e.peer.is_some());
-        Ok((
-            if is_peer { self.peers.as_deref().context("the peers were not built")? } else { &self.own },
-            engine,
-        ))
+        Ok(Self { own: std::env::current_exe()?, earlier, others })
+    }
+
+    /// The executable that hosts an engine, and the engine's name there. Fails if the earlier build lacks the program.
+    pub(crate) fn host<'e>(&self, kind: Kind, engine: &'e str) -> anyhow::Result<(PathBuf, &'e str)> {
+        let program = package(kind, engine).map(|[_, program]| program);
+        if engine != EARLIER {
+            return Ok((program.map_or(&self.own, |program| &self.others[program]).clone(), engine));
+        }
+        let earlier = self.earlier.as_ref().context("there is no earlier build")?;
+        Ok((find(&program.map_or(earlier.clone(), |program| earlier.with_file_name(program)))?, "seawall"))
     }
 }

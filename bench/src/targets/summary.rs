@@ -1,135 +1,120 @@
-//! Summarizes a run in sentences: the README's figures, and the workloads where another engine is faster.
+//! Summarizes a run: the README's figures, and the workloads where another engine does better.
 
+use seawall_bench::results::{Case, DEVICE_BYTES, P99, THROUGHPUT};
 use seawall_bench::stats::Estimate;
-use seawall_bench::workload::Workload;
+use seawall_bench::table::{TEXT, render};
+use serde_json::json;
 
-use super::data::Figure::{DeviceBytes, EntriesPerSecond, P99Micros};
-use super::data::{Figure, Part, Run, Series};
-use super::new_store::{JSON, JSON_LIMITED};
-use super::{clusters, reads, tables, verdicts};
-use crate::engines::{COMPRESSED, MAPPED, RAW};
+use super::tables::{heading, volumes};
 
-/// The parts that compare seawall with other projects, and how a sentence introduces each.
-const COMPARISONS: [(Part, &str); 5] = [
-    (Part::NewStore, "new store"),
-    (Part::Compression, "new store"),
-    (Part::Steady, "steady state"),
-    (Part::Reads, "reopened store"),
-    (Part::Cluster, "cluster"),
+/// The rows in the README, each with the peer whose configurations it is compared with.
+const QUOTED: [(&str, &str); 6] = [
+    ("1-writer", "raft-engine"),
+    ("64-writers", "raft-engine"),
+    ("batch", "raft-engine"),
+    ("raft-rs-64", "raft-engine"),
+    ("openraft-64", "raft-log"),
+    ("node-64", "etcd"),
 ];
 
-/// A workload where another project's engine does better than seawall with its default options.
-struct Deficit<'a> {
-    setting: &'static str,
-    /// The best of the other engines.
-    peer: &'a Series,
-    /// seawall's figure divided by the peer's.
-    ratio: Estimate,
+/// How many times worse seawall is, given its figure as a ratio to a peer's.
+fn deficit(figure: &str, ratio: f64) -> f64 {
+    if figure == THROUGHPUT { 1.0 / ratio } else { ratio }
 }
 
-/// Finds the deficits in throughput, or in another figure of which less is better.
-fn deficits(run: &Run, figure: Figure) -> Vec<Deficit<'_>> {
-    let badness =
-        |ratio: &Estimate| if figure == EntriesPerSecond { 1.0 / ratio.median } else { ratio.median };
-    let mut found = Vec::new();
-    for (part, setting) in COMPARISONS {
-        for Series { workload, .. } in run.all(part).filter(|series| series.engine == "seawall") {
-            let is_peer = |s: &&Series| {
-                s.workload == *workload && !s.engine.starts_with("seawall") && !s.engine.starts_with(RAW)
-            };
-            let ratios = run.all(part).filter(is_peer).filter_map(|peer| {
-                Some(Deficit {
-                    setting,
-                    peer,
-                    ratio: run.ratio(part, workload, figure, ["seawall", &peer.engine])?,
-                })
-            });
-            let worst = ratios.max_by(|a, b| badness(&a.ratio).total_cmp(&badness(&b.ratio)));
-            found.extend(worst.filter(|deficit| badness(&deficit.ratio) > 1.005));
-        }
-    }
-    found.sort_by(|a, b| badness(&b.ratio).total_cmp(&badness(&a.ratio)));
+/// seawall's figure as a ratio to that of each other engine whose name starts with `prefix`, the best of them first.
+fn ranked<'a>(case: &'a Case, figure: &str, prefix: &str) -> Vec<(&'a str, Estimate)> {
+    let peers =
+        case.series.iter().skip(1).map(|series| series.engine.as_str()).filter(|e| e.starts_with(prefix));
+    let mut ratios: Vec<_> =
+        peers.filter_map(|peer| Some((peer, case.ratio(["seawall", peer], figure)?))).collect();
+    ratios.sort_by(|(_, a), (_, b)| deficit(figure, b.median).total_cmp(&deficit(figure, a.median)));
+    ratios
+}
+
+/// The cases where a peer does better over the whole interval, with the best such peer. The largest gap comes first.
+fn deficits<'a>(cases: &'a [Case], figure: &str) -> Vec<(&'a Case, &'a str, Estimate)> {
+    let is_clear =
+        |(_, ratio): &(_, Estimate)| deficit(figure, ratio.low).min(deficit(figure, ratio.high)) > 1.0;
+    let worst =
+        |case| ranked(case, figure, "").into_iter().find(is_clear).map(|(peer, ratio)| (case, peer, ratio));
+    let mut found: Vec<_> = cases.iter().filter_map(worst).collect();
+    found.sort_by(|(.., a), (.., b)| deficit(figure, b.median).total_cmp(&deficit(figure, a.median)));
     found
 }
 
-/// A table of every workload where a peer has higher throughput, a lower p99 or fewer device bytes.
-pub(crate) fn behind(run: &Run) -> String {
+/// A table of every case where a peer has higher throughput, a lower p99 or fewer device bytes.
+pub(crate) fn behind(cases: &[Case]) -> String {
     let mut rows = Vec::new();
-    for (figure, name) in
-        [(EntriesPerSecond, "throughput"), (P99Micros, "p99"), (DeviceBytes, "device bytes")]
-    {
-        // An interval that includes 1 does not show which engine is ahead.
-        for Deficit { setting, peer, ratio } in deficits(run, figure).into_iter().filter(Deficit::is_clear) {
-            let workload = format!("{setting}, {}", peer.workload);
-            rows.push(vec![name.into(), workload, peer.engine.clone(), format!("{:.2}", ratio.median)]);
-        }
+    for figure in [THROUGHPUT, P99, DEVICE_BYTES] {
+        let row = |(case, peer, ratio): (&Case, _, _)| {
+            json!([heading(figure), case.title, case.environment.volume(), peer, ratio])
+        };
+        rows.extend(deficits(cases, figure).into_iter().map(row));
     }
-    tables::table(&["figure", "workload", "best other engine", "seawall / that engine"], 3, rows)
+    let columns = [
+        ("figure", "0", TEXT),
+        ("workload", "1", TEXT),
+        ("volume", "2", TEXT),
+        ("best other engine", "3", TEXT),
+        ("seawall / that engine", "4", 2),
+    ];
+    if rows.is_empty() { "This run has no such workload.".into() } else { render(&columns, rows) }
 }
 
-impl Deficit<'_> {
-    fn is_clear(&self) -> bool {
-        !(self.ratio.low..=self.ratio.high).contains(&1.0)
+/// The README's figures. Each ratio is to the configuration of the peer that does best on that figure.
+pub(crate) fn headline(cases: &[Case]) -> String {
+    let row = |(name, peer): (&str, &str)| {
+        let own: Vec<_> = cases.iter().filter(|case| case.name == name).collect();
+        let cell = |figure| {
+            let best =
+                own.iter().map(|case| Some(format!("{:.2}", ranked(case, figure, peer).first()?.1.median)));
+            best.collect::<Option<Vec<_>>>().map(|ratios| ratios.join(", "))
+        };
+        let engines = own.first()?.series.iter().filter(|series| series.engine.starts_with(peer));
+        let peer = match &engines.collect::<Vec<_>>()[..] {
+            [only] => only.engine.clone(),
+            _ => format!("{peer}, the better of default and tuned"),
+        };
+        Some(json!([own[0].title, peer, cell(THROUGHPUT), cell(P99)]))
+    };
+    let volumes = Vec::from_iter(volumes(cases)).join(", ");
+    let [throughput, p99] = ["Throughput", "p99 latency"].map(|figure| format!("{figure} ({volumes})"));
+    let columns =
+        [("Workload", "0", TEXT), ("Compared with", "1", TEXT), (&throughput, "2", 2), (&p99, "3", 2)];
+    let table = render(&columns, QUOTED.into_iter().filter_map(row));
+    let gaps = [THROUGHPUT, P99].into_iter().filter_map(|figure| {
+        let (case, peer, ratio) = *deficits(cases, figure).first()?;
+        let (figure, volume) = (heading(figure), case.environment.volume());
+        Some(format!("{:.2} times the {figure} of {peer} ({}, on {volume})", ratio.median, case.title))
+    });
+    match &gaps.collect::<Vec<_>>()[..] {
+        [] => table,
+        gaps => format!("{table}\n\nWhere it is furthest behind, seawall has {}.", gaps.join(", and ")),
     }
 }
 
-/// The README's figures. A sentence is left out if its figures were not measured.
-pub(crate) fn headline(run: &Run) -> String {
-    let ratio = |part, workload: &str, figure, engines| {
-        Some(format!("{:.2}", run.ratio(part, workload, figure, engines)?.median))
-    };
-    let speed = |part, workload: &str, engines| ratio(part, workload, EntriesPerSecond, engines);
-    let appends = |part, peer| {
-        let [one, many, batch] = ["1-writer", "64-writers", "batch"]
-            .map(|name| speed(part, Workload::known(name).title, ["seawall", peer]));
-        Some([one?, many?, batch?])
-    };
-    let new_store = || {
-        let ([one, many, batch], okaywal) =
-            (appends(Part::NewStore, "raft-engine")?, appends(Part::NewStore, "okaywal")?);
-        Some(format!(
-            "**On a new store**, with default options, seawall has {one} times raft-engine's throughput with one \
-             writer, {many} times with 64 writers and {batch} times with batches. Against okaywal: {}.",
-            okaywal.join(", ")
-        ))
-    };
-    let cluster = || {
-        let of = |framework, peer| speed(Part::Cluster, &clusters::title(framework, 64), ["seawall", peer]);
-        Some(format!(
-            "**A three-node cluster** with 64 clients has {} times the throughput that it has on raft-log (openraft), and \
-             {} times that on raft-engine (raft-rs).",
-            of("openraft", "raft-log")?,
-            of("raft", "raft-engine")?
-        ))
-    };
-    let compression = || {
-        let engines = [COMPRESSED, "raft-engine"];
-        let bytes = ratio(Part::Compression, JSON, DeviceBytes, engines)?;
-        let limited = speed(Part::Compression, JSON_LIMITED, engines)
-            .map(|r| format!(", and have {r} times its throughput on a disk limited to 125 MB/s"));
-        Some(format!(
-            "**With optional compression**, JSON batches write {bytes} times raft-engine's bytes{}.",
-            limited.unwrap_or_default()
-        ))
-    };
-    let mapped = speed(Part::Reads, reads::RANDOM, [MAPPED, "lmdb"])
-        .map(|r| format!("**With optional mapped reads**, random reads have {r} times LMDB's throughput."));
-    let score = format!(
-        "{}. [Benchmarks](docs/benchmarks.md) has the method, the machine and all figures.",
-        tables::score(&verdicts::all(run))
-    );
-    let lines = [new_store(), cluster(), compression(), mapped, furthest_behind(run), Some(score)];
-    format!("- {}", lines.into_iter().flatten().collect::<Vec<_>>().join("\n- "))
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::targets::tests::case;
 
-/// A sentence on the largest deficits in throughput.
-fn furthest_behind(run: &Run) -> Option<String> {
-    let all: Vec<_> = deficits(run, EntriesPerSecond).into_iter().filter(Deficit::is_clear).collect();
-    let describe = |Deficit { setting, peer, ratio }: &Deficit<'_>| {
-        format!("{:.2} of {} ({setting}, {})", ratio.median, peer.engine, peer.workload)
-    };
-    let worst: Vec<String> = all.iter().take(3).map(describe).collect();
-    (!all.is_empty()).then(|| {
-        format!("**seawall is behind** in throughput, with default options, on {} of the workloads. The largest gaps: {}.", all.len(), worst.join("; "))
-    })
+    #[test]
+    fn the_readme_quotes_the_better_configuration() {
+        let engines: [(_, &[_]); 3] =
+            [("seawall", &[6.0]), ("raft-engine", &[2.0]), ("raft-engine-tuned", &[4.0])];
+        assert!(headline(&[case("batch", "xfs", THROUGHPUT, &engines)]).ends_with("tuned | 1.50 | - |"));
+        assert!(headline(&[case("batch", "xfs", P99, &engines)]).contains("tuned | - | 3.00 |"));
+    }
+
+    #[test]
+    fn seawall_is_behind_only_if_the_interval_excludes_one() {
+        let count = |figure, ours: &[f64]| {
+            deficits(&[case("batch", "xfs", figure, &[("seawall", ours), ("okaywal", &[2.0; 3])])], figure)
+                .len()
+        };
+        let rounds = [[1.0; 3], [1.0, 1.0, 3.0], [3.0; 3]];
+        assert_eq!(rounds.map(|ours| count(THROUGHPUT, &ours)), [1, 0, 0]);
+        assert_eq!(rounds.map(|ours| count(P99, &ours)), [0, 0, 1]);
+    }
 }

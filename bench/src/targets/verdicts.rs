@@ -4,57 +4,79 @@
 
 use std::fmt;
 
+use seawall_bench::results::{Case, DEVICE_BYTES, P99, PEAK_MIB, THROUGHPUT};
 use seawall_bench::stats::Estimate;
-use seawall_bench::workload::Workload;
+use seawall_bench::table::{TEXT, render};
+use serde_json::json;
 
-use super::data::Figure::{ChargedBytes, DeviceBytes, EntriesPerSecond, IdleMib, P99Micros};
-use super::data::{Part, Run};
-use super::new_store::{BULK, JSON, JSON_LIMITED, PEERS, WORKLOADS};
-use super::setup::EARLIER;
-use super::steady::{CPU_BOUND, INCOMPRESSIBLE, RAW_CRC};
-use super::{clusters, idle, new_store, reads, steady};
-use crate::engines::{COMPRESSED, MAPPED};
-use Bound::{AtLeast, AtMost};
+use super::tables::heading;
+use crate::engines::EARLIER;
 
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Bound {
-    AtLeast(f64),
-    AtMost(f64),
+/// A bound on seawall's figure: a lower one for throughput, and an upper one for everything else.
+#[derive(Clone, Copy)]
+struct Target {
+    figure: &'static str,
+    /// The engine by whose figure seawall's is divided.
+    peer: Option<&'static str>,
+    bound: f64,
 }
 
-impl Bound {
-    fn allows(self, value: f64) -> bool {
-        match self {
-            AtLeast(bound) => value >= bound,
-            AtMost(bound) => value <= bound,
+fn targets(row: &str) -> Vec<Target> {
+    let ratio = |figure, peer, bound| Target { figure, peer: Some(peer), bound };
+    let against = |peer, bounds: &[f64]| -> Vec<_> {
+        [THROUGHPUT, P99, DEVICE_BYTES]
+            .into_iter()
+            .zip(bounds)
+            .map(|(figure, bound)| ratio(figure, peer, *bound))
+            .collect()
+    };
+    match row {
+        "1-writer" | "neighbour" => {
+            let disk = Target { figure: PEAK_MIB, peer: None, bound: 32.0 };
+            [against("okaywal", &[0.95]), against("raft-engine", &[1.1, 0.7, 1.1]), vec![disk]].concat()
         }
+        "1-writer-4k" | "64-writers" | "batch" | "1000-groups" => against("raft-engine", &[2.0, 0.8, 1.2]),
+        "never-compacted" => against("raft-engine", &[0.95, 1.25, 2.2]),
+        "raft-rs-1" | "raft-rs-64" => against("raft-engine", &[1.1, 1.0]),
+        "openraft-1" | "openraft-64" => against("raft-log-tuned", &[1.1, 1.0]),
+        "node-1" => against("etcd", &[1.5, 0.5]),
+        "node-64" => against("etcd", &[2.0, 0.5]),
+        _ => Vec::new(),
     }
 }
 
-impl fmt::Display for Bound {
+pub(crate) fn has_target(case: &Case) -> bool {
+    !targets(&case.name).is_empty()
+}
+
+impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            AtLeast(bound) => write!(f, "at least {bound:.2}"),
-            AtMost(bound) => write!(f, "at most {bound:.2}"),
-        }
+        let name = if self.figure == PEAK_MIB { "peak disk use in MiB" } else { heading(self.figure) };
+        let peer = self.peer.map(|peer| format!(" / {peer}")).unwrap_or_default();
+        write!(
+            f,
+            "{name}{peer} at {} {}",
+            if self.figure == THROUGHPUT { "least" } else { "most" },
+            self.bound
+        )
     }
-}
-
-/// One target and its measurement.
-pub(crate) struct Target {
-    pub(crate) measure: String,
-    pub(crate) bound: Bound,
-    pub(crate) measured: Option<Estimate>,
 }
 
 impl Target {
-    pub(crate) fn is_met(&self) -> bool {
-        self.measured.is_some_and(|measured| self.bound.allows(measured.median))
+    fn measured(self, case: &Case, engine: &str) -> Option<Estimate> {
+        match self.peer {
+            Some(peer) => case.ratio([engine, peer], self.figure),
+            None => case.of(engine)?.estimate(self.figure),
+        }
     }
 
-    pub(crate) fn verdict(&self) -> &'static str {
-        let Some(Estimate { low, high, .. }) = self.measured else { return "not measured" };
-        match (self.is_met(), self.bound.allows(low) == self.bound.allows(high)) {
+    fn verdict(self, case: &Case) -> &'static str {
+        let Some(Estimate { median, low, high }) = self.measured(case, "seawall") else {
+            return "not measured";
+        };
+        let allows =
+            |value| if self.figure == THROUGHPUT { value >= self.bound } else { value <= self.bound };
+        match (allows(median), allows(low) == allows(high)) {
             (true, true) => "met",
             (true, false) => "met, within noise",
             (false, false) => "**missed**, within noise",
@@ -63,110 +85,59 @@ impl Target {
     }
 }
 
-/// Every target, whether or not the run measured it.
-pub(crate) fn all(run: &Run) -> Vec<Target> {
-    let mut targets = Vec::new();
-    let mut add = |measure, bound, measured| targets.push(Target { measure, bound, measured });
-    let speed = |part, workload: &str, engines| run.ratio(part, workload, EntriesPerSecond, engines);
-
-    for workload in WORKLOADS.map(Workload::known) {
-        let title = new_store::title(workload);
-        let best = run.fastest(Part::NewStore, title, &PEERS);
-        let measure = format!("New store, {title}: throughput / {}", best.unwrap_or("the faster peer"));
-        add(measure, AtLeast(1.0), best.and_then(|best| speed(Part::NewStore, title, ["seawall", best])));
-        // The bulk workload has too few batches for a 99th percentile.
-        if workload.label != BULK {
-            let p99 = run.ratio(Part::NewStore, title, P99Micros, ["seawall", "raft-engine"]);
-            add(format!("New store, {title}: p99 / raft-engine"), AtMost(1.25), p99);
-        }
-    }
-    let title = Workload::known("1-writer").title;
-    let alone = run.series(Part::NewStore, title, "seawall");
-    let charged =
-        alone.and_then(|s| Some(Estimate::of_ratios(&s.values(ChargedBytes)?, &s.values(DeviceBytes)?)));
-    add(format!("New store, {title}: charged bytes / device bytes"), AtMost(1.2), charged);
-
-    let bytes = run.ratio(Part::Compression, JSON, DeviceBytes, [COMPRESSED, "raft-engine"]);
-    add(format!("Compression, {JSON}: device bytes / raft-engine"), AtMost(1.0), bytes);
-    let limited = speed(Part::Compression, JSON_LIMITED, [COMPRESSED, "raft-engine"]);
-    add(format!("Compression, {JSON_LIMITED}: throughput / raft-engine"), AtLeast(1.0), limited);
-    for Workload { title, .. } in INCOMPRESSIBLE.map(Workload::known) {
-        let ratio = speed(Part::Compression, title, [COMPRESSED, "seawall"]);
-        add(format!("Compression, {title}, random payloads: throughput on / off"), AtLeast(0.95), ratio);
-    }
-
-    let sizes = run.series(Part::Idle, idle::TITLE, "seawall").and_then(|series| series.values(IdleMib));
-    add(
-        "Idle store: MiB within a minute".into(),
-        AtMost(idle::TARGET_MIB),
-        sizes.map(|sizes| Estimate::of(&sizes)),
-    );
-    add(
-        "Mapped random reads: throughput / LMDB".into(),
-        AtLeast(1.0),
-        speed(Part::Reads, reads::RANDOM, [MAPPED, "lmdb"]),
-    );
-
-    for Workload { title, .. } in CPU_BOUND.map(Workload::known) {
-        let ratio = speed(Part::Steady, title, ["seawall", RAW_CRC]);
-        add(format!("Steady state, {title}: throughput / {RAW_CRC}"), AtLeast(0.8), ratio);
-    }
-    for (framework, peer, bound) in [("openraft", "raft-log", 1.2), ("raft", "raft-engine", 1.0)] {
-        for title in clusters::CLIENTS.map(|clients| clusters::title(framework, clients)) {
-            let ratio = speed(Part::Cluster, &title, ["seawall", peer]);
-            add(format!("Cluster, {title}: throughput / {peer}"), AtLeast(bound), ratio);
-        }
-    }
-    for title in steady::workloads().map(|w| w.title).chain([reads::SEQUENTIAL, reads::RANDOM]) {
-        let ratio = speed(Part::Earlier, title, ["seawall", EARLIER]);
-        add(format!("Steady state, {title}: throughput / earlier build"), AtLeast(0.97), ratio);
-    }
-    targets
+/// The targets of these cases with their 95 % intervals, and how many are met.
+pub(crate) fn table(cases: &[Case]) -> String {
+    let all: Vec<_> =
+        cases.iter().flat_map(|case| targets(&case.name).into_iter().map(move |t| (case, t))).collect();
+    let earlier = cases.iter().find_map(|case| case.versions.get(EARLIER)).map_or(EARLIER, String::as_str);
+    let mut columns =
+        vec![("workload", "workload", TEXT), ("volume", "volume", TEXT), ("target", "target", TEXT)];
+    columns.extend(cases.iter().any(|case| case.of(EARLIER).is_some()).then_some((earlier, EARLIER, 2)));
+    columns.extend([("measured", "measured", 2), ("result", "result", TEXT)]);
+    let rows = all.iter().map(|(case, target)| {
+        json!({
+            "workload": case.title, "volume": case.environment.volume(), "target": target.to_string(),
+            EARLIER: target.measured(case, EARLIER), "measured": target.measured(case, "seawall"),
+            "result": target.verdict(case),
+        })
+    });
+    let met = all.iter().filter(|(case, target)| target.verdict(case).starts_with("met")).count();
+    format!("{}\n\n{met} of these {} targets are met.", render(&columns, rows), all.len())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::environment::Environment;
-    use crate::targets::data::Measured;
+    use crate::targets::rows::{self, DEFAULT_PARTS};
+    use crate::targets::tests::case;
 
-    /// Checks the verdict on the throughput of one writer, given the rounds of seawall, raft-engine and okaywal.
     #[track_caller]
-    fn check(rates: [&[f64]; 3], peer: &str, verdict: &str) {
-        let mut measured = Measured::new(Environment::of(&std::env::temp_dir()).unwrap(), 1.0);
-        for (engine, rates) in ["seawall", "raft-engine", "okaywal"].into_iter().zip(rates) {
-            rates
-                .iter()
-                .for_each(|rate| measured.record("1 writer, 256 B", engine, &[(EntriesPerSecond, *rate)]));
+    fn check(figure: &'static str, ours: &[f64], theirs: &[f64], verdict: &str) {
+        let case = case("batch", "xfs", figure, &[("seawall", ours), ("peer", theirs)]);
+        assert_eq!(Target { figure, peer: Some("peer"), bound: 1.0 }.verdict(&case), verdict);
+    }
+
+    #[test]
+    fn the_median_decides_and_the_interval_shows_noise() {
+        check(THROUGHPUT, &[11.0, 22.0, 33.0], &[10.0, 20.0, 30.0], "met");
+        check(THROUGHPUT, &[10.0; 3], &[11.0; 3], "**missed**");
+        check(THROUGHPUT, &[9.0, 11.0, 12.0], &[10.0; 3], "met, within noise");
+        check(THROUGHPUT, &[8.0, 9.0, 12.0], &[10.0; 3], "**missed**, within noise");
+        check(THROUGHPUT, &[10.0, f64::NAN], &[5.0; 2], "not measured");
+        check(P99, &[10.0], &[10.0], "met");
+        check(P99, &[11.0], &[10.0], "**missed**");
+    }
+
+    #[test]
+    fn every_default_row_has_targets_and_measures_their_peers() {
+        for row in rows::all() {
+            let targets = targets(&row.name);
+            assert_eq!(!targets.is_empty(), DEFAULT_PARTS.contains(&row.part), "{}", row.name);
+            assert!(
+                targets.iter().filter_map(|t| t.peer).all(|peer| row.engines.contains(&peer)),
+                "{}",
+                row.name
+            );
         }
-        let dir = tempfile::tempdir().unwrap();
-        measured.write(dir.path(), Part::NewStore).unwrap();
-        let targets = all(&Run::read(dir.path()).unwrap());
-        assert_eq!(targets[0].measure, format!("New store, 1 writer, 256 B: throughput / {peer}"));
-        assert_eq!(targets[0].verdict(), verdict);
-        assert!(targets[1..].iter().all(|target| target.verdict() == "not measured"));
-    }
-
-    #[test]
-    fn rounds_are_paired_with_those_of_the_faster_peer() {
-        check([&[11.0, 22.0, 33.0], &[10.0, 20.0, 30.0], &[1.0; 3]], "raft-engine", "met");
-        check([&[10.0; 3], &[5.0; 3], &[11.0; 3]], "okaywal", "**missed**");
-        check([&[9.0, 11.0, 12.0], &[10.0; 3], &[1.0; 3]], "raft-engine", "met, within noise");
-        check([&[8.0, 9.0, 12.0], &[10.0; 3], &[1.0; 3]], "raft-engine", "**missed**, within noise");
-    }
-
-    #[test]
-    fn a_missing_figure_is_reported_as_not_measured() {
-        check([&[10.0], &[5.0], &[]], "the faster peer", "not measured");
-        check([&[10.0, f64::NAN], &[5.0; 2], &[1.0; 2]], "raft-engine", "not measured");
-    }
-
-    #[test]
-    fn an_upper_bound_is_met_from_below() {
-        let verdict = |value| {
-            Target { measure: String::new(), bound: AtMost(1.25), measured: Some(Estimate::of(&[value])) }
-                .verdict()
-        };
-        assert_eq!([1.0, 1.25, 1.3].map(verdict), ["met", "met", "**missed**"]);
     }
 }

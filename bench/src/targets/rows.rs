@@ -1,0 +1,192 @@
+//! The workloads that `targets` can measure, each with its engines and the length of its run.
+//!
+//! The default parts take under ten minutes on one volume, with an earlier build.
+
+use seawall_bench::reopen::Request;
+use seawall_bench::workload::{APPENDS, Workload};
+
+use crate::engines::{COMPRESSED, EARLIER, MAPPED, RAW};
+
+/// A group of rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Part {
+    /// A node's life: a new store, with snapshots and compaction.
+    Life,
+    /// Three-node Raft clusters in one process.
+    Cluster,
+    /// The reference node and etcd.
+    Node,
+    /// The first writes to a new store.
+    NewStore,
+    /// JSON and random payloads with compression, also on a disk with limited bandwidth.
+    Compression,
+    /// The size of an idle store.
+    Idle,
+    /// Random reads.
+    Reads,
+    /// Appends to a store that is warmed up and compacted.
+    Steady,
+    /// The steady state, compared with an earlier build.
+    Earlier,
+}
+
+pub(crate) const DEFAULT_PARTS: [Part; 3] = [Part::Life, Part::Cluster, Part::Node];
+
+/// The settings of a node's life.
+#[derive(Clone, Copy)]
+pub(crate) struct Life {
+    pub(crate) workload: &'static Workload,
+    /// The entries that each group keeps; 0 never compacts.
+    pub(crate) retain: u64,
+    pub(crate) neighbour: bool,
+    /// A limit on writes, in MB/s.
+    pub(crate) bandwidth: Option<u32>,
+    /// Ends the run after this many bytes of entries, instead of after a time.
+    pub(crate) bytes: Option<u64>,
+}
+
+/// How a row is measured.
+#[derive(Clone, Copy)]
+pub(crate) enum Kind {
+    Life(Life),
+    /// Open stores take turns. Two stores of one build can differ by a few percent, so close comparisons use several.
+    Steady {
+        workload: &'static Workload,
+        stores: u32,
+    },
+    Reads {
+        request: Request,
+        mib: u64,
+    },
+    Idle,
+    Cluster {
+        framework: &'static str,
+        clients: usize,
+    },
+    Node {
+        clients: usize,
+    },
+}
+
+pub(crate) struct Row {
+    pub(crate) name: String,
+    pub(crate) title: String,
+    pub(crate) part: Part,
+    pub(crate) kind: Kind,
+    /// The first is compared with the others.
+    pub(crate) engines: Vec<&'static str>,
+    pub(crate) seconds: f64,
+    pub(crate) rounds: u32,
+}
+
+const PEERS: &[&str] = &["seawall", "raft-engine", "okaywal"];
+/// The README quotes the rows that have these engines.
+const WITH_TUNED: &[&str] = &["seawall", "raft-engine", "raft-engine-tuned", "okaywal"];
+pub(crate) const NEW_STORE_ENGINES: [&str; 4] = ["seawall", "raft-engine", "okaywal", RAW];
+pub(crate) const NEW_STORE_WORKLOADS: [&str; 6] =
+    ["1-writer", "1-writer-4k", "64-writers", "batch", "1000-groups", "bulk-64k"];
+
+fn row(part: Part, [name, title]: [&str; 2], kind: Kind, engines: &[&'static str], rounds: u32) -> Row {
+    Row { name: name.into(), title: title.into(), part, kind, engines: engines.into(), seconds: 1.0, rounds }
+}
+
+/// Every row, in the order of the tables.
+pub(crate) fn all() -> Vec<Row> {
+    [lives(), clusters(), others()].into_iter().flatten().collect()
+}
+
+fn lives() -> Vec<Row> {
+    let life = |workload, retain| Life {
+        workload: Workload::known(workload),
+        retain,
+        neighbour: false,
+        bandwidth: None,
+        bytes: None,
+    };
+    // With many groups each keeps fewer entries, because a short run would otherwise end before its first compaction.
+    let rows = [
+        ("1-writer", "", life("1-writer", 1000), WITH_TUNED, 10.0),
+        ("neighbour", ", with a neighbour", Life { neighbour: true, ..life("1-writer", 1000) }, PEERS, 2.0),
+        ("1-writer-4k", "", life("1-writer-4k", 1000), PEERS, 1.0),
+        ("64-writers", "", life("64-writers", 100), WITH_TUNED, 1.0),
+        ("batch", "", life("batch", 1000), WITH_TUNED, 1.0),
+        ("1000-groups", "", life("1000-groups", 100), PEERS, 1.0),
+        ("never-compacted", ", never compacted", life("1-writer", 0), PEERS, 1.0),
+    ];
+    let row = |(name, suffix, life, engines, seconds): (_, _, Life, _, _)| {
+        let title = format!("{}{suffix}", life.workload.title);
+        Row { seconds, ..row(Part::Life, [name, &title], Kind::Life(life), engines, 5) }
+    };
+    rows.map(row).into()
+}
+
+fn clusters() -> Vec<Row> {
+    let mut rows = Vec::new();
+    let systems = [
+        ("raft-rs", "raft-rs cluster", Some("raft"), ["seawall", "raft-engine"]),
+        ("openraft", "openraft cluster", Some("openraft"), ["seawall", "raft-log-tuned"]),
+        ("node", "reference node", None, ["seawall", "etcd"]),
+    ];
+    for (name, title, framework, engines) in systems {
+        for (clients, noun) in [(1, "client"), (64, "clients")] {
+            let names: [&str; 2] = [&format!("{name}-{clients}"), &format!("{title}, {clients} {noun}")];
+            rows.push(match framework {
+                Some(framework) => {
+                    row(Part::Cluster, names, Kind::Cluster { framework, clients }, &engines, 5)
+                }
+                None => row(Part::Node, names, Kind::Node { clients }, &engines, 3),
+            });
+        }
+    }
+    rows
+}
+
+/// The first writes to a store that is never compacted.
+pub(crate) fn new_store(
+    workload: &'static Workload,
+    bandwidth: Option<u32>,
+    engines: &[&'static str],
+) -> Row {
+    let bytes = (workload.label == "bulk-64k").then_some(512 << 20);
+    let kind = Kind::Life(Life { workload, retain: 0, neighbour: false, bandwidth, bytes });
+    let [suffix, limit] =
+        bandwidth.map(|mb| [format!("-at-{mb}"), format!(" at {mb} MB/s")]).unwrap_or_default();
+    let (name, title) =
+        (format!("new-{}{suffix}", workload.label), format!("new store, {}{limit}", workload.title));
+    row(Part::NewStore, [&name, &title], kind, engines, 5)
+}
+
+/// The rows outside the default parts.
+fn others() -> Vec<Row> {
+    let steady = |part, prefix, workload: &'static Workload, engines: &[_], rounds, stores| {
+        let (name, title) =
+            (format!("{prefix}-{}", workload.label), format!("steady state, {}", workload.title));
+        Row { seconds: 0.1, ..row(part, [&name, &title], Kind::Steady { workload, stores }, engines, rounds) }
+    };
+    let mut rows =
+        Vec::from(NEW_STORE_WORKLOADS.map(|w| new_store(Workload::known(w), None, &NEW_STORE_ENGINES)));
+    for bandwidth in [None, Some(125)] {
+        let json =
+            new_store(Workload::known("json-batch"), bandwidth, &[COMPRESSED, "seawall", "raft-engine"]);
+        rows.push(Row { part: Part::Compression, ..json });
+    }
+    for workload in ["batch", "1-writer-4k"].map(Workload::known) {
+        rows.push(steady(Part::Compression, "incompressible", workload, &[COMPRESSED, "seawall"], 30, 3));
+    }
+    let idle = ["idle", "idle after 10,000 entries of 100 B, each synced alone"];
+    rows.push(Row { seconds: 60.0, ..row(Part::Idle, idle, Kind::Idle, &["seawall"], 1) });
+    let kind = Kind::Reads { request: Request::RandomSum(1 << 16), mib: 1024 };
+    rows.push(row(Part::Reads, ["reads", "random reads"], kind, &[MAPPED, "seawall", "lmdb"], 20));
+    let random = || APPENDS.iter().filter(|workload| !workload.json);
+    let engines = [WITH_TUNED, &["okaywal-tuned", RAW, "raw-crc"]].concat();
+    rows.extend(random().map(|workload| steady(Part::Steady, "steady", workload, &engines, 14, 1)));
+    let builds = ["seawall", EARLIER];
+    rows.extend(random().map(|workload| steady(Part::Earlier, "earlier", workload, &builds, 48, 3)));
+    for (names, request) in [
+        (["earlier-scan", "sequential reads"], Request::Scan(1 << 17)),
+        (["earlier-reads", "random reads"], Request::Random(1 << 13)),
+    ] {
+        rows.push(row(Part::Earlier, names, Kind::Reads { request, mib: 256 }, &builds, 48));
+    }
+    rows
+}
