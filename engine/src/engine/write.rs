@@ -17,9 +17,9 @@ use crate::vfs::Vfs;
 impl<V: Vfs> Engine<V> {
     /// Submits a batch without waiting for an fsync. It is readable on return, and durable when the ticket reports it.
     ///
-    /// A batch that is invalid, too large or over the in-flight limit ([`Error::Overloaded`]) is rejected as a whole. Only
-    /// a store's first [application record](WriteBatch::put_record) waits for the disk, and the one batch that completes
-    /// the samples for [compression](crate::Builder::compression).
+    /// A batch that is invalid, too large or over the in-flight limit ([`Error::Overloaded`]) is rejected as a whole. A
+    /// batch waits for the disk only if no suitable segment is preallocated, if it has the store's first
+    /// [application record](WriteBatch::put_record), or if it completes the samples for [compression](crate::Builder::compression).
     pub fn write(&self, mut batch: WriteBatch) -> Result<Ticket<V>> {
         Ok(self.submit(&mut batch)?.ticket())
     }
@@ -151,7 +151,8 @@ impl<V: Vfs> Engine<V> {
     }
 
     /// Removes the entries up to and including `upto`, which a snapshot must cover, and recycles the segments that are no
-    /// longer needed. Durable on return.
+    /// longer needed. Durable on return. Once the log is compacted regularly, segments that stay in the pool are recycled in
+    /// the background.
     pub fn compact_prefix(&self, group: GroupId, upto: Index) -> Result<()> {
         let _span = tracing::debug_span!("compact", group = group.0, upto = upto.0).entered();
         self.durably(group, Op::Compact(upto))
