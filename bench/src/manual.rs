@@ -55,7 +55,7 @@ fn files() -> anyhow::Result<Vec<(&'static str, String)>> {
             )
         };
         let panels: Vec<_> = tables::volumes(&run).into_iter().map(panel).collect();
-        files.push((file, plots::ratios(&panels, 0.1..10.0)?));
+        files.push((file, plots::ratios(&panels, 0.2..5.0)?));
     }
     Ok(files)
 }

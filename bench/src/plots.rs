@@ -29,6 +29,7 @@ pub(crate) struct Args {
 const WIDTH: u32 = 900;
 const ROW: u32 = 20;
 const MARGIN: u32 = 60;
+const TICKS: [f64; 10] = [0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0];
 /// The width and height that a label needs for itself.
 const LABEL: (i32, i32) = (100, 12);
 /// Engines that are not listed are drawn in grey.
@@ -120,7 +121,7 @@ fn page(dir: &Path, results: &[Case]) -> anyhow::Result<PathBuf> {
 }
 
 /// A title, and under it names with their ratios.
-pub(crate) type Panel = (String, Vec<(String, Estimate)>);
+type Panel = (String, Vec<(String, Estimate)>);
 
 /// A panel for each workload, a line for each engine, the best first.
 fn of_engines(cases: &[Case]) -> Vec<Panel> {
@@ -159,6 +160,7 @@ pub(crate) fn ratios(panels: &[Panel], range: Range<f64>) -> anyhow::Result<Stri
     let height = |rows: &[_]| u32::try_from(rows.len()).expect("a small number") * ROW + MARGIN + 10;
     let all: u32 = panels.iter().map(|(_, rows)| height(rows)).sum();
     let longest = panels.iter().flat_map(|(_, rows)| rows).map(|(name, _)| name.len()).max().unwrap_or(0);
+    let ticks: Vec<_> = TICKS.into_iter().filter(|tick| (range.start..=range.end).contains(tick)).collect();
     let mut image = String::new();
     let root = SVGBackend::with_string(&mut image, (WIDTH, all)).into_drawing_area();
     root.fill(&WHITE)?;
@@ -173,7 +175,10 @@ pub(crate) fn ratios(panels: &[Panel], range: Range<f64>) -> anyhow::Result<Stri
             .margin_right(40)
             .x_label_area_size(22)
             .y_label_area_size(20 + 6 * u32::try_from(longest)?)
-            .build_cartesian_2d(range.clone().log_scale(), (0..lines - 1).into_segmented())?;
+            .build_cartesian_2d(
+                range.clone().log_scale().with_key_points(ticks.clone()),
+                (0..lines - 1).into_segmented(),
+            )?;
         let name = |at: &SegmentValue<i32>| match at {
             SegmentValue::CenterOf(n) => rows
                 .get(usize::try_from(lines - 1 - n).unwrap_or(usize::MAX))

@@ -64,12 +64,13 @@ impl Args {
             for batch in &self.batches {
                 let name = engine.name;
                 let arguments = ["--engine", name, "--entries", &entries, "--batch", &batch.to_string()];
-                let mut costs = Vec::<Cost>::new();
-                for _ in 0..self.rounds {
-                    costs.push(Home::new(&executable, dir, &arguments)?.serve("fresh", None)?.1);
-                }
-                costs.sort_by(|a, b| a.ready_ms.total_cmp(&b.ready_ms));
-                let cost @ Cost { new_kib, .. } = costs[costs.len() / 2];
+                let (mut new_kib, mut filled_kib) = (0, 0);
+                let series = repeated(self.rounds, || {
+                    let cost: Cost = Home::new(&executable, dir, &arguments)?.serve("fresh", None)?.1;
+                    (new_kib, filled_kib) = (cost.new_kib.max(new_kib), cost.filled_kib.max(filled_kib));
+                    Ok(figures([("ready_ms", cost.ready_ms)]))
+                })?;
+                let cost = series.row(json!({ "new_kib": new_kib, "filled_kib": filled_kib }));
                 printer.row(&json!({ "engine": name, "batch": batch, "cost": cost }))?;
                 ensure!(name != "seawall" || new_kib <= NEW_KIB, "a new store takes over {NEW_KIB} KiB");
             }

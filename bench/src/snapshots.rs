@@ -15,15 +15,16 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::resource::{UsageWho, getrusage};
-use plotters::prelude::*;
 use seawall::vfs::os::OsVfs;
 use seawall::vfs::{File as _, Vfs, write_all_at};
 use seawall::{ChunkRef, CreateOptions, Digest, Entry, GroupId, LogId};
 use seawall_bench::results::{figures, paired};
+use seawall_bench::stats::Estimate;
 use seawall_bench::table::{Column, Printer, TEXT, note};
 use serde::Serialize;
 use serde_json::json;
 
+use crate::plots;
 use crate::small::milliseconds;
 use stores::Stores;
 
@@ -112,7 +113,11 @@ impl Args {
         run.say("peak memory of any command, MiB", peak, Objective::AtMost(64.0))?;
         run.writing()?;
         if let Some(path) = &self.plot {
-            plot(path, &run.figures).with_context(|| format!("drawing {}", path.display()))?;
+            let share =
+                |f: &Figure| Some((format!("{}: {:.2}", f.what, f.value), Estimate::of(&[f.share()?])));
+            let title = "The share of each objective's allowance that is used".into();
+            let image = plots::ratios(&[(title, run.figures.iter().filter_map(share).collect())], 0.05..2.0)?;
+            fs::write(path, image).with_context(|| format!("writing {}", path.display()))?;
         }
         let missed =
             run.figures.iter().find(|f| matches!(f.objective, Objective::AtMost(most) if f.value > most));
@@ -321,25 +326,4 @@ fn zstd_alone(file: &File, chunks: &[ChunkRef], dir: &Path, window: usize) -> io
             .try_for_each(|thread| thread.join().expect("no panic"))
     })?;
     File::open(dir)?.sync_all()
-}
-
-/// A bar for each objective, which is reached if the bar ends before the line.
-fn plot(path: &Path, figures: &[Figure]) -> Result<()> {
-    const LEFT: i32 = 440;
-    const LINE: i32 = 300;
-    let bars: Vec<_> = figures.iter().filter_map(|figure| Some((figure, figure.share()?))).collect();
-    let height = 50 + 28 * i32::try_from(bars.len())?;
-    let root = SVGBackend::new(path, (900, height.try_into()?)).into_drawing_area();
-    let text = |text: String, at| root.draw(&Text::new(text, at, ("sans-serif", 16)));
-    root.fill(&WHITE)?;
-    text("Snapshots: how much of each objective's allowance is used".into(), (10, 10))?;
-    for ((figure, share), y) in bars.into_iter().zip((40..).step_by(28)) {
-        let color = if share > 1.0 { RGBColor(0xc0, 0x1f, 0x2e) } else { RGBColor(0x2c, 0x8c, 0x3c) };
-        let end = LEFT + (share.min(1.5) * f64::from(LINE)) as i32;
-        text(format!("{}: {:.2}", figure.what, figure.value), (10, y + 3))?;
-        root.draw(&Rectangle::new([(LEFT, y), (end, y + 18)], color.filled()))?;
-    }
-    text("objective".into(), (LEFT + LINE - 26, 10))?;
-    root.draw(&PathElement::new([(LEFT + LINE, 30), (LEFT + LINE, height - 10)], BLACK))?;
-    Ok(root.present()?)
 }
