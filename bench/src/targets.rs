@@ -120,8 +120,9 @@ impl Args {
         }
         let mut dirs = self.on.clone();
         dirs.extend((dirs.is_empty() && self.volumes.is_empty()).then(|| dir.to_owned()));
-        dirs.iter()
-            .try_for_each(|dir| anyhow::Ok(ensure!(dir.is_dir(), "{} is not a directory", dir.display())))?;
+        for dir in &dirs {
+            ensure!(dir.is_dir(), "{} is not a directory", dir.display());
+        }
         let programs = Programs::new(&rows, self.programs.as_deref(), self.earlier.as_deref())?;
         for row in rows.iter_mut().filter(|row| DEFAULT_PARTS.contains(&row.part)) {
             row.engines.extend(programs.host(row.kind, EARLIER).is_ok().then_some(EARLIER));
