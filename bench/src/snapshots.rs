@@ -15,17 +15,22 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::resource::{UsageWho, getrusage};
-use plotters::prelude::*;
 use seawall::vfs::os::OsVfs;
 use seawall::vfs::{File as _, Vfs, write_all_at};
 use seawall::{ChunkRef, CreateOptions, Digest, Entry, GroupId, LogId};
+use seawall_bench::results::{figures, paired};
+use seawall_bench::stats::Estimate;
+use seawall_bench::table::{Column, Printer, TEXT, note};
 use serde::Serialize;
+use serde_json::json;
 
+use crate::plots;
 use crate::small::milliseconds;
-use seawall_bench::stats::median;
 use stores::Stores;
 
 const MIB: f64 = 1_048_576.0;
+const COLUMNS: [Column<'_>; 3] =
+    [("what", "what", TEXT), ("value", "value", 2), ("objective", "verdict", TEXT)];
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -61,7 +66,6 @@ enum Objective {
     AtLeast(f64),
 }
 
-#[derive(Serialize)]
 struct Figure {
     what: String,
     value: f64,
@@ -81,6 +85,7 @@ impl Figure {
 
 struct Run<'a> {
     args: &'a Args,
+    printer: Printer<'a>,
     stores: Stores,
     random: fastrand::Rng,
     figures: Vec<Figure>,
@@ -93,9 +98,11 @@ impl Args {
         let Self { mib, places, kills, seed, .. } = self;
         let again =
             format!("seawall-bench snapshots --mib {mib} --places {places} --kills {kills} --seed {seed}");
-        crate::print_head(self.json, &format!("{again}\n\n| what | | objective |\n|---|---:|---|"))?;
+        note(self.json, &format!("{again}\n"))?;
+        let printer = Printer::new(self.json, &COLUMNS)?;
         let (stores, random) = (Stores::new(dir)?, fastrand::Rng::with_seed(*seed));
-        let mut run = Run { args: self, file: stores.path("files.tar"), stores, random, figures: Vec::new() };
+        let mut run =
+            Run { args: self, printer, file: stores.path("files.tar"), stores, random, figures: Vec::new() };
         toolchain(&run.file, mib << 20)?;
         let whole = run.first()?;
         run.killed(whole)?;
@@ -106,7 +113,11 @@ impl Args {
         run.say("peak memory of any command, MiB", peak, Objective::AtMost(64.0))?;
         run.writing()?;
         if let Some(path) = &self.plot {
-            plot(path, &run.figures).with_context(|| format!("drawing {}", path.display()))?;
+            let share =
+                |f: &Figure| Some((format!("{}: {:.2}", f.what, f.value), Estimate::of(&[f.share()?])));
+            let title = "The share of each objective's allowance that is used".into();
+            let image = plots::ratios(&[(title, run.figures.iter().filter_map(share).collect())], 0.05..2.0)?;
+            fs::write(path, image).with_context(|| format!("writing {}", path.display()))?;
         }
         let missed =
             run.figures.iter().find(|f| matches!(f.objective, Objective::AtMost(most) if f.value > most));
@@ -118,12 +129,13 @@ impl Run<'_> {
     fn say(&mut self, what: &str, value: f64, objective: Objective) -> Result<()> {
         let figure = Figure { what: what.into(), value, objective };
         let verdict = if figure.share() > Some(1.0) { "MISSED" } else { "reached" };
-        let objective = match objective {
+        let verdict = match objective {
             Objective::None => String::new(),
             Objective::AtMost(most) => format!("at most {most}: {verdict}"),
             Objective::AtLeast(least) => format!("at least {least}: {verdict}"),
         };
-        crate::print(self.args.json, &figure, format_args!("| {what} | {value:.2} | {objective} |"))?;
+        self.printer
+            .row(&json!({ "what": what, "value": value, "objective": objective, "verdict": verdict }))?;
         self.figures.push(figure);
         Ok(())
     }
@@ -194,10 +206,12 @@ impl Run<'_> {
     }
 
     fn writing(&mut self) -> Result<()> {
-        let (chunks, group, mut rounds) = (self.stores.chunks()?, GroupId(1), Vec::new());
-        let mut order = [0, 1, 2, 3];
-        for round in 0..self.args.rounds {
-            let dir = self.stores.path(&format!("round-{round}"));
+        let (chunks, group, mut turns) = (self.stores.chunks()?, GroupId(1), 0);
+        let names =
+            ["seawall", "the zstd command", "zstd, a sync for each chunk", "zstd, eight files at once"];
+        let all = paired(self.args.rounds.try_into()?, &names, |way| {
+            turns += 1;
+            let dir = self.stores.path(&format!("turn-{turns}"));
             let create = CreateOptions { segment_bytes: 1 << 20, ..CreateOptions::new(1, 1) };
             let engine = seawall_bench::store::create(&dir, &create)?;
             engine.create_group(group)?;
@@ -210,19 +224,14 @@ impl Run<'_> {
             let theirs = |window| Ok(zstd_alone(&File::open(&self.file)?, &chunks, &dir, window)?);
             let ways: [&dyn Fn() -> Result<()>; 4] =
                 [&ours, &|| zstd_command(&self.file, &dir), &|| theirs(1), &|| theirs(8)];
-            let mut times = [0.0; 4];
-            self.random.shuffle(&mut order);
-            for way in order {
-                // Flush earlier writes before timing this one.
-                nix::unistd::syncfs(File::open(&dir)?)?;
-                times[way] = milliseconds(ways[way])?;
-            }
-            rounds.push(times);
+            // Flush earlier writes before timing this one.
+            nix::unistd::syncfs(File::open(&dir)?)?;
+            let ms = milliseconds(ways[way])?;
             drop(engine);
             empty_files(&dir)?;
-        }
-        let beside =
-            |way: usize| median(&rounds.iter().map(|times| times[way] / times[0]).collect::<Vec<_>>());
+            Ok(figures([("ms", ms)]))
+        })?;
+        let beside = |way: usize| all[way].ratio(&all[0], "ms").map_or(f64::NAN, |ratio| ratio.median);
         let least = Objective::AtLeast(0.9);
         self.say("writing, of the speed of the command zstd and one sync", beside(1), least)?;
         self.say("writing, of the speed of zstd and a sync for each chunk", beside(2), least)?;
@@ -317,25 +326,4 @@ fn zstd_alone(file: &File, chunks: &[ChunkRef], dir: &Path, window: usize) -> io
             .try_for_each(|thread| thread.join().expect("no panic"))
     })?;
     File::open(dir)?.sync_all()
-}
-
-/// A bar for each objective, which is reached if the bar ends before the line.
-fn plot(path: &Path, figures: &[Figure]) -> Result<()> {
-    const LEFT: i32 = 440;
-    const LINE: i32 = 300;
-    let bars: Vec<_> = figures.iter().filter_map(|figure| Some((figure, figure.share()?))).collect();
-    let height = 50 + 28 * i32::try_from(bars.len())?;
-    let root = SVGBackend::new(path, (900, height.try_into()?)).into_drawing_area();
-    let text = |text: String, at| root.draw(&Text::new(text, at, ("sans-serif", 16)));
-    root.fill(&WHITE)?;
-    text("Snapshots: how much of each objective's allowance is used".into(), (10, 10))?;
-    for ((figure, share), y) in bars.into_iter().zip((40..).step_by(28)) {
-        let color = if share > 1.0 { RGBColor(0xc0, 0x1f, 0x2e) } else { RGBColor(0x2c, 0x8c, 0x3c) };
-        let end = LEFT + (share.min(1.5) * f64::from(LINE)) as i32;
-        text(format!("{}: {:.2}", figure.what, figure.value), (10, y + 3))?;
-        root.draw(&Rectangle::new([(LEFT, y), (end, y + 18)], color.filled()))?;
-    }
-    text("objective".into(), (LEFT + LINE - 26, 10))?;
-    root.draw(&PathElement::new([(LEFT + LINE, 30), (LEFT + LINE, height - 10)], BLACK))?;
-    Ok(root.present()?)
 }
