@@ -76,8 +76,8 @@ impl<'a> Doubt<'a> {
         let commits = self.micro.profile.journals_metadata() && !step.failed;
         let (steps, micro) = (self.steps, self.micro);
         let sets_len = |pending: &Pending, file: Ino| {
-            let op = &steps[micro.ops[pending.id].step].op;
-            matches!(op, Op::SetLen { ino, .. } if *ino == file)
+            let MicroOp { step, effect, .. } = &micro.ops[pending.id];
+            matches!((&steps[*step].op, effect), (Op::SetLen { .. }, Effect::Size { ino, .. }) if *ino == file)
         };
         let settled = match &step.op {
             // Without a journal, fdatasync persists a size only if the data needs it.

@@ -6,6 +6,8 @@
 //! - `set_len` is one micro-operation.
 //! - Overwriting more than 8 pages with zeros becomes two halves, so a crash keeps none, half or all of it.
 //! - A zeroed range is like a write of zeros, but never extends the file and is never torn.
+//! - If a truncation or zeroed range [has partial blocks](Step::with_partial_blocks), each is zeroed by a write of its
+//!   own. The size change then leaves the rest of the last block alone, and a later extension can expose it.
 //! - A directory change is one micro-operation. Under some profiles a cross-directory file rename is two: adding the
 //!   new name, then removing the old one.
 //! - An entry is ordered after the creation of its directory, and a directory's removal after that of its entries.
@@ -20,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::body::{first_in, Body, Dir, Entry, Name, Tree};
 use crate::image::{bytes_of, page_hash, page_of, page_term, Page, PAGE};
 use crate::profile::{Profile, Unit};
-use crate::trace::{Ino, Op, Step};
+use crate::trace::{Ino, Op, Step, BLOCK};
 
 /// A run of zeros longer than this many pages is kept or lost in two halves.
 const LONG_RUN: usize = 8;
@@ -185,6 +187,23 @@ pub struct Micro {
     /// The tree after the last step, with nothing lost.
     pub last: Tree,
     pub(crate) profile: Profile,
+    /// The truncations that leave the rest of the last block to a separate write.
+    within_block: BTreeSet<usize>,
+}
+
+impl Micro {
+    /// Applies a micro-operation to its file. Unlike [`Effect::apply_to`], it can leave old data beyond the length of
+    /// a truncated file, so finish with [`Body::clip`].
+    pub fn apply(&self, id: usize, body: &mut Body) {
+        match &self.ops[id].effect {
+            Effect::Size { to, .. } if self.within_block.contains(&id) => {
+                body.len = to.next_multiple_of(BLOCK);
+                body.clip();
+                body.len = *to;
+            }
+            effect => effect.apply_to(body),
+        }
+    }
 }
 
 /// Splits the steps of a trace whose initial state is `tree`.
@@ -205,6 +224,7 @@ pub fn split(tree: &Tree, steps: &[Step], profile: Profile, unit: Unit) -> Micro
         synced: splitter.synced,
         last: splitter.tree,
         profile,
+        within_block: splitter.within_block,
     }
 }
 
@@ -231,6 +251,7 @@ struct Splitter {
     moved: Option<usize>,
     /// For each file, micro-operations below this index may have been covered by a failed sync.
     suspect: BTreeMap<Ino, usize>,
+    within_block: BTreeSet<usize>,
 }
 
 /// A changed unit's index and its changed pages.
@@ -267,8 +288,21 @@ impl Splitter {
                 self.change_names(vec![(name, None)], after);
             }
             Op::Write { ino, offset, data } => self.write(*ino, *offset, data),
+            Op::Zero { ino, offset, len } if step.has_partial_blocks() => {
+                let end = offset.saturating_add(*len);
+                let first = offset.next_multiple_of(BLOCK).min(end);
+                let last = (end - end % BLOCK).max(first);
+                for (from, to) in [(*offset, first), (first, last), (last, end)] {
+                    self.zero(*ino, from, to - from);
+                }
+            }
             Op::Zero { ino, offset, len } => self.zero(*ino, *offset, *len),
             Op::SetLen { ino, len } if self.body(*ino).len == *len => {}
+            Op::SetLen { ino, len } if step.has_partial_blocks() && *len < self.body(*ino).len => {
+                self.zero(*ino, *len, len.next_multiple_of(BLOCK) - len);
+                self.within_block.insert(self.ops.len());
+                self.resize(*ino, *len, true);
+            }
             Op::SetLen { ino, len } => self.resize(*ino, *len, true),
             Op::SyncData { ino } | Op::SyncAll { ino } | Op::SyncRange { ino, .. } if step.failed => {
                 let covered = step.since.map_or(self.ops.len(), |since| self.starts[since]);

@@ -204,7 +204,7 @@ impl<'a> View<'a> {
         for at in &self.files[&ino].pending {
             let effect = &self.doubt.op(&self.doubt.pending[*at]).effect;
             if self.keeps(*at, &choice.kept) {
-                effect.apply_to(&mut body);
+                self.doubt.micro.apply(self.doubt.pending[*at].id, &mut body);
             } else if let Some(tear) = choice.tear.filter(|tear| self.bits[*at] == Some(tear.bit)) {
                 effect.torn(tear.at, tear.new_first).apply_to(&mut body);
             }

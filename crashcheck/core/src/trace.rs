@@ -141,8 +141,34 @@ pub struct Step {
     /// later syncs. The recorder omits other failed operations, or records their partial effect.
     pub failed: bool,
     /// For a sync that overlapped other operations, the number of steps completed when it started. It covers only those
-    /// steps. `None` means that it covers all earlier steps.
+    /// steps. `None` means that it covers all earlier steps. For its meaning in other steps, see [`Step::with_partial_blocks`].
     pub since: Option<usize>,
+}
+
+/// The size of a file system block, in bytes.
+pub(crate) const BLOCK: u64 = 4096;
+
+impl Step {
+    /// Like `Step::from`, but if the operation is an [`Op::SetLen`] or [`Op::Zero`] that begins or ends within a
+    /// 4096-byte block, that block is zeroed by a separate write, as in the page cache. A crash keeps or loses this
+    /// write independently of the rest of the operation.
+    ///
+    /// Such a step has [`Step::since`] set, so traces that were made without this function keep their crash states.
+    #[must_use]
+    pub fn with_partial_blocks(op: Op) -> Self {
+        let is_partial = match op {
+            Op::SetLen { len, .. } => len % BLOCK != 0,
+            Op::Zero { offset, len, .. } => offset % BLOCK != 0 || len % BLOCK != 0,
+            _ => false,
+        };
+        Self { op, failed: false, since: is_partial.then_some(0) }
+    }
+
+    /// Returns whether it zeroes partial blocks with separate writes: see [`Step::with_partial_blocks`].
+    #[must_use]
+    pub fn has_partial_blocks(&self) -> bool {
+        matches!(self.op, Op::SetLen { .. } | Op::Zero { .. }) && self.since.is_some()
+    }
 }
 
 impl From<Op> for Step {

@@ -255,7 +255,7 @@ impl TraceWriter {
 
     /// Records a completed operation other than a write.
     pub fn note(&mut self, who: Who, op: Op) {
-        self.push(who, op.into());
+        self.push(who, Step::with_partial_blocks(op));
     }
 
     /// Records a write.

@@ -374,7 +374,7 @@ impl<'a> CrashPoint<'a> {
                 let Some(body) = &mut body else { continue };
                 let effect = &self.doubt.op(pending).effect;
                 if !is_lost {
-                    effect.apply_to(body);
+                    self.micro.split.apply(pending.id, body);
                 } else if let Some(torn) = loss.torn.filter(|torn| torn.op == number(pending)) {
                     effect.torn(torn.at, torn.new_first).apply_to(body);
                 }

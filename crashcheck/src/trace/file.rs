@@ -2,8 +2,9 @@
 //!
 //! Format 8 is little-endian: 8 bytes of magic, a 4-byte version, the BLAKE3 hash of the payload (32 bytes), a seal (32
 //! bytes: a keyed hash of that hash under the user's key, or zeros), then the payload, a zstd frame with the recording
-//! in postcard encoding, followed by its metadata and its context. Format 7 is the same without the context, and format
-//! 6 without either. A recording is written in the oldest of these that holds it. Every released format can be read (see
+//! in postcard encoding, followed by its metadata and its context. Format 7 is the same without the context and
+//! without [partial blocks](Step::with_partial_blocks), and format 6 also without the metadata.
+//! A recording is written in the oldest of these that holds it. Every released format can be read (see
 //! `format_2`); any other is reported as unsupported, not as damaged. Invalid traces are neither read nor written.
 //!
 //! To stop decompression bombs, a payload may expand to at most 4 MiB plus 64 times its size. The writer pads one that
@@ -18,6 +19,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use crate::trace::location::{self, Key};
 use crate::trace::recording::Recording;
 use crashcheck_core::sound;
+use crashcheck_core::trace::Step;
 
 mod format_2;
 
@@ -45,7 +47,9 @@ const MOST: usize = 8 << 30;
 #[must_use]
 pub fn encode(recording: &Recording) -> Vec<u8> {
     let metadata = &recording.metadata;
-    let (version, bytes) = if metadata.context != Default::default() {
+    // Older releases would number the crash states of such steps differently.
+    let has_partial_blocks = recording.trace.steps.iter().any(Step::has_partial_blocks);
+    let (version, bytes) = if has_partial_blocks || metadata.context != Default::default() {
         (VERSION, postcard::to_allocvec(&(recording, metadata, &metadata.context)))
     } else if metadata.is_empty() {
         (WITHOUT_METADATA, postcard::to_allocvec(recording))

@@ -1,12 +1,10 @@
 //! Generates programs that use every way to write and sync two small files.
 //!
-//! Three rules keep the programs within what the model claims:
+//! Two rules keep the programs within what the model claims:
 //!
 //! - A step's call does not overwrite that step's stores. No recorder sees a value that is replaced between two calls.
 //! - A write extends a file across at most one block boundary. For a longer one, the model has only one of the possible
 //!   intermediate sizes.
-//! - Truncations, holes and zeroed ranges end at block boundaries. File systems zero a partial block with a separate
-//!   write, which the model does not have.
 
 use std::fmt;
 use std::ops::Range;
@@ -190,6 +188,11 @@ impl Generator {
         first * BLOCK..(first + self.pick([1, 1, 1, 2])) * BLOCK
     }
 
+    /// A block boundary, or an offset in the block after it: in the range of a short write, or past it.
+    fn near(&mut self, boundary: u64) -> u64 {
+        boundary + self.pick([0, 0, SHORT.start + 300, SHORT.end + 700])
+    }
+
     fn ring(&mut self) -> Option<Ring> {
         self.pick([None, Some(Ring::Aio), Some(Ring::IoUring)]).filter(|_| self.has_rings)
     }
@@ -206,23 +209,24 @@ impl Generator {
             return Some(if self.rng.bool() { enter } else { Call::Leave { by_link } });
         }
         let (range, len) = (self.blocks(), self.lens[file]);
-        Some(match self.rng.u8(..22) {
+        let zeroed = self.near(range.start)..self.near(range.end);
+        Some(match self.rng.u8(..23) {
             0..11 => self.write(file, range)?,
             11..13 => {
                 Call::Sync { integrity: self.pick([Integrity::Data, Integrity::File]), ring: self.ring() }
             }
             13..16 if range.start < len => Call::Msync(range),
             16 => Call::SyncDir,
-            17 => {
-                self.lens[file] = range.start;
-                Call::SetLen(range.start)
+            17 | 22 => {
+                self.lens[file] = zeroed.start;
+                Call::SetLen(zeroed.start)
             }
             18 => {
                 self.lens[file] = len.max(range.end);
                 Call::Allocate(range.end)
             }
-            19 if range.end <= len => Call::Punch(range),
-            20 if range.end <= len => Call::ZeroRange(range),
+            19 if zeroed.end <= len => Call::Punch(zeroed),
+            20 if zeroed.end <= len => Call::ZeroRange(zeroed),
             21 if self.is_named[file] => Call::Rename,
             _ => return None,
         })

@@ -1,6 +1,7 @@
 //! The integration tests of the core, in one binary.
 
 mod disk;
+mod partial_blocks;
 mod range_syncs;
 mod states;
 mod toys;

@@ -4,12 +4,14 @@ use std::ops::RangeInclusive;
 
 use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace};
 use crashcheck_core::image::PAGE;
-use crashcheck_core::trace::{Ino, Op};
+use crashcheck_core::trace::{Ino, Op, Step};
 
 const REPLACE: &str = "write a temporary file and rename it, or make the reader detect a partial update";
 const PAGES: &str = "first sync a copy of each page to a log of full pages or a doublewrite buffer, and restore it \
     from there during recovery";
 const RECORDS: &str = "give each record a checksum, and discard an incomplete last record during recovery";
+const ZEROS: &str =
+    "the rest of the last block is zeroed apart from the size change, so accept zeros there during recovery";
 /// A file that is shorter than two sectors is cheap to replace, however it is updated.
 const SMALLEST_PAGED_FILE: u64 = 1024;
 
@@ -20,6 +22,11 @@ pub(super) fn for_update(micro: &MicroTrace, steps: RangeInclusive<usize>) -> St
     let before = point.state(&Loss { cut, ..Loss::default() });
     let len = |ino: Ino| before.body(ino).map_or(0, |body| body.len);
     let steps = &micro.steps[steps];
+    if let [step @ Step { op: Op::SetLen { .. }, .. }] = steps
+        && step.has_partial_blocks()
+    {
+        return ZEROS.to_owned();
+    }
     let writes = || {
         steps.iter().filter_map(|step| match &step.op {
             Op::Write { ino, offset, data } => Some((*ino, *offset, data.len() as u64)),
@@ -63,7 +70,7 @@ pub(super) fn for_update(micro: &MicroTrace, steps: RangeInclusive<usize>) -> St
 mod tests {
     use super::*;
     use crashcheck_core::profile::{Profile, Unit};
-    use crashcheck_core::trace::{Step, Trace};
+    use crashcheck_core::trace::Trace;
 
     #[test]
     fn the_advice_fits_the_way_in_which_the_file_is_written() {
