@@ -7,7 +7,8 @@
 //! - Overwriting more than 8 pages with zeros becomes two halves, so a crash keeps none, half or all of it.
 //! - A zeroed range is like a write of zeros, but never extends the file and is never torn.
 //! - If a truncation or zeroed range [has partial blocks](Step::with_partial_blocks), each is zeroed by a write of its
-//!   own. The size change then leaves the rest of the last block alone, and a later extension can expose it.
+//!   own. The size change then leaves the rest of the last block alone, and a later extension can expose it. Such a
+//!   range that ends within appended data also extends the file that far, as ext4 does before it punches a hole.
 //! - A directory change is one micro-operation. Under some profiles a cross-directory file rename is two: adding the
 //!   new name, then removing the old one.
 //! - An entry is ordered after the creation of its directory, and a directory's removal after that of its entries.
@@ -243,6 +244,8 @@ struct Splitter {
     sizes: BTreeMap<Ino, usize>,
     /// The appends since then, which later size changes need not follow.
     growths: BTreeMap<Ino, Vec<usize>>,
+    /// For each file with appends since its last explicit size change, its length and its last size change before them.
+    appended: BTreeMap<Ino, (u64, Option<usize>)>,
     names: BTreeMap<Name, usize>,
     metadata: Option<usize>,
     /// The micro-operation that created each directory.
@@ -295,6 +298,7 @@ impl Splitter {
                 for (from, to) in [(*offset, first), (first, last), (last, end)] {
                     self.zero(*ino, from, to - from);
                 }
+                self.extend_early(*ino, end);
             }
             Op::Zero { ino, offset, len } => self.zero(*ino, *offset, *len),
             Op::SetLen { ino, len } if self.body(*ino).len == *len => {}
@@ -438,6 +442,18 @@ impl Splitter {
         self.add_units(ino, changed, true, false);
     }
 
+    /// If appends have extended a file past `to`, adds a size change to there that can persist without theirs.
+    fn extend_early(&mut self, ino: Ino, to: u64) {
+        let Some(&(from, earlier)) = self.appended.get(&ino) else { return };
+        if from < to && to < self.body(ino).len {
+            // XFS writes the appends back first.
+            let growths = self.growths.get(&ino).into_iter().flatten().copied();
+            let metadata = self.metadata.filter(|_| self.profile.journals_metadata());
+            let after = growths.chain(earlier).chain(metadata).collect();
+            self.add(Effect::Size { ino, from, to }, after);
+        }
+    }
+
     /// Returns the units that a write changes, and unchanged ones that a failed sync covered.
     fn changed_units(&self, ino: Ino, start: usize, data: &[u8]) -> Vec<Changed> {
         let unit_bytes = self.unit * PAGE;
@@ -481,6 +497,11 @@ impl Splitter {
         let mut after: Vec<usize> = self.sizes.get(&ino).copied().into_iter().collect();
         if self.profile.journals_metadata() {
             after.extend(self.metadata);
+        }
+        if asked {
+            self.appended.remove(&ino);
+        } else {
+            self.appended.entry(ino).or_insert((from, self.sizes.get(&ino).copied()));
         }
         let with_data = !asked && self.profile.orders_growth();
         if with_data {

@@ -60,6 +60,13 @@ fn a_hole_zeroes_its_partial_blocks_separately() {
 }
 
 #[test]
+fn a_hole_in_appended_data_can_become_the_end_of_the_file() {
+    let append = Op::Write { ino: FILE, offset: 6 * HALF, data: [0; 2 * HALF as usize][..].into() };
+    let hole = Op::Zero { ino: FILE, offset: 6 * HALF, len: HALF };
+    check(Step::with_partial_blocks, &[append, hole], &["aaaaaa", "aaaaaa0", "aaaaaa00"]);
+}
+
+#[test]
 fn steps_of_older_recordings_keep_their_states() {
     check(Step::from, &[set_len(1), set_len(3)], &["aaaaaa", "a", "a00"]);
     check(
