@@ -2,11 +2,15 @@
 //! that the user can follow all advice.
 
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::Command;
 
 /// The name of the running subcommand, and the definition of the whole command line.
 static RUNNING: OnceLock<(String, fn() -> Command)> = OnceLock::new();
+
+/// Whether the command line rules out `--by ptrace`.
+static NEEDS_FUSE: AtomicBool = AtomicBool::new(false);
 
 /// Sets the running subcommand. `command` is called only if advice is needed.
 pub(crate) fn set_subcommand(name: String, command: fn() -> Command) {
@@ -23,4 +27,14 @@ pub(crate) fn offers(option: &str) -> bool {
 /// `text` if the running subcommand has the option, and otherwise nothing.
 pub(crate) fn with<'t>(option: &str, text: &'t str) -> &'t str {
     if offers(option) { text } else { "" }
+}
+
+/// Notes that only FUSE can record this run.
+pub(crate) fn set_needs_fuse() {
+    NEEDS_FUSE.store(true, Ordering::Relaxed);
+}
+
+/// `text` if `--by ptrace` can be added to the command line, and otherwise nothing.
+pub(crate) fn with_ptrace(text: &str) -> &str {
+    if NEEDS_FUSE.load(Ordering::Relaxed) { "" } else { with("--by", text) }
 }

@@ -193,10 +193,10 @@ fn run(command: Command) -> anyhow::Result<Exit> {
         Command::Subjects(args) => subjects::subjects(&args),
         Command::Block(args) => block::command::run(&args),
         Command::Calibrate(args) => calibrate::command::run(&args),
-        Command::Generate(args) => args
-            .run(Cli::command(), EXAMPLES, &mut std::io::stdout())
-            .map(|()| Exit::Pass)
-            .map_err(Into::into),
+        Command::Generate(args) => {
+            let written = args.run(Cli::command(), EXAMPLES, &mut std::io::stdout());
+            console::unless_closed(written.map_err(Into::into)).map(|()| Exit::Pass)
+        }
         Command::Engine(args) => moved::hand_over(&args.0),
         Command::Kill(args) => moved::hand_over(&args.translated()),
         Command::CalibrateControl => calibrate::control::work().map(|()| Exit::Pass),

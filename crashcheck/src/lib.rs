@@ -13,6 +13,7 @@ pub mod block;
 pub mod calibrate;
 mod campaign;
 pub mod cli;
+mod console;
 #[deprecated(note = "use `crashcheck_core::disk`")]
 pub mod disk;
 mod explain;
@@ -29,7 +30,7 @@ pub mod core {
     pub use crashcheck_core::*;
 }
 
-use crashcheck_console::{self as console, escape};
+use crashcheck_console::escape;
 
 /// Locks a mutex, and passes on the panic of a thread that held it.
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {

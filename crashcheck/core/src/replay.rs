@@ -136,6 +136,11 @@ impl Paths {
         paths
     }
 
+    /// Sets the path by which a file is known until it gets its first name.
+    pub fn name_early(&mut self, ino: Ino, path: &str) {
+        self.last.insert(ino, path.to_owned());
+    }
+
     /// Applies one step.
     pub fn pass(&mut self, step: &Step) {
         match &step.op {

@@ -16,14 +16,17 @@ use crate::explore::expect::Expect;
 use crate::explore::options::Options;
 use crate::explore::worker::control::Control;
 use crate::explore::worker::{Purpose, Reply, WorkerPool};
-use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace};
+use crate::record::trace_writer::ACK;
+use crate::trace::crash_states::{Loss, MicroTrace};
 use crate::trace::ignored::Ignored;
 use crate::trace::recording::{Note, Recording, is_sync};
+use crashcheck_core::body::{Entry, Listed};
 use crashcheck_core::profile::{Profile, Unit};
-use crashcheck_core::trace::{Op, Step};
+use crashcheck_core::trace::{Ino, Op, Step};
 
 /// How many acknowledgements are tried one by one, if the last ones are not missed together.
 const MOST_SINGLE: usize = 3;
+const IN_IGNORED: &str = "its data may be in the files given to --ignore";
 
 /// The time budget ended before a control was checked.
 #[derive(Debug, thiserror::Error)]
@@ -62,13 +65,20 @@ pub(crate) fn run(
         result: Controls::default(),
     };
     let objection = if trial.acks.is_empty() { trial.without_acks() } else { trial.with_acks() };
+    let objection = objection.and_then(|objection| {
+        if objection.is_none() && !checker.parts.is_empty() {
+            trial.note_wrong_place()?;
+        }
+        Ok(objection)
+    });
     let mut result = trial.result;
     result.objection = match objection {
         // The search cannot finish either, which is reported.
         Err(e) if e.is::<Late>() => None,
         objection => objection?,
     };
-    result.notes.extend(recording.metadata.context.near_miss.as_deref().map(not_recognised));
+    let near_miss = recording.metadata.context.near_miss.as_deref();
+    result.notes.extend(near_miss.filter(|line| !is_echo(recording, line)).map(not_recognised));
     let outside = recording.metadata.context.outside_text();
     result
         .notes
@@ -126,6 +136,16 @@ impl Trial<'_> {
             if !is_caught_later && !later.is_empty() && self.needs_outside()? {
                 return Ok(Some(self.could_not_fail(&self.outside_cause())));
             }
+            if !is_caught_later && self.needs_ignored(&later)? {
+                return Ok(Some(self.could_not_fail(IN_IGNORED)));
+            }
+            if let Some(line) = self.dropped_ack() {
+                return Ok(Some(format!("the check is of durability, but {}", not_recognised(line))));
+            }
+            let missed = self.result.controls.iter().find(|shown| !shown.caught);
+            self.result.notes.extend(missed.map(|shown| {
+                format!("the checker accepted {}, so it may not check every acknowledgement", shown.control)
+            }));
             let follows = |pair: &&[usize]| self.recording.trace.steps[pair[0]..pair[1]].iter().all(is_note);
             let together = self.acks.windows(2).filter(follows).count();
             let is_batch = count > 1 && together == count - 1;
@@ -150,13 +170,17 @@ impl Trial<'_> {
         let needs_acks =
             self.expect.is_some_and(Expect::needs_history) || self.rejects_made_up(end, &unlike(last))?;
         if !needs_acks && !self.reads_acks {
+            if self.expect.is_none() && !self.is_persistent {
+                let note = "the program made acknowledgements, but the checker never read $CRASHCHECK_ACKS";
+                self.result.notes.push(note.to_owned());
+            }
             return Ok(None);
         }
         Ok(if self.needs_outside()? {
             Some(self.outside_cause())
         } else if needs_acks && !self.ignored.is_empty() {
-            Some("its data may be in the files given to --ignore".to_owned())
-        } else if needs_acks || self.changes_nothing() {
+            Some(IN_IGNORED.to_owned())
+        } else if needs_acks || self.repeats_old_data() {
             Some("it finds the acknowledged data elsewhere: start from a directory that lacks it, and record every directory that the program writes to".to_owned())
         } else if !self.rejects(Control { garbled: true, ..self.at(end) })? {
             Some("it also accepts garbage in every changed file: make it read them, and exit with an error if they are wrong".to_owned())
@@ -166,6 +190,19 @@ impl Trial<'_> {
             self.result.notes.push(note.to_owned());
             None
         })
+    }
+
+    /// With several directories, a checker that was written for one of them may find none of its files.
+    fn note_wrong_place(&mut self) -> anyhow::Result<()> {
+        let garbled = Control { garbled: true, ..self.at(self.recording.trace.steps.len()) };
+        if self.result.durability == Durability::NotTested
+            && self.expect.is_none()
+            && !self.rejects(garbled)?
+        {
+            let note = "the checker also accepts garbage in every changed file; it runs in the directories' common parent";
+            self.result.notes.push(note.to_owned());
+        }
+        Ok(())
     }
 
     fn could_not_fail(&self, cause: &str) -> String {
@@ -197,11 +234,38 @@ impl Trial<'_> {
         self.recording.metadata.context.client.as_ref().map_or(0, |client| *client.start())
     }
 
-    /// Whether the run leaves the directory as it found it, as the second run of the same test does.
-    fn changes_nothing(&self) -> bool {
+    /// Whether the run leaves the directory, or a file that it writes, as it found it. The second run of a test does.
+    fn repeats_old_data(&self) -> bool {
         let micro = MicroTrace::new(&self.recording.trace, Profile::PosixStrict, Unit::Block);
-        let hash = |cut| CrashPoint::at(&micro, cut).state(&Loss { cut, ..Loss::default() }).hash();
-        hash(0) == hash(micro.steps.len())
+        let (first, last) = (&self.recording.trace.initial, micro.split.last.image());
+        let written = micro.steps.iter().filter_map(|step| match step.op {
+            Op::Write { ino, .. } => Some(ino),
+            _ => None,
+        });
+        let written: HashSet<Ino> = written.collect();
+        let is_repeated = |listed: &Listed| {
+            matches!(listed.entry, Entry::File(ino) if written.contains(&ino))
+                && first
+                    .files
+                    .get(&*listed.path)
+                    .is_some_and(|old| old.len > 0 && *old == last.files[&*listed.path])
+        };
+        first.hash() == last.hash() || micro.split.last.list().iter().any(is_repeated)
+    }
+
+    /// A line that would have been an acknowledgement without its prefix.
+    fn dropped_ack(&self) -> Option<&str> {
+        let near_miss = self.recording.metadata.context.near_miss.as_deref();
+        near_miss.filter(|line| line.contains(ACK) && !is_echo(self.recording, line))
+    }
+
+    /// Whether one of these controls, which were not caught, is caught once no file is ignored.
+    fn needs_ignored(&mut self, controls: &[(usize, usize)]) -> anyhow::Result<bool> {
+        let (ignored, shown) = (std::mem::take(&mut self.ignored), self.result.controls.len());
+        let is_caught = !ignored.is_empty() && self.catches_any(controls)?;
+        self.ignored = ignored;
+        self.result.controls.truncate(shown);
+        Ok(is_caught)
     }
 
     fn changes_between(&self, from: usize, to: usize) -> bool {
@@ -276,6 +340,12 @@ impl Trial<'_> {
         }
         Ok(passes)
     }
+}
+
+/// Whether a near miss only repeats a real acknowledgement, as `sh -x` does. The line is quoted, and may be cut short.
+fn is_echo(recording: &Recording, line: &str) -> bool {
+    let text = line.split_once(ACK).map(|(_, text)| text.trim_end_matches(['"', '\'']));
+    text.is_some_and(|text| recording.acks().any(|ack| ack.starts_with(text)))
 }
 
 fn not_recognised(line: &str) -> String {

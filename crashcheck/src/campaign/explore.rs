@@ -82,7 +82,8 @@ pub(crate) fn explore_within(
         ..Coverage::default()
     };
     let wrong_path = sqlite::wrong_path(&options.checker, &recording);
-    let (idle, most_free) = (recording.idle().or(wrong_path.clone()), most_free(&micro));
+    let idle = recording.idle().or(wrong_path.clone()).or_else(|| scope.idle(&recording));
+    let most_free = most_free(&micro);
     let mut explored = Explored { recording, idle, most_free, ..Explored::default() };
     if !matches!(control, Some(Ok(()))) {
         explored.broken = control

@@ -8,20 +8,25 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use serde::Serialize;
 
 use crate::campaign::{controls, explore};
 use crate::console::Missing;
 use crate::explain::classes::Class;
+use crate::explain::coverage::Controls;
 use crate::explain::report::{self, Verdict};
 use crate::explore::checker::CheckerOptions;
 use crate::explore::expect::sqlite;
+use crate::explore::rerun::Reruns;
+use crate::explore::worker::WorkerPool;
 use crate::record::fuse::Fault;
 use crate::record::session::{self, End, Recorded, read_start};
 use crate::sandbox::privileges::Rights;
 use crate::trace::crash_states::{Loss, MicroTrace};
+use crate::trace::ignored::Ignored;
 use crate::trace::{file, location};
 use crashcheck_console::names;
 use crashcheck_core::profile::{Profile, Unit};
@@ -79,11 +84,29 @@ pub struct Faulted {
     pub runs: Vec<Run>,
 }
 
+/// The run without a fault.
+#[derive(Debug)]
+pub(crate) struct Faultless {
+    /// Why it cannot support a pass, if the program did not succeed.
+    pub(crate) failure: Option<String>,
+    pub(crate) acks: usize,
+    pub(crate) controls: Controls,
+}
+
 /// Runs a program once for each fault. Call [`sandbox::enter`](crate::program::sandbox::enter) first.
 ///
 /// # Errors
-/// If recording is not possible, or the checker cannot be run.
+/// If recording is not possible, or the checker cannot be run or fails without a fault.
 pub fn inject(options: &Options, stop: &AtomicBool, each: &mut dyn FnMut(&Run)) -> anyhow::Result<Faulted> {
+    Ok(inject_with_controls(options, stop, each)?.0)
+}
+
+/// Like [`inject`], and also returns the run without a fault.
+pub(crate) fn inject_with_controls(
+    options: &Options,
+    stop: &AtomicBool,
+    each: &mut dyn FnMut(&Run),
+) -> anyhow::Result<(Faulted, Faultless)> {
     let dir =
         fs::canonicalize(&options.record.dir).with_context(|| options.record.dir.display().to_string())?;
     location::allow(&dir)?;
@@ -97,14 +120,9 @@ pub fn inject(options: &Options, stop: &AtomicBool, each: &mut dyn FnMut(&Run)) 
     };
     // Count the calls, in a run whose fault is never reached.
     let met = Arc::default();
-    let Recorded { recording, end } = run(u64::MAX, &met)?;
-    if let Some(why) = options.check.as_ref().and_then(|checker| sqlite::wrong_path(checker, &recording)) {
-        return Err(Missing(why).into());
-    }
-    // An error may end a run before it acknowledges anything, so the negative controls use this one.
-    let checker = options.check.as_ref().filter(|_| end == End::Ended && recording.idle().is_none());
-    let objection = checker.map(|checker| controls::of(&recording, checker)).transpose()?;
-    let objection = objection.and_then(|controls| controls.flakes.text().or(controls.objection));
+    let faultless = faultless(options, &run(u64::MAX, &met)?)?;
+    let Faultless { failure, controls, .. } = &faultless;
+    let objection = failure.clone().or(controls.flakes.text()).or(controls.objection.clone());
     let calls = met.load(Ordering::Relaxed);
     let wanted: Vec<u64> = options.nth.map_or((1..=calls.min(options.most)).collect(), |nth| {
         Vec::from_iter((1..=calls).contains(&nth).then_some(nth))
@@ -114,24 +132,64 @@ pub fn inject(options: &Options, stop: &AtomicBool, each: &mut dyn FnMut(&Run)) 
         if stop.load(Ordering::Relaxed) {
             break;
         }
-        let mut done = judge(options, nth, run(nth, &Arc::default())?, stop)?;
+        let met = Arc::default();
+        let mut done = judge(options, nth, run(nth, &met)?, stop)?;
+        if met.load(Ordering::Relaxed) < nth && done.stopped.is_none() && done.verdict != Some(Verdict::Fail)
+        {
+            let why = "a run never made the call that was to fail: make every run do the same, without standard input";
+            (done.verdict, done.reason) = (Some(Verdict::NotMeasured), Some(why.to_owned()));
+        }
         if done.verdict == Some(Verdict::Pass) && objection.is_some() {
             (done.verdict, done.reason) = (Some(Verdict::NotMeasured), objection.clone());
         }
         each(&done);
         runs.push(done);
     }
-    Ok(Faulted { calls, runs })
+    Ok((Faulted { calls, runs }, faultless))
 }
 
-fn judge(options: &Options, nth: u64, recorded: Recorded, stop: &AtomicBool) -> anyhow::Result<Run> {
-    let exit = recorded.recording.origin.exit;
-    let stopped = match recorded.end {
+/// Checks the run without a fault. An error may end the others before they acknowledge anything, so the negative
+/// controls use this one.
+fn faultless(options: &Options, Recorded { recording, end }: &Recorded) -> anyhow::Result<Faultless> {
+    let failure = match (end, recording.origin.exit) {
+        (End::Ended, 0) => None,
+        (End::Ended, exit) => Some(format!("the program exited with code {exit}")),
+        _ => stopped(*end),
+    };
+    let failure = failure.map(|why| format!("even without a fault, {why}: make that run succeed first"));
+    let mut faultless = Faultless { failure, acks: recording.acks().count(), controls: Controls::default() };
+    let Some(checker) = &options.check else { return Ok(faultless) };
+    if let Some(why) = sqlite::wrong_path(checker, recording) {
+        bail!(Missing(why));
+    }
+    if faultless.failure.is_some() || !recording.changes() {
+        return Ok(faultless);
+    }
+    let at = names::name(&recording.origin.dir).into();
+    let mut workers =
+        WorkerPool::start_on(recording, &explore::Options::new(PathBuf::new(), at, checker.clone()))?;
+    let (mut reruns, limit) = (Reruns::default(), Duration::from_millis(checker.limit_millis));
+    let complete = Loss { cut: recording.trace.steps.len(), ..Loss::default() };
+    if let Some(Err(reason)) = reruns.control(complete, limit, &mut |loss| workers.ask(loss))? {
+        bail!("the checker fails even without a fault or a crash ({reason}): make it pass there first");
+    }
+    faultless.controls = controls::run(recording, checker, &Ignored::default(), &mut workers)?;
+    faultless.controls.flakes.add(reruns.flakes);
+    Ok(faultless)
+}
+
+/// Why a run left no recording, if so.
+fn stopped(end: End) -> Option<String> {
+    match end {
         End::Ended => None,
         End::Full => Some("the recording reached its limit".to_owned()),
         End::TooLong => Some("the program timed out".to_owned()),
         End::Interrupted => Some("interrupted".to_owned()),
-    };
+    }
+}
+
+fn judge(options: &Options, nth: u64, recorded: Recorded, stop: &AtomicBool) -> anyhow::Result<Run> {
+    let (exit, stopped) = (recorded.recording.origin.exit, stopped(recorded.end));
     let mut done =
         Run { nth, exit, stopped, verdict: None, reason: None, classes: Vec::new(), states: 0, left: None };
     let Some(checker) = options.check.clone().filter(|_| done.stopped.is_none()) else { return Ok(done) };

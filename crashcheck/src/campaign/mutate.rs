@@ -1,6 +1,7 @@
 //! Mutation testing: removes each sync in turn, and checks whether the checker notices.
 //!
-//! Only states that the removal makes possible are tried, until one fails or the budget for that sync is spent.
+//! Only states that the removal makes possible are tried, until one fails or the budget for that sync is spent. A
+//! failure counts only if the state passes once the sync has done its work.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -9,6 +10,7 @@ use anyhow::bail;
 use serde::Serialize;
 
 use crate::campaign::explore::Options;
+use crate::console::Missing;
 use crate::explain::classes::{kinds, words};
 use crate::explore::rerun::{Rerun, Reruns};
 use crate::explore::search::{Search, Space, Stage};
@@ -16,7 +18,6 @@ use crate::explore::worker::WorkerPool;
 use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace};
 use crate::trace::file;
 use crate::trace::recording::is_sync;
-use crashcheck_core::replay::Paths;
 use crashcheck_core::trace::Trace;
 
 /// The stages to search: first losing everything unsynced, then the finer ones.
@@ -45,7 +46,8 @@ pub struct Dropped {
 /// Drops each sync of a recording in turn; at most `budget` states are tried for each.
 ///
 /// # Errors
-/// If the recording cannot be used, or the checker cannot be run or fails with nothing lost.
+/// If the recording cannot be used, or the checker cannot be run or fails with nothing lost, or if failures
+/// that do not need a removal hide its effect.
 pub fn mutate(
     options: &Options,
     budget: u64,
@@ -61,7 +63,7 @@ pub fn mutate(
         bail!("the checker fails on the complete state: {reason}; make it pass there first");
     }
     let kinds = kinds(recording, &whole);
-    let mut paths = Paths::new(&recording.trace);
+    let mut paths = recording.paths();
     let mut all = Vec::new();
     for (step, done) in recording.trace.steps.iter().enumerate() {
         paths.pass(done);
@@ -94,7 +96,13 @@ fn find_failure(
     (workers, reruns): (&mut WorkerPool, &mut Reruns),
     budget: u64,
 ) -> anyhow::Result<()> {
-    for stages in STAGES {
+    let mut failure = |loss: &Loss| -> anyhow::Result<_> {
+        let Some(Err(reason)) = workers.ask(loss)? else { return Ok(None) };
+        let repeats = reruns.settle(loss, &reason, &mut |loss| workers.ask(loss))? == Rerun::Repeats;
+        Ok(repeats.then_some(reason))
+    };
+    let mut unrelated = None;
+    'search: for stages in STAGES {
         search.add(stages);
         for loss in search.by_ref().flatten().filter(|met| met.is_new).map(|met| met.loss) {
             whole.go(loss.cut);
@@ -103,16 +111,23 @@ fn find_failure(
             }
             if dropped.states >= budget {
                 dropped.cut_short = stages == STAGES[0];
-                return Ok(());
+                break 'search;
             }
             dropped.states += 1;
-            if let Some(Err(reason)) = workers.ask(&loss)?
-                && reruns.settle(&loss, &reason, &mut |loss| workers.ask(loss))? == Rerun::Repeats
-            {
+            let Some(reason) = failure(&loss)? else { continue };
+            let (mut with_sync, free) = (loss.clone(), whole.free());
+            with_sync.lost.retain(|op| free.binary_search(op).is_ok());
+            let Some(other) = failure(&with_sync)? else {
                 (dropped.symptom, dropped.state) = (Some(reason), Some(loss.to_string()));
                 return Ok(());
-            }
+            };
+            unrelated.get_or_insert(other);
         }
     }
-    Ok(())
+    let Some(reason) = unrelated else { return Ok(()) };
+    bail!(Missing(format!(
+        "a state fails even with all syncs ({reason}), which hides the effect of removing step {}: first fix what \
+         `crashcheck explore` finds",
+        dropped.step
+    )))
 }

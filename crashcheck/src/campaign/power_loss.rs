@@ -113,6 +113,8 @@ pub(crate) struct Machine<'m> {
     pub(crate) flipped: Vec<String>,
     /// Whether a sync hung in it.
     pub(crate) has_hung: bool,
+    /// Whether a call of any boot failed because the disk was full.
+    pub(crate) was_full: bool,
     /// The reliability of the checker, over all boots.
     pub(crate) reruns: Reruns,
     /// The negative controls of the last boot that had them.
@@ -145,6 +147,7 @@ impl<'m> Machine<'m> {
             loss,
             flipped,
             has_hung: false,
+            was_full: false,
         })
     }
 
@@ -161,6 +164,7 @@ impl<'m> Machine<'m> {
         let exit = self.run(&options.record, &power, &disk)?;
         self.lose(options.lose);
         self.has_hung = power.has_hung();
+        self.was_full |= power.faulted() > 0;
         Ok(exit)
     }
 
@@ -368,6 +372,9 @@ fn whole(Recorded { recording, end }: Recorded) -> Result<Recording, Missing> {
         (End::Full, _) => {
             let sooner = if advice::offers("--after") { "with --after" } else { "in the harness" };
             format!("a boot reached the limit of a recording: raise --limit, or cut the power sooner {sooner}")
+        }
+        (End::TooLong, _) if !recording.changes() => {
+            "the command changed nothing within --time-limit: name the directory that it writes to, or raise that limit".to_owned()
         }
         (End::TooLong, _) => {
             "no power loss occurred within --time-limit: raise that limit, or cut the power sooner with --after".to_owned()

@@ -6,7 +6,8 @@ use anyhow::bail;
 use clap::Args;
 
 use super::server::ServerArgs;
-use crate::console::{Usage, names, values};
+use crate::console::{Usage, complain, names, values};
+use crate::escape;
 use crate::explore::checker::{self, CheckerOptions, Serving};
 use crate::explore::expect::Expect;
 use crate::sandbox::privileges::{self, Rights};
@@ -15,7 +16,7 @@ use crate::trace::recording::Origin;
 #[derive(Args, Clone, Debug)]
 pub(super) struct CheckArgs {
     /// The command that checks a state; with --expect, the command that opens the store or prints its contents
-    #[arg(long, value_name = "COMMAND")]
+    #[arg(long, value_name = "COMMAND", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(super) check: Option<String>,
     /// Use a built-in check: files, opens, sqlite=PATH, log, kv, consensus
     #[arg(long, value_name = "WHAT", value_parser = Expect::parse)]
@@ -47,6 +48,16 @@ pub(super) fn checker_options(args: &CheckArgs, origin: &Origin) -> anyhow::Resu
     let dir = PathBuf::from(names::name(&origin.dir));
     let cwd = std::env::current_dir()?;
     let words = |text: &str| checker::command(text, &origin.given, &dir, &cwd);
+    let names_dir = |text: &String| text.split(' ').skip(1).any(|word| word == origin.given);
+    if args.check.iter().chain(&args.then).any(names_dir)
+        && !matches!(&*origin.given, "" | ".")
+        && origin.given != origin.dir
+    {
+        let (given, dir) = (escape::word(&origin.given), escape::word(&origin.dir));
+        complain(&format!(
+            "in the checker's command, {given} stands for {dir}; quote the word to keep it as it is"
+        ))?;
+    }
     let command = match (&args.expect, &args.check) {
         (Some(Expect::Sqlite(_)), Some(_)) => {
             bail!(Usage("--expect sqlite takes no --check command: use --then".into()))

@@ -37,7 +37,7 @@ with `crashcheck node` or with JSON lines on the socket in $CRASHCHECK_SOCKET. N
 in-memory copy at the same path. All nodes end when the harness exits. Without a HARNESS, they end on a quit request \
 or when the parent process exits.
 Exit codes: 0 the harness succeeded, or sent quit; 1 the harness failed; 2 usage error; 3 mounting is not possible \
-here; 4 a node changed nothing or keeps its data elsewhere, a limit was reached, the parent exited, or the run was interrupted.";
+here, or the harness cannot be started; 4 a node changed nothing or keeps its data elsewhere, a limit was reached, the parent exited, or the run was interrupted.";
 
 #[derive(Args, Debug)]
 pub(super) struct ClusterArgs {
@@ -213,6 +213,12 @@ fn report(args: &ClusterArgs, exit: Option<i32>, nodes: &[Status]) -> anyhow::Re
     }
     let sum = |of: fn(&Status) -> u64| nodes.iter().map(of).sum::<u64>();
     let (losses, lossy, seed) = (sum(|node| node.losses), sum(|node| node.lossy), args.seed);
+    if let (Some(code @ (126 | 127)), 0) = (exit, losses) {
+        bail!(
+            "the harness, or a command in it, could not be started (exit code {code}): correct its path, and make it \
+             executable"
+        );
+    }
     let verdict = match exit {
         Some(0) if losses > 0 => "PASS",
         Some(0) | None => "UNCHECKED",
@@ -232,6 +238,11 @@ fn report(args: &ClusterArgs, exit: Option<i32>, nodes: &[Status]) -> anyhow::Re
         print(&format!(
             "covered: power losses of {failed} of {all}, judged by the harness without a negative control\n"
         ))?;
+        if nodes.iter().all(|node| node.boots < 2) {
+            print("note: no node was powered on again, so nothing read what a power loss left\n")?;
+        } else if lossy == 0 {
+            print("note: no power loss dropped anything: cut the power during writes, or use --lose all\n")?;
+        }
     }
     for node in nodes.iter().filter(|node| reason.is_none() && !node.outside.is_empty()) {
         let files = Vec::from_iter(node.outside.iter().cloned()).join(", ");

@@ -31,7 +31,7 @@ made before the crash, one per line. Exit code 0 passes the state. Any other cod
 timeout fails it, with the last line of stderr as the reason, or the error before a stack trace or \"Aborting\".
 With --persistent the checker starts once. It reads one JSON object per line ({\"dir\", \"acks\", \"pending\"}) and \
 answers each with one line ({\"ok\": true} or {\"ok\": false, \"reason\": \"..\"}). It must close the state's files \
-before it answers.
+before it answers. \"pending\" is only a name for the state, to use in logs.
 With --expect, --check runs your program itself, and a built-in check judges the result. files: renamed files are \
 complete, acknowledged lines survive, and the command, if given, succeeds. opens: it succeeds twice with the same \
 output. sqlite=PATH: SQLite's integrity check passes (takes no command). For the others, the output must match the \
@@ -285,7 +285,9 @@ pub(super) fn print_report(
         print(&format!("no verdict: {}\n", escape::word(&why)))?;
     }
     write(args.html.as_ref(), || html::with_coverage(explored, options, compared.as_ref(), &covered))?;
-    write(args.junit.as_ref(), || report::junit_with_coverage(explored, compared.as_ref(), &covered))?;
+    write(args.junit.as_ref(), || {
+        report::junit_with_coverage(explored, compared.as_ref(), &covered, Some(options))
+    })?;
     let mut machine = report::machine(explored, options);
     (machine["ratchet"], machine["coverage"]) = (json!(compared), json!(coverage));
     super::server::report(explored, options, &mut machine)?;

@@ -11,10 +11,10 @@ use serde_json::json;
 
 use super::checker::{CheckArgs, checker_options};
 use super::setup::isolate;
-use crate::campaign::faults::{self, Run};
-use crate::console::{Exit, Usage, bar, print, print_json};
+use crate::campaign::faults::{self, Faultless, Run};
+use crate::console::{Exit, Usage, bar, count, print, print_json};
 use crate::escape;
-use crate::explain::report::Verdict;
+use crate::explain::report::{Verdict, class_text};
 use crate::record::session;
 use crate::trace::recording::Origin;
 use crashcheck_console::{names, values};
@@ -23,15 +23,16 @@ use crashcheck_core::profile::Profile;
 pub(super) const FAULT_HELP: &str = "\
 DIR is not modified: each run sees an in-memory copy at the same path. With --check, the crash states of each run \
 are explored. Data covered by a failed sync may be lost permanently, even if a later sync succeeds.
-Exit codes: 0 no state failed; 1 a finding; 2 usage error; 3 fault injection is not possible here; 4 the command \
-never makes that call, the checker is flaky, or a run was not explored far enough for a pass.";
+Exit codes: 0 no state failed; 1 a finding; 2 usage error; 3 fault injection is not possible here, or the checker \
+fails without a fault; 4 the command never makes that call or fails without a fault, the checker is flaky, \
+or a run was not explored far enough for a pass.";
 
 #[derive(Args, Debug)]
 pub(super) struct FaultArgs {
     /// The directory that the command writes to
     #[arg(long)]
     dir: PathBuf,
-    /// Which call fails: write, fsync, fdatasync, open, rename, unlink, truncate, fallocate, link, mkdir, ..
+    /// Which call fails: write, fsync, fdatasync (also msync), open (of a new file), rename, unlink, truncate, fallocate, link, mkdir, ..
     #[arg(long)]
     call: String,
     /// The error to inject, such as EIO, ENOSPC, EDQUOT or EINTR; `short` writes only half of the data
@@ -62,8 +63,11 @@ pub(super) struct FaultArgs {
     command: Vec<OsString>,
 }
 
-/// The errno with this name, or 0 for a short write.
-pub(super) fn errno(name: &str) -> anyhow::Result<i32> {
+/// The errno with this name for a call, or 0 for a short write.
+pub(super) fn errno(call: &str, name: &str) -> anyhow::Result<i32> {
+    if call.ends_with("sync") && name.eq_ignore_ascii_case("ENOSYS") {
+        bail!(Usage("the kernel turns ENOSYS from a sync into success: use EINVAL or EIO".into()));
+    }
     if name.eq_ignore_ascii_case("short") {
         return Ok(0);
     }
@@ -83,7 +87,7 @@ fn fault_options(args: &FaultArgs) -> anyhow::Result<faults::Options> {
     };
     let nth = (args.nth != "all").then(|| args.nth.parse()).transpose();
     let nth = nth.map_err(|_| Usage("--nth takes a number, or `all`".into()))?;
-    if errno(&args.error)? == 0 && !matches!(&*args.call, "write" | "store") {
+    if errno(&args.call, &args.error)? == 0 && !matches!(&*args.call, "write" | "store") {
         bail!(Usage("--error short applies only to --call write and store".into()));
     }
     Ok(faults::Options {
@@ -92,7 +96,7 @@ fn fault_options(args: &FaultArgs) -> anyhow::Result<faults::Options> {
             ..session::Options::new(&args.dir, &args.command, args.checker.user, 256 << 20)
         },
         call: args.call.clone(),
-        errno: errno(&args.error)?,
+        errno: errno(&args.call, &args.error)?,
         nth,
         most: args.most,
         check: args.checker.is_given().then(|| checker_options(&args.checker, &origin)).transpose()?,
@@ -106,54 +110,73 @@ pub(super) fn fault(args: &FaultArgs) -> anyhow::Result<Exit> {
     let options = fault_options(args)?;
     let stop = isolate(&session::directory(&args.dir)?, &[])?;
     let bar = bar(0);
-    let done = faults::inject(&options, &stop, &mut |_| bar.inc(1))?;
+    let (done, faultless) = faults::inject_with_controls(&options, &stop, &mut |_| bar.inc(1))?;
     bar.finish_and_clear();
     let rows: String = done.runs.iter().map(|run| run_text(run, args)).collect();
     let failed = done.runs.iter().filter(|run| run.verdict == Some(Verdict::Fail)).count();
-    print(&format!(
-        "{rows}{} calls of {}, {} runs with a fault, {failed} with a finding\n",
-        done.calls,
-        args.call,
-        done.runs.len()
-    ))?;
-    if options.nth.is_none() && done.calls > options.most {
-        print(&format!("note: only the first {} calls were tried: raise --most\n", options.most))?;
-    }
-    if done.runs.is_empty() {
-        print("NOT-MEASURED: no call failed; `crashcheck show --json` lists the calls of a recording\n")?;
-    }
-    print_json(
-        args.json,
-        &json!({ "calls": done.calls, "runs": done.runs, "findings": failed, "call": args.call, "error": args.error }),
-    )?;
-    // With a checker, a run without a verdict counts as not measured.
-    let short = |run: &Run| match run.verdict {
-        Some(verdict) => matches!(verdict, Verdict::NotMeasured | Verdict::Flaky),
-        None => options.check.is_some(),
+    let is_checked = options.check.is_some();
+    let interrupted = stop.load(Ordering::Relaxed).then(|| "interrupted".to_owned());
+    let reason = interrupted.or_else(|| unmeasured(&done.runs, &faultless, is_checked));
+    let (verdict, exit) = match (failed, &reason) {
+        (1.., _) => ("FAIL", Exit::Finding),
+        (0, Some(_)) => ("NOT-MEASURED", Exit::NotMeasured),
+        (0, None) => (if is_checked { "PASS" } else { "UNCHECKED" }, Exit::Pass),
     };
-    let is_short = done.runs.iter().any(short) || stop.load(Ordering::Relaxed);
-    Ok(match failed {
-        1.. => Exit::Finding,
-        0 if done.runs.is_empty() || is_short => Exit::NotMeasured,
-        0 => Exit::Pass,
-    })
+    let (calls, runs) = (count(done.calls, "call"), count(done.runs.len(), "run"));
+    let calls = format!("{calls} of {}", escape::word(&args.call));
+    print(&format!("{rows}{verdict}: {calls}, {runs} with a fault, {failed} with a finding\n"))?;
+    if let Some(why) = reason.as_ref().filter(|_| failed == 0) {
+        print(&format!("no verdict: {}\n", escape::word(why)))?;
+    } else if verdict == "PASS" {
+        let states = count(done.runs.iter().map(|run| run.states).sum::<u64>(), "state");
+        let extent = format!("{states} after {} in {} of {calls}", args.error, done.runs.len());
+        print(&faultless.controls.text(&extent, faultless.acks))?;
+    }
+    if options.nth.is_none() && done.calls > options.most {
+        print(&format!("left out: the last {}: raise --most\n", count(done.calls - options.most, "call")))?;
+    }
+    let summary = json!({
+        "verdict": verdict, "reason": reason, "coverage": faultless.controls, "calls": done.calls, "runs": done.runs,
+        "findings": failed, "call": args.call, "error": args.error,
+    });
+    print_json(args.json, &summary)?;
+    Ok(exit)
+}
+
+/// Why the runs cannot support a pass, if so.
+fn unmeasured(runs: &[Run], faultless: &Faultless, is_checked: bool) -> Option<String> {
+    if runs.is_empty() {
+        let why = "no call failed: correct --call or --nth; `crashcheck show --json` lists the calls of a recording";
+        return faultless.failure.clone().or(Some(why.to_owned()));
+    }
+    runs.iter().find_map(|run| run.reason.clone().or_else(|| run.stopped.clone().filter(|_| is_checked)))
 }
 
 fn run_text(run: &Run, args: &FaultArgs) -> String {
-    let mut text =
-        format!("{} {} with {}: the program exited with code {}", args.call, run.nth, args.error, run.exit);
-    if let Some(stopped) = &run.stopped {
-        text.push_str(&format!(", not recorded: {stopped}"));
-    }
+    let ended = run.stopped.clone().unwrap_or_else(|| format!("the program exited with code {}", run.exit));
+    let mut text = format!("{} {} with {}: {ended}", args.call, run.nth, args.error);
     if let Some(verdict) = run.verdict {
-        text.push_str(&format!(", {} in {} states", verdict.name(), run.states));
+        text.push_str(&format!(", {} in {}", verdict.name(), count(run.states, "state")));
         text.extend(run.reason.iter().map(|why| format!(" ({})", escape::word(why))));
     }
     text.push('\n');
-    text.extend(run.left.iter().map(|left| format!("    with nothing lost: {}\n", escape::word(left))));
-    for class in &run.classes {
-        let symptom = escape::word(&class.symptom);
-        text.push_str(&format!("    {symptom} ({} states, such as {})\n", class.states, class.id));
+    text.extend(run.left.iter().map(|left| format!("  with nothing lost: {}\n", escape::word(left))));
+    let classes: String = (1..).zip(&run.classes).map(|(number, class)| class_text(number, class)).collect();
+    text.extend(classes.lines().map(|line| format!("  {line}\n")));
+    if run.verdict == Some(Verdict::Fail) {
+        text += &format!("  replay: {}\n", escape::shell_of_names(&with_nth(run.nth)));
     }
     text
+}
+
+/// This command line, restricted to one call.
+fn with_nth(nth: u64) -> Vec<String> {
+    let mut words: Vec<String> = std::env::args_os().map(|word| names::text(&word)).collect();
+    let end = words.iter().position(|word| word == "--").expect("the command is required");
+    let given = match words[..end].iter().position(|word| word == "--nth" || word.starts_with("--nth=")) {
+        Some(at) => at..at + if words[at] == "--nth" { 2 } else { 1 },
+        None => end..end,
+    };
+    words.splice(given, ["--nth".to_owned(), nth.to_string()]);
+    words
 }

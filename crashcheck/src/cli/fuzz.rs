@@ -254,7 +254,11 @@ impl Adapter<'_> {
             (None, None) => (Verdict::Pass, String::new()),
         };
         let (states, seconds) = (self.states, self.begun.elapsed().as_secs_f64());
-        print(&format!("{searched}\n{more}{}: {states} states, {seconds:.1} s\n", verdict.name()))?;
+        print(&format!(
+            "{searched}\n{more}{}: {}, {seconds:.1} s\n",
+            verdict.name(),
+            report::count(states, "state")
+        ))?;
         if let Some((explored, path)) = explored.zip(self.args.output.as_ref()) {
             file::write(&explored.recording, path)?;
         }

@@ -132,7 +132,7 @@ fn fault(text: &str) -> anyhow::Result<Fault> {
         bail!("give three parts, such as fsync:EIO:3")
     };
     let nth = nth.parse().ok().filter(|nth| *nth > 0).context("calls are counted from 1")?;
-    Ok(Fault { call: call.to_owned(), errno: errno(error)?, nth, met: Arc::default() })
+    Ok(Fault { call: call.to_owned(), errno: errno(call, error)?, nth, met: Arc::default() })
 }
 
 /// The result of a run, as printed by `--json`.
@@ -244,14 +244,10 @@ fn run(
         summary.flipped += machine.flipped.len() as u64;
         summary.hung += u64::from(machine.has_hung);
         // Exiting on an injected fault is correct behaviour.
-        let met_fault =
-            args.disk.is_some() || machine.has_hung || summary.flipped > 0 || was_to_fail != is_to_fail();
+        let is_full = args.disk.is_some() && machine.was_full;
+        let met_fault = is_full || machine.has_hung || summary.flipped > 0 || was_to_fail != is_to_fail();
         if exit != 0 && !met_fault {
-            if summary.losses == 0 {
-                bail!(Missing(format!(
-                    "the command exited with code {exit} before any power loss: make it run first"
-                )));
-            }
+            check_exit(args, exit, summary.losses)?;
             summary.reason = Some(format!("the command exited with code {exit} after its restart"));
             break;
         }
@@ -281,7 +277,8 @@ fn run(
         }
     }
     let later = if args.after.is_some() { ", or raise --after" } else { "" };
-    if summary.reason.is_some() {
+    // With a wrong path, the checker fails even if nothing is lost.
+    if summary.reason.is_some() && (wrong_path.is_none() || !summary.classes.is_empty()) {
         print(&report)?;
     } else if !has_changed {
         bail!(Missing(format!("the command changed nothing: name the directory that it writes to{later}")));
@@ -303,6 +300,19 @@ fn run(
     Ok(MountSummary { flaky: machine.reruns.flakes, ..summary })
 }
 
+/// Fails if an exit that no injected fault explains cannot count as a finding either.
+fn check_exit(args: &MountArgs, exit: i32, losses: u64) -> Result<(), Missing> {
+    let why = match (losses, args.disk) {
+        (0, _) => "before any power loss: make it run first",
+        // It may have looked at the free space.
+        (_, Some(_)) => {
+            "after its restart, although no write had failed for lack of space: try it without --disk"
+        }
+        _ => return Ok(()),
+    };
+    Err(Missing(format!("the command exited with code {exit} {why}")))
+}
+
 /// The negative controls of a run in which every state passed.
 fn coverage(
     args: &MountArgs,
@@ -314,8 +324,9 @@ fn coverage(
     let mut controls = machine.controls(checker)?;
     // After an injected error, to acknowledge nothing is what the program should do.
     let may_give_up = args.fail.is_some() || args.eio.is_some() || args.hang.is_some() || args.disk.is_some();
-    if may_give_up && summary.acks == 0 && machine.recording.metadata.context.near_miss.is_none() {
-        controls.objection = None;
+    if summary.acks == 0 && machine.recording.metadata.context.near_miss.is_none() {
+        let later = if args.after.is_some() { "; if the power failed too early, raise --after" } else { "" };
+        controls.objection = controls.objection.filter(|_| !may_give_up).map(|why| why + later);
     }
     let note =
         "there were unsynced changes, but no power loss dropped any: raise --losses, or use --lose-all";

@@ -7,15 +7,16 @@ use super::explore::RecordingArgs;
 use super::setup::isolate;
 use crate::campaign::explore;
 use crate::campaign::mutate::{self, Dropped};
-use crate::console::{Exit, bar, print, print_json};
+use crate::console::{Exit, bar, count, print, print_json};
 use crate::escape;
+use crate::explain::report::Verdict;
 use crashcheck_core::profile::Profile;
 
 pub(super) const MUTATE_HELP: &str = "\
 If no state fails without a sync, either the sync is redundant or the workload and checker do not test what it \
 protects.
 Exit codes: 0 every removal was detected; 1 some were not; 2 usage error; 3 the harness is broken; 4 the recording \
-has no sync, the checker is flaky, or some removals were not explored far enough.";
+has no sync or fails even with its syncs, the checker is flaky, or some removals were not explored far enough.";
 
 #[derive(Args, Debug)]
 pub(super) struct MutateArgs {
@@ -39,9 +40,9 @@ pub(super) fn mutate(args: &MutateArgs) -> anyhow::Result<Exit> {
     let bar = bar(recording.syncs() as u64);
     let all = mutate::mutate(&options, args.states, &stop, &mut |_| bar.inc(1))?;
     bar.finish_and_clear();
-    let count = |is: fn(&Dropped) -> bool| all.iter().filter(|dropped| is(dropped)).count();
-    let killed = count(|dropped| dropped.symptom.is_some());
-    let survivors = count(|dropped| dropped.symptom.is_none() && !dropped.cut_short);
+    let total = |is: fn(&Dropped) -> bool| all.iter().filter(|dropped| is(dropped)).count();
+    let killed = total(|dropped| dropped.symptom.is_some());
+    let survivors = total(|dropped| dropped.symptom.is_none() && !dropped.cut_short);
     // After an interrupt, the last syncs have no result.
     let unmeasured = recording.syncs_that_returned() - killed - survivors;
     let rows: String = all.iter().map(row).collect();
@@ -51,35 +52,41 @@ pub(super) fn mutate(args: &MutateArgs) -> anyhow::Result<Exit> {
         print(&format!("FLAKY: a failure did not repeat on the same state: {}\n", escape::word(reason)))?;
     }
     if unmeasured > 0 {
-        print(&format!("NOT-MEASURED: {unmeasured} syncs were not tried far enough\n"))?;
+        print(&format!("NOT-MEASURED: too few states were tried for {}\n", count(unmeasured, "sync")))?;
     } else if all.is_empty() {
         print("NOT-MEASURED: no sync was recorded; `crashcheck explore` finds missing syncs\n")?;
     }
-    print_json(
-        args.json,
-        &json!({ "syncs": all.len(), "missed": killed, "survivors": survivors, "unmeasured": unmeasured, "rows": all }),
-    )?;
-    Ok(match survivors {
-        1.. => Exit::Finding,
-        0 if all.is_empty() || unmeasured > 0 || flaky.is_some() => Exit::NotMeasured,
-        0 => Exit::Pass,
-    })
+    let verdict = match survivors {
+        1.. => Verdict::Fail,
+        0 if flaky.is_some() => Verdict::Flaky,
+        0 if all.is_empty() || unmeasured > 0 => Verdict::NotMeasured,
+        0 => Verdict::Pass,
+    };
+    let summary = json!({
+        "verdict": verdict, "syncs": all.len(), "missed": killed, "survivors": survivors, "unmeasured": unmeasured,
+        "rows": all,
+    });
+    print_json(args.json, &summary)?;
+    Ok(verdict.into())
 }
 
 fn row(dropped: &Dropped) -> String {
     let Dropped { step, sync, symptom, state, states, cut_short, .. } = dropped;
-    let sync = escape::word(sync);
+    let (sync, tried) = (escape::word(sync), count(states, "state"));
     match (symptom, state) {
         (Some(symptom), Some(state)) => {
             format!("{step:6} detected  {sync}: {} ({state})\n", escape::word(symptom))
         }
         _ if *cut_short => {
             format!(
-                "{step:6} NOT-MEASURED {sync}: nothing fails in {states} states, but more remain: raise --states\n"
+                "{step:6} NOT-MEASURED {sync}: nothing fails in {tried}, but more remain: raise --states\n"
             )
         }
+        _ if *states == 0 => {
+            format!("{step:6} SURVIVES  {sync}: redundant, since its removal adds no crash state\n")
+        }
         _ => {
-            format!("{step:6} SURVIVES  {sync}: nothing fails in {states} states: redundant, or not tested\n")
+            format!("{step:6} SURVIVES  {sync}: nothing fails in {tried}: redundant, or not tested\n")
         }
     }
 }

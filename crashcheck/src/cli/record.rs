@@ -201,8 +201,11 @@ pub(super) fn run(
         _ => several::record(&options, user, events, stop)?,
     };
     if recorded.end == End::Full {
-        let most = args.limit as f64 / f64::from(1 << 20);
-        let why = format!("the recording reached its limit of {most} MiB: raise --limit, or record less");
+        let most = match args.limit {
+            bytes if bytes % (1 << 20) == 0 => format!("{} MiB", bytes >> 20),
+            bytes => report::count(bytes, "byte"),
+        };
+        let why = format!("the recording reached its limit of {most}: raise --limit, or record less");
         complain(&format!("NOT-MEASURED: {why}; nothing was written"))?;
         print_json(json, &json!({ "verdict": "NOT-MEASURED", "reason": why }))?;
         return Ok(Err(Exit::NotMeasured));

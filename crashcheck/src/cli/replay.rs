@@ -7,7 +7,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::explore::unit;
-use crate::console::{Exit, Usage, print, print_json, values};
+use crate::console::{Exit, Usage, count, print, print_json, values};
 use crate::escape;
 use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace};
 use crate::trace::file;
@@ -51,14 +51,17 @@ pub(super) fn replay(args: &ReplayArgs) -> anyhow::Result<Exit> {
     std::fs::create_dir(&args.into).with_context(|| args.into.display().to_string())?;
     let mut stage = StateDir::new(&args.into, &recording)?;
     stage.show(&point.state(&loss)).with_context(|| args.into.display().to_string())?;
-    let seen =
-        format!("{} of {} acknowledgements", recording.acks_before(loss.cut), recording.acks().count());
+    let seen = format!(
+        "{} of {}",
+        recording.acks_before(loss.cut),
+        count(recording.acks().count(), "acknowledgement")
+    );
     print(&format!(
-        "{}: the state after step {} of {}, {} micro-operations lost, {seen} seen before\n",
+        "{}: the state after step {} of {}, {} lost, {seen} seen before\n",
         escape::path(&args.into),
         loss.cut,
         micro.steps.len(),
-        loss.lost.len()
+        count(loss.lost.len(), "micro-operation")
     ))?;
     let acks: Vec<_> = recording.acks_at(loss.cut).collect();
     print_json(args.json, &json!({ "cut": loss.cut, "lost": loss.lost.len(), "acks": acks }))?;

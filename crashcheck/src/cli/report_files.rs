@@ -2,10 +2,11 @@
 //!
 //! They are replaced before any work is done, by reports that say that the run did not finish. That also covers a
 //! signal or a panic. A run that reaches a verdict overwrites them, and one that ends with an error adds its message.
+//! A report that cannot be written completely is removed.
 
 use std::ffi::OsString;
-use std::fs;
-use std::io;
+use std::fs::{self, File};
+use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -32,10 +33,7 @@ impl ReportFiles {
     pub(super) fn around(&self, command: impl FnOnce() -> anyhow::Result<Exit>) -> anyhow::Result<Exit> {
         self.replace("the run ended before it reached a verdict: see its output");
         let done = self.validate().and_then(|()| command());
-        // A closed standard output is not an error of the run, whose reports may be complete.
-        let is_closed =
-            |e: &anyhow::Error| e.downcast_ref().map(io::Error::kind) == Some(io::ErrorKind::BrokenPipe);
-        if let Some(e) = done.as_ref().err().filter(|e| !is_closed(e)) {
+        if let Err(e) = &done {
             self.replace(&format!("{e:#}"));
         }
         done
@@ -85,9 +83,11 @@ impl ReportFiles {
                 continue;
             };
             // The error is reported when the real report cannot be written either.
-            if fs::write(path, text).is_err()
-                && fs::read_to_string(path).is_ok_and(|old| unfinished::is_report(&old))
-            {
+            let is_wrong = match File::create(path) {
+                Ok(mut file) => file.write_all(text.as_bytes()).is_err(),
+                Err(_) => fs::read_to_string(path).is_ok_and(|old| unfinished::is_report(&old)),
+            };
+            if is_wrong {
                 let _ = fs::remove_file(path);
             }
         }

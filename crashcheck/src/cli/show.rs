@@ -11,7 +11,6 @@ use crate::explain::symbols::Symbols;
 use crate::explain::{classes, report};
 use crate::trace::file;
 use crate::trace::recording::Recording;
-use crashcheck_core::replay::Paths;
 
 #[derive(Args, Debug)]
 pub(super) struct ShowArgs {
@@ -43,12 +42,13 @@ fn listing(recording: &Recording, path: &Path, json: bool) -> (String, Vec<serde
         escape::word(&origin.recorder),
         origin.exit
     );
-    let mut paths = Paths::new(&recording.trace);
+    let mut paths = recording.paths();
     let symbols = Symbols::new(recording);
     for (at, step) in recording.trace.steps.iter().enumerate() {
         paths.pass(step);
         let task = recording.who(at);
-        let since = step.since.map_or(String::new(), |since| format!(", begun before step {since}"));
+        let since = step.since.filter(|_| !step.has_partial_blocks());
+        let since = since.map_or(String::new(), |since| format!(", begun before step {since}"));
         let site = symbols.place(at).map_or(String::new(), |site| format!(" at {site}"));
         let words = classes::words(recording, &step.op, at, &paths);
         let call = recording.call(at);

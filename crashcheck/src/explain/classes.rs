@@ -382,21 +382,28 @@ impl<'f> Sorter<'_, 'f, '_> {
         })
     }
 
-    /// Widens a state to one that a journaling file system can produce, if that fails too.
-    fn likely(&mut self, state: Loss, symptom: Reason) -> anyhow::Result<(Loss, Reason)> {
+    /// Widens a state to one that as many journaling file systems as possible can produce, if that fails too.
+    fn likely(&mut self, mut state: Loss, mut symptom: Reason) -> anyhow::Result<(Loss, Reason)> {
+        let mut allowing: Option<&MicroTrace> = None;
         for journal in &self.journals {
             let least = self.micro.translate(&state, journal);
             let wider = least.and_then(|least| CrashPoint::at(journal, state.cut).losing(least.lost));
             let wider = wider.and_then(|wider| journal.translate(&wider, self.micro));
-            let Some(wider) = wider.filter(|wider| self.micro.allows(wider)) else { continue };
-            if wider == state {
-                break;
+            let is_allowed = |wider: &Loss| {
+                let allows = |other: &MicroTrace| {
+                    self.micro.translate(wider, other).is_some_and(|wider| other.allows(&wider))
+                };
+                self.micro.allows(wider) && allowing.is_none_or(allows)
+            };
+            let Some(wider) = wider.filter(is_allowed) else { continue };
+            if wider != state {
+                let Some(Err(reason)) = self.answers.ask(&wider)? else { continue };
+                if timed_out(&reason).is_some() {
+                    continue;
+                }
+                (state, symptom) = (wider, reason);
             }
-            if let Some(Err(reason)) = self.answers.ask(&wider)?
-                && timed_out(&reason).is_none()
-            {
-                return Ok((wider, reason));
-            }
+            allowing = Some(journal);
         }
         Ok((state, symptom))
     }
@@ -462,7 +469,7 @@ impl<'f> Sorter<'_, 'f, '_> {
 
     /// The sync of what a step changes.
     fn sync(&self, step: usize) -> String {
-        self.causes.sync(step, &self.recording.trace, self.recording.call(step))
+        self.causes.sync(step, self.recording)
     }
 
     /// Adds the place at which a class needs its sync to prevent a state, unless a known place does that.

@@ -101,7 +101,7 @@ pub fn unmeasured(explored: &Explored) -> Option<String> {
     });
     let short = explored.nested_short;
     let nested = (short > 0)
-        .then(|| format!("{short} recoveries of the checker were not explored far enough for a pass"));
+        .then(|| format!("{short} of the checker's recoveries had too few states checked for a pass"));
     let nothing = (explored.distinct == 0).then(|| "no state was checked".to_owned());
     let not_rerun = explored.not_rerun.as_ref().map(|reason| {
         format!("a state failed ({reason}), but no time was left to check it again: raise --seconds")
@@ -200,8 +200,9 @@ fn notes(explored: &Explored, options: &Options) -> impl Iterator<Item = String>
     let (resume, exit) = (options.resume, recording.origin.exit);
     let notes = [
         (options.profile == Profile::Btrfs).then(|| BTRFS_IS_INCOMPLETE.to_owned()),
-        (*nested > 0)
-            .then(|| format!("crashes within {nested} recoveries of the checker: {nested_states} states")),
+        (*nested > 0).then(|| {
+            format!("crashes within {nested} recoveries of the checker: {}", count(nested_states, "state"))
+        }),
         next.map(|next| {
             let how = match (advice::offers("--resume"), MemoryFile::is_one(&options.trace)) {
                 (true, _) => format!("continue with --resume {next}"),
@@ -225,11 +226,17 @@ fn notes(explored: &Explored, options: &Options) -> impl Iterator<Item = String>
 /// The JUnit report: one test case per class, and one for the run. Known and torn-sector classes are marked as skipped.
 #[must_use]
 pub fn junit(explored: &Explored, compared: Option<&Compared>) -> String {
-    junit_with_coverage(explored, compared, "")
+    junit_with_coverage(explored, compared, "", None)
 }
 
-/// The same, with lines on what was covered as the output of the run's test case.
-pub(crate) fn junit_with_coverage(explored: &Explored, compared: Option<&Compared>, covered: &str) -> String {
+/// The same, with lines on what was covered as the output of the run's test case. With `options`, each class has its
+/// replay command.
+pub(crate) fn junit_with_coverage(
+    explored: &Explored,
+    compared: Option<&Compared>,
+    covered: &str,
+    options: Option<&Options>,
+) -> String {
     let skipped = |class: &Class| match compared.is_some_and(|compared| compared.knows(class)) {
         true => Some("known"),
         false => class.only_torn.then_some(ONLY_TORN),
@@ -258,8 +265,9 @@ pub(crate) fn junit_with_coverage(explored: &Explored, compared: Option<&Compare
         explored.distinct,
     );
     for (number, class) in explored.classes.iter().enumerate() {
-        let (symptom, words) =
-            (escaped(&class.symptom), escape::xml(&finding::text(number + 1, class, Detail::Full)));
+        let mut words = finding::text(number + 1, class, Detail::Full);
+        words.extend(options.map(|options| finding::replay_line(number + 1, class, options)));
+        let (symptom, words) = (escaped(&class.symptom), escape::xml(&words));
         let body = match skipped(class) {
             Some(why) => format!("<skipped message=\"{why}: {symptom}\"/><system-out>{words}</system-out>"),
             None => format!("<failure message=\"{symptom}\">{words}</failure>"),
@@ -289,13 +297,14 @@ fn text_with(explored: &Explored, options: &Options, detail: Detail) -> String {
             .map_or("its working directory is the recorded one: make it pass there first", Limit::hint);
         let (reason, command) =
             (escape::word(reason), escape::shell(privileges::own(&options.checker.command)));
-        let _ = writeln!(
-            text,
-            "HARNESS-BROKEN: the checker fails on the complete state, in which nothing is lost: {reason}\n\
-             it was run as: {command}\n\
-             {next}"
+        let fails = format!(
+            "the checker fails on the complete state, in which nothing is lost: {reason}\nit was run as: {command}"
         );
-        return text;
+        // If the program did not do its work, the checker may be right.
+        return match explored.recording.idle() {
+            Some(idle) => format!("HARNESS-BROKEN: {}\nthat may be why {fails}\n", escape::word(&idle)),
+            None => format!("HARNESS-BROKEN: {fails}\n{next}\n"),
+        };
     }
     for (number, class) in explored.classes.iter().enumerate() {
         if number < MOST_SHOWN || detail == Detail::Full {
@@ -311,7 +320,7 @@ fn text_with(explored: &Explored, options: &Options, detail: Detail) -> String {
     }
     let torn = explored.classes.iter().filter(|class| class.only_torn).count();
     let (failed, distinct, seconds) = (explored.failed, explored.distinct, explored.seconds);
-    let _ = write!(text, "{}: {failed} of {distinct} states failed", verdict(explored).name());
+    let _ = write!(text, "{}: {failed} of {} failed", verdict(explored).name(), count(distinct, "state"));
     if explored.classes.len() > torn {
         let _ = write!(text, ", in {}", count(explored.classes.len() - torn, "class"));
     }

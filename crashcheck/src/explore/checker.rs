@@ -17,6 +17,7 @@ use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use crate::block::tools;
 use crate::explore::expect::Expect;
 pub use crate::explore::expect::Reason;
 use crate::sandbox::multi_dir::{self, Part};
@@ -99,15 +100,19 @@ pub fn command(text: &str, given: &str, dir: &Path, cwd: &Path) -> Vec<String> {
             shown.push(i);
         }
     }
-    let is_script = |word: &str| {
-        [".py", ".js", ".mjs", ".sh"].iter().any(|end| word.ends_with(end)) && !dir.join(word).exists()
-    };
-    let program = words[0].rsplit('/').next().unwrap_or_default();
-    let interprets = program.starts_with("python") || matches!(program, "node" | "sh" | "bash");
-    for (i, word) in words.iter_mut().enumerate().take(1 + usize::from(interprets)) {
+    let is_local = |word: &str| cwd.join(word).is_file() && !dir.join(word).exists();
+    let mut role = Role::Program;
+    // After a `cd`, relative paths mean something else.
+    for (i, word) in words.iter_mut().enumerate().take_while(|(_, word)| *word != "cd") {
+        let next = role.after(word);
         // A shell operator may follow without a space.
         let rest = word.split_off(word.find([';', '|', '&', '<', '>']).unwrap_or(word.len()));
-        let is_run = if i == 0 { word.contains('/') } else { is_script(word) };
+        let is_run = match std::mem::replace(&mut role, next) {
+            Role::Program if word.contains('/') => i == 0 || is_local(word),
+            Role::Program => is_local(word) && tools::find(word).is_none(),
+            Role::Script => is_local(word),
+            Role::Argument => false,
+        };
         if is_run && !word.starts_with('/') && cwd.join(&*word).exists() {
             // Quote the path if the command goes to a shell.
             let path = cwd.join(&*word).display().to_string();
@@ -116,7 +121,7 @@ pub fn command(text: &str, given: &str, dir: &Path, cwd: &Path) -> Vec<String> {
         }
         word.push_str(&rest);
     }
-    if text.chars().all(plain) && !words[0].contains('=') {
+    if text.chars().all(plain) && !words[0].contains('=') && words[0] != "exec" {
         words.retain(|word| !word.is_empty());
         return words;
     }
@@ -125,6 +130,36 @@ pub fn command(text: &str, given: &str, dir: &Path, cwd: &Path) -> Vec<String> {
         words[i] = format!("'{}'", words[i].replace('\'', "'\\''"));
     }
     vec!["/bin/sh".to_owned(), "-c".to_owned(), words.join(" ")]
+}
+
+/// What a word of a command line is.
+#[derive(Clone, Copy)]
+enum Role {
+    Program,
+    /// The file that an interpreter runs.
+    Script,
+    Argument,
+}
+
+impl Role {
+    /// The role of the word that follows `word`, which has this one.
+    fn after(self, word: &str) -> Self {
+        let name = word.rsplit('/').next().unwrap_or_default();
+        let is_duration = word.trim_end_matches(['s', 'm']).parse::<f64>().is_ok();
+        match self {
+            _ if word.ends_with([';', '|', '&']) => Self::Program,
+            Self::Program
+                if matches!(name, "env" | "exec" | "timeout") || word.contains('=') || is_duration =>
+            {
+                self
+            }
+            Self::Program if name.starts_with("python") || matches!(name, "node" | "sh" | "bash") => {
+                Self::Script
+            }
+            Self::Script if word.starts_with('-') && !matches!(word, "-c" | "-m") => self,
+            _ => Self::Argument,
+        }
+    }
 }
 
 /// A command that runs SQLite's integrity check on a file, with `sqlite3` or else `python3`.
@@ -343,6 +378,9 @@ impl Checker {
             Ok(line) => {
                 return Ok(match serde_json::from_str::<CheckerReply>(&line) {
                     Ok(CheckerReply { ok: true, .. }) => Ok(()),
+                    Ok(CheckerReply { reason, .. }) if reason.is_empty() => {
+                        Err("the checker gave no reason".to_owned())
+                    }
                     Ok(CheckerReply { reason, .. }) => Err(reason),
                     Err(_) => Err(format!("the checker answered with no JSON object with \"ok\": {line}")),
                 });

@@ -17,7 +17,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use fuser::{
     BsdFileFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
@@ -62,6 +62,11 @@ macro_rules! answer {
     };
 }
 
+/// How long the first syncs take while the client of a server runs. If the server replies before it syncs, the client
+/// needs this time to print its acknowledgement before the sync returns.
+const SLOW_SYNC: Duration = Duration::from_millis(40);
+const MOST_SLOW_SYNCS: u64 = 50;
+
 /// An error to inject into a call.
 #[derive(Clone, Debug)]
 pub struct Fault {
@@ -82,6 +87,10 @@ pub struct Recorder {
     nodes: Arc<Nodes>,
     fault: Option<Fault>,
     silence: Arc<Mutex<()>>,
+    /// Counts the syncs during a client's run.
+    slow_syncs: Arc<AtomicU64>,
+    /// When a file last lost a name.
+    last_removal: Arc<Mutex<Option<Instant>>>,
     pub(super) power: Option<Arc<Power>>,
     pub(super) drop_dir_syncs: bool,
     /// The directories that have a `.crashcheck`.
@@ -99,6 +108,8 @@ impl Recorder {
             nodes: Arc::new(Nodes::new(root)?),
             fault,
             silence: Arc::default(),
+            slow_syncs: Arc::default(),
+            last_removal: Arc::default(),
             power: None,
             drop_dir_syncs: false,
             roots: vec![1],
@@ -149,8 +160,21 @@ impl Recorder {
             (TALK, Some("ack")) => self.get_attr(INodeNo(parent.0 - 1)),
             (TALK, Some("power-loss")) => Err(self.power.as_deref().map_or(Errno::NOENT.into(), Power::fail)),
             (TALK, _) => Err(Errno::NOENT.into()),
-            _ => Ok(self.nodes.attr(&self.nodes.find(&*self.nodes.get(parent)?, name)?.1)),
+            _ => self.look_up_real(&*self.nodes.get(parent)?, name),
         }
+    }
+
+    fn look_up_real(&self, parent: &nodes::Node, name: &OsStr) -> io::Result<FileAttr> {
+        let found = self.nodes.find(parent, name);
+        if found.as_ref().is_err_and(|e| e.kind() == io::ErrorKind::CrossesDevices) {
+            let mut writer = self.trace.lock();
+            let path = writer.path(parent.backing_ino, &names::text(name)).unwrap_or_default();
+            writer.gap(
+                path,
+                "it is a mount point, which the program could not enter: record a directory without one",
+            );
+        }
+        Ok(self.nodes.attr(&found?.1))
     }
 
     fn get_attr(&self, ino: INodeNo) -> io::Result<FileAttr> {
@@ -209,6 +233,15 @@ impl Recorder {
             Handle::File(file) => file.sync_all(),
             Handle::Dir(_) => node.open(0)?.sync_all(),
         });
+        if self.trace.lock().is_client_running()
+            && self.slow_syncs.fetch_add(1, Ordering::Relaxed) < MOST_SLOW_SYNCS
+        {
+            thread::sleep(SLOW_SYNC);
+        }
+        // An interrupted sync has lost no data, so a retry covers all of it.
+        if done.as_ref().is_err_and(|e| e.kind() == io::ErrorKind::Interrupted) {
+            return done;
+        }
         match range {
             Some(range) => self.trace.lock().synced_part(who, &of, range, is_data, done.is_err()),
             None => self.trace.lock().synced(who, &of, is_data, done.is_err()),

@@ -290,7 +290,7 @@ fn cannot_mount(dir: &Path, e: &io::Error) -> anyhow::Error {
     } else {
         "there is no /dev/fuse here: load the kernel's module `fuse`, or give the device to the container"
     };
-    let instead = advice::with("--by", "; or record with --by ptrace");
+    let instead = advice::with_ptrace("; or record with --by ptrace");
     anyhow::anyhow!("cannot mount a recording file system over {}: {e}; {why}{instead}", dir.display())
 }
 
@@ -529,7 +529,7 @@ fn differences(trace: &Trace, real: &Path) -> anyhow::Result<Vec<Gap>> {
     })?;
     differ.extend(recorded_entries.into_keys());
     differ.sort_unstable();
-    let reason = "the directory holds something else than the recorded operations make";
+    let reason = "it changed in a way that was not recorded: let only the command write to the directory, and redirect no output into it";
     Ok(differ.into_iter().map(|path| Gap { path, reason: reason.to_owned() }).collect())
 }
 

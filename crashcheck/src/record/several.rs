@@ -4,6 +4,7 @@
 use std::io::PipeReader;
 use std::sync::atomic::AtomicBool;
 
+use crate::advice;
 use crate::record::session::{self, Options, Recorded};
 use crate::sandbox::multi_dir::{self, Part};
 use crate::sandbox::privileges::Rights;
@@ -21,6 +22,7 @@ pub(crate) fn record(
     events: Option<PipeReader>,
     stop: &AtomicBool,
 ) -> anyhow::Result<Recorded> {
+    advice::set_needs_fuse();
     options.parts.iter().try_for_each(|part| location::allow(&part.dir()))?;
     let start = read_parts(&options.parts, options.limit)?;
     let micro = MicroTrace::new(&start.trace, Profile::PosixStrict, Unit::Sector);

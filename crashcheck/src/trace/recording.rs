@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::advice;
 use crate::sandbox::multi_dir::Part;
 use crate::trace::metadata::Metadata;
+use crashcheck_core::replay::Paths;
 use crashcheck_core::trace::{Ino, Op, Trace};
 
 /// A recorded run.
@@ -238,6 +239,22 @@ impl Recording {
             )
         };
         (!self.changes()).then(idle)
+    }
+
+    /// The paths before the first step. A file that will enter from outside is known by its first name here.
+    pub(crate) fn paths(&self) -> Paths {
+        let (mut paths, mut entering) = (Paths::new(&self.trace), None);
+        for (at, step) in self.trace.steps.iter().enumerate() {
+            match &step.op {
+                Op::CreateUnnamed { ino } => entering = Some((*ino, self.call(at))),
+                // One call makes and links such a file. With `O_TMPFILE`, the calls differ.
+                Op::Link { path, ino } if entering.take() == Some((*ino, self.call(at))) => {
+                    paths.name_early(*ino, path);
+                }
+                _ => {}
+            }
+        }
+        paths
     }
 
     /// Whether anything was changed.

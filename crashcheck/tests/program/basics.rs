@@ -324,7 +324,7 @@ pub(crate) fn undetected_sync_removals_are_reported() {
     let fixture = Fixture::of("publish-synced");
     let mutate = |role: &str| fixture.run(&["mutate-syncs", "run.trace", "--json", "--check", &play(role)]);
     mutate("check-publish").ends(0).json_has("syncs", 6).json_has("missed", 6);
-    mutate("check-nothing").ends(1).json_has("survivors", 6);
+    mutate("check-nothing").ends(1).json_has("survivors", 6).json_has("verdict", "FAIL");
 }
 
 pub(crate) fn injected_errors_are_followed_by_crashes() {

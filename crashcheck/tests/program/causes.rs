@@ -257,3 +257,16 @@ pub(crate) fn narrow_races_and_incomplete_profiles_are_labelled() {
         ran.out_has("the btrfs profile is incomplete");
     }
 }
+
+/// The file system zeroes the rest of the last block apart from the size change, so a log can end in zeros.
+pub(crate) fn truncation_within_a_block_is_not_atomic() {
+    for by in super::fixture::RECORDERS {
+        for (len, code) in [(4000, 1), (4096, 0)] {
+            let fixture = Fixture::new();
+            fixture.write("data/log", "x".repeat(5000));
+            fixture.record_shell(&by, &format!("truncate -s {len} data/log; sync data/log")).ends(0);
+            let ran = fixture.explore_with(&["--check", "test $(tr -d x < log | wc -c) = 0"]).ends(code);
+            assert_eq!(ran.out.contains("no sync helps"), code == 1, "{}", ran.out);
+        }
+    }
+}

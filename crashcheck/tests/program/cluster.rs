@@ -377,4 +377,8 @@ pub(crate) fn incomplete_run_does_not_pass() {
         .err_has("data changed nothing");
     harness(&fixture, "--time-limit 0", "sleep 600").ends(4).err_has("exceeded --time-limit");
     harness(&fixture, "", "node quit").ends(1).err_has("exit instead");
+    fixture.run(&["cluster", "data", "--", "./missing"]).ends(3).err_has("correct its path");
+    let once = "boot 'touch data/a'; node power-off ./data/";
+    harness(&fixture, "", once).ends(0).out_has("no node was powered on again");
+    harness(&fixture, "", &format!("{once} --lose none; boot true")).ends(0).out_has("dropped anything");
 }

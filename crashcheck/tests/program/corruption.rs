@@ -130,6 +130,7 @@ pub(crate) fn pass_needs_a_command_that_could_have_noticed() {
     run(CHECKED, &["--file", "copy"]).ends(4).out_has("never opens the corrupted files");
     let mirrored = format!("cksum < copy | cmp -s - sum && cat copy || {{ {CHECKED}; }}");
     run(&mirrored, &["--file", "copy"]).ends(0);
+    run(CHECKED, &[]).ends(0).out_has("covered: 2 of 3 files").out_has("never opens copy\n");
 
     fixture.write("outside", "data\n");
     std::os::unix::fs::symlink("../outside", fixture.path("data/link")).unwrap();

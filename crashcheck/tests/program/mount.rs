@@ -67,6 +67,8 @@ pub(crate) fn checks_acknowledgements_of_earlier_boots() {
     let log = "cd data; while :; do n=$(ls | wc -l); echo durable-begin $n; touch $n; sync .; echo durable-ack $n; done";
     mount(&fixture, "--losses 4 --after 2..5 --expect log", "ls -v", log).ends(0);
     fixture.run(&["explore", "run.trace", "--expect", "log", "--check", "ls -v"]).ends(0);
+    let typo = "echo 1 > data/x.db; sync data/x.db data; echo durable-ack 1";
+    mount(&fixture, "--expect sqlite=y.db", "", typo).ends(4).err_has("y.db");
     mount(&fixture, "--expect log", "ls", "touch data/a; sync data").ends(2);
 }
 
@@ -148,6 +150,15 @@ pub(crate) fn injects_errors_and_fills_the_disk() {
     let fill =
         "cd data; yes > a; sync a .; mv a gone; mkdir -p d; sync .; rm gone; yes > d/b; sync d/b d; false";
     mount(&fixture, "--losses 2 --lose-all --disk 1", "true", fill).ends(0).err_has("No space left");
+    // The space of a deleted file is free at once, even if the kernel is slow to release it. An open descriptor stands
+    // in for that delay.
+    let refill = "cd data; yes > a; exec 3< a; sleep 0.03 & exec 3<&-; rm a; echo 1 > b";
+    mount(&fixture, "--disk 1", "true", refill).ends(0).json_has("gave_up", 0);
+    mount(&fixture, "--disk 64", "true", "echo 1 > data/a; false").ends(4).err_has("make it run first");
+    let once = "test ! -e data/a && touch data/a && sync data";
+    mount(&fixture, "--losses 2 --disk 64", "true", once).ends(4).err_has("try it without --disk");
+    mount(&fixture, "--after 2", COUNTED, COUNT).ends(4).out_has("raise --after");
+    mount(&fixture, "--time-limit 300ms", "", "sleep 600").ends(4).err_has("changed nothing");
     assert!(mount(&fixture, "--limit 1", "", "yes > data/a").ends(4).err.contains("raise --limit"));
     let talk = "touch data/a; yes durable-ack a | head -n 3000";
     assert!(mount(&fixture, "--limit 1 --losses 4 --quiet", "", talk).ends(4).err.contains("raise --limit"));

@@ -44,6 +44,13 @@ fn passes(ran: Ran, durability: &str) -> Ran {
     ran.ends(0)
 }
 
+/// Asserts that a corrected setup passes if the store syncs its log, and fails if it does not.
+#[track_caller]
+fn is_sound(fixture: fn() -> Fixture, options: &[&str]) {
+    passes(test(&fixture(), options, &store("sync data/wal/log; echo durable-ack $n")), "tested");
+    test(&fixture(), &[options, &["--fail-fast"]].concat(), &store("echo durable-ack $n")).ends(1);
+}
+
 pub(crate) fn pass_names_the_control_that_was_caught() {
     let script = store("sync data/wal/log; echo durable-ack $n");
     for check in [&["--check", DURABLE][..], &["--expect", "files"]] {
@@ -51,6 +58,17 @@ pub(crate) fn pass_names_the_control_that_was_caught() {
         let control = "the state at acknowledgement 1 with 2 acknowledgements";
         assert_eq!(ran.json()["coverage"]["controls"], json!([{ "control": control, "caught": true }]));
         ran.out_has(&format!("the durability of 2 acknowledgements; negative control caught: {control}\n"));
+    }
+}
+
+pub(crate) fn pass_names_a_control_that_was_missed() {
+    let script = store("sync data/wal/log; echo durable-ack $n");
+    for (check, is_missed) in [(DURABLE.replace("cat", "head -n 1"), true), (DURABLE.to_owned(), false)] {
+        let ran = passes(test(&with_log(), &["--check", &check], &script), "tested");
+        assert_eq!(
+            ran.out.contains("note: the checker accepted the state at acknowledgement 1 with 2"),
+            is_missed
+        );
     }
 }
 
@@ -64,14 +82,18 @@ pub(crate) fn unrecognised_acknowledgements_do_not_pass() {
     ] {
         test(&with_log(), &["--check", DURABLE], &store(ack)).ends(4).out_has(hint);
     }
-    let persistent = r#"while read -r state; do case $state in *'"acks":["2"'*) ok=false ;; *) ok=true ;; esac
+    is_sound(with_log, &["--check", DURABLE]);
+    let persistent = r#"while read -r state; do ok=true
+        case $state in *'"acks":["1","2"]'*) grep -q 2 "$CRASHCHECK_DIR/wal/log" || ok=false ;; esac
         echo "{\"ok\": $ok}"; done"#;
     test(&with_log(), &["--persistent", "--check", persistent], &store("echo durable-ack: $n")).ends(4);
+    is_sound(with_log, &["--persistent", "--check", persistent]);
     // The built-in check, and one that looks for one particular acknowledgement.
     for check in
         [["--expect", "files"], ["--check", r#"! grep -qx 2 "$CRASHCHECK_ACKS" || grep -q 2 wal/log"#]]
     {
         test(&with_log(), &check, &store("echo durable-ack: $n")).ends(4).out_has("nothing was acknowledged");
+        is_sound(with_log, &check);
     }
 }
 
@@ -83,6 +105,12 @@ pub(crate) fn acknowledgement_is_not_dropped_silently() {
     test(&with_log(), &["--check", DURABLE], &script("echo durable_ack 3"))
         .ends(0)
         .out_has("note: line \"durable_ack 3\"");
+    test(&with_log(), &["--check", DURABLE], &script("echo progress... durable-ack 3"))
+        .ends(4)
+        .out_has("line \"progress... durable-ack 3\" is no acknowledgement");
+    // The shell's trace repeats each acknowledgement with a prefix.
+    let traced = format!("set -x; {}", script("sync data/wal/log; echo durable-ack 3"));
+    assert!(!passes(test(&with_log(), &["--check", DURABLE], &traced), "tested").out.contains("is no ack"));
 }
 
 pub(crate) fn working_directory_and_failed_clone_are_recorded() {
@@ -118,6 +146,10 @@ pub(crate) fn working_directory_and_failed_clone_are_recorded() {
 pub(crate) fn buffered_acknowledgements_are_pointed_out() {
     let script = format!("{}; sync data/wal/log; seq -f 'durable-ack %g' 2", store(":"));
     passes(test(&with_log(), &["--check", DURABLE], &script), "all-at-once").out_has("flush each line");
+    let flushed = store("sync data/wal/log; echo durable-ack $n");
+    assert!(
+        !passes(test(&with_log(), &["--check", DURABLE], &flushed), "tested").out.contains("flush each line")
+    );
 }
 
 pub(crate) fn data_outside_the_directory_does_not_pass() {
@@ -134,6 +166,10 @@ pub(crate) fn data_outside_the_directory_does_not_pass() {
     let check = r#"[ ! -s "$CRASHCHECK_ACKS" ] || { [ -e pid ] && grep -q 2 wal/log; }"#;
     let script = "for n in 1 2; do echo $n >data/pid; sync data; echo $n >wal/new; mv wal/new wal/log; echo durable-ack $n; done";
     test(&with_log_outside(), &["--check", check], script).ends(4).out_has("wal/log: if there are several");
+    let options = ["--dir", "wal", "--check", &format!("cd data; {check}")];
+    let synced = script.replace("mv wal/new wal/log", "sync wal/new; mv wal/new wal/log; sync wal");
+    let synced = synced.replace("for n in 1 2", "for n in 2 22");
+    passes(test(&with_log_outside(), &options, &synced), "tested");
 }
 
 pub(crate) fn check_that_cannot_miss_a_write_does_not_pass() {
@@ -149,6 +185,10 @@ pub(crate) fn check_that_cannot_miss_a_write_does_not_pass() {
     test(&replaced, &["--check", is_saved], &format!("{save} >/dev/null"))
         .ends(4)
         .out_has("nothing was acknowledged");
+    let logged = format!("echo started >>data/app.log; {save}");
+    test(&replaced, &["--check", is_saved], &logged).ends(4).out_has("start from a directory that lacks it");
+    replaced.write("data/conf", "old\n");
+    passes(test(&replaced, &["--check", is_saved], &logged.replace("conf;", "conf; sync .;")), "tested");
     test(&with_log(), &["--ignore", "*"], &script).ends(2).err_has("leaves nothing to test");
     let piped = with_log();
     piped.write("verify", DURABLE);
@@ -157,6 +197,20 @@ pub(crate) fn check_that_cannot_miss_a_write_does_not_pass() {
     let swallowed = format!("({DURABLE}); true");
     test(&with_log(), &["--check", &swallowed], &script).ends(4).out_has("it also accepts garbage");
     test(&with_log(), &["--check", DURABLE, "--ignore", "log"], &script).ends(4).out_has("given to --ignore");
+    // The initial state fails for the lack of a file that is not ignored.
+    let with_pid = format!(r#"[ ! -s "$CRASHCHECK_ACKS" ] || [ -e pid ] || exit; {DURABLE}"#);
+    let named = store("sync data; echo durable-ack $n");
+    test(&with_log(), &["--check", &with_pid, "--ignore", "log"], &named)
+        .ends(4)
+        .out_has("given to --ignore");
+    is_sound(with_log, &["--check", DURABLE, "--ignore", "pid"]);
+    // A checker in the working directory is found wherever the command line runs it.
+    for check in ["./verify", "verify", "env sh -e verify", "exec ./verify", "true && X=1 timeout 9 ./verify"]
+    {
+        piped.write("data/wal/log", "");
+        piped.write("verify", format!("#!/bin/sh\n{DURABLE}"));
+        passes(test(&piped, &["--check", check], &store("sync data/wal/log; echo durable-ack $n")), "tested");
+    }
 }
 
 pub(crate) fn test_of_consistency_alone_passes() {
@@ -164,7 +218,9 @@ pub(crate) fn test_of_consistency_alone_passes() {
     let intact = "! tr -d '\\000' <wal/log | grep -q '[^12]'";
     for check in ["true", intact, &format!("cat \"$CRASHCHECK_ACKS\"; {intact}")] {
         let ran = passes(test(&with_log(), &["--check", check], &script), "not-tested");
-        ran.out_has("consistency only; durability was not tested").out_has("out.log, written outside");
+        let ran =
+            ran.out_has("consistency only; durability was not tested").out_has("out.log, written outside");
+        assert_eq!(check.contains("ACKS"), !ran.out.contains("never read $CRASHCHECK_ACKS"), "{check}");
     }
     passes(test(&with_log(), &["--check", intact], &store("echo INFO durable-ack $n")), "not-tested");
 }
@@ -186,6 +242,23 @@ pub(crate) fn several_directories_are_recorded_together() {
     }
     test(&with_log_outside(), &["--dir", "wal", "--by", "ptrace"], "true").ends(2).err_has("--by fuse");
     test(&with_log(), &["--dir", "data/wal"], "true").ends(2).err_has("none within another");
+    for (log, is_wrong) in [("log", true), ("wal/log", false)] {
+        let options = ["--dir", "wal", "--check", &format!("! grep -qs Z {log}")];
+        let ran = test(&with_log_outside(), &options, &store(":")).ends(0);
+        assert_eq!(ran.out.contains("the directories' common parent"), is_wrong, "{}", ran.out);
+    }
+    let moved =
+        test(&with_log_outside(), &["--dir", "wal", "--check", "true"], "touch data/a; mv data/a wal");
+    assert!(!moved.ends(4).out_has("crosses the border").out.contains("--by ptrace"));
+}
+
+pub(crate) fn mount_point_in_the_directory_does_not_pass() {
+    let (fixture, script) = (with_log(), store("true"));
+    let words =
+        ["test", "--tears", "0", "--dir", "data", "--check", "test -d data", "--", "sh", "-c", &script];
+    let mounted = ["unshare", "-m", "sh", "-c", r#"mount -t tmpfs none data/wal; exec "$@""#, "-"];
+    finish(&mut fixture.wrapped(&mounted, &words)).ends(4).out_has("wal: it is a mount point");
+    fixture.run(&words).ends(0).err_has("in the checker's command, data stands for /");
 }
 
 pub(crate) fn mount_and_fault_run_controls() {
@@ -200,8 +273,8 @@ pub(crate) fn mount_and_fault_run_controls() {
         run(&with_log(), "echo durable_ack $n").ends(4).out_has("durable_ack 1");
         run(&with_log(), "echo durable-ack $n >/dev/null").ends(4).out_has("nothing was acknowledged");
         let sound = run(&with_log(), "echo durable-ack $n").ends(0);
+        passes(sound, "tested").out_has("covered: ");
         if subcommand[0] == "mount" {
-            passes(sound, "tested");
             run(&with_log_outside(), "echo durable-ack $n").ends(4).out_has("wal/log: if there are several");
         }
     }
@@ -213,19 +286,78 @@ pub(crate) fn fault_that_never_occurs_does_not_pass() {
         with_log().run(&[&head, options, &["--", "sh", "-c", &store("sync data/wal/log")]].concat())
     };
     run(&["--error", "EIO", "--nth", "3"]).ends(4).out_has("no call failed");
+    run(&["--error", "EIO", "--nth", "2"])
+        .ends(0)
+        .out_has("after EIO in 1 of 2 calls of fsync: consistency only");
     run(&["--error", "EIO", "--most", "1"]).ends(0).out_has("raise --most");
     run(&["--error", "short"]).ends(2);
 }
 
+pub(crate) fn fault_needs_a_sound_run_without_one() {
+    let fixture = with_log();
+    let run = |options: &[&str], script: &str| {
+        let head = ["fault", "--json", "--dir", "data", "--call", "fsync"];
+        fixture.run(&[&head, options, &["--", "sh", "-c", script]].concat())
+    };
+    let (options, script) =
+        (["--error", "EIO", "--check", DURABLE], store("sync data/wal/log || exit; echo durable-ack $n"));
+    passes(run(&options, &script), "tested").json_has("verdict", "PASS");
+    run(&options, &format!("{script}; false"))
+        .ends(4)
+        .out_has("even without a fault, the program exited with code 1");
+    run(&["--error", "EIO", "--check", "./missing"], &script)
+        .ends(3)
+        .err_has("the checker fails even without");
+    run(&["--error", "EIO"], &script).ends(0).out_has("UNCHECKED: 2 calls of fsync, 2 runs");
+
+    run(&["--error", "ENOSYS"], &script).ends(2);
+    // Only the first run finds something to read.
+    let reads = format!("read -r line || exit 0; {script}");
+    fixture.write("input", "line\n");
+    let words = [&["fault", "--dir", "data", "--call", "fsync"], &options[..], &["--", "sh", "-c", &reads]];
+    let ran = finish(&mut fixture.wrapped(&["sh", "-c", r#""$@" <input"#, "-"], &words.concat()));
+    ran.ends(4).out_has("never made the call");
+
+    // A retry is enough after an interrupt, but not after an I/O error.
+    let retries = store("sync data/wal/log || sync data/wal/log; echo durable-ack $n");
+    passes(run(&["--error", "EINTR", "--check", DURABLE], &retries), "tested");
+    let ran = run(&[&options[..], &["--nth", "all"]].concat(), &retries).ends(1);
+    let replay = ran.out.lines().rev().find_map(|line| line.strip_prefix("  replay: ")).unwrap();
+    let again = finish(Command::new("sh").args(["-c", replay]).current_dir(&fixture.home));
+    again.ends(1).out_has("fsync 2 with EIO").out_has("1 run with a fault");
+}
+
+pub(crate) fn failures_with_all_syncs_detect_no_removal() {
+    let mutate = |synced: &str| {
+        let fixture = with_log();
+        fixture
+            .record_shell(&[], &store(&format!("echo $n >data/pid; sync {synced}; echo durable-ack $n")))
+            .ends(0);
+        fixture.run(&["mutate-syncs", "run.trace", "--check", DURABLE])
+    };
+    mutate("data").ends(4).err_has("fails even with all syncs");
+    mutate("data/wal/log").ends(0).out_has("2 of 2 sync removals");
+}
+
+pub(crate) fn program_that_cannot_write_is_named_before_the_checker() {
+    let check = ["--check", "test -e wal/new"];
+    let ran = test(&with_log(), &check, "echo 1 >data/missing/new").ends(3);
+    assert!(ran.out.starts_with("HARNESS-BROKEN: the recorded command failed"), "{}", ran.out);
+    test(&with_log(), &check, "echo 1 >data/wal/other").ends(3).out_has("HARNESS-BROKEN: the checker fails");
+}
+
 pub(crate) fn cluster_node_with_its_data_outside_does_not_pass() {
-    let run = |node: &str| {
+    let run_in = |fixture: Fixture, node: &str| {
         let node = format!("$CC node power-on data -- sh -c '{node}'; $CC node wait data");
         let harness =
             format!("CC={}; {node}; $CC node power-off data --lose all; {node}", crate::common::CRASHCHECK);
-        with_log_outside().run(&["cluster", "data", "--", "sh", "-ec", &harness])
+        fixture.run(&["cluster", "data", "--", "sh", "-ec", &harness])
     };
+    let run = |node: &str| run_in(with_log_outside(), node);
     run(&store(":")).ends(0).out_has("wal/log, written outside data\n");
     run(&store("cat data/wal/log")).ends(4).err_has("never synced its directory").err_has("wal/log");
+    let inside = run_in(with_log(), &store("cat data/wal/log")).ends(0).out_has("PASS");
+    assert!(!inside.out.contains("outside"), "{}", inside.out);
     run(&store("sync data/pid; cat data/wal/log"))
         .ends(0)
         .out_has("covered: power losses of 1 of 1 node")

@@ -96,8 +96,9 @@ pub(crate) fn files_move_in_and_out() {
     let script = "echo from outside > out; mv out data/in; echo two > two; ln two data/two; mv data/in away; \
                   chmod 700 data/two; rm data/two; mkdir -p data/a/b; cd data/a; echo x > b/../y";
     fixture.record_shell(&PTRACE, script).ends(0).json_has("gaps", 0);
-    fixture.shows(&["a write of 13 bytes at 0", "the name in", "the name two", "the removal of in"]);
+    fixture.shows(&["a write of 13 bytes at 0 of in", "the name in", "the name two", "the removal of in"]);
     fixture.shows(&["the creation of a/y"]);
+    fixture.explore_with(&["--expect", "files", "--fail-fast"]).ends(1).finds("in ", "fsync of in");
 }
 
 /// ptrace needs neither root, FUSE nor namespaces.

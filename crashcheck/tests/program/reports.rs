@@ -105,6 +105,33 @@ pub(crate) fn broken_run_leaves_no_earlier_report() {
     assert!(fixture.read("known.json").contains("classes"));
 }
 
+pub(crate) fn full_disk_leaves_no_partial_report() {
+    let fixture = Fixture::of_shell(&[], "touch data/a");
+    let full = r#"mkdir full; mount -t tmpfs -o size=4k none full; echo > full/other; "$@"; echo $?: full/*"#;
+    let words = ["explore", "run.trace", "--check", "true", "--html", "full/page", "--junit", "full/junit"];
+    let ran = finish(&mut fixture.wrapped(&["unshare", "-m", "sh", "-c", full, "-"], &words));
+    ran.err_has("No space left").out_has("3: full/other\n");
+}
+
+pub(crate) fn closed_output_changes_no_verdict() {
+    let fixture = Fixture::of_shell(&[], "echo 1 > data/a");
+    for (check, code) in [("test ! -e a -o -s a", 1), ("true", 0)] {
+        let (_, closed) = std::io::pipe().unwrap();
+        let mut command =
+            fixture.command(&["explore", "run.trace", "--check", check, "--junit", "junit.xml"]);
+        let status = command.stderr(closed.try_clone().unwrap()).stdout(closed).status().unwrap();
+        assert_eq!(status.code(), Some(code));
+        assert_eq!(fixture.read("junit.xml").contains("replay: crashcheck replay"), code == 1);
+    }
+}
+
+pub(crate) fn unsynced_append_is_possible_under_every_profile() {
+    let fixture = Fixture::new();
+    fixture.write("data/log", "");
+    fixture.record_shell(&[], "echo new >> data/log; echo durable-ack new").ends(0);
+    fixture.explore_with(&["--expect", "files"]).ends(1).out_has("ext4-writeback, xfs, btrfs\n");
+}
+
 /// Fails unless what was acknowledged is there.
 const CHECK: &str =
     "if grep -q done \"$CRASHCHECK_ACKS\"; then grep -q new sub/file || { echo lost >&2; exit 1; }; fi";

@@ -27,12 +27,20 @@ pub(crate) fn client_comes_first_and_can_be_searched_alone() {
     assert_eq!(ran.json()["coverage"]["crash_points"], 4);
     ran.out_has("left out: 12 crash points before and after the client's run\n");
     fixture.explore_with(&["--check", DURABLE, "--states", "8"]).ends(4);
+    fixture.explore_with(&["--check", DURABLE, "--tears", "0"]).ends(0);
 
     let fixture = record("echo new >>data/log; echo durable-ack new");
     let check = format!("[ -e log ] && {DURABLE}");
     fixture.explore_with(&["--check", &check, "--states", "3", "--tears", "0"]).ends(1);
+    let fixture = record("true");
+    fixture
+        .explore_with(&["--check", "true", "--client-only"])
+        .ends(4)
+        .out_has("nothing changed while the client ran");
+    fixture.explore_with(&["--check", "true", "--tears", "0"]).ends(0);
     let alone = Fixture::of_shell(&[], "echo a >data/a");
     alone.explore_with(&["--check", "true", "--client-only"]).ends(2).err_has("--server");
+    alone.explore_with(&["--check", "true"]).ends(0);
 }
 
 pub(crate) fn ignored_files_make_no_states() {
@@ -50,7 +58,9 @@ pub(crate) fn ignored_files_make_no_states() {
         .ends(0)
         .out_has("left out: changes to *.tmp\n");
     fixture.explore_with(&["--check", "true", "--ignore", "data/a.tmp"]).ends(2).err_has("matches no file");
+    fixture.explore_with(&["--check", "true", "--ignore", "a.tmp"]).ends(0);
     fixture.explore_with(&["--check", "true", "--ignore", "[a"]).ends(2).err_has("--ignore");
+    fixture.explore_with(&["--check", "true", "--ignore", "[a].tmp"]).ends(0);
 }
 
 /// Each checker fails on a state that differs from passing ones only in what one kind of system call reveals.

@@ -64,6 +64,8 @@ impl Control {
 pub(crate) struct Controls {
     /// How many files the directory has.
     pub(super) files: usize,
+    /// The corrupted files that the read command does not open.
+    pub(super) unopened: Vec<String>,
     pub(super) caught: Vec<(Control, Outcome)>,
     /// Why the sweep cannot support a pass, if so.
     pub(super) objection: Option<String>,
@@ -80,6 +82,7 @@ impl Controls {
         );
         Ok(Self {
             files: contents.files.len(),
+            unopened: Vec::new(),
             caught: vec![(Control::AllRemoved, outcome)],
             objection: None,
         })
@@ -114,12 +117,18 @@ impl Controls {
             return Ok(());
         }
         self.caught.push((Control::AllOverwritten, outcome));
-        let swept: BTreeSet<String> = cases.iter().map(|case| case.damage.path.clone()).collect();
-        if swept.len() < contents.files.len() && cases.iter().all(|case| case.outcome == Outcome::Right) {
-            // A program that keeps a second copy is right although it reads these files.
-            let was_opened = reader.read_overwritten(&Vec::from_iter(swept))?.was_opened;
+        let files = |is: fn(&&Case) -> bool| cases.iter().filter(is).map(|case| &case.damage.path).collect();
+        let [swept, noticed]: [BTreeSet<_>; 2] =
+            [files(|_| true), files(|case| case.outcome != Outcome::Right)];
+        // A program that keeps a second copy is right although it reads these files.
+        for path in swept.difference(&noticed) {
+            if !reader.read_overwritten(std::slice::from_ref(*path))?.was_opened {
+                self.unopened.push((*path).clone());
+            }
+        }
+        if swept.len() < contents.files.len() && self.unopened.len() == swept.len() {
             let why = "the read command never opens the corrupted files: choose others, or make it read them";
-            self.objection = (!was_opened).then(|| why.to_owned());
+            self.objection = Some(why.to_owned());
         }
         Ok(())
     }

@@ -73,7 +73,7 @@ impl Report {
             .collect()
     }
 
-    /// What a pass covered, in one line.
+    /// What a pass covered.
     fn coverage(&self) -> String {
         let caught = self.controls.caught.iter().map(|(control, outcome)| {
             format!(
@@ -82,9 +82,21 @@ impl Report {
                 if *outcome == Outcome::SilentlyWrong { "other output" } else { outcome.label() }
             )
         });
+        let unopened = &self.controls.unopened;
+        let note = match &unopened[..] {
+            [] => String::new(),
+            [only] => format!("note: the read command never opens {}\n", escape::word(only)),
+            [first, more @ ..] => {
+                format!(
+                    "note: the read command never opens {} and {} more\n",
+                    escape::word(first),
+                    more.len()
+                )
+            }
+        };
         format!(
-            "covered: {} of {} in the directory, with corruption refused in {}; controls caught: {}\n",
-            self.files().len(),
+            "covered: {} of {} in the directory, with corruption refused in {}; controls caught: {}\n{note}",
+            self.files().len() - unopened.len(),
             count(self.controls.files, "file"),
             self.noticed().len(),
             caught.collect::<Vec<_>>().join(", ")
@@ -203,6 +215,7 @@ impl Report {
                 "files_in_directory": self.controls.files,
                 "files_corrupted": self.files().keys().collect::<Vec<_>>(),
                 "files_noticed": self.noticed(),
+                "files_unopened": self.controls.unopened,
                 "controls_caught": caught.collect::<Vec<_>>(),
             },
             "cases": cases.collect::<Vec<_>>(),

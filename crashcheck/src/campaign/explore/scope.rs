@@ -7,7 +7,8 @@ use crate::console::Usage;
 use crate::explore::checker::CheckerOptions;
 use crate::explore::expect::Expect;
 use crate::trace::ignored::Ignored;
-use crate::trace::recording::Recording;
+use crate::trace::recording::{Recording, is_sync};
+use crashcheck_core::trace::Op;
 
 /// Observing a checker costs more than it saves, unless a check takes this long.
 const WORTH_OBSERVING: Duration = Duration::from_millis(200);
@@ -36,6 +37,14 @@ pub(crate) struct Scope {
 }
 
 impl Scope {
+    /// Why the crash points in scope cannot support a pass, if nothing changed among them.
+    pub(super) fn idle(&self, recording: &Recording) -> Option<String> {
+        let client = recording.metadata.context.client.as_ref().filter(|_| self.client_only)?;
+        let steps = recording.trace.steps.get(*client.start()..*client.end())?;
+        let why = "nothing changed while the client ran: record the directory that the server writes to, or leave out --client-only";
+        steps.iter().all(|step| is_sync(&step.op) || matches!(step.op, Op::Mark(_))).then(|| why.to_owned())
+    }
+
     /// The crash points to search from `from` on, and those to search first.
     pub(super) fn cuts(
         &self,

@@ -94,7 +94,9 @@ impl Cluster {
     /// Carries out a request, and returns the status of its nodes.
     pub(super) fn handle(&self, request: &Request) -> Result<Vec<Status>, Refusal> {
         request.validate()?;
-        let is_named = |node: &NodeConnection, name: &String| Path::new(&node.name) == Path::new(name);
+        let is_named = |node: &NodeConnection, name: &String| {
+            Path::new(".").join(&node.name) == Path::new(".").join(name)
+        };
         if let Some(name) =
             request.nodes.iter().find(|name| !self.nodes.iter().any(|node| is_named(node, name)))
         {

@@ -63,7 +63,10 @@ impl Request {
             (has_settings && self.command.is_none(), "give cwd, log and netns together with a command"),
             (self.lose.is_some() && self.op != Op::PowerOff, "only power-off takes `lose`"),
             (self.fault.is_some() && self.op != Op::Disk, "only disk takes a fault"),
-            (self.fault.is_none() && self.op == Op::Disk, "give a fault: eio, sync-eio, full, hang or none"),
+            (
+                self.fault.is_none() && self.op == Op::Disk,
+                "give a fault (--fault): eio, sync-eio, full, hang or none",
+            ),
         ];
         rules.iter().find(|(is_broken, _)| *is_broken).map_or(Ok(()), |(_, why)| Code::BadRequest.refuse(why))
     }

@@ -11,7 +11,7 @@ use crate::explain::classes::normalised;
 use crate::trace::crash_states::{Loss, MicroTrace};
 use crate::trace::recording::{Recording, names, parent};
 use crashcheck_core::replay::Paths;
-use crashcheck_core::trace::{Ino, Op, Trace};
+use crashcheck_core::trace::{Ino, Op};
 
 /// The call name recorded for stores into a mapping.
 pub(super) const STORE: &str = "store";
@@ -68,7 +68,7 @@ pub(super) struct Causes<'s> {
 impl<'s> Causes<'s> {
     pub(super) fn new(recording: &Recording, micro: &'s MicroTrace) -> Self {
         let alike = NameNormalizer::new(&recording.trace);
-        let mut paths = Paths::new(&recording.trace);
+        let mut paths = recording.paths();
         let (mut objects, mut names) = (BTreeMap::new(), BTreeMap::new());
         let (mut changes, mut firsts) = (Vec::new(), Vec::new());
         for (at, step) in micro.steps.iter().enumerate() {
@@ -168,9 +168,9 @@ impl<'s> Causes<'s> {
     }
 
     /// The sync of what a step changes, in words.
-    pub(super) fn sync(&self, step: usize, trace: &Trace, call: &str) -> String {
-        let mut paths = Paths::new(trace);
-        trace.steps[..=step].iter().for_each(|step| paths.pass(step));
+    pub(super) fn sync(&self, step: usize, recording: &Recording) -> String {
+        let (mut paths, call) = (recording.paths(), recording.call(step));
+        recording.trace.steps[..=step].iter().for_each(|step| paths.pass(step));
         self.object(step).map_or(String::new(), |object| {
             sync_text(object, call, &|object| match object {
                 Object::File(ino) => vec![paths.of(*ino).to_owned()],

@@ -54,7 +54,7 @@ impl<'s> Timeline<'s> {
         let first = state.lost.first().map_or(state.cut.saturating_sub(1), |op| self.micro.op(*op).step);
         let from = first.saturating_sub(BEFORE).max(state.cut.saturating_sub(MOST));
         let from = from.min(first);
-        let mut paths = Paths::new(&self.recording.trace);
+        let mut paths = self.recording.paths();
         self.micro.steps[..from].iter().for_each(|step| paths.pass(step));
         let mut lines = Vec::new();
         for at in from..(state.cut + 1).min(self.micro.steps.len()) {
@@ -99,7 +99,7 @@ impl<'s> Timeline<'s> {
 
 /// Describes steps, given in ascending order, with the file names of their time.
 pub(super) fn phrases(recording: &Recording, steps: impl IntoIterator<Item = usize>) -> Vec<String> {
-    let mut paths = Paths::new(&recording.trace);
+    let mut paths = recording.paths();
     let (trace, mut passed) = (&recording.trace.steps, 0);
     let texts = steps.into_iter().map(|at| {
         trace[passed..at].iter().for_each(|step| paths.pass(step));

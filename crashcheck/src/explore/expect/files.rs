@@ -1,10 +1,11 @@
 //! Two rules that hold for any program's files, checked without running a command.
 //!
 //! A file that is created, written and renamed in one sequence, and not changed later, must be complete under its new
-//! name. An acknowledged text that is a line of some file must still be one after a crash, unless the program itself
-//! removed it.
+//! name. The rename can also be of a link to it, of a new directory that holds it, or from outside. An acknowledged
+//! text that is a line of some file must still be one after a crash, unless the program itself removed it.
 
 use std::collections::{BTreeMap, HashMap};
+use std::path::Path;
 
 use crate::explore::expect::Reason;
 use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace, State};
@@ -25,8 +26,8 @@ type Bytes = (u128, u64);
 #[derive(Debug)]
 pub struct Files<'r> {
     recording: &'r Recording,
-    /// The expected contents of each renamed file, by name and inode.
-    whole: HashMap<(&'r str, Ino), Bytes>,
+    /// The new path and expected contents of each renamed file.
+    whole: HashMap<Ino, (String, Bytes)>,
     /// Each acknowledged text, with the number of its first acknowledgement, from 1.
     texts: HashMap<&'r [u8], usize>,
     /// A cache of the acknowledged lines in each file's contents.
@@ -51,7 +52,7 @@ impl<'r> Files<'r> {
     pub fn judge(&mut self, point: &mut CrashPoint<'_>, loss: &Loss) -> Result<(), Reason> {
         let state = point.state(loss);
         for (path, ino, body) in files(&state) {
-            let Some(whole) = self.whole.get(&(path, ino)) else { continue };
+            let Some((_, whole)) = self.whole.get(&ino).filter(|(new, _)| new == path) else { continue };
             match bytes(body) {
                 found if found == *whole => {}
                 (_, 0) => return Err(format!("{path} is empty")),
@@ -124,33 +125,50 @@ fn lines(body: &Body, texts: &HashMap<&[u8], usize>) -> Vec<usize> {
 }
 
 /// The files that were created, written and renamed in one sequence, and not changed later.
-fn whole<'r>(recording: &Recording, micro: &'r MicroTrace) -> HashMap<(&'r str, Ino), Bytes> {
-    // The file created last, until an unrelated operation intervenes.
-    let mut made: Option<(&str, Ino)> = None;
-    let mut renamed: BTreeMap<Ino, (usize, &str)> = BTreeMap::new();
+fn whole(recording: &Recording, micro: &MicroTrace) -> HashMap<Ino, (String, Bytes)> {
+    // The file created last, or the files of the directory `staging`, until an unrelated operation intervenes.
+    let (mut made, mut staging): (Vec<(&str, Ino)>, Option<&str>) = Default::default();
+    let mut renamed: BTreeMap<Ino, (usize, String)> = BTreeMap::new();
     for (at, step) in micro.steps.iter().enumerate() {
+        let is_staged = |path: &str| staging.is_some_and(|dir| Path::new(path).starts_with(dir));
+        let is_made = |ino: &Ino| made.iter().rev().any(|(_, of)| of == ino);
         match &step.op {
-            Op::Create { path, ino } => made = Some((path, *ino)),
+            Op::Create { path, ino } if is_staged(path) => made.push((path, *ino)),
+            Op::CreateDir { path } if is_staged(path) => {}
+            Op::Create { path, ino } => (made, staging) = (vec![(path.as_str(), *ino)], None),
+            Op::CreateUnnamed { ino } => (made, staging) = (vec![("", *ino)], None),
+            Op::CreateDir { path } => (made, staging) = (Vec::new(), Some(path.as_str())),
+            Op::Link { path, ino } if is_made(ino) && recording.call(at) == "rename" => {
+                renamed.insert(*ino, (at + 1, path.clone()));
+                made.clear();
+            }
+            Op::Link { path, ino } if is_made(ino) => made.push((path, *ino)),
             Op::Rename { from, to } => {
-                let whole = made.take().filter(|(path, _)| path == from);
-                renamed.extend(whole.map(|(_, ino)| (ino, (at + 1, to.as_str()))));
+                let moved = made.drain(..).filter(|(path, _)| Path::new(path).starts_with(from));
+                renamed
+                    .extend(moved.map(|(path, ino)| (ino, (at + 1, format!("{to}{}", &path[from.len()..])))));
+                staging = None;
             }
             Op::Write { ino, .. } | Op::SetLen { ino, .. } | Op::Zero { ino, .. } => {
                 renamed.remove(ino);
-                made = made.filter(|(_, of)| of == ino);
+                if !is_made(ino) {
+                    (made, staging) = Default::default();
+                }
             }
+            // A directory can only replace an empty one.
+            Op::Remove { .. } | Op::RemoveDir { .. } if staging.is_some() => {}
             op if is_sync(op) => {}
             Op::Mark(note) if recording.notes[*note as usize].ack().is_none() => {}
-            _ => made = None,
+            _ => (made, staging) = Default::default(),
         }
     }
-    let mut renamed: Vec<(usize, &str, Ino)> =
+    let mut renamed: Vec<(usize, String, Ino)> =
         renamed.into_iter().map(|(ino, (cut, path))| (cut, path, ino)).collect();
     renamed.sort_unstable();
     let mut point = CrashPoint::new(micro);
     let mut held = |(cut, path, ino)| {
         point.go(cut);
-        ((path, ino), bytes(point.state(&Loss { cut, ..Loss::default() }).body(ino)))
+        (ino, (path, bytes(point.state(&Loss { cut, ..Loss::default() }).body(ino))))
     };
     renamed.into_iter().map(&mut held).collect()
 }
@@ -199,6 +217,12 @@ mod tests {
         };
         let published = || vec![create("tmp", FILE), write(0, "new"), rename("tmp", "conf")];
         check(published(), Err("conf is empty"));
+        let link = Op::Link { path: "link".to_owned(), ino: FILE };
+        check(vec![create("tmp", FILE), write(0, "new"), link, rename("link", "conf")], Err("conf is empty"));
+        let dir = Op::CreateDir { path: "tmp".to_owned() };
+        let staged =
+            vec![dir, create("tmp/a", FILE), write(0, "new"), create("tmp/b", Ino(1)), rename("tmp", "v")];
+        check(staged, Err("v/a is empty"));
         // A rotated log, and a file that is written after its rename.
         let log = vec![create("log", FILE), write(0, "a"), create("other", Ino(1)), rename("log", "log.1")];
         check(log, Ok(()));

@@ -12,6 +12,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::{Arc, MutexGuard};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use fuser::{FileAttr, FileHandle, INodeNo, RenameFlags, Request};
 use rustix::fs::{AtFlags, FallocateFlags};
@@ -19,12 +21,15 @@ use rustix::io::Errno;
 
 use super::Recorder;
 use super::nodes::{Handle, Node};
+use crate::lock;
 use crate::record::trace_writer::tree::At;
 use crate::record::trace_writer::{TraceWriter, Who};
 use crate::trace::sparse;
 use crashcheck_console::names;
 
 const SETGID: u32 = 0o2000;
+/// How long the kernel may take to release a deleted file. Until then our descriptors keep its space in use.
+const RELEASE: Duration = Duration::from_millis(200);
 
 impl Recorder {
     /// Locks the trace for a change, or returns the injected error.
@@ -44,6 +49,18 @@ impl Recorder {
         let writer = self.trace.lock();
         let who = Who { site, ..writer.who(call, tid) };
         (writer, who)
+    }
+
+    /// Retries a call that finds the disk full, while a file that was just deleted may still hold its space.
+    fn with_space<T>(&self, mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+        loop {
+            let done = call();
+            let is_full = done.as_ref().is_err_and(|e| e.kind() == io::ErrorKind::StorageFull);
+            if !is_full || lock(&self.last_removal).is_none_or(|removal| removal.elapsed() > RELEASE) {
+                return done;
+            }
+            thread::sleep(Duration::from_millis(2));
+        }
     }
 
     /// Takes the pages that the kernel writes back from a mapping.
@@ -87,7 +104,7 @@ impl Recorder {
         };
         let (mut done, mut error) = (0, None::<io::Error>);
         while done < bytes.len() && error.is_none() {
-            match file.write_at(&bytes[done..], offset + done as u64) {
+            match self.with_space(|| file.write_at(&bytes[done..], offset + done as u64)) {
                 Ok(0) => error = Some(Errno::IO.into()),
                 Ok(n) => done += n,
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
@@ -132,8 +149,8 @@ impl Recorder {
         let Handle::File(file) = &*handle else { return Err(Errno::ISDIR.into()) };
         let (mut writer, who) = self.begin(req, "fallocate")?;
         let before = file.metadata()?.len();
-        rustix::fs::fallocate(file, mode, range.start, range.end - range.start)
-            .inspect_err(|e| self.power.iter().for_each(|power| power.observe(Some(e.raw_os_error()))))?;
+        self.with_space(|| Ok(rustix::fs::fallocate(file, mode, range.start, range.end - range.start)?))
+            .inspect_err(|e| self.power.iter().for_each(|power| power.observe(e.raw_os_error())))?;
         writer.allocated(who, node.backing_ino, range, mode, [before, file.metadata()?.len()]);
         writer.saw_open(file);
         Ok(())
@@ -195,6 +212,7 @@ impl Recorder {
         let was = metadata_at(&parent, name)?;
         let flags = if dir { AtFlags::REMOVEDIR } else { AtFlags::empty() };
         rustix::fs::unlinkat(&parent.fd, name, flags)?;
+        *lock(&self.last_removal) = Some(Instant::now());
         writer.removed(who, At { dir: parent.backing_ino, name: &names::text(name) }, &was);
         writer.saw_open(&parent.fd);
         Ok(())
@@ -215,6 +233,9 @@ impl Recorder {
         }
         let how = rustix::fs::RenameFlags::from_bits_retain(flags.bits());
         rustix::fs::renameat_with(&old.fd, from.1, &new.fd, to.1, how)?;
+        if was.is_some() {
+            *lock(&self.last_removal) = Some(Instant::now());
+        }
         let (from, to) = (names::text(from.1), names::text(to.1));
         let names = [At { dir: old.backing_ino, name: &from }, At { dir: new.backing_ino, name: &to }];
         let exchanged = flags.contains(RenameFlags::RENAME_EXCHANGE);

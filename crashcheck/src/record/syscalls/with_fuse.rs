@@ -67,7 +67,7 @@ impl Calls {
                  the recording ends there: record a directory that contains both{}",
                 from.display(),
                 to.display(),
-                advice::with("--by", ", or use --by ptrace")
+                advice::with_ptrace(", or use --by ptrace")
             );
             writer.cut_short(String::new(), &reason);
         }

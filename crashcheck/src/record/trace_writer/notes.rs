@@ -58,15 +58,18 @@ impl TraceWriter {
         self.recording.metadata.context.outside = paths;
     }
 
+    /// Whether the client of a server has started and not exited.
+    pub(in crate::record) fn is_client_running(&self) -> bool {
+        self.recording.metadata.context.client.as_ref().is_some_and(|client| *client.end() == RUNNING)
+    }
+
     pub(super) fn hear(&mut self, line: Line) {
         let (steps, context) = (self.steps(), &mut self.recording.metadata.context);
         match line {
             Line::Note(note) => self.say(note),
             Line::Truncated => self.gap(
                 String::new(),
-                &format!(
-                    "what the program said of itself in a line of more than {MOST_LINE} bytes is not known"
-                ),
+                &format!("an acknowledgement or announcement exceeds {MOST_LINE} bytes: shorten it"),
             ),
             Line::NearMiss(line) => _ = context.near_miss.get_or_insert(line),
             Line::ClientStarts => context.client = Some(steps..=RUNNING),
