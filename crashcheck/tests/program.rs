@@ -218,7 +218,7 @@ const CASES: &[(&str, fn())] = cases![
     reports::every_verdict_is_reported,
     reports::finding_is_brief_and_its_command_replays_it,
     reports::broken_run_leaves_no_earlier_report,
-    reports::full_disk_leaves_no_partial_report,
+    reports::full_disk_leaves_no_partial_output,
     reports::closed_output_changes_no_verdict,
     reports::unsynced_append_is_possible_under_every_profile,
     reports::sync_and_syncfs_are_recorded,

@@ -191,9 +191,9 @@ fn write_case(intact: &Recording, case: &Damage, dir: &Path, into: &Path) -> any
     let shown = || into.display().to_string();
     let parent = fs::canonicalize(Path::new(".").join(into.parent().unwrap_or(into))).with_context(shown)?;
     ensure!(!parent.starts_with(dir), Usage(format!("--into {}: name a place outside --dir", shown())));
-    fs::create_dir(into).with_context(shown)?;
     let micro = MicroTrace::new(&intact.trace, Profile::PosixStrict, Unit::Block);
-    let mut stage = StateDir::new(into, intact)?;
-    stage.show(&CrashPoint::at(&micro, 0).state(&Loss::default())).with_context(shown)?;
-    case.apply(into).with_context(shown)
+    super::setup::new_dir(into, || {
+        StateDir::new(into, intact)?.show(&CrashPoint::at(&micro, 0).state(&Loss::default()))?;
+        Ok(case.apply(into)?)
+    })
 }

@@ -48,6 +48,9 @@ Exit codes: 0 nothing failed; 1 the checker or the command failed after a power 
 not possible here, or the checker never passes; 4 the command failed on its first start or changed nothing, a check of \
 durability could not have failed, a limit was reached, or the run was interrupted.";
 
+/// Ends the reason for a finding that needs no loss.
+const WITHOUT_LOSS: &str = " (the checker also fails with nothing lost)";
+
 #[derive(Args, Debug)]
 pub(super) struct MountArgs {
     /// The directories that the command writes to; their initial contents count as durable
@@ -272,7 +275,7 @@ fn run(
         if let Some(Finding { reason, classes }) =
             checker.map_or(Ok(None), |checker| machine.check(checker))?
         {
-            let more = if classes.is_empty() { " (the checker also fails with nothing lost)" } else { "" };
+            let more = if classes.is_empty() { WITHOUT_LOSS } else { "" };
             (summary.reason, summary.classes) = (Some(reason + more), classes);
         }
     }
@@ -338,6 +341,9 @@ fn text(args: &MountArgs, summary: &MountSummary) -> String {
     let MountSummary { verdict, seed, losses, lossy, acks, state, reason, classes, .. } = summary;
     let mut text: String = (1..).zip(classes).map(|(number, class)| class_text(number, class)).collect();
     text.extend(reason.iter().map(|reason| format!("after power loss {losses}: {}\n", escape::word(reason))));
+    if reason.as_ref().is_some_and(|reason| reason.ends_with(WITHOUT_LOSS)) {
+        text += "if the program is correct, check the checker's paths: its working directory is the state\n";
+    }
     match args.output.as_deref().map(escape::path) {
         Some(path) => {
             text += &format!("to inspect the state: crashcheck replay {state} {path} --into state\n")

@@ -2,11 +2,12 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Context, bail};
+use anyhow::bail;
 use clap::Args;
 use serde_json::json;
 
 use super::explore::unit;
+use super::setup::new_dir;
 use crate::console::{Exit, Usage, count, print, print_json, values};
 use crate::escape;
 use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace};
@@ -48,9 +49,7 @@ pub(super) fn replay(args: &ReplayArgs) -> anyhow::Result<Exit> {
         bail!(Usage(format!("{id} names no state of {trace} under {profile}: {next}")));
     };
     let mut point = CrashPoint::at(&micro, loss.cut);
-    std::fs::create_dir(&args.into).with_context(|| args.into.display().to_string())?;
-    let mut stage = StateDir::new(&args.into, &recording)?;
-    stage.show(&point.state(&loss)).with_context(|| args.into.display().to_string())?;
+    new_dir(&args.into, || Ok(StateDir::new(&args.into, &recording)?.show(&point.state(&loss))?))?;
     let seen = format!(
         "{} of {}",
         recording.acks_before(loss.cut),

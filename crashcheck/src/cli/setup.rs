@@ -54,6 +54,13 @@ pub(super) fn check_output_dirs<const N: usize>(files: [Option<&PathBuf>; N]) ->
     }
 }
 
+/// Creates a directory and fills it. If that fails it is removed, because a part of a state looks like a crash state.
+pub(super) fn new_dir(dir: &Path, fill: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let shown = || dir.display().to_string();
+    std::fs::create_dir(dir).with_context(shown)?;
+    fill().inspect_err(|_| _ = std::fs::remove_dir_all(dir)).with_context(shown)
+}
+
 /// Exits the process if the state directory is removed or renamed.
 pub(super) fn guard(dir: &Path) -> anyhow::Result<()> {
     let words = namespaces::replaced(dir);

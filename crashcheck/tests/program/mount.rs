@@ -67,6 +67,8 @@ pub(crate) fn checks_acknowledgements_of_earlier_boots() {
     let log = "cd data; while :; do n=$(ls | wc -l); echo durable-begin $n; touch $n; sync .; echo durable-ack $n; done";
     mount(&fixture, "--losses 4 --after 2..5 --expect log", "ls -v", log).ends(0);
     fixture.run(&["explore", "run.trace", "--expect", "log", "--check", "ls -v"]).ends(0);
+    let misplaced = NAMED.replace("$name ||", "data/$name ||");
+    mount(&fixture, "", &misplaced, script).ends(1).out_has("check the checker's paths");
     let typo = "echo 1 > data/x.db; sync data/x.db data; echo durable-ack 1";
     mount(&fixture, "--expect sqlite=y.db", "", typo).ends(4).err_has("y.db");
     mount(&fixture, "--expect log", "ls", "touch data/a; sync data").ends(2);

@@ -105,12 +105,19 @@ pub(crate) fn broken_run_leaves_no_earlier_report() {
     assert!(fixture.read("known.json").contains("classes"));
 }
 
-pub(crate) fn full_disk_leaves_no_partial_report() {
-    let fixture = Fixture::of_shell(&[], "touch data/a");
-    let full = r#"mkdir full; mount -t tmpfs -o size=4k none full; echo > full/other; "$@"; echo $?: full/*"#;
-    let words = ["explore", "run.trace", "--check", "true", "--html", "full/page", "--junit", "full/junit"];
-    let ran = finish(&mut fixture.wrapped(&["unshare", "-m", "sh", "-c", full, "-"], &words));
-    ran.err_has("No space left").out_has("3: full/other\n");
+pub(crate) fn full_disk_leaves_no_partial_output() {
+    let fixture = Fixture::of_shell(&[], "echo 1 > data/a");
+    let full =
+        r#"mkdir -p full; mount -t tmpfs -o size=4k none full; echo > full/other; "$@"; echo $?: full/*"#;
+    for line in [
+        "explore run.trace --check true --html full/page --junit full/junit",
+        "replay 2 run.trace --into full/state",
+        "corrupt --dir data --case truncate:0:a --into full/state",
+    ] {
+        let words: Vec<&str> = line.split(' ').collect();
+        let ran = finish(&mut fixture.wrapped(&["unshare", "-m", "sh", "-c", full, "-"], &words));
+        ran.err_has("No space left").out_has("3: full/other\n");
+    }
 }
 
 pub(crate) fn closed_output_changes_no_verdict() {
