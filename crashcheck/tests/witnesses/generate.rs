@@ -1,10 +1,12 @@
 //! Generates programs that use every way to write and sync two small files.
 //!
-//! Two rules keep the programs within what the model claims:
+//! Three rules keep the programs within what the model claims:
 //!
 //! - A step's call does not overwrite that step's stores. No recorder sees a value that is replaced between two calls.
 //! - A write extends a file across at most one block boundary. For a longer one, the model has only one of the possible
 //!   intermediate sizes.
+//! - No `copy_file_range` goes into a part that an append may have added. On xfs, a synchronous copy or direct write
+//!   there then leaves the old size on disk.
 
 use std::fmt;
 use std::ops::Range;
@@ -135,6 +137,7 @@ pub(crate) fn batch(seed: u64) -> Vec<Program> {
         let mut generator = Generator {
             rng: rng.fork(),
             lens: [FIRST_BLOCKS * BLOCK; 2],
+            shortest: [FIRST_BLOCKS * BLOCK; 2],
             is_named: [true; 2],
             has_rings: extra < 2,
             crosses_border: extra == 2,
@@ -147,6 +150,8 @@ pub(crate) fn batch(seed: u64) -> Vec<Program> {
 struct Generator {
     rng: Rng,
     lens: [u64; 2],
+    /// The least length that each file has had.
+    shortest: [u64; 2],
     /// Whether each file still has a name in the directory.
     is_named: [bool; 2],
     has_rings: bool,
@@ -219,6 +224,7 @@ impl Generator {
             16 => Call::SyncDir,
             17 | 22 => {
                 self.lens[file] = zeroed.start;
+                self.shortest[file] = self.shortest[file].min(zeroed.start);
                 Call::SetLen(zeroed.start)
             }
             18 => {
@@ -258,6 +264,8 @@ impl Generator {
             _ => Request::Open,
         };
         let integrity = self.pick([None, None, Some(Integrity::Data), Some(Integrity::File)]);
+        let is_appended = self.shortest[file] < range.end && range.end <= len;
+        let via = if via == Via::CopyFileRange && is_appended { Via::Sendfile } else { via };
         let is_aligned = range.start % BLOCK == 0 && range.end % BLOCK == 0;
         let is_direct = is_aligned && (has_flags || via == Via::Pwrite) && self.rng.u8(..3) == 0;
         Some(Call::Write { range, via, is_direct, sync: integrity.map(|integrity| (integrity, request)) })
