@@ -166,8 +166,9 @@ impl Recorder {
 
     fn look_up_real(&self, parent: &nodes::Node, name: &OsStr) -> io::Result<FileAttr> {
         let found = self.nodes.find(parent, name);
-        if found.as_ref().is_err_and(|e| e.kind() == io::ErrorKind::CrossesDevices) {
-            let mut writer = self.trace.lock();
+        if found.as_ref().is_err_and(|e| e.kind() == io::ErrorKind::CrossesDevices)
+            && let Some(mut writer) = self.trace.try_lock()
+        {
             let path = writer.path(parent.backing_ino, &names::text(name)).unwrap_or_default();
             writer.gap(
                 path,

@@ -181,6 +181,11 @@ impl SharedTrace {
         self.inner.try_lock().is_ok_and(|writer| writer.full)
     }
 
+    /// Locks the trace if that needs no wait. The tracer may hold the lock while it waits for a lookup.
+    pub(super) fn try_lock(&self) -> Option<MutexGuard<'_, TraceWriter>> {
+        self.inner.try_lock().ok()
+    }
+
     /// Adds a stream to scan for notes.
     pub fn listen(&self, pipe: Pipe) {
         lock(&self.pipes).push(pipe);

@@ -253,7 +253,7 @@ pub(crate) fn several_directories_are_recorded_together() {
 }
 
 pub(crate) fn mount_point_in_the_directory_does_not_pass() {
-    let (fixture, script) = (with_log(), store("true"));
+    let (fixture, script) = (with_log(), store("mv data/wal/log data/wal/old; true"));
     let words =
         ["test", "--tears", "0", "--dir", "data", "--check", "test -d data", "--", "sh", "-c", &script];
     let mounted = ["unshare", "-m", "sh", "-c", r#"mount -t tmpfs none data/wal; exec "$@""#, "-"];
