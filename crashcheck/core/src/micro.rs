@@ -6,6 +6,9 @@
 //! - `set_len` is one micro-operation.
 //! - Overwriting more than 8 pages with zeros becomes two halves, so a crash keeps none, half or all of it.
 //! - A zeroed range is like a write of zeros, but never extends the file and is never torn.
+//! - If a truncation or zeroed range [has partial blocks](Step::with_partial_blocks), each is zeroed by a write of its
+//!   own. The size change then leaves the rest of the last block alone, and a later extension can expose it. Such a
+//!   range that ends within appended data also extends the file that far, as ext4 does before it punches a hole.
 //! - A directory change is one micro-operation. Under some profiles a cross-directory file rename is two: adding the
 //!   new name, then removing the old one.
 //! - An entry is ordered after the creation of its directory, and a directory's removal after that of its entries.
@@ -20,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::body::{first_in, Body, Dir, Entry, Name, Tree};
 use crate::image::{bytes_of, page_hash, page_of, page_term, Page, PAGE};
 use crate::profile::{Profile, Unit};
-use crate::trace::{Ino, Op, Step};
+use crate::trace::{Ino, Op, Step, BLOCK};
 
 /// A run of zeros longer than this many pages is kept or lost in two halves.
 const LONG_RUN: usize = 8;
@@ -185,6 +188,23 @@ pub struct Micro {
     /// The tree after the last step, with nothing lost.
     pub last: Tree,
     pub(crate) profile: Profile,
+    /// The truncations that leave the rest of the last block to a separate write.
+    within_block: BTreeSet<usize>,
+}
+
+impl Micro {
+    /// Applies a micro-operation to its file. Unlike [`Effect::apply_to`], it can leave old data beyond the length of
+    /// a truncated file, so finish with [`Body::clip`].
+    pub fn apply(&self, id: usize, body: &mut Body) {
+        match &self.ops[id].effect {
+            Effect::Size { to, .. } if self.within_block.contains(&id) => {
+                body.len = to.next_multiple_of(BLOCK);
+                body.clip();
+                body.len = *to;
+            }
+            effect => effect.apply_to(body),
+        }
+    }
 }
 
 /// Splits the steps of a trace whose initial state is `tree`.
@@ -205,6 +225,7 @@ pub fn split(tree: &Tree, steps: &[Step], profile: Profile, unit: Unit) -> Micro
         synced: splitter.synced,
         last: splitter.tree,
         profile,
+        within_block: splitter.within_block,
     }
 }
 
@@ -223,6 +244,8 @@ struct Splitter {
     sizes: BTreeMap<Ino, usize>,
     /// The appends since then, which later size changes need not follow.
     growths: BTreeMap<Ino, Vec<usize>>,
+    /// For each file with appends since its last explicit size change, its length and its last size change before them.
+    appended: BTreeMap<Ino, (u64, Option<usize>)>,
     names: BTreeMap<Name, usize>,
     metadata: Option<usize>,
     /// The micro-operation that created each directory.
@@ -231,6 +254,7 @@ struct Splitter {
     moved: Option<usize>,
     /// For each file, micro-operations below this index may have been covered by a failed sync.
     suspect: BTreeMap<Ino, usize>,
+    within_block: BTreeSet<usize>,
 }
 
 /// A changed unit's index and its changed pages.
@@ -267,8 +291,22 @@ impl Splitter {
                 self.change_names(vec![(name, None)], after);
             }
             Op::Write { ino, offset, data } => self.write(*ino, *offset, data),
+            Op::Zero { ino, offset, len } if step.has_partial_blocks() => {
+                let end = offset.saturating_add(*len);
+                let first = offset.next_multiple_of(BLOCK).min(end);
+                let last = (end - end % BLOCK).max(first);
+                for (from, to) in [(*offset, first), (first, last), (last, end)] {
+                    self.zero(*ino, from, to - from);
+                }
+                self.extend_early(*ino, end);
+            }
             Op::Zero { ino, offset, len } => self.zero(*ino, *offset, *len),
             Op::SetLen { ino, len } if self.body(*ino).len == *len => {}
+            Op::SetLen { ino, len } if step.has_partial_blocks() && *len < self.body(*ino).len => {
+                self.zero(*ino, *len, len.next_multiple_of(BLOCK) - len);
+                self.within_block.insert(self.ops.len());
+                self.resize(*ino, *len, true);
+            }
             Op::SetLen { ino, len } => self.resize(*ino, *len, true),
             Op::SyncData { ino } | Op::SyncAll { ino } | Op::SyncRange { ino, .. } if step.failed => {
                 let covered = step.since.map_or(self.ops.len(), |since| self.starts[since]);
@@ -404,6 +442,18 @@ impl Splitter {
         self.add_units(ino, changed, true, false);
     }
 
+    /// If appends have extended a file past `to`, adds a size change to there that can persist without theirs.
+    fn extend_early(&mut self, ino: Ino, to: u64) {
+        let Some(&(from, earlier)) = self.appended.get(&ino) else { return };
+        if from < to && to < self.body(ino).len {
+            // XFS writes the appends back first.
+            let growths = self.growths.get(&ino).into_iter().flatten().copied();
+            let metadata = self.metadata.filter(|_| self.profile.journals_metadata());
+            let after = growths.chain(earlier).chain(metadata).collect();
+            self.add(Effect::Size { ino, from, to }, after);
+        }
+    }
+
     /// Returns the units that a write changes, and unchanged ones that a failed sync covered.
     fn changed_units(&self, ino: Ino, start: usize, data: &[u8]) -> Vec<Changed> {
         let unit_bytes = self.unit * PAGE;
@@ -447,6 +497,11 @@ impl Splitter {
         let mut after: Vec<usize> = self.sizes.get(&ino).copied().into_iter().collect();
         if self.profile.journals_metadata() {
             after.extend(self.metadata);
+        }
+        if asked {
+            self.appended.remove(&ino);
+        } else {
+            self.appended.entry(ino).or_insert((from, self.sizes.get(&ino).copied()));
         }
         let with_data = !asked && self.profile.orders_growth();
         if with_data {

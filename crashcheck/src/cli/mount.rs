@@ -48,6 +48,9 @@ Exit codes: 0 nothing failed; 1 the checker or the command failed after a power 
 not possible here, or the checker never passes; 4 the command failed on its first start or changed nothing, a check of \
 durability could not have failed, a limit was reached, or the run was interrupted.";
 
+/// Ends the reason for a finding that needs no loss.
+const WITHOUT_LOSS: &str = " (the checker also fails with nothing lost)";
+
 #[derive(Args, Debug)]
 pub(super) struct MountArgs {
     /// The directories that the command writes to; their initial contents count as durable
@@ -132,7 +135,7 @@ fn fault(text: &str) -> anyhow::Result<Fault> {
         bail!("give three parts, such as fsync:EIO:3")
     };
     let nth = nth.parse().ok().filter(|nth| *nth > 0).context("calls are counted from 1")?;
-    Ok(Fault { call: call.to_owned(), errno: errno(error)?, nth, met: Arc::default() })
+    Ok(Fault { call: call.to_owned(), errno: errno(call, error)?, nth, met: Arc::default() })
 }
 
 /// The result of a run, as printed by `--json`.
@@ -244,14 +247,10 @@ fn run(
         summary.flipped += machine.flipped.len() as u64;
         summary.hung += u64::from(machine.has_hung);
         // Exiting on an injected fault is correct behaviour.
-        let met_fault =
-            args.disk.is_some() || machine.has_hung || summary.flipped > 0 || was_to_fail != is_to_fail();
+        let is_full = args.disk.is_some() && machine.was_full;
+        let met_fault = is_full || machine.has_hung || summary.flipped > 0 || was_to_fail != is_to_fail();
         if exit != 0 && !met_fault {
-            if summary.losses == 0 {
-                bail!(Missing(format!(
-                    "the command exited with code {exit} before any power loss: make it run first"
-                )));
-            }
+            check_exit(args, exit, summary.losses)?;
             summary.reason = Some(format!("the command exited with code {exit} after its restart"));
             break;
         }
@@ -276,12 +275,13 @@ fn run(
         if let Some(Finding { reason, classes }) =
             checker.map_or(Ok(None), |checker| machine.check(checker))?
         {
-            let more = if classes.is_empty() { " (the checker also fails with nothing lost)" } else { "" };
+            let more = if classes.is_empty() { WITHOUT_LOSS } else { "" };
             (summary.reason, summary.classes) = (Some(reason + more), classes);
         }
     }
     let later = if args.after.is_some() { ", or raise --after" } else { "" };
-    if summary.reason.is_some() {
+    // With a wrong path, the checker fails even if nothing is lost.
+    if summary.reason.is_some() && (wrong_path.is_none() || !summary.classes.is_empty()) {
         print(&report)?;
     } else if !has_changed {
         bail!(Missing(format!("the command changed nothing: name the directory that it writes to{later}")));
@@ -303,6 +303,19 @@ fn run(
     Ok(MountSummary { flaky: machine.reruns.flakes, ..summary })
 }
 
+/// Fails if an exit that no injected fault explains cannot count as a finding either.
+fn check_exit(args: &MountArgs, exit: i32, losses: u64) -> Result<(), Missing> {
+    let why = match (losses, args.disk) {
+        (0, _) => "before any power loss: make it run first",
+        // It may have looked at the free space.
+        (_, Some(_)) => {
+            "after its restart, although no write had failed for lack of space: try it without --disk"
+        }
+        _ => return Ok(()),
+    };
+    Err(Missing(format!("the command exited with code {exit} {why}")))
+}
+
 /// The negative controls of a run in which every state passed.
 fn coverage(
     args: &MountArgs,
@@ -314,8 +327,9 @@ fn coverage(
     let mut controls = machine.controls(checker)?;
     // After an injected error, to acknowledge nothing is what the program should do.
     let may_give_up = args.fail.is_some() || args.eio.is_some() || args.hang.is_some() || args.disk.is_some();
-    if may_give_up && summary.acks == 0 && machine.recording.metadata.context.near_miss.is_none() {
-        controls.objection = None;
+    if summary.acks == 0 && machine.recording.metadata.context.near_miss.is_none() {
+        let later = if args.after.is_some() { "; if the power failed too early, raise --after" } else { "" };
+        controls.objection = controls.objection.filter(|_| !may_give_up).map(|why| why + later);
     }
     let note =
         "there were unsynced changes, but no power loss dropped any: raise --losses, or use --lose-all";
@@ -327,6 +341,9 @@ fn text(args: &MountArgs, summary: &MountSummary) -> String {
     let MountSummary { verdict, seed, losses, lossy, acks, state, reason, classes, .. } = summary;
     let mut text: String = (1..).zip(classes).map(|(number, class)| class_text(number, class)).collect();
     text.extend(reason.iter().map(|reason| format!("after power loss {losses}: {}\n", escape::word(reason))));
+    if reason.as_ref().is_some_and(|reason| reason.ends_with(WITHOUT_LOSS)) {
+        text += "if the program is correct, check the checker's paths: its working directory is the state\n";
+    }
     match args.output.as_deref().map(escape::path) {
         Some(path) => {
             text += &format!("to inspect the state: crashcheck replay {state} {path} --into state\n")

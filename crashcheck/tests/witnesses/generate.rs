@@ -5,8 +5,8 @@
 //! - A step's call does not overwrite that step's stores. No recorder sees a value that is replaced between two calls.
 //! - A write extends a file across at most one block boundary. For a longer one, the model has only one of the possible
 //!   intermediate sizes.
-//! - Truncations, holes and zeroed ranges end at block boundaries. File systems zero a partial block with a separate
-//!   write, which the model does not have.
+//! - No `copy_file_range` goes into a part that an append may have added. On xfs, a synchronous copy or direct write
+//!   there then leaves the old size on disk.
 
 use std::fmt;
 use std::ops::Range;
@@ -137,6 +137,7 @@ pub(crate) fn batch(seed: u64) -> Vec<Program> {
         let mut generator = Generator {
             rng: rng.fork(),
             lens: [FIRST_BLOCKS * BLOCK; 2],
+            shortest: [FIRST_BLOCKS * BLOCK; 2],
             is_named: [true; 2],
             has_rings: extra < 2,
             crosses_border: extra == 2,
@@ -149,6 +150,8 @@ pub(crate) fn batch(seed: u64) -> Vec<Program> {
 struct Generator {
     rng: Rng,
     lens: [u64; 2],
+    /// The least length that each file has had.
+    shortest: [u64; 2],
     /// Whether each file still has a name in the directory.
     is_named: [bool; 2],
     has_rings: bool,
@@ -190,6 +193,11 @@ impl Generator {
         first * BLOCK..(first + self.pick([1, 1, 1, 2])) * BLOCK
     }
 
+    /// A block boundary, or an offset in the block after it: in the range of a short write, or past it.
+    fn near(&mut self, boundary: u64) -> u64 {
+        boundary + self.pick([0, 0, SHORT.start + 300, SHORT.end + 700])
+    }
+
     fn ring(&mut self) -> Option<Ring> {
         self.pick([None, Some(Ring::Aio), Some(Ring::IoUring)]).filter(|_| self.has_rings)
     }
@@ -206,23 +214,25 @@ impl Generator {
             return Some(if self.rng.bool() { enter } else { Call::Leave { by_link } });
         }
         let (range, len) = (self.blocks(), self.lens[file]);
-        Some(match self.rng.u8(..22) {
+        let zeroed = self.near(range.start)..self.near(range.end);
+        Some(match self.rng.u8(..23) {
             0..11 => self.write(file, range)?,
             11..13 => {
                 Call::Sync { integrity: self.pick([Integrity::Data, Integrity::File]), ring: self.ring() }
             }
             13..16 if range.start < len => Call::Msync(range),
             16 => Call::SyncDir,
-            17 => {
-                self.lens[file] = range.start;
-                Call::SetLen(range.start)
+            17 | 22 => {
+                self.lens[file] = zeroed.start;
+                self.shortest[file] = self.shortest[file].min(zeroed.start);
+                Call::SetLen(zeroed.start)
             }
             18 => {
                 self.lens[file] = len.max(range.end);
                 Call::Allocate(range.end)
             }
-            19 if range.end <= len => Call::Punch(range),
-            20 if range.end <= len => Call::ZeroRange(range),
+            19 if zeroed.end <= len => Call::Punch(zeroed),
+            20 if zeroed.end <= len => Call::ZeroRange(zeroed),
             21 if self.is_named[file] => Call::Rename,
             _ => return None,
         })
@@ -254,6 +264,8 @@ impl Generator {
             _ => Request::Open,
         };
         let integrity = self.pick([None, None, Some(Integrity::Data), Some(Integrity::File)]);
+        let is_appended = self.shortest[file] < range.end && range.end <= len;
+        let via = if via == Via::CopyFileRange && is_appended { Via::Sendfile } else { via };
         let is_aligned = range.start % BLOCK == 0 && range.end % BLOCK == 0;
         let is_direct = is_aligned && (has_flags || via == Via::Pwrite) && self.rng.u8(..3) == 0;
         Some(Call::Write { range, via, is_direct, sync: integrity.map(|integrity| (integrity, request)) })
