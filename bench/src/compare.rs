@@ -1,21 +1,22 @@
 //! `seawall-bench compare`: measures durable appends of several engines in rounds, relative to the raw baseline.
 
+pub(crate) mod file;
 pub(crate) mod report;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context;
-use seawall_bench::results::{self, Case, paired};
+use seawall_bench::results::{Case, paired};
 use seawall_bench::sample::{Latencies, Sample};
 use seawall_bench::table::note;
 use seawall_bench::workload::{APPENDS, Workload};
-use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::child::{self, Home, Served};
 use crate::engines::{ENGINES, Engine, HEAVY, RAW, named, with_versions};
-use crate::neighbour::{self, Neighbour};
+use crate::neighbour::Neighbour;
+use file::{Conditions, LeftOut, Setting};
 
 /// The engines of `--quick`.
 const QUICK: [&str; 6] = ["raw-8", "seawall", "seawall-512", "seawall-batched", "raft-engine", "okaywal"];
@@ -71,23 +72,7 @@ pub(crate) struct TableArgs {
 
 impl TableArgs {
     pub(crate) fn run(&self) -> anyhow::Result<()> {
-        Ok(note(false, &report::page(&results::read(&self.results)?)?)?)
-    }
-}
-
-/// An engine that was not measured.
-#[derive(Serialize)]
-pub(crate) struct LeftOut {
-    engine: String,
-    /// The workload, if not all.
-    workload: Option<String>,
-    why: String,
-}
-
-impl LeftOut {
-    fn sentence(&self) -> String {
-        let on = self.workload.as_ref().map_or(String::new(), |workload| format!(" on {workload}"));
-        format!("{} was skipped{on}: {}.", self.engine, self.why)
+        Ok(note(false, &report::page(&file::read(&self.results)?)?)?)
     }
 }
 
@@ -98,19 +83,27 @@ impl Args {
         let (neighbour, busy) = (self.neighbour.then(|| Neighbour::start(dir)), self.busy.then(busy));
         let cases =
             workloads.into_iter().map(|workload| self.measure(workload, &executables, dir, &mut left_out));
-        let cases = cases.collect::<anyhow::Result<Vec<_>>>()?;
+        let mut cases = cases.collect::<anyhow::Result<Vec<_>>>()?;
         drop(busy);
         neighbour.map(Neighbour::stop).transpose().context("the neighbour failed")?;
-        self.keep.iter().try_for_each(|path| results::write(path, &cases))?;
+        let (rounds, milliseconds) = self.effort();
+        let conditions = Conditions {
+            slow_us: self.slow,
+            neighbour: self.neighbour,
+            busy: self.busy,
+            warm_up_ms: Some(self.warm_up),
+        };
+        let setting =
+            Setting { environment: cases[0].environment.clone(), rounds, milliseconds, conditions, left_out };
+        cases.iter_mut().for_each(|case| case.notes = setting.notes());
+        let mut report = serde_json::to_value(&setting)?;
+        if let Some(path) = &self.keep {
+            file::write(path, setting, &cases)?;
+        }
         if !self.json {
             return Ok(note(false, &report::page(&cases)?)?);
         }
-        let (rounds, milliseconds) = self.effort();
-        let report = json!({
-            "environment": cases[0].environment, "rounds": rounds, "milliseconds": milliseconds,
-            "conditions": { "slow_us": self.slow, "neighbour": self.neighbour, "busy": self.busy, "warm_up_ms": self.warm_up },
-            "left_out": left_out, "rows": report::rows(&cases)?,
-        });
+        report["rows"] = report::rows(&cases)?.into();
         Ok(note(false, &report.to_string())?)
     }
 
@@ -142,15 +135,7 @@ impl Args {
             // A process can have only one tracer, and `--slow` uses strace.
             series.details = if self.slow.is_some() { Value::Null } else { count(&series.engine, served) };
         }
-        let mut case =
-            with_versions(Case::new(dir, [workload.name, workload.title], milliseconds as f64 / 1e3, all)?);
-        case.notes.push(format!("Each engine warmed up for {} ms.", self.warm_up));
-        case.notes
-            .extend(self.slow.map(|micros| format!("Each sync took {micros} microseconds longer (strace).")));
-        case.notes.extend(self.neighbour.then(|| neighbour::DESCRIPTION.into()));
-        case.notes.extend(self.busy.then(|| "One spinning thread per CPU competed with the engines.".into()));
-        case.notes.extend(left_out.iter().map(LeftOut::sentence));
-        Ok(case)
+        Ok(with_versions(Case::new(dir, [workload.name, workload.title], milliseconds as f64 / 1e3, all)?))
     }
 
     fn engines(&self) -> anyhow::Result<Vec<Engine>> {
@@ -244,5 +229,5 @@ fn count(engine: &str, served: Served) -> Value {
         .count_syncs::<Sample>(&COUNTED)
         .inspect_err(|e| eprintln!("{engine}: syncs are not counted: {e:#}"));
     let Ok((sample, syncs)) = counted else { return Value::Null };
-    json!({ "syncs_per_ack": syncs.durable() as f64 / sample.acks as f64, "syncs": syncs })
+    file::details(sample.acks, &syncs)
 }

@@ -14,6 +14,7 @@ pub mod reopen;
 pub mod results;
 pub mod role;
 pub mod sample;
+pub mod saved;
 pub mod serve;
 pub mod stats;
 pub mod store;

@@ -7,11 +7,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use plotters::prelude::*;
-use seawall_bench::results::{self, Case, P50, P99, Series, THROUGHPUT};
+use seawall_bench::results::{Case, Series, THROUGHPUT};
+use seawall_bench::saved::{self, ClusterLine};
 use seawall_bench::stats::Estimate;
 use seawall_bench::workload::{APPENDS, Workload};
 
-use crate::compare::report;
+use crate::compare::{file, report};
 use crate::engines::{ENGINES, GROWING, RAW};
 
 #[derive(clap::Args)]
@@ -53,7 +54,7 @@ fn color(engine: &str) -> RGBColor {
 
 impl Args {
     pub(crate) fn run(&self) -> anyhow::Result<()> {
-        let results = results::read(&self.results)?;
+        let results = file::read(&self.results)?;
         std::fs::create_dir_all(&self.output)
             .with_context(|| format!("creating {}", self.output.display()))?;
         report::rows(&results).context("these are not results of `compare`")?;
@@ -70,7 +71,10 @@ impl Args {
         }
         if let Some(clusters) = &self.clusters {
             let path = self.output.join("clusters.svg");
-            std::fs::write(&path, ratios(&of_clusters(&results::read(clusters)?), 0.1..5.0)?)?;
+            std::fs::write(
+                &path,
+                ratios(&of_clusters(&saved::read::<Vec<_>>(clusters, "the cluster benchmark")?), 0.1..5.0)?,
+            )?;
             drawn.push(path);
         }
         drawn.push(page(&self.output, &results)?);
@@ -147,12 +151,16 @@ pub(crate) fn against_peers(case: &Case, figure: &str) -> Vec<(String, Estimate)
     case.series.iter().skip(1).filter_map(line).collect()
 }
 
-/// A panel for each figure.
-fn of_clusters(cases: &[Case]) -> Vec<Panel> {
-    let panel = |(title, figure): (&str, _)| {
-        (title.into(), cases.iter().flat_map(|case| against_peers(case, figure)).collect())
+/// A panel for each load and other store.
+fn of_clusters(lines: &[ClusterLine]) -> Vec<Panel> {
+    let panel = |ClusterLine { framework, clients, store, version, ratios, .. }: &ClusterLine| {
+        let names = ["throughput", "p50 latency", "p99 latency"].map(str::to_owned);
+        (
+            format!("{framework}, clients: {clients}, relative to {store} {version}"),
+            names.into_iter().zip(*ratios).collect(),
+        )
     };
-    [("throughput", THROUGHPUT), ("p50 latency", P50), ("p99 latency", P99)].map(panel).into()
+    lines.iter().filter(|line| line.store != "seawall").map(panel).collect()
 }
 
 /// Returns an SVG image. Ratios outside of the range are drawn at its edge.

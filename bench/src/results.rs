@@ -138,8 +138,19 @@ impl Case {
         seconds: f64,
         series: Vec<Series>,
     ) -> anyhow::Result<Self> {
-        let (environment, versions, notes) = (Environment::of(dir)?, BTreeMap::new(), Vec::new());
-        Ok(Self { name: name.into(), title: title.into(), environment, seconds, versions, notes, series })
+        Ok(Self::of_series(Environment::of(dir)?, [name, title], seconds, series))
+    }
+
+    /// A case without versions or notes.
+    #[must_use]
+    pub fn of_series(
+        environment: Environment,
+        [name, title]: [&str; 2],
+        seconds: f64,
+        series: Vec<Series>,
+    ) -> Self {
+        let (versions, notes) = (BTreeMap::new(), Vec::new());
+        Self { name: name.into(), title: title.into(), environment, seconds, versions, notes, series }
     }
 
     /// The series of an engine.
@@ -166,9 +177,7 @@ pub fn read(path: &Path) -> anyhow::Result<Vec<Case>> {
     let text = std::fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))?;
     let cases: Option<Vec<Case>> = text.lines().map(|line| serde_json::from_str(line).ok()).collect();
     let cases = cases.filter(|cases| !cases.is_empty() && cases.iter().all(|case| case.rounds() > 0));
-    cases.with_context(|| {
-        format!("{} is not a results file that this version saved with --keep", path.display())
-    })
+    cases.with_context(|| format!("{} is not a results file of `targets --keep`", path.display()))
 }
 
 /// Writes a results file.

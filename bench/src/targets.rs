@@ -5,6 +5,7 @@
 
 mod measure;
 pub(crate) mod new_store;
+mod parts;
 pub(crate) mod rows;
 mod setup;
 pub(crate) mod summary;
@@ -91,9 +92,13 @@ impl Effort {
 impl Args {
     pub(crate) fn run(&self, dir: &Path) -> anyhow::Result<()> {
         let (cases, failed) = match &self.from {
-            Some(from) => (results::read(&from.join(FILE))?, Vec::new()),
+            Some(from) => (read(from)?, Vec::new()),
             None => self.measure(dir)?,
         };
+        ensure!(
+            !cases.is_empty() || !failed.is_empty(),
+            "there are no results; `targets --keep DIR` saves them"
+        );
         let (targeted, others): (Vec<_>, Vec<_>) = cases.iter().cloned().partition(verdicts::has_target);
         let mut sections = vec![tables::conditions(&cases)];
         let detailed = if self.details { &cases } else { &others };
@@ -113,10 +118,9 @@ impl Args {
             volume::check_root()?;
         }
         let (mut cases, mut failed) = (Vec::new(), Vec::new());
-        let file = self.keep.as_ref().map(|keep| keep.join(FILE));
-        if let Some((keep, file)) = self.keep.as_ref().zip(file.as_ref()) {
+        if let Some(keep) = &self.keep {
             std::fs::create_dir_all(keep).with_context(|| format!("creating {}", keep.display()))?;
-            cases = if file.exists() { results::read(file)? } else { cases };
+            cases = read(keep)?;
         }
         let mut dirs = self.on.clone();
         dirs.extend((dirs.is_empty() && self.volumes.is_empty()).then(|| dir.to_owned()));
@@ -138,7 +142,10 @@ impl Args {
                     let commit = self.earlier_commit.clone().filter(|_| row.engines.contains(&EARLIER));
                     case.versions.extend(commit.map(|commit| (EARLIER.into(), commit)));
                     replace(&mut cases, case);
-                    file.iter().try_for_each(|file| results::write(file, &cases))?;
+                    if let Some(keep) = &self.keep {
+                        results::write(&keep.join(FILE), &cases)?;
+                        parts::write(keep, &cases)?;
+                    }
                 }
                 Err(e) => {
                     eprintln!("{} in {}: {e:#}", row.name, dir.display());
@@ -162,6 +169,12 @@ impl Args {
         ensure!(rows.iter().all(can_run), "the part `earlier` needs --earlier");
         Ok(rows.into_iter().map(|row| self.effort.apply(row)).collect())
     }
+}
+
+/// The results in a directory of `--keep`, which a release may have written.
+fn read(dir: &Path) -> anyhow::Result<Vec<Case>> {
+    let file = dir.join(FILE);
+    if file.exists() { results::read(&file) } else { parts::read(dir) }
 }
 
 /// Adds a case in place of an older one of the same row and file system, and keeps the cases in the order of the rows.

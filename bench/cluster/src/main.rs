@@ -13,7 +13,8 @@ use anyhow::{Context, Result};
 use clap::Parser;
 use measure::Load;
 use seawall_bench::device::Device;
-use seawall_bench::results::{self, Case, DEVICE_BYTES, Figures, P50, P99, THROUGHPUT, paired};
+use seawall_bench::results::{Case, DEVICE_BYTES, Figures, P50, P99, THROUGHPUT, paired};
+use seawall_bench::saved::{self, ClusterLine};
 use seawall_bench::table::{Column, Printer, TEXT, note};
 use serde_json::json;
 
@@ -39,7 +40,7 @@ struct Arguments {
     /// Numbers of concurrent clients
     #[arg(long, value_delimiter = ',', default_values_t = [1, 64])]
     clients: Vec<usize>,
-    /// Save the results to this file, for `seawall-bench plots --clusters`
+    /// Save the results to this JSON file, for `seawall-bench plots --clusters`
     #[arg(long)]
     keep: Option<PathBuf>,
     /// Instead, show when a single client's write reaches each openraft node, in microseconds
@@ -92,7 +93,13 @@ fn once(framework: &str, store: &str, load: Load, dir: &Path) -> Result<Figures>
 }
 
 /// Benchmarks each store of a framework, and prints one row per store.
-fn compare(framework: &str, load: Load, rounds: u32, dir: &Path, printer: &Printer<'_>) -> Result<Case> {
+fn compare(
+    framework: &str,
+    load: Load,
+    rounds: u32,
+    dir: &Path,
+    printer: &Printer<'_>,
+) -> Result<Vec<ClusterLine>> {
     let stores = stores(framework);
     let series = paired(rounds, &stores, |at| once(framework, stores[at], load, dir))?;
     let version =
@@ -106,7 +113,8 @@ fn compare(framework: &str, load: Load, rounds: u32, dir: &Path, printer: &Print
         let store = format!("{} {}", series.engine, version(&series.engine));
         printer.row(&series.row(json!({ "cluster": title, "store": store, "ratios": ratios })))?;
     }
-    Ok(case)
+    let framework = format!("{framework} {}", version(framework));
+    ClusterLine::of(&case, &framework, load.clients, load.bytes).context("a round lacks a figure")
 }
 
 /// Prints the timeline of each store of openraft.
@@ -140,10 +148,10 @@ fn measure(arguments: Arguments) -> Result<()> {
     let printer = Printer::new(false, &COLUMNS)?;
     for framework in &frameworks {
         for &clients in &clients {
-            all.push(compare(framework, Load { clients, ..alone }, rounds, &dir, &printer)?);
+            all.extend(compare(framework, Load { clients, ..alone }, rounds, &dir, &printer)?);
         }
     }
-    keep.map_or(Ok(()), |path| results::write(&path, &all))
+    keep.map_or(Ok(()), |path| saved::write(&path, &all))
 }
 
 fn main() -> ExitCode {
