@@ -71,7 +71,7 @@ struct Effort {
     /// Number of rounds [default: depends on the row; 5 for new stores].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: Option<u32>,
-    /// Duration of one measurement of a new store or a cluster [default: 10 for the row 1-writer, 1 or 2 for the others].
+    /// Duration of one measurement of a new store or a cluster [default: 10 for the row 1-writer, 1 or 3 for the others].
     /// Turns in the steady state and the idle time are multiplied by it.
     #[arg(long, value_parser = parse_seconds)]
     seconds: Option<f64>,

@@ -106,16 +106,17 @@ fn lives() -> Vec<Row> {
     // With many groups each keeps fewer entries, because a short run would otherwise end before its first compaction.
     let rows = [
         ("1-writer", "", life("1-writer", 1000), WITH_TUNED, 10.0),
-        ("neighbour", ", with a neighbour", Life { neighbour: true, ..life("1-writer", 1000) }, PEERS, 2.0),
-        ("1-writer-4k", "", life("1-writer-4k", 1000), PEERS, 1.0),
-        ("64-writers", "", life("64-writers", 100), WITH_TUNED, 1.0),
-        ("batch", "", life("batch", 1000), WITH_TUNED, 1.0),
-        ("1000-groups", "", life("1000-groups", 100), PEERS, 1.0),
+        ("neighbour", ", with a neighbour", Life { neighbour: true, ..life("1-writer", 1000) }, PEERS, 3.0),
+        ("1-writer-4k", "", life("1-writer-4k", 1000), PEERS, 3.0),
+        ("64-writers", "", life("64-writers", 100), WITH_TUNED, 3.0),
+        ("batch", "", life("batch", 1000), WITH_TUNED, 3.0),
+        ("1000-groups", "", life("1000-groups", 100), PEERS, 3.0),
         ("never-compacted", ", never compacted", life("1-writer", 0), PEERS, 1.0),
     ];
     let row = |(name, suffix, life, engines, seconds): (_, _, Life, _, _)| {
         let title = format!("{}{suffix}", life.workload.title);
-        Row { seconds, ..row(Part::Life, [name, &title], Kind::Life(life), engines, 5) }
+        let rounds = if seconds > 1.0 { 3 } else { 5 };
+        Row { seconds, ..row(Part::Life, [name, &title], Kind::Life(life), engines, rounds) }
     };
     rows.map(row).into()
 }
