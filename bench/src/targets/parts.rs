@@ -128,7 +128,11 @@ mod tests {
         );
         write(copy.path(), &cases).unwrap();
         for ((_, old), (_, new)) in files(&released).zip(files(copy.path())) {
-            let [old, new] = [old, new].map(|path| saved::read::<Value>(&path, "a test").unwrap());
+            let [old, new] = [old, new].map(|path| {
+                let mut file: Value = saved::read(&path, "a test").unwrap();
+                file["series"].as_array_mut().unwrap().sort_by_key(|series| series["workload"].to_string());
+                file
+            });
             assert_eq!((&old["series"], &old["versions"]), (&new["series"], &new["versions"]));
         }
     }

@@ -303,7 +303,7 @@ pub(crate) fn fail_fast_stops_at_the_first_failure() {
 pub(crate) fn options_take_units_stdin_and_tilde() {
     let fixture = Fixture::new();
     let ran = fixture.record_shell(&["--limit", "512K"], "head -c 1000000 /dev/zero > data/big").ends(4);
-    ran.err_has("limit of 0.5 MiB");
+    ran.err_has("limit of 524288 bytes");
     fixture.record_shell(&["--time-limit", "200ms"], "sleep 600").ends(4).err_has("--time-limit");
 
     let fixture = Fixture::of("publish-synced");

@@ -58,5 +58,5 @@ pub(crate) fn program_output_is_bounded() {
     let long = "printf 'durable-ack '; head -c 70000 /dev/zero; echo; echo x > data/f";
     fixture.record_shell(&["--quiet"], long).json_has("gaps", 1);
     let ran = fixture.run(&["explore", "run.trace", "--check", "true"]).ends(4);
-    ran.out_has("in a line of more than 65536 bytes");
+    ran.out_has("announcement exceeds 65536 bytes");
 }
