@@ -77,7 +77,7 @@ pub(super) fn read(dir: &Path) -> anyhow::Result<Vec<Case>> {
                 series.collect(),
             );
             let (versions, notes) = (file.versions.clone(), file.notes.clone());
-            cases.extend((case.rounds() > 0).then(|| Case { versions, notes, ..case }));
+            cases.extend((case.rounds() > 0).then_some(Case { versions, notes, ..case }));
         }
     }
     Ok(cases)
