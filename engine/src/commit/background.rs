@@ -114,11 +114,8 @@ impl<V: Vfs> CommitQueue<V> {
     pub(super) fn note_progress(&self, state: &mut State, previous: LogTail) {
         let tail = state.admission.tail();
         let has_rotated = previous.segment != tail.segment;
-        if has_rotated {
-            self.note_rotation();
-        }
         if previous.quarter() != tail.quarter() {
-            self.background.progress.notify_all();
+            self.note_quarter(has_rotated);
         }
         let is_due = state.admission.wants_successor() && state.background.successor_of != tail.segment;
         if is_due && self.has_threads() {
@@ -131,12 +128,15 @@ impl<V: Vfs> CommitQueue<V> {
     }
 
     #[cold]
-    fn note_rotation(&self) {
-        let gap = std::mem::replace(&mut *lock(&self.background.rotated_at), Instant::now()).elapsed();
-        // Only the rewrite thread would notice when the store becomes quiet again.
-        if self.has_threads() && self.options.merge.is_some() {
-            self.segments.catalog().policy.note_gap(gap);
+    fn note_quarter(&self, has_rotated: bool) {
+        if has_rotated {
+            let gap = std::mem::replace(&mut *lock(&self.background.rotated_at), Instant::now()).elapsed();
+            // Only the rewrite thread would notice when the store becomes quiet again.
+            if self.has_threads() && self.options.merge.is_some() {
+                self.segments.catalog().policy.note_gap(gap);
+            }
         }
+        self.background.progress.notify_all();
     }
 
     /// Wakes the driver and all background threads, which exit when they find the queue closed.
