@@ -114,7 +114,8 @@ impl<V: Vfs> CommitQueue<V> {
     pub(super) fn note_progress(&self, state: &mut State, previous: LogTail) {
         let tail = state.admission.tail();
         let has_rotated = previous.segment != tail.segment;
-        if previous.quarter() != tail.quarter() {
+        // The bound on a full segment's bytes can exceed its length, which already counts as the next segment's first quarter.
+        if has_rotated || previous.quarter() != tail.quarter() {
             self.note_quarter(has_rotated);
         }
         let is_due = state.admission.wants_successor() && state.background.successor_of != tail.segment;
