@@ -23,6 +23,7 @@ use crate::options::SEGMENTS_KEPT;
 use crate::segment::{self, Seal};
 use crate::sync::{AbortableGuard, AbortableLock, Mutex, MutexGuard, lock};
 use crate::types::{Digest, GroupId, Index as EntryIndex, Position, SegmentId, Shape};
+use crate::vfs::bad_sectors::{fails_on_bad_sector, remap};
 use crate::vfs::{File, Vfs};
 
 mod headroom;
@@ -377,6 +378,10 @@ impl<V: Vfs> Segments<V> {
             let opened = self.open_spare(&path, len, is_recycled)?;
             if !settled {
                 sync_length::<V>(&opened.file, &path, len)?;
+            }
+            // A spare that was just created has no bad sectors.
+            if (is_recycled || !settled) && fails_on_bad_sector(self.shape.unit) {
+                remap::<V>(&opened.file, 0..len).map_err(Error::io("check the sectors of", &path))?;
             }
             self.note_progress();
             let mut catalog = self.catalog();

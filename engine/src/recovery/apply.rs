@@ -46,7 +46,7 @@ use crate::snapshot::{DIR as SNAPSHOTS, SnapshotFault, SnapshotSpec, collect, in
 use crate::space::Space;
 use crate::state::STATE_OVERHEAD;
 use crate::types::{Digest, Epoch, Position, SegmentId, Shape};
-use crate::vfs::bad_sectors::remap;
+use crate::vfs::bad_sectors::{fails_on_bad_sector, remap};
 use crate::vfs::{Access, File, Vfs, tell_misread, write_all_at};
 use crate::window::Window;
 
@@ -224,11 +224,11 @@ fn continue_in_new_segment<V: Vfs>(
     let header =
         Header { size, segment, epoch, previous: old.id, cut, chain, recovered_to, ..Header::first(shape) };
     let file = sync_handle(&look.cache, &file_name(segment))?;
-    if reused.is_some() {
-        // A bad sector may be why the last attempt did not finish this segment.
+    drop_zeros(&*file, size, shape.unit);
+    // A bad sector may be why the last attempt did not finish this segment.
+    if reused.is_some() || fails_on_bad_sector(shape.unit) {
         remap::<V>(&file, 0..size).map_err(Error::io("write", file_name(segment)))?;
     }
-    drop_zeros(&*file, size, shape.unit);
     let active =
         start_segment(&look.cache, file, header, control::encode(&verdict.groups), verdict.groups.len())?;
     let mut log = Log::new(*shape, look.cache.clone(), active, options.max_syncs_in_flight, high, audit_log)?;

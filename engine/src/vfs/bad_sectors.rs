@@ -100,6 +100,11 @@ fn has_readable_neighbour(file: &(impl File + ?Sized), sector: u64) -> bool {
     })
 }
 
+/// Whether writes with this alignment can cover only a part of a sector, so that a file needs [`remap`] before it is reused.
+pub(crate) fn fails_on_bad_sector(unit: u32) -> bool {
+    u64::from(unit) < SECTOR
+}
+
 /// Overwrites the bad sectors that a range touches, which makes the disk remap them. A write of less than a sector would
 /// fail there, because the kernel has to read the rest.
 #[track_caller]

@@ -207,3 +207,25 @@ fn a_closed_store_opens_with_a_bad_last_sector_however_full_its_segment_is() {
         assert_eq!(open(&vfs).group(G).unwrap().last.index, Index(count));
     }
 }
+
+/// Its frames are shorter than a sector. After a restart, the open or a later rotation takes the file.
+#[test]
+fn a_segment_with_a_bad_sector_is_reused() {
+    let entries = |indexes: std::ops::Range<u64>| indexes.map(|index| entry(G, index, 700));
+    for (sector, restarts) in [0, 1, 7, 15].into_iter().flat_map(|sector| [0, 1].map(|n| (sector, n))) {
+        let (vfs, mut engine) = store();
+        entries(1..200).for_each(|entry| engine.append(G, &[entry]).unwrap());
+        let sealed = files(&vfs, ".seg").into_iter().rev().skip(1);
+        sealed.for_each(|name| vfs.add_bad_sector(&name, (sector * SECTOR) as u64).unwrap());
+        writer(&engine, G, 199, b"state").publish().unwrap();
+        engine.compact_prefix(G, Index(199)).unwrap();
+        for _ in 0..restarts {
+            engine.close().unwrap();
+            engine = open(&vfs);
+        }
+        entries(200..600).for_each(|entry| engine.append(G, &[entry]).unwrap());
+        engine.close().unwrap();
+        let read = open(&vfs).read(G, Index(200)..Index(600), u64::MAX).unwrap();
+        assert!(read.into_iter().eq(entries(200..600)));
+    }
+}
