@@ -22,7 +22,7 @@ pub(crate) mod verify;
 use std::io::{ErrorKind, Write};
 use std::path::Path;
 
-use seawall::{Error, GroupId, GroupStatus, Lost, RecoveryReport, Store};
+use seawall::{Digest, Error, GroupId, GroupStatus, Lost, RecoveryReport, Store};
 use seawall_monitor::Reading;
 
 use crate::exit::{Exit, Failure, list_damage};
@@ -102,4 +102,15 @@ pub(crate) fn report_gap(dir: &Path, error: Error, out: &mut impl Write) -> Resu
     let failure = Failure::store(dir, error).after("the listing has a gap");
     drop(writeln!(std::io::stderr(), "seawall: {failure}"));
     Ok(if failure.exit == Exit::Io { Exit::Io } else { Exit::Damage })
+}
+
+/// Parses a node ID. A number stands for itself, and any other text for the hash that `seawall_openraft::node_number`
+/// gives a string. The rule is part of the stored format, and is repeated here so that the command needs no async runtime.
+fn node_id(text: &str) -> Result<u64, String> {
+    // An empty, negative or oversized number is a mistake, not a name.
+    if text.trim().trim_start_matches(['+', '-']).bytes().all(|byte| byte.is_ascii_digit()) {
+        return text.parse().map_err(|e| format!("{e}"));
+    }
+    let hash = Digest::of(&rmp_serde::to_vec(text).map_err(|e| e.to_string())?).0;
+    Ok(u64::from_le_bytes(std::array::from_fn(|i| hash[i])))
 }

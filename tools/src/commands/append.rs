@@ -35,8 +35,8 @@ pub(crate) struct Args {
     /// With --create: the cluster ID of the new store.
     #[arg(long, default_value_t = 1, requires = "create")]
     cluster: u64,
-    /// With --create: the node ID of the new store.
-    #[arg(long, default_value_t = 1, requires = "create")]
+    /// With --create: the node ID of the new store, a number or the string ID of an openraft node.
+    #[arg(long, default_value_t = 1, requires = "create", value_parser = super::node_id)]
     node: u64,
     /// Maximum number of entries per batch.
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..))]

@@ -18,8 +18,8 @@ pub(crate) struct Args {
     /// Cluster ID.
     #[arg(long)]
     cluster: u64,
-    /// Node ID within the cluster.
-    #[arg(long)]
+    /// Node ID within the cluster: a number, or the string ID of an openraft node.
+    #[arg(long, value_parser = super::node_id)]
     node: u64,
     /// Size of a segment file, in bytes or with a unit such as K, M or G [default: 64M].
     #[arg(long, value_name = "SIZE", value_parser = values::bytes::<u64>)]

@@ -1,5 +1,7 @@
 //! `seawall create`.
 
+use seawall_openraft::{Intent, Node};
+
 use crate::Bench;
 
 #[test]
@@ -11,6 +13,25 @@ fn makes_a_store_once() {
     let again = bench.run("create", &["--cluster", "7", "--node", "3"], b"").expect_code(3);
     assert!(again.err().contains("next: "), "{}", again.all());
     assert_eq!(bench.bytes(), before, "a refused creation changes nothing");
+}
+
+#[test]
+fn the_openraft_adapter_opens_a_store_with_a_string_id() {
+    // MessagePack has a different header for each of these lengths.
+    for id in ["amber", &"node-1.".repeat(5), &"é".repeat(200)] {
+        for (subcommand, flags) in [("create", &[][..]), ("append", &["--create"])] {
+            let bench = Bench::new();
+            bench.run(subcommand, &[flags, &["--cluster", "7", "--node", id]].concat(), b"").expect_code(0);
+            Node::start(bench.store(), Intent::Restart, 7, id).expect("the ids match");
+        }
+    }
+}
+
+#[test]
+fn a_malformed_number_is_not_a_string_id() {
+    for flag in ["--node=", "--node=-1", "--node= 1", "--node=18446744073709551616"] {
+        Bench::new().run("create", &["--cluster", "7", flag], b"").expect_code(2);
+    }
 }
 
 #[test]
