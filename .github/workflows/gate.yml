@@ -9,7 +9,35 @@ concurrency:
   group: gate-${{ github.ref }}
   cancel-in-progress: true
 jobs:
+  # These two report early, and the gate starts only if both pass.
+  quick:
+    name: ${{ matrix.part }}
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [lints, tests]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 75
+    container:
+      image: rust:1.95-bookworm
+      # Block mode and calibration mount file systems on loop devices, over FUSE.
+      options: --privileged --init --volume /dev:/dev
+    steps:
+      - uses: actions/checkout@v4
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ matrix.part }}
+          workspaces: |
+            .
+            tools/node
+      - run: .ci/run ${{ matrix.part }}
   gate:
+    needs: quick
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     container:
@@ -26,6 +54,19 @@ jobs:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: gate
+          workspaces: |
+            .
+            tools/node
       - run: .ci/run
+      - name: Keep the fault test's timeline
+        if: always()
+        uses: actions/upload-artifact@v4
+        with:
+          name: fault-test
+          path: target/chaos.html
+          if-no-files-found: ignore
       # The oldest Rust that is supported, and a dry run of publishing.
       - run: tools/scripts/check-crates

@@ -1,0 +1,42 @@
+name: long suite
+on:
+  schedule:
+    - cron: "17 2 * * 0"
+  workflow_dispatch:
+permissions:
+  contents: read
+jobs:
+  long-suite:
+    runs-on: ubuntu-24.04
+    # The limit of a hosted runner.
+    timeout-minutes: 360
+    container:
+      image: rust:1.95-bookworm
+      # Block mode and calibration mount file systems on loop devices, over FUSE.
+      options: --privileged --init --volume /dev:/dev
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # Some checks build earlier releases.
+          fetch-depth: 0
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: .ci/run setup
+      - name: Install the packages that only the long suite needs
+        env:
+          DEBIAN_FRONTEND: noninteractive
+        run: >
+          apt-get update && apt-get install --yes --no-install-recommends
+          qemu-user gcc-aarch64-linux-gnu libc6-dev-arm64-cross
+          postgresql redis-server etcd-server etcd-client sqlite3 curl
+      - run: tools/scripts/long-suite
+      - name: Keep the fault test's timeline
+        if: always()
+        uses: actions/upload-artifact@v4
+        with:
+          name: fault-test
+          path: target/chaos-*.html
+          if-no-files-found: ignore
