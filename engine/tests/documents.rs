@@ -89,7 +89,7 @@ fn the_failure_table_cites_existing_scoreboard_rows() {
         include_str!("../../docs/operations/failures.md").lines().filter(|line| line.starts_with('|'));
     let rows: Vec<&str> = table.skip(2).filter_map(|row| row.rsplit('|').nth(1)).map(str::trim).collect();
     assert!(rows.len() > 10, "the table has too few rows");
-    for row in rows {
+    for row in rows.into_iter().filter(|row| !row.is_empty()) {
         assert!(scoreboard.contains(&format!("({row}, ")), "the scoreboard has no row {row}");
     }
 }
