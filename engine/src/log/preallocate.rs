@@ -87,7 +87,7 @@ pub(crate) fn free_name(is_taken: impl Fn(&String) -> bool) -> String {
 pub(crate) enum Zeros {
     /// Write zeros. This costs as much as writing entries, but later fsyncs have no metadata to commit.
     Written,
-    /// Write zeros in smaller pieces. This is slower, but delays a concurrent fsync less.
+    /// Write zeros in smaller pieces, and only start their writeback. This delays a concurrent fsync less.
     Spread,
     /// Allocate the rest without writing it, if the file system can.
     Allocated,
@@ -96,7 +96,7 @@ pub(crate) enum Zeros {
 /// Called before each piece, with the bytes filled so far.
 type How<'a> = &'a dyn Fn(u64) -> Zeros;
 
-/// The length of a piece. `Zeros::Spread` uses a quarter of it.
+/// The length of a piece. `Zeros::Spread` uses a sixteenth of it.
 const PIECE: u64 = 1 << 20;
 
 /// Creates and syncs a zero-filled file. Its name is not durable yet.
@@ -124,18 +124,21 @@ fn write_zeros<V: Vfs>(file: &V::File, size: u64, how: How<'_>) -> io::Result<()
     let zeros = vec![0; usize::try_from(size.min(PIECE)).expect("small")];
     let mut at = 0;
     while at < size {
-        let piece = match how(at) {
+        let how = how(at);
+        let piece = match how {
             Zeros::Allocated if file.allocate(size)? => break,
-            Zeros::Spread => PIECE / 4,
+            Zeros::Spread => PIECE / 16,
             _ => PIECE,
         };
         let n = usize::try_from(piece.min(size - at)).expect("small");
         write_all_at::<V>(file, &zeros[..n], at)?;
-        at += n as u64;
-        // Sync each piece, so that a concurrent batch waits for at most one.
-        if at < size {
+        if how == Zeros::Spread {
+            file.begin_sync(at, n as u64);
+        } else if at + piece < size {
+            // Sync each piece, so that a concurrent batch waits for at most one.
             file.sync_data()?;
         }
+        at += n as u64;
     }
     file.sync_all()
 }
@@ -179,7 +182,7 @@ mod tests {
 
     /// A concurrent fsync waits for at most 1 MiB of zero-fill.
     #[test]
-    fn zero_fill_syncs_after_each_write() {
+    fn zero_fill_syncs_after_each_large_write() {
         let vfs = MemVfs::new();
         let calls = Arc::new(Mutex::new(Vec::new()));
         let seen = calls.clone();
@@ -192,5 +195,8 @@ mod tests {
         let sync = (CallKind::SyncData, 0);
         let written = [write(1 << 20), sync, write(1 << 20), sync, write(1 << 19), (CallKind::SyncAll, 0)];
         assert_eq!(calls.lock().unwrap()[1..], written);
+        calls.lock().unwrap().clear();
+        create_zeros(&vfs, "spread", 2 << 16, &|_| Zeros::Spread).unwrap();
+        assert_eq!(calls.lock().unwrap()[1..], [write(1 << 16), write(1 << 16), (CallKind::SyncAll, 0)]);
     }
 }

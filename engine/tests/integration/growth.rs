@@ -193,17 +193,17 @@ fn zero_fill_uses_small_writes_during_appends_and_stops_before_the_active_segmen
     vfs.set_faults(Some(Arc::new(move |call| {
         if call.kind == CallKind::Write && call.path.starts_with("spare") {
             drop(other.lock());
-            append(&*appender.upgrade()?, if call.bytes == 256 << 10 { 100 } else { 0 });
+            append(&*appender.upgrade()?, if call.bytes == 64 << 10 { 100 } else { 0 });
             piece.send((call.offset + call.bytes as u64, call.bytes)).unwrap();
         }
         None
     })));
     append(&engine, 400);
     drop(mine);
-    // Four of the sixteen pieces are zero-filled. The simulated disk allocates the rest with one write.
+    // Four of the 64 pieces are zero-filled. The simulated disk allocates the rest with one write.
     let written: Vec<_> =
         pieces.iter().take_while(|(end, _)| *end < 4 << 20).map(|(_, bytes)| bytes).collect();
-    assert_eq!(written, [256 << 10; 4]);
+    assert_eq!(written, [64 << 10; 4]);
     assert_eq!(engine.status().segments, 1);
 }
 
