@@ -362,6 +362,7 @@ impl<V: Vfs> Store<V> {
     /// Every record in the segments, live or not, in log order. Records that recovery has rewritten are listed once.
     ///
     /// Where acknowledged frames are destroyed, the iterator yields [`Error::Damaged`] and then continues after them.
+    /// It skips a segment that a concurrent writer recycles before it is read, with any entries that were live at the open.
     pub fn records(&self) -> Result<Records<V>> {
         Records::new(&self.vfs, &self.identified, Some(self))
     }

@@ -1,12 +1,13 @@
 //! `seawall dump`: prints every record in log order. Damaged records are marked, not omitted.
 
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::PathBuf;
 
 use seawall::{DumpRecord, GroupId, Proof, Store};
 use serde::Serialize;
 
-use super::{may_concern, print_from, report_gap};
+use super::{may_concern, open_read_only, print_from, report_gap};
 use crate::exit::{Exit, Failure};
 use crate::print::{Data, base16, json, name};
 
@@ -71,6 +72,12 @@ impl Args {
 
     fn log(&self, store: &Store, out: &mut impl Write) -> Result<Exit, Failure> {
         let mut exit = Exit::Ok;
+        let groups = store.groups().into_iter().filter(|id| self.group.is_none_or(|group| group == id.0));
+        let mut unlisted: BTreeMap<_, _> = groups
+            .filter_map(|id| {
+                store.group(id).ok().map(|it| ((id, it.incarnation), it.first.0..=it.last.index.0))
+            })
+            .collect();
         for record in store.records().map_err(|e| Failure::store(&self.dir, e))? {
             let record = match record {
                 Ok(record) => record,
@@ -85,6 +92,12 @@ impl Args {
             if record.state == Proof::Damaged {
                 exit = Exit::Damage;
             }
+            if let Some(live) = unlisted.get_mut(&(record.group, record.incarnation))
+                && matches!(record.kind, "command" | "membership")
+                && *live.start() == record.id.index.0
+            {
+                live.next();
+            }
             if self.json {
                 let (key, data) = key_and_data(&record);
                 json(out, &View { record: &record, key: key.map(Key::new), data: Data::new(data) })?;
@@ -92,7 +105,19 @@ impl Args {
                 line(out, &record)?;
             }
         }
-        Ok(exit)
+        let missed = unlisted.iter().find(|(_, live)| !live.is_empty()).filter(|_| exit == Exit::Ok);
+        let Some(((group, _), live)) = missed else { return Ok(exit) };
+        if open_read_only(&self.dir)?.1.position == store.report().position {
+            return Ok(exit);
+        }
+        let (dir, index) = (self.dir.display(), live.start());
+        Err(Failure::new(
+            Exit::Refused,
+            format!(
+                "{dir}: the listing has a gap: a writer removed entry {index} of group {group} before it was read"
+            ),
+            "dump a copy that `seawall checkpoint` has made, or redirect the output to a file",
+        ))
     }
 
     fn application_records(&self, store: &Store, out: &mut impl Write) -> Result<Exit, Failure> {

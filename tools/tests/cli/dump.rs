@@ -1,9 +1,12 @@
 //! `seawall dump`.
 
-use seawall::{Engine, GroupId, Options, Outcome, WriteBatch};
+use std::io::Read;
+use std::process::Stdio;
+
+use seawall::{Digest, Engine, GroupId, Options, Outcome, WriteBatch};
 use serde_json::json;
 
-use crate::Bench;
+use crate::{Bench, command};
 
 #[test]
 fn prints_every_record_in_stream_order() {
@@ -26,6 +29,26 @@ fn prints_every_record_in_stream_order() {
     assert_eq!(text.lines().count(), records.len());
     assert!(text.contains(r"\xff\x00"), "{text}");
     assert_eq!(bench.bytes(), before, "dump writes nothing");
+}
+
+#[test]
+fn reports_entries_that_a_writer_removes_while_the_output_waits() {
+    let bench = Bench::new();
+    bench.run("create", &["--cluster", "1", "--node", "1", "--segment-bytes", "64K"], b"").expect_code(0);
+    bench.run("append", &["--batch", "100"], "a line\n".repeat(10_000).as_bytes()).expect_code(0);
+    let mut dump = command(&["dump", bench.store().to_str().expect("UTF-8")]);
+    let mut dump = dump.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("seawall starts");
+    dump.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("the listing begins");
+
+    let (engine, _) = Engine::open(bench.store(), Options::default()).expect("the store opens");
+    let last = engine.group(GroupId(1)).expect("the group").last;
+    engine.record_external_snapshot(GroupId(1), last, Digest([1; 32])).expect("a snapshot");
+    engine.compact_prefix(GroupId(1), last.index).and_then(|()| engine.close()).expect("a compaction");
+
+    let ended = dump.wait_with_output().expect("seawall ends");
+    let message = String::from_utf8_lossy(&ended.stderr);
+    assert_eq!(ended.status.code(), Some(3), "{message}");
+    assert!(message.contains("a writer removed entry"), "{message}");
 }
 
 #[test]
