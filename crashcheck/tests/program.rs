@@ -227,6 +227,7 @@ const CASES: &[(&str, fn())] = cases![
     scope::client_comes_first_and_can_be_searched_alone,
     scope::ignored_files_make_no_states,
     scope::pruning_changes_no_result,
+    scope::pruning_does_not_change_which_states_a_budget_covers,
     search::expect_opens,
     search::expect_sqlite,
     search::expect_sqlite_needs_the_changed_database,

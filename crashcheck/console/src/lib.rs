@@ -67,7 +67,7 @@ impl From<Exit> for ExitCode {
 }
 
 /// The exit codes, as `--help` shows them.
-pub const EXIT_CODES: &str = "Exit codes: 0 all checks passed; 1 a check failed; 2 invalid arguments; \
+pub const EXIT_CODES: &str = "Exit codes: 0 no check failed; 1 a check failed; 2 invalid arguments; \
 3 the harness is broken; 4 nothing was measured.";
 
 /// Parses the command line. Help starts with the `examples` (see [`manual`]), and a leading `~` is expanded in every

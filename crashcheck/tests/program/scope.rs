@@ -100,6 +100,18 @@ pub(crate) fn pruning_changes_no_result() {
     }
 }
 
+pub(crate) fn pruning_does_not_change_which_states_a_budget_covers() {
+    let fixture = Fixture::new();
+    fixture.record_shell(&[], "cd data; for n in 1 2 3; do echo $n >>a; echo $n >>b; sync a; done").ends(0);
+    let explore = |prune| {
+        let options = ["--check", "cat a || true", "--states", "12", "--jobs", "1", "--prune", prune];
+        fixture.explore_with(&options).ends(4).json()["stages"].clone()
+    };
+    let stages = explore("never");
+    assert!(stages.is_array());
+    assert_eq!(stages, explore("always"));
+}
+
 /// The interpreter itself, because a version manager's wrapper is slow.
 fn python() -> String {
     let mut command = std::process::Command::new("python3");

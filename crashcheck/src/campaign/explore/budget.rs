@@ -234,7 +234,8 @@ impl<'r> Run<'r> {
             self.deferred.insert(met.number, met);
             return Ok(());
         }
-        if !is_needed && self.pruning.is_some() {
+        // A budget of states must cover the same ones with and without pruning.
+        if !is_needed && self.pruning.is_some() && self.options.states.is_none() {
             self.postponed.insert(met.number, met);
             return Ok(());
         }
