@@ -39,7 +39,9 @@ mod start;
 
 pub(crate) use crate::highwater::Slots;
 pub(crate) use reader::SegmentReader;
-pub(crate) use segments::{ABANDONED, Catalog, Priority, Segments, Urgency, len_for_overwrites};
+pub(crate) use segments::{
+    ABANDONED, Catalog, Lull, Priority, Segments, TRICKLE_RECORDS, Urgency, len_for_overwrites,
+};
 pub(crate) use start::start_segment;
 
 use file_cache::FileCache;

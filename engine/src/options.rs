@@ -151,7 +151,8 @@ pub struct MergePolicy {
     /// segments that it is likely to fill again. It keeps only one when it is closed, or when it is no longer busy and has
     /// not sealed a segment for three times as long as usual.
     ///
-    /// With [`Driver::Threads`], a store is idle once nothing has been written for three times this long. It then
+    /// With [`Driver::Threads`], a store is idle once nothing has been written for three times this long, or only a few
+    /// records after a busier time. It then
     /// [shrinks](crate::Engine::shrink) if that frees more than an eighth of `dead_bytes`, and more than its entries take.
     /// A store with [`unarchived_segments`](Options::unarchived_segments) does not.
     pub age: Duration,

@@ -10,6 +10,7 @@ use crate::commit::CommitQueue;
 use crate::error::{Error, Result};
 use crate::log::preallocate::SHARED_BLOCKS;
 use crate::log::rewrite::{RebuildPlanner, RewritePacer};
+use crate::log::{Lull, TRICKLE_RECORDS};
 use crate::options::MergePolicy;
 use crate::sync::unwound;
 use crate::types::{Position, SegmentId};
@@ -18,8 +19,6 @@ use crate::vfs::Vfs;
 /// The thread checks whether a rewrite is due at this interval, and after each quarter of a segment is written.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A store is idle when nothing has been written for this multiple of [`MergePolicy::age`].
-const IDLE_AGES: u32 = 3;
 /// An idle store tolerates this fraction of [`MergePolicy::dead_bytes`] as garbage, and as much again as preallocated space.
 const IDLE_SHARE: u64 = 8;
 
@@ -94,13 +93,19 @@ impl<V: Vfs> Background<V> {
         let Some(policy) = &self.merge_policy else { return };
         let (mut seen, mut was_unshared) = (self.queue.read(|state| state.admission.tail().quarter()), true);
         let idle_policy = MergePolicy { dead_bytes: policy.dead_bytes / IDLE_SHARE, ..*policy };
-        // The durable position, since when it has been that, and whether the store has tried to shrink since.
-        let mut quiet = (Position(0), Instant::now(), false);
+        // The durable position and the time at the last write, and before the last few.
+        let [mut last_write, mut last_load] = [(Position(0), Instant::now()); 2];
+        let mut has_tried_to_shrink = false;
         while let Ok((quarter, durable)) = self.queue.wait_for_progress(Some(seen), CHECK_INTERVAL) {
-            if quiet.0 != durable {
-                quiet = (durable, Instant::now(), false);
+            if durable != last_write.0 {
+                (last_write, has_tried_to_shrink) = ((durable, Instant::now()), false);
             }
-            let is_idle = quiet.1.elapsed() >= policy.age.saturating_mul(IDLE_AGES).max(CHECK_INTERVAL);
+            if durable.0 > last_load.0.0.saturating_add(TRICKLE_RECORDS) {
+                last_load = last_write;
+            }
+            let (since_write, since_load) = (last_write.1.elapsed(), last_load.1.elapsed());
+            let lull = Lull { since_write, since_load, since_rotation: self.queue.since_rotation() };
+            let is_idle = self.segments.catalog().policy.is_idle(lull, policy.age);
             if std::mem::replace(&mut seen, quarter) == quarter {
                 // The store is quiet. A compaction inside a batch would otherwise go unnoticed until a segment is needed.
                 let has_dead = self.segments.catalog().has_dead(durable);
@@ -115,8 +120,9 @@ impl<V: Vfs> Background<V> {
             }
             // Errors are reported through the status.
             while let Ok(true) = self.rewrite(if is_idle { &idle_policy } else { policy }) {}
-            if is_idle && self.may_shrink && !quiet.2 && self.is_oversized(idle_policy.dead_bytes) {
-                quiet.2 = true;
+            if is_idle && self.may_shrink && !has_tried_to_shrink && self.is_oversized(idle_policy.dead_bytes)
+            {
+                has_tried_to_shrink = true;
                 // A panic may leave the catalog and the directory inconsistent.
                 match unwound(|| self.shrink()) {
                     Ok(Ok(())) => {}

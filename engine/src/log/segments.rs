@@ -33,8 +33,8 @@ mod zero_fill;
 
 use headroom::Headroom;
 pub(crate) use headroom::Priority;
-pub(crate) use policy::Filled;
 use policy::PoolPolicy;
+pub(crate) use policy::{Filled, Lull, TRICKLE_RECORDS};
 pub(crate) use reserve::len_for_overwrites;
 use zero_fill::Traffic;
 pub(crate) use zero_fill::Urgency;

@@ -70,6 +70,21 @@ fn an_idle_store_shrinks_by_itself() {
 }
 
 #[test]
+fn an_occasional_write_does_not_keep_a_store_large() {
+    let merge = MergePolicy { age: Duration::from_millis(10), dead_bytes: 1 << 20, ..MergePolicy::default() };
+    let (vfs, engine) = grown(Options { merge: Some(merge), ..Options::default() });
+    let (started, mut count) = (Instant::now(), 600);
+    while kib(&vfs) >= 2000 {
+        assert!(started.elapsed() < HUNG, "{} KiB", kib(&vfs));
+        std::thread::sleep(Duration::from_millis(300));
+        append(&engine, 1);
+        count += 1;
+    }
+    engine.close().unwrap();
+    check_reopens_with(&vfs, count);
+}
+
+#[test]
 fn a_shrink_ends_in_a_segment_of_the_shortest_length() {
     let (vfs, engine) = grown(without_threads());
     engine.shrink().unwrap();

@@ -15,7 +15,10 @@ use crate::types::Shape;
 /// bytes, because recovery must be able to copy them all into one reserve segment.
 const RESERVE_SHARE: u64 = 8;
 /// Segments grow until one holds this many frames, so that rotations do not reach the 99th percentile of latency,
-const MIN_FRAMES: u64 = 768;
+const MIN_FRAMES: u64 = 192;
+/// until it holds this many frames or bytes, so that they take little of the time,
+const ENOUGH_FRAMES: u64 = 768;
+const ENOUGH_BYTES: u64 = 4 << 20;
 /// until the live log fits this many of them,
 const LIVE_SEGMENTS: u64 = 4;
 /// and until the state header takes at most this fraction of one.
@@ -24,6 +27,19 @@ const STATE_SHARE: u64 = 32;
 const QUIET_GAPS: u32 = 3;
 /// but at the latest after this multiple of [`MergePolicy::age`](crate::MergePolicy::age), which is a day by default.
 const QUIET_AGES: u32 = 8640;
+/// A store is idle after this multiple of that age without a write,
+const IDLE_AGES: u32 = 3;
+/// or with at most this many records in that time, if it is also quiet. A lease or a heartbeat then keeps no long segments.
+pub(crate) const TRICKLE_RECORDS: u64 = 64;
+
+/// How long the log has done little.
+#[derive(Clone, Copy)]
+pub(crate) struct Lull {
+    pub since_write: Duration,
+    /// The time in which it has written at most [`TRICKLE_RECORDS`].
+    pub since_load: Duration,
+    pub since_rotation: Duration,
+}
 
 /// The spares that the pool has, including the reserve.
 #[derive(Clone, Copy)]
@@ -90,7 +106,8 @@ impl PoolPolicy {
     /// has been written so far.
     pub(crate) fn note_rotation(&mut self, old: Filled, next: u64) {
         self.filled += 1;
-        let is_short = old.frames * next < MIN_FRAMES * old.used
+        let frames = if next < ENOUGH_BYTES { ENOUGH_FRAMES } else { MIN_FRAMES };
+        let is_short = old.frames * next < frames * old.used
             || next * LIVE_SEGMENTS < old.live_bytes
             || next < STATE_SHARE * old.state_bytes;
         if old.used > old.len / 2 && (is_short || old.is_archived) {
@@ -121,6 +138,15 @@ impl PoolPolicy {
     #[must_use]
     pub(crate) fn is_quiet(&self, since_rotation: Duration, age: Duration) -> bool {
         since_rotation >= (self.longest_gap * QUIET_GAPS).clamp(age, age.saturating_mul(QUIET_AGES))
+    }
+
+    /// Whether the store should go back to the shortest segments. A log that has always been slow is not quiet, so it keeps
+    /// the segments that it has settled on.
+    #[must_use]
+    pub(crate) fn is_idle(&self, lull: Lull, age: Duration) -> bool {
+        let is_quiet = self.is_quiet(lull.since_rotation, age);
+        let time = if is_quiet { lull.since_write.max(lull.since_load) } else { lull.since_write };
+        time >= age.saturating_mul(IDLE_AGES).max(Duration::from_secs(1))
     }
 
     /// The segments that a cycle fills. The longest cycle is ignored, so that a single backlog returns its space.

@@ -117,14 +117,15 @@ const SLOW: Duration = Duration::from_secs(1);
 #[test]
 fn a_compacted_log_settles_on_a_fixed_set_of_files() {
     // The bytes of a frame, the frames between compactions, those retained, and the resulting segment length.
-    let traces: [(u64, &[u64], u64, u64); 7] = [
+    let traces: [(u64, &[u64], u64, u64); 8] = [
         (512, &[1000], 1000, 512 * KIB),
         (4 * KIB, &[10], 1, 4 * MIB),
         (4 * KIB, &[1000], 1000, 4 * MIB),
         (4 * KIB, &[10_000], 1000, 16 * MIB),
         (4 * KIB, &[200_000], 5000, 64 * MIB),
         (4 * KIB, &[200_000, 20_000, 1000], 5000, 64 * MIB),
-        (104 * KIB, &[10], 10, 64 * MIB),
+        (16 * KIB, &[100], 100, 4 * MIB),
+        (104 * KIB, &[10], 10, 32 * MIB),
     ];
     for (frame, cycles, retained, len) in traces {
         for (pace, pause) in [(FAST, Duration::ZERO), (SLOW, Duration::ZERO), (FAST, AGE / 2)] {
@@ -169,6 +170,20 @@ fn the_pool_is_trimmed_when_the_log_stops_and_shrinks_when_cycles_get_shorter() 
             store.run(30, &[16_384], 1000, Duration::ZERO);
         }
         assert_eq!(store.spares.len(), if stops { RESERVED_SEGMENTS + 1 } else { SEGMENTS_KEPT });
+    }
+}
+
+#[test]
+fn a_trickle_is_idle_after_a_burst_but_not_in_a_log_that_was_always_slow() {
+    for (pace, is_idle) in [(FAST, true), (SLOW, false)] {
+        let mut store = Store::new(4 * KIB, pace);
+        store.run(5, &[1000], 1000, Duration::ZERO);
+        store.pace = SLOW;
+        store.append(60);
+        let lull = Lull { since_write: SLOW, since_load: 60 * SLOW, since_rotation: store.since_rotation };
+        assert_eq!(store.policy.is_idle(lull, AGE), is_idle);
+        assert!(!store.policy.is_idle(Lull { since_load: AGE, ..lull }, AGE));
+        assert!(store.policy.is_idle(Lull { since_write: 3 * AGE, ..lull }, AGE));
     }
 }
 
