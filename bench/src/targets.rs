@@ -68,10 +68,10 @@ pub(crate) struct Args {
 /// The length of a run.
 #[derive(Clone, Copy, clap::Args)]
 struct Effort {
-    /// Number of rounds [default: depends on the row; 5 for new stores].
+    /// Number of rounds [default: depends on the row].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: Option<u32>,
-    /// Duration of one measurement of a new store or a cluster [default: 10 for the row 1-writer, 1 or 3 for the others].
+    /// Duration of one measurement of a new store or a cluster [default: 1 to 10, depending on the row].
     /// Turns in the steady state and the idle time are multiplied by it.
     #[arg(long, value_parser = parse_seconds)]
     seconds: Option<f64>,
@@ -97,7 +97,8 @@ impl Args {
         };
         ensure!(
             !cases.is_empty() || !failed.is_empty(),
-            "there are no results; `targets --keep DIR` saves them"
+            "there are no results in {}; `targets --keep DIR` saves them",
+            self.from.as_deref().unwrap_or(dir).display()
         );
         let (targeted, others): (Vec<_>, Vec<_>) = cases.iter().cloned().partition(verdicts::has_target);
         let mut sections = vec![tables::conditions(&cases)];

@@ -1,6 +1,6 @@
 //! The workloads that `targets` can measure, each with its engines and the length of its run.
 //!
-//! The default parts take under ten minutes on one volume, with an earlier build.
+//! The default parts take about twenty minutes on one volume, with an earlier build.
 
 use seawall_bench::reopen::Request;
 use seawall_bench::workload::{APPENDS, Workload};
@@ -106,9 +106,9 @@ fn lives() -> Vec<Row> {
     // With many groups each keeps fewer entries, because a short run would otherwise end before its first compaction.
     let rows = [
         ("1-writer", "", life("1-writer", 1000), WITH_TUNED, 10.0),
-        ("neighbour", ", with a neighbour", Life { neighbour: true, ..life("1-writer", 1000) }, PEERS, 3.0),
-        ("1-writer-4k", "", life("1-writer-4k", 1000), PEERS, 3.0),
-        ("64-writers", "", life("64-writers", 100), WITH_TUNED, 3.0),
+        ("neighbour", ", with a neighbour", Life { neighbour: true, ..life("1-writer", 1000) }, PEERS, 10.0),
+        ("1-writer-4k", "", life("1-writer-4k", 1000), PEERS, 10.0),
+        ("64-writers", "", life("64-writers", 100), WITH_TUNED, 10.0),
         ("batch", "", life("batch", 1000), WITH_TUNED, 3.0),
         ("1000-groups", "", life("1000-groups", 100), PEERS, 3.0),
         ("never-compacted", ", never compacted", life("1-writer", 0), PEERS, 1.0),
@@ -124,19 +124,18 @@ fn lives() -> Vec<Row> {
 fn clusters() -> Vec<Row> {
     let mut rows = Vec::new();
     let systems = [
-        ("raft-rs", "raft-rs cluster", Some("raft"), ["seawall", "raft-engine"]),
-        ("openraft", "openraft cluster", Some("openraft"), ["seawall", "raft-log-tuned"]),
-        ("node", "reference node", None, ["seawall", "etcd"]),
+        ("raft-rs", "raft-rs cluster", Some("raft"), ["seawall", "raft-engine"], 5.0),
+        ("openraft", "openraft cluster", Some("openraft"), ["seawall", "raft-log-tuned"], 3.0),
+        ("node", "reference node", None, ["seawall", "etcd"], 3.0),
     ];
-    for (name, title, framework, engines) in systems {
+    for (name, title, framework, engines, seconds) in systems {
         for (clients, noun) in [(1, "client"), (64, "clients")] {
             let names: [&str; 2] = [&format!("{name}-{clients}"), &format!("{title}, {clients} {noun}")];
-            rows.push(match framework {
-                Some(framework) => {
-                    row(Part::Cluster, names, Kind::Cluster { framework, clients }, &engines, 5)
-                }
-                None => row(Part::Node, names, Kind::Node { clients }, &engines, 3),
-            });
+            let (part, kind) = match framework {
+                Some(framework) => (Part::Cluster, Kind::Cluster { framework, clients }),
+                None => (Part::Node, Kind::Node { clients }),
+            };
+            rows.push(Row { seconds, ..row(part, names, kind, &engines, 3) });
         }
     }
     rows
