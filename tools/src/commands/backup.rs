@@ -162,7 +162,7 @@ pub(super) fn written(
         let entries: u64 = groups.map(|group| group.last.index.0 - group.purged.index.0).sum();
         writeln!(
             out,
-            "it has {entries} entries; --keep-votes also restores those that are not known to be committed"
+            "it has {entries} entries after its snapshots, and none that is not known to be committed"
         )?;
     }
     abridged(out, MAX_LINES, omitted.iter().map(|text| format!("LOST: {}", word(text))))?;
