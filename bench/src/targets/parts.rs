@@ -83,7 +83,7 @@ pub(super) fn read(dir: &Path) -> anyhow::Result<Vec<Case>> {
     Ok(cases)
 }
 
-/// Writes the file of each part that has cases, unless they are from several volumes.
+/// Writes the file of each part that has cases. If they are from several volumes, the file is outdated and is removed.
 pub(super) fn write(dir: &Path, cases: &[Case]) -> anyhow::Result<()> {
     let rows = rows::all();
     for (part, path) in files(dir) {
@@ -92,7 +92,13 @@ pub(super) fn write(dir: &Path, cases: &[Case]) -> anyhow::Result<()> {
         let is_only_volume = |first: &Case| {
             own.iter().all(|(_, case)| case.environment.volume() == first.environment.volume())
         };
-        let Some((_, first)) = own.first().filter(|(_, first)| is_only_volume(first)) else { continue };
+        let Some((_, first)) = own.first() else { continue };
+        if !is_only_volume(first) {
+            if path.exists() {
+                std::fs::remove_file(&path)?;
+            }
+            continue;
+        }
         let (environment, seconds, notes) = (first.environment.clone(), first.seconds, first.notes.clone());
         let mut file =
             PartFile { environment, seconds, versions: BTreeMap::new(), notes, series: Vec::new() };
@@ -114,6 +120,17 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
+    use crate::targets::tests::case;
+
+    #[test]
+    fn a_second_volume_leaves_no_outdated_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let cases = ["ext4", "xfs"].map(|volume| case("raft-rs-1", volume, P99, &[("seawall", &[1.0])]));
+        for count in [1, 2] {
+            write(dir.path(), &cases[..count]).unwrap();
+            assert_eq!(dir.path().join("cluster.json").exists(), count == 1);
+        }
+    }
 
     /// The files are those of release ea81978, cut to their first round and two decimals.
     #[test]
