@@ -50,8 +50,9 @@ impl Budget {
         Self { check: "cost of a read", read: payload + 64 * entries, written: 0 }
     }
 
+    /// One byte of each sector is read from the files that are reused, to find bad sectors.
     pub(super) fn seal() -> Self {
-        Self { check: "cost of a seal", read: 0, written: OVERHEAD }
+        Self { check: "cost of a seal", read: 64, written: OVERHEAD }
     }
 
     /// Live entries may move twice, because the output of one round can be a source of the next. The
