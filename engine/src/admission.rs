@@ -5,7 +5,6 @@
 //! blocks or calls the file system. When disk space is missing it returns a [`MissingSpace`] for the caller to resolve.
 
 use crate::error::{Error, OverloadReason, Result};
-use crate::failpoints::failpoint;
 use crate::log::{Log, LogTail, Priority, Segments};
 use crate::options::Options;
 use crate::space::{Content, Space};
@@ -107,7 +106,7 @@ impl Admission {
     }
 
     /// Checks that the state of all groups still fits a state header after it has grown by `growth` bytes.
-    pub(crate) fn check_growth<V: Vfs>(&self, growth: i64) -> Result<()> {
+    pub(crate) fn check_growth(&self, growth: i64) -> Result<()> {
         if growth <= 0 {
             return Ok(());
         }

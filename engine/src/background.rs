@@ -12,7 +12,6 @@ use crate::admission::MissingSpace;
 use crate::audit_log::AuditLog;
 use crate::commit::{CommitQueue, SpaceRequest, State};
 use crate::error::{Error, Observer, Result};
-use crate::failpoints::Bug;
 use crate::highwater::{self, HighWater, HighWaterFile, Slots};
 use crate::log::rewrite::Merger;
 use crate::log::{ABANDONED, Log, Priority, Segments, Urgency};
@@ -166,7 +165,8 @@ impl<V: Vfs> Background<V> {
     /// torn write in the last frames too. Only an append that rotates has to wait for this.
     fn store_watermark(&self) -> Result<()> {
         let high = self.queue.read(|state| {
-            let is_idle = state.frames.is_idle() || V::planted(Bug::IdleMarkTooEarly);
+            let is_idle = state.frames.is_idle();
+            failpoint!(IdleMarkTooEarly, let is_idle = true);
             // No thread is writing, so the log ends in the segment that the catalog calls active.
             (is_idle && state.poison.is_none()).then(|| {
                 let (segment, position) = (self.segments.catalog().active, state.frames.written);
@@ -216,7 +216,8 @@ impl<V: Vfs> Background<V> {
 
     fn next_retired(&self, durable: Position) -> Option<Digest> {
         let mut catalog = Some(self.segments.catalog()).filter(|catalog| !catalog.pins.holds_snapshots())?;
-        let is_due = catalog.retired.first()?.0 <= durable || V::planted(Bug::OldSnapshotDroppedEarly);
+        let is_due = catalog.retired.first()?.0 <= durable;
+        failpoint!(OldSnapshotDroppedEarly, let is_due = true);
         is_due.then(|| catalog.retired.remove(0).1)
     }
 

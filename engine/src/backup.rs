@@ -340,7 +340,7 @@ impl RecoveryPreview {
 
 fn look<V: Vfs>(vfs: &V, shape: &Shape, checksums: Checksums) -> Result<RecoveryPreview> {
     let facts = gather(vfs, shape, checksums)?.facts;
-    let verdict = recovery::decide(&facts, shape, V::planted)?;
+    let verdict = recovery::decide(&facts, shape)?;
     let is_broken = !verdict.report.lost.is_empty();
     Ok(RecoveryPreview { view: recovery::view(&facts, verdict), facts, is_broken })
 }

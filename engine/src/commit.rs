@@ -28,7 +28,6 @@ use crate::types::{GroupId, Position};
 use crate::vfs::Vfs;
 
 mod background;
-mod bugs;
 mod callbacks;
 mod delivery;
 mod flush;
@@ -118,7 +117,7 @@ impl<V: Vfs> CommitQueue<V> {
         if let Some(shortage) = shortage {
             return Ok(Submission::NeedsSpace(SpaceRequest::register(state, shortage)));
         }
-        state.enqueue::<V>(validate)?;
+        state.enqueue(validate)?;
         // The batch may have made the next frame large enough for its sleeping leader to write it.
         if state.sleepers > 0 && state.may_write(&self.options, false) && state.commit_delay().is_none() {
             self.changed.notify_all();
@@ -130,7 +129,7 @@ impl<V: Vfs> CommitQueue<V> {
     pub(crate) fn dry_run(&self, validate: impl FnOnce(Validation<'_>) -> Result<()>) -> Result<Vec<Record>> {
         let mut state = self.lock();
         state.check_writable()?;
-        state.dry_run::<V>(validate)
+        state.dry_run(validate)
     }
 
     /// Calls `read` with a consistent view of the submitted state. It delays all writers, so it must not block.

@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize};
 
 use crate::admission::{self, Losses};
 use crate::error::{Error, Result};
-use crate::failpoints::failpoint;
 use crate::identity;
 use crate::log::preallocate::{self, SHARED_BLOCKS};
 use crate::mirror::MirrorControl;
@@ -157,7 +156,7 @@ impl<V: Vfs> Engine<V> {
             if look.facts.is_backup {
                 return Err(Error::IsBackup);
             }
-            let mut verdict = recovery::decide(&look.facts, &shape, V::planted)?;
+            let mut verdict = recovery::decide(&look.facts, &shape)?;
             found.check_dictionary(look.facts.dictionary_tags())?;
             let state = verdict.state_size_bound();
             let misread = &mut verdict.report.misread;
@@ -167,7 +166,7 @@ impl<V: Vfs> Engine<V> {
                 recovery::check_snapshots(&vfs, &shape, &verdict.after, has_snapshots, misread)?;
             let suspects =
                 recovery::check_suspects(&vfs, &look.facts, &shape, &verdict.after, &mut snapshots)?;
-            let plan = recovery::accept(verdict, &look.facts, snapshots, (&options, catch_up), V::planted)?;
+            let plan = recovery::accept(verdict, &look.facts, snapshots, (&options, catch_up))?;
             admission::check_state_size(state, &space)?;
             let is_unshared =
                 preallocate::unshare(&vfs, look.facts.spares.iter().map(|(name, _)| name.clone()));

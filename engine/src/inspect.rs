@@ -180,7 +180,7 @@ impl<V: Vfs> Store<V> {
     fn look(vfs: &V, identified: &IdentityFile) -> Result<(Self, RecoveryReport)> {
         let shape = &identified.shape;
         let StoreScan { facts, files, .. } = gather(vfs, shape, identified.checksums())?;
-        let verdict = recovery::decide(&facts, shape, V::planted)?;
+        let verdict = recovery::decide(&facts, shape)?;
         // A concurrent writer may have stored the dictionary, and then compressed entries, since the identity was read.
         let current = identify(vfs)?;
         current.check_dictionary(facts.dictionary_tags())?;

@@ -6,7 +6,8 @@
 pub mod hostile;
 
 pub use crate::audit_log::read as read_evidence;
-pub use crate::failpoints::Bug;
+#[cfg(feature = "failpoints")]
+pub use crate::failpoints::enable_failpoints;
 pub use crate::footer::{read_runs, read_table, read_trailer};
 pub use crate::highwater::read as read_high_water;
 pub use crate::identity::read as read_identity;

@@ -37,6 +37,9 @@ compile_error!("seawall needs 64-bit offsets: build it for a 64-bit target");
 // The on-disk format.
 use seawall_format::{application, checksum, control, frame, record, segment, space, state, types};
 
+#[macro_use]
+mod failpoints;
+
 mod admission;
 mod audit_log;
 mod background;
@@ -47,8 +50,6 @@ mod compression;
 mod create;
 mod engine;
 mod error;
-
-mod failpoints;
 mod footer;
 mod founding;
 mod group_map;

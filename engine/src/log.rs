@@ -16,7 +16,6 @@ use seawall_format::layout::Field;
 use crate::audit_log::AuditLog;
 use crate::control::{self, Group};
 use crate::error::{Error, Result};
-use crate::failpoints::{Bug, failpoint};
 use crate::frame::{self, Draft, Encoded, FrameKind, Room};
 use crate::group_map::ByGroup;
 use crate::highwater::{self, HighWater, HighWaterFile};
@@ -78,10 +77,12 @@ impl<V: Vfs> Active<V> {
     fn footer_bound(&self, more: &FooterBound) -> u64 {
         self.space.footer(&self.footer.and(more), self.largest_state)
     }
+}
 
-    pub(crate) fn sync(&self) -> Result<()> {
-        self.file.sync_data().map_err(Error::io("sync", &self.reader.path))
-    }
+/// How many spares a batch must leave: the whole reserve for entries, and one for control records.
+pub(crate) fn reserve(control: bool) -> usize {
+    failpoint!(ReserveSpent, return 1);
+    if control { 1 } else { RESERVED_SEGMENTS }
 }
 
 /// The state of the log's tail, as the next frame will find it.
@@ -176,8 +177,8 @@ impl<V: Vfs> Log<V> {
         assert_eq!(encoded.header.segment, self.active.header.segment, "the frame was made for this segment");
         assert_eq!(encoded.header.offset, self.active.offset, "the frame was encoded for this offset");
         let more = FooterBound::of(records, &encoded.directory);
-        let mut footer = self.active.footer_bound(&more);
-        failpoint!(StateBoundOfFrame, footer += (more.state * records.len()) as u64);
+        let footer = self.active.footer_bound(&more);
+        failpoint!(StateBoundOfFrame, let footer = footer + (more.state * records.len()) as u64);
         u64::from(self.active.offset) + u64::from(encoded.header.span()) + footer <= self.active.header.size
     }
 
@@ -208,7 +209,8 @@ impl<V: Vfs> Log<V> {
         let (mut records, mut sizes, mut offset) =
             (records, &encoded.directory.sizes[..], encoded.payload_offset());
         let Self { segments, groups, position, .. } = self;
-        let headers = if V::planted(Bug::HistoryNotRepeated) { &[][..] } else { &encoded.directory.echo };
+        let headers = &encoded.directory.echo[..];
+        failpoint!(HistoryNotRepeated, let headers = &[]);
         self.active.history.push(header.offset, header.last(), headers);
         let mut catalog = segments.catalog();
         catalog.history.push(header.offset, header.last(), headers);
@@ -244,26 +246,15 @@ impl<V: Vfs> Log<V> {
     /// A file handle for one flush. It is opened before the writes that it will sync, so that it sees their
     /// errors.
     pub(crate) fn sync_handle(&self) -> Result<Arc<V::File>> {
-        let free = {
-            let free = &mut self.segments.catalog().free;
-            if V::planted(Bug::SharedDescription) { free.first().cloned() } else { free.pop() }
-        };
-        free.map_or_else(|| self.open_sync_handle(), Ok)
+        let free = self.segments.catalog().free.pop();
+        failpoint!(SharedDescription, self.segments.catalog().free.extend(free.clone()));
+        free.map_or_else(|| sync_handle(&self.segments.cache, &self.active.reader.path), Ok)
     }
 
-    pub(crate) fn open_sync_handle(&self) -> Result<Arc<V::File>> {
-        sync_handle(&self.segments.cache, &self.active.reader.path)
-    }
-
-    /// How many spares a batch must leave: the whole reserve for entries, and one for control records.
-    pub(crate) fn reserve(control: bool) -> usize {
-        if control || V::planted(Bug::ReserveSpent) { 1 } else { RESERVED_SEGMENTS }
-    }
-
-    /// Takes an open spare without going below [`Log::reserve`]. Admission normally ensures that there is
+    /// Takes an open spare without going below the [`reserve`]. Admission normally ensures that there is
     /// one; otherwise it is preallocated here.
     fn take_spare(&self, control: bool) -> Result<NextSegment<V>> {
-        let keep = Self::reserve(control);
+        let keep = reserve(control);
         let segments = &self.segments;
         let (spares, open) = segments.catalog().prepared();
         if spares <= keep || open == 0 {
@@ -294,11 +285,8 @@ impl<V: Vfs> Log<V> {
         }
         let old = self.active.header.segment;
         self.in_doubt = true;
-        failpoint!(
-            HighWaterTooEarly,
-            self.write_high_water(self.high_water(self.active.header.epoch, old.next()), slots)?
-        );
-        let next = if V::planted(Bug::SegmentIdReused) { SegmentId(old.0 ^ 1) } else { self.newest.next() };
+        failpoint!(SegmentIdReused if old.0 > 2, self.newest = SegmentId(old.0 - 2));
+        let next = self.newest.next();
         // Rename first, so that a durable footer proves that the successor exists.
         self.place_segment(&spare, next)?;
         self.seal(Seal::Rotated, next)?;
@@ -311,10 +299,11 @@ impl<V: Vfs> Log<V> {
             recovered_to: self.position,
             ..self.active.header
         };
+        failpoint!(SegmentIdReused, let header = Header { previous: SegmentId(next.0 - 1), ..header });
         let segments = &self.segments;
         self.active = start_segment(&segments.cache, file, header, self.coded_state(), self.groups.len())?;
         let reader = self.active.reader.clone();
-        failpoint!(HeaderNotSynced skips self.active.sync()?);
+        self.active.file.sync_data().map_err(Error::io("sync", &reader.path))?;
         self.write_high_water(self.high_water(self.active.header.epoch, next), slots)?;
         let before = {
             let mut catalog = self.segments.catalog();
@@ -351,7 +340,7 @@ impl<V: Vfs> Log<V> {
 
     /// Renames a spare to segment `id`, and syncs the directory.
     fn place_segment(&mut self, spare: &str, id: SegmentId) -> Result<()> {
-        assert!(id > self.newest || V::planted(Bug::SegmentIdReused), "segment ids are not reused");
+        assert!(id > self.newest, "segment ids are not reused");
         let path = segment::file_name(id);
         let vfs = &self.segments.vfs;
         vfs.rename(spare, &path).map_err(Error::io("rename to", &path))?;
@@ -381,7 +370,6 @@ impl<V: Vfs> Log<V> {
     pub(crate) fn seal(&mut self, seal: Seal, next: SegmentId) -> Result<()> {
         assert_eq!(seal == Seal::Closed, next == SegmentId(0), "only a close has no successor");
         let (file, reader) = (self.active.file.clone(), self.active.reader.clone());
-        let sync = || file.sync_data().map_err(Error::io("sync", &reader.path));
         let id = self.active.header.segment;
         let (entries, runs) = self.segments.catalog().index.tables();
         let state = if seal == Seal::Closed { self.coded_state() } else { Vec::new() };
@@ -397,7 +385,8 @@ impl<V: Vfs> Log<V> {
         let last_place = u32::try_from(size - span).expect("a segment has 32-bit offsets");
         assert!(last_place >= ending.cut, "the footer's space was kept free");
         let needed = !footer.runs.is_empty();
-        let shortened = seal == Seal::Closed && needed && !V::planted(Bug::ClosedAtFullLength);
+        let shortened = seal == Seal::Closed && needed;
+        failpoint!(ClosedAtFullLength, let shortened = false);
         let at = if shortened { ending.cut } else { last_place };
         let (mut bytes, trailer) = footer.encode_tagged(&place, &ending, at, self.segments.dictionary_tag());
         let len = u64::from(at) + span;
@@ -413,13 +402,13 @@ impl<V: Vfs> Log<V> {
             [0; TrailerBytes::LEN],
         );
         write(&bytes, u64::from(at))?;
-        failpoint!(SealedBeforeData skips sync()?);
+        file.sync_data().map_err(Error::io("sync", &reader.path))?;
         write(&last, len - last.len() as u64)?;
         if shortened {
             let cut = file.set_len(len).and_then(|()| file.sync_all());
             cut.map_err(Error::io("shorten", &reader.path))?;
         } else {
-            sync()?;
+            file.sync_data().map_err(Error::io("sync", &reader.path))?;
         }
         let cached = self.segments.cache.hold(reader.path.clone());
         let sealed = SegmentReader::new(cached, reader.salt, Some(trailer));
@@ -427,8 +416,9 @@ impl<V: Vfs> Log<V> {
         assert_eq!(catalog.active, id, "readers know which segment is sealed");
         catalog.index.seal(id, &footer.runs);
         catalog.index.note_size(&trailer);
+        failpoint!(SegmentIdReused, catalog.sealed.remove(&id));
         let before = catalog.sealed.insert(id, Arc::new(sealed));
-        assert!(before.is_none() || V::planted(Bug::SegmentIdReused), "a segment is sealed once");
+        assert!(before.is_none(), "a segment is sealed once");
         catalog.note_emptied(self.position);
         Ok(())
     }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use seawall_format::envelope::Dictionary;
 
 use crate::error::{Error, Result};
-use crate::failpoints::failpoint;
 use crate::identity::{self, Feature};
 use crate::sync::{Mutex, MutexGuard, lock};
 use crate::vfs::{File, Vfs};
@@ -49,7 +48,6 @@ impl<V: Vfs> StoreLock<V> {
         let old = lock(&self.file).clone().ok_or(Error::Closed)?;
         let new = identity::replace(vfs, &*old, feature, dictionary)?;
         *lock(&self.file) = Some(new.into());
-        failpoint!(DictionaryNameNotSynced if dictionary.is_some(), return Ok(()));
         identity::sync_name(vfs)
     }
 

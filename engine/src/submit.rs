@@ -11,7 +11,6 @@ use smallvec::SmallVec;
 use crate::application::Change;
 use crate::control::Group;
 use crate::error::{Error, Result};
-use crate::failpoints::{Bug, failpoint};
 use crate::group_map::ByGroup;
 use crate::record::{Kind, Name, Record};
 use crate::space::Content;
@@ -181,7 +180,7 @@ impl ValidatedBatch {
     }
 
     /// Rolls back the changes that the batch made to `groups`.
-    pub(crate) fn take_back<V: Vfs>(&mut self, groups: &mut SubmittedGroups) {
+    pub(crate) fn take_back(&mut self, groups: &mut SubmittedGroups) {
         for (group, end) in self.undo.drain(..).rev() {
             if let Some((last, kept)) = end {
                 let line = groups.get_mut(group).expect("nothing removed it since");
@@ -248,8 +247,8 @@ pub(crate) fn examine<V: Vfs, P: RecordLookup>(
 ) -> Result<()> {
     draft.records.reserve(batch.len());
     let mut examined = BatchValidation { groups, present, durable, next: last.next(), draft };
-    if let Err(refusal) = examined.all::<V>(&mut batch.ops) {
-        draft.take_back::<V>(groups);
+    if let Err(refusal) = examined.all(&mut batch.ops) {
+        draft.take_back(groups);
         return Err(refusal);
     }
     Ok(())
@@ -258,22 +257,22 @@ pub(crate) fn examine<V: Vfs, P: RecordLookup>(
 const EMPTY: [u8; 0] = [];
 
 impl<P: RecordLookup> BatchValidation<'_, P> {
-    fn all<V: Vfs>(&mut self, mut ops: &mut [(GroupId, Op)]) -> Result<()> {
+    fn all(&mut self, mut ops: &mut [(GroupId, Op)]) -> Result<()> {
         while let Some(&(group, ref op)) = ops.first() {
             match *op {
                 Op::Append(_) => {
                     ops = self.append(ops)?;
                     continue;
                 }
-                Op::Vote(ref vote) => self.vote::<V>(group, vote)?,
+                Op::Vote(ref vote) => self.vote(group, vote)?,
                 Op::Record(ref change) => self.change_record(group, change)?,
-                Op::Commit(index) => self.commit::<V>(group, index)?,
-                Op::Truncate(from) => self.truncate::<V>(group, from)?,
-                Op::Compact(upto) => self.compact::<V>(group, upto)?,
-                Op::Create => self.create::<V>(group)?,
-                Op::Remove => self.remove::<V>(group)?,
-                Op::Snapshot(pointer) => self.snapshot::<V>(group, pointer)?,
-                Op::Install(pointer) => self.install::<V>(group, pointer)?,
+                Op::Commit(index) => self.commit(group, index)?,
+                Op::Truncate(from) => self.truncate(group, from)?,
+                Op::Compact(upto) => self.compact(group, upto)?,
+                Op::Create => self.create(group)?,
+                Op::Remove => self.remove(group)?,
+                Op::Snapshot(pointer) => self.snapshot(group, pointer)?,
+                Op::Install(pointer) => self.install(group, pointer)?,
                 Op::Expect(expected) if self.group(group)?.incarnation != expected => {
                     return Err(Error::StaleHandle { group });
                 }
@@ -293,7 +292,7 @@ impl<P: RecordLookup> BatchValidation<'_, P> {
     }
 
     /// Creates a control record and applies it to the group.
-    fn emit<V: Vfs>(&mut self, group: GroupId, kind: Kind, id: LogId, data: impl Into<Arc<[u8]>>) {
+    fn emit(&mut self, group: GroupId, kind: Kind, id: LogId, data: impl Into<Arc<[u8]>>) {
         let position = self.next;
         self.next = position.next();
         let line = self.groups.get_mut(group);
@@ -317,7 +316,9 @@ impl<P: RecordLookup> BatchValidation<'_, P> {
             }
             Some(line) => {
                 // Drop durable runs now: after a truncation, a later append could mistake a pending run for durable.
-                failpoint!(RefusalMakesDurable skips line.settle(self.durable));
+                let durable = self.durable;
+                failpoint!(RefusalMakesDurable, let durable = Position(0));
+                line.settle(durable);
                 let (state, share, cut) = (Group::from(line.state.raft.clone()), line.share, line.cut);
                 let below = if kind == Kind::Truncate { line.runs_below(id.index) } else { 0 };
                 if matches!(kind, Kind::Truncate | Kind::Install) {
@@ -426,34 +427,36 @@ impl<P: RecordLookup> BatchValidation<'_, P> {
         if same { Ok(()) } else { Err(Error::Conflict { group, id: entry.id }) }
     }
 
-    fn vote<V: Vfs>(&mut self, group: GroupId, vote: &Vote) -> Result<()> {
+    fn vote(&mut self, group: GroupId, vote: &Vote) -> Result<()> {
         if let Some((_, present)) = &self.group(group)?.vote {
             if present == vote {
                 return Ok(());
             }
-            if vote.key <= present.key && !V::planted(Bug::VoteGoesBack) {
+            let is_stale = vote.key <= present.key;
+            failpoint!(VoteGoesBack, let is_stale = false);
+            if is_stale {
                 return Err(Error::StaleVote { group, offered: vote.key, present: present.key });
             }
         }
         let id = LogId { index: Index(0), term: vote.key.term };
-        self.emit::<V>(group, Kind::Vote, id, Record::vote_data(vote));
+        self.emit(group, Kind::Vote, id, Record::vote_data(vote));
         metrics::counter!("seawall_vote_writes").increment(1);
         Ok(())
     }
 
-    fn commit<V: Vfs>(&mut self, group: GroupId, index: Index) -> Result<()> {
+    fn commit(&mut self, group: GroupId, index: Index) -> Result<()> {
         let g = self.group(group)?;
         if index < g.commit || index > g.last.index {
             let (present, last) = (g.commit, g.last.index);
             return Err(Error::CommitOutOfRange { group, offered: index, present, last });
         }
         if index > g.commit {
-            self.emit::<V>(group, Kind::Commit, LogId { index, term: Term(0) }, EMPTY);
+            self.emit(group, Kind::Commit, LogId { index, term: Term(0) }, EMPTY);
         }
         Ok(())
     }
 
-    fn truncate<V: Vfs>(&mut self, group: GroupId, from: Index) -> Result<()> {
+    fn truncate(&mut self, group: GroupId, from: Index) -> Result<()> {
         let g = self.group(group)?;
         if from < g.first() {
             return Err(Error::Compacted { group, index: from, first: g.first() });
@@ -465,18 +468,19 @@ impl<P: RecordLookup> BatchValidation<'_, P> {
             return Ok(());
         }
         let term = self.term(group, Index(from.0 - 1))?;
-        self.emit::<V>(group, Kind::Truncate, LogId { index: from, term }, EMPTY);
+        self.emit(group, Kind::Truncate, LogId { index: from, term }, EMPTY);
         Ok(())
     }
 
-    fn compact<V: Vfs>(&mut self, group: GroupId, upto: Index) -> Result<()> {
+    fn compact(&mut self, group: GroupId, upto: Index) -> Result<()> {
         let g = self.group(group)?;
         if upto <= g.purged.index {
             return Ok(());
         }
         let covered = g.snapshot.map(|(_, p)| p.id);
-        let Some(snapshot) = covered.filter(|c| c.index >= upto || V::planted(Bug::CompactedUncovered))
-        else {
+        let snapshot = covered.filter(|c| c.index >= upto);
+        failpoint!(CompactedUncovered, let snapshot = covered);
+        let Some(snapshot) = snapshot else {
             return Err(Error::NotCovered { group, index: upto, covered });
         };
         let term = match upto {
@@ -484,21 +488,21 @@ impl<P: RecordLookup> BatchValidation<'_, P> {
             _ if upto == snapshot.index => snapshot.term,
             _ => return Err(Error::PastEnd { group, index: upto, last: g.last.index }),
         };
-        self.emit::<V>(group, Kind::Compact, LogId { index: upto, term }, EMPTY);
+        self.emit(group, Kind::Compact, LogId { index: upto, term }, EMPTY);
         Ok(())
     }
 
-    fn create<V: Vfs>(&mut self, group: GroupId) -> Result<()> {
+    fn create(&mut self, group: GroupId) -> Result<()> {
         if self.group(group).is_ok() {
             return Err(Error::GroupExists { group });
         }
-        self.emit::<V>(group, Kind::CreateGroup, LogId::default(), EMPTY);
+        self.emit(group, Kind::CreateGroup, LogId::default(), EMPTY);
         Ok(())
     }
 
-    fn remove<V: Vfs>(&mut self, group: GroupId) -> Result<()> {
+    fn remove(&mut self, group: GroupId) -> Result<()> {
         self.group(group)?;
-        self.emit::<V>(group, Kind::RemoveGroup, LogId::default(), EMPTY);
+        self.emit(group, Kind::RemoveGroup, LogId::default(), EMPTY);
         Ok(())
     }
 
@@ -515,8 +519,10 @@ impl<P: RecordLookup> BatchValidation<'_, P> {
         Ok(Some(self.term(group, id.index)? == id.term))
     }
 
-    fn snapshot<V: Vfs>(&mut self, group: GroupId, pointer: SnapshotPointer) -> Result<()> {
-        failpoint!(NoLastIndex skips check_index(group, pointer.id.index)?);
+    fn snapshot(&mut self, group: GroupId, pointer: SnapshotPointer) -> Result<()> {
+        let checked = check_index(group, pointer.id.index);
+        failpoint!(NoLastIndex, let checked = Ok(()));
+        checked?;
         let known = self.agrees(group, pointer.id)?;
         let g = self.group(group)?;
         if g.snapshot.is_some_and(|(_, p)| p == pointer) {
@@ -530,19 +536,19 @@ impl<P: RecordLookup> BatchValidation<'_, P> {
             }
             _ => {}
         }
-        self.emit::<V>(group, Kind::Snapshot, pointer.id, Record::pointer_data(&pointer, false));
+        self.emit(group, Kind::Snapshot, pointer.id, Record::pointer_data(&pointer, false));
         Ok(())
     }
 
-    fn install<V: Vfs>(&mut self, group: GroupId, pointer: SnapshotPointer) -> Result<()> {
+    fn install(&mut self, group: GroupId, pointer: SnapshotPointer) -> Result<()> {
         check_index(group, pointer.id.index)?;
         let keep = self.agrees(group, pointer.id)?;
         let g = self.group(group)?;
         if keep == Some(false) && pointer.id.index <= g.commit {
             return Err(Error::Committed { group, index: pointer.id.index, commit: g.commit });
         }
-        let keep = keep == Some(true) || (keep == Some(false) && V::planted(Bug::SuffixKept));
-        self.emit::<V>(group, Kind::Install, pointer.id, Record::pointer_data(&pointer, keep));
+        failpoint!(SuffixKept, let keep = keep.map(|_| true));
+        self.emit(group, Kind::Install, pointer.id, Record::pointer_data(&pointer, keep == Some(true)));
         Ok(())
     }
 }

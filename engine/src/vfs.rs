@@ -24,8 +24,6 @@ pub mod os;
 pub(crate) use bad_sectors::read_or_fill;
 pub use mirrored::{Mirrored, MirroredFile};
 
-use crate::failpoints::{Bug, failpoint};
-
 /// An [`io::Error`] payload that describes an unexpected file type, such as a symlink, a pipe or a hard-linked file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Unusual(pub &'static str);
@@ -188,14 +186,6 @@ pub trait Vfs: Clone + Send + Sync + 'static {
     /// for repair. A member may be behind, so use only data that passes its checksum.
     fn copies(&self, _path: &str) -> Vec<Self> {
         Vec::new()
-    }
-
-    /// Whether an injected bug is enabled. Only the checker overrides this; elsewhere the compiler removes the branch.
-    #[doc(hidden)]
-    #[inline(always)]
-    #[must_use]
-    fn planted(_bug: Bug) -> bool {
-        false
     }
 }
 
@@ -402,7 +392,6 @@ pub fn write_slices_at<V: Vfs>(
         };
         match written {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-            Ok(_) if V::planted(Bug::ShortWriteIgnored) => return Ok(()),
             Ok(n) => {
                 offset += n as u64;
                 IoSlice::advance_slices(&mut slices, n);
@@ -441,7 +430,6 @@ pub fn write_parts_at<'p, V: Vfs>(
         if len >= WORTH_A_HINT {
             file.begin_sync(offset, len as u64);
         }
-        failpoint!(FirstPieceOnly, return Ok(()));
         offset += len as u64;
         piece.clear();
     }

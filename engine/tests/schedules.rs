@@ -3,13 +3,12 @@
 //! Run `cargo test -p seawall --features shuttle --test schedules`. `SCHEDULES` sets the number of schedules for each
 //! scenario. Two tests check the scenarios themselves: they must detect each lost wake-up, and early acknowledgements.
 
-use std::cell::Cell;
 use std::io;
 use std::panic::{AssertUnwindSafe, Location, catch_unwind};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use seawall::internals::{Bug, wake_ups};
+use seawall::internals::{enable_failpoints, wake_ups};
 use seawall::vfs::mem::{CallKind, Fault, Image, MemFile, MemVfs, SyncFailure};
 use seawall::vfs::{Access, Vfs};
 use seawall::{
@@ -29,11 +28,7 @@ const FOR_EVER: Duration = Duration::MAX;
 /// The fsyncs of segments.
 const SYNCS: (CallKind, &str) = (CallKind::SyncData, ".seg");
 
-thread_local! {
-    static PLANTED: Cell<Option<Bug>> = const { Cell::new(None) };
-}
-
-/// A simulated disk that enables the injected bug in [`PLANTED`].
+/// A simulated disk that writes a large frame with one call.
 #[derive(Clone)]
 struct Disk(MemVfs);
 
@@ -62,10 +57,6 @@ impl Vfs for Disk {
         sync_dir(dir: &str) -> ();
         available_space() -> u64;
         entropy() -> [u8; 16];
-    }
-
-    fn planted(bug: Bug) -> bool {
-        PLANTED.get() == Some(bug)
     }
 }
 
@@ -374,9 +365,9 @@ fn every_caller_gets_a_correct_outcome_under_each_schedule() {
 
 #[test]
 fn an_early_acknowledgement_is_found() {
-    for bug in [Bug::AckOutOfOrder, Bug::AckBeforeSync, Bug::AckLateWriter] {
-        PLANTED.set(Some(bug));
-        println!("{bug:?}: {}", failing(1, 100).unwrap_or_else(|| panic!("{bug:?} is not found")));
+    for bug in ["AckOutOfOrder", "AckBeforeSync", "AckLateWriter"] {
+        enable_failpoints(Some(bug));
+        println!("{bug}: {}", failing(1, 100).unwrap_or_else(|| panic!("{bug} is not found")));
     }
 }
 

@@ -14,7 +14,7 @@ use serde::Serialize;
 use crate::certificate::sequence_text;
 use crate::execute::{damages, execute};
 use crate::generate::{Plan, Sequence};
-use crate::inject::{Fault, SYNCS, Site, sites};
+use crate::inject::{Fault, SYNCS, Site, locate, sites};
 use crate::mutants::{
     Kill, control, hints, hunt_in, hunt_in_backups, hunt_in_mirror, hunt_in_resync, try_each,
 };
@@ -117,6 +117,8 @@ const RENAMED: &[(&str, &str)] = &[
     ("log/rewrite/write.rs replace_sources", "log/rewrite/write.rs merge"),
     ("log/rewrite/write.rs replace_sources", "log/merge/write.rs merge"),
     ("log/rewrite/", "log/merge/"),
+    ("log.rs rotate sync_data", "log.rs sync sync_data"),
+    ("recovery/apply.rs replace sync_data", "log.rs sync sync_data"),
     ("mirror/repair.rs", "mirror/heal.rs"),
     ("recovery/apply.rs continue_in_new_segment", "recovery/apply.rs carry"),
     ("recovery/apply.rs create_segment_file", "recovery/apply.rs place_fresh"),
@@ -304,7 +306,7 @@ fn collect(dir: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
     entries.sort();
     for path in entries {
         let stem = path.file_stem().unwrap_or_default();
-        if stem == "tests" || stem == "bugs" || stem == "vfs" && path.is_dir() {
+        if stem == "tests" || stem == "vfs" && path.is_dir() {
             continue;
         } else if path.is_dir() {
             collect(&path, files)?;
@@ -330,20 +332,7 @@ fn syncs(text: &str) -> BTreeSet<(u32, &'static str)> {
 
 /// Names a site by file, function and call, with an ordinal if the function makes that call more than once.
 fn name(file: &str, text: &str, line: u32, call: &str) -> String {
-    let above: Vec<&str> = text.lines().take(line as usize).collect();
-    let begins = |line: &str| {
-        line.trim_start()
-            .split("fn ")
-            .nth(1)
-            .filter(|_| !line.trim_start().starts_with("//"))
-            .and_then(|rest| rest.split(['(', '<']).next().map(str::to_owned))
-    };
-    let start = above.iter().rposition(|line| begins(line).is_some()).unwrap_or_default();
-    let function = above.get(start).and_then(|line| begins(line)).unwrap_or_default();
-    // Writes go through helpers that continue after a short write.
-    let written = |line: &str| call == "write_at" && line.contains("write_") && line.contains("_at::<");
-    let before =
-        above[start..].iter().filter(|line| line.contains(&format!("{call}(")) || written(line)).count();
+    let (function, before) = locate(text, line, call);
     let again = if before > 1 { format!(" {before}") } else { String::new() };
     format!("{} {function} {call}{again}", file.trim_start_matches(ENGINE).trim_start_matches('/'))
 }

@@ -9,11 +9,10 @@ use std::ops::ControlFlow;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
-use seawall::internals::Bug;
 
 use super::execute::{Run, execute};
 use super::generate::{Plan, Sequence};
-use super::inject::{Fault, with};
+use super::inject::{Bug, Fault, with};
 use super::judge::{p26, silent};
 use super::step::{Kind, Step};
 use super::subject::EngineSubject;

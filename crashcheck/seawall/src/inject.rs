@@ -1,31 +1,37 @@
 //! Bug injection: a file-system wrapper that makes the engine misbehave in one chosen way.
 //!
-//! A [`Fault`] is enabled for one thread and takes effect only on a [`FaultyVfs`]. On any other file system the
-//! engine's failpoints are constant `false`. Faults that skip a call or ignore its error need no failpoint, because
-//! `#[track_caller]` identifies the call site.
+//! A [`Fault`] is enabled for one thread. One that drops, delays or changes a call takes effect on a [`FaultyVfs`], where
+//! `#[track_caller]` identifies the call site. The others are the engine's failpoints, and take effect on any file system.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::io;
-use std::panic::Location;
+use std::sync::Arc;
 
-use seawall::internals::Bug;
+use seawall::internals::enable_failpoints;
 use seawall::vfs::mem::MemVfs;
 use seawall::vfs::os::OsVfs;
 use seawall::vfs::{Access, File, Vfs, read_exact_at};
 use seawall_format::frame::{self, FrameKind};
 use seawall_format::layout::Field;
+use seawall_format::mirror;
 
+mod bugs;
 mod misread;
 mod operations;
+mod reorder;
+mod site;
 mod unchecked;
 
+pub use bugs::Bug;
+use reorder::Order;
+pub use site::Site;
+pub(crate) use site::locate;
 pub use misread::{Harm, Misread, Source, with_misread};
 pub use unchecked::Unchecked;
 
 thread_local! {
     static CURRENT: Cell<Option<Fault>> = const { Cell::new(None) };
-    static PREVIOUS_CALL: Cell<&'static str> = const { Cell::new("") };
     static SEEN: RefCell<Option<BTreeSet<(Site, bool)>>> = const { RefCell::new(None) };
 }
 
@@ -86,17 +92,6 @@ impl Fault {
     }
 }
 
-/// A place in the engine's source that calls the file system.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Site {
-    /// The source file, relative to the workspace root.
-    pub file: &'static str,
-    /// The line number, starting at 1.
-    pub line: u32,
-    /// The name of the called method.
-    pub call: &'static str,
-}
-
 /// The calls that can be skipped.
 pub const SYNCS: [&str; 3] = ["sync_data", "sync_all", "sync_dir"];
 
@@ -123,13 +118,29 @@ pub struct FaultyVfs<V = MemVfs>(pub V);
 
 /// A file of a [`FaultyVfs`], and the name under which it was opened.
 pub struct FaultyFile<F> {
-    file: F,
+    file: Arc<F>,
     name: String,
+    /// Whether the bug concerns a mirror's second member, and this file is on it.
+    is_on_second: bool,
+    /// Opens another handle of the file, if the bug needs that.
+    reopen: Option<Reopen<F>>,
 }
+
+type Reopen<F> = Box<dyn Fn(&F) -> Option<F> + Send + Sync>;
 
 impl<V: Reresolve> FaultyVfs<V> {
     fn vfs(&self) -> V {
-        if Self::planted(Bug::ResolvedAnew) { self.0.anew() } else { self.0.clone() }
+        if current_bug() == Some(Bug::ResolvedAnew) { self.0.anew() } else { self.0.clone() }
+    }
+
+    fn wrap(&self, file: V::File, path: &str) -> FaultyFile<V::File> {
+        let is_on_second = matches!(current_bug(), Some(Bug::MirrorNotLocked | Bug::MirrorSyncsOneSide))
+            && operations::is_second_member(&self.0);
+        let reopen = (current_bug() == Some(Bug::DescriptionTooLate)).then(|| -> Reopen<V::File> {
+            let vfs = self.0.clone();
+            Box::new(move |file| operations::reopen(&vfs, file))
+        });
+        FaultyFile { file: file.into(), name: path.to_owned(), is_on_second, reopen }
     }
 }
 
@@ -156,11 +167,20 @@ pub fn with<T>(fault: Option<Fault>, f: impl FnOnce() -> T) -> T {
     struct Restore(Option<Fault>);
     impl Drop for Restore {
         fn drop(&mut self) {
-            CURRENT.set(self.0);
+            enable(self.0);
         }
     }
-    let _restore = Restore(CURRENT.replace(fault));
+    let _restore = Restore(enable(fault));
     f()
+}
+
+/// Returns the fault that was enabled before.
+fn enable(fault: Option<Fault>) -> Option<Fault> {
+    reorder::catch_up();
+    operations::forget_history();
+    let before = CURRENT.replace(fault);
+    enable_failpoints(current_bug().map(Bug::name));
+    before
 }
 
 /// Returns the sites from which `f` called a [`FaultyVfs`] in this thread, each with whether the call failed. A site
@@ -184,15 +204,20 @@ fn call<T>(
     done: T,
     make: impl FnOnce(Site) -> io::Result<T>,
 ) -> io::Result<T> {
-    let place = Location::caller();
-    let site = Site { file: place.file(), line: place.line(), call };
-    let previous = PREVIOUS_CALL.replace(call);
+    let site = Site::of_caller(call);
     if CURRENT.get() == Some(Fault::LeftOut(site))
-        || current_bug().is_some_and(|bug| operations::omits(bug, site, previous, name))
+        || current_bug().is_some_and(|bug| operations::omits(bug, site, name))
     {
         return Ok(done);
     }
+    let order = current_bug().map(|bug| reorder::order(bug, site));
+    if order == Some(Order::InTurn) {
+        reorder::catch_up();
+    }
     let result = make(site);
+    if order == Some(Order::OvertakesLast) {
+        reorder::catch_up();
+    }
     SEEN.with_borrow_mut(|seen| {
         if let Some(seen) = seen {
             seen.insert((site, result.is_err()));
@@ -217,19 +242,28 @@ impl<V: Reresolve> Vfs for FaultyVfs<V> {
     }
 
     fn list(&self, dir: &str) -> io::Result<Vec<String>> {
+        reorder::note_listing();
         self.vfs().list(dir)
     }
 
     fn create(&self, path: &str) -> io::Result<Self::File> {
-        self.vfs().create(path).map(|file| FaultyFile { file, name: path.to_owned() })
+        let file = self.vfs().create(path)?;
+        if current_bug() == Some(Bug::BackupNotMarked) && path == "BACKUP" {
+            self.0.remove(path)?;
+        }
+        Ok(self.wrap(file, path))
     }
 
     fn open(&self, path: &str, access: Access) -> io::Result<Self::File> {
-        self.vfs().open(path, access).map(|file| FaultyFile { file, name: path.to_owned() })
+        self.vfs().open(path, access).map(|file| self.wrap(file, path))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        call("rename", to, (), |_| self.vfs().rename(from, to))
+        call("rename", to, (), |site| {
+            let is_early = current_bug() == Some(Bug::MergeEmptiesEarly) && site.is_in("log/rewrite/");
+            let replaced = is_early.then(|| self.0.open(to, Access::ReadWrite)).transpose()?;
+            self.vfs().rename(from, to).inspect(|()| replaced.iter().for_each(File::release))
+        })
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
@@ -247,17 +281,35 @@ impl<V: Reresolve> Vfs for FaultyVfs<V> {
     fn entropy(&self) -> io::Result<[u8; 16]> {
         self.vfs().entropy()
     }
-
-    fn planted(bug: Bug) -> bool {
-        CURRENT.get() == Some(Fault::Bug(bug))
-    }
 }
 
 impl<F: File> FaultyFile<F> {
+    /// Whether the bug postpones this call. If so, `later` returns the call to make then.
+    #[track_caller]
+    fn postpones<C, T>(&self, call: &'static str, later: impl FnOnce() -> C) -> bool
+    where
+        C: FnOnce(&F) -> io::Result<T> + 'static,
+    {
+        let site = Site::of_caller(call);
+        let is_postponed = current_bug().is_some_and(|bug| reorder::order(bug, site) == Order::Postponed);
+        if is_postponed {
+            let (file, later) = (self.file.clone(), later());
+            reorder::postpone(move || drop(later(&file)));
+        }
+        is_postponed
+    }
+
+    /// Whether the bug skips this sync because it is on a mirror's second member.
+    #[track_caller]
+    fn skips_sync(&self) -> bool {
+        let is_mirrored = Site::of_caller("sync").is_in("mirror/vfs.rs");
+        self.is_on_second && is_mirrored && current_bug() == Some(Bug::MirrorSyncsOneSide)
+    }
+
     /// Reads the file with the checksums of `what` recomputed, so that they always match.
     fn read_believed(&self, what: Unchecked, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         let mut bytes = vec![0; usize::try_from(self.file.len()?).expect("stores under test are small")];
-        read_exact_at(&self.file, &mut bytes, 0)?;
+        read_exact_at(&*self.file, &mut bytes, 0)?;
         what.mend(&mut bytes);
         let rest = usize::try_from(offset).ok().and_then(|offset| bytes.get(offset..)).unwrap_or_default();
         let len = rest.len().min(buf.len());
@@ -301,8 +353,15 @@ impl<F: File> File for FaultyFile<F> {
             return Ok(buf.len());
         }
         misread::forget(&self.name, offset, buf.len() as u64);
+        let later = || {
+            let bytes = buf.to_vec();
+            move |file: &F| file.write_at(&bytes, offset)
+        };
+        if self.postpones("write_at", later) {
+            return Ok(buf.len());
+        }
         call("write_at", &self.name, buf.len(), |site| {
-            operations::write_at(current_bug(), site, &self.file, buf, offset)
+            operations::write_at(current_bug(), site, (&*self.file, &self.name), buf, offset)
         })
     }
 
@@ -322,19 +381,36 @@ impl<F: File> File for FaultyFile<F> {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
+        if self.postpones("set_len", || move |file: &F| file.set_len(len)) {
+            return Ok(());
+        }
         call("set_len", &self.name, (), |_| self.file.set_len(len))
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        call("sync_data", &self.name, (), |site| operations::sync_data(current_bug(), site, &self.file))
+        if self.skips_sync() || self.postpones("sync_data", || F::sync_data) {
+            return Ok(());
+        }
+        call("sync_data", &self.name, (), |site| {
+            let late = self.reopen.as_ref().filter(|_| site.is_commit_sync()).and_then(|reopen| reopen(&self.file));
+            operations::sync_data(current_bug(), site, late.as_ref().unwrap_or(&self.file))
+        })
     }
 
     fn sync_all(&self) -> io::Result<()> {
+        if self.skips_sync() || self.postpones("sync_all", || F::sync_all) {
+            return Ok(());
+        }
         call("sync_all", &self.name, (), |_| self.file.sync_all())
     }
 
     fn try_lock(&self) -> io::Result<bool> {
-        Ok(current_bug() == Some(Bug::LockIgnored) || self.file.try_lock()?)
+        reorder::begin_recovery();
+        let is_skipped = match current_bug() {
+            Some(Bug::MirrorNotLocked) => self.is_on_second && self.name == mirror::NAME,
+            bug => bug == Some(Bug::LockIgnored),
+        };
+        Ok(is_skipped || self.file.try_lock()?)
     }
 
     fn is_shared(&self) -> io::Result<bool> {
@@ -342,7 +418,7 @@ impl<F: File> File for FaultyFile<F> {
     }
 
     fn has_hole(&self) -> io::Result<bool> {
-        self.file.has_hole()
+        Ok(self.file.has_hole()? && current_bug() != Some(Bug::HolesBelieved))
     }
 
     fn is_named(&self, path: &str) -> io::Result<bool> {

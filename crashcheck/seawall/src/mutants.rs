@@ -11,7 +11,6 @@ use std::fmt::Debug;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use seawall::internals::Bug;
 use seawall::vfs::mem::Image;
 use seawall_format::frame::FrameKind;
 use serde::Serialize;
@@ -20,7 +19,7 @@ use super::campaign::{first_failure, minimise};
 use super::certificate::{parse_replay, sequence_text};
 use super::execute::{execute, stall, stalls};
 use super::generate::{Plan, Sequence};
-use super::inject::{Fault, Unchecked, with};
+use super::inject::{Bug, Fault, Unchecked, with};
 use super::media::{Known, Outcome, damaged_files, damaged_sectors, flip};
 use super::tally::{each, seconds};
 use super::{availability, backup, kill, list, mirror, misread, quiet_result, replacement, replicas, within};

@@ -5,12 +5,11 @@ use std::time::Duration;
 
 use crashcheck_core::choices::{Bounds, Tears};
 use crashcheck_core::replay::replay;
-use seawall::internals::Bug;
 use seawall_check::campaign::{crash_failure, first_failure};
 use seawall_check::certificate::{parse_replay, sequence_text};
 use seawall_check::execute::{Run, damages, execute};
 use seawall_check::generate::{Plan, Sequence};
-use seawall_check::inject::{Fault, Unchecked, with};
+use seawall_check::inject::{Bug, Fault, Unchecked, with};
 use seawall_check::media::{FileDamage, Known, Outcome, damaged_files, flip};
 use seawall_check::mutants::{hints, hunt};
 use seawall_check::replicas;

@@ -5,11 +5,9 @@
 use std::collections::BTreeSet;
 
 use crate::error::{Error, Result};
-use crate::failpoints::{Bug, failpoint};
 use crate::record::{Kind, Record};
 use crate::report::Lost;
 use crate::types::{GroupId, Index};
-use crate::vfs::Vfs;
 
 /// The entries and snapshots that are corrupt or missing. No operation visits the losses of unaffected groups.
 pub(crate) struct Losses(BTreeSet<Lost>);
@@ -81,15 +79,16 @@ impl Losses {
     }
 
     /// What a batch does to the losses. Fails if it has a vote or an entry for a group that still has one afterwards.
-    pub(crate) fn after<V: Vfs>(&self, batch: &[Record]) -> Result<Changes> {
+    pub(crate) fn after(&self, batch: &[Record]) -> Result<Changes> {
         let is_blocked = |group: &GroupId| self.of(*group).next().is_some();
         let groups: BTreeSet<_> = batch.iter().map(|record| record.name.group).filter(is_blocked).collect();
         let mut changes = Vec::new();
         for group in groups {
             let promises = |r: &Record| r.name.group == group && (r.name.kind.is_entry() || r.name.is_vote());
-            let has_promise = batch.iter().any(promises) && !V::planted(Bug::BlockedVotes);
+            let has_promise = batch.iter().any(promises);
+            failpoint!(BlockedVotes, let has_promise = false);
             for lost in self.of(group) {
-                match remainder::<V>(lost, batch) {
+                match remainder(lost, batch) {
                     Some(lost) if has_promise => return Err(Error::Blocked { group, lost }),
                     left => changes.push((lost.clone(), left)),
                 }
@@ -107,7 +106,7 @@ impl Losses {
 }
 
 /// The part of a loss that a batch neither removes nor replaces.
-fn remainder<V: Vfs>(lost: &Lost, batch: &[Record]) -> Option<Lost> {
+fn remainder(lost: &Lost, batch: &[Record]) -> Option<Lost> {
     let mut left = lost.clone();
     for record in batch.iter().filter(|record| Some(record.name.group) == lost.group()) {
         let (kind, index) = (record.name.kind, record.name.id.index);

@@ -5,8 +5,7 @@
 //! preallocated segments that keep control records (votes, truncations, compactions) working on a full disk.
 
 use super::Admission;
-use crate::failpoints::{Bug, failpoint};
-use crate::log::{Catalog, Log, LogTail, Segments};
+use crate::log::{Catalog, LogTail, Segments, reserve};
 use crate::options::RESERVED_SEGMENTS;
 use crate::space::{Content, Space};
 use crate::vfs::Vfs;
@@ -46,8 +45,8 @@ impl Admission {
         let shape = &segments.shape;
         if shape.grows() {
             // A state that is too large for any segment is refused later, when its exact size is known.
-            let mut state = (self.state_bytes + growth).min(self.longest.state());
-            failpoint!(StateOutgrowsReserve, state = 0);
+            let state = (self.state_bytes + growth).min(self.longest.state());
+            failpoint!(StateOutgrowsReserve, let state = 0);
             let holds = |space: &Space| space.fits(batch) && state <= space.state();
             if !holds(&self.space) {
                 let is_enough = |space: Space| space.state() > self.space.state() && holds(&space);
@@ -58,7 +57,7 @@ impl Admission {
         self.needs_reserve = false;
         let (control, content) = (batch.is_control(), self.unwritten.and(batch));
         let need = self.space.taken(&content, 1 + backlog.queued().len() as u64);
-        if need + self.used() <= self.tail.size && self.has_reserve::<V>(control) {
+        if need + self.used() <= self.tail.size && self.has_reserve(control) {
             return None;
         }
         self.missing_segments(&mut segments.catalog(), backlog, &content, control, need)
@@ -73,22 +72,22 @@ impl Admission {
         control: bool,
         need: u64,
     ) -> Option<MissingSpace> {
-        let (keep, spares) = (Log::<V>::reserve(control), catalog.prepared().0);
+        let (keep, spares) = (reserve(control), catalog.prepared().0);
         self.tail.spares = spares;
         if need + self.used() <= self.tail.size {
-            return (!self.has_reserve::<V>(control))
-                .then_some(MissingSpace::Segments { total: keep, open: 0 });
+            return (!self.has_reserve(control)).then_some(MissingSpace::Segments { total: keep, open: 0 });
         }
         if !control {
             catalog.policy.ask_for(2 * need);
         }
         let fresh = self.segments_needed(catalog, backlog, content);
-        self.needs_reserve = spares < Log::<V>::reserve(false) + fresh;
+        self.needs_reserve = spares < reserve(false) + fresh;
         // The queued entries were admitted with the reserve intact, so a few control frames after them fit in the reserve.
         let after_entries = backlog.queued().rev().take_while(|control| *control).count();
         let fits_in_reserve = control && !content.is_control() && keep + after_entries < RESERVED_SEGMENTS;
         let fresh = if fits_in_reserve { fresh.min(spares.max(RESERVED_SEGMENTS) - keep) } else { fresh };
-        let are_open = catalog.usable_spares() >= fresh || V::planted(Bug::OpenedWhenWritten);
+        let are_open = catalog.usable_spares() >= fresh;
+        failpoint!(OpenedWhenWritten, let are_open = true);
         // Ask for one more segment at a time: it may be long enough for everything.
         let total = (keep + fresh).min(spares + 1);
         let open = total.saturating_sub(keep);
@@ -119,9 +118,9 @@ impl Admission {
     }
 
     /// An entry prevents the recycling of its segment, so it needs a full reserve even if it fits the active segment.
-    fn has_reserve<V: Vfs>(&self, control: bool) -> bool {
+    fn has_reserve(&self, control: bool) -> bool {
         failpoint!(ReserveNotBehindEntries, return true);
-        control || self.tail.spares >= Log::<V>::reserve(control)
+        control || self.tail.spares >= reserve(control)
     }
 
     /// The bytes used in the active segment, plus an allowance for growth of the state.
@@ -178,8 +177,8 @@ impl Admission {
 
     /// The shortest segment length that can hold the groups' state at its largest since the store was opened.
     pub(crate) fn shortest_segment<V: Vfs>(&self, segments: &Segments<V>) -> u64 {
-        let (shape, mut state) = (&segments.shape, self.peak_state_bytes.unwrap_or(0));
-        failpoint!(ShrunkBelowState, state = 0);
+        let (shape, state) = (&segments.shape, self.peak_state_bytes.unwrap_or(0));
+        failpoint!(ShrunkBelowState, let state = 0);
         shape.shortest(|len| Space::of(shape, len, self.longest.frame).state() >= state)
     }
 

@@ -13,7 +13,6 @@ use super::Background;
 use crate::admission::MissingSpace;
 use crate::commit::Rotation;
 use crate::error::Result;
-use crate::failpoints::Bug;
 use crate::log::{Priority, Urgency};
 use crate::options::RESERVED_SEGMENTS;
 use crate::types::Position;
@@ -44,11 +43,15 @@ impl<V: Vfs> Background<V> {
 
     fn try_shrink(&self) -> Result<()> {
         self.segments.catalog().policy.forget_growth();
-        let sealed = if V::planted(Bug::ShrunkBeforeSeal) {
-            Some(self.queue.read(|state| state.frames.submitted))
-        } else {
-            self.rotate(Rotation::UnlessEmpty)?
-        };
+        failpoint!(
+            ShrunkBeforeSeal,
+            return self.shrink_after(Some(self.queue.read(|state| state.frames.submitted)))
+        );
+        self.shrink_after(self.rotate(Rotation::UnlessEmpty)?)
+    }
+
+    /// Replaces the long preallocated segments, for as long as nothing is submitted after the `sealed` position.
+    fn shrink_after(&self, sealed: Option<Position>) -> Result<()> {
         let Some(min_segment_len) = sealed.and_then(|sealed| self.queue.lower_segment_size(sealed)) else {
             return Ok(());
         };

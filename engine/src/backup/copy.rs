@@ -14,7 +14,6 @@ use super::entries::{CorruptEntry, entry_table};
 use super::files::{Source, small};
 use super::{Backup, BackupFile, Purpose, look};
 use crate::error::{Error, Result};
-use crate::failpoints::{Bug, failpoint};
 use crate::identity::{self, NAME, NEW_NAME};
 use crate::index::Location;
 use crate::recovery::facts::{self, BACKUP, LOST_AND_FOUND, SegmentFact};
@@ -49,7 +48,7 @@ impl<V: Vfs> Target<'_, V> {
             fill::<V>(&lock, NEW_NAME, &backup.files[NAME], &|_| ())?;
             sync_names(self.vfs, "")?;
             self.vfs.create_dir(SNAPSHOTS).map_err(Error::space(DOING, SNAPSHOTS))?;
-            if self.purpose == Purpose::Checkpoint && !V::planted(Bug::BackupNotMarked) {
+            if self.purpose == Purpose::Checkpoint {
                 create(self.vfs, BACKUP, &BackupFile::holding(NOTE.into()), &|_| ())?;
             }
             let mut there = CopyProgress::default();
@@ -114,7 +113,7 @@ impl<V: Vfs> Target<'_, V> {
                 } else {
                     create(self.vfs, path, file, &progress)?;
                 }
-                failpoint!(BackupBelieved skips *has_corruption |= self.read_back(backup, path, is_linked)?);
+                *has_corruption |= self.read_back(backup, path, is_linked)?;
                 there.insert(path.clone(), file.tag());
             }
             done += file.bytes();
@@ -128,6 +127,7 @@ impl<V: Vfs> Target<'_, V> {
 
     /// Checks the copy of a file. Returns `true` if it has corruption that is carried over from the backup.
     fn read_back(&self, backup: &Backup, path: &str, is_linked: bool) -> Result<bool> {
+        failpoint!(BackupBelieved, return Ok(false));
         if backup.check_or_carry(path, &Source::of(self.vfs).file(path)?)? {
             return Ok(false);
         }

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use super::{CommitQueue, State};
 use crate::admission::MissingSpace;
 use crate::error::Result;
-use crate::failpoints::Bug;
 use crate::log::{LogTail, Segments, len_for_overwrites};
 use crate::sync::{Condvar, Mutex, lock};
 use crate::types::{Position, SegmentId};
@@ -173,8 +172,11 @@ impl<V: Vfs> CommitQueue<V> {
     pub(crate) fn note_watermark(&self, position: Position) {
         let mut state = self.lock();
         state.background.watermark = state.background.watermark.max(position);
-        let is_durable = state.background.watermark <= state.frames.durable;
-        assert!(is_durable || V::planted(Bug::IdleMarkTooEarly), "the watermark covers only durable records");
+        failpoint!(IdleMarkTooEarly, return);
+        assert!(
+            state.background.watermark <= state.frames.durable,
+            "the watermark covers only durable records"
+        );
     }
 
     pub(crate) fn request_space(&self, shortage: MissingSpace) -> SpaceRequest {

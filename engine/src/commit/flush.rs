@@ -9,13 +9,12 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::frames::InFlight;
-use super::{CommitQueue, State, bugs};
+use super::{CommitQueue, State};
 use crate::admission::MissingSpace;
 use crate::error::{Error, Result};
-use crate::failpoints::{Bug, failpoint};
 use crate::frame::{self, FrameKind};
 use crate::log::{Log, LogTail, Slots};
-use crate::record::{Kind, Record};
+use crate::record::Record;
 use crate::segment::Seal;
 use crate::space::Content;
 use crate::sync::{MutexGuard, lock, unwound};
@@ -61,7 +60,8 @@ impl<V: Vfs> CommitQueue<V> {
         let frames = &mut state.frames;
         let frame = frames.queued.pop_front()?;
         state.needs_driver &= !frames.queued.is_empty();
-        let watermark = if V::planted(Bug::MarkIsWritten) { frames.written } else { frames.durable };
+        let watermark = frames.durable;
+        failpoint!(MarkIsWritten, let watermark = frames.written);
         let (records, last, content) = (frame.records.clone(), frame.last, frame.content);
         assert!(!records.is_empty(), "a frame holds a batch");
         assert!(watermark <= frames.written, "the watermark covers only earlier frames");
@@ -92,13 +92,19 @@ impl<V: Vfs> CommitQueue<V> {
         };
         let previous = state.admission.set_tail(tail, &job.content);
         self.note_progress(&mut state, previous);
-        drop(job);
         let sent = state.frames.in_flight.back_mut().expect("a frame is in flight until it is acknowledged");
         assert_eq!((sent.frame.last, sent.span), (last, 0), "one thread writes a frame, once");
         sent.span = span;
+        failpoint!(TruncateAckedEarly if job.records.iter().all(|r| r.name.kind == seawall_format::record::Kind::Truncate), {
+            drop((job, state));
+            return self.complete(last, Ok(())).map(|()| None);
+        });
+        failpoint!(VoteAckedEarly if job.records.iter().all(|r| r.name.is_vote()), {
+            drop((job, state));
+            return self.complete(last, Ok(())).map(|()| None);
+        });
+        drop(job);
         self.notify(state);
-        failpoint!(TruncateAckedEarly if bugs::holds_only(self, last, Kind::Truncate), return bugs::ack(self, last));
-        failpoint!(VoteAckedEarly if bugs::holds_only(self, last, Kind::Vote), return bugs::ack(self, last));
         Ok(Some(Flush(Some(Unacknowledged { queue: self.clone(), file, segment: tail.segment, last }))))
     }
 
@@ -107,7 +113,6 @@ impl<V: Vfs> CommitQueue<V> {
         let WriteJob { ref records, content, last, watermark, largest_state } = *job;
         let mut log = self.log();
         let mut encoded = log.encode(records, FrameKind::Batch, watermark);
-        let wrong_file = V::planted(Bug::SyncWrongFile).then(|| log.active.reader.clone());
         log.active.largest_state = largest_state;
         if !log.fits_active(&encoded, records) {
             // The maintenance thread is woken after this write, and completes the high-water file.
@@ -123,7 +128,6 @@ impl<V: Vfs> CommitQueue<V> {
         log.put(encoded, records, &file).map_err(|e| Error::io("write", &log.active.reader.path)(e))?;
         assert_eq!(log.position, last, "the queue and the log agree on positions");
         metrics::histogram!("seawall_frame_bytes").record(span as f64);
-        failpoint!(SyncWrongFile, return bugs::sync_previous_segment(self, log, wrong_file, file, span));
         Ok((file, span, log.tail()))
     }
 
@@ -131,7 +135,11 @@ impl<V: Vfs> CommitQueue<V> {
     pub(super) fn complete(&self, last: Position, synced: std::io::Result<()>) -> Result<()> {
         let mut state = self.lock();
         if let Err(e) = synced {
-            failpoint!(NotPoisoned, return bugs::forget(self, state, last));
+            failpoint!(NotPoisoned, {
+                state.frames.in_flight.retain(|sent| sent.frame.last != last);
+                self.publish(state);
+                return Ok(());
+            });
             state.set_poison(&format!("a sync failed: {e}"));
         }
         if state.poison.is_some() {
@@ -139,7 +147,7 @@ impl<V: Vfs> CommitQueue<V> {
         } else {
             // If the stored watermark was up to date, the driver sleeps without a timeout. It now has to start its timer.
             let starts_timer = !state.has_stale_watermark() && self.options.mark_when_idle.is_some();
-            state.frames.note_synced::<V>(last);
+            state.frames.note_synced(last);
             if starts_timer {
                 self.driver.notify_one();
             }
@@ -151,8 +159,9 @@ impl<V: Vfs> CommitQueue<V> {
 
     /// Returns a file handle to the pool of the active segment. A handle of an older segment is closed, with no lock held.
     fn release_handle(&self, file: Arc<V::File>, segment: SegmentId) {
+        failpoint!(SharedDescription, return);
         let mut catalog = self.segments.catalog();
-        if catalog.active == segment && !V::planted(Bug::SharedDescription) {
+        if catalog.active == segment {
             return catalog.free.push(file);
         }
         drop(catalog);
@@ -263,9 +272,8 @@ impl<V: Vfs> Flush<V> {
     /// Blocks until the frame's fsync returns. Several flushes may be synced concurrently and in any order. An error is
     /// reported by [`Synced::acknowledge`].
     pub fn sync(mut self) -> Synced<V> {
-        let mut frame = self.0.take().expect("taken once");
+        let frame = self.0.take().expect("taken once");
         failpoint!(AckBeforeSync, drop(frame.queue.complete(frame.last, Ok(()))));
-        failpoint!(DescriptionTooLate, bugs::reopen(&frame.queue, &mut frame.file));
         let started = Instant::now();
         let result = unwound(|| frame.file.sync_data()).flatten();
         metrics::histogram!("seawall_sync_seconds").record(started.elapsed());

@@ -12,12 +12,10 @@ use smallvec::SmallVec;
 use super::Callbacks;
 use super::gate::Gate;
 use crate::admission::{Admission, Backlog, Load};
-use crate::failpoints::failpoint;
 use crate::record::Record;
 use crate::space::Content;
 use crate::submit::ValidatedBatch;
 use crate::types::{GroupId, Position};
-use crate::vfs::Vfs;
 
 /// The number of empty frames kept for reuse: one to fill, one to write and one to sync.
 const POOL_SIZE: usize = 3;
@@ -168,7 +166,7 @@ impl Frames {
     }
 
     /// Records a successful fsync, and advances `durable` over all frames that are now synced without a gap.
-    pub(super) fn note_synced<V: Vfs>(&mut self, last: Position) {
+    pub(super) fn note_synced(&mut self, last: Position) {
         self.in_flight.iter_mut().for_each(|sent| sent.is_synced |= sent.frame.last == last);
         failpoint!(AckOutOfOrder, self.in_flight.iter_mut().for_each(|f| f.is_synced |= f.frame.last < last));
         failpoint!(AckLateWriter, self.durable = self.written);

@@ -114,13 +114,13 @@ impl State {
 
     /// Validates an admitted batch, applies the rules that depend on its records, and queues it.
     #[inline(always)]
-    pub(super) fn enqueue<V: Vfs>(&mut self, validate: impl FnOnce(Validation) -> Result<()>) -> Result<()> {
+    pub(super) fn enqueue(&mut self, validate: impl FnOnce(Validation) -> Result<()>) -> Result<()> {
         let Self { groups, draft, frames, admission, losses, .. } = self;
         validate(Validation { groups, draft, frames })?;
         if !losses.all().is_empty() || draft.growth > 0 {
-            let left = losses.after::<V>(&draft.records);
-            let left = left.and_then(|left| admission.check_growth::<V>(draft.growth).map(|()| left));
-            losses.apply(left.inspect_err(|_| draft.take_back::<V>(groups))?);
+            let left = losses.after(&draft.records);
+            let left = left.and_then(|left| admission.check_growth(draft.growth).map(|()| left));
+            losses.apply(left.inspect_err(|_| draft.take_back(groups))?);
         }
         if let Some(group) = draft.records.first().map(|first| first.name.group) {
             admission.charge(groups, group, draft);
@@ -131,15 +131,15 @@ impl State {
     }
 
     /// Like [`State::enqueue`], but returns the batch's records instead of queueing them, and changes nothing.
-    pub(super) fn dry_run<V: Vfs>(
+    pub(super) fn dry_run(
         &mut self,
         validate: impl FnOnce(Validation) -> Result<()>,
     ) -> Result<Vec<Record>> {
         let Self { groups, draft, frames, admission, losses, .. } = self;
         validate(Validation { groups, draft, frames })?;
         let (records, growth) = (std::mem::take(&mut draft.records), draft.growth);
-        draft.take_back::<V>(groups);
-        losses.after::<V>(&records)?;
+        draft.take_back(groups);
+        losses.after(&records)?;
         admission.check_growth_limit(growth).map(|()| records)
     }
 

@@ -11,7 +11,6 @@ use crate::backup::copy::Target;
 use crate::backup::files::Source;
 use crate::backup::{Backup, Bookmark, LogEnd, Purpose, target};
 use crate::error::{Error, Result};
-use crate::failpoints::{Bug, failpoint};
 use crate::identity;
 use crate::report::Lost;
 use crate::snapshot::reader::SnapshotReader;
@@ -94,16 +93,19 @@ impl<V: Vfs> Engine<V> {
         };
         let readable = backup.snapshots().filter(|digest| backup.has_manifest(*digest));
         let held = readable.map(hold).collect::<std::result::Result<Vec<_>, _>>()?;
-        failpoint!(BackupSnapshotsNotPinned skips backup.pins.push(Arc::new(std::sync::Mutex::new(held))));
-        failpoint!(BackupSegmentsNotPinned skips backup.pins.push(pin));
+        failpoint!(BackupSnapshotsNotPinned, let held = Vec::new());
+        backup.pins.push(Arc::new(std::sync::Mutex::new(held)));
+        failpoint!(BackupSegmentsNotPinned, return Ok(backup));
+        backup.pins.push(pin);
         Ok(backup)
     }
 
     /// Reports that a backup is durable in an archive. This [unpins](crate::Options::unarchived_segments) all of its
     /// segments except the last.
     pub fn archived(&self, backup: &Bookmark) {
-        let early = u64::from(V::planted(Bug::BackupUnpinsTooMuch));
-        self.shared.segments.catalog().pins.archived(SegmentId(backup.segment + early));
+        let last = SegmentId(backup.segment);
+        failpoint!(BackupUnpinsTooMuch, let last = last.next());
+        self.shared.segments.catalog().pins.archived(last);
         self.shared.queue.request_maintenance();
     }
 

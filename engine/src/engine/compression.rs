@@ -11,7 +11,6 @@ use seawall_format::envelope::Dictionary;
 use super::{Engine, Shared};
 use crate::compression::{self, Codec, Compression, CompressionWorker, EntryFilter, Samples, train};
 use crate::error::{Error, Result};
-use crate::failpoints::failpoint;
 use crate::identity::Feature;
 use crate::options::Driver;
 use crate::submit::WriteBatch;

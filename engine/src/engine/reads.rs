@@ -12,7 +12,6 @@ use super::Engine;
 use super::submitted::{Buffers, EntrySource, finder};
 use crate::commit::State;
 use crate::error::{Error, Result};
-use crate::failpoints::Bug;
 use crate::sync::lock;
 use crate::types::{Entry, EntryView, GroupId, Index, LeaderTag, LogId, Position, Term};
 use crate::vfs::Vfs;
@@ -58,16 +57,16 @@ impl<V: Vfs> Engine<V> {
                     let entry = match source.take(compressor, &mut buffers) {
                         // The segment may have been recycled. Real corruption shows again after a new lookup.
                         Err(Error::Damaged { .. }) => match self.entry(group, index) {
-                            Err(Error::Damaged { .. }) if V::planted(Bug::DamageEndsRead) => {
-                                return Ok(entries);
-                            }
                             // The entry was replaced concurrently.
                             Ok(now) if max_bytes == u64::MAX && (now.id, now.leader) != source.name() => {
                                 entries.clear();
                                 (at, first_cut) = (range.start, None);
                                 continue 'view;
                             }
-                            now => now?,
+                            now => {
+                                failpoint!(DamageEndsRead if matches!(now, Err(Error::Damaged { .. })), return Ok(entries));
+                                now?
+                            }
                         },
                         entry => entry?,
                     };

@@ -3,7 +3,6 @@
 use super::Engine;
 use crate::commit::State;
 use crate::error::{Error, Result};
-use crate::failpoints::failpoint;
 use crate::identity::Feature;
 use crate::submit::WriteBatch;
 use crate::types::GroupId;

@@ -9,7 +9,6 @@ use super::submitted::EntrySource;
 use super::{Engine, Shared};
 use crate::audit_log::{Act, Event};
 use crate::error::{Error, Result};
-use crate::failpoints::Bug;
 use crate::index::Location;
 use crate::log::repair::{Need, Patch, Tables};
 use crate::quarantine;
@@ -104,9 +103,7 @@ impl<V: Vfs> Engine<V> {
                 refusal = refusal.or(rebuilt.refusal);
                 patched.remove(segment);
             }
-            // The rebuild would also cover up a faulty patch.
-            patched
-                .retain(|_, _| !V::planted(Bug::StaleDescription) && !V::planted(Bug::RepairNotCompressed));
+            failpoint!(StaleDescription | RepairNotCompressed, patched.clear());
             for (segment, offers) in &patched {
                 shared.try_rebuild(*segment, offers)?;
             }

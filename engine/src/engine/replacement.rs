@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use super::Engine;
 use crate::error::{Error, Result};
-use crate::failpoints::Bug;
 use crate::submit::{Op, SubmittedGroups, WriteBatch};
 use crate::sync::{Mutex, lock};
 use crate::types::{Entry, GroupId, Identity, Vote, VoteKey};
@@ -67,11 +66,8 @@ impl<V: Vfs> Engine<V> {
     /// [`Error::UnknownGroup`].
     pub fn rejoin_token(&self, group: GroupId) -> Result<Option<String>> {
         let Some((attempt, [first, second])) = self.tokens(group)? else { return Ok(None) };
-        Ok(Some(if lock(attempt).seen.contains(&first) || V::planted(Bug::OneToken) {
-            second
-        } else {
-            first
-        }))
+        failpoint!(OneToken, return Ok(Some(second)));
+        Ok(Some(if lock(attempt).seen.contains(&first) { second } else { first }))
     }
 
     /// The tokens of a group that is recovering.
@@ -79,7 +75,7 @@ impl<V: Vfs> Engine<V> {
         let (status, Identity { node, store, .. }) = (self.group(group)?, self.identity());
         let Some(attempt) = self.replacement.as_ref().filter(|_| status.recovering) else { return Ok(None) };
         let unique = u128::from_be_bytes(store) ^ u128::from(lock(attempt).nonce);
-        let unique = if V::planted(Bug::TokenOfNode) { 0 } else { unique };
+        failpoint!(TokenOfNode, let unique = 0);
         let token = |nth| format!("rejoin-{node}-{group}-{}-{unique:032x}-{nth}", status.incarnation.0);
         Ok(Some((attempt, [1, 2].map(token))))
     }
@@ -115,7 +111,8 @@ impl<V: Vfs> Engine<V> {
         let Some((attempt, [first, second])) = self.tokens(group)? else { return Ok(()) };
         let find = |token: &str| {
             let holds = |at| plain(at).windows(token.len()).any(|part| part == token.as_bytes());
-            (0..committed.len()).find(|at| holds(*at) || V::planted(Bug::AnyEntryRejoins))
+            failpoint!(AnyEntryRejoins if !committed.is_empty(), return Some(0));
+            (0..committed.len()).find(|at| holds(*at))
         };
         let proof = find(&second);
         let Some((last, earlier)) = proof.map_or(committed, |at| &committed[..=at]).split_last() else {
@@ -163,15 +160,16 @@ impl<V: Vfs> Engine<V> {
 
 /// Rejects a batch that has a vote or an entry for a recovering group.
 #[cold]
-pub(super) fn check_recovering<V: Vfs>(groups: &SubmittedGroups, batch: &WriteBatch) -> Result<()> {
+pub(super) fn check_recovering(groups: &SubmittedGroups, batch: &WriteBatch) -> Result<()> {
     let mut created = BTreeSet::new();
     for (group, op) in batch.ops() {
         let promises = match op {
             Op::Vouch => return Ok(()),
-            Op::Vote(_) => !V::planted(Bug::RecoveringVotes),
-            Op::Append(_) => !V::planted(Bug::RecoveringAppends),
+            Op::Vote(_) | Op::Append(_) => true,
             _ => false,
         };
+        failpoint!(RecoveringVotes if matches!(op, Op::Vote(_)), continue);
+        failpoint!(RecoveringAppends if matches!(op, Op::Append(_)), continue);
         if *op == Op::Create {
             created.insert(group);
         }

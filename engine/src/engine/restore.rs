@@ -20,7 +20,6 @@ use crate::backup::entries::CorruptEntry;
 use crate::backup::{Backup, BackupFile, Purpose, target};
 use crate::control::Group;
 use crate::error::{Error, Result};
-use crate::failpoints::Bug;
 use crate::identity;
 use crate::inspect::identify;
 use crate::log::Priority;
@@ -65,7 +64,11 @@ impl Backup {
         progress: &dyn Fn(u64, u64),
     ) -> Result<Position> {
         target::refuse_inside(vfs, &self.shape.identity)?;
-        if purpose == Purpose::Replacement && !V::planted(Bug::BackupKeepsVotes) {
+        failpoint!(
+            BackupKeepsVotes,
+            return Target { vfs, purpose, link: &|_| Ok(false), progress }.write(self)
+        );
+        if purpose == Purpose::Replacement {
             return self.replace(vfs, progress).map(|()| self.position()).inspect_err(|e| self.observe(e));
         }
         Target { vfs, purpose, link: &|_| Ok(false), progress }.write(self)
@@ -88,7 +91,7 @@ impl Backup {
     /// written as placeholders.
     fn load<V: Vfs>(&self, loader: &Loader<'_, V>, progress: &dyn Fn(u64, u64)) -> Result<Vec<CorruptEntry>> {
         let groups = &self.view.groups;
-        let wanted = || groups.iter().map(|(id, group)| (*id, kept_entries::<V>(group)));
+        let wanted = || groups.iter().map(|(id, group)| (*id, kept_entries(group)));
         let entries: u64 =
             wanted().map(|(_, range)| range.end().next().0.saturating_sub(range.start().0)).sum();
         let (mut done, total) = (0, (groups.len() + self.chunks().len()) as u64 + entries);
@@ -163,11 +166,8 @@ impl NewStore {
     ) -> Result<()> {
         // Hash in the old id, so that the new one differs even if the entropy is simulated.
         let fresh = Digest::of(&[self.old_id, vfs.entropy().map_err(Error::io("read", "entropy"))?].concat());
-        let seed = if V::planted(Bug::BackupKeepsTokens) {
-            Some(self.old_id)
-        } else {
-            fresh.0.first_chunk().copied()
-        };
+        let seed = fresh.0.first_chunk().copied();
+        failpoint!(BackupKeepsTokens, let seed = Some(self.old_id));
         let (lock, _) = crate::create::unnamed(vfs, &CreateOptions { seed, ..self.options.clone() }, 0)?;
         // Accept any entry that the old store accepted. The loader limits the bytes in flight itself.
         let options = Options {
@@ -206,7 +206,8 @@ impl NewStore {
             return Ok(());
         }
         read_exact_at(file, &mut bytes, 0).map_err(Error::io("read", identity::NEW_NAME))?;
-        let dictionary = self.dictionary.as_ref().filter(|_| !V::planted(Bug::DictionaryNotRestored));
+        let dictionary = self.dictionary.as_ref();
+        failpoint!(DictionaryNotRestored, let dictionary = None);
         identity::mend::<V>(file, &identity::extended(&bytes, features, dictionary)?)
     }
 }
@@ -334,9 +335,10 @@ impl<V: Vfs> Loader<'_, V> {
 }
 
 /// The entries that a replacement keeps: the committed ones after the snapshot.
-fn kept_entries<V: Vfs>(group: &Group) -> RangeInclusive<Index> {
+fn kept_entries(group: &Group) -> RangeInclusive<Index> {
     let covered = group.snapshot.map_or(Index(0), |(_, pointer)| pointer.id.index);
-    covered.next()..=if V::planted(Bug::BackupKeepsUncommitted) { group.last.index } else { group.commit }
+    failpoint!(BackupKeepsUncommitted, return covered.next()..=group.last.index);
+    covered.next()..=group.commit
 }
 
 impl<V: Vfs> Engine<V> {

@@ -13,7 +13,6 @@ use crate::background::Background;
 use crate::commit::CommitQueue;
 use crate::commit::Rotation;
 use crate::error::{Error, Result};
-use crate::failpoints::failpoint;
 use crate::log::{Log, Priority, Segments};
 use crate::options::Options;
 use crate::report::Lost;

@@ -58,7 +58,7 @@ impl<V: Vfs> Engine<V> {
     pub(crate) fn repair_sent_chunk(&self, group: GroupId, sent: &[u8]) -> Result<bool> {
         let reader = self.shared.open_snapshot(group)?;
         let listed = |hash: Digest| reader.chunks().iter().find(|part| part.hash == hash).copied();
-        let raw = wire::raw_chunk::<V>(sent, listed).map_err(|refusal| Error::Transfer { group, refusal })?;
+        let raw = wire::raw_chunk(sent, listed).map_err(|refusal| Error::Transfer { group, refusal })?;
         self.repair_chunk(group, &raw)
     }
 }

@@ -18,7 +18,6 @@ use super::throttle::{Stopwatch, Throttle};
 use super::{Engine, Shared};
 use crate::commit::State;
 use crate::error::{Error, OverloadReason, Result};
-use crate::failpoints::Bug;
 use crate::snapshot::builder::SnapshotBuilder;
 use crate::snapshot::incoming::Incoming;
 use crate::snapshot::reader::SnapshotReader;
@@ -133,7 +132,7 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
     pub fn put(&self, chunk: &[u8]) -> Result<bool> {
         self.engine.check_unpoisoned()?;
         let checked = self.offered().and_then(|(incoming, _)| {
-            wire::chunk::<V>(chunk, |hash| incoming.part(hash)).map(|checked| (incoming, checked))
+            wire::chunk(chunk, |hash| incoming.part(hash)).map(|checked| (incoming, checked))
         });
         let (incoming, (part, stored)) = checked.map_err(|refusal| {
             metrics::counter!("seawall_transfer_refused_chunks", "reason" => refusal.reason()).increment(1);
@@ -201,7 +200,9 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
         self.engine.check_unpoisoned()?;
         let mut manifest = wire::manifest(bytes).map_err(|refusal| self.refuse(refusal))?;
         let (spec, identity) = (&mut manifest.spec, self.engine.identity());
-        if spec.identity.cluster != identity.cluster && !V::planted(Bug::TransferOfAnyCluster) {
+        let is_foreign = spec.identity.cluster != identity.cluster;
+        failpoint!(TransferOfAnyCluster, let is_foreign = false);
+        if is_foreign {
             return Err(self.refuse(Refusal::OtherCluster(spec.identity.cluster)));
         } else if spec.group != self.group {
             return Err(self.refuse(Refusal::OtherGroup(spec.group)));
@@ -222,7 +223,8 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
         let is_replaced = |old: &Incoming<V>| old.manifest.spec.group == self.group && old.digest != digest;
         // Keep the previous offer from expiring, so that this one can reuse its chunks.
         let _last = lock(&transfers.offers).get(&self.group).map(Offer::at_work);
-        self.engine.end_offers(|old| V::planted(Bug::TransferBeginsAnew) && is_replaced(old));
+        self.engine.end_offers(|_| false);
+        failpoint!(TransferBeginsAnew, self.engine.end_offers(is_replaced));
         let mut offers = lock(&transfers.offers);
         let mut replaced = None;
         if offers.get(&self.group).is_none_or(|offer| is_replaced(&offer.incoming)) {
@@ -233,7 +235,8 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
         let offer = offers.get_mut(&self.group).expect("found or inserted");
         let incoming = offer.at_work();
         let mut noted = if offer.since.is_none() { incoming.note() } else { Ok(()) };
-        if let Some(old) = replaced.filter(|_| !V::planted(Bug::TransferKeepsReplaced)) {
+        failpoint!(TransferKeepsReplaced, replaced = None);
+        if let Some(old) = replaced {
             // Sync the directory, or the next open could resume the old offer.
             noted = noted.and(old.incoming.end()).and_then(|()| incoming.sync_names());
         }
@@ -265,7 +268,9 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
         let offered = self.offered().ok().filter(|(incoming, _)| incoming.digest == digest);
         let (incoming, since) = offered.ok_or(self.refuse(Refusal::NotOffered))?;
         let missing = incoming.missing().map_err(|e| self.failed(e))?.len();
-        if incoming.unsettled() > 0 && !V::planted(Bug::TransferEndsEarly) {
+        let is_complete = incoming.unsettled() == 0;
+        failpoint!(TransferEndsEarly, let is_complete = true);
+        if !is_complete {
             return Err(self.refuse(Refusal::Incomplete(missing)));
         }
         // Hold the lock: the chunks exist only for as long as the offer does.

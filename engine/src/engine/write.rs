@@ -109,7 +109,7 @@ impl<V: Vfs> Engine<V> {
     pub(super) fn validate(&self, batch: &mut WriteBatch, validation: Validation<'_>) -> Result<()> {
         let Validation { groups, draft, frames } = validation;
         if self.replacement.is_some() {
-            replacement::check_recovering::<V>(groups, batch)?;
+            replacement::check_recovering(groups, batch)?;
         }
         let earlier = EarlierRecords { shared: &self.shared, frames };
         examine::<V, _>(groups, &earlier, frames.durable, frames.submitted, batch, draft)

@@ -45,7 +45,7 @@ pub(super) fn verify_in<V: Vfs>(vfs: &V, shape: &Shape, groups: &Groups) -> Resu
     }
     let look = gather(vfs, shape, identified.checksums())?;
     let facts = &look.facts;
-    let decided = recovery::decide(facts, shape, V::planted).ok();
+    let decided = recovery::decide(facts, shape).ok();
     if let Some(what) = facts.evidence.fault(facts.audit_log_reached()) {
         let what = what.into();
         out.damage.push(Damage { file: audit_log::NAME.into(), from: 0, to: audit_log::FILE_LEN, what });

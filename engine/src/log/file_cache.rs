@@ -16,7 +16,6 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use seawall_format::legacy::Checksums;
 
-use crate::failpoints::Bug;
 use crate::sync::{Mutex, lock};
 use crate::vfs::{Access, File, Mapping, OutOfDescriptors, Vfs};
 
@@ -62,7 +61,8 @@ impl<V: Vfs> FileCache<V> {
 
     /// Calls [`File::release`] for a segment that has left the catalog, unless a reader may have mapped it.
     pub(crate) fn release(&self, file: &V::File) {
-        if !self.allows_mapping() || V::planted(Bug::MappedFileTruncated) {
+        failpoint!(MappedFileTruncated, return file.release());
+        if !self.allows_mapping() {
             file.release();
         }
     }

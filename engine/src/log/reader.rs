@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use super::file_cache::{CachedFile, FileCache};
 use crate::error::{Error, Result};
-use crate::failpoints::{Bug, failpoint};
 use crate::index::Location;
 use crate::record::Name;
 use crate::segment::{self, EntryRef, Trailer};
@@ -83,7 +82,8 @@ impl<V: Vfs> SegmentReader<V> {
     #[inline]
     fn check(&self, name: &Name, at: EntryRef, data: &[u8]) -> Result<EntryKind> {
         assert_eq!(data.len(), at.len as usize, "an entry is read whole");
-        if !self.cached.checksums().verify(name, self.salt, data, at.crc) && !V::planted(Bug::ReadUnchecked) {
+        failpoint!(ReadUnchecked, return Ok(name.kind.entry().expect("an entry")));
+        if !self.cached.checksums().verify(name, self.salt, data, at.crc) {
             return Err(self.damaged(u64::from(at.offset), "an entry fails its checksum"));
         }
         Ok(name.kind.entry().expect("the index holds entries"))

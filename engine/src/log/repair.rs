@@ -17,7 +17,6 @@ use super::segments::{Segments, alone};
 use crate::audit_log::AuditLog;
 use crate::compression::Codec;
 use crate::error::{Error, Result};
-use crate::failpoints::Bug;
 use crate::footer;
 use crate::frame::Place;
 use crate::index::Location;
@@ -102,12 +101,9 @@ impl<V: Vfs> Segments<V> {
         };
         check_kind()?;
         // An envelope has the checksum of the original bytes.
-        let holds = reader.cached.checksums().verify(&name, reader.salt, &entry.data, at.crc)
-            || V::planted(Bug::RepairUnchecked);
+        let holds = reader.cached.checksums().verify(&name, reader.salt, &entry.data, at.crc);
+        failpoint!(RepairUnchecked, let holds = true);
         let stored = match codec {
-            Some(_) if V::planted(Bug::RepairNotCompressed) => {
-                entry.data.iter().copied().take(at.len as usize).collect()
-            }
             Some(codec) if holds && at.len as usize != entry.data.len() => {
                 let Some(stored) = codec.encode_to_len(&entry.data, at.len as usize) else {
                     return Ok(Need::Rebuild);
@@ -116,6 +112,7 @@ impl<V: Vfs> Segments<V> {
             }
             _ => entry.data.clone(),
         };
+        failpoint!(RepairNotCompressed if codec.is_some(), let stored = entry.data.iter().copied().take(at.len as usize).collect());
         if at.len as usize != stored.len() || !holds {
             return Err(mismatch("these are not the bytes that were acknowledged"));
         }
@@ -214,8 +211,8 @@ impl<V: Vfs> Segments<V> {
         vfs.rename(NEW_NAME, &path).map_err(Error::io("rename to", &path))?;
         vfs.sync_dir("").map_err(Error::io("sync the directory for", &path))?;
         // Open a new handle: the cached one refers to the corrupt file.
-        let stale = V::planted(Bug::StaleDescription);
-        let cached = if stale { reader.cached.clone() } else { self.cache.hold(path) };
+        let cached = self.cache.hold(path);
+        failpoint!(StaleDescription, let cached = reader.cached.clone());
         let before =
             self.catalog().sealed.insert(segment, Arc::new(SegmentReader::new(cached, reader.salt, trailer)));
         // Freeing the old file may take long.

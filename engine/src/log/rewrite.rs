@@ -15,7 +15,6 @@ use seawall_format::merged::Merged;
 use super::reader::SegmentReader;
 use super::segments::{Segments, alone};
 use crate::error::{Error, Result};
-use crate::failpoints::failpoint;
 use crate::options::MergePolicy;
 use crate::segment::{Trailer, TrailerBytes};
 use crate::status::MergeStatus;
@@ -199,8 +198,8 @@ impl<V: Vfs> Merger<V> {
         };
         self.tell(held);
         let Choice::Merge(chosen) = choice else { return Ok(false) };
-        let mut sources: Vec<_> = all[chosen].iter().collect();
-        failpoint!(MergedPastNeighbour if sources.len() > 2, sources.remove(sources.len() - 2));
+        let sources: Vec<_> = all[chosen].iter().collect();
+        failpoint!(MergedPastNeighbour if sources.len() > 2, let sources = [&sources[..sources.len() - 2], &sources[sources.len() - 1..]].concat());
         let Some(moved) = self.merge(&sources, pace)? else { return Ok(false) };
         metrics::counter!("seawall_moved_bytes").increment(moved);
         lock(&self.status).moved_bytes += moved;

@@ -17,7 +17,6 @@ use super::pins::{Pins, tell_missed};
 use super::preallocate::{NextSegment, Preallocated, SegmentHandles, free_name, sync_length};
 use super::reader::SegmentReader;
 use crate::error::{Error, Result};
-use crate::failpoints::Bug;
 use crate::index::{Index, Location};
 use crate::options::SEGMENTS_KEPT;
 use crate::segment::{self, Seal};
@@ -120,7 +119,8 @@ impl<V: Vfs> Catalog<V> {
     /// For a full disk: if a pin prevents recycling a dead segment, releases all pins and returns `true`.
     fn unpin_dead(&mut self) -> bool {
         let is_kept = |id: &SegmentId| *id < self.active && self.is_pinned(*id);
-        let any = self.dead.keys().any(is_kept) && !V::planted(Bug::BackupPinsOnFullDisk);
+        failpoint!(BackupPinsOnFullDisk, return false);
+        let any = self.dead.keys().any(is_kept);
         if any {
             self.pins.give_up(self.active);
         }
@@ -174,7 +174,7 @@ impl<V: Vfs> Catalog<V> {
 
     /// Removes and returns the oldest segments that can be recycled.
     fn take_dead(&mut self, durable: Position) -> Dead<V> {
-        let durable = if V::planted(Bug::RecycledBeforeDurable) { Position(u64::MAX) } else { durable };
+        failpoint!(RecycledBeforeDurable, let durable = Position(u64::MAX));
         let due: Vec<_> = self.due(durable).take(ROUND).collect();
         if !due.is_empty() {
             self.policy.note_reclaim();
@@ -394,7 +394,8 @@ impl<V: Vfs> Segments<V> {
 
     /// [`Segments::open_spares`], called before admitting a batch that may need a spare.
     pub(crate) fn open_ahead(&self, most: usize) -> Result<()> {
-        if V::planted(Bug::OpenedWhenWritten) { Ok(()) } else { self.open_spares(most) }
+        failpoint!(OpenedWhenWritten, return Ok(()));
+        self.open_spares(most)
     }
 
     /// Ensures that there are `most` spares, `open` of them open. Recycles dead segments before it creates

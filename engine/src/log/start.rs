@@ -9,9 +9,7 @@ use seawall_format::parts::Parts;
 
 use super::file_cache::FileCache;
 use super::{Active, SegmentReader};
-use crate::control;
 use crate::error::{Error, Result};
-use crate::failpoints::{Bug, failpoint};
 use crate::frame::{self, Draft, Encoded, FrameKind};
 use crate::segment::{self, Header, HeaderFact};
 use crate::space::{self, FooterBound, Space};
@@ -24,17 +22,22 @@ pub(crate) fn start_segment<V: Vfs>(
     cache: &Arc<FileCache<V>>,
     file: Arc<V::File>,
     header: Header,
-    mut state: Vec<u8>,
+    state: Vec<u8>,
     groups: usize,
 ) -> Result<Active<V>> {
     assert_eq!(space::fault(header.size, header.unit), None, "the segment size is valid");
     assert!(header.cut <= header.recovered_to, "rewritten records follow the cut");
-    let ascends = header.previous < header.segment || V::planted(Bug::SegmentIdReused);
-    assert!(ascends, "a segment has a higher number than the one before");
-    failpoint!(CarryForgetsVote, state = without(&state, |group| group.vote = None));
-    failpoint!(CarryForgetsCommit, state = without(&state, |group| group.commit = group.purged.index));
-    failpoint!(CarryForgetsSnapshot, state = without(&state, |group| group.snapshot = None));
-    failpoint!(CarryForgetsRecords, state = without(&state, |group| *group = group.raft.clone().into()));
+    assert!(header.previous < header.segment, "a segment has a higher number than the one before");
+    failpoint!(CarryForgetsVote | CarryForgetsCommit | CarryForgetsSnapshot | CarryForgetsRecords, let state = {
+        let mut groups = seawall_format::control::decode(&state).expect("an encoded state");
+        for group in groups.values_mut() {
+            failpoint!(CarryForgetsVote, group.vote = None);
+            failpoint!(CarryForgetsCommit, group.commit = group.purged.index);
+            failpoint!(CarryForgetsSnapshot, group.snapshot = None);
+            failpoint!(CarryForgetsRecords, *group = group.raft.clone().into());
+        }
+        seawall_format::control::encode(&groups)
+    });
     let (path, place) = (segment::file_name(header.segment), header.place());
     let fail = |e| Error::Io { doing: "write the start of", path: path.clone(), source: e };
     let parts = Parts::of(state.len(), header.unit);
@@ -57,8 +60,8 @@ pub(crate) fn start_segment<V: Vfs>(
     };
     offset = write(&first, offset)?;
     if let Some(parts) = parts {
-        let mut cut = parts.cut(state);
-        failpoint!(PartsWithoutParity, cut[state_len..].fill(0));
+        let cut = parts.cut(state);
+        failpoint!(PartsWithoutParity, let cut = [&cut[..state_len], &vec![0; cut.len() - state_len]].concat());
         for part in cut.chunks(parts.each()) {
             offset = write(&checkpoint_frame(&header, part, offset, false), offset)?;
         }
@@ -96,11 +99,4 @@ fn checkpoint_frame(header: &Header, payload: &[u8], offset: u32, twin: bool) ->
     let encoded = frame::encode(&draft, &header.place());
     assert!(encoded.header.adds_up(header.unit), "the encoded bytes pass the decoder's checks");
     encoded
-}
-
-/// The body of the injected bugs that drop a part of each group from an encoded state.
-fn without(coded: &[u8], forget: fn(&mut control::Group)) -> Vec<u8> {
-    let mut groups = control::decode(coded).expect("an encoded state can be decoded");
-    groups.values_mut().for_each(forget);
-    control::encode(&groups)
 }

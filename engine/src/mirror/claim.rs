@@ -8,9 +8,8 @@ use std::io::{self, ErrorKind};
 use seawall_format::mirror::{Badge, Journal, NAME};
 use seawall_format::snapshot::FileName;
 
-use crate::failpoints::Bug;
 use crate::log::repair;
-use crate::mirror_types::{Side, SideFault};
+use crate::mirror_types::SideFault;
 use crate::recovery::facts::{BACKUP, LOST_AND_FOUND};
 use crate::segment::{is_spare, parse_name};
 use crate::vfs::mirrored::{journal, role_file};
@@ -27,18 +26,17 @@ fn fault(error: io::Error) -> SideFault {
     if error.kind() == ErrorKind::NotFound { SideFault::Missing } else { (&error).into() }
 }
 
-fn lock<V: Vfs>(file: &V::File, side: Side) -> Result<(), SideFault> {
-    let is_left = V::planted(Bug::MirrorNotLocked) && side == Side::Second;
-    let is_ours = is_left || (file.try_lock().map_err(fault)? && file.is_named(NAME).map_err(fault)?);
+fn lock<V: Vfs>(file: &V::File) -> Result<(), SideFault> {
+    let is_ours = file.try_lock().map_err(fault)? && file.is_named(NAME).map_err(fault)?;
     if is_ours { Ok(()) } else { Err(SideFault::Locked) }
 }
 
 /// Locks a member and reads its badge.
-pub(super) fn claim<V: Vfs>(vfs: &V, side: Side) -> Claimed<V> {
+pub(super) fn claim<V: Vfs>(vfs: &V) -> Claimed<V> {
     let names = vfs.list("").map_err(fault)?;
     if names.iter().any(|name| name == NAME) {
         let file = vfs.open(NAME, Access::ReadWrite).map_err(fault)?;
-        lock::<V>(&file, side)?;
+        lock::<V>(&file)?;
         if let Some(badge) = role_file::read(&file).map_err(fault)? {
             // The last writer may have died before syncing it. If this fails, later calls will fail too.
             drop(file.sync_data());
@@ -63,7 +61,7 @@ pub(super) fn bind<V: Vfs>(vfs: &V, badge: Badge) -> Claimed<V> {
         made => made,
     };
     let file = file.map_err(fault)?;
-    lock::<V>(&file, badge.side)?;
+    lock::<V>(&file)?;
     // Sync the names first, including the directory's own: a valid badge implies that they are durable.
     let named = vfs.create_root().and_then(|()| vfs.sync_dir(""));
     named.and_then(|()| role_file::write::<V>(&file, &badge)).map_err(fault)?;

@@ -14,13 +14,12 @@ use super::preview::Preview;
 use super::repair::{RepairedFile, repair_closed, repair_preview};
 use super::{Places, refused};
 use crate::error::{Error, Result};
-use crate::failpoints::Bug;
 use crate::mirror_types::{Mirror, Side, SideFault, SideOut};
 use crate::options::{Driver, Options};
 use crate::recovery::facts::gather;
 use crate::report::Lost;
 use crate::space::Space;
-use crate::types::{Position, Shape};
+use crate::types::{Shape};
 use crate::vfs::Vfs;
 use crate::vfs::mirrored::dir::Dir;
 use crate::vfs::mirrored::journal::{Rollback, read_resync_log};
@@ -106,19 +105,19 @@ impl<'a> Chooser<'a> {
             _ => None,
         };
         let mut chooser = Self { badges, named: None, go_on_with, journal, options };
-        chooser.named = named.map(|out| chooser.allow::<V>(out)).transpose()?;
+        chooser.named = named.map(|out| chooser.allow(out)).transpose()?;
         Ok(chooser)
     }
 
     /// Refuses to go on without a member, unless that loses nothing or the application has asked for it.
-    fn allow<V: Vfs>(&self, out: SideOut) -> Result<SideOut> {
+    fn allow(&self, out: SideOut) -> Result<SideOut> {
         let kept = out.side.other();
         let is_whole =
             |badge: &Badge| badge.side == kept && (badge.role != Role::Copy || self.journal.is_some());
-        let is_new = V::planted(Bug::MirrorOnWrongMount) && out.fault == SideFault::Missing;
-        let may = !out.maybe_ahead || self.go_on_with == Some(kept) || is_new;
+        failpoint!(MirrorOnWrongMount if out.fault == SideFault::Missing, let out = SideOut { maybe_ahead: false, ..out });
+        let may = !out.maybe_ahead || self.go_on_with == Some(kept);
         if may && self.badges[kept].as_ref().is_ok_and(is_whole) {
-            Ok(SideOut { maybe_ahead: out.maybe_ahead && !is_new, ..out })
+            Ok(out)
         } else {
             Err(refused(out.side, out.fault))
         }
@@ -194,13 +193,13 @@ impl<'a> Chooser<'a> {
         let InspectedMember { shape, accepted, .. } =
             looks[kept].take().expect("a usable member was inspected")?;
         accepted?;
-        Ok((shape, out.map(|out| self.allow::<V>(out)).transpose()?))
+        Ok((shape, out.map(|out| self.allow(out)).transpose()?))
     }
 }
 
 /// Locks both members. An unmirrored store and an empty directory are turned into a mirror.
 fn claim_both<V: Vfs>(sides: &[V; 2], options: &Options) -> Result<[Claimed<V>; 2]> {
-    match Side::BOTH.map(|side| claim(&sides[side], side)) {
+    match Side::BOTH.map(|side| claim(&sides[side])) {
         [Err(SideFault::Locked), _] | [_, Err(SideFault::Locked)] => Err(Error::Locked),
         // Generation 0 means that creating the mirror was interrupted.
         [
@@ -251,7 +250,7 @@ fn scan_locked<V: Vfs>(
     if facts.is_backup {
         return Err(Error::IsBackup);
     }
-    let verdict = recovery::decide(&facts, &shape, V::planted)?;
+    let verdict = recovery::decide(&facts, &shape)?;
     found.check_dictionary(facts.dictionary_tags())?;
     let mut snapshots =
         recovery::check_snapshots(vfs, &shape, &verdict.after, facts.has_snapshots, &mut Vec::new())?;
@@ -261,7 +260,7 @@ fn scan_locked<V: Vfs>(
         !report.is_alarm() && !verdict.has_corrupt_entries() && snapshots.is_empty() && found.mend.is_none();
     let observed = report.maybe_acked.filter(|_| !report.lost.is_empty()).map(|maybe| maybe.observed);
     let position = observed.map_or(report.position, |observed| observed.max(report.position));
-    let position = if V::planted(Bug::MirrorFirstPreferred) { Position(0) } else { position };
+    failpoint!(MirrorFirstPreferred, let position = seawall_format::types::Position(0));
     let reach = Freshness {
         position,
         epoch: facts.epoch,
@@ -274,8 +273,7 @@ fn scan_locked<V: Vfs>(
     let size = verdict.state_size_bound();
     let limit = Space::of(&shape, shape.longest(), u64::from(options.max_batch_bytes)).state();
     let fits = if size > limit { Err(Error::StateFull { size, limit }) } else { Ok(()) };
-    let accepted =
-        recovery::accept(verdict, &facts, snapshots, (options, Default::default()), V::planted).and(fits);
+    let accepted = recovery::accept(verdict, &facts, snapshots, (options, Default::default())).and(fits);
     let mut files = tree(vfs).map_err(Error::io("list", "."))?.files;
     files.retain(|path| !is_set_aside(path));
     let has_gaps =

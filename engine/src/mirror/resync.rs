@@ -18,7 +18,6 @@ use super::MirrorWorker;
 use super::choose::outdates;
 use super::claim::{Tree, bind, claim, has_store_files, is_set_aside, tree};
 use super::repair::read_up_to;
-use crate::failpoints::Bug;
 use crate::mirror_types::{Side, SideFault};
 use crate::sync::lock;
 use crate::vfs::mirrored::dir::{Dir, WritableFiles};
@@ -44,16 +43,15 @@ impl<V: Vfs> MirrorWorker<V> {
         stream.barrier()?;
         let generation = stream.take(side, (self.places)(side)).ok_or(ErrorKind::ResourceBusy)?;
         let badge = Badge { store: self.shape.identity.store, generation, side, role: Role::Copy };
-        let is_new = is_new || V::planted(Bug::MirrorOnWrongMount);
+        failpoint!(MirrorOnWrongMount, let is_new = true);
         let found = stream.ask(side, move |dir| Ok(reclaim(dir, badge, is_new)))?.map_err(|fault| {
             stream.put_out(side, fault);
             io::Error::other("the member cannot be used for a resync")
         })?;
         // Repair the other member from this one before it is overwritten.
-        if !V::planted(Bug::MirrorCopiesRot) {
-            let files = stream.ask(side, |dir| tree(&dir.vfs))?.files;
-            files.iter().try_for_each(|path| self.heal(side.other(), path, false).map(drop))?;
-        }
+        let files = stream.ask(side, |dir| tree(&dir.vfs))?.files;
+        failpoint!(MirrorCopiesRot, let files = Default::default());
+        files.iter().try_for_each(|path| self.heal(side.other(), path, false).map(drop))?;
         self.become_copy(found, badge)?;
         let weak = Arc::downgrade(stream);
         stream.ask(side.other(), move |dir| {
@@ -95,12 +93,12 @@ impl<V: Vfs> MirrorWorker<V> {
 
 /// Locks the directory now at a member's path, if it may be overwritten. Returns its badge.
 fn reclaim<V: Vfs>(dir: &Dir<V>, copy: Badge, is_new: bool) -> Result<Badge, SideFault> {
-    let mut claimed = claim(&dir.vfs, dir.side);
+    let mut claimed = claim(&dir.vfs);
     if matches!(claimed, Err(SideFault::Locked)) {
         // The lock may be our own, from the member's previous period of service.
         let last = lock(&dir.lock).take();
         drop(last);
-        claimed = claim(&dir.vfs, dir.side);
+        claimed = claim(&dir.vfs);
     }
     let (found, file) = match claimed {
         Err(SideFault::Missing) if is_new => bind(&dir.vfs, copy)?,
@@ -124,7 +122,7 @@ fn reclaim<V: Vfs>(dir: &Dir<V>, copy: Badge, is_new: bool) -> Result<Badge, Sid
 fn align<V: Vfs>(dir: &Dir<V>, wanted: &Tree, written: &WritableFiles<V>) -> io::Result<()> {
     let found = tree(&dir.vfs)?;
     for path in found.files.difference(&wanted.files) {
-        if !is_set_aside(path) && !V::planted(Bug::MirrorLeaksFiles) {
+        if !is_set_aside(path) {
             dir.remove(path)?;
         }
     }

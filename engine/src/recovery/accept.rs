@@ -6,7 +6,6 @@ use super::catch_up::CatchUp;
 use super::facts::Facts;
 use super::{Verdict, lost};
 use crate::error::{Error, Result};
-use crate::failpoints::Injected;
 use crate::options::{Options, RecoveryPolicy, Witness};
 use crate::report::Lost;
 use crate::types::{FULL, GroupId, Index as EntryNumber};
@@ -28,7 +27,6 @@ pub(crate) fn accept(
     facts: &Facts,
     snapshots: Vec<Lost>,
     (options, catch_up): (&Options, CatchUp),
-    injected: impl Injected,
 ) -> Result<Plan> {
     let (files, snapshots): (Vec<Lost>, _) = snapshots.into_iter().partition(|l| l.group().is_none());
     verdict.report.lost.extend(files);
@@ -41,7 +39,7 @@ pub(crate) fn accept(
         false => Some(BTreeSet::new()),
     };
     if let Some(groups) = recovering.as_ref().filter(|_| begins_catch_up) {
-        catch_up.begin(groups, &mut verdict, injected);
+        catch_up.begin(groups, &mut verdict);
     }
     let mut blocking = lost::repairable(&verdict.corrupt_payloads);
     blocking.extend(snapshots);

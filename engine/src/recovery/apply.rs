@@ -26,7 +26,6 @@ use super::verdict::{Unsealed, Verdict};
 use crate::audit_log::{self, Act, AuditLog, Event};
 use crate::control;
 use crate::error::{Error, Result};
-use crate::failpoints::{Bug, failpoint};
 use crate::frame::FrameKind;
 use crate::highwater::{self, HighWater};
 use crate::identity::{self, IdentityFile};
@@ -171,8 +170,10 @@ fn keep_copy<V: Vfs>(
 ) -> Result<()> {
     match if_space(quarantine::keep(vfs, path, file, bytes))? {
         Some(copy) => report.quarantined.push(copy),
-        None if V::planted(Bug::DamageNeedsRoom) => return Err(Error::NoSpace { doing: "opening" }),
-        None => report.warn(Some(DISK_FULL)),
+        None => {
+            failpoint!(DamageNeedsRoom, return Err(Error::NoSpace { doing: "opening" }));
+            report.warn(Some(DISK_FULL));
+        }
     }
     Ok(())
 }
@@ -190,8 +191,8 @@ fn continue_in_new_segment<V: Vfs>(
     let old = &facts.segments[verdict.newest];
     verdict.report.warn((!facts.sparse.is_empty()).then_some(SPARSE));
     failpoint!(SyncedNotRewritten, drop(look.file(verdict.newest)?.sync_data()));
-    let epoch = Epoch(facts.epoch.0 + u64::from(!V::planted(Bug::EpochNotRaised)));
-    assert!(epoch > facts.epoch || V::planted(Bug::EpochNotRaised), "each open has a new epoch");
+    let epoch = Epoch(facts.epoch.0 + 1);
+    failpoint!(EpochNotRaised, let epoch = facts.epoch);
     // These files are incomplete or unusable, and hold nothing that the log needs.
     for name in &facts.stunted {
         vfs.remove(name).map_err(Error::io("remove", name))?;
@@ -203,11 +204,12 @@ fn continue_in_new_segment<V: Vfs>(
     let reached = HighWater { epoch: facts.epoch, segment: old.id, position, evidence };
     let high = highwater::HighWaterFile::open_or_create(vfs, &shape.identity.store, &reached);
     let high = high.map_err(Error::space("opening", highwater::NAME))?;
-    failpoint!(EvidenceAfterAct skips audit_and_quarantine(vfs, &audit_log, look, &verdict.unsealed, &mut verdict.report)?);
+    audit_and_quarantine(vfs, &audit_log, look, &verdict.unsealed, &mut verdict.report)?;
     let weight = verdict.state_size_bound();
     let space = |len| Space::of(shape, len, u64::MAX);
     let min_segment_len = min_spare_len(facts, &verdict, shape);
-    let above = if V::planted(Bug::RecoveryTakesShortest) { &[] } else { &verdict.above[..] };
+    let above = &verdict.above[..];
+    failpoint!(RecoveryTakesShortest, let above = &[]);
     let least =
         shape.shortest(|len| len >= min_segment_len && space(len).with_state(weight).holds_again(above));
     let mut spares: Vec<_> =
@@ -275,15 +277,12 @@ fn replace<V: Vfs>(
         let reseal = |old: &Unsealed| Ok((old.at, reseal(log, &facts.segments[old.at], old, id)?));
         unsealed.iter().map(reseal).collect()
     };
-    failpoint!(ResealedBeforeCarry, reseal_all()?);
-    failpoint!(RecycledBeforeCarry, adopt(log, look, &Resealed::new(), 0..=*newest, *watermark));
-    failpoint!(RecycledBeforeCarry, log.segments.recycle(log.position)?);
-    failpoint!(CutNotSynced skips log.active.sync()?);
-    // The new segment now holds the state durably, so the old ones may change. If the high-water file identifies entries
+    log.active.file.sync_data().map_err(Error::io("sync", &log.active.reader.path))?;
+    // Commit point: the new segment holds the state durably, so the old ones may change. If the high-water file identifies entries
     // of one of them, that segment's footer must list them before the file moves on.
     let needs_high_water = facts.segments.iter().any(|fact| fact.recent.is_some());
-    let early =
-        (needs_high_water && !V::planted(Bug::TailHeadersOverwritten)).then(reseal_all).transpose()?;
+    failpoint!(TailHeadersOverwritten, let needs_high_water = false);
+    let early = needs_high_water.then(reseal_all).transpose()?;
     log.raise_high_water()?;
     let min_segment_len = log.segments.catalog().policy.min_segment_len;
     remove_sparse(vfs, facts, min_segment_len)?;
@@ -293,10 +292,9 @@ fn replace<V: Vfs>(
         postpone(&file_name(facts.segments[*at].id), report);
     }
     adopt(log, look, &resealed, (0..facts.segments.len()).filter(|at| !unfinished.contains(at)), *watermark);
-    failpoint!(MergedNameBelieved skips finish_merges(log, facts)?);
+    finish_merges(log, facts)?;
     log.segments.recycle(log.position)?;
     clear_unfinished(log, look, unfinished, reused)?;
-    failpoint!(EvidenceAfterAct, audit_and_quarantine(vfs, &log.audit_log, look, unsealed, report)?);
     Ok(())
 }
 
@@ -304,7 +302,8 @@ fn replace<V: Vfs>(
 fn pins<V: Vfs>(vfs: &V, most: u32, active: &Header) -> Pins {
     let mut pins = Pins::new(most, active.segment);
     let is_full = most > 0 && !vfs.available_space().is_ok_and(|free| free >= active.size);
-    if is_full || V::planted(Bug::BackupPinsEndAtOpen) {
+    failpoint!(BackupPinsEndAtOpen, let is_full = true);
+    if is_full {
         pins.give_up(active.segment);
     }
     pins
@@ -314,6 +313,7 @@ fn pins<V: Vfs>(vfs: &V, most: u32, active: &Header) -> Pins {
 /// in the page cache, so it is repeated before they are recycled. Without space for that, they stay until a
 /// later open.
 fn finish_merges<V: Vfs>(log: &Log<V>, facts: &Facts) -> Result<()> {
+    failpoint!(MergedNameBelieved, return Ok(()));
     for header in facts.segments.iter().filter_map(SegmentFact::known_header) {
         let sources = header.previous..header.segment;
         if !header.is_merged() || header.previous == SegmentId(0) || sources.is_empty() {
@@ -567,12 +567,8 @@ fn reseal<V: Vfs>(log: &Log<V>, fact: &SegmentFact, old: &Unsealed, next: Segmen
         let (tables, last) = bytes.split_at(bytes.len() - TrailerBytes::LEN);
         let len = at + bytes.len() as u64;
         remap::<V>(file, at..len)?;
-        if V::planted(Bug::TrailerWithTables) {
-            write_all_at::<V>(file, &bytes, at)?;
-        } else {
-            write_all_at::<V>(file, tables, at)?;
-            file.sync_data()?;
-        }
+        write_all_at::<V>(file, tables, at)?;
+        file.sync_data()?;
         write_all_at::<V>(file, last, len - last.len() as u64)?;
         file.set_len(len)?;
         file.sync_all()

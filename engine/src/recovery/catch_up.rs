@@ -7,7 +7,6 @@
 use std::collections::BTreeSet;
 
 use super::{Verdict, lost};
-use crate::failpoints::{Bug, Injected};
 use crate::report::Lost;
 use crate::types::{GroupId, Vote};
 
@@ -42,7 +41,7 @@ impl CatchUp {
     }
 
     /// Changes the recovered state so that `groups` are recovering once the store is marked as a replacement.
-    pub(super) fn begin(self, groups: &BTreeSet<GroupId>, verdict: &mut Verdict, injected: impl Injected) {
+    pub(super) fn begin(self, groups: &BTreeSet<GroupId>, verdict: &mut Verdict) {
         assert!(verdict.above.is_empty(), "no record is copied on top of the changed state");
         for (id, group) in &mut verdict.after {
             // In a replacement, every group without a vote is recovering. An interrupted open may have made it one.
@@ -50,17 +49,17 @@ impl CatchUp {
                 group.vote.get_or_insert((verdict.watermark, Vote::new(0, 0, [])));
                 continue;
             }
-            if !injected(Bug::CatchUpKeepsVote) {
-                group.vote = None;
-            }
             let stored = |index| Some(verdict.index.locate(*id, index)?.name().id);
             // A snapshot proves a prefix committed only if the log has its last entry.
             let covered =
                 group.snapshot.map(|(_, pointer)| pointer.id).filter(|id| stored(id.index) == Some(*id));
             let index = covered.map_or(group.commit, |covered| covered.index.max(group.commit));
-            if index < group.last.index && !injected(Bug::CatchUpKeepsSuffix) {
+            failpoint!(CatchUpKeepsSuffix, let index = group.last.index);
+            if index < group.last.index {
                 group.last = stored(index).unwrap_or(group.purged);
             }
+            failpoint!(CatchUpKeepsVote, continue);
+            group.vote = None;
         }
         verdict.groups = verdict.after.clone();
         verdict.index.settle(&verdict.after);

@@ -10,7 +10,6 @@ use super::verdict::{Unsealed, Verdict, entries_above};
 use crate::audit_log;
 use crate::control::Groups;
 use crate::error::{Error, Result};
-use crate::failpoints::{Bug, Injected};
 use crate::frame::Frame;
 use crate::highwater;
 use crate::index::Index;
@@ -59,20 +58,11 @@ pub(crate) fn classify(candidate: Candidate) -> SegmentClass {
     }
 }
 
-/// [`classify`], with the failpoints of injected bugs.
-fn classify_with_bugs(candidate: Candidate, injected: impl Injected) -> SegmentClass {
-    match classify(candidate) {
-        SegmentClass::Unfinished if injected(Bug::InterruptedStartIsDamage) => SegmentClass::Damaged,
-        SegmentClass::Damaged if injected(Bug::DamagedStartForgiven) => SegmentClass::Unfinished,
-        classify => classify,
-    }
-}
-
 /// Derives the verdict from the facts.
 ///
 /// # Errors
 /// [`Error::Corrupt`] if the newest segment's state is lost, or if no usable segment exists.
-pub(crate) fn decide(facts: &Facts, shape: &Shape, injected: impl Injected) -> Result<Verdict> {
+pub(crate) fn decide(facts: &Facts, shape: &Shape) -> Result<Verdict> {
     let mut report = RecoveryReport {
         caveat: facts
             .is_mirror_member
@@ -94,7 +84,7 @@ pub(crate) fn decide(facts: &Facts, shape: &Shape, injected: impl Injected) -> R
     let mut unfinished = Vec::new();
     let mut found = None;
     for at in (0..facts.segments.len()).rev() {
-        match classify_with_bugs(candidate(facts, at, shape, injected), injected) {
+        match classify(candidate(facts, at, shape)) {
             SegmentClass::Newest => {
                 found = Some(at);
                 break;
@@ -124,22 +114,20 @@ pub(crate) fn decide(facts: &Facts, shape: &Shape, injected: impl Injected) -> R
         damaged: Vec::new(),
         report,
     };
-    older_segments(facts, &mut verdict, injected);
-    newest_segment(facts, &mut verdict, injected);
-    check_successor(facts, &mut verdict, injected);
-    check_high_water(facts, &mut verdict, injected);
+    older_segments(facts, &mut verdict);
+    newest_segment(facts, &mut verdict);
+    check_successor(facts, &mut verdict);
+    check_high_water(facts, &mut verdict);
     if let Some(what) = facts.evidence.fault(facts.audit_log_reached()) {
         verdict.report.repaired.push(Repair { file: audit_log::NAME.into(), what });
     }
     // Look for gaps in the final state: segments that its last records freed may already be recycled.
     let holes = verdict.index.holes(&verdict.after, &entries_above(&verdict.above));
-    if !injected(Bug::HolesUnseen) {
-        verdict.report.lost.extend(holes);
-    }
+    failpoint!(HolesUnseen, let holes = Vec::new());
+    verdict.report.lost.extend(holes);
     let stale = super::stale::stale(facts, &verdict);
-    if !injected(Bug::BackupResurrects) {
-        verdict.report.lost.extend(stale);
-    }
+    failpoint!(BackupResurrects, let stale = Vec::new());
+    verdict.report.lost.extend(stale);
     verdict.report.repaired.extend(repairs::repairs(facts, verdict.newest));
     let is_damaged = |fact: &&SegmentFact| {
         let name = file_name(fact.id);
@@ -157,7 +145,7 @@ fn refuse(report: RecoveryReport) -> Result<Verdict> {
     Err(Error::Corrupt { report: Box::new(report) })
 }
 
-fn candidate(facts: &Facts, at: usize, shape: &Shape, injected: impl Injected) -> Candidate {
+fn candidate(facts: &Facts, at: usize, shape: &Shape) -> Candidate {
     let fact = &facts.segments[at];
     let named = at
         .checked_sub(1)
@@ -172,18 +160,17 @@ fn candidate(facts: &Facts, at: usize, shape: &Shape, injected: impl Injected) -
     let marked = facts.high.is_some_and(|high| high.segment >= fact.id);
     let scan = fact.scan.as_ref();
     let live = fact.bad_footer.is_some() || scan.is_some_and(Scan::was_live);
-    Candidate {
-        sealed: fact.state.is_some(),
-        complete: scan.is_some_and(|s| {
-            s.is_complete() || (injected(Bug::RecoveredToIgnored) && s.checkpoint.is_some())
-        }),
-        exposed: named || live || marked || misplaced || !whole,
-    }
+    let complete = scan.is_some_and(Scan::is_complete);
+    failpoint!(RecoveredToIgnored, let complete = scan.is_some_and(|scan| scan.checkpoint.is_some()));
+    let exposed = named || live || marked || misplaced || !whole;
+    failpoint!(InterruptedStartIsDamage, let exposed = true);
+    failpoint!(DamagedStartForgiven, let exposed = false);
+    Candidate { sealed: fact.state.is_some(), complete, exposed }
 }
 
 /// Indexes all segments before the newest. One without a footer is read up to the cut in its successor's
 /// header.
-fn older_segments(facts: &Facts, verdict: &mut Verdict, injected: impl Injected) {
+fn older_segments(facts: &Facts, verdict: &mut Verdict) {
     for at in 0..verdict.newest {
         let fact = &facts.segments[at];
         if let Some(footer) = &fact.footer {
@@ -202,7 +189,7 @@ fn older_segments(facts: &Facts, verdict: &mut Verdict, injected: impl Injected)
         let (offset, chain, taken) = take_frames(scan, cut, &mut verdict.index);
         let (entries, runs) = verdict.index.tables();
         verdict.index.seal(fact.id, &runs);
-        let lost = lost::of_frames(fact.id, scan, (taken, &entries), verdict, injected);
+        let lost = lost::of_frames(fact.id, scan, (taken, &entries), verdict);
         // If the segments in between are gone, the cut may lie beyond this segment's records.
         let follows = successor.is_some_and(|h| h.previous == fact.id && !h.is_merged());
         let position = if follows { cut } else { cut.min(scan.position) };
@@ -243,7 +230,7 @@ pub(super) fn take_entries(frame: &Frame, stopped: &Stopped, index: &mut Index) 
 }
 
 /// Finds the durable watermark in the newest segment, the state there, and the frames above it.
-fn newest_segment(facts: &Facts, verdict: &mut Verdict, injected: impl Injected) {
+fn newest_segment(facts: &Facts, verdict: &mut Verdict) {
     let fact = &facts.segments[verdict.newest];
     if let Some(footer) = &fact.footer {
         verdict.index.add_sealed(fact.id, &footer.runs);
@@ -260,8 +247,9 @@ fn newest_segment(facts: &Facts, verdict: &mut Verdict, injected: impl Injected)
     let scan = fact.scan.as_ref().expect("an unsealed candidate was scanned");
     let checkpoint = scan.checkpoint.as_ref().expect("a complete segment has a state header");
     verdict.watermark = scan.mark();
-    verdict.report.lost.extend(lost::of_gaps(scan, injected));
-    if verdict.watermark > scan.position && !injected(Bug::RotTakenForTorn) {
+    verdict.report.lost.extend(lost::of_gaps(scan));
+    failpoint!(RotTakenForTorn, verdict.watermark = verdict.watermark.min(scan.position));
+    if verdict.watermark > scan.position {
         verdict.report.lost.push(Lost::Unnamed { from: scan.position.next(), to: verdict.watermark });
     }
     // Acknowledged frames may be in that sector, unless it belongs to the footer.
@@ -274,10 +262,10 @@ fn newest_segment(facts: &Facts, verdict: &mut Verdict, injected: impl Injected)
     }
     verdict.watermark = verdict.watermark.min(scan.position);
     // After such a loss, an open either fails or changes the state, so it cannot copy records on top of that state.
-    let has_loss = !verdict.report.lost.is_empty();
-    if has_loss || injected(Bug::CacheExposed) || injected(Bug::SyncedNotRewritten) {
+    if !verdict.report.lost.is_empty() {
         verdict.watermark = scan.position;
     }
+    failpoint!(CacheExposed | SyncedNotRewritten, verdict.watermark = scan.position);
     let (offset, chain, taken) = take_frames(scan, verdict.watermark, &mut verdict.index);
     verdict.chain = chain;
     let (below, above) = scan.frames.split_at(taken);
@@ -298,7 +286,7 @@ fn newest_segment(facts: &Facts, verdict: &mut Verdict, injected: impl Injected)
     verdict.index.settle(&verdict.groups);
     let (entries, runs) = verdict.index.tables();
     verdict.index.seal(fact.id, &runs);
-    let lost = lost::of_frames(fact.id, scan, (taken, &entries), verdict, injected);
+    let lost = lost::of_frames(fact.id, scan, (taken, &entries), verdict);
     let (next, position) = (SegmentId(0), verdict.watermark);
     let ending = Ending { seal: Seal::Recovered, next, position, chain, cut: offset, lost };
     assert!(verdict.unsealed.last().is_none_or(|old| old.at < verdict.newest), "the newest comes last");
@@ -307,24 +295,24 @@ fn newest_segment(facts: &Facts, verdict: &mut Verdict, injected: impl Injected)
     let torn = scan.broken.is_some() || !scan.later.is_empty();
     verdict.report.tail = if torn { Tail::Torn } else { Tail::Whole };
     let maybe = MaybeAcked { above: scan.mark(), observed: scan.observed().max(scan.mark()) };
-    verdict.report.maybe_acked = (!injected(Bug::MaybeAckedUnsaid)).then_some(maybe);
-    if injected(Bug::TornCalledCorrupt) && torn {
-        verdict.report.lost.push(Lost::Unnamed { from: scan.position.next(), to: scan.observed() });
-    }
+    verdict.report.maybe_acked = Some(maybe);
+    failpoint!(MaybeAckedUnsaid, verdict.report.maybe_acked = None);
+    failpoint!(TornCalledCorrupt if torn, verdict.report.lost.push(Lost::Unnamed { from: scan.position.next(), to: scan.observed() }));
 }
 
 /// Reports a missing successor. A footer refers to the next segment only once that file is durable, so it must exist.
-fn check_successor(facts: &Facts, verdict: &mut Verdict, injected: impl Injected) {
+fn check_successor(facts: &Facts, verdict: &mut Verdict) {
     let Some(footer) = &facts.segments[verdict.newest].footer else { return };
     let next = footer.trailer.next;
     let highest = facts.segments.last().expect("there is at least one segment").id;
-    if highest < next && !injected(Bug::MissingLastUnseen) {
+    failpoint!(MissingLastUnseen, return);
+    if highest < next {
         verdict.report.lost.push(Lost::File { name: file_name(next) });
     }
 }
 
 /// Reports a log that ends before the segment or position that the high-water file records as durable.
-fn check_high_water(facts: &Facts, verdict: &mut Verdict, injected: impl Injected) {
+fn check_high_water(facts: &Facts, verdict: &mut Verdict) {
     let report = &mut verdict.report;
     let Some(high) = facts.high else {
         // Without the high-water file, nothing proves that this is the end of the log.
@@ -333,9 +321,7 @@ fn check_high_water(facts: &Facts, verdict: &mut Verdict, injected: impl Injecte
         report.maybe_acked.get_or_insert(ends);
         return;
     };
-    if injected(Bug::MissingLastUnseen) || injected(Bug::DamagedStartForgiven) {
-        return;
-    }
+    failpoint!(MissingLastUnseen | DamagedStartForgiven, return);
     let gone = Lost::File { name: file_name(high.segment) };
     if facts.segments[verdict.newest].id < high.segment && !report.lost.contains(&gone) {
         report.lost.push(gone);

@@ -18,7 +18,6 @@ use crate::audit_log::{self, Evidence, Findings};
 use crate::checksum::{crc, seed};
 use crate::control::{self, Groups};
 use crate::error::{Error, Result};
-use crate::failpoints::Bug;
 use crate::footer;
 use crate::highwater::{self, HighWater};
 use crate::identity;
@@ -174,15 +173,10 @@ impl SegmentFact {
         let mut window =
             Window::up_to(file, self.most(shape)).map_err(Error::io("read", file_name(self.id)))?;
         (window.visitor, window.recent) = (visitor, self.recent.as_ref());
-        match scan::<V>(
-            &mut window.accepting(self.checksums),
-            &self.header,
-            &template,
-            self.known_durable.max(durable),
-        ) {
-            Err(_) if V::planted(Bug::ReadErrorIsEnd) => Ok(None),
-            walked => walked.map_err(Error::io("read", file_name(self.id))),
-        }
+        let known_durable = self.known_durable.max(durable);
+        let walked = scan::<V>(&mut window.accepting(self.checksums), &self.header, &template, known_durable);
+        failpoint!(ReadErrorIsEnd if walked.is_err(), return Ok(None));
+        walked.map_err(Error::io("read", file_name(self.id)))
     }
 }
 
@@ -299,8 +293,8 @@ impl<V: Vfs> StoreScan<V> {
                     // All its frames were synced before the trailer.
                     fact.known_durable = fact.known_durable.max(trailer.position);
                     fact.walk::<V>(&file, shape)?.and_then(|scan| {
-                        let is_start = V::planted(Bug::SealedStateNotReplayed);
-                        let state = scan.state_at(if is_start { scan.header.cut } else { trailer.position });
+                        let state = scan.state_at(trailer.position);
+                        failpoint!(SealedStateNotReplayed, let state = scan.state_at(scan.header.cut));
                         state.inspect(|_| misread.extend(scan.misread))
                     })
                 } else {
@@ -360,7 +354,8 @@ pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape, checksums: Checksums) -> Re
     };
     facts.misread.extend(Misread::all(highwater::NAME, &in_high));
     facts.misread.extend(Misread::all(audit_log::NAME, &in_audit_log));
-    let findings = if V::planted(Bug::FindingForgotten) { Findings::default() } else { facts.findings() };
+    let findings = facts.findings();
+    failpoint!(FindingForgotten, let findings = Findings::default());
     let names = vfs.list("").map_err(Error::io("list", "."))?;
     let ids: Vec<_> = names.iter().filter_map(|name| parse_name(name)).collect();
     // Prefetch in batches: enough to overlap the reads, and few enough to stay in the file cache.
@@ -429,7 +424,7 @@ fn scan_spare<V: Vfs>(vfs: &V, name: String, shape: &Shape, facts: &mut Facts) -
     if let HeaderFact::Recycled(from) = read_header(&file, &name, len, SegmentId(0), shape)? {
         facts.stray = facts.stray.max(from);
     }
-    let has_hole = file.has_hole().map_err(Error::io("stat", &name))? && !V::planted(Bug::HolesBelieved);
+    let has_hole = file.has_hole().map_err(Error::io("stat", &name))?;
     match (shape.has_length(len), has_hole) {
         (true, false) => facts.spares.push((name, len)),
         (true, true) => facts.sparse.push((name, len)),

@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use super::facts::SegmentFact;
 use super::scan::{Scan, is_stand_in, places};
 use super::verdict::{CorruptPayload, Verdict, entries_above};
-use crate::failpoints::{Bug, Injected};
 use crate::index::Location;
 use crate::record::{Kind, Name};
 use crate::report::{Lost, Repair};
@@ -28,7 +27,6 @@ pub(super) fn of_frames(
     scan: &Scan,
     (taken, entries): (usize, &[EntryRef]),
     verdict: &mut Verdict,
-    injected: impl Injected,
 ) -> u32 {
     let before = verdict.corrupt_payloads.len();
     let hollow = scan.hollow.iter().filter(|hollow| hollow.frame < taken);
@@ -48,9 +46,7 @@ pub(super) fn of_frames(
         let what = "a batch's padding, which holds nothing";
         verdict.report.repaired.push(Repair { file: file_name(segment), what });
     }
-    if injected(Bug::RotForgotten) {
-        return 0;
-    }
+    failpoint!(RotForgotten, return 0);
     u32::try_from(verdict.corrupt_payloads.len() - before).expect("fits a segment")
 }
 
@@ -94,7 +90,7 @@ pub(super) fn repairable(corrupt_payloads: &[CorruptPayload]) -> Vec<Lost> {
 }
 
 /// The records of the newest segment's gaps that the state depends on, and that no stand-in replaces.
-pub(super) fn of_gaps(scan: &Scan, injected: impl Injected) -> Vec<Lost> {
+pub(super) fn of_gaps(scan: &Scan) -> Vec<Lost> {
     if scan.has_all_records() {
         return Vec::new();
     }
@@ -106,15 +102,16 @@ pub(super) fn of_gaps(scan: &Scan, injected: impl Injected) -> Vec<Lost> {
     }
     let mut lost = Vec::new();
     for gap in &scan.gaps {
-        let unidentified = gap.unidentified.iter().filter(|_| !injected(Bug::UnidentifiedGapIgnored));
+        let unidentified = gap.unidentified.iter();
+        failpoint!(UnidentifiedGapIgnored, let unidentified = [].iter());
         lost.extend(
             unidentified.map(|range| Lost::Unnamed { from: range.start, to: Position(range.end.0 - 1) }),
         );
         for (position, name) in &gap.without_payload {
             let (group, index) = (name.group, name.id.index);
+            failpoint!(VoteInGapIgnored if name.is_vote(), continue);
             let (loss, replaced_by): (_, &[Kind]) = match name.kind {
                 Kind::Vote if name.is_application() => (Lost::GroupEvent { group }, &[Kind::RemoveGroup]),
-                Kind::Vote if injected(Bug::VoteInGapIgnored) => continue,
                 Kind::Vote => (Lost::Vote { group }, &[Kind::Vote, Kind::RemoveGroup]),
                 Kind::Snapshot => (
                     Lost::SnapshotPointer { group, index },

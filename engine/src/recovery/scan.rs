@@ -18,8 +18,7 @@ use seawall_format::envelope::DictionaryTag;
 use seawall_format::parts::Parts;
 
 use crate::control::{self, Groups, StateHeader};
-use crate::failpoints::{Bug, failpoint};
-use crate::frame::{self, BAD_PADDING, BadFrame, Frame, FrameKind, Place, Probe};
+use crate::frame::{self, BadFrame, Frame, FrameKind, Place, Probe};
 use crate::record::{Item, Name, Record};
 use crate::segment::{EntryRef, Header, HeaderFact};
 use crate::transition;
@@ -307,9 +306,8 @@ impl<V: Vfs> Walk<'_, '_, V> {
             return self.bridge();
         };
         let last = frame.header.last();
-        let marked = V::planted(Bug::HollowAboveMark)
-            || self.scan.known_durable >= last
-            || self.survey()?.watermark_from(at) >= last;
+        let marked = self.scan.known_durable >= last || self.survey()?.watermark_from(at) >= last;
+        failpoint!(HollowAboveMark, let marked = true);
         if !marked {
             return Ok(false);
         }
@@ -344,8 +342,7 @@ impl<V: Vfs> Walk<'_, '_, V> {
         let checksums = self.window.checksums;
         let bytes = self.window.get(u64::from(header.offset), header.frame_len as usize)?;
         let opened = frame::open_with(bytes, header, self.salt, checksums);
-        let bad_padding = opened.as_ref().is_err_and(|bad| bad.what == BAD_PADDING);
-        assert!(!bad_padding || !V::planted(Bug::PaddingAsserted), "padding is zero");
+        failpoint!(PaddingAsserted if opened.as_ref().is_err_and(|bad| bad.what == frame::BAD_PADDING), panic!("padding is zero"));
         Ok(opened)
     }
 
@@ -414,13 +411,14 @@ impl<V: Vfs> Walk<'_, '_, V> {
         for (place, part) in bytes.chunks_mut(parts.each()).enumerate() {
             while !self.read_part(*at, part)? {
                 if !self.window.was_misread(u64::from(*at), stride as usize)? {
-                    missing.extend((!V::planted(Bug::PartsNotRebuilt)).then_some(place));
+                    missing.push(place);
                     rebuilt.push(u64::from(*at)..u64::from(*at + stride));
                     break;
                 }
             }
             *at += stride;
         }
+        failpoint!(PartsNotRebuilt, missing.clear());
         Ok(parts.join(bytes, &missing).inspect(|_| self.scan.rebuilt = rebuilt))
     }
 

@@ -242,7 +242,7 @@ impl Remains {
 
 /// The number of segments, without the last ones whose start a crash interrupted, and the losses that recovery reports.
 fn segments_in_service<V: Vfs>(source: &Source<V>, facts: &Facts) -> Result<(usize, Vec<Lost>)> {
-    let mut lost = match recovery::decide(facts, &source.shape, V::planted) {
+    let mut lost = match recovery::decide(facts, &source.shape) {
         Ok(verdict) => return Ok((verdict.newest + 1, verdict.report.lost)),
         Err(Error::Corrupt { report }) => report.lost,
         Err(e) => return Err(e),

@@ -9,7 +9,6 @@ use std::io;
 
 use seawall_format::snapshot::{FileName, PART};
 
-use crate::failpoints::Bug;
 use crate::snapshot::load::read_manifest;
 use crate::snapshot::usage::ChunkUse;
 use crate::snapshot::{DIR, SnapshotFault, SnapshotIo};
@@ -69,8 +68,8 @@ pub(crate) fn sweep<V: Vfs>(
             continue;
         };
         let is_chunk = whole.is_none() && matches!(name, FileName::Chunk(_));
-        let stays = whole.is_none() && table.needs(name)
-            || is_chunk && (table.is_incomplete() || V::planted(Bug::StaleChunkReused));
+        let stays = whole.is_none() && table.needs(name) || is_chunk && table.is_incomplete();
+        failpoint!(StaleChunkReused if is_chunk, let stays = true);
         if stays {
             present.insert(name);
         } else {

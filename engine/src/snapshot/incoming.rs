@@ -11,7 +11,6 @@ use std::sync::Arc;
 
 use seawall_format::snapshot::{ChunkRef, FileName, Manifest, SnapshotSpec};
 
-use crate::failpoints::{Bug, failpoint};
 use crate::snapshot::collect::release_all;
 use crate::snapshot::load::{Scratch, load_chunk, load_unchecked_on_error, read_manifest_as};
 use crate::snapshot::usage::ChunkUse;
@@ -53,13 +52,13 @@ pub(crate) fn resume<V: Vfs>(
     table: &mut ChunkUse,
     is_wanted: impl Fn(Digest, &SnapshotSpec) -> bool,
 ) -> io::Result<()> {
+    failpoint!(TransferSweptAtOpen, return Ok(()));
     let mut newest = BTreeMap::<GroupId, (Digest, Manifest)>::new();
     for name in listed.iter().filter_map(|entry| FileName::parse(entry)) {
         if let FileName::Offer(digest) = name
             && let Ok((manifest, _)) = judged(read_manifest_as(vfs, identity, name))?
             && is_wanted(digest, &manifest.spec)
             && newest.get(&manifest.spec.group).is_none_or(|(_, other)| other.spec.id < manifest.spec.id)
-            && !V::planted(Bug::TransferSweptAtOpen)
         {
             newest.insert(manifest.spec.group, (digest, manifest));
         }
@@ -113,11 +112,12 @@ impl<V: Vfs> Incoming<V> {
             // A mirror member that is behind may still have a chunk that nothing needed, and is about to remove it.
             let load = if is_synced { load_chunk } else { load_unchecked_on_error };
             let arrival = match judged(load(&self.vfs, self.store(), &part, &mut scratch))? {
-                Ok(()) if is_synced || V::planted(Bug::TransferTrustsCache) => ChunkState::Synced,
+                Ok(()) if is_synced => ChunkState::Synced,
                 Ok(()) => ChunkState::Left,
-                Err(_) if is_synced && V::planted(Bug::TransferSharesRot) => ChunkState::Synced,
                 Err(_) => ChunkState::Missing,
             };
+            failpoint!(TransferTrustsCache if arrival == ChunkState::Left, let arrival = ChunkState::Synced);
+            failpoint!(TransferSharesRot if is_synced, let arrival = ChunkState::Synced);
             self.set(&part, arrival);
         }
         // Rewrite these only at the end, so that it happens once however often the node restarts.
@@ -148,7 +148,7 @@ impl<V: Vfs> Incoming<V> {
             return Ok(false);
         }
         self.place_chunk(part, stored)?;
-        failpoint!(TransferNameNotSynced skips self.sync_names()?);
+        self.sync_names()?;
         Ok(self.set(part, ChunkState::Synced))
     }
 

@@ -10,7 +10,6 @@ use seawall_format::snapshot::{
     ChunkBytes, ChunkHeader, ChunkRef, Codec, FileName, Flaw, MAX_MANIFEST_BYTES, Manifest,
 };
 
-use crate::failpoints::{Bug, failpoint};
 use crate::snapshot::SnapshotFault;
 use crate::types::{Digest, Identity};
 use crate::vfs::bad_sectors::read_small_or_fill;
@@ -114,47 +113,47 @@ pub(super) fn load_unchecked_on_error<V: Vfs>(
     let loaded = read_checked(&file, 0..len, &mut misread, Result::is_ok, || {
         let mut head = [0; ChunkBytes::LEN];
         read_small_or_fill(vfs, &file, &mut head, 0).map_err(unreadable)?;
-        let header = match examine::<V>(&head, len, store, part) {
+        let header = match examine(&head, len, store, part) {
             Ok(header) => header,
             Err(flaw) => return Ok(Err(flaw)),
         };
         scratch.stored.resize(usize::try_from(header.stored_len).expect("64-bit"), 0);
         read_small_or_fill(vfs, &file, &mut scratch.stored, ChunkBytes::LEN as u64).map_err(unreadable)?;
-        Ok(unpack::<V>(&header, &scratch.stored, &mut scratch.raw, &mut scratch.zstd))
+        Ok(unpack(&header, &scratch.stored, &mut scratch.raw, &mut scratch.zstd))
     })?;
     tell_misread(&path, &misread);
     loaded.map_err(flawed)
 }
 
 /// Decodes a chunk header, and checks the store, hash and lengths against the manifest and the file.
-fn examine<V: Vfs>(bytes: &[u8], len: u64, store: &[u8; 16], part: &ChunkRef) -> Result<ChunkHeader, Flaw> {
-    let mut header = ChunkHeader::decode(bytes)?;
-    if !V::planted(Bug::ForeignChunkAccepted) {
-        if header.store != *store {
-            return Err(Flaw::Foreign("a chunk of another store"));
-        }
-        if header.hash != part.hash || header.raw_len != u64::from(part.raw_len) {
-            return Err(Flaw::Foreign("a chunk with another hash or length"));
-        }
+fn examine(bytes: &[u8], len: u64, store: &[u8; 16], part: &ChunkRef) -> Result<ChunkHeader, Flaw> {
+    let (header, available) = (ChunkHeader::decode(bytes)?, len - ChunkBytes::LEN as u64);
+    failpoint!(ForeignChunkAccepted if available == header.stored_len, return Ok(header));
+    if header.store != *store {
+        return Err(Flaw::Foreign("a chunk of another store"));
     }
-    let available = len - ChunkBytes::LEN as u64;
+    if header.hash != part.hash || header.raw_len != u64::from(part.raw_len) {
+        return Err(Flaw::Foreign("a chunk with another hash or length"));
+    }
+    failpoint!(
+        ShortChunkAccepted,
+        return Ok(ChunkHeader { stored_len: available.min(header.stored_len), ..header })
+    );
     if available != header.stored_len {
-        failpoint!(ShortChunkAccepted skips return Err(Flaw::Corrupt("its length does not match its header")));
-        header.stored_len = available.min(header.stored_len);
+        return Err(Flaw::Corrupt("its length does not match its header"));
     }
     Ok(header)
 }
 
 /// Decompresses and verifies the stored bytes. Allocates no more than the chunk length in the manifest.
-pub(super) fn unpack<V: Vfs>(
+pub(super) fn unpack(
     header: &ChunkHeader,
     stored: &[u8],
     raw: &mut Vec<u8>,
     zstd: &mut Option<zstd::bulk::Decompressor<'static>>,
 ) -> Result<(), Flaw> {
-    let short_accepted = V::planted(Bug::ShortChunkAccepted);
-    let unchecked = short_accepted || V::planted(Bug::ChunkHashUnchecked);
-    if !unchecked && crc32fast::hash(stored) != header.stored_crc {
+    failpoint!(ShortChunkAccepted | ChunkHashUnchecked, let header = &ChunkHeader { stored_crc: crc32fast::hash(stored), ..*header });
+    if crc32fast::hash(stored) != header.stored_crc {
         return Err(Flaw::Corrupt("the stored bytes do not match their checksum"));
     }
     raw.clear();
@@ -166,17 +165,17 @@ pub(super) fn unpack<V: Vfs>(
                 None => zstd.insert(new_decompressor()?),
             };
             raw.resize(usize::try_from(header.raw_len).expect("64-bit"), 0);
-            match zstd.decompress_to_buffer(stored, raw.as_mut_slice()) {
-                Ok(len) => raw.truncate(len),
-                Err(_) if short_accepted => raw.clear(),
-                Err(_) => return Err(Flaw::Corrupt("the stored bytes do not decompress")),
-            }
+            let len = zstd.decompress_to_buffer(stored, raw.as_mut_slice());
+            failpoint!(ShortChunkAccepted, let len = len.or(Ok(0)));
+            raw.truncate(len.map_err(|_| Flaw::Corrupt("the stored bytes do not decompress"))?);
         }
     }
-    if !short_accepted && raw.len() as u64 != header.raw_len {
+    failpoint!(ShortChunkAccepted, return Ok(()));
+    if raw.len() as u64 != header.raw_len {
         return Err(Flaw::Corrupt("the stored bytes decompress to the wrong length"));
     }
-    if !unchecked && Digest::of(raw) != header.hash {
+    failpoint!(ChunkHashUnchecked, return Ok(()));
+    if Digest::of(raw) != header.hash {
         return Err(Flaw::Corrupt("the contents do not match the hash in the file name"));
     }
     Ok(())

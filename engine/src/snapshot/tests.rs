@@ -1,8 +1,8 @@
 //! Round-trip tests of snapshot files. The submodules test corruption, I/O errors and injected bugs.
 
-mod bugs;
 mod damage;
 mod errors;
+mod leftovers;
 mod removal;
 mod threads;
 

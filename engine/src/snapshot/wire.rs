@@ -6,10 +6,8 @@
 use seawall_format::layout::Field;
 use seawall_format::snapshot::{ChunkBytes, ChunkHeader, ChunkRef, Flaw, Manifest};
 
-use crate::failpoints::failpoint;
 use crate::snapshot::load::unpack;
 use crate::types::{Digest, GroupId};
-use crate::vfs::Vfs;
 
 /// Why a step of a snapshot transfer was refused. Chunks that were already received are kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -95,22 +93,23 @@ pub(crate) fn manifest(bytes: &[u8]) -> Result<Manifest, Refusal> {
 }
 
 /// Verifies a chunk against the manifest entry that `named` returns. Returns that entry and the stored bytes.
-pub(crate) fn chunk<V: Vfs>(
+pub(crate) fn chunk(
     bytes: &[u8],
     named: impl FnOnce(Digest) -> Option<ChunkRef>,
 ) -> Result<(ChunkRef, &[u8]), Refusal> {
     let (header, part, stored) = split(bytes, named)?;
-    failpoint!(TransferTakesAnyBytes skips unpack::<V>(&header, stored, &mut Vec::new(), &mut None).map_err(|_| Refusal::AlteredChunk)?);
+    failpoint!(TransferTakesAnyBytes, return Ok((part, stored)));
+    unpack(&header, stored, &mut Vec::new(), &mut None).map_err(|_| Refusal::AlteredChunk)?;
     Ok((part, stored))
 }
 
 /// Like [`chunk`], but returns the uncompressed bytes.
-pub(crate) fn raw_chunk<V: Vfs>(
+pub(crate) fn raw_chunk(
     bytes: &[u8],
     named: impl FnOnce(Digest) -> Option<ChunkRef>,
 ) -> Result<Vec<u8>, Refusal> {
     let ((header, _, stored), mut raw) = (split(bytes, named)?, Vec::new());
-    unpack::<V>(&header, stored, &mut raw, &mut None).map(|()| raw).map_err(|_| Refusal::AlteredChunk)
+    unpack(&header, stored, &mut raw, &mut None).map(|()| raw).map_err(|_| Refusal::AlteredChunk)
 }
 
 /// Decodes a chunk's header, and checks its lengths.

@@ -15,7 +15,6 @@ use std::sync::Arc;
 use seawall_format::layout::Field;
 use seawall_format::snapshot::{ChunkBytes, ChunkRef, FileName};
 
-use crate::failpoints::failpoint;
 use crate::snapshot::load::{Scratch, load_chunk};
 use crate::snapshot::usage::{self, ChunkUse, NameClaim};
 use crate::snapshot::{DIR, SnapshotFault, SnapshotIo, graver, judged};
@@ -223,10 +222,6 @@ impl<V: Vfs> SyncBatch<'_, V> {
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        failpoint!(
-            WindowSyncsLastOnly,
-            self.files.iter_mut().rev().skip(1).for_each(|written| written.file = None)
-        );
         while let Some(written) = self.files.front() {
             self.writer.sync_file(written).map_err(|error| SnapshotIo::named(&written.path, error))?;
             self.files.pop_front();

@@ -10,7 +10,6 @@ use std::sync::{Arc, Weak};
 use seawall_format::mirror::{NAME, Side};
 
 use super::{Access, File, Vfs, write_all_at};
-use crate::failpoints::Bug;
 use crate::sync::{Mutex, lock};
 
 pub(crate) mod dir;
@@ -230,9 +229,7 @@ impl<V: Vfs> MirroredFile<V> {
     ) -> io::Result<()> {
         assert_eq!(self.handle.access, Access::ReadWrite, "a read-only handle must not write");
         let handle = self.handle.clone();
-        let is_left_out = V::planted(Bug::MirrorSyncsOneSide) && matches!(kind, Kind::Sync { .. });
         self.vfs.stream.call(kind, move |dir| match handle.open_on(dir) {
-            Some(_) if is_left_out && dir.side == Side::Second => Ok(()),
             Some(file) => run(&file),
             // The file had been removed before this member rejoined.
             None => Ok(()),

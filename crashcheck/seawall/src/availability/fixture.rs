@@ -2,7 +2,6 @@
 
 use std::io::Write;
 
-use seawall::internals::Bug;
 use seawall::vfs::mem::{Image, MemVfs};
 use seawall::{
     Compression, CreateOptions, Engine, Entry, GroupId, LeaderTag, Outcome, Position, Vote, WriteBatch,
@@ -10,7 +9,7 @@ use seawall::{
 
 use super::layout::Layout;
 use crate::execute::open_options;
-use crate::inject::{self, FaultyVfs, with};
+use crate::inject::{Bug, self, FaultyVfs, with};
 use crate::observe::observe;
 use crate::oracle::State;
 use crate::watermarks::Marks;

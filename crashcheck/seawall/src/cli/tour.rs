@@ -5,12 +5,11 @@
 use crashcheck_console::{Exit, busy, print};
 use crashcheck_core::choices::Bounds;
 use crashcheck_core::explore::Sink;
-use seawall::internals::Bug;
 
 use crate::campaign::{all_failures, crash_failure};
 use crate::execute::execute;
 use crate::generate::Sequence;
-use crate::inject::{Fault, with};
+use crate::inject::{Bug, Fault, with};
 use crate::step::{Kind, Step};
 
 /// The steps of the workload, each with its description.

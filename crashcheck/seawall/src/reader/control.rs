@@ -4,13 +4,12 @@
 
 use std::collections::BTreeMap;
 
-use seawall::internals::Bug;
 
 use super::bases::BaseStores;
 use super::cases::{self, ReaderCase};
 use super::pipe::PythonReader;
 use super::{BATCH, answer_of, unavailable};
-use crate::inject::{Fault, Unchecked, with};
+use crate::inject::{Bug, Fault, Unchecked, with};
 
 /// Runs with fewer cases skip the control.
 pub(super) const LEAST: u64 = 10_000;

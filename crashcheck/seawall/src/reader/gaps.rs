@@ -4,7 +4,6 @@
 
 use std::io::Write as _;
 
-use seawall::internals::Bug;
 use seawall::vfs::mem::{Content, Image, MemVfs};
 use seawall::{CreateOptions, Digest, Engine, Entry, GroupId, Index, LeaderTag, LogId, Vote, WriteBatch};
 use seawall_format::frame::HEADER_LEN;
@@ -19,7 +18,7 @@ use super::cases::{DecodeRequest, ReaderCase};
 use super::damage::poke;
 use crate::execute::open_options;
 use crate::generate::Random;
-use crate::inject::{Fault, FaultyVfs, with};
+use crate::inject::{Bug, Fault, FaultyVfs, with};
 use crate::media::flip_bit;
 
 /// The number of long stores that each writer contributes.

@@ -14,7 +14,6 @@ use seawall_format::merged::{ENTRY_WEIGHT, NEW_NAME, RECOVERED_TO};
 use super::{Attempt, Interruption, Merger, RewritePacer, SourceSegment, Substitute, Substitutes};
 use crate::control::{self, Groups};
 use crate::error::{Error, Result};
-use crate::failpoints::{Bug, failpoint};
 use crate::frame::{self, Draft, FrameKind};
 use crate::index::{Index, Location};
 use crate::log::reader::{ReadBuffers, SegmentReader};
@@ -114,7 +113,8 @@ impl<V: Vfs> Merger<V> {
         runs.sort_unstable_by_key(|(_, run)| order(run));
         // The records that dropped the omitted entries must be durable first.
         let dropped = self.segments.catalog().dropped;
-        if runs.is_empty() || !(V::planted(Bug::MergedBeforeDurable) || pace.is_durable(dropped)?) {
+        failpoint!(MergedBeforeDurable, let dropped = Position(0));
+        if runs.is_empty() || !pace.is_durable(dropped)? {
             return Ok(None);
         }
         let vfs = &self.segments.vfs;
@@ -230,9 +230,9 @@ impl<V: Vfs> Merger<V> {
         // Pin the old file's handle, because its name is about to refer to the output.
         let file = old.file().map_err(|e| Interruption::Unreadable(id, e))?;
         let open = segments.cache.pin(old.path.clone(), file.clone());
-        failpoint!(MergedUnderReader skips segments.catalog().sealed.insert(id, SegmentReader::new(open, old.salt, old.trailer).into()));
+        segments.catalog().sealed.insert(id, SegmentReader::new(open, old.salt, old.trailer).into());
+        failpoint!(MergedUnderReader, segments.catalog().sealed.insert(id, old.clone()));
         segments.vfs.rename(NEW_NAME, &old.path).map_err(Error::io("rename to", &old.path))?;
-        failpoint!(MergeEmptiesEarly, file.release());
         segments.vfs.sync_dir("").map_err(Error::io("sync the directory for", &old.path))?;
         let new = SegmentReader::new(segments.cache.hold(old.path.clone()), old.salt, Some(trailer));
         let ids: Vec<SegmentId> = sources.iter().map(|source| source.trailer.segment).collect();
@@ -259,8 +259,10 @@ impl<V: Vfs> SourceSegment<V> {
         let name = run.name.at(n);
         let location = Location::Sealed(name, self.trailer.segment, run.start + n);
         let data = match self.reader.read_ahead(&location, ahead) {
-            Err(Error::Damaged { .. }) if V::planted(Bug::MergeLaundersRot) => [].into(),
-            Err(Error::Damaged { .. }) => self.reader.read(&location)?.data,
+            Err(Error::Damaged { .. }) => {
+                failpoint!(MergeLaundersRot, return Ok(Record { name, data: [].into() }));
+                self.reader.read(&location)?.data
+            }
             read => read?.1.into(),
         };
         Ok(Record { name, data })

@@ -10,7 +10,6 @@ use super::zero_fill::Urgency;
 use super::{Catalog, Priority, Segments, alone};
 use crate::control::Group;
 use crate::error::{Error, Result};
-use crate::failpoints::{Bug, failpoint};
 use crate::log::preallocate::{Preallocated, SegmentHandles, drop_zeros, prepare, unshare};
 use crate::options::RESERVED_SEGMENTS;
 use crate::space::{Content, Space};
@@ -97,8 +96,8 @@ impl<V: Vfs> Segments<V> {
         let _alone = alone(&self.spares_lock)?;
         loop {
             let mut catalog = self.catalog();
-            let mut shortest = catalog.spares.first();
-            failpoint!(FloorBeforeReserve, shortest = catalog.spares.last());
+            let shortest = catalog.spares.first();
+            failpoint!(FloorBeforeReserve, let shortest = catalog.spares.last());
             let has_short = shortest.is_some_and(|spare| spare.len < min_segment_len);
             // The reserve must be complete too, because the active segment may be too short to be reused.
             let is_whole = !has_short && catalog.spares.len() >= RESERVED_SEGMENTS;
@@ -159,7 +158,8 @@ impl<V: Vfs> Segments<V> {
     pub(crate) fn wants(&self, len: u64, coming: &[Preallocated<V>]) -> bool {
         let catalog = self.catalog();
         let (policy, spares) = (&catalog.policy, catalog.spares_with(coming));
-        let is_long_enough = len >= policy.min_segment_len || V::planted(Bug::ShortSegmentKept);
+        let is_long_enough = len >= policy.min_segment_len;
+        failpoint!(ShortSegmentKept, let is_long_enough = true);
         let is_wanted = self.shape.has_length(len) && is_long_enough && policy.keeps(len, spares);
         let is_surplus = policy.has_surplus(Spares { count: spares.count + 1, ..spares });
         drop(catalog);

@@ -155,7 +155,7 @@ fn every_combination_of_segment_states_gives_the_expected_decision() {
         let found = [ALL[n % 5], ALL[n / 5 % 5], ALL[n / 25 % 5]];
         let reached = [None, Some(1), Some(2), Some(3)][n / 125];
         let facts = facts(found, reached);
-        let answer = match decide(&facts, &SHAPE, |_| false) {
+        let answer = match decide(&facts, &SHAPE) {
             Ok(verdict) if verdict.report.lost.is_empty() => Ok(facts.segments[verdict.newest].id.0),
             Ok(Verdict { report, .. }) => Err(report.lost),
             Err(Error::Corrupt { report }) => Err(report.lost),
@@ -201,7 +201,7 @@ fn any_sign_of_use_makes_an_incomplete_segment_corrupt() {
     for (n, (change, exposed)) in signs.into_iter().enumerate() {
         let mut facts = facts([Found::Rotated, Found::Open, Found::Begun], Some(2));
         change(&mut facts.segments[2]);
-        assert_eq!(decide(&facts, &SHAPE, |_| false).is_err(), exposed, "sign {n}");
+        assert_eq!(decide(&facts, &SHAPE).is_err(), exposed, "sign {n}");
     }
 }
 
@@ -210,7 +210,7 @@ fn a_preallocated_file_with_a_later_segment_id_reveals_a_lost_segment() {
     for (stray, is_lost) in [(2, false), (3, false), (4, true)] {
         let mut facts = facts([Found::Rotated, Found::Rotated, Found::Open], Some(3));
         facts.stray = SegmentId(stray);
-        let lost = decide(&facts, &SHAPE, |_| false).unwrap().report.lost;
+        let lost = decide(&facts, &SHAPE).unwrap().report.lost;
         let expected = is_lost.then(|| Lost::File { name: file_name(facts.stray) });
         assert_eq!(lost, Vec::from_iter(expected), "{stray}");
     }

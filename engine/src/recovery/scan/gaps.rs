@@ -14,7 +14,6 @@ use std::ops::Range;
 use seawall_format::layout::Zeros;
 
 use super::{TrailingFrame, Walk, start_of};
-use crate::failpoints::failpoint;
 use crate::frame::{self, Frame, FrameKind};
 use crate::record::{Item, Kind, Name};
 use crate::segment::Header;
@@ -112,11 +111,8 @@ impl<V: Vfs> Walk<'_, '_, V> {
     pub(super) fn bridge(&mut self) -> io::Result<bool> {
         let (at, first) = (self.scan.offset, self.scan.position.next());
         failpoint!(ZerosEndLog if self.window.get(at.into(), 4)? == [0; 4], return Ok(false));
-        let mut watermark = self.scan.known_durable.max(self.survey()?.watermark_from(at));
-        failpoint!(
-            GapAboveWatermark,
-            watermark = self.survey()?.from(at).last().map_or(watermark, |l| l.header.last().max(watermark))
-        );
+        let watermark = self.scan.known_durable.max(self.survey()?.watermark_from(at));
+        failpoint!(GapAboveWatermark, let watermark = self.survey()?.from(at).iter().fold(watermark, |w, l| l.header.last().max(w)));
         if self.scan.checkpoint.is_none() || watermark < first {
             return Ok(false);
         }

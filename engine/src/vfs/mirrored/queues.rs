@@ -17,7 +17,6 @@ use std::sync::{Arc, OnceLock, Weak};
 use seawall_format::mirror::{Badge, Role};
 
 use super::dir::Dir;
-use crate::failpoints::Bug;
 use crate::mirror_types::{MirrorMode, Side, SideFault};
 use crate::sync::{Mutex, lock};
 use crate::vfs::Vfs;
@@ -264,7 +263,8 @@ impl<V: Vfs> MemberQueues<V> {
         if self.queues[other].is_halted() {
             self.queues[other].take(0);
         }
-        if was >= Phase::Joining && !V::planted(Bug::MirrorOutUnsaid) {
+        failpoint!(MirrorOutUnsaid, return);
+        if was >= Phase::Joining {
             self.record_degraded(other);
         }
     }

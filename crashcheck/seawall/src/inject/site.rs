@@ -1,0 +1,71 @@
+//! The places in the engine's source that call the file system.
+
+use std::panic::Location;
+
+/// The files in which a bug needs to tell one function from another.
+const SOURCES: [(&str, &str); 4] = [
+    ("log.rs", include_str!("../../../../engine/src/log.rs")),
+    ("metadata/audit_log.rs", include_str!("../../../../engine/src/metadata/audit_log.rs")),
+    ("mirror/resync.rs", include_str!("../../../../engine/src/mirror/resync.rs")),
+    ("recovery/apply.rs", include_str!("../../../../engine/src/recovery/apply.rs")),
+];
+
+/// A place in the engine's source that calls the file system.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Site {
+    /// The source file, relative to the workspace root.
+    pub file: &'static str,
+    /// The line number, starting at 1.
+    pub line: u32,
+    /// The name of the called method.
+    pub call: &'static str,
+}
+
+impl Site {
+    #[track_caller]
+    pub(super) fn of_caller(call: &'static str) -> Self {
+        let place = Location::caller();
+        Self { file: place.file(), line: place.line(), call }
+    }
+
+    /// Whether its path within the engine's source starts with `prefix`.
+    pub(super) fn is_in(self, prefix: &str) -> bool {
+        self.file.strip_prefix("engine/src/").is_some_and(|file| file.starts_with(prefix))
+    }
+
+    /// Whether it is this call, in this function of this file.
+    pub(super) fn is(self, file: &str, function: &str, call: &str) -> bool {
+        self.ordinal(file, function, call).is_some()
+    }
+
+    /// Like [`Site::is`], for only the first such call of the function.
+    pub(super) fn is_first(self, file: &str, function: &str, call: &str) -> bool {
+        self.ordinal(file, function, call) == Some(1)
+    }
+
+    fn ordinal(self, file: &str, function: &str, call: &str) -> Option<usize> {
+        if self.call != call || !self.is_in(file) {
+            return None;
+        }
+        let (_, text) = SOURCES.iter().find(|(name, _)| *name == file).expect("a listed source");
+        Some(locate(text, self.line, call)).filter(|(name, _)| *name == function).map(|(_, ordinal)| ordinal)
+    }
+
+    /// Whether this is the fsync that makes a frame durable.
+    pub(super) fn is_commit_sync(self) -> bool {
+        self.call == "sync_data" && self.is_in("commit/flush.rs")
+    }
+}
+
+/// The function that contains a line, and how often it has made `call` by the end of that line.
+pub(crate) fn locate<'t>(text: &'t str, line: u32, call: &str) -> (&'t str, usize) {
+    let above: Vec<&str> = text.lines().take(line as usize).collect();
+    let begins = |line: &'t str| {
+        line.split("fn ").nth(1).filter(|_| !line.trim_start().starts_with("//"))?.split(['(', '<']).next()
+    };
+    let start = above.iter().rposition(|line| begins(line).is_some()).unwrap_or_default();
+    // Writes go through helpers that continue after a short write.
+    let written = |line: &str| call == "write_at" && line.contains("write_") && line.contains("_at::<");
+    let calls = above[start..].iter().filter(|line| line.contains(&format!("{call}(")) || written(line));
+    (above.get(start).and_then(|line| begins(line)).unwrap_or_default(), calls.count())
+}

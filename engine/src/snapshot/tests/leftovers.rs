@@ -1,0 +1,36 @@
+//! A chunk that an earlier process left only in the page cache is written again.
+
+use super::*;
+use crate::snapshot::collect::{load, sweep};
+use crate::vfs::mem::{CallKind, Fault, SyncFailure};
+
+/// Whether a snapshot survives a power loss if an earlier process left its chunks only in the page cache.
+fn survives_leftovers() -> bool {
+    let vfs = disk();
+    vfs.set_faults(Some(Arc::new(|call| {
+        (call.kind == CallKind::SyncData).then_some(Fault::FailSync(SyncFailure::Late))
+    })));
+    let mut dying = builder(&vfs, &Known::default(), 1, None);
+    dying.write_all(&noise(200, 1)).unwrap();
+    std::mem::forget(dying);
+    vfs.set_faults(None);
+
+    let mut table = load(&vfs, &WHO, &[]);
+    sweep(&vfs, &mut table, |_, _| Ok(())).unwrap();
+    let digest = publish(&vfs, &Arc::new(Mutex::new(table)), 1, &noise(200, 1));
+    read(&power_loss(&vfs), digest).is_ok_and(|bytes| bytes == noise(200, 1))
+}
+
+#[test]
+fn an_unsynced_leftover_chunk_is_not_reused() {
+    assert!(survives_leftovers());
+}
+
+#[cfg(feature = "failpoints")]
+#[test]
+fn reusing_an_unsynced_leftover_chunk_loses_data() {
+    crate::failpoints::enable_failpoints(Some("StaleChunkReused"));
+    let survives = survives_leftovers();
+    crate::failpoints::enable_failpoints(None);
+    assert!(!survives);
+}
