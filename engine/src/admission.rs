@@ -4,12 +4,13 @@
 //! [`Admission`] is stored under the queue's mutex, because its counters change atomically with the queue. It never
 //! blocks or calls the file system. When disk space is missing it returns a [`MissingSpace`] for the caller to resolve.
 
-use crate::error::{Error, OverloadReason, Result};
+use seawall_format::space::{Content, Space};
+use seawall_format::types::GroupId;
+
 use crate::log::{Log, LogTail, Priority, Segments};
-use crate::options::Options;
-use crate::space::{Content, Space};
-use crate::submit::{BatchSize, SubmittedGroups, ValidatedBatch, WriteBatch};
-use crate::types::GroupId;
+use crate::state::submit::{BatchSize, SubmittedGroups, ValidatedBatch, WriteBatch};
+use crate::types::error::{Error, OverloadReason, Result};
+use crate::types::options::Options;
 use crate::vfs::Vfs;
 
 mod losses;

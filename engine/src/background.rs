@@ -8,19 +8,20 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use seawall_format::types::{Digest, Epoch, Position};
+
 use crate::admission::MissingSpace;
-use crate::audit_log::AuditLog;
 use crate::commit::{CommitQueue, SpaceRequest, State};
-use crate::error::{Error, Observer, Result};
-use crate::highwater::{self, HighWater, HighWaterFile, Slots};
 use crate::log::rewrite::Merger;
 use crate::log::{ABANDONED, Log, Priority, Segments, Urgency};
-use crate::options::{Driver, MergePolicy, Options, RESERVED_SEGMENTS};
+use crate::metadata::audit_log::AuditLog;
+use crate::metadata::highwater::{self, HighWater, HighWaterFile, Slots};
 use crate::snapshot::usage::ChunkUse;
 use crate::snapshot::{self, collect, footprint};
-use crate::status::MergeStatus;
 use crate::sync::{Mutex, Worker, lock, mpsc, unwound};
-use crate::types::{Digest, Epoch, Position};
+use crate::types::error::{Error, Observer, Result};
+use crate::types::options::{Driver, MergePolicy, Options, RESERVED_SEGMENTS};
+use crate::types::status::MergeStatus;
 use crate::vfs::Vfs;
 
 mod rewrite;

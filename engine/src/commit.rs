@@ -15,16 +15,17 @@
 use std::sync::{Arc, LockResult, PoisonError};
 use std::time::Duration;
 
+use seawall_format::record::Record;
+use seawall_format::space::Space;
+use seawall_format::types::{GroupId, Position};
+
 use crate::admission::Losses;
-use crate::error::{Error, Result};
 use crate::log::{ABANDONED, Log, Segments};
-use crate::options::{Driver, Options};
-use crate::record::Record;
-use crate::space::Space;
-use crate::store_lock::StoreLock;
-use crate::submit::{BatchSize, SubmittedGroups};
+use crate::metadata::store_lock::StoreLock;
+use crate::state::submit::{BatchSize, SubmittedGroups};
 use crate::sync::{Condvar, Mutex, MutexGuard, lock};
-use crate::types::{GroupId, Position};
+use crate::types::error::{Error, Result};
+use crate::types::options::{Driver, Options};
 use crate::vfs::Vfs;
 
 mod background;

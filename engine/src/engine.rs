@@ -7,18 +7,19 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize};
 
+use seawall_format::space::Space;
+use seawall_format::types::{Epoch, Identity, Shape};
+
 use crate::admission::{self, Losses};
-use crate::error::{Error, Result};
-use crate::identity;
 use crate::log::preallocate::{self, SHARED_BLOCKS};
+use crate::metadata::identity;
 use crate::mirror::MirrorControl;
-use crate::options::{CreateOptions, Options};
 use crate::recovery::facts::gather;
 use crate::recovery::{self, CatchUp, Recovered};
-use crate::report::{Misread, RecoveryReport};
-use crate::space::Space;
 use crate::sync::Mutex;
-use crate::types::{Epoch, Identity, Shape};
+use crate::types::error::{Error, Result};
+use crate::types::options::{CreateOptions, Options};
+use crate::types::report::{Misread, RecoveryReport};
 use crate::vfs::Vfs;
 use crate::vfs::os::OsVfs;
 
@@ -26,6 +27,7 @@ mod backup;
 mod builder;
 mod claim;
 mod compression;
+pub(crate) mod create;
 mod features;
 mod garbage_collection;
 mod guard;

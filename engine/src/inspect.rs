@@ -8,22 +8,22 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use serde::Serialize;
-
-use crate::compression::{Codec, UNDECODABLE};
-use crate::control::{Group, Groups};
-use crate::error::{Error, Result};
-use crate::identity::{self, Feature, IdentityFile};
-use crate::index::{Index as EntryIndex, Location};
-use crate::log::SegmentReader;
-use crate::recovery;
-use crate::recovery::facts::{StoreScan, gather};
-use crate::report::RecoveryReport;
-use crate::snapshot::reader::SnapshotReader;
-use crate::status::GroupStatus;
-use crate::types::{
+use seawall_format::control::{Group, Groups};
+use seawall_format::types::{
     Entry, GroupId, Identity, Incarnation, Index, LogId, Position, SegmentId, SnapshotOwner, Term,
 };
+use serde::Serialize;
+
+use crate::log::SegmentReader;
+use crate::log::compression::{Codec, UNDECODABLE};
+use crate::metadata::identity::{self, Feature, IdentityFile};
+use crate::recovery;
+use crate::recovery::facts::{StoreScan, gather};
+use crate::snapshot::reader::SnapshotReader;
+use crate::state::index::{Index as EntryIndex, Location};
+use crate::types::error::{Error, Result};
+use crate::types::report::RecoveryReport;
+use crate::types::status::GroupStatus;
 use crate::vfs::os::OsVfs;
 use crate::vfs::{Access, Vfs};
 

@@ -34,66 +34,38 @@
 #[cfg(not(target_pointer_width = "64"))]
 compile_error!("seawall needs 64-bit offsets: build it for a 64-bit target");
 
-// The on-disk format.
-use seawall_format::{application, checksum, control, frame, record, segment, space, state, types};
-
 #[macro_use]
 mod failpoints;
 
 mod admission;
-mod audit_log;
 mod background;
 pub mod backup;
-mod caveat;
 mod commit;
-mod compression;
-mod create;
 mod engine;
-mod error;
-mod footer;
-mod founding;
-mod group_map;
-mod guard;
-mod highwater;
-mod identity;
-mod index;
 mod inspect;
 #[doc(hidden)]
 pub mod internals;
 mod log;
+mod metadata;
 mod mirror;
-mod mirror_types;
-mod options;
-mod quarantine;
 mod recovery;
 pub mod replica;
-mod report;
-mod salvage;
-mod salvage_report;
-
 mod snapshot;
-mod status;
-mod store_lock;
-mod submit;
+mod state;
 mod sync;
-mod transition;
+mod types;
 pub mod vfs;
-mod window;
 
 pub use commit::{Flush, Synced, Ticket, TicketFuture};
-pub use compression::Compression;
 pub use engine::{
     Builder, Claim, Engine, Received, Scrubbed, SnapshotReceiver, SnapshotSender, SnapshotWriter,
 };
-pub use error::{Error, ErrorKind, OverloadReason, Result};
-pub use founding::{Comparison, Founding};
-pub use identity::{Feature, Release};
 pub use inspect::{Damage, DumpRecord, Membership, MembershipSource, Proof, Store, VerifyReport};
-pub use mirror_types::{Mirror, MirrorMode, MirrorStatus, Side, SideFault, SideOut};
-pub use options::{CreateOptions, Driver, MergePolicy, Options, RecoveryPolicy, Witness};
-pub use report::{Lost, MaybeAcked, Misread, RecoveryReport, Repair, Tail};
-pub use salvage::Salvage;
-pub use salvage_report::{LossCause, SalvageReport, SalvagedGroup};
+pub use log::compression::Compression;
+pub use metadata::identity::{Feature, Release};
+pub use mirror::types::{Mirror, MirrorMode, MirrorStatus, Side, SideFault, SideOut};
+pub use recovery::salvage::Salvage;
+pub use replica::founding::{Comparison, Founding};
 #[doc(inline)]
 pub use seawall_format::{
     evidence::{Act, Event, Evidence, Noted},
@@ -106,8 +78,12 @@ pub use seawall_format::{
 pub use snapshot::SnapshotFault;
 pub use snapshot::reader::SnapshotReader;
 pub use snapshot::wire::{Refusal, is_manifest};
-pub use status::{GroupStatus, MergeStatus, SpaceStatus, Status};
-pub use submit::{MAX_GROUP_RECORD_BYTES, MAX_RECORD_KEY_BYTES, MAX_RECORD_VALUE_BYTES, WriteBatch};
+pub use state::submit::{MAX_GROUP_RECORD_BYTES, MAX_RECORD_KEY_BYTES, MAX_RECORD_VALUE_BYTES, WriteBatch};
+pub use types::error::{Error, ErrorKind, OverloadReason, Result};
+pub use types::options::{CreateOptions, Driver, MergePolicy, Options, RecoveryPolicy, Witness};
+pub use types::report::{Lost, MaybeAcked, Misread, RecoveryReport, Repair, Tail};
+pub use types::salvage_report::{LossCause, SalvageReport, SalvagedGroup};
+pub use types::status::{GroupStatus, MergeStatus, SpaceStatus, Status};
 
 #[cfg(doctest)]
 #[doc = include_str!("../../README.md")]

@@ -10,24 +10,26 @@
 use std::io;
 use std::sync::Arc;
 
+use seawall_format::control::{self, Group};
+use seawall_format::frame::{self, Draft, Encoded, FrameKind, Room};
 use seawall_format::history::History;
 use seawall_format::layout::Field;
+use seawall_format::record::{Kind, Record};
+use seawall_format::segment::{self, Ending, EntryRef, Footer, Header, Seal, Trailer, TrailerBytes};
+use seawall_format::space::{FooterBound, Space};
+use seawall_format::types::{Digest, Epoch, Position, SegmentId, Shape, SnapshotOwner};
 
-use crate::audit_log::AuditLog;
-use crate::control::{self, Group};
-use crate::error::{Error, Result};
-use crate::frame::{self, Draft, Encoded, FrameKind, Room};
-use crate::group_map::ByGroup;
-use crate::highwater::{self, HighWater, HighWaterFile};
-use crate::options::RESERVED_SEGMENTS;
-use crate::record::{Kind, Record};
-use crate::segment::{self, Ending, EntryRef, Footer, Header, Seal, Trailer, TrailerBytes};
-use crate::space::{FooterBound, Space};
-use crate::transition;
-use crate::types::{Digest, Epoch, Position, SegmentId, Shape, SnapshotOwner};
+use crate::metadata::audit_log::AuditLog;
+use crate::metadata::highwater::{self, HighWater, HighWaterFile};
+use crate::state::group_map::ByGroup;
+use crate::state::transition;
+use crate::types::error::{Error, Result};
+use crate::types::options::RESERVED_SEGMENTS;
 use crate::vfs::{File, Vfs, write_all_at, write_parts_at};
 
+pub(crate) mod compression;
 pub(crate) mod file_cache;
+pub(crate) mod footer;
 pub(crate) mod pins;
 pub(crate) mod preallocate;
 pub(crate) mod reader;
@@ -35,8 +37,9 @@ pub(crate) mod repair;
 pub(crate) mod rewrite;
 mod segments;
 mod start;
+pub(crate) mod window;
 
-pub(crate) use crate::highwater::Slots;
+pub(crate) use crate::metadata::highwater::Slots;
 pub(crate) use reader::SegmentReader;
 pub(crate) use segments::{
     ABANDONED, Catalog, Lull, Priority, Segments, TRICKLE_RECORDS, Urgency, len_for_overwrites,

@@ -2,21 +2,22 @@
 //! other member, and resyncs a member that is out of service.
 //!
 //! Maintenance runs on a thread, or one step for each `maintain` call. Its writes go through the mirror's
-//! stream (see `vfs::mirrored`), so they stop when the stream does.
+//! stream (see `vfs`), so they stop when the stream does.
 
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::audit_log::Event;
-use crate::error::{Error, Result};
-use crate::mirror_types::{MirrorStatus, Side, SideFault};
+use seawall_format::types::Shape;
+
+use crate::metadata::audit_log::Event;
+use crate::mirror::types::{MirrorStatus, Side, SideFault};
+use crate::mirror::vfs::queues::Phase;
+use crate::mirror::vfs::stream::Stream;
 use crate::sync::{Mutex, Worker, lock};
-use crate::types::Shape;
+use crate::types::error::{Error, Result};
 use crate::vfs::Vfs;
-use crate::vfs::mirrored::queues::Phase;
-use crate::vfs::mirrored::stream::Stream;
 
 mod choose;
 mod claim;
@@ -26,6 +27,8 @@ mod preview;
 mod repair;
 mod resync;
 mod rollback;
+pub(crate) mod types;
+pub(crate) mod vfs;
 
 pub(crate) use open::{OpenMirror, open};
 

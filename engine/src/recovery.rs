@@ -21,6 +21,7 @@ pub(crate) mod facts;
 mod leftover;
 mod lost;
 mod repairs;
+pub(crate) mod salvage;
 pub(crate) mod scan;
 mod snapshots;
 pub(crate) mod stale;
@@ -37,7 +38,7 @@ pub(crate) use snapshots::{check_chunks, check_snapshots, check_suspects, owned,
 pub(crate) use verdict::Verdict;
 pub(crate) use view::{View, view};
 
-use crate::error::{Error, Result};
+use crate::types::error::{Error, Result};
 use scan::RecordEvicted;
 
 /// Retries recovery once if a record vanished from the page cache between the scan and the rewrite. The retry

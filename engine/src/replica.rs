@@ -5,17 +5,19 @@
 //! [`Replica::review`]. Nothing here sends a message or starts Raft. Methods that return a `Result` may block on the disk.
 
 mod chunks;
+pub(crate) mod founding;
 pub(crate) mod history;
 mod summary;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use seawall_format::types::{GroupId, Index, Term};
+
 use crate::engine::Engine;
-use crate::error::{Error, Result};
-use crate::report::Lost;
 use crate::sync::{Mutex, lock};
-use crate::types::{GroupId, Index, Term};
+use crate::types::error::{Error, Result};
+use crate::types::report::Lost;
 use crate::vfs::Vfs;
 use crate::vfs::os::OsVfs;
 use history::History;

@@ -18,11 +18,11 @@ use smallvec::SmallVec;
 pub(crate) mod bad_sectors;
 #[cfg(feature = "mem")]
 pub mod mem;
-pub(crate) mod mirrored;
 pub mod os;
 
 pub(crate) use bad_sectors::read_or_fill;
-pub use mirrored::{Mirrored, MirroredFile};
+
+pub use crate::mirror::vfs::{Mirrored, MirroredFile};
 
 /// An [`io::Error`] payload that describes an unexpected file type, such as a symlink, a pipe or a hard-linked file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,105 +1,41 @@
-//! Checks the workspace's module layering, forbidden words, and the lengths of files and functions.
+//! Checks the workspace's module layering, forbidden words, and the lengths of files. Clippy checks the other rules.
 //!
 //! The checks work on source text and rely on rustfmt's layout. This file is skipped, because its tables contain every
 //! word that they forbid.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The modules of the format crate. They cannot open a file, so every module may use them.
-const FORMAT: &[&str] =
-    &["application", "checksum", "control", "frame", "record", "segment", "space", "state", "types"];
-
-/// Each module of the engine, from the bottom up, with the other modules that it may use. Every module must be listed.
+/// The engine's layers, from the bottom up: the modules of each, and the other layers that it may use, by their first
+/// module. A file belongs to the layer that lists the longest prefix of its path.
 const LAYERS: &[(&str, &str)] = &[
-    // Leaves.
-    ("caveat", ""),
-    ("group_map", ""),
-    ("failpoints", ""),
-    ("mirror_types", ""),
-    ("report", "caveat mirror_types"),
-    ("salvage_report", "report"),
-    ("sync", ""),
+    ("sync failpoints types/caveat mirror/types", ""),
     // The only place that touches files.
-    ("vfs", "caveat failpoints mirror_types sync"),
-    // Snapshot files. This is below `error`, because errors carry its faults.
-    ("snapshot", "failpoints sync vfs"),
-    ("error", "report salvage_report mirror_types snapshot vfs"),
-    ("options", "error mirror_types"),
-    ("status", "report mirror_types"),
-    // Pure: no file is opened here.
-    ("transition", "group_map"),
-    ("compression", "sync"),
-    ("index", "group_map report"),
-    ("submit", "group_map error failpoints transition vfs"),
-    // Segment readers and the small metadata files.
-    ("footer", "vfs"),
-    ("window", "vfs"),
-    ("highwater", "error sync vfs"),
-    ("audit_log", "error failpoints sync vfs"),
-    ("identity", "error failpoints vfs"),
-    ("guard", "error vfs"),
-    ("quarantine", "error vfs"),
+    ("vfs mirror/vfs", "sync"),
+    // This is below `types`, because errors carry its faults.
+    ("snapshot", "sync vfs"),
+    ("types", "sync vfs snapshot"),
+    // No file is opened here.
+    ("state", "types"),
+    ("metadata", "sync vfs types"),
     // The only one that writes segments.
-    (
-        "log",
-        "group_map compression error audit_log footer highwater index options failpoints quarantine window status sync \
-         transition vfs",
-    ),
-    // Recovery: scan, decide, apply.
-    (
-        "recovery",
-        "error audit_log footer highwater identity index log options failpoints quarantine report window \
-         snapshot transition vfs",
-    ),
-    ("create", "error audit_log recovery highwater identity log options failpoints snapshot vfs"),
-    // Mirrors: choosing a member, repair and resync.
-    (
-        "mirror",
-        "error audit_log highwater identity log options failpoints quarantine recovery report mirror_types \
-         snapshot sync vfs",
-    ),
-    // The read-only handle.
-    (
-        "inspect",
-        "compression error audit_log footer identity index log recovery report window snapshot status vfs",
-    ),
-    // Backups and checkpoints.
-    (
-        "backup",
-        "error audit_log footer highwater identity index inspect failpoints recovery report window \
-         snapshot sync vfs",
-    ),
-    // The write path, from the bottom up.
-    ("store_lock", "error identity failpoints sync vfs"),
-    ("admission", "error log options failpoints report submit vfs"),
-    ("commit", "admission error log options failpoints store_lock submit sync vfs"),
-    (
-        "background",
-        "admission commit error audit_log highwater log options failpoints snapshot status sync vfs",
-    ),
-    // The writable handle.
+    ("log", "sync vfs types state metadata"),
+    ("recovery", "sync vfs snapshot types state metadata log"),
+    ("mirror", "sync vfs snapshot types metadata log recovery"),
+    ("inspect", "vfs snapshot types state metadata log recovery"),
+    ("backup", "sync vfs snapshot types state metadata log recovery inspect"),
+    // The write path.
+    ("admission", "vfs types state log"),
+    ("commit", "sync vfs types state metadata log admission"),
+    ("background", "sync vfs snapshot types metadata log admission commit"),
     (
         "engine",
-        "admission background backup inspect commit compression create error audit_log guard identity index log mirror \
-         options failpoints quarantine recovery report mirror_types snapshot status store_lock submit sync vfs",
+        "sync vfs snapshot types state metadata log recovery mirror inspect backup admission commit background",
     ),
-    // A new store from a damaged one.
-    (
-        "salvage",
-        "backup caveat compression create engine error audit_log identity index inspect options recovery report \
-         salvage_report snapshot transition vfs window",
-    ),
-    // What the adapters' supervisors share, and the first store of a new cluster.
-    ("replica", "engine error recovery report snapshot submit sync vfs"),
-    ("founding", "audit_log backup engine error replica salvage salvage_report vfs"),
-    // The interface for checkers and fuzzers.
-    (
-        "internals",
-        "engine error audit_log recovery footer highwater identity inspect log options failpoints quarantine \
-         window snapshot sync vfs",
-    ),
+    // These write through an engine.
+    ("recovery/salvage", "sync vfs snapshot types state metadata log recovery inspect backup engine"),
+    ("replica", "sync vfs snapshot types state metadata recovery backup engine recovery/salvage"),
+    ("internals", "sync vfs snapshot types metadata log recovery inspect engine"),
 ];
 
 /// Words that are allowed only in some files.
@@ -123,38 +59,16 @@ const RULES: &[Rule] = &[
         everywhere: false,
     },
     Rule {
-        name: "only vfs/os is unsafe, an allocator that counts, a test that forks, the mapping of a sealed recording, seccomp notification, recorded programs and checkers that use a mapping or a ring, a ring that is measured, and a peer's open",
-        words: &["unsafe {", "unsafe fn", "unsafe impl", "#[unsafe("],
-        within: &["engine", "crashcheck", "tools", "bench", "fuzz"],
-        except: &[
-            "engine/src/vfs/os",
-            "engine/tests/claims.rs",
-            "engine/tests/forked.rs",
-            "crashcheck/src/explore/footprint/notify.rs",
-            "crashcheck/src/trace/shared.rs",
-            "crashcheck/src/trace/state_dir/tests.rs",
-            "crashcheck/tests/program/roles.rs",
-            "crashcheck/tests/witnesses",
-            "bench/peers/src/more/heed.rs",
-            "bench/src/ring.rs",
-        ],
-        everywhere: true,
-    },
-    Rule {
-        name: "readers never write: only create, a backup's copy, recovery, log, identity, guard, highwater, audit_log, quarantine, mirror and snapshot change files",
+        name: "readers never write: only create, a backup's copy, recovery, log, metadata, mirror and snapshot change files",
         words: &["write_all_at", ".write_at(", ".set_len(", "vfs.remove(", "vfs.rename(", "vfs.create("],
         within: &["engine/src"],
         except: &[
             "engine/src/vfs",
-            "engine/src/create",
+            "engine/src/engine/create",
             "engine/src/backup/copy",
             "engine/src/log",
             "engine/src/recovery/apply.rs",
-            "engine/src/identity",
-            "engine/src/guard.rs",
-            "engine/src/highwater",
-            "engine/src/audit_log",
-            "engine/src/quarantine",
+            "engine/src/metadata",
             "engine/src/mirror",
             "engine/src/snapshot",
         ],
@@ -181,32 +95,12 @@ const RULES: &[Rule] = &[
         words: &["HashMap<", "HashSet<", "HashMap::", "HashSet::"],
         within: &["engine/src"],
         // It exposes its contents only in order of group id.
-        except: &["engine/src/group_map.rs"],
+        except: &["engine/src/state/group_map.rs"],
         everywhere: false,
     },
     Rule {
-        name: "a planted bug is switched on by the checker's wrapper alone",
-        words: &["fn planted("],
-        within: &["engine", "crashcheck", "tools", "bench", "fuzz"],
-        except: &[
-            "engine/src/vfs.rs",
-            "crashcheck/seawall/src/inject.rs",
-            "engine/src/snapshot/tests/bugs.rs",
-            "engine/tests/schedules.rs",
-        ],
-        everywhere: true,
-    },
-    Rule {
-        name: "a lint is silenced with `expect`, which fails once it is not needed",
-        words: &["#[allow(", "#![allow("],
-        within: &["engine", "crashcheck", "tools", "bench", "fuzz"],
-        // Whether its lints fire depends on the version of openraft, so `expect` would fail with one of them.
-        except: &["engine/conformance/src/suite_0_10.rs"],
-        everywhere: true,
-    },
-    Rule {
         name: "nothing is left for later",
-        words: &["TODO", "FIXME", "todo!(", "unimplemented!("],
+        words: &["TODO", "FIXME"],
         within: &["engine", "crashcheck", "tools", "bench", "fuzz"],
         except: &[],
         everywhere: true,
@@ -216,9 +110,6 @@ const RULES: &[Rule] = &[
 const FILE_LINES: usize = 700;
 /// Test files may be longer, because they are read one test at a time.
 const TEST_FILE_LINES: usize = 900;
-const FUNCTION_LINES: usize = 80;
-/// The qualifiers that can precede `fn`.
-const MODIFIERS: &[&str] = &["pub", "pub(crate)", "pub(super)", "const", "async", "unsafe"];
 
 /// A source file: its path from the workspace, its text, and its code without comments and tests.
 struct Source {
@@ -232,12 +123,6 @@ impl Source {
         let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
         let code: Vec<&str> = code.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
         Self { path: path.to_owned(), text: text.to_owned(), code: code.join("\n") }
-    }
-
-    /// The module of the engine that the file belongs to, if it does.
-    fn module(&self) -> Option<&str> {
-        let name = self.path.strip_prefix("engine/src/")?.strip_suffix(".rs")?;
-        Some(name.split('/').next().unwrap_or(name))
     }
 }
 
@@ -296,59 +181,30 @@ fn words(rule: &Rule, source: &Source) -> Vec<String> {
         .collect()
 }
 
-/// The modules that the code names after `crate::`, in braces too.
-fn edges(code: &str) -> Vec<&str> {
-    let mut found = Vec::new();
-    for (at, _) in code.match_indices("crate::") {
-        let rest = &code[at + "crate::".len()..];
-        let names = match rest.strip_prefix('{') {
-            Some(list) => list.split('}').next().unwrap_or_default().split(',').collect(),
-            None => vec![rest],
-        };
-        for name in names {
-            let name = name.trim_start();
-            let end = name.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(name.len());
-            if name.starts_with(|c: char| c.is_ascii_lowercase()) {
-                found.push(&name[..end]);
-            }
-        }
-    }
-    found
+/// The modules that the code names after `crate::`, as paths.
+fn edges(code: &str) -> impl Iterator<Item = String> {
+    let paths = code.split("crate::").skip(1).filter(|rest| rest.starts_with(char::is_lowercase));
+    let end = |c: char| !c.is_ascii_alphanumeric() && !"_:".contains(c);
+    paths.filter_map(move |rest| Some(rest.split(end).next()?.replace("::", "/")))
+}
+
+/// The name of a module's layer, and the layers that it may use.
+fn layer(module: &str) -> Option<(&'static str, &'static str)> {
+    let listed = LAYERS.iter().flat_map(|layer| layer.0.split(' ').map(move |prefix| (prefix, layer)));
+    let matching = listed.filter(|(prefix, _)| is_within(module, &[prefix]));
+    let (_, (modules, uses)) = matching.max_by_key(|(prefix, _)| prefix.len())?;
+    Some((modules.split(' ').next()?, uses))
 }
 
 /// The edges that the table does not allow.
 fn layering(source: &Source) -> Vec<String> {
-    let Some(module) = source.module().filter(|module| *module != "lib") else { return Vec::new() };
-    let table: BTreeMap<_, _> = LAYERS.iter().copied().collect();
-    let Some(allowed) = table.get(module) else {
-        return vec![format!("{}: module {module} is not in the table", source.path)];
+    let Some(module) = source.path.strip_prefix("engine/src/").filter(|file| *file != "lib.rs") else {
+        return Vec::new();
     };
-    edges(&source.code)
-        .into_iter()
-        .filter(|used| *used != module && !FORMAT.contains(used))
-        .filter(|used| !allowed.split(' ').any(|allowed| allowed == *used))
-        .map(|used| format!("{}: {module} may not use {used}", source.path))
-        .collect()
-}
-
-/// The functions over the limit: from the line of `fn` to the brace at the same indentation.
-fn long_functions(source: &Source) -> Vec<String> {
-    let lines: Vec<&str> = source.text.lines().collect();
-    let mut long = Vec::new();
-    for (start, line) in lines.iter().enumerate() {
-        let indent = line.len() - line.trim_start().len();
-        let before = line.split_whitespace().take_while(|word| *word != "fn").collect::<Vec<_>>();
-        let is_function = line.contains("fn ") && before.iter().all(|word| MODIFIERS.contains(word));
-        if !is_function {
-            continue;
-        }
-        let close = format!("{}}}", " ".repeat(indent));
-        let length = lines[start..].iter().position(|line| *line == close).map_or(1, |n| n + 1);
-        if length > FUNCTION_LINES {
-            long.push(format!("{}:{}: {length} lines", source.path, start + 1));
-        }
-    }
-    long
+    let Some((own, uses)) = layer(module) else { return vec![format!("{module} is in no layer")] };
+    let is_allowed = |(name, _)| name == own || uses.split(' ').any(|allowed| allowed == name);
+    let forbidden = edges(&source.code).filter(|used| !layer(used).is_some_and(is_allowed));
+    forbidden.map(|used| format!("{module} may not use {used}")).collect()
 }
 
 #[test]
@@ -363,7 +219,7 @@ fn the_layering_has_no_cycles() {
     for (module, uses) in LAYERS {
         let above: Vec<_> = uses.split_whitespace().filter(|used| !below.contains(used)).collect();
         assert!(above.is_empty(), "{module} is listed before its dependencies {above:?}");
-        below.push(module);
+        below.extend(module.split(' ').next());
     }
 }
 
@@ -402,7 +258,7 @@ fn every_file_has_a_module_comment() {
 }
 
 #[test]
-fn files_and_functions_are_short() {
+fn files_are_short() {
     let sources = sources();
     let files: Vec<String> = sources
         .iter()
@@ -413,9 +269,6 @@ fn files_and_functions_are_short() {
         .map(|(source, lines)| format!("{}: {lines} lines", source.path))
         .collect();
     check("a file has at most 700 lines, one of tests 900", &files);
-    let long: Vec<String> = sources.iter().flat_map(long_functions).collect();
-    println!("functions over {FUNCTION_LINES} lines: {}, allowed: none", long.len());
-    assert!(long.is_empty(), "split these:\n  {}", long.join("\n  "));
 }
 
 #[test]
@@ -427,15 +280,12 @@ fn the_checks_can_fail() {
             assert_eq!(words(rule, &source).len(), 1, "{}: {word}", rule.name);
         }
     }
-    let source = Source::new("engine/src/index.rs", "use crate::vfs::Vfs;\nuse crate::{types::Term, log};\n");
-    assert_eq!(layering(&source).len(), 2, "index may use neither vfs nor log");
-    assert_eq!(layering(&Source::new("engine/src/new.rs", "")).len(), 1, "an unknown module");
-    let body = "    step();\n".repeat(FUNCTION_LINES);
-    let source = Source::new("engine/src/x.rs", &format!("pub(crate) fn f<T>(t: T) {{\n{body}}}\n"));
-    assert_eq!(long_functions(&source).len(), 1, "a function of 82 lines");
-    let source =
-        Source::new("engine/src/x.rs", "// crate::vfs\n#[cfg(test)]\nmod tests { use crate::vfs; }\n");
-    assert_eq!(edges(&source.code), Vec::<&str>::new(), "comments and tests are not edges");
-    let source = Source::new("engine/src/x.rs", "#[cfg(test)]\nmod tests;\nuse crate::vfs;\n");
-    assert_eq!(edges(&source.code), ["vfs"], "code after `mod tests;` is still checked");
+    let faults = |path, code| layering(&Source::new(path, code)).len();
+    assert_eq!(faults("engine/src/state/index.rs", "use crate::vfs::Vfs;\nuse crate::log::{a, b};\n"), 2);
+    assert_eq!(faults("engine/src/mirror/vfs/dir.rs", "use crate::mirror::open;\n"), 1, "the longest prefix");
+    assert_eq!(faults("engine/src/new.rs", ""), 1, "an unknown module");
+    let tests = "// crate::vfs\n#[cfg(test)]\nmod tests { use crate::vfs; }\n";
+    assert_eq!(faults("engine/src/state.rs", tests), 0, "comments and tests are not edges");
+    let code = "#[cfg(test)]\nmod tests;\nuse crate::vfs;\n";
+    assert_eq!(faults("engine/src/state.rs", code), 1, "code after `mod tests;` is still checked");
 }

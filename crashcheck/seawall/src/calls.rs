@@ -28,7 +28,7 @@ const ENGINE: &str = "engine/src";
 /// The source that only the mirror tests reach.
 const MIRROR: &str = "engine/src/mirror/";
 /// The mirror's resync journal and role file. Only [`Change::LeftOut`] is applied to their calls.
-const JOURNAL: &str = "engine/src/vfs/mirrored/";
+const JOURNAL: &str = "engine/src/mirror/vfs/";
 /// The source that only the backup tests reach.
 const BACKUP: &str = "engine/src/backup/";
 /// How many random sequences are run, in addition to the hints, to find the call sites.
@@ -42,20 +42,20 @@ const TRIED: usize = 48;
 /// "the absence of" limit an entry to ignoring the error, or to omitting the call.
 pub const EXPLAINED: &str = "\
 creating the file, which comes next, fails if the old one still exists
-    audit_log.rs recreate remove; log/repair.rs replace remove; identity.rs replace_with remove; log/preallocate.rs prepare remove
+    metadata/audit_log.rs recreate remove; log/repair.rs replace remove; metadata/identity.rs replace_with remove; log/preallocate.rs prepare remove
     snapshot/writer.rs write_file remove
 the same directory is synced for the new segment before anything that an event describes is changed
-    audit_log.rs recreate sync_dir; highwater.rs open_or_create sync_dir
+    metadata/audit_log.rs recreate sync_dir; metadata/highwater.rs open_or_create sync_dir
 each event is in both rings, and the next handle rewrites them before it adds one
-    audit_log.rs write write_at; audit_log.rs write write_at 2
+    metadata/audit_log.rs write write_at; metadata/audit_log.rs write write_at 2
 either creating the file fails next, or the backup keeps a file that it does not need
     backup/copy.rs copy remove
 writing the slots extends the file far enough
-    highwater.rs create set_len
+    metadata/highwater.rs create set_len
 the previous footer also names the newest segment, so this matters only after a second fault
-    highwater.rs raise write_at; highwater.rs raise sync_data
+    metadata/highwater.rs raise write_at; metadata/highwater.rs raise sync_data
 after a crash the corruption is found, reported and repaired again
-    the error of identity.rs mend sync_all
+    the error of metadata/identity.rs mend sync_all
 the first copy or the other parts exist, so this matters only after a second fault
     log.rs put write_at 2; log/start.rs start_segment write_at 2
 a repair reads its segment again, and rebuilds it with the peer's copy if the entry is still corrupt
@@ -81,19 +81,19 @@ the first frame's sync makes the length durable, and this one only makes that sy
 this only keeps concurrent syncs short, and the whole file is synced at the end
     log/preallocate.rs write_zeros sync_data; the absence of mirror/resync.rs copy sync_data
     the absence of log/rewrite/write.rs put sync_data; log/repair.rs copy sync_data
-    vfs/mirrored/dir.rs keep_by_copy sync_data
+    mirror/vfs/dir.rs keep_by_copy sync_data
 on the modelled file systems, changes to one name become durable in order
-    vfs/mirrored/dir.rs vacate sync_dir
+    mirror/vfs/dir.rs vacate sync_dir
 engine/tests/integration/operations/features.rs checks each crash state and each failing call of enabling a feature
-    identity.rs sync_name sync_dir
+    metadata/identity.rs sync_name sync_dir
 no sequence has a guard file: a test in guard.rs checks that each record survives a power loss
-    guard.rs overwrite sync_data; guard.rs replace sync_all; guard.rs replace sync_dir
+    metadata/guard.rs overwrite sync_data; metadata/guard.rs replace sync_all; metadata/guard.rs replace sync_dir
 no sequence opens a store of the first release: tools/releases judges each crash state and each failing call of its upgrade
-    identity.rs upgrade sync_data
+    metadata/identity.rs upgrade sync_data
 on the modelled file systems, syncing a directory also makes its own name durable
-    quarantine.rs keep sync_dir
+    metadata/quarantine.rs keep sync_dir
 this matters only after an open that could neither sync nor remove the copy
-    quarantine.rs is_copy write_at; quarantine.rs is_copy sync_all
+    metadata/quarantine.rs is_copy write_at; metadata/quarantine.rs is_copy sync_all
 the next open removes what is left
     recovery/apply.rs continue_in_new_segment remove; recovery/apply.rs remove_sparse remove; log/rewrite/write.rs replace_sources remove
 only a torn sector shows this, which the injected bug TrailerWithTables covers
@@ -105,20 +105,21 @@ the next open sweeps what is left
 
 /// Current and released prefixes of call sites that were renamed. A filter matches either name.
 const RENAMED: &[(&str, &str)] = &[
-    ("audit_log.rs recreate", "evidence.rs open"),
-    ("audit_log.rs zero_fill", "evidence.rs create"),
-    ("audit_log.rs", "evidence.rs"),
+    ("metadata/audit_log.rs recreate", "evidence.rs open"),
+    ("metadata/audit_log.rs zero_fill", "evidence.rs create"),
+    ("metadata/audit_log.rs", "evidence.rs"),
     ("log/preallocate.rs sync_length", "log/spares.rs settle"),
     ("log/preallocate.rs write_zeros allocate", "log/spares.rs allocate allocate"),
     ("log/preallocate.rs", "log/spares.rs"),
     ("log/repair.rs replace", "log/repair.rs exchange"),
     ("log/repair.rs write_copy", "log/repair.rs exchange"),
-    ("identity.rs replace_with", "identity.rs replace"),
+    ("metadata/identity.rs replace_with", "identity.rs replace"),
     ("log/rewrite/write.rs replace_sources", "log/rewrite/write.rs merge"),
     ("log/rewrite/write.rs replace_sources", "log/merge/write.rs merge"),
     ("log/rewrite/", "log/merge/"),
     ("log.rs rotate sync_data", "log.rs sync sync_data"),
     ("recovery/apply.rs replace sync_data", "log.rs sync sync_data"),
+    ("mirror/vfs/", "vfs/mirrored/"),
     ("mirror/repair.rs", "mirror/heal.rs"),
     ("recovery/apply.rs continue_in_new_segment", "recovery/apply.rs carry"),
     ("recovery/apply.rs create_segment_file", "recovery/apply.rs place_fresh"),
@@ -128,6 +129,13 @@ fn is_selected(name: &str, part: &str) -> bool {
     let mut released =
         RENAMED.iter().filter_map(|(now, then)| Some([then, name.strip_prefix(now)?].concat()));
     name.contains(part) || released.any(|name| name.contains(part))
+}
+
+/// The directory of the feature whose own tests reach a site, or `""`.
+fn feature(site: Site) -> &'static str {
+    let dir = [JOURNAL, MIRROR, BACKUP].into_iter().find(|dir| site.file.starts_with(dir));
+    // This file only passes on the calls of the rest of the engine.
+    dir.filter(|_| !site.file.ends_with("mirror/vfs.rs")).unwrap_or_default()
 }
 
 /// The reason why a mutation cannot be detected, if there is one.
@@ -195,7 +203,7 @@ struct CallSite {
 impl CallSite {
     /// Whether a test makes the call, and makes it fail if the mutation needs that.
     fn is_reached(&self, change: Change) -> bool {
-        let has_own_tests = |site: Site| [MIRROR, BACKUP].iter().any(|dir| site.file.starts_with(dir));
+        let has_own_tests = |site: Site| [MIRROR, BACKUP].contains(&feature(site));
         self.site.is_some_and(|site| change == LeftOut || !self.failed.is_empty() || has_own_tests(site))
     }
 }
@@ -253,9 +261,9 @@ fn hunt(place: &CallSite, change: Change, patience: Duration) -> Row {
         ErrorIgnored if site.file.starts_with(BACKUP) => {
             hunt_in_backups(Fault::Ignored(site), backup::of_calls())
         }
+        LeftOut if site.file.starts_with(JOURNAL) => hunt_in_resync(Fault::LeftOut(site), patience),
         LeftOut if site.file.starts_with(MIRROR) => hunt_in_mirror(Fault::LeftOut(site), patience),
         ErrorIgnored if site.file.starts_with(MIRROR) => hunt_in_mirror(Fault::Ignored(site), patience),
-        LeftOut if site.file.starts_with(JOURNAL) => hunt_in_resync(Fault::LeftOut(site), patience),
         LeftOut => hunt_in(Fault::LeftOut(site), &place.made, patience),
         ErrorIgnored => hunt_in(Fault::Ignored(site), &place.failed, patience)
             .or_else(|| hunt_in(Fault::Ignored(site), &later(&place.failed), patience)),
@@ -278,7 +286,6 @@ fn places(seed: u64, jobs: usize) -> Result<Vec<CallSite>> {
     let workspace = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."));
     let mut files = Vec::new();
     collect(&workspace.join(ENGINE), &mut files).context("the engine's source")?;
-    collect(&workspace.join(JOURNAL), &mut files).context("the engine's source")?;
     let mut visits = visits(seed, jobs)?;
     let mut places = Vec::new();
     for path in files {
@@ -306,7 +313,7 @@ fn collect(dir: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
     entries.sort();
     for path in entries {
         let stem = path.file_stem().unwrap_or_default();
-        if stem == "tests" || stem == "vfs" && path.is_dir() {
+        if stem == "tests" || path.ends_with("src/vfs") || path.ends_with("mirror/vfs.rs") {
             continue;
         } else if path.is_dir() {
             collect(&path, files)?;
@@ -379,7 +386,7 @@ fn visits(seed: u64, jobs: usize) -> Result<Visits> {
         ]
     };
     for (dir, seen) in quiet_result(of_features).map_err(anyhow::Error::msg)? {
-        let inside = seen.into_iter().filter(|(site, _)| site.file.starts_with(dir));
+        let inside = seen.into_iter().filter(|(site, _)| feature(*site) == dir);
         visits.extend(inside.map(|(site, _)| (site, Default::default())));
     }
     for (seen, sequence) in try_each(jobs, whole.chain(failing), until_none, |_| ())?.into_iter().flatten() {

@@ -9,7 +9,6 @@ use std::ops::ControlFlow;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
-
 use super::execute::{Run, execute};
 use super::generate::{Plan, Sequence};
 use super::inject::{Bug, Fault, with};

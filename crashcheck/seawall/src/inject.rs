@@ -24,10 +24,10 @@ mod site;
 mod unchecked;
 
 pub use bugs::Bug;
+pub use misread::{Harm, Misread, Source, with_misread};
 use reorder::Order;
 pub use site::Site;
 pub(crate) use site::locate;
-pub use misread::{Harm, Misread, Source, with_misread};
 pub use unchecked::Unchecked;
 
 thread_local! {
@@ -392,7 +392,8 @@ impl<F: File> File for FaultyFile<F> {
             return Ok(());
         }
         call("sync_data", &self.name, (), |site| {
-            let late = self.reopen.as_ref().filter(|_| site.is_commit_sync()).and_then(|reopen| reopen(&self.file));
+            let late =
+                self.reopen.as_ref().filter(|_| site.is_commit_sync()).and_then(|reopen| reopen(&self.file));
             operations::sync_data(current_bug(), site, late.as_ref().unwrap_or(&self.file))
         })
     }

@@ -4,10 +4,11 @@
 
 use std::collections::BTreeSet;
 
-use crate::error::{Error, Result};
-use crate::record::{Kind, Record};
-use crate::report::Lost;
-use crate::types::{GroupId, Index};
+use seawall_format::record::{Kind, Record};
+use seawall_format::types::{GroupId, Index};
+
+use crate::types::error::{Error, Result};
+use crate::types::report::Lost;
 
 /// The entries and snapshots that are corrupt or missing. No operation visits the losses of unaffected groups.
 pub(crate) struct Losses(BTreeSet<Lost>);

@@ -4,10 +4,11 @@
 //! and every segment that the queue may need is preallocated and open. A batch with entries must not use the reserve: the
 //! preallocated segments that keep control records (votes, truncations, compactions) working on a full disk.
 
+use seawall_format::space::{Content, Space};
+
 use super::Admission;
 use crate::log::{Catalog, LogTail, Segments, reserve};
-use crate::options::RESERVED_SEGMENTS;
-use crate::space::{Content, Space};
+use crate::types::options::RESERVED_SEGMENTS;
 use crate::vfs::Vfs;
 
 /// The disk space that a batch has to wait for.

@@ -5,15 +5,16 @@
 
 use std::time::{Duration, Instant};
 
+use seawall_format::types::{Position, SegmentId};
+
 use super::Background;
 use crate::commit::CommitQueue;
-use crate::error::{Error, Result};
 use crate::log::preallocate::SHARED_BLOCKS;
 use crate::log::rewrite::{RebuildPlanner, RewritePacer};
 use crate::log::{Lull, TRICKLE_RECORDS};
-use crate::options::MergePolicy;
 use crate::sync::unwound;
-use crate::types::{Position, SegmentId};
+use crate::types::error::{Error, Result};
+use crate::types::options::MergePolicy;
 use crate::vfs::Vfs;
 
 /// The thread checks whether a rewrite is due at this interval, and after each quarter of a segment is written.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::Background;
-use crate::error::{Error, Result};
+use crate::types::error::{Error, Result};
 use crate::vfs::Vfs;
 
 /// A step reads what the rate allows in a tenth of a second, within these bounds.

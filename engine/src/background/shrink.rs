@@ -9,13 +9,14 @@
 
 use std::ops::ControlFlow;
 
+use seawall_format::types::Position;
+
 use super::Background;
 use crate::admission::MissingSpace;
 use crate::commit::Rotation;
-use crate::error::Result;
 use crate::log::{Priority, Urgency};
-use crate::options::RESERVED_SEGMENTS;
-use crate::types::Position;
+use crate::types::error::Result;
+use crate::types::options::RESERVED_SEGMENTS;
 use crate::vfs::Vfs;
 
 impl<V: Vfs> Background<V> {

@@ -5,20 +5,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use seawall_format::record::Name;
+use seawall_format::segment::{file_name, parse_name};
 use seawall_format::snapshot::FileName;
 
 use super::files::{Files, small};
 use super::{Backup, BackupFile, lacks};
-use crate::error::{Error, Result};
-use crate::index::Location;
-use crate::record::Name;
 use crate::recovery::facts::{self, SegmentFact};
 use crate::recovery::owned;
-use crate::report::Lost;
-use crate::segment::{file_name, parse_name};
 use crate::snapshot::SnapshotFault;
 use crate::snapshot::reader::{SnapshotReader, verify_chunk};
+use crate::state::index::Location;
 use crate::sync::lock;
+use crate::types::error::{Error, Result};
+use crate::types::report::Lost;
 use crate::vfs::{File, read_exact_at};
 
 /// Bytes that are compared at once.

@@ -9,17 +9,17 @@ use std::io;
 
 use seawall_format::layout::Field;
 use seawall_format::legacy::Checksums;
+use seawall_format::segment::{Trailer, TrailerBytes, file_name, parse_name};
+use seawall_format::types::{Digest, Position, Shape};
 
 use super::entries::{CorruptEntry, entry_table};
 use super::files::{Source, small};
 use super::{Backup, BackupFile, Purpose, look};
-use crate::error::{Error, Result};
-use crate::identity::{self, NAME, NEW_NAME};
-use crate::index::Location;
+use crate::metadata::identity::{self, NAME, NEW_NAME};
 use crate::recovery::facts::{self, BACKUP, LOST_AND_FOUND, SegmentFact};
-use crate::segment::{Trailer, TrailerBytes, file_name, parse_name};
 use crate::snapshot::DIR as SNAPSHOTS;
-use crate::types::{Digest, Position, Shape};
+use crate::state::index::Location;
+use crate::types::error::{Error, Result};
 use crate::vfs::{Access, File, Vfs, read_exact_at, write_all_at};
 
 const DOING: &str = "writing a backup";

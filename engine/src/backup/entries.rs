@@ -7,22 +7,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use seawall_format::checksum::{crc, crc_suffix};
 use seawall_format::legacy::Checksums;
+use seawall_format::record::Name;
+use seawall_format::segment::{EntryRef, file_name};
+use seawall_format::types::{Entry, GroupId, Index, SegmentId, Shape};
 
 use super::Backup;
-use crate::checksum::{crc, crc_suffix};
-use crate::error::{Error, Result};
-use crate::footer;
-use crate::index::{Index as EntryIndex, Location};
 use crate::inspect::contents::{Part, parts};
-use crate::record::Name;
+use crate::log::footer;
+use crate::log::window::Window;
 use crate::recovery::View;
 use crate::recovery::facts::{FooterFact, SegmentFact};
 use crate::recovery::scan::{holds, places};
-use crate::segment::{EntryRef, file_name};
-use crate::types::{Entry, GroupId, Index, SegmentId, Shape};
+use crate::state::index::{Index as EntryIndex, Location};
+use crate::types::error::{Error, Result};
 use crate::vfs::{Access, Vfs, read_checked};
-use crate::window::Window;
 
 /// An entry whose payload fails its checksum in the backup.
 ///

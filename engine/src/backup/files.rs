@@ -6,12 +6,13 @@ use std::io;
 use std::ops::{Deref, Range};
 use std::sync::Arc;
 
-use crate::error::{Error, Result};
+use seawall_format::segment::file_name;
+use seawall_format::types::{Digest, Shape};
+
 use crate::recovery::facts::SegmentFact;
-use crate::segment::file_name;
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::sync::{Mutex, lock};
-use crate::types::{Digest, Shape};
+use crate::types::error::{Error, Result};
 use crate::vfs::{Access, File, Vfs, read_or_fill};
 
 type Read = dyn Fn(&mut [u8], u64) -> io::Result<()> + Send + Sync;

@@ -9,8 +9,8 @@ use std::path::Path;
 use seawall_format::mirror::{NAME, Role};
 
 use super::Backup;
-use crate::error::{Error, Result};
-use crate::vfs::mirrored::role_file;
+use crate::mirror::vfs::role_file;
+use crate::types::error::{Error, Result};
 use crate::vfs::os::OsVfs;
 use crate::vfs::{Access, Vfs};
 

@@ -5,16 +5,16 @@
 
 use std::collections::BTreeMap;
 
+use seawall_format::segment::{file_name, parse_name};
 use seawall_format::snapshot::FileName;
+use seawall_format::types::{Position, SegmentId};
 use serde::{Deserialize, Serialize};
 
 use super::files::{Files, Source};
 use super::{Backup, BackupFile, LogEnd};
-use crate::error::{Error, Result};
 use crate::recovery::facts::SegmentFact;
 use crate::recovery::scan::start_of;
-use crate::segment::{file_name, parse_name};
-use crate::types::{Position, SegmentId};
+use crate::types::error::{Error, Result};
 
 /// The end of a backup, to pass to [`Backup::since`] on a later one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,19 +6,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 
+use seawall_format::control::Group;
 use seawall_format::layout::Field;
 use seawall_format::snapshot::{ChunkBytes, ChunkRef, FileName, Manifest};
+use seawall_format::types::{Digest, GroupId, Identity};
 
 use super::check::is_corruption;
 use super::files::{Files, Source};
 use super::{Backup, BackupFile};
-use crate::control::Group;
-use crate::error::{Error, Result};
 use crate::recovery::{View, owned};
-use crate::report::Lost;
 use crate::snapshot::SnapshotFault;
 use crate::snapshot::reader::SnapshotReader;
-use crate::types::{Digest, GroupId, Identity};
+use crate::types::error::{Error, Result};
+use crate::types::report::Lost;
 
 /// Adds the manifests and chunks that the groups refer to, and returns the chunks. A snapshot that lacks a file is added
 /// to the losses in the view's report.

@@ -5,10 +5,11 @@
 use std::any::Any;
 use std::path::{Component, Path, PathBuf};
 
-use crate::error::{Error, Result};
-use crate::identity;
+use seawall_format::types::Identity;
+
 use crate::inspect::identify;
-use crate::types::Identity;
+use crate::metadata::identity;
+use crate::types::error::{Error, Result};
 use crate::vfs::Vfs;
 use crate::vfs::os::OsVfs;
 

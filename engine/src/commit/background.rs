@@ -5,12 +5,13 @@
 
 use std::time::{Duration, Instant};
 
+use seawall_format::types::{Position, SegmentId};
+
 use super::{CommitQueue, State};
 use crate::admission::MissingSpace;
-use crate::error::Result;
 use crate::log::{LogTail, Segments, len_for_overwrites};
 use crate::sync::{Condvar, Mutex, lock};
-use crate::types::{Position, SegmentId};
+use crate::types::error::Result;
 use crate::vfs::Vfs;
 
 /// What the background threads sleep on. All three condition variables belong to the queue's mutex.

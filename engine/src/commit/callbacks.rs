@@ -8,7 +8,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use smallvec::SmallVec;
 
-use crate::types::{Outcome, Position};
+use seawall_format::types::{Outcome, Position};
 
 /// An application's function that receives an outcome.
 pub(crate) trait Callback: FnOnce(Outcome) + Send + 'static {}

@@ -5,9 +5,10 @@
 
 use std::collections::VecDeque;
 
+use seawall_format::types::Outcome;
+
 use super::Callbacks;
 use crate::sync::{Mutex, Worker, lock, mpsc};
-use crate::types::Outcome;
 
 /// Callbacks with the outcome to pass to them.
 type Ready = (Callbacks, Outcome);
@@ -104,7 +105,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::types::Position;
+    use seawall_format::types::Position;
 
     /// Callbacks that are pushed from inside a callback run after it, on the thread that is already calling.
     #[test]

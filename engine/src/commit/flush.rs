@@ -8,17 +8,18 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Instant;
 
+use seawall_format::frame::{self, FrameKind};
+use seawall_format::record::Record;
+use seawall_format::segment::Seal;
+use seawall_format::space::Content;
+use seawall_format::types::{Outcome, Position, SegmentId};
+
 use super::frames::InFlight;
 use super::{CommitQueue, State};
 use crate::admission::MissingSpace;
-use crate::error::{Error, Result};
-use crate::frame::{self, FrameKind};
 use crate::log::{Log, LogTail, Slots};
-use crate::record::Record;
-use crate::segment::Seal;
-use crate::space::Content;
 use crate::sync::{MutexGuard, lock, unwound};
-use crate::types::{Outcome, Position, SegmentId};
+use crate::types::error::{Error, Result};
 use crate::vfs::os::OsVfs;
 use crate::vfs::{File, Vfs};
 

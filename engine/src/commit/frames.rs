@@ -7,15 +7,15 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use seawall_format::record::Record;
+use seawall_format::space::Content;
+use seawall_format::types::{GroupId, Position};
 use smallvec::SmallVec;
 
 use super::Callbacks;
 use super::gate::Gate;
 use crate::admission::{Admission, Backlog, Load};
-use crate::record::Record;
-use crate::space::Content;
-use crate::submit::ValidatedBatch;
-use crate::types::{GroupId, Position};
+use crate::state::submit::ValidatedBatch;
 
 /// The number of empty frames kept for reuse: one to fill, one to write and one to sync.
 const POOL_SIZE: usize = 3;

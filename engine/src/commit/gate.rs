@@ -4,8 +4,9 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::Instant;
 
+use seawall_format::types::Outcome;
+
 use crate::sync::{Condvar, OnceLock};
-use crate::types::Outcome;
 
 /// The threads that wait for one frame sleep here. Opening the gate publishes the outcome and wakes them all.
 #[derive(Default)]

@@ -8,10 +8,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use seawall_format::types::{Outcome, Position};
+
 use super::gate::Gate;
 use super::policy::{self, BatchingPolicy};
 use super::{CommitQueue, Guard, State};
-use crate::types::{Outcome, Position};
 use crate::vfs::Vfs;
 
 impl State {

@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
+use seawall_format::record::Record;
+use seawall_format::space::Space;
+use seawall_format::types::{Outcome, Position};
 use smallvec::SmallVec;
 
 use super::background::BackgroundState;
 use super::frames::{Frame, Frames, InFlight};
 use super::policy::BatchingPolicy;
 use crate::admission::{Admission, Losses};
-use crate::error::{Error, Result};
 use crate::log::Log;
-use crate::options::Options;
-use crate::record::Record;
-use crate::space::Space;
-use crate::submit::{SubmittedGroup, SubmittedGroups, ValidatedBatch};
-use crate::types::{Outcome, Position};
+use crate::state::submit::{SubmittedGroup, SubmittedGroups, ValidatedBatch};
+use crate::types::error::{Error, Result};
+use crate::types::options::Options;
 use crate::vfs::Vfs;
 
 /// Frames whose outcome is known but not yet delivered, in position order.
@@ -131,10 +131,7 @@ impl State {
     }
 
     /// Like [`State::enqueue`], but returns the batch's records instead of queueing them, and changes nothing.
-    pub(super) fn dry_run(
-        &mut self,
-        validate: impl FnOnce(Validation) -> Result<()>,
-    ) -> Result<Vec<Record>> {
+    pub(super) fn dry_run(&mut self, validate: impl FnOnce(Validation) -> Result<()>) -> Result<Vec<Record>> {
         let Self { groups, draft, frames, admission, losses, .. } = self;
         validate(Validation { groups, draft, frames })?;
         let (records, growth) = (std::mem::take(&mut draft.records), draft.growth);

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use seawall_format::types::{Outcome, Position};
+
 use super::gate::Gate;
 use super::{Callback, CommitQueue, Guard};
 use crate::sync::{Mutex, lock};
-use crate::types::{Outcome, Position};
 use crate::vfs::Vfs;
 use crate::vfs::os::OsVfs;
 

@@ -6,15 +6,16 @@ use std::cell::OnceCell;
 use std::path::Path;
 use std::sync::Arc;
 
+use seawall_format::types::{Outcome, Position, SegmentId};
+
 use super::Engine;
 use crate::backup::copy::Target;
 use crate::backup::files::Source;
 use crate::backup::{Backup, Bookmark, LogEnd, Purpose, target};
-use crate::error::{Error, Result};
-use crate::identity;
-use crate::report::Lost;
+use crate::metadata::identity;
 use crate::snapshot::reader::SnapshotReader;
-use crate::types::{Outcome, Position, SegmentId};
+use crate::types::error::{Error, Result};
+use crate::types::report::Lost;
 use crate::vfs::Vfs;
 use crate::vfs::os::{OsVfs, SHARED};
 

@@ -5,16 +5,17 @@
 
 use std::path::{Path, PathBuf};
 
+use seawall_format::types::Identity;
+
 use super::Engine;
 use super::guard::check_before_open;
-use crate::compression::Compression;
-use crate::error::{Error, Result};
-use crate::guard::Guard;
-use crate::identity::{self, Feature, Release};
-use crate::mirror_types::Side;
-use crate::options::{CreateOptions, Options};
-use crate::report::RecoveryReport;
-use crate::types::Identity;
+use crate::log::compression::Compression;
+use crate::metadata::guard::Guard;
+use crate::metadata::identity::{self, Feature, Release};
+use crate::mirror::types::Side;
+use crate::types::error::{Error, Result};
+use crate::types::options::{CreateOptions, Options};
+use crate::types::report::RecoveryReport;
 use crate::vfs::os::OsVfs;
 use crate::vfs::{Access, Mirrored, Vfs};
 
@@ -153,7 +154,7 @@ impl Builder {
     pub fn create(&self, dir: impl AsRef<Path>, options: &CreateOptions) -> Result<Identity> {
         let dir = dir.as_ref();
         if !options.allow_any_file_system {
-            crate::create::refuse_network(dir)?;
+            crate::engine::create::refuse_network(dir)?;
         }
         self.create_in(&OsVfs::at(dir), options)
     }
@@ -167,7 +168,7 @@ impl Builder {
         {
             guard.check_unused((options.cluster, options.node))?;
         }
-        crate::create::create(vfs, options, self.needed_feature_bits())
+        crate::engine::create::create(vfs, options, self.needed_feature_bits())
     }
 
     /// Opens a store for writing, like [`Engine::open`].

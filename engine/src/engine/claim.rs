@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use seawall_format::types::GroupId;
+
 use super::Engine;
-use crate::error::{Error, Result};
 use crate::sync::{Mutex, lock};
-use crate::types::GroupId;
+use crate::types::error::{Error, Result};
 use crate::vfs::Vfs;
 
 /// The groups that are claimed.

@@ -9,12 +9,12 @@ use std::sync::{Arc, OnceLock};
 use seawall_format::envelope::Dictionary;
 
 use super::{Engine, Shared};
-use crate::compression::{self, Codec, Compression, CompressionWorker, EntryFilter, Samples, train};
-use crate::error::{Error, Result};
-use crate::identity::Feature;
-use crate::options::Driver;
-use crate::submit::WriteBatch;
+use crate::log::compression::{self, Codec, Compression, CompressionWorker, EntryFilter, Samples, train};
+use crate::metadata::identity::Feature;
+use crate::state::submit::WriteBatch;
 use crate::sync::{Mutex, lock};
+use crate::types::error::{Error, Result};
+use crate::types::options::Driver;
 use crate::vfs::Vfs;
 
 /// The compression state of a handle.

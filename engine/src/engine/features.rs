@@ -6,8 +6,8 @@
 use std::sync::atomic::Ordering;
 
 use super::{Engine, Shared};
-use crate::error::{Error, Result};
-use crate::identity::Feature;
+use crate::metadata::identity::Feature;
+use crate::types::error::{Error, Result};
 use crate::vfs::Vfs;
 
 impl<V: Vfs> Engine<V> {

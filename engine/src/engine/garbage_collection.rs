@@ -1,10 +1,11 @@
 //! The public API of garbage collection: which groups pin segments, and segment rewrite on demand (see `log::rewrite`).
 
+use seawall_format::types::GroupId;
+
 use super::Engine;
-use crate::error::Result;
-use crate::options::MergePolicy;
-use crate::status::MergeStatus;
-use crate::types::GroupId;
+use crate::types::error::Result;
+use crate::types::options::MergePolicy;
+use crate::types::status::MergeStatus;
 use crate::vfs::Vfs;
 
 impl<V: Vfs> Engine<V> {

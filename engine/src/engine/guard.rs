@@ -3,14 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use seawall_format::types::GroupId;
+
 use super::Engine;
-use crate::error::{Error, Result};
-use crate::guard::{Guard, Progress};
 use crate::inspect::Store;
-use crate::report::{Lost, RecoveryReport};
-use crate::status::GroupStatus;
+use crate::metadata::guard::{Guard, Progress};
 use crate::sync::{Mutex, lock};
-use crate::types::GroupId;
+use crate::types::error::{Error, Result};
+use crate::types::report::{Lost, RecoveryReport};
+use crate::types::status::GroupStatus;
 use crate::vfs::Vfs;
 
 const INTERVAL: Duration = Duration::from_secs(1);

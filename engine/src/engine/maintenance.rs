@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use seawall_format::types::Position;
+
 use super::{Engine, Shared};
-use crate::error::{Error, Result};
 use crate::log::Urgency;
 use crate::log::preallocate::SHARED_BLOCKS;
-use crate::options::{Driver, RESERVED_SEGMENTS};
-use crate::types::Position;
+use crate::types::error::{Error, Result};
+use crate::types::options::{Driver, RESERVED_SEGMENTS};
 use crate::vfs::Vfs;
 
 impl<V: Vfs> Engine<V> {

@@ -6,11 +6,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::Engine;
-use crate::error::{Error, Result};
+use crate::mirror::types::{Side, SideFault};
 use crate::mirror::{self, MirrorControl, MirrorWorker, Places};
-use crate::mirror_types::{Side, SideFault};
-use crate::options::{Driver, Options};
-use crate::report::{RecoveryReport, Repair};
+use crate::types::error::{Error, Result};
+use crate::types::options::{Driver, Options};
+use crate::types::report::{RecoveryReport, Repair};
 use crate::vfs::os::{OsDir, OsVfs};
 use crate::vfs::{Mirrored, Vfs};
 
@@ -22,7 +22,7 @@ impl Engine<OsVfs> {
         let first = dirs[Side::First].clone();
         let second = dirs[Side::Second].canonicalize().ok();
         let is_second = |name| second.is_some() && first.join(name).canonicalize().ok() == second;
-        if [crate::snapshot::DIR, crate::quarantine::DIR].into_iter().any(is_second) {
+        if [crate::snapshot::DIR, crate::metadata::quarantine::DIR].into_iter().any(is_second) {
             let why =
                 "is a directory that the store uses itself; choose an empty one, ideally on another disk";
             return Err(Error::InvalidOption { option: "mirror", why });

@@ -5,18 +5,18 @@
 
 use std::sync::Arc;
 
+use seawall_format::segment::parse_name;
 use seawall_format::snapshot::FileName;
+use seawall_format::types::{Digest, GroupId, Index, SegmentId};
 
 use super::Shared;
-use crate::audit_log::{Act, Event};
-use crate::error::{Error, Observer, Result};
+use crate::metadata::audit_log::{Act, Event};
 use crate::recovery::owned;
-use crate::report::Lost;
-use crate::segment::parse_name;
 use crate::snapshot::SnapshotFault;
 use crate::snapshot::reader::SnapshotReader;
 use crate::sync::lock;
-use crate::types::{Digest, GroupId, Index, SegmentId};
+use crate::types::error::{Error, Observer, Result};
+use crate::types::report::Lost;
 use crate::vfs::{Access, Vfs};
 
 impl<V: Vfs> Shared<V> {

@@ -6,14 +6,14 @@
 
 use std::ops::{ControlFlow, Range};
 
+use seawall_format::types::{Entry, EntryView, GroupId, Index, LeaderTag, LogId, Position, Term};
 use smallvec::SmallVec;
 
 use super::Engine;
 use super::submitted::{Buffers, EntrySource, finder};
 use crate::commit::State;
-use crate::error::{Error, Result};
 use crate::sync::lock;
-use crate::types::{Entry, EntryView, GroupId, Index, LeaderTag, LogId, Position, Term};
+use crate::types::error::{Error, Result};
 use crate::vfs::Vfs;
 
 /// The number of entries that are looked up under one acquisition of the lock.

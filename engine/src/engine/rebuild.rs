@@ -7,17 +7,18 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use seawall_format::record::{Kind, Name, Record};
+use seawall_format::segment::{Run, Trailer};
+use seawall_format::types::{Entry, GroupId, Index, SegmentId};
+
 use super::Shared;
-use crate::audit_log::{Act, Event};
-use crate::error::{Error, Result};
-use crate::index::Location;
 use crate::log::SegmentReader;
 use crate::log::rewrite::{Substitute, Substitutes};
-use crate::quarantine;
-use crate::record::{Kind, Name, Record};
+use crate::metadata::audit_log::{Act, Event};
+use crate::metadata::quarantine;
 use crate::recovery::SegmentDamage;
-use crate::segment::{Run, Trailer};
-use crate::types::{Entry, GroupId, Index, SegmentId};
+use crate::state::index::Location;
+use crate::types::error::{Error, Result};
 use crate::vfs::Vfs;
 
 /// A peer's copies of entries, by group and index.

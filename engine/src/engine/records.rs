@@ -1,11 +1,12 @@
 //! Application records of an open store: reading them, and enabling their format feature on first use.
 
+use seawall_format::types::GroupId;
+
 use super::Engine;
 use crate::commit::State;
-use crate::error::{Error, Result};
-use crate::identity::Feature;
-use crate::submit::WriteBatch;
-use crate::types::GroupId;
+use crate::metadata::identity::Feature;
+use crate::state::submit::WriteBatch;
+use crate::types::error::{Error, Result};
 use crate::vfs::Vfs;
 
 impl<V: Vfs> Engine<V> {

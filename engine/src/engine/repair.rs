@@ -4,21 +4,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use seawall_format::segment::file_name;
+use seawall_format::types::{Digest, Entry, GroupId, SegmentId, SnapshotOwner};
+
 use super::rebuild::Offers;
 use super::submitted::EntrySource;
 use super::{Engine, Shared};
-use crate::audit_log::{Act, Event};
-use crate::error::{Error, Result};
-use crate::index::Location;
 use crate::log::repair::{Need, Patch, Tables};
-use crate::quarantine;
+use crate::metadata::audit_log::{Act, Event};
+use crate::metadata::quarantine;
 use crate::recovery;
-use crate::report::{Lost, RecoveryReport, Repair};
-use crate::segment::file_name;
 use crate::snapshot::builder::SnapshotBuilder;
 use crate::snapshot::{DIR as SNAPSHOTS, collect, judged};
+use crate::state::index::Location;
 use crate::sync::lock;
-use crate::types::{Digest, Entry, GroupId, SegmentId, SnapshotOwner};
+use crate::types::error::{Error, Result};
+use crate::types::report::{Lost, RecoveryReport, Repair};
 use crate::vfs::{Access, Vfs};
 
 /// The corrupt entries among those that were offered.
@@ -121,7 +122,7 @@ impl<V: Vfs> Engine<V> {
             let Lost::Entries { group, from, to, .. } = lost else { continue };
             let catalog = self.shared.segments.catalog();
             let segment = |index| {
-                Some(match catalog.index.locate(group, crate::types::Index(index))? {
+                Some(match catalog.index.locate(group, seawall_format::types::Index(index))? {
                     Location::Sealed(_, segment, _) => segment,
                     Location::Active(..) => catalog.active,
                 })

@@ -8,11 +8,12 @@ use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
+use seawall_format::types::{Entry, GroupId, Identity, Vote, VoteKey};
+
 use super::Engine;
-use crate::error::{Error, Result};
-use crate::submit::{Op, SubmittedGroups, WriteBatch};
+use crate::state::submit::{Op, SubmittedGroups, WriteBatch};
 use crate::sync::{Mutex, lock};
-use crate::types::{Entry, GroupId, Identity, Vote, VoteKey};
+use crate::types::error::{Error, Result};
 use crate::vfs::Vfs;
 
 pub(super) type Replacement = Mutex<Attempt>;

@@ -9,27 +9,27 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use seawall_format::control::Group;
 use seawall_format::envelope::Dictionary;
 use seawall_format::snapshot::{ChunkRef, FileName, Manifest};
+use seawall_format::space::Space;
+use seawall_format::types::{
+    Digest, Entry, GroupId, Incarnation, Index, Position, Shape, SnapshotOwner, SnapshotPointer, Vote,
+};
 
 use super::Engine;
 use crate::admission::MissingSpace;
-use crate::audit_log::{Act, Event};
 use crate::backup::copy::{Target, clear, create, finish, revert_placeholders, sync_names};
 use crate::backup::entries::CorruptEntry;
 use crate::backup::{Backup, BackupFile, Purpose, target};
-use crate::control::Group;
-use crate::error::{Error, Result};
-use crate::identity;
 use crate::inspect::identify;
 use crate::log::Priority;
-use crate::options::{CreateOptions, Driver, Options};
+use crate::metadata::audit_log::{Act, Event};
+use crate::metadata::identity;
 use crate::snapshot::DIR as SNAPSHOTS;
-use crate::space::Space;
-use crate::submit::{EncodedChange, Op, WriteBatch};
-use crate::types::{
-    Digest, Entry, GroupId, Incarnation, Index, Position, Shape, SnapshotOwner, SnapshotPointer, Vote,
-};
+use crate::state::submit::{EncodedChange, Op, WriteBatch};
+use crate::types::error::{Error, Result};
+use crate::types::options::{CreateOptions, Driver, Options};
 use crate::vfs::os::OsVfs;
 use crate::vfs::{Vfs, read_exact_at};
 
@@ -51,7 +51,7 @@ impl Backup {
         progress: &dyn Fn(u64, u64),
     ) -> Result<Position> {
         if purpose != Purpose::Checkpoint {
-            crate::create::refuse_network(dir.as_ref())?;
+            crate::engine::create::refuse_network(dir.as_ref())?;
         }
         self.write_in(&OsVfs::at(dir), purpose, progress)
     }
@@ -168,7 +168,8 @@ impl NewStore {
         let fresh = Digest::of(&[self.old_id, vfs.entropy().map_err(Error::io("read", "entropy"))?].concat());
         let seed = fresh.0.first_chunk().copied();
         failpoint!(BackupKeepsTokens, let seed = Some(self.old_id));
-        let (lock, _) = crate::create::unnamed(vfs, &CreateOptions { seed, ..self.options.clone() }, 0)?;
+        let (lock, _) =
+            crate::engine::create::unnamed(vfs, &CreateOptions { seed, ..self.options.clone() }, 0)?;
         // Accept any entry that the old store accepted. The loader limits the bytes in flight itself.
         let options = Options {
             driver: Driver::Caller,
@@ -362,9 +363,9 @@ impl<V: Vfs> Engine<V> {
 mod tests {
     use super::*;
     use crate::inspect::Store;
-    use crate::report::Lost;
-    use crate::types::LogId;
+    use crate::types::report::Lost;
     use crate::vfs::mem::MemVfs;
+    use seawall_format::types::LogId;
 
     /// An earlier release let a writer install a snapshot into a group that had been created again since.
     #[test]

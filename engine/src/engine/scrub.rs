@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use seawall_format::types::{GroupId, Index, SegmentId};
+
 use super::rebuild::Offers;
 use super::{Engine, Shared};
 use crate::commit::State;
-use crate::error::{Error, Result};
-use crate::report::Lost;
 use crate::sync::lock;
-use crate::types::{GroupId, Index, SegmentId};
+use crate::types::error::{Error, Result};
+use crate::types::report::Lost;
 use crate::vfs::Vfs;
 
 /// The progress of a scrub pass: the remaining groups in reverse order, and the next index in the current group.

@@ -5,22 +5,22 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use seawall_format::envelope::Dictionary;
+use seawall_format::space::Space;
+use seawall_format::types::{Digest, GroupId, Index, Position};
 
 use super::compression::Compressor;
 use crate::admission::Losses;
-use crate::audit_log::AuditLog;
 use crate::background::Background;
 use crate::commit::CommitQueue;
 use crate::commit::Rotation;
-use crate::error::{Error, Result};
 use crate::log::{Log, Priority, Segments};
-use crate::options::Options;
-use crate::report::Lost;
+use crate::metadata::audit_log::AuditLog;
+use crate::metadata::store_lock::StoreLock;
 use crate::snapshot::usage::ChunkUse;
-use crate::space::Space;
-use crate::store_lock::StoreLock;
 use crate::sync::{Mutex, Process};
-use crate::types::{Digest, GroupId, Index, Position};
+use crate::types::error::{Error, Result};
+use crate::types::options::Options;
+use crate::types::report::Lost;
 use crate::vfs::Vfs;
 
 /// Owned by the engine. Snapshot readers and the mirror's thread hold weak references to it.

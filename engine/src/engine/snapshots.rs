@@ -7,15 +7,16 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::error::{Error, OverloadReason, Result};
+use seawall_format::types::{Digest, GroupId, Incarnation, LogId, Outcome, SnapshotOwner, SnapshotPointer};
+
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::snapshot::builder::SnapshotBuilder;
 use crate::snapshot::reader::SnapshotReader;
 use crate::snapshot::{SnapshotFault, SnapshotIo, SnapshotSpec, collect};
-use crate::submit::SubmittedGroup;
-use crate::submit::{Op, WriteBatch};
+use crate::state::submit::SubmittedGroup;
+use crate::state::submit::{Op, WriteBatch};
 use crate::sync::lock;
-use crate::types::{Digest, GroupId, Incarnation, LogId, Outcome, SnapshotOwner, SnapshotPointer};
+use crate::types::error::{Error, OverloadReason, Result};
 use crate::vfs::Vfs;
 
 use super::throttle::Stopwatch;

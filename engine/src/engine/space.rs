@@ -1,10 +1,11 @@
 //! Size limits and free space, for applications that refuse a proposal before the log would have to.
 
+use seawall_format::space::{Content, Space};
+
 use super::Engine;
-use crate::error::{Error, Result};
-use crate::options::RESERVED_SEGMENTS;
-use crate::space::{Content, Space};
-use crate::status::SpaceStatus;
+use crate::types::error::{Error, Result};
+use crate::types::options::RESERVED_SEGMENTS;
+use crate::types::status::SpaceStatus;
 use crate::vfs::Vfs;
 
 /// What an adapter may put into a batch along with one entry: a vote, a commit index, a truncation, a snapshot pointer.

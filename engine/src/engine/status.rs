@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use seawall_format::types::GroupId;
+
 use super::{Engine, Shared};
 use crate::commit::State;
-use crate::error::{Error, Result};
 use crate::mirror::MirrorControl;
-use crate::status::{GroupStatus, Status};
-use crate::submit::SubmittedGroup;
-use crate::types::GroupId;
+use crate::state::submit::SubmittedGroup;
+use crate::types::error::{Error, Result};
+use crate::types::status::{GroupStatus, Status};
 use crate::vfs::Vfs;
 
 impl<V: Vfs> Engine<V> {

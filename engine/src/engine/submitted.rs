@@ -4,18 +4,19 @@
 
 use std::sync::Arc;
 
+use seawall_format::control::Group;
+use seawall_format::record::Record;
+use seawall_format::types::{Entry, EntryView, GroupId, Index, LeaderTag, LogId, Position, Term};
+
 use super::Shared;
 use super::compression::Compressor;
 use crate::commit::{Frames, State};
-use crate::compression::UNDECODABLE;
-use crate::control::Group;
-use crate::error::{Error, Result};
-use crate::index::Location;
 use crate::log::SegmentReader;
+use crate::log::compression::UNDECODABLE;
 use crate::log::reader::ReadBuffers;
-use crate::record::Record;
-use crate::submit::RecordLookup;
-use crate::types::{Entry, EntryView, GroupId, Index, LeaderTag, LogId, Position, Term};
+use crate::state::index::Location;
+use crate::state::submit::RecordLookup;
+use crate::types::error::{Error, Result};
 use crate::vfs::Vfs;
 
 pub(super) fn check_bounds(group: GroupId, g: &Group, index: Index) -> Result<()> {

@@ -3,11 +3,12 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use seawall_format::types::{Digest, GroupId};
+
 use super::Engine;
-use crate::error::{Error, Result};
-use crate::options::Driver;
 use crate::snapshot::wire;
-use crate::types::{Digest, GroupId};
+use crate::types::error::{Error, Result};
+use crate::types::options::Driver;
 use crate::vfs::Vfs;
 
 /// The scrub rate of a supervised store that has none of its own, in bytes per second.

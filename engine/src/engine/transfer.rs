@@ -12,21 +12,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use seawall_format::snapshot::{ChunkRef, MAX_CHUNKS, Manifest};
+use seawall_format::types::{Digest, GroupId, Incarnation, Index, SnapshotPointer};
 
 use super::snapshots::{count_failure, count_install};
 use super::throttle::{Stopwatch, Throttle};
 use super::{Engine, Shared};
 use crate::commit::State;
-use crate::error::{Error, OverloadReason, Result};
 use crate::snapshot::builder::SnapshotBuilder;
 use crate::snapshot::incoming::Incoming;
 use crate::snapshot::reader::SnapshotReader;
 use crate::snapshot::usage::most_bytes;
 use crate::snapshot::wire::{self, Refusal};
 use crate::snapshot::{DIR as SNAPSHOTS, SnapshotSpec, collect};
-use crate::submit::Op;
+use crate::state::submit::Op;
 use crate::sync::{Mutex, lock};
-use crate::types::{Digest, GroupId, Incarnation, Index, SnapshotPointer};
+use crate::types::error::{Error, OverloadReason, Result};
 use crate::vfs::Vfs;
 use crate::vfs::os::OsVfs;
 

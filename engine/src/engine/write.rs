@@ -2,16 +2,17 @@
 
 use std::time::{Duration, Instant};
 
+use seawall_format::types::{
+    Digest, Entry, GroupId, Index, LogId, Outcome, Position, SnapshotOwner, SnapshotPointer, Vote,
+};
+
 use super::submitted::EarlierRecords;
 use super::{Engine, Shared, replacement};
 use crate::admission::{self, MissingSpace};
 use crate::commit::{Accepted, Flush, State, Submission, Ticket, Validation};
-use crate::error::{Error, Result};
-use crate::identity::Feature;
-use crate::submit::{Op, WriteBatch, examine};
-use crate::types::{
-    Digest, Entry, GroupId, Index, LogId, Outcome, Position, SnapshotOwner, SnapshotPointer, Vote,
-};
+use crate::metadata::identity::Feature;
+use crate::state::submit::{Op, WriteBatch, examine};
+use crate::types::error::{Error, Result};
 use crate::vfs::Vfs;
 
 impl<V: Vfs> Engine<V> {

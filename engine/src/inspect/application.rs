@@ -1,10 +1,11 @@
 //! Application records, as a read-only handle sees them.
 
+use seawall_format::application::{Change, DELETE, PUT};
+use seawall_format::record::Name;
+use seawall_format::types::{GroupId, LogId};
+
 use super::{DumpRecord, Proof, Store};
-use crate::application::{Change, DELETE, PUT};
-use crate::error::Result;
-use crate::record::Name;
-use crate::types::{GroupId, LogId};
+use crate::types::error::Result;
 use crate::vfs::Vfs;
 
 impl<V: Vfs> Store<V> {

@@ -5,10 +5,11 @@
 
 use std::ops::Range;
 
-use crate::frame::{Frame, FrameKind, HEADER_LEN};
-use crate::record::Item;
+use seawall_format::frame::{Frame, FrameKind, HEADER_LEN};
+use seawall_format::record::Item;
+use seawall_format::types::Position;
+
 use crate::recovery::scan::{Scan, TrailingFrame, identify, is_stand_in, start_of};
-use crate::types::Position;
 
 /// What is reported for a [`Part::Gap`].
 pub(super) const GAP: &str = "acknowledged records are damaged";

@@ -5,16 +5,16 @@
 
 use std::path::Path;
 
+use seawall_format::record::Kind;
+use seawall_format::types::{Digest, GroupId, Incarnation, LogId, Position};
 use serde::Serialize;
 
 use super::{Proof, Records, Store, identify};
-use crate::audit_log::{self, Evidence};
-use crate::error::{Error, Result};
-use crate::record::Kind;
-use crate::report::Lost;
+use crate::metadata::audit_log::{self, Evidence};
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::snapshot::reader::SnapshotReader;
-use crate::types::{Digest, GroupId, Incarnation, LogId, Position};
+use crate::types::error::{Error, Result};
+use crate::types::report::Lost;
 use crate::vfs::Vfs;
 use crate::vfs::os::OsVfs;
 

@@ -10,16 +10,17 @@ use super::{
     DumpRecord, Proof, Records, Store, application, codec_of, identify, is_moving, scan_until_stable,
 };
 
-use crate::error::{Error, Result};
-use crate::frame::Frame;
-use crate::identity::IdentityFile;
-use crate::record::{Item, Kind, Name};
+use seawall_format::frame::Frame;
+use seawall_format::record::{Item, Kind, Name};
+use seawall_format::segment::{Header, HeaderFact, file_name, parse_name};
+use seawall_format::types::{Position, SegmentId};
+
+use crate::log::window::Window;
+use crate::metadata::identity::IdentityFile;
 use crate::recovery::facts;
 use crate::recovery::scan::{holds, places};
-use crate::segment::{Header, HeaderFact, file_name, parse_name};
-use crate::types::{Position, SegmentId};
+use crate::types::error::{Error, Result};
 use crate::vfs::{Access, File, Vfs};
-use crate::window::Window;
 
 /// A segment that is being listed.
 pub(super) struct OpenSegment<V: Vfs> {

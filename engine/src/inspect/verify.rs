@@ -7,26 +7,28 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
+use seawall_format::control::Groups;
 use seawall_format::envelope::MARKER_LEN;
+use seawall_format::frame::Frame;
+use seawall_format::record::Name;
+use seawall_format::segment::{EntryRef, Header, file_name};
 use seawall_format::snapshot::FileName;
+use seawall_format::types::Shape;
 
 use super::contents::{self, GAP, NO_DATA, Part};
 use super::{Alarm, Damage, VerifyReport, codec_of, identify, is_moving};
-use crate::compression::{Codec, apparent_marker};
-use crate::control::Groups;
-use crate::error::{Error, Result};
-use crate::frame::Frame;
-use crate::record::Name;
+use crate::log::compression::{Codec, apparent_marker};
+use crate::log::footer;
+use crate::log::window::Window;
+use crate::metadata::audit_log;
+use crate::metadata::identity;
 use crate::recovery::facts::{SegmentFact, StoreScan, gather};
 use crate::recovery::scan::{holds, is_stand_in, places};
 use crate::recovery::{self, Repairable, Verdict, owned};
-use crate::segment::{EntryRef, Header, file_name};
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::snapshot::reader::{SnapshotReader, SnapshotVerifier};
-use crate::types::Shape;
+use crate::types::error::{Error, Result};
 use crate::vfs::{Access, File, Vfs, read_checked};
-use crate::window::Window;
-use crate::{audit_log, footer, identity};
 
 /// This many apparent envelopes in a row with one marker are no coincidence.
 const ENVELOPES: u32 = 3;

@@ -3,14 +3,14 @@
 //! No input may cause a panic. If an open succeeds, assertions check that the store is consistent and
 //! writable.
 
+use seawall_format::frame::{self, Place, Probe};
 use seawall_format::mend;
+use seawall_format::types::{Entry, Epoch, GroupId, LogId, SegmentId};
 
 use crate::engine::Engine;
-use crate::error::Error;
-use crate::frame::{self, Place, Probe};
 use crate::inspect::Store;
-use crate::options::{Driver, Options};
-use crate::types::{Entry, Epoch, GroupId, LogId, SegmentId};
+use crate::types::error::Error;
+use crate::types::options::{Driver, Options};
 use crate::vfs::mem::{Content, Image, MemVfs};
 use crate::vfs::os::is_plain;
 
@@ -29,17 +29,17 @@ pub fn decode_frame(bytes: &[u8]) {
             drop(frame::open(&bytes, &header, PLACE.salt()));
         }
     }
-    drop(crate::record::take_items(&bytes, false));
-    drop(crate::record::take_items(&bytes, true));
-    drop(crate::control::decode(&bytes));
+    drop(seawall_format::record::take_items(&bytes, false));
+    drop(seawall_format::record::take_items(&bytes, true));
+    drop(seawall_format::control::decode(&bytes));
 }
 
 /// Opens a store whose only segment holds these bytes.
 pub fn scan_segment(bytes: &[u8]) {
-    let store = crate::types::Identity { cluster: 1, node: 1, store: [7; 16] };
-    let shape = crate::types::Shape { identity: store, unit: 512, size: 16 << 10, halvings: 0 };
-    let identity = crate::identity::encode(&shape, 0);
-    open_directory(&[(crate::identity::NAME, &identity), ("0000000000000001.seg", bytes)]);
+    let store = seawall_format::types::Identity { cluster: 1, node: 1, store: [7; 16] };
+    let shape = seawall_format::types::Shape { identity: store, unit: 512, size: 16 << 10, halvings: 0 };
+    let identity = crate::metadata::identity::encode(&shape, 0);
+    open_directory(&[(crate::metadata::identity::NAME, &identity), ("0000000000000001.seg", bytes)]);
 }
 
 /// Opens a directory with these files read-only, then opens it for writing and uses it. Invalid names are

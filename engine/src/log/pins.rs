@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 
-use crate::types::SegmentId;
+use seawall_format::types::SegmentId;
 
 /// The pins of a store.
 #[derive(Default)]

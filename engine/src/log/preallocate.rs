@@ -8,11 +8,13 @@
 use std::io;
 use std::sync::Arc;
 
+use seawall_format::segment::spare_name;
+
 use super::file_cache::FileCache;
-use crate::error::{Error, Result};
-use crate::segment::spare_name;
+use crate::metadata::audit_log;
+use crate::metadata::highwater;
+use crate::types::error::{Error, Result};
 use crate::vfs::{Access, File, OutOfDescriptors, PAGE, Vfs, write_all_at};
-use crate::{audit_log, highwater};
 
 /// A preallocated segment whose name is durable.
 pub(crate) struct Preallocated<V: Vfs> {

@@ -7,12 +7,13 @@
 use std::io;
 use std::sync::Arc;
 
+use seawall_format::record::Name;
+use seawall_format::segment::{self, EntryRef, Trailer};
+use seawall_format::types::{Entry, EntryKind};
+
 use super::file_cache::{CachedFile, FileCache};
-use crate::error::{Error, Result};
-use crate::index::Location;
-use crate::record::Name;
-use crate::segment::{self, EntryRef, Trailer};
-use crate::types::{Entry, EntryKind};
+use crate::state::index::Location;
+use crate::types::error::{Error, Result};
 use crate::vfs::{File, Mapping, Vfs, forget_around, read_or_fill, resize_for_read, tell_misread};
 
 /// Reads up to this size allocate their buffer without checking the file's length first.

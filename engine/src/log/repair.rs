@@ -10,23 +10,23 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use seawall_format::evidence::{Act, Event};
+use seawall_format::frame::Place;
 use seawall_format::layout::Field;
+use seawall_format::record::Kind;
+use seawall_format::segment::{self, EntryRef, Trailer, TrailerBytes};
+use seawall_format::types::{Entry, GroupId, SegmentId};
 
 use super::SegmentReader;
 use super::segments::{Segments, alone};
-use crate::audit_log::AuditLog;
-use crate::compression::Codec;
-use crate::error::{Error, Result};
-use crate::footer;
-use crate::frame::Place;
-use crate::index::Location;
-use crate::quarantine;
-use crate::record::Kind;
-use crate::segment::{self, EntryRef, Trailer, TrailerBytes};
+use crate::log::compression::Codec;
+use crate::log::footer;
+use crate::log::window::Window;
+use crate::metadata::audit_log::AuditLog;
+use crate::metadata::quarantine;
+use crate::state::index::Location;
 use crate::sync::AbortableGuard;
-use crate::types::{Entry, GroupId, SegmentId};
+use crate::types::error::{Error, Result};
 use crate::vfs::{File, Vfs, read_checked, tell_misread, write_all_at};
-use crate::window::Window;
 
 /// The temporary name of the repaired copy.
 pub(crate) const NEW_NAME: &str = "repair.new";

@@ -11,15 +11,15 @@ use std::time::Duration;
 
 use seawall_format::layout::Field;
 use seawall_format::merged::Merged;
+use seawall_format::segment::{Trailer, TrailerBytes};
+use seawall_format::types::{Position, SegmentId, Shape};
 
 use super::reader::SegmentReader;
 use super::segments::{Segments, alone};
-use crate::error::{Error, Result};
-use crate::options::MergePolicy;
-use crate::segment::{Trailer, TrailerBytes};
-use crate::status::MergeStatus;
 use crate::sync::{Mutex, lock};
-use crate::types::{Position, SegmentId, Shape};
+use crate::types::error::{Error, Result};
+use crate::types::options::MergePolicy;
+use crate::types::status::MergeStatus;
 use crate::vfs::Vfs;
 
 mod choose;

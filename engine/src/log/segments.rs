@@ -11,17 +11,17 @@ use std::time::Instant;
 
 use seawall_format::envelope::DictionaryTag;
 use seawall_format::history::History;
+use seawall_format::segment::{self, Seal};
+use seawall_format::types::{Digest, GroupId, Index as EntryIndex, Position, SegmentId, Shape};
 
 use super::file_cache::FileCache;
 use super::pins::{Pins, tell_missed};
 use super::preallocate::{NextSegment, Preallocated, SegmentHandles, free_name, sync_length};
 use super::reader::SegmentReader;
-use crate::error::{Error, Result};
-use crate::index::{Index, Location};
-use crate::options::SEGMENTS_KEPT;
-use crate::segment::{self, Seal};
+use crate::state::index::{Index, Location};
 use crate::sync::{AbortableGuard, AbortableLock, Mutex, MutexGuard, lock};
-use crate::types::{Digest, GroupId, Index as EntryIndex, Position, SegmentId, Shape};
+use crate::types::error::{Error, Result};
+use crate::types::options::SEGMENTS_KEPT;
 use crate::vfs::bad_sectors::{fails_on_bad_sector, remap};
 use crate::vfs::{File, Vfs};
 

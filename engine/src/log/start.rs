@@ -5,15 +5,15 @@
 
 use std::sync::Arc;
 
+use seawall_format::frame::{self, Draft, Encoded, FrameKind};
 use seawall_format::parts::Parts;
+use seawall_format::segment::{self, Header, HeaderFact};
+use seawall_format::space::{self, FooterBound, Space};
+use seawall_format::state::Checkpoint;
 
 use super::file_cache::FileCache;
 use super::{Active, SegmentReader};
-use crate::error::{Error, Result};
-use crate::frame::{self, Draft, Encoded, FrameKind};
-use crate::segment::{self, Header, HeaderFact};
-use crate::space::{self, FooterBound, Space};
-use crate::state::Checkpoint;
+use crate::types::error::{Error, Result};
 use crate::vfs::{Vfs, write_all_at};
 
 /// Writes the header and state header of a segment whose name is durable, without syncing. `state` is the

@@ -4,9 +4,9 @@
 //! member is used alone only if something proves that it has every acknowledged write.
 
 use seawall_format::mirror::{Badge, Role};
+use seawall_format::types::{Epoch, Position};
 
-use crate::mirror_types::{Side, SideFault, SideOut};
-use crate::types::{Epoch, Position};
+use crate::mirror::types::{Side, SideFault, SideOut};
 
 /// Leaves out a member that has nothing that the other lacks.
 fn spared(side: Side, fault: SideFault) -> Option<SideOut> {

@@ -6,15 +6,19 @@ use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 
 use seawall_format::mirror::{Badge, Journal, NAME};
+use seawall_format::segment::{is_spare, parse_name};
 use seawall_format::snapshot::FileName;
 
 use crate::log::repair;
-use crate::mirror_types::SideFault;
+use crate::metadata::audit_log;
+use crate::metadata::highwater;
+use crate::metadata::identity;
+use crate::metadata::quarantine;
+use crate::mirror::types::SideFault;
+use crate::mirror::vfs::{journal, role_file};
 use crate::recovery::facts::{BACKUP, LOST_AND_FOUND};
-use crate::segment::{is_spare, parse_name};
-use crate::vfs::mirrored::{journal, role_file};
+use crate::snapshot;
 use crate::vfs::{Access, File, Vfs};
-use crate::{audit_log, highwater, identity, quarantine, snapshot};
 
 /// The socket that `seawall-monitor` creates in the first directory, also while that is an empty mount point.
 const MONITOR_SOCKET: &str = "monitor.sock";

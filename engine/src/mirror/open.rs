@@ -7,25 +7,26 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use seawall_format::mirror::{Badge, JOURNAL, Journal, Role};
+use seawall_format::space::Space;
+use seawall_format::types::Shape;
 
 use super::choose::{Freshness, by_badges, by_looks};
 use super::claim::{Claimed, bind, claim, is_set_aside, tree};
 use super::preview::Preview;
 use super::repair::{RepairedFile, repair_closed, repair_preview};
 use super::{Places, refused};
-use crate::error::{Error, Result};
-use crate::mirror_types::{Mirror, Side, SideFault, SideOut};
-use crate::options::{Driver, Options};
+use crate::metadata::identity;
+use crate::mirror::types::{Mirror, Side, SideFault, SideOut};
+use crate::mirror::vfs::dir::Dir;
+use crate::mirror::vfs::journal::{Rollback, read_resync_log};
+use crate::mirror::vfs::stream::Stream;
+use crate::recovery;
 use crate::recovery::facts::gather;
-use crate::report::Lost;
-use crate::space::Space;
-use crate::types::{Shape};
+use crate::types::error::{Error, Result};
+use crate::types::options::{Driver, Options};
+use crate::types::report::Lost;
 use crate::vfs::Vfs;
-use crate::vfs::mirrored::dir::Dir;
-use crate::vfs::mirrored::journal::{Rollback, read_resync_log};
-use crate::vfs::mirrored::stream::Stream;
 use crate::vfs::os::SHARED;
-use crate::{identity, recovery};
 
 /// A mirror that is ready for recovery.
 pub(crate) struct OpenMirror<V: Vfs> {

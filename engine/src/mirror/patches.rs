@@ -5,15 +5,15 @@
 
 use std::ops::Range;
 
+use seawall_format::checksum::{crc, seed};
+use seawall_format::frame::{self, HEADER_LEN, Probe};
 use seawall_format::layout::Field;
 use seawall_format::legacy::Checksums;
+use seawall_format::segment::{Header, HeaderFact, Trailer, TrailerBytes, parse_name};
 use seawall_format::snapshot::{ChunkBytes, ChunkHeader, FileName, Manifest};
+use seawall_format::types::{SegmentId, Shape};
 
-use crate::checksum::{crc, seed};
-use crate::frame::{self, HEADER_LEN, Probe};
-use crate::segment::{Header, HeaderFact, Trailer, TrailerBytes, parse_name};
 use crate::snapshot::DIR as SNAPSHOTS;
-use crate::types::{SegmentId, Shape};
 
 /// The ranges that a corrupt copy takes from the other.
 #[derive(Default)]
@@ -175,8 +175,8 @@ fn vouched(header: &Header, has_header: bool, bytes: &[u8]) -> (Vec<Range<usize>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::segment::{Ending, Footer, Seal, file_name};
-    use crate::types::{Identity, Position};
+    use seawall_format::segment::{Ending, Footer, Seal, file_name};
+    use seawall_format::types::{Identity, Position};
 
     /// An empty table matches in any two files, so it does not prove that they are copies of each other.
     #[test]

@@ -8,8 +8,8 @@ use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::sync::Arc;
 
+use crate::mirror::vfs::journal::{Rollback, join};
 use crate::sync::{Mutex, lock};
-use crate::vfs::mirrored::journal::{Rollback, join};
 use crate::vfs::{Access, File, Vfs, read_exact_at, read_or_fill};
 
 /// What a repair changes of one file.

@@ -9,20 +9,20 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use seawall_format::segment::parse_name;
 use seawall_format::snapshot::MAX_MANIFEST_BYTES;
+use seawall_format::types::Shape;
 
 use super::MirrorWorker;
 use super::claim::{is_set_aside, tree};
 use super::patches::{of_snapshot, patches};
 use super::preview::{Overlay, Preview};
-use crate::audit_log::{Act, Event};
-use crate::mirror_types::Side;
-use crate::quarantine;
-use crate::segment::parse_name;
-use crate::types::Shape;
+use crate::metadata::audit_log::{Act, Event};
+use crate::metadata::quarantine;
+use crate::mirror::types::Side;
+use crate::mirror::vfs::dir::Dir;
+use crate::mirror::vfs::queues::Kind;
 use crate::vfs::bad_sectors::{completed_from, remap};
-use crate::vfs::mirrored::dir::Dir;
-use crate::vfs::mirrored::queues::Kind;
 use crate::vfs::{Access, File, OutOfDescriptors, Vfs, read_or_fill, write_all_at};
 
 /// An upper bound on the length of a chunk file.

@@ -18,11 +18,11 @@ use super::MirrorWorker;
 use super::choose::outdates;
 use super::claim::{Tree, bind, claim, has_store_files, is_set_aside, tree};
 use super::repair::read_up_to;
-use crate::mirror_types::{Side, SideFault};
+use crate::mirror::types::{Side, SideFault};
+use crate::mirror::vfs::dir::{Dir, WritableFiles};
+use crate::mirror::vfs::queues::Kind;
+use crate::mirror::vfs::unless;
 use crate::sync::lock;
-use crate::vfs::mirrored::dir::{Dir, WritableFiles};
-use crate::vfs::mirrored::queues::Kind;
-use crate::vfs::mirrored::unless;
 use crate::vfs::{Access, File, Unusual, Vfs, write_all_at};
 
 /// Bytes that are compared, written and synced at once.

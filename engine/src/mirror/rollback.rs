@@ -2,21 +2,21 @@
 //!
 //! The state is kept from before its badge says `Copy` until the member is in service. It is dropped earlier
 //! only if the disk has space for the new state but not for both, since the mirror would otherwise stay
-//! degraded forever. `vfs::mirrored::journal` keeps the files.
+//! degraded forever. `vfs::journal` keeps the files.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::Ordering;
 
 use seawall_format::mirror::{Badge, Journal, Role};
+use seawall_format::segment::is_spare;
 
 use super::MirrorWorker;
 use super::claim::{is_set_aside, tree};
-use crate::mirror_types::Side;
-use crate::segment::is_spare;
+use crate::mirror::types::Side;
+use crate::mirror::vfs::dir::Dir;
+use crate::mirror::vfs::journal::{discard, read_resync_log, sync_dirs, write_resync_log};
 use crate::sync::lock;
-use crate::vfs::mirrored::dir::Dir;
-use crate::vfs::mirrored::journal::{discard, read_resync_log, sync_dirs, write_resync_log};
 use crate::vfs::{Access, File, OutOfDescriptors, Vfs};
 
 impl<V: Vfs> MirrorWorker<V> {

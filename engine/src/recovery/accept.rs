@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use seawall_format::types::{FULL, GroupId, Index as EntryNumber};
+
 use super::catch_up::CatchUp;
 use super::facts::Facts;
 use super::{Verdict, lost};
-use crate::error::{Error, Result};
-use crate::options::{Options, RecoveryPolicy, Witness};
-use crate::report::Lost;
-use crate::types::{FULL, GroupId, Index as EntryNumber};
+use crate::types::error::{Error, Result};
+use crate::types::options::{Options, RecoveryPolicy, Witness};
+use crate::types::report::Lost;
 
 /// A verdict that is safe to apply. Only [`accept`] creates one.
 pub(crate) struct Plan {

@@ -20,34 +20,35 @@ use super::accept::Plan;
 use super::leftover::leftovers;
 use super::owned;
 
+use seawall_format::control;
+use seawall_format::frame::FrameKind;
+use seawall_format::segment::{
+    Ending, EntryRef, Footer, Header, HeaderFact, Seal, Trailer, TrailerBytes, file_name, spare_name,
+};
+use seawall_format::space::Space;
+use seawall_format::state::STATE_OVERHEAD;
+use seawall_format::types::{Digest, Epoch, Position, SegmentId, Shape};
+
 use super::facts::{Facts, SegmentFact, StoreScan};
 use super::scan::whole_records;
 use super::verdict::{Unsealed, Verdict};
-use crate::audit_log::{self, Act, AuditLog, Event};
-use crate::control;
-use crate::error::{Error, Result};
-use crate::frame::FrameKind;
-use crate::highwater::{self, HighWater};
-use crate::identity::{self, IdentityFile};
 use crate::log::pins::Pins;
 use crate::log::preallocate::{
     Preallocated, Zeros, drop_zeros, fill_holes, prepare, sync_handle, sync_length, zero_fill,
 };
+use crate::log::window::Window;
 use crate::log::{Log, SegmentReader, Segments, len_for_overwrites, start_segment};
-use crate::options::{Options, RESERVED_SEGMENTS};
-use crate::quarantine;
-use crate::report::{Lost, Misread, RecoveryReport, Repair, Tail};
-use crate::segment::{
-    Ending, EntryRef, Footer, Header, HeaderFact, Seal, Trailer, TrailerBytes, file_name, spare_name,
-};
+use crate::metadata::audit_log::{self, Act, AuditLog, Event};
+use crate::metadata::highwater::{self, HighWater};
+use crate::metadata::identity::{self, IdentityFile};
+use crate::metadata::quarantine;
 use crate::snapshot::usage::ChunkUse;
 use crate::snapshot::{DIR as SNAPSHOTS, SnapshotFault, SnapshotSpec, collect, incoming};
-use crate::space::Space;
-use crate::state::STATE_OVERHEAD;
-use crate::types::{Digest, Epoch, Position, SegmentId, Shape};
+use crate::types::error::{Error, Result};
+use crate::types::options::{Options, RESERVED_SEGMENTS};
+use crate::types::report::{Lost, Misread, RecoveryReport, Repair, Tail};
 use crate::vfs::bad_sectors::{fails_on_bad_sector, remap};
 use crate::vfs::{Access, File, Vfs, tell_misread, write_all_at};
-use crate::window::Window;
 
 /// The caveat of an open that found and removed sparse preallocated segments.
 const SPARSE: &str = "preallocated segments had holes, as after a sparse copy: until the reserve has been \

@@ -6,9 +6,10 @@
 
 use std::collections::BTreeSet;
 
+use seawall_format::types::{GroupId, Vote};
+
 use super::{Verdict, lost};
-use crate::report::Lost;
-use crate::types::{GroupId, Vote};
+use crate::types::report::Lost;
 
 /// The record that holds a group's history id. Any peer can supply it again.
 pub(crate) const HISTORY_KEY: &[u8] = b"seawall/history";

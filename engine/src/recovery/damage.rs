@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use seawall_format::frame::Place;
 use seawall_format::legacy::Checksums;
+use seawall_format::record::Name;
+use seawall_format::segment::{EntryRef, HeaderFact, Trailer, file_name};
+use seawall_format::types::{GroupId, Index, Shape};
 
 use super::facts::{self, SegmentFact};
 use super::scan::{Scan, is_stand_in, places, start_of};
-use crate::error::{Error, Result};
-use crate::footer;
-use crate::frame::Place;
-use crate::record::Name;
-use crate::segment::{EntryRef, HeaderFact, Trailer, file_name};
-use crate::types::{GroupId, Index, Shape};
+use crate::log::footer;
+use crate::types::error::{Error, Result};
 use crate::vfs::{Vfs, read_checked};
 
 /// The condition of a sealed segment.

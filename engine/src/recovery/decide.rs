@@ -2,21 +2,22 @@
 //!
 //! This module does no I/O. A segment is "in service" once it may receive batches, which is after its headers are synced.
 
+use seawall_format::control::Groups;
+use seawall_format::frame::Frame;
+use seawall_format::record::{Item, Kind};
+use seawall_format::segment::{Ending, EntryRef, HeaderFact, Seal, file_name};
+use seawall_format::types::{Position, SegmentId, Shape};
+
 use super::facts::{Facts, SegmentFact};
 use super::lost;
 use super::repairs::{self, Repairable};
 use super::scan::{Scan, Stopped, items, replay, start_of};
 use super::verdict::{Unsealed, Verdict, entries_above};
-use crate::audit_log;
-use crate::control::Groups;
-use crate::error::{Error, Result};
-use crate::frame::Frame;
-use crate::highwater;
-use crate::index::Index;
-use crate::record::{Item, Kind};
-use crate::report::{Lost, MaybeAcked, RecoveryReport, Repair, Tail};
-use crate::segment::{Ending, EntryRef, HeaderFact, Seal, file_name};
-use crate::types::{Position, SegmentId, Shape};
+use crate::metadata::audit_log;
+use crate::metadata::highwater;
+use crate::state::index::Index;
+use crate::types::error::{Error, Result};
+use crate::types::report::{Lost, MaybeAcked, RecoveryReport, Repair, Tail};
 
 /// What is known about a segment that may be the newest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

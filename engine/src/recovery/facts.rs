@@ -9,30 +9,30 @@ use std::io;
 use std::sync::Arc;
 
 use seawall_format::FORMAT_VERSION;
+use seawall_format::checksum::{crc, seed};
+use seawall_format::control::{self, Groups};
 use seawall_format::envelope::DictionaryTag;
 use seawall_format::layout::Field;
 use seawall_format::legacy::Checksums;
-
-use super::scan::{Scan, corrupt_payloads, scan};
-use crate::audit_log::{self, Evidence, Findings};
-use crate::checksum::{crc, seed};
-use crate::control::{self, Groups};
-use crate::error::{Error, Result};
-use crate::footer;
-use crate::highwater::{self, HighWater};
-use crate::identity;
-use crate::log::file_cache::{CachedFile, FileCache};
-use crate::log::repair;
-use crate::quarantine;
-use crate::record::{Item, Name};
-use crate::report::Misread;
-use crate::segment::{
+use seawall_format::record::{Item, Name};
+use seawall_format::segment::{
     EntryRef, Header, HeaderFact, Run, Trailer, TrailerBytes, file_name, is_spare, parse_name,
 };
+use seawall_format::types::{Epoch, Position, SegmentId, Shape};
+
+use super::scan::{Scan, corrupt_payloads, scan};
+use crate::log::file_cache::{CachedFile, FileCache};
+use crate::log::footer;
+use crate::log::repair;
+use crate::log::window::{Visitor, Window};
+use crate::metadata::audit_log::{self, Evidence, Findings};
+use crate::metadata::highwater::{self, HighWater};
+use crate::metadata::identity;
+use crate::metadata::quarantine;
 use crate::snapshot::DIR as SNAPSHOTS;
-use crate::types::{Epoch, Position, SegmentId, Shape};
+use crate::types::error::{Error, Result};
+use crate::types::report::Misread;
 use crate::vfs::{Access, File, Vfs, read_checked, read_or_fill};
-use crate::window::{Visitor, Window};
 
 /// A footer whose trailer and run table are valid.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,14 +6,15 @@
 
 use std::collections::BTreeMap;
 
+use seawall_format::record::{Kind, Name};
+use seawall_format::segment::{EntryRef, file_name};
+use seawall_format::types::{Position, SegmentId};
+
 use super::facts::SegmentFact;
 use super::scan::{Scan, is_stand_in, places};
 use super::verdict::{CorruptPayload, Verdict, entries_above};
-use crate::index::Location;
-use crate::record::{Kind, Name};
-use crate::report::{Lost, Repair};
-use crate::segment::{EntryRef, file_name};
-use crate::types::{Position, SegmentId};
+use crate::state::index::Location;
+use crate::types::report::{Lost, Repair};
 
 /// The corrupt entries of a sealed segment.
 pub(super) fn of_table(fact: &SegmentFact) -> impl Iterator<Item = CorruptPayload> {

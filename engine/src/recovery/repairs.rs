@@ -4,12 +4,13 @@
 
 use std::ops::Range;
 
+use seawall_format::frame::Frame;
+use seawall_format::segment::{Header, HeaderFact, file_name};
+use seawall_format::types::Position;
+
 use super::facts::{Facts, SegmentFact};
 use super::scan::Scan;
-use crate::frame::Frame;
-use crate::report::Repair;
-use crate::segment::{Header, HeaderFact, file_name};
-use crate::types::Position;
+use crate::types::report::Repair;
 
 /// A part of a segment that has a redundant copy.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -15,17 +15,17 @@ use std::sync::Arc;
 
 use seawall_format::envelope::DictionaryTag;
 
+use seawall_format::control::{self, Groups, StateHeader};
+use seawall_format::frame::{self, BadFrame, Frame, FrameKind, Place, Probe};
 use seawall_format::parts::Parts;
+use seawall_format::record::{Item, Name, Record};
+use seawall_format::segment::{EntryRef, Header, HeaderFact};
+use seawall_format::types::{Epoch, GroupId, Position};
 
-use crate::control::{self, Groups, StateHeader};
-use crate::frame::{self, BadFrame, Frame, FrameKind, Place, Probe};
-use crate::record::{Item, Name, Record};
-use crate::segment::{EntryRef, Header, HeaderFact};
-use crate::transition;
-use crate::types::{Epoch, GroupId, Position};
+use crate::log::window::Window;
+use crate::state::transition;
 use crate::vfs::bad_sectors::SECTOR;
 use crate::vfs::{File, Vfs, forget_around};
-use crate::window::Window;
 
 mod gaps;
 mod neighbours;

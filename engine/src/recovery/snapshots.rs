@@ -6,15 +6,15 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
+use seawall_format::control::{Group, Groups};
 use seawall_format::snapshot::FileName;
+use seawall_format::types::{Digest, GroupId, Index, Shape, SnapshotOwner};
 
 use super::facts::Facts;
-use crate::control::{Group, Groups};
-use crate::error::{Error, Result};
-use crate::report::{Lost, Misread};
 use crate::snapshot::reader::SnapshotReader;
 use crate::snapshot::{DIR as SNAPSHOTS, SnapshotFault};
-use crate::types::{Digest, GroupId, Index, Shape, SnapshotOwner};
+use crate::types::error::{Error, Result};
+use crate::types::report::{Lost, Misread};
 use crate::vfs::Vfs;
 
 /// Returns the snapshots whose manifest is corrupt or belongs to another incarnation of the group, or that lack a chunk.

@@ -6,12 +6,13 @@
 
 use std::collections::BTreeMap;
 
+use seawall_format::record::{Kind, Name};
+use seawall_format::types::{GroupId, Incarnation, Index, LogId, Term};
+
 use super::facts::{Facts, SegmentFact};
 use super::verdict::{Verdict, entries_above};
-use crate::index::Location;
-use crate::record::{Kind, Name};
-use crate::report::Lost;
-use crate::types::{GroupId, Incarnation, Index, LogId, Term};
+use crate::state::index::Location;
+use crate::types::report::Lost;
 
 /// For each group, the entries up to the last index at which a later segment records a different term.
 pub(super) fn stale(facts: &Facts, verdict: &Verdict) -> Vec<Lost> {

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use crate::control::{Group, Groups};
-use crate::frame::Frame;
-use crate::index::Index;
-use crate::record::Name;
-use crate::report::RecoveryReport;
-use crate::segment::{Ending, EntryRef, Run};
-use crate::types::{GroupId, Index as EntryNumber, Position, SegmentId};
+use seawall_format::control::{Group, Groups};
+use seawall_format::frame::Frame;
+use seawall_format::record::Name;
+use seawall_format::segment::{Ending, EntryRef, Run};
+use seawall_format::types::{GroupId, Index as EntryNumber, Position, SegmentId};
+
+use crate::state::index::Index;
+use crate::types::report::RecoveryReport;
 
 /// An entry with an intact record header and a corrupt payload.
 pub(super) struct CorruptPayload {

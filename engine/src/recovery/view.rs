@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use seawall_format::control::Groups;
+use seawall_format::segment::EntryRef;
+use seawall_format::types::SegmentId;
+
 use super::facts::Facts;
 use super::{Verdict, decide, lost};
-use crate::control::Groups;
-use crate::index::Index;
-use crate::report::RecoveryReport;
-use crate::segment::EntryRef;
-use crate::types::SegmentId;
+use crate::state::index::Index;
+use crate::types::report::RecoveryReport;
 
 /// The result of a read-only open. It includes the records above the durable watermark.
 pub(crate) struct View {

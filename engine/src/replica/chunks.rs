@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use seawall_format::types::Digest;
+
 use super::Replica;
 use crate::engine::{SnapshotSender, Stopwatch};
-use crate::error::{Error, Result};
 use crate::snapshot::wire::Refusal;
 use crate::sync::{Mutex, lock};
-use crate::types::Digest;
+use crate::types::error::{Error, Result};
 use crate::vfs::Vfs;
 
 /// A replaced snapshot is kept until no peer has asked for it for this long.

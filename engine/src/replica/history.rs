@@ -9,13 +9,14 @@
 
 use std::time::Duration;
 
+use seawall_format::types::{Digest, GroupId, Identity, Index};
+
 use super::Summary;
 use crate::engine::Engine;
-use crate::error::Result;
 use crate::recovery::HISTORY_KEY;
-use crate::submit::WriteBatch;
+use crate::state::submit::WriteBatch;
 use crate::sync::{Mutex, lock};
-use crate::types::{Digest, GroupId, Identity, Index};
+use crate::types::error::Result;
 use crate::vfs::Vfs;
 
 /// The first leader's first entry. Both Raft libraries use index 1 for the initial membership.

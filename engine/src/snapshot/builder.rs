@@ -16,13 +16,13 @@ use seawall_format::layout::Field;
 use seawall_format::snapshot::{
     ChunkBytes, ChunkRef, FileName, MAX_CHUNK_BYTES, MAX_CHUNKS, MAX_MEMBERSHIP_BYTES, Manifest,
 };
+use seawall_format::types::Digest;
 
 use crate::snapshot::load::read_manifest;
 use crate::snapshot::usage::{BLOCK, ChunkUse};
 use crate::snapshot::writer::{Packer, Writer, Writers};
 use crate::snapshot::{SnapshotSpec, graver};
 use crate::sync::{Mutex, lock};
-use crate::types::Digest;
 use crate::vfs::Vfs;
 
 mod pull;

@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 use std::io;
 
 use seawall_format::snapshot::{FileName, PART};
+use seawall_format::types::{Digest, Identity};
 
 use crate::snapshot::load::read_manifest;
 use crate::snapshot::usage::ChunkUse;
 use crate::snapshot::{DIR, SnapshotFault, SnapshotIo};
 use crate::sync::{Mutex, lock};
-use crate::types::{Digest, Identity};
 use crate::vfs::{OutOfDescriptors, Vfs, tell_misread};
 
 /// The result of [`sweep`].

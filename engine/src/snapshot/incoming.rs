@@ -10,6 +10,7 @@ use std::io;
 use std::sync::Arc;
 
 use seawall_format::snapshot::{ChunkRef, FileName, Manifest, SnapshotSpec};
+use seawall_format::types::{Digest, GroupId, Identity};
 
 use crate::snapshot::collect::release_all;
 use crate::snapshot::load::{Scratch, load_chunk, load_unchecked_on_error, read_manifest_as};
@@ -17,7 +18,6 @@ use crate::snapshot::usage::ChunkUse;
 use crate::snapshot::writer::Writer;
 use crate::snapshot::{SnapshotFault, judged};
 use crate::sync::{Mutex, lock};
-use crate::types::{Digest, GroupId, Identity};
 use crate::vfs::Vfs;
 
 /// What is known of a chunk.

@@ -9,9 +9,9 @@ use seawall_format::layout::Field;
 use seawall_format::snapshot::{
     ChunkBytes, ChunkHeader, ChunkRef, Codec, FileName, Flaw, MAX_MANIFEST_BYTES, Manifest,
 };
+use seawall_format::types::{Digest, Identity};
 
 use crate::snapshot::SnapshotFault;
-use crate::types::{Digest, Identity};
 use crate::vfs::bad_sectors::read_small_or_fill;
 use crate::vfs::{Access, File, Vfs, read_checked, tell_misread};
 

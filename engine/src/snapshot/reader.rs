@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use seawall_format::snapshot::{ChunkRef, FileName, Flaw, Manifest};
+use seawall_format::types::{Digest, GroupId, Identity, Incarnation, LogId};
 
 use crate::snapshot::collect::release_all;
 use crate::snapshot::load::{Scratch, load_chunk, read_manifest};
@@ -14,7 +15,6 @@ use crate::snapshot::read_ahead::Prefetcher;
 use crate::snapshot::usage::ChunkUse;
 use crate::snapshot::{SnapshotFault, SnapshotSpec};
 use crate::sync::{Mutex, lock};
-use crate::types::{Digest, GroupId, Identity, Incarnation, LogId};
 use crate::vfs::{Vfs, tell_misread};
 
 /// Records a fault that a reader found.

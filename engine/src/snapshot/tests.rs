@@ -11,12 +11,12 @@ use std::sync::{Arc, Mutex};
 
 use seawall_format::layout::Field;
 use seawall_format::snapshot::{ChunkBytes, ManifestBytes, VERSION};
+use seawall_format::types::{Digest, GroupId, Identity, Incarnation, LogId};
 
 use super::builder::{SealedSnapshot, SnapshotBuilder};
 use super::reader::{SnapshotReader, verify};
 use super::usage::ChunkUse;
 use super::{DIR, SnapshotFault, SnapshotSpec};
-use crate::types::{Digest, GroupId, Identity, Incarnation, LogId};
 use crate::vfs::Vfs;
 use crate::vfs::mem::{CallKind, Fault, Image, MemVfs};
 use crate::vfs::os::OsVfs;

@@ -14,10 +14,10 @@ use std::sync::atomic::AtomicBool;
 
 use seawall_format::layout::Field;
 use seawall_format::snapshot::{ChunkBytes, FileName, Manifest};
+use seawall_format::types::Digest;
 
 use crate::snapshot::SnapshotFault;
 use crate::sync::{Condvar, Mutex, lock};
-use crate::types::Digest;
 use crate::vfs::OutOfDescriptors;
 
 /// The least disk space that a file takes. Shorter chunks would save nothing.

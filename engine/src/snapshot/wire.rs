@@ -5,9 +5,9 @@
 
 use seawall_format::layout::Field;
 use seawall_format::snapshot::{ChunkBytes, ChunkHeader, ChunkRef, Flaw, Manifest};
+use seawall_format::types::{Digest, GroupId};
 
 use crate::snapshot::load::unpack;
-use crate::types::{Digest, GroupId};
 
 /// Why a step of a snapshot transfer was refused. Chunks that were already received are kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

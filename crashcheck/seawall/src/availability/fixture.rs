@@ -9,7 +9,7 @@ use seawall::{
 
 use super::layout::Layout;
 use crate::execute::open_options;
-use crate::inject::{Bug, self, FaultyVfs, with};
+use crate::inject::{self, Bug, FaultyVfs, with};
 use crate::observe::observe;
 use crate::oracle::State;
 use crate::watermarks::Marks;

@@ -189,3 +189,16 @@ bugs! {
     CatchUpKeepsSuffix: "a group that must catch up keeps entries that may have been truncated",
     TailHeadersOverwritten: "the high-water file moves on while it alone identifies the last entries",
 }
+
+#[test]
+fn each_failpoint_belongs_to_a_listed_bug() {
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/../../engine/src");
+    let pattern = r"^ *failpoint!\(\s*[A-Za-z]+( \| [A-Za-z]+)*";
+    let found = std::process::Command::new("grep").args(["-rhoE", pattern, source]).output().unwrap();
+    let found = String::from_utf8(found.stdout).unwrap().replace("failpoint!(", "");
+    let names: Vec<_> = found.split_whitespace().filter(|name| *name != "|").collect();
+    assert!(names.contains(&"AckLateWriter"), "{found}");
+    for name in names {
+        assert!(Bug::ALL.iter().any(|bug| bug.name() == name), "{name} is not listed");
+    }
+}

@@ -5,6 +5,7 @@ use std::io;
 
 use seawall::vfs::mem::MemVfs;
 use seawall::vfs::{Access, File, Vfs};
+use seawall_format::layout::Field;
 use seawall_format::mirror::{self, Badge, Side, SlotBytes};
 use seawall_format::{frame, identity};
 

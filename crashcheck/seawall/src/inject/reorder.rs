@@ -40,7 +40,9 @@ pub(super) fn order(bug: Bug, site: Site) -> Order {
         }
         RecycledBeforeCarry if reseals() && has_postponed() => Order::Postponed,
         RecycledBeforeCarry if site.is_in("log/segments") => Order::Overtakes,
-        ResealedBeforeCarry | EvidenceAfterAct if reseals() && site.call == "sync_all" => Order::OvertakesLast,
+        ResealedBeforeCarry | EvidenceAfterAct if reseals() && site.call == "sync_all" => {
+            Order::OvertakesLast
+        }
         ResealedBeforeCarry if reseals() => Order::Overtakes,
         EvidenceAfterAct if site.is("metadata/audit_log.rs", "write", site.call) && IS_RECOVERING.get() => {
             Order::Postponed

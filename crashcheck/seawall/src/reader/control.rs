@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 
-
 use super::bases::BaseStores;
 use super::cases::{self, ReaderCase};
 use super::pipe::PythonReader;

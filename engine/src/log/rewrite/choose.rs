@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use seawall_format::merged::Merged;
 
-use crate::options::MergePolicy;
+use crate::types::options::MergePolicy;
 
 /// Bounds the neighbours that join one rewrite: half of this on each side.
 const SOURCES: usize = 64;

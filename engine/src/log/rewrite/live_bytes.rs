@@ -4,10 +4,10 @@
 use std::sync::{Arc, Weak};
 
 use seawall_format::merged::{ENTRY_WEIGHT, RUN_WEIGHT};
+use seawall_format::segment::{ENTRY_LEN, RUN_LEN};
 
 use super::{Attempt, Merger, RewritePacer, SourceSegment};
 use crate::log::reader::{ReadBuffers, SegmentReader};
-use crate::segment::{ENTRY_LEN, RUN_LEN};
 use crate::vfs::Vfs;
 
 /// An unreadable segment is retried after this many rounds, or sooner if it changes.

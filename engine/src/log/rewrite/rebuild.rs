@@ -8,13 +8,14 @@ use std::io::ErrorKind::UnexpectedEof;
 use std::sync::Arc;
 use std::time::Duration;
 
+use seawall_format::record::Record;
+use seawall_format::segment::{Run, Trailer};
+use seawall_format::types::{GroupId, Index, SegmentId};
+
 use super::{Interruption, Merger, RewritePacer, SourceSegment};
-use crate::error::{Error, Result};
 use crate::log::reader::SegmentReader;
 use crate::log::segments::alone;
-use crate::record::Record;
-use crate::segment::{Run, Trailer};
-use crate::types::{GroupId, Index, SegmentId};
+use crate::types::error::{Error, Result};
 use crate::vfs::Vfs;
 
 /// What a rewrite stores for an entry that it cannot read.

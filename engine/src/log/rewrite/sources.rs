@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
+use seawall_format::frame::Place;
+use seawall_format::segment::{Run, Trailer};
+use seawall_format::types::SegmentId;
+
 use super::{Attempt, Merger, RewritePacer, SourceSegment};
-use crate::error::Error;
-use crate::footer;
-use crate::frame::Place;
+use crate::log::footer;
 use crate::log::reader::SegmentReader;
-use crate::options::MergePolicy;
-use crate::segment::{Run, Trailer};
 use crate::sync::lock;
-use crate::types::SegmentId;
+use crate::types::error::Error;
+use crate::types::options::MergePolicy;
 use crate::vfs::{Vfs, read_checked, tell_misread};
 
 /// A segment is dying if, at the current rate, its entries will be gone within this many quarter segments.

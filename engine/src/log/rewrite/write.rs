@@ -8,21 +8,21 @@
 
 use std::sync::Arc;
 
+use seawall_format::control::{self, Groups};
 use seawall_format::envelope::DictionaryTag;
+use seawall_format::frame::{self, Draft, FrameKind};
 use seawall_format::merged::{ENTRY_WEIGHT, NEW_NAME, RECOVERED_TO};
+use seawall_format::record::Record;
+use seawall_format::segment::{Ending, EntryRef, Footer, Header, Run, Trailer};
+use seawall_format::types::{GroupId, Position, SegmentId};
 
 use super::{Attempt, Interruption, Merger, RewritePacer, SourceSegment, Substitute, Substitutes};
-use crate::control::{self, Groups};
-use crate::error::{Error, Result};
-use crate::frame::{self, Draft, FrameKind};
-use crate::index::{Index, Location};
 use crate::log::reader::{ReadBuffers, SegmentReader};
 use crate::log::segments::alone;
 use crate::log::{Active, start_segment};
-use crate::record::Record;
-use crate::segment::{Ending, EntryRef, Footer, Header, Run, Trailer};
+use crate::state::index::{Index, Location};
 use crate::sync::AbortableGuard;
-use crate::types::{GroupId, Position, SegmentId};
+use crate::types::error::{Error, Result};
 use crate::vfs::{File, Vfs, write_all_at};
 
 const DOING: &str = "rewriting segments";

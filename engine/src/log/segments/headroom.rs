@@ -8,12 +8,12 @@ use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use seawall_format::layout::Field;
+use seawall_format::segment::TrailerBytes;
 
 use super::{Catalog, Segments};
-use crate::error::{Error, Result};
-use crate::options::RESERVED_SEGMENTS;
-use crate::segment::TrailerBytes;
-use crate::status::SpaceStatus;
+use crate::types::error::{Error, Result};
+use crate::types::options::RESERVED_SEGMENTS;
+use crate::types::status::SpaceStatus;
 use crate::vfs::Vfs;
 
 /// The next snapshot may be larger than the last by this fraction of it,

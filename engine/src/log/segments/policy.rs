@@ -8,8 +8,9 @@
 
 use std::time::Duration;
 
-use crate::options::{RESERVED_SEGMENTS, SEGMENTS_KEPT};
-use crate::types::Shape;
+use seawall_format::types::Shape;
+
+use crate::types::options::{RESERVED_SEGMENTS, SEGMENTS_KEPT};
 
 /// A reserve segment is at least `1 / RESERVE_SHARE` as long as a segment for entries. Its length limits the unsynced
 /// bytes, because recovery must be able to copy them all into one reserve segment.

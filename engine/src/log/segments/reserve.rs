@@ -5,15 +5,16 @@
 //! an idle store shrinks. Before a spare is replaced, its longer replacement is created, and opened if the old one was
 //! open, so an admitted batch never loses its space. A rotation takes the longest spare.
 
+use seawall_format::control::Group;
+use seawall_format::space::{Content, Space};
+use seawall_format::types::{Position, Shape};
+
 use super::policy::Spares;
 use super::zero_fill::Urgency;
 use super::{Catalog, Priority, Segments, alone};
-use crate::control::Group;
-use crate::error::{Error, Result};
 use crate::log::preallocate::{Preallocated, SegmentHandles, drop_zeros, prepare, unshare};
-use crate::options::RESERVED_SEGMENTS;
-use crate::space::{Content, Space};
-use crate::types::{Position, Shape};
+use crate::types::error::{Error, Result};
+use crate::types::options::RESERVED_SEGMENTS;
 use crate::vfs::Vfs;
 
 /// The shortest segment that holds a batch which overwrites all application records. Spares that have grown are not made

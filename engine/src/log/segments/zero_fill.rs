@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use super::Segments;
 use crate::log::preallocate::Zeros;
-use crate::options::RESERVED_SEGMENTS;
 use crate::sync::thread;
+use crate::types::options::RESERVED_SEGMENTS;
 use crate::vfs::Vfs;
 
 /// From this average payload on, frames count as large.

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use seawall_format::control::StateHeader;
+use seawall_format::segment::{Header, Trailer};
+use seawall_format::state::Checkpoint;
+use seawall_format::types::{Epoch, Identity};
+
 use super::*;
-use crate::audit_log::Evidence;
-use crate::control::StateHeader;
-use crate::highwater::HighWater;
+use crate::metadata::audit_log::Evidence;
+use crate::metadata::highwater::HighWater;
 use crate::recovery::facts::FooterFact;
-use crate::segment::{Header, Trailer};
-use crate::state::Checkpoint;
-use crate::types::{Epoch, Identity};
 
 const SHAPE: Shape = Shape {
     identity: Identity { cluster: 1, node: 1, store: [7; 16] },

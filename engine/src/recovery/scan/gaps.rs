@@ -11,13 +11,13 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 
+use seawall_format::frame::{self, Frame, FrameKind};
 use seawall_format::layout::Zeros;
+use seawall_format::record::{Item, Kind, Name};
+use seawall_format::segment::Header;
+use seawall_format::types::Position;
 
 use super::{TrailingFrame, Walk, start_of};
-use crate::frame::{self, Frame, FrameKind};
-use crate::record::{Item, Kind, Name};
-use crate::segment::Header;
-use crate::types::Position;
 use crate::vfs::Vfs;
 
 /// The number of valid frame headers, from the start of a gap, whose frames are asked to identify its records.

@@ -8,11 +8,12 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use seawall_format::control::Group;
+use seawall_format::frame::Frame;
+use seawall_format::record::{Kind, Name};
+use seawall_format::types::{GroupId, Incarnation, LeaderTag, Position};
+
 use super::{Scan, replay};
-use crate::control::Group;
-use crate::frame::Frame;
-use crate::record::{Kind, Name};
-use crate::types::{GroupId, Incarnation, LeaderTag, Position};
 
 /// For each group that cannot be followed to the end of a scan, the position from which its records are ignored.
 #[derive(Clone, Debug, Default)]

@@ -9,12 +9,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use seawall_format::layout::Field;
 use seawall_format::snapshot::{ChunkBytes, ChunkRef};
+use seawall_format::types::Digest;
 
 use super::SnapshotBuilder;
 use crate::snapshot::graver;
 use crate::snapshot::writer::Packer;
 use crate::sync::{Mutex, lock, unwound};
-use crate::types::Digest;
 use crate::vfs::Vfs;
 
 /// The most that a turn reads beyond one chunk. Bytes after its last cut are copied twice, so long turns copy

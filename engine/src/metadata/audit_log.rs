@@ -1,0 +1,358 @@
+//! Reads and appends to the audit log, `EVIDENCE`, which records what is done to stored bytes other than
+//! appending.
+//!
+//! An event is durable before the action that it describes. The file is a zero-filled ring, so an event needs
+//! no new block and overwrites the oldest one. A handle rewrites the existing events before it adds its
+//! first, because they may exist only in the page cache. Truncations, compactions and installs are not
+//! recorded: the log has them.
+//!
+//! A file that was lost, or that has holes, needs new blocks. On a full disk an event that cannot be written
+//! is logged and dropped, so that the store still opens and still blocks a corrupt group. Only a repair that
+//! the application asked for is refused then. Each later event tries to write the file again.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+pub(crate) use seawall_format::evidence::{Act, Event, Evidence, FILE_LEN, NAME, Noted, SLOTS};
+use seawall_format::evidence::{NOTHING, SECOND_RING, Slot, encode, examine, place};
+
+use seawall_format::types::Epoch;
+
+use crate::sync::{Mutex, lock};
+use crate::types::error::{Error, Result};
+use crate::vfs::bad_sectors::remap;
+use crate::vfs::{Access, File, Vfs, is_full, read_checked, read_or_fill, write_all_at};
+
+mod findings;
+
+pub(crate) use findings::Findings;
+
+const DOING: &str = "writing the audit log";
+
+/// Reads the audit log. Corruption is described in the result, and is not an error.
+pub fn read<V: Vfs>(vfs: &V, store: &[u8; 16]) -> Result<Evidence> {
+    look(vfs, store, &mut Vec::new())
+}
+
+/// Like [`read`], and adds the offsets of transient misreads to `misread`.
+pub(crate) fn look<V: Vfs>(vfs: &V, store: &[u8; 16], misread: &mut Vec<u64>) -> Result<Evidence> {
+    let file = match vfs.open(NAME, Access::Read) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(missing()),
+        other => other.map_err(Error::io("open", NAME))?,
+    };
+    let is_whole = |found: &Evidence| found.fault(0).is_none();
+    read_checked(&file, 0..FILE_LEN, misread, is_whole, || {
+        let mut raw = vec![0; usize::try_from(FILE_LEN).expect("small")];
+        // Read the rings separately, so that one stale read cannot hide an event in both.
+        let (first, second) = raw.split_at_mut(usize::try_from(SECOND_RING).expect("small"));
+        match read_or_fill(&file, first, 0).and_then(|()| read_or_fill(&file, second, SECOND_RING)) {
+            Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => Ok(missing()),
+            Err(e) => Err(Error::io("read", NAME)(e)),
+            Ok(()) => Ok(examine(&raw, store)),
+        }
+    })
+}
+
+fn missing() -> Evidence {
+    Evidence { missing: true, ..Evidence::default() }
+}
+
+/// The audit log, open for appending from any thread.
+pub(crate) struct AuditLog<V: Vfs> {
+    vfs: V,
+    store: [u8; 16],
+    epoch: Epoch,
+    newest: AtomicU64,
+    is_incomplete: AtomicBool,
+    /// Held while an event is written and synced. The file is `None` while there is no space to create it.
+    end: Mutex<(Option<V::File>, AppendState)>,
+}
+
+/// The state that the next event continues from.
+#[derive(Default)]
+struct AppendState {
+    head: [u8; 32],
+    /// The events found at open, which must be rewritten before the next one.
+    unsettled: Vec<(u64, Slot)>,
+    /// Events of an interrupted open in this epoch. This open repeats those actions without recording them
+    /// twice.
+    tried: Vec<Event>,
+    findings: Findings,
+}
+
+impl<V: Vfs> AuditLog<V> {
+    /// Creates the file. Its first event syncs it, and the caller syncs the directory.
+    pub(crate) fn create(vfs: &V, store: &[u8; 16], epoch: Epoch) -> io::Result<Self> {
+        Ok(Self::after(vfs, Some(Self::zero_fill(vfs)?), store, epoch, 0, AppendState::default()))
+    }
+
+    fn zero_fill(vfs: &V) -> io::Result<V::File> {
+        let file = vfs.create(NAME)?;
+        write_all_at::<V>(&file, &vec![0; usize::try_from(FILE_LEN).expect("small")], 0)?;
+        Ok(file)
+    }
+
+    /// Replaces what is left of the file by an empty one with a durable name. `None` if there is no space for it.
+    fn recreate(vfs: &V) -> io::Result<Option<V::File>> {
+        let remove = || match vfs.remove(NAME) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        };
+        remove()?;
+        match Self::zero_fill(vfs) {
+            Err(e) if is_full(&e) => remove().map(|()| None),
+            file => file.and_then(|file| vfs.sync_dir("").map(|()| Some(file))),
+        }
+    }
+
+    /// Opens the file to append after `found`, or recreates it durably if it is missing. `reached` is the
+    /// highest sequence number ever used.
+    pub(crate) fn open(
+        vfs: &V,
+        store: &[u8; 16],
+        epoch: Epoch,
+        found: &Evidence,
+        reached: u64,
+    ) -> io::Result<Self> {
+        let (newest, findings) = (found.newest().max(reached), Findings::of(found, reached));
+        if found.missing {
+            return Ok(Self::after(
+                vfs,
+                Self::recreate(vfs)?,
+                store,
+                epoch,
+                newest,
+                AppendState { findings, ..AppendState::default() },
+            ));
+        }
+        let file = vfs.open(NAME, Access::ReadWrite)?;
+        remap::<V>(&file, 0..FILE_LEN)?;
+        assert_eq!(found.events.len(), found.slots.len(), "each event has one raw slot");
+        let numbers = found.events.iter().map(|noted| noted.sequence);
+        let unsettled: Vec<_> = numbers.zip(found.slots.iter().copied()).collect();
+        let whole = found.gone.is_empty() && found.newest() == newest;
+        let last = unsettled.last().filter(|_| whole);
+        let head = last.map_or(NOTHING, |(_, slot)| *blake3::hash(slot).as_bytes());
+        let of_this =
+            found.events.iter().filter(|noted| noted.epoch == epoch && noted.event.act != Act::Found);
+        let tried = of_this.map(|noted| noted.event.clone()).collect();
+        Ok(Self::after(
+            vfs,
+            Some(file),
+            store,
+            epoch,
+            newest,
+            AppendState { head, unsettled, tried, findings },
+        ))
+    }
+
+    fn after(
+        vfs: &V,
+        file: Option<V::File>,
+        store: &[u8; 16],
+        epoch: Epoch,
+        newest: u64,
+        end: AppendState,
+    ) -> Self {
+        let (is_incomplete, end) = (file.is_none().into(), Mutex::new((file, end)));
+        Self { vfs: vfs.clone(), store: *store, epoch, newest: newest.into(), is_incomplete, end }
+    }
+
+    /// Whether the file or an event could not be written because the disk was full.
+    pub(crate) fn is_incomplete(&self) -> bool {
+        self.is_incomplete.load(Ordering::Relaxed)
+    }
+
+    /// The number of the newest event, which is durable.
+    #[must_use]
+    pub(crate) fn newest(&self) -> u64 {
+        self.newest.load(Ordering::Acquire)
+    }
+
+    /// Durably records an event, unless an interrupted open already did. Call this before the action. On a
+    /// full disk the event is dropped, unless its action can be refused.
+    pub(crate) fn note(&self, event: Event) -> Result<()> {
+        let (file, end) = &mut *lock(&self.end);
+        self.note_locked(file, end, &event)
+    }
+
+    /// Whether the next open will verify this file.
+    pub(crate) fn suspects(&self, path: &str) -> bool {
+        lock(&self.end).1.findings.suspects(path)
+    }
+
+    /// Lets the findings expire if `is_healthy` returns `true`. No finding is recorded while it runs.
+    pub(crate) fn clear_findings_if(&self, is_healthy: impl FnOnce() -> bool) -> Result<()> {
+        let (file, end) = &mut *lock(&self.end);
+        let withdrawal = is_healthy().then(|| end.findings.clear()).flatten();
+        withdrawal.map_or(Ok(()), |event| self.note_locked(file, end, &event))
+    }
+
+    fn note_locked(&self, file: &mut Option<V::File>, end: &mut AppendState, event: &Event) -> Result<()> {
+        if self.append(file, end, event).map_err(Error::space(DOING, NAME))? {
+            return Ok(());
+        }
+        if matches!(event.act, Act::Created | Act::Restored | Act::RestoredChunk) {
+            return Err(Error::NoSpace { doing: DOING });
+        }
+        tracing::warn!(target: "seawall::evidence", act = ?event.act, what = event.text, "the disk is full; an event is not in the audit log");
+        end.findings.record(event, 0);
+        self.is_incomplete.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Returns `false` if there is no space.
+    fn append(&self, file: &mut Option<V::File>, end: &mut AppendState, event: &Event) -> io::Result<bool> {
+        if file.is_none() {
+            *file = Self::recreate(&self.vfs)?;
+        }
+        let Some(file) = file else { return Ok(false) };
+        // Make the existing events durable in both rings before appending.
+        if !Self::write(file, &end.unsettled)? {
+            return Ok(false);
+        }
+        end.unsettled = Vec::new();
+        if end.tried.contains(event) {
+            return Ok(true);
+        }
+        while let Some(finding) = end.findings.due(self.newest()) {
+            if !self.write_event(file, end, &finding)? {
+                return Ok(false);
+            }
+        }
+        if event.act == Act::Created {
+            tracing::info!(target: "seawall::evidence", act = ?event.act, what = event.text, "evidence");
+        } else {
+            tracing::warn!(target: "seawall::evidence", act = ?event.act, what = event.text, "evidence");
+        }
+        metrics::counter!("seawall_evidence_events").increment(1);
+        self.write_event(file, end, event)
+    }
+
+    fn write_event(&self, file: &V::File, end: &mut AppendState, event: &Event) -> io::Result<bool> {
+        let noted = Noted { sequence: self.newest() + 1, epoch: self.epoch, event: event.clone() };
+        let raw = encode(&noted, &self.store, &end.head);
+        if !Self::write(file, &[(noted.sequence, raw)])? {
+            return Ok(false);
+        }
+        let before = self.newest.swap(noted.sequence, Ordering::AcqRel);
+        assert_eq!(before + 1, noted.sequence, "event numbers are consecutive");
+        end.head = *blake3::hash(&raw).as_bytes();
+        end.findings.record(event, noted.sequence);
+        Ok(true)
+    }
+
+    /// Writes slots into both rings and syncs them. Returns `false` if a write finds no space.
+    fn write(file: &V::File, slots: &[(u64, Slot)]) -> io::Result<bool> {
+        let written = slots.iter().try_for_each(|(sequence, slot)| {
+            write_all_at::<V>(file, slot, place(*sequence))?;
+            write_all_at::<V>(file, slot, SECOND_RING + place(*sequence))
+        });
+        match written {
+            Err(e) if is_full(&e) => return Ok(false),
+            written => written?,
+        }
+        if slots.is_empty() { Ok(true) } else { file.sync_data().map(|()| true) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use seawall_format::layout::Field;
+
+    use super::*;
+    use crate::vfs::mem::MemVfs;
+
+    const STORE: [u8; 16] = *b"evidence's store";
+
+    fn audit_log(events: u64) -> (MemVfs, AuditLog<MemVfs>) {
+        let vfs = MemVfs::new();
+        let audit_log = AuditLog::create(&vfs, &STORE, Epoch(3)).unwrap();
+        (1..=events)
+            .for_each(|n| audit_log.note(Event::new(Act::Cut, format!("number {n}"), n..n + 9)).unwrap());
+        (vfs, audit_log)
+    }
+
+    fn damaged(vfs: &MemVfs, at: u64) -> Evidence {
+        let file = vfs.open(NAME, Access::ReadWrite).unwrap();
+        let mut byte = [0];
+        read_or_fill(&file, &mut byte, at).unwrap();
+        write_all_at::<MemVfs>(&file, &[byte[0] ^ 1], at).unwrap();
+        read(vfs, &STORE).unwrap()
+    }
+
+    #[test]
+    fn events_are_read_back_and_the_oldest_is_overwritten() {
+        for events in [0, 1, 5, SLOTS - 1, SLOTS, SLOTS + 1, 3 * SLOTS + 7] {
+            let (vfs, _) = audit_log(events);
+            let found = read(&vfs, &STORE).unwrap();
+            assert_eq!(found.fault(events), None, "{events}");
+            assert_eq!(found.newest(), events);
+            assert_eq!(found.events.len() as u64, events.min(SLOTS));
+            assert!(found.events.iter().all(|n| n.event.text == format!("number {}", n.sequence)));
+        }
+    }
+
+    #[test]
+    fn any_bit_flip_is_detected_and_loses_no_event() {
+        let (vfs, _) = audit_log(5);
+        for bit in 0..4 * Slot::LEN as u64 * 8 {
+            let copy = MemVfs::from_image(vfs.image());
+            let file = copy.open(NAME, Access::ReadWrite).unwrap();
+            let mut byte = [0];
+            read_or_fill(&file, &mut byte, bit / 8).unwrap();
+            write_all_at::<MemVfs>(&file, &[byte[0] ^ 1 << (bit % 8)], bit / 8).unwrap();
+            let found = read(&copy, &STORE).unwrap();
+            assert_eq!(found.events.len(), 5, "bit {bit}");
+            assert_eq!(found.half, [bit / 8 / Slot::LEN as u64 + 1], "bit {bit}");
+        }
+    }
+
+    #[test]
+    fn missing_events_are_reported() {
+        let (vfs, _) = audit_log(5);
+        let two = 2 * Slot::LEN as u64 + 50;
+        damaged(&vfs, two);
+        let found = damaged(&vfs, SECOND_RING + two);
+        assert_eq!((found.gone.clone(), found.newest()), (vec![3], 5));
+        assert!(found.fault(5).is_some_and(|what| what.contains("gone")));
+        // The high-water file's event number reveals an older copy of the whole file.
+        let (older, _) = audit_log(4);
+        let found = read(&older, &STORE).unwrap();
+        assert!(found.fault(4).is_none() && found.fault(5).is_some());
+        assert!(read(&MemVfs::new(), &STORE).unwrap().missing);
+        assert_eq!(read(&older, b"some other store").unwrap().events, []);
+    }
+
+    #[test]
+    fn numbering_continues_after_missing_events_or_a_missing_file() {
+        let (vfs, audit_log) = audit_log(3);
+        drop(audit_log);
+        let found = read(&vfs, &STORE).unwrap();
+        let next = AuditLog::open(&vfs, &STORE, Epoch(4), &found, 5).unwrap();
+        next.note(Event::new(Act::Mended, "after", 0..1)).unwrap();
+        next.note(Event::new(Act::Mended, "and on", 0..1)).unwrap();
+        let found = read(&vfs, &STORE).unwrap();
+        assert_eq!((found.fault(7), found.newest(), found.events.len()), (None, 8, 6));
+        assert!(Findings::of(&found, 8).suspects("any file"), "the missing events may have been findings");
+        vfs.remove(NAME).unwrap();
+        let found = read(&vfs, &STORE).unwrap();
+        AuditLog::open(&vfs, &STORE, Epoch(5), &found, 8)
+            .unwrap()
+            .note(Event::new(Act::Cut, "", 0..0))
+            .unwrap();
+        let found = read(&vfs, &STORE).unwrap();
+        assert_eq!((found.fault(8), found.newest(), found.events.len()), (None, 10, 2));
+    }
+
+    #[test]
+    fn a_corrupt_copy_is_repaired_with_the_next_event() {
+        let (vfs, audit_log) = audit_log(4);
+        drop(audit_log);
+        let found = damaged(&vfs, Slot::LEN as u64 + 9);
+        assert_eq!(found.fault(4), Some("a copy of an event, from the other"));
+        let next = AuditLog::open(&vfs, &STORE, Epoch(4), &found, 4).unwrap();
+        next.note(Event::new(Act::Mended, NAME, 0..FILE_LEN)).unwrap();
+        assert_eq!(read(&vfs, &STORE).unwrap().fault(5), None);
+    }
+}

@@ -1,0 +1,217 @@
+//! Reads and updates `HIGHWATER`, which records how far the log had durably come.
+//!
+//! Only durable positions are recorded, so the file is a durable watermark like those in frames. A log that
+//! ends before it has lost data, even if it looks intact: a file was rolled back, or the newest one is
+//! missing. The two slots are written and synced in turn, the older one first, so neither a crash nor one fault destroys
+//! both.
+//!
+//! A file that was lost or truncated needs new blocks. On a full disk it stays behind the log, which is safe,
+//! and each later update tries again.
+
+use std::io;
+
+use seawall_format::highwater::{FILE_LEN, SECOND_SLOT, SlotBytes};
+pub(crate) use seawall_format::highwater::{HighWater, NAME};
+use seawall_format::history::{self, History};
+use seawall_format::layout::Field;
+use seawall_format::record::Item;
+use seawall_format::types::Position;
+
+use crate::sync::{Mutex, lock};
+use crate::types::error::{Error, Result};
+use crate::vfs::bad_sectors::remap;
+use crate::vfs::{Access, File, Vfs, is_full, read_checked, read_or_fill, write_all_at};
+
+/// Reads the file; `None` if it is missing or neither slot is valid.
+pub fn read<V: Vfs>(vfs: &V, store: &[u8; 16]) -> Result<Option<HighWater>> {
+    look(vfs, store, &mut Vec::new())
+}
+
+/// Like [`read`], and adds the offsets of transient misreads to `misread`.
+pub(crate) fn look<V: Vfs>(vfs: &V, store: &[u8; 16], misread: &mut Vec<u64>) -> Result<Option<HighWater>> {
+    let file = match vfs.open(NAME, Access::Read) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
+        other => other.map_err(Error::io("open", NAME))?,
+    };
+    let mut slot = |at| {
+        read_checked(&file, at..at + SlotBytes::LEN as u64, misread, Option::is_some, || {
+            let mut raw = [0; SlotBytes::LEN];
+            match read_or_fill(&file, &mut raw, at) {
+                Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
+                Err(e) => Err(Error::io("read", NAME)(e)),
+                Ok(()) => Ok(HighWater::decode(&raw, store)),
+            }
+        })
+    };
+    Ok(slot(0)?.max(slot(SECOND_SLOT)?))
+}
+
+/// The record headers that were stored with `high`, and the position of the last one. They identify the last frames of
+/// the log, which no later frame repeats.
+pub(crate) fn recent_headers<V: Vfs>(
+    vfs: &V,
+    store: &[u8; 16],
+    high: &HighWater,
+) -> Result<Option<(Position, Vec<Item>)>> {
+    let file = vfs.open(NAME, Access::Read).map_err(Error::io("open", NAME))?;
+    let mut raw = vec![0; file.len().map_err(Error::io("stat", NAME))?.min(FILE_LEN) as usize];
+    read_or_fill(&file, &mut raw, 0).map_err(Error::io("read", NAME))?;
+    let slot = high.encode(store);
+    Ok(raw.chunks(SECOND_SLOT as usize).filter(|raw| raw.starts_with(&slot)).find_map(history::after_slot))
+}
+
+/// The open file. Any thread may raise it, in any order, and it never moves back.
+pub(crate) struct HighWaterFile<V: Vfs> {
+    /// `None` if there was no space to create it.
+    file: Option<V::File>,
+    store: [u8; 16],
+    /// What this handle has synced to each slot.
+    reached: Mutex<[HighWater; 2]>,
+}
+
+/// The slots that a raise waits for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Slots {
+    Both,
+    /// Recovery needs only one. The other, which protects against its corruption, is left to [`HighWaterFile::complete`].
+    One,
+}
+
+impl<V: Vfs> HighWaterFile<V> {
+    /// Creates and syncs the file. The caller syncs the directory.
+    pub(crate) fn create(vfs: &V, store: &[u8; 16], high: &HighWater) -> io::Result<Self> {
+        let file = vfs.create(NAME)?;
+        file.set_len(FILE_LEN)?;
+        let file = Self { file: Some(file), store: *store, reached: Mutex::default() };
+        file.raise(high, &History::default(), Slots::Both)?;
+        if file.is_incomplete() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(file) }
+    }
+
+    /// Opens the file for writing, or recreates it durably if it is missing. The next raise always writes.
+    pub(crate) fn open_or_create(vfs: &V, store: &[u8; 16], high: &HighWater) -> io::Result<Self> {
+        let open = || match vfs.open(NAME, Access::ReadWrite) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
+            other => other.map(Some),
+        };
+        let with = |file| Self { file, store: *store, reached: Mutex::default() };
+        if let Some(file) = open()? {
+            remap::<V>(&file, 0..FILE_LEN)?;
+            return Ok(with(Some(file)));
+        }
+        let file = match Self::create(vfs, store, high) {
+            Err(e) if is_full(&e) => with(open()?),
+            created => created?,
+        };
+        vfs.sync_dir("")?;
+        Ok(file)
+    }
+
+    /// Whether no raise has written both slots yet. After a raise, that means the disk was full.
+    pub(crate) fn is_incomplete(&self) -> bool {
+        lock(&self.reached).contains(&HighWater::default())
+    }
+
+    /// Writes the slot that a raise of [`Slots::One`] has left behind, if any.
+    pub(crate) fn complete(&self) -> io::Result<()> {
+        if self.is_incomplete() {
+            Ok(())
+        } else {
+            self.raise(&HighWater::default(), &History::default(), Slots::Both)
+        }
+    }
+
+    /// Writes and syncs each slot in turn, unless the file is already that far. `high` must be durable. The
+    /// log position and the audit log's event number advance independently. `history` has the newest record headers.
+    pub(crate) fn raise(&self, high: &HighWater, history: &History, slots: Slots) -> io::Result<()> {
+        let mut reached = lock(&self.reached);
+        let (newest, is_incomplete) = (reached[0].max(reached[1]), reached.contains(&HighWater::default()));
+        let high = HighWater { evidence: high.evidence.max(newest.evidence), ..*high.max(&newest) };
+        if *reached == [high; 2] {
+            return Ok(());
+        }
+        assert!(high >= newest, "the high-water mark only increases");
+        let raw = high.encode(&self.store);
+        assert_eq!(
+            HighWater::decode(&raw, &self.store),
+            Some(high),
+            "the encoded bytes pass the decoder's checks"
+        );
+        let mut raw = raw.to_vec();
+        history.append_to_slot(&mut raw);
+        let Some(file) = &self.file else { return Ok(()) };
+        for slot in if reached[1] < reached[0] { [1, 0] } else { [0, 1] } {
+            if reached[slot] == high {
+                continue;
+            }
+            let write = |len| write_all_at::<V>(file, &raw[..len], slot as u64 * SECOND_SLOT);
+            // With small blocks the record headers may need a new one, and the slot can do without them.
+            let can_shorten = |e: &io::Error| is_full(e) && raw.len() > SlotBytes::LEN;
+            match write(raw.len()).or_else(|e| if can_shorten(&e) { write(SlotBytes::LEN) } else { Err(e) }) {
+                // A full disk is tolerated only until both slots have their blocks.
+                Err(e) if is_full(&e) && is_incomplete => continue,
+                written => written?,
+            }
+            file.sync_data()?;
+            reached[slot] = high;
+            if slots == Slots::One && !is_incomplete {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::vfs::mem::MemVfs;
+    use seawall_format::types::{Epoch, SegmentId};
+
+    #[test]
+    fn a_full_disk_costs_only_the_record_headers() {
+        let (vfs, store, mut history) = (MemVfs::new(), b"high-water store", History::default());
+        let high = |position| HighWater { position: Position(position), ..HighWater::default() };
+        let file = HighWaterFile::create(&vfs, store, &high(1)).unwrap();
+        vfs.set_capacity(Some(0));
+        history.push(0, Position(2), &[1; 3000]);
+        file.raise(&high(2), &history, Slots::Both).unwrap();
+        assert_eq!(read(&vfs, store).unwrap(), Some(high(2)));
+    }
+
+    #[test]
+    fn the_older_slot_is_overwritten_first_and_completed_later() {
+        let (vfs, store) = (MemVfs::new(), b"high-water store");
+        let high = |position| HighWater { position: Position(position), ..HighWater::default() };
+        let positions = || {
+            let raw = vfs.read(NAME).unwrap();
+            [0, SECOND_SLOT as usize]
+                .map(|at| HighWater::decode(raw[at..].first_chunk().unwrap(), store).unwrap().position.0)
+        };
+        let file = HighWaterFile::create(&vfs, store, &high(1)).unwrap();
+        for (position, slots) in [(2, [2, 1]), (3, [2, 3]), (4, [4, 3])] {
+            file.raise(&high(position), &History::default(), Slots::One).unwrap();
+            assert_eq!(positions(), slots);
+        }
+        file.complete().unwrap();
+        assert_eq!(positions(), [4, 4]);
+    }
+
+    #[test]
+    fn the_log_position_and_audit_event_number_never_decrease() {
+        let store = b"high-water store";
+        let high = |position, evidence| HighWater {
+            epoch: Epoch(2),
+            segment: SegmentId(7),
+            position: Position(position),
+            evidence,
+        };
+        let vfs = MemVfs::new();
+        let file = HighWaterFile::create(&vfs, store, &high(100, 3)).unwrap();
+        for (raised, reached) in
+            [(high(200, 2), high(200, 3)), (high(150, 4), high(200, 4)), (high(1, 1), high(200, 4))]
+        {
+            file.raise(&raised, &History::default(), Slots::Both).unwrap();
+            assert_eq!(read(&vfs, store).unwrap(), Some(reached));
+        }
+    }
+}

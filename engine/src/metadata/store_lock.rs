@@ -1,0 +1,57 @@
+//! The lock that keeps other processes out of an open store. It is held on the identity file.
+
+use std::sync::Arc;
+
+use seawall_format::envelope::Dictionary;
+
+use crate::metadata::identity::{self, Feature};
+use crate::sync::{Mutex, MutexGuard, lock};
+use crate::types::error::{Error, Result};
+use crate::vfs::{File, Vfs};
+
+pub(crate) struct StoreLock<V: Vfs> {
+    /// `None` once the lock is released.
+    file: Mutex<Option<Arc<V::File>>>,
+    metadata: Mutex<()>,
+}
+
+impl<V: Vfs> StoreLock<V> {
+    pub(crate) fn new(file: V::File) -> Self {
+        Self { file: Mutex::new(Some(file.into())), metadata: Mutex::default() }
+    }
+
+    /// Held while the identity file is replaced or a finding is written to the audit log. A snapshot reader can do the
+    /// latter while the engine is being dropped, so shutdown waits for this guard before it releases the lock.
+    pub(crate) fn guard_metadata(&self) -> MutexGuard<'_, ()> {
+        lock(&self.metadata)
+    }
+
+    /// Whether the locked file is still the store's identity file, and has not been removed or replaced.
+    pub(crate) fn is_in_place(&self) -> bool {
+        let is_named =
+            || lock(&self.file).as_ref().is_none_or(|file| file.is_named(identity::NAME).unwrap_or(true));
+        // While a feature is being enabled, the name may already belong to the new file.
+        is_named() || self.metadata.try_lock().map_or(true, |_idle| is_named())
+    }
+
+    /// Replaces the identity file with one that has `feature`, and moves the lock there. Hold the metadata guard.
+    pub(crate) fn add_feature(&self, vfs: &V, feature: Feature) -> Result<()> {
+        self.replace(vfs, feature, None)
+    }
+
+    /// Like [`StoreLock::add_feature`], for the compression dictionary and its feature.
+    pub(crate) fn add_dictionary(&self, vfs: &V, dictionary: &Dictionary) -> Result<()> {
+        self.replace(vfs, Feature::CompressedEntries, Some(dictionary))
+    }
+
+    fn replace(&self, vfs: &V, feature: Feature, dictionary: Option<&Dictionary>) -> Result<()> {
+        let old = lock(&self.file).clone().ok_or(Error::Closed)?;
+        let new = identity::replace(vfs, &*old, feature, dictionary)?;
+        *lock(&self.file) = Some(new.into());
+        identity::sync_name(vfs)
+    }
+
+    pub(crate) fn release(&self) {
+        lock(&self.file).take();
+    }
+}

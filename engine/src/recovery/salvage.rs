@@ -1,0 +1,227 @@
+//! [`Salvage`]: makes a new store from what is left of a damaged one.
+//!
+//! `source` locks and identifies the store, `replay` rebuilds its state across any gaps, `prefix` decides how much of each log
+//! can be trusted, and `copy` verifies that data while it writes it. Invariants:
+//!
+//! - The source is only read.
+//! - The target cannot be opened until it is complete and durable, and its audit log records the loss.
+//! - The target is a replacement or belongs to another cluster, so it cannot vote as if it had lost nothing.
+
+mod copy;
+mod prefix;
+mod replay;
+mod source;
+
+use std::path::Path;
+
+use seawall_format::types::GroupId;
+
+use crate::backup::target;
+use crate::engine::restore::{AUDITED_LOSSES, Loader, NewStore, options_like};
+use crate::metadata::audit_log::{Act, Event};
+use crate::metadata::identity::Feature;
+use crate::recovery::facts::LOST_AND_FOUND;
+use crate::types::error::{Error, Result};
+use crate::types::options::CreateOptions;
+use crate::types::salvage_report::SalvageReport;
+use crate::vfs::Vfs;
+use crate::vfs::os::OsVfs;
+use replay::Remains;
+use source::Source;
+
+/// A damaged store, from which a new one can be made with each group's snapshot and longest intact log.
+///
+/// By default the new store is a [replacement](CreateOptions::replacement): it keeps only committed entries, and votes once it
+/// has caught up with its peers. If no peer is left, use [`Salvage::new_cluster`]. The damaged store is never changed, and
+/// stays locked until this value is dropped.
+///
+/// ```
+/// # use seawall::{CreateOptions, Engine, Entry, GroupId, Options, Salvage};
+/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let home = tempfile::tempdir()?;
+/// # let (damaged, new) = (home.path().join("damaged"), home.path().join("new"));
+/// # Engine::create(&damaged, &CreateOptions::new(1, 1))?;
+/// let salvage = Salvage::of(&damaged)?.new_cluster(2);
+/// for group in salvage.dry_run(&|_, _| ())?.groups {
+///     println!("group {} keeps {:?} and loses {:?}", group.group, group.kept, group.lost);
+/// }
+/// salvage.accept_loss().write_to(&new, &|_, _| ())?;
+/// let (engine, _) = Engine::open(&new, Options { expect: Some((2, 1)), ..Options::default() })?;
+/// # Ok(()) }
+/// ```
+pub struct Salvage<V: Vfs = OsVfs> {
+    source: Source<V>,
+    remains: Remains,
+    new_cluster: Option<u64>,
+    accepts_loss: bool,
+    /// Set for a [`Founding`](crate::Founding), which commits the entries itself.
+    is_founding: bool,
+}
+
+/// The group in which the openraft adapter keeps the snapshots of a log. It stores each under an index that is one higher than
+/// that of its last entry.
+pub(crate) fn snapshot_group(log: GroupId) -> GroupId {
+    GroupId(log.0 | 1 << 63)
+}
+
+impl Salvage<OsVfs> {
+    /// Locks the store, checkpoint or mirror member in `dir`, and reads its metadata.
+    ///
+    /// # Errors
+    /// [`Error::Locked`] if the store is running, [`Error::NotAStore`], [`Error::MixedStores`], and [`Error::Damaged`] if the
+    /// identity file and all segment headers are destroyed.
+    pub fn of(dir: impl AsRef<Path>) -> Result<Self> {
+        Self::of_vfs(OsVfs::at(dir))
+    }
+}
+
+impl<V: Vfs> Salvage<V> {
+    /// Like [`Salvage::of`], on any file system.
+    pub fn of_vfs(vfs: V) -> Result<Self> {
+        let (source, facts) = Source::open(vfs)?;
+        let remains = Remains::of(&source, facts)?;
+        Ok(Self { source, remains, new_cluster: None, accepts_loss: false, is_founding: false })
+    }
+
+    /// Makes a store that is writable at once, and also keeps votes, application records and uncommitted entries. It gets
+    /// this cluster id, which must differ from the old one, so that [`Options::expect`](crate::Options::expect) keeps it out of
+    /// the old cluster. Its node must never talk to that cluster again.
+    #[must_use]
+    pub fn new_cluster(self, cluster: u64) -> Self {
+        Self { new_cluster: Some(cluster), ..self }
+    }
+
+    pub(crate) fn for_founding(self, cluster: u64) -> Self {
+        Self { is_founding: true, ..self.new_cluster(cluster) }
+    }
+
+    /// Allows a new store that lacks data. The loss is recorded in its audit log.
+    #[must_use]
+    pub fn accept_loss(self) -> Self {
+        Self { accepts_loss: true, ..self }
+    }
+
+    /// Reads and verifies all that would be kept, and writes nothing. `progress` is called with the amount of work done and
+    /// the total.
+    pub fn dry_run(&self, progress: &dyn Fn(u64, u64)) -> Result<SalvageReport> {
+        self.check_cluster()?;
+        self.copy::<V>(None, progress)
+    }
+
+    /// Writes the new store into a missing or empty directory. Durable on return. Unless a loss is
+    /// [accepted](Salvage::accept_loss), this starts with a dry run, and therefore reads the source twice.
+    ///
+    /// # Errors
+    /// [`Error::LossNotAccepted`], [`Error::InsideStore`] and [`Error::NotEmpty`]. After an error or a crash, the directory is
+    /// unchanged, or opening it fails with [`Error::CreationIncomplete`].
+    pub fn write_to(&self, dir: impl AsRef<Path>, progress: &dyn Fn(u64, u64)) -> Result<SalvageReport> {
+        crate::engine::create::refuse_network(dir.as_ref())?;
+        self.write_in(&OsVfs::at(dir), progress)
+    }
+
+    /// Like [`Salvage::write_to`], on any file system.
+    pub fn write_in<T: Vfs>(&self, vfs: &T, progress: &dyn Fn(u64, u64)) -> Result<SalvageReport> {
+        self.write_with(vfs, None, progress, |_, _| Ok(()))
+    }
+
+    /// Gives the new store to another `node`, if that is set. `finish` may change it before it is complete.
+    pub(crate) fn write_with<T: Vfs>(
+        &self,
+        vfs: &T,
+        node: Option<u64>,
+        progress: &dyn Fn(u64, u64),
+        finish: impl FnOnce(&Loader<'_, T>, &SalvageReport) -> Result<()>,
+    ) -> Result<SalvageReport> {
+        self.check_cluster()?;
+        target::refuse_within(vfs, &self.source.vfs)?;
+        target::refuse_inside(vfs, &self.source.shape.identity)?;
+        // A directory that is not empty is refused below, without reading the source first.
+        let is_empty = vfs.list("").unwrap_or_default().iter().all(|name| name == LOST_AND_FOUND);
+        if !self.accepts_loss && is_empty {
+            self.check_loss(self.dry_run(progress)?)?;
+        }
+        let mut written = None;
+        self.new_store(node).write(vfs, |loader| {
+            let report = written.insert(self.check_loss(self.copy(Some(loader), progress)?)?);
+            audit(loader, report)?;
+            finish(loader, report).map(|()| Vec::new())
+        })?;
+        Ok(written.expect("the store was loaded"))
+    }
+
+    fn check_cluster(&self) -> Result<()> {
+        if self.new_cluster == Some(self.source.shape.identity.cluster) {
+            let why = "must differ from the source's cluster id, in which the new store must not vote";
+            return Err(Error::InvalidOption { option: "new_cluster", why });
+        }
+        Ok(())
+    }
+
+    fn check_loss(&self, report: SalvageReport) -> Result<SalvageReport> {
+        if report.has_loss() && !self.accepts_loss {
+            return Err(Error::LossNotAccepted { report: Box::new(report) });
+        }
+        Ok(report)
+    }
+
+    fn new_store(&self, node: Option<u64>) -> NewStore {
+        let Source { shape, dictionary, .. } = &self.source;
+        let mut options = CreateOptions { replacement: self.new_cluster.is_none(), ..options_like(shape) };
+        options.cluster = self.new_cluster.unwrap_or(options.cluster);
+        options.node = node.unwrap_or(options.node);
+        if self.source.is_identity_lost {
+            // The segments may not have grown to their full size yet.
+            let usual = CreateOptions::new(0, 0);
+            options.segment_bytes = options.segment_bytes.max(usual.segment_bytes);
+            options.first_segment_bytes = usual.first_segment_bytes;
+        }
+        let has_records = self.remains.groups.values().any(|group| group.records.weight() > 0);
+        let mut features = self.source.features;
+        if has_records || self.is_founding {
+            features |= Feature::ApplicationRecords.bit();
+        }
+        // A loader cannot enable a feature, and the membership that an adapter encodes may need this one.
+        if self.is_founding {
+            features |= Feature::ExactPayloads.bit();
+        }
+        NewStore { options, old_id: shape.identity.store, features, dictionary: dictionary.clone() }
+    }
+}
+
+impl<V: Vfs> std::fmt::Debug for Salvage<V> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Salvage").field("source", &self.source.shape.identity).finish_non_exhaustive()
+    }
+}
+
+/// Records the salvage and its losses, as kinds of event that every release can read.
+fn audit<V: Vfs>(loader: &Loader<'_, V>, report: &SalvageReport) -> Result<()> {
+    let of_groups = report.groups.iter().filter_map(|group| {
+        let (from, to) = group.lost.clone()?.into_inner();
+        let committed = match &group.lost_committed {
+            Some(range) => format!("committed up to {}", range.end()),
+            None => "not known to be committed".into(),
+        };
+        Some((Some(group.group), format!("entries {from} to {to} of group {}, {committed}", group.group)))
+    });
+    let unconfirmed = report.groups.iter().filter_map(|group| {
+        let (from, to) = group.unconfirmed.clone()?.into_inner();
+        Some((
+            Some(group.group),
+            format!("records that may have truncated entries {from} to {to} of group {}", group.group),
+        ))
+    });
+    let losses =
+        report.lost.iter().map(|lost| (lost.group(), lost.to_string())).chain(of_groups).chain(unconfirmed);
+    let (store, cluster) = (u128::from_be_bytes(report.source.store), report.source.cluster);
+    let outcome = match losses.clone().count() {
+        0 => "without loss".into(),
+        count => format!("losses accepted: {count}"),
+    };
+    let text = format!("salvaged from store {store:032x} of cluster {cluster}; {outcome}");
+    loader.audit(Event::new(Act::Created, text, 0..0))?;
+    losses.take(AUDITED_LOSSES).try_for_each(|(group, what)| {
+        let event = Event::new(Act::Cut, format!("salvage lost {what}"), 0..0);
+        loader.audit(Event { group: group.unwrap_or(GroupId(0)), ..event })
+    })
+}

@@ -1,0 +1,231 @@
+//! Verifies the snapshots and entries that a salvage keeps, and writes them in the same pass. A dry run is that pass without a
+//! new store.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry::Vacant;
+use std::ops::RangeInclusive;
+
+use seawall_format::control::Group;
+use seawall_format::layout::Field;
+use seawall_format::segment::file_name;
+use seawall_format::snapshot::{ChunkBytes, Manifest};
+use seawall_format::types::{Digest, GroupId, Index, LogId, SnapshotOwner, SnapshotPointer, Vote};
+
+use super::prefix::{Commits, Prefix};
+use super::replay::{Remains, intact};
+use super::{Salvage, snapshot_group};
+use crate::backup::BackupFile;
+use crate::backup::entries::StoredLog;
+use crate::engine::restore::Loader;
+use crate::recovery::HISTORY_KEY;
+use crate::recovery::scan::holds;
+use crate::snapshot::reader::SnapshotReader;
+use crate::types::error::{Error, Result};
+use crate::types::report::Lost;
+use crate::types::salvage_report::{LossCause, SalvageReport, SalvagedGroup};
+use crate::vfs::Vfs;
+
+/// The state of one pass.
+struct Pass<'a, V: Vfs, T: Vfs> {
+    salvage: &'a Salvage<V>,
+    /// `None` in a dry run.
+    loader: Option<&'a Loader<'a, T>>,
+    /// Called for each chunk and entry that has been read.
+    step: &'a mut dyn FnMut(),
+    /// Whether each chunk that has been read is intact.
+    chunks: BTreeMap<Digest, bool>,
+    commits: Commits,
+    lost: Vec<Lost>,
+}
+
+/// What is kept of a group.
+struct Kept {
+    snapshot: Option<LogId>,
+    log: Prefix,
+    /// The commit index and the last index in the damaged store.
+    commit: Index,
+    last: Index,
+}
+
+impl<V: Vfs> Salvage<V> {
+    pub(super) fn copy<T: Vfs>(
+        &self,
+        loader: Option<&Loader<'_, T>>,
+        progress: &dyn Fn(u64, u64),
+    ) -> Result<SalvageReport> {
+        let Remains { groups, chunks, lost, .. } = &self.remains;
+        let entries = groups.values().map(|group| group.last.index.0 - group.purged.index.0);
+        let (mut done, total) = (0, entries.fold(*chunks, u64::saturating_add));
+        let mut step = || {
+            done += 1;
+            progress(done.min(total), total);
+        };
+        let (chunks, commits, lost) = (BTreeMap::new(), Commits::default(), lost.iter().cloned().collect());
+        let mut pass = Pass { salvage: self, loader, step: &mut step, chunks, commits, lost };
+        let weight =
+            |group: &Group| if self.new_cluster.is_some() { group.weight() } else { group.raft.weight() };
+        pass.write(|loader| loader.reserve(groups.values().map(weight).sum()))?;
+        let (mut kept, mut order) = (BTreeMap::new(), Vec::from_iter(groups));
+        if self.is_founding {
+            // A snapshot group then comes before its log.
+            order.reverse();
+        }
+        for (id, group) in order {
+            let snapshots = kept.get(&snapshot_group(*id));
+            let started = pass.start_group(*id, group, snapshots)?;
+            kept.insert(*id, started);
+        }
+        pass.write(Loader::begin_entries)?;
+        pass.copy_entries(&mut kept)?;
+        for (id, Kept { commit, log, .. }) in kept.iter().filter(|_| !self.is_founding) {
+            pass.write(|loader| loader.commit(*id, log.certain.min(*commit)))?;
+        }
+        let (lost, groups) =
+            (pass.lost, kept.iter().map(|(id, kept)| kept.report(*id, &self.remains)).collect());
+        progress(total, total);
+        Ok(SalvageReport { source: self.source.shape.identity, groups, lost, caveat: self.source.caveat })
+    }
+}
+
+impl<V: Vfs, T: Vfs> Pass<'_, V, T> {
+    fn write<'a>(&'a self, call: impl FnOnce(&'a Loader<'a, T>) -> Result<()>) -> Result<()> {
+        self.loader.map_or(Ok(()), call)
+    }
+
+    /// Writes a group and its snapshot, and decides which entries to read.
+    fn start_group(&mut self, id: GroupId, group: &Group, snapshots: Option<&Kept>) -> Result<Kept> {
+        let Salvage { source, remains, new_cluster, .. } = self.salvage;
+        let (mut pointer, manifest) = self.copy_snapshot(id, group)?.unzip();
+        if let Some(snapshots) =
+            snapshots.filter(|_| pointer.is_none_or(|it| it.owner != SnapshotOwner::Owned))
+        {
+            pointer = remains.start_of_log(id, pointer, snapshots.snapshot.unwrap_or_default());
+        }
+        let start = pointer.map_or(LogId::default(), |pointer| pointer.id);
+        let covered = group.snapshot.map_or(Index(0), |(_, old)| old.id.index);
+        let mut log = remains.prefix(source, (id, group), start, &mut self.commits)?;
+        if start.index < covered {
+            self.lost.push(Lost::SnapshotPointer { group: id, index: covered });
+        }
+        if start.index < group.purged.index {
+            log.cause = LossCause::SnapshotLost;
+        }
+        // A snapshot whose pointer is lost may have replaced the log.
+        if start.index > covered && remains.locate(id, start.index).is_some_and(|(name, _)| name.id != start)
+        {
+            (log.end, log.cause) = (start.index, LossCause::Superseded);
+        }
+        let commit = group.commit.max(covered).max(start.index);
+        let committed = commit.min(log.certain).max(start.index);
+        if new_cluster.is_none() && committed < log.end {
+            (log.end, log.cause) = (committed, LossCause::Uncommitted);
+        }
+        let mut new = group.clone();
+        // A node whose vote is lost must not campaign in a term that its log has already seen.
+        let term = group.last.term.max(start.term);
+        let may_lack_vote = !remains.is_state_complete() || remains.lost.contains(&Lost::Vote { group: id });
+        if let Some((_, vote)) = new.vote.as_mut().filter(|(_, vote)| may_lack_vote && vote.key.term < term) {
+            *vote = Vote::new(term.0, 0, []);
+        }
+        self.write(|loader| {
+            loader.create_group(id, &new)?;
+            pointer.map_or(Ok(()), |pointer| loader.install(id, pointer, manifest.flatten()))
+        })?;
+        let snapshot = pointer.map(|pointer| pointer.id);
+        Ok(Kept { snapshot, log, commit, last: group.last.index.max(commit) })
+    }
+
+    /// Copies the chunks of a group's snapshot or, if that is lost, of the newest other one that is intact.
+    fn copy_snapshot(
+        &mut self,
+        id: GroupId,
+        group: &Group,
+    ) -> Result<Option<(SnapshotPointer, Option<Manifest>)>> {
+        let Salvage { source, remains, .. } = self.salvage;
+        let (own, is_complete) = (group.snapshot.map(|(_, pointer)| pointer), remains.is_state_complete());
+        if own.is_some_and(|pointer| pointer.owner != SnapshotOwner::Owned) || (own.is_none() && is_complete)
+        {
+            return Ok(own.map(|pointer| (pointer, None)));
+        }
+        let mut candidates = remains.manifests.get(&(id, group.incarnation)).cloned().unwrap_or_default();
+        candidates.sort_by_key(|pointer| is_complete && Some(*pointer) != own);
+        for pointer in candidates {
+            let opened = SnapshotReader::open(&source.vfs, &source.shape.identity, pointer.digest);
+            if let Some(reader) = intact(opened)?
+                && self.copy_chunks(&reader)?
+            {
+                return Ok(Some((pointer, Some(reader.manifest))));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns `false` at the first chunk that is lost. The next open deletes the chunks that were copied in vain.
+    fn copy_chunks(&mut self, reader: &SnapshotReader<V>) -> Result<bool> {
+        for chunk in reader.chunks() {
+            if let Vacant(unread) = self.chunks.entry(chunk.hash) {
+                let file = intact(reader.chunk_file(chunk))?;
+                unread.insert(file.is_some());
+                if let Some((loader, file)) = self.loader.zip(file) {
+                    let file = chunk.file(loader.store(), &file[ChunkBytes::LEN..]);
+                    loader.write_chunk(chunk, &BackupFile::holding(file))?;
+                }
+            }
+            if !self.chunks[&chunk.hash] {
+                return Ok(false);
+            }
+            (self.step)();
+        }
+        Ok(true)
+    }
+
+    /// Copies each group's entries, and ends its log before the first that cannot be used.
+    fn copy_entries(&mut self, kept: &mut BTreeMap<GroupId, Kept>) -> Result<()> {
+        let Salvage { source, remains: Remains { segments, index, tables, .. }, .. } = self.salvage;
+        let wanted: Vec<_> = kept.iter().map(|(id, kept)| (*id, kept.first()..=kept.log.end)).collect();
+        let log = StoredLog { vfs: &source.vfs, shape: &source.shape, segments, index, tables };
+        log.visit(wanted.into_iter(), |window, stored| {
+            let (name, at, failed) =
+                (&stored.name, stored.at, |e| Error::io("read", file_name(stored.segment))(e));
+            let is_intact = holds(window, name, at, stored.salt).map_err(failed)?;
+            let payload = window.get(at.offset.into(), at.len as usize).map_err(failed)?;
+            if is_intact && !source.is_undecodable(payload) {
+                (self.step)();
+                return self
+                    .write(|loader| loader.append(name.group, stored.with(payload.into())))
+                    .map(|()| true);
+            }
+            let log = &mut kept.get_mut(&name.group).expect("the entry was wanted").log;
+            log.end = Index(name.id.index.0 - 1);
+            log.cause = if is_intact { LossCause::DictionaryLost } else { LossCause::Corrupt };
+            Ok(false)
+        })
+    }
+}
+
+impl Kept {
+    fn first(&self) -> Index {
+        self.snapshot.unwrap_or_default().index.next()
+    }
+
+    fn report(&self, group: GroupId, remains: &Remains) -> SalvagedGroup {
+        let range = |from, to| Some(from..=to).filter(|range: &RangeInclusive<Index>| !range.is_empty());
+        let lost = range(self.log.end.next(), self.last);
+        let last_kept = remains.locate(group, self.log.end).filter(|_| self.log.end >= self.first());
+        SalvagedGroup {
+            group,
+            snapshot: self.snapshot.map(|id| id.index),
+            last: last_kept.map(|(name, _)| name.id).or(self.snapshot).unwrap_or_default(),
+            commit: self.commit,
+            history: remains.groups[&group]
+                .records
+                .get(HISTORY_KEY)
+                .and_then(|value| value.first_chunk().copied()),
+            kept: range(self.first(), self.log.end),
+            unconfirmed: range(self.first().max(self.log.certain.next()), self.log.end),
+            lost_committed: range(self.log.end.next(), self.commit),
+            cause: lost.is_some().then_some(self.log.cause),
+            lost,
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! Decides how far a group's log can be trusted, from the entries' headers alone.
+//!
+//! Records that are lost may have truncated the entries before them and appended others. The entries before such a gap are
+//! still right if the log continues in the same term, because a leader never replaces its own entries, or if they had been
+//! committed before the gap.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry::Vacant;
+use std::ops::Bound::{Excluded, Included};
+
+use seawall_format::control::{Group, Groups};
+use seawall_format::record::Name;
+use seawall_format::segment::file_name;
+use seawall_format::types::{Digest, GroupId, Index, LogId, SegmentId, SnapshotOwner, SnapshotPointer};
+
+use super::replay::{Place, Remains};
+use super::source::Source;
+use crate::state::index::Location;
+use crate::types::error::{Error, Result};
+use crate::types::report::Lost;
+use crate::types::salvage_report::LossCause;
+use crate::vfs::{Access, Vfs};
+
+/// A place after every record.
+const END: Place = (SegmentId(u64::MAX), 0);
+
+/// The consecutive entries that follow a group's snapshot.
+pub(super) struct Prefix {
+    /// The last one, or the snapshot's last index if there is none.
+    pub end: Index,
+    /// Why the log cannot continue after it, if it once did.
+    pub cause: LossCause,
+    /// The last one that lost records cannot have replaced.
+    pub certain: Index,
+}
+
+/// The groups' commit indexes in each segment, read when they are first needed.
+#[derive(Default)]
+pub(super) struct Commits(BTreeMap<SegmentId, BTreeMap<GroupId, Index>>);
+
+impl Remains {
+    /// An entry's header and its place. The offset is 0 in a segment with a footer, whose index has no gaps.
+    pub(super) fn locate(&self, group: GroupId, index: Index) -> Option<(Name, Place)> {
+        let Location::Sealed(name, segment, row) = self.index.locate(group, index)? else { return None };
+        Some((name, (segment, self.tables.get(&segment).map_or(0, |table| table[row as usize].offset))))
+    }
+
+    /// The pointer at which a log of the openraft adapter starts, given the snapshot that its snapshot group keeps. Corruption
+    /// that the snapshot covers then costs nothing, and entries that follow a lost snapshot are not kept.
+    pub(super) fn start_of_log(
+        &self,
+        group: GroupId,
+        purged: Option<SnapshotPointer>,
+        snapshot: LogId,
+    ) -> Option<SnapshotPointer> {
+        let id = LogId { index: Index(snapshot.index.0.saturating_sub(1)), ..snapshot };
+        let Some((name, _)) = self.locate(group, id.index).filter(|(name, _)| name.id == id) else {
+            return purged.filter(|purged| purged.id.index <= id.index);
+        };
+        // The adapter keeps the leader of the last purged entry in the digest.
+        let (mut digest, leader) = (Digest([0; 32]), name.leader.as_bytes());
+        digest.0[..leader.len()].copy_from_slice(leader);
+        Some(SnapshotPointer { id, owner: SnapshotOwner::External, digest })
+    }
+
+    /// The entries of a group after `start`, up to the first that is missing or known to have been replaced.
+    pub(super) fn prefix<V: Vfs>(
+        &self,
+        source: &Source<V>,
+        (id, group): (GroupId, &Group),
+        start: LogId,
+        commits: &mut Commits,
+    ) -> Result<Prefix> {
+        let (mut last, mut certain) = (start, Index::LAST);
+        while let Some((first, _)) =
+            self.locate(id, last.index.next()).filter(|(first, _)| first.id.term >= last.term)
+        {
+            let end = self.index.end_of_run(id, first.id.index).expect("every run is sealed");
+            last = LogId { index: end, term: first.id.term };
+            let (_, place) = self.locate(id, end).expect("a run has a last entry");
+            let (next, next_place) = self.next_known(id, group, end);
+            let is_adjacent = next.index <= end.next();
+            let is_contradicted = next.term < last.term || (next.index == end && next != last);
+            let stale = self.stale.range((id, first.id.index)..=(id, end)).next().map(|(_, index)| *index);
+            if let Some(stale) = stale.or(is_contradicted.then_some(end)) {
+                let committed = self.committed_before(source, id, place.0, commits)?;
+                let end = committed.min(Index(stale.0 - 1)).max(start.index);
+                return Ok(Prefix { end, cause: LossCause::Superseded, certain });
+            }
+            let has_gap = place < next_place
+                && self.gaps.range((Excluded(place), Included(next_place))).next().is_some();
+            // After the last entry, only the state gives a term, and a replay takes that from the entry itself.
+            let is_confirmed = next.term == last.term && next.index > end;
+            if (has_gap || !is_adjacent) && !is_confirmed {
+                certain = certain.min(self.committed_before(source, id, place.0, commits)?);
+            }
+        }
+        Ok(Prefix { end: last.index, cause: LossCause::Missing, certain })
+    }
+
+    /// The first entry after `index` that a segment holds, or else the last entry according to the state.
+    fn next_known(&self, id: GroupId, group: &Group, index: Index) -> (LogId, Place) {
+        let after_hole = || {
+            let mut rest = Group::from(group.raft.clone());
+            rest.purged.index = index;
+            match self.index.holes(&Groups::from([(id, rest)]), &BTreeMap::new()).first()? {
+                Lost::Entries { to, .. } => self.locate(id, to.next()),
+                _ => None,
+            }
+        };
+        self.locate(id, index.next())
+            .or_else(after_hole)
+            .map_or((group.last, END), |(name, at)| (name.id, at))
+    }
+
+    /// A commit index that a group had reached before any gap in or after a segment.
+    fn committed_before<V: Vfs>(
+        &self,
+        source: &Source<V>,
+        group: GroupId,
+        segment: SegmentId,
+        Commits(known): &mut Commits,
+    ) -> Result<Index> {
+        if let Vacant(unread) = known.entry(segment) {
+            let (fact, path) = (self.segments.iter().find(|fact| fact.id == segment), file_name(segment));
+            let fact = fact.expect("the index was built from these segments");
+            let file = source.vfs.open(&path, Access::Read).map_err(Error::io("open", &path))?;
+            let state = fact.walk::<V>(&file, &source.shape)?.and_then(|scan| {
+                let is_whole = self.gaps.range((segment, 0)..=(segment, u32::MAX)).next().is_none();
+                let at_end =
+                    fact.trailer().filter(|_| is_whole).and_then(|trailer| scan.state_at(trailer.position));
+                at_end.or(scan.checkpoint.map(|header| header.groups))
+            });
+            let is_current = |(id, old): &(GroupId, Group)| {
+                self.groups.get(id).is_some_and(|group| group.incarnation == old.incarnation)
+            };
+            let commits = state.into_iter().flatten().filter(is_current).map(|(id, old)| (id, old.commit));
+            unread.insert(commits.collect());
+        }
+        Ok(known[&segment].get(&group).copied().unwrap_or_default())
+    }
+}

@@ -1,0 +1,319 @@
+//! Rebuilds the groups' state and the index of their entries from whatever is left of the segments.
+//!
+//! The replay starts at the newest state that survives, in a footer or a state header, and applies every later record that
+//! can be identified. Unlike recovery, it continues after any gap, and notes where the gaps are.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::sync::Arc;
+
+use seawall_format::control::{Group, Groups};
+use seawall_format::record::{Item, Kind, Name, Record};
+use seawall_format::segment::{EntryRef, file_name};
+use seawall_format::snapshot::FileName;
+use seawall_format::types::{
+    Digest, GroupId, Incarnation, Index, Position, SegmentId, SnapshotOwner, SnapshotPointer,
+};
+
+use super::source::Source;
+use crate::inspect::contents::{Part, parts};
+use crate::log::window::Window;
+use crate::recovery::facts::{Facts, SegmentFact};
+use crate::recovery::scan::{Scan, holds, places};
+use crate::recovery::{self, stale};
+use crate::snapshot::reader::SnapshotReader;
+use crate::snapshot::{DIR as SNAPSHOTS, SnapshotFault};
+use crate::state::index::Index as EntryIndex;
+use crate::state::transition;
+use crate::types::error::{Error, Result};
+use crate::types::report::Lost;
+use crate::vfs::{Access, File, Vfs};
+
+/// A segment, and an offset in it.
+pub(super) type Place = (SegmentId, u32);
+
+/// What is left of a store. The payloads of entries and the chunks are not verified yet.
+#[derive(Default)]
+pub(super) struct Remains {
+    pub segments: Vec<SegmentFact>,
+    pub groups: Groups,
+    /// Every entry in it is in a sealed run.
+    pub index: EntryIndex,
+    /// The entry tables of the segments that have no footer.
+    pub tables: BTreeMap<SegmentId, Vec<EntryRef>>,
+    /// Where the log continues after records that cannot be identified.
+    pub gaps: BTreeSet<Place>,
+    /// The entries for which a later segment records another term.
+    pub stale: BTreeSet<(GroupId, Index)>,
+    /// The records other than entries that the state lacks.
+    pub lost: BTreeSet<Lost>,
+    /// The intact manifests of each group, newest first.
+    pub manifests: BTreeMap<(GroupId, Incarnation), Vec<SnapshotPointer>>,
+    /// The number of chunks that they list.
+    pub chunks: u64,
+    /// The position of the last record that was applied to the state.
+    position: Position,
+}
+
+impl Remains {
+    pub(super) fn of<V: Vfs>(source: &Source<V>, mut facts: Facts) -> Result<Self> {
+        let (count, reported) = segments_in_service::<V>(source, &facts)?;
+        facts.segments.truncate(count);
+        let base = facts.segments.iter().rposition(|fact| state_of(fact).is_some());
+        let (start, groups) = base.and_then(|at| state_of(&facts.segments[at])).unzip();
+        let (start, groups) = (start.unwrap_or_default(), groups.cloned().unwrap_or_default());
+        let mut remains = Self { groups, position: start, ..Self::default() };
+        let mut durable = facts.high.map_or(start, |high| high.position);
+        for (at, fact) in facts.segments.iter().enumerate() {
+            match &fact.footer {
+                Some(footer) => remains.index.add_sealed(fact.id, &footer.runs),
+                None => {
+                    let next = facts.segments.get(at + 1);
+                    durable = durable.max(remains.add_frames(source, fact, next, Some(at) >= base)?);
+                }
+            }
+        }
+        remains.note_lost_tail(durable, reported);
+        remains.add_manifests(source, start)?;
+        for group in remains.groups.values_mut() {
+            group.last = if group.purged.index > group.last.index { group.purged } else { group.last };
+        }
+        remains.index.settle(&remains.groups);
+        for fact in &facts.segments {
+            for (group, incarnation, id) in stale::known(fact) {
+                let is_stale = |(name, (segment, _)): (Name, Place)| {
+                    name.incarnation == incarnation && name.id != id && segment < fact.id
+                };
+                if remains.locate(group, id.index).is_some_and(is_stale) {
+                    remains.stale.insert((group, id.index));
+                }
+            }
+        }
+        Ok(Self { segments: facts.segments, ..remains })
+    }
+
+    /// Whether the state reflects every acknowledged record that any group may have had.
+    pub(super) fn is_state_complete(&self) -> bool {
+        self.lost.iter().all(|lost| lost.group().is_some())
+    }
+
+    /// Indexes a segment that has no footer, and applies its records to the state if `replays`. Returns the position up to
+    /// which it was acknowledged.
+    fn add_frames<V: Vfs>(
+        &mut self,
+        source: &Source<V>,
+        fact: &SegmentFact,
+        next: Option<&SegmentFact>,
+        replays: bool,
+    ) -> Result<Position> {
+        let (Some(scan), path) = (fact.scan.clone(), file_name(fact.id)) else { return Ok(Position(0)) };
+        let file = source.vfs.open(&path, Access::Read).map_err(Error::io("open", &path))?;
+        let successor = next.and_then(SegmentFact::known_header);
+        let successor = successor.filter(|next| next.previous == fact.id && !next.is_merged());
+        let cut = successor.map(|next| next.cut).or(fact.trailer().map(|trailer| trailer.position));
+        let (header, durable) = (scan.header, cut.unwrap_or(scan.mark()));
+        let salt = header.place().salt();
+        let mut position = if replays { self.position } else { header.cut };
+        if replays && header.is_merged() {
+            // A rewrite keeps only entries, and gives them synthetic positions.
+            self.skip(position, durable, (fact.id, 0), true);
+            position = durable;
+        }
+        for part in identified_parts(scan, durable, fact.len) {
+            let (first, offset, records): (_, _, Vec<_>) = match &part {
+                Part::Frame(frame) => (frame.header.first, frame.header.offset, places(frame).collect()),
+                Part::Destroyed { first, offset, items } => {
+                    let at =
+                        |name: &Name| EntryRef { offset: *offset, len: 0, crc: name.unknown_checksum(salt) };
+                    let names =
+                        items.iter().flat_map(|Item { name, count, .. }| (0..*count).map(|n| name.at(n)));
+                    (*first, *offset, names.map(|name| (name, at(&name))).collect())
+                }
+                Part::Gap(_) => continue,
+            };
+            if cut.is_some_and(|cut| first > cut) {
+                break;
+            }
+            self.skip(position, Position(first.0 - 1), (fact.id, offset), replays);
+            for ((name, at), own) in records.into_iter().zip((first.0..).map(Position)) {
+                match name.kind {
+                    Kind::Command | Kind::Membership => self.index.push(&name, [at]),
+                    Kind::Truncate => self.index.truncate(name.group, name.id.index),
+                    _ => {}
+                }
+                if replays {
+                    let data = payload(&file, fact, salt, &name, at);
+                    self.apply(own, name, data.map_err(Error::io("read", &path))?);
+                }
+                position = position.max(own);
+            }
+        }
+        if replays {
+            self.position = position;
+        } else {
+            self.skip(position, durable, (fact.id, u32::MAX), false);
+        }
+        let (table, runs) = self.index.tables();
+        self.index.seal(fact.id, &runs);
+        self.tables.insert(fact.id, table);
+        Ok(durable)
+    }
+
+    /// Notes that the records after `position` and up to `to` are unknown, if there are any.
+    fn skip(&mut self, position: Position, to: Position, place: Place, replays: bool) {
+        if position < to {
+            self.gaps.insert(place);
+            self.lost.extend(replays.then_some(Lost::Unnamed { from: position.next(), to }));
+        }
+    }
+
+    /// Applies a record to the state. `data` is `None` if the record needs a payload that is lost.
+    fn apply(&mut self, position: Position, name: Name, data: Option<Arc<[u8]>>) {
+        let (id, index) = (name.group, name.id.index);
+        // The creation of the group may be lost.
+        self.ensure_group(id, name.incarnation);
+        let data = match (data, name.kind) {
+            (Some(data), _) => data,
+            (None, Kind::Snapshot | Kind::Install) => {
+                // No manifest has this digest, but the group's own may still be found.
+                let pointer =
+                    SnapshotPointer { id: name.id, owner: SnapshotOwner::Owned, digest: Digest([0; 32]) };
+                let keeps_suffix = self.index.locate(id, index).is_some_and(|at| at.name().id == name.id);
+                Record::pointer_data(&pointer, keeps_suffix)
+            }
+            (None, _) => {
+                self.lost.insert(if name.is_vote() {
+                    Lost::Vote { group: id }
+                } else {
+                    Lost::GroupEvent { group: id }
+                });
+                return;
+            }
+        };
+        if name.is_vote() {
+            self.lost.remove(&Lost::Vote { group: id });
+        }
+        transition::apply(&mut self.groups, position, &Record { name, data });
+    }
+
+    fn ensure_group(&mut self, id: GroupId, incarnation: Incarnation) {
+        if self.groups.get(&id).is_none_or(|group| group.incarnation.0 < incarnation.0) {
+            self.groups.insert(id, Group::new(incarnation));
+        }
+    }
+
+    /// Notes the records that are missing from the end of the log. `reported` is what recovery knows about that.
+    fn note_lost_tail(&mut self, durable: Position, reported: Vec<Lost>) {
+        if self.position < durable {
+            self.lost.insert(Lost::Unnamed { from: self.position.next(), to: durable });
+        }
+        let is_complete = self.is_state_complete();
+        self.lost.extend(reported.into_iter().filter(|lost| match lost {
+            Lost::File { .. } | Lost::State { .. } | Lost::Unsound { .. } => true,
+            Lost::Unnamed { .. } => is_complete,
+            _ => false,
+        }));
+    }
+
+    /// Lists the manifests, because a pointer to one may be lost. So may a group that was created after `start`.
+    fn add_manifests<V: Vfs>(&mut self, source: &Source<V>, start: Position) -> Result<()> {
+        let names = match source.vfs.list(SNAPSHOTS) {
+            Err(e) if e.kind() == ErrorKind::NotFound => Vec::new(),
+            names => names.map_err(Error::io("list", SNAPSHOTS))?,
+        };
+        let is_complete = self.is_state_complete();
+        for name in names {
+            let Some(FileName::Manifest(digest)) = FileName::parse(&name) else { continue };
+            let opened = SnapshotReader::open(&source.vfs, &source.shape.identity, digest);
+            let Some(reader) = intact(opened)? else { continue };
+            let (group, incarnation) = (reader.group(), reader.incarnation());
+            if !is_complete && incarnation.0 > start.0 {
+                self.ensure_group(group, incarnation);
+            }
+            let pointers = self.manifests.entry((group, incarnation)).or_default();
+            pointers.push(SnapshotPointer { id: reader.id(), owner: SnapshotOwner::Owned, digest });
+            pointers.sort_by_key(|pointer| Reverse(pointer.id.index));
+            self.chunks += reader.chunks().len() as u64;
+        }
+        Ok(())
+    }
+}
+
+/// The number of segments, without the last ones whose start a crash interrupted, and the losses that recovery reports.
+fn segments_in_service<V: Vfs>(source: &Source<V>, facts: &Facts) -> Result<(usize, Vec<Lost>)> {
+    let mut lost = match recovery::decide(facts, &source.shape) {
+        Ok(verdict) => return Ok((verdict.newest + 1, verdict.report.lost)),
+        Err(Error::Corrupt { report }) => report.lost,
+        Err(e) => return Err(e),
+    };
+    let is_damaged = |fact: &SegmentFact| lost.contains(&Lost::State { segment: fact.id });
+    let Some(at) = facts.segments.iter().position(is_damaged) else {
+        return Ok((facts.segments.len(), lost));
+    };
+    // The replay can do without the state header, but only later frames or a trailer show where the segment ends.
+    let (fact, highest) = (&facts.segments[at], facts.segments[facts.segments.len() - 1].id);
+    if fact.trailer().is_some() || fact.scan.as_ref().is_some_and(|scan| scan.was_live()) {
+        lost.clear();
+    }
+    let next = fact.trailer().map(|trailer| trailer.next).filter(|next| *next > highest);
+    let missing = facts.high.map(|high| high.segment).filter(|newest| *newest > fact.id).or(next);
+    lost.extend(missing.map(|id| Lost::File { name: file_name(id) }));
+    Ok((at + 1, lost))
+}
+
+/// The parts of a segment in log order, with the destroyed records that the scan has no stand-ins for.
+fn identified_parts(scan: Scan, durable: Position, end: u64) -> Vec<Part> {
+    let mut found = Vec::new();
+    for gap in &scan.gaps {
+        found.extend(gap.without_payload.iter().map(|&(first, name)| Part::Destroyed {
+            first,
+            offset: gap.bytes.start,
+            items: vec![Item { name, sizes: Vec::new(), count: 1 }],
+        }));
+    }
+    found.extend(parts(scan, durable, end));
+    found.sort_by_key(|part| match part {
+        Part::Frame(frame) => frame.header.first,
+        Part::Destroyed { first, .. } => *first,
+        Part::Gap(_) => Position(0),
+    });
+    found
+}
+
+/// The latest state that a segment holds, and its position.
+fn state_of(fact: &SegmentFact) -> Option<(Position, &Groups)> {
+    if let Some((trailer, state)) = fact.trailer().zip(fact.state.as_ref()) {
+        return Some((trailer.position, state));
+    }
+    let scan = fact.scan.as_ref().filter(|scan| !scan.header.is_merged())?;
+    Some((scan.header.cut, &scan.checkpoint.as_ref()?.groups))
+}
+
+/// The part of a record's payload that the state needs, or `None` if it is corrupt.
+fn payload(
+    file: &impl File,
+    fact: &SegmentFact,
+    salt: u64,
+    name: &Name,
+    at: EntryRef,
+) -> std::io::Result<Option<Arc<[u8]>>> {
+    if !matches!(name.kind, Kind::Vote | Kind::Snapshot | Kind::Install) {
+        return Ok(Some(Arc::default()));
+    }
+    let mut window = Window::up_to(file, at.end())?.accepting(fact.checksums);
+    if !holds(&mut window, name, at, salt)? {
+        return Ok(None);
+    }
+    Ok(Some(window.get(at.offset.into(), at.len as usize)?.into()))
+}
+
+/// Maps a corrupt or missing snapshot file to `None`. A failed read and an unknown format are errors.
+pub(super) fn intact<T>(read: std::result::Result<T, SnapshotFault>) -> Result<Option<T>> {
+    match read {
+        Err(fault @ (SnapshotFault::Unreadable { .. } | SnapshotFault::Unsupported { .. })) => {
+            Err(fault.into())
+        }
+        read => Ok(read.ok()),
+    }
+}

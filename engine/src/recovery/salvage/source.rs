@@ -1,0 +1,122 @@
+//! Locks a damaged store and finds out whose it is, from the segment headers if the identity file is destroyed.
+
+use std::collections::BTreeSet;
+use std::io::ErrorKind;
+
+use seawall_format::envelope::{self, Dictionary, DictionaryTag, MARKER_LEN};
+use seawall_format::legacy::Checksums;
+use seawall_format::segment::{Header, HeaderFact, parse_name};
+use seawall_format::space::{self, MIN_SEGMENT_BYTES};
+use seawall_format::types::{Identity, Shape};
+
+use crate::backup::member;
+use crate::inspect::identify;
+use crate::log::compression::apparent_marker;
+use crate::metadata::identity::{self, Feature};
+use crate::recovery::facts::{Facts, gather};
+use crate::types::caveat;
+use crate::types::error::{Error, Result};
+use crate::vfs::{Access, File, Vfs, read_or_fill};
+
+const IDENTITY_LOST: &str = "IDENTITY is destroyed, so the store was identified by its segment headers";
+const ROLE_LOST: &str =
+    "this is a member of a mirror, and its role is unknown; the other member may have more";
+
+/// A store that no writer can open while this value exists.
+pub(super) struct Source<V: Vfs> {
+    pub vfs: V,
+    pub shape: Shape,
+    /// The format features that the store has or, without its identity file, may have.
+    pub features: u32,
+    pub dictionary: Option<Dictionary>,
+    pub is_identity_lost: bool,
+    pub caveat: Option<&'static str>,
+    /// The tags of the dictionary that the segments refer to.
+    tags: BTreeSet<DictionaryTag>,
+    _locks: Vec<V::File>,
+}
+
+impl<V: Vfs> Source<V> {
+    pub(super) fn open(vfs: V) -> Result<(Self, Facts)> {
+        let locks = [identity::NAME, seawall_format::mirror::NAME].map(|name| lock(&vfs, name).transpose());
+        let locks = locks.into_iter().flatten().collect::<Result<_>>()?;
+        let identified = match identify(&vfs) {
+            Err(Error::Damaged { .. }) => None,
+            // The reads of the segment headers show whether the disk itself has failed.
+            Err(Error::Io { doing: "read", .. }) => identify(&vfs).ok(),
+            identified => Some(identified?),
+        };
+        let role = match member::caveat(&vfs) {
+            Err(Error::Damaged { .. }) => Some(ROLE_LOST),
+            role => role?,
+        };
+        let headers = headers(&vfs, identified.as_ref().map(|file| file.shape.identity))?;
+        let (shape, features, checksums) = match &identified {
+            Some(file) => (file.shape, file.features, file.checksums()),
+            None => (shape_of(&headers)?, Feature::ExactPayloads.bit(), Checksums::CurrentOrLegacy),
+        };
+        let facts = gather(&vfs, &shape, checksums)?.facts;
+        let (tags, is_identity_lost) = (facts.dictionary_tags().collect(), identified.is_none());
+        let current = identified.filter(|file| file.check_dictionary(facts.dictionary_tags()).is_ok());
+        let dictionary = current.and_then(|file| file.dictionary);
+        let caveat = caveat::join(role, is_identity_lost.then_some(IDENTITY_LOST));
+        Ok((Self { vfs, shape, features, dictionary, is_identity_lost, caveat, tags, _locks: locks }, facts))
+    }
+
+    /// Whether a payload may be compressed with a dictionary that is lost. Release ea81978 wrote no tags, so the structure of
+    /// the payload counts too.
+    pub(super) fn is_undecodable(&self, payload: &[u8]) -> bool {
+        if self.dictionary.is_some() || envelope::unwrap(payload).is_none() {
+            return false;
+        }
+        let marker = payload.first_chunk::<MARKER_LEN>().expect("an envelope starts with a marker");
+        let is_tagged =
+            || Dictionary::new(*marker, vec![0]).is_some_and(|any| self.tags.contains(&any.tag()));
+        is_tagged() || apparent_marker(payload).is_some()
+    }
+}
+
+/// Takes a writer's lock, if its file exists.
+fn lock<V: Vfs>(vfs: &V, name: &str) -> Result<Option<V::File>> {
+    let file = match vfs.open(name, Access::Read) {
+        Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(None),
+        file => file.map_err(Error::io("open", name))?,
+    };
+    // A writer that replaces the identity file moves its lock to the new one.
+    let is_locked = file.try_lock().and_then(|is_locked| Ok(is_locked && file.is_named(name)?));
+    if is_locked.map_err(Error::io("lock", name))? { Ok(Some(file)) } else { Err(Error::Locked) }
+}
+
+/// The valid segment headers. Fails unless they and the identity file all belong to one store.
+fn headers<V: Vfs>(vfs: &V, identified: Option<Identity>) -> Result<Vec<Header>> {
+    let mut owner = identified.map(|identity| (identity, identity::NAME.to_owned()));
+    let mut headers = Vec::new();
+    for name in vfs.list("").map_err(Error::io("list", "."))? {
+        let Some(id) = parse_name(&name) else { continue };
+        let file = vfs.open(&name, Access::Read).map_err(Error::io("open", &name))?;
+        let mut raw = vec![0; file.len().map_err(Error::io("stat", &name))?.min(512) as usize];
+        read_or_fill(&file, &mut raw, 0).map_err(Error::io("read", &name))?;
+        let expected = owner.as_ref().map_or(Identity { cluster: 0, node: 0, store: [0; 16] }, |(of, _)| *of);
+        let mut header = Header::decode(&raw, id, &expected);
+        if let HeaderFact::Foreign(found) = header {
+            if let Some((_, other)) = owner.replace((found, name.clone())) {
+                return Err(Error::MixedStores { file: name, other });
+            }
+            header = Header::decode(&raw, id, &found);
+        }
+        if let HeaderFact::Ours(header) = header {
+            headers.push(header);
+        }
+    }
+    Ok(headers)
+}
+
+/// A geometry that allows the size of every header: the largest, and all its halves.
+fn shape_of(headers: &[Header]) -> Result<Shape> {
+    let possible = headers.iter().filter(|header| space::fault(header.size, header.unit).is_none());
+    let Some(&Header { identity, unit, size, .. }) = possible.max_by_key(|header| header.size) else {
+        let what = "the identity file and all segment headers are destroyed, so nothing can be salvaged";
+        return Err(Error::Damaged { file: identity::NAME.into(), offset: 0, what });
+    };
+    Ok(Shape { identity, unit, size, halvings: (size / MIN_SEGMENT_BYTES).ilog2() })
+}
