@@ -171,7 +171,7 @@ impl<V: Vfs> Engine<V> {
             let plan = recovery::accept(verdict, &look.facts, snapshots, (&options, catch_up))?;
             admission::check_state_size(state, &space)?;
             let is_unshared =
-                preallocate::unshare(&vfs, look.facts.spares.iter().map(|(name, _)| name.clone()));
+                preallocate::unshare(&vfs, look.facts.preallocated.iter().map(|(name, _)| name.clone()));
             let marked = plan
                 .begins_catch_up
                 .then(|| identity::mark_as_replacement(&vfs, &lock, found))

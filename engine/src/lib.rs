@@ -27,8 +27,40 @@
 //! # Ok(()) }
 //! ```
 //!
-//! [`Engine`] is the writable handle, [`WriteBatch`] groups writes atomically, and [`Store`] is the read-only handle.
-//! [`Error::kind`] tells you how to react to an error. The manual is in the repository's `docs` directory.
+//! With openraft or raft-rs, use the adapter `seawall-openraft` or `seawall-raft`, which makes these calls for you.
+//! The manual is in the repository's `docs` directory.
+//!
+//! # What a Raft node needs
+//!
+//! | To | Call |
+//! | --- | --- |
+//! | Create a store once, and open it at every start | [`Engine::create`], [`Engine::open`] |
+//! | Add a group, and get its vote, commit index and log bounds | [`Engine::create_group`], [`Engine::group`] |
+//! | Store a vote or entries | [`Engine::save_vote`], [`Engine::append`] |
+//! | Write a [`WriteBatch`] atomically, and learn from a [`Ticket`] when it is durable | [`Engine::write`] |
+//! | Read entries | [`Engine::read`], [`Engine::term`] |
+//! | Remove conflicting entries | [`Engine::truncate_suffix`] |
+//! | Write and read a snapshot | [`Engine::snapshot_writer`], [`Engine::snapshot_reader`] |
+//! | Remove the entries that a snapshot covers | [`Engine::compact_prefix`] |
+//!
+//! [`Error::kind`] tells you how to react to an error.
+//!
+//! # Other tasks
+//!
+//! | Task | Start with |
+//! | --- | --- |
+//! | Settings | [`CreateOptions`], [`Options`], and [`Engine::builder`] for compression and format features |
+//! | Monitoring | [`Engine::status`], [`Engine::space`], [`Engine::on_stall`] |
+//! | Callbacks and back pressure | [`Engine::write_then`], [`Engine::write_timeout`], [`Engine::fits`] |
+//! | Application records | [`Engine::record`], [`Engine::records`] |
+//! | Snapshots from a leader, or stored elsewhere | [`Engine::snapshot_sender`], [`Engine::snapshot_receiver`], [`Engine::record_external_snapshot`] |
+//! | Repair of corrupt data | [`Engine::lost`], [`Engine::scrub`], [`Engine::repair_locally`], [`Engine::repair`] |
+//! | Replacing a lost disk | [`CreateOptions::replacement`], [`Engine::rejoin_token`], [`Engine::catch_up`] |
+//! | A copy on a second disk | [`Options::mirror`], [`Engine::resync`] |
+//! | Backups | [`Engine::checkpoint`], [`Engine::backup`] |
+//! | Disaster recovery | [`Salvage`], [`Founding`] |
+//! | Reading a store without changing it | [`Store`] |
+//! | Tests on a simulated disk, without threads | [`Engine::open_in`], [`Driver::Caller`], [`Engine::maintain`] |
 #![deny(missing_docs)]
 
 #[cfg(not(target_pointer_width = "64"))]
@@ -49,6 +81,7 @@ mod log;
 mod metadata;
 mod mirror;
 mod recovery;
+mod renamed;
 pub mod replica;
 mod snapshot;
 mod state;
@@ -65,6 +98,8 @@ pub use log::compression::Compression;
 pub use metadata::identity::{Feature, Release};
 pub use mirror::types::{Mirror, MirrorMode, MirrorStatus, Side, SideFault, SideOut};
 pub use recovery::salvage::Salvage;
+#[expect(deprecated, reason = "a released name")]
+pub use renamed::Witness;
 pub use replica::founding::{Comparison, Founding};
 #[doc(inline)]
 pub use seawall_format::{
@@ -80,7 +115,7 @@ pub use snapshot::reader::SnapshotReader;
 pub use snapshot::wire::{Refusal, is_manifest};
 pub use state::submit::{MAX_GROUP_RECORD_BYTES, MAX_RECORD_KEY_BYTES, MAX_RECORD_VALUE_BYTES, WriteBatch};
 pub use types::error::{Error, ErrorKind, OverloadReason, Result};
-pub use types::options::{CreateOptions, Driver, MergePolicy, Options, RecoveryPolicy, Witness};
+pub use types::options::{CreateOptions, Driver, MergePolicy, Options, RecoveryPolicy, RollbackGuard};
 pub use types::report::{Lost, MaybeAcked, Misread, RecoveryReport, Repair, Tail};
 pub use types::salvage_report::{LossCause, SalvageReport, SalvagedGroup};
 pub use types::status::{GroupStatus, MergeStatus, SpaceStatus, Status};

@@ -93,12 +93,12 @@ impl<V: Vfs> MirrorWorker<V> {
 
     /// Does one step of a resync. If both members are in service, compares the suspect files instead.
     fn step(&self, is_new: bool) -> io::Result<()> {
-        let Some((side, phase)) = self.stream.absent() else {
+        let Some((member, phase)) = self.stream.absent() else {
             return std::iter::from_fn(|| self.stream.next_suspect())
                 .try_for_each(|path| self.compare(&path));
         };
-        let stepped = if phase == Phase::Out { self.begin(side, is_new) } else { self.go_on(side) };
-        stepped.inspect_err(|e| self.stream.put_out(side, e.into()))
+        let stepped = if phase == Phase::Out { self.begin(member, is_new) } else { self.go_on(member) };
+        stepped.inspect_err(|e| self.stream.put_out(member, e.into()))
     }
 
     fn is_full(&self) -> bool {
@@ -154,6 +154,6 @@ impl<V: Vfs> MirrorControl for MirrorWorker<V> {
     }
 }
 
-fn refused(side: Side, fault: SideFault) -> Error {
-    if fault == SideFault::Locked { Error::Locked } else { Error::Mirror { side, fault } }
+fn refused(member: Side, fault: SideFault) -> Error {
+    if fault == SideFault::Locked { Error::Locked } else { Error::Mirror { side: member, fault } }
 }

@@ -35,7 +35,7 @@ const LAYERS: &[(&str, &str)] = &[
     // These write through an engine.
     ("recovery/salvage", "sync vfs snapshot types state metadata log recovery inspect backup engine"),
     ("replica", "sync vfs snapshot types state metadata recovery backup engine recovery/salvage"),
-    ("internals", "sync vfs snapshot types metadata log recovery inspect engine"),
+    ("internals renamed", "backup sync vfs snapshot types metadata log recovery inspect engine"),
 ];
 
 /// Words that are allowed only in some files.

@@ -55,7 +55,13 @@ enum Command {
     Scoreboard(scoreboard::ScoreboardArgs),
     /// Check that every injected bug is caught
     #[command(after_help = EXIT_CODES)]
-    Mutants(MutantArgs),
+    Mutants {
+        #[command(flatten)]
+        args: MutantArgs,
+        /// Give every bug the same search, without choosing tests or sequences for it
+        #[arg(long)]
+        no_hints: bool,
+    },
     /// Skip each fsync and ignore each write error in turn, and check that the change is caught
     #[command(after_help = EXIT_CODES)]
     MutateCalls(calls::CallArgs),
@@ -121,7 +127,7 @@ struct MutantArgs {
     /// Test only the mutants whose name contains this text
     #[arg(long, value_name = "NAME", default_value = "")]
     row: String,
-    /// Time limit for each mutant (default: 2m for an injected bug, 20s for a call)
+    /// Time limit for each mutant (default: 2m for an injected bug, 20s with --no-hints or for a call)
     #[arg(long, value_parser = values::whole_seconds)]
     seconds: Option<u64>,
     #[command(flatten)]
@@ -285,7 +291,7 @@ pub fn main() -> ExitCode {
         Command::Explore(args) => explore(&args),
         Command::Replay(args) => replay_one(&args),
         Command::Scoreboard(args) => scoreboard::run(&args),
-        Command::Mutants(args) => mutants::run(&args),
+        Command::Mutants { args, no_hints } => mutants::run(&args, no_hints),
         Command::MutateCalls(args) => calls::run(&args),
         Command::FlipBits(args) => flip_bits(&args),
         Command::Replicas(args) => run_replicas(&args),

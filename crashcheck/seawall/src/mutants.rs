@@ -2,7 +2,7 @@
 //!
 //! Bugs in a specific feature go to that feature's test. For the rest, the search tries targeted and short
 //! sequences, torn writes, crashes during recovery, corruption, and finally random sequences. Hints decide only where
-//! to look first, never what to check.
+//! to look first, never what to check. `unhinted` measures what is found without them.
 //!
 //! A test that reveals a bug is repeated on the unmodified engine as a control. Every search panics if that fails too.
 
@@ -25,6 +25,8 @@ use super::tally::{each, seconds};
 use super::{availability, backup, kill, list, mirror, misread, quiet_result, replacement, replicas, within};
 use crashcheck_core::choices::{Bounds, Tears};
 use crashcheck_core::method::{Method, WEAKER};
+
+pub(crate) mod unhinted;
 
 /// Whitespace-separated sequences for cases that short ones miss: overlapping flushes, full disks, fsync errors and
 /// corruption.

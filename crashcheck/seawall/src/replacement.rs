@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use seawall::vfs::mem::{Fault, Image, MemVfs};
 use seawall::{CreateOptions, Engine, Entry, Error, GroupId, GroupStatus, Index, LogId, Options};
-use seawall::{Outcome, Vote, Witness, WriteBatch};
+use seawall::{Outcome, RollbackGuard, Vote, WriteBatch};
 
 use crate::execute::{create_options, open_options};
 use crate::generate::Random;
@@ -83,7 +83,7 @@ impl Node {
         Ok(node)
     }
 
-    fn open(id: usize, image: Image, witness: Option<Witness>) -> seawall::Result<Self> {
+    fn open(id: usize, image: Image, witness: Option<RollbackGuard>) -> seawall::Result<Self> {
         let disk = MemVfs::from_image(image.clone());
         disk.track();
         let options = Options { expect: Some((1, id as u64)), witness, ..open_options() };
@@ -93,7 +93,7 @@ impl Node {
 
     /// Restarts the node on this disk image, with its last epoch as the rollback guard.
     fn restarted(&self, id: usize, image: Image) -> seawall::Result<Self> {
-        Self::open(id, image, Some(Witness { epoch: self.engine.epoch(), ..Witness::default() }))
+        Self::open(id, image, Some(RollbackGuard { epoch: self.engine.epoch(), ..RollbackGuard::default() }))
     }
 
     fn status(&self) -> GroupStatus {

@@ -212,8 +212,11 @@ impl Backup {
             Some(Location::Sealed(found, segment, _)) => (found, segment) == (**name, copy.id),
             other => other.is_some_and(|found| found.name() == *name),
         };
-        let hollow =
-            copy.scan.iter().flat_map(|scan| &scan.hollow).flat_map(|hollow| &hollow.corrupt_payloads);
+        let hollow = copy
+            .scan
+            .iter()
+            .flat_map(|scan| &scan.corrupt_frames)
+            .flat_map(|hollow| &hollow.corrupt_payloads);
         hollow.map(|(name, _)| name).chain(&copy.corrupt_payloads).filter(is_live)
     }
 }

@@ -141,7 +141,7 @@ impl Backup {
             Some(_) => None,
             None => fact.walk::<Files>(&self.files[&file_name(fact.id)], &self.shape)?,
         };
-        let scan = fact.scan.as_ref().or(walked.as_ref()).filter(|scan| scan.checkpoint.is_some());
+        let scan = fact.scan.as_ref().or(walked.as_ref()).filter(|scan| scan.state_header.is_some());
         let Some(scan) = scan else { return Ok(Vec::new()) };
         let end = |len: u32, position| LogEnd { segment: fact.id, len: len.into(), position };
         let before = scan

@@ -103,7 +103,7 @@ impl<V: Vfs> Engine<V> {
 
     /// Reports that a backup is durable in an archive. This [unpins](crate::Options::unarchived_segments) all of its
     /// segments except the last.
-    pub fn archived(&self, backup: &Bookmark) {
+    pub fn mark_archived(&self, backup: &Bookmark) {
         let last = SegmentId(backup.segment);
         failpoint!(BackupUnpinsTooMuch, let last = last.next());
         self.shared.segments.catalog().pins.archived(last);

@@ -28,7 +28,7 @@ impl Engine<OsVfs> {
             return Err(Error::InvalidOption { option: "mirror", why });
         }
         Self::open_over(
-            Box::new(move |side| OsDir::at(&dirs[side])),
+            Box::new(move |member| OsDir::at(&dirs[member])),
             |both| OsVfs::mirrored(&first, both),
             options,
         )

@@ -182,11 +182,11 @@ impl<V: Vfs> Engine<V> {
         if index == purged.index {
             return Ok(purged.term);
         }
-        self.name(group, index).map(|(id, _)| id.term)
+        self.entry_id(group, index).map(|(id, _)| id.term)
     }
 
     /// The log id and leader tag of an entry. The payload is not read, so this also works if the payload is corrupt.
-    pub fn name(&self, group: GroupId, index: Index) -> Result<(LogId, LeaderTag)> {
+    pub fn entry_id(&self, group: GroupId, index: Index) -> Result<(LogId, LeaderTag)> {
         Ok(self.shared.source(group, index)?.name())
     }
 }

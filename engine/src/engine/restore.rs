@@ -349,7 +349,7 @@ impl<V: Vfs> Engine<V> {
     ///
     /// # Errors
     /// [`Error::UnknownGroup`], or any error of a write.
-    pub fn never_votes(&self, group: GroupId) -> Result<()> {
+    pub fn skip_catch_up(&self, group: GroupId) -> Result<()> {
         if !self.group(group)?.recovering {
             return Ok(());
         }

@@ -177,7 +177,7 @@ impl<V: Vfs> SegmentVerifier<'_, V> {
         // The cut of a rewritten segment is synthetic.
         let proven =
             recovery::proven(fact, &scan, next.filter(|next| trailer.is_none() || !next.is_merged()));
-        for hollow in scan.hollow.iter().filter(|hollow| hollow.corrupt_payloads.is_empty()) {
+        for hollow in scan.corrupt_frames.iter().filter(|hollow| hollow.corrupt_payloads.is_empty()) {
             let header = &scan.frames[hollow.frame].header;
             let bytes = header.offset.into()..u64::from(header.offset + header.frame_len);
             found.extend((header.last() <= proven).then(|| (bytes, "a batch's padding is not zero".into())));
@@ -185,8 +185,9 @@ impl<V: Vfs> SegmentVerifier<'_, V> {
         let has_stand_ins = scan.frames.iter().any(is_stand_in);
         let was_in_service = trailer.is_some() || scan.was_live() || has_stand_ins || self.verdict.is_none();
         let (header, stop, is_cut_short) = (scan.header, u64::from(scan.offset), scan.position < proven);
-        suspects
-            .extend(scan.hollow.iter().flat_map(|hollow| &hollow.corrupt_payloads).map(|(_, at)| at.offset));
+        suspects.extend(
+            scan.corrupt_frames.iter().flat_map(|hollow| &hollow.corrupt_payloads).map(|(_, at)| at.offset),
+        );
         let is_verified =
             |at: &EntryRef| trailer.is_some() && at.end() <= stop && !suspects.contains(&at.offset);
         let (before, mut frames) = (found.len(), Vec::new());

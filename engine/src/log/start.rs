@@ -44,7 +44,7 @@ pub(crate) fn start_segment<V: Vfs>(
     let named = parts.map(|parts| parts.encode());
     let payload = Checkpoint::around(header.previous, header.recovered_to, named.as_ref().unwrap_or(&state));
     let state_len = payload.len().max(state.len());
-    let mut first = checkpoint_frame(&header, &payload, header.unit, true);
+    let mut first = state_header_frame(&header, &payload, header.unit, true);
     let mut start = header.encode();
     let read = Header::decode(&start, header.segment, &header.identity);
     assert_eq!(read, HeaderFact::Ours(header), "the encoded bytes pass the decoder's checks");
@@ -63,7 +63,7 @@ pub(crate) fn start_segment<V: Vfs>(
         let cut = parts.cut(state);
         failpoint!(PartsWithoutParity, let cut = [&cut[..state_len], &vec![0; cut.len() - state_len]].concat());
         for part in cut.chunks(parts.each()) {
-            offset = write(&checkpoint_frame(&header, part, offset, false), offset)?;
+            offset = write(&state_header_frame(&header, part, offset, false), offset)?;
         }
     }
     Ok(Active {
@@ -83,7 +83,7 @@ pub(crate) fn start_segment<V: Vfs>(
 }
 
 /// Encodes the frame of a state header, or of one of its parts.
-fn checkpoint_frame(header: &Header, payload: &[u8], offset: u32, twin: bool) -> Encoded {
+fn state_header_frame(header: &Header, payload: &[u8], offset: u32, twin: bool) -> Encoded {
     let draft = Draft {
         kind: FrameKind::Checkpoint,
         records: &[],

@@ -9,18 +9,18 @@ use seawall_format::types::{Epoch, Position};
 use crate::mirror::types::{Side, SideFault, SideOut};
 
 /// Leaves out a member that has nothing that the other lacks.
-fn spared(side: Side, fault: SideFault) -> Option<SideOut> {
-    Some(SideOut { side, fault, maybe_ahead: false })
+fn spared(member: Side, fault: SideFault) -> Option<SideOut> {
+    Some(SideOut { side: member, fault, maybe_ahead: false })
 }
 
 /// Leaves out a member that may have had more than the other.
-fn missed(side: Side, fault: SideFault) -> Option<SideOut> {
-    Some(SideOut { side, fault, maybe_ahead: true })
+fn missed(member: Side, fault: SideFault) -> Option<SideOut> {
+    Some(SideOut { side: member, fault, maybe_ahead: true })
 }
 
 /// The member that the badges rule out; `None` if both were in service. If they conflict, `trusted` is kept.
 pub(super) fn by_badges(found: &[Result<Badge, SideFault>; 2], trusted: Side) -> Option<SideOut> {
-    let is_swapped = |side: &Side| found[*side].as_ref().is_ok_and(|badge| badge.side != *side);
+    let is_swapped = |member: &Side| found[*member].as_ref().is_ok_and(|badge| badge.side != *member);
     let other = trusted.other();
     let (one, two) = match (&found[trusted], &found[other]) {
         // It is unknown which of the two stores is intended.
@@ -72,9 +72,9 @@ pub(super) struct Freshness {
 
 /// The member to leave out when both were in service. An `Err` means that a member's reach is unknown.
 pub(super) fn by_looks(looks: &[Result<Freshness, SideFault>; 2], roles: [Role; 2]) -> Option<SideOut> {
-    let reach = |side: Side| looks[side].as_ref().ok();
-    let is_sound = |side| reach(side).is_some_and(|reach| reach.is_sound);
-    let has_all = |side: Side| roles[side] != Role::Trailing;
+    let reach = |member: Side| looks[member].as_ref().ok();
+    let is_sound = |member| reach(member).is_some_and(|reach| reach.is_sound);
+    let has_all = |member: Side| roles[member] != Role::Trailing;
     let ahead = if reach(Side::Second) > reach(Side::First) { Side::Second } else { Side::First };
     let behind = ahead.other();
     match &looks[behind] {
@@ -93,9 +93,11 @@ mod tests {
 
     fn places() -> Vec<Result<Badge, SideFault>> {
         let mut all = vec![Err(SideFault::Missing)];
-        for (store, side) in [1, 2].into_iter().flat_map(|store| Side::BOTH.map(|side| ([store; 16], side))) {
+        for (store, member) in
+            [1, 2].into_iter().flat_map(|store| Side::BOTH.map(|member| ([store; 16], member)))
+        {
             for generation in 0..4 {
-                all.extend(Role::ALL.iter().map(|role| Ok(Badge { store, generation, side, role: *role })));
+                all.extend(Role::ALL.iter().map(|role| Ok(Badge { store, generation, member, role: *role })));
             }
         }
         all
@@ -109,13 +111,13 @@ mod tests {
         {
             match by_badges(&found, Side::First) {
                 Some(SideOut { maybe_ahead: true, .. }) => {}
-                Some(SideOut { side, .. }) => {
-                    let kept = found[side.other()].clone().unwrap();
-                    assert_eq!((kept.role, kept.side), (Role::Alone, side.other()), "{found:?}");
+                Some(SideOut { member, .. }) => {
+                    let kept = found[member.other()].clone().unwrap();
+                    assert_eq!((kept.role, kept.side), (Role::Alone, member.other()), "{found:?}");
                     let is_older =
                         |out: &Badge| out.role != Role::Alone && out.generation <= kept.generation + 1;
                     assert!(
-                        found[side].iter().all(|out| out.store == kept.store && is_older(out)),
+                        found[member].iter().all(|out| out.store == kept.store && is_older(out)),
                         "{found:?}"
                     );
                 }

@@ -65,25 +65,25 @@ struct Chooser<'a> {
 }
 
 pub(crate) fn open<V: Vfs>(places: Places<V>, mirror: &Mirror, options: &Options) -> Result<OpenMirror<V>> {
-    let sides = Side::BOTH.map(&places);
-    let claims = claim_both(&sides, options)?;
-    let chooser = Chooser::new(&sides, &claims, mirror.go_on_with, options)?;
-    let mut is_rehearsed = chooser.roll_back(&sides)?;
+    let members = Side::BOTH.map(&places);
+    let claims = claim_both(&members, options)?;
+    let chooser = Chooser::new(&members, &claims, mirror.go_on_with, options)?;
+    let mut is_rehearsed = chooser.roll_back(&members)?;
     let mut healed = Vec::new();
-    let (shape, out) = chooser.choose(&sides, &mut |side, shape, in_step| {
+    let (shape, out) = chooser.choose(&members, &mut |member, shape, in_step| {
         if !std::mem::replace(&mut is_rehearsed, true) {
-            chooser.rehearse(&sides, &Arc::default())?;
+            chooser.rehearse(&members, &Arc::default())?;
         }
-        healed.extend(repair_closed(&sides, side, shape, in_step));
+        healed.extend(repair_closed(&members, member, shape, in_step));
         Ok(())
     })?;
 
-    let ours = Side::BOTH.into_iter().filter(|side| chooser.is_ours(*side));
-    let newest = ours.flat_map(|side| &chooser.badges[side]).max_by_key(|badge| badge.generation);
-    let has_links = !sides[Side::First].list("").is_ok_and(|names| names.iter().all(|name| name != SHARED));
+    let ours = Side::BOTH.into_iter().filter(|member| chooser.is_ours(*member));
+    let newest = ours.flat_map(|member| &chooser.badges[member]).max_by_key(|badge| badge.generation);
+    let has_links = !members[Side::First].list("").is_ok_and(|names| names.iter().all(|name| name != SHARED));
     let mut locks = claims.map(|claimed| claimed.ok().map(|(_, file)| Arc::new(file)));
-    let dirs = Side::BOTH.map(|side| {
-        Dir::new(side, sides[side].clone(), 0, locks[side].take().filter(|_| chooser.is_ours(side)))
+    let dirs = Side::BOTH.map(|member| {
+        Dir::new(member, members[member].clone(), 0, locks[member].take().filter(|_| chooser.is_ours(member)))
     });
     let stream = Stream::new(dirs, newest.expect("usable member"), mirror, options.driver == Driver::Threads);
     stream.start(out.as_ref()).inspect_err(|_| stream.stop()).map_err(Error::io("start", "the mirror"))?;
@@ -92,7 +92,7 @@ pub(crate) fn open<V: Vfs>(places: Places<V>, mirror: &Mirror, options: &Options
 
 impl<'a> Chooser<'a> {
     fn new<V: Vfs>(
-        sides: &[V; 2],
+        members: &[V; 2],
         claims: &[Claimed<V>; 2],
         go_on_with: Option<Side>,
         options: &'a Options,
@@ -100,8 +100,8 @@ impl<'a> Chooser<'a> {
         let badges =
             claims.each_ref().map(|claimed| claimed.as_ref().map(|(badge, _)| *badge).map_err(Clone::clone));
         let named = by_badges(&badges, go_on_with.unwrap_or(Side::First));
-        let chosen = go_on_with.filter(|side| named.as_ref().is_some_and(|out| out.side != *side));
-        let journal = match chosen.map(|side| (&sides[side], &badges[side])) {
+        let chosen = go_on_with.filter(|member| named.as_ref().is_some_and(|out| out.side != *member));
+        let journal = match chosen.map(|member| (&members[member], &badges[member])) {
             Some((vfs, Ok(badge))) => read_resync_log(vfs, badge).map_err(Error::io("read", JOURNAL))?,
             _ => None,
         };
@@ -124,41 +124,43 @@ impl<'a> Chooser<'a> {
         }
     }
 
-    fn is_ours(&self, side: Side) -> bool {
+    fn is_ours(&self, member: Side) -> bool {
         self.named
             .as_ref()
-            .is_none_or(|out| out.side != side || matches!(out.fault, SideFault::Behind | SideFault::Stale))
+            .is_none_or(|out| out.side != member || matches!(out.fault, SideFault::Behind | SideFault::Stale))
     }
 
     /// Rolls the chosen member back if it was in the middle of a resync, and returns whether it was.
-    fn roll_back<V: Vfs>(&self, sides: &[V; 2]) -> Result<bool> {
-        let (Some(journal), Some(side)) = (&self.journal, self.go_on_with) else { return Ok(false) };
-        let found = tree(&sides[side]).map_err(Error::io("list", "."))?;
+    fn roll_back<V: Vfs>(&self, members: &[V; 2]) -> Result<bool> {
+        let (Some(journal), Some(member)) = (&self.journal, self.go_on_with) else { return Ok(false) };
+        let found = tree(&members[member]).map_err(Error::io("list", "."))?;
         let rollback = Arc::new(found.rollback(journal));
-        self.rehearse(sides, &rollback)?;
-        rollback.apply(&sides[side], &found.dirs).map_err(Error::io("roll back", "an unfinished resync"))?;
-        tracing::warn!("the {side} side of the mirror was rolled back to its state before the resync");
+        self.rehearse(members, &rollback)?;
+        rollback
+            .apply(&members[member], &found.dirs)
+            .map_err(Error::io("roll back", "an unfinished resync"))?;
+        tracing::warn!("the {member} side of the mirror was rolled back to its state before the resync");
         Ok(true)
     }
 
     /// Finds out, without writing, whether the open would be refused after a rollback and after repairs.
-    fn rehearse<V: Vfs>(&self, sides: &[V; 2], rollback: &Arc<Rollback>) -> Result<()> {
-        let previews = Side::BOTH.map(|side| {
-            let rollback = if self.go_on_with == Some(side) { rollback.clone() } else { Arc::default() };
-            Preview::new(sides[side].clone(), sides[side.other()].clone(), rollback)
+    fn rehearse<V: Vfs>(&self, members: &[V; 2], rollback: &Arc<Rollback>) -> Result<()> {
+        let previews = Side::BOTH.map(|member| {
+            let rollback = if self.go_on_with == Some(member) { rollback.clone() } else { Arc::default() };
+            Preview::new(members[member].clone(), members[member.other()].clone(), rollback)
         });
-        let heal: Heal<'_> = &mut |side, shape, in_step| {
-            repair_preview(&previews, side, shape, in_step);
+        let heal: Heal<'_> = &mut |member, shape, in_step| {
+            repair_preview(&previews, member, shape, in_step);
             Ok(())
         };
         self.choose(&previews, heal).map(drop)
     }
 
     /// Inspects the members and repairs damaged ones. Returns the store's shape and the member to leave out.
-    fn choose<V: Vfs>(&self, sides: &[V; 2], heal: Heal<'_>) -> Result<(Shape, Option<SideOut>)> {
-        let inspect_member = |side| match (&self.badges[side], &self.named) {
-            (_, Some(out)) if out.side == side => None,
-            (badge, _) => Some(look(&sides[side], badge.as_ref().ok()?, self.options)),
+    fn choose<V: Vfs>(&self, members: &[V; 2], heal: Heal<'_>) -> Result<(Shape, Option<SideOut>)> {
+        let inspect_member = |member| match (&self.badges[member], &self.named) {
+            (_, Some(out)) if out.side == member => None,
+            (badge, _) => Some(look(&members[member], badge.as_ref().ok()?, self.options)),
         };
         let roles = self.badges.each_ref().map(|badge| badge.as_ref().map_or(Role::Copy, |badge| badge.role));
         let mut looks = Side::BOTH.map(inspect_member);
@@ -167,22 +169,22 @@ impl<'a> Chooser<'a> {
         {
             return Err(e);
         }
-        for side in Side::BOTH.into_iter().filter(|side| self.is_ours(side.other())) {
+        for member in Side::BOTH.into_iter().filter(|member| self.is_ours(member.other())) {
             let is_damaged =
-                looks[side].as_ref().is_some_and(|look| !reach(look).is_ok_and(|reach| reach.is_sound));
+                looks[member].as_ref().is_some_and(|look| !reach(look).is_ok_and(|reach| reach.is_sound));
             if let Some(shape) =
                 looks.iter().flatten().flatten().map(|look| look.shape).next().filter(|_| is_damaged)
             {
-                heal(side, &shape, roles == [Role::Closed; 2])?;
-                looks[side] = inspect_member(side);
+                heal(member, &shape, roles == [Role::Closed; 2])?;
+                looks[member] = inspect_member(member);
                 // Filling gaps was not enough. Both ran the same calls, so the other may have the missing
                 // tail.
                 let lacks_frames = |look: &Result<InspectedMember>| {
                     reach(look).is_err() || look.as_ref().is_ok_and(|look| look.has_gaps)
                 };
-                if self.named.is_none() && looks[side].as_ref().is_some_and(lacks_frames) {
-                    heal(side, &shape, true)?;
-                    looks[side] = inspect_member(side);
+                if self.named.is_none() && looks[member].as_ref().is_some_and(lacks_frames) {
+                    heal(member, &shape, true)?;
+                    looks[member] = inspect_member(member);
                 }
             }
         }
@@ -199,8 +201,8 @@ impl<'a> Chooser<'a> {
 }
 
 /// Locks both members. An unmirrored store and an empty directory are turned into a mirror.
-fn claim_both<V: Vfs>(sides: &[V; 2], options: &Options) -> Result<[Claimed<V>; 2]> {
-    match Side::BOTH.map(|side| claim(&sides[side])) {
+fn claim_both<V: Vfs>(members: &[V; 2], options: &Options) -> Result<[Claimed<V>; 2]> {
+    match Side::BOTH.map(|member| claim(&members[member])) {
         [Err(SideFault::Locked), _] | [_, Err(SideFault::Locked)] => Err(Error::Locked),
         // Generation 0 means that creating the mirror was interrupted.
         [
@@ -208,11 +210,12 @@ fn claim_both<V: Vfs>(sides: &[V; 2], options: &Options) -> Result<[Claimed<V>; 
             second @ (Err(_) | Ok((Badge { generation: 0, role: Role::Copy, .. }, _))),
         ] => {
             // This lock keeps out an unmirrored writer until the badge does.
-            let (_lock, found) = identity::lock(&sides[Side::First])?;
+            let (_lock, found) = identity::lock(&members[Side::First])?;
             options.check_expected(&found.shape.identity)?;
             let store = found.shape.identity.store;
-            let bound = |side, role| bind(&sides[side], Badge { store, generation: 0, side, role });
-            let names = sides[Side::First].list("").map_err(Error::io("list", "."))?;
+            let bound =
+                |member, role| bind(&members[member], Badge { store, generation: 0, side: member, role });
+            let names = members[Side::First].list("").map_err(Error::io("list", "."))?;
             let usable = match second.map(|(badge, _)| badge) {
                 // The second member's badge is written first, so this is an existing mirror with a corrupt
                 // badge.
@@ -223,7 +226,7 @@ fn claim_both<V: Vfs>(sides: &[V; 2], options: &Options) -> Result<[Claimed<V>; 
                 Err(fault) => Err(fault),
             };
             usable.map_err(|fault| refused(Side::Second, fault))?;
-            scan_locked(&sides[Side::First], &found, options)?.accepted?;
+            scan_locked(&members[Side::First], &found, options)?.accepted?;
             let second = bound(Side::Second, Role::Copy).map_err(|fault| refused(Side::Second, fault))?;
             Ok([bound(Side::First, Role::Alone), Ok(second)])
         }
@@ -279,7 +282,7 @@ fn scan_locked<V: Vfs>(
     files.retain(|path| !is_set_aside(path));
     let has_gaps =
         facts.segments.iter().filter_map(|fact| fact.scan.as_ref()).any(|scan| !scan.gaps.is_empty());
-    Ok(InspectedMember { shape, reach, has_gaps, files: (files, facts.spares), accepted })
+    Ok(InspectedMember { shape, reach, has_gaps, files: (files, facts.preallocated), accepted })
 }
 
 /// Whether an error on one member fails the whole open, because it is not damage that the other can cover.

@@ -38,7 +38,7 @@ pub(crate) struct RepairedFile {
 
 /// A planned repair of one member's file.
 struct PlannedRepair {
-    side: Side,
+    member: Side,
     path: String,
     /// The offset, current bytes and correct bytes of each range.
     parts: Vec<(u64, Vec<u8>, Vec<u8>)>,
@@ -83,7 +83,7 @@ fn read<V: Vfs>(vfs: &V, path: &str, shape: &Shape, past_the_cache: bool) -> io:
 
 impl PlannedRepair {
     fn of(
-        side: Side,
+        member: Side,
         path: &str,
         shape: &Shape,
         [damaged, other]: [&[u8]; 2],
@@ -101,11 +101,11 @@ impl PlannedRepair {
         let parts =
             found.parts.iter().map(|part| (part.start as u64, there(part), other[part.clone()].to_vec()));
         let len = found.length.then_some(other.len() as u64);
-        Some(Self { side, path: path.to_owned(), parts: parts.collect(), len, span })
+        Some(Self { member, path: path.to_owned(), parts: parts.collect(), len, span })
     }
 
     fn event(&self) -> Event {
-        let text = format!("{}: from the {} side", self.path, self.side.other());
+        let text = format!("{}: from the {} side", self.path, self.member.other());
         Event::new(Act::Mended, text, self.span.clone())
     }
 
@@ -123,7 +123,7 @@ impl PlannedRepair {
     /// Applies the repair durably. Returns the path of the quarantined bytes.
     fn apply<V: Vfs>(&self, vfs: &V) -> io::Result<String> {
         let file = vfs.open(&self.path, Access::ReadWrite)?;
-        let name = format!("{}/{}", self.side, self.path);
+        let name = format!("{}/{}", self.member, self.path);
         let copy = quarantine::keep(vfs, &name, &file, self.span.clone()).map_err(io::Error::other)?;
         remap::<V>(&file, self.span.clone())?;
         self.parts.iter().try_for_each(|(at, _, good)| write_all_at::<V>(&file, good, *at))?;
@@ -136,40 +136,41 @@ impl PlannedRepair {
 
 /// The repairs that the other member can supply before the store is opened, one file at a time.
 fn planned_repairs<V: Vfs>(
-    sides: &[V; 2],
-    side: Side,
+    members: &[V; 2],
+    member: Side,
     shape: &Shape,
     in_step: bool,
 ) -> impl Iterator<Item = PlannedRepair> {
-    tree(&sides[side]).unwrap_or_default().files.into_iter().filter_map(move |file| {
-        let [damaged, other] = [side, side.other()].map(|side| read(&sides[side], &file, shape, false).ok());
-        PlannedRepair::of(side, &file, shape, [&damaged?.1, &other?.1], in_step)
+    tree(&members[member]).unwrap_or_default().files.into_iter().filter_map(move |file| {
+        let [damaged, other] =
+            [member, member.other()].map(|member| read(&members[member], &file, shape, false).ok());
+        PlannedRepair::of(member, &file, shape, [&damaged?.1, &other?.1], in_step)
     })
 }
 
 /// Repairs a member before the store is opened. A failed repair is ignored, and the next scan reports the
 /// damage.
 pub(super) fn repair_closed<V: Vfs>(
-    sides: &[V; 2],
-    side: Side,
+    members: &[V; 2],
+    member: Side,
     shape: &Shape,
     in_step: bool,
 ) -> Vec<RepairedFile> {
     let heal = |repair: PlannedRepair| {
         Some(RepairedFile {
-            copy: repair.apply(&sides[side]).ok()?,
+            copy: repair.apply(&members[member]).ok()?,
             event: repair.event(),
             file: repair.path,
         })
     };
-    planned_repairs(sides, side, shape, in_step).filter_map(heal).collect()
+    planned_repairs(members, member, shape, in_step).filter_map(heal).collect()
 }
 
 /// Like [`repair_closed`], but changes only the preview.
-pub(super) fn repair_preview<V: Vfs>(sides: &[Preview<V>; 2], side: Side, shape: &Shape, in_step: bool) {
-    for repair in planned_repairs(sides, side, shape, in_step) {
+pub(super) fn repair_preview<V: Vfs>(members: &[Preview<V>; 2], member: Side, shape: &Shape, in_step: bool) {
+    for repair in planned_repairs(members, member, shape, in_step) {
         let parts = repair.parts.iter().map(|(at, _, good)| *at..*at + good.len() as u64).collect();
-        sides[side].repair(&repair.path, Overlay { parts, len: repair.len });
+        members[member].repair(&repair.path, Overlay { parts, len: repair.len });
     }
 }
 
@@ -177,16 +178,16 @@ impl<V: Vfs> MirrorWorker<V> {
     /// Compares both copies of every file, while both members are in service.
     pub(super) fn compare_all(&self) -> io::Result<()> {
         let mut files = std::collections::BTreeSet::new();
-        for side in Side::BOTH.into_iter().filter(|_| self.stream.absent().is_none()) {
-            files.extend(self.stream.ask(side, |dir| tree(&dir.vfs))?.files);
+        for member in Side::BOTH.into_iter().filter(|_| self.stream.absent().is_none()) {
+            files.extend(self.stream.ask(member, |dir| tree(&dir.vfs))?.files);
         }
         files.iter().try_for_each(|path| self.compare(path))
     }
 
     /// Repairs each copy of a file from the other, if both members are in service.
     pub(super) fn compare(&self, path: &str) -> io::Result<()> {
-        for side in Side::BOTH {
-            if is_set_aside(path) || self.stream.absent().is_some() || self.heal(side, path, true)? {
+        for member in Side::BOTH {
+            if is_set_aside(path) || self.stream.absent().is_some() || self.heal(member, path, true)? {
                 break;
             }
         }
@@ -195,15 +196,15 @@ impl<V: Vfs> MirrorWorker<V> {
 
     /// Repairs a member's copy of a file, and returns whether the copies were already equal. A member that
     /// cannot read the file is taken out of service, so that a resync replaces it.
-    pub(super) fn heal(&self, side: Side, path: &str, in_step: bool) -> io::Result<bool> {
-        let read = |side| read(&self.stream.dir(side).vfs, path, &self.shape, in_step);
-        let caught_up = |side| self.stream.ask(side, |_| Ok(()));
+    pub(super) fn heal(&self, member: Side, path: &str, in_step: bool) -> io::Result<bool> {
+        let read = |member| read(&self.stream.dir(member).vfs, path, &self.shape, in_step);
+        let caught_up = |member| self.stream.ask(member, |_| Ok(()));
         // The order matters: this member has then applied every write seen in `other`, and the other member
         // every removal seen here.
-        let Ok((named, other)) = read(side.other()) else { return Ok(false) };
-        caught_up(side)?;
-        let damaged = read(side);
-        caught_up(side.other())?;
+        let Ok((named, other)) = read(member.other()) else { return Ok(false) };
+        caught_up(member)?;
+        let damaged = read(member);
+        caught_up(member.other())?;
         let damaged = match damaged {
             _ if !named.is_named(path)? => return Ok(false),
             Err(e) if OutOfDescriptors::carried(&e).is_some() => return Err(e),
@@ -215,22 +216,22 @@ impl<V: Vfs> MirrorWorker<V> {
                 return Ok(false);
             }
             Err(e) => {
-                self.stream.put_out(side, (&e).into());
+                self.stream.put_out(member, (&e).into());
                 return Ok(false);
             }
             Ok((_, bytes)) => bytes,
         };
         let Some(repair) =
-            PlannedRepair::of(side, path, &self.shape, [&damaged, &other], in_step).map(Arc::new)
+            PlannedRepair::of(member, path, &self.shape, [&damaged, &other], in_step).map(Arc::new)
         else {
             return Ok(damaged == other);
         };
         let asked = repair.clone();
-        if self.stream.ask(side, move |dir| Ok(asked.is_due(dir)))? {
+        if self.stream.ask(member, move |dir| Ok(asked.is_due(dir)))? {
             (self.note)(repair.event()).map_err(io::Error::other)?;
             let done = self
                 .stream
-                .ask(side, move |dir| repair.is_due(dir).then(|| repair.apply(&dir.vfs)).transpose())?;
+                .ask(member, move |dir| repair.is_due(dir).then(|| repair.apply(&dir.vfs)).transpose())?;
             self.healed.fetch_add(u64::from(done.is_some()), Ordering::Relaxed);
         }
         Ok(false)

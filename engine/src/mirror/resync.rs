@@ -37,53 +37,53 @@ struct FileCopy<F> {
 
 impl<V: Vfs> MirrorWorker<V> {
     /// Locks a member that is out of service, and makes it follow the other's calls.
-    pub(super) fn begin(&self, side: Side, is_new: bool) -> io::Result<()> {
+    pub(super) fn begin(&self, member: Side, is_new: bool) -> io::Result<()> {
         let stream = &self.stream;
         // Wait until the other member has recorded that it is alone.
         stream.barrier()?;
-        let generation = stream.take(side, (self.places)(side)).ok_or(ErrorKind::ResourceBusy)?;
-        let badge = Badge { store: self.shape.identity.store, generation, side, role: Role::Copy };
+        let generation = stream.take(member, (self.places)(member)).ok_or(ErrorKind::ResourceBusy)?;
+        let badge = Badge { store: self.shape.identity.store, generation, side: member, role: Role::Copy };
         failpoint!(MirrorOnWrongMount, let is_new = true);
-        let found = stream.ask(side, move |dir| Ok(reclaim(dir, badge, is_new)))?.map_err(|fault| {
-            stream.put_out(side, fault);
+        let found = stream.ask(member, move |dir| Ok(reclaim(dir, badge, is_new)))?.map_err(|fault| {
+            stream.put_out(member, fault);
             io::Error::other("the member cannot be used for a resync")
         })?;
         // Repair the other member from this one before it is overwritten.
-        let files = stream.ask(side, |dir| tree(&dir.vfs))?.files;
+        let files = stream.ask(member, |dir| tree(&dir.vfs))?.files;
         failpoint!(MirrorCopiesRot, let files = Default::default());
-        files.iter().try_for_each(|path| self.heal(side.other(), path, false).map(drop))?;
+        files.iter().try_for_each(|path| self.heal(member.other(), path, false).map(drop))?;
         self.become_copy(found, badge)?;
         let weak = Arc::downgrade(stream);
-        stream.ask(side.other(), move |dir| {
+        stream.ask(member.other(), move |dir| {
             let (tree, written) = (tree(&dir.vfs)?, lock(&dir.written).clone());
             lock(&dir.uncopied).clone_from(&tree.files);
             let stream = weak.upgrade().expect("the stream is alive while it runs this call");
-            stream.follow(side, Box::new(move |dir| align(dir, &tree, &written)));
+            stream.follow(member, Box::new(move |dir| align(dir, &tree, &written)));
             Ok(())
         })?;
-        stream.ask(side, |_| Ok(()))
+        stream.ask(member, |_| Ok(()))
     }
 
     /// Copies the next file. After the last one, puts the member in service.
-    pub(super) fn go_on(&self, side: Side) -> io::Result<()> {
+    pub(super) fn go_on(&self, member: Side) -> io::Result<()> {
         let copied = Arc::new(FileCopy { from: OnceLock::new(), to: OnceLock::new() });
         let opened = copied.clone();
         // Open it through the stream, so that both members get the same file even if it is renamed.
-        self.stream.call(Kind::Open, move |dir| opened.open(dir, side))?;
+        self.stream.call(Kind::Open, move |dir| opened.open(dir, member))?;
         if copied.from.get().is_none() {
-            self.stream.ask(side, |dir| {
+            self.stream.ask(member, |dir| {
                 dir.vfs.sync_dir("")?;
                 tree(&dir.vfs)?.dirs.iter().try_for_each(|name| dir.vfs.sync_dir(name))
             })?;
-            self.stream.join(side, || self.discard_kept(side))?;
+            self.stream.join(member, || self.discard_kept(member))?;
             self.was_tried.store(false, Ordering::Relaxed);
             return Ok(());
         }
         let files = copied.clone();
-        let is_solid = self.stream.ask(side, move |_| files.begin())?;
+        let is_solid = self.stream.ask(member, move |_| files.begin())?;
         for offset in (0..).step_by(PIECE) {
             let files = copied.clone();
-            if !self.stream.ask(side, move |dir| files.copy(dir, offset, is_solid))? {
+            if !self.stream.ask(member, move |dir| files.copy(dir, offset, is_solid))? {
                 break;
             }
         }
@@ -156,7 +156,7 @@ impl<F: File> FileCopy<F> {
     /// On the source, picks and opens the next file. On the target (`gets`), which runs later, opens the same
     /// one.
     fn open<V: Vfs<File = F>>(&self, dir: &Dir<V>, gets: Side) -> io::Result<()> {
-        if dir.side != gets {
+        if dir.member != gets {
             let Some(path) = lock(&dir.uncopied).pop_first() else { return Ok(()) };
             let file = dir.vfs.open(&path, Access::Again)?;
             self.from.get_or_init(|| (path, file));

@@ -22,41 +22,42 @@ use crate::vfs::{Access, File, OutOfDescriptors, Vfs};
 impl<V: Vfs> MirrorWorker<V> {
     /// Changes the badge of a member from `found` to `copy`, after recording the state that it has.
     pub(super) fn become_copy(&self, found: Badge, copy: Badge) -> io::Result<()> {
-        let side = copy.side;
-        if self.was_tried.swap(true, Ordering::Relaxed) && self.is_full() && self.fits_only_once(side)? {
+        let member = copy.side;
+        if self.was_tried.swap(true, Ordering::Relaxed) && self.is_full() && self.fits_only_once(member)? {
             tracing::warn!(
-                "the {side} side of the mirror is too full to keep its previous state during the resync"
+                "the {member} side of the mirror is too full to keep its previous state during the resync"
             );
-            return self.stream.ask(side, move |dir| discard_all(dir).and_then(|()| dir.write_role(&copy)));
+            return self.stream.ask(member, move |dir| discard_all(dir).and_then(|()| dir.write_role(&copy)));
         }
-        self.stream.ask(side, move |dir| record(dir, &found, &copy).and_then(|()| dir.write_role(&copy)))
+        self.stream.ask(member, move |dir| record(dir, &found, &copy).and_then(|()| dir.write_role(&copy)))
     }
 
     /// Whether a member's disk is full, and would have room for the store if the member kept nothing else.
-    fn fits_only_once(&self, side: Side) -> io::Result<bool> {
-        let (free, used) = self.stream.ask(side, |dir| Ok((dir.vfs.available_space()?, bytes(&dir.vfs)?)))?;
-        Ok(free < self.shape.longest() && free + used >= bytes(&self.stream.dir(side.other()).vfs)?)
+    fn fits_only_once(&self, member: Side) -> io::Result<bool> {
+        let (free, used) =
+            self.stream.ask(member, |dir| Ok((dir.vfs.available_space()?, bytes(&dir.vfs)?)))?;
+        Ok(free < self.shape.longest() && free + used >= bytes(&self.stream.dir(member.other()).vfs)?)
     }
 
     /// Removes a member's rollback files once it is in service. Each removal is a separate call, so writes
     /// continue.
-    pub(super) fn discard_kept(&self, side: Side) -> io::Result<()> {
-        let found = self.stream.ask(side, |dir| tree(&dir.vfs))?;
+    pub(super) fn discard_kept(&self, member: Side) -> io::Result<()> {
+        let found = self.stream.ask(member, |dir| tree(&dir.vfs))?;
         if found.kept.is_empty() {
             return Ok(());
         }
         for path in found.kept {
-            self.stream.ask(side, move |dir| dir.remove(&path))?;
+            self.stream.ask(member, move |dir| dir.remove(&path))?;
         }
-        self.stream.ask(side, move |dir| sync_dirs(&dir.vfs, &found.dirs))
+        self.stream.ask(member, move |dir| sync_dirs(&dir.vfs, &found.dirs))
     }
 
     /// Removes rollback files left on members in service by a rollback, or by a stop right after a resync.
     pub(crate) fn discard_kept_files(&self) {
-        for side in Side::BOTH {
-            if self.stream.absent().is_none_or(|(out, _)| out != side) {
+        for member in Side::BOTH {
+            if self.stream.absent().is_none_or(|(out, _)| out != member) {
                 // The files only take space, and the next open tries again.
-                drop(self.discard_kept(side));
+                drop(self.discard_kept(member));
             }
         }
     }

@@ -60,11 +60,11 @@ impl<V: Vfs> Mirrored<V> {
             return ask(dir);
         }
         let (one, other) = self.stream.readable();
-        let (side, ask): (_, ReadCall<V, T>) = (one.side, Arc::new(ask));
+        let (member, ask): (_, ReadCall<V, T>) = (one.member, Arc::new(ask));
         self.stream.read_either(one, ask.clone()).or_else(|error| {
             // A missing file has usually been removed, so don't wait for the other member to catch up.
             let may_wait = error.kind() != ErrorKind::NotFound;
-            let other = other.or_else(|| may_wait.then(|| self.stream.caught_up(side.other()))?);
+            let other = other.or_else(|| may_wait.then(|| self.stream.caught_up(member.other()))?);
             let answer =
                 other.and_then(
                     |dir| {
@@ -93,7 +93,7 @@ impl<V: Vfs> Mirrored<V> {
         drop(handles);
         let changed = self.stream.call(Kind::Other, move |dir| {
             // A member that is being resynchronised may not have the file's bytes yet.
-            if lives[dir.side] == Some(dir.life) {
+            if lives[dir.member] == Some(dir.life) {
                 detached.iter().filter_map(Weak::upgrade).for_each(|handle| handle.open_before_change(dir));
             }
             run(dir)
@@ -179,9 +179,9 @@ impl<V: Vfs> Vfs for Mirrored<V> {
     /// continues.
     fn available_space(&self) -> io::Result<u64> {
         let (ask, lives) = (|dir: &Dir<V>| dir.vfs.available_space(), self.stream.lives());
-        let members = Side::BOTH.into_iter().filter(|side| lives[*side].is_some());
+        let members = Side::BOTH.into_iter().filter(|member| lives[*member].is_some());
         let answers =
-            members.filter_map(|side| self.stream.read_or_give_up(self.stream.dir(side), Arc::new(ask)));
+            members.filter_map(|member| self.stream.read_or_give_up(self.stream.dir(member), Arc::new(ask)));
         answers.max().map_or_else(|| self.look("", ask), Ok)
     }
 
@@ -320,7 +320,7 @@ impl<V: Vfs> File for MirroredFile<V> {
             return self.look(File::is_shared);
         }
         let ((one, other), handle) = (stream.readable(), self.handle.clone());
-        let first = other.into_iter().chain([one]).find(|dir| dir.side == Side::First);
+        let first = other.into_iter().chain([one]).find(|dir| dir.member == Side::First);
         let ask = move |dir: &Dir<V>| handle.on(dir)?.is_shared();
         Ok(first.and_then(|dir| stream.read_or_give_up(dir, Arc::new(ask))).unwrap_or(true))
     }

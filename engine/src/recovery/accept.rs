@@ -8,7 +8,7 @@ use super::catch_up::CatchUp;
 use super::facts::Facts;
 use super::{Verdict, lost};
 use crate::types::error::{Error, Result};
-use crate::types::options::{Options, RecoveryPolicy, Witness};
+use crate::types::options::{Options, RecoveryPolicy, RollbackGuard};
 use crate::types::report::Lost;
 
 /// A verdict that is safe to apply. Only [`accept`] creates one.
@@ -78,7 +78,7 @@ fn check_numbers(facts: &Facts, verdict: &Verdict) -> Result<()> {
 fn check_witness(
     facts: &Facts,
     verdict: &Verdict,
-    witness: &Witness,
+    witness: &RollbackGuard,
     recovering: &BTreeSet<GroupId>,
 ) -> Result<()> {
     if facts.epoch < witness.epoch {

@@ -214,7 +214,7 @@ fn continue_in_new_segment<V: Vfs>(
     let least =
         shape.shortest(|len| len >= min_segment_len && space(len).with_state(weight).holds_again(above));
     let mut spares: Vec<_> =
-        facts.spares.iter().filter(|(_, len)| *len >= min_segment_len).cloned().collect();
+        facts.preallocated.iter().filter(|(_, len)| *len >= min_segment_len).cloned().collect();
     let segment = facts.segments.last().expect("there is at least one segment").id.next();
     if spares.iter().all(|(_, len)| *len < least) && vfs.available_space().is_ok_and(|free| free / 2 < least)
     {
@@ -257,9 +257,10 @@ fn min_spare_len(facts: &Facts, verdict: &Verdict, shape: &Shape) -> u64 {
     let weight = verdict.state_size_bound();
     let for_state = shape.shortest(|len| Space::of(shape, len, u64::MAX).state() >= weight);
     // With an incomplete reserve, the newest segment must stay long enough to be reused.
-    let newest =
-        facts.segments[verdict.newest].known_header().filter(|_| facts.spares.len() < RESERVED_SEGMENTS);
-    let lengths = facts.spares.iter().map(|(_, len)| *len).chain(newest.map(|header| header.size));
+    let newest = facts.segments[verdict.newest]
+        .known_header()
+        .filter(|_| facts.preallocated.len() < RESERVED_SEGMENTS);
+    let lengths = facts.preallocated.iter().map(|(_, len)| *len).chain(newest.map(|header| header.size));
     lengths.fold(len_for_overwrites(shape, verdict.after.values()), u64::min).max(for_state)
 }
 
@@ -468,7 +469,7 @@ fn create_segment_file<V: Vfs>(
             }
             None => {
                 let is_free =
-                    |name: &String| facts.spares.iter().chain(&facts.sparse).all(|(n, _)| n != name);
+                    |name: &String| facts.preallocated.iter().chain(&facts.sparse).all(|(n, _)| n != name);
                 let path = (0..).map(spare_name).find(is_free).expect("some file name is unused");
                 zero_fill(vfs, &path, least)?;
                 (path, least)
@@ -621,7 +622,8 @@ fn adopt<V: Vfs>(
 /// Removes spares that are sparse or shorter than `min_segment_len`. This runs late, so that sparse spares are reported
 /// again if the open fails.
 fn remove_sparse<V: Vfs>(vfs: &V, facts: &Facts, min_segment_len: u64) -> Result<()> {
-    for (name, _) in facts.sparse.iter().chain(facts.spares.iter().filter(|(_, len)| *len < min_segment_len))
+    for (name, _) in
+        facts.sparse.iter().chain(facts.preallocated.iter().filter(|(_, len)| *len < min_segment_len))
     {
         match vfs.remove(name) {
             // Its holes were filled, and it is now the new segment.

@@ -70,11 +70,11 @@ fn of_frames(fact: &SegmentFact, scan: &Scan, trailer: &Trailer) -> Vec<Range<u6
     ranges.extend(scan.from_twin.contains(&unit).then_some(unit..2 * unit));
     ranges.extend(scan.corrected.iter().map(|at| *at..at + unit));
     ranges.extend(
-        (scan.position < trailer.position || scan.checkpoint.is_none()).then_some(scan.offset..trailer.cut),
+        (scan.position < trailer.position || scan.state_header.is_none()).then_some(scan.offset..trailer.cut),
     );
     for (n, frame) in scan.frames.iter().enumerate().filter(|(_, frame)| !is_stand_in(frame)) {
-        let is_corrupt =
-            frame.header.is_twin || scan.hollow.binary_search_by_key(&n, |hollow| hollow.frame).is_ok();
+        let is_corrupt = frame.header.is_twin
+            || scan.corrupt_frames.binary_search_by_key(&n, |hollow| hollow.frame).is_ok();
         let start = start_of(&frame.header);
         ranges.extend(
             (is_corrupt && frame.header.first <= trailer.position)

@@ -133,7 +133,7 @@ pub(crate) fn decide(facts: &Facts, shape: &Shape) -> Result<Verdict> {
     let is_damaged = |fact: &&SegmentFact| {
         let name = file_name(fact.id);
         verdict.corrupt_payloads.iter().any(|corrupt| corrupt.segment == fact.id)
-            || fact.scan.as_ref().is_some_and(|scan| !scan.hollow.is_empty() || !scan.gaps.is_empty())
+            || fact.scan.as_ref().is_some_and(|scan| !scan.corrupt_frames.is_empty() || !scan.gaps.is_empty())
             || verdict.report.repaired.iter().any(|repair| repair.file == name)
     };
     verdict.damaged = facts.segments.iter().filter(is_damaged).map(|fact| fact.id).collect();
@@ -162,7 +162,7 @@ fn candidate(facts: &Facts, at: usize, shape: &Shape) -> Candidate {
     let scan = fact.scan.as_ref();
     let live = fact.bad_footer.is_some() || scan.is_some_and(Scan::was_live);
     let complete = scan.is_some_and(Scan::is_complete);
-    failpoint!(RecoveredToIgnored, let complete = scan.is_some_and(|scan| scan.checkpoint.is_some()));
+    failpoint!(RecoveredToIgnored, let complete = scan.is_some_and(|scan| scan.state_header.is_some()));
     let exposed = named || live || marked || misplaced || !whole;
     failpoint!(InterruptedStartIsDamage, let exposed = true);
     failpoint!(DamagedStartForgiven, let exposed = false);
@@ -246,7 +246,7 @@ fn newest_segment(facts: &Facts, verdict: &mut Verdict) {
         return;
     }
     let scan = fact.scan.as_ref().expect("an unsealed candidate was scanned");
-    let checkpoint = scan.checkpoint.as_ref().expect("a complete segment has a state header");
+    let checkpoint = scan.state_header.as_ref().expect("a complete segment has a state header");
     verdict.watermark = scan.mark();
     verdict.report.lost.extend(lost::of_gaps(scan));
     failpoint!(RotTakenForTorn, verdict.watermark = verdict.watermark.min(scan.position));

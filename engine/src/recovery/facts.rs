@@ -91,7 +91,7 @@ impl SegmentFact {
     pub fn known_header(&self) -> Option<&Header> {
         match (&self.header, &self.scan) {
             (HeaderFact::Ours(h), _) => Some(h),
-            (_, Some(scan)) if scan.checkpoint.is_some() => Some(&scan.header),
+            (_, Some(scan)) if scan.state_header.is_some() => Some(&scan.header),
             _ => None,
         }
     }
@@ -185,7 +185,7 @@ pub(crate) struct Facts {
     /// The segments, ascending.
     pub segments: Vec<SegmentFact>,
     /// The name and length of each usable preallocated segment.
-    pub spares: Vec<(String, u64)>,
+    pub preallocated: Vec<(String, u64)>,
     /// Files to remove: unusable spares, and the temporary file of an interrupted repair or segment rewrite.
     pub stunted: Vec<String>,
     /// The name and length of each spare with holes. A sparse file reserves no space.
@@ -338,7 +338,7 @@ pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape, checksums: Checksums) -> Re
     let (mut in_high, mut in_audit_log) = <(Vec<u64>, Vec<u64>)>::default();
     let mut facts = Facts {
         segments: Vec::new(),
-        spares: Vec::new(),
+        preallocated: Vec::new(),
         stunted: Vec::new(),
         sparse: Vec::new(),
         stray: SegmentId(0),
@@ -426,7 +426,7 @@ fn scan_spare<V: Vfs>(vfs: &V, name: String, shape: &Shape, facts: &mut Facts) -
     }
     let has_hole = file.has_hole().map_err(Error::io("stat", &name))?;
     match (shape.has_length(len), has_hole) {
-        (true, false) => facts.spares.push((name, len)),
+        (true, false) => facts.preallocated.push((name, len)),
         (true, true) => facts.sparse.push((name, len)),
         (false, _) => facts.stunted.push(name),
     }
@@ -503,7 +503,9 @@ pub(crate) fn scan_with<V: Vfs>(
     }
     // If the frames cannot replace the entry table, the run table still names every entry.
     if let (Some(footer), Some(scan)) = (without_table, &fact.scan)
-        && !(scan.checkpoint.is_some() && scan.has_all_records() && scan.position >= footer.trailer.position)
+        && !(scan.state_header.is_some()
+            && scan.has_all_records()
+            && scan.position >= footer.trailer.position)
     {
         let salt = scan.header.place().salt();
         let [part, ..] = footer.trailer.parts();

@@ -30,7 +30,7 @@ pub(super) fn of_frames(
     verdict: &mut Verdict,
 ) -> u32 {
     let before = verdict.corrupt_payloads.len();
-    let hollow = scan.hollow.iter().filter(|hollow| hollow.frame < taken);
+    let hollow = scan.corrupt_frames.iter().filter(|hollow| hollow.frame < taken);
     let stand_ins = scan.frames[..taken].iter().filter(|frame| is_stand_in(frame)).flat_map(places);
     let corrupt = hollow.clone().flat_map(|hollow| hollow.corrupt_payloads.iter().copied()).chain(stand_ins);
     // An entry that was truncated may have been written again under the same name.

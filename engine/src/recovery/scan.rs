@@ -71,7 +71,7 @@ pub struct Scan {
     /// A position of this segment that is known to be durable; 0 if none.
     pub known_durable: Position,
     /// The state header.
-    pub checkpoint: Option<StateHeader>,
+    pub state_header: Option<StateHeader>,
     /// The batches in order, with stand-ins for the identified records of `gaps`.
     pub frames: Vec<Frame>,
     /// The offset at which the scan stopped.
@@ -85,7 +85,7 @@ pub struct Scan {
     /// The verified payloads of the frames' control records, concatenated.
     pub controls: Vec<u8>,
     /// The accepted frames that are partly corrupt.
-    pub hollow: Vec<CorruptFrame>,
+    pub corrupt_frames: Vec<CorruptFrame>,
     /// The acknowledged frames that are destroyed, in order.
     pub gaps: Vec<Gap>,
     /// The groups that cannot be followed across a gap.
@@ -127,7 +127,7 @@ impl Scan {
     /// Whether the segment has everything that was written to it before it entered service.
     #[must_use]
     pub fn is_complete(&self) -> bool {
-        self.checkpoint.is_some() && self.position >= self.header.recovered_to
+        self.state_header.is_some() && self.position >= self.header.recovered_to
     }
 
     /// Whether every record is present, or its header is and says all that it does to the state.
@@ -141,7 +141,7 @@ impl Scan {
     pub fn state_at(&self, position: Position) -> Option<Groups> {
         let frames = &self.frames[..self.frames.partition_point(|frame| frame.header.first <= position)];
         let end = frames.last().map_or(self.header.cut, |frame| frame.header.last());
-        let mut groups = self.checkpoint.as_ref()?.groups.clone();
+        let mut groups = self.state_header.as_ref()?.groups.clone();
         let is_sound = replay(frames, &mut &self.controls[..], &mut groups, &self.stopped).is_none();
         (self.is_complete() && self.has_all_records() && end == position && is_sound).then_some(groups)
     }
@@ -181,14 +181,14 @@ pub fn scan<V: Vfs>(
             header,
             header_good,
             known_durable,
-            checkpoint: None,
+            state_header: None,
             frames: Vec::new(),
             offset: unit,
             position: header.cut,
             chain: header.chain,
             broken: None,
             controls: Vec::new(),
-            hollow: Vec::new(),
+            corrupt_frames: Vec::new(),
             gaps: Vec::new(),
             stopped: Stopped::default(),
             corrected: Vec::new(),
@@ -312,7 +312,7 @@ impl<V: Vfs> Walk<'_, '_, V> {
             return Ok(false);
         }
         let corrupt_payloads = corrupt_payloads(self.window, places(&frame), self.salt)?;
-        self.scan.hollow.push(CorruptFrame { frame: self.scan.frames.len(), corrupt_payloads });
+        self.scan.corrupt_frames.push(CorruptFrame { frame: self.scan.frames.len(), corrupt_payloads });
         self.accept(*frame, at)
     }
 
@@ -330,7 +330,7 @@ impl<V: Vfs> Walk<'_, '_, V> {
     }
 
     fn follows(&self, header: &frame::Header) -> bool {
-        let first = self.scan.checkpoint.is_none();
+        let first = self.scan.state_header.is_none();
         if (header.kind == FrameKind::Checkpoint) != first {
             return false;
         }
@@ -351,7 +351,7 @@ impl<V: Vfs> Walk<'_, '_, V> {
         let header = frame.header;
         let mut end = at + header.span();
         if header.kind == FrameKind::Checkpoint {
-            assert!(self.scan.checkpoint.is_none(), "a segment has one state header");
+            assert!(self.scan.state_header.is_none(), "a segment has one state header");
             let unparsed = || io::Error::new(io::ErrorKind::InvalidData, "a state header does not parse");
             let payload = self.window.get(u64::from(frame.payload_offset), header.payload_len as usize)?;
             let (mut checkpoint, parts) = StateHeader::decode(payload).ok_or_else(unparsed)?;
@@ -366,7 +366,7 @@ impl<V: Vfs> Walk<'_, '_, V> {
                 self.scan.header.cut = header.mark;
                 self.scan.header.chain = header.chain;
             }
-            self.scan.checkpoint = Some(checkpoint);
+            self.scan.state_header = Some(checkpoint);
             self.scan.position = self.scan.header.cut;
         } else {
             assert_eq!(header.first, self.scan.position.next(), "positions follow one another");

@@ -41,7 +41,8 @@ pub(crate) fn known(fact: &SegmentFact) -> impl Iterator<Item = (GroupId, Incarn
         Some((name.group, name.incarnation, LogId { index: Index(name.id.index.0.checked_sub(1)?), term }))
     };
     let runs = fact.footer.iter().flat_map(|footer| &footer.runs);
-    let walked = fact.scan.iter().filter_map(|scan| Some((&scan.checkpoint.as_ref()?.groups, &scan.frames)));
+    let walked =
+        fact.scan.iter().filter_map(|scan| Some((&scan.state_header.as_ref()?.groups, &scan.frames)));
     let names =
         walked.clone().flat_map(|(_, frames)| frames).flat_map(|frame| &frame.items).map(|item| &item.name);
     let states = fact.state.iter().chain(walked.map(|(groups, _)| groups)).flatten();

@@ -172,7 +172,7 @@ pub enum Error {
         /// The report that lists what is lost.
         report: Box<RecoveryReport>,
     },
-    /// The store is older than the [rollback guard](crate::Witness) allows. Nothing was changed.
+    /// The store is older than the [rollback guard](crate::RollbackGuard) allows. Nothing was changed.
     #[error("the store was rolled back: expected {what} {witnessed} or later{}, but found {found}; move it aside and create a replacement", in_group(*group))]
     RolledBack {
         /// "epoch", "position" or "commit index".

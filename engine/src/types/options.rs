@@ -120,10 +120,10 @@ pub enum RecoveryPolicy {
     Refuse,
 }
 
-/// A rollback guard (not a Raft witness): progress of the store that the application records somewhere else. A directory
+/// A rollback guard: progress of the store that the application records somewhere else. A directory
 /// that was restored from an old copy is consistent in itself, so only such an external record can reveal the rollback.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Witness {
+pub struct RollbackGuard {
     /// The newest epoch that an open has returned.
     pub epoch: Epoch,
     /// The commit index that each group has reached.
@@ -193,7 +193,7 @@ pub struct Options {
     /// The cluster and node that the store must belong to. `None` skips the check.
     pub expect: Option<(u64, u64)>,
     /// The rollback guard. `None` skips the check.
-    pub witness: Option<Witness>,
+    pub witness: Option<RollbackGuard>,
     /// What to do about corruption that affects only individual groups.
     pub recovery: RecoveryPolicy,
     /// The maximum size of an entry. The default is 8 MiB. It is capped at a quarter of a segment.

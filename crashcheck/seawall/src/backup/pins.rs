@@ -26,7 +26,7 @@ fn archive(life: &Workload) -> Judged<(Backup, Bookmark)> {
     };
     let kept = must("files", Backup::from_files(backup.files().iter().map(keep).collect::<Judged<_>>()?))?;
     let bookmark = must("bookmark", backup.bookmark())?;
-    life.engine().archived(&bookmark);
+    life.engine().mark_archived(&bookmark);
     Ok((kept, bookmark))
 }
 

@@ -7,12 +7,16 @@ use serde_json::json;
 use super::MutantArgs;
 use crate::mutants;
 
-pub(super) fn run(args: &MutantArgs) -> anyhow::Result<Exit> {
+pub(super) fn run(args: &MutantArgs, no_hints: bool) -> anyhow::Result<Exit> {
     let bugs: Vec<_> = mutants::hunted().filter(|bug| bug.name().contains(&args.row)).collect();
     let total = bugs.len();
     let bar = bar(total as u64);
-    let timeout = args.timeout(120);
-    let search = |bug| mutants::hunt(bug, args.common.seed, timeout);
+    let (hunt, timeout): (fn(_, _, _) -> _, _) = if no_hints {
+        (mutants::unhinted::hunt, args.timeout(20))
+    } else {
+        (mutants::hunt, args.timeout(120))
+    };
+    let search = |bug| hunt(bug, args.common.seed, timeout);
     let rows = mutants::try_each(args.common.jobs(), bugs.into_iter(), search, |row| {
         bar.inc(1);
         bar.set_message(row.bug);
@@ -21,6 +25,9 @@ pub(super) fn run(args: &MutantArgs) -> anyhow::Result<Exit> {
     let mut text = String::new();
     for row in &rows {
         let end = row.killed.as_ref().map_or("SURVIVED".to_owned(), |k| {
+            if no_hints {
+                return format!("{:4} {:7} cases  {}", k.property, k.states, k.by);
+            }
             let marks: String =
                 WEAKER.iter().map(|m| if k.weaker.contains(m) { " x" } else { " -" }).collect();
             format!("{:4} {:2} operations {:7} states {marks}  {}", k.property, k.operations, k.states, k.by)
@@ -29,17 +36,21 @@ pub(super) fn run(args: &MutantArgs) -> anyhow::Result<Exit> {
     }
     let by = |method| rows.iter().flat_map(|r| &r.killed).filter(|k| k.weaker.contains(&method)).count();
     let weaker = WEAKER.map(by);
-    text.push_str(&format!(
+    if !no_hints {
+        text.push_str(&format!(
         "an x means that a weaker crash model also catches the bug with this sequence: killing the process \
          ({} bugs), truncating files ({}), losing file data but no directory entries ({})\n",
         weaker[0], weaker[1], weaker[2]
     ));
+    }
     let survivors: Vec<&str> = rows.iter().filter(|r| r.killed.is_none()).map(|r| r.bug).collect();
     let killed = rows.len() - survivors.len();
     for (bug, why) in mutants::COVERED {
         text.push_str(&format!("not counted: {}, because {why}\n", bug.name()));
     }
-    text.push_str(&format!("{killed} of {total} injected bugs caught\n"));
+    let how =
+        if no_hints { format!(" without hints, in {} s each", timeout.as_secs()) } else { String::new() };
+    text.push_str(&format!("{killed} of {total} injected bugs caught{how}\n"));
     print(&text)?;
     let value = json!({ "total": total, "killed": killed, "survivors": survivors, "bugs": rows,
         "found_by_kill": weaker[0], "found_by_file_prefix": weaker[1], "found_by_data_loss": weaker[2] });

@@ -142,7 +142,7 @@ pub fn heal<V: Vfs>(engine: &Engine<V>, peers: &[Arc<State>]) -> Result<(), Erro
         let status = engine.group(group)?;
         let theirs = || peers.iter().filter_map(|peer| peer.groups.get(&group));
         for index in (status.first.0..=status.last.index.0).map(Index) {
-            let name = engine.name(group, index)?;
+            let name = engine.entry_id(group, index)?;
             let is_it = |entry: &&Entry| (entry.id, entry.leader) == name;
             if let Some(entry) = theirs().filter_map(|group| group.entries.get(&index)).find(is_it) {
                 engine.repair(group, entry)?;

@@ -231,7 +231,7 @@ fn header(h: &segment::Header) -> String {
 }
 
 fn walk(scan: &Scan) -> String {
-    let checkpoint = scan.checkpoint.as_ref().map_or_else(
+    let checkpoint = scan.state_header.as_ref().map_or_else(
         || "-".to_owned(),
         |c| format!("{} {} {}", c.previous, c.recovered_to, groups(Some(&c.groups))),
     );
@@ -244,7 +244,7 @@ fn walk(scan: &Scan) -> String {
     });
     let broken = scan.broken.as_ref().map_or_else(|| "-".to_owned(), |b| items(&b.items));
     let hollow: Vec<_> = scan
-        .hollow
+        .corrupt_frames
         .iter()
         .map(|hollow| &scan.frames[hollow.frame])
         .filter(is_read)

@@ -32,7 +32,7 @@ pub(crate) type WritableFiles<V> = Vec<(Weak<Handle<V>>, String)>;
 
 /// A member's directory during one period of service.
 pub(crate) struct Dir<V: Vfs> {
-    pub side: Side,
+    pub member: Side,
     pub vfs: V,
     /// Counts how often the member has joined. A handle from an earlier period may refer to another file.
     pub life: u64,
@@ -46,14 +46,14 @@ pub(crate) struct Dir<V: Vfs> {
 }
 
 impl<V: Vfs> Dir<V> {
-    pub(crate) fn new(side: Side, vfs: V, life: u64, locked: Option<Arc<V::File>>) -> Arc<Self> {
+    pub(crate) fn new(member: Side, vfs: V, life: u64, locked: Option<Arc<V::File>>) -> Arc<Self> {
         let (written, uncopied, recorded) = Default::default();
-        Arc::new(Self { side, vfs, life, lock: Mutex::new(locked), written, uncopied, recorded })
+        Arc::new(Self { member, vfs, life, lock: Mutex::new(locked), written, uncopied, recorded })
     }
 
     /// Writes its badge. Durable on return.
     pub(crate) fn write_role(&self, badge: &Badge) -> io::Result<()> {
-        assert_eq!(badge.side, self.side, "the badge belongs to another member");
+        assert_eq!(badge.side, self.member, "the badge belongs to another member");
         let file = lock(&self.lock).clone().expect("a member is locked before it is written");
         role_file::write::<V>(&file, badge)?;
         if badge.role != Role::Copy {

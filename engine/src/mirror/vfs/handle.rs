@@ -39,14 +39,14 @@ impl<V: Vfs> Handle<V> {
     }
 
     pub(super) fn keep(&self, dir: &Dir<V>, file: V::File) {
-        let before = lock(&self.state).files[dir.side].replace((dir.life, Arc::new(file)));
+        let before = lock(&self.state).files[dir.member].replace((dir.life, Arc::new(file)));
         drop(before);
     }
 
     /// Its descriptor on a member, if it is open there.
     pub(crate) fn open_on(&self, dir: &Dir<V>) -> Option<Arc<V::File>> {
         let state = lock(&self.state);
-        state.files[dir.side].as_ref().filter(|(life, _)| *life == dir.life).map(|(_, file)| file.clone())
+        state.files[dir.member].as_ref().filter(|(life, _)| *life == dir.life).map(|(_, file)| file.clone())
     }
 
     /// Its descriptor on a member, opened now if necessary. `NotFound` if the name no longer identifies the file.
@@ -64,7 +64,7 @@ impl<V: Vfs> Handle<V> {
             drop(state);
             return self.open_on(dir).ok_or(ErrorKind::NotFound.into());
         }
-        let before = state.files[dir.side].replace((dir.life, file.clone()));
+        let before = state.files[dir.member].replace((dir.life, file.clone()));
         drop((state, before));
         Ok(file)
     }

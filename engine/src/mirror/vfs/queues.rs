@@ -43,7 +43,7 @@ pub(crate) enum Kind {
 impl Kind {
     fn only(self) -> Option<Side> {
         match self {
-            Self::Own(side) | Self::Badge(side) => Some(side),
+            Self::Own(member) | Self::Badge(member) => Some(member),
             _ => None,
         }
     }
@@ -66,12 +66,12 @@ pub(super) struct Task<V: Vfs> {
 }
 
 impl<V: Vfs> Task<V> {
-    fn on(&self, side: Side) -> Option<bool> {
-        self.succeeded[side].get().copied()
+    fn on(&self, member: Side) -> Option<bool> {
+        self.succeeded[member].get().copied()
     }
 
-    fn fault(&self, side: Side) -> SideFault {
-        lock(&self.errors)[side].as_ref().expect("the member's error is set and not yet taken").into()
+    fn fault(&self, member: Side) -> SideFault {
+        lock(&self.errors)[member].as_ref().expect("the member's error is set and not yet taken").into()
     }
 }
 
@@ -117,13 +117,13 @@ impl<V: Vfs> MemberQueue<V> {
 
     /// Whether its first call failed, and it is waiting for the other member's result.
     fn is_halted(&self) -> bool {
-        self.queue.front().is_some_and(|task| task.on(self.dir.side).is_some())
+        self.queue.front().is_some_and(|task| task.on(self.dir.member).is_some())
     }
 
     fn owes(&self, task: &Arc<Task<V>>) -> bool {
         let least = if task.kind.only().is_some() { Phase::Attached } else { Phase::Joining };
         self.phase >= least
-            && task.on(self.dir.side).is_none()
+            && task.on(self.dir.member).is_none()
             && self.queue.iter().rev().any(|queued| Arc::ptr_eq(queued, task))
     }
 }
@@ -158,12 +158,12 @@ pub(super) struct MemberQueues<V: Vfs> {
 }
 
 impl<V: Vfs> MemberQueues<V> {
-    pub(super) fn is_in(&self, side: Side) -> bool {
-        self.queues[side].phase == Phase::In
+    pub(super) fn is_in(&self, member: Side) -> bool {
+        self.queues[member].phase == Phase::In
     }
 
-    pub(super) fn is_overdue(&self, side: Side) -> bool {
-        self.overdue[side].strong_count() > 0
+    pub(super) fn is_overdue(&self, member: Side) -> bool {
+        self.overdue[member].strong_count() > 0
     }
 
     pub(super) fn issue(&mut self, kind: Kind, run: Run<V>) -> Arc<Task<V>> {
@@ -176,39 +176,39 @@ impl<V: Vfs> MemberQueues<V> {
         let (succeeded, errors) = Default::default();
         let task = Arc::new(Task { number: self.issued, run, kind, weight, succeeded, errors });
         for lane in self.queues.iter_mut().filter(|lane| lane.phase != Phase::Out && self.stopped.is_none()) {
-            if kind.only().map_or(lane.phase == Phase::In, |side| side == lane.dir.side) {
+            if kind.only().map_or(lane.phase == Phase::In, |member| member == lane.dir.member) {
                 lane.push(&task);
             }
         }
         task
     }
 
-    pub(super) fn issue_role(&mut self, side: Side, role: Role) -> Arc<Task<V>> {
-        let badge = Badge { store: self.store, generation: self.generation, side, role };
-        self.issue(Kind::Badge(side), Box::new(move |dir| dir.write_role(&badge)))
+    pub(super) fn issue_role(&mut self, member: Side, role: Role) -> Arc<Task<V>> {
+        let badge = Badge { store: self.store, generation: self.generation, side: member, role };
+        self.issue(Kind::Badge(member), Box::new(move |dir| dir.write_role(&badge)))
     }
 
     /// The call that a member may start now.
-    pub(super) fn next(&self, side: Side) -> Option<&Arc<Task<V>>> {
-        let lane = &self.queues[side];
+    pub(super) fn next(&self, member: Side) -> Option<&Arc<Task<V>>> {
+        let lane = &self.queues[member];
         let may = self.stopped.is_none() && lane.phase != Phase::Out && !lane.busy && !lane.is_halted();
         lane.queue.front().filter(|_| may)
     }
 
     /// Records the result of a member's first call.
-    pub(super) fn finish(&mut self, side: Side, task: &Arc<Task<V>>, result: io::Result<()>) {
-        if self.queues[side].phase == Phase::Out {
+    pub(super) fn finish(&mut self, member: Side, task: &Arc<Task<V>>, result: io::Result<()>) {
+        if self.queues[member].phase == Phase::Out {
             return;
         }
-        assert!(Arc::ptr_eq(task, &self.queues[side].queue[0]), "calls run in queue order");
-        let (other, succeeded) = (side.other(), result.is_ok());
-        lock(&task.errors)[side] = result.err();
-        task.succeeded[side].set(succeeded).expect("a call is made once");
+        assert!(Arc::ptr_eq(task, &self.queues[member].queue[0]), "calls run in queue order");
+        let (other, succeeded) = (member.other(), result.is_ok());
+        lock(&task.errors)[member] = result.err();
+        task.succeeded[member].set(succeeded).expect("a call is made once");
         let is_shared = task.kind.only().is_none();
         let follows = is_shared && matches!(self.queues[other].phase, Phase::Following | Phase::Joining);
         match (succeeded, self.is_in(other), task.on(other)) {
             (true, is_in, there) => {
-                self.queues[side].take(0);
+                self.queues[member].take(0);
                 if is_in && there == Some(false) {
                     self.put_out(other, task.fault(other));
                 } else if follows {
@@ -218,14 +218,14 @@ impl<V: Vfs> MemberQueues<V> {
             // This may be the caller's error, which the other member will return too.
             (false, true, None) if is_shared => {}
             (false, true, Some(false)) => self.queues.iter_mut().for_each(|lane| lane.take(0)),
-            (false, true, _) => self.put_out(side, task.fault(side)),
+            (false, true, _) => self.put_out(member, task.fault(member)),
             // The last member lacks a call that may have been answered, or cannot record that it is alone.
-            (false, false, there) if there == Some(true) || task.kind == Kind::Badge(side) => {
-                let (mine, theirs) = (task.fault(side), &self.queues[other].fault);
-                self.stopped = Some(format!("the {side} side {mine}, and the {other} side {theirs}"));
+            (false, false, there) if there == Some(true) || task.kind == Kind::Badge(member) => {
+                let (mine, theirs) = (task.fault(member), &self.queues[other].fault);
+                self.stopped = Some(format!("the {member} side {mine}, and the {other} side {theirs}"));
             }
             (false, false, _) => {
-                self.queues[side].take(0);
+                self.queues[member].take(0);
                 // The effect of the failed call is unknown, so the rejoining member cannot reproduce it.
                 if follows && matches!(task.kind, Kind::Write(_) | Kind::Sync { .. }) {
                     self.put_out(other, SideFault::Behind);
@@ -235,8 +235,8 @@ impl<V: Vfs> MemberQueues<V> {
     }
 
     /// Queues a call that has completed on the other member for a rejoining one.
-    fn forward(&mut self, side: Side, task: &Arc<Task<V>>) {
-        let lane = &mut self.queues[side];
+    fn forward(&mut self, member: Side, task: &Arc<Task<V>>) {
+        let lane = &mut self.queues[member];
         let is_following = lane.phase == Phase::Following;
         // Nothing relies on it yet, so a later sync can replace an earlier one. This lets it catch up.
         if is_following
@@ -247,18 +247,18 @@ impl<V: Vfs> MemberQueues<V> {
         }
         lane.push(task);
         if is_following && lane.bytes > self.max_lag_bytes {
-            self.put_out(side, SideFault::Stalled);
+            self.put_out(member, SideFault::Stalled);
         }
     }
 
     /// Takes a member out of service, unless it is the last one.
-    pub(super) fn put_out(&mut self, side: Side, fault: SideFault) {
-        let (other, was) = (side.other(), self.queues[side].phase);
+    pub(super) fn put_out(&mut self, member: Side, fault: SideFault) {
+        let (other, was) = (member.other(), self.queues[member].phase);
         if was == Phase::Out || !self.is_in(other) {
             return;
         }
-        tracing::warn!(target: "seawall::vfs::mirrored::lanes", "the {side} side of the mirror {fault}");
-        let lane = &mut self.queues[side];
+        tracing::warn!(target: "seawall::vfs::mirrored::lanes", "the {member} side of the mirror {fault}");
+        let lane = &mut self.queues[member];
         (lane.phase, lane.fault, lane.bytes) = (Phase::Out, fault, 0);
         if self.queues[other].is_halted() {
             self.queues[other].take(0);
@@ -270,35 +270,35 @@ impl<V: Vfs> MemberQueues<V> {
     }
 
     /// Queues the badge that records that this member is alone.
-    fn record_degraded(&mut self, side: Side) {
+    fn record_degraded(&mut self, member: Side) {
         metrics::gauge!("seawall_mirror_sides_in").set(1.0);
         self.generation += 1;
-        self.fence = Some(self.issue_role(side, Role::Alone));
+        self.fence = Some(self.issue_role(member, Role::Alone));
     }
 
     /// Puts a joining member in service. It now gets calls when they are issued, not after the other has run
     /// them.
-    pub(super) fn let_in(&mut self, side: Side) {
-        assert_eq!(self.queues[side].phase, Phase::Joining, "only a joining member enters service");
-        let waiting = self.queues[side.other()].queue.clone();
+    pub(super) fn let_in(&mut self, member: Side) {
+        assert_eq!(self.queues[member].phase, Phase::Joining, "only a joining member enters service");
+        let waiting = self.queues[member.other()].queue.clone();
         waiting
             .iter()
             .filter(|task| task.kind.only().is_none())
-            .for_each(|task| self.queues[side].push(task));
-        self.queues[side].phase = Phase::In;
+            .for_each(|task| self.queues[member].push(task));
+        self.queues[member].phase = Phase::In;
     }
 
     /// A member's role while both are in service.
-    pub(super) fn role(&self, side: Side) -> Role {
-        match (self.mode, side) {
+    pub(super) fn role(&self, member: Side) -> Role {
+        match (self.mode, member) {
             (MirrorMode::Both, _) | (MirrorMode::Standby, Side::First) => Role::Awaited,
             (MirrorMode::Either, _) | (MirrorMode::Standby, Side::Second) => Role::Trailing,
         }
     }
 
-    fn is_awaited(&self, side: Side, task: &Task<V>) -> bool {
-        let lane = &self.queues[side];
-        self.role(side) == Role::Awaited
+    fn is_awaited(&self, member: Side, task: &Task<V>) -> bool {
+        let lane = &self.queues[member];
+        self.role(member) == Role::Awaited
             || lane.phase == Phase::Joining
             || lane.bytes > self.max_lag_bytes
             || task.kind == Kind::Barrier
@@ -308,23 +308,23 @@ impl<V: Vfs> MemberQueues<V> {
         if let Some(why) = &self.stopped {
             return NextStep::Done(Err(io::Error::other(why.clone())));
         }
-        let owing = |task| Side::BOTH.map(|side| self.queues[side].owes(task).then_some(side));
-        if let Some([Some(side), _] | [_, Some(side)]) = self.fence.as_ref().map(owing) {
-            return NextStep::Needs(side);
+        let owing = |task| Side::BOTH.map(|member| self.queues[member].owes(task).then_some(member));
+        if let Some([Some(member), _] | [_, Some(member)]) = self.fence.as_ref().map(owing) {
+            return NextStep::Needs(member);
         }
         match owing(task) {
             [Some(_), Some(_)] if self.mode == MirrorMode::Either && task.number / TURN % 2 == 1 => {
                 return NextStep::Needs(Side::Second);
             }
-            [Some(side), Some(_)] => return NextStep::Needs(side),
-            [Some(side), None] | [None, Some(side)] => {
-                let other = side.other();
-                if self.is_in(other) && task.kind == Kind::Badge(side) {
-                    return NextStep::Wants(side);
+            [Some(member), Some(_)] => return NextStep::Needs(member),
+            [Some(member), None] | [None, Some(member)] => {
+                let other = member.other();
+                if self.is_in(other) && task.kind == Kind::Badge(member) {
+                    return NextStep::Wants(member);
                 } else if !self.is_in(other) || task.on(other) != Some(true) {
-                    return NextStep::Needs(side);
-                } else if self.is_awaited(side, task) {
-                    return NextStep::Wants(side);
+                    return NextStep::Needs(member);
+                } else if self.is_awaited(member, task) {
+                    return NextStep::Wants(member);
                 }
             }
             [None, None] => {}
@@ -332,7 +332,7 @@ impl<V: Vfs> MemberQueues<V> {
         if task.kind.only().is_none() {
             self.answered = self.answered.max(task.number);
         }
-        if Side::BOTH.into_iter().any(|side| task.on(side) == Some(true)) {
+        if Side::BOTH.into_iter().any(|member| task.on(member) == Some(true)) {
             return NextStep::Done(Ok(()));
         }
         let error = lock(&task.errors).iter_mut().find_map(Option::take);
@@ -340,12 +340,12 @@ impl<V: Vfs> MemberQueues<V> {
     }
 
     /// Whether a member has completed every call that was answered.
-    pub(super) fn is_current(&self, side: Side) -> bool {
-        self.has_done(side, self.answered)
+    pub(super) fn is_current(&self, member: Side) -> bool {
+        self.has_done(member, self.answered)
     }
 
     /// Whether a member is in service and has completed the call with this number.
-    pub(super) fn has_done(&self, side: Side, number: u64) -> bool {
-        self.is_in(side) && self.queues[side].queue.front().is_none_or(|task| task.number > number)
+    pub(super) fn has_done(&self, member: Side, number: u64) -> bool {
+        self.is_in(member) && self.queues[member].queue.front().is_none_or(|task| task.number > number)
     }
 }

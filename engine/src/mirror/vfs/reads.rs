@@ -23,7 +23,7 @@ impl<V: Vfs> Stream<V> {
     /// Runs a read on a pool thread. The returned reference is alive until the read has returned.
     fn begin_read<T: Send + 'static>(
         &self,
-        side: Side,
+        member: Side,
         answers: &mpsc::Sender<Reply<T>>,
         read: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> Weak<()> {
@@ -32,7 +32,7 @@ impl<V: Vfs> Stream<V> {
         self.pool.run(Box::new(move || {
             let answer = unwound(read).flatten();
             drop(running);
-            drop(answers.send((side, answer)));
+            drop(answers.send((member, answer)));
         }));
         is_running
     }
@@ -43,15 +43,20 @@ impl<V: Vfs> Stream<V> {
         dir: Arc<Dir<V>>,
         ask: ReadCall<V, T>,
     ) -> Option<T> {
-        let side = dir.side;
-        if self.steps_if_replaceable(side).is_none() {
+        let member = dir.member;
+        if self.steps_if_replaceable(member).is_none() {
             return ask(&dir).ok();
-        } else if self.is_overdue(side) {
+        } else if self.is_overdue(member) {
             return None;
         }
         let (sender, answers) = mpsc::channel();
-        let is_running = self.begin_read(side, &sender, move || ask(&dir));
-        answers.recv_timeout(self.patience).inspect_err(|_| self.note_overdue(side, is_running)).ok()?.1.ok()
+        let is_running = self.begin_read(member, &sender, move || ask(&dir));
+        answers
+            .recv_timeout(self.patience)
+            .inspect_err(|_| self.note_overdue(member, is_running))
+            .ok()?
+            .1
+            .ok()
     }
 
     /// Asks one member, and the other too if it does not answer in time. If the other answers first and the
@@ -61,7 +66,7 @@ impl<V: Vfs> Stream<V> {
         dir: Arc<Dir<V>>,
         ask: ReadCall<V, T>,
     ) -> io::Result<T> {
-        let slow = dir.side;
+        let slow = dir.member;
         let Some(steps) = self.steps_if_replaceable(slow) else { return ask(&dir) };
         let (sender, answers) = mpsc::channel();
         let asked = ask.clone();
@@ -76,7 +81,7 @@ impl<V: Vfs> Stream<V> {
         });
         let next = || answers.recv().expect("a sender is alive");
         let answer = match next() {
-            (side, answer) if side == slow || answer.is_ok() => answer,
+            (member, answer) if member == slow || answer.is_ok() => answer,
             // Usually the file was removed, but the other member may also have lost it.
             (_, Err(e)) if e.kind() == ErrorKind::NotFound => {
                 answers.recv_timeout(self.patience).map_or(Err(e), |(_, answer)| answer)

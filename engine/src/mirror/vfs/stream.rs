@@ -63,9 +63,9 @@ impl<V: Vfs> Stream<V> {
     /// Starts the threads, which are never joined because a call may hang. On return, the badges record which
     /// members are in service.
     pub(crate) fn start(self: &Arc<Self>, out: Option<&SideOut>) -> io::Result<()> {
-        for side in Side::BOTH.into_iter().filter(|_| self.has_threads) {
+        for member in Side::BOTH.into_iter().filter(|_| self.has_threads) {
             let stream = self.clone();
-            Worker::start(&format!("seawall-{side}"), move || stream.work(side))?;
+            Worker::start(&format!("seawall-{member}"), move || stream.work(member))?;
         }
         match out {
             Some(out) => self.put_out(out.side, out.fault.clone()),
@@ -75,30 +75,30 @@ impl<V: Vfs> Stream<V> {
         self.barrier()
     }
 
-    fn work(&self, side: Side) {
+    fn work(&self, member: Side) {
         let mut queues = lock(&self.queues);
         while queues.stopped.is_none() {
-            queues = match queues.next(side) {
-                Some(_) => self.step(queues, side),
-                None => self.work[side].wait(queues).unwrap_or_else(PoisonError::into_inner),
+            queues = match queues.next(member) {
+                Some(_) => self.step(queues, member),
+                None => self.work[member].wait(queues).unwrap_or_else(PoisonError::into_inner),
             };
         }
     }
 
     /// Runs a member's next call, without holding the lock.
-    fn step<'a>(&'a self, mut queues: Guard<'a, V>, side: Side) -> Guard<'a, V> {
-        let task = queues.next(side).expect("a task is ready").clone();
-        let dir = queues.queues[side].dir.clone();
-        queues.queues[side].busy = true;
+    fn step<'a>(&'a self, mut queues: Guard<'a, V>, member: Side) -> Guard<'a, V> {
+        let task = queues.next(member).expect("a task is ready").clone();
+        let dir = queues.queues[member].dir.clone();
+        queues.queues[member].busy = true;
         drop(queues);
         let result = unwound(|| (task.run)(&dir)).flatten();
         let mut queues = lock(&self.queues);
-        queues.queues[side].busy = false;
-        queues.queues[side].steps += 1;
+        queues.queues[member].busy = false;
+        queues.queues[member].steps += 1;
         match queues.stopped {
             // The member's last call has returned, so its lock can be released.
             Some(_) => drop(lock(&dir.lock).take()),
-            None => self.change(&mut queues, |queues| queues.finish(side, &task, result)),
+            None => self.change(&mut queues, |queues| queues.finish(member, &task, result)),
         }
         // Dropping the task may close files, so do it outside the lock.
         drop(queues);
@@ -114,10 +114,10 @@ impl<V: Vfs> Stream<V> {
         };
         let before = classify(queues);
         let done = change(queues);
-        for side in
-            Side::BOTH.into_iter().filter(|side| queues.next(*side).is_some() || queues.stopped.is_some())
+        for member in
+            Side::BOTH.into_iter().filter(|member| queues.next(*member).is_some() || queues.stopped.is_some())
         {
-            self.work[side].notify_one();
+            self.work[member].notify_one();
         }
         if classify(queues) != before {
             self.moved.notify_all();
@@ -127,24 +127,25 @@ impl<V: Vfs> Stream<V> {
     }
 
     /// Waits until a member may have made progress. With `may_go`, a timeout takes the member out of service.
-    fn attend<'a>(&'a self, queues: Guard<'a, V>, side: Side, may_go: bool) -> Guard<'a, V> {
+    fn attend<'a>(&'a self, queues: Guard<'a, V>, member: Side, may_go: bool) -> Guard<'a, V> {
         if !self.has_threads
-            && let Some(side) = [side, side.other()].into_iter().find(|side| queues.next(*side).is_some())
+            && let Some(member) =
+                [member, member.other()].into_iter().find(|member| queues.next(*member).is_some())
         {
-            return self.step(queues, side);
+            return self.step(queues, member);
         }
         if !may_go {
             return self.moved.wait(queues).unwrap_or_else(PoisonError::into_inner);
         }
         let progress = |queues: &MemberQueues<V>| {
-            (queues.queues[side].steps, queues.queues[side].phase, queues.stopped.is_some())
+            (queues.queues[member].steps, queues.queues[member].phase, queues.stopped.is_some())
         };
         let before = progress(&queues);
         let waited =
             self.moved.wait_timeout_while(queues, self.patience, |queues| progress(queues) == before);
         let (mut queues, time) = waited.unwrap_or_else(PoisonError::into_inner);
         if time.timed_out() {
-            self.change(&mut queues, |queues| queues.put_out(side, SideFault::Stalled));
+            self.change(&mut queues, |queues| queues.put_out(member, SideFault::Stalled));
         }
         queues
     }
@@ -159,8 +160,8 @@ impl<V: Vfs> Stream<V> {
             .ok_or_else(|| io::Error::other("a mirror member is out of service"))?;
         loop {
             queues = match queues.answer(&task) {
-                NextStep::Needs(side) => self.attend(queues, side, false),
-                NextStep::Wants(side) => self.attend(queues, side, true),
+                NextStep::Needs(member) => self.attend(queues, member, false),
+                NextStep::Wants(member) => self.attend(queues, member, true),
                 NextStep::Done(result) => {
                     drop(queues);
                     return result;
@@ -186,12 +187,12 @@ impl<V: Vfs> Stream<V> {
     /// is the last.
     pub(crate) fn ask<T: Send + 'static>(
         &self,
-        side: Side,
+        member: Side,
         run: impl Fn(&Dir<V>) -> io::Result<T> + Send + Sync + 'static,
     ) -> io::Result<T> {
         let answer = Arc::new(Mutex::new(None));
         let given = answer.clone();
-        self.call(Kind::Own(side), move |dir| run(dir).map(|answer| *lock(&given) = Some(answer)))?;
+        self.call(Kind::Own(member), move |dir| run(dir).map(|answer| *lock(&given) = Some(answer)))?;
         Ok(lock(&answer).take().expect("it succeeded"))
     }
 
@@ -205,13 +206,13 @@ impl<V: Vfs> Stream<V> {
     pub(super) fn readable(&self) -> (Arc<Dir<V>>, Option<Arc<Dir<V>>>) {
         let mut queues = lock(&self.queues);
         loop {
-            let rank = |side: &Side| {
-                let load = (queues.is_overdue(*side), queues.queues[*side].queue.len());
-                (!queues.is_current(*side), !queues.is_in(*side), load)
+            let rank = |member: &Side| {
+                let load = (queues.is_overdue(*member), queues.queues[*member].queue.len());
+                (!queues.is_current(*member), !queues.is_in(*member), load)
             };
             let best = Side::BOTH.into_iter().min_by_key(rank).expect("a mirror has two members");
             if queues.is_current(best) || queues.stopped.is_some() {
-                let dir = |side: Side| queues.queues[side].dir.clone();
+                let dir = |member: Side| queues.queues[member].dir.clone();
                 return (dir(best), queues.is_current(best.other()).then(|| dir(best.other())));
             }
             queues = self.attend(queues, best, false);
@@ -219,34 +220,34 @@ impl<V: Vfs> Stream<V> {
     }
 
     /// How many calls a member has completed, if a read that hangs there can be abandoned for the other member.
-    pub(super) fn steps_if_replaceable(&self, side: Side) -> Option<u64> {
+    pub(super) fn steps_if_replaceable(&self, member: Side) -> Option<u64> {
         if !self.has_threads || self.patience == Duration::MAX || !self.process.is_this() {
             return None;
         }
         let queues = lock(&self.queues);
-        (queues.is_in(side.other()) && queues.stopped.is_none()).then_some(queues.queues[side].steps)
+        (queues.is_in(member.other()) && queues.stopped.is_none()).then_some(queues.queues[member].steps)
     }
 
-    pub(super) fn is_overdue(&self, side: Side) -> bool {
-        lock(&self.queues).is_overdue(side)
+    pub(super) fn is_overdue(&self, member: Side) -> bool {
+        lock(&self.queues).is_overdue(member)
     }
 
     /// Sends reads to the other member until this read has returned.
-    pub(super) fn note_overdue(&self, side: Side, read: Weak<()>) {
+    pub(super) fn note_overdue(&self, member: Side, read: Weak<()>) {
         let mut queues = lock(&self.queues);
-        if !queues.is_overdue(side) {
-            queues.overdue[side] = read;
+        if !queues.is_overdue(member) {
+            queues.overdue[member] = read;
         }
     }
 
     /// Waits until a member has completed every call answered so far. `None` if it never will.
-    pub(super) fn caught_up(&self, side: Side) -> Option<Arc<Dir<V>>> {
+    pub(super) fn caught_up(&self, member: Side) -> Option<Arc<Dir<V>>> {
         let mut queues = lock(&self.queues);
         let answered = queues.answered;
-        while queues.is_in(side) && !queues.has_done(side, answered) && queues.stopped.is_none() {
-            queues = self.attend(queues, side, false);
+        while queues.is_in(member) && !queues.has_done(member, answered) && queues.stopped.is_none() {
+            queues = self.attend(queues, member, false);
         }
-        queues.has_done(side, answered).then(|| queues.queues[side].dir.clone())
+        queues.has_done(member, answered).then(|| queues.queues[member].dir.clone())
     }
 
     /// The members that are locked and not known to be hung, however far behind they are.
@@ -255,13 +256,13 @@ impl<V: Vfs> Stream<V> {
             lane.phase > Phase::Out || (!lane.busy && lock(&lane.dir.lock).is_some())
         };
         let queues = lock(&self.queues);
-        let hangs = |side| !queues.is_in(side) && queues.is_overdue(side);
+        let hangs = |member| !queues.is_in(member) && queues.is_overdue(member);
         queues
             .queues
             .iter()
             .filter(answers)
             .map(|lane| lane.dir.clone())
-            .filter(|dir| !hangs(dir.side))
+            .filter(|dir| !hangs(dir.member))
             .collect()
     }
 
@@ -270,31 +271,34 @@ impl<V: Vfs> Stream<V> {
         lock(&self.queues).queues.each_ref().map(|lane| (lane.phase == Phase::In).then_some(lane.dir.life))
     }
 
-    pub(crate) fn dir(&self, side: Side) -> Arc<Dir<V>> {
-        lock(&self.queues).queues[side].dir.clone()
+    pub(crate) fn dir(&self, member: Side) -> Arc<Dir<V>> {
+        lock(&self.queues).queues[member].dir.clone()
     }
 
     /// The member that is not in service, and its phase.
     pub(crate) fn absent(&self) -> Option<(Side, Phase)> {
         let queues = lock(&self.queues);
-        Side::BOTH.into_iter().find(|side| !queues.is_in(*side)).map(|side| (side, queues.queues[side].phase))
+        Side::BOTH
+            .into_iter()
+            .find(|member| !queues.is_in(*member))
+            .map(|member| (member, queues.queues[member].phase))
     }
 
-    pub(crate) fn put_out(&self, side: Side, fault: SideFault) {
-        self.change(&mut lock(&self.queues), |queues| queues.put_out(side, fault));
+    pub(crate) fn put_out(&self, member: Side, fault: SideFault) {
+        self.change(&mut lock(&self.queues), |queues| queues.put_out(member, fault));
     }
 
     /// Starts a new period of service for a member that is out, keeping its lock. Returns the generation, or
     /// `None` if an earlier call is still running or the stream has stopped.
-    pub(crate) fn take(&self, side: Side, vfs: V) -> Option<u64> {
+    pub(crate) fn take(&self, member: Side, vfs: V) -> Option<u64> {
         let mut queues = lock(&self.queues);
         let (generation, is_stopped) = (queues.generation, queues.stopped.is_some());
-        let lane = &mut queues.queues[side];
+        let lane = &mut queues.queues[member];
         assert_eq!(lane.phase, Phase::Out, "only one resync of a member runs at a time");
         // Its abandoned calls keep files of the other member open.
         let undone = std::mem::take(&mut lane.queue);
         let last = (!lane.busy && !is_stopped).then(|| {
-            let dir = Dir::new(side, vfs, lane.dir.life + 1, lock(&lane.dir.lock).take());
+            let dir = Dir::new(member, vfs, lane.dir.life + 1, lock(&lane.dir.lock).take());
             std::mem::replace(lane, MemberQueue::new(dir, Phase::Attached, lane.fault.clone()))
         });
         drop(queues);
@@ -304,28 +308,28 @@ impl<V: Vfs> Stream<V> {
 
     /// Makes a member run `first`, and then every later call. Must be called from within a call on the other
     /// member.
-    pub(crate) fn follow(&self, side: Side, first: Run<V>) {
+    pub(crate) fn follow(&self, member: Side, first: Run<V>) {
         self.change(&mut lock(&self.queues), |queues| {
-            if queues.queues[side].phase == Phase::Attached {
-                queues.queues[side].phase = Phase::Following;
-                queues.issue(Kind::Own(side), first);
+            if queues.queues[member].phase == Phase::Attached {
+                queues.queues[member].phase = Phase::Following;
+                queues.issue(Kind::Own(member), first);
             }
         });
     }
 
     /// Puts a fully copied member in service. `clean_up` runs after the badges change and before the status
     /// does.
-    pub(crate) fn join(&self, side: Side, clean_up: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    pub(crate) fn join(&self, member: Side, clean_up: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         self.change(&mut lock(&self.queues), |queues| {
-            if queues.queues[side].phase == Phase::Following {
-                queues.queues[side].phase = Phase::Joining;
+            if queues.queues[member].phase == Phase::Following {
+                queues.queues[member].phase = Phase::Joining;
             }
         });
-        self.pair(side)?;
+        self.pair(member)?;
         clean_up()?;
         self.change(&mut lock(&self.queues), |queues| {
-            if queues.queues[side].phase == Phase::Joining {
-                queues.let_in(side);
+            if queues.queues[member].phase == Phase::Joining {
+                queues.let_in(member);
             }
         });
         Ok(())
@@ -342,11 +346,11 @@ impl<V: Vfs> Stream<V> {
 
     /// Writes a badge of the next generation to each member in turn, unless one is out of service by then.
     fn say(&self, first: Side, role: fn(&MemberQueues<V>, Side) -> Role) -> io::Result<()> {
-        [first, first.other()].into_iter().try_for_each(|side| {
+        [first, first.other()].into_iter().try_for_each(|member| {
             self.wait(|queues| {
                 queues.queues.iter().all(|lane| lane.phase >= Phase::Joining).then(|| {
-                    queues.generation += u64::from(side == first);
-                    queues.issue_role(side, role(queues, side))
+                    queues.generation += u64::from(member == first);
+                    queues.issue_role(member, role(queues, member))
                 })
             })
         })
@@ -394,7 +398,7 @@ impl<V: Vfs> Stream<V> {
         let goes_on = |queues: &mut MemberQueues<V>| queues.stopped.is_none();
         let is_calm = |queues: &mut MemberQueues<V>| {
             goes_on(queues)
-                && Side::BOTH.iter().all(|side| queues.is_in(*side))
+                && Side::BOTH.iter().all(|member| queues.is_in(*member))
                 && lock(&self.suspects).is_empty()
         };
         let queues =
@@ -406,11 +410,11 @@ impl<V: Vfs> Stream<V> {
     pub(crate) fn status(&self, healed: u64) -> MirrorStatus {
         let queues = lock(&self.queues);
         let absent = queues.queues.iter().find(|lane| lane.phase != Phase::In);
-        let left = |lane: &MemberQueue<V>| lock(&queues.queues[lane.dir.side.other()].dir.uncopied).len();
+        let left = |lane: &MemberQueue<V>| lock(&queues.queues[lane.dir.member.other()].dir.uncopied).len();
         MirrorStatus {
             mode: queues.mode,
             out: absent.map(|lane| SideOut {
-                side: lane.dir.side,
+                side: lane.dir.member,
                 fault: lane.fault.clone(),
                 maybe_ahead: false,
             }),

@@ -129,7 +129,7 @@ impl Remains {
                 let is_whole = self.gaps.range((segment, 0)..=(segment, u32::MAX)).next().is_none();
                 let at_end =
                     fact.trailer().filter(|_| is_whole).and_then(|trailer| scan.state_at(trailer.position));
-                at_end.or(scan.checkpoint.map(|header| header.groups))
+                at_end.or(scan.state_header.map(|header| header.groups))
             });
             let is_current = |(id, old): &(GroupId, Group)| {
                 self.groups.get(id).is_some_and(|group| group.incarnation == old.incarnation)

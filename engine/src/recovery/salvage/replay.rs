@@ -287,7 +287,7 @@ fn state_of(fact: &SegmentFact) -> Option<(Position, &Groups)> {
         return Some((trailer.position, state));
     }
     let scan = fact.scan.as_ref().filter(|scan| !scan.header.is_merged())?;
-    Some((scan.header.cut, &scan.checkpoint.as_ref()?.groups))
+    Some((scan.header.cut, &scan.state_header.as_ref()?.groups))
 }
 
 /// The part of a record's payload that the state needs, or `None` if it is corrupt.

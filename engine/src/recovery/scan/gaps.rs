@@ -113,7 +113,7 @@ impl<V: Vfs> Walk<'_, '_, V> {
         failpoint!(ZerosEndLog if self.window.get(at.into(), 4)? == [0; 4], return Ok(false));
         let watermark = self.scan.known_durable.max(self.survey()?.watermark_from(at));
         failpoint!(GapAboveWatermark, let watermark = self.survey()?.from(at).iter().fold(watermark, |w, l| l.header.last().max(w)));
-        if self.scan.checkpoint.is_none() || watermark < first {
+        if self.scan.state_header.is_none() || watermark < first {
             return Ok(false);
         }
         if let Some(frame) = self.corrected(watermark)? {

@@ -43,7 +43,16 @@ fn names(frames: &[Frame]) -> impl DoubleEndedIterator<Item = &Name> {
 
 /// Adds the stand-ins that neighbouring entries imply, and fills in [`Scan::stopped`].
 pub(super) fn infer(scan: &mut Scan) {
-    let Scan { header, checkpoint, frames, controls, gaps, stopped, hollow, .. } = scan;
+    let Scan {
+        header,
+        state_header: checkpoint,
+        frames,
+        controls,
+        gaps,
+        stopped,
+        corrupt_frames: hollow,
+        ..
+    } = scan;
     // Without its payload, it is unknown whether an install kept the log.
     let installs = gaps.iter().flat_map(|gap| &gap.without_payload).filter(|(_, n)| n.kind == Kind::Install);
     installs.for_each(|(position, name)| stopped.stop(name.group, name.incarnation, *position));

@@ -1,0 +1,183 @@
+//! A search that knows nothing about the bug, and so shows what the ordinary tests would find.
+//!
+//! Every bug gets the same cases: the generator's sequences, and those of the scoreboard's other tests in a shuffled order.
+//! No hand-written sequence is among them. The tests take turns, each with a fixed share of the time.
+
+use std::rc::Rc;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use crashcheck_core::choices::{Bounds, Tears};
+use crashcheck_core::subject::Violation;
+
+use super::{Kill, Row, control};
+use crate::availability::{Ending, Fixture, Writer};
+use crate::campaign::first_failure;
+use crate::certificate::sequence_text;
+use crate::execute::{execute, stall, stalls};
+use crate::generate::{Plan, Random, Sequence, shuffle};
+use crate::inject::{Fault, with};
+use crate::media::{Known, damaged_files, damaged_sectors, flip};
+use crate::tally::seconds;
+use crate::{backup, mirror, misread, quiet_result, replacement, replicas, transfer, within};
+
+/// A violated property, and the case that violated it.
+type Finding = Option<(&'static str, String)>;
+type Cases = Box<dyn Iterator<Item = Box<dyn FnOnce() -> Finding>>>;
+/// A test's name, its share of the time, and its cases for a seed.
+type Test = (&'static str, u32, fn(u64) -> Cases);
+
+const TESTS: &[Test] = &[
+    ("random sequences", 6, |seed| cases(random(seed), |sequence| explored(&sequence, None))),
+    ("random sequences, crashed", 4, |seed| cases(random(!seed), |it| explored(&it, Some(few_crashes(0))))),
+    ("short sequences, crashed", 3, |seed| short(seed, few_crashes(0))),
+    ("nested crashes", 2, |seed| short(seed, few_crashes(1))),
+    ("tears", 1, |seed| short(seed, Bounds { tears: Tears::One, ..few_crashes(0) })),
+    ("bits", 2, bits),
+    ("files and sectors", 2, files_and_sectors),
+    ("availability", 2, availability),
+    ("transfer", 1, |seed| cases(seed.., |seed| transfer::run(seed).1.map(finding))),
+    ("replacement", 1, |seed| cases(seed.., |seed| Some(("P31", replacement::finding(seed)?.1)))),
+    ("replicas", 1, |_| cases(2..=2, |count| Some(("P13", replicas::first_finding(count)?)))),
+    ("mirror", 2, |seed| {
+        cases(shuffled(mirror::cases(mirror::STRIDE), seed), |case| case.run(true).1.pop().map(finding))
+    }),
+    ("backups", 2, |seed| {
+        cases(shuffled(backup::cases(backup::STRIDE), seed), |case| case.run().err().map(finding))
+    }),
+    ("misreads", 1, |seed| {
+        cases(shuffled(misread::cases().collect(), seed), |case| Some(("P30", case.finding()?.1)))
+    }),
+    ("stalls", 1, |_| cases(stalls(), |(nth, answer)| stall(nth, answer)?.pop().map(finding))),
+];
+
+/// A case that takes this much longer than the whole search is hung.
+const HANG: Duration = Duration::from_secs(60);
+
+/// Searches for one bug for about `limit`.
+pub(crate) fn hunt(bug: Fault, seed: u64, limit: Duration) -> Row {
+    let begun = Instant::now();
+    // The current test, and the number of cases that each has begun.
+    let progress = Arc::new(Mutex::new((0, vec![0; TESTS.len()])));
+    let shared = progress.clone();
+    let search = move || {
+        let mut tests: Vec<_> = TESTS.iter().map(|_| (Duration::ZERO, None)).collect();
+        while begun.elapsed() < limit {
+            let next = (0..TESTS.len()).min_by_key(|at| tests[*at].0 / TESTS[*at].1)?;
+            let (started, (spent, cases)) = (Instant::now(), &mut tests[next]);
+            shared.lock().map(|mut it| (it.0, it.1[next]) = (next, it.1[next] + 1)).ok()?;
+            match cases.get_or_insert_with(|| TESTS[next].2(seed)).next().map(|case| case()) {
+                Some(None) => *spent += started.elapsed(),
+                Some(found) => return found,
+                None => *spent = Duration::MAX,
+            }
+        }
+        None
+    };
+    let found =
+        within(limit + HANG, move || with(Some(bug), search)).unwrap_or_else(|why| Some(("P22", why)));
+    let killed = found.map(|(property, text)| {
+        let (at, begun) = progress.lock().expect("no case runs under the lock").clone();
+        let (name, _, cases) = TESTS[at];
+        let unmodified = quiet_result(|| cases(seed).nth(begun[at] - 1).and_then(|case| case()));
+        control(unmodified.unwrap_or_else(|why| Some(("P22", why))));
+        let states = begun.iter().sum::<usize>() as u64;
+        Kill { property, by: format!("{name}: {text}"), operations: 1, states, weaker: Vec::new() }
+    });
+    Row { bug: bug.name(), text: bug.text(), killed, seconds: seconds(begun, 100.0) }
+}
+
+fn cases<T: 'static>(
+    inputs: impl Iterator<Item = T> + 'static,
+    run: impl Fn(T) -> Finding + Clone + 'static,
+) -> Cases {
+    Box::new(inputs.map(move |input| -> Box<dyn FnOnce() -> Finding> {
+        let run = run.clone();
+        Box::new(move || run(input))
+    }))
+}
+
+fn shuffled<T>(all: Vec<T>, seed: u64) -> impl Iterator<Item = T> {
+    let (count, mut all) = (all.len() as u64, all.into_iter().map(Some).collect::<Vec<_>>());
+    (0..count).filter_map(move |n| all[shuffle(n, count, seed) as usize].take())
+}
+
+fn finding(violation: Violation) -> (&'static str, String) {
+    (violation.property, violation.text)
+}
+
+fn few_crashes(nested_depth: u8) -> Bounds {
+    Bounds { max_subset_units: 3, omissions: 1, nested_depth, ..Bounds::default() }
+}
+
+/// Runs a sequence, and checks its crash states if there are `bounds`.
+fn explored(sequence: &Sequence, bounds: Option<Bounds>) -> Finding {
+    let run = execute(sequence);
+    let property = match bounds {
+        Some(bounds) => first_failure(&run, &bounds)?.0.violation.property,
+        None => run.wrong.first()?.property,
+    };
+    Some((property, sequence_text(sequence)))
+}
+
+fn random(seed: u64) -> impl Iterator<Item = Sequence> {
+    let plan = Plan::new(seed, 0, 2);
+    (plan.enumerated()..).map(move |number| plan.sequence(number))
+}
+
+/// The store's creation, and then each single step and each kind of corruption.
+fn short(seed: u64, bounds: Bounds) -> Cases {
+    let plan = Plan::new(seed, 0, 2);
+    let numbers = std::iter::once(0).chain(shuffled((2..plan.enumerated()).collect(), seed));
+    cases(numbers, move |number| explored(&plan.sequence(number), Some(bounds)))
+}
+
+fn stores() -> [Rc<Known>; 3] {
+    [Known::unclean(), Known::clean(), Known::merged()].map(Rc::new)
+}
+
+/// Flips a random bit of a page that is not all zeros.
+fn bits(seed: u64) -> Cases {
+    let mut pages = Vec::new();
+    for known in stores() {
+        for (file, content) in &known.image.files {
+            let bits = |page: usize| page as u64 * 4096..(content.len * 8).min((page as u64 + 1) * 4096);
+            pages.extend(content.pages.from(0).map(|(page, _)| (known.clone(), file.clone(), bits(page))));
+        }
+    }
+    let mut random = Random::new(seed);
+    let draw = move || {
+        let (known, file, bits) = random.pick(&pages).clone();
+        (known, file, bits.start + random.below(bits.end - bits.start))
+    };
+    cases(std::iter::repeat_with(draw), |(known, file, bit)| {
+        let is_wrong = known.probe_all_readers(flip(&known.image, &file, bit)).is_wrong();
+        is_wrong.then(|| ("P13", format!("bit {bit} of {file} flipped, in the store {}", known.name)))
+    })
+}
+
+fn files_and_sectors(seed: u64) -> Cases {
+    let (mut files, mut sectors) = (Vec::new(), Vec::new());
+    for known in stores() {
+        let whole = damaged_files(&known).into_iter().map(|it| (it.what.clone(), it.on(&known.image)));
+        files.extend(whole.map(|damage| (known.clone(), damage)));
+        sectors.extend(damaged_sectors(&known, 4).into_iter().map(|damage| (known.clone(), damage)));
+    }
+    cases(shuffled(files, seed).chain(shuffled(sectors, seed)), |(known, (what, image))| {
+        known
+            .probe_all_readers(image)
+            .is_wrong()
+            .then(|| ("P13", format!("{what}, in the store {}", known.name)))
+    })
+}
+
+fn availability(seed: u64) -> Cases {
+    let mut all = Vec::new();
+    for writer in [Writer::Plain, Writer::Ea81978] {
+        for fixture in [Ending::Crashed, Ending::Idle].map(|ending| Rc::new(Fixture::new(writer, ending))) {
+            let damages = [1, 2].into_iter().flat_map(|sectors| fixture.sector_damage(sectors));
+            all.extend(damages.map(|damage| (fixture.clone(), damage)));
+        }
+    }
+    cases(shuffled(all, seed), |(fixture, damage)| Some(("P13", fixture.check(&damage).err()?.text)))
+}
