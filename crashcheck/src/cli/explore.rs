@@ -38,7 +38,7 @@ output. sqlite=PATH: SQLite's integrity check passes (takes no command). For the
 announced and acknowledged operations. log: one line per entry. kv: `KEY VALUE` lines, after `set KEY VALUE` and \
 `del KEY`. consensus: `vote TERM WHO` and `entry INDEX TERM DATA` lines, after `vote TERM WHO`, `append INDEX TERM \
 DATA` and `truncate INDEX`.
-Exit codes: 0 no state failed, or --ratchet lists every finding; 1 a finding; 2 usage error; 3 the harness is broken \
+Exit codes: 0 no state failed, or --baseline lists every finding; 1 a finding; 2 usage error; 3 the harness is broken \
 (the checker cannot run or fails without a crash, or the operations cannot be parsed); 4 too little was checked for \
 a pass: the recording has gaps, the first two search stages did not finish, the checker is flaky, or a check of \
 durability could not have failed.";
@@ -141,8 +141,8 @@ pub(super) struct SearchArgs {
     #[arg(long, value_name = "FILE")]
     junit: Option<PathBuf>,
     /// Baseline of known findings: only new ones fail the run. Created if it does not exist
-    #[arg(long, value_name = "FILE")]
-    ratchet: Option<PathBuf>,
+    #[arg(long, alias = "ratchet", value_name = "FILE")]
+    baseline: Option<PathBuf>,
     /// Also print the timeline of each finding, and how far each search stage got
     #[arg(long)]
     verbose: bool,
@@ -160,7 +160,7 @@ impl SearchArgs {
     /// Checks the patterns, and that the reports can be written.
     pub(super) fn validate(&self) -> Result<(), Usage> {
         self.scope()?;
-        check_output_dirs([&self.html, &self.junit, &self.ratchet].map(Option::as_ref))
+        check_output_dirs([&self.html, &self.junit, &self.baseline].map(Option::as_ref))
     }
 
     /// Checks that the search supports these directories.
@@ -175,7 +175,7 @@ impl SearchArgs {
 
     /// The reports of a run with this recording.
     pub(super) fn report_files(&self, trace: Option<&PathBuf>) -> ReportFiles {
-        let kept = self.ratchet.iter().chain(trace).cloned().collect();
+        let kept = self.baseline.iter().chain(trace).cloned().collect();
         ReportFiles { html: self.html.clone(), junit: self.junit.clone(), kept }
     }
 
@@ -276,7 +276,7 @@ pub(super) fn print_report(
     print(&if args.verbose { report::verbose(explored, options) } else { report::text(explored, options) })?;
     let covered = coverage.text(report::verdict(explored) == report::Verdict::Pass, explored.distinct);
     print(&covered)?;
-    let compared = ratchet(args, explored, options)?;
+    let compared = compare_with_baseline(args, explored, options)?;
     let counted = || explored.classes.iter().filter(|class| !class.only_torn);
     let is_known = compared.as_ref().is_some_and(|compared| {
         !compared.written && counted().all(|class| !class.has_cause() || compared.knows(class))
@@ -302,13 +302,13 @@ pub(super) fn print_report(
 }
 
 /// Compares the findings with the baseline, if there is one and the run reached a verdict.
-fn ratchet(
+fn compare_with_baseline(
     args: &SearchArgs,
     explored: &explore::Explored,
     options: &explore::Options,
 ) -> anyhow::Result<Option<baseline::Compared>> {
     let is_measured = matches!(report::verdict(explored), report::Verdict::Pass | report::Verdict::Fail);
-    let Some(path) = args.ratchet.as_deref().filter(|_| is_measured) else { return Ok(None) };
+    let Some(path) = args.baseline.as_deref().filter(|_| is_measured) else { return Ok(None) };
     let whole = options.resume == 0
         && !args.client_only
         && args.ignore.is_empty()

@@ -42,8 +42,8 @@ pub(super) struct FaultArgs {
     #[arg(long, default_value = "all")]
     nth: String,
     /// Maximum number of runs
-    #[arg(long, default_value_t = 64)]
-    most: u64,
+    #[arg(long, alias = "most", default_value_t = 64)]
+    max_runs: u64,
     #[command(flatten)]
     checker: CheckArgs,
     /// Number of crash states to check per run
@@ -98,7 +98,7 @@ fn fault_options(args: &FaultArgs) -> anyhow::Result<faults::Options> {
         call: args.call.clone(),
         errno: errno(&args.call, &args.error)?,
         nth,
-        most: args.most,
+        most: args.max_runs,
         check: args.checker.is_given().then(|| checker_options(&args.checker, &origin)).transpose()?,
         user: args.checker.user,
         states: args.states,
@@ -133,7 +133,7 @@ pub(super) fn fault(args: &FaultArgs) -> anyhow::Result<Exit> {
         print(&faultless.controls.text(&extent, faultless.acks))?;
     }
     if options.nth.is_none() && done.calls > options.most {
-        print(&format!("left out: the last {}: raise --most\n", count(done.calls - options.most, "call")))?;
+        print(&format!("left out: the last {}: raise --max-runs\n", count(done.calls - options.most, "call")))?;
     }
     let summary = json!({
         "verdict": verdict, "reason": reason, "coverage": faultless.controls, "calls": done.calls, "runs": done.runs,

@@ -38,7 +38,7 @@ and renamed is complete; a line that the command wrote to a file and acknowledge
 still in a file; and the command succeeds when run again. See also `record --help` and `explore --help`.
 With --server and --ready, COMMAND is the server's client. The server is started for the recording and on each state, \
 where it must become ready and pass the check. After --time-limit or a signal, what was recorded is explored.
-Exit codes: 0 no state failed, or --ratchet lists every finding; 1 a finding; 2 usage error; 3 recording is not \
+Exit codes: 0 no state failed, or --baseline lists every finding; 1 a finding; 2 usage error; 3 recording is not \
 possible here, or the checker fails without a crash; 4 too little was checked for a pass: the command failed, was killed or \
 changed nothing, too few states were tried, or a check of durability could not have failed.";
 

@@ -1,4 +1,4 @@
-//! The baseline of known findings (`--ratchet`): a JSON file kept with a program's source.
+//! The baseline of known findings (`--baseline`): a JSON file kept with a program's source.
 //!
 //! It maps each cause, which is stable across recordings, to the checker's message. It is created if missing and never
 //! updated: whoever fixes a finding removes its entry, so that a regression fails. Files of release 948f855 hold a list
@@ -129,18 +129,18 @@ pub fn text(compared: &Compared, path: &Path) -> String {
     let path = escape::path(path);
     if compared.written {
         return format!(
-            "ratchet: {} written to {path}; from now on they are known\n",
+            "baseline: {} written to {path}; from now on they are known\n",
             count(compared.new.len(), "class")
         );
     }
     let line = |what: &str, (cause, symptom): (&String, &String)| {
-        format!("ratchet: {what}: {} ({})\n", escape::word(symptom), escape::word(cause))
+        format!("baseline: {what}: {} ({})\n", escape::word(symptom), escape::word(cause))
     };
     let new = compared.new.iter().map(|known| line("new", known));
     let gone = compared.gone.iter().map(|known| line(&format!("gone, remove it from {path}"), known));
     let unseen = compared.unseen.iter().map(|known| line("not seen, but the search was cut short", known));
     let counts = format!(
-        "ratchet: {} known, {} new, {} gone, {} not seen\n",
+        "baseline: {} known, {} new, {} gone, {} not seen\n",
         count(compared.known, "class"),
         compared.new.len(),
         compared.gone.len(),

@@ -58,7 +58,7 @@ pub(crate) fn every_needed_sync_is_named_and_no_other() {
     // A baseline from a release without the second exploration lists only the first of them.
     fixture.write("known.json", json!({ "classes": { index: "gone" } }).to_string());
     fixture
-        .explore_with(&["--check", &needs("log index"), "--states", "2", "--ratchet", "known.json"])
+        .explore_with(&["--check", &needs("log index"), "--states", "2", "--baseline", "known.json"])
         .out_has(" 0 new");
 }
 
@@ -68,7 +68,7 @@ pub(crate) fn cause_is_unconfirmed_when_time_runs_out() {
         "[ -s $CRASHCHECK_ACKS ] && case $(cat * | wc -l) in 0|9) ;; *) sleep 99;; esac; {}",
         needs("log")
     );
-    let reports = ["--junit", "junit.xml", "--html", "page.html", "--ratchet", "known.json"];
+    let reports = ["--junit", "junit.xml", "--html", "page.html", "--baseline", "known.json"];
     let fixture = appended();
     let ran = fixture
         .explore_with(&[&["--check", &check, "--states", "2", "--seconds", "2"][..], &reports].concat());
@@ -151,7 +151,7 @@ pub(crate) fn title_tells_the_error_and_old_baselines_match() {
         );
         let check = format!("{IS_WHOLE} || {{ echo 'bad conf' >&2; echo '{last}' >&2; exit 1; }}");
         fixture
-            .explore_with(&["--check", &check, "--ratchet", "known.json"])
+            .explore_with(&["--check", &check, "--baseline", "known.json"])
             .ends(0)
             .out_has("class 1: bad conf\n");
     }
@@ -233,7 +233,7 @@ pub(crate) fn random_directories_match_the_baseline() {
             "cd data; mkdir job.{name}; cd job.*; touch log; sync . ..; echo one >log; echo durable-ack one"
         );
         fixture.record_shell(&[], &script).ends(0);
-        let ran = fixture.explore_with(&["--check", &needs("*/log"), "--ratchet", "known.json"]).ends(code);
+        let ran = fixture.explore_with(&["--check", &needs("*/log"), "--baseline", "known.json"]).ends(code);
         assert_eq!(ran.json()["ratchet"]["gone"], json!({}));
     }
     assert!(fixture.read("known.json").contains("fsync of job.*/log after write of job.*/log"));

@@ -257,7 +257,7 @@ pub(crate) fn random_file_names_match_the_baseline() {
     let fixture = Fixture::new();
     let explore = || {
         fixture.record("publish-at-random");
-        fixture.explore("check-publish", &["--ratchet", "known.json"])
+        fixture.explore("check-publish", &["--baseline", "known.json"])
     };
     explore().ends(1);
     fs::remove_file(fixture.path("data/conf")).unwrap();
@@ -289,7 +289,7 @@ pub(crate) fn finding_lists_the_profiles_of_its_state() {
 pub(crate) fn torn_sectors_are_reported_separately() {
     const ONLY: &str = "only where a sector can be torn";
     let fixture = Fixture::of("header");
-    let reports = ["--html", "page.html", "--junit", "junit.xml", "--ratchet", "known.json"];
+    let reports = ["--html", "page.html", "--junit", "junit.xml", "--baseline", "known.json"];
     let ran = fixture.explore("check-header", &reports).ends(0).out_has(ONLY);
     let json = ran.json_has("verdict", "PASS").json_has("failed_states", 0).json();
     assert_eq!(json["classes"].as_array().unwrap().len(), 1, "{json}");

@@ -92,7 +92,7 @@ pub(crate) fn control_characters_never_reach_the_output() {
         .out_has("ack one\\x1b[2J\\u{202e}\\x00\\u{9b}31m\\u{feff}");
     let explore = [&[OsStr::new("explore"), trace][..], &words(&["--check", &check])].concat();
     let reports =
-        words(&["--html", "page.html", "--junit", "junit.xml", "--ratchet", "known\x1b.json", "--json"]);
+        words(&["--html", "page.html", "--junit", "junit.xml", "--baseline", "known\x1b.json", "--json"]);
     let ran = run(&fixture, &[&explore[..], &reports].concat()).ends(1);
     let ran = ran.out_has(": lost\\x00\\x1b[31m \\u{202e}<&> ]]> \\u{fffe}\\u{ffff}\\x7f\\\\ \u{fffd}\n");
     let class = &ran.json()["classes"][0];

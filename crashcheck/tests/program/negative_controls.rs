@@ -289,7 +289,7 @@ pub(crate) fn fault_that_never_occurs_does_not_pass() {
     run(&["--error", "EIO", "--nth", "2"])
         .ends(0)
         .out_has("after EIO in 1 of 2 calls of fsync: consistency only");
-    run(&["--error", "EIO", "--most", "1"]).ends(0).out_has("raise --most");
+    run(&["--error", "EIO", "--most", "1"]).ends(0).out_has("raise --max-runs");
     run(&["--error", "short"]).ends(2);
 }
 

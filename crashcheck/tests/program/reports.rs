@@ -85,7 +85,7 @@ pub(crate) fn broken_run_leaves_no_earlier_report() {
     let fixture = Fixture::of_shell(&[], "touch data/a");
     let run = |line: &str| {
         let words: Vec<&str> = line.split(' ').collect();
-        let reports = ["--html", "page.html", "--junit=junit.xml", "--ratchet", "known.json"];
+        let reports = ["--html", "page.html", "--junit=junit.xml", "--baseline", "known.json"];
         fixture.run(&[&words[..1], &reports, &words[1..]].concat())
     };
     for (line, code, reason) in [
@@ -100,7 +100,7 @@ pub(crate) fn broken_run_leaves_no_earlier_report() {
             assert!(report.contains("HARNESS-BROKEN") && report.contains(reason), "{line}: {report}");
         }
     }
-    let same = ["--check", "true", "--ratchet", "known.json", "--junit", "./known.json"];
+    let same = ["--check", "true", "--baseline", "known.json", "--junit", "./known.json"];
     fixture.explore_with(&same).ends(2).err_has("give the report another name");
     assert!(fixture.read("known.json").contains("classes"));
 }

@@ -89,7 +89,7 @@ pub(crate) fn expect_log_kv_and_consensus() {
 
 pub(crate) fn baseline_accepts_only_known_findings() {
     let fixture = Fixture::of("publish");
-    let explore = || fixture.explore("check-publish", &["--ratchet", "known.json"]);
+    let explore = || fixture.explore("check-publish", &["--baseline", "known.json"]);
     // A new finding fails the run, even the one that writes the baseline.
     assert_eq!(explore().ends(1).json()["ratchet"]["written"], true);
     let again = explore().ends(0);
@@ -97,7 +97,7 @@ pub(crate) fn baseline_accepts_only_known_findings() {
     assert_eq!((&json["verdict"], &json["ratchet"]["written"]), (&"FAIL".into(), &false.into()));
     assert_eq!(json["ratchet"]["known"], json["classes"].as_array().unwrap().len());
     // The other reports know it too.
-    let options = ["--ratchet", "known.json", "--junit", "junit.xml", "--html", "page.html"];
+    let options = ["--baseline", "known.json", "--junit", "junit.xml", "--html", "page.html"];
     fixture.explore("check-publish", &options).ends(0);
     let (junit, page) = (fixture.read("junit.xml"), fixture.read("page.html"));
     let classes = json["classes"].as_array().unwrap().len();
@@ -109,14 +109,14 @@ pub(crate) fn baseline_accepts_only_known_findings() {
         "more.json",
         fixture.read("known.json").replacen("\"fsync of", "\"other\": \"\", \"fsync of", 1),
     );
-    let cut = fixture.explore("check-publish", &["--ratchet", "more.json", "--states", "2"]);
-    assert!(!cut.out.contains("ratchet: gone"), "{}", cut.out);
+    let cut = fixture.explore("check-publish", &["--baseline", "more.json", "--states", "2"]);
+    assert!(!cut.out.contains("baseline: gone"), "{}", cut.out);
     assert_eq!(cut.json()["ratchet"]["unseen"], serde_json::json!({ "other": "" }), "{}", cut.out);
     // Another recording of the same program: other steps, the same classes.
     fixture.record("publish-file-sync");
     explore().ends(0).out_has("gone, remove it from known.json: conf holds");
     fixture.write("known.json", "{\"classes\": {}}");
-    explore().ends(1).out_has("ratchet: new: acknowledged #");
+    explore().ends(1).out_has("baseline: new: acknowledged #");
     fixture.write("known.json", "[]");
     explore().ends(3);
 }
@@ -146,7 +146,7 @@ pub(crate) fn resume_continues_the_search() {
 pub(crate) fn incomplete_search_does_not_pass() {
     let fixture = Fixture::of("publish");
     for limit in [["--seconds", "0"], ["--states", "1"]] {
-        let reports = ["--junit", "junit.xml", "--html", "page.html", "--ratchet", "known.json"];
+        let reports = ["--junit", "junit.xml", "--html", "page.html", "--baseline", "known.json"];
         let ran = fixture.explore("check-nothing", &[&limit[..], &reports].concat()).ends(4);
         let json = ran.json();
         assert_eq!((&json["verdict"], &json["failed_states"]), (&"NOT-MEASURED".into(), &0.into()));
@@ -164,9 +164,9 @@ pub(crate) fn incomplete_search_does_not_pass() {
     assert_eq!((ran.code, ran.json()["unmeasured"].as_u64() > Some(0)), (4, true), "{}{}", ran.out, ran.err);
     // A failure counts even in an incomplete search, and known findings do not turn it into a pass.
     let fixture = Fixture::of("publish");
-    fixture.explore("check-publish", &["--ratchet", "known.json"]);
+    fixture.explore("check-publish", &["--baseline", "known.json"]);
     fixture.explore("check-publish", &["--states", "10"]).ends(1);
-    let known = fixture.explore("check-publish", &["--states", "10", "--ratchet", "known.json"]);
+    let known = fixture.explore("check-publish", &["--states", "10", "--baseline", "known.json"]);
     known.ends(4).json_has("verdict", "FAIL");
     // A run with a failing call, too.
     let fixture = Fixture::new();

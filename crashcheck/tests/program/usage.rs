@@ -17,7 +17,7 @@ const MISTAKES: &[(&str, i32, &str)] = &[
     ("explore junk --check true", 3, "`crashcheck record`"),
     ("explore run.trace", 2, "--check COMMAND"),
     ("explore run.trace --check false", 3, "make it pass there"),
-    ("explore run.trace --check true --ratchet junk", 3, "remove it"),
+    ("explore run.trace --check true --baseline junk", 3, "remove it"),
     ("mount /etc -- touch ran", 3, "name a directory of yours"),
     ("mount data -o no/trace -- touch ran", 2, "make that directory"),
     ("mount data --losses 2 --expect kv --check true -- touch ran", 2, "use --check alone"),

@@ -53,7 +53,7 @@ impl Archive {
         let backup = engine.backup()?;
         let pushed = self.push_backup(&backup)?;
         // Report this while the backup still pins the segments, so that none is recycled as unarchived.
-        engine.archived(&backup.bookmark()?);
+        engine.mark_archived(&backup.bookmark()?);
         Ok(pushed)
     }
 

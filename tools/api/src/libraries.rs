@@ -30,6 +30,14 @@ const LIBRARIES: &[&str] = &[
 /// Of the traits that the compiler implements, only `Send` and `Sync` are listed.
 const UNLISTED: &[&str] = &["::Freeze for ", "Unpin for ", "UnwindSafe for ", "::StructuralPartialEq for "];
 
+/// Released names that are now hidden aliases, which rustdoc omits, and their current names. A test uses each alias.
+const RENAMED: &[(&str, &str)] = &[
+    ("seawall::Witness", "seawall::RollbackGuard"),
+    ("seawall::Engine<V>::name(", "seawall::Engine<V>::entry_id("),
+    ("seawall::Engine<V>::archived(", "seawall::Engine<V>::mark_archived("),
+    ("seawall::Engine<V>::never_votes(", "seawall::Engine<V>::skip_catch_up("),
+];
+
 /// Separates an item from its members.
 const MEMBERS: &str = " => ";
 
@@ -87,19 +95,20 @@ impl Libraries {
 
     /// The lines of a release that no longer hold.
     pub(crate) fn missing(&self, release: &Release, exhaustive: &str) -> Result<Vec<String>> {
-        let mut differences = crate::missing(exhaustive, &self.exhaustive);
+        let mut differences = crate::missing(&with_current_names(exhaustive), &self.exhaustive);
         for file in fs::read_dir(release.dir.join("listings")).context("the frozen listings")? {
             let file = file?.path();
             let now = self.listings.iter().find(|(library, _)| file.ends_with(format!("{library}.txt")));
             let now = now.map_or("", |(_, listing)| listing);
-            differences.extend(only_in(&read(&file)?, now).map(|line| format!("had: {line}")));
+            let released = with_current_names(&read(&file)?);
+            differences.extend(only_in(&released, now).map(|line| format!("had: {line}")));
         }
         Ok(differences)
     }
 
     /// The enums and structs with public fields that were added since a release without `#[non_exhaustive]`.
     pub(crate) fn new_exhaustive_types(&self, release: &Release) -> Result<Vec<String>> {
-        let released = read(&release.dir.join(crate::Part::Libraries.file()))?;
+        let released = with_current_names(&read(&release.dir.join(crate::Part::Libraries.file()))?);
         let released: BTreeSet<&str> =
             released.lines().filter_map(|line| line.split(MEMBERS).next()).collect();
         let items = self.exhaustive.iter().filter(|line| !line.ends_with("{}"));
@@ -108,6 +117,10 @@ impl Libraries {
         let new = types.filter(|item| !released.contains(item));
         Ok(new.map(|item| format!("new, and not #[non_exhaustive]: {item}")).collect())
     }
+}
+
+fn with_current_names(released: &str) -> String {
+    RENAMED.iter().fold(released.to_owned(), |text, (old, new)| text.replace(old, new))
 }
 
 /// The items of one listing that another lacks.
@@ -146,4 +159,22 @@ fn has_default(inner: &Value) -> bool {
     inner["function"]["has_body"] == true
         || !inner["assoc_const"]["value"].is_null()
         || !inner["assoc_type"]["type"].is_null()
+}
+
+#[test]
+#[expect(deprecated, reason = "these are the released names")]
+fn the_hidden_aliases_keep_working() {
+    use seawall::{CreateOptions, Engine, Entry, Epoch, Error, GroupId, Index, Options, Witness};
+    let (dir, group) = (tempfile::tempdir().unwrap(), GroupId(1));
+    Engine::create(&dir, &CreateOptions { segment_bytes: 1 << 20, ..CreateOptions::new(1, 1) }).unwrap();
+    let (engine, _) = Engine::open(&dir, Options::default()).unwrap();
+    engine.create_group(group).unwrap();
+    engine.append(group, &[Entry::command(1, 7, [])]).unwrap();
+    assert_eq!(engine.name(group, Index(1)).unwrap().0.term.0, 7);
+    assert!(matches!(engine.never_votes(GroupId(2)), Err(Error::UnknownGroup { .. })));
+    engine.archived(&engine.backup().unwrap().bookmark().unwrap());
+    drop(engine);
+    let witness = Some(Witness { epoch: Epoch(99), commits: [].into() });
+    let refused = Engine::open(&dir, Options { witness, ..Options::default() });
+    assert!(matches!(refused, Err(Error::RolledBack { .. })));
 }
