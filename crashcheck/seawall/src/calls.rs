@@ -99,7 +99,7 @@ the next open removes what is left
 only a torn sector shows this, which the injected bug TrailerWithTables covers
     recovery/apply.rs reseal sync_data
 the next open writes the footer again, from the frames
-    recovery/apply.rs reseal write_at 4; recovery/apply.rs reseal sync_all
+    recovery/apply.rs reseal write_at 3; recovery/apply.rs reseal sync_all
 the next open sweeps what is left
     snapshot/collect.rs remove remove";
 

@@ -127,7 +127,7 @@ struct MutantArgs {
     /// Test only the mutants whose name contains this text
     #[arg(long, value_name = "NAME", default_value = "")]
     row: String,
-    /// Time limit for each mutant (default: 2m for an injected bug, 20s with --no-hints or for a call)
+    /// Time limit for each mutant (default: 2m for an injected bug, 30s with --no-hints, 20s for a call)
     #[arg(long, value_parser = values::whole_seconds)]
     seconds: Option<u64>,
     #[command(flatten)]

@@ -72,7 +72,7 @@ fn stretch(known: &Known, file: &str, bytes: Range<u64>) -> Tally {
 }
 
 /// Returns this thread's CPU time, which excludes any time for which it was suspended.
-fn processor_time() -> Duration {
+pub(crate) fn processor_time() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     Duration::try_from(time).expect("the time is not negative")
 }

@@ -232,6 +232,31 @@ impl Plan {
     }
 }
 
+/// A sequence of one or two steps, each with what it needs to have an effect. Every kind is equally likely, so these reach
+/// the rare variants of a step far sooner than long sequences do.
+#[must_use]
+pub fn brief(seed: u64, number: u64) -> Sequence {
+    use Kind::{
+        Close, Commit, CompactExternal, Errno, Fail, FailMerge, Grow, Maintain, Merge, Publish, Reopen,
+    };
+    use Kind::{Rot, Rotate, Scatter, SecondErrno, Shrink};
+    let mut random = Random::new(Random::new(seed).next() ^ number);
+    let mut kinds = Vec::from_iter((random.below(3) == 0).then_some(Rotate));
+    for _ in 0..=random.below(3) / 2 {
+        match *random.pick(Kind::ALL) {
+            Errno | Fail => kinds.extend([Errno, Fail]),
+            SecondErrno => kinds.extend([Errno, SecondErrno, Fail]),
+            kind @ (Merge | FailMerge) => kinds.extend([Scatter, kind]),
+            Shrink => kinds.extend([Grow, Shrink]),
+            Maintain => kinds.extend([Commit, *random.pick(&[CompactExternal, Publish]), Maintain]),
+            Rot => kinds.extend([Rot, *random.pick(&[Maintain, Close, Reopen])]),
+            kind => kinds.push(kind),
+        }
+    }
+    let steps = kinds.into_iter().map(|kind| Step::new(kind, random.salt())).collect();
+    Sequence { unit: if random.below(8) == 0 { 4096 } else { 512 }, ..Sequence::of(steps) }
+}
+
 fn draw(random: &mut Random, kinds: &[Kind]) -> Step {
     let mut n = random.below(kinds.iter().map(|kind| kind.weight()).sum());
     for kind in kinds {

@@ -15,6 +15,7 @@ use seawall::vfs::{Access, File, Vfs, read_exact_at};
 use seawall_format::frame::{self, FrameKind};
 use seawall_format::layout::Field;
 use seawall_format::mirror;
+use seawall_format::segment::is_spare;
 
 mod bugs;
 mod misread;
@@ -419,7 +420,8 @@ impl<F: File> File for FaultyFile<F> {
     }
 
     fn has_hole(&self) -> io::Result<bool> {
-        Ok(self.file.has_hole()? && current_bug() != Some(Bug::HolesBelieved))
+        let is_believed = current_bug() == Some(Bug::HolesBelieved) && is_spare(&self.name);
+        Ok(self.file.has_hole()? && !is_believed)
     }
 
     fn is_named(&self, path: &str) -> io::Result<bool> {

@@ -161,7 +161,28 @@ impl Cluster {
                 _ => self.deliver_any(),
             }?;
         }
-        self.heal()
+        self.heal()?;
+        if self.random.below(4) == 0 {
+            self.lose_behind_a_leader()?;
+            self.heal()?;
+        }
+        Ok(())
+    }
+
+    /// Loses a disk while a leader does not know that it was deposed, and goes on proposing. Random steps rarely do this.
+    fn lose_behind_a_leader(&mut self) -> Judged {
+        let is_leader = |id: &usize| matches!(self.nodes[*id].role, Role::Leader(_));
+        let Some(old) = (0..self.nodes.len()).find(is_leader) else { return Ok(()) };
+        let [new, lost] =
+            [(); 2].map(|()| (old + 1 + self.random.index(self.nodes.len() - 1)) % self.nodes.len());
+        self.stand(new)?;
+        while let Some(message) = self.network.pop() {
+            if message.to != old {
+                self.deliver(message)?;
+            }
+        }
+        self.lose(lost)?;
+        self.propose(old)
     }
 
     /// Checks that every replacement rejoins once the network is reliable.

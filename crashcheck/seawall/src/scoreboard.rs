@@ -11,9 +11,9 @@ use seawall::vfs::mem::Image;
 use serde::{Deserialize, Serialize};
 
 use super::campaign::{self, Options, all_failures};
-use super::certificate::{parse_replay, replay_command, replay_id};
+use super::certificate::{parse_replay, replay_command, replay_id, sequence_text};
 use super::execute::{execute, stall, stalls};
-use super::generate::{Plan, Random};
+use super::generate::{Plan, Random, brief};
 use super::media::{self, Known, changed};
 use super::tally::{Piece, Tally, seconds};
 use super::{flip, kill, mirror, misread, replacement, replicas};
@@ -135,6 +135,7 @@ pub type Make = fn(&mut Row, Size, &Piece);
 /// The rows, in the order of the fault model's table.
 pub const ROWS: &[(&str, Make)] = &[
     ("power loss", power_loss),
+    ("brief sequences", brief_sequences),
     ("tears", tears),
     ("nested crash", nested),
     ("one flipped bit, every truncation", bits),
@@ -206,6 +207,12 @@ fn power_loss(row: &mut Row, size: Size, piece: &Piece) {
     let states = Some(size.pick(1_000_000, 1_000_000_000));
     let length = size.pick(3, 4);
     campaign_row(row, piece, Options { states, length, bounds, ..Options::default() });
+}
+
+fn brief_sequences(row: &mut Row, size: Size, piece: &Piece) {
+    let runs = size.pick(1_000, 1_000_000);
+    row.what = format!("{runs} runs of one or two random steps of any kind; power loss at every step");
+    sequences(row, piece, (0..runs).map(|number| sequence_text(&brief(1, number))));
 }
 
 fn tears(row: &mut Row, size: Size, piece: &Piece) {

@@ -133,7 +133,10 @@ pub(super) fn fault(args: &FaultArgs) -> anyhow::Result<Exit> {
         print(&faultless.controls.text(&extent, faultless.acks))?;
     }
     if options.nth.is_none() && done.calls > options.most {
-        print(&format!("left out: the last {}: raise --max-runs\n", count(done.calls - options.most, "call")))?;
+        print(&format!(
+            "left out: the last {}: raise --max-runs\n",
+            count(done.calls - options.most, "call")
+        ))?;
     }
     let summary = json!({
         "verdict": verdict, "reason": reason, "coverage": faultless.controls, "calls": done.calls, "runs": done.runs,

@@ -12,7 +12,7 @@ pub(super) fn run(args: &MutantArgs, no_hints: bool) -> anyhow::Result<Exit> {
     let total = bugs.len();
     let bar = bar(total as u64);
     let (hunt, timeout): (fn(_, _, _) -> _, _) = if no_hints {
-        (mutants::unhinted::hunt, args.timeout(20))
+        (mutants::unhinted::hunt, args.timeout(30))
     } else {
         (mutants::hunt, args.timeout(120))
     };
@@ -48,8 +48,11 @@ pub(super) fn run(args: &MutantArgs, no_hints: bool) -> anyhow::Result<Exit> {
     for (bug, why) in mutants::COVERED {
         text.push_str(&format!("not counted: {}, because {why}\n", bug.name()));
     }
-    let how =
-        if no_hints { format!(" without hints, in {} s each", timeout.as_secs()) } else { String::new() };
+    let how = if no_hints {
+        format!(" without hints, in {} s of CPU time each", timeout.as_secs())
+    } else {
+        String::new()
+    };
     text.push_str(&format!("{killed} of {total} injected bugs caught{how}\n"));
     print(&text)?;
     let value = json!({ "total": total, "killed": killed, "survivors": survivors, "bugs": rows,

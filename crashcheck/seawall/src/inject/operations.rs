@@ -24,6 +24,8 @@ struct History {
     chunk: String,
     /// The bytes that have been written of the current frame.
     frame_bytes: usize,
+    /// A footer's tables and their offset, which wait to be written with its trailer.
+    tables: Option<(u64, Vec<u8>)>,
     /// Whether the log has rotated since its last commit.
     has_rotated: bool,
     /// Whether a peer's snapshot is arriving.
@@ -50,7 +52,7 @@ pub(super) fn omits(bug: Bug, site: Site, name: &str) -> bool {
             }
             Bug::RotationNameNotSynced => at("log.rs", "sync_dir"),
             Bug::HeaderNotSynced => site.is("log.rs", "rotate", "sync_data"),
-            Bug::SealedBeforeData => site.is_first("log.rs", "seal", "sync_data"),
+            Bug::SealedBeforeData => site.ordinal("log.rs", "seal", "sync_data") == Some(1),
             Bug::CutNotSynced => site.is("recovery/apply.rs", "replace", "sync_data"),
             Bug::TrailerWithTables => site.is("recovery/apply.rs", "reseal", "sync_data"),
             Bug::EvidenceNotSynced => at("metadata/audit_log.rs", "sync_data"),
@@ -96,6 +98,10 @@ pub(super) fn write_at(
     let Some(bug) = bug else { return file.write_at(buf, at) };
     let before = HISTORY.with_borrow_mut(|history| history.note_write(name, buf));
     let is_dropped = match bug {
+        Bug::TrailerWithTables if site.ordinal("recovery/apply.rs", "reseal", "write_at") == Some(2) => {
+            HISTORY.with_borrow_mut(|history| history.tables = Some((at, buf.to_vec())));
+            true
+        }
         Bug::FirstPieceOnly => site.is("log.rs", "put", "write_at") && before >= MemVfs::PIECE,
         Bug::HighWaterNotRaised if site.is_in("metadata/highwater.rs") => {
             // Only the first write to a slot takes effect.
@@ -107,6 +113,9 @@ pub(super) fn write_at(
     };
     if is_dropped {
         return Ok(buf.len());
+    }
+    if let Some((at, tables)) = HISTORY.with_borrow_mut(|history| history.tables.take()) {
+        return file.write_at(&[&tables, buf].concat(), at).map(|_| buf.len());
     }
     let is_interrupt = |error: &io::Error| error.kind() == io::ErrorKind::Interrupted;
     match (file.write_at(buf, at), bug) {

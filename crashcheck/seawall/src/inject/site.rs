@@ -38,12 +38,8 @@ impl Site {
         self.ordinal(file, function, call).is_some()
     }
 
-    /// Like [`Site::is`], for only the first such call of the function.
-    pub(super) fn is_first(self, file: &str, function: &str, call: &str) -> bool {
-        self.ordinal(file, function, call) == Some(1)
-    }
-
-    fn ordinal(self, file: &str, function: &str, call: &str) -> Option<usize> {
+    /// Which of the function's calls of that name it is, from 1.
+    pub(super) fn ordinal(self, file: &str, function: &str, call: &str) -> Option<usize> {
         if self.call != call || !self.is_in(file) {
             return None;
         }

@@ -1,10 +1,10 @@
 //! A search that knows nothing about the bug, and so shows what the ordinary tests would find.
 //!
-//! Every bug gets the same cases: the generator's sequences, and those of the scoreboard's other tests in a shuffled order.
+//! Every bug gets the same cases: the generator's sequences, and those of the scoreboard's other tests.
 //! No hand-written sequence is among them. The tests take turns, each with a fixed share of the time.
 
 use std::rc::Rc;
-use std::sync::{Arc, Mutex};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use crashcheck_core::choices::{Bounds, Tears};
@@ -15,11 +15,12 @@ use crate::availability::{Ending, Fixture, Writer};
 use crate::campaign::first_failure;
 use crate::certificate::sequence_text;
 use crate::execute::{execute, stall, stalls};
-use crate::generate::{Plan, Random, Sequence, shuffle};
+use crate::flip::processor_time;
+use crate::generate::{Plan, Random, Sequence, brief, shuffle};
 use crate::inject::{Fault, with};
 use crate::media::{Known, damaged_files, damaged_sectors, flip};
 use crate::tally::seconds;
-use crate::{backup, mirror, misread, quiet_result, replacement, replicas, transfer, within};
+use crate::{backup, mirror, misread, quiet_result, replacement, replicas, transfer};
 
 /// A violated property, and the case that violated it.
 type Finding = Option<(&'static str, String)>;
@@ -28,9 +29,9 @@ type Cases = Box<dyn Iterator<Item = Box<dyn FnOnce() -> Finding>>>;
 type Test = (&'static str, u32, fn(u64) -> Cases);
 
 const TESTS: &[Test] = &[
-    ("random sequences", 6, |seed| cases(random(seed), |sequence| explored(&sequence, None))),
-    ("random sequences, crashed", 4, |seed| cases(random(!seed), |it| explored(&it, Some(few_crashes(0))))),
-    ("short sequences, crashed", 3, |seed| short(seed, few_crashes(0))),
+    ("brief sequences", 8, |seed| briefly(seed, None)),
+    ("brief sequences, crashed", 10, |seed| briefly(!seed, Some(few_crashes(0)))),
+    ("long sequences", 2, |seed| cases(random(seed), |sequence| explored(&sequence, None))),
     ("nested crashes", 2, |seed| short(seed, few_crashes(1))),
     ("tears", 1, |seed| short(seed, Bounds { tears: Tears::One, ..few_crashes(0) })),
     ("bits", 2, bits),
@@ -39,52 +40,60 @@ const TESTS: &[Test] = &[
     ("transfer", 1, |seed| cases(seed.., |seed| transfer::run(seed).1.map(finding))),
     ("replacement", 1, |seed| cases(seed.., |seed| Some(("P31", replacement::finding(seed)?.1)))),
     ("replicas", 1, |_| cases(2..=2, |count| Some(("P13", replicas::first_finding(count)?)))),
-    ("mirror", 2, |seed| {
-        cases(shuffled(mirror::cases(mirror::STRIDE), seed), |case| case.run(true).1.pop().map(finding))
+    ("mirror", 3, |_| {
+        cases(mirror::cases(mirror::STRIDE).into_iter(), |it| it.run(true).1.pop().map(finding))
     }),
-    ("backups", 2, |seed| {
-        cases(shuffled(backup::cases(backup::STRIDE), seed), |case| case.run().err().map(finding))
-    }),
+    ("backups", 3, |_| cases(backup::cases(backup::STRIDE).into_iter(), |it| it.run().err().map(finding))),
     ("misreads", 1, |seed| {
         cases(shuffled(misread::cases().collect(), seed), |case| Some(("P30", case.finding()?.1)))
     }),
     ("stalls", 1, |_| cases(stalls(), |(nth, answer)| stall(nth, answer)?.pop().map(finding))),
 ];
 
-/// A case that takes this much longer than the whole search is hung.
-const HANG: Duration = Duration::from_secs(60);
+/// A case that takes this long is hung.
+const HANG: Duration = Duration::from_secs(120);
 
-/// Searches for one bug for about `limit`.
+/// Searches for one bug for about `limit` of CPU time.
 pub(crate) fn hunt(bug: Fault, seed: u64, limit: Duration) -> Row {
-    let begun = Instant::now();
-    // The current test, and the number of cases that each has begun.
-    let progress = Arc::new(Mutex::new((0, vec![0; TESTS.len()])));
-    let shared = progress.clone();
-    let search = move || {
-        let mut tests: Vec<_> = TESTS.iter().map(|_| (Duration::ZERO, None)).collect();
-        while begun.elapsed() < limit {
-            let next = (0..TESTS.len()).min_by_key(|at| tests[*at].0 / TESTS[*at].1)?;
-            let (started, (spent, cases)) = (Instant::now(), &mut tests[next]);
-            shared.lock().map(|mut it| (it.0, it.1[next]) = (next, it.1[next] + 1)).ok()?;
-            match cases.get_or_insert_with(|| TESTS[next].2(seed)).next().map(|case| case()) {
-                Some(None) => *spent += started.elapsed(),
-                Some(found) => return found,
-                None => *spent = Duration::MAX,
-            }
+    let (begun, (sender, events)) = (Instant::now(), mpsc::channel());
+    // Sends each case's test before it runs, and `Err` with a finding. A thread that hangs is leaked.
+    std::thread::spawn(move || {
+        let search = || search(seed, limit, |test| drop(sender.send(Ok(test))));
+        let found = quiet_result(|| with(Some(bug), search)).unwrap_or_else(|panic| Some(("P22", panic)));
+        found.map(|found| sender.send(Err(found)))
+    });
+    let mut tried = Vec::new();
+    let found = loop {
+        match events.recv_timeout(HANG) {
+            Ok(Ok(test)) => tried.push(test),
+            Ok(Err(found)) => break Some(found),
+            Err(RecvTimeoutError::Timeout) => break Some(("P22", "a case hangs".into())),
+            Err(RecvTimeoutError::Disconnected) => break None,
         }
-        None
     };
-    let found =
-        within(limit + HANG, move || with(Some(bug), search)).unwrap_or_else(|why| Some(("P22", why)));
-    let killed = found.map(|(property, text)| {
-        let (at, begun) = progress.lock().expect("no case runs under the lock").clone();
-        let (name, _, cases) = TESTS[at];
-        let unmodified = quiet_result(|| cases(seed).nth(begun[at] - 1).and_then(|case| case()));
-        control(unmodified.unwrap_or_else(|why| Some(("P22", why))));
-        let states = begun.iter().sum::<usize>() as u64;
-        Kill { property, by: format!("{name}: {text}"), operations: 1, states, weaker: Vec::new() }
+    let killed = found.zip(tried.split_last()).map(|((property, text), (test, before))| {
+        let (name, _, cases) = TESTS[*test];
+        control(cases(seed).nth(before.iter().filter(|it| *it == test).count()).and_then(|case| case()));
+        let (by, states) = (format!("{name}: {text}"), tried.len() as u64);
+        Kill { property, by, operations: 1, states, weaker: Vec::new() }
     });
     Row { bug: bug.name(), text: bug.text(), killed, seconds: seconds(begun, 100.0) }
+}
+
+/// Runs the next case of whichever test is furthest behind its share, on a new thread's CPU time.
+fn search(seed: u64, limit: Duration, begin: impl Fn(usize)) -> Finding {
+    let mut tests: Vec<_> = TESTS.iter().map(|_| (Duration::ZERO, None)).collect();
+    while processor_time() < limit {
+        let next = (0..TESTS.len()).min_by_key(|at| tests[*at].0 / TESTS[*at].1)?;
+        let (started, (spent, cases)) = (processor_time(), &mut tests[next]);
+        begin(next);
+        match cases.get_or_insert_with(|| TESTS[next].2(seed)).next().map(|case| case()) {
+            Some(None) => *spent += processor_time() - started,
+            Some(found) => return found,
+            None => *spent = Duration::MAX,
+        }
+    }
+    None
 }
 
 fn cases<T: 'static>(
@@ -118,6 +127,10 @@ fn explored(sequence: &Sequence, bounds: Option<Bounds>) -> Finding {
         None => run.wrong.first()?.property,
     };
     Some((property, sequence_text(sequence)))
+}
+
+fn briefly(seed: u64, bounds: Option<Bounds>) -> Cases {
+    cases(0.., move |number| explored(&brief(seed, number), bounds))
 }
 
 fn random(seed: u64) -> impl Iterator<Item = Sequence> {
