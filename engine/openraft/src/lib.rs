@@ -36,6 +36,7 @@ mod own_snapshots;
 mod peer;
 mod records;
 mod retry;
+mod shared;
 mod shipment;
 mod start;
 mod supervisor;
