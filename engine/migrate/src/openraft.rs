@@ -146,3 +146,148 @@ pub(crate) async fn check_covered<S: Log>(source: &mut S, snapshot: Option<u64>)
         _ => Ok(()),
     }
 }
+
+/// Defines the public functions that both versions share, and the wrapper `Store`, which the caller makes a [`Log`].
+///
+/// Their bounds name each version's traits, so they cannot be generic. Names resolve in the calling module, which supplies
+/// `boxed` to convert an error and `parts` to split a log id. The arguments describe the state machines: the type of the
+/// source and its type parameter if it has one, the type of the snapshot data, and the bound of the target.
+macro_rules! define_migration {
+    ($(parameter: $M:ident,)? source: $Source:ty, data: $Data:ty, target: $Machine:path,) => {
+        /// Moves a store that holds the log of one group and nothing else. The state machine is not touched.
+        ///
+        /// `open_source` opens the store at a path. `open_target` is called with `true` to create a store at a path that
+        /// does not exist yet, and with `false` to reopen it. Dropping what they return must close the store.
+        ///
+        /// # Errors
+        /// Any [`Error`]. The source stays current, unless it is an [`Error::Io`] from the last steps of the hand-over.
+        pub async fn migrate<C, S, T>(
+            migration: Migration<'_>,
+            open_source: impl AsyncFnOnce(&Path) -> Result<Source<S>, BoxError>,
+            open_target: impl AsyncFnMut(&Path, bool) -> Result<T, BoxError>,
+        ) -> Result<Outcome>
+        where
+            C: RaftTypeConfig<Entry: PartialEq>,
+            S: RaftLogStorage<C>,
+            T: RaftLogStorage<C>,
+        {
+            migration.run(open_source, open_target, copy_log, verify).await
+        }
+
+        /// Like [`migrate`], for a store that also holds the state machine's snapshot, as seawall does if you use its
+        /// `Snapshots`. Each closure returns the log store and a state machine on the store at its path.
+        ///
+        /// `same_data` compares the source's snapshot data with the target's.
+        ///
+        /// # Errors
+        /// As [`migrate`]. [`Error::Inconsistent`] if the snapshot does not cover the purged entries.
+        pub async fn migrate_with_snapshot<C, S, T, M, N>(
+            migration: Migration<'_>,
+            open_source: impl AsyncFnOnce(&Path) -> Result<Source<(S, M)>, BoxError>,
+            open_target: impl AsyncFnMut(&Path, bool) -> Result<(T, N), BoxError>,
+            same_data: impl AsyncFnOnce($Data, $Data) -> Result<bool, BoxError>,
+        ) -> Result<Outcome>
+        where
+            C: RaftTypeConfig<Entry: PartialEq>,
+            S: RaftLogStorage<C>,
+            T: RaftLogStorage<C>,
+            M: RaftStateMachine<C>,
+            N: $Machine,
+        {
+            let copy_both = async |source: &mut (S, M), target: &mut (T, N), options: &mut Options<'_>| {
+                let covered = copy_snapshot(&mut source.1, &mut target.1).await?;
+                neutral::check_covered(&mut Store::of(&mut source.0), covered).await?;
+                copy_log(&mut source.0, &mut target.0, options).await
+            };
+            let verify_both = async |source: &mut (S, M), target: &mut (T, N), options: &mut Options<'_>| {
+                let has_snapshot = verify_snapshot(&mut source.1, &mut target.1, same_data).await?;
+                Ok(Summary { has_snapshot, ..verify(&mut source.0, &mut target.0, options).await? })
+            };
+            migration.run(open_source, open_target, copy_both, verify_both).await
+        }
+
+        /// Copies the purge point, the entries, the committed log id and the vote into an empty log store.
+        ///
+        /// This alone is not crash-safe, and leaves two stores that look current: use it with a [`Handover`](crate::Handover).
+        ///
+        /// # Errors
+        /// If the source is inconsistent or changes, the target is not empty, or a store fails.
+        pub async fn copy<C: RaftTypeConfig<Entry: PartialEq>>(
+            source: &mut impl RaftLogStorage<C>,
+            target: &mut impl RaftLogStorage<C>,
+            options: &mut Options<'_>,
+        ) -> Result<()> {
+            copy_log(source, target, options).await.map(drop)
+        }
+
+        async fn copy_log<C: RaftTypeConfig<Entry: PartialEq>>(
+            source: &mut impl RaftLogStorage<C>,
+            target: &mut impl RaftLogStorage<C>,
+            options: &mut Options<'_>,
+        ) -> Result<bool> {
+            neutral::copy(&mut Store::of(source), &mut Store::of(target), options).await
+        }
+
+        /// Compares everything that [`copy`] copies. Reopen the target first. Its vote may be the uncommitted form of the source's.
+        ///
+        /// # Errors
+        /// [`Error::Mismatch`] for the first difference, and as [`copy`].
+        pub async fn verify<C: RaftTypeConfig<Entry: PartialEq>>(
+            source: &mut impl RaftLogStorage<C>,
+            target: &mut impl RaftLogStorage<C>,
+            options: &mut Options<'_>,
+        ) -> Result<Summary> {
+            neutral::verify(&mut Store::of(source), &mut Store::of(target), options).await
+        }
+
+        /// Installs the source's current snapshot, if it has one, in a new state machine. Returns the last index that it covers.
+        ///
+        /// # Errors
+        /// If the target has applied an entry, or a state machine fails.
+        pub async fn copy_snapshot<C: RaftTypeConfig $(, $M: RaftStateMachine<C>)?>(
+            source: &mut $Source,
+            target: &mut impl $Machine,
+        ) -> Result<Option<u64>> {
+            let state = target.applied_state().await.map_err(boxed);
+            if let (Some(applied), _) = state.map_err(Error::of_target("read the state of"))? {
+                return Err(Error::TargetNotEmpty { found: format!("a state machine at {applied}") });
+            }
+            let current = source.get_current_snapshot().await.map_err(boxed);
+            let Some(current) = current.map_err(Error::of_source("read the snapshot of"))? else { return Ok(None) };
+            let installed = target.install_snapshot(&current.meta, current.snapshot).await;
+            installed.map_err(boxed).map_err(Error::of_target("install the snapshot in"))?;
+            Ok(current.meta.last_log_id.map(|id| parts::<C>(id).1))
+        }
+
+        /// Compares the current snapshots: their metadata, and their data with `same_data`. Returns whether there is one.
+        ///
+        /// # Errors
+        /// [`Error::Mismatch`] if they differ, or if a state machine fails.
+        pub async fn verify_snapshot<C: RaftTypeConfig $(, $M: RaftStateMachine<C>)?>(
+            source: &mut $Source,
+            target: &mut impl $Machine,
+            same_data: impl AsyncFnOnce($Data, $Data) -> Result<bool, BoxError>,
+        ) -> Result<bool> {
+            let expected = source.get_current_snapshot().await.map_err(boxed);
+            let expected = expected.map_err(Error::of_source("read the snapshot of"))?;
+            let found = target.get_current_snapshot().await.map_err(boxed);
+            let found = found.map_err(Error::of_target("read the snapshot of"))?;
+            check_equal("the snapshot", expected.as_ref().map(|s| &s.meta), found.as_ref().map(|s| &s.meta))?;
+            let Some((expected, found)) = expected.zip(found) else { return Ok(false) };
+            let is_same = same_data(expected.snapshot, found.snapshot).await;
+            if !is_same.map_err(Error::of_target("compare the snapshot of"))? {
+                return Err(Error::Mismatch { what: "the snapshot's data has changed".into() });
+            }
+            Ok(true)
+        }
+
+        struct Store<'a, C, S>(&'a mut S, PhantomData<C>);
+
+        impl<'a, C: RaftTypeConfig, S: RaftLogStorage<C>> Store<'a, C, S> {
+            fn of(store: &'a mut S) -> Self {
+                Self(store, PhantomData)
+            }
+        }
+    };
+}
+pub(crate) use define_migration;
