@@ -96,6 +96,68 @@ pub(crate) enum Reader<S: Subject, R> {
     Anew(Tested<S>),
 }
 
+/// Asks the log's own reader, or one that is made for this call.
+macro_rules! ask {
+    ($reader:expr, $call:ident($($argument:expr),*)) => {
+        match $reader {
+            Reader::Own(reader) => reader.$call($($argument),*).await,
+            Reader::Anew(tested) => {
+                let mut log = tested.log().await.map_err(refused)?;
+                log.get_log_reader().await.$call($($argument),*).await
+            }
+        }
+    };
+}
+pub(crate) use ask;
+
+/// The methods of `RaftLogStorage` for [`Tested`] that both versions have. The calling module supplies its version's types,
+/// and `refused`, which converts an `io::Error` to its storage error `Refused`.
+macro_rules! storage_methods {
+    () => {
+        type LogReader = Reader<S>;
+
+        async fn get_log_state(&mut self) -> Result<LogState<Configs<S>>, Refused> {
+            self.log().await.map_err(refused)?.get_log_state().await
+        }
+
+        async fn get_log_reader(&mut self) -> Reader<S> {
+            if self.restarts == Restarts::EveryCall {
+                return Reader::Anew(self.clone());
+            }
+            // A store that does not open fails the call that reads.
+            match self.log().await {
+                Ok(mut log) => Reader::Own(log.get_log_reader().await),
+                Err(_) => Reader::Anew(self.clone()),
+            }
+        }
+
+        async fn save_vote(&mut self, vote: &VoteOf<Configs<S>>) -> Result<(), Refused> {
+            self.log().await.map_err(refused)?.save_vote(vote).await
+        }
+
+        async fn save_committed(&mut self, committed: Option<LogIdOf<Configs<S>>>) -> Result<(), Refused> {
+            self.log().await.map_err(refused)?.save_committed(committed).await
+        }
+
+        async fn read_committed(&mut self) -> Result<Option<LogIdOf<Configs<S>>>, Refused> {
+            self.log().await.map_err(refused)?.read_committed().await
+        }
+
+        async fn append<I>(&mut self, entries: I, callback: Flushed<Configs<S>>) -> Result<(), Refused>
+        where
+            I: IntoIterator<Item = EntryOf<Configs<S>>> + OptionalSend,
+            I::IntoIter: OptionalSend,
+        {
+            self.log().await.map_err(refused)?.append(entries, callback).await
+        }
+
+        async fn purge(&mut self, id: LogIdOf<Configs<S>>) -> Result<(), Refused> {
+            self.log().await.map_err(refused)?.purge(id).await
+        }
+    };
+}
+pub(crate) use storage_methods;
+
 /// Runs a case with Tokio's clock paused, so that sleeps return immediately.
 pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
@@ -107,9 +169,45 @@ pub(crate) fn exists<L, M, F: 'static>(_case: impl Fn(L, M) -> F) -> bool {
     TypeId::of::<F>() != TypeId::of::<Ready<io::Result<()>>>()
 }
 
-/// Runs every named case of a suite, and `transfer_snapshot`, which makes its stores itself.
+/// Runs the cases that both versions of the suite have, the named ones, and `transfer_snapshot`, which makes its own stores.
 macro_rules! run_cases {
-    ($builder:ident, $suite:ty: $($case:ident),* $(,)?) => {{
+    ($builder:ident, $suite:ty: $($case:ident,)*) => {
+        run_cases!(@all $builder, $suite:
+            last_membership_in_log_initial,
+            last_membership_in_log,
+            last_membership_in_log_multi_step,
+            get_membership_initial,
+            get_membership_from_log_and_empty_sm,
+            get_membership_from_empty_log_and_sm,
+            get_membership_from_log_le_sm_last_applied,
+            get_membership_from_log_gt_sm_last_applied_1,
+            get_membership_from_log_gt_sm_last_applied_2,
+            get_initial_state_without_init,
+            get_initial_state_with_state,
+            get_initial_state_last_log_gt_sm,
+            get_initial_state_last_log_lt_sm,
+            get_initial_state_log_ids,
+            get_initial_state_re_apply_committed,
+            save_vote,
+            get_log_entries,
+            limited_get_log_entries,
+            try_get_log_entry,
+            initial_logs,
+            get_log_state,
+            get_log_id,
+            last_id_in_log,
+            last_applied_state,
+            purge_logs_upto_0,
+            purge_logs_upto_5,
+            purge_logs_upto_20,
+            append_to_log,
+            snapshot_meta,
+            apply_single,
+            apply_multiple,
+            $($case,)*
+        )
+    };
+    (@all $builder:ident, $suite:ty: $($case:ident,)*) => {{
         let mut tally = $crate::outcome::Tally::default();
         $(if $crate::suite::exists(<$suite>::$case) { tally.run(stringify!($case), || {
             $crate::suite::block_on(async {

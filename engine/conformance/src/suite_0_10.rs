@@ -1,6 +1,7 @@
 //! Runs openraft 0.10's test suite case by case, on a real disk, with or without a restart before every call.
 
 use std::collections::BTreeMap;
+use std::convert::identity as refused;
 use std::fmt::Debug;
 use std::future::{Ready, ready};
 use std::io;
@@ -8,13 +9,13 @@ use std::ops::{RangeBounds, RangeInclusive};
 
 use openraft_0_10 as openraft;
 
-use openraft::storage::{IOFlushed, RaftLogStorage, RaftStateMachine};
+use openraft::storage::{IOFlushed as Flushed, RaftLogStorage, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::type_config::alias::{EntryOf, LogIdOf, NodeIdOf, NodeOf, VoteOf};
 use openraft::{LogState, OptionalSend, RaftLogReader, RaftTypeConfig, StorageError};
 
 use crate::outcome::Tally;
-use crate::suite::{self, Builder, Held, Restarts, Subject, Tested, run_cases};
+use crate::suite::{self, Builder, Held, Restarts, Subject, Tested, ask, run_cases};
 
 /// A store of openraft 0.10.
 pub trait Ten:
@@ -65,6 +66,7 @@ pub(crate) type Nodes<C> = BTreeMap<NodeIdOf<C>, NodeOf<C>>;
 type Machines<S> = <S as Subject>::Machine;
 type Configs<S> = <S as Subject>::Config;
 type Entries<S> = Vec<EntryOf<Configs<S>>>;
+type Refused = io::Error;
 
 fn failed<C: RaftTypeConfig>(e: io::Error) -> StorageError<C> {
     StorageError::read(<C::ErrorSource as openraft::errors::ErrorSource>::from_error(&e))
@@ -77,19 +79,6 @@ impl<S: Ten> StoreBuilder<Configs<S>, Tested<S>, Machines<S>, Held<S>> for Build
 }
 
 type Reader<S> = suite::Reader<S, <<S as Subject>::Log as RaftLogStorage<Configs<S>>>::LogReader>;
-
-/// Asks the log's own reader, or one that is made for this call.
-macro_rules! ask {
-    ($reader:expr, $call:ident($($argument:expr),*)) => {
-        match $reader {
-            Reader::Own(reader) => reader.$call($($argument),*).await,
-            Reader::Anew(tested) => {
-                let mut log = tested.log().await?;
-                log.get_log_reader().await.$call($($argument),*).await
-            }
-        }
-    };
-}
 
 impl<S: Ten> RaftLogReader<Configs<S>> for Reader<S> {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
@@ -116,49 +105,10 @@ impl<S: Ten> RaftLogReader<Configs<S>> for Reader<S> {
 }
 
 impl<S: Ten> RaftLogStorage<Configs<S>> for Tested<S> {
-    type LogReader = Reader<S>;
-
-    async fn get_log_state(&mut self) -> io::Result<LogState<Configs<S>>> {
-        self.log().await?.get_log_state().await
-    }
-
-    async fn get_log_reader(&mut self) -> Reader<S> {
-        if self.restarts == Restarts::EveryCall {
-            return Reader::Anew(self.clone());
-        }
-        // A store that does not open fails the call that reads.
-        match self.log().await {
-            Ok(mut log) => Reader::Own(log.get_log_reader().await),
-            Err(_) => Reader::Anew(self.clone()),
-        }
-    }
-
-    async fn save_vote(&mut self, vote: &VoteOf<Configs<S>>) -> io::Result<()> {
-        self.log().await?.save_vote(vote).await
-    }
-
-    async fn save_committed(&mut self, committed: Option<LogIdOf<Configs<S>>>) -> io::Result<()> {
-        self.log().await?.save_committed(committed).await
-    }
-
-    async fn read_committed(&mut self) -> io::Result<Option<LogIdOf<Configs<S>>>> {
-        self.log().await?.read_committed().await
-    }
-
-    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Configs<S>>) -> io::Result<()>
-    where
-        I: IntoIterator<Item = EntryOf<Configs<S>>> + OptionalSend,
-        I::IntoIter: OptionalSend,
-    {
-        self.log().await?.append(entries, callback).await
-    }
+    suite::storage_methods!();
 
     async fn truncate_after(&mut self, last: Option<LogIdOf<Configs<S>>>) -> io::Result<()> {
         self.log().await?.truncate_after(last).await
-    }
-
-    async fn purge(&mut self, id: LogIdOf<Configs<S>>) -> io::Result<()> {
-        self.log().await?.purge(id).await
     }
 }
 
@@ -204,51 +154,20 @@ where
 {
     let builder = Builder { subject, restarts };
     run_cases!(builder, Cases<S>:
-        last_membership_in_log_initial,
-        last_membership_in_log,
-        last_membership_in_log_multi_step,
-        get_membership_initial,
-        get_membership_from_log_and_empty_sm,
-        get_membership_from_empty_log_and_sm,
-        get_membership_from_log_le_sm_last_applied,
-        get_membership_from_log_gt_sm_last_applied_1,
-        get_membership_from_log_gt_sm_last_applied_2,
-        get_initial_state_without_init,
         get_initial_state_membership_from_empty_log_and_sm,
         get_initial_state_membership_from_sm_inlog_is_smaller,
         get_initial_state_membership_from_log_insm_is_smaller,
-        get_initial_state_with_state,
-        get_initial_state_last_log_gt_sm,
-        get_initial_state_last_log_lt_sm,
         get_initial_state_last_log_lt_sm_past_snapshot,
         get_initial_state_sm_lt_purged,
         get_initial_state_inverted_log_order,
         get_initial_state_conflict_at_same_index,
-        get_initial_state_log_ids,
-        get_initial_state_re_apply_committed,
-        save_vote,
-        get_log_entries,
-        limited_get_log_entries,
         leader_bounded_stream,
         entries_stream,
-        try_get_log_entry,
         log_reader_reads_new_entries,
-        initial_logs,
-        get_log_state,
-        get_log_id,
-        last_id_in_log,
-        last_applied_state,
-        purge_logs_upto_0,
-        purge_logs_upto_5,
-        purge_logs_upto_20,
         delete_logs_after_11,
         delete_logs_after_5,
         delete_logs_after_0,
         delete_logs_after_none,
-        append_to_log,
-        snapshot_meta,
         snapshot_meta_optional,
-        apply_single,
-        apply_multiple,
     )
 }
