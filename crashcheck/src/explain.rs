@@ -5,6 +5,7 @@ pub mod classes;
 pub(crate) mod coverage;
 mod finding;
 pub mod html;
+mod junit;
 mod random_names;
 pub mod report;
 pub(crate) mod summary;

@@ -33,22 +33,6 @@ pub fn lines(text: &str) -> Cow<'_, str> {
     escaped(text, |c| is_plain(c) || c == '\n', put_odd)
 }
 
-/// Escapes like [`lines`], and then for XML 1.0 text or attribute values.
-#[must_use]
-pub fn xml(text: &str) -> String {
-    let mut out = String::with_capacity(text.len() + 16);
-    for c in lines(text).chars() {
-        match c {
-            '<' => out.push_str("&lt;"),
-            '>' => out.push_str("&gt;"),
-            '&' => out.push_str("&amp;"),
-            '"' => out.push_str("&quot;"),
-            c => out.push(c),
-        }
-    }
-    out
-}
-
 /// Serialises a value as one line of JSON.
 ///
 /// # Errors

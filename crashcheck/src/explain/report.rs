@@ -5,6 +5,7 @@
 
 use std::fmt::Write;
 
+use quick_junit::{NonSuccessKind, TestCaseStatus};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use strum::IntoStaticStr;
@@ -16,6 +17,7 @@ use crate::escape;
 use crate::explain::baseline::Compared;
 use crate::explain::classes::{Class, ONLY_TORN};
 use crate::explain::finding::{self, Detail};
+use crate::explain::junit::{case, document, explained};
 use crate::explain::summary::{Explored, Progress};
 use crate::explore::checker::Limit;
 use crate::explore::options::Options;
@@ -241,42 +243,28 @@ pub(crate) fn junit_with_coverage(
         true => Some("known"),
         false => class.only_torn.then_some(ONLY_TORN),
     };
-    let known = explored.classes.iter().filter(|class| skipped(class).is_some()).count();
     // An incomplete run is an error even if all of its findings are known.
     let label = if explored.flakes.count > 0 { Verdict::Flaky } else { Verdict::NotMeasured };
     let why = explored
         .broken
         .clone()
         .or_else(|| unmeasured(explored).map(|why| format!("{}: {why}", label.name())));
-    let escaped = |text: &str| escape::xml(&escape::word(text));
-    let error = why.map_or(String::new(), |why| format!("<error message=\"{}\"/>", escaped(&why)));
-    let covered = if covered.is_empty() {
-        String::new()
-    } else {
-        format!("<system-out>{}</system-out>", escape::xml(covered))
-    };
-    let mut text = format!(
-        "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuite name=\"{}\" tests=\"{}\" failures=\"{}\" errors=\"{}\" skipped=\"{known}\">\n\
-         <testcase classname=\"crashcheck\" name=\"{} states\">{error}{covered}</testcase>\n",
-        escape::xml(&escape::shell_of_names(&explored.recording.origin.command)),
-        explored.classes.len() + 1,
-        explored.classes.len() - known,
-        u8::from(!error.is_empty()),
-        explored.distinct,
-    );
-    for (number, class) in explored.classes.iter().enumerate() {
-        let mut words = finding::text(number + 1, class, Detail::Full);
-        words.extend(options.map(|options| finding::replay_line(number + 1, class, options)));
-        let (symptom, words) = (escaped(&class.symptom), escape::xml(&words));
-        let body = match skipped(class) {
-            Some(why) => format!("<skipped message=\"{why}: {symptom}\"/><system-out>{words}</system-out>"),
-            None => format!("<failure message=\"{symptom}\">{words}</failure>"),
-        };
-        let name = escaped(&class.id);
-        let _ = writeln!(text, "<testcase classname=\"crashcheck\" name=\"{name}\">{body}</testcase>");
-    }
-    text.push_str("</testsuite>\n");
-    text
+    let error = |why: String| explained(TestCaseStatus::non_success(NonSuccessKind::Error), &why, None);
+    let run =
+        case(&format!("{} states", explored.distinct), why.map_or(TestCaseStatus::success(), error), covered);
+    let classes = (1..).zip(&explored.classes).map(|(number, class)| {
+        let Class { id, symptom, .. } = class;
+        let mut words = finding::text(number, class, Detail::Full);
+        words.extend(options.map(|options| finding::replay_line(number, class, options)));
+        let failure = TestCaseStatus::non_success(NonSuccessKind::Failure);
+        match skipped(class) {
+            Some(why) => {
+                case(id, explained(TestCaseStatus::skipped(), &format!("{why}: {symptom}"), None), &words)
+            }
+            None => case(id, explained(failure, symptom, Some(&words)), ""),
+        }
+    });
+    document(&escape::shell_of_names(&explored.recording.origin.command), [run].into_iter().chain(classes))
 }
 
 /// The text report: each class in brief, and the verdict.

@@ -1,24 +1,23 @@
 //! The HTML and JUnit reports of a run that ended without a result.
 
 use maud::{DOCTYPE, html};
+use quick_junit::{NonSuccessKind, TestCaseStatus};
 
 use crate::escape;
+use crate::explain::junit::{case, document, explained};
 use crate::explain::report::Verdict;
 
 /// Whether a text is an HTML or JUnit report that crashcheck wrote.
 pub(crate) fn is_report(text: &str) -> bool {
-    text.contains("<testcase classname=\"crashcheck\"") || text.contains("<footer>crashcheck ")
+    let is_our_case = |line: &str| line.contains("<testcase ") && line.contains(" classname=\"crashcheck\"");
+    text.lines().any(is_our_case) || text.contains("<footer>crashcheck ")
 }
 
 /// A JUnit report with one error.
 pub(crate) fn junit(reason: &str) -> String {
-    format!(
-        "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n\
-         <testsuite name=\"crashcheck\" tests=\"1\" failures=\"0\" errors=\"1\" skipped=\"0\">\n\
-         <testcase classname=\"crashcheck\" name=\"0 states\"><error message=\"{}: {}\"/></testcase>\n</testsuite>\n",
-        Verdict::HarnessBroken.name(),
-        escape::xml(&escape::word(reason))
-    )
+    let message = format!("{}: {reason}", Verdict::HarnessBroken.name());
+    let error = explained(TestCaseStatus::non_success(NonSuccessKind::Error), &message, None);
+    document("crashcheck", [case("0 states", error, "")])
 }
 
 /// A page with only the reason.

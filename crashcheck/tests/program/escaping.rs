@@ -105,7 +105,7 @@ pub(crate) fn control_characters_never_reach_the_output() {
         harmless(name, fixture.read(name).as_bytes());
     }
     let junit = fixture.read("junit.xml");
-    // Well-formedness for arbitrary text is tested with the escaping code.
+    // Well-formedness for arbitrary text is tested with the JUnit writer.
     assert!(junit.contains("<failure "), "{junit}");
     // The second time, all of it is known.
     run(&fixture, &[&explore[..], &reports].concat()).ends(0);

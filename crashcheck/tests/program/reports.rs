@@ -55,7 +55,7 @@ pub(crate) fn every_verdict_is_reported() {
     let fixture = Fixture::of("publish-synced");
     let (_, page, junit) = reports(&fixture, "check-publish", 0);
     assert!(page.contains("PASS") && !page.contains("<article"));
-    assert!(junit.contains("failures=\"0\" errors=\"0\""), "{junit}");
+    assert!(junit.contains("errors=\"0\" failures=\"0\""), "{junit}");
     let (_, page, junit) = reports(&fixture, "no-such-role", 3);
     assert!(page.contains("HARNESS-BROKEN") && junit.contains("<error"), "{junit}");
 }
