@@ -161,6 +161,14 @@ impl RaftLogStorage<Types> for Log {
         self.store().save_vote(Vote { term: leader.term, node: leader.voted_for << 1 | u64::from(committed) })
     }
 
+    async fn save_committed(&mut self, committed: Option<LogIdOf<Types>>) -> io::Result<()> {
+        committed.map_or(Ok(()), |id| self.store().save_committed(numbers(&id)))
+    }
+
+    async fn read_committed(&mut self) -> io::Result<Option<LogIdOf<Types>>> {
+        Ok(self.store().committed()?.map(log_id))
+    }
+
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
     where
         I: IntoIterator<Item = EntryOf<Types>> + OptionalSend,

@@ -20,7 +20,7 @@ pub mod place;
 #[cfg(feature = "recorded")]
 pub mod recorded;
 pub mod store;
-#[cfg(feature = "subjects")]
+#[cfg(any(feature = "subjects", feature = "redb"))]
 pub mod subjects;
 #[cfg(any(feature = "openraft_0_9", feature = "openraft_0_10"))]
 pub mod suite;

@@ -61,6 +61,16 @@ pub trait Store: Send {
     /// The purged and the last id; the last is the purged one if the log is empty.
     fn ends(&mut self) -> io::Result<Ends>;
 
+    /// Stores the last committed id. A store need not keep it.
+    fn save_committed(&mut self, _committed: Id) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// The last committed id, if the store has kept it.
+    fn committed(&mut self) -> io::Result<Option<Id>> {
+        Ok(None)
+    }
+
     /// Whether the store keeps snapshots.
     fn keeps_snapshots(&self) -> bool {
         false

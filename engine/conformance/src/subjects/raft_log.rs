@@ -1,4 +1,4 @@
-//! A store on raft-log, in a real directory only. As its documentation recommends, every call is followed by a flush.
+//! A store on raft-log, in a real directory only. Every append and vote is followed by a flush with a sync.
 
 use std::io;
 use std::sync::Arc;
@@ -61,7 +61,7 @@ impl Wrapped {
     fn flush(&mut self) -> io::Result<()> {
         let (sender, receiver) = std::sync::mpsc::channel();
         // The receiver is gone if the flush was rejected.
-        self.log.flush(Flushed(Box::new(move |result| drop(sender.send(result)))))?;
+        self.log.flush(true, Some(Flushed(Box::new(move |result| drop(sender.send(result))))))?;
         receiver.recv().map_err(io::Error::other)?
     }
 }
@@ -74,7 +74,7 @@ impl Store for Wrapped {
     fn append(&mut self, entries: Vec<Entry>, done: Done) -> io::Result<()> {
         let entries = entries.into_iter().map(|entry| ((entry.id.term, entry.id.index), entry.payload));
         self.log.append(entries)?;
-        self.log.flush(Flushed(done))
+        self.log.flush(true, Some(Flushed(done)))
     }
 
     fn save_vote(&mut self, vote: Vote) -> io::Result<()> {

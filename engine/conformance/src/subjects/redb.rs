@@ -10,13 +10,16 @@ use std::io;
 use crate::cases::Subject;
 use crate::place::Place;
 use crate::store::{Done, Ends, Entry, Id, Store, Vote};
-use redb::{Database, ReadableDatabase, StorageBackend, TableDefinition};
+use redb::{
+    Database, Key, ReadOnlyDatabase, ReadOnlyTable, ReadableDatabase, ReadableTable, TableDefinition,
+    TableError, Value, WriteTransaction,
+};
 use seawall::vfs::mem::{MemFile, MemVfs};
 use seawall::vfs::{self, Access, File, Vfs};
 
 /// Terms and payloads by index.
 const LOG: TableDefinition<u64, (u64, &str)> = TableDefinition::new("log");
-/// The vote and the purged id, two numbers each.
+/// The vote, and the purged and committed ids, two numbers each.
 const META: TableDefinition<&str, (u64, u64)> = TableDefinition::new("meta");
 const FILE: &str = "store.redb";
 
@@ -34,7 +37,7 @@ impl Subject for Redb {
             }
             Place::Directory { path, .. } => Database::create(path.join(FILE)),
         };
-        Ok(Box::new(Redbed { database: database.map_err(io::Error::other)? }))
+        Ok(Box::new(Opened::Writable(database.map_err(io::Error::other)?)))
     }
 }
 
@@ -63,60 +66,83 @@ impl fmt::Debug for Backend {
     }
 }
 
-impl StorageBackend for Backend {
-    fn len(&self) -> io::Result<u64> {
-        self.file.len()
-    }
+#[expect(clippy::allow_attributes, reason = "the lint depends on the version of redb")]
+#[allow(dead_code, reason = "used only with redb 4")]
+type BackendError = io::Error;
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        vfs::read_exact_at(&self.file, out, offset)
-    }
+const _: () = {
+    // redb 5 has its own `BackendError`, and this import then shadows the one above.
+    use redb::*;
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.file.set_len(len)
-    }
+    impl StorageBackend for Backend {
+        fn len(&self) -> Result<u64, BackendError> {
+            self.file.len().map_err(BackendError::from)
+        }
 
-    fn sync_data(&self) -> io::Result<()> {
-        if self.syncs { self.file.sync_data() } else { Ok(()) }
-    }
+        fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+            vfs::read_exact_at(&self.file, out, offset).map_err(BackendError::from)
+        }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        vfs::write_all_at::<MemVfs>(&self.file, data, offset)
+        fn set_len(&self, len: u64) -> Result<(), BackendError> {
+            self.file.set_len(len).map_err(BackendError::from)
+        }
+
+        fn sync_data(&self) -> Result<(), BackendError> {
+            if self.syncs { self.file.sync_data().map_err(BackendError::from) } else { Ok(()) }
+        }
+
+        fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+            vfs::write_all_at::<MemVfs>(&self.file, data, offset).map_err(BackendError::from)
+        }
     }
+};
+
+/// The store in an open database.
+#[doc(hidden)] // The migration tests open the database themselves. redb's types are not part of this crate's API.
+pub enum Opened {
+    Writable(Database),
+    ReadOnly(ReadOnlyDatabase),
 }
 
-struct Redbed {
-    database: Database,
-}
-
-impl Redbed {
+impl Opened {
     /// Runs one write transaction.
-    fn write(
-        &self,
-        change: impl FnOnce(&redb::WriteTransaction) -> Result<(), redb::Error>,
-    ) -> io::Result<()> {
-        let run = || -> Result<(), redb::Error> {
-            let transaction = self.database.begin_write()?;
-            change(&transaction)?;
-            transaction.commit()?;
-            Ok(())
+    fn write(&self, change: impl FnOnce(&WriteTransaction) -> Result<(), redb::Error>) -> io::Result<()> {
+        let Self::Writable(database) = self else {
+            return Err(io::Error::other("the store is open read-only"));
         };
-        run().map_err(io::Error::other)
+        let transaction = database.begin_write().map_err(io::Error::other)?;
+        change(&transaction).map_err(io::Error::other)?;
+        transaction.commit().map_err(io::Error::other)
     }
 
-    fn meta(&self, key: &str) -> io::Result<Option<(u64, u64)>> {
-        let run = || -> Result<Option<(u64, u64)>, redb::Error> {
-            let table = match self.database.begin_read()?.open_table(META) {
-                Err(redb::TableError::TableDoesNotExist(_)) => return Ok(None),
-                other => other?,
-            };
-            Ok(table.get(key)?.map(|value| value.value()))
+    /// Runs one read transaction. A table that does not exist yet yields the default value.
+    fn query<K: Key, V: Value, T: Default>(
+        &self,
+        table: TableDefinition<K, V>,
+        query: impl FnOnce(ReadOnlyTable<K, V>) -> redb::Result<T>,
+    ) -> io::Result<T> {
+        let transaction = match self {
+            Self::Writable(database) => database.begin_read(),
+            Self::ReadOnly(database) => database.begin_read(),
         };
-        run().map_err(io::Error::other)
+        match transaction.map_err(io::Error::other)?.open_table(table) {
+            Err(TableError::TableDoesNotExist(_)) => Ok(T::default()),
+            table => query(table.map_err(io::Error::other)?).map_err(io::Error::other),
+        }
+    }
+
+    /// Reads a value of the metadata table.
+    pub fn meta(&self, key: &str) -> io::Result<Option<(u64, u64)>> {
+        self.query(META, |table| Ok(table.get(key)?.map(|value| value.value())))
+    }
+
+    /// Stores a value in the metadata table. Durable on return.
+    pub fn save_meta(&self, key: &str, value: (u64, u64)) -> io::Result<()> {
+        self.write(|transaction| Ok(transaction.open_table(META)?.insert(key, value).map(drop)?))
     }
 }
 
-impl Store for Redbed {
+impl Store for Opened {
     fn append(&mut self, entries: Vec<Entry>, done: Done) -> io::Result<()> {
         let written = self.write(|transaction| {
             let mut table = transaction.open_table(LOG)?;
@@ -130,21 +156,23 @@ impl Store for Redbed {
     }
 
     fn save_vote(&mut self, vote: Vote) -> io::Result<()> {
-        self.write(|transaction| {
-            transaction.open_table(META)?.insert("vote", (vote.term, vote.node))?;
-            Ok(())
-        })
+        self.save_meta("vote", (vote.term, vote.node))
     }
 
     fn vote(&mut self) -> io::Result<Option<Vote>> {
         Ok(self.meta("vote")?.map(|(term, node)| Vote { term, node }))
     }
 
+    fn save_committed(&mut self, committed: Id) -> io::Result<()> {
+        self.save_meta("committed", (committed.term, committed.index))
+    }
+
+    fn committed(&mut self) -> io::Result<Option<Id>> {
+        Ok(self.meta("committed")?.map(|(term, index)| Id { term, index }))
+    }
+
     fn truncate(&mut self, from: u64) -> io::Result<()> {
-        self.write(|transaction| {
-            transaction.open_table(LOG)?.retain_in(from.., |_, _| false)?;
-            Ok(())
-        })
+        self.write(|transaction| Ok(transaction.open_table(LOG)?.retain_in(from.., |_, _| false)?))
     }
 
     fn purge(&mut self, upto: Id) -> io::Result<()> {
@@ -156,11 +184,7 @@ impl Store for Redbed {
     }
 
     fn read(&mut self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
-        let run = || -> Result<Vec<Entry>, redb::Error> {
-            let table = match self.database.begin_read()?.open_table(LOG) {
-                Err(redb::TableError::TableDoesNotExist(_)) => return Ok(Vec::new()),
-                other => other?,
-            };
+        self.query(LOG, |table| {
             let mut found = Vec::new();
             for item in table.range(from..to.max(from))? {
                 let (index, value) = item?;
@@ -168,13 +192,14 @@ impl Store for Redbed {
                 found.push(Entry { id: Id { term, index: index.value() }, payload: payload.to_owned() });
             }
             Ok(found)
-        };
-        run().map_err(io::Error::other)
+        })
     }
 
     fn ends(&mut self) -> io::Result<Ends> {
         let purged = self.meta("purged")?.map(|(term, index)| Id { term, index });
-        let last = self.read(0, u64::MAX)?.last().map(|entry| entry.id);
+        let last = self.query(LOG, |table| {
+            Ok(table.last()?.map(|(index, value)| Id { term: value.value().0, index: index.value() }))
+        })?;
         Ok((purged, last.or(purged)))
     }
 }
