@@ -62,7 +62,7 @@ const CLUSTERS: [(&str, &str, Run); 5] = [
         openraft::on_raft_log(dir, load, Some(Duration::from_micros(10)))
     }),
     ("raft", "seawall", raft_rs::run::<seawall_raft::Group>),
-    ("raft", "raft-engine", raft_rs::run::<raft_rs::stores::RaftEngine>),
+    ("raft", "raft-engine", raft_rs::run::<seawall_bench_peers::raft_rs::RaftEngine>),
 ];
 
 const COLUMNS: [Column<'_>; 11] = [

@@ -12,6 +12,8 @@ use openraft_0_10::{self as openraft, BasicNode, Config, SnapshotPolicy};
 use seawall::{CreateOptions, Options};
 use seawall_bench::results::Figures;
 use seawall_bench::sample::Latencies;
+use seawall_bench_peers::openraft::Log;
+use seawall_bench_peers::raft_log::{self, RaftLog};
 use seawall_openraft::{Node, v0_10};
 use wire::Wire;
 
@@ -19,7 +21,6 @@ use crate::measure::{Load, Measurement, PATIENCE, RETAINED_ENTRIES, SNAPSHOT_INT
 use crate::timeline::Timed;
 
 mod machine;
-mod raft_log;
 mod wire;
 
 openraft::declare_raft_types!(
@@ -54,7 +55,12 @@ pub(crate) fn on_seawall(dir: &Path, load: Load) -> Result<Figures> {
 
 /// Runs a cluster on raft-log, with its default group-commit delay unless `delay` is given.
 pub(crate) fn on_raft_log(dir: &Path, load: Load, delay: Option<Duration>) -> Result<Figures> {
-    run(dir, load, |_, dir| Ok(raft_log::Log::open(dir, delay)?))
+    run(dir, load, |_, dir| {
+        std::fs::create_dir_all(dir)?;
+        let mut config = raft_log::Config::new(dir.display());
+        config.wal.flush_batch_wait = delay;
+        Ok(Log::<Types>::from(RaftLog::open(config.into())?))
+    })
 }
 
 /// Runs the workload on three nodes, each with a store in its own subdirectory of `dir`.

@@ -4,7 +4,7 @@
 //! Each node periodically records a snapshot and compacts its log. The leader keeps the entries that a follower still
 //! needs, so no snapshot is ever sent.
 
-pub(crate) mod stores;
+mod stores;
 
 use std::collections::VecDeque;
 use std::path::Path;

@@ -3,22 +3,13 @@
 use std::path::Path;
 
 use ::raft_engine::env::DefaultFileSystem;
-use ::raft_engine::{Command, Config, Engine, LogBatch, MessageExt, ReadableSize};
-use raft_proto::eraftpb::Entry;
+use ::raft_engine::{Command, Config, Engine, LogBatch, ReadableSize};
+use raft::eraftpb::Entry;
 use seawall_bench::subject::{Item, Subject};
+use seawall_bench_peers::raft_rs::Entries;
 
 /// An engine in a directory.
 pub(crate) struct Peer(Engine<DefaultFileSystem>);
-
-struct Entries;
-
-impl MessageExt for Entries {
-    type Entry = Entry;
-
-    fn index(entry: &Entry) -> u64 {
-        entry.index
-    }
-}
 
 fn defaults(dir: &Path) -> Config {
     Config { dir: dir.join("log").to_string_lossy().into_owned(), ..Config::default() }

@@ -5,6 +5,8 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
+use raft::eraftpb::HardState;
+use seawall_bench_peers::raft_rs::{GROUP, HARD_STATE};
 use seawall_migrate::Options;
 use seawall_migrate::raft_rs::Import;
 
@@ -31,7 +33,8 @@ fn unclosed_raft_engine() -> Result<()> {
         // Any write preallocates space. This one changes nothing.
         store.start_after(PURGED, direction::term(PURGED)).map_err(anyhow::Error::from_boxed)?;
         if cause == Some("has 2 groups") {
-            store.add_group().map_err(anyhow::Error::from_boxed)?;
+            let hard = HardState { term: 1, ..HardState::default() };
+            store.write(true, |batch| batch.put_message(GROUP + 1, HARD_STATE.into(), &hard))?;
         }
         fs::create_dir(&source)?;
         for file in fs::read_dir(&running)? {
@@ -40,7 +43,7 @@ fn unclosed_raft_engine() -> Result<()> {
         }
         ensure!(!find(&source, &[0; 64])?.is_empty(), "nothing was preallocated");
         if cause == Some("is corrupt from byte") {
-            flip(&find(&source, b"hard state")?)?;
+            flip(&find(&source, HARD_STATE)?)?;
         }
         match (direction.finish(dir.path(), 10), cause) {
             (result, None) => result?,

@@ -40,6 +40,17 @@ pub(crate) enum Mode {
     Source,
 }
 
+impl Mode {
+    /// The node whose store an open at this path must create, if any.
+    pub(crate) fn creates(self, path: &Path) -> Option<u64> {
+        match self {
+            Self::Create(node) => Some(node),
+            Self::Start => (!path.exists()).then_some(NODE),
+            Self::Source => None,
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
 pub(crate) enum Kind {
     RaftLog,

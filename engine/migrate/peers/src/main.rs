@@ -1,6 +1,6 @@
 //! Migrates between seawall and raft-log, raft-engine and redb, in both directions and in real processes.
 //!
-//! The stores in `openraft` and `raft_rs` also show how an application opens each of them for a migration.
+//! The adapters are in `bench/peers`. `openraft` and `raft_rs` also show how an application opens each store for a migration.
 
 mod bad_input;
 mod direction;

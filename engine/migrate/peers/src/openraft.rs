@@ -1,30 +1,29 @@
-//! The log stores of openraft: filling, checking and migrating them.
-
-mod adapter;
-mod raft_log;
-mod redb;
+//! The log stores of openraft: opening, filling, checking and migrating them.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{Result, ensure};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
-use openraft::type_config::alias::{EntryOf, LeaderIdOf, LogIdOf, VoteOf};
+use openraft::type_config::alias::{CommittedLeaderIdOf, EntryOf, LogIdOf, VoteOf};
 use openraft::{EntryPayload, Membership, RaftLogReader};
 use seawall::{CreateOptions, Options, RecoveryPolicy};
+use seawall_bench_peers::conformance::for_openraft::{self, Types};
+use seawall_bench_peers::conformance::subjects::redb::Opened;
+use seawall_bench_peers::openraft::Schema;
+use seawall_bench_peers::raft_log::api::raft_log_writer::RaftLogWriter;
+use seawall_bench_peers::{raft_log, redb};
 use seawall_migrate::{Migration, Source};
 use seawall_openraft::Node;
 
 use crate::direction::{CLUSTER, Mode, NODE, PURGED, Running, command, term};
 
-openraft::declare_raft_types!(pub(crate) Types: D = String, R = ());
-
 type Entry = EntryOf<Types>;
 type LogId = LogIdOf<Types>;
 type Vote = VoteOf<Types>;
 
-pub(crate) type RaftLog = adapter::Adapter<raft_log::Store>;
-pub(crate) type Redb = adapter::Adapter<redb::Store>;
+pub(crate) type RaftLog = seawall_bench_peers::openraft::Log<Types>;
+pub(crate) type Redb = for_openraft::Log;
 pub(crate) type Seawall = seawall_openraft::v0_10::Log<Types>;
 
 const BATCH: usize = 4096;
@@ -36,10 +35,8 @@ pub(crate) trait Open: RaftLogStorage<Types> + Sized {
 
 impl Open for Seawall {
     fn open_at(path: &Path, mode: Mode) -> Result<(Self, u64)> {
-        match mode {
-            Mode::Create(node) => drop(Node::create(path, &CreateOptions::new(CLUSTER, node))?),
-            Mode::Start if !path.exists() => return Self::open_at(path, Mode::Create(NODE)),
-            _ => {}
+        if let Some(node) = mode.creates(path) {
+            Node::create(path, &CreateOptions::new(CLUSTER, node))?;
         }
         let recovery = if mode == Mode::Source { RecoveryPolicy::Refuse } else { RecoveryPolicy::Block };
         let open = |node| Node::open(path, CLUSTER, node, Options { recovery, ..Options::default() });
@@ -49,6 +46,44 @@ impl Open for Seawall {
             opened => opened?,
         };
         Ok((Self::open(&store, 1)?, store.engine().identity().node))
+    }
+}
+
+impl Open for RaftLog {
+    fn open_at(path: &Path, mode: Mode) -> Result<(Self, u64)> {
+        let (mut config, new_node) = (raft_log::Config::new(path.display()), mode.creates(path));
+        // raft-log keeps all of its newest chunk in memory.
+        config.wal.chunk_max_records = Some(64 << 10);
+        // By default, an open cuts off a last record that it cannot read.
+        config.wal.truncate_incomplete_record = Some(mode != Mode::Source);
+        if new_node.is_some() {
+            std::fs::create_dir(path)?;
+        }
+        let mut log = raft_log::RaftLog::<Schema<Types>>::open(config.into())?;
+        if new_node.is_some() {
+            log.save_user_data(new_node)?;
+            log.flush(true, None)?;
+            log.wait_worker_idle()?;
+        }
+        let node = log.log_state().user_data.unwrap_or(0);
+        Ok((log.into(), node))
+    }
+}
+
+impl Open for Redb {
+    fn open_at(path: &Path, mode: Mode) -> Result<(Self, u64)> {
+        let (mut builder, new_node) = (redb::Database::builder(), mode.creates(path));
+        builder.set_cache_size(32 << 20);
+        let store = match mode {
+            // Reads do not verify checksums, so without this check a corrupt entry would be copied.
+            Mode::Source => Opened::ReadOnly(builder.set_check_integrity_on_open(true).open_read_only(path)?),
+            _ => Opened::Writable(builder.create(path)?),
+        };
+        if let Some(node) = new_node {
+            store.save_meta("node", (node, 0))?;
+        }
+        let (node, _) = store.meta("node")?.unwrap_or_default();
+        Ok((Self::new(Box::new(store)), node))
     }
 }
 
@@ -71,7 +106,7 @@ pub(crate) fn migrate<S: Open, T: Open>(migration: Migration<'_>) -> Result<()> 
 }
 
 fn log_id(index: u64) -> LogId {
-    LogId::new(LeaderIdOf::<Types> { term: term(index), node_id: 1 + term(index) % 3 }, index)
+    LogId::new(CommittedLeaderIdOf::<Types>::new(term(index)), index)
 }
 
 fn entry(index: u64) -> Entry {

@@ -1,6 +1,5 @@
-//! The stores of raft-rs: filling, checking and migrating them.
+//! The stores of raft-rs: opening, filling, checking and migrating them.
 
-mod raft_engine;
 mod zero_tail;
 
 use std::io::Read;
@@ -11,13 +10,16 @@ use anyhow::{Context, Error, Result, ensure};
 use raft::GetEntriesContext;
 use raft::eraftpb::{ConfState, Entry, EntryType, HardState, SnapshotMetadata};
 use seawall::{CreateOptions, Engine, Options, RecoveryPolicy};
+use seawall_bench_peers::raft_engine::{self, Config, ReadableSize, RecoveryMode};
+use seawall_bench_peers::raft_rs::GROUP;
 use seawall_migrate::raft_rs::Import;
 use seawall_migrate::{Migration, Source};
 use seawall_raft::Group;
+use zero_tail::ZeroTail;
 
 use crate::direction::{CLUSTER, Mode, NODE, PURGED, Running, command, term};
 
-pub(crate) use self::raft_engine::RaftEngine;
+pub(crate) type RaftEngine = seawall_bench_peers::raft_rs::RaftEngine<ZeroTail>;
 
 const BATCH: usize = 4096;
 /// The snapshot is ahead of the compaction point, and the applied index is ahead of the snapshot.
@@ -35,14 +37,37 @@ pub(crate) trait Open: Import + Sized + 'static {
 
 impl Open for Group {
     fn open_at(path: &Path, mode: Mode) -> Result<(Self, u64)> {
-        match mode {
-            Mode::Create(node) => drop(Engine::create(path, &CreateOptions::new(CLUSTER, node))?),
-            Mode::Start if !path.exists() => return Self::open_at(path, Mode::Create(NODE)),
-            _ => {}
+        if let Some(node) = mode.creates(path) {
+            Engine::create(path, &CreateOptions::new(CLUSTER, node))?;
         }
         let recovery = if mode == Mode::Source { RecoveryPolicy::Refuse } else { RecoveryPolicy::Block };
         let engine = Arc::new(Engine::open(path, Options { recovery, ..Options::default() })?.0);
         Ok((Self::open(&engine, 1)?, engine.identity().node))
+    }
+}
+
+impl Open for RaftEngine {
+    fn into_source(self, node: u64) -> Source<Self> {
+        let groups = self.engine().raft_groups().len();
+        Source::of_node(self, node).with_group_count(groups)
+    }
+
+    fn open_at(path: &Path, mode: Mode) -> Result<(Self, u64)> {
+        let config = Config {
+            dir: path.to_str().context("the path is not UTF-8")?.into(),
+            // Without compression, the tests can find an entry to corrupt.
+            batch_compression_threshold: ReadableSize(0),
+            recovery_mode: RecoveryMode::TolerateTailCorruption,
+            ..Config::default()
+        };
+        let (new_node, files) = (mode.creates(path), ZeroTail { is_strict: mode == Mode::Source });
+        let mut store = Self::new(raft_engine::Engine::open_with_file_system(config, files.into())?)?;
+        store.reads_on_new_thread = true;
+        if let Some(node) = new_node {
+            store.write(true, |batch| batch.put(GROUP, "node".into(), node.to_le_bytes().into()))?;
+        }
+        let node = store.engine().get(GROUP, b"node").and_then(|bytes| bytes.try_into().ok());
+        Ok((store, node.map_or(0, u64::from_le_bytes)))
     }
 }
 

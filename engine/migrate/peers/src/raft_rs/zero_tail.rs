@@ -8,16 +8,16 @@ use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use raft_engine::env::{DefaultFileSystem, FileSystem, Handle, Permission};
+use seawall_bench_peers::raft_engine::env::{DefaultFileSystem, FileSystem, Handle, Permission};
 
 type DefaultHandle = <DefaultFileSystem as FileSystem>::Handle;
 
-pub(super) struct ZeroTail {
+pub(crate) struct ZeroTail {
     /// If false, this behaves like the default file system.
     pub(super) is_strict: bool,
 }
 
-pub(super) struct GuardedHandle {
+pub(crate) struct GuardedHandle {
     inner: Arc<DefaultHandle>,
     /// The file's path, if truncations are checked.
     checked: Option<PathBuf>,

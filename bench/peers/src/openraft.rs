@@ -1,7 +1,7 @@
 //! raft-log as openraft's log storage.
 //!
-//! It makes the same choices as openraft's `examples/log-wal`: the default configuration, values in MessagePack with
-//! field names, and one asynchronous read-write lock. The calls sync as follows:
+//! It makes the same choices as openraft's `examples/log-wal`: values in MessagePack with field names, and one
+//! asynchronous read-write lock. The calls sync as follows:
 //!
 //! | call | sync |
 //! | --- | --- |
@@ -13,26 +13,28 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
-use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
-use ::raft_log::api::raft_log_writer::RaftLogWriter;
-use ::raft_log::codeq::{Decode, Encode, OffsetWriter};
-use ::raft_log::{Callback, Config, RaftLog};
-use openraft_0_10::storage::{IOFlushed, RaftLogStorage};
-use openraft_0_10::type_config::TypeConfigExt;
-use openraft_0_10::type_config::alias::{EntryOf, LogIdOf, VoteOf};
-use openraft_0_10::{LogState, OptionalSend, RaftLogReader};
+use openraft::entry::RaftEntry;
+use openraft::storage::{IOFlushed, RaftLogStorage};
+use openraft::type_config::TypeConfigExt;
+use openraft::type_config::alias::{EntryOf, LogIdOf, VoteOf};
+use openraft::{LogState, OptionalSend, RaftLogReader, RaftTypeConfig};
+use raft_log::api::raft_log_writer::RaftLogWriter;
+use raft_log::codeq::{Decode, Encode, OffsetWriter};
+use raft_log::{Callback, RaftLog};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::RwLock;
 
-use super::Types;
+/// A type configuration whose entries raft-log can cache, and whose votes it can order.
+pub trait Config: RaftTypeConfig<Entry: Clone, Vote: PartialOrd> {}
+
+impl<C: RaftTypeConfig<Entry: Clone, Vote: PartialOrd>> Config for C {}
 
 /// A value that is stored as MessagePack.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Packed<T>(T);
+pub struct Packed<T>(T);
 
 impl<T: Serialize> Encode for Packed<T> {
     fn encode<W: io::Write>(&self, to: W) -> io::Result<usize> {
@@ -51,23 +53,24 @@ impl<T: DeserializeOwned> Decode for Packed<T> {
 }
 
 /// Passes the result of a sync to openraft.
-struct Synced(IOFlushed<Types>);
+pub struct Synced<C: Config>(IOFlushed<C>);
 
-impl Callback for Synced {
+impl<C: Config> Callback for Synced<C> {
     fn send(self, result: io::Result<()>) {
         self.0.io_completed(result);
     }
 }
 
+/// The types that raft-log stores. The user data is free for a node id.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Schema;
+pub struct Schema<C>(C);
 
-impl ::raft_log::Types for Schema {
-    type LogId = Packed<LogIdOf<Types>>;
-    type LogPayload = Packed<EntryOf<Types>>;
-    type Vote = Packed<VoteOf<Types>>;
-    type Callback = Synced;
-    type UserData = String;
+impl<C: Config> raft_log::Types for Schema<C> {
+    type LogId = Packed<LogIdOf<C>>;
+    type LogPayload = Packed<EntryOf<C>>;
+    type Vote = Packed<VoteOf<C>>;
+    type Callback = Synced<C>;
+    type UserData = u64;
 
     fn log_index(id: &Self::LogId) -> u64 {
         id.0.index()
@@ -80,15 +83,11 @@ impl ::raft_log::Types for Schema {
 
 /// The log and its readers.
 #[derive(Clone)]
-pub(crate) struct Log(Arc<RwLock<RaftLog<Schema>>>);
+pub struct Log<C: Config>(Arc<RwLock<RaftLog<Schema<C>>>>);
 
-impl Log {
-    /// Creates a log. `delay` replaces the default group-commit delay.
-    pub(crate) fn open(dir: &Path, delay: Option<Duration>) -> io::Result<Self> {
-        std::fs::create_dir_all(dir)?;
-        let mut config = Config::new(dir.display());
-        config.wal.flush_batch_wait = delay;
-        Ok(Self(Arc::new(RwLock::new(RaftLog::open(Arc::new(config))?))))
+impl<C: Config> From<RaftLog<Schema<C>>> for Log<C> {
+    fn from(log: RaftLog<Schema<C>>) -> Self {
+        Self(Arc::new(RwLock::new(log)))
     }
 }
 
@@ -96,11 +95,11 @@ fn unpacked<T: Clone>(value: Option<&Packed<T>>) -> Option<T> {
     value.map(|Packed(value)| value.clone())
 }
 
-impl RaftLogReader<Types> for Log {
+impl<C: Config> RaftLogReader<C> for Log<C> {
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: R,
-    ) -> io::Result<Vec<EntryOf<Types>>> {
+    ) -> io::Result<Vec<EntryOf<C>>> {
         let [from, to] =
             [(range.start_bound(), 0, 0), (range.end_bound(), 1, u64::MAX)].map(|bound| match bound {
                 (Bound::Included(index), is_end, _) => index + is_end,
@@ -110,45 +109,45 @@ impl RaftLogReader<Types> for Log {
         self.0.read().await.read(from, to).map(|found| Ok(found?.1.0)).collect()
     }
 
-    async fn read_vote(&mut self) -> io::Result<Option<VoteOf<Types>>> {
+    async fn read_vote(&mut self) -> io::Result<Option<VoteOf<C>>> {
         Ok(unpacked(self.0.read().await.log_state().vote()))
     }
 }
 
-impl RaftLogStorage<Types> for Log {
+impl<C: Config> RaftLogStorage<C> for Log<C> {
     type LogReader = Self;
 
-    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<C>) -> io::Result<()>
     where
-        I: IntoIterator<Item = EntryOf<Types>> + OptionalSend,
+        I: IntoIterator<Item = EntryOf<C>> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let mut log = self.0.write().await;
-        log.append(entries.into_iter().map(|entry| (Packed(entry.log_id), Packed(entry))))?;
+        log.append(entries.into_iter().map(|entry| (Packed(entry.log_id()), Packed(entry))))?;
         log.flush(true, Some(Synced(callback)))
     }
 
-    async fn save_vote(&mut self, vote: &VoteOf<Types>) -> io::Result<()> {
-        let (sender, synced) = Types::oneshot();
+    async fn save_vote(&mut self, vote: &VoteOf<C>) -> io::Result<()> {
+        let (sender, synced) = C::oneshot();
         let mut log = self.0.write().await;
-        log.save_vote(Packed(*vote))?;
+        log.save_vote(Packed(vote.clone()))?;
         log.flush(true, Some(Synced(IOFlushed::signal(sender))))?;
         drop(log);
-        synced.await.map_err(io::Error::other)?
+        synced.await.map_err(|_| io::Error::other("raft-log dropped the callback of a vote"))?
     }
 
-    async fn purge(&mut self, upto: LogIdOf<Types>) -> io::Result<()> {
+    async fn purge(&mut self, upto: LogIdOf<C>) -> io::Result<()> {
         let mut log = self.0.write().await;
         log.purge(Packed(upto))?;
         log.flush(true, None)
     }
 
-    async fn save_committed(&mut self, committed: Option<LogIdOf<Types>>) -> io::Result<()> {
+    async fn save_committed(&mut self, committed: Option<LogIdOf<C>>) -> io::Result<()> {
         let mut log = self.0.write().await;
         committed.map_or(Ok(()), |id| log.commit(Packed(id)).map(drop))
     }
 
-    async fn truncate_after(&mut self, kept: Option<LogIdOf<Types>>) -> io::Result<()> {
+    async fn truncate_after(&mut self, kept: Option<LogIdOf<C>>) -> io::Result<()> {
         let mut log = self.0.write().await;
         let kept = kept.map(|id| id.index());
         if log.log_state().last().map(|last| last.0.index()) > kept {
@@ -157,11 +156,11 @@ impl RaftLogStorage<Types> for Log {
         Ok(())
     }
 
-    async fn read_committed(&mut self) -> io::Result<Option<LogIdOf<Types>>> {
+    async fn read_committed(&mut self) -> io::Result<Option<LogIdOf<C>>> {
         Ok(unpacked(self.0.read().await.log_state().committed()))
     }
 
-    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<C>> {
         let log = self.0.read().await;
         let [last_purged_log_id, last_log_id] =
             [log.log_state().purged(), log.log_state().last()].map(unpacked);
