@@ -41,13 +41,16 @@ impl Subject for Redb {
     }
 }
 
+/// The error of a backend in redb 4.
+type BackendError = io::Error;
+
 struct Backend {
     file: MemFile,
     syncs: bool,
 }
 
 impl Backend {
-    fn open(disk: &MemVfs, syncs: bool) -> io::Result<Self> {
+    fn open(disk: &MemVfs, syncs: bool) -> Result<Self, BackendError> {
         let file = match disk.open(FILE, Access::ReadWrite) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
                 let file = disk.create(FILE)?;
@@ -65,10 +68,6 @@ impl fmt::Debug for Backend {
         f.write_str("a file on a simulated disk")
     }
 }
-
-#[expect(clippy::allow_attributes, reason = "the lint depends on the version of redb")]
-#[allow(dead_code, reason = "used only with redb 4")]
-type BackendError = io::Error;
 
 const _: () = {
     // redb 5 has its own `BackendError`, and this import then shadows the one above.
