@@ -235,7 +235,7 @@ fn restricted_words_appear_only_in_allowed_files() {
 #[test]
 fn the_oracle_imports_only_plain_types() {
     let sources = sources();
-    let oracle = sources.iter().find(|source| source.path == "crashcheck/seawall/src/oracle.rs");
+    let oracle = sources.iter().find(|source| source.path == "crashcheck/testkit/src/model.rs");
     let oracle = oracle.expect("the oracle has a file of its own");
     let uses: Vec<&str> = oracle.code.split("seawall").skip(1).collect();
     assert!(!uses.is_empty(), "the oracle uses the engine's types");

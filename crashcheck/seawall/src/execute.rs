@@ -38,8 +38,8 @@ pub use corruption::{damages, heal};
 use crashcheck_core::subject::Violation;
 use crashcheck_core::trace::Trace;
 pub use options::{create_options, open, open_options};
+pub use seawall_testkit::operations::{add_to_batch, refusal, write_batch, write_snapshot};
 use snapshots::receive_snapshot;
-pub use snapshots::write_snapshot;
 pub use stalled::{stall, stalls};
 
 /// The value of every trace marker. Only their count matters.
@@ -78,28 +78,6 @@ impl Run {
     pub fn kept_after(&self, events: usize) -> Option<&Arc<Kept>> {
         kept_after(&self.kept, events)
     }
-}
-
-/// Maps an engine error to the model's corresponding refusal, if there is one.
-#[must_use]
-pub fn refusal(error: &Error) -> Option<Refusal> {
-    Some(match error {
-        Error::UnknownGroup { .. } => Refusal::NoGroup,
-        Error::GroupExists { .. } => Refusal::GroupExists,
-        Error::Compacted { .. } => Refusal::Compacted,
-        Error::Gap { .. } => Refusal::Gap,
-        Error::Conflict { .. } => Refusal::Conflict,
-        Error::WouldOverwrite { .. } => Refusal::WouldOverwrite,
-        Error::TermRegression { .. } => Refusal::TermRegression,
-        Error::StaleVote { .. } => Refusal::StaleVote,
-        Error::CommitOutOfRange { .. } => Refusal::CommitOutOfRange,
-        Error::PastEnd { .. } => Refusal::PastEnd,
-        Error::Committed { .. } => Refusal::Committed,
-        Error::NotCovered { .. } => Refusal::NotCovered,
-        Error::StaleSnapshot { .. } => Refusal::Stale,
-        Error::OutOfRange { .. } => Refusal::OutOfRange,
-        _ => return None,
-    })
 }
 
 /// Runs a sequence.
@@ -624,34 +602,6 @@ impl App {
             Err(e) => self.fault("P12", format!("the open store: {e}")),
         }
     }
-}
-
-/// Builds a `WriteBatch` from model operations.
-pub fn write_batch(acts: &[Act]) -> WriteBatch {
-    add_to_batch(WriteBatch::new(), acts)
-}
-
-/// Adds operations of the model to a batch.
-pub fn add_to_batch(mut batch: WriteBatch, acts: &[Act]) -> WriteBatch {
-    for act in acts {
-        let group = act.group;
-        match &act.what {
-            What::Create(_) => batch.create_group(group),
-            What::Remove => batch.remove_group(group),
-            What::Append(entry) => batch.append(group, entry.clone()),
-            What::Vote(vote) => batch.vote(group, vote.clone()),
-            What::Record(key, Some(value)) => batch.put_record(group, key, value),
-            What::Record(key, None) => batch.delete_record(group, key),
-            What::Commit(index) => batch.commit(group, *index),
-            What::Truncate(from) => batch.truncate_suffix(group, *from),
-            What::Compact(upto) => batch.compact_prefix(group, *upto),
-            What::Snapshot(s) => {
-                batch.external_snapshot(group, s.id, s.digest.expect("an external snapshot has a digest"))
-            }
-            What::Install(_) => unreachable!("an install is not part of a batch"),
-        };
-    }
-    batch
 }
 
 fn kept_after(kept: &[(usize, Arc<Kept>)], events: usize) -> Option<&Arc<Kept>> {

@@ -51,8 +51,6 @@ pub mod media;
 pub mod mirror;
 pub mod misread;
 pub mod mutants;
-pub mod observe;
-pub mod oracle;
 pub mod reader;
 pub mod replacement;
 pub mod replicas;
@@ -64,6 +62,8 @@ pub mod tally;
 pub mod temp_dir;
 pub mod transfer;
 pub mod watermarks;
+
+pub use seawall_testkit::{model as oracle, observe};
 
 // The released names of these modules.
 #[doc(hidden)]

@@ -1,8 +1,10 @@
 //! A follower of openraft 0.9 catches up through a large snapshot, and is killed twice on the way.
-//! The code is in `../cluster/src`.
+//! The code is in `crashcheck/testkit/src/cluster`.
 //!
 //! `cargo run --release -p seawall-openraft --example far_behind -- ENTRIES MIB`
 
+use seawall_testkit::cluster;
+
 fn main() -> anyhow::Result<()> {
-    seawall_openraft_cluster::far_behind(seawall_openraft_cluster::V0_9)
+    cluster::far_behind(cluster::V0_9)
 }

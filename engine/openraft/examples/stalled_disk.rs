@@ -14,7 +14,7 @@ use crashcheck::program::sandbox;
 use crashcheck::program::stalling::StallingDir;
 use seawall::{CreateOptions, Options};
 use seawall_openraft::Node;
-use seawall_openraft_cluster::{ALL as NODES, Call, Network, Peer, Progress, Set, Setup, V0_10};
+use seawall_testkit::cluster::{ALL as NODES, Call, Network, Peer, Progress, Set, Setup, V0_10};
 use tokio::runtime::{Builder, Runtime};
 
 /// How long anything is waited for.

@@ -13,7 +13,7 @@ use seawall::vfs::Vfs;
 use seawall::vfs::mem::{Call, CallKind, Fault, Image, MemVfs};
 use seawall::{CreateOptions, Engine, Entry, Error, Index, Lost, Mirror, MirrorMode, Options, Store, Vote};
 
-use crate::fixtures::{G, new_store, segments_of, with_group, without_threads};
+use seawall_testkit::fixtures::{G, new_store, segments_of, with_group, without_threads};
 
 fn small() -> CreateOptions {
     segments_of(64 << 10)
@@ -312,7 +312,7 @@ fn a_copy_with_a_destroyed_frame_is_rejected() {
     let (vfs, engine) = with_group(&small(), without_threads());
     (1..=3).for_each(|index| engine.append(G, &[entry(index)]).unwrap());
     let (backup, (name, mut bytes)) = (engine.backup().unwrap(), newest_segment(&vfs.image()));
-    let frame = crate::fixtures::locate(&vfs.image(), &entry(2).data).1 / 512 * 512;
+    let frame = seawall_testkit::fixtures::locate(&vfs.image(), &entry(2).data).1 / 512 * 512;
     bytes[frame..frame + 512].fill(0);
     let copy = BackupFile::new(backup.files()[&name].bytes(), move |out, at| {
         out.copy_from_slice(&bytes[usize::try_from(at).unwrap()..][..out.len()]);

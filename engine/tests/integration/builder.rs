@@ -3,7 +3,7 @@
 use seawall::vfs::mem::MemVfs;
 use seawall::{CreateOptions, Engine, Error, Feature, Options};
 
-use crate::fixtures::new_store;
+use seawall_testkit::fixtures::new_store;
 
 fn small() -> CreateOptions {
     CreateOptions { segment_bytes: 1 << 16, ..CreateOptions::new(7, 1) }

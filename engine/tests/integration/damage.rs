@@ -16,7 +16,7 @@ use seawall_format::layout::Field;
 use seawall_format::types::Shape;
 use seawall_format::{frame, mend, segment};
 
-use crate::fixtures::{G, corrupt, locate, new_store, open_intact, segments_of, small_chunks};
+use seawall_testkit::fixtures::{G, corrupt, locate, new_store, open_intact, segments_of, small_chunks};
 
 const OTHER: GroupId = GroupId(2);
 

@@ -14,7 +14,7 @@ use seawall::{
 use seawall_format::segment::{file_name, parse_name};
 use seawall_format::types::Shape;
 
-use crate::fixtures::{G, new_store, open_intact, segments_of, small_chunks, with_group};
+use seawall_testkit::fixtures::{G, new_store, open_intact, segments_of, small_chunks, with_group};
 
 fn small() -> CreateOptions {
     CreateOptions { seed: Some([9; 16]), ..segments_of(16 << 10) }

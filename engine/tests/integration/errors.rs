@@ -7,7 +7,7 @@ use seawall::{
 
 use tracing::span;
 
-use crate::fixtures::{segments_of, with_group, without_threads};
+use seawall_testkit::fixtures::{segments_of, with_group, without_threads};
 
 const GROUP: GroupId = GroupId(1);
 

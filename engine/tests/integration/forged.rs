@@ -17,7 +17,7 @@ use seawall_format::state::{Checkpoint, Group, Groups};
 use seawall_format::types::{END, FULL, Shape};
 use seawall_format::{evidence, mend};
 
-use crate::fixtures::{G, open_intact, segments_of, without_threads};
+use seawall_testkit::fixtures::{G, open_intact, segments_of, without_threads};
 
 fn created() -> (MemVfs, Shape) {
     let vfs = MemVfs::new();

@@ -7,7 +7,7 @@ use seawall::{
     RecoveryReport, Side, Store, Vote,
 };
 
-use crate::fixtures::{G, corrupt, locate, new_store, segments_of, without_threads};
+use seawall_testkit::fixtures::{G, corrupt, locate, new_store, segments_of, without_threads};
 
 /// The group whose entries fill most of each segment.
 const BULK: GroupId = GroupId(2);

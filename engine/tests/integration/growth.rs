@@ -10,7 +10,7 @@ use seawall::{
     Outcome, Vote, WriteBatch,
 };
 
-use crate::fixtures::{corrupt, open_intact, without_threads};
+use seawall_testkit::fixtures::{corrupt, open_intact, without_threads};
 
 const G: GroupId = GroupId(0);
 const KIB: u64 = 1024;

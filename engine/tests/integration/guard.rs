@@ -3,7 +3,7 @@
 use seawall::vfs::mem::MemVfs;
 use seawall::{Builder, CreateOptions, Engine, Entry, Error, Mirror, MirrorMode, Side, Vote};
 
-use crate::fixtures::{G, segments_of, without_threads};
+use seawall_testkit::fixtures::{G, segments_of, without_threads};
 
 fn guarded() -> (tempfile::TempDir, Builder) {
     let dir = tempfile::tempdir().unwrap();

@@ -12,7 +12,7 @@ use seawall::{
     CreateOptions, Driver, Engine, Entry, Error, Index, LogId, Options, OverloadReason, SnapshotFault,
 };
 
-use crate::fixtures::{G, segments_of};
+use seawall_testkit::fixtures::{G, segments_of};
 
 const LAST: u64 = 60;
 const EIO: i32 = 5;

@@ -6,7 +6,7 @@ use seawall::{
     CreateOptions, Digest, Engine, Entry, Error, GroupId, Index, LogId, Options, Outcome, Vote, WriteBatch,
 };
 
-use crate::fixtures::{G, new_store, without_threads};
+use seawall_testkit::fixtures::{G, new_store, without_threads};
 
 fn fresh(segment_bytes: u64, unit: u32, options: Options) -> (MemVfs, Engine<MemVfs>) {
     let create = CreateOptions { segment_bytes, unit, seed: Some([3; 16]), ..CreateOptions::new(1, 1) };

@@ -7,7 +7,6 @@ mod builder;
 mod damage;
 mod engine;
 mod errors;
-mod fixtures;
 mod forged;
 mod full_disk_open;
 mod growth;

@@ -7,7 +7,7 @@ use seawall::vfs::Vfs;
 use seawall::vfs::mem::{CallKind, Fault, MemVfs};
 use seawall::{Digest, Driver, Engine, Entry, Error, GroupId, Index, MergePolicy, Options, Store};
 
-use crate::fixtures::{corrupt, new_store, open_intact, segments_of, without_threads};
+use seawall_testkit::fixtures::{corrupt, new_store, open_intact, segments_of, without_threads};
 
 const SEGMENT: u64 = 64 << 10;
 const SLOW: GroupId = GroupId(1);

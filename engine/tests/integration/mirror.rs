@@ -17,7 +17,7 @@ use seawall::{
     SideFault, Store, Vote,
 };
 
-use crate::fixtures::{flip, locate, noise, segments_of};
+use seawall_testkit::fixtures::{flip, locate, noise, segments_of};
 
 mod directories;
 mod reads;

@@ -12,7 +12,7 @@ use seawall::vfs::mem::{Call, CallKind, Fault, MemVfs, SyncFailure};
 use seawall::{Digest, Engine, Entry, GroupId, Index, Mirror, MirrorMode, Options};
 use seawall_format::checksum::mix;
 
-use crate::fixtures::segments_of;
+use seawall_testkit::fixtures::segments_of;
 
 const GROUPS: [GroupId; 2] = [GroupId(1), GroupId(2)];
 

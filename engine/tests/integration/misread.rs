@@ -8,7 +8,7 @@ use seawall::vfs::mem::{Call, CallKind, Fault, MemVfs, SyncFailure};
 use seawall::vfs::{Access, File, Vfs, write_all_at};
 use seawall::{Act, CreateOptions, Engine, Entry, Index, Outcome, RecoveryReport, Store, Vote, WriteBatch};
 
-use crate::fixtures::{G, new_store, segments_of, without_threads};
+use seawall_testkit::fixtures::{G, new_store, segments_of, without_threads};
 
 const LAST: u64 = 40;
 

@@ -22,7 +22,7 @@ use seawall::vfs::Vfs;
 use seawall::vfs::mem::MemVfs;
 use seawall::{CreateOptions, Engine, Entry, GroupId, LogId, Options, SnapshotWriter};
 
-use crate::fixtures::{G, corrupt, flip, locate, new_store, noise, without_threads};
+use seawall_testkit::fixtures::{G, corrupt, flip, locate, new_store, noise, without_threads};
 
 const OTHER: GroupId = GroupId(2);
 

@@ -4,7 +4,7 @@ use seawall::vfs::Vfs;
 use seawall::vfs::mem::MemVfs;
 use seawall::{Engine, Entry, Error, GroupId, Index, MergePolicy, Vote};
 
-use crate::fixtures::{new_store, segments_of, without_threads};
+use seawall_testkit::fixtures::{new_store, segments_of, without_threads};
 
 const GROUP: GroupId = GroupId(1);
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use seawall::vfs::mem::{CallKind, MemVfs};
 use seawall::{CreateOptions, Digest, Engine, Entry, Index, MergePolicy, Options};
 
-use crate::fixtures::{G, with_group, without_threads};
+use seawall_testkit::fixtures::{G, with_group, without_threads};
 
 const RETAINED: u64 = 500;
 

@@ -10,7 +10,7 @@ use seawall::{
     WriteBatch,
 };
 
-use crate::fixtures::{G, segments_of, with_group};
+use seawall_testkit::fixtures::{G, segments_of, with_group};
 
 fn fresh() -> Engine<MemVfs> {
     on_disk().1

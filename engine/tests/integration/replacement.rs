@@ -3,7 +3,7 @@
 use seawall::vfs::mem::MemVfs;
 use seawall::{CreateOptions, Engine, Entry, Error, GroupId, Index, Options, Store, Vote, WriteBatch};
 
-use crate::fixtures::{G, new_store, segments_of, without_threads};
+use seawall_testkit::fixtures::{G, new_store, segments_of, without_threads};
 
 fn open(vfs: &MemVfs) -> Engine<MemVfs> {
     let options = Options { max_in_flight_entries: 8, ..without_threads() };

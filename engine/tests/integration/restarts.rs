@@ -10,7 +10,7 @@ use seawall::{
     CreateOptions, Driver, Engine, Entry, Error, GroupId, Index, Options, Outcome, Vote, WriteBatch,
 };
 
-use crate::fixtures::{G, with_group, without_threads};
+use seawall_testkit::fixtures::{G, with_group, without_threads};
 
 /// Votes after each restart on a full disk, for more restarts than there are preallocated segments.
 fn lives(ends: impl Fn(Engine<MemVfs>)) {
@@ -245,7 +245,7 @@ fn one_caveat_does_not_hide_another() {
     let spare = vfs.list("").unwrap().into_iter().find(|name| name.starts_with("spare-")).unwrap();
     let file = vfs.open(&spare, Access::ReadWrite).unwrap();
     file.len().and_then(|len| file.set_len(0).and_then(|()| file.set_len(len))).unwrap();
-    crate::fixtures::flip(&vfs, "IDENTITY", 50);
+    seawall_testkit::fixtures::flip(&vfs, "IDENTITY", 50);
     vfs.set_capacity(Some(0));
     let caveat = Engine::open_in(vfs, without_threads()).unwrap().1.caveat.unwrap();
     assert!(caveat.contains("holes") && caveat.contains("the disk is full"), "{caveat}");

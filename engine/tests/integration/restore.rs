@@ -14,7 +14,7 @@ use seawall::{
     Outcome, Store, Term, WriteBatch,
 };
 
-use crate::fixtures::{locate, new_store, without_threads};
+use seawall_testkit::fixtures::{locate, new_store, without_threads};
 
 const PURPOSES: [Purpose; 3] = [Purpose::Checkpoint, Purpose::Original, Purpose::Replacement];
 
@@ -251,7 +251,7 @@ fn a_checkpoint_of_a_corrupt_store_blocks_only_the_corrupt_group() {
     for (ending, is_open) in [("active", false), ("closed", false), ("rotated", true), ("closed", true)] {
         let vfs = three_groups(ending);
         let engine = is_open.then(|| open(&vfs));
-        crate::fixtures::corrupt(&vfs, &sound.data);
+        seawall_testkit::fixtures::corrupt(&vfs, &sound.data);
         let backup = engine.as_ref().map_or_else(|| Backup::of_vfs(vfs), Engine::backup).unwrap();
         let copy = written(&backup, Purpose::Checkpoint);
         assert_eq!(backup.lost(), std::slice::from_ref(&lost), "{ending}");
@@ -268,9 +268,9 @@ fn an_open_store_is_backed_up_without_a_lost_snapshot() {
         let engine = open(&vfs);
         match engine.group(GroupId(2)).unwrap().snapshot.filter(|_| needle == b"SWALLMAN") {
             Some(pointer) => {
-                crate::fixtures::flip(&vfs, &format!("snapshots/{}.manifest", pointer.digest), 20)
+                seawall_testkit::fixtures::flip(&vfs, &format!("snapshots/{}.manifest", pointer.digest), 20)
             }
-            None => crate::fixtures::corrupt(&vfs, needle),
+            None => seawall_testkit::fixtures::corrupt(&vfs, needle),
         }
         let backup = engine.backup().unwrap();
         let (_, report) = Store::open_read_only_in(written(&backup, Purpose::Checkpoint)).unwrap();

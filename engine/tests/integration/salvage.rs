@@ -11,7 +11,7 @@ use seawall::{
     Salvage, SalvageReport, Store, Vote, WriteBatch,
 };
 
-use crate::fixtures::{G, locate, new_store, noise, open_intact, small_chunks, with_group};
+use seawall_testkit::fixtures::{G, locate, new_store, noise, open_intact, small_chunks, with_group};
 
 const OTHER: GroupId = GroupId(2);
 const NEW_CLUSTER: u64 = 9;

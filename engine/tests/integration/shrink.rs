@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use seawall::vfs::mem::{CallKind, MemVfs};
 use seawall::{CreateOptions, Engine, Entry, Index, MergePolicy, Options, Outcome, WriteBatch};
 
-use crate::fixtures::{G, open_intact, with_group, without_threads};
+use seawall_testkit::fixtures::{G, open_intact, with_group, without_threads};
 
 const KIB: u64 = 1024;
 /// How long a background thread may take before it counts as hung.

@@ -9,7 +9,7 @@ use seawall::{
     Ticket, Vote, WriteBatch,
 };
 
-use crate::fixtures::{G, corrupt, new_store, with_group, without_threads};
+use seawall_testkit::fixtures::{G, corrupt, new_store, with_group, without_threads};
 
 const OTHER: GroupId = GroupId(2);
 /// How long a caller may wait before it counts as hung.

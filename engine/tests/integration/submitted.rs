@@ -11,7 +11,7 @@ use seawall::{
     WriteBatch,
 };
 
-use crate::fixtures::{G, segments_of, with_group, without_threads};
+use seawall_testkit::fixtures::{G, segments_of, with_group, without_threads};
 
 const OTHER: GroupId = GroupId(2);
 /// How long a caller may wait before it counts as hung.

@@ -14,7 +14,7 @@ use seawall_format::layout::Field;
 use seawall_format::mend;
 use seawall_format::snapshot::{FileName, Manifest, ManifestBytes};
 
-use crate::fixtures::{noise, small_chunks};
+use seawall_testkit::fixtures::{noise, small_chunks};
 
 const GROUP: GroupId = GroupId(1);
 

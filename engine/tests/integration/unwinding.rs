@@ -6,7 +6,7 @@ use std::time::Duration;
 use seawall::vfs::mem::{Call, CallKind, MemVfs};
 use seawall::{CreateOptions, Driver, Engine, Entry, Error, Index, Options, Outcome, WriteBatch};
 
-use crate::fixtures::{G, with_group};
+use seawall_testkit::fixtures::{G, with_group};
 
 /// How long a caller may wait before it counts as hung.
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -1,35 +1,12 @@
-//! Helpers that put a snapshot into a store, through a writer or by transfer from a peer.
-//!
-//! Both call `issue` after all bytes are written and before the snapshot pointer is submitted.
+//! Puts a snapshot into a store by transfer from a peer.
 
-use std::io::Write;
-
-use seawall::vfs::Vfs;
 use seawall::{CreateOptions, Engine, Error, SnapshotPointer};
 
-use super::{create_options, open};
+use super::{create_options, open, write_snapshot};
 use crate::inject::FaultyVfs;
-use crate::oracle::{Act, What};
+use crate::oracle::Act;
 
-/// Publishes or installs the operation's snapshot through a writer.
-pub fn write_snapshot<V: Vfs>(
-    engine: &Engine<V>,
-    act: &Act,
-    issue: impl FnOnce(),
-) -> Result<SnapshotPointer, Error> {
-    let (What::Snapshot(snapshot) | What::Install(snapshot)) = &act.what else {
-        unreachable!("the action is a snapshot or an install");
-    };
-    let mut writer = engine.snapshot_writer(act.group, snapshot.id, &snapshot.membership)?;
-    // `read_from` syncs several chunks at a time, so both ways of writing are exercised.
-    let (is_install, content) = (matches!(act.what, What::Install(_)), &snapshot.content[..]);
-    let written = if is_install { writer.write_all(content) } else { writer.read_from(content).map(drop) };
-    written.map_err(|source| Error::Io { doing: "write", path: String::new(), source })?;
-    issue();
-    if is_install { writer.install() } else { writer.publish() }
-}
-
-/// Installs the snapshot on a peer and transfers it from there.
+/// Installs the snapshot on a peer and transfers it from there. Calls `issue` as [`write_snapshot`] does.
 pub(super) fn receive_snapshot(
     engine: &Engine<FaultyVfs>,
     act: &Act,

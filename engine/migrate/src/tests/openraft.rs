@@ -1,9 +1,11 @@
 //! Whole migrations between seawall stores, through the traits of both openraft versions.
 
+use std::io;
 use std::path::Path;
 
 use seawall::CreateOptions;
 use seawall_openraft::Node;
+use seawall_testkit::state_machine::{Application, StateMachine};
 
 use super::assert_fails;
 use crate::{BoxError, Migration, Outcome, Source, Summary};
@@ -17,14 +19,46 @@ fn node(path: &Path, is_new: bool) -> Result<Node, BoxError> {
     Ok(Node::open(path, 1, 1, seawall::Options::default())?.0)
 }
 
-mod v0_10 {
-    use std::io;
+/// Defines an application that only has a snapshot, which `$load` and `$save` move out of and into its `Snapshots`.
+macro_rules! snapshot_only {
+    ($name:ident, $data:ty, |$snapshots:ident| $load:expr, |$meta:pat_param, $content:ident| $save:expr) => {
+        #[derive(Clone)]
+        struct $name(Snapshots<Types>);
 
-    use openraft_0_10::storage::{EntryResponder, RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
-    use openraft_0_10::type_config::alias::{
-        EntryOf, LeaderIdOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf,
+        impl Application for $name {
+            type Entry = Entry;
+            type Meta = Meta;
+            type Data = $data;
+
+            fn applied(&self) -> io::Result<Meta> {
+                Ok(self.current()?.map(|(meta, _)| meta).unwrap_or_default())
+            }
+
+            fn apply(&self, _: Entry) {
+                unreachable!("a migration applies no entry")
+            }
+
+            async fn build(&self) -> io::Result<(Meta, $data)> {
+                unreachable!("a migration builds no snapshot")
+            }
+
+            async fn install(&self, $meta: &Meta, $content: $data) -> io::Result<()> {
+                let $snapshots = &self.0;
+                $save
+            }
+
+            fn current(&self) -> io::Result<Option<(Meta, $data)>> {
+                let $snapshots = &self.0;
+                $load
+            }
+        }
     };
-    use openraft_0_10::{EntryPayload, RaftLogReader, RaftSnapshotBuilder, Vote};
+}
+
+mod v0_10 {
+    use openraft_0_10::storage::{RaftLogStorage, RaftLogStorageExt};
+    use openraft_0_10::type_config::alias::{EntryOf, LeaderIdOf, LogIdOf, SnapshotMetaOf};
+    use openraft_0_10::{EntryPayload, RaftLogReader, Vote};
     use seawall_openraft::Parcel;
     use seawall_openraft::v0_10::{Log, Snapshots};
 
@@ -33,67 +67,33 @@ mod v0_10 {
 
     openraft_0_10::declare_raft_types!(Types: D = String, R = ());
 
-    /// A state machine that only has a snapshot.
-    #[derive(Clone)]
-    struct Machine(Snapshots<Types>);
+    type Entry = EntryOf<Types>;
+    type Meta = SnapshotMetaOf<Types>;
 
-    type Snapshot = SnapshotOf<Types, Vec<u8>>;
+    snapshot_only!(InMemory, Vec<u8>, |store| store.load(), |meta, data| store.save(meta, &data).map(drop));
+    snapshot_only!(OnDisk, Parcel, |store| store.transfer().current(), |_, data| store
+        .transfer()
+        .install(data)
+        .await);
 
-    impl RaftSnapshotBuilder<Types> for Machine {
-        type SnapshotData = Vec<u8>;
-
-        async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-            unreachable!("a migration builds no snapshot")
-        }
-    }
-
-    impl RaftStateMachine<Types> for Machine {
-        type SnapshotData = Vec<u8>;
-        type SnapshotBuilder = Self;
-
-        async fn applied_state(&mut self) -> io::Result<(Option<LogIdOf<Types>>, StoredMembershipOf<Types>)> {
-            Ok(self.0.load()?.map(|(meta, _)| (meta.last_log_id, meta.last_membership)).unwrap_or_default())
-        }
-
-        async fn apply<S>(&mut self, _: S) -> io::Result<()>
-        where
-            S: futures_util::Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
-        {
-            unreachable!("a migration applies no entry")
-        }
-
-        async fn get_snapshot_builder(&mut self) -> Self {
-            self.clone()
-        }
-
-        async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<Types>, data: Vec<u8>) -> io::Result<()> {
-            self.0.save(meta, &data).map(drop)
-        }
-
-        async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-            Ok(self.0.load()?.map(|(meta, snapshot)| Snapshot { meta, snapshot }))
-        }
-    }
-
-    fn open(path: &Path, is_new: bool) -> Result<(Log<Types>, Machine), BoxError> {
+    fn open(path: &Path, is_new: bool) -> Result<(Log<Types>, StateMachine<InMemory>), BoxError> {
         let node = node(path, is_new)?;
-        Ok((Log::open(&node, 1)?, Machine(Snapshots::open(&node, 1)?)))
+        Ok((Log::open(&node, 1)?, StateMachine(InMemory(Snapshots::open(&node, 1)?))))
     }
 
     fn id(index: u64) -> LogIdOf<Types> {
         LogIdOf::<Types>::new(LeaderIdOf::<Types> { term: 2, node_id: 1 }, index)
     }
 
-    fn entries() -> Vec<EntryOf<Types>> {
-        let entry =
-            |index| EntryOf::<Types> { log_id: id(index), payload: EntryPayload::Normal(format!("{index}")) };
+    fn entries() -> Vec<Entry> {
+        let entry = |index| Entry { log_id: id(index), payload: EntryPayload::Normal(format!("{index}")) };
         (5..15).map(entry).collect()
     }
 
     async fn fill(path: &Path) {
         let (mut log, machine) = open(path, true).unwrap();
-        let meta = SnapshotMetaOf::<Types> { last_log_id: Some(id(6)), ..Default::default() };
-        machine.0.save(&meta, b"state").unwrap();
+        let meta = Meta { last_log_id: Some(id(6)), ..Default::default() };
+        machine.0.0.save(&meta, b"state").unwrap();
         log.purge(id(4)).await.unwrap();
         log.blocking_append(entries()).await.unwrap();
         log.save_committed(Some(id(12))).await.unwrap();
@@ -129,54 +129,7 @@ mod v0_10 {
         assert_eq!(log.try_get_log_entries(..).await.unwrap(), entries());
         assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new_committed(2, 1)));
         assert_eq!(log.read_committed().await.unwrap(), Some(id(12)));
-        assert_eq!(machine.0.load().unwrap().unwrap().1, b"state");
-    }
-
-    /// A state machine whose snapshot stays on disk.
-    #[derive(Clone)]
-    struct OnDisk(Snapshots<Types>);
-
-    type Stored = SnapshotOf<Types, Parcel>;
-
-    impl RaftSnapshotBuilder<Types> for OnDisk {
-        type SnapshotData = Parcel;
-
-        async fn build_snapshot(&mut self) -> io::Result<Stored> {
-            unreachable!("a migration builds no snapshot")
-        }
-    }
-
-    impl RaftStateMachine<Types> for OnDisk {
-        type SnapshotData = Parcel;
-        type SnapshotBuilder = Self;
-
-        async fn applied_state(&mut self) -> io::Result<(Option<LogIdOf<Types>>, StoredMembershipOf<Types>)> {
-            Ok(self
-                .0
-                .transfer()
-                .current()?
-                .map(|(meta, _)| (meta.last_log_id, meta.last_membership))
-                .unwrap_or_default())
-        }
-
-        async fn apply<S>(&mut self, _: S) -> io::Result<()>
-        where
-            S: futures_util::Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
-        {
-            unreachable!("a migration applies no entry")
-        }
-
-        async fn get_snapshot_builder(&mut self) -> Self {
-            self.clone()
-        }
-
-        async fn install_snapshot(&mut self, _: &SnapshotMetaOf<Types>, data: Parcel) -> io::Result<()> {
-            self.0.transfer().install(data).await
-        }
-
-        async fn get_current_snapshot(&mut self) -> io::Result<Option<Stored>> {
-            Ok(self.0.transfer().current()?.map(|(meta, snapshot)| Stored { meta, snapshot }))
-        }
+        assert_eq!(machine.0.0.load().unwrap().unwrap().1, b"state");
     }
 
     #[tokio::test]
@@ -184,7 +137,9 @@ mod v0_10 {
         let dir = tempfile::tempdir().unwrap();
         let (old, new) = (dir.path().join("old"), dir.path().join("new"));
         fill(&old).await;
-        let on_disk = |path: &Path, is_new| open(path, is_new).map(|(log, machine)| (log, OnDisk(machine.0)));
+        let on_disk = |path: &Path, is_new| {
+            open(path, is_new).map(|(log, machine)| (log, StateMachine(OnDisk(machine.0.0))))
+        };
         let migrated = migrate_with_snapshot(
             Migration::new(&old, &new, 1),
             async |path| Ok(Source::of_node(on_disk(path, false)?, 1)),
@@ -192,13 +147,13 @@ mod v0_10 {
             async |source, target| Ok(source == target),
         );
         assert_eq!(migrated.await.unwrap(), MIGRATED);
-        let Machine(snapshots) = open(&new, false).unwrap().1;
+        let StateMachine(InMemory(snapshots)) = open(&new, false).unwrap().1;
         let (meta, data) = snapshots.load().unwrap().unwrap();
         assert_eq!(data, b"state");
 
         let parcel = || snapshots.transfer().current().unwrap().unwrap().1;
         let before = parcel();
-        snapshots.save(&SnapshotMetaOf::<Types> { last_log_id: Some(id(7)), ..meta }, b"other").unwrap();
+        snapshots.save(&Meta { last_log_id: Some(id(7)), ..meta }, b"other").unwrap();
         assert!(before != parcel());
     }
 
@@ -220,10 +175,9 @@ mod v0_10 {
 mod v0_9 {
     use std::io::Cursor;
 
-    use openraft_0_9::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
+    use openraft_0_9::storage::{RaftLogStorage, RaftLogStorageExt};
     use openraft_0_9::{
-        BasicNode, CommittedLeaderId, Entry, EntryPayload, LogId, RaftLogReader, RaftSnapshotBuilder,
-        Snapshot, SnapshotMeta, StorageError, StoredMembership, Vote,
+        BasicNode, CommittedLeaderId, EntryPayload, LogId, RaftLogReader, SnapshotMeta, Vote,
     };
     use seawall_openraft::v0_9::{Log, Snapshots};
 
@@ -232,50 +186,19 @@ mod v0_9 {
 
     openraft_0_9::declare_raft_types!(Types: D = String, R = (), SnapshotData = Cursor<Vec<u8>>);
 
-    /// A state machine that only has a snapshot.
-    #[derive(Clone)]
-    struct Machine(Snapshots<Types>);
+    type Entry = openraft_0_9::Entry<Types>;
+    type Meta = SnapshotMeta<u64, BasicNode>;
 
-    type Stored<T> = Result<T, StorageError<u64>>;
-    type Data = Box<Cursor<Vec<u8>>>;
+    snapshot_only!(
+        InMemory,
+        Cursor<Vec<u8>>,
+        |store| Ok(store.load().map_err(io::Error::other)?.map(|(meta, data)| (meta, Cursor::new(data)))),
+        |meta, data| store.save(meta, data.get_ref()).map(drop).map_err(io::Error::other)
+    );
 
-    impl RaftSnapshotBuilder<Types> for Machine {
-        async fn build_snapshot(&mut self) -> Stored<Snapshot<Types>> {
-            unreachable!("a migration builds no snapshot")
-        }
-    }
-
-    impl RaftStateMachine<Types> for Machine {
-        type SnapshotBuilder = Self;
-
-        async fn applied_state(&mut self) -> Stored<(Option<LogId<u64>>, StoredMembership<u64, BasicNode>)> {
-            Ok(self.0.load()?.map(|(meta, _)| (meta.last_log_id, meta.last_membership)).unwrap_or_default())
-        }
-
-        async fn apply<I: IntoIterator<Item = Entry<Types>> + Send>(&mut self, _: I) -> Stored<Vec<()>> {
-            unreachable!("a migration applies no entry")
-        }
-
-        async fn get_snapshot_builder(&mut self) -> Self {
-            self.clone()
-        }
-
-        async fn begin_receiving_snapshot(&mut self) -> Stored<Data> {
-            Ok(Data::default())
-        }
-
-        async fn install_snapshot(&mut self, meta: &SnapshotMeta<u64, BasicNode>, data: Data) -> Stored<()> {
-            self.0.save(meta, data.get_ref()).map(drop)
-        }
-
-        async fn get_current_snapshot(&mut self) -> Stored<Option<Snapshot<Types>>> {
-            Ok(self.0.load()?.map(|(meta, data)| Snapshot { meta, snapshot: Cursor::new(data).into() }))
-        }
-    }
-
-    fn open(path: &Path, is_new: bool) -> Result<(Log<Types>, Machine), BoxError> {
+    fn open(path: &Path, is_new: bool) -> Result<(Log<Types>, StateMachine<InMemory>), BoxError> {
         let node = node(path, is_new)?;
-        Ok((Log::open(&node, 1)?, Machine(Snapshots::open(&node, 1)?)))
+        Ok((Log::open(&node, 1)?, StateMachine(InMemory(Snapshots::open(&node, 1)?))))
     }
 
     #[tokio::test]
@@ -283,11 +206,10 @@ mod v0_9 {
         let dir = tempfile::tempdir().unwrap();
         let (old, new) = (dir.path().join("old"), dir.path().join("new"));
         let id = |index| LogId::new(CommittedLeaderId::new(2, 3), index);
-        let entry =
-            |index| Entry::<Types> { log_id: id(index), payload: EntryPayload::Normal(format!("{index}")) };
+        let entry = |index| Entry { log_id: id(index), payload: EntryPayload::Normal(format!("{index}")) };
         let entries: Vec<_> = (5..15).map(entry).collect();
         let (mut log, machine) = open(&old, true).unwrap();
-        machine.0.save(&SnapshotMeta { last_log_id: Some(id(6)), ..Default::default() }, b"state").unwrap();
+        machine.0.0.save(&SnapshotMeta { last_log_id: Some(id(6)), ..Default::default() }, b"state").unwrap();
         log.purge(id(4)).await.unwrap();
         log.blocking_append(entries.clone()).await.unwrap();
         log.save_committed(Some(id(12))).await.unwrap();
@@ -305,6 +227,6 @@ mod v0_9 {
         assert_eq!(log.try_get_log_entries(..).await.unwrap(), entries);
         assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new_committed(2, 3)));
         assert_eq!(log.read_committed().await.unwrap(), Some(id(12)));
-        assert_eq!(machine.0.load().unwrap().unwrap().1, b"state");
+        assert_eq!(machine.0.0.load().unwrap().unwrap().1, b"state");
     }
 }

@@ -7,7 +7,7 @@ use seawall::vfs::mem::Fault;
 use seawall::{Error, Feature};
 
 use super::*;
-use crate::fixtures::segments_of;
+use seawall_testkit::fixtures::segments_of;
 
 const FEATURE: Feature = Feature::ExactPayloads;
 

@@ -8,7 +8,7 @@ use seawall::{
 };
 
 use super::*;
-use crate::fixtures::new_store;
+use seawall_testkit::fixtures::new_store;
 
 fn write(
     engine: &Engine<MemVfs>,

@@ -13,6 +13,7 @@ use futures_util::future::{BoxFuture, LocalBoxFuture};
 use seawall::vfs::mem::MemVfs;
 use seawall::{Builder, Founding, Lost, SalvageReport};
 use seawall_openraft::{Intent, Node, OwnSnapshots, Records, Supervisor, SupervisorStatus};
+use seawall_testkit::state_machine::{self, StateMachine};
 use serde::{Deserialize, Serialize};
 
 use super::openraft::{
@@ -79,11 +80,36 @@ impl Machine {
         Self { context: context.clone(), snapshots, position: Arc::default(), ids: Arc::default() }
     }
 
-    pub(super) fn position(&self) -> Position {
-        lock(&self.position).clone()
+    fn load(&self) -> io::Result<Option<(Meta, Vec<u8>)>> {
+        match &self.snapshots {
+            Some(snapshots) => snapshots.load().map_err(io::Error::other),
+            None => Ok(self.context.own.load().map(|content| (meta_of(parse(&content).0), content))),
+        }
     }
 
-    pub(super) fn apply_one(&self, entry: Entry) {
+    fn save(&self, meta: &Meta, content: &[u8]) -> io::Result<()> {
+        let Some(snapshots) = &self.snapshots else {
+            self.context.own.save(meta.last_log_id.next_index(), content.to_vec());
+            return Ok(());
+        };
+        snapshots.save(meta, content).map(drop).map_err(io::Error::other)
+    }
+
+    fn restore(&self, content: &[u8]) {
+        (*lock(&self.position), *lock(&self.ids)) = parse(content);
+    }
+}
+
+impl state_machine::Application for Machine {
+    type Entry = Entry;
+    type Meta = Meta;
+    type Data = Cursor<Vec<u8>>;
+
+    fn applied(&self) -> io::Result<Meta> {
+        Ok(meta_of(lock(&self.position).clone()))
+    }
+
+    fn apply(&self, entry: Entry) {
         let (mut position, id, history) = (lock(&self.position), entry.log_id, &self.context.history);
         if position.applied.next_index() != id.index {
             history.violation(format!("{id} was applied after {:?}", position.applied));
@@ -104,23 +130,8 @@ impl Machine {
         }
     }
 
-    pub(super) fn load(&self) -> io::Result<Option<(Meta, Vec<u8>)>> {
-        match &self.snapshots {
-            Some(snapshots) => snapshots.load().map_err(io::Error::other),
-            None => Ok(self.context.own.load().map(|content| (meta_of(parse(&content).0), content))),
-        }
-    }
-
-    fn save(&self, meta: &Meta, content: &[u8]) -> io::Result<()> {
-        let Some(snapshots) = &self.snapshots else {
-            self.context.own.save(meta.last_log_id.next_index(), content.to_vec());
-            return Ok(());
-        };
-        snapshots.save(meta, content).map(drop).map_err(io::Error::other)
-    }
-
-    pub(super) fn build(&self) -> io::Result<(Meta, Vec<u8>)> {
-        let position = self.position();
+    async fn build(&self) -> io::Result<(Meta, Self::Data)> {
+        let position = lock(&self.position).clone();
         let mut content = serde_json::to_vec(&(&position, &*lock(&self.ids)))?;
         let mut padding = vec![0; self.context.settings.padding_bytes];
         fastrand::Rng::with_seed(position.applied.next_index()).fill(&mut padding);
@@ -133,23 +144,26 @@ impl Machine {
                 self.context.history.violation(format!("no room for a snapshot: {e}"));
             }
         })?;
-        Ok((meta, content))
+        Ok((meta, Cursor::new(content)))
     }
 
-    /// Stores a leader's snapshot, and takes its state.
-    pub(super) async fn install(&self, meta: &Meta, content: &[u8]) -> io::Result<()> {
+    async fn install(&self, meta: &Meta, content: Self::Data) -> io::Result<()> {
         if self.snapshots.is_none() {
             // The application's own disk is not in step with the store's.
             tokio::time::sleep(Duration::from_millis(self.context.history.random(5..20))).await;
         }
-        self.save(meta, content)?;
-        self.restore(content);
+        self.save(meta, content.get_ref())?;
+        self.restore(content.get_ref());
         self.context.history.count(Event::SnapshotInstalled);
         Ok(())
     }
 
-    fn restore(&self, content: &[u8]) {
-        (*lock(&self.position), *lock(&self.ids)) = parse(content);
+    fn current(&self) -> io::Result<Option<(Meta, Self::Data)>> {
+        Ok(self.load()?.map(|(meta, content)| (meta, Cursor::new(content))))
+    }
+
+    fn empty_snapshot(&self) -> io::Result<Self::Data> {
+        Ok(Cursor::default())
     }
 }
 
@@ -223,7 +237,7 @@ impl Application {
         let machine = Machine::empty(&self.context, self.snapshots.clone());
         machine.load()?.inspect(|(_, content)| machine.restore(content));
         *lock(applied) = machine.ids.clone();
-        Ok(Raft::new(raft_id(*id), config, link, self.log.clone(), machine).await?)
+        Ok(Raft::new(raft_id(*id), config, link, self.log.clone(), StateMachine(machine)).await?)
     }
 
     async fn commit(&self, token: String) -> anyhow::Result<u64> {

@@ -1,24 +1,23 @@
-//! The cluster's state machine and network as openraft 0.10's traits. Compiled once for each type of node id.
+//! The cluster's types and network for openraft 0.10. Compiled once for each type of node id.
 
 #[expect(clippy::duplicate_mod, reason = "it is compiled with the types of each version")]
 #[path = "application.rs"]
 mod application;
 
-use std::io;
+use std::io::{self, Cursor};
 
-use futures_util::{Stream, StreamExt};
 use openraft_0_10 as openraft;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse};
-use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::{
     EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf,
 };
-use openraft::{BasicNode, OptionalSend, RaftMetrics, RaftSnapshotBuilder, ReadPolicy};
+use openraft::{BasicNode, RaftMetrics, ReadPolicy};
 use seawall::vfs::mem::MemVfs;
+use seawall_testkit::state_machine::StateMachine;
 
 use super::{Id, raft_id};
 use crate::cluster::history::Command;
@@ -28,12 +27,12 @@ use application::{Machine, Position, number_of, send};
 
 openraft::declare_raft_types!(Types: D = Command, R = (), NodeId = Id);
 
-type Raft = openraft::Raft<Types, Machine>;
+type Raft = openraft::Raft<Types, StateMachine<Machine>>;
 type Entry = EntryOf<Types>;
 type LogId = LogIdOf<Types>;
 type Membership = StoredMembershipOf<Types>;
 type Meta = SnapshotMetaOf<Types>;
-type Snapshot = SnapshotOf<Types, Vec<u8>>;
+type Snapshot = SnapshotOf<Types, Cursor<Vec<u8>>>;
 type Log = seawall_openraft::v0_10::Log<Types, MemVfs>;
 type Snapshots = seawall_openraft::v0_10::Snapshots<Types, MemVfs>;
 type Sent<T> = Result<T, RPCError<Types>>;
@@ -63,7 +62,7 @@ impl RaftNetworkFactory<Types> for Link {
 }
 
 impl RaftNetworkV2<Types> for Link {
-    type SnapshotData = Vec<u8>;
+    type SnapshotData = Cursor<Vec<u8>>;
 
     async fn append_entries(
         &mut self,
@@ -88,48 +87,5 @@ impl RaftNetworkV2<Types> for Link {
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let installed = send(self, |peer| async move { peer.install_full_snapshot(vote, snapshot).await });
         Ok(installed.await.ok_or_else(unreachable)?)
-    }
-}
-
-impl RaftSnapshotBuilder<Types> for Machine {
-    type SnapshotData = Vec<u8>;
-
-    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        self.build().map(|(meta, snapshot)| Snapshot { meta, snapshot })
-    }
-}
-
-impl RaftStateMachine<Types> for Machine {
-    type SnapshotData = Vec<u8>;
-    type SnapshotBuilder = Self;
-
-    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, Membership)> {
-        let Position { applied, membership } = self.position();
-        Ok((applied, membership))
-    }
-
-    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
-    where
-        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
-    {
-        while let Some((entry, responder)) = entries.next().await.transpose()? {
-            self.apply_one(entry);
-            if let Some(responder) = responder {
-                responder.send(());
-            }
-        }
-        Ok(())
-    }
-
-    async fn get_snapshot_builder(&mut self) -> Self {
-        self.clone()
-    }
-
-    async fn install_snapshot(&mut self, meta: &Meta, snapshot: Vec<u8>) -> io::Result<()> {
-        self.install(meta, &snapshot).await
-    }
-
-    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        Ok(self.load()?.map(|(meta, snapshot)| Snapshot { meta, snapshot }))
     }
 }

@@ -1,16 +1,13 @@
-//! A node of openraft 0.10: its state machine and its network.
+//! A node of openraft 0.10: its types and its network.
 
 use std::io;
 
-use futures_util::{Stream, TryStreamExt};
-use openraft::RaftSnapshotBuilder;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError};
 use openraft::network::{RPCOption, RaftNetworkV2};
 use openraft::raft::{
     AppendEntriesRequest, AppendResult, SnapshotResponse, StreamAppendError, VoteRequest, VoteResponse,
 };
-use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::{
     EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf,
 };
@@ -18,14 +15,14 @@ use openraft_0_10 as openraft;
 use seawall_openraft::Parcel;
 use seawall_openraft::v0_10::{Log, Snapshots};
 
-crate::node::define_node!(borrow_watched, append_reply);
+super::node::define_node!(borrow_watched, append_reply);
 
 openraft::declare_raft_types!(pub(crate) Types: D = Set, R = ());
 
 type Entry = EntryOf<Types>;
 type Membership = StoredMembershipOf<Types>;
 type Meta = SnapshotMetaOf<Types>;
-type Raft = openraft::Raft<Types, StateMachine>;
+type Raft = openraft::Raft<Types, StateMachine<KeyValues>>;
 type Sent<T> = Result<T, RPCError<Types>>;
 type Snapshot = SnapshotOf<Types, Parcel>;
 
@@ -42,50 +39,6 @@ fn append_reply(result: AppendResult<Types>) -> AppendReply {
 
 fn down<E: From<NetworkError<Types>>>(e: io::Error) -> E {
     NetworkError::new(&e).into()
-}
-
-impl RaftSnapshotBuilder<Types> for StateMachine {
-    type SnapshotData = Parcel;
-
-    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        let snapshots = self.1.clone();
-        self.0.build(move |meta, write| snapshots.save_with(meta, write)).await.map(snapshot)
-    }
-}
-
-impl RaftStateMachine<Types> for StateMachine {
-    type SnapshotData = Parcel;
-    type SnapshotBuilder = Self;
-
-    async fn applied_state(&mut self) -> io::Result<(Option<LogIdOf<Types>>, Membership)> {
-        let meta = self.0.state().0.clone();
-        Ok((meta.last_log_id, meta.last_membership))
-    }
-
-    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
-    where
-        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
-    {
-        while let Some((entry, responder)) = entries.try_next().await? {
-            self.apply_one(entry);
-            if let Some(responder) = responder {
-                responder.send(());
-            }
-        }
-        Ok(())
-    }
-
-    async fn get_snapshot_builder(&mut self) -> Self {
-        self.clone()
-    }
-
-    async fn install_snapshot(&mut self, _: &Meta, parcel: Parcel) -> io::Result<()> {
-        self.0.install(parcel).await
-    }
-
-    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        Ok(self.0.transfer.current()?.map(snapshot))
-    }
 }
 
 impl RaftNetworkV2<Types> for Link {

@@ -1,6 +1,6 @@
 //! The parts of a node that read the same with both versions of openraft, but have different types.
 
-/// Defines `VERSION` and `StateMachine` for the `openraft` in scope. `$borrow` is the method that reads its metrics,
+/// Defines `VERSION` and `KeyValues` for the `openraft` in scope. `$borrow` is the method that reads its metrics,
 /// and `$append_reply` makes the result of an append serializable.
 macro_rules! define_node {
     ($borrow:ident, $append_reply:path) => {
@@ -12,9 +12,10 @@ macro_rules! define_node {
         use openraft::{BasicNode, Config, EntryPayload, LogIdOptionExt, SnapshotPolicy};
         use seawall_openraft::Node;
 
-        use crate::machine::Machine;
-        use crate::network::{Link, decode, encode};
-        use crate::{ALL, Call, GROUP, Network, Peer, Progress, Server, Set, Setup, Version};
+        use super::machine::Machine;
+        use super::network::{Link, decode, encode};
+        use super::{ALL, Call, GROUP, Network, Peer, Progress, Server, Set, Setup, Version};
+        use crate::state_machine::{Application, StateMachine};
 
         pub(crate) const VERSION: Version = Version {
             start: |setup| Box::pin(start(setup)),
@@ -22,10 +23,18 @@ macro_rules! define_node {
         };
 
         #[derive(Clone)]
-        struct StateMachine(Machine<Meta>, Snapshots<Types>);
+        struct KeyValues(Machine<Meta>, Snapshots<Types>);
 
-        impl StateMachine {
-            fn apply_one(&self, entry: Entry) {
+        impl Application for KeyValues {
+            type Entry = Entry;
+            type Meta = Meta;
+            type Data = Parcel;
+
+            fn applied(&self) -> io::Result<Meta> {
+                Ok(self.0.state().0.clone())
+            }
+
+            fn apply(&self, entry: Entry) {
                 let (meta, data) = &mut *self.0.state();
                 meta.last_log_id = Some(entry.log_id);
                 match entry.payload {
@@ -35,6 +44,21 @@ macro_rules! define_node {
                         meta.last_membership = Membership::new(Some(entry.log_id), m)
                     }
                 }
+            }
+
+            async fn build(&self) -> io::Result<(Meta, Parcel)> {
+                let snapshots = self.1.clone();
+                self.0
+                    .build(move |meta, write| snapshots.save_with(meta, write).map_err(io::Error::other))
+                    .await
+            }
+
+            async fn install(&self, _: &Meta, parcel: Parcel) -> io::Result<()> {
+                self.0.install(parcel).await
+            }
+
+            fn current(&self) -> io::Result<Option<(Meta, Parcel)>> {
+                self.0.transfer.current()
             }
         }
 
@@ -69,7 +93,7 @@ macro_rules! define_node {
             let (log, snapshots) = (Log::open(&store, GROUP)?, Snapshots::open(&store, GROUP)?);
             let (id, machine) =
                 (store.engine().identity().node, Machine::open(snapshots.transfer(), padding_mib)?);
-            let state_machine = StateMachine(machine.clone(), snapshots);
+            let state_machine = StateMachine(KeyValues(machine.clone(), snapshots));
             let raft = Raft::new(id, config.validate()?.into(), network, log.clone(), state_machine).await?;
             Ok(Arc::new(Running { raft, log, machine }))
         }

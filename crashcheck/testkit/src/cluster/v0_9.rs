@@ -1,8 +1,7 @@
-//! A node of openraft 0.9: its state machine and its network.
+//! A node of openraft 0.9: its types and its network.
 
 use std::io;
 
-use openraft::RaftSnapshotBuilder;
 use openraft::error::{
     Fatal, Infallible, InstallSnapshotError, NetworkError, RPCError, RaftError, ReplicationClosed,
     StreamingError,
@@ -12,12 +11,12 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
     SnapshotResponse, VoteRequest, VoteResponse,
 };
-use openraft::storage::{RaftStateMachine, Snapshot};
+use openraft::storage::Snapshot;
 use openraft_0_9 as openraft;
 use seawall_openraft::Parcel;
 use seawall_openraft::v0_9::{Log, Snapshots};
 
-crate::node::define_node!(borrow, std::convert::identity);
+super::node::define_node!(borrow, std::convert::identity);
 
 openraft::declare_raft_types!(pub(crate) Types: D = Set, R = (), SnapshotData = Parcel);
 
@@ -26,61 +25,13 @@ type Membership = openraft::StoredMembership<u64, BasicNode>;
 type Meta = openraft::SnapshotMeta<u64, BasicNode>;
 type Raft = openraft::Raft<Types>;
 type Sent<T, E = Infallible> = Result<T, RPCError<u64, BasicNode, RaftError<u64, E>>>;
-type Stored<T> = Result<T, openraft::StorageError<u64>>;
 
 fn snapshot((meta, parcel): (Meta, Parcel)) -> Snapshot<Types> {
     Snapshot { meta, snapshot: Box::new(parcel) }
 }
 
-fn failure(e: io::Error) -> openraft::StorageError<u64> {
-    openraft::StorageIOError::write_snapshot(None, &e).into()
-}
-
 fn down<E: From<NetworkError>>(e: io::Error) -> E {
     NetworkError::new(&e).into()
-}
-
-/// The error of the two calls that only openraft's own snapshot transport makes.
-fn replaced() -> io::Error {
-    io::Error::other("snapshots are sent by `full_snapshot`")
-}
-
-impl RaftSnapshotBuilder<Types> for StateMachine {
-    async fn build_snapshot(&mut self) -> Stored<Snapshot<Types>> {
-        let snapshots = self.1.clone();
-        let built =
-            self.0.build(move |meta, write| snapshots.save_with(meta, write).map_err(io::Error::other));
-        built.await.map(snapshot).map_err(failure)
-    }
-}
-
-impl RaftStateMachine<Types> for StateMachine {
-    type SnapshotBuilder = Self;
-
-    async fn applied_state(&mut self) -> Stored<(Option<openraft::LogId<u64>>, Membership)> {
-        let meta = self.0.state().0.clone();
-        Ok((meta.last_log_id, meta.last_membership))
-    }
-
-    async fn apply<I: IntoIterator<Item = Entry> + Send>(&mut self, entries: I) -> Stored<Vec<()>> {
-        Ok(entries.into_iter().map(|entry| self.apply_one(entry)).collect())
-    }
-
-    async fn get_snapshot_builder(&mut self) -> Self {
-        self.clone()
-    }
-
-    async fn begin_receiving_snapshot(&mut self) -> Stored<Box<Parcel>> {
-        Err(failure(replaced()))
-    }
-
-    async fn install_snapshot(&mut self, _: &Meta, parcel: Box<Parcel>) -> Stored<()> {
-        self.0.install(*parcel).await.map_err(failure)
-    }
-
-    async fn get_current_snapshot(&mut self) -> Stored<Option<Snapshot<Types>>> {
-        Ok(self.0.transfer.current().map_err(failure)?.map(snapshot))
-    }
 }
 
 impl RaftNetwork<Types> for Link {
@@ -101,7 +52,7 @@ impl RaftNetwork<Types> for Link {
         _: InstallSnapshotRequest<Types>,
         _: RPCOption,
     ) -> Sent<InstallSnapshotResponse<u64>, InstallSnapshotError> {
-        Err(down(replaced()))
+        Err(down(io::Error::other("snapshots are sent by `full_snapshot`")))
     }
 
     async fn full_snapshot(

@@ -8,7 +8,7 @@ use seawall::vfs::Vfs;
 use seawall::{Engine, GroupStatus, SnapshotReader, Store};
 use seawall::{Entry, Feature, GroupId, Index, SnapshotOwner, Term};
 
-use super::oracle::{Group, Snapshot, State};
+use crate::model::{Group, Snapshot, State};
 
 /// A readable handle: an [`Engine`] or a read-only [`Store`].
 pub trait View {

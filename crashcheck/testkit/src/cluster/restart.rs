@@ -10,8 +10,8 @@ use anyhow::{Context, Result, bail, ensure};
 use seawall_openraft::{Intent, Node};
 use tokio::time::{sleep, timeout};
 
-use crate::network::PATIENCE;
-use crate::{ALL, Call, Network, Peer, Set, Setup, Version};
+use super::network::PATIENCE;
+use super::{ALL, Call, Network, Peer, Set, Setup, Version};
 
 /// How long one node gets to commit a command, before the next is tried.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(6);

@@ -11,9 +11,9 @@ use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use seawall_openraft::Intent;
 
-use crate::cluster::open;
-use crate::network::PATIENCE;
-use crate::{ALL, Call, Network, Peer, Server, Set, Setup, Version};
+use super::network::PATIENCE;
+use super::restart::open;
+use super::{ALL, Call, Network, Peer, Server, Set, Setup, Version};
 
 /// Holds the node id of a follower's process.
 const FOLLOWER: &str = "FAR_BEHIND_NODE";

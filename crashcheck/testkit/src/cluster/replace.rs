@@ -7,9 +7,9 @@ use anyhow::{Context, Result, ensure};
 use seawall::GroupId;
 use seawall_openraft::Intent;
 
-use crate::Version;
-use crate::cluster::{Cluster, open, set};
-use crate::network::PATIENCE;
+use super::Version;
+use super::network::PATIENCE;
+use super::restart::{Cluster, open, set};
 
 /// A cluster in which node 3 has lost its disk. Of 40 values node 2 missed the last 20, and node 1 is down.
 async fn after_the_loss(version: Version, dir: &Path) -> Result<Cluster> {

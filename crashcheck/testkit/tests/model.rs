@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use seawall::{Digest, Entry, Epoch, GroupId, Index, LogId, Vote};
-use seawall_check::oracle::{Act, Event, History, Refusal, Snapshot, State, What};
+use seawall_testkit::model::{Act, Event, History, Refusal, Snapshot, State, What};
 
 const G: GroupId = GroupId(4);
 

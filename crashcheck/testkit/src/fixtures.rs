@@ -4,21 +4,26 @@ use seawall::vfs::mem::{Image, MemVfs};
 use seawall::vfs::{Access, Vfs, write_all_at};
 use seawall::{CreateOptions, Driver, Engine, GroupId, Options};
 
-pub(crate) const G: GroupId = GroupId(1);
+/// The group that most tests use.
+pub const G: GroupId = GroupId(1);
 
-pub(crate) fn without_threads() -> Options {
+/// Options with which the caller drives all work.
+pub fn without_threads() -> Options {
     Options { driver: Driver::Caller, ..Options::default() }
 }
 
-pub(crate) fn small_chunks() -> Options {
+/// Like [`without_threads`], with snapshot chunks of 512 bytes.
+pub fn small_chunks() -> Options {
     Options { chunk_bytes: 512, ..without_threads() }
 }
 
-pub(crate) fn segments_of(segment_bytes: u64) -> CreateOptions {
+/// Segments of this size, with 512-byte alignment.
+pub fn segments_of(segment_bytes: u64) -> CreateOptions {
     CreateOptions { segment_bytes, unit: 512, ..CreateOptions::new(1, 1) }
 }
 
-pub(crate) fn new_store(create: &CreateOptions) -> MemVfs {
+/// Creates a store on a new simulated disk.
+pub fn new_store(create: &CreateOptions) -> MemVfs {
     let vfs = MemVfs::new();
     Engine::create_in(&vfs, create).unwrap();
     vfs
@@ -26,14 +31,14 @@ pub(crate) fn new_store(create: &CreateOptions) -> MemVfs {
 
 /// Opens a store in which recovery must find no corruption or loss.
 #[track_caller]
-pub(crate) fn open_intact(vfs: &MemVfs, options: Options) -> Engine<MemVfs> {
+pub fn open_intact(vfs: &MemVfs, options: Options) -> Engine<MemVfs> {
     let (engine, report) = Engine::open_in(vfs.clone(), options).unwrap();
     assert!(!report.is_alarm(), "{report:?}");
     engine
 }
 
 /// Opens a new store and creates the group [`G`].
-pub(crate) fn with_group(create: &CreateOptions, options: Options) -> (MemVfs, Engine<MemVfs>) {
+pub fn with_group(create: &CreateOptions, options: Options) -> (MemVfs, Engine<MemVfs>) {
     let vfs = new_store(create);
     let engine = open_intact(&vfs, options);
     engine.create_group(G).unwrap();
@@ -41,25 +46,25 @@ pub(crate) fn with_group(create: &CreateOptions, options: Options) -> (MemVfs, E
 }
 
 /// The first file that holds these bytes, and their offset in it.
-pub(crate) fn locate(image: &Image, bytes: &[u8]) -> (String, usize) {
+pub fn locate(image: &Image, bytes: &[u8]) -> (String, usize) {
     let offset = |name| image.read(name)?.windows(bytes.len()).position(|window| window == bytes);
     image.files.keys().find_map(|name| Some((name.clone(), offset(name)?))).expect("the bytes are stored")
 }
 
 /// Flips one bit of a file. A second call flips it back.
-pub(crate) fn flip(vfs: &MemVfs, name: &str, at: usize) {
+pub fn flip(vfs: &MemVfs, name: &str, at: usize) {
     let byte = vfs.read(name).unwrap()[at] ^ 1;
     write_all_at::<MemVfs>(&vfs.open(name, Access::ReadWrite).unwrap(), &[byte], at as u64).unwrap();
 }
 
 /// Flips a bit in the first copy of these bytes. The store may be open.
-pub(crate) fn corrupt(vfs: &MemVfs, bytes: &[u8]) {
+pub fn corrupt(vfs: &MemVfs, bytes: &[u8]) {
     let (name, at) = locate(&vfs.image(), bytes);
     flip(vfs, &name, at);
 }
 
 /// Bytes that do not compress, and differ for each seed.
-pub(crate) fn noise(seed: u64, len: usize) -> Vec<u8> {
+pub fn noise(seed: u64, len: usize) -> Vec<u8> {
     let mut bytes = vec![0; len];
     blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut bytes);
     bytes

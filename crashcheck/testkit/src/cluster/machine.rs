@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 
-use crate::network::{decode, encode};
+use super::network::{decode, encode};
 
 /// A command: set a key.
 #[derive(Clone, Debug, Serialize, Deserialize)]

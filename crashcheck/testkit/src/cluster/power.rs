@@ -8,8 +8,8 @@ use anyhow::{Result, bail, ensure};
 use seawall::CreateOptions;
 use seawall_openraft::Node;
 
-use crate::cluster::{Cluster, set};
-use crate::{ALL, Version};
+use super::restart::{Cluster, set};
+use super::{ALL, Version};
 
 /// Plays a role on the stores in a directory.
 pub(crate) async fn run(version: Version, role: &str, dir: &Path) -> Result<()> {

@@ -14,7 +14,7 @@ use seawall_openraft::Transport;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::Set;
+use super::Set;
 
 /// How long anything is waited for.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(150);
