@@ -5,7 +5,6 @@
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
-use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -22,6 +21,8 @@ use seawall_format::frame::{self, Place};
 use seawall_format::mend::{self, put};
 use seawall_format::record::{Kind, Name, take_items};
 use seawall_format::segment::{self, Ending, EntryRef, Footer, Header, HeaderFact, Run, Seal, file_name};
+use seawall_testkit::faults::Inject;
+use seawall_testkit::fixtures::staged;
 
 /// An allocator that tracks current and peak heap usage.
 struct Counting;
@@ -135,12 +136,11 @@ fn forge(vfs: &MemVfs, runs: impl Fn(Name) -> Vec<Run>, shift: u32) -> MemVfs {
 fn look(vfs: &MemVfs) -> (BTreeMap<String, usize>, usize, VerifyReport, Index) {
     let read = Arc::new(Mutex::new(BTreeMap::new()));
     let count = read.clone();
-    vfs.set_faults(Some(Arc::new(move |call| {
+    vfs.watch(move |call| {
         if call.kind == CallKind::Read {
             *count.lock().unwrap().entry(call.path.clone()).or_insert(0) += call.bytes;
         }
-        None
-    })));
+    });
     let (most, (report, last)) = most_in(|| {
         let (store, _) = Store::open_read_only_in(vfs.clone()).unwrap();
         (store.verify().unwrap(), store.group(GroupId(1)).unwrap().last.index)
@@ -261,9 +261,7 @@ fn a_chunk_shared_by_many_groups_is_read_once() {
     for group in (1..=GROUPS).map(GroupId) {
         engine.create_group(group).unwrap();
         engine.append(group, &[Entry::command(1, 1, *b"entry")]).unwrap();
-        let mut writer = engine.snapshot_writer(group, LogId::new(1, 1), b"").unwrap();
-        writer.write_all(&[9; 4096]).unwrap();
-        writer.publish().unwrap();
+        staged(&engine, group, LogId::new(1, 1), b"", &[9; 4096]).publish().unwrap();
     }
     engine.close().unwrap();
     let (read, _, report, _) = look(&vfs);

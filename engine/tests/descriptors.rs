@@ -7,31 +7,23 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use seawall::vfs::mem::{Call, CallKind, Fault, MemVfs};
-use seawall::{
-    CreateOptions, Digest, Driver, Engine, Entry, Error, GroupId, Index, LogId, Options, Outcome, WriteBatch,
+use seawall::vfs::mem::{Call, CallKind, Fault};
+use seawall::{CreateOptions, Engine, Error, Index, LogId, Options};
+use seawall_testkit::fixtures::{
+    G, Log, compact_to, dir_with_group, durably, open_intact, open_intact_dir, with_group, without_threads,
 };
 
-const G: GroupId = GroupId(1);
 /// The environment variable that gives a child process its task and directory.
 const TASK: &str = "SEAWALL_TEST_TASK";
 const HOME: &str = "SEAWALL_TEST_HOME";
 const SEGMENTS: usize = 1_500;
-
-fn options() -> Options {
-    Options { driver: Driver::Caller, ..Options::default() }
-}
 
 fn small() -> CreateOptions {
     CreateOptions { segment_bytes: 16 << 10, unit: 512, seed: Some([3; 16]), ..CreateOptions::new(1, 1) }
 }
 
 /// An entry near the maximum size, so that a few fill a segment.
-fn entry(index: u64) -> Entry {
-    let mut data = vec![7; 3_500];
-    data[..8].copy_from_slice(&index.to_le_bytes());
-    Entry::command(index, 1, data)
-}
+const LOG: Log = Log::text(3500);
 
 /// Segment files in a directory.
 fn segments(home: &Path) -> usize {
@@ -50,14 +42,14 @@ fn read_all(engine: &Engine) -> u64 {
     let group = engine.group(G).unwrap();
     let mut next = group.first;
     let seen = engine.scan(G, group.first..group.last.index.next(), |read| {
-        assert_eq!((read.id.index, read.data), (next, &entry(next.0).data[..]));
+        assert_eq!((read.id.index, read.data), (next, &LOG.entry(next.0).data[..]));
         next = next.next();
         ControlFlow::Continue(())
     });
     seen.unwrap();
     // Also read single entries, in reverse order.
     for n in (group.first.0..=group.last.index.0).rev().step_by(7) {
-        assert_eq!(engine.read(G, Index(n)..Index(n + 1), 0).unwrap(), [entry(n)]);
+        assert_eq!(engine.read(G, Index(n)..Index(n + 1), 0).unwrap(), [LOG.entry(n)]);
     }
     next.0 - group.first.0
 }
@@ -65,20 +57,13 @@ fn read_all(engine: &Engine) -> u64 {
 fn append(engine: &Engine, more: impl Fn() -> bool) {
     while more() {
         let next = engine.group(G).unwrap().last.index.0 + 1;
-        let entries: Vec<Entry> = (next..next + 20).map(entry).collect();
-        for entry in entries {
-            let mut batch = WriteBatch::new();
-            batch.append(G, entry);
-            assert_eq!(engine.write(batch).unwrap().wait(), Outcome::Durable);
-        }
+        (next..next + 20).for_each(|index| durably(engine, &LOG.batch([index])));
     }
 }
 
 /// Creates a store with the given number of segments, without reopening it.
 fn build(home: &Path) {
-    Engine::create(home, &small()).unwrap();
-    let (engine, _) = Engine::open(home, options()).unwrap();
-    engine.create_group(G).unwrap();
+    let engine = dir_with_group(home, &small(), without_threads());
     append(&engine, || segments(home) < SEGMENTS);
     assert_eq!(read_all(&engine), engine.group(G).unwrap().last.index.0);
     assert!(open_segments() < 150, "{} of {} segments are open", open_segments(), segments(home));
@@ -87,15 +72,11 @@ fn build(home: &Path) {
 
 /// Opens such a store, uses it, and opens it again.
 fn live(home: &Path) {
-    let (engine, report) = Engine::open(home, Options::default()).unwrap();
-    assert!(!report.is_alarm(), "{report}");
+    let engine = open_intact_dir(home, Options::default());
     let last = engine.group(G).unwrap().last;
     assert_eq!(read_all(&engine), last.index.0);
     append(&engine, || engine.group(G).unwrap().last.index.0 < last.index.0 + 60);
-    engine
-        .record_external_snapshot(G, LogId { index: Index(last.index.0 / 2), ..last }, Digest([1; 32]))
-        .unwrap();
-    engine.compact_prefix(G, Index(last.index.0 / 2)).unwrap();
+    compact_to(&engine, G, LogId { index: Index(last.index.0 / 2), ..last });
     engine.maintain().unwrap();
     assert!(segments(home) < SEGMENTS / 2 + 60);
     append(&engine, || engine.group(G).unwrap().last.index.0 < last.index.0 + 120);
@@ -105,10 +86,9 @@ fn live(home: &Path) {
     assert!(!report.is_alarm(), "{report}");
     assert_eq!(store.verify().unwrap().damage, []);
     let one = store.read(G, Index(last.index.0)..last.index.next(), 0).unwrap();
-    assert_eq!(one, [entry(last.index.0)]);
+    assert_eq!(one, [LOG.entry(last.index.0)]);
     drop(store);
-    let (engine, report) = Engine::open(home, options()).unwrap();
-    assert!(!report.is_alarm(), "{report}");
+    let engine = open_intact_dir(home, without_threads());
     read_all(&engine);
     assert!(open_segments() < 150, "{} of {} segments are open", open_segments(), segments(home));
     engine.close().unwrap();
@@ -157,10 +137,7 @@ fn a_store_of_many_segments_needs_few_descriptors() {
 /// Whichever call fails with EMFILE, the batch has no effect and the handle stays usable.
 #[test]
 fn emfile_rejects_the_batch_without_poisoning_the_handle() {
-    let vfs = MemVfs::new();
-    Engine::create_in(&vfs, &small()).unwrap();
-    let (engine, _) = Engine::open_in(vfs.clone(), options()).unwrap();
-    engine.create_group(G).unwrap();
+    let (vfs, engine) = with_group(&small(), without_threads());
     let (mut refused, mut last) = (0, 0);
     for turn in 0..200 {
         // Of every four turns, two fail all opens, one fails every second open, and one fails none.
@@ -172,42 +149,35 @@ fn emfile_rejects_the_batch_without_poisoning_the_handle() {
         };
         vfs.set_faults(Some(Arc::new(faults)));
         for _ in 0..3 {
-            match engine.append(G, &[entry(last + 1)]) {
+            match engine.append(G, &[LOG.entry(last + 1)]) {
                 Ok(()) => last += 1,
                 Err(Error::OutOfDescriptors { .. }) => refused += 1,
                 Err(e) => panic!("turn {turn}: {e}"),
             }
         }
         if turn % 20 == 3 && last > 20 {
-            engine.record_external_snapshot(G, LogId::new(last - 4, 1), Digest([1; 32])).unwrap();
-            engine.compact_prefix(G, Index(last - 4)).unwrap();
+            compact_to(&engine, G, LogId::new(last - 4, 1));
         }
     }
     assert!(refused > 50 && last > 200, "{refused} rejected, {last} accepted");
     vfs.set_faults(None);
-    engine.append(G, &[entry(last + 1)]).unwrap();
+    engine.append(G, &[LOG.entry(last + 1)]).unwrap();
     drop(engine);
-    let (engine, report) = Engine::open_in(vfs, options()).unwrap();
-    assert!(!report.is_alarm(), "{report}");
+    let engine = open_intact(&vfs, without_threads());
     assert_eq!(engine.group(G).unwrap().last.index.0, last + 1);
 }
 
 /// Segments are recycled and overwritten after a scan has located its entries, but before it has read them.
 #[test]
 fn a_scan_never_returns_data_from_a_recycled_segment() {
-    let vfs = MemVfs::new();
-    Engine::create_in(&vfs, &small()).unwrap();
-    let (engine, _) = Engine::open_in(vfs, options()).unwrap();
-    engine.create_group(G).unwrap();
-    let put = |index| engine.append(G, &[entry(index)]).unwrap();
-    (1..=60).for_each(put);
+    let (_, engine) = with_group(&small(), without_threads());
+    LOG.append(&engine, 1..=60);
     let mut next = 1;
     let read = engine.scan(G, Index(1)..Index(61), |read| {
-        assert_eq!((read.id.index.0, read.data), (next, &entry(next).data[..]));
+        assert_eq!((read.id.index.0, read.data), (next, &LOG.entry(next).data[..]));
         if next == 20 {
-            engine.record_external_snapshot(G, LogId::new(40, 1), Digest([1; 32])).unwrap();
-            engine.compact_prefix(G, Index(40)).unwrap();
-            (61..=120).for_each(put);
+            compact_to(&engine, G, LogId::new(40, 1));
+            LOG.append(&engine, 61..=120);
         }
         next += 1;
         ControlFlow::Continue(())
@@ -216,6 +186,6 @@ fn a_scan_never_returns_data_from_a_recycled_segment() {
     assert!(matches!(read, Err(Error::Compacted { first: Index(41), .. })), "{read:?}");
     assert!((21..=40).contains(&next), "{next}");
     for index in 41..=120 {
-        assert_eq!(engine.read(G, Index(index)..Index(index + 1), 0).unwrap(), [entry(index)]);
+        assert_eq!(engine.read(G, Index(index)..Index(index + 1), 0).unwrap(), [LOG.entry(index)]);
     }
 }

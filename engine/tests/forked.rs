@@ -6,23 +6,20 @@ use std::io::{Read, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
-use seawall::{CreateOptions, Driver, Engine, Entry, Error, GroupId, Index, LogId, Options};
+use seawall::{Driver, Engine, Entry, Error, Index, LogId, Options};
+use seawall_testkit::fixtures::{G, Log, aligned_segments_of, staged};
 
-const G: GroupId = GroupId(1);
-
-fn entry(index: u64) -> Entry {
-    Entry::command(index, 1, vec![7; 2_000])
-}
+const LOG: Log = Log::text(2000);
 
 fn opened(dir: &Path, driver: Driver) -> Engine {
     Engine::open(dir, Options { driver, ..Options::default() }).unwrap().0
 }
 
 fn created(dir: &Path, driver: Driver) -> Engine {
-    Engine::create(dir, &CreateOptions { segment_bytes: 64 << 10, ..CreateOptions::new(1, 1) }).unwrap();
+    Engine::create(dir, &aligned_segments_of(64 << 10)).unwrap();
     let engine = opened(dir, driver);
     engine.create_group(G).unwrap();
-    engine.append(G, &[entry(1)]).unwrap();
+    engine.append(G, &[LOG.entry(1)]).unwrap();
     engine
 }
 
@@ -65,7 +62,7 @@ fn a_child_may_drop_its_handles_and_changes_nothing() {
             drop(unsafe { std::ptr::read(&raw const engine) });
         });
         assert_eq!(end_of(child), 0, "{driver:?}");
-        engine.append(G, &[entry(2)]).unwrap();
+        engine.append(G, &[LOG.entry(2)]).unwrap();
         engine.close().unwrap();
         let engine = opened(&home.path().join("store"), driver);
         assert_eq!(engine.group(G).unwrap().last.index, Index(2));
@@ -77,8 +74,8 @@ fn a_child_cannot_write_and_the_parent_is_unaffected() {
     let home = tempfile::tempdir().unwrap();
     let engine = created(home.path(), Driver::Caller);
     let child = start(|| {
-        assert!(matches!(engine.append(G, &[entry(2)]), Err(Error::NotAcknowledged { .. })));
-        assert_eq!(engine.read(G, Index(1)..Index(2), u64::MAX).unwrap(), [entry(1)]);
+        assert!(matches!(engine.append(G, &[LOG.entry(2)]), Err(Error::NotAcknowledged { .. })));
+        assert_eq!(engine.read(G, Index(1)..Index(2), u64::MAX).unwrap(), [LOG.entry(1)]);
     });
     assert_eq!(end_of(child), 0);
     engine.append(G, &[Entry::command(2, 1, b"the parent's".to_vec())]).unwrap();
@@ -92,9 +89,7 @@ fn a_child_does_not_wait_for_snapshot_threads() {
     let home = tempfile::tempdir().unwrap();
     let engine = created(home.path(), Driver::Threads);
     let some = noise(1);
-    let mut writer = engine.snapshot_writer(G, LogId::new(1, 1), b"").unwrap();
-    writer.write_all(&some).unwrap();
-    writer.publish().unwrap();
+    staged(&engine, G, LogId::new(1, 1), b"", &some).publish().unwrap();
     // The writer's and reader's threads start on first use. Generating `more` gives them time to become idle.
     let mut writer = engine.snapshot_writer(G, LogId::new(1, 1), b"").unwrap();
     writer.write_all(&noise(2)).unwrap();

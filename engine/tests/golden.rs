@@ -16,6 +16,7 @@ use seawall::{
 };
 use seawall_format::layout::{Field, Fields};
 use seawall_format::{evidence, frame, highwater, identity, segment, snapshot};
+use seawall_testkit::fixtures::read_tree;
 
 fn options() -> Options {
     Options { driver: Driver::Caller, zstd_level: None, chunk_bytes: 512, ..Options::default() }
@@ -126,18 +127,6 @@ fn files(vfs: &MemVfs) -> BTreeMap<String, Vec<u8>> {
     kept.map(|n| (n.clone(), image.read(n).unwrap())).collect()
 }
 
-fn read_golden(dir: &Path, prefix: &str, out: &mut BTreeMap<String, Vec<u8>>) {
-    for entry in std::fs::read_dir(dir).unwrap() {
-        let entry = entry.unwrap();
-        let name = format!("{prefix}{}", entry.file_name().into_string().unwrap());
-        if entry.file_type().unwrap().is_dir() {
-            read_golden(&entry.path(), &format!("{name}/"), out);
-        } else {
-            out.insert(name, std::fs::read(entry.path()).unwrap());
-        }
-    }
-}
-
 #[test]
 fn the_golden_store_is_written_byte_for_byte() {
     check_written(&golden_store(), &with_history(&golden_dir()));
@@ -153,8 +142,7 @@ fn check_written(store: &MemVfs, dir: &Path) {
             std::fs::write(path, bytes).unwrap();
         }
     }
-    let mut golden = BTreeMap::new();
-    read_golden(dir, "", &mut golden);
+    let golden = read_tree(dir);
     assert_eq!(made.keys().collect::<Vec<_>>(), golden.keys().collect::<Vec<_>>());
     for (name, bytes) in &golden {
         assert!(made[name] == *bytes, "{name} differs from the golden file");
@@ -162,8 +150,7 @@ fn check_written(store: &MemVfs, dir: &Path) {
 }
 
 fn golden_image(dir: &Path) -> seawall::vfs::mem::Image {
-    let mut golden = BTreeMap::new();
-    read_golden(dir, "", &mut golden);
+    let golden = read_tree(dir);
     let mut image = seawall::vfs::mem::Image::default();
     image.dirs.insert("snapshots".into());
     golden.iter().for_each(|(name, bytes)| image.put(name, bytes));

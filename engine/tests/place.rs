@@ -8,39 +8,18 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-use seawall::{CreateOptions, Driver, Engine, Entry, Error, GroupId, Index, Options, Store};
-
-const G: GroupId = GroupId(1);
+use seawall::{CreateOptions, Engine, Error, Index, Store};
+use seawall_testkit::fixtures::{G, Log, dir_with_group, open_intact_dir, without_threads};
 
 fn small(node: u64) -> CreateOptions {
     CreateOptions { segment_bytes: 64 << 10, ..CreateOptions::new(1, node) }
 }
 
-fn caller() -> Options {
-    Options { driver: Driver::Caller, ..Options::default() }
-}
-
-fn entry(index: u64) -> Entry {
-    Entry::command(index, 1, vec![7; 2_000])
-}
-
-fn append(engine: &Engine, indexes: std::ops::RangeInclusive<u64>) {
-    for index in indexes {
-        engine.append(G, &[entry(index)]).unwrap();
-    }
-}
-
-fn opened(dir: &Path) -> Engine {
-    let (engine, report) = Engine::open(dir, caller()).unwrap();
-    assert!(!report.is_alarm(), "{report:?}");
-    engine
-}
+const LOG: Log = Log::text(2000);
 
 fn with_entries(dir: &Path, node: u64, count: u64) {
-    Engine::create(dir, &small(node)).unwrap();
-    let engine = opened(dir);
-    engine.create_group(G).unwrap();
-    append(&engine, 1..=count);
+    let engine = dir_with_group(dir, &small(node), without_threads());
+    LOG.append(&engine, 1..=count);
     engine.close().unwrap();
 }
 
@@ -56,16 +35,16 @@ fn an_open_store_keeps_its_directory_across_chdir_and_rename() {
     std::env::set_current_dir(home.path()).unwrap();
     Engine::create("mine", &small(1)).unwrap();
     Engine::create("elsewhere/mine", &small(2)).unwrap();
-    let engine = opened(Path::new("mine"));
+    let engine = open_intact_dir(Path::new("mine"), without_threads());
     engine.create_group(G).unwrap();
     // Each step appends enough to rotate and preallocate segments.
     std::env::set_current_dir(home.path().join("elsewhere")).unwrap();
-    append(&engine, 1..=100);
+    LOG.append(&engine, 1..=100);
     assert!(Store::open_read_only("mine").unwrap().0.groups().is_empty());
 
     fs::rename(home.path().join("mine"), home.path().join("moved")).unwrap();
     fs::rename(home.path().join("elsewhere/mine"), home.path().join("mine")).unwrap();
-    append(&engine, 101..=200);
+    LOG.append(&engine, 101..=200);
     engine.maintain().unwrap();
     engine.close().unwrap();
     assert_eq!(last(&home.path().join("moved")), Index(200));
@@ -80,13 +59,13 @@ fn removal_of_the_store_directory_is_reported() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("store");
     with_entries(&dir, 1, 10);
-    let engine = opened(&dir);
+    let engine = open_intact_dir(&dir, without_threads());
     assert!(!engine.status().removed);
     fs::rename(&dir, home.path().join("moved")).unwrap();
     assert_eq!(engine.status().removed, cfg!(seawall_portable), "only the Linux backend follows a rename");
     fs::remove_dir_all(home.path().join("moved")).unwrap();
     assert!(engine.status().removed);
-    let refused = (11..=100).find_map(|index| engine.append(G, &[entry(index)]).err());
+    let refused = (11..=100).find_map(|index| engine.append(G, &[LOG.entry(index)]).err());
     let said = refused.expect("the next rotation must fail").to_string();
     assert!(said.contains("removed under the handle"), "{said}");
     assert!(engine.status().poison.is_some());
@@ -137,14 +116,14 @@ fn nothing_is_written_outside_through_a_link_and_nothing_hangs() {
             if replaced(&dir, name, by) {
                 cases += 1;
                 let before = bytes_of(&dir.with_extension("outside"));
-                match Engine::open(&dir, caller()) {
+                match Engine::open(&dir, without_threads()) {
                     Err(Error::Unusual { file, .. }) => {
                         assert!(file.contains(name), "{name} as a {by}: {file}")
                     }
                     Err(e) => panic!("{name} as a {by}: {e}"),
                     // An open does not check files that it does not need.
                     Ok((engine, _)) => {
-                        append(&engine, 101..=160);
+                        LOG.append(&engine, 101..=160);
                         engine.close().unwrap();
                     }
                 }
@@ -163,18 +142,16 @@ fn nothing_is_written_outside_through_a_link_and_nothing_hangs() {
 fn a_hard_linked_segment_is_not_recycled() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("store");
-    Engine::create(&dir, &small(1)).unwrap();
-    let engine = opened(&dir);
-    engine.create_group(G).unwrap();
-    append(&engine, 1..=60);
+    let engine = dir_with_group(&dir, &small(1), without_threads());
+    LOG.append(&engine, 1..=60);
     let first = fs::read_dir(&dir).unwrap().map(|e| e.unwrap().path());
     let first = first.filter(|p| p.extension().is_some_and(|e| e == "seg")).min().unwrap();
     let copy = home.path().join("backup");
     fs::hard_link(&first, &copy).unwrap();
     let before = fs::read(&copy).unwrap();
-    engine.record_external_snapshot(G, entry(50).id, Default::default()).unwrap();
+    engine.record_external_snapshot(G, LOG.entry(50).id, Default::default()).unwrap();
     engine.compact_prefix(G, Index(50)).unwrap();
-    append(&engine, 61..=300);
+    LOG.append(&engine, 61..=300);
     engine.close().unwrap();
     assert_eq!(fs::read(&copy).unwrap(), before);
     assert_eq!(last(&dir), Index(300));
@@ -207,7 +184,9 @@ fn an_empty_identity_file_in_a_store_with_segments_is_corruption() {
     let home = tempfile::tempdir().unwrap();
     with_entries(home.path(), 1, 3);
     fs::write(home.path().join("IDENTITY"), "").unwrap();
-    for found in [Engine::open(home.path(), caller()).err(), Store::open_read_only(home.path()).err()] {
+    for found in
+        [Engine::open(home.path(), without_threads()).err(), Store::open_read_only(home.path()).err()]
+    {
         assert!(matches!(found, Some(Error::Damaged { ref file, .. }) if file == "IDENTITY"), "{found:?}");
     }
 }
@@ -229,7 +208,7 @@ fn exactly_one_concurrent_creation_succeeds() {
             .count()
     });
     assert_eq!(made, 1);
-    drop(opened(&dir));
+    drop(open_intact_dir(&dir, without_threads()));
 }
 
 #[test]
@@ -309,8 +288,8 @@ fn a_preallocated_segment_of_another_user_is_replaced() {
         return;
     };
     let dir = home.join("own");
-    let engine = opened(&dir);
-    append(&engine, 101..=300);
+    let engine = open_intact_dir(&dir, without_threads());
+    LOG.append(&engine, 101..=300);
     engine.close().unwrap();
     assert_eq!(last(&dir), Index(300));
 }
@@ -336,9 +315,9 @@ fn a_sparse_copy_gets_its_reserve_back() {
     let copied = Command::new("cp").args(["-r", "--sparse=always"]).args([&store, &copy]).status().unwrap();
     assert!(copied.success());
     assert_eq!(prepared(&copy), (before.0, false));
-    let (engine, report) = Engine::open(&copy, caller()).unwrap();
+    let (engine, report) = Engine::open(&copy, without_threads()).unwrap();
     assert!(!report.is_alarm() && report.caveat.is_some(), "{report}");
-    append(&engine, 11..=20);
+    LOG.append(&engine, 11..=20);
     engine.maintain().unwrap();
     engine.close().unwrap();
     let (spares, take_room) = prepared(&copy);
@@ -353,7 +332,7 @@ fn an_in_memory_file_system_is_reported() {
         return;
     };
     Engine::create(home.path(), &small(1)).unwrap();
-    let (engine, report) = Engine::open(home.path(), caller()).unwrap();
+    let (engine, report) = Engine::open(home.path(), without_threads()).unwrap();
     assert!(report.caveat.unwrap().contains("in memory"));
     assert!(!report.is_alarm() && report.to_string().contains("warning: "));
     engine.close().unwrap();

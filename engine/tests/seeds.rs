@@ -3,12 +3,12 @@
 //! Decoders and recovery must not panic, and operations must match the fuzz target's model. The seeds are the golden files
 //! and a freshly written store, so they always include the current format.
 
-use std::fs;
 use std::path::Path;
 
 use seawall::internals::hostile;
 use seawall::{CreateOptions, Engine, Entry, GroupId, Index, LogId, Options, Vote, WriteBatch};
 use seawall_fuzz_inputs::{mutate, operations, pack};
+use seawall_testkit::fixtures::read_tree;
 
 /// How many mutations each test runs. The long suite sets `SEAWALL_MUTATIONS` to a larger number.
 fn mutations() -> u64 {
@@ -84,34 +84,18 @@ fn make_store(dir: &Path, clean: bool) {
     }
 }
 
-fn collect(root: &Path, dir: &Path, files: &mut Vec<(String, Vec<u8>)>) {
-    let Ok(entries) = fs::read_dir(dir) else { return };
-    let mut paths: Vec<_> = entries.map(|entry| entry.expect("an entry").path()).collect();
-    paths.sort();
-    for path in paths {
-        if path.is_dir() {
-            collect(root, &path, files);
-        } else {
-            let name = path.strip_prefix(root).expect("below the root").to_str().expect("UTF-8");
-            files.push((name.to_owned(), fs::read(&path).expect("a readable file")));
-        }
-    }
-}
-
 /// The stores, each as a list of files.
 fn stores() -> Vec<Vec<(String, Vec<u8>)>> {
     let mut stores = Vec::new();
     for clean in [true, false] {
         let dir = tempfile::tempdir().expect("a temporary directory");
         make_store(&dir.path().join("store"), clean);
-        let mut files = Vec::new();
-        collect(&dir.path().join("store"), &dir.path().join("store"), &mut files);
+        let files = Vec::from_iter(read_tree(&dir.path().join("store")));
         assert!(files.len() > 1, "a store has files");
         stores.push(files);
     }
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
-    let mut files = Vec::new();
-    collect(&golden, &golden, &mut files);
+    let files = Vec::from_iter(read_tree(&golden));
     assert!(!files.is_empty(), "the golden store has files");
     stores.push(files);
     stores

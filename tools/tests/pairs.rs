@@ -6,7 +6,7 @@
 #![cfg(feature = "archive")]
 
 use std::fs;
-use std::io::{Read, Write};
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
@@ -20,6 +20,7 @@ use seawall::{
 };
 use seawall_archive::Archive;
 use seawall_monitor::Monitor;
+use seawall_testkit::fixtures::{Log, staged};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Feature {
@@ -54,9 +55,7 @@ const VOTER: GroupId = GroupId(3);
 /// Fills segments, and is then removed.
 const FILLER: GroupId = GroupId(4);
 
-fn entry(index: u64) -> Entry {
-    Entry::command(index, 1, format!("entry {index:06}.").repeat(20).into_bytes())
-}
+const ENTRIES: Log = Log::text(260);
 
 /// Successive snapshots share their first chunks.
 fn state(index: u64) -> Vec<u8> {
@@ -76,9 +75,7 @@ fn options() -> Options {
 }
 
 fn install_state(engine: &Engine, index: u64) {
-    let mut writer = engine.snapshot_writer(SNAPSHOT, LogId::new(index, 1), b"members").unwrap();
-    writer.write_all(&state(index)).unwrap();
-    writer.install().unwrap();
+    staged(engine, SNAPSHOT, LogId::new(index, 1), b"members", &state(index)).install().unwrap();
 }
 
 fn send_snapshot(from: &Engine, to: &Engine) {
@@ -100,7 +97,7 @@ fn check(dir: &Path, Acknowledged(last, snapshot): Acknowledged) {
     assert_eq!(store.verify().unwrap().damage, [], "{}", dir.display());
     let found = store.read(LOG, Index(1)..store.group(LOG).unwrap().last.index.next(), u64::MAX).unwrap();
     assert!(found.len() as u64 >= last, "{}: {} of {last} entries", dir.display(), found.len());
-    assert!(found.iter().zip(1..).all(|(found, index)| *found == entry(index)), "{}", dir.display());
+    assert!(found.iter().zip(1..).all(|(found, index)| *found == ENTRIES.entry(index)), "{}", dir.display());
     let (index, mut content) = (store.group(SNAPSHOT).unwrap().snapshot.unwrap().id.index.0, Vec::new());
     store.snapshot_reader(SNAPSHOT).unwrap().read_to_end(&mut content).unwrap();
     assert!(index >= snapshot && content == state(index), "{}: snapshot {index}", dir.display());
@@ -222,11 +219,11 @@ impl Node<'_> {
     /// Appends and commits one entry, and reads all of them back.
     fn write_and_read(&self) {
         let (next, mut batch) = (self.engine.group(LOG).unwrap().last.index.next(), WriteBatch::new());
-        batch.append(LOG, entry(next.0)).commit(LOG, next);
+        batch.append(LOG, ENTRIES.entry(next.0)).commit(LOG, next);
         assert_eq!(self.engine.write(batch).unwrap().wait(), seawall::Outcome::Durable);
         self.machine.last.store(next.0, SeqCst);
         let found = self.engine.read(LOG, Index(1)..next.next(), u64::MAX).unwrap();
-        assert!(found.into_iter().eq((1..=next.0).map(entry)));
+        assert!(found == ENTRIES.entries(1..=next.0));
     }
 
     /// Runs the steps at the same time, with a writer and a reader.
@@ -276,7 +273,7 @@ impl Node<'_> {
         let (engine, before) = (&node.engine, node.engine.status().merge.moved_bytes);
         let is_rewritten = (0..50).any(|_| {
             engine.create_new_group(FILLER).unwrap();
-            engine.append(FILLER, &(1..=40).map(entry).collect::<Vec<_>>()).unwrap();
+            engine.append(FILLER, &ENTRIES.entries(1..=40)).unwrap();
             engine.seal_now().unwrap();
             engine.remove_group(FILLER).unwrap();
             engine.merge(&MergePolicy::EAGER).unwrap();

@@ -11,13 +11,13 @@ use std::collections::BTreeSet;
 use seawall::vfs::mem::{Image, MemVfs, PAGE};
 use seawall::{CreateOptions, Engine, Error, Lost};
 use seawall::{Entry, GroupId, Index, Vote};
+use seawall_testkit::fixtures::Log;
 
 use super::execute::{create_options, open};
 use super::generate::{Random, shuffle};
 use super::inject::FaultyVfs;
 use super::media::{flip_bit, overwrite};
 use super::quiet_result;
-use super::step::payload;
 use super::tally::{Piece, Tally};
 
 /// Entries in each replica's log.
@@ -77,9 +77,7 @@ struct Replica {
     places: Vec<(String, u64)>,
 }
 
-fn entry(index: u64) -> Entry {
-    Entry::command(index, 2, payload(index, ENTRY_BYTES))
-}
+const LOG: Log = Log::random(ENTRY_BYTES).term(2);
 
 impl Replica {
     fn new(node: u32) -> Self {
@@ -91,7 +89,7 @@ impl Replica {
         let (engine, _) = open(&mem).expect("just created");
         engine.create_group(GROUP).expect("nothing fails");
         for index in 1..=ENTRIES {
-            engine.append(GROUP, &[entry(index)]).expect("nothing fails");
+            engine.append(GROUP, &[LOG.entry(index)]).expect("nothing fails");
         }
         // This write advances the durable watermark past the entries.
         engine.commit(GROUP, Index(ENTRIES)).expect("nothing fails");
@@ -101,7 +99,7 @@ impl Replica {
             drop(engine);
         }
         let image = mem.image();
-        let places = (1..=ENTRIES).map(|index| find(&image, &entry(index).data)).collect();
+        let places = (1..=ENTRIES).map(|index| find(&image, &LOG.entry(index).data)).collect();
         Self { image, places }
     }
 }
@@ -227,7 +225,7 @@ fn check_all(engines: &[Engine<FaultyVfs>], lacking: &[BTreeSet<Index>]) -> Resu
         }
         for index in (1..=ENTRIES).map(Index) {
             match engine.read(GROUP, index..index.next(), u64::MAX) {
-                Ok(read) if !lacking.contains(&index) && read == [entry(index.0)] => {}
+                Ok(read) if !lacking.contains(&index) && read == [LOG.entry(index.0)] => {}
                 Err(Error::Damaged { .. }) if lacking.contains(&index) => {}
                 other => return Err(format!("replica {replica}, entry {index}: {other:?}")),
             }
@@ -252,7 +250,7 @@ fn exchange(
 ) -> Result<u64, String> {
     let mut repaired = 0;
     for index in lacking {
-        let mut data = entry(index.0).data.to_vec();
+        let mut data = LOG.entry(index.0).data.to_vec();
         data[0] ^= 1;
         match engine.repair(GROUP, &Entry::command(index.0, 2, data)) {
             Err(Error::RepairMismatch { .. }) => {}

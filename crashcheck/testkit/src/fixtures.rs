@@ -1,11 +1,83 @@
-//! Options and in-memory stores that most tests start from, and ways to corrupt them.
+//! The options, stores and entries that most tests start from, and ways to read and corrupt them.
+//!
+//! Every function panics if the engine returns an error.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{Read, Write};
+use std::path::Path;
 
 use seawall::vfs::mem::{Image, MemVfs};
 use seawall::vfs::{Access, Vfs, write_all_at};
-use seawall::{CreateOptions, Driver, Engine, GroupId, Options};
+use seawall::{
+    CreateOptions, Digest, Driver, Engine, Entry, GroupId, LogId, Options, Outcome, SnapshotWriter, Store,
+    Ticket, WriteBatch,
+};
 
 /// The group that most tests use.
 pub const G: GroupId = GroupId(1);
+
+/// A second group.
+pub const OTHER: GroupId = GroupId(2);
+
+/// Generates entries of one size. Their payloads differ with the group, the index and the term.
+#[derive(Clone, Copy, Debug)]
+pub struct Log {
+    group: GroupId,
+    term: u64,
+    len: usize,
+    is_random: bool,
+}
+
+impl Log {
+    /// Entries of [`G`] and term 1, whose payloads repeat `<group/index@term>` for `len` bytes.
+    pub const fn text(len: usize) -> Self {
+        Self { group: G, term: 1, len, is_random: false }
+    }
+
+    /// Like [`Log::text`], with payloads that do not compress.
+    pub const fn random(len: usize) -> Self {
+        Self { is_random: true, ..Self::text(len) }
+    }
+
+    /// The same for another group.
+    pub const fn of(self, group: GroupId) -> Self {
+        Self { group, ..self }
+    }
+
+    /// The same for another term.
+    pub const fn term(self, term: u64) -> Self {
+        Self { term, ..self }
+    }
+
+    /// The entry at this index.
+    pub fn entry(self, index: u64) -> Entry {
+        let Self { group, term, len, is_random } = self;
+        let tag = format!("<{}/{index}@{term}>", group.0).into_bytes();
+        let data = if is_random { expand(&tag, len) } else { tag.repeat(len.div_ceil(tag.len())) };
+        Entry::command(index, term, &data[..len])
+    }
+
+    /// The entries at these indexes.
+    pub fn entries(self, indexes: impl IntoIterator<Item = u64>) -> Vec<Entry> {
+        indexes.into_iter().map(|index| self.entry(index)).collect()
+    }
+
+    /// One batch that appends these entries.
+    pub fn batch(self, indexes: impl IntoIterator<Item = u64>) -> WriteBatch {
+        let mut batch = WriteBatch::new();
+        indexes.into_iter().for_each(|index| _ = batch.append(self.group, self.entry(index)));
+        batch
+    }
+
+    /// Appends these entries durably, each in a batch of its own.
+    #[track_caller]
+    pub fn append(self, engine: &Engine<impl Vfs>, indexes: impl IntoIterator<Item = u64>) {
+        for index in indexes {
+            engine.append(self.group, &[self.entry(index)]).unwrap();
+        }
+    }
+}
 
 /// Options with which the caller drives all work.
 pub fn without_threads() -> Options {
@@ -20,6 +92,11 @@ pub fn small_chunks() -> Options {
 /// Segments of this size, with 512-byte alignment.
 pub fn segments_of(segment_bytes: u64) -> CreateOptions {
     CreateOptions { segment_bytes, unit: 512, ..CreateOptions::new(1, 1) }
+}
+
+/// Segments of this size, with the default alignment.
+pub fn aligned_segments_of(segment_bytes: u64) -> CreateOptions {
+    CreateOptions { segment_bytes, ..CreateOptions::new(1, 1) }
 }
 
 /// Creates a store on a new simulated disk.
@@ -37,12 +114,109 @@ pub fn open_intact(vfs: &MemVfs, options: Options) -> Engine<MemVfs> {
     engine
 }
 
+/// Like [`open_intact`], for a store in a directory.
+#[track_caller]
+pub fn open_intact_dir(dir: impl AsRef<Path>, options: Options) -> Engine {
+    let (engine, report) = Engine::open(dir, options).unwrap();
+    assert!(!report.is_alarm(), "{report:?}");
+    engine
+}
+
+/// Opens a store read-only. Neither recovery nor verification may find corruption or loss.
+#[track_caller]
+pub fn verified<V: Vfs>(vfs: V) -> Store<V> {
+    let (store, report) = Store::open_read_only_in(vfs).unwrap();
+    assert!(!report.is_alarm(), "{report:?}");
+    assert_eq!(store.verify().unwrap().damage, []);
+    store
+}
+
 /// Opens a new store and creates the group [`G`].
 pub fn with_group(create: &CreateOptions, options: Options) -> (MemVfs, Engine<MemVfs>) {
     let vfs = new_store(create);
     let engine = open_intact(&vfs, options);
     engine.create_group(G).unwrap();
     (vfs, engine)
+}
+
+/// Like [`with_group`], for a store in a directory.
+pub fn dir_with_group(dir: impl AsRef<Path>, create: &CreateOptions, options: Options) -> Engine {
+    Engine::create(&dir, create).unwrap();
+    let engine = open_intact_dir(dir, options);
+    engine.create_group(G).unwrap();
+    engine
+}
+
+/// Submits a batch without waiting for it.
+#[track_caller]
+pub fn submit<V: Vfs>(engine: &Engine<V>, batch: &WriteBatch) -> Ticket<V> {
+    engine.write(batch.clone()).unwrap()
+}
+
+/// Writes a batch, which must become durable.
+#[track_caller]
+pub fn durably(engine: &Engine<impl Vfs>, batch: &WriteBatch) {
+    assert_eq!(submit(engine, batch).wait(), Outcome::Durable, "{:?}", engine.status().poison);
+}
+
+/// Records an external snapshot, and compacts the log up to it.
+#[track_caller]
+pub fn compact_to(engine: &Engine<impl Vfs>, group: GroupId, id: LogId) {
+    engine.record_external_snapshot(group, id, Digest([1; 32])).unwrap();
+    engine.compact_prefix(group, id.index).unwrap();
+}
+
+/// Writes a snapshot, which the caller publishes or installs.
+#[track_caller]
+pub fn staged<'a, V: Vfs>(
+    engine: &'a Engine<V>,
+    group: GroupId,
+    id: LogId,
+    membership: &[u8],
+    content: &[u8],
+) -> SnapshotWriter<'a, V> {
+    let mut writer = engine.snapshot_writer(group, id, membership).unwrap();
+    writer.write_all(content).unwrap();
+    writer
+}
+
+/// Reads the content of a group's snapshot.
+#[track_caller]
+pub fn snapshot_content(engine: &Engine<impl Vfs>, group: GroupId) -> Vec<u8> {
+    let mut content = Vec::new();
+    engine.snapshot_reader(group).unwrap().read_to_end(&mut content).unwrap();
+    content
+}
+
+/// Reads all files below a directory. Their names are relative to it, and separated by `/`.
+pub fn read_tree(dir: &Path) -> BTreeMap<String, Vec<u8>> {
+    let mut files = BTreeMap::new();
+    for file in fs::read_dir(dir).unwrap_or_else(|e| panic!("{}: {e}", dir.display())).map(Result::unwrap) {
+        let (name, path) = (file.file_name().into_string().unwrap(), file.path());
+        if path.is_dir() {
+            files.extend(read_tree(&path).into_iter().map(|(rest, bytes)| (format!("{name}/{rest}"), bytes)));
+        } else {
+            files.insert(name, fs::read(path).unwrap());
+        }
+    }
+    files
+}
+
+/// The sorted names of the files that have this suffix.
+pub fn names_ending(image: &Image, suffix: &str) -> Vec<String> {
+    image.files.keys().filter(|name| name.ends_with(suffix)).cloned().collect()
+}
+
+/// The name of the newest segment.
+pub fn newest_segment(image: &Image) -> String {
+    names_ending(image, ".seg").pop().expect("a store has a segment")
+}
+
+/// Changes the bytes of a file.
+pub fn edit(image: &mut Image, name: &str, change: impl FnOnce(&mut Vec<u8>)) {
+    let mut bytes = image.read(name).expect("the file exists");
+    change(&mut bytes);
+    image.put(name, &bytes);
 }
 
 /// The first file that holds these bytes, and their offset in it.
@@ -63,9 +237,19 @@ pub fn corrupt(vfs: &MemVfs, bytes: &[u8]) {
     flip(vfs, &name, at);
 }
 
+/// Like [`corrupt`], for an image.
+pub fn corrupt_image(image: &mut Image, bytes: &[u8]) {
+    let (name, at) = locate(image, bytes);
+    edit(image, &name, |content| content[at] ^= 1);
+}
+
 /// Bytes that do not compress, and differ for each seed.
 pub fn noise(seed: u64, len: usize) -> Vec<u8> {
+    expand(&seed.to_le_bytes(), len)
+}
+
+fn expand(seed: &[u8], len: usize) -> Vec<u8> {
     let mut bytes = vec![0; len];
-    blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut bytes);
+    blake3::Hasher::new().update(seed).finalize_xof().fill(&mut bytes);
     bytes
 }

@@ -3,38 +3,29 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::Write;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use seawall::backup::{Backup, BackupFile, Purpose};
 use seawall::vfs::Vfs;
-use seawall::vfs::mem::{Call, CallKind, Fault, Image, MemVfs};
+use seawall::vfs::mem::{CallKind, Image, MemVfs};
 use seawall::{CreateOptions, Engine, Entry, Error, Index, Lost, Mirror, MirrorMode, Options, Store, Vote};
-
-use seawall_testkit::fixtures::{G, new_store, segments_of, with_group, without_threads};
+use seawall_testkit::faults::{EIO, Inject};
+use seawall_testkit::fixtures::{
+    G, Log, dir_with_group, locate, new_store, newest_segment, open_intact_dir, segments_of, staged,
+    with_group, without_threads,
+};
 
 fn small() -> CreateOptions {
     segments_of(64 << 10)
 }
 
-fn entry(index: u64) -> Entry {
-    Entry::command(index, 1, index.to_le_bytes().repeat(500))
-}
-
-fn opened(dir: &Path) -> Engine {
-    let (engine, report) = Engine::open(dir, Options::default()).unwrap();
-    assert!(!report.is_alarm(), "{report}");
-    engine
-}
+const LOG: Log = Log::text(4000);
 
 /// A store with sealed segments and a snapshot, and a sibling path for its copy.
 fn running(home: &Path) -> (Engine, PathBuf, PathBuf) {
     let dir = home.join("store");
-    Engine::create(&dir, &small()).unwrap();
-    let engine = opened(&dir);
-    engine.create_group(G).unwrap();
+    let engine = dir_with_group(&dir, &small(), Options::default());
     engine.save_vote(G, Vote::new(1, 0, [])).unwrap();
     go_on(&engine, 1);
     (engine, dir, home.join("copy"))
@@ -44,11 +35,9 @@ fn running(home: &Path) -> (Engine, PathBuf, PathBuf) {
 fn go_on(engine: &Engine, rounds: u64) {
     for _ in 0..rounds {
         let next = engine.group(G).unwrap().last.index.0 + 1;
-        (next..next + 30).for_each(|index| engine.append(G, &[entry(index)]).unwrap());
+        LOG.append(engine, next..next + 30);
         engine.commit(G, Index(next + 20)).unwrap();
-        let mut writer = engine.snapshot_writer(G, entry(next).id, b"members").unwrap();
-        writer.write_all(&entry(next).data).unwrap();
-        writer.publish().unwrap();
+        staged(engine, G, LOG.entry(next).id, b"members", &LOG.entry(next).data).publish().unwrap();
         engine.compact_prefix(G, Index(next)).unwrap();
     }
 }
@@ -69,7 +58,7 @@ fn whole(dir: &Path) -> u64 {
     assert_eq!(store.verify().unwrap().damage, []);
     let group = store.group(G).unwrap();
     let entries = store.read(G, group.first..group.last.index.next(), u64::MAX).unwrap();
-    assert!(entries.into_iter().eq((group.first.0..=group.last.index.0).map(entry)));
+    assert!(entries == LOG.entries(group.first.0..=group.last.index.0));
     group.last.index.0
 }
 
@@ -90,7 +79,7 @@ fn neither_store_modifies_a_hard_linked_file() {
         fs::remove_file(copy.join("BACKUP")).unwrap();
         let (written, kept) = if writer == 0 { (dir, copy) } else { (copy, dir) };
         let (before, _) = files(&kept);
-        go_on(&opened(&written), 4);
+        go_on(&open_intact_dir(&written, Options::default()), 4);
         assert!(files(&kept) == (before, Vec::new()));
         assert_eq!((whole(&kept), whole(&written)), (30, 150));
     }
@@ -117,7 +106,7 @@ fn a_corrupt_segment_is_copied_instead_of_linked() {
     let home = tempfile::tempdir().unwrap();
     let (engine, dir, copy) = running(home.path());
     let find = |(path, bytes): (PathBuf, Vec<u8>)| {
-        Some((path, bytes.windows(64).position(|part| *part == entry(3).data[..64])?))
+        Some((path, bytes.windows(64).position(|part| *part == LOG.entry(3).data[..64])?))
     };
     let (path, at) = files(&dir).0.into_iter().find_map(find).unwrap();
     fs::File::options().write(true).open(&path).unwrap().write_all_at(b"bad", at as u64).unwrap();
@@ -184,7 +173,7 @@ fn a_restored_node_votes_once_it_has_caught_up() {
             .write_to(home.path().join(name), Purpose::Replacement, &|_, _| ())
             .unwrap();
         assert_eq!(whole(&home.path().join(name)), 21);
-        opened(&home.path().join(name))
+        open_intact_dir(home.path().join(name), Options::default())
     });
     assert_ne!(node.rejoin_token(G).unwrap(), again.rejoin_token(G).unwrap());
     for index in [22, 23] {
@@ -199,15 +188,12 @@ fn a_restored_node_votes_once_it_has_caught_up() {
 #[test]
 fn a_truncated_entry_does_not_stand_in_for_one_of_a_missing_segment() {
     for ending in ["dropped", "closed", "truncated", "sealed"] {
-        let (vfs, options) = (MemVfs::new(), without_threads());
-        Engine::create_in(&vfs, &small()).unwrap();
-        let (engine, _) = Engine::open_in(vfs.clone(), options.clone()).unwrap();
+        let (vfs, engine) = with_group(&small(), without_threads());
         let append = |index, term| engine.append(G, &[Entry::command(index, term, [])]).unwrap();
-        engine.create_group(G).unwrap();
         (1..=3).for_each(|index| append(index, 1));
         assert_eq!(engine.seal_now().unwrap(), engine.seal_now().unwrap());
         assert_eq!(engine.status().segments, 2, "an empty segment is not sealed");
-        let missing = vfs.image().files.into_keys().rfind(|name| name.ends_with(".seg")).unwrap();
+        let missing = newest_segment(&vfs.image());
         engine.truncate_suffix(G, Index(2)).unwrap();
         (2..=3).for_each(|index| append(index, 2));
         engine.seal_now().unwrap();
@@ -225,7 +211,7 @@ fn a_truncated_entry_does_not_stand_in_for_one_of_a_missing_segment() {
             drop(engine)
         }
         Vfs::remove(&vfs, &missing).unwrap();
-        let Err(Error::Corrupt { report }) = Engine::open_in(vfs, options) else {
+        let Err(Error::Corrupt { report }) = Engine::open_in(vfs, without_threads()) else {
             panic!("{ending}: not refused")
         };
         let to = Index(if goes_on { 2 } else { 3 });
@@ -244,7 +230,7 @@ fn a_segment_recycled_before_it_is_archived_is_counted() {
         let engine = restart(&vfs);
         engine.create_group(G).unwrap();
         engine.archived(&engine.backup().unwrap().bookmark().unwrap());
-        engine.append(G, &[entry(1)]).and_then(|()| engine.seal_now()).unwrap();
+        engine.append(G, &[LOG.entry(1)]).and_then(|()| engine.seal_now()).unwrap();
         engine.truncate_suffix(G, Index(1)).unwrap();
         crate::recorded_metrics::told("seawall_pins_given_up", || then(&vfs, engine))
     };
@@ -276,22 +262,22 @@ fn with_a_large_state() -> (MemVfs, Engine<MemVfs>) {
     );
     engine.save_vote(G, Vote::new(1, 0, vec![7; 20_000])).unwrap();
     engine.seal_now().unwrap();
-    engine.append(G, &[entry(1)]).unwrap();
+    engine.append(G, &[LOG.entry(1)]).unwrap();
     (vfs, engine)
 }
 
 /// An offset in the state header's first copy, and one in its second part.
 const IN_A_CHECKPOINT: [usize; 2] = [600, 10_000];
 
-fn newest_segment(image: &Image) -> (String, Vec<u8>) {
-    let (name, file) = image.files.iter().rfind(|(name, _)| name.ends_with(".seg")).unwrap();
-    (name.clone(), file.to_bytes())
+fn newest_file(image: &Image) -> (String, Vec<u8>) {
+    let name = newest_segment(image);
+    (name.clone(), image.read(&name).unwrap())
 }
 
 #[test]
 fn a_copy_that_needs_repair_from_a_duplicate_frame_or_parity_is_rejected() {
     let (vfs, engine) = with_a_large_state();
-    let (backup, (name, bytes)) = (engine.backup().unwrap(), newest_segment(&vfs.image()));
+    let (backup, (name, bytes)) = (engine.backup().unwrap(), newest_file(&vfs.image()));
     let check = |bytes: Vec<u8>| {
         let copy = BackupFile::new(backup.files()[&name].bytes(), move |out, at| {
             out.copy_from_slice(&bytes[usize::try_from(at).unwrap()..][..out.len()]);
@@ -310,9 +296,9 @@ fn a_copy_that_needs_repair_from_a_duplicate_frame_or_parity_is_rejected() {
 #[test]
 fn a_copy_with_a_destroyed_frame_is_rejected() {
     let (vfs, engine) = with_group(&small(), without_threads());
-    (1..=3).for_each(|index| engine.append(G, &[entry(index)]).unwrap());
-    let (backup, (name, mut bytes)) = (engine.backup().unwrap(), newest_segment(&vfs.image()));
-    let frame = seawall_testkit::fixtures::locate(&vfs.image(), &entry(2).data).1 / 512 * 512;
+    LOG.append(&engine, 1..=3);
+    let (backup, (name, mut bytes)) = (engine.backup().unwrap(), newest_file(&vfs.image()));
+    let frame = locate(&vfs.image(), &LOG.entry(2).data).1 / 512 * 512;
     bytes[frame..frame + 512].fill(0);
     let copy = BackupFile::new(backup.files()[&name].bytes(), move |out, at| {
         out.copy_from_slice(&bytes[usize::try_from(at).unwrap()..][..out.len()]);
@@ -325,18 +311,17 @@ fn a_copy_with_a_destroyed_frame_is_rejected() {
 fn a_state_header_torn_during_recovery_is_not_corruption_in_a_backup() {
     for at in IN_A_CHECKPOINT {
         let crashed = MemVfs::from_image(with_a_large_state().0.image());
-        let is_sync = |call: &Call| call.kind == CallKind::SyncData && call.path.ends_with(".seg");
-        crashed.set_faults(Some(Arc::new(move |call| is_sync(call).then_some(Fault::Errno(5)))));
+        crashed.fail(EIO, |call| call.kind == CallKind::SyncData && call.path.ends_with(".seg"));
         assert!(Engine::open_in(crashed.clone(), without_threads()).is_err());
         let mut image = crashed.image();
-        let (name, mut bytes) = newest_segment(&image);
+        let (name, mut bytes) = newest_file(&image);
         bytes[at] ^= 1;
         image.put(&name, &bytes);
         let restored = MemVfs::new();
         let backup = Backup::of_vfs(MemVfs::from_image(image)).unwrap();
         backup.write_in(&restored, Purpose::Original, &|_, _| ()).unwrap();
         let (engine, report) = Engine::open_in(restored.clone(), without_threads()).unwrap();
-        assert!(!report.is_alarm() && engine.group(G).unwrap().last == entry(1).id, "{report}");
+        assert!(!report.is_alarm() && engine.group(G).unwrap().last == LOG.entry(1).id, "{report}");
         assert_eq!(Store::open_read_only_in(restored).unwrap().0.verify().unwrap().damage, [], "byte {at}");
     }
 }

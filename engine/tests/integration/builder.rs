@@ -2,7 +2,6 @@
 
 use seawall::vfs::mem::MemVfs;
 use seawall::{CreateOptions, Engine, Error, Feature, Options};
-
 use seawall_testkit::fixtures::new_store;
 
 fn small() -> CreateOptions {

@@ -6,23 +6,22 @@ mod repair;
 use std::io::Write;
 
 use seawall::internals::look;
-use seawall::vfs::mem::{Call, Fault, Image, MemVfs};
+use seawall::vfs::mem::{CallKind, Image, MemVfs};
 use seawall::vfs::{Access, Vfs};
 use seawall::{
-    Act, CreateOptions, Digest, Driver, Engine, Entry, Error, GroupId, Index, LogId, Lost, Options, Outcome,
-    Position, Proof, RecoveryPolicy, Store, Term, Vote, WriteBatch,
+    Act, CreateOptions, Digest, Driver, Engine, Entry, Error, GroupId, Index, LogId, Lost, Options, Position,
+    Proof, RecoveryPolicy, Store, Term, Vote, WriteBatch,
 };
 use seawall_format::layout::Field;
 use seawall_format::types::Shape;
 use seawall_format::{frame, mend, segment};
+use seawall_testkit::faults::{EIO, Inject};
+use seawall_testkit::fixtures::{
+    G, Log, OTHER, compact_to, corrupt, corrupt_image, durably, edit, names_ending, new_store,
+    newest_segment, open_intact, segments_of, small_chunks, snapshot_content, staged,
+};
 
-use seawall_testkit::fixtures::{G, corrupt, locate, new_store, open_intact, segments_of, small_chunks};
-
-const OTHER: GroupId = GroupId(2);
-
-fn entry(index: u64) -> Entry {
-    Entry::command(index, 1, format!("the bytes of entry {index}").into_bytes())
-}
+const LOG: Log = Log::text(20);
 
 /// Two groups of five entries each, every one in a batch of its own.
 fn store() -> (MemVfs, Engine<MemVfs>) {
@@ -31,17 +30,15 @@ fn store() -> (MemVfs, Engine<MemVfs>) {
     let (engine, _) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
     for group in [G, OTHER] {
         engine.create_group(group).unwrap();
-        (1..=5).for_each(|i| engine.append(group, &[entry(i)]).unwrap());
+        (1..=5).for_each(|i| engine.append(group, &[LOG.entry(i)]).unwrap());
     }
     (vfs, engine)
 }
 
-/// Flips a bit in the first occurrence of `bytes` in any file.
-fn corrupt_image(image: &mut Image, bytes: &[u8]) {
-    let (name, at) = locate(image, bytes);
-    let mut content = image.read(&name).unwrap();
-    content[at + 3] ^= 4;
-    image.put(&name, &content);
+fn closed() -> Image {
+    let (vfs, engine) = store();
+    engine.close().unwrap();
+    vfs.image()
 }
 
 fn open(image: &Image) -> (MemVfs, Engine<MemVfs>, Vec<Lost>) {
@@ -60,8 +57,8 @@ fn corrupted() -> Image {
     let (vfs, engine) = store();
     drop(engine);
     let mut image = vfs.image();
-    corrupt_image(&mut image, &entry(2).data);
-    corrupt_image(&mut image, &entry(3).data);
+    corrupt_image(&mut image, &LOG.entry(2).data);
+    corrupt_image(&mut image, &LOG.entry(3).data);
     image
 }
 
@@ -70,10 +67,8 @@ fn changed_start(change: impl Fn(&mut Vec<u8>)) -> Image {
     let (vfs, engine) = store();
     drop(engine);
     let mut image = vfs.image();
-    let name = image.files.keys().rfind(|name| name.ends_with(".seg")).unwrap().clone();
-    let mut content = image.read(&name).unwrap();
-    change(&mut content);
-    image.put(&name, &content);
+    let name = newest_segment(&image);
+    edit(&mut image, &name, change);
     image
 }
 
@@ -113,12 +108,12 @@ fn corrupt_entries_are_reported_and_block_only_their_group() {
     assert_eq!(named, [lost(2, 3)]);
     assert_eq!(engine.group(G).unwrap().lost, named);
     assert!(matches!(engine.read(G, Index(2)..Index(3), 1), Err(Error::Damaged { .. })));
-    assert_eq!(engine.read(G, Index(4)..Index(6), u64::MAX).unwrap(), [entry(4), entry(5)]);
+    assert_eq!(engine.read(G, Index(4)..Index(6), u64::MAX).unwrap(), [LOG.entry(4), LOG.entry(5)]);
     assert!(matches!(engine.save_vote(G, Vote::new(2, 0, *b"v")), Err(Error::Blocked { group: G, .. })));
-    assert!(matches!(engine.append(G, &[entry(6)]), Err(Error::Blocked { .. })));
+    assert!(matches!(engine.append(G, &[LOG.entry(6)]), Err(Error::Blocked { .. })));
     engine.commit(G, Index(1)).unwrap();
     engine.save_vote(OTHER, Vote::new(2, 0, *b"v")).unwrap();
-    engine.append(OTHER, &[entry(6)]).unwrap();
+    engine.append(OTHER, &[LOG.entry(6)]).unwrap();
 }
 
 #[test]
@@ -131,28 +126,28 @@ fn repair_accepts_only_the_original_bytes() {
         mismatch && vfs.image() == before
     };
     assert!(refused(&Entry::command(2, 1, *b"not what was acknowledged")));
-    assert!(refused(&Entry::command(2, 1, entry(4).data)), "same length, different bytes");
-    assert!(refused(&Entry::command(2, 9, entry(2).data.to_vec())), "another term");
-    assert!(matches!(engine.repair(G, &entry(9)), Err(Error::PastEnd { .. })));
-    assert!(!engine.repair(G, &entry(4)).unwrap(), "the entry is intact");
+    assert!(refused(&Entry::command(2, 1, LOG.entry(4).data)), "same length, different bytes");
+    assert!(refused(&Entry::command(2, 9, LOG.entry(2).data.to_vec())), "another term");
+    assert!(matches!(engine.repair(G, &LOG.entry(9)), Err(Error::PastEnd { .. })));
+    assert!(!engine.repair(G, &LOG.entry(4)).unwrap(), "the entry is intact");
     assert!(matches!(engine.repair(G, &Entry::command(4, 1, *b"other bytes")), Err(Error::Conflict { .. })));
-    assert!(engine.repair(G, &entry(2)).unwrap());
+    assert!(engine.repair(G, &LOG.entry(2)).unwrap());
     assert_eq!(engine.lost(), [lost(3, 3)]);
-    assert_eq!(engine.read(G, Index(1)..Index(3), u64::MAX).unwrap(), [entry(1), entry(2)]);
+    assert_eq!(engine.read(G, Index(1)..Index(3), u64::MAX).unwrap(), [LOG.entry(1), LOG.entry(2)]);
     drop(engine);
 
     // What is not repaired yet is still known after a restart.
     let (vfs, engine, named) = open(&vfs.image());
     assert_eq!(named, [lost(3, 3)]);
-    assert_eq!(engine.repair_range(G, &[entry(2), entry(3)]).unwrap(), 1);
+    assert_eq!(engine.repair_range(G, &[LOG.entry(2), LOG.entry(3)]).unwrap(), 1);
     engine.save_vote(G, Vote::new(2, 0, *b"v")).unwrap();
-    engine.append(G, &[entry(6)]).unwrap();
+    engine.append(G, &[LOG.entry(6)]).unwrap();
     let kept = vfs.image().files.keys().filter(|n| n.starts_with("quarantine/")).count();
     assert_eq!(kept, 2, "the corrupt bytes are quarantined");
     drop(engine);
     let (_, engine, named) = open(&vfs.image());
     assert_eq!(named, []);
-    assert_eq!(engine.read(G, Index(1)..Index(7), u64::MAX).unwrap(), (1..=6).map(entry).collect::<Vec<_>>());
+    assert_eq!(engine.read(G, Index(1)..Index(7), u64::MAX).unwrap(), LOG.entries(1..=6));
 }
 
 #[test]
@@ -160,20 +155,15 @@ fn a_crash_inside_a_repair_leaves_the_old_file_or_the_new() {
     let vfs = MemVfs::from_image(corrupted());
     let (engine, _) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
     for calls in 0.. {
-        let seen = std::sync::atomic::AtomicU64::new(0);
-        let dies = move |_: &seawall::vfs::mem::Call| {
-            let dead = seen.fetch_add(1, std::sync::atomic::Ordering::Relaxed) >= calls;
-            dead.then_some(seawall::vfs::mem::Fault::Errno(5))
-        };
         let (copy, engine, _) = open(&vfs.image());
-        copy.set_faults(Some(std::sync::Arc::new(dies)));
-        let done = engine.repair(G, &entry(2));
+        copy.fail(EIO, move |call| call.number >= calls);
+        let done = engine.repair(G, &LOG.entry(2));
         copy.set_faults(None);
         drop(engine);
         let (after, engine, named) = open(&copy.image());
         assert!(named == [lost(2, 3)] || named == [lost(3, 3)], "after {calls} calls: {named:?}");
         assert!(!after.image().files.contains_key("repair.new"));
-        engine.repair_range(G, &[entry(2), entry(3)]).unwrap();
+        engine.repair_range(G, &[LOG.entry(2), LOG.entry(3)]).unwrap();
         assert_eq!(engine.lost(), []);
         if done.is_ok() {
             assert!(calls > 8, "a repair takes more than {calls} calls");
@@ -188,14 +178,9 @@ fn a_crash_inside_a_repair_leaves_the_old_file_or_the_new() {
 fn a_close_after_a_repair_that_failed_loses_nothing() {
     for failing in 0.. {
         let (vfs, engine) = store();
-        corrupt(&vfs, &entry(2).data);
-        let seen = std::sync::atomic::AtomicU64::new(0);
-        let fails = move |_: &seawall::vfs::mem::Call| {
-            let now = seen.fetch_add(1, std::sync::atomic::Ordering::Relaxed) == failing;
-            now.then_some(Fault::Errno(5))
-        };
-        vfs.set_faults(Some(std::sync::Arc::new(fails)));
-        let done = engine.repair(G, &entry(2));
+        corrupt(&vfs, &LOG.entry(2).data);
+        vfs.fail(EIO, move |call| call.number == failing);
+        let done = engine.repair(G, &LOG.entry(2));
         vfs.set_faults(None);
         drop(engine.close());
         let (_, engine, named) = open(&vfs.image());
@@ -211,25 +196,24 @@ fn a_close_after_a_repair_that_failed_loses_nothing() {
 
 #[test]
 fn corruption_in_a_sealed_segment_is_found_by_reading_and_repaired() {
-    let (vfs, engine) = store();
-    engine.close().unwrap();
-    let mut image = vfs.image();
-    corrupt_image(&mut image, &entry(2).data);
+    let mut image = closed();
+    corrupt_image(&mut image, &LOG.entry(2).data);
     let (vfs, engine, named) = open(&image);
     assert_eq!(named, [], "sealed segments are not read at open");
     assert!(matches!(engine.read(G, Index(1)..Index(4), u64::MAX), Err(Error::Damaged { .. })));
-    assert!(engine.repair(G, &entry(2)).unwrap());
-    assert_eq!(engine.read(G, Index(1)..Index(4), u64::MAX).unwrap(), [entry(1), entry(2), entry(3)]);
+    assert!(engine.repair(G, &LOG.entry(2)).unwrap());
+    assert_eq!(
+        engine.read(G, Index(1)..Index(4), u64::MAX).unwrap(),
+        [LOG.entry(1), LOG.entry(2), LOG.entry(3)]
+    );
     drop(engine);
     assert_eq!(open(&vfs.image()).2, []);
 }
 
 #[test]
 fn a_scrub_finds_corruption_and_can_resume() {
-    let (vfs, engine) = store();
-    engine.close().unwrap();
-    let mut image = vfs.image();
-    corrupt_image(&mut image, &entry(2).data);
+    let mut image = closed();
+    corrupt_image(&mut image, &LOG.entry(2).data);
     let (_, engine, _) = open(&image);
     let (mut entries, mut found) = (0, Vec::new());
     let mut calls = 0;
@@ -245,21 +229,21 @@ fn a_scrub_finds_corruption_and_can_resume() {
     assert_eq!((entries, found), (10, vec![lost(2, 2)]));
     assert!(calls > 4, "30 bytes are about two entries");
     assert_eq!(engine.lost(), [lost(2, 2)]);
-    assert!(matches!(engine.append(G, &[entry(6)]), Err(Error::Blocked { .. })));
+    assert!(matches!(engine.append(G, &[LOG.entry(6)]), Err(Error::Blocked { .. })));
     assert_eq!(engine.scrub(u64::MAX).unwrap().lost, [], "a known loss is not reported again");
-    assert!(engine.repair(G, &entry(2)).unwrap());
-    engine.append(G, &[entry(6)]).unwrap();
+    assert!(engine.repair(G, &LOG.entry(2)).unwrap());
+    engine.append(G, &[LOG.entry(6)]).unwrap();
 }
 
 /// A known loss survives a restart, however many audit events follow it.
 #[test]
 fn corruption_found_by_a_scrub_is_remembered_after_a_restart() {
     let (vfs, engine) = store();
-    (6..=45).for_each(|index| engine.append(OTHER, &[entry(index)]).unwrap());
+    (6..=45).for_each(|index| engine.append(OTHER, &[LOG.entry(index)]).unwrap());
     engine.close().unwrap();
     let mut image = vfs.image();
-    corrupt_image(&mut image, &entry(4).data);
-    (6..=45).for_each(|index| corrupt_image(&mut image, &entry(index).data));
+    corrupt_image(&mut image, &LOG.entry(4).data);
+    (6..=45).for_each(|index| corrupt_image(&mut image, &LOG.entry(index).data));
     let (vfs, engine, named) = open(&image);
     assert_eq!(named, []);
     assert_eq!(engine.scrub(u64::MAX).unwrap().lost.len(), 41);
@@ -267,7 +251,7 @@ fn corruption_found_by_a_scrub_is_remembered_after_a_restart() {
     let (vfs, engine, named) = open(&vfs.image());
     assert!(named.contains(&lost(4, 4)) && named.len() == 2, "{named:?}");
     assert!(matches!(engine.save_vote(G, Vote::new(2, 0, *b"v")), Err(Error::Blocked { .. })));
-    (6..=45).for_each(|index| assert!(engine.repair(OTHER, &entry(index)).unwrap()));
+    (6..=45).for_each(|index| assert!(engine.repair(OTHER, &LOG.entry(index)).unwrap()));
     drop(engine);
     let (vfs, engine, named) = open(&vfs.image());
     assert_eq!(named, [lost(4, 4)]);
@@ -277,7 +261,7 @@ fn corruption_found_by_a_scrub_is_remembered_after_a_restart() {
     (0..5).for_each(|_| drop(Engine::open_in(vfs.clone(), small_chunks()).unwrap()));
     assert_eq!(Store::evidence_in(&vfs).unwrap().newest(), newest);
     let (vfs, engine, _) = open(&vfs.image());
-    assert!(engine.repair(G, &entry(4)).unwrap());
+    assert!(engine.repair(G, &LOG.entry(4)).unwrap());
     drop(engine);
     assert_eq!(open(&vfs.image()).2, []);
 }
@@ -285,10 +269,10 @@ fn corruption_found_by_a_scrub_is_remembered_after_a_restart() {
 #[test]
 fn findings_about_an_obsolete_segment_are_not_logged_again() {
     let (vfs, engine) = store();
-    (6..=45).for_each(|index| engine.append(OTHER, &[entry(index)]).unwrap());
+    (6..=45).for_each(|index| engine.append(OTHER, &[LOG.entry(index)]).unwrap());
     engine.close().unwrap();
     let mut image = vfs.image();
-    (6..=45).for_each(|index| corrupt_image(&mut image, &entry(index).data));
+    (6..=45).for_each(|index| corrupt_image(&mut image, &LOG.entry(index).data));
     let (vfs, engine, _) = open(&image);
     assert_eq!(engine.scrub(u64::MAX).unwrap().lost.len(), 40);
     [G, OTHER].iter().for_each(|group| engine.remove_group(*group).unwrap());
@@ -302,9 +286,7 @@ fn findings_about_an_obsolete_segment_are_not_logged_again() {
 #[test]
 fn a_corrupt_chunk_is_reported_with_its_byte_range() {
     let (vfs, engine) = store();
-    let mut writer = engine.snapshot_writer(G, LogId::new(3, 1), b"members").unwrap();
-    writer.write_all(&[7; 300]).unwrap();
-    writer.publish().unwrap();
+    staged(&engine, G, LogId::new(3, 1), b"members", &[7; 300]).publish().unwrap();
     engine.close().unwrap();
     let mut image = vfs.image();
     let chunk = image.files.keys().find(|n| n.ends_with(".chunk")).unwrap().clone();
@@ -329,7 +311,7 @@ fn a_read_only_open_flags_corrupt_entries() {
     assert_eq!(damaged, [2, 3]);
     let damage = store.verify().unwrap().damage;
     assert_eq!(damage.len(), 2, "{damage:?}");
-    assert!(damage.iter().all(|d| d.to - d.from == entry(2).data.len() as u64), "{damage:?}");
+    assert!(damage.iter().all(|d| d.to - d.from == LOG.entry(2).data.len() as u64), "{damage:?}");
 }
 
 #[test]
@@ -344,16 +326,13 @@ fn the_strict_policy_refuses_to_open_a_corrupt_store() {
 fn truncating_or_compacting_lost_entries_unblocks_the_group() {
     let (_, engine, _) = open(&corrupted());
     let mut batch = WriteBatch::new();
-    batch.truncate_suffix(G, Index(3)).append(G, entry(3));
+    batch.truncate_suffix(G, Index(3)).append(G, LOG.entry(3));
     assert!(matches!(engine.write(batch), Err(Error::Blocked { .. })), "entry 2 is still lost");
-    let mut batch = WriteBatch::new();
-    batch.truncate_suffix(G, Index(2)).append(G, entry(2));
-    assert_eq!(engine.write(batch).unwrap().wait(), Outcome::Durable);
+    durably(&engine, WriteBatch::new().truncate_suffix(G, Index(2)).append(G, LOG.entry(2)));
     assert_eq!(engine.lost(), []);
 
     let (_, engine, _) = open(&corrupted());
-    engine.record_external_snapshot(G, LogId::new(3, 1), seawall::Digest([1; 32])).unwrap();
-    engine.compact_prefix(G, Index(3)).unwrap();
+    compact_to(&engine, G, LogId::new(3, 1));
     engine.save_vote(G, Vote::new(2, 0, *b"v")).unwrap();
 }
 
@@ -363,18 +342,15 @@ fn truncation_and_compaction_shrink_a_lost_range() {
     let (_, engine, _) = open(&corrupted());
     engine.truncate_suffix(G, Index(3)).unwrap();
     assert_eq!(engine.lost(), [lost(2, 2)]);
-    assert!(engine.repair(G, &entry(2)).unwrap());
-    engine.append(G, &[entry(3)]).unwrap();
+    assert!(engine.repair(G, &LOG.entry(2)).unwrap());
+    engine.append(G, &[LOG.entry(3)]).unwrap();
 
     let (_, engine, _) = open(&corrupted());
-    engine.record_external_snapshot(G, LogId::new(2, 1), seawall::Digest([1; 32])).unwrap();
-    engine.compact_prefix(G, Index(2)).unwrap();
+    compact_to(&engine, G, LogId::new(2, 1));
     assert_eq!(engine.lost(), [lost(3, 3)]);
 
     let (_, engine, _) = open(&corrupted());
-    let mut batch = WriteBatch::new();
-    batch.remove_group(G).create_group(G);
-    assert_eq!(engine.write(batch).unwrap().wait(), Outcome::Durable);
+    durably(&engine, WriteBatch::new().remove_group(G).create_group(G));
     assert_eq!(engine.lost(), []);
     engine.save_vote(G, Vote::new(1, 0, *b"v")).unwrap();
 }
@@ -382,9 +358,7 @@ fn truncation_and_compaction_shrink_a_lost_range() {
 #[test]
 fn a_missing_chunk_blocks_its_group_until_a_snapshot_is_installed() {
     let (vfs, engine) = store();
-    let mut writer = engine.snapshot_writer(G, LogId::new(3, 1), b"members").unwrap();
-    writer.write_all(&[7; 2000]).unwrap();
-    writer.publish().unwrap();
+    staged(&engine, G, LogId::new(3, 1), b"members", &[7; 2000]).publish().unwrap();
     engine.compact_prefix(G, Index(3)).unwrap();
     drop(engine);
     let mut image = vfs.image();
@@ -393,9 +367,7 @@ fn a_missing_chunk_blocks_its_group_until_a_snapshot_is_installed() {
     let (vfs, engine, named) = open(&image);
     assert_eq!(named, [Lost::SnapshotPointer { group: G, index: Index(3) }]);
     assert!(matches!(engine.save_vote(G, Vote::new(2, 0, *b"v")), Err(Error::Blocked { .. })));
-    let mut writer = engine.snapshot_writer(G, LogId::new(4, 1), b"members").unwrap();
-    writer.write_all(&[8; 2000]).unwrap();
-    writer.install().unwrap();
+    staged(&engine, G, LogId::new(4, 1), b"members", &[8; 2000]).install().unwrap();
     engine.save_vote(G, Vote::new(2, 0, *b"v")).unwrap();
     drop(engine);
     let (_, engine, named) = open(&vfs.image());
@@ -412,11 +384,11 @@ fn acts(vfs: &MemVfs) -> Vec<Act> {
 fn changes_to_stored_bytes_are_in_the_audit_log() {
     let (vfs, engine, _) = open(&corrupted());
     assert_eq!(acts(&vfs), [Act::Created]);
-    engine.repair(G, &entry(2)).unwrap();
+    engine.repair(G, &LOG.entry(2)).unwrap();
     assert_eq!(acts(&vfs), [Act::Created, Act::Restored]);
     let event = Store::evidence_in(&vfs).unwrap().events.pop().unwrap().event;
     assert_eq!((event.group, event.index), (G, Index(2)));
-    assert_eq!(event.bytes.end - event.bytes.start, entry(2).data.len() as u64);
+    assert_eq!(event.bytes.end - event.bytes.start, LOG.entry(2).data.len() as u64);
     drop(engine);
 
     // A corrupt copy of the identity is repaired, quarantined, and recorded once in the audit log.
@@ -433,10 +405,8 @@ fn changes_to_stored_bytes_are_in_the_audit_log() {
 
 #[test]
 fn a_scrub_records_its_findings_in_the_audit_log() {
-    let (vfs, engine) = store();
-    engine.close().unwrap();
-    let mut image = vfs.image();
-    corrupt_image(&mut image, &entry(3).data);
+    let mut image = closed();
+    corrupt_image(&mut image, &LOG.entry(3).data);
     let (vfs, engine, named) = open(&image);
     assert_eq!(named, [], "a sealed segment's entries are not read at open");
     assert_eq!(engine.scrub(u64::MAX).unwrap().lost, [lost(3, 3)]);
@@ -447,25 +417,20 @@ fn a_scrub_records_its_findings_in_the_audit_log() {
 
 #[test]
 fn a_missing_audit_log_is_reported_once_and_recreated() {
-    let (vfs, engine) = store();
-    engine.close().unwrap();
-    let mut image = vfs.image();
+    let mut image = closed();
     image.files.remove(seawall_format::evidence::NAME);
     let vfs = MemVfs::from_image(image);
     let (engine, report) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
     assert!(report.is_alarm() && report.lost.is_empty(), "{report}");
     assert_eq!(acts(&vfs), [Act::Mended]);
     drop(engine);
-    let (_, report) = Engine::open_in(vfs, small_chunks()).unwrap();
-    assert!(!report.is_alarm(), "{report}");
+    let _ = open_intact(&vfs, small_chunks());
 }
 
 /// A corrupt metadata file is quarantined before it is recreated. A missing one leaves nothing to quarantine.
 #[test]
 fn a_truncated_metadata_file_is_quarantined() {
-    let (vfs, engine) = store();
-    engine.close().unwrap();
-    let whole = vfs.image();
+    let whole = closed();
     for (name, left) in [
         ("EVIDENCE", Some(4096)),
         ("HIGHWATER", Some(30)),
@@ -497,9 +462,7 @@ fn memberships_are_readable_from_a_store_that_fails_to_open() {
     let member =
         |index, data: &[u8]| Entry { kind: seawall::EntryKind::Membership, ..Entry::command(index, 1, data) };
     engine.append(G, &[member(6, b"a b c"), member(7, b"a b d")]).unwrap();
-    let mut writer = engine.snapshot_writer(G, LogId::new(6, 1), b"a b c").unwrap();
-    writer.write_all(b"content").unwrap();
-    writer.publish().unwrap();
+    staged(&engine, G, LogId::new(6, 1), b"a b c", b"content").publish().unwrap();
     drop(engine);
     let told = |vfs: &MemVfs| -> Vec<(u64, Vec<u8>)> {
         let all = Store::memberships_in(vfs).unwrap();
@@ -521,7 +484,7 @@ fn memberships_are_readable_from_a_store_that_fails_to_open() {
 /// Corrupts the last entry of a group in a store that was not closed.
 fn corrupt_last_entry(vfs: &MemVfs) -> (Vec<Lost>, Option<seawall::MaybeAcked>) {
     let mut image = vfs.image();
-    corrupt_image(&mut image, &entry(5).data);
+    corrupt_image(&mut image, &LOG.entry(5).data);
     let (_, report) = Engine::open_in(MemVfs::from_image(image), small_chunks()).unwrap();
     (report.lost, report.maybe_acked)
 }
@@ -534,7 +497,7 @@ fn one_group(options: Options) -> (MemVfs, Engine<MemVfs>) {
     engine.close().unwrap();
     let (engine, _) = Engine::open_in(vfs.clone(), options).unwrap();
     engine.create_group(G).unwrap();
-    (1..=5).for_each(|i| engine.append(G, &[entry(i)]).unwrap());
+    LOG.append(&engine, 1..=5);
     (vfs, engine)
 }
 
@@ -569,17 +532,15 @@ fn the_watermark_is_saved_when_idle() {
             reached() >= position
         });
         assert!(waited.is_some(), "the watermark was not saved before entry {index}");
-        engine.append(G, &[entry(index)]).unwrap();
+        engine.append(G, &[LOG.entry(index)]).unwrap();
     }
 }
 
 /// A store with an owned snapshot of the first group in three chunks.
 fn with_snapshot() -> (MemVfs, Engine<MemVfs>) {
     let (vfs, engine) = store();
-    let mut writer = engine.snapshot_writer(G, LogId::new(4, 1), b"a b c").unwrap();
     let content: Vec<u8> = (0..1300_u32).map(|n| n.to_le_bytes()[n as usize % 2]).collect();
-    writer.write_all(&content).unwrap();
-    writer.publish().unwrap();
+    staged(&engine, G, LogId::new(4, 1), b"a b c", &content).publish().unwrap();
     (vfs, engine)
 }
 
@@ -589,11 +550,9 @@ fn a_snapshot_is_repaired_chunk_by_chunk() {
     let whole = peers.snapshot_reader(G).unwrap();
     assert_eq!(whole.chunks().len(), 3);
     let mut image = peer.image();
-    let chunks: Vec<String> = image.files.keys().filter(|n| n.ends_with(".chunk")).cloned().collect();
+    let chunks: Vec<String> = names_ending(&image, ".chunk");
     image.files.remove(&chunks[0]);
-    let mut bytes = image.read(&chunks[1]).unwrap();
-    *bytes.last_mut().unwrap() ^= 1;
-    image.put(&chunks[1], &bytes);
+    edit(&mut image, &chunks[1], |bytes| *bytes.last_mut().unwrap() ^= 1);
 
     let (vfs, engine, named) = open(&image);
     assert!(matches!(named[..], [Lost::SnapshotPointer { group: G, .. }]), "{named:?}");
@@ -616,9 +575,7 @@ fn a_snapshot_is_repaired_chunk_by_chunk() {
     drop(engine);
     let (_, engine, named) = open(&vfs.image());
     assert_eq!(named, []);
-    let mut content = Vec::new();
-    std::io::Read::read_to_end(&mut engine.snapshot_reader(G).unwrap(), &mut content).unwrap();
-    assert_eq!(content.len(), 1300);
+    assert_eq!(snapshot_content(&engine, G).len(), 1300);
 }
 
 /// Verification reports any corrupt byte in the trailer of a segment sealed by rotation, and an open repairs it.
@@ -662,10 +619,7 @@ fn a_crash_during_rotation_is_not_a_clean_shutdown() {
     drop(engine);
     // The rotation seals the active segment, then fails to write the next segment's header.
     let (engine, _) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
-    vfs.set_faults(Some(std::sync::Arc::new(|call| {
-        let starts = call.kind == seawall::vfs::mem::CallKind::Write && call.path.ends_with("4.seg");
-        starts.then_some(seawall::vfs::mem::Fault::Errno(5))
-    })));
+    vfs.fail(EIO, |call| call.kind == CallKind::Write && call.path.ends_with("4.seg"));
     let mut index = 5;
     while engine.status().poison.is_none() {
         index += 1;
@@ -687,14 +641,12 @@ fn a_retried_recovery_logs_each_audit_event_once() {
     let (vfs, engine) = one_group(small_chunks());
     drop(engine);
     let mut image = vfs.image();
-    corrupt_image(&mut image, &entry(5).data);
-    let newest = image.files.keys().rfind(|name| name.ends_with(".seg")).unwrap().clone();
-    let mut bytes = image.read(&newest).unwrap();
-    bytes[40] ^= 1;
-    image.put(&newest, &bytes);
+    corrupt_image(&mut image, &LOG.entry(5).data);
+    let newest = newest_segment(&image);
+    let len = image.files[&newest].len;
+    edit(&mut image, &newest, |bytes| bytes[40] ^= 1);
     let vfs = MemVfs::from_image(image);
-    let no_quarantine = |call: &Call| call.path.starts_with("quarantine").then_some(Fault::Errno(5));
-    vfs.set_faults(Some(std::sync::Arc::new(no_quarantine)));
+    vfs.fail(EIO, |call| call.path.starts_with("quarantine"));
     for _ in 0..10 {
         let refused = Engine::open_in(vfs.clone(), small_chunks()).map(drop);
         assert!(matches!(refused, Err(Error::Io { .. })), "{refused:?}");
@@ -704,7 +656,7 @@ fn a_retried_recovery_logs_each_audit_event_once() {
     assert_eq!(acts(&vfs), [Act::Created, Act::Cut, Act::Mended]);
     let events = Store::evidence_in(&vfs).unwrap().events;
     let (cut, mended) = (&events[1].event, &events[2].event);
-    assert_eq!((cut.position, &mended.bytes), (report.position, &(0..bytes.len() as u64)));
+    assert_eq!((cut.position, &mended.bytes), (report.position, &(0..len)));
 }
 
 /// A corrupt entry is not a loss if later records remove it, even if they are above the durable watermark.
@@ -715,11 +667,10 @@ fn a_corrupt_entry_removed_by_the_last_records_is_not_lost() {
         |engine| {
             let mut batch = WriteBatch::new();
             batch.truncate_suffix(G, Index(3)).append(G, Entry::command(3, 2, *b"another"));
-            assert_eq!(engine.write(batch).unwrap().wait(), Outcome::Durable);
+            durably(engine, &batch);
         },
         |engine| {
-            engine.record_external_snapshot(G, LogId::new(4, 1), Digest([1; 32])).unwrap();
-            engine.compact_prefix(G, Index(4)).unwrap();
+            compact_to(engine, G, LogId::new(4, 1));
         },
         |engine| engine.remove_group(G).unwrap(),
     ];
@@ -728,7 +679,7 @@ fn a_corrupt_entry_removed_by_the_last_records_is_not_lost() {
         act(&engine);
         drop(engine);
         let mut image = vfs.image();
-        corrupt_image(&mut image, &entry(3).data);
+        corrupt_image(&mut image, &LOG.entry(3).data);
         let (vfs, engine, named) = open(&image);
         assert_eq!(named, [], "act {n}");
         drop(engine);
@@ -747,7 +698,9 @@ fn separate_corruptions_are_reported_separately() {
     engine.commit(G, Index(1)).unwrap();
     drop(engine);
     let mut image = vfs.image();
-    [entry(2), entry(5), ours, theirs].iter().for_each(|entry| corrupt_image(&mut image, &entry.data));
+    [LOG.entry(2), LOG.entry(5), ours, theirs]
+        .iter()
+        .for_each(|entry| corrupt_image(&mut image, &entry.data));
     let of =
         |group, index| Lost::Entries { group, from: Index(index), to: Index(index), term: Some(Term(2)) };
     assert_eq!(open(&image).2, [lost(2, 2), lost(5, 5), of(G, 6), of(OTHER, 7)]);

@@ -1,11 +1,11 @@
 //! The engine's public API, on the simulated disk and on a real one.
 
-use std::io::{Read, Write};
+use std::io::Read;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use seawall::internals::look;
-use seawall::vfs::mem::{CallKind, Fault, MemVfs, Op};
+use seawall::vfs::mem::{CallKind, MemVfs, Op};
 use seawall::vfs::{Access, File, Vfs, read_exact_at, write_all_at};
 use seawall::{
     CreateOptions, Digest, Driver, Engine, Entry, Error, GroupId, Index, LogId, Lost, Options, Outcome,
@@ -13,8 +13,11 @@ use seawall::{
 };
 use seawall_format::segment::{file_name, parse_name};
 use seawall_format::types::Shape;
-
-use seawall_testkit::fixtures::{G, new_store, open_intact, segments_of, small_chunks, with_group};
+use seawall_testkit::faults::{EIO, Inject};
+use seawall_testkit::fixtures::{
+    G, Log, aligned_segments_of, compact_to, durably, new_store, newest_segment, open_intact, segments_of,
+    small_chunks, snapshot_content, staged, with_group,
+};
 
 fn small() -> CreateOptions {
     CreateOptions { seed: Some([9; 16]), ..segments_of(16 << 10) }
@@ -33,35 +36,32 @@ fn reopen(vfs: &MemVfs, engine: Engine<MemVfs>) -> Engine<MemVfs> {
     open_intact(vfs, small_chunks())
 }
 
-fn entry(index: u64, term: u64) -> Entry {
-    Entry::command(index, term, format!("entry {index} of term {term}").into_bytes())
-}
+const LOG: Log = Log::text(18);
 
-fn texts(engine: &Engine<MemVfs>) -> Vec<String> {
+fn stored(engine: &Engine<MemVfs>) -> Vec<Entry> {
     let status = engine.group(G).unwrap();
-    let entries = engine.read(G, status.first..status.last.index.next(), u64::MAX).unwrap();
-    entries.iter().map(|e| String::from_utf8(e.data.to_vec()).unwrap()).collect()
+    engine.read(G, status.first..status.last.index.next(), u64::MAX).unwrap()
 }
 
 #[test]
 fn acknowledged_writes_survive_a_reopen() {
     let (vfs, engine) = fresh();
-    engine.append(G, &[entry(1, 1), entry(2, 1), entry(3, 1)]).unwrap();
+    engine.append(G, &[LOG.entry(1), LOG.entry(2), LOG.entry(3)]).unwrap();
     engine.save_vote(G, Vote::new(2, 5, *b"candidate")).unwrap();
     engine.commit(G, Index(2)).unwrap();
     engine.truncate_suffix(G, Index(3)).unwrap();
-    engine.append(G, &[entry(3, 2)]).unwrap();
+    engine.append(G, &[LOG.term(2).entry(3)]).unwrap();
     let before = engine.group(G).unwrap();
-    let lines = texts(&engine);
+    let entries = stored(&engine);
     let engine = reopen(&vfs, engine);
     assert_eq!(engine.group(G).unwrap(), before);
-    assert_eq!(texts(&engine), lines);
+    assert_eq!(stored(&engine), entries);
     let engine = reopen(&vfs, engine);
     assert_eq!(engine.group(G).unwrap(), before);
     engine.close().unwrap();
     let (engine, report) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
     assert!(report.clean && report.maybe_acked.is_none());
-    assert_eq!(texts(&engine), lines);
+    assert_eq!(stored(&engine), entries);
 }
 
 /// Simulates a power loss, which keeps only synced data, after each vote and each reopen.
@@ -74,7 +74,7 @@ fn acknowledged_writes_survive_a_power_loss() {
             Engine::open_in(MemVfs::from_image(vfs.durable_image()), small_chunks()).unwrap();
         assert!(!report.is_alarm(), "{index}: {report}");
         assert_eq!(engine.group(G).unwrap().vote, Some(Vote::new(index, 0, *b"v")));
-        assert_eq!(texts(&engine).len() as u64, index);
+        assert_eq!(stored(&engine).len() as u64, index);
     };
     for index in 1..=60 {
         engine.append(G, &[Entry::command(index, 1, vec![b'e'; 1_000])]).unwrap();
@@ -91,7 +91,7 @@ fn acknowledged_writes_survive_a_power_loss() {
 fn many_segments_rotate_reopen_and_recycle() {
     let (vfs, mut engine) = fresh();
     for i in 1..=400 {
-        engine.append(G, &[entry(i, 1)]).unwrap();
+        engine.append(G, &[LOG.entry(i)]).unwrap();
         if i % 37 == 0 {
             engine = reopen(&vfs, engine);
         }
@@ -99,13 +99,12 @@ fn many_segments_rotate_reopen_and_recycle() {
             engine.save_vote(G, Vote::new(i, 0, *b"v")).unwrap();
         }
     }
-    assert_eq!(texts(&engine).len(), 400);
+    assert_eq!(stored(&engine).len(), 400);
     assert!(engine.status().segments > 5);
-    engine.record_external_snapshot(G, LogId::new(390, 1), Digest([1; 32])).unwrap();
-    engine.compact_prefix(G, Index(390)).unwrap();
+    compact_to(&engine, G, LogId::new(390, 1));
     assert!(engine.status().segments <= 2, "{:?}", engine.status().segments);
     let engine = reopen(&vfs, engine);
-    assert_eq!(texts(&engine).len(), 10);
+    assert_eq!(stored(&engine).len(), 10);
     assert_eq!(engine.group(G).unwrap().vote.unwrap().key.term.0, 360);
     assert!(matches!(engine.read(G, Index(3)..Index(4), 9), Err(Error::Compacted { .. })));
     assert!(matches!(engine.read(G, Index(400)..Index(402), 999), Err(Error::PastEnd { .. })));
@@ -164,7 +163,7 @@ fn adjacent_segments_link_to_each_other() {
     let shape =
         Shape { identity: engine.identity(), unit: small().unit, size: small().segment_bytes, halvings: 0 };
     for index in 1..=300 {
-        engine.append(G, &[entry(index, 1)]).unwrap();
+        engine.append(G, &[LOG.entry(index)]).unwrap();
         if index % 50 == 0 {
             engine = reopen(&vfs, engine);
         }
@@ -191,7 +190,7 @@ fn adjacent_segments_link_to_each_other() {
 fn a_corrupt_vote_is_recovered_from_its_duplicate_frame() {
     for marked in [false, true] {
         let (vfs, engine) = fresh();
-        engine.append(G, &[entry(1, 1)]).unwrap();
+        engine.append(G, &[LOG.entry(1)]).unwrap();
         let vote = Vote::new(2, 0, *b"who gets the vote");
         engine.save_vote(G, vote.clone()).unwrap();
         if marked {
@@ -235,7 +234,7 @@ fn a_corrupt_vote_is_recovered_from_its_duplicate_frame() {
 #[test]
 fn recovery_rewrites_records_above_the_watermark() {
     let (vfs, engine) = fresh();
-    engine.append(G, &[entry(1, 1), entry(2, 1), entry(3, 1)]).unwrap();
+    engine.append(G, &[LOG.entry(1), LOG.entry(2), LOG.entry(3)]).unwrap();
     drop(engine);
     let (_, report) = Engine::open_in(vfs, small_chunks()).unwrap();
     assert_eq!(report.rewritten, 3);
@@ -246,12 +245,11 @@ fn a_log_that_is_compacted_as_it_grows_removes_no_segment() {
     let (vfs, engine) = with_group(&small(), Options::default());
     vfs.record();
     for index in 1..=600 {
-        engine.append(G, &[entry(index, 1)]).unwrap();
+        engine.append(G, &[LOG.entry(index)]).unwrap();
         if index % 8 == 0 {
             // Give the background thread time to preallocate segments.
             std::thread::sleep(Duration::from_millis(2));
-            engine.record_external_snapshot(G, LogId::new(index, 1), Digest([1; 32])).unwrap();
-            engine.compact_prefix(G, Index(index)).unwrap();
+            compact_to(&engine, G, LogId::new(index, 1));
         }
     }
     drop(engine);
@@ -276,7 +274,7 @@ fn foreign_files_with_similar_names_are_left_alone() {
         vfs.create(name).unwrap().write_at(&vec![7; len], 0).unwrap();
     }
     for index in 1..=2000 {
-        engine.append(G, &[entry(index, 1)]).unwrap();
+        engine.append(G, &[LOG.entry(index)]).unwrap();
         if index % 500 == 0 {
             engine = reopen(&vfs, engine);
         }
@@ -293,7 +291,7 @@ fn foreign_files_with_similar_names_are_left_alone() {
 #[test]
 fn repeated_reopens_create_no_additional_files() {
     let (vfs, mut engine) = fresh();
-    engine.append(G, &[entry(1, 1)]).unwrap();
+    engine.append(G, &[LOG.entry(1)]).unwrap();
     engine = reopen(&vfs, engine);
     let before = vfs.image().files.len();
     for _ in 0..20 {
@@ -307,12 +305,10 @@ fn repeated_reopens_create_no_additional_files() {
 #[test]
 fn snapshots_are_published_read_installed_and_retired() {
     let (vfs, engine) = fresh();
-    engine.append(G, &[entry(1, 1), entry(2, 1), entry(3, 1)]).unwrap();
+    engine.append(G, &[LOG.entry(1), LOG.entry(2), LOG.entry(3)]).unwrap();
     assert!(matches!(engine.compact_prefix(G, Index(2)), Err(Error::NotCovered { .. })));
     let bytes: Vec<u8> = (0..2000u32).map(|n| (n % 251) as u8).collect();
-    let mut writer = engine.snapshot_writer(G, LogId::new(2, 1), b"members").unwrap();
-    writer.write_all(&bytes).unwrap();
-    writer.publish().unwrap();
+    staged(&engine, G, LogId::new(2, 1), b"members", &bytes).publish().unwrap();
     engine.compact_prefix(G, Index(2)).unwrap();
     let engine = reopen(&vfs, engine);
     let mut reader = engine.snapshot_reader(G).unwrap();
@@ -321,9 +317,7 @@ fn snapshots_are_published_read_installed_and_retired() {
     assert_eq!((back, reader.membership()), (bytes, &b"members"[..]));
     drop(reader);
 
-    let mut writer = engine.snapshot_writer(G, LogId::new(10, 3), b"").unwrap();
-    writer.write_all(b"from the leader").unwrap();
-    writer.install().unwrap();
+    staged(&engine, G, LogId::new(10, 3), b"", b"from the leader").install().unwrap();
     let status = engine.group(G).unwrap();
     assert_eq!((status.first, status.last), (Index(11), LogId::new(10, 3)));
     let files = || vfs.image().files.keys().filter(|n| n.starts_with("snapshots/")).count();
@@ -341,15 +335,11 @@ fn a_closed_store_has_no_file_of_a_replaced_snapshot() {
         drop(engine);
         let options = Options { driver, ..small_chunks() };
         let (engine, _) = Engine::open_in(vfs.clone(), options).unwrap();
-        engine.append(G, &[entry(1, 1)]).unwrap();
+        engine.append(G, &[LOG.entry(1)]).unwrap();
         for byte in 0..4 {
-            let mut writer = engine.snapshot_writer(G, LogId::new(1, 1), b"").unwrap();
             let bytes: Vec<u8> = (0..40 * 512u32).map(|n| ((n / 512) as u8) ^ (64 * byte)).collect();
-            writer.write_all(&bytes).unwrap();
-            writer.publish().unwrap();
-            let mut back = Vec::new();
-            engine.snapshot_reader(G).unwrap().read_to_end(&mut back).unwrap();
-            assert_eq!(back, bytes);
+            staged(&engine, G, LogId::new(1, 1), b"", &bytes).publish().unwrap();
+            assert_eq!(snapshot_content(&engine, G), bytes);
         }
         engine.close().unwrap();
         let files = vfs.image().files.keys().filter(|n| n.starts_with("snapshots/")).count();
@@ -361,15 +351,15 @@ fn a_closed_store_has_no_file_of_a_replaced_snapshot() {
 fn an_invalid_batch_is_rejected_atomically() {
     let (_vfs, engine) = fresh();
     let mut batch = WriteBatch::new();
-    batch.append(G, entry(1, 1)).append(G, entry(3, 1));
+    batch.append(G, LOG.entry(1)).append(G, LOG.entry(3));
     assert!(matches!(engine.write(batch), Err(Error::Gap { .. })));
     assert_eq!(engine.group(G).unwrap().last, LogId::default());
-    engine.append(G, &[entry(1, 2)]).unwrap();
-    engine.append(G, &[entry(1, 2)]).unwrap();
+    engine.append(G, &[LOG.term(2).entry(1)]).unwrap();
+    engine.append(G, &[LOG.term(2).entry(1)]).unwrap();
     let other = Entry::command(1, 2, *b"other");
     assert!(matches!(engine.append(G, &[other]), Err(Error::Conflict { .. })));
-    assert!(matches!(engine.append(G, &[entry(1, 3)]), Err(Error::WouldOverwrite { .. })));
-    assert!(matches!(engine.append(G, &[entry(2, 1)]), Err(Error::TermRegression { .. })));
+    assert!(matches!(engine.append(G, &[LOG.term(3).entry(1)]), Err(Error::WouldOverwrite { .. })));
+    assert!(matches!(engine.append(G, &[LOG.entry(2)]), Err(Error::TermRegression { .. })));
     let snapshot = engine.record_external_snapshot(G, LogId::new(1, 1), Digest([1; 32]));
     assert!(matches!(snapshot, Err(Error::Conflict { .. })), "the log has this index with another term");
     engine.save_vote(G, Vote::new(3, 1, *b"a")).unwrap();
@@ -384,12 +374,12 @@ fn an_invalid_batch_is_rejected_atomically() {
 #[test]
 fn a_second_writer_is_locked_out_and_a_reader_is_not() {
     let (vfs, engine) = fresh();
-    engine.append(G, &[entry(1, 1)]).unwrap();
+    engine.append(G, &[LOG.entry(1)]).unwrap();
     assert!(matches!(Engine::open_in(vfs.clone(), small_chunks()), Err(Error::Locked)));
     let before = vfs.image();
     let (store, report) = Store::open_read_only_in(vfs.clone()).unwrap();
     assert!(report.lost.is_empty());
-    assert_eq!(store.read(G, Index(1)..Index(2), 99).unwrap(), [entry(1, 1)]);
+    assert_eq!(store.read(G, Index(1)..Index(2), 99).unwrap(), [LOG.entry(1)]);
     let records: Vec<_> = store.records().unwrap().map(|r| r.unwrap().kind).collect();
     assert_eq!(records, ["create_group", "command"]);
     assert_eq!(store.verify().unwrap().damage, []);
@@ -399,25 +389,21 @@ fn a_second_writer_is_locked_out_and_a_reader_is_not() {
 #[test]
 fn a_recreated_group_inherits_nothing_from_the_old_one() {
     let (vfs, engine) = fresh();
-    engine.append(G, &[entry(1, 1), entry(2, 1)]).unwrap();
+    engine.append(G, &[LOG.entry(1), LOG.entry(2)]).unwrap();
     engine.remove_group(G).unwrap();
     assert!(matches!(engine.group(G), Err(Error::UnknownGroup { .. })));
     engine.create_group(G).unwrap();
     let engine = reopen(&vfs, engine);
     assert_eq!(engine.group(G).unwrap().last, LogId::default());
-    engine.append(G, &[entry(1, 7)]).unwrap();
+    engine.append(G, &[LOG.term(7).entry(1)]).unwrap();
     let engine = reopen(&vfs, engine);
-    assert_eq!(texts(&engine), ["entry 1 of term 7"]);
+    assert_eq!(stored(&engine), [LOG.term(7).entry(1)]);
 }
 
 #[test]
 fn flushes_overlap_and_acknowledge_in_order() {
     let (vfs, engine) = fresh();
-    let write = |i| {
-        let mut batch = WriteBatch::new();
-        batch.append(G, entry(i, 1));
-        engine.write(batch).unwrap()
-    };
+    let write = |i| engine.write(LOG.batch([i])).unwrap();
     let (one, first) = (write(1), engine.begin_flush().unwrap().unwrap());
     let (two, second) = (write(2), engine.begin_flush().unwrap().unwrap());
     second.sync().acknowledge().unwrap();
@@ -426,35 +412,27 @@ fn flushes_overlap_and_acknowledge_in_order() {
     assert_eq!((one.outcome(), two.outcome()), (Some(Outcome::Durable), Some(Outcome::Durable)));
     assert_eq!(engine.group(G).unwrap().durable_last, Index(2));
     let engine = reopen(&vfs, engine);
-    assert_eq!(texts(&engine).len(), 2);
+    assert_eq!(stored(&engine).len(), 2);
 }
 
 /// Dropping a flush completes it: as `Durable` if it was synced, otherwise as `Unknown`. An fsync error is reported.
 #[test]
 fn dropping_a_flush_completes_it() {
     let (vfs, engine) = fresh();
-    let write = |i| {
-        let mut batch = WriteBatch::new();
-        batch.append(G, entry(i, 1));
-        (engine.write(batch).unwrap(), engine.begin_flush().unwrap().unwrap())
-    };
+    let write = |i| (engine.write(LOG.batch([i])).unwrap(), engine.begin_flush().unwrap().unwrap());
     let (ticket, flush) = write(1);
     drop(flush.sync());
     assert_eq!(ticket.outcome(), Some(Outcome::Durable));
     let (ticket, flush) = write(2);
-    let mut batch = WriteBatch::new();
-    batch.append(G, entry(3, 1));
-    let queued = engine.write(batch).unwrap();
+    let queued = engine.write(LOG.batch([3])).unwrap();
     drop(flush);
     assert_eq!([ticket.outcome(), queued.outcome()], [Outcome::Unknown, Outcome::NotDurable].map(Some));
-    assert!(matches!(engine.append(G, &[entry(3, 1)]), Err(Error::Poisoned { .. })));
+    assert!(matches!(engine.append(G, &[LOG.entry(3)]), Err(Error::Poisoned { .. })));
 
     let engine = reopen(&vfs, engine);
-    let mut batch = WriteBatch::new();
-    batch.append(G, entry(3, 1));
-    let ticket = engine.write(batch).unwrap();
+    let ticket = engine.write(LOG.batch([3])).unwrap();
     let flush = engine.begin_flush().unwrap().unwrap();
-    vfs.set_faults(Some(Arc::new(|call| (call.kind == CallKind::SyncData).then_some(Fault::Errno(5)))));
+    vfs.fail(EIO, |call| call.kind == CallKind::SyncData);
     assert!(matches!(flush.sync().acknowledge(), Err(Error::Poisoned { .. })));
     assert_eq!(ticket.outcome(), Some(Outcome::Unknown));
 }
@@ -463,13 +441,7 @@ fn dropping_a_flush_completes_it() {
 #[test]
 fn callbacks_run_in_log_order() {
     let (_, engine) = fresh();
-    let mut tickets: Vec<_> = (1..=4)
-        .map(|i| {
-            let mut batch = WriteBatch::new();
-            batch.append(G, entry(i, 1));
-            engine.write(batch).unwrap()
-        })
-        .collect();
+    let mut tickets: Vec<_> = (1..=4).map(|i| engine.write(LOG.batch([i])).unwrap()).collect();
     let positions: Vec<_> = tickets.iter().map(|ticket| ticket.position()).collect();
     assert_eq!(positions.last(), Some(&engine.status().submitted));
     let called = Arc::new(Mutex::new(Vec::new()));
@@ -488,19 +460,16 @@ fn callbacks_run_in_log_order() {
 #[test]
 fn a_failed_maintenance_write_poisons_the_handle() {
     let (vfs, engine) = fresh();
-    vfs.set_faults(Some(Arc::new(|call| {
-        let marks = call.kind == CallKind::Write && call.path == "HIGHWATER";
-        marks.then_some(Fault::Errno(5))
-    })));
+    vfs.fail(EIO, |call| call.kind == CallKind::Write && call.path == "HIGHWATER");
     assert!(matches!(engine.maintain(), Err(Error::Io { .. })));
     assert!(engine.status().poison.is_some());
-    assert!(matches!(engine.append(G, &[entry(1, 1)]), Err(Error::Poisoned { .. })));
+    assert!(matches!(engine.append(G, &[LOG.entry(1)]), Err(Error::Poisoned { .. })));
 }
 
 #[test]
 fn threads_share_syncs_on_a_real_disk() {
     let dir = tempfile::tempdir().unwrap();
-    let create = CreateOptions { segment_bytes: 1 << 20, ..CreateOptions::new(1, 1) };
+    let create = aligned_segments_of(1 << 20);
     Engine::create(dir.path().join("s"), &create).unwrap();
     let (engine, _) = Engine::open(dir.path().join("s"), Options::default()).unwrap();
     let [called, signalled] = [(); 2].map(|()| std::sync::Arc::new(std::sync::Mutex::new(Vec::new())));
@@ -511,14 +480,14 @@ fn threads_share_syncs_on_a_real_disk() {
                 let group = GroupId(g);
                 engine.create_group(group).unwrap();
                 for i in 1..=50 {
-                    engine.append(group, &[entry(i, 1)]).unwrap();
+                    engine.append(group, &[LOG.entry(i)]).unwrap();
                 }
             });
         }
     });
     for i in 51..=60 {
         let mut batch = WriteBatch::new();
-        batch.append(GroupId(0), entry(i, 1));
+        batch.append(GroupId(0), LOG.entry(i));
         let (called, signalled) = (called.clone(), signalled.clone());
         let callback = move |o| called.lock().unwrap().push((i, o));
         match i % 3 {
@@ -527,13 +496,10 @@ fn threads_share_syncs_on_a_real_disk() {
             _ => engine.write(batch).unwrap().signal(move |o| signalled.lock().unwrap().push((i, o))),
         }
     }
-    let mut gap = WriteBatch::new();
-    gap.append(GroupId(0), entry(99, 1));
-    let refused = engine.write_then(gap, |_| panic!("the callback of a rejected batch ran"));
+    let refused =
+        engine.write_then(LOG.of(GroupId(0)).batch([99]), |_| panic!("the callback of a rejected batch ran"));
     assert!(matches!(refused, Err(Error::Gap { .. })));
-    let mut batch = WriteBatch::new();
-    batch.append(GroupId(0), entry(61, 1));
-    assert_eq!(engine.write(batch).unwrap().wait(), Outcome::Durable);
+    durably(&engine, &LOG.of(GroupId(0)).batch([61]));
     engine.close().unwrap();
     let told =
         |signal: bool| (51..=60).filter(move |i| (i % 3 == 2) == signal).map(|i| (i, Outcome::Durable));
@@ -583,27 +549,13 @@ fn a_frame_of_several_pieces_reads_back() {
 fn a_hung_preallocation_does_not_block_commits() {
     let (vfs, engine) =
         with_group(&CreateOptions { segment_bytes: 256 << 10, ..small() }, Options::default());
-    let (began, preparing) = mpsc::channel();
-    let (go_on, wait) = mpsc::channel::<()>();
-    let wait = Mutex::new(wait);
-    vfs.set_faults(Some(Arc::new(move |call| {
-        if call.path.starts_with("spare-") && call.kind == CallKind::Write {
-            let _ = began.send(());
-            // Until the other end is dropped.
-            let _ = wait.lock().unwrap().recv();
-        }
-        None
-    })));
-    for index in 1..=8 {
-        engine.append(G, &[Entry::command(index, 1, vec![7; 16 << 10])]).unwrap();
-    }
-    preparing.recv_timeout(Duration::from_secs(60)).expect("half of the segment is written");
+    let hang = vfs.hang(|call| call.path.starts_with("spare-") && call.kind == CallKind::Write);
+    Log::text(16 << 10).append(&engine, 1..=8);
+    assert!(hang.wait(), "half of the segment is written");
     let (done, outcome) = mpsc::channel();
-    let mut batch = WriteBatch::new();
-    batch.append(G, entry(9, 1));
-    engine.write_then(batch, move |outcome| done.send(outcome).unwrap()).unwrap();
+    engine.write_then(LOG.batch([9]), move |outcome| done.send(outcome).unwrap()).unwrap();
     assert_eq!(outcome.recv_timeout(Duration::from_secs(60)), Ok(Outcome::Durable));
-    drop(go_on);
+    drop(hang);
     engine.close().unwrap();
 }
 
@@ -618,7 +570,7 @@ fn in_flight_bytes_return_to_zero_after_a_batch_without_payload() {
         flushes.push(engine.begin_flush().unwrap().unwrap());
         ticket
     };
-    let append = submit(WriteBatch::new().append(G, entry(1, 1)));
+    let append = submit(WriteBatch::new().append(G, LOG.entry(1)));
     let commit = submit(WriteBatch::new().commit(G, Index(1)));
     flushes.into_iter().for_each(|flush| flush.sync().acknowledge().unwrap());
     assert_eq!([append.wait(), commit.wait()], [Outcome::Durable; 2]);
@@ -629,13 +581,13 @@ fn in_flight_bytes_return_to_zero_after_a_batch_without_payload() {
 #[test]
 fn a_missing_newest_segment_is_reported() {
     let (vfs, engine) = fresh();
-    engine.append(G, &[entry(1, 1)]).unwrap();
+    engine.append(G, &[LOG.entry(1)]).unwrap();
     engine.close().unwrap();
     let (engine, _) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
-    engine.append(G, &[entry(2, 1)]).unwrap();
+    engine.append(G, &[LOG.entry(2)]).unwrap();
     drop(engine);
     let mut image = vfs.image();
-    let newest = image.files.keys().rfind(|n| n.ends_with(".seg")).unwrap().clone();
+    let newest = newest_segment(&image);
     image.files.remove(&newest);
     let refused = Engine::open_in(MemVfs::from_image(image.clone()), small_chunks()).map(|_| ()).unwrap_err();
     let Error::Corrupt { report } = refused else { panic!("{refused}") };
@@ -649,7 +601,7 @@ fn a_missing_newest_segment_is_reported() {
 #[test]
 fn a_missing_middle_segment_is_reported_as_lost_entries() {
     let (vfs, engine) = fresh();
-    (1..=100).for_each(|index| engine.append(G, &[entry(index, 1)]).unwrap());
+    LOG.append(&engine, 1..=100);
     drop(engine);
     let names = vfs.list("").unwrap();
     let segments: Vec<_> = names.iter().filter(|name| name.ends_with(".seg")).collect();
@@ -663,9 +615,9 @@ fn a_missing_middle_segment_is_reported_as_lost_entries() {
 #[test]
 fn the_rollback_guard_rejects_a_rolled_back_directory() {
     let (vfs, engine) = fresh();
-    engine.append(G, &[entry(1, 1)]).unwrap();
+    engine.append(G, &[LOG.entry(1)]).unwrap();
     let old = vfs.image();
-    engine.append(G, &[entry(2, 1)]).unwrap();
+    engine.append(G, &[LOG.entry(2)]).unwrap();
     let seen = Witness { epoch: engine.epoch(), commits: [(G, Index(2))].into() };
     drop(engine);
     let open = |image, witness: &Witness| {
@@ -693,9 +645,7 @@ fn drop_never_waits_for_a_sleeping_driver() {
         // Every open adds a segment that later opens must read, so the 1,000 rounds are spread over 50 stores.
         for (vfs, index) in (0..50).flat_map(|_| std::iter::repeat(fresh().0).zip(1..=20)) {
             let (engine, _) = Engine::open_in(vfs.clone(), threads.clone()).unwrap();
-            let mut batch = WriteBatch::new();
-            batch.append(G, entry(index, 1));
-            let ticket = engine.write(batch).unwrap();
+            let ticket = engine.write(LOG.batch([index])).unwrap();
             // Dropping the ticket leaves the batch to the driver thread, which races with the engine's drop.
             let position = ticket.position();
             drop(ticket);
@@ -705,7 +655,7 @@ fn drop_never_waits_for_a_sleeping_driver() {
             drop(engine);
             let (engine, _) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
             if engine.group(G).unwrap().last.index != Index(index) {
-                engine.append(G, &[entry(index, 1)]).unwrap();
+                engine.append(G, &[LOG.entry(index)]).unwrap();
             }
         }
         done.send(()).unwrap();

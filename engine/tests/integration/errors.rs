@@ -4,10 +4,9 @@ use seawall::vfs::mem::MemVfs;
 use seawall::{
     CreateOptions, Engine, Error, ErrorKind, GroupId, Index, Lost, Options, Refusal, SnapshotFault, Vote,
 };
+use seawall_testkit::fixtures::{segments_of, with_group, without_threads};
 
 use tracing::span;
-
-use seawall_testkit::fixtures::{segments_of, with_group, without_threads};
 
 const GROUP: GroupId = GroupId(1);
 

@@ -16,7 +16,6 @@ use seawall_format::segment::{Header, file_name, parse_name};
 use seawall_format::state::{Checkpoint, Group, Groups};
 use seawall_format::types::{END, FULL, Shape};
 use seawall_format::{evidence, mend};
-
 use seawall_testkit::fixtures::{G, open_intact, segments_of, without_threads};
 
 fn created() -> (MemVfs, Shape) {
@@ -377,8 +376,7 @@ fn the_maximum_index_is_accepted_and_higher_ones_are_rejected() {
     let last = Index::LAST.0;
     let above = |index| vec![vec![pointer(Kind::Install, index, 3, false)]];
     let (vfs, _) = with_frames(&above(last));
-    let (engine, report) = Engine::open_in(vfs, without_threads()).unwrap();
-    assert!(!report.is_alarm(), "{report}");
+    let engine = open_intact(&vfs, without_threads());
     let refused = engine.append(G, &[Entry::command(last + 1, 3, *b"")]);
     assert!(matches!(refused, Err(Error::OutOfRange { .. })), "{refused:?}");
     assert!(engine.read(G, Index::LAST..Index(u64::MAX), 1).is_err());

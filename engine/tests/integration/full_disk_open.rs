@@ -3,18 +3,19 @@
 use seawall::vfs::mem::{Image, MemVfs};
 use seawall::vfs::{Access, File, Vfs};
 use seawall::{
-    Act, Digest, Engine, Entry, GroupId, Index, LogId, Lost, MergePolicy, Mirror, MirrorMode, Options,
-    RecoveryReport, Side, Store, Vote,
+    Act, Engine, GroupId, Index, LogId, Lost, MergePolicy, Mirror, MirrorMode, Options, RecoveryReport, Side,
+    Store, Vote,
 };
-
-use seawall_testkit::fixtures::{G, corrupt, locate, new_store, segments_of, without_threads};
+use seawall_testkit::faults::Inject;
+use seawall_testkit::fixtures::{
+    G, Log, compact_to, corrupt, locate, new_store, segments_of, without_threads,
+};
 
 /// The group whose entries fill most of each segment.
 const BULK: GroupId = GroupId(2);
 const LAST: u64 = 120;
 /// More restarts than the reserve has segments.
 const RESTARTS: u64 = 6;
-const BLOCK: u64 = 512;
 
 #[derive(Clone, Copy, Debug)]
 enum Damage {
@@ -48,9 +49,8 @@ const REDUNDANT: &[(&str, Damage)] = &[
     ("newest", Damage::Flip(40)),
 ];
 
-fn entry(group: GroupId, index: u64) -> Entry {
-    let text = format!("entry {index} of group {group};");
-    Entry::command(index, 1, text.repeat(if group == BULK { 60 } else { 2 }).into_bytes())
+fn log(group: GroupId) -> Log {
+    Log::text(if group == BULK { 1260 } else { 42 }).of(group)
 }
 
 fn open(vfs: &MemVfs) -> seawall::Result<(Engine<MemVfs>, RecoveryReport)> {
@@ -63,7 +63,7 @@ fn store(is_closed: bool) -> Image {
     let (engine, _) = open(&vfs).unwrap();
     [G, BULK].into_iter().for_each(|group| engine.create_group(group).unwrap());
     for index in 1..=LAST {
-        [G, BULK].into_iter().for_each(|group| engine.append(group, &[entry(group, index)]).unwrap());
+        [G, BULK].into_iter().for_each(|group| engine.append(group, &[log(group).entry(index)]).unwrap());
     }
     engine.maintain().unwrap();
     if is_closed {
@@ -97,23 +97,11 @@ fn damaged(image: &Image, file: &str, damage: Damage) -> Image {
     image
 }
 
-/// Limits the disk's capacity so that `free` blocks remain.
-fn fill(vfs: &MemVfs, free: u64) {
-    let many = 1 << 30;
-    vfs.set_capacity(Some(many));
-    vfs.set_capacity(Some(many - vfs.available_space().unwrap() / BLOCK + free));
-}
-
 fn assert_entries(engine: &Engine<impl Vfs>, group: GroupId, from: u64, to: u64) {
     let status = engine.group(group).unwrap();
     assert_eq!((status.first, status.last.index), (Index(from), Index(to)));
-    let wanted: Vec<_> = (from..=to).map(|index| entry(group, index)).collect();
+    let wanted = log(group).entries(from..=to);
     assert!(engine.read(group, Index(from)..Index(to + 1), u64::MAX).unwrap() == wanted);
-}
-
-fn compact(engine: &Engine<MemVfs>, group: GroupId, upto: u64) {
-    engine.record_external_snapshot(group, LogId::new(upto, 1), Digest([1; 32])).unwrap();
-    engine.compact_prefix(group, Index(upto)).unwrap();
 }
 
 /// Restarts on a disk that stays full, and then once with free space. Returns the report of the first open.
@@ -121,7 +109,7 @@ fn check(image: Image, free: u64, case: &str) -> RecoveryReport {
     let vfs = MemVfs::from_image(image);
     let mut reports = Vec::new();
     for life in 0..RESTARTS {
-        fill(&vfs, free);
+        vfs.leave_free(free);
         let (engine, report) = open(&vfs).unwrap_or_else(|e| panic!("{case}, open {life}: {e}"));
         assert_eq!(report.lost, [], "{case}");
         assert_entries(&engine, G, 1 + life, LAST - life);
@@ -130,7 +118,7 @@ fn check(image: Image, free: u64, case: &str) -> RecoveryReport {
             engine.save_vote(G, Vote::new(2 + life, rank, *b"me")).unwrap_or_else(|e| panic!("{case}: {e}"));
         }
         engine.truncate_suffix(G, Index(LAST - life)).unwrap();
-        compact(&engine, G, 1 + life);
+        compact_to(&engine, G, LogId::new(1 + life, 1));
         if life % 2 == 0 {
             engine.close().unwrap_or_else(|e| panic!("{case}: {e}"));
         }
@@ -188,7 +176,7 @@ fn a_repair_that_has_to_wait_is_not_reported_as_done() {
         [("IDENTITY", Damage::Keep(4096)), ("HIGHWATER", Damage::Remove), ("EVIDENCE", Damage::Remove)]
     {
         let vfs = MemVfs::from_image(damaged(&image, file, damage));
-        fill(&vfs, 0);
+        vfs.leave_free(0);
         let (_, report) = open(&vfs).unwrap();
         let [repair] = &report.repaired[..] else { panic!("{report}") };
         assert!(repair.file == file && repair.what.contains("postponed"), "{report}");
@@ -202,13 +190,13 @@ fn a_segment_that_lost_its_footer_stays_readable() {
     let cuts = (1..).map(|bytes| MemVfs::from_image(damaged(&image, "newest", Damage::Shorten(64 * bytes))));
     let keeps_frames = |vfs: &MemVfs| Store::open_read_only_in(vfs.clone()).unwrap().1.lost.is_empty();
     let vfs = cuts.take_while(keeps_frames).last().unwrap();
-    fill(&vfs, 0);
+    vfs.leave_free(0);
     let (engine, report) = open(&vfs).unwrap();
     assert!(report.caveat.is_some(), "{report}");
     assert_entries(&engine, BULK, 1, LAST);
     vfs.set_capacity(None);
     for index in LAST + 1..=2 * LAST {
-        [G, BULK].into_iter().for_each(|group| engine.append(group, &[entry(group, index)]).unwrap());
+        [G, BULK].into_iter().for_each(|group| engine.append(group, &[log(group).entry(index)]).unwrap());
     }
     engine.remove_group(BULK).unwrap();
     assert!(engine.merge(&MergePolicy::EAGER).unwrap().moved_bytes > 0);
@@ -219,11 +207,11 @@ fn a_segment_that_lost_its_footer_stays_readable() {
 #[test]
 fn the_audit_log_is_created_again_once_there_is_space() {
     let vfs = MemVfs::from_image(damaged(&store(true), "EVIDENCE", Damage::Remove));
-    fill(&vfs, 0);
+    vfs.leave_free(0);
     let (engine, _) = open(&vfs).unwrap();
     vfs.set_capacity(None);
-    corrupt(&vfs, &entry(G, 7).data);
-    assert!(engine.repair(G, &entry(G, 7)).unwrap());
+    corrupt(&vfs, &log(G).entry(7).data);
+    assert!(engine.repair(G, &log(G).entry(7)).unwrap());
     let acts: Vec<_> = Store::evidence_in(&vfs).unwrap().events.iter().map(|noted| noted.event.act).collect();
     assert!(acts.contains(&Act::Restored), "{acts:?}");
 }
@@ -233,14 +221,14 @@ fn the_audit_log_is_created_again_once_there_is_space() {
 #[test]
 fn a_corrupt_entry_blocks_its_group_alone() {
     let image = damaged(&store(true), "EVIDENCE", Damage::Remove);
-    let (file, at) = locate(&image, &entry(BULK, 7).data);
+    let (file, at) = locate(&image, &log(BULK).entry(7).data);
     let vfs = MemVfs::from_image(damaged(&image, &file, Damage::Flip(at)));
-    fill(&vfs, 0);
+    vfs.leave_free(0);
     let (engine, _) = open(&vfs).unwrap();
     let found = engine.lost();
     assert!(matches!(found[..], [Lost::Entries { group: BULK, from: Index(7), .. }]), "{found:?}");
     engine.save_vote(G, Vote::new(2, 0, *b"me")).unwrap();
-    compact(&engine, BULK, 7);
+    compact_to(&engine, BULK, LogId::new(7, 1));
     engine.save_vote(BULK, Vote::new(2, 0, *b"me")).unwrap();
     assert_entries(&engine, BULK, 8, LAST);
 }
@@ -262,7 +250,7 @@ fn a_damaged_mirror_opens_with_both_disks_full() {
                 let image = disks[member].image();
                 MemVfs::from_image(if hit[member] { damaged(&image, file, *damage) } else { image })
             });
-            disks.iter().for_each(|disk| fill(disk, 0));
+            disks.iter().for_each(|disk| disk.leave_free(0));
             let case = format!("{file}, {damage:?}, {hit:?}");
             let (engine, report) = open_both(&disks).unwrap_or_else(|e| panic!("{case}: {e}"));
             assert!(report.is_alarm() && report.lost.is_empty(), "{case}: {report}");

@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use proptest::prelude::*;
-use seawall::vfs::Vfs;
 use seawall::vfs::mem::{CallKind, Fault, MemVfs};
 use seawall::{
     CreateOptions, Digest, Driver, Engine, Entry, Error, GroupId, Index, LogId, MergePolicy, Options,
     Outcome, Vote, WriteBatch,
 };
-
-use seawall_testkit::fixtures::{corrupt, open_intact, without_threads};
+use seawall_testkit::faults::{EIO, Inject};
+use seawall_testkit::fixtures::{Log, corrupt, durably, open_intact, without_threads};
 
 const G: GroupId = GroupId(0);
 const KIB: u64 = 1024;
@@ -35,17 +34,9 @@ fn lengths(vfs: &MemVfs, part: &str) -> Vec<u64> {
     files.filter(|(name, _)| name.contains(part)).map(|(_, file)| file.len / KIB).collect()
 }
 
-fn leave_free(vfs: &MemVfs, bytes: u64) {
-    vfs.set_capacity(Some(1 << 30));
-    vfs.set_capacity(Some((1 << 30) - vfs.available_space().unwrap() / 512 + bytes / 512));
-}
-
 fn entries(engine: &Engine<MemVfs>, count: u64, bytes: usize) -> WriteBatch {
-    let (mut batch, last) = (WriteBatch::new(), engine.group(G).unwrap().last.index.0);
-    for index in last + 1..=last + count {
-        batch.append(G, Entry::command(index, 1, vec![7; bytes]));
-    }
-    batch
+    let last = engine.group(G).unwrap().last.index.0;
+    Log::text(bytes).of(G).batch(last + 1..=last + count)
 }
 
 fn vote(engine: &Engine<MemVfs>, bytes: usize) -> WriteBatch {
@@ -58,22 +49,18 @@ fn compaction(engine: &Engine<MemVfs>) -> WriteBatch {
     WriteBatch::new().external_snapshot(G, last, Digest([1; 32])).compact_prefix(G, last.index).clone()
 }
 
-fn durably(engine: &Engine<MemVfs>, batch: WriteBatch) {
-    assert_eq!(engine.write(batch).unwrap().wait(), Outcome::Durable, "{:?}", engine.status().poison);
-}
-
 /// A repair needs to seal a large segment early, but the disk only has space for a small one.
 #[test]
 fn an_early_seal_cannot_take_the_space_of_queued_batches() {
     for free in (0..160).step_by(16) {
         let (vfs, engine) = fresh(16, 256, 512);
         while lengths(&vfs, ".seg").last() != Some(&256) {
-            durably(&engine, entries(&engine, 1, 3000));
+            durably(&engine, &entries(&engine, 1, 3000));
         }
         let victim = Entry::command(engine.group(G).unwrap().last.index.0 + 1, 1, *b"to be corrupted");
         engine.append(G, std::slice::from_ref(&victim)).unwrap();
         corrupt(&vfs, &victim.data);
-        leave_free(&vfs, free * KIB);
+        vfs.leave_free(free * KIB / 512);
         let queued: Vec<_> = (0..40).map(|_| engine.write(entries(&engine, 1, 3000)).unwrap()).collect();
         assert!(matches!(engine.repair(G, &victim), Err(Error::NoSpace { .. })));
         for ticket in queued {
@@ -98,15 +85,15 @@ fn votes_and_restarts_do_not_grow_a_store() {
 #[test]
 fn segments_double_in_size_and_a_compacted_store_uses_two_and_a_half() {
     let (vfs, engine) = fresh(32, 512, 512);
-    (0..800).for_each(|_| durably(&engine, entries(&engine, 1, 2000)));
+    (0..800).for_each(|_| durably(&engine, &entries(&engine, 1, 2000)));
     assert_eq!(lengths(&vfs, ".seg"), [32, 64, 128, 256, 512, 512, 512, 512]);
-    durably(&engine, compaction(&engine));
+    durably(&engine, &compaction(&engine));
     engine.maintain().unwrap();
     // From here on, recycled segments must suffice.
-    vfs.set_faults(Some(Arc::new(|call| (call.kind == CallKind::Create).then_some(Fault::Errno(5)))));
+    vfs.fail(EIO, |call| call.kind == CallKind::Create);
     for _ in 0..40 {
-        (0..20).for_each(|_| durably(&engine, entries(&engine, 1, 2000)));
-        durably(&engine, compaction(&engine));
+        (0..20).for_each(|_| durably(&engine, &entries(&engine, 1, 2000)));
+        durably(&engine, &compaction(&engine));
         engine.maintain().unwrap();
         assert_eq!((lengths(&vfs, ".seg"), lengths(&vfs, "spare").iter().sum()), (vec![512], 512 + 4 * 64));
     }
@@ -120,8 +107,8 @@ fn busy() -> (MemVfs, Engine<MemVfs>) {
     let (vfs, _) = fresh(32, 512, 512);
     let (engine, _) =
         Engine::open_in(vfs.clone(), Options { merge: Some(NEVER_QUIET), ..Options::default() }).unwrap();
-    (0..1600).for_each(|_| durably(&engine, entries(&engine, 1, 2000)));
-    durably(&engine, compaction(&engine));
+    (0..1600).for_each(|_| durably(&engine, &entries(&engine, 1, 2000)));
+    durably(&engine, &compaction(&engine));
     engine.maintain().unwrap();
     engine.merge(&NEVER_QUIET).unwrap();
     assert_eq!(lengths(&vfs, "spare").len(), 8);
@@ -133,7 +120,7 @@ fn surplus_segments_are_freed_when_idle_on_a_full_disk_or_at_close() {
     let ends: [fn(&MemVfs, Engine<MemVfs>); 3] = [
         |_, engine| drop(engine.merge(&MergePolicy::EAGER).unwrap()),
         |vfs, engine| {
-            leave_free(vfs, 0);
+            vfs.leave_free(0);
             engine.merge(&NEVER_QUIET).unwrap();
         },
         |_, engine| engine.close().unwrap(),
@@ -148,10 +135,10 @@ fn surplus_segments_are_freed_when_idle_on_a_full_disk_or_at_close() {
 #[test]
 fn a_batch_that_needs_a_segment_does_not_wait_until_all_dead_ones_are_removed() {
     let (vfs, engine) = fresh(64, 64, 512);
-    (0..150).for_each(|_| durably(&engine, entries(&engine, 1, 10_000)));
-    durably(&engine, compaction(&engine));
+    (0..150).for_each(|_| durably(&engine, &entries(&engine, 1, 10_000)));
+    durably(&engine, &compaction(&engine));
     let before = lengths(&vfs, "").len();
-    (0..7).for_each(|_| durably(&engine, entries(&engine, 1, 10_000)));
+    (0..7).for_each(|_| durably(&engine, &entries(&engine, 1, 10_000)));
     assert_eq!(lengths(&vfs, "").len(), before - 1);
     engine.maintain().unwrap();
     assert!(lengths(&vfs, ".seg").len() <= 3);
@@ -165,14 +152,9 @@ fn segments_are_zero_filled_for_small_frames_unless_a_batch_waits_for_the_backgr
     {
         let (vfs, engine) = fresh(64, 8192, 512);
         engine.close().unwrap();
-        let (engine, (piece, pieces)) = (open(&vfs, driver), std::sync::mpsc::channel());
-        durably(&engine, entries(&engine, 1, bytes));
-        vfs.set_faults(Some(Arc::new(move |call| {
-            if call.kind == CallKind::SyncData && call.path.starts_with("spare") {
-                let _ = piece.send(());
-            }
-            None
-        })));
+        let engine = open(&vfs, driver);
+        durably(&engine, &entries(&engine, 1, bytes));
+        let pieces = vfs.calls(|call| call.kind == CallKind::SyncData && call.path.starts_with("spare"));
         let _taken = engine.write(entries(&engine, 1, 1 << 20)).unwrap();
         assert_eq!(pieces.try_recv().is_ok(), has_zeros, "{driver:?} {bytes}");
     }
@@ -186,7 +168,7 @@ fn zero_fill_uses_small_writes_during_appends_and_stops_before_the_active_segmen
     let (engine, (piece, pieces)) = (Arc::new(open(&vfs, Driver::Threads)), std::sync::mpsc::channel());
     engine.maintain().unwrap();
     let append =
-        |engine: &Engine<MemVfs>, count| (0..count).for_each(|_| durably(engine, entries(engine, 1, 8)));
+        |engine: &Engine<MemVfs>, count| (0..count).for_each(|_| durably(engine, &entries(engine, 1, 8)));
     let appender = Arc::downgrade(&engine);
     let turn = Arc::new(std::sync::Mutex::new(()));
     let (other, mine) = (turn.clone(), turn.lock().unwrap());
@@ -222,7 +204,7 @@ fn the_state_may_outgrow_a_segment_and_all_groups_vote_on_a_full_disk() {
     let (groups, refused) = (1..).find_map(|n| Some((n, engine.create_group(GroupId(n)).err()?))).unwrap();
     assert!(matches!(refused, Error::StateFull { .. }), "{refused:?}");
     assert_eq!(groups, 512 * KIB / 5 / 240);
-    leave_free(&vfs, 0);
+    vfs.leave_free(0);
     for term in 1..=20 {
         let vote = |n| WriteBatch::new().vote(GroupId(n), Vote::new(term, 0, [7; 64])).clone();
         let tickets: Vec<_> = (0..groups).map(|n| engine.write(vote(n)).unwrap()).collect();
@@ -237,10 +219,10 @@ fn the_state_may_outgrow_a_segment_and_all_groups_vote_on_a_full_disk() {
 #[test]
 fn on_a_full_disk_a_long_vote_replaces_another_and_a_longer_one_is_refused() {
     let (vfs, engine) = fresh(64, 256, 512);
-    durably(&engine, vote(&engine, 9000));
+    durably(&engine, &vote(&engine, 9000));
     engine.create_group(GroupId(1)).unwrap();
-    leave_free(&vfs, 0);
-    (0..10).for_each(|_| durably(&engine, vote(&engine, 9000)));
+    vfs.leave_free(0);
+    (0..10).for_each(|_| durably(&engine, &vote(&engine, 9000)));
     let another = || engine.save_vote(GroupId(1), Vote::new(1, 0, vec![7; 9000]));
     assert!(matches!(another(), Err(Error::NoSpace { .. })));
     assert_eq!(engine.group(GroupId(1)).unwrap().vote, None);
@@ -253,12 +235,12 @@ fn on_a_full_disk_a_long_vote_replaces_another_and_a_longer_one_is_refused() {
 fn votes_queued_after_an_entry_do_not_push_it_into_the_reserve() {
     for (first, before) in [64, 256].into_iter().flat_map(|first| (0..12).map(move |n| (first, n))) {
         let (vfs, engine) = fresh(first, 256, 512);
-        leave_free(&vfs, 0);
+        vfs.leave_free(0);
         let bytes = usize::try_from(first * KIB / 16).unwrap();
         (0..before).for_each(|_| drop(engine.write(entries(&engine, 1, bytes)).map(|ticket| ticket.wait())));
         drop(engine.write(entries(&engine, 2, bytes)));
         (0..first / 2).for_each(|_| drop(engine.write(vote(&engine, 8)).unwrap()));
-        durably(&engine, vote(&engine, 8));
+        durably(&engine, &vote(&engine, 8));
     }
 }
 
@@ -267,9 +249,9 @@ fn votes_queued_after_an_entry_do_not_push_it_into_the_reserve() {
 fn votes_are_accepted_after_queued_entries_fill_a_large_segment_on_a_full_disk() {
     let (vfs, engine) = fresh(64, 512, 512);
     while lengths(&vfs, ".seg").last() != Some(&512) {
-        durably(&engine, entries(&engine, 1, 4000));
+        durably(&engine, &entries(&engine, 1, 4000));
     }
-    leave_free(&vfs, 0);
+    vfs.leave_free(0);
     while engine.write(entries(&engine, 1, 4000)).is_ok() {}
     (0..100).for_each(|_| drop(engine.write(vote(&engine, 8)).unwrap()));
     write_all(&vfs, &engine);
@@ -278,7 +260,7 @@ fn votes_are_accepted_after_queued_entries_fill_a_large_segment_on_a_full_disk()
 #[test]
 fn a_segment_truncated_to_a_smaller_valid_segment_size_is_reported() {
     let (vfs, engine) = fresh(16, 64, 512);
-    (0..50).for_each(|_| durably(&engine, entries(&engine, 1, 2000)));
+    (0..50).for_each(|_| durably(&engine, &entries(&engine, 1, 2000)));
     engine.maintain().unwrap();
     let mut long = vfs.image().files;
     long.retain(|name, file| name.ends_with(".seg") && file.len > 16 * KIB);
@@ -310,7 +292,7 @@ fn writes_continue_while_the_reserve_is_replaced() {
         };
         std::thread::scope(|scope| (1..=4).for_each(|n| drop(scope.spawn(move || write(GroupId(n))))));
         drop(engine);
-        leave_free(&vfs, 0);
+        vfs.leave_free(0);
         let engine = open(&vfs, Driver::Caller);
         for group in (1..=4).map(GroupId) {
             assert_eq!(engine.read(group, Index(1)..Index(61), u64::MAX).unwrap().len(), 60);
@@ -351,7 +333,7 @@ proptest! {
                 9 => WriteBatch::new().create_group(GroupId(n)).clone(),
                 10 if engine.group(G).unwrap().last != LogId::default() => compaction(&engine),
                 11 => {
-                    leave_free(&vfs, if bytes % 2 == 0 { 10 * bytes as u64 } else { 1 << 30 });
+                    vfs.leave_free(if bytes % 2 == 0 { 10 * bytes as u64 / 512 } else { 1 << 21 });
                     drop(engine.maintain());
                     continue;
                 }
@@ -361,7 +343,7 @@ proptest! {
                         drop(engine);
                         engine = open(&vfs, Driver::Caller);
                     }
-                    durably(&engine, vote(&engine, 8));
+                    durably(&engine, &vote(&engine, 8));
                     continue;
                 }
             };
@@ -383,7 +365,7 @@ fn write_all(vfs: &MemVfs, engine: &Engine<MemVfs>) {
             return vfs.set_faults(None);
         }
         let copy = MemVfs::from_image(vfs.image());
-        leave_free(&copy, 0);
+        copy.leave_free(0);
         open(&copy, Driver::Caller);
         flushes.into_iter().for_each(|flush| flush.sync().acknowledge().unwrap());
     }

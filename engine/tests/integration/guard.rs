@@ -2,7 +2,6 @@
 
 use seawall::vfs::mem::MemVfs;
 use seawall::{Builder, CreateOptions, Engine, Entry, Error, Mirror, MirrorMode, Side, Vote};
-
 use seawall_testkit::fixtures::{G, segments_of, without_threads};
 
 fn guarded() -> (tempfile::TempDir, Builder) {

@@ -3,27 +3,23 @@
 
 use std::fs::OpenOptions;
 use std::io::{self, BufWriter, Read, Write};
-use std::sync::Arc;
 
 use seawall::vfs::Vfs;
-use seawall::vfs::mem::{CallKind, Fault, MemVfs};
+use seawall::vfs::mem::{CallKind, MemVfs};
 use seawall::vfs::os::OsVfs;
 use seawall::{
     CreateOptions, Driver, Engine, Entry, Error, Index, LogId, Options, OverloadReason, SnapshotFault,
 };
-
-use seawall_testkit::fixtures::{G, segments_of};
+use seawall_testkit::faults::{EIO, ENOSPC, Inject};
+use seawall_testkit::fixtures::{G, Log, segments_of, staged};
 
 const LAST: u64 = 60;
-const EIO: i32 = 5;
 
 fn options(driver: Driver) -> Options {
     Options { driver, zstd_level: None, chunk_bytes: 4096, ..Options::default() }
 }
 
-fn entry(index: u64) -> Entry {
-    Entry::command(index, 1, vec![5; 1000])
-}
+const LOG: Log = Log::text(1000);
 
 /// A store of several sealed segments and one snapshot, closed and opened again.
 fn reopened<V: Vfs>(vfs: &V, driver: Driver) -> Engine<V> {
@@ -31,10 +27,8 @@ fn reopened<V: Vfs>(vfs: &V, driver: Driver) -> Engine<V> {
     Engine::create_in(vfs, &create).unwrap();
     let (engine, _) = Engine::open_in(vfs.clone(), options(driver)).unwrap();
     engine.create_group(G).unwrap();
-    (1..=LAST).for_each(|index| engine.append(G, &[entry(index)]).unwrap());
-    let mut writer = engine.snapshot_writer(G, LogId::new(1, 1), b"").unwrap();
-    writer.write_all(&[9; 10_000]).unwrap();
-    writer.publish().unwrap();
+    LOG.append(&engine, 1..=LAST);
+    staged(&engine, G, LogId::new(1, 1), b"", &[9; 10_000]).publish().unwrap();
     engine.close().unwrap();
     Engine::open_in(vfs.clone(), options(driver)).unwrap().0
 }
@@ -45,7 +39,7 @@ fn reading_a_truncated_file_returns_an_error() {
     let vfs = OsVfs::at(dir.path().join("store"));
     let engine = reopened(&vfs, Driver::Caller);
     let read = |index| engine.read(G, Index(index)..Index(index + 1), u64::MAX);
-    assert_eq!(read(1).unwrap(), [entry(1)]);
+    assert_eq!(read(1).unwrap(), [LOG.entry(1)]);
     let mut reader = engine.snapshot_reader(G).unwrap();
     let mut byte = [0];
     reader.read_exact(&mut byte).unwrap();
@@ -68,7 +62,7 @@ fn a_read_error_is_not_reported_as_corruption() {
     let vfs = MemVfs::new();
     let engine = reopened(&vfs, Driver::Caller);
     let read = |index| engine.read(G, Index(index)..Index(index + 1), u64::MAX);
-    vfs.set_faults(Some(Arc::new(|call| (call.kind == CallKind::Read).then_some(Fault::Errno(EIO)))));
+    vfs.fail(EIO, |call| call.kind == CallKind::Read);
     for index in 1..=LAST {
         assert!(matches!(read(index), Err(Error::Io { .. })), "{index}");
     }
@@ -77,14 +71,14 @@ fn a_read_error_is_not_reported_as_corruption() {
     assert!(error.to_string().ends_with("fix the cause, then try again"), "{error}");
     vfs.set_faults(None);
     assert_eq!(engine.lost(), []);
-    engine.append(G, &[entry(LAST + 1)]).unwrap();
+    engine.append(G, &[LOG.entry(LAST + 1)]).unwrap();
     let files = vfs.list("snapshots").unwrap();
     let manifest = files.iter().find(|name| name.ends_with(".manifest")).unwrap();
     vfs.remove(&format!("snapshots/{manifest}")).unwrap();
     let error = engine.snapshot_reader(G).map(drop).unwrap_err();
     assert!(error.to_string().ends_with("fetch the snapshot from a peer"), "{error}");
-    assert_eq!(read(1).unwrap(), [entry(1)]);
-    assert!(matches!(engine.append(G, &[entry(LAST + 2)]), Err(Error::Blocked { .. })));
+    assert_eq!(read(1).unwrap(), [LOG.entry(1)]);
+    assert!(matches!(engine.append(G, &[LOG.entry(LAST + 2)]), Err(Error::Blocked { .. })));
 }
 
 #[test]
@@ -92,11 +86,7 @@ fn enospc_fails_the_snapshot_but_not_the_log() {
     for driver in [Driver::Caller, Driver::Threads] {
         let vfs = MemVfs::new();
         let engine = reopened(&vfs, driver);
-        let full = |call: &seawall::vfs::mem::Call| {
-            let snapshot = call.path.starts_with("snapshots/") && call.kind == CallKind::Write;
-            snapshot.then_some(Fault::Errno(28))
-        };
-        vfs.set_faults(Some(Arc::new(full)));
+        vfs.fail(ENOSPC, |call| call.path.starts_with("snapshots/") && call.kind == CallKind::Write);
         // `BufWriter` flushes on drop, which writes to the failed snapshot writer again.
         let mut writer = BufWriter::new(engine.snapshot_writer(G, LogId::new(2, 1), b"").unwrap());
         let failed = (0..100_000_u32).find_map(|n| writer.write_all(&n.to_le_bytes()).err());
@@ -106,7 +96,7 @@ fn enospc_fails_the_snapshot_but_not_the_log() {
         while writer.write(&[3; 4096]).is_ok() {}
         assert!(writer.write(&[3]).is_err(), "a failed writer stays failed");
         assert!(writer.publish().is_err());
-        engine.append(G, &[entry(LAST + 1)]).unwrap();
+        engine.append(G, &[LOG.entry(LAST + 1)]).unwrap();
     }
 }
 
@@ -120,7 +110,7 @@ fn too_many_chunks_fail_the_snapshot_but_not_the_log() {
     let error = io::copy(&mut io::repeat(7), &mut writer).unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::FileTooLarge);
     assert!(writer.install().is_err());
-    engine.append(G, &[entry(LAST + 1)]).unwrap();
+    engine.append(G, &[LOG.entry(LAST + 1)]).unwrap();
 }
 
 fn threads() -> usize {
@@ -151,7 +141,7 @@ fn unfinished_snapshots_are_bounded() {
     writers.pop();
     engine.snapshot_writer(G, LogId::new(2, 1), b"").unwrap().publish().unwrap();
     drop(writers);
-    engine.append(G, &[entry(LAST + 1)]).unwrap();
+    engine.append(G, &[LOG.entry(LAST + 1)]).unwrap();
 }
 
 #[test]

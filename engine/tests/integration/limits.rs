@@ -5,8 +5,7 @@ use seawall::vfs::mem::MemVfs;
 use seawall::{
     CreateOptions, Digest, Engine, Entry, Error, GroupId, Index, LogId, Options, Outcome, Vote, WriteBatch,
 };
-
-use seawall_testkit::fixtures::{G, new_store, without_threads};
+use seawall_testkit::fixtures::{G, compact_to, new_store, open_intact, without_threads};
 
 fn fresh(segment_bytes: u64, unit: u32, options: Options) -> (MemVfs, Engine<MemVfs>) {
     let create = CreateOptions { segment_bytes, unit, seed: Some([3; 16]), ..CreateOptions::new(1, 1) };
@@ -43,8 +42,7 @@ fn storm(segment_bytes: u64, groups: u64, apart: bool) {
     drop(engine.write(batch).unwrap());
     flush(&engine);
     drop(engine);
-    let (engine, report) = Engine::open_in(vfs, without_threads()).unwrap();
-    assert!(!report.is_alarm(), "{report:?}");
+    let engine = open_intact(&vfs, without_threads());
     for group in 1..=groups {
         assert_eq!(engine.group(GroupId(group)).unwrap().vote, Some(vote(9, 11)));
     }
@@ -148,8 +146,7 @@ fn indexes_above_the_maximum_are_rejected() {
     assert!(engine.compact_prefix(G, last).is_err());
     assert!(engine.scrub(u64::MAX).unwrap().wrapped);
     drop(engine);
-    let (engine, report) = Engine::open_in(vfs, without_threads()).unwrap();
-    assert!(!report.is_alarm(), "{report:?}");
+    let engine = open_intact(&vfs, without_threads());
     assert_eq!(engine.group(G).unwrap().last, id);
     engine.close().unwrap();
 }
@@ -280,8 +277,7 @@ fn a_restart_with_one_small_append_does_not_cost_a_whole_segment() {
     assert!(space() - begun < 30 * (32 << 10) + (512 << 10), "{} bytes more", space() - begun);
     let (engine, _) = Engine::open_in(vfs.clone(), without_threads()).unwrap();
     assert_eq!(engine.read(G, Index(1)..Index(31), u64::MAX).unwrap().len(), 30);
-    engine.record_external_snapshot(G, LogId::new(30, 1), Digest([1; 32])).unwrap();
-    engine.compact_prefix(G, Index(30)).unwrap();
+    compact_to(&engine, G, LogId::new(30, 1));
     engine.maintain().unwrap();
     assert!(space() <= begun + (768 << 10), "{} bytes kept", space());
 }

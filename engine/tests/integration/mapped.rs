@@ -5,14 +5,12 @@ use std::ops::ControlFlow;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use seawall::{CreateOptions, Digest, Engine, Entry, Error, GroupId, Index, LogId, Outcome, WriteBatch};
+use seawall::{CreateOptions, Digest, Engine, Entry, Error, Index, LogId, WriteBatch};
+use seawall_testkit::fixtures::{G, Log, durably};
 
-const G: GroupId = GroupId(1);
 const COUNT: u64 = 400;
 
-fn entry(index: u64) -> Entry {
-    Entry::command(index, 1, format!("<entry {index:5}>").repeat(10_000).into_bytes())
-}
+const LOG: Log = Log::text(130_000);
 
 /// A store with several sealed segments that are long enough to be freed in pieces.
 fn filled(dir: &Path, is_mapped: bool) -> Engine {
@@ -22,7 +20,7 @@ fn filled(dir: &Path, is_mapped: bool) -> Engine {
     builder.create(dir, &create).unwrap();
     let (engine, _) = builder.open(dir).unwrap();
     engine.create_group(G).unwrap();
-    (1..=COUNT).for_each(|index| engine.append(G, &[entry(index)]).unwrap());
+    LOG.append(&engine, 1..=COUNT);
     engine
 }
 
@@ -40,7 +38,7 @@ fn segments_are_mapped_only_on_request_and_until_the_close() {
     for is_mapped in [false, true] {
         let dir = tempfile::tempdir().unwrap();
         let engine = filled(dir.path(), is_mapped);
-        (1..=COUNT).rev().for_each(|index| assert!(read(&engine, index).unwrap() == entry(index)));
+        (1..=COUNT).rev().for_each(|index| assert!(read(&engine, index).unwrap() == LOG.entry(index)));
         assert_eq!(mapped_segments(dir.path()) > 0, is_mapped);
         engine.close().unwrap();
         assert_eq!(mapped_segments(dir.path()), 0);
@@ -51,18 +49,18 @@ fn segments_are_mapped_only_on_request_and_until_the_close() {
 fn corruption_under_a_mapping_is_reported_and_repaired() {
     let dir = tempfile::tempdir().unwrap();
     let engine = filled(dir.path(), true);
-    assert!(read(&engine, 2).unwrap() == entry(2));
+    assert!(read(&engine, 2).unwrap() == LOG.entry(2));
     let paths = std::fs::read_dir(dir.path()).unwrap().map(|file| file.unwrap().path());
     let mut segments: Vec<_> =
         paths.filter(|path| path.extension().is_some_and(|end| end == "seg")).collect();
     segments.sort();
-    let find =
-        |path: &Path| std::fs::read(path).unwrap().windows(13).position(|bytes| bytes == b"<entry     2>");
+    let start = &LOG.entry(2).data[..13];
+    let find = |path: &Path| std::fs::read(path).unwrap().windows(13).position(|bytes| bytes == start);
     let (path, at) = segments.iter().find_map(|path| Some((path, find(path)?))).unwrap();
     std::fs::File::options().write(true).open(path).unwrap().write_all_at(b"?", at as u64).unwrap();
     assert!(matches!(read(&engine, 2), Err(Error::Damaged { .. })));
-    engine.repair(G, &entry(2)).unwrap();
-    assert!(read(&engine, 2).unwrap() == entry(2));
+    engine.repair(G, &LOG.entry(2)).unwrap();
+    assert!(read(&engine, 2).unwrap() == LOG.entry(2));
 }
 
 /// Truncating the deleted segments would kill this process with `SIGBUS`.
@@ -74,11 +72,11 @@ fn a_scan_survives_the_deletion_of_its_segments() {
     let mut seen = 0;
     let scanned = engine.scan(G, Index(1)..Index(COUNT), |view| {
         seen += 1;
-        assert!(*view.data == *entry(seen).data);
+        assert!(*view.data == *LOG.entry(seen).data);
         if seen == 1 {
             let mut batch = WriteBatch::new();
             batch.external_snapshot(G, LogId::new(COUNT, 1), Digest([1; 32])).compact_prefix(G, Index(COUNT));
-            assert_eq!(engine.write(batch).unwrap().wait(), Outcome::Durable);
+            durably(&engine, &batch);
             engine.maintain().unwrap();
         }
         ControlFlow::Continue(())

@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
 use seawall::vfs::Vfs;
-use seawall::vfs::mem::{CallKind, Fault, MemVfs};
-use seawall::{Digest, Driver, Engine, Entry, Error, GroupId, Index, MergePolicy, Options, Store};
-
-use seawall_testkit::fixtures::{corrupt, new_store, open_intact, segments_of, without_threads};
+use seawall::vfs::mem::{CallKind, MemVfs};
+use seawall::{Driver, Engine, Entry, Error, GroupId, Index, LogId, MergePolicy, Options, Store};
+use seawall_testkit::faults::{EIO, ENOSPC, Inject};
+use seawall_testkit::fixtures::{
+    Log, compact_to, corrupt, durably, new_store, open_intact, segments_of, without_threads,
+};
 
 const SEGMENT: u64 = 64 << 10;
 const SLOW: GroupId = GroupId(1);
@@ -30,19 +32,12 @@ fn scattered(driver: Driver, rounds: u64) -> (MemVfs, Node) {
     (disk, engine)
 }
 
-fn slow(index: u64) -> Entry {
-    Entry::command(index, 1, format!("slow {index:06}").into_bytes())
-}
+const SLOW_LOG: Log = Log::text(11).of(SLOW);
 
 fn round(engine: &Node, index: u64) -> seawall::Result<()> {
-    engine.append(SLOW, &[slow(index)])?;
+    engine.append(SLOW, &[SLOW_LOG.entry(index)])?;
     engine.append(FAST, &[Entry::command(1, 1, vec![7; 10_000])])?;
     engine.truncate_suffix(FAST, Index(1))
-}
-
-fn compact(engine: &Node, upto: u64) {
-    engine.record_external_snapshot(SLOW, slow(upto).id, Digest([0; 32])).unwrap();
-    engine.compact_prefix(SLOW, Index(upto)).unwrap();
 }
 
 fn all(engine: &Node) -> Vec<Entry> {
@@ -55,9 +50,9 @@ fn a_slow_group_pins_few_segments_and_rewrites_do_not_affect_its_readers() {
     std::thread::scope(|scope| {
         scope.spawn(|| {
             while !done.load(SeqCst) {
-                assert!((1..).zip(all(&engine)).all(|(index, entry)| entry == slow(index)));
+                assert!((1..).zip(all(&engine)).all(|(index, entry)| entry == SLOW_LOG.entry(index)));
                 // A duplicate append also reads the stored entry, to compare the two.
-                engine.append(SLOW, &[slow(1)]).unwrap();
+                engine.append(SLOW, &[SLOW_LOG.entry(1)]).unwrap();
             }
         });
         let written = (2..=400).try_for_each(|index| round(&engine, index));
@@ -72,14 +67,14 @@ fn a_slow_group_pins_few_segments_and_rewrites_do_not_affect_its_readers() {
     let (store, _) = Store::open_read_only_in(disk.clone()).unwrap();
     assert_eq!(store.verify().unwrap().damage, []);
     assert!(store.records().unwrap().filter(|record| record.as_ref().unwrap().moved).count() > 300);
-    assert_eq!(all(&open(&disk, Driver::Caller)), (1..=400).map(slow).collect::<Vec<_>>());
+    assert_eq!(all(&open(&disk, Driver::Caller)), SLOW_LOG.entries(1..=400));
 }
 
 #[test]
 fn entries_removed_at_any_step_of_a_rewrite_stay_removed() {
     let changes: [fn(&Node); 5] = [
-        |engine| compact(engine, 7),
-        |engine| compact(engine, 18),
+        |engine| compact_to(engine, SLOW, LogId::new(7, 1)),
+        |engine| compact_to(engine, SLOW, LogId::new(18, 1)),
         |engine| engine.truncate_suffix(SLOW, Index(8)).unwrap(),
         |engine| {
             engine.truncate_suffix(SLOW, Index(14)).unwrap();
@@ -98,14 +93,13 @@ fn entries_removed_at_any_step_of_a_rewrite_stay_removed() {
             let (engine, calls) = (Arc::new(engine), Arc::new(AtomicU64::new(0)));
             let (weak, seen, is_written) = (Arc::downgrade(&engine), calls.clone(), AtomicBool::new(false));
             // Only until the new file's final fsync. After that, recycling would block on the rewrite.
-            disk.set_faults(Some(Arc::new(move |call| {
+            disk.watch(move |call| {
                 if !is_written.fetch_or(call.kind == CallKind::SyncAll, SeqCst)
                     && seen.fetch_add(1, SeqCst) == nth
                 {
                     change(&weak.upgrade().unwrap());
                 }
-                None
-            })));
+            });
             assert_eq!(engine.merge(&MergePolicy::EAGER).unwrap().held, None);
             if calls.load(SeqCst) <= nth {
                 assert!(nth > 10);
@@ -134,18 +128,21 @@ fn a_dump_lists_every_live_entry_despite_a_concurrent_rewrite() {
         let dumped: Vec<_> =
             store.records().unwrap().map(Result::unwrap).filter(|r| r.group == SLOW).collect();
         let Ok(moved) = has_merged.try_recv() else { return assert!(at > 10) };
-        assert!(moved > 0 && (1..=16).all(|index| dumped.iter().any(|r| r.data == slow(index).data)), "{at}");
+        assert!(
+            moved > 0 && (1..=16).all(|index| dumped.iter().any(|r| r.data == SLOW_LOG.entry(index).data)),
+            "{at}"
+        );
     }
 }
 
 #[test]
 fn a_damaged_entry_stays_where_it_is_until_it_is_repaired() {
     let (disk, engine) = scattered(Driver::Caller, 40);
-    corrupt(&disk, &slow(20).data);
+    corrupt(&disk, &SLOW_LOG.entry(20).data);
     let held = engine.merge(&MergePolicy::EAGER).unwrap().held.unwrap();
     assert!(held.contains("fails its checksum"), "{held}");
     assert_eq!(engine.pinned_segments(SLOW), 3, "the corrupt segment and one on each side of it");
-    assert!(engine.repair(SLOW, &slow(20)).unwrap());
+    assert!(engine.repair(SLOW, &SLOW_LOG.entry(20)).unwrap());
     assert_eq!(engine.merge(&MergePolicy::EAGER).unwrap().held, None);
     assert_eq!((engine.pinned_segments(SLOW), all(&engine).len()), (1, 40));
 }
@@ -173,7 +170,7 @@ fn a_rewrite_on_a_nearly_full_disk_ignores_the_minimum_age() {
     let patient = MergePolicy { age: std::time::Duration::MAX, ..MergePolicy::EAGER };
     disk.set_capacity(Some(1 << 20));
     assert_eq!(engine.merge(&patient).unwrap().moved_bytes, 0);
-    disk.set_capacity(Some((1 << 20) - (disk.available_space().unwrap() - SEGMENT / 2) / 512));
+    disk.leave_free(SEGMENT / 2 / 512);
     assert!(engine.merge(&patient).unwrap().moved_bytes > 0);
 }
 
@@ -184,7 +181,7 @@ fn a_full_disk_overrides_archive_pins_and_counts_each_dropped_segment_once() {
     let (engine, _) = Engine::open_in(disk.clone(), options).unwrap();
     disk.set_capacity(Some(1 << 20));
     assert!(engine.merge(&MergePolicy::EAGER).unwrap().held.unwrap().contains("archive"));
-    disk.set_capacity(Some((1 << 20) - (disk.available_space().unwrap() - SEGMENT / 2) / 512));
+    disk.leave_free(SEGMENT / 2 / 512);
     let before = engine.status().segments;
     let missed = crate::recorded_metrics::told("seawall_pins_given_up", || {
         assert!(engine.merge(&MergePolicy::EAGER).unwrap().moved_bytes > 0);
@@ -201,7 +198,7 @@ fn space_amplification_is_reported_whether_or_not_anything_is_merged() {
     };
     let (disk, engine) = scattered(Driver::Caller, 0);
     for index in 1..=40 {
-        let fast: Vec<_> = (index * 20 - 19..=index * 20).map(|n| Entry::command(n, 1, [7; 400])).collect();
+        let fast = Log::text(400).of(FAST).entries(index * 20 - 19..=index * 20);
         engine.append(SLOW, &[Entry::command(index, 1, [7; 400])]).unwrap();
         engine.append(FAST, &fast).unwrap();
     }
@@ -259,12 +256,11 @@ fn a_backup_that_begins_during_a_rewrite_keeps_its_files() {
     let (disk, engine) = scattered(Driver::Caller, 20);
     let (engine, backup) = (Arc::new(engine), Arc::new(std::sync::Mutex::new(None)));
     let (weak, taken) = (Arc::downgrade(&engine), backup.clone());
-    disk.set_faults(Some(Arc::new(move |call| {
+    disk.watch(move |call| {
         if call.kind == CallKind::SyncAll {
             *taken.lock().unwrap() = Some(weak.upgrade().unwrap().backup().unwrap());
         }
-        None
-    })));
+    });
     assert_eq!(engine.merge(&MergePolicy::EAGER).unwrap().moved_bytes, 0);
     disk.set_faults(None);
     assert!(engine.merge(&MergePolicy::EAGER).unwrap().held.unwrap().contains("waits for a backup"));
@@ -277,11 +273,11 @@ fn a_backup_that_begins_during_a_rewrite_keeps_its_files() {
 #[test]
 fn a_store_opens_on_a_full_disk_after_an_interrupted_rewrite() {
     let (disk, engine) = scattered(Driver::Caller, 40);
-    disk.set_faults(Some(Arc::new(|call| (call.kind == CallKind::SyncDir).then_some(Fault::Errno(5)))));
+    disk.fail(EIO, |call| call.kind == CallKind::SyncDir);
     engine.merge(&MergePolicy::EAGER).unwrap_err();
     assert_eq!((engine.status().poison.is_some(), all(&engine).len()), (true, 40));
     drop(engine);
-    disk.set_faults(Some(Arc::new(|call| (call.kind == CallKind::Create).then_some(Fault::Errno(28)))));
+    disk.fail(ENOSPC, |call| call.kind == CallKind::Create);
     let with_sources = open(&disk, Driver::Caller).status().segments;
     disk.set_faults(None);
     let engine = open(&disk, Driver::Caller);
@@ -295,7 +291,7 @@ fn only_long_lived_entries_are_rewritten() {
     for index in 1..=80 {
         round(&engine, index).unwrap();
         if (3..40).contains(&index) {
-            compact(&engine, index - 2);
+            compact_to(&engine, SLOW, LogId::new(index - 2, 1));
         }
         assert!(engine.merge(&patient).unwrap().moved_bytes == 0 || index >= 40, "{index}");
     }
@@ -310,7 +306,7 @@ fn a_regularly_compacted_group_is_rewritten_only_if_compaction_lags_far_behind()
         for index in 1..=80 {
             round(&engine, index).unwrap();
             if index % 14 == 1 {
-                compact(&engine, if is_behind { index.div_ceil(14) } else { index });
+                compact_to(&engine, SLOW, LogId::new(if is_behind { index.div_ceil(14) } else { index }, 1));
             }
             engine.merge(&patient).unwrap();
         }
@@ -323,13 +319,11 @@ fn a_known_slow_group_pins_full_segments_no_longer_than_the_fast_one() {
     let (disk, engine) = scattered(Driver::Caller, 0);
     let patient = MergePolicy { age: std::time::Duration::MAX, ..MergePolicy::EAGER };
     for index in 1..=80u64 {
-        engine.append(SLOW, &[slow(index)]).unwrap();
-        let fast: Vec<_> =
-            (index * 20 - 19..=index * 20).map(|n| Entry::command(n, 1, vec![7; 400])).collect();
+        engine.append(SLOW, &[SLOW_LOG.entry(index)]).unwrap();
+        let fast = Log::text(400).of(FAST).entries(index * 20 - 19..=index * 20);
         engine.append(FAST, &fast).unwrap();
         if let Some(upto @ 1..) = index.checked_sub(3).map(|old| old * 20) {
-            engine.record_external_snapshot(FAST, seawall::LogId::new(upto, 1), Digest([0; 32])).unwrap();
-            engine.compact_prefix(FAST, Index(upto)).unwrap();
+            compact_to(&engine, FAST, LogId::new(upto, 1));
         }
         engine.merge(&patient).unwrap();
         let files = disk.image().files;
@@ -348,7 +342,7 @@ fn footer_space_is_reserved_per_run_and_not_per_batch() {
         for index in first..first + 50 {
             batch.append(SLOW, Entry::command(index, 1, [])).append(FAST, Entry::command(index, 1, []));
         }
-        assert_eq!(engine.write(batch).unwrap().wait(), seawall::Outcome::Durable);
+        durably(&engine, &batch);
     }
     assert_eq!(engine.status().segments, before);
 }

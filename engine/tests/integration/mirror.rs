@@ -4,20 +4,19 @@
 //! No test depends on timing: each waits for a condition, and a disk hangs until the test releases it.
 
 use std::fs;
-use std::io::{Read, Write};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::thread;
 use std::time::Duration;
 
 use seawall::vfs::mem::{Call, CallKind, Fault, MemVfs, SyncFailure};
 use seawall::vfs::{Mirrored, Vfs};
 use seawall::{
-    CreateOptions, Driver, Engine, Entry, Error, GroupId, Index, LogId, Mirror, MirrorMode, Options, Side,
+    CreateOptions, Driver, Engine, Error, GroupId, Index, LogId, Mirror, MirrorMode, Options, Side,
     SideFault, Store, Vote,
 };
-
-use seawall_testkit::fixtures::{flip, locate, noise, segments_of};
+use seawall_testkit::faults::{EIO, Hang, Inject, nth};
+use seawall_testkit::fixtures::{Log, flip, locate, segments_of, snapshot_content, staged};
 
 mod directories;
 mod reads;
@@ -68,16 +67,14 @@ fn out<V: Vfs>(engine: &Engine<V>) -> Option<(Side, SideFault)> {
     engine.status().mirror.unwrap().out.map(|out| (out.side, out.fault))
 }
 
-fn entry(index: u64) -> Entry {
-    Entry::command(index, 1, format!("entry {index:08}.").repeat(60).into_bytes())
-}
+const LOG: Log = Log::text(900);
 
 /// Appends entries and reads each one back. Returns the last index.
 fn append<V: Vfs>(engine: &Engine<V>, entries: u64) -> u64 {
     let last = engine.group(GROUP).unwrap().last.index.0;
     for index in last + 1..=last + entries {
-        engine.append(GROUP, &[entry(index)]).unwrap();
-        assert_eq!(engine.read(GROUP, Index(index)..Index(index + 1), 0).unwrap(), [entry(index)]);
+        engine.append(GROUP, &[LOG.entry(index)]).unwrap();
+        assert_eq!(engine.read(GROUP, Index(index)..Index(index + 1), 0).unwrap(), [LOG.entry(index)]);
     }
     last + entries
 }
@@ -88,39 +85,20 @@ fn assert_holds(side: impl Vfs, last: u64) {
     assert!(!report.is_alarm() && report.caveat.is_some() && report.unknown.is_empty(), "{report}");
     assert_eq!(store.verify().unwrap().damage, []);
     let first = store.group(GROUP).unwrap().first;
-    assert!(
-        store
-            .read(GROUP, first..Index(last + 1), u64::MAX)
-            .unwrap()
-            .into_iter()
-            .eq((first.0..=last).map(entry))
-    );
+    assert!(store.read(GROUP, first..Index(last + 1), u64::MAX).unwrap() == LOG.entries(first.0..=last));
 }
 
 fn durable(disk: &MemVfs) -> MemVfs {
     MemVfs::from_image(disk.durable_image())
 }
 
-/// Makes a disk's fsyncs hang while `during` runs. Its argument is set once an fsync is hanging.
-fn hanging<T>(disk: &MemVfs, during: impl FnOnce(&AtomicBool) -> T) -> T {
-    hanging_at(disk, CallKind::SyncData, during)
-}
-
-fn hanging_at<T>(disk: &MemVfs, kind: CallKind, during: impl FnOnce(&AtomicBool) -> T) -> T {
-    let gate = Arc::new((RwLock::new(()), AtomicBool::new(false)));
-    let (_shut, met) = (gate.0.write().unwrap(), gate.clone());
-    disk.set_faults(Some(Arc::new(move |call: &Call| {
-        if call.kind == kind {
-            met.1.store(true, SeqCst);
-            drop(met.0.read());
-        }
-        None
-    })));
-    during(&gate.1)
+/// Blocks every fsync of a disk while `during` runs.
+fn hanging<T>(disk: &MemVfs, during: impl FnOnce(&Hang) -> T) -> T {
+    during(&disk.hang(|call| call.kind == CallKind::SyncData))
 }
 
 fn kill(disk: &MemVfs) {
-    disk.set_faults(Some(Arc::new(|_: &Call| Some(Fault::Errno(5)))));
+    disk.fail(EIO, |_| true);
 }
 
 #[test]
@@ -171,9 +149,7 @@ fn members_fail_in_turn_and_rejoin_during_writes() {
         let (disks, engine) = paired(with(patient(mode)));
         let work = || {
             let last = append(&engine, 10);
-            let mut writer = engine.snapshot_writer(GROUP, LogId::new(last, 1), b"").unwrap();
-            writer.write_all(&entry(last).data).unwrap();
-            writer.publish().unwrap();
+            staged(&engine, GROUP, LogId::new(last, 1), b"", &LOG.entry(last).data).publish().unwrap();
             engine.compact_prefix(GROUP, Index(last.saturating_sub(50).max(1))).unwrap();
             out(&engine)
         };
@@ -200,11 +176,10 @@ fn a_resync_copies_a_file_again_after_a_failed_sync() {
             open(&disks, Options { driver: Driver::Caller, ..with(patient(MirrorMode::Both)) }).unwrap();
         engine.create_group(GROUP).unwrap();
         append(&engine, 40);
-        let syncs = AtomicU64::new(0);
-        disks[1].set_faults(Some(Arc::new(move |call: &Call| {
-            let fails = call.kind == CallKind::SyncData && syncs.fetch_add(1, SeqCst) == failing;
-            fails.then_some(Fault::FailSync(SyncFailure::KeptClean))
-        })));
+        disks[1].fail(
+            Fault::FailSync(SyncFailure::KeptClean),
+            nth(failing, |call| call.kind == CallKind::SyncData),
+        );
         until(|| engine.resync().is_ok());
         assert_holds(durable(&disks[1]), 40);
     }
@@ -217,8 +192,8 @@ fn a_member_keeps_its_lock_while_a_call_hangs() {
     append(&engine, 1);
     hanging(&disks[1], |hangs| {
         thread::scope(|scope| {
-            let writer = scope.spawn(|| engine.append(GROUP, &[entry(2)]));
-            until(|| hangs.load(SeqCst));
+            let writer = scope.spawn(|| engine.append(GROUP, &[LOG.entry(2)]));
+            assert!(hangs.wait());
             engine.abandon();
             assert!(writer.join().unwrap().is_err());
         });
@@ -233,7 +208,7 @@ fn votes_succeed_when_both_members_are_full() {
     for mode in MODES {
         let (disks, engine) = paired(Options { driver: Driver::Caller, ..with(patient(mode)) });
         disks.iter().for_each(|disk| disk.set_capacity(Some(700)));
-        let refusal = (1..).find_map(|index| engine.append(GROUP, &[entry(index)]).err());
+        let refusal = (1..).find_map(|index| engine.append(GROUP, &[LOG.entry(index)]).err());
         assert!(matches!(refusal, Some(Error::NoSpace { .. })), "{refusal:?}");
         (1..100).for_each(|term| engine.save_vote(GROUP, Vote::new(term, 0, *b"me")).unwrap());
         assert_eq!(out(&engine), None);
@@ -246,7 +221,7 @@ fn a_member_that_lacks_acknowledged_writes_never_continues_alone() {
     let (disks, engine) = paired(options.clone());
     append(&engine, 3);
     disks.iter().for_each(kill);
-    assert!(engine.append(GROUP, &[entry(4)]).is_err());
+    assert!(engine.append(GROUP, &[LOG.entry(4)]).is_err());
     disks.iter().for_each(|disk| disk.set_faults(None));
     drop(engine);
     assert_eq!(append(&open(&disks.each_ref().map(durable), options).unwrap(), 0), 3);
@@ -257,7 +232,7 @@ fn a_read_that_fails_waits_for_the_member_that_is_behind() {
     let (disks, engine) = paired(Options { driver: Driver::Caller, ..with(patient(MirrorMode::Standby)) });
     append(&engine, 3);
     kill(&disks[0]);
-    assert_eq!(engine.read(GROUP, Index(3)..Index(4), 0).unwrap(), [entry(3)]);
+    assert_eq!(engine.read(GROUP, Index(3)..Index(4), 0).unwrap(), [LOG.entry(3)]);
 }
 
 #[test]
@@ -290,18 +265,14 @@ fn real_directories_are_mirrored_repaired_and_replaced() {
     let (engine, _) = open(None).unwrap();
     engine.create_group(GROUP).unwrap();
     append(&engine, 30);
-    let mut writer = engine.snapshot_writer(GROUP, LogId::new(1, 1), b"").unwrap();
-    writer.write_all(b"entry 00000001.").unwrap();
-    writer.publish().unwrap();
+    staged(&engine, GROUP, LogId::new(1, 1), b"", b"<1/1@1>").publish().unwrap();
     until(|| out(&engine).is_none());
     assert!(matches!(open(None), Err(Error::Locked)));
     engine.close().unwrap();
     assert!(matches!(Engine::open(&second, Options::default()), Err(Error::OneSide)));
 
     // Corrupt data that an open does not read: the snapshot and entry 1 on one member, and entry 2 on the other.
-    for (dir, text) in
-        [(&first, b"00000001."), (&first.join("snapshots"), b"00000001."), (&second, b"00000002.")]
-    {
+    for (dir, text) in [(&first, b"<1/1@1>"), (&first.join("snapshots"), b"<1/1@1>"), (&second, b"<1/2@1>")] {
         for path in fs::read_dir(dir).unwrap().map(|file| file.unwrap().path()) {
             let mut bytes = fs::read(&path).unwrap_or_default();
             if let Some(at) = bytes.windows(text.len()).position(|window| window == text) {
@@ -313,10 +284,8 @@ fn real_directories_are_mirrored_repaired_and_replaced() {
     let (engine, report) = open(None).unwrap();
     assert_eq!(report.side_out, None, "after a close nothing is copied");
     until(|| {
-        assert_eq!(engine.read(GROUP, Index(1)..Index(3), u64::MAX).unwrap(), [entry(1), entry(2)]);
-        let mut content = Vec::new();
-        engine.snapshot_reader(GROUP).unwrap().read_to_end(&mut content).unwrap();
-        assert_eq!(content, b"entry 00000001.");
+        assert_eq!(engine.read(GROUP, Index(1)..Index(3), u64::MAX).unwrap(), [LOG.entry(1), LOG.entry(2)]);
+        assert_eq!(snapshot_content(&engine, GROUP), b"<1/1@1>");
         engine.status().mirror.unwrap().healed == 3
     });
     engine.close().unwrap();
@@ -334,7 +303,7 @@ fn real_directories_are_mirrored_repaired_and_replaced() {
 
 #[test]
 fn members_with_different_damage_in_one_frame_repair_each_other() {
-    let entries: Vec<_> = (1..=6).map(|index| Entry::command(index, 1, noise(index, 300))).collect();
+    let entries = Log::random(300).entries(1..=6);
     let options = || Options { driver: Driver::Caller, ..with(patient(MirrorMode::Both)) };
     // Offsets in the frame: its header, its record index, two payloads and the padding.
     let places = [20, 110, 400, 1500, 2040];

@@ -9,16 +9,13 @@ use std::time::Duration;
 
 use seawall::vfs::Mirrored;
 use seawall::vfs::mem::{Call, CallKind, Fault, MemVfs, SyncFailure};
-use seawall::{Digest, Engine, Entry, GroupId, Index, Mirror, MirrorMode, Options};
+use seawall::{Digest, Engine, GroupId, Index, Mirror, MirrorMode, Options};
 use seawall_format::checksum::mix;
-
-use seawall_testkit::fixtures::segments_of;
+use seawall_testkit::fixtures::{Log, segments_of};
 
 const GROUPS: [GroupId; 2] = [GroupId(1), GroupId(2)];
 
-fn entry(index: u64) -> Entry {
-    Entry::command(index, 1, format!("entry {index:08}.").repeat(60).into_bytes())
-}
+const LOG: Log = Log::text(900);
 
 fn open(disks: &[MemVfs; 2], seed: u64) -> Engine<Mirrored<MemVfs>> {
     let mode = [MirrorMode::Both, MirrorMode::Either, MirrorMode::Standby][(seed % 3) as usize];
@@ -54,10 +51,10 @@ fn trouble(disks: &[MemVfs; 2], seed: u64) {
 /// Appends and compacts until the store fails. Returns the last acknowledged index.
 fn write(engine: &Engine<Mirrored<MemVfs>>, group: GroupId) -> u64 {
     let mut acked = engine.group(group).unwrap().last.index.0;
-    while engine.append(group, &[entry(acked + 1)]).is_ok() {
+    while engine.append(group, &[LOG.entry(acked + 1)]).is_ok() {
         acked += 1;
         if acked.is_multiple_of(20) {
-            let id = entry(acked - 10).id;
+            let id = LOG.entry(acked - 10).id;
             let covered = engine.record_external_snapshot(group, id, Digest([0; 32]));
             drop(covered.and_then(|()| engine.compact_prefix(group, id.index)));
         }
@@ -91,7 +88,7 @@ fn acknowledged_entries_survive_each_power_loss() {
             for (group, acked) in GROUPS.into_iter().zip(acked) {
                 let first = engine.group(group).unwrap().first;
                 let found = engine.read(group, first..Index(acked + 1), u64::MAX).unwrap();
-                assert!(found.into_iter().eq((first.0..=acked).map(entry)));
+                assert!(found == LOG.entries(first.0..=acked));
             }
         }
     }

@@ -6,15 +6,13 @@ use std::sync::{Arc, Mutex};
 
 use seawall::vfs::mem::{Call, CallKind, Fault, MemVfs, SyncFailure};
 use seawall::vfs::{Access, File, Vfs, write_all_at};
-use seawall::{Act, CreateOptions, Engine, Entry, Index, Outcome, RecoveryReport, Store, Vote, WriteBatch};
-
-use seawall_testkit::fixtures::{G, new_store, segments_of, without_threads};
+use seawall::{Act, CreateOptions, Engine, Entry, Index, RecoveryReport, Store, Vote, WriteBatch};
+use seawall_testkit::faults::{Inject, nth};
+use seawall_testkit::fixtures::{G, Log, durably, segments_of, verified, with_group, without_threads};
 
 const LAST: u64 = 40;
 
-fn entry(index: u64) -> Entry {
-    Entry::command(index, 1, vec![u8::try_from(index).unwrap(); 1000])
-}
+const LOG: Log = Log::text(1000);
 
 fn open(vfs: &MemVfs) -> (Engine<MemVfs>, RecoveryReport) {
     let options = without_threads();
@@ -24,16 +22,13 @@ fn open(vfs: &MemVfs) -> (Engine<MemVfs>, RecoveryReport) {
 /// A store with a group.
 fn begun(segment_bytes: u64) -> (MemVfs, Engine<MemVfs>) {
     let create = CreateOptions { seed: Some([3; 16]), ..segments_of(segment_bytes) };
-    let vfs = new_store(&create);
-    let (engine, _) = open(&vfs);
-    engine.create_group(G).unwrap();
-    (vfs, engine)
+    with_group(&create, without_threads())
 }
 
 /// A store of several segments that was left open.
 fn store() -> MemVfs {
     let (vfs, engine) = begun(16 << 10);
-    (1..=LAST).for_each(|index| engine.append(G, &[entry(index)]).unwrap());
+    LOG.append(&engine, 1..=LAST);
     vfs
 }
 
@@ -100,11 +95,9 @@ fn calm(vfs: &MemVfs) {
 }
 
 fn assert_whole(vfs: &MemVfs, engine: &Engine<MemVfs>) {
-    let all: Vec<Entry> = (1..=LAST).map(entry).collect();
+    let all = LOG.entries(1..=LAST);
     assert_eq!(engine.read(G, Index(1)..Index(LAST + 1), u64::MAX).unwrap(), all);
-    let (store, report) = Store::open_read_only_in(vfs.copy()).unwrap();
-    assert!(!report.is_alarm(), "{report}");
-    assert_eq!(store.verify().unwrap().damage, []);
+    verified(vfs.copy());
 }
 
 #[test]
@@ -137,13 +130,13 @@ fn any_single_bad_read_during_an_open_or_a_scrub_is_tolerated() {
 
 #[test]
 fn a_bad_read_during_a_repair_is_not_copied_into_the_new_segment() {
-    let damaged = corrupted(&store(), &entry(3));
+    let damaged = corrupted(&store(), &LOG.entry(3));
     for harm in HARMS {
         for wrong in 0.. {
             let vfs = damaged.copy();
             let (engine, _) = open(&vfs);
             let reads = misread(&vfs, Some(wrong), harm);
-            let repaired = engine.repair(G, &entry(3));
+            let repaired = engine.repair(G, &LOG.entry(3));
             calm(&vfs);
             if reads.lock().unwrap().len() <= wrong {
                 break;
@@ -160,11 +153,11 @@ fn a_bad_read_does_not_change_a_vote_in_a_frame_with_a_corrupt_entry() {
     let (vfs, engine) = begun(16 << 20);
     let vote = Vote::new(7, 0, *b"me");
     let mut batch = WriteBatch::new();
-    batch.vote(G, vote.clone()).append(G, entry(1)).append(G, Entry::command(2, 1, vec![2; 3 << 19]));
-    assert_eq!(engine.write(batch).unwrap().wait(), Outcome::Durable);
+    batch.vote(G, vote.clone()).append(G, LOG.entry(1)).append(G, Entry::command(2, 1, vec![2; 3 << 19]));
+    durably(&engine, &batch);
     // Two later frames store a watermark that covers it, so one of them may be misread.
-    (3..=4).for_each(|index| engine.append(G, &[entry(index)]).unwrap());
-    let damaged = corrupted(&vfs, &entry(1));
+    LOG.append(&engine, 3..=4);
+    let damaged = corrupted(&vfs, &LOG.entry(1));
     for wrong in 0.. {
         let vfs = damaged.copy();
         let reads = misread(&vfs, Some(wrong), |bytes| bytes[0] ^= 1);
@@ -184,20 +177,21 @@ fn a_bad_read_does_not_change_a_vote_in_a_frame_with_a_corrupt_entry() {
 fn recovery_tolerates_page_cache_eviction_at_any_read() {
     for (failing, evicting) in (0..30).flat_map(|sync| (0..30).map(move |read| (sync, read))) {
         let (vfs, engine) = begun(16 << 10);
-        let syncs = AtomicUsize::new(0);
-        vfs.set_faults(Some(Arc::new(move |call| {
-            let fails = call.kind == CallKind::SyncData && syncs.fetch_add(1, Ordering::Relaxed) == failing;
-            fails.then_some(Fault::FailSync(SyncFailure::KeptClean))
-        })));
-        let acked: Vec<_> = (1..).map(entry).take_while(|e| engine.append(G, from_ref(e)).is_ok()).collect();
+        vfs.fail(
+            Fault::FailSync(SyncFailure::KeptClean),
+            nth(failing, |call| call.kind == CallKind::SyncData),
+        );
+        let acked: Vec<_> = (1..)
+            .map(|index| LOG.entry(index))
+            .take_while(|e| engine.append(G, from_ref(e)).is_ok())
+            .collect();
         drop(engine);
         let (disk, reads) = (vfs.clone(), AtomicUsize::new(0));
-        vfs.set_faults(Some(Arc::new(move |call| {
+        vfs.watch(move |call| {
             if call.kind == CallKind::Read && reads.fetch_add(1, Ordering::Relaxed) == evicting {
                 disk.open(&call.path, Access::Read).unwrap().forget(0, 16 << 10);
             }
-            None
-        })));
+        });
         println!("sync {failing} fails, the cache forgets before read {evicting}");
         let (engine, report) = open(&vfs);
         assert!(!report.is_alarm(), "{report}");

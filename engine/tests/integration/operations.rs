@@ -16,15 +16,12 @@ mod rollback;
 #[cfg(target_os = "linux")]
 mod waiting;
 
-use std::io::{Read, Write};
+use std::io::Read;
 
 use seawall::vfs::Vfs;
 use seawall::vfs::mem::MemVfs;
-use seawall::{CreateOptions, Engine, Entry, GroupId, LogId, Options, SnapshotWriter};
-
-use seawall_testkit::fixtures::{G, corrupt, flip, locate, new_store, noise, without_threads};
-
-const OTHER: GroupId = GroupId(2);
+use seawall::{CreateOptions, Engine, Entry, GroupId, LogId, Options};
+use seawall_testkit::fixtures::{G, Log, OTHER, new_store, without_threads};
 
 fn options() -> Options {
     Options { chunk_bytes: 4096, ..without_threads() }
@@ -48,31 +45,12 @@ fn store() -> (MemVfs, Engine<MemVfs>) {
     store_of(1, 64 << 10)
 }
 
-fn entry(group: GroupId, index: u64, len: usize) -> Entry {
-    Entry::command(index, 1, noise(group.0 << 32 | index, len))
-}
-
 fn append(engine: &Engine<MemVfs>, group: GroupId, len: usize) -> seawall::Result<()> {
-    engine.append(group, &[entry(group, engine.group(group)?.last.index.0 + 1, len)])
-}
-
-fn writer<'a>(
-    engine: &'a Engine<MemVfs>,
-    group: GroupId,
-    index: u64,
-    state: &[u8],
-) -> SnapshotWriter<'a, MemVfs> {
-    let mut writer = engine.snapshot_writer(group, LogId::new(index, 1), b"").unwrap();
-    writer.write_all(state).unwrap();
-    writer
+    engine.append(group, &[Log::random(len).of(group).entry(engine.group(group)?.last.index.0 + 1)])
 }
 
 fn snapshot_of(engine: &Engine<MemVfs>, group: GroupId) -> std::io::Result<Vec<u8>> {
     let mut state = Vec::new();
     engine.snapshot_reader(group).map_err(std::io::Error::other)?.read_to_end(&mut state)?;
     Ok(state)
-}
-
-fn files(vfs: &MemVfs, suffix: &str) -> Vec<String> {
-    vfs.image().files.into_keys().filter(|name| name.ends_with(suffix)).collect()
 }

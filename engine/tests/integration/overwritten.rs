@@ -3,7 +3,6 @@
 use seawall::vfs::Vfs;
 use seawall::vfs::mem::MemVfs;
 use seawall::{Engine, Entry, Error, GroupId, Index, MergePolicy, Vote};
-
 use seawall_testkit::fixtures::{new_store, segments_of, without_threads};
 
 const GROUP: GroupId = GroupId(1);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use seawall::vfs::mem::{CallKind, MemVfs};
 use seawall::{CreateOptions, Digest, Engine, Entry, Index, MergePolicy, Options};
-
+use seawall_testkit::faults::Inject;
 use seawall_testkit::fixtures::{G, with_group, without_threads};
 
 const RETAINED: u64 = 500;
@@ -18,10 +18,9 @@ fn recorded(options: Options) -> (MemVfs, Engine<MemVfs>, Calls) {
     let (vfs, engine) = with_group(&CreateOptions { unit: 512, ..CreateOptions::new(1, 1) }, options);
     let (calls, writer) = (Calls::default(), std::thread::current().id());
     let seen = calls.clone();
-    vfs.set_faults(Some(Arc::new(move |call| {
+    vfs.watch(move |call| {
         seen.lock().unwrap().push((call.kind, call.path.to_string(), std::thread::current().id() == writer));
-        None
-    })));
+    });
     (vfs, engine, calls)
 }
 

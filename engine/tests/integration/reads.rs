@@ -6,11 +6,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use seawall::vfs::mem::{Call, CallKind, MemVfs};
 use seawall::{
-    CreateOptions, Digest, Engine, Entry, EntryView, Error, GroupId, Index, LogId, Options, Outcome,
-    WriteBatch,
+    CreateOptions, Engine, Entry, EntryView, Error, GroupId, Index, LogId, Options, Outcome, WriteBatch,
 };
-
-use seawall_testkit::fixtures::{G, segments_of, with_group};
+use seawall_testkit::faults::Inject;
+use seawall_testkit::fixtures::{G, Log, compact_to, durably, segments_of, with_group};
 
 fn fresh() -> Engine<MemVfs> {
     on_disk().1
@@ -21,9 +20,7 @@ fn on_disk() -> (MemVfs, Engine<MemVfs>) {
     with_group(&small, Options::default())
 }
 
-fn entry(index: u64, term: u64) -> Entry {
-    Entry::command(index, term, vec![u8::try_from(index % 251).unwrap(); 100])
-}
+const LOG: Log = Log::text(100);
 
 /// Calls `read` in a loop on another thread until `write` returns.
 fn beside(write: impl FnOnce() + Send, read: impl Fn() + Sync) {
@@ -43,14 +40,14 @@ fn beside(write: impl FnOnce() + Send, read: impl Fn() + Sync) {
 #[test]
 fn a_read_returns_queued_entries_that_overwrite_sealed_ones() {
     let engine = fresh();
-    engine.append(G, &[1, 2, 3, 4, 5].map(|index| entry(index, 1))).unwrap();
+    engine.append(G, &LOG.entries(1..=5)).unwrap();
     engine.seal_now().unwrap();
     let mut batch = WriteBatch::new();
-    batch.truncate_suffix(G, Index(3)).append(G, entry(3, 2));
+    batch.truncate_suffix(G, Index(3)).append(G, LOG.term(2).entry(3));
     let _queued = engine.write(batch).unwrap();
     assert_eq!(
         engine.read(G, Index(1)..Index(4), u64::MAX).unwrap(),
-        [entry(1, 1), entry(2, 1), entry(3, 2)]
+        [LOG.entry(1), LOG.entry(2), LOG.term(2).entry(3)]
     );
     assert!(matches!(engine.read(G, Index(1)..Index(5), u64::MAX), Err(Error::PastEnd { .. })));
 }
@@ -60,12 +57,10 @@ fn a_read_returns_queued_entries_that_overwrite_sealed_ones() {
 fn a_scan_sees_what_a_read_sees() {
     let engine = fresh();
     for first in (1..=300).step_by(10) {
-        let entries: Vec<Entry> = (first..first + 10).map(|index| entry(index, 1)).collect();
+        let entries = LOG.entries(first..first + 10);
         engine.append(G, &entries).unwrap();
     }
-    let mut batch = WriteBatch::new();
-    batch.append(G, entry(301, 2));
-    let pending = engine.write(batch).unwrap();
+    let pending = engine.write(LOG.term(2).batch([301])).unwrap();
     for range in [1..302, 17..18, 295..302, 5..5].map(|range| Index(range.start)..Index(range.end)) {
         let read = engine.read(G, range.clone(), u64::MAX).unwrap();
         let mut scanned = Vec::new();
@@ -94,9 +89,9 @@ fn replace(engine: &Engine<MemVfs>, term: u64) {
     let mut batch = WriteBatch::new();
     batch.truncate_suffix(G, Index(1));
     for index in 1..=8 {
-        batch.append(G, entry(index, term));
+        batch.append(G, LOG.term(term).entry(index));
     }
-    assert_eq!(engine.write(batch).unwrap().wait(), Outcome::Durable);
+    durably(engine, &batch);
 }
 
 /// The segment is recycled and overwritten between the reads of the first entry and the second.
@@ -135,12 +130,11 @@ fn a_read_detects_a_truncation_that_follows_a_rejected_one() {
     (1..=1030).for_each(|index| engine.append(G, &[Entry::command(index, 1, [0])]).unwrap());
     assert!(engine.write(from(1020, 2).commit(GroupId(9), Index(1)).clone()).is_err());
     let (writer, is_first) = (engine.clone(), AtomicBool::new(true));
-    vfs.set_faults(Some(Arc::new(move |call: &Call| {
+    vfs.watch(move |call| {
         if call.kind == CallKind::Read && is_first.swap(false, Ordering::Relaxed) {
             drop(writer.write(from(1020, 2)).unwrap());
         }
-        None
-    })));
+    });
     let entries = engine.read(G, Index(1)..Index(1031), u64::MAX).unwrap();
     vfs.set_faults(None);
     assert_eq!(entries.iter().filter(|entry| entry.id.term.0 == 2).count(), 11);
@@ -163,10 +157,9 @@ fn concurrent_compaction_and_recycling_never_look_like_corruption_to_a_reader() 
     let engine = fresh();
     let write = || {
         for index in 1..2_000 {
-            engine.append(G, &[entry(index, 1)]).unwrap();
+            engine.append(G, &[LOG.entry(index)]).unwrap();
             if index % 40 == 0 {
-                engine.record_external_snapshot(G, LogId::new(index - 2, 1), Digest([1; 32])).unwrap();
-                engine.compact_prefix(G, Index(index - 2)).unwrap();
+                compact_to(&engine, G, LogId::new(index - 2, 1));
             }
         }
     };
@@ -179,7 +172,7 @@ fn concurrent_compaction_and_recycling_never_look_like_corruption_to_a_reader() 
 #[test]
 fn a_read_past_the_end_succeeds_if_it_reaches_its_byte_limit_first() {
     let engine = fresh();
-    engine.append(G, &[entry(1, 1), entry(2, 1), entry(3, 1)]).unwrap();
+    engine.append(G, &[LOG.entry(1), LOG.entry(2), LOG.entry(3)]).unwrap();
     let read = |to, limit| engine.read(G, Index(1)..Index(to), limit).map(|entries| entries.len());
     assert_eq!(read(4, u64::MAX).unwrap(), 3);
     assert_eq!(read(9, 0).unwrap(), 1, "at least one");

@@ -2,7 +2,6 @@
 
 use seawall::vfs::mem::MemVfs;
 use seawall::{CreateOptions, Engine, Entry, Error, GroupId, Index, Options, Store, Vote, WriteBatch};
-
 use seawall_testkit::fixtures::{G, new_store, segments_of, without_threads};
 
 fn open(vfs: &MemVfs) -> Engine<MemVfs> {

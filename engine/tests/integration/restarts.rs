@@ -4,13 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use seawall::vfs::mem::{Call, CallKind, Fault, MemVfs, SyncFailure};
+use seawall::vfs::mem::{CallKind, Fault, MemVfs, SyncFailure};
 use seawall::vfs::{Access, File, Vfs};
-use seawall::{
-    CreateOptions, Driver, Engine, Entry, Error, GroupId, Index, Options, Outcome, Vote, WriteBatch,
-};
-
-use seawall_testkit::fixtures::{G, with_group, without_threads};
+use seawall::{CreateOptions, Driver, Engine, Entry, Error, GroupId, Index, Options, Outcome, Vote};
+use seawall_testkit::faults::Inject;
+use seawall_testkit::fixtures::{G, Log, flip, open_intact, with_group, without_threads};
 
 /// Votes after each restart on a full disk, for more restarts than there are preallocated segments.
 fn lives(ends: impl Fn(Engine<MemVfs>)) {
@@ -120,8 +118,7 @@ fn votes_on_a_full_disk_rotate_within_the_reserve() {
         engine.save_vote(G, Vote::new(term, 0, *b"me")).unwrap();
     }
     engine.close().unwrap();
-    let (engine, report) = Engine::open_in(vfs, without_threads()).unwrap();
-    assert!(!report.is_alarm(), "{report}");
+    let engine = open_intact(&vfs, without_threads());
     assert_eq!(engine.group(G).unwrap().vote, Some(Vote::new(200, 0, *b"me")));
 }
 
@@ -132,11 +129,7 @@ fn queued_batches_have_reserved_space() {
     let (engine, _) = Engine::open_in(vfs.clone(), without_threads()).unwrap();
     engine.maintain().unwrap();
     vfs.set_capacity(Some(0));
-    let submit = |index| {
-        let mut batch = WriteBatch::new();
-        batch.append(G, Entry::command(index, 1, vec![7; 20_000]));
-        engine.write(batch)
-    };
+    let submit = |index| engine.write(Log::text(20_000).batch([index]));
     let queued: Vec<_> = (1..).map_while(|index| submit(index).ok()).collect();
     assert!(queued.len() > 3, "{}", queued.len());
     assert!(matches!(submit(queued.len() as u64 + 1).map(drop), Err(Error::NoSpace { .. })));
@@ -193,9 +186,7 @@ fn recovery_rewrites_data_that_is_only_in_the_page_cache() {
             let (vfs, engine) = with_group(&create, without_threads());
             let entries = [1, 2, 3].map(|index| Entry::command(index, 1, [7; 1000]));
             engine.append(G, &entries[..2]).unwrap();
-            let fails =
-                move |call: &Call| (call.kind == CallKind::SyncData).then_some(Fault::FailSync(failure));
-            vfs.set_faults(Some(Arc::new(fails)));
+            vfs.fail(Fault::FailSync(failure), |call| call.kind == CallKind::SyncData);
             let told = engine.append(G, &entries[2..]).is_err();
             vfs.set_faults(None);
             drop(engine);
@@ -221,7 +212,7 @@ fn recovery_keeps_the_last_frame_until_a_trailer_links_to_the_next_segment() {
     (1..=2).for_each(|index| engine.append(group, &[Entry::command(index, 1, *b"entry")]).unwrap());
     drop(engine);
     let (before, now, (sender, last_indexes)) = (disk.image(), disk.clone(), std::sync::mpsc::channel());
-    disk.set_faults(Some(Arc::new(move |_| {
+    disk.watch(move |_| {
         let mut copy = before.clone();
         copy.files.extend(
             now.image()
@@ -232,8 +223,7 @@ fn recovery_keeps_the_last_frame_until_a_trailer_links_to_the_next_segment() {
         if let Ok((engine, _)) = open(&MemVfs::from_image(copy)) {
             sender.send(engine.group(group).unwrap().last.index.0).unwrap();
         }
-        None
-    })));
+    });
     open(&disk).unwrap();
     disk.set_faults(None);
     assert_eq!(last_indexes.try_iter().collect::<std::collections::BTreeSet<_>>(), [2].into());
@@ -245,7 +235,7 @@ fn one_caveat_does_not_hide_another() {
     let spare = vfs.list("").unwrap().into_iter().find(|name| name.starts_with("spare-")).unwrap();
     let file = vfs.open(&spare, Access::ReadWrite).unwrap();
     file.len().and_then(|len| file.set_len(0).and_then(|()| file.set_len(len))).unwrap();
-    seawall_testkit::fixtures::flip(&vfs, "IDENTITY", 50);
+    flip(&vfs, "IDENTITY", 50);
     vfs.set_capacity(Some(0));
     let caveat = Engine::open_in(vfs, without_threads()).unwrap().1.caveat.unwrap();
     assert!(caveat.contains("holes") && caveat.contains("the disk is full"), "{caveat}");

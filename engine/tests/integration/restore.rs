@@ -1,20 +1,22 @@
 //! The cost of backups and restores with many groups, restores of corrupt backups, and valid target directories.
 
 use std::fs;
-use std::io::{Read, Write};
 use std::os::unix::fs::{FileExt, symlink};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use seawall::backup::{Backup, Purpose};
-use seawall::vfs::mem::{Call, CallKind, Fault, Image, MemVfs, PAGE};
+use seawall::vfs::mem::{CallKind, Image, MemVfs, PAGE};
 use seawall::{
     CreateOptions, Driver, Engine, Entry, Error, GroupId, Index, LogId, Lost, Mirror, MirrorMode, Options,
-    Outcome, Store, Term, WriteBatch,
+    Store, Term, WriteBatch,
 };
-
-use seawall_testkit::fixtures::{locate, new_store, without_threads};
+use seawall_testkit::faults::{EIO, Inject};
+use seawall_testkit::fixtures::{
+    Log, aligned_segments_of, corrupt, corrupt_image, durably, edit, flip, locate, new_store,
+    snapshot_content, staged, without_threads,
+};
 
 const PURPOSES: [Purpose; 3] = [Purpose::Checkpoint, Purpose::Original, Purpose::Replacement];
 
@@ -35,10 +37,8 @@ fn written(backup: &Backup, purpose: Purpose) -> MemVfs {
     to
 }
 
-fn entry(group: u64, index: u64, len: usize) -> Entry {
-    let text = format!("<{group}/{index}>");
-    Entry::command(index, 1, text.bytes().cycle().take(len).collect::<Vec<_>>())
-}
+/// The entries of the group that the tests damage.
+const SECOND: Log = Log::text(50).of(GroupId(2));
 
 /// Appends and commits three entries per group, interleaving the groups.
 fn fill(engine: &Engine<MemVfs>, groups: u64, len: usize) {
@@ -49,24 +49,13 @@ fn fill(engine: &Engine<MemVfs>, groups: u64, len: usize) {
                 match index {
                     0 => batch.create_group(GroupId(group)),
                     _ => batch
-                        .append(GroupId(group), entry(group, index, len))
+                        .append(GroupId(group), Log::text(len).of(GroupId(group)).entry(index))
                         .commit(GroupId(group), Index(index)),
                 };
             }
-            assert_eq!(engine.write(batch).unwrap().wait(), Outcome::Durable);
+            durably(engine, &batch);
         }
     }
-}
-
-/// Counts the bytes that are read from a disk from now on.
-fn count_reads(vfs: &MemVfs) -> Arc<AtomicU64> {
-    let read = Arc::new(AtomicU64::new(0));
-    let counted = read.clone();
-    vfs.set_faults(Some(Arc::new(move |call: &Call| {
-        counted.fetch_add(if call.kind == CallKind::Read { call.bytes as u64 } else { 0 }, Relaxed);
-        None
-    })));
-    read
 }
 
 #[test]
@@ -76,7 +65,7 @@ fn each_byte_is_read_about_once_however_many_groups_there_are() {
         create(&CreateOptions { segment_bytes: full, first_segment_bytes: full, ..CreateOptions::new(1, 1) });
     fill(&engine, 600, 4_000);
     engine.seal_now().unwrap();
-    let read = count_reads(&vfs);
+    let read = vfs.count_reads();
     let (backup, copy) = (engine.backup().unwrap(), MemVfs::new());
     let size: u64 = backup.files().values().map(|file| file.bytes()).sum();
     let check = |what: &str, read: &AtomicU64| {
@@ -84,7 +73,7 @@ fn each_byte_is_read_about_once_however_many_groups_there_are() {
         println!("{what}: {times:.2} times {size} bytes");
         assert!(times < 1.5, "{what} reads each byte {times:.1} times");
     };
-    let read_back = count_reads(&copy);
+    let read_back = copy.count_reads();
     backup.write_in(&copy, Purpose::Checkpoint, &|_, _| ()).unwrap();
     check("a checkpoint, from the store", &read);
     check("a checkpoint, from the copy", &read_back);
@@ -113,7 +102,11 @@ fn a_restore_needs_no_more_space_than_the_original_store() {
             let (store, _) = Store::open_read_only_in(to).unwrap();
             for group in 1..=groups {
                 let entries = store.read(GroupId(group), Index(1)..Index(4), u64::MAX).unwrap();
-                assert!(entries.into_iter().eq((1..=3).map(|index| entry(group, index, len))));
+                assert!(
+                    entries
+                        .into_iter()
+                        .eq((1..=3).map(|index| Log::text(len).of(GroupId(group)).entry(index)))
+                );
             }
         }
     }
@@ -127,16 +120,14 @@ fn snapshot_bytes(group: u64) -> Vec<u8> {
 
 /// Three groups with a snapshot and three entries each. `ending` leaves their segment active, rotated or closed.
 fn three_groups(ending: &str) -> MemVfs {
-    let (vfs, engine) = create(&CreateOptions { segment_bytes: 256 << 10, ..CreateOptions::new(1, 1) });
+    let (vfs, engine) = create(&aligned_segments_of(256 << 10));
     let mut batch = WriteBatch::new();
     (1..=3).for_each(|group| _ = batch.create_group(GroupId(group)));
-    assert_eq!(engine.write(batch).unwrap().wait(), Outcome::Durable);
+    durably(&engine, &batch);
     for group in 1..=3 {
-        engine.append(GroupId(group), &[1, 2, 3].map(|index| entry(group, index, 50))).unwrap();
+        engine.append(GroupId(group), &Log::text(50).of(GroupId(group)).entries(1..=3)).unwrap();
         engine.commit(GroupId(group), Index(3)).unwrap();
-        let mut writer = engine.snapshot_writer(GroupId(group), SNAPSHOT_ID, b"members").unwrap();
-        writer.write_all(&snapshot_bytes(group)).unwrap();
-        writer.publish().unwrap();
+        staged(&engine, GroupId(group), SNAPSHOT_ID, b"members", &snapshot_bytes(group)).publish().unwrap();
     }
     match ending {
         "rotated" => drop(engine.seal_now().unwrap()),
@@ -148,12 +139,6 @@ fn three_groups(ending: &str) -> MemVfs {
 
 fn checkpoint(ending: &str) -> Image {
     written(&Backup::of_vfs(three_groups(ending)).unwrap(), Purpose::Checkpoint).image()
-}
-
-fn flip(image: &mut Image, (path, at): (String, usize)) {
-    let mut bytes = image.read(&path).unwrap();
-    bytes[at] ^= 1;
-    image.put(&path, &bytes);
 }
 
 /// Restores a corrupt backup. Only group 2 may be blocked, by exactly this loss, until it is repaired.
@@ -176,10 +161,8 @@ fn check_blocked(image: &Image, lost: &Lost, repair: impl Fn(&Engine<MemVfs>)) {
         assert_eq!(engine.lost(), [], "{purpose:?}");
         for group in 1..=3 {
             let entries = engine.read(GroupId(group), Index(2)..Index(4), u64::MAX).unwrap();
-            assert_eq!(entries, [2, 3].map(|index| entry(group, index, 50)));
-            let mut state = Vec::new();
-            engine.snapshot_reader(GroupId(group)).unwrap().read_to_end(&mut state).unwrap();
-            assert!(state == snapshot_bytes(group));
+            assert_eq!(entries, [2, 3].map(|index| Log::text(50).of(GroupId(group)).entry(index)));
+            assert!(snapshot_content(&engine, GroupId(group)) == snapshot_bytes(group));
         }
         engine.close().unwrap();
         assert_eq!(Store::open_read_only_in(to).unwrap().0.verify().unwrap().damage, [], "{purpose:?}");
@@ -189,9 +172,8 @@ fn check_blocked(image: &Image, lost: &Lost, repair: impl Fn(&Engine<MemVfs>)) {
 #[test]
 fn a_corrupt_entry_in_a_backup_blocks_its_group_alone() {
     for (ending, index) in [("active", 2), ("active", 3), ("rotated", 2), ("closed", 3)] {
-        let (mut image, sound) = (checkpoint(ending), entry(2, index, 50));
-        let place = locate(&image, &sound.data);
-        flip(&mut image, place);
+        let (mut image, sound) = (checkpoint(ending), SECOND.entry(index));
+        corrupt_image(&mut image, &sound.data);
         let lost =
             Lost::Entries { group: GroupId(2), from: Index(index), to: Index(index), term: Some(Term(1)) };
         check_blocked(&image, &lost, |engine| {
@@ -212,7 +194,7 @@ fn a_corrupt_or_missing_snapshot_file_in_a_backup_blocks_its_group_alone() {
     let (chunk, digest) = (reader.chunks()[1], peer.group(GroupId(2)).unwrap().snapshot.unwrap().digest);
     for path in [format!("snapshots/{}.chunk", chunk.hash), format!("snapshots/{digest}.manifest")] {
         let (mut corrupt, mut missing) = (sound.clone(), sound.clone());
-        flip(&mut corrupt, (path.clone(), 150));
+        edit(&mut corrupt, &path, |bytes| bytes[150] ^= 1);
         missing.files.remove(&path).unwrap();
         for image in [corrupt, missing] {
             check_blocked(&image, &lost, |engine| {
@@ -221,9 +203,9 @@ fn a_corrupt_or_missing_snapshot_file_in_a_backup_blocks_its_group_alone() {
                         engine.repair_chunk(GroupId(2), &reader.read_chunk(&chunk).unwrap()).unwrap()
                     );
                 }
-                let mut writer = engine.snapshot_writer(GroupId(2), SNAPSHOT_ID, b"from a peer").unwrap();
-                writer.write_all(&snapshot_bytes(2)).unwrap();
-                writer.install().unwrap();
+                staged(engine, GroupId(2), SNAPSHOT_ID, b"from a peer", &snapshot_bytes(2))
+                    .install()
+                    .unwrap();
             });
         }
     }
@@ -232,26 +214,25 @@ fn a_corrupt_or_missing_snapshot_file_in_a_backup_blocks_its_group_alone() {
 #[test]
 fn a_corrupt_entry_table_in_a_backup_loses_nothing() {
     let mut image = checkpoint("closed");
-    let (path, at) = locate(&image, &entry(2, 2, 50).data);
+    let (path, at) = locate(&image, &SECOND.entry(2).data);
     let row = [u32::try_from(at).unwrap(), 50].map(u32::to_le_bytes).concat();
-    let place = locate(&image, &row);
-    assert_eq!(place.0, path);
-    flip(&mut image, place);
+    assert_eq!(locate(&image, &row).0, path);
+    corrupt_image(&mut image, &row);
     for purpose in [Purpose::Original, Purpose::Replacement] {
         let engine = open(&written(&Backup::of_vfs(MemVfs::from_image(image.clone())).unwrap(), purpose));
         assert_eq!(engine.lost(), []);
-        assert_eq!(engine.read(GroupId(2), Index(2)..Index(3), 0).unwrap(), [entry(2, 2, 50)]);
+        assert_eq!(engine.read(GroupId(2), Index(2)..Index(3), 0).unwrap(), [SECOND.entry(2)]);
     }
 }
 
 #[test]
 fn a_checkpoint_of_a_corrupt_store_blocks_only_the_corrupt_group() {
-    let (group, sound) = (GroupId(2), entry(2, 2, 50));
+    let (group, sound) = (GroupId(2), SECOND.entry(2));
     let lost = Lost::Entries { group, from: Index(2), to: Index(2), term: Some(Term(1)) };
     for (ending, is_open) in [("active", false), ("closed", false), ("rotated", true), ("closed", true)] {
         let vfs = three_groups(ending);
         let engine = is_open.then(|| open(&vfs));
-        seawall_testkit::fixtures::corrupt(&vfs, &sound.data);
+        corrupt(&vfs, &sound.data);
         let backup = engine.as_ref().map_or_else(|| Backup::of_vfs(vfs), Engine::backup).unwrap();
         let copy = written(&backup, Purpose::Checkpoint);
         assert_eq!(backup.lost(), std::slice::from_ref(&lost), "{ending}");
@@ -267,10 +248,8 @@ fn an_open_store_is_backed_up_without_a_lost_snapshot() {
         let vfs = three_groups("closed");
         let engine = open(&vfs);
         match engine.group(GroupId(2)).unwrap().snapshot.filter(|_| needle == b"SWALLMAN") {
-            Some(pointer) => {
-                seawall_testkit::fixtures::flip(&vfs, &format!("snapshots/{}.manifest", pointer.digest), 20)
-            }
-            None => seawall_testkit::fixtures::corrupt(&vfs, needle),
+            Some(pointer) => flip(&vfs, &format!("snapshots/{}.manifest", pointer.digest), 20),
+            None => corrupt(&vfs, needle),
         }
         let backup = engine.backup().unwrap();
         let (_, report) = Store::open_read_only_in(written(&backup, Purpose::Checkpoint)).unwrap();
@@ -282,7 +261,7 @@ fn an_open_store_is_backed_up_without_a_lost_snapshot() {
 fn a_zeroed_or_unreadable_sector_of_a_sealed_segment_costs_a_backup_only_its_entries() {
     let (image, lost_in) =
         (three_groups("rotated").image(), |vfs| Store::open_read_only_in(vfs).unwrap().1.lost);
-    let (path, _) = locate(&image, &entry(2, 2, 50).data);
+    let (path, _) = locate(&image, &SECOND.entry(2).data);
     let bytes = image.read(&path).unwrap();
     let used = (0..).zip(bytes.chunks(PAGE)).filter(|(_, sector)| sector.iter().any(|byte| *byte != 0));
     for ((sector, _), is_zeroed) in used.flat_map(|used| [(used, false), (used, true)]) {
@@ -292,8 +271,9 @@ fn a_zeroed_or_unreadable_sector_of_a_sealed_segment_costs_a_backup_only_its_ent
             true => drop(vfs.open(&path).unwrap().write_at(&[0; PAGE], (sector * PAGE) as u64).unwrap()),
             false => vfs.add_bad_sector(&path, (sector * PAGE) as u64).unwrap(),
         }
-        let group =
-            (1..=3).find(|group| locate(&image, &entry(*group, 2, 50).data).1 / PAGE == sector).map(GroupId);
+        let group = (1..=3)
+            .find(|group| locate(&image, &Log::text(50).of(GroupId(*group)).entry(2).data).1 / PAGE == sector)
+            .map(GroupId);
         let lost =
             group.map(|group| Lost::Entries { group, from: Index(1), to: Index(3), term: Some(Term(1)) });
         let (backup, lost) = (engine.backup().unwrap(), Vec::from_iter(lost));
@@ -309,7 +289,7 @@ fn a_zeroed_or_unreadable_sector_of_a_sealed_segment_costs_a_backup_only_its_ent
 fn a_destroyed_frame_costs_a_backup_only_its_entries() {
     for (ending, is_opened) in [("active", false), ("active", true), ("rotated", false)] {
         let (vfs, group) = (MemVfs::from_image(three_groups(ending).image()), GroupId(2));
-        let (path, at) = locate(&vfs.image(), &entry(2, 2, 50).data);
+        let (path, at) = locate(&vfs.image(), &SECOND.entry(2).data);
         vfs.open(&path).unwrap().write_at(&[0; PAGE], (at / PAGE * PAGE) as u64).unwrap();
         is_opened.then(|| open(&vfs));
         let copy = written(&Backup::of_vfs(vfs).unwrap(), Purpose::Checkpoint);
@@ -318,7 +298,7 @@ fn a_destroyed_frame_costs_a_backup_only_its_entries() {
         let (original, replacement) =
             (open(&written(&backup, Purpose::Original)), open(&written(&backup, Purpose::Replacement)));
         assert_eq!(original.lost(), [lost], "{ending}");
-        assert_eq!(original.repair_range(group, &[1, 2, 3].map(|index| entry(2, index, 50))).unwrap(), 3);
+        assert_eq!(original.repair_range(group, &SECOND.entries(1..=3)).unwrap(), 3);
         assert!(replacement.lost().iter().all(|lost| lost.group() == Some(group)));
         assert_eq!(replacement.group(GroupId(3)).unwrap().commit, Index(3));
     }
@@ -332,10 +312,9 @@ fn a_read_error_blocks_no_group() {
             let (from, to) = (MemVfs::from_image(image.clone()), MemVfs::new());
             let (backup, reads) = (Backup::of_vfs(from.clone()).unwrap(), Arc::new(AtomicU64::new(0)));
             let counted = reads.clone();
-            from.set_faults(Some(Arc::new(move |call: &Call| {
-                (call.kind == CallKind::Read && counted.fetch_add(1, Relaxed) == failing)
-                    .then_some(Fault::Errno(5))
-            })));
+            from.fail(EIO, move |call| {
+                call.kind == CallKind::Read && counted.fetch_add(1, Relaxed) == failing
+            });
             if backup.write_in(&to, purpose, &|_, _| ()).is_ok() {
                 assert_eq!(Store::open_read_only_in(to).unwrap().1.lost, [], "{purpose:?}, read {failing}");
             }
@@ -350,7 +329,7 @@ fn a_read_error_blocks_no_group() {
 fn a_target_inside_the_store_is_refused() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("store");
-    Engine::create(&dir, &CreateOptions { segment_bytes: 64 << 10, ..CreateOptions::new(1, 1) }).unwrap();
+    Engine::create(&dir, &aligned_segments_of(64 << 10)).unwrap();
     let (engine, _) = Engine::open(&dir, without_threads()).unwrap();
     symlink("store/snapshots", home.path().join("link")).unwrap();
     symlink("store/absent", home.path().join("dangling")).unwrap();
@@ -388,7 +367,7 @@ fn a_checkpoint_of_a_mirror_is_corrupt_only_if_both_members_are() {
         let options = Options { mirror, driver: Driver::Caller, ..Options::default() };
         let (engine, _) = Engine::open(&members[0], options).unwrap();
         (0..30).for_each(|_| engine.maintain().unwrap());
-        let sound = entry(1, 1, 50);
+        let sound = Log::text(50).entry(1);
         engine.create_group(GroupId(1)).unwrap();
         engine.append(GroupId(1), std::slice::from_ref(&sound)).unwrap();
         is_sealed.then(|| engine.seal_now().unwrap());

@@ -1,38 +1,36 @@
 //! Salvage of damaged stores on the simulated disk: what it keeps, what it refuses, and crashes while it writes.
 
-use std::io::{Read, Write};
+use std::io::Read;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use seawall::backup::{Backup, Purpose};
-use seawall::vfs::mem::{Call, CallKind, Fault, Image, MemVfs};
+use seawall::vfs::mem::{CallKind, Image, MemVfs};
 use seawall::{
     Act, Compression, CreateOptions, Engine, Entry, Error, GroupId, Index, LogId, LossCause, Lost, Options,
     Salvage, SalvageReport, Store, Vote, WriteBatch,
 };
+use seawall_testkit::faults::{EIO, Inject};
+use seawall_testkit::fixtures::{
+    G, Log, OTHER, aligned_segments_of, corrupt_image, durably, locate, names_ending, new_store,
+    newest_segment, noise, open_intact, small_chunks, staged, with_group,
+};
 
-use seawall_testkit::fixtures::{G, locate, new_store, noise, open_intact, small_chunks, with_group};
-
-const OTHER: GroupId = GroupId(2);
 const NEW_CLUSTER: u64 = 9;
 const SECTOR: usize = 4096;
 
 fn small() -> CreateOptions {
-    CreateOptions { segment_bytes: 128 << 10, ..CreateOptions::new(1, 1) }
+    aligned_segments_of(128 << 10)
 }
 
-fn entry(group: GroupId, index: u64, term: u64) -> Entry {
-    Entry::command(index, term, noise(group.0 << 48 | term << 32 | index, 100))
-}
+const LOG: Log = Log::random(100);
 
 fn append(engine: &Engine<MemVfs>, group: GroupId, indexes: std::ops::RangeInclusive<u64>, term: u64) {
-    engine.append(group, &indexes.map(|index| entry(group, index, term)).collect::<Vec<_>>()).unwrap();
+    engine.append(group, &LOG.of(group).term(term).entries(indexes)).unwrap();
 }
 
 fn publish(engine: &Engine<MemVfs>, group: GroupId, id: LogId) {
-    let mut writer = engine.snapshot_writer(group, id, b"members").unwrap();
-    writer.write_all(&noise(id.index.0, 1500)).unwrap();
-    writer.publish().unwrap();
+    staged(engine, group, id, b"members", &noise(id.index.0, 1500)).publish().unwrap();
 }
 
 /// Two groups in four segments. [`G`] replaces entries in the second and in the fourth, and [`OTHER`] has a snapshot.
@@ -54,17 +52,13 @@ fn history(is_closed: bool) -> Image {
     engine.compact_prefix(OTHER, Index(2)).and_then(|()| engine.seal_now()).unwrap();
     let mut batch = WriteBatch::new();
     batch.put_record(G, "key", "value").vote(G, Vote::new(3, 1, *b"second"));
-    assert_eq!(engine.write(batch).unwrap().wait(), seawall::Outcome::Durable);
+    durably(&engine, &batch);
     engine.truncate_suffix(G, Index(10)).unwrap();
     (10..=11).for_each(|index| append(&engine, G, index..=index, 3));
     append(&engine, OTHER, 10..=12, 1);
     [G, OTHER].into_iter().for_each(|group| engine.commit(group, Index(10)).unwrap());
     if is_closed { engine.close() } else { engine.maintain() }.unwrap();
     vfs.image()
-}
-
-fn segments(image: &Image) -> Vec<String> {
-    image.files.keys().filter(|name| name.ends_with(".seg")).cloned().collect()
 }
 
 fn zero(image: &mut Image, name: &str, at: usize, len: usize) {
@@ -149,7 +143,7 @@ fn summary(report: &SalvageReport) -> Vec<(u64, u64, u64, Option<LossCause>)> {
 fn no_zeroed_sectors_make_a_wrong_entry_committed_or_hide_a_loss() {
     for (is_closed, run) in [(true, 1), (false, 1), (false, 2), (false, 4)] {
         let (intact, mut cases, mut losses) = (history(is_closed), 0, 0);
-        for name in segments(&intact) {
+        for name in names_ending(&intact, ".seg") {
             let bytes = intact.read(&name).unwrap();
             let used =
                 (0..).zip(bytes.chunks(SECTOR)).filter(|(_, sector)| sector.iter().any(|byte| *byte != 0));
@@ -184,23 +178,32 @@ fn no_missing_files_make_a_wrong_entry_committed_or_hide_a_loss() {
 fn each_fault_costs_only_what_follows_it_in_its_group() {
     use LossCause::{Corrupt, Missing, SnapshotLost};
     type Damage = fn(&mut Image);
-    fn flip(image: &mut Image, bytes: &[u8]) {
-        let (name, at) = locate(image, bytes);
-        let mut bytes = image.read(&name).unwrap();
-        bytes[at] ^= 1;
-        image.put(&name, &bytes);
-    }
     fn remove(image: &mut Image, nth: usize) {
-        image.files.remove(&segments(image)[nth]);
+        image.files.remove(&names_ending(image, ".seg")[nth]);
     }
     let whole = [(11, 0, 0, None), (12, 0, 0, None)];
     let cases: [(&str, Damage, _, usize); 9] = [
         ("nothing", |_| (), whole, 0),
         ("the identity", |image| image.put("IDENTITY", b""), whole, 0),
-        ("the newest state header", |image| zero(image, &segments(image)[3], 0, 3 * SECTOR), whole, 0),
-        ("a covered entry", |image| flip(image, &entry(OTHER, 3, 1).data), whole, 0),
-        ("an entry", |image| flip(image, &entry(G, 9, 2).data), [(8, 11, 10, Some(Corrupt)), whole[1]], 0),
-        ("a chunk", |image| flip(image, &noise(3, 50)), [whole[0], (0, 12, 10, Some(SnapshotLost))], 1),
+        (
+            "the newest state header",
+            |image| zero(image, &names_ending(image, ".seg")[3], 0, 3 * SECTOR),
+            whole,
+            0,
+        ),
+        ("a covered entry", |image| corrupt_image(image, &LOG.of(OTHER).entry(3).data), whole, 0),
+        (
+            "an entry",
+            |image| corrupt_image(image, &LOG.term(2).entry(9).data),
+            [(8, 11, 10, Some(Corrupt)), whole[1]],
+            0,
+        ),
+        (
+            "a chunk",
+            |image| corrupt_image(image, &noise(3, 50)),
+            [whole[0], (0, 12, 10, Some(SnapshotLost))],
+            1,
+        ),
         ("the truncation's segment", |image| remove(image, 1), [(6, 11, 10, Some(Missing)), whole[1]], 0),
         ("a segment", |image| remove(image, 2), [(7, 11, 10, Some(Missing)), (6, 12, 10, Some(Missing))], 0),
         ("the newest segment", |image| remove(image, 3), [(10, 0, 0, None), (9, 0, 0, None)], 2),
@@ -225,7 +228,7 @@ fn a_truncated_entry_is_dropped_or_reported_if_its_truncation_is_lost() {
         let (vfs, engine) = with_group(&small(), small_chunks());
         append(&engine, G, 1..=4, 1);
         engine.commit(G, Index(2)).and_then(|()| engine.seal_now()).unwrap();
-        let missing = segments(&vfs.image()).pop().unwrap();
+        let missing = newest_segment(&vfs.image());
         engine.truncate_suffix(G, Index(4)).unwrap();
         append(&engine, G, 4..=rewritten_to, 2);
         engine.seal_now().unwrap();
@@ -256,7 +259,7 @@ fn a_lost_vote_is_reported_and_the_term_does_not_go_back() {
 
 #[test]
 fn an_unreadable_sector_costs_what_a_zeroed_one_does() {
-    let (mut image, lost) = (history(true), entry(G, 6, 2));
+    let (mut image, lost) = (history(true), LOG.term(2).entry(6));
     let ((name, at), vfs) = (locate(&image, &lost.data), MemVfs::from_image(image.clone()));
     vfs.add_bad_sector(&name, at as u64).unwrap();
     zero(&mut image, &name, at / SECTOR * SECTOR, SECTOR);
@@ -277,7 +280,7 @@ fn a_snapshot_is_found_although_its_pointer_is_lost() {
     publish(&engine, G, LogId::new(4, 1));
     engine.close().unwrap();
     let mut image = vfs.image();
-    image.files.remove(&segments(&image).pop().unwrap());
+    image.files.remove(&newest_segment(&image));
     let (report, to) = salvage(&image, Some(NEW_CLUSTER));
     let mut state = Vec::new();
     store(&to).snapshot_reader(G).unwrap().read_to_end(&mut state).unwrap();
@@ -342,7 +345,7 @@ fn a_loss_must_be_accepted_and_is_recorded() {
         Salvage::of_vfs(MemVfs::from_image(image.clone()))?.new_cluster(NEW_CLUSTER).write_in(to, &|_, _| ())
     };
     assert!(!write(&image, &MemVfs::new()).unwrap().has_loss());
-    image.files.remove(&segments(&image)[1]);
+    image.files.remove(&names_ending(&image, ".seg")[1]);
     let (accepted, new) = salvage(&image, Some(NEW_CLUSTER));
     assert!(matches!(write(&image, &to), Err(Error::LossNotAccepted { report }) if *report == accepted));
     assert!(to.image().files.is_empty());
@@ -390,12 +393,12 @@ fn unsuitable_sources_are_refused() {
 
     let foreign = new_store(&CreateOptions { seed: Some([7; 16]), ..small() }).image();
     let mut mixed = history(true);
-    mixed.put("0000000000000063.seg", &foreign.read(&segments(&foreign)[0]).unwrap());
+    mixed.put("0000000000000063.seg", &foreign.read(&names_ending(&foreign, ".seg")[0]).unwrap());
     for _ in ["with the identity file", "without it"] {
         assert!(matches!(refusal(&MemVfs::from_image(mixed.clone())), Error::MixedStores { .. }));
         mixed.files.remove("IDENTITY");
     }
-    segments(&mixed).iter().for_each(|name| zero(&mut mixed, name, 0, SECTOR));
+    names_ending(&mixed, ".seg").iter().for_each(|name| zero(&mut mixed, name, 0, SECTOR));
     assert!(matches!(refusal(&MemVfs::from_image(mixed)), Error::Damaged { .. }));
 }
 
@@ -423,7 +426,7 @@ fn check_all_or_nothing(image: Image, complete: &MemVfs, is_done: bool) -> Resul
 #[test]
 fn a_crash_or_a_failure_at_any_step_leaves_no_half_made_store() {
     let mut image = history(true);
-    image.files.remove(&segments(&image)[2]);
+    image.files.remove(&names_ending(&image, ".seg")[2]);
     let (_, complete) = salvage(&image, Some(NEW_CLUSTER));
     let from = MemVfs::from_image(image.clone());
     let salvage = Salvage::of_vfs(from.clone()).unwrap().new_cluster(NEW_CLUSTER).accept_loss();
@@ -432,10 +435,7 @@ fn a_crash_or_a_failure_at_any_step_leaves_no_half_made_store() {
         let (to, calls) = (MemVfs::new(), Arc::new(AtomicU64::new(0)));
         let counted = calls.clone();
         to.track();
-        to.set_faults(Some(Arc::new(move |call: &Call| {
-            (call.kind != CallKind::Read && counted.fetch_add(1, Relaxed) >= failing)
-                .then_some(Fault::Errno(5))
-        })));
+        to.fail(EIO, move |call| call.kind != CallKind::Read && counted.fetch_add(1, Relaxed) >= failing);
         let is_done = salvage.write_in(&to, &|_, _| ()).is_ok();
         for left in [to.image(), to.durable_image()] {
             assert_eq!(check_all_or_nothing(left, &complete, is_done), Ok(()), "call {failing}");
@@ -466,13 +466,8 @@ fn the_source_is_read_about_once_and_progress_reaches_its_total() {
         engine.append(group, &[Entry::command(index, 1, vec![7; 40_000])]).unwrap();
     }
     engine.close().unwrap();
-    let (image, read) = (vfs.image(), Arc::new(AtomicU64::new(0)));
-    let (size, counted) =
-        (segments(&image).iter().map(|name| image.files[name].len).sum::<u64>(), read.clone());
-    vfs.set_faults(Some(Arc::new(move |call: &Call| {
-        counted.fetch_add(if call.kind == CallKind::Read { call.bytes as u64 } else { 0 }, Relaxed);
-        None
-    })));
+    let (image, read) = (vfs.image(), vfs.count_reads());
+    let size = names_ending(&image, ".seg").iter().map(|name| image.files[name].len).sum::<u64>();
     let steps = std::cell::RefCell::new(Vec::new());
     let salvage = Salvage::of_vfs(vfs).unwrap().new_cluster(NEW_CLUSTER).accept_loss();
     salvage.write_in(&MemVfs::new(), &|done, total| steps.borrow_mut().push((done, total))).unwrap();

@@ -1,20 +1,18 @@
 //! An idle store returns its preallocated space, and grows again with use.
 
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use seawall::vfs::mem::{CallKind, MemVfs};
-use seawall::{CreateOptions, Engine, Entry, Index, MergePolicy, Options, Outcome, WriteBatch};
-
-use seawall_testkit::fixtures::{G, open_intact, with_group, without_threads};
+use seawall::{CreateOptions, Engine, Index, MergePolicy, Options, WriteBatch};
+use seawall_testkit::faults::{Hang, Inject, nth};
+use seawall_testkit::fixtures::{G, Log, durably, open_intact, with_group, without_threads};
 
 const KIB: u64 = 1024;
 /// How long a background thread may take before it counts as hung.
 const HUNG: Duration = Duration::from_secs(120);
 
-fn entry(index: u64) -> Entry {
-    Entry::command(index, 1, index.to_le_bytes())
-}
+const LOG: Log = Log::text(8);
 
 /// A store whose segments have grown from 64 KiB to 2 MiB, with 600 entries that were synced one by one.
 fn grown(options: Options) -> (MemVfs, Engine<MemVfs>) {
@@ -26,14 +24,14 @@ fn grown(options: Options) -> (MemVfs, Engine<MemVfs>) {
 
 fn append(engine: &Engine<MemVfs>, count: u64) {
     let last = engine.group(G).unwrap().last.index.0;
-    (last + 1..=last + count).for_each(|index| engine.append(G, &[entry(index)]).unwrap());
+    LOG.append(engine, last + 1..=last + count);
 }
 
 fn check_reopens_with(vfs: &MemVfs, count: u64) {
     let engine = open_intact(vfs, without_threads());
     assert_eq!(engine.group(G).unwrap().last.index.0, count);
     let entries = engine.read(G, Index(1)..Index(count + 1), u64::MAX).unwrap();
-    assert!(entries.into_iter().eq((1..=count).map(entry)));
+    assert!(entries == LOG.entries(1..=count));
 }
 
 fn kib(vfs: &MemVfs) -> u64 {
@@ -97,7 +95,7 @@ fn records_can_be_overwritten_on_a_full_disk_after_a_shrink() {
     let overwrite = |engine: &Engine<MemVfs>, n: u8| {
         let mut batch = WriteBatch::new();
         (0..3).for_each(|key| _ = batch.put_record(G, [key], [n; 16 << 10]));
-        assert_eq!(engine.write(batch).unwrap().wait(), Outcome::Durable);
+        durably(engine, &batch);
     };
     let (vfs, mut engine) = grown(without_threads());
     overwrite(&engine, 0);
@@ -112,46 +110,31 @@ fn records_can_be_overwritten_on_a_full_disk_after_a_shrink() {
     }
 }
 
-/// Holds the `nth` call of a kind from now on. Returns a channel that reports it, and one that releases it when dropped.
-fn hold(vfs: &MemVfs, kind: CallKind, nth: u32) -> (mpsc::Receiver<()>, mpsc::Sender<()>) {
-    let ((reached, is_held), (release, released)) = (mpsc::channel(), mpsc::channel());
-    let (count, released) = (Mutex::new(0), Mutex::new(released));
-    vfs.set_faults(Some(Arc::new(move |call| {
-        let is_nth = |count: &mut u32| std::mem::replace(count, *count + 1) == nth;
-        if call.kind == kind && is_nth(&mut count.lock().unwrap()) {
-            reached.send(()).unwrap();
-            let _ = released.lock().unwrap().recv();
-        }
-        None
-    })));
-    (is_held, release)
-}
-
 /// Runs `meanwhile` once for each directory sync of a shrink, while that sync hangs. It gets the means to release it.
-fn during_each_step(meanwhile: impl Fn(&Engine<MemVfs>, mpsc::Sender<()>) -> u64) {
-    for nth in 0.. {
+fn during_each_step(meanwhile: impl Fn(&Engine<MemVfs>, Hang) -> u64) {
+    for n in 0.. {
         let (vfs, engine) = grown(without_threads());
-        let (is_held, release) = hold(&vfs, CallKind::SyncDir, nth);
+        let hang = vfs.hang(nth(n, |call| call.kind == CallKind::SyncDir));
         let count = std::thread::scope(|scope| {
             scope.spawn(|| {
                 engine.shrink().unwrap();
                 vfs.set_faults(None);
             });
-            is_held.recv().ok().map(|()| meanwhile(&engine, release))
+            hang.wait().then(|| meanwhile(&engine, hang))
         });
         drop(engine);
-        let Some(count) = count else { return assert!(nth > 5, "{nth} directory syncs") };
+        let Some(count) = count else { return assert!(n > 5, "{n} directory syncs") };
         check_reopens_with(&vfs, count);
     }
 }
 
 #[test]
 fn a_large_batch_may_arrive_at_any_step() {
-    during_each_step(|engine, release| {
+    during_each_step(|engine, hang| {
         std::thread::scope(|scope| {
-            scope.spawn(|| engine.append(G, &(601..=9000).map(entry).collect::<Vec<_>>()).unwrap());
+            scope.spawn(|| engine.append(G, &LOG.entries(601..=9000)).unwrap());
             std::thread::sleep(Duration::from_millis(20));
-            drop(release);
+            drop(hang);
         });
         9000
     });
@@ -161,13 +144,13 @@ fn a_large_batch_may_arrive_at_any_step() {
 fn a_rotation_that_hangs_counts_as_a_stall() {
     let (vfs, engine) = grown(without_threads());
     let (stalled, stalls) = mpsc::channel();
-    let (is_held, release) = hold(&vfs, CallKind::Rename, 0);
+    let hang = vfs.hang(nth(0, |call| call.kind == CallKind::Rename));
     std::thread::scope(|scope| {
         scope.spawn(|| engine.shrink().unwrap());
-        is_held.recv().unwrap();
+        assert!(hang.wait());
         engine.on_stall(Duration::from_millis(5), move |since| _ = stalled.send(since)).unwrap();
         let stall = stalls.recv_timeout(HUNG);
-        drop(release);
+        drop(hang);
         stall.expect("batches would wait behind the rotation");
     });
 }

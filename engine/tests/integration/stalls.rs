@@ -3,15 +3,15 @@
 use std::sync::{Arc, Condvar, Mutex, mpsc};
 use std::time::{Duration, Instant};
 
-use seawall::vfs::mem::{Call, CallKind, Fault, MemVfs};
+use seawall::vfs::mem::{Call, CallKind, MemVfs};
 use seawall::{
-    CreateOptions, Digest, Driver, Engine, Entry, Error, GroupId, Index, LogId, Options, Outcome, Term,
-    Ticket, Vote, WriteBatch,
+    Digest, Driver, Engine, Entry, Error, Index, LogId, Options, Outcome, Term, Ticket, Vote, WriteBatch,
+};
+use seawall_testkit::faults::{EIO, Inject};
+use seawall_testkit::fixtures::{
+    G, Log, OTHER, aligned_segments_of, compact_to, corrupt, new_store, submit, with_group, without_threads,
 };
 
-use seawall_testkit::fixtures::{G, corrupt, new_store, with_group, without_threads};
-
-const OTHER: GroupId = GroupId(2);
 /// How long a caller may wait before it counts as hung.
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -38,15 +38,12 @@ impl Stalls {
     fn new() -> Self {
         let stalls = Self::default();
         let state = stalls.state.clone();
-        stalls.disk.set_faults(Some(Arc::new(move |call: &Call| {
-            match call.kind {
-                CallKind::SyncDir => pass(&state, "the directory"),
-                CallKind::SyncData | CallKind::SyncAll => pass(&state, &call.path),
-                CallKind::Write if state.0.lock().unwrap().writes => pass(&state, &call.path),
-                _ => {}
-            }
-            None
-        })));
+        stalls.disk.watch(move |call| match call.kind {
+            CallKind::SyncDir => pass(&state, "the directory"),
+            CallKind::SyncData | CallKind::SyncAll => pass(&state, &call.path),
+            CallKind::Write if state.0.lock().unwrap().writes => pass(&state, &call.path),
+            _ => {}
+        });
         stalls
     }
 
@@ -85,27 +82,19 @@ fn pass((state, changed): &(Mutex<State>, Condvar), what: &str) {
     }
 }
 
-fn entry(index: u64) -> Entry {
-    Entry::command(index, 1, vec![u8::try_from(index % 251).unwrap(); 1_000])
-}
-
-fn append(engine: &Engine<MemVfs>, group: GroupId, indexes: std::ops::RangeInclusive<u64>) {
-    for index in indexes {
-        engine.append(group, &[entry(index)]).unwrap();
-    }
-}
+const LOG: Log = Log::text(1000);
 
 /// A store of small segments with 300 entries of one group, an entry of another, and a snapshot.
 fn started(driver: Driver) -> (Stalls, Engine<MemVfs>) {
     let vfs = Stalls::new();
-    let create = CreateOptions { segment_bytes: 64 << 10, ..CreateOptions::new(1, 1) };
+    let create = aligned_segments_of(64 << 10);
     Engine::create_in(&vfs.disk, &create).unwrap();
     let (engine, _) = Engine::open_in(vfs.disk.clone(), Options { driver, ..Options::default() }).unwrap();
     for group in [G, OTHER] {
         engine.create_group(group).unwrap();
-        append(&engine, group, 1..=1);
+        LOG.of(group).append(&engine, 1..=1);
     }
-    append(&engine, G, 2..=300);
+    LOG.append(&engine, 2..=300);
     engine.snapshot_writer(OTHER, LogId::new(1, 1), b"").unwrap().publish().unwrap();
     engine.maintain().unwrap();
     (vfs, engine)
@@ -115,8 +104,8 @@ fn started(driver: Driver) -> (Stalls, Engine<MemVfs>) {
 fn look(engine: &Engine<MemVfs>) {
     // The first half may be compacted away meanwhile.
     let read = engine.read(G, Index(200)..Index(251), u64::MAX).unwrap();
-    assert!(read.iter().enumerate().all(|(at, read)| *read == entry(200 + at as u64)));
-    assert_eq!(engine.read(OTHER, Index(1)..Index(2), u64::MAX).unwrap(), [entry(1)]);
+    assert!(read.iter().enumerate().all(|(at, read)| *read == LOG.entry(200 + at as u64)));
+    assert_eq!(engine.read(OTHER, Index(1)..Index(2), u64::MAX).unwrap(), [LOG.of(OTHER).entry(1)]);
     assert!(engine.group(G).unwrap().last.index >= Index(300));
     assert_eq!(engine.status().groups.len(), 2);
     assert_eq!(engine.term(OTHER, Index(1)).unwrap(), Term(1));
@@ -124,9 +113,7 @@ fn look(engine: &Engine<MemVfs>) {
     drop(engine.lost());
     assert_eq!(engine.snapshot_reader(OTHER).unwrap().id(), LogId::new(1, 1));
     // A batch is accepted and readable before it is durable.
-    let mut batch = WriteBatch::new();
-    batch.vote(OTHER, Vote::new(9, 9, *b"taken"));
-    engine.write(batch).unwrap().on_durable(drop);
+    submit(engine, WriteBatch::new().vote(OTHER, Vote::new(9, 9, *b"taken"))).on_durable(drop);
     assert_eq!(engine.group(OTHER).unwrap().vote.unwrap(), Vote::new(9, 9, *b"taken"));
 }
 
@@ -184,13 +171,7 @@ fn a_store_on_a_hung_disk_can_be_abandoned_and_reopened() {
     for nth in 1.. {
         let (vfs, engine) = started(Driver::Caller);
         let told = listen(&engine);
-        let tickets: Vec<_> = (301..=400)
-            .map(|index| {
-                let mut batch = WriteBatch::new();
-                batch.append(G, entry(index));
-                engine.write(batch).unwrap()
-            })
-            .collect();
+        let tickets: Vec<_> = (301..=400).map(|index| engine.write(LOG.batch([index])).unwrap()).collect();
         let (last, state) = (engine.write(WriteBatch::new()).unwrap(), vfs.state.clone());
         // Not earlier, because the submitting thread preallocates segments itself.
         *vfs.state.0.lock().unwrap() = State { nth: Some(nth), writes: true, ..State::default() };
@@ -224,22 +205,9 @@ fn a_store_on_a_hung_disk_can_be_abandoned_and_reopened() {
         let there = engine.group(G).unwrap().last.index.0;
         assert!((300 + durable..=400).contains(&there), "{durable} acknowledged, last index {there}");
         let read = engine.read(G, Index(301)..Index(there + 1), u64::MAX).unwrap();
-        assert!(read.iter().eq((301..=there).map(entry).collect::<Vec<_>>().iter()));
+        assert!(read == LOG.entries(301..=there));
     }
     assert!(stalled.iter().any(|what| what == "HIGHWATER") && stalled.len() > 10, "{stalled:?}");
-}
-
-/// Makes the selected calls hang while the returned mutex is locked.
-fn hang(disk: &MemVfs, which: impl Fn(&Call) -> bool + Send + Sync + 'static) -> Arc<Mutex<()>> {
-    let answers = Arc::<Mutex<()>>::default();
-    let waits = answers.clone();
-    disk.set_faults(Some(Arc::new(move |call: &Call| {
-        if which(call) {
-            drop(waits.lock());
-        }
-        None
-    })));
-    answers
 }
 
 /// Subscribes to stalls of a millisecond or more.
@@ -254,17 +222,12 @@ fn listen(engine: &Engine<MemVfs>) -> mpsc::Receiver<Duration> {
 
 #[test]
 fn two_concurrent_hung_syncs_are_both_reported() {
-    let options = without_threads();
-    let (disk, engine) =
-        with_group(&CreateOptions { segment_bytes: 1 << 20, ..CreateOptions::new(1, 1) }, options);
-    let (answers, told) = (hang(&disk, |call| call.kind == CallKind::SyncData), listen(&engine));
-    let stalled = answers.lock().unwrap();
+    let (disk, engine) = with_group(&aligned_segments_of(1 << 20), without_threads());
+    let (stalled, told) = (disk.hang(|call| call.kind == CallKind::SyncData), listen(&engine));
     std::thread::scope(|scope| {
         let heard = [1, 2].map(|index| {
             // Large enough to be written without waiting for the previous frame's fsync.
-            let mut batch = WriteBatch::new();
-            batch.append(G, Entry::command(index, 1, vec![1; 100_000]));
-            let ticket = engine.write(batch).unwrap();
+            let ticket = engine.write(Log::text(100_000).batch([index])).unwrap();
             scope.spawn(move || assert_eq!(ticket.wait(), Outcome::Durable));
             told.recv_timeout(PATIENCE).is_ok()
         });
@@ -279,15 +242,14 @@ fn two_concurrent_hung_syncs_are_both_reported() {
 fn a_wait_for_a_hung_preallocation_is_reported_and_ended_by_abandon() {
     let (vfs, engine) = started(Driver::Caller);
     let prepares = |call: &Call| call.kind == CallKind::Write && call.path.starts_with("spare-");
-    let (answers, told) = (hang(&vfs.disk, prepares), listen(&engine));
-    let stalled = answers.lock().unwrap();
+    let (stalled, told) = (vfs.disk.hang(prepares), listen(&engine));
     let (done, answered) = mpsc::channel();
     std::thread::scope(|scope| {
         let engine = &engine;
         let heard = [(G, 301), (OTHER, 2)].map(|(group, next)| {
             let done = done.clone();
             scope.spawn(move || {
-                let refused = (next..).find_map(|index| engine.append(group, &[entry(index)]).err());
+                let refused = (next..).find_map(|index| engine.append(group, &[LOG.entry(index)]).err());
                 done.send((group, refused)).unwrap();
             });
             told.recv_timeout(PATIENCE).is_ok()
@@ -305,21 +267,19 @@ fn a_wait_for_a_hung_preallocation_is_reported_and_ended_by_abandon() {
 /// A slow disk is not stalled: the stall time is measured from the last call that returned.
 #[test]
 fn each_preallocation_write_resets_the_stall_timer() {
-    let disk = new_store(&CreateOptions { segment_bytes: 4 << 20, ..CreateOptions::new(1, 1) });
-    let options = without_threads();
-    let engine = Arc::new(Engine::open_in(disk.clone(), options).unwrap().0);
+    let disk = new_store(&aligned_segments_of(4 << 20));
+    let engine = Arc::new(Engine::open_in(disk.clone(), without_threads()).unwrap().0);
     engine.create_group(G).unwrap();
     let (host, before) = (Arc::downgrade(&engine), Mutex::new(None::<Instant>));
     let (tell, told) = mpsc::channel();
-    disk.set_faults(Some(Arc::new(move |call: &Call| {
+    disk.watch(move |call| {
         if call.kind == CallKind::Write && call.path.starts_with("spare-") {
             let stalled = host.upgrade().unwrap().status().stalled.unwrap();
             let before = before.lock().unwrap().replace(Instant::now());
             tell.send((stalled, before.map(|before| before.elapsed()))).unwrap();
             std::thread::sleep(Duration::from_millis(1));
         }
-        None
-    })));
+    });
     let mut calls = Vec::new();
     for index in 1.. {
         engine.append(G, &[Entry::command(index, 1, vec![1; 500_000])]).unwrap();
@@ -338,21 +298,15 @@ fn abandon_wakes_a_blocked_submitter() {
     for before in 0..16 {
         let (vfs, engine) = started(Driver::Threads);
         // This leaves preallocated segments. Otherwise the first batch might find no space, and no frame would be written.
-        engine.record_external_snapshot(G, LogId::new(150, 1), Digest([1; 32])).unwrap();
-        engine.compact_prefix(G, Index(150)).unwrap();
-        append(&engine, G, 301..=300 + before);
+        compact_to(&engine, G, LogId::new(150, 1));
+        LOG.append(&engine, 301..=300 + before);
         engine.maintain().unwrap();
-        let (answers, told) = (hang(&vfs.disk, |_| true), listen(&engine));
-        let stalled = answers.lock().unwrap();
+        let (stalled, told) = (vfs.disk.hang(|_| true), listen(&engine));
         let (done, answered) = mpsc::channel();
         std::thread::scope(|scope| {
             let engine = &engine;
             scope.spawn(move || {
-                let submit = |index| {
-                    let mut batch = WriteBatch::new();
-                    batch.append(G, entry(index));
-                    engine.write(batch).map(drop).err()
-                };
+                let submit = |index| engine.write(LOG.batch([index])).map(drop).err();
                 done.send((301 + before..).find_map(submit)).unwrap();
             });
             // Two stalls are reported: the frame being written, and the batch waiting for space.
@@ -373,26 +327,22 @@ fn abandon_wakes_a_blocked_submitter() {
 #[test]
 fn a_hung_watermark_save_does_not_delay_callbacks() {
     let options = Options { mark_when_idle: Some(Duration::from_millis(1)), ..Options::default() };
-    let (disk, engine) =
-        with_group(&CreateOptions { segment_bytes: 64 << 10, ..CreateOptions::new(1, 1) }, options);
+    let (disk, engine) = with_group(&aligned_segments_of(64 << 10), options);
     // The first save of the watermark may be the one that follows every open.
     let store = engine.identity().store;
     let reached = || seawall::internals::read_high_water(&disk, &store).unwrap().unwrap().position;
     while reached() < engine.status().durable {
         std::thread::yield_now();
     }
-    let (tell, marks) = mpsc::channel();
-    let answers = hang(&disk, move |call| call.path == "HIGHWATER" && tell.send(()).is_ok());
-    let stalled = answers.lock().unwrap();
+    let stalled = disk.hang(|call| call.path == "HIGHWATER");
     engine.create_group(OTHER).unwrap();
-    let marks = marks.recv_timeout(PATIENCE).map(|()| marks);
+    let marks = stalled.wait();
     let (done, answered) = mpsc::channel();
-    let mut batch = WriteBatch::new();
-    batch.vote(G, Vote::new(1, 1, *b"beside"));
-    engine.write(batch).unwrap().on_durable(move |outcome| done.send(outcome).unwrap());
+    submit(&engine, WriteBatch::new().vote(G, Vote::new(1, 1, *b"beside")))
+        .on_durable(move |outcome| done.send(outcome).unwrap());
     let outcome = answered.recv_timeout(PATIENCE);
     drop(stalled);
-    assert!(marks.is_ok(), "an idle store saves its watermark");
+    assert!(marks, "an idle store saves its watermark");
     assert_eq!(outcome, Ok(Outcome::Durable));
 }
 
@@ -400,29 +350,20 @@ fn a_hung_watermark_save_does_not_delay_callbacks() {
 #[test]
 fn a_wait_for_admission_times_out_when_a_sync_hangs() {
     let options = Options { max_in_flight_entries: 1, ..Options::default() };
-    let (disk, engine) =
-        with_group(&CreateOptions { segment_bytes: 64 << 10, ..CreateOptions::new(1, 1) }, options);
+    let (disk, engine) = with_group(&aligned_segments_of(64 << 10), options);
     // Keep the driver thread busy, or it might write the frame first.
     let ((tell, busy), (go_on, wait)) = (mpsc::channel(), mpsc::channel::<()>());
-    let mut vote = WriteBatch::new();
-    vote.vote(G, Vote::new(1, 1, *b"before"));
-    engine.write(vote).unwrap().signal(move |_| {
+    submit(&engine, WriteBatch::new().vote(G, Vote::new(1, 1, *b"before"))).signal(move |_| {
         tell.send(()).unwrap();
         let _ = wait.recv();
     });
     busy.recv().unwrap();
-    let answers = hang(&disk, |call| call.kind == CallKind::SyncData);
-    let stalled = answers.lock().unwrap();
-    let append = |index| {
-        let mut batch = WriteBatch::new();
-        batch.append(G, entry(index));
-        batch
-    };
+    let stalled = disk.hang(|call| call.kind == CallKind::SyncData);
     // This batch stays queued, because no thread waits for it and no frame is in flight.
-    let queued = engine.write(append(1)).unwrap();
+    let queued = engine.write(LOG.batch([1])).unwrap();
     let (done, answered) = mpsc::channel();
     std::thread::scope(|scope| {
-        let waits = || engine.write_timeout(append(2), Duration::from_millis(1)).err();
+        let waits = || engine.write_timeout(LOG.batch([2]), Duration::from_millis(1)).err();
         scope.spawn(move || done.send(waits()).unwrap());
         let refused = answered.recv_timeout(PATIENCE);
         drop((stalled, go_on));
@@ -439,9 +380,7 @@ fn abandon_wakes_a_repair_that_waits_for_a_hung_write() {
     let victim = Entry::command(301, 1, *b"an entry in the active segment");
     engine.append(G, std::slice::from_ref(&victim)).unwrap();
     corrupt(&vfs.disk, &victim.data);
-    let mut batch = WriteBatch::new();
-    batch.append(G, entry(302));
-    let ticket = engine.write(batch).unwrap();
+    let ticket = engine.write(LOG.batch([302])).unwrap();
     *vfs.state.0.lock().unwrap() = State { nth: Some(1), writes: true, ..State::default() };
     std::thread::scope(|scope| {
         let writes = scope.spawn(move || ticket.wait());
@@ -462,13 +401,10 @@ fn abandon_wakes_a_repair_that_waits_for_a_hung_write() {
 #[test]
 fn abandon_on_stall_poisons_the_store_when_a_sync_hangs() {
     let (vfs, engine) = started(Driver::Threads);
-    let answers = hang(&vfs.disk, |call| call.kind == CallKind::SyncData);
-    let stalled = answers.lock().unwrap();
+    let stalled = vfs.disk.hang(|call| call.kind == CallKind::SyncData);
     let (tell, told) = mpsc::channel();
     engine.abandon_on_stall(Duration::from_millis(1), move |since| tell.send(since).unwrap()).unwrap();
-    let mut batch = WriteBatch::new();
-    batch.vote(OTHER, Vote::new(9, 9, *b"in doubt"));
-    let ticket = engine.write(batch).unwrap();
+    let ticket = submit(&engine, WriteBatch::new().vote(OTHER, Vote::new(9, 9, *b"in doubt")));
     let outcome = ticket.wait_for(PATIENCE);
     let told = told.recv_timeout(PATIENCE);
     drop(stalled);
@@ -480,11 +416,8 @@ fn abandon_on_stall_poisons_the_store_when_a_sync_hangs() {
 #[test]
 fn abandon_on_stall_also_applies_during_close() {
     let (vfs, engine) = started(Driver::Caller);
-    let answers = hang(&vfs.disk, |call| call.kind == CallKind::SyncData);
-    let stalled = answers.lock().unwrap();
-    let mut batch = WriteBatch::new();
-    batch.vote(OTHER, Vote::new(9, 9, *b"in doubt"));
-    let ticket = engine.write(batch).unwrap();
+    let stalled = vfs.disk.hang(|call| call.kind == CallKind::SyncData);
+    let ticket = submit(&engine, WriteBatch::new().vote(OTHER, Vote::new(9, 9, *b"in doubt")));
     let (tell, told) = mpsc::channel();
     engine.abandon_on_stall(Duration::from_millis(1), move |since| tell.send(since).unwrap()).unwrap();
     std::thread::scope(|scope| {
@@ -512,13 +445,7 @@ fn closing_an_abandoned_store_fails_and_is_not_a_clean_shutdown() {
 fn a_snapshot_rejected_by_an_abandoned_store_is_removed_by_the_next_open() {
     let (vfs, engine) = started(Driver::Caller);
     let writer = engine.snapshot_writer(G, LogId::new(300, 1), b"").unwrap();
-    let (tell, removed) = mpsc::channel();
-    vfs.disk.set_faults(Some(Arc::new(move |call: &Call| {
-        if call.kind == CallKind::Remove && call.path.starts_with("snapshots/") {
-            tell.send(call.path.clone()).unwrap();
-        }
-        None
-    })));
+    let removed = vfs.disk.calls(|call| call.kind == CallKind::Remove && call.path.starts_with("snapshots/"));
     engine.abandon();
     assert!(matches!(writer.publish(), Err(Error::Poisoned { .. })));
     assert_eq!(removed.try_iter().count(), 0);
@@ -532,16 +459,15 @@ fn a_snapshot_rejected_by_an_abandoned_store_is_removed_by_the_next_open() {
 fn a_failed_write_or_sync_is_not_a_stall() {
     for kind in [CallKind::Write, CallKind::SyncData] {
         let (vfs, engine) = started(Driver::Caller);
-        vfs.disk
-            .set_faults(Some(Arc::new(move |call: &Call| (call.kind == kind).then_some(Fault::Errno(5)))));
-        assert!(engine.append(G, &[entry(301)]).is_err());
+        vfs.disk.fail(EIO, move |call| call.kind == kind);
+        assert!(engine.append(G, &[LOG.entry(301)]).is_err());
         assert_eq!(engine.status().stalled, None);
     }
 }
 
 #[test]
 fn a_stalled_rotation_blocks_only_writers() {
-    let act = |engine: &Engine<_>| append(engine, G, 301..=330);
+    let act = |engine: &Engine<_>| LOG.append(engine, 301..=330);
     // A stalled preallocation blocks only the batches that need the segment, and a vote does not.
     let is_spare = |what: &str| what.starts_with("spare-");
     let stalled = check(Driver::Caller, nothing, act, is_spare);
@@ -553,7 +479,7 @@ fn a_stalled_rotation_blocks_only_writers() {
 
 #[test]
 fn a_stall_with_background_threads_blocks_neither_reads_nor_submissions() {
-    check(Driver::Threads, nothing, |engine| append(engine, G, 301..=306), |_| false);
+    check(Driver::Threads, nothing, |engine| LOG.append(engine, 301..=306), |_| false);
 }
 
 #[test]
@@ -568,8 +494,8 @@ fn stalled_recycling_does_not_block_votes() {
 
 #[test]
 fn a_stalled_repair_does_not_block_reads() {
-    let act = |engine: &Engine<_>| assert!(engine.repair(G, &entry(150)).unwrap());
-    let stalled = check(Driver::Caller, |vfs, _| corrupt(&vfs.disk, &entry(150).data), act, |_| false);
+    let act = |engine: &Engine<_>| assert!(engine.repair(G, &LOG.entry(150)).unwrap());
+    let stalled = check(Driver::Caller, |vfs, _| corrupt(&vfs.disk, &LOG.entry(150).data), act, |_| false);
     for what in ["EVIDENCE", "repair.new", "the directory"] {
         assert!(stalled.iter().any(|stalled| stalled == what), "{stalled:?}");
     }
@@ -578,16 +504,14 @@ fn a_stalled_repair_does_not_block_reads() {
 #[test]
 fn a_scrub_stalled_on_the_audit_log_does_not_block_votes() {
     let act = |engine: &Engine<_>| assert_eq!(engine.scrub(u64::MAX).unwrap().lost.len(), 1);
-    let stalled = check(Driver::Caller, |vfs, _| corrupt(&vfs.disk, &entry(150).data), act, |_| true);
+    let stalled = check(Driver::Caller, |vfs, _| corrupt(&vfs.disk, &LOG.entry(150).data), act, |_| true);
     assert!(stalled.iter().any(|what| what == "EVIDENCE"), "{stalled:?}");
 }
 
 #[test]
 fn the_status_has_the_age_of_the_oldest_record_that_is_not_durable() {
-    let vfs = new_store(&CreateOptions { segment_bytes: 64 << 10, ..CreateOptions::new(1, 1) });
-    let (engine, _) = Engine::open_in(vfs, without_threads()).unwrap();
-    engine.create_group(G).unwrap();
-    let submit = |index| engine.write(WriteBatch::new().append(G, entry(index)).clone()).unwrap();
+    let (_, engine) = with_group(&aligned_segments_of(64 << 10), without_threads());
+    let submit = |index| engine.write(WriteBatch::new().append(G, LOG.entry(index)).clone()).unwrap();
     for first in [1, 3] {
         assert_eq!(engine.status().in_flight_age, None);
         let (before, _older, after) = (Instant::now(), submit(first), Instant::now());

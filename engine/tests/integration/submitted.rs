@@ -10,10 +10,9 @@ use seawall::{
     Digest, Driver, Engine, Entry, Error, GroupId, Index, LogId, Options, Outcome, OverloadReason, Vote,
     WriteBatch,
 };
+use seawall_testkit::faults::Inject;
+use seawall_testkit::fixtures::{G, Log, OTHER, open_intact, segments_of, with_group, without_threads};
 
-use seawall_testkit::fixtures::{G, segments_of, with_group, without_threads};
-
-const OTHER: GroupId = GroupId(2);
 /// How long a caller may wait before it counts as hung.
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -26,24 +25,7 @@ fn opened(segment_bytes: u64, options: Options) -> (MemVfs, Engine<MemVfs>) {
     with_group(&segments_of(segment_bytes), options)
 }
 
-/// A batch with one entry of `len` bytes.
-fn sized(group: GroupId, index: u64, len: usize) -> WriteBatch {
-    let mut batch = WriteBatch::new();
-    batch.append(group, Entry::command(index, 1, vec![7; len]));
-    batch
-}
-
-fn entry(index: u64, term: u64) -> Entry {
-    Entry::command(index, term, vec![u8::try_from(index).unwrap(); 10])
-}
-
-fn entries(indexes: std::ops::RangeInclusive<u64>, term: u64) -> WriteBatch {
-    let mut batch = WriteBatch::new();
-    for index in indexes {
-        batch.append(G, entry(index, term));
-    }
-    batch
-}
+const LOG: Log = Log::text(10);
 
 fn terms(engine: &Engine<MemVfs>) -> Vec<u64> {
     let read = engine.read_present(G, Index(1)..Index(100), u64::MAX).unwrap();
@@ -53,16 +35,16 @@ fn terms(engine: &Engine<MemVfs>) -> Vec<u64> {
 #[test]
 fn a_rejected_batch_leaves_pending_writes_unchanged() {
     let engine = fresh(Driver::Caller);
-    let ticket = engine.write(entries(1..=4, 1)).unwrap();
+    let ticket = engine.write(LOG.batch(1..=4)).unwrap();
     let before = engine.status();
     let mut batch = WriteBatch::new();
     batch.vote(G, Vote::new(2, 0, *b"me")).truncate_suffix(G, Index(3));
     for index in 3..=6 {
-        batch.append(G, entry(index, 2));
+        batch.append(G, LOG.term(2).entry(index));
     }
-    batch.create_group(OTHER).append(OTHER, entry(1, 2));
-    batch.remove_group(G).create_group(G).append(G, entry(1, 3));
-    batch.append(G, entry(9, 3));
+    batch.create_group(OTHER).append(OTHER, LOG.term(2).entry(1));
+    batch.remove_group(G).create_group(G).append(G, LOG.term(3).entry(1));
+    batch.append(G, LOG.term(3).entry(9));
     assert!(matches!(engine.write(batch), Err(Error::Gap { .. })));
     assert_eq!(seawall::Status { in_flight_age: before.in_flight_age, ..engine.status() }, before);
     assert_eq!(terms(&engine), [1; 4]);
@@ -75,16 +57,16 @@ fn a_rejected_batch_leaves_pending_writes_unchanged() {
 fn a_refused_truncation_makes_no_entry_durable() {
     let engine = fresh(Driver::Caller);
     engine.create_group(OTHER).unwrap();
-    drop(engine.write(entries(1..=5, 1)).unwrap());
+    drop(engine.write(LOG.batch(1..=5)).unwrap());
     let flush = engine.begin_flush().unwrap().unwrap();
-    drop(engine.write(entries(6..=10, 1)).unwrap());
+    drop(engine.write(LOG.batch(6..=10)).unwrap());
     flush.sync().acknowledge().unwrap();
     let mut batch = WriteBatch::new();
     batch
         .truncate_suffix(G, Index(4))
-        .append(OTHER, entry(1, 2))
-        .append(G, entry(4, 2))
-        .append(G, entry(9, 2));
+        .append(OTHER, LOG.term(2).entry(1))
+        .append(G, LOG.term(2).entry(4))
+        .append(G, LOG.term(2).entry(9));
     assert!(matches!(engine.write(batch), Err(Error::Gap { .. })));
     assert_eq!(engine.group(G).unwrap().durable_last, Index(5));
     assert_eq!(terms(&engine), [1; 10]);
@@ -154,10 +136,10 @@ proptest! {
 #[test]
 fn pending_entries_are_readable_after_a_compaction_beyond_the_log() {
     let engine = fresh(Driver::Caller);
-    let first = engine.write(entries(1..=3, 1)).unwrap();
+    let first = engine.write(LOG.batch(1..=3)).unwrap();
     let mut batch = WriteBatch::new();
     batch.external_snapshot(G, LogId::new(5, 1), Digest([1; 32])).compact_prefix(G, Index(5));
-    batch.append(G, entry(6, 1)).append(G, entry(6, 1)).append(G, entry(7, 2));
+    batch.append(G, LOG.entry(6)).append(G, LOG.entry(6)).append(G, LOG.term(2).entry(7));
     let second = engine.write(batch).unwrap();
     assert_eq!(terms(&engine), [1, 2]);
     assert_eq!([first.wait(), second.wait()], [Outcome::Durable; 2]);
@@ -167,9 +149,9 @@ fn pending_entries_are_readable_after_a_compaction_beyond_the_log() {
 #[test]
 fn pending_entries_are_readable_after_a_truncation() {
     let engine = fresh(Driver::Caller);
-    drop(engine.write(entries(1..=4, 1)).unwrap());
+    drop(engine.write(LOG.batch(1..=4)).unwrap());
     let mut batch = WriteBatch::new();
-    batch.truncate_suffix(G, Index(3)).append(G, entry(3, 2));
+    batch.truncate_suffix(G, Index(3)).append(G, LOG.term(2).entry(3));
     let ticket = engine.write(batch).unwrap();
     assert_eq!(terms(&engine), [1, 1, 2]);
     assert_eq!(ticket.wait(), Outcome::Durable);
@@ -182,20 +164,24 @@ fn a_duplicate_entry_is_not_written_again() {
     let engine = fresh(Driver::Caller);
     engine.create_group(OTHER).unwrap();
     let submitted = || engine.status().submitted.0;
-    let durable = [entry(1, 1), entry(2, 2)];
+    let durable = [LOG.entry(1), LOG.term(2).entry(2)];
     engine.append(G, &durable).unwrap();
     let before = submitted();
     engine.append(G, &durable).unwrap();
     assert_eq!(submitted(), before);
     let mut batch = WriteBatch::new();
-    batch.append(G, entry(3, 2)).append(OTHER, entry(1, 1)).append(OTHER, entry(2, 1)).append(G, entry(4, 3));
-    batch.append(G, entry(3, 2)).append(OTHER, entry(1, 1));
+    batch
+        .append(G, LOG.term(2).entry(3))
+        .append(OTHER, LOG.entry(1))
+        .append(OTHER, LOG.entry(2))
+        .append(G, LOG.term(3).entry(4));
+    batch.append(G, LOG.term(2).entry(3)).append(OTHER, LOG.entry(1));
     for _ in 0..2 {
         drop(engine.write(batch.clone()).unwrap());
         assert_eq!(submitted(), before + 4);
     }
     assert_eq!(terms(&engine), [1, 2, 2, 3]);
-    assert_eq!(engine.read(OTHER, Index(1)..Index(3), u64::MAX).unwrap(), [entry(1, 1), entry(2, 1)]);
+    assert_eq!(engine.read(OTHER, Index(1)..Index(3), u64::MAX).unwrap(), [LOG.entry(1), LOG.entry(2)]);
 }
 
 /// Blocks on a future, parking the current thread until it is woken.
@@ -227,9 +213,7 @@ fn all_callers_of_one_frame_get_the_outcome() {
             let engine = &engine;
             scope.spawn(move || {
                 for index in 1..=EACH {
-                    let mut batch = WriteBatch::new();
-                    batch.append(group, entry(index, 1));
-                    let ticket = engine.write(batch).unwrap();
+                    let ticket = engine.write(LOG.of(group).batch([index])).unwrap();
                     let (sender, receiver) = std::sync::mpsc::channel();
                     let tell = move |outcome| sender.send(outcome).unwrap();
                     let outcome = match index % 4 {
@@ -258,13 +242,13 @@ fn all_callers_of_one_frame_get_the_outcome() {
 #[test]
 fn a_batch_waits_only_while_the_in_flight_limit_is_reached() {
     let (_, engine) = opened(64 << 10, Options { max_in_flight_entries: 1, ..without_threads() });
-    drop(engine.write(entries(1..=1, 1)).unwrap());
-    drop(engine.write_timeout(entries(2..=2, 1), PATIENCE).unwrap());
+    drop(engine.write(LOG.batch([1])).unwrap());
+    drop(engine.write_timeout(LOG.batch([2]), PATIENCE).unwrap());
     let flush = engine.begin_flush().unwrap().unwrap();
     let engine = Arc::new(engine);
     let (done, waited) = mpsc::channel();
     let waiting = engine.clone();
-    std::thread::spawn(move || done.send(waiting.write_timeout(entries(3..=3, 1), Duration::MAX).is_ok()));
+    std::thread::spawn(move || done.send(waiting.write_timeout(LOG.batch([3]), Duration::MAX).is_ok()));
     assert!(waited.recv_timeout(Duration::from_millis(50)).is_err(), "the in-flight limit is reached");
     flush.sync().acknowledge().unwrap();
     assert_eq!(waited.recv_timeout(PATIENCE), Ok(true));
@@ -282,16 +266,16 @@ fn completed_batches_free_in_flight_capacity() {
     let (_, engine) = opened(64 << 10, limits);
     engine.create_group(OTHER).unwrap();
     for index in 1..=50 {
-        drop(engine.write(sized(G, index, 1)).unwrap());
-        drop(engine.write(sized(OTHER, index, 800)).unwrap());
+        drop(engine.write(Log::text(1).batch([index])).unwrap());
+        drop(engine.write(Log::text(800).of(OTHER).batch([index])).unwrap());
         engine.begin_flush().unwrap().unwrap().sync().acknowledge().unwrap();
         assert_eq!(engine.status().in_flight_bytes, 0);
     }
     // One group leaves half of the in-flight limit to the others.
-    drop(engine.write(sized(G, 51, 1_200)).unwrap());
-    let refused = engine.write(sized(G, 52, 1_200)).map(drop).unwrap_err();
+    drop(engine.write(Log::text(1_200).batch([51])).unwrap());
+    let refused = engine.write(Log::text(1_200).batch([52])).map(drop).unwrap_err();
     assert!(matches!(refused, Error::Overloaded { reason: OverloadReason::GroupShare, .. }), "{refused}");
-    drop(engine.write(sized(OTHER, 51, 1_200)).unwrap());
+    drop(engine.write(Log::text(1_200).of(OTHER).batch([51])).unwrap());
 }
 
 /// The application writes as many frames as allowed and syncs none. After a crash, recovery has space to copy them, even
@@ -304,13 +288,12 @@ fn recovery_has_space_to_rewrite_all_in_flight_frames() {
         assert!(groups > 10);
         let mut flushes = Vec::new();
         for index in 1.. {
-            drop(engine.write(sized(G, index, len)).unwrap());
+            drop(engine.write(Log::text(len).batch([index])).unwrap());
             let Some(flush) = engine.begin_flush().unwrap() else { break };
             flushes.push(flush);
         }
         assert!(flushes.len() == syncs as usize || syncs == 64 && flushes.len() > 1, "{}", flushes.len());
-        let (engine, report) = Engine::open_in(MemVfs::from_image(vfs.image()), without_threads()).unwrap();
-        assert!(!report.is_alarm(), "{report}");
+        let engine = open_intact(&MemVfs::from_image(vfs.image()), without_threads());
         assert_eq!(engine.group(G).unwrap().last.index, Index(flushes.len() as u64));
     }
 }
@@ -319,19 +302,13 @@ fn recovery_has_space_to_rewrite_all_in_flight_frames() {
 #[test]
 fn a_large_frame_is_written_during_a_sync() {
     let (vfs, engine) = opened(1 << 20, without_threads());
-    drop(engine.write(sized(G, 1, 10)).unwrap());
+    drop(engine.write(Log::text(10).batch([1])).unwrap());
     let held = engine.begin_flush().unwrap().unwrap();
-    let ticket = engine.write(sized(G, 2, 10)).unwrap();
-    let (told, written) = mpsc::channel();
-    vfs.set_faults(Some(Arc::new(move |call| {
-        if call.kind == CallKind::Write && call.path.ends_with(".seg") {
-            let _ = told.send(());
-        }
-        None
-    })));
+    let ticket = engine.write(Log::text(10).batch([2])).unwrap();
+    let written = vfs.calls(|call| call.kind == CallKind::Write && call.path.ends_with(".seg"));
     let waiting = std::thread::spawn(move || ticket.wait());
     assert!(written.recv_timeout(Duration::from_millis(50)).is_err(), "a small frame must wait");
-    drop(engine.write(sized(G, 3, 100_000)).unwrap());
+    drop(engine.write(Log::text(100_000).batch([3])).unwrap());
     assert!(written.recv_timeout(PATIENCE).is_ok());
     held.sync().acknowledge().unwrap();
     assert_eq!(waiting.join().unwrap(), Outcome::Durable);
@@ -341,19 +318,13 @@ fn a_large_frame_is_written_during_a_sync() {
 #[test]
 fn file_handles_are_reused() {
     let (vfs, engine) = opened(64 << 10, Options { max_syncs_in_flight: 3, ..without_threads() });
-    let (told, opens) = mpsc::channel();
-    vfs.set_faults(Some(Arc::new(move |call| {
-        if call.kind == CallKind::Open && call.path.ends_with(".seg") {
-            let _ = told.send(call.path.clone());
-        }
-        None
-    })));
-    (1..=9).for_each(|index| engine.append(G, &[entry(index, 1)]).unwrap());
-    assert_eq!(opens.try_iter().collect::<Vec<_>>(), Vec::<String>::new());
+    let opens = vfs.calls(|call| call.kind == CallKind::Open && call.path.ends_with(".seg"));
+    LOG.append(&engine, 1..=9);
+    assert_eq!(opens.try_iter().map(|call| call.path).collect::<Vec<_>>(), Vec::<String>::new());
     vfs.set_faults(None);
     for first in (10..=159).step_by(3) {
         let begun = (first..first + 3).map(|index| {
-            drop(engine.write(sized(G, index, 2_500)).unwrap());
+            drop(engine.write(Log::text(2_500).batch([index])).unwrap());
             engine.begin_flush().unwrap().unwrap()
         });
         let begun: Vec<_> = begun.collect();
@@ -362,8 +333,7 @@ fn file_handles_are_reused() {
     assert!(engine.status().segments > 5);
     assert_eq!(engine.read(G, Index(1)..Index(160), u64::MAX).unwrap().len(), 159);
     drop(engine);
-    let (engine, report) = Engine::open_in(vfs, without_threads()).unwrap();
-    assert!(!report.is_alarm(), "{report}");
+    let engine = open_intact(&vfs, without_threads());
     assert_eq!(engine.read(G, Index(1)..Index(160), u64::MAX).unwrap().len(), 159);
 }
 
@@ -371,7 +341,7 @@ fn file_handles_are_reused() {
 #[test]
 fn background_threads_commit_unawaited_batches_and_run_callbacks() {
     let engine = fresh(Driver::Threads);
-    let ticket = engine.write(entries(1..=1, 1)).unwrap();
+    let ticket = engine.write(LOG.batch([1])).unwrap();
     let position = ticket.position();
     drop(ticket);
     let settled = (0..3_000).any(|_| {
@@ -387,9 +357,9 @@ fn background_threads_commit_unawaited_batches_and_run_callbacks() {
             let thread = std::thread::current().name().map(str::to_owned);
             called.lock().unwrap().push((thread, outcome));
         };
-        engine.write_then(entries(index..=index, 1), callback).unwrap();
+        engine.write_then(LOG.batch([index]), callback).unwrap();
     }
-    assert_eq!(engine.write(entries(5..=5, 1)).unwrap().wait_for(PATIENCE), Some(Outcome::Durable));
+    assert_eq!(engine.write(LOG.batch([5])).unwrap().wait_for(PATIENCE), Some(Outcome::Durable));
     drop(engine);
     let expected = (Some("seawall-delivery".to_owned()), Outcome::Durable);
     assert_eq!(*called.lock().unwrap(), vec![expected; 3]);
@@ -399,31 +369,21 @@ fn background_threads_commit_unawaited_batches_and_run_callbacks() {
 #[test]
 fn drop_waits_only_for_the_engines_own_syncs() {
     let (_, engine) = opened(64 << 10, without_threads());
-    let ticket = engine.write(entries(1..=1, 1)).unwrap();
+    let ticket = engine.write(LOG.batch([1])).unwrap();
     let flush = engine.begin_flush().unwrap().unwrap();
     drop(engine);
     assert_eq!(ticket.outcome(), Some(Outcome::Unknown));
     drop(flush);
 
     let (vfs, engine) = opened(64 << 10, without_threads());
-    let ticket = engine.write(entries(1..=1, 1)).unwrap();
-    let (began, syncing) = mpsc::channel();
-    let (go_on, wait) = mpsc::channel::<()>();
-    let wait = Mutex::new(wait);
-    vfs.set_faults(Some(Arc::new(move |call| {
-        if call.kind == CallKind::SyncData {
-            let _ = began.send(());
-            // Until the other end is dropped.
-            let _ = wait.lock().unwrap().recv();
-        }
-        None
-    })));
+    let ticket = engine.write(LOG.batch([1])).unwrap();
+    let hang = vfs.hang(|call| call.kind == CallKind::SyncData);
     let waiting = std::thread::spawn(move || ticket.wait());
-    syncing.recv_timeout(PATIENCE).unwrap();
+    assert!(hang.wait());
     let dropping = std::thread::spawn(move || drop(engine));
     std::thread::sleep(Duration::from_millis(50));
     assert!(!dropping.is_finished(), "a sync is under way");
-    drop(go_on);
+    drop(hang);
     assert_eq!(waiting.join().unwrap(), Outcome::Durable);
     dropping.join().unwrap();
 }
@@ -438,30 +398,29 @@ fn a_stall_is_reported_once_for_each_frame() {
         let _ = tell.send(since);
     };
     engine.on_stall(limit, watch).unwrap();
-    drop(engine.write(entries(1..=1, 1)).unwrap());
+    drop(engine.write(LOG.batch([1])).unwrap());
     let held = engine.begin_flush().unwrap().unwrap();
     assert!(told.recv_timeout(3 * limit).is_err(), "a flush held by the application is not a stall");
     assert_eq!(engine.status().stalled, None);
     held.sync().acknowledge().unwrap();
     let (go_on, wait) = mpsc::channel();
     let wait = Mutex::new(wait);
-    vfs.set_faults(Some(Arc::new(move |call| {
+    vfs.watch(move |call| {
         if call.kind == CallKind::SyncData && call.path.ends_with(".seg") {
             let _: Result<(), _> = wait.lock().unwrap().recv();
         }
-        None
-    })));
+    });
     std::thread::scope(|scope| {
         // Dropped if an assertion fails, so that no thread hangs.
         let go_on = go_on;
         for index in 2..=4 {
-            let ticket = engine.write(entries(index..=index, 1)).unwrap();
+            let ticket = engine.write(LOG.batch([index])).unwrap();
             let waiting = scope.spawn(move || ticket.wait());
             assert!(told.recv_timeout(PATIENCE).unwrap() >= limit);
             assert!(engine.status().stalled.unwrap() >= limit);
             assert!(told.recv_timeout(3 * limit).is_err(), "the stall was reported twice");
             if index == 4 {
-                let queued = engine.write(entries(5..=5, 1)).unwrap();
+                let queued = engine.write(LOG.batch([5])).unwrap();
                 engine.abandon();
                 assert_eq!(queued.outcome(), Some(Outcome::NotDurable));
             }

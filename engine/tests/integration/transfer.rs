@@ -1,6 +1,5 @@
 //! Snapshot transfer: bad input, limits, threads and chunk boundaries. The checker's row "transfer" covers crashes.
 
-use std::io::{Read, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -13,20 +12,18 @@ use seawall::{
 use seawall_format::layout::Field;
 use seawall_format::mend;
 use seawall_format::snapshot::{FileName, Manifest, ManifestBytes};
-
-use seawall_testkit::fixtures::{noise, small_chunks};
+use seawall_testkit::faults::Inject;
+use seawall_testkit::fixtures::{noise, small_chunks, snapshot_content, staged, with_group};
 
 const GROUP: GroupId = GroupId(1);
 
 type Sender = SnapshotSender<MemVfs>;
 
 fn node(id: u8, options: Options) -> (Engine<MemVfs>, MemVfs) {
-    let (vfs, seed) = (MemVfs::new(), Some([id; 16]));
+    let seed = Some([id; 16]);
     let create =
         CreateOptions { segment_bytes: 256 << 10, unit: 512, seed, ..CreateOptions::new(7, id.into()) };
-    Engine::create_in(&vfs, &create).unwrap();
-    let engine = Engine::open_in(vfs.clone(), options).unwrap().0;
-    engine.create_group(GROUP).unwrap();
+    let (vfs, engine) = with_group(&create, options);
     (engine, vfs)
 }
 
@@ -35,9 +32,7 @@ fn open(vfs: &MemVfs) -> Engine<MemVfs> {
 }
 
 fn store(engine: &Engine<MemVfs>, index: u64, content: &[u8]) -> Sender {
-    let mut writer = engine.snapshot_writer(GROUP, LogId::new(index, 2), b"members").unwrap();
-    writer.write_all(content).unwrap();
-    writer.install().unwrap();
+    staged(engine, GROUP, LogId::new(index, 2), b"members", content).install().unwrap();
     engine.snapshot_sender(GROUP).unwrap()
 }
 
@@ -56,12 +51,6 @@ fn receive(engine: &Engine<MemVfs>, sender: &Sender) -> seawall::Result<Received
 
 fn install(engine: &Engine<MemVfs>, sender: &Sender) -> seawall::Result<()> {
     engine.snapshot_receiver(GROUP).install(receive(engine, sender)?).map(drop)
-}
-
-fn content(engine: &Engine<MemVfs>) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    engine.snapshot_reader(GROUP).unwrap().read_to_end(&mut bytes).unwrap();
-    bytes
 }
 
 fn files(vfs: &MemVfs) -> usize {
@@ -129,7 +118,7 @@ fn a_forged_length_for_an_existing_chunk_does_not_corrupt_it() {
     assert_eq!(refusal(receiver.put(&part.file([1; 16], &noise(5, 100)))), Refusal::AlteredChunk);
     assert_eq!(refusal(receiver.finish(&lie)), Refusal::Incomplete(1));
     receiver.cancel();
-    assert_eq!(content(&engine), noise(5, 2048));
+    assert_eq!(snapshot_content(&engine, GROUP), noise(5, 2048));
 }
 
 #[test]
@@ -174,10 +163,12 @@ fn a_full_disk_fails_only_the_transfer() {
     for blocks in 0..10 {
         let (engine, vfs) = node(2, small_chunks());
         install(&engine, &old).unwrap();
-        vfs.set_capacity(Some(1 << 30));
-        vfs.set_capacity(Some((1 << 30) - vfs.available_space().unwrap() / 512 + blocks));
+        vfs.leave_free(blocks);
         assert!(matches!(install(&engine, &new), Err(Error::NoSpace { .. })), "{blocks}");
-        assert_eq!((vfs.available_space().unwrap(), content(&engine)), (blocks * 512, noise(4, 2048)));
+        assert_eq!(
+            (vfs.available_space().unwrap(), snapshot_content(&engine, GROUP)),
+            (blocks * 512, noise(4, 2048))
+        );
         vfs.set_capacity(None);
         install(&engine, &new).unwrap();
     }
@@ -231,7 +222,7 @@ fn a_newer_snapshot_does_not_delete_one_in_use_by_a_sender_or_receiver() {
     receiver.offer(&new.manifest()).unwrap();
     assert_eq!(refusal(receiver.finish(&old.manifest())), Refusal::NotOffered);
     receiver.install(received).unwrap();
-    assert_eq!((content(&engine), engine.incoming_snapshots().len()), (noise(5, 2048), 1));
+    assert_eq!((snapshot_content(&engine, GROUP), engine.incoming_snapshots().len()), (noise(5, 2048), 1));
 }
 
 #[test]
@@ -242,7 +233,7 @@ fn dropping_a_received_snapshot_after_a_reopen_removes_no_files() {
     let engine = open(&vfs);
     install(&engine, &peer(5)).unwrap();
     drop(late);
-    assert_eq!(content(&engine), noise(5, 2048));
+    assert_eq!(snapshot_content(&engine, GROUP), noise(5, 2048));
 }
 
 #[test]
@@ -257,7 +248,7 @@ fn the_same_snapshot_again_repairs_a_lost_manifest_or_chunk() {
         assert_eq!(engine.lost().len(), 1);
         assert_eq!(engine.snapshot_receiver(GROUP).offer(&sender.manifest()).unwrap().len(), lost_chunks);
         install(&engine, &sender).unwrap();
-        assert_eq!((engine.lost().len(), content(&engine)), (0, noise(5, 2048)));
+        assert_eq!((engine.lost().len(), snapshot_content(&engine, GROUP)), (0, noise(5, 2048)));
     }
 }
 
@@ -275,9 +266,9 @@ fn concurrent_transfers_leave_one_complete_snapshot() {
             }
         };
         std::thread::scope(|scope| senders.iter().for_each(|sender| drop(scope.spawn(move || send(sender)))));
-        assert_eq!(content(&engine), bytes(3));
+        assert_eq!(snapshot_content(&engine, GROUP), bytes(3));
         drop(engine);
-        assert_eq!((content(&open(&vfs)), files(&vfs)), (bytes(3), 9));
+        assert_eq!((snapshot_content(&open(&vfs), GROUP), files(&vfs)), (bytes(3), 9));
     }
 }
 
@@ -329,7 +320,7 @@ fn an_insertion_changes_only_one_chunk() {
         let sender = store(&leader, 2, &bytes);
         assert_eq!(engine.snapshot_receiver(GROUP).offer(&sender.manifest()).unwrap().len(), 1);
         install(&engine, &sender).unwrap();
-        assert!(content(&engine) == bytes);
+        assert!(snapshot_content(&engine, GROUP) == bytes);
     }
 }
 

@@ -4,9 +4,8 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use seawall::vfs::mem::{Call, CallKind, MemVfs};
-use seawall::{CreateOptions, Driver, Engine, Entry, Error, Index, Options, Outcome, WriteBatch};
-
-use seawall_testkit::fixtures::{G, with_group};
+use seawall::{Driver, Error, Index, Options, Outcome};
+use seawall_testkit::fixtures::{G, Log, aligned_segments_of, open_intact, with_group};
 
 /// How long a caller may wait before it counts as hung.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -23,27 +22,19 @@ fn break_next(vfs: &MemVfs, kind: CallKind) -> mpsc::Sender<()> {
     release
 }
 
-fn entry(index: u64) -> Entry {
-    Entry::command(index, 1, *b"an entry")
-}
-
-fn batch(index: u64) -> WriteBatch {
-    let mut batch = WriteBatch::new();
-    batch.append(G, entry(index));
-    batch
-}
+const LOG: Log = Log::text(8);
 
 /// Checks how a panic in the writing thread reaches waiting callers, callbacks and a later caller.
 fn check(driver: Driver, call: CallKind) {
-    let create = CreateOptions { segment_bytes: 64 << 10, ..CreateOptions::new(1, 1) };
+    let create = aligned_segments_of(64 << 10);
     let (vfs, engine) = with_group(&create, Options { driver, ..Options::default() });
-    engine.append(G, &[entry(1)]).unwrap();
+    engine.append(G, &[LOG.entry(1)]).unwrap();
     let release = break_next(&vfs, call);
-    let tickets: Vec<_> = (2..=5).map(|index| engine.write(batch(index)).unwrap()).collect();
+    let tickets: Vec<_> = (2..=5).map(|index| engine.write(LOG.batch([index])).unwrap()).collect();
     let (sender, outcomes) = mpsc::channel();
     let report = move |outcome| sender.send(outcome).unwrap();
-    engine.write_then(batch(6), report.clone()).unwrap();
-    engine.write(batch(7)).unwrap().signal(report.clone());
+    engine.write_then(LOG.batch([6]), report.clone()).unwrap();
+    engine.write(LOG.batch([7])).unwrap().signal(report.clone());
     std::thread::scope(|scope| {
         for ticket in tickets {
             let report = &report;
@@ -55,12 +46,11 @@ fn check(driver: Driver, call: CallKind) {
     assert!(outcomes.contains(&Outcome::Unknown) && !outcomes.contains(&Outcome::Durable), "{outcomes:?}");
     vfs.set_faults(None);
     assert!(engine.status().poison.unwrap().contains("panicked"));
-    assert!(matches!(engine.write(batch(9)), Err(Error::Poisoned { .. })));
-    assert_eq!(engine.read(G, Index(1)..Index(2), 100).unwrap(), [entry(1)]);
+    assert!(matches!(engine.write(LOG.batch([9])), Err(Error::Poisoned { .. })));
+    assert_eq!(engine.read(G, Index(1)..Index(2), 100).unwrap(), [LOG.entry(1)]);
     assert!(engine.close().is_err());
-    let (engine, report) = Engine::open_in(vfs, Options { driver, ..Options::default() }).unwrap();
-    assert!(!report.is_alarm(), "{report:?}");
-    assert_eq!(engine.read(G, Index(1)..Index(2), 100).unwrap(), [entry(1)]);
+    let engine = open_intact(&vfs, Options { driver, ..Options::default() });
+    assert_eq!(engine.read(G, Index(1)..Index(2), 100).unwrap(), [LOG.entry(1)]);
 }
 
 #[test]

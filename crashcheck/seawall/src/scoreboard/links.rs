@@ -14,8 +14,9 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 use seawall::internals::QUARANTINE;
-use seawall::{CreateOptions, Driver, Engine, Entry, Error, GroupId, Index, LogId, Options, Store, Vote};
+use seawall::{CreateOptions, Driver, Engine, Error, GroupId, Index, LogId, Options, Store, Vote};
 use seawall_format::highwater;
+use seawall_testkit::fixtures::Log;
 
 use super::{Row, Size, case};
 use crate::kill::{names, tree};
@@ -86,9 +87,7 @@ fn options() -> Options {
     Options { driver: Driver::Caller, zstd_level: None, chunk_bytes: 4096, ..Options::default() }
 }
 
-fn entry(index: u64) -> Entry {
-    Entry::command(index, 1, vec![index.to_le_bytes()[0]; 2000])
-}
+const LOG: Log = Log::text(2000);
 
 fn snapshot() -> Vec<u8> {
     (0..1500_u32).flat_map(u32::to_le_bytes).collect()
@@ -101,7 +100,7 @@ fn make(dir: &Path) -> Result<()> {
     engine.create_group(G)?;
     engine.save_vote(G, Vote::new(1, 1, *b"vote"))?;
     for first in (1..ENTRIES).step_by(5) {
-        engine.append(G, &(first..first + 5).map(entry).collect::<Vec<_>>())?;
+        engine.append(G, &LOG.entries(first..first + 5))?;
     }
     let mut writer = engine.snapshot_writer(G, LogId::new(10, 1), b"members")?;
     writer.write_all(&snapshot())?;
@@ -183,7 +182,7 @@ fn written(store: &Path, name: &str) -> Result<()> {
     };
     let entries = engine.read(G, Index(1)..Index(ENTRIES + 1), u64::MAX);
     let read = engine.snapshot_reader(G).map(|mut reader| reader.read_to_end(&mut Vec::new()));
-    let appended = (ENTRIES + 1..ENTRIES + 60).find_map(|index| engine.append(G, &[entry(index)]).err());
+    let appended = (ENTRIES + 1..ENTRIES + 60).find_map(|index| engine.append(G, &[LOG.entry(index)]).err());
     let closed = engine.close();
     match (entries, read, appended, closed) {
         (Err(e), ..) | (_, Err(e), ..) | (_, _, Some(e), _) | (.., Err(e)) => said(name, &e),
@@ -210,7 +209,7 @@ fn whole(store: &Path) -> Result<()> {
         Engine::open(store, options()).map_err(|e| anyhow!("after restoring the file: {e}"))?;
     ensure!(report.lost.is_empty(), "after restoring the file: {report}");
     let entries = engine.read(G, Index(1)..Index(ENTRIES + 1), u64::MAX)?;
-    ensure!(entries.into_iter().eq((1..=ENTRIES).map(entry)), "after restoring it, entries differ");
+    ensure!(entries.into_iter().eq(LOG.entries(1..=ENTRIES)), "after restoring it, entries differ");
     let vote = engine.group(G)?.vote;
     ensure!(vote == Some(Vote::new(1, 1, *b"vote")), "after restoring it, the vote is {vote:?}");
     let mut bytes = Vec::new();

@@ -18,6 +18,7 @@ use seawall::vfs::mem::{Call, MemVfs};
 use seawall::{Digest, Driver, Engine, GroupId, Index, Options, Position, Store, Vote};
 use seawall_archive::object_store::memory::InMemory;
 use seawall_archive::{Archive, Error, Format, Result};
+use seawall_testkit::fixtures::new_store;
 use storage::{Fate, Storage};
 
 const HISTORY: History = History { round: 20, segment_bytes: 32 << 10 };
@@ -33,8 +34,7 @@ fn open(vfs: &MemVfs, unarchived_segments: u32) -> Engine<MemVfs> {
 }
 
 fn node(number: u64, pins: u32) -> (Engine<MemVfs>, MemVfs) {
-    let vfs = MemVfs::new();
-    Engine::create_in(&vfs, &HISTORY.create_options(number)).unwrap();
+    let vfs = new_store(&HISTORY.create_options(number));
     (open(&vfs, pins), vfs)
 }
 

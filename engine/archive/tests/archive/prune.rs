@@ -9,9 +9,10 @@ use seawall::vfs::mem::MemVfs;
 use seawall::{Engine, GroupId, Position};
 use seawall_archive::object_store::memory::InMemory;
 use seawall_archive::{Archive, Error, Format, Retention};
+use seawall_testkit::fixtures::Log;
 
 use crate::storage::Fate;
-use crate::transfer::{entry, large_node, objects_in};
+use crate::transfer::{large_node, objects_in};
 use crate::{HISTORY, empty, failing_from, fated, node, push_at, restore};
 
 const PUSHED: [u64; 4] = [3, 25, 41, 45];
@@ -205,7 +206,7 @@ fn an_archive_keeps_its_format_until_another_is_chosen() {
     let pushes =
         [(compatible, "1"), (None, "1"), (incremental, "1.1"), (None, "1.1"), (compatible, "1"), (None, "1")];
     for (index, (format, version)) in (1..).zip(pushes) {
-        engine.append(GroupId(1), &[entry(1, index, 100_000)]).unwrap();
+        engine.append(GroupId(1), &[Log::random(100_000).entry(index)]).unwrap();
         open(format).push(&engine).unwrap();
         let point = fs::read_to_string(home.path().join(format!("points/{index:010}"))).unwrap();
         assert_eq!(point.lines().nth(1), Some(version), "push {index}");

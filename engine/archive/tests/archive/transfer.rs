@@ -5,11 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use seawall::backup::{Backup, Purpose};
-use seawall::vfs::mem::{Call, CallKind, MemVfs};
-use seawall::{CreateOptions, Engine, Entry, Feature, GroupId, Index, Lost, Outcome, Store, WriteBatch};
+use seawall::vfs::mem::MemVfs;
+use seawall::{CreateOptions, Engine, Feature, GroupId, Index, LogId, Lost, Store, WriteBatch};
 use seawall_archive::object_store::ObjectStore;
 use seawall_archive::object_store::memory::InMemory;
 use seawall_archive::{Archive, Error};
+use seawall_testkit::faults::Inject;
+use seawall_testkit::fixtures::{Log, durably, noise, staged};
 
 use crate::storage::Fate;
 use crate::{empty, fated, node, open, push_at, restore};
@@ -23,12 +25,6 @@ pub(crate) fn objects_in(objects: &InMemory, prefix: &str) -> Vec<(String, u64)>
 
 fn stored_bytes(objects: &InMemory) -> u64 {
     ["blocks", "points"].into_iter().flat_map(|prefix| objects_in(objects, prefix)).map(|(_, len)| len).sum()
-}
-
-pub(crate) fn entry(group: u64, index: u64, len: usize) -> Entry {
-    let mut data = vec![0; len];
-    fastrand::Rng::with_seed((group << 32) + index).fill(&mut data);
-    Entry::command(index, 1, data)
 }
 
 /// A store with segments of 8 MiB and these groups.
@@ -45,7 +41,7 @@ pub(crate) fn large_node(groups: u64) -> (Engine<MemVfs>, MemVfs) {
 fn each(engine: &Engine<MemVfs>, groups: u64, add: impl Fn(&mut WriteBatch, GroupId)) {
     let mut batch = WriteBatch::new();
     (1..=groups).for_each(|group| add(&mut batch, GroupId(group)));
-    assert_eq!(engine.write(batch).unwrap().wait(), Outcome::Durable);
+    durably(engine, &batch);
 }
 
 #[test]
@@ -84,14 +80,12 @@ fn a_push_uploads_little_more_than_the_new_data() {
     for (snapshots, filler) in [(0, 1 << 20), (1_000, 0)] {
         let ((engine, _), (archive, objects)) = (large_node(snapshots + 1), empty());
         for group in 2..=snapshots + 1 {
-            let mut writer = engine.snapshot_writer(GroupId(group), entry(group, 1, 0).id, b"").unwrap();
-            std::io::Write::write_all(&mut writer, &entry(group, 1, 20).data).unwrap();
-            writer.install().unwrap();
+            staged(&engine, GroupId(group), LogId::new(1, 1), b"", &noise(group, 20)).install().unwrap();
         }
         let sizes: Vec<_> = [filler, filler * 9 / 10].into_iter().chain([100; 40]).collect();
         let (mut before, mut positions) = (0, Vec::new());
         for (index, len) in (1..).zip(&sizes) {
-            engine.append(GroupId(1), &[entry(1, index, *len)]).unwrap();
+            engine.append(GroupId(1), &[Log::random(*len).entry(index)]).unwrap();
             positions.push(archive.push(&engine).unwrap().point.position);
             before = if index == 2 { stored_bytes(&objects) } else { before };
         }
@@ -106,7 +100,9 @@ fn a_push_uploads_little_more_than_the_new_data() {
             let entries = store.read(GroupId(1), Index(1)..end, u64::MAX).unwrap();
             assert!(!report.is_alarm(), "{report}");
             assert!(
-                entries.into_iter().eq((1..).zip(&sizes[..last]).map(|(index, len)| entry(1, index, *len)))
+                entries
+                    .into_iter()
+                    .eq((1..).zip(&sizes[..last]).map(|(index, len)| Log::random(*len).entry(index)))
             );
         }
     }
@@ -117,16 +113,11 @@ fn each_byte_is_read_and_fetched_about_once() {
     let ((engine, vfs), (archive, objects), groups) = (large_node(100), empty(), 100);
     for index in 1..=20 {
         each(&engine, groups, |batch, group| {
-            batch.append(group, entry(group.0, index, 10_000)).commit(group, Index(index));
+            batch.append(group, Log::random(10_000).of(group).entry(index)).commit(group, Index(index));
         });
     }
     engine.seal_now().unwrap();
-    let read = Arc::new(AtomicU64::new(0));
-    let counted = read.clone();
-    vfs.set_faults(Some(Arc::new(move |call: &Call| {
-        counted.fetch_add(if call.kind == CallKind::Read { call.bytes as u64 } else { 0 }, Relaxed);
-        None
-    })));
+    let read = vfs.count_reads();
     let size = archive.push(&engine).unwrap().point.bytes;
     let check = |what: &str, most: f64| {
         let times = read.swap(0, Relaxed) as f64 / size as f64;
@@ -152,19 +143,17 @@ fn each_byte_is_read_and_fetched_about_once() {
 #[test]
 fn a_corrupt_entry_or_chunk_in_an_archive_blocks_its_group_alone() {
     let ((engine, _), home) = (large_node(2), tempfile::tempdir().unwrap());
-    let (archive, state) = (Archive::create(home.path().join("archive")).unwrap(), entry(9, 9, 500).data);
+    let (archive, state) = (Archive::create(home.path().join("archive")).unwrap(), noise(9, 500));
     for index in 1..=3 {
         each(&engine, 2, |batch, group| {
-            _ = batch.append(group, entry(group.0, index, 99)).commit(group, Index(index))
+            _ = batch.append(group, Log::random(99).of(group).entry(index)).commit(group, Index(index))
         });
         archive.push(&engine).unwrap();
         engine.seal_now().unwrap();
     }
-    let mut writer = engine.snapshot_writer(GroupId(2), entry(2, 1, 0).id, b"").unwrap();
-    std::io::Write::write_all(&mut writer, &state).unwrap();
-    writer.publish().unwrap();
+    staged(&engine, GroupId(2), LogId::new(1, 1), b"", &state).publish().unwrap();
     archive.push(&engine).unwrap();
-    for needle in [entry(2, 2, 99).data, state.clone()] {
+    for needle in [Log::random(99).of(GroupId(2)).entry(2).data.to_vec(), state.clone()] {
         let blocks =
             fs::read_dir(home.path().join("archive/blocks")).unwrap().map(|found| found.unwrap().path());
         let flip = |path: &std::path::PathBuf| {
@@ -187,7 +176,7 @@ fn a_corrupt_entry_or_chunk_in_an_archive_blocks_its_group_alone() {
                 [Lost::Entries { group: GroupId(2), from: Index(2), to: Index(2), .. }]
                     if needle != state =>
                 {
-                    assert!(restored.repair(GroupId(2), &entry(2, 2, 99)).unwrap());
+                    assert!(restored.repair(GroupId(2), &Log::random(99).of(GroupId(2)).entry(2)).unwrap());
                 }
                 [Lost::SnapshotPointer { group: GroupId(2), .. }] if needle == state => {
                     assert!(restored.repair_chunk(GroupId(2), &state).unwrap());
@@ -197,7 +186,7 @@ fn a_corrupt_entry_or_chunk_in_an_archive_blocks_its_group_alone() {
             assert_eq!(restored.lost(), []);
             for group in 1..=2 {
                 let entries = restored.read(GroupId(group), Index(2)..Index(4), u64::MAX).unwrap();
-                assert_eq!(entries, [2, 3].map(|index| entry(group, index, 99)));
+                assert_eq!(entries, [2, 3].map(|index| Log::random(99).of(GroupId(group)).entry(index)));
             }
         }
         corrupt.iter().for_each(|path| flip(path).unwrap());

@@ -16,9 +16,11 @@ use openraft::vote::leader_id_adv::LeaderId;
 use openraft::{LogId, Membership, RaftLogReader};
 use openraft_0_10 as openraft;
 use seawall::vfs::mem::{Call, CallKind, Content, Fault, MemVfs, SyncFailure};
-use seawall::{CreateOptions, Engine, EntryKind, Error, GroupId, Index, Options, RecoveryReport};
+use seawall::{CreateOptions, EntryKind, Error, GroupId, Index, Options, RecoveryReport};
 use seawall_openraft::v0_10::{Log, Snapshots};
 use seawall_openraft::{Node, v0_9};
+use seawall_testkit::faults::Inject;
+use seawall_testkit::fixtures::{new_store, segments_of};
 
 openraft::declare_raft_types!(
     /// Texts as commands.
@@ -39,10 +41,7 @@ fn created() -> MemVfs {
 }
 
 fn created_as(replacement: bool) -> MemVfs {
-    let vfs = MemVfs::new();
-    let create =
-        CreateOptions { segment_bytes: 64 << 10, unit: 512, replacement, ..CreateOptions::new(1, 1) };
-    Engine::create_in(&vfs, &create).unwrap();
+    let vfs = new_store(&CreateOptions { replacement, ..segments_of(64 << 10) });
     vfs.track();
     vfs
 }
@@ -99,36 +98,21 @@ fn syncs_frames(call: &Call) -> bool {
     matches!(call.kind, CallKind::SyncData | CallKind::SyncAll) && call.path.ends_with(".seg")
 }
 
-/// Holds every sync of frames from now on until the sender goes.
-fn hold_syncs(vfs: &MemVfs) -> mpsc::Sender<()> {
-    let (release, held) = mpsc::channel::<()>();
-    let held = Mutex::new(held);
-    vfs.set_faults(Some(Arc::new(move |call| {
-        if syncs_frames(call) {
-            let _ = held.lock().unwrap().recv();
-        }
-        None
-    })));
-    release
-}
-
 fn fail_syncs(vfs: &MemVfs) {
-    vfs.set_faults(Some(Arc::new(|call| {
-        syncs_frames(call).then_some(Fault::FailSync(SyncFailure::KeptClean))
-    })));
+    vfs.fail(Fault::FailSync(SyncFailure::KeptClean), syncs_frames);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_entry_is_readable_when_append_returns_and_its_callback_comes_when_it_is_durable() {
     let (vfs, _node, mut log) = fresh();
-    let release = hold_syncs(&vfs);
+    let hang = vfs.hang(syncs_frames);
     let (done, flushed) = watched();
     log.append([entry(1, 0)], done).await.unwrap();
     assert_eq!(indexes(&mut log).await, [0]);
     tokio::time::sleep(Duration::from_millis(50)).await;
     assert!(!flushed.is_finished(), "called back while the sync was under way");
     let before = MemVfs::from_image(vfs.durable_image());
-    drop(release);
+    drop(hang);
     tokio::time::timeout(PATIENCE, flushed).await.unwrap().unwrap().unwrap();
     let (_node, mut after) = after_power_loss(&vfs);
     assert_eq!(indexes(&mut after).await, [0]);
@@ -155,7 +139,7 @@ async fn the_callback_is_called_with_an_error_when_the_store_fails_and_later_cal
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn callbacks_are_answered_when_the_store_is_dropped() {
     let (vfs, node, mut log) = fresh();
-    let release = hold_syncs(&vfs);
+    let hang = vfs.hang(syncs_frames);
     let mut answers = Vec::new();
     for index in 0..20 {
         let (done, flushed) = watched();
@@ -163,7 +147,7 @@ async fn callbacks_are_answered_when_the_store_is_dropped() {
         answers.push(flushed);
     }
     let dropped = tokio::task::spawn_blocking(move || drop((log, node)));
-    drop(release);
+    drop(hang);
     tokio::time::timeout(PATIENCE, dropped).await.unwrap().unwrap();
     let mut durable = 0;
     for answer in answers {
@@ -509,13 +493,12 @@ async fn many_groups_share_one_sync() {
     let syncs = Arc::new(std::sync::atomic::AtomicUsize::new(0));
     let (release, held) = mpsc::channel::<()>();
     let (counted, held) = (syncs.clone(), Mutex::new(held));
-    vfs.set_faults(Some(Arc::new(move |call| {
+    vfs.watch(move |call| {
         if syncs_frames(call) {
             counted.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
             let _ = held.lock().unwrap().recv();
         }
-        None
-    })));
+    });
     let mut answers = Vec::new();
     for log in &mut others {
         let (done, flushed) = watched();

@@ -1,24 +1,15 @@
 //! What each intent does with an empty directory, with a store, and with other files.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
 use seawall::{Entry, Error, GroupId, Mirror, MirrorMode, Side, Vote};
 use seawall_openraft::{Intent, Node, node_number};
+use seawall_testkit::fixtures::read_tree;
 
 fn start(dir: &Path, intent: &str, id: &str) -> seawall::Result<Node> {
     let started = Node::start_with(dir, intent.parse()?, 1, id, |create, _| create.segment_bytes = 256 << 10);
     started.map(|(node, _)| node)
-}
-
-fn files(dir: &Path) -> BTreeMap<std::path::PathBuf, Vec<u8>> {
-    let paths = dir.read_dir().unwrap().map(|entry| entry.unwrap().path());
-    paths
-        .flat_map(|path| {
-            if path.is_dir() { files(&path) } else { [(path.clone(), std::fs::read(path).unwrap())].into() }
-        })
-        .collect()
 }
 
 async fn close(node: Node) {
@@ -30,17 +21,17 @@ async fn only_a_restart_opens_an_existing_store_and_it_creates_none() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     assert!(matches!(start(dir, "restart", "a"), Err(Error::NotAStore { .. })));
-    assert!(files(dir).is_empty());
+    assert!(read_tree(dir).is_empty());
     let node = start(dir, "new-cluster", "a").unwrap();
     assert!(matches!(start(dir, "new-cluster", "a"), Err(Error::StoreExists)), "while it is open");
     close(node).await;
-    let before = files(dir);
+    let before = read_tree(dir);
     for intent in ["new-cluster", "replacement"] {
         assert!(matches!(start(dir, intent, "a"), Err(Error::StoreExists)), "{intent}");
     }
     assert!(matches!(start(dir, "restart", "b"), Err(Error::WrongIdentity { .. })));
     assert!(matches!(start(dir, "create", "a"), Err(Error::InvalidOption { .. })));
-    assert!(files(dir) == before, "a refused start changed the store");
+    assert!(read_tree(dir) == before, "a refused start changed the store");
     assert_eq!(start(dir, "restart", "a").unwrap().engine().identity().node, node_number("a"));
 }
 

@@ -16,6 +16,8 @@ use raft::{Config, Error, GetEntriesContext, RawNode, Storage, StorageError};
 use seawall::vfs::mem::{Call, CallKind, Content, Fault, MemVfs, SyncFailure};
 use seawall::{CreateOptions, Engine, EntryKind, GroupId, Index, Options};
 use seawall_raft::{Group, Writer};
+use seawall_testkit::faults::{EMFILE, Inject};
+use seawall_testkit::fixtures::{new_store, segments_of};
 
 mod external;
 mod faults;
@@ -32,10 +34,7 @@ fn created() -> MemVfs {
 }
 
 fn created_as(replacement: bool) -> MemVfs {
-    let vfs = MemVfs::new();
-    let create =
-        CreateOptions { segment_bytes: 64 << 10, unit: 512, replacement, ..CreateOptions::new(1, 1) };
-    Engine::create_in(&vfs, &create).unwrap();
+    let vfs = new_store(&CreateOptions { replacement, ..segments_of(64 << 10) });
     vfs.track();
     vfs
 }
@@ -140,9 +139,7 @@ fn syncs_frames(call: &Call) -> bool {
 }
 
 fn fail_syncs(vfs: &MemVfs) {
-    vfs.set_faults(Some(Arc::new(|call| {
-        syncs_frames(call).then_some(Fault::FailSync(SyncFailure::KeptClean))
-    })));
+    vfs.fail(Fault::FailSync(SyncFailure::KeptClean), syncs_frames);
 }
 
 /// Counts the syncs of frames, and blocks them until the returned sender is dropped.
@@ -293,9 +290,7 @@ fn a_leader_without_a_free_descriptor_sends_its_snapshot_later() {
     let group = Group::open(&open(&vfs), 1).unwrap();
     group.bootstrap(&voters(), b"all of it").unwrap();
     for end in [".manifest", ".chunk"] {
-        vfs.set_faults(Some(Arc::new(move |call| {
-            (call.kind == CallKind::Open && call.path.ends_with(end)).then_some(Fault::Errno(24))
-        })));
+        vfs.fail(EMFILE, move |call| call.kind == CallKind::Open && call.path.ends_with(end));
         assert_eq!(group.snapshot(0, 3), Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable)));
     }
 }

@@ -2,13 +2,17 @@
 
 use seawall::backup::{Backup, Purpose};
 use seawall::{Compression, EntryKind, Witness};
+use seawall_testkit::faults::{EIO, Inject};
+use seawall_testkit::fixtures::{
+    G, OTHER, aligned_segments_of, corrupt, corrupt_image, durably, locate, new_store, small_chunks,
+};
 
 use super::*;
 
 const SECTOR: usize = 4096;
 
 fn empty() -> (MemVfs, Engine<MemVfs>) {
-    let vfs = new_store(&CreateOptions { segment_bytes: 256 << 10, ..CreateOptions::new(1, 1) });
+    let vfs = new_store(&aligned_segments_of(256 << 10));
     let (engine, _) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
     (vfs, engine)
 }
@@ -20,7 +24,7 @@ fn filled() -> (MemVfs, Engine<MemVfs>) {
         engine.create_group(group).unwrap();
         engine.save_vote(group, Vote::new(1, 0, format!("first vote of {group}").into_bytes())).unwrap();
     }
-    (1..=8).for_each(|index| engine.append(G, &[entry(index)]).unwrap());
+    LOG.append(&engine, 1..=8);
     engine.commit(G, Index(8)).unwrap();
     (vfs, engine)
 }
@@ -53,7 +57,7 @@ fn catching_up(options: Options) -> seawall::Builder {
 #[test]
 fn entries_of_destroyed_frames_are_repaired_one_by_one_across_restarts() {
     let mut image = filled().0.image();
-    zero(&mut image, &entry(3).data, 0, 4);
+    zero(&mut image, &LOG.entry(3).data, 0, 4);
     let strict = Options { recovery: RecoveryPolicy::Refuse, ..small_chunks() };
     assert_eq!(refusal(Engine::open_in(MemVfs::from_image(image.clone()), strict)), [lost(3, 6)]);
     for index in 3..=6 {
@@ -61,39 +65,39 @@ fn entries_of_destroyed_frames_are_repaired_one_by_one_across_restarts() {
         assert_eq!(named, [lost(index, 6)]);
         assert!(matches!(engine.save_vote(G, Vote::new(2, 0, [])), Err(Error::Blocked { .. })));
         engine.save_vote(OTHER, Vote::new(index, 0, [])).unwrap();
-        let of_another_term = Entry { id: LogId::new(index, 2), ..entry(index) };
+        let of_another_term = Entry { id: LogId::new(index, 2), ..LOG.entry(index) };
         assert!(matches!(engine.repair(G, &of_another_term), Err(Error::RepairMismatch { .. })));
-        assert!(engine.repair(G, &entry(index)).unwrap());
+        assert!(engine.repair(G, &LOG.entry(index)).unwrap());
         assert_eq!(verify(&vfs).is_empty(), index == 6);
         image = vfs.image();
     }
     let (_, engine, named) = open(&image);
     assert_eq!(named, []);
-    assert_eq!(engine.read(G, Index(1)..Index(9), u64::MAX).unwrap(), Vec::from_iter((1..=8).map(entry)));
+    assert_eq!(engine.read(G, Index(1)..Index(9), u64::MAX).unwrap(), LOG.entries(1..=8));
 }
 
 #[test]
 fn a_rebuild_keeps_the_checksum_of_an_entry_that_it_cannot_repair() {
     let mut image = filled().0.image();
-    zero(&mut image, &entry(3).data, 0, 1);
-    corrupt_image(&mut image, &entry(6).data);
+    zero(&mut image, &LOG.entry(3).data, 0, 1);
+    corrupt_image(&mut image, &LOG.entry(6).data);
     let (vfs, engine, _) = open(&image);
-    assert!(engine.repair(G, &entry(3)).unwrap());
-    let forged = Entry { data: (*b"other bytes").into(), ..entry(6) };
+    assert!(engine.repair(G, &LOG.entry(3)).unwrap());
+    let forged = Entry { data: (*b"other bytes").into(), ..LOG.entry(6) };
     assert!(matches!(engine.repair(G, &forged), Err(Error::RepairMismatch { .. })));
-    assert!(engine.repair(G, &entry(6)).unwrap());
+    assert!(engine.repair(G, &LOG.entry(6)).unwrap());
     assert_eq!((engine.lost(), verify(&vfs)), (vec![], vec![]));
 }
 
 #[test]
 fn a_destroyed_truncation_and_commit_are_recovered_from_their_headers() {
     let (vfs, engine) = filled();
-    engine.append(G, &[entry(9), entry(10)]).unwrap();
+    engine.append(G, &[LOG.entry(9), LOG.entry(10)]).unwrap();
     engine.truncate_suffix(G, Index(10)).unwrap();
     engine.commit(G, Index(9)).unwrap();
     engine.maintain().unwrap();
     let mut image = vfs.image();
-    zero(&mut image, &entry(9).data, 1, 2);
+    zero(&mut image, &LOG.entry(9).data, 1, 2);
     let (vfs, engine, named) = open(&image);
     let status = engine.group(G).unwrap();
     assert_eq!((named, status.last.index, status.commit), (vec![], Index(9), Index(9)));
@@ -106,7 +110,7 @@ fn a_lost_vote_costs_only_its_group_a_catch_up() {
     engine.create_group(GroupId(3)).unwrap();
     engine.save_vote(G, Vote::new(2, 0, *b"the lost vote")).unwrap();
     engine.append(G, &[Entry::command(9, 2, *b"uncommitted")]).unwrap();
-    engine.append(OTHER, &[entry(1)]).unwrap();
+    engine.append(OTHER, &[LOG.entry(1)]).unwrap();
     let mut image = vfs.image();
     zero(&mut image, b"the lost vote", 0, 2);
     let vfs = MemVfs::from_image(image.clone());
@@ -122,18 +126,15 @@ fn a_lost_vote_costs_only_its_group_a_catch_up() {
     drop(engine);
     let (_, engine, _) = open(&vfs.image());
     assert!(matches!(engine.save_vote(G, Vote::new(2, 1, [])), Err(Error::Recovering { .. })));
-    assert_eq!(
-        engine.read_present(G, Index(1)..Index(10), u64::MAX).unwrap(),
-        Vec::from_iter((1..=8).map(entry))
-    );
-    assert_eq!(engine.read(OTHER, Index(1)..Index(2), 0).unwrap(), [entry(1)]);
+    assert_eq!(engine.read_present(G, Index(1)..Index(10), u64::MAX).unwrap(), LOG.entries(1..=8));
+    assert_eq!(engine.read(OTHER, Index(1)..Index(2), 0).unwrap(), [LOG.entry(1)]);
     [OTHER, GroupId(3)].into_iter().for_each(|group| engine.save_vote(group, Vote::new(2, 0, [])).unwrap());
 }
 
 #[test]
 fn a_snapshot_ahead_of_the_log_does_not_make_its_entries_committed() {
     let (vfs, engine) = filled();
-    engine.append(G, &[entry(9)]).unwrap();
+    engine.append(G, &[LOG.entry(9)]).unwrap();
     engine.record_external_snapshot(G, LogId::new(20, 3), Digest([1; 32])).unwrap();
     engine.save_vote(G, Vote::new(3, 0, *b"the lost vote")).unwrap();
     engine.maintain().unwrap();
@@ -146,16 +147,14 @@ fn a_snapshot_ahead_of_the_log_does_not_make_its_entries_committed() {
 #[test]
 fn no_interrupted_open_leaves_a_recovering_group_with_uncommitted_entries() {
     let ((vfs, engine), voteless) = (filled(), GroupId(3));
-    engine.create_group(voteless).and_then(|()| engine.append(voteless, &[entry(1)])).unwrap();
+    engine.create_group(voteless).and_then(|()| engine.append(voteless, &[LOG.entry(1)])).unwrap();
     engine.save_vote(G, Vote::new(2, 0, *b"the lost vote")).unwrap();
     engine.maintain().unwrap();
     let mut image = vfs.image();
     zero(&mut image, b"the lost vote", 0, 2);
     for failing in 0.. {
         let vfs = MemVfs::from_image(image.clone());
-        vfs.set_faults(Some(std::sync::Arc::new(move |call: &Call| {
-            (call.number >= failing).then_some(Fault::Errno(5))
-        })));
+        vfs.fail(EIO, move |call| call.number >= failing);
         if catching_up(small_chunks()).open_in(vfs.clone()).is_ok() {
             break;
         }
@@ -187,7 +186,7 @@ fn no_catch_up_replaces_an_application_record_or_a_snapshot_pointer() {
         (pointer, Lost::SnapshotPointer { group: G, index: Index(4) }),
     ] {
         let (vfs, engine) = filled();
-        assert_eq!(engine.write(batch).unwrap().wait(), Outcome::Durable);
+        durably(&engine, &batch);
         engine.maintain().unwrap();
         let mut image = vfs.image();
         zero(&mut image, &[0xee; 32], 0, 2);
@@ -201,12 +200,12 @@ fn entries_between_two_of_the_same_leader_are_kept_through_a_catch_up() {
     let (vfs, engine) = filled();
     let log = |index| Entry {
         kind: if index == 11 { EntryKind::Membership } else { EntryKind::Command },
-        ..entry(index)
+        ..LOG.entry(index)
     };
     (9..=32).for_each(|index| engine.append(G, &[log(index)]).unwrap());
     engine.commit(G, Index(31)).unwrap();
     let mut image = vfs.image();
-    zero(&mut image, &entry(10).data, 0, 20);
+    zero(&mut image, &LOG.entry(10).data, 0, 20);
     let vfs = MemVfs::from_image(image);
     assert!(matches!(
         refusal(Engine::open_in(vfs.clone(), small_chunks()))[..],
@@ -260,10 +259,10 @@ fn backed_up(image: &Image) -> (Vec<Lost>, Index, Vec<Act>) {
 #[test]
 fn a_backup_keeps_what_identifies_a_destroyed_last_frame() {
     let (vfs, engine) = filled();
-    engine.append(G, &[entry(9)]).unwrap();
+    engine.append(G, &[LOG.entry(9)]).unwrap();
     engine.maintain().unwrap();
     let mut image = vfs.image();
-    zero(&mut image, &entry(9).data, 0, 1);
+    zero(&mut image, &LOG.entry(9).data, 0, 1);
     assert_eq!(backed_up(&image).0, [lost(9, 9)]);
 }
 
@@ -271,21 +270,19 @@ fn a_backup_keeps_what_identifies_a_destroyed_last_frame() {
 fn the_run_table_names_the_entries_if_the_last_frames_and_the_entry_table_are_destroyed() {
     let (vfs, engine) = filled();
     // The entry table of so many entries fills a sector, and a close puts it directly after the last frame.
-    engine.append(G, &Vec::from_iter((9..=400).map(entry))).unwrap();
-    let mut batch = WriteBatch::new();
-    batch.append(G, entry(401)).commit(G, Index(401));
-    assert_eq!(engine.write(batch).unwrap().wait(), Outcome::Durable);
+    engine.append(G, &LOG.entries(9..=400)).unwrap();
+    durably(&engine, WriteBatch::new().append(G, LOG.entry(401)).commit(G, Index(401)));
     engine.close().unwrap();
     drop(Engine::open_in(vfs.clone(), small_chunks()).unwrap());
     let mut image = vfs.image();
-    zero(&mut image, &entry(401).data, 0, 2);
+    zero(&mut image, &LOG.entry(401).data, 0, 2);
     let (copy_lost, last, acts) = backed_up(&image);
     assert_eq!((copy_lost, last, acts.contains(&Act::Cut)), (vec![lost(401, 401)], Index(400), true));
     let (vfs, engine, _) = open(&image);
     assert!(matches!(engine.read(G, Index(1)..Index(2), 0), Err(Error::Damaged { .. })));
     let (vfs, engine, named) = open(&vfs.image());
     assert_eq!(named, [lost(401, 401)]);
-    assert!(engine.repair(G, &entry(401)).unwrap());
+    assert!(engine.repair(G, &LOG.entry(401)).unwrap());
     assert_eq!(verify(&vfs), []);
 }
 
@@ -297,7 +294,7 @@ fn a_local_repair_compacts_only_what_an_intact_snapshot_covers() {
         snapshot.write_all(b"the state up to entry 4").unwrap();
         snapshot.publish().unwrap();
         let mut image = vfs.image();
-        [3, 6].into_iter().for_each(|index| zero(&mut image, &entry(index).data, 0, 1));
+        [3, 6].into_iter().for_each(|index| zero(&mut image, &LOG.entry(index).data, 0, 1));
         if !is_snapshot_intact {
             corrupt_image(&mut image, b"the state up to entry 4");
         }
@@ -317,7 +314,7 @@ fn a_local_repair_compacts_only_what_an_intact_snapshot_covers() {
 fn a_background_scrub_finds_corruption_and_ends_with_the_store() {
     let (vfs, engine) = filled();
     engine.close().unwrap();
-    corrupt(&vfs, &entry(5).data);
+    corrupt(&vfs, &LOG.entry(5).data);
     let (engine, report) = Engine::builder().scrub_rate(1 << 30).open_in(vfs.clone()).unwrap();
     assert_eq!(report.lost, []);
     while engine.lost().is_empty() {
@@ -335,14 +332,12 @@ fn a_report_of_many_losses_stays_short() {
     let (mut create, mut append) = (WriteBatch::new(), WriteBatch::new());
     for group in (1..=100).map(GroupId) {
         create.create_group(group);
-        append.append(group, entry(1));
+        append.append(group, LOG.entry(1));
     }
-    [create, append]
-        .into_iter()
-        .for_each(|batch| assert_eq!(engine.write(batch).unwrap().wait(), Outcome::Durable));
+    [create, append].into_iter().for_each(|batch| durably(&engine, &batch));
     engine.maintain().unwrap();
     let mut image = vfs.image();
-    zero(&mut image, &entry(1).data, 0, 1);
+    zero(&mut image, &LOG.entry(1).data, 0, 1);
     let (_, report) = Engine::open_in(MemVfs::from_image(image), small_chunks()).unwrap();
     assert_eq!(report.lost.len(), 100);
     assert!(report.to_string().contains(" and 94 more") && report.to_string().len() < 500, "{report}");
@@ -353,10 +348,10 @@ fn a_history_id_alone_does_not_prevent_a_catch_up() {
     for (keys, catches_up) in [(&["seawall/history"][..], true), (&["seawall/history", "other"], false)] {
         let ((vfs, engine), mut batch) = (filled(), WriteBatch::new());
         keys.iter().for_each(|key| _ = batch.put_record(G, key, [1; 8]));
-        assert_eq!(engine.write(batch).unwrap().wait(), Outcome::Durable);
-        (9..=32).for_each(|index| engine.append(G, &[entry(index)]).unwrap());
+        durably(&engine, &batch);
+        LOG.append(&engine, 9..=32);
         let mut image = vfs.image();
-        zero(&mut image, &entry(10).data, 0, 20);
+        zero(&mut image, &LOG.entry(10).data, 0, 20);
         assert_eq!(catching_up(small_chunks()).open_in(MemVfs::from_image(image)).is_ok(), catches_up);
     }
 }

@@ -1,5 +1,7 @@
 //! What a repair verifies, and what it leaves unchanged.
 
+use seawall_testkit::fixtures::{G, corrupt};
+
 use super::*;
 
 /// An open reads the entries of a sealed segment for as long as its trailer counts damaged ones.
@@ -15,7 +17,7 @@ fn a_trailer_counts_the_entries_that_are_left_to_repair() {
     };
     let (counted, len) = left();
     let after = [2, 3].map(|index| {
-        engine.repair(G, &entry(index)).unwrap();
+        engine.repair(G, &LOG.entry(index)).unwrap();
         left()
     });
     assert_eq!((counted, after), (2, [(1, len), (0, len)]));
@@ -26,13 +28,13 @@ fn a_trailer_counts_the_entries_that_are_left_to_repair() {
 fn a_repair_leaves_the_reserve_alone() {
     let (vfs, engine) = store();
     engine.maintain().unwrap();
-    corrupt(&vfs, &entry(2).data);
+    corrupt(&vfs, &LOG.entry(2).data);
     let reserve = engine.status().reserve;
     vfs.set_capacity(Some(0));
-    assert!(matches!(engine.repair(G, &entry(2)), Err(Error::NoSpace { .. })));
+    assert!(matches!(engine.repair(G, &LOG.entry(2)), Err(Error::NoSpace { .. })));
     assert_eq!(engine.status().reserve, reserve);
     vfs.set_capacity(None);
-    assert!(engine.repair(G, &entry(2)).unwrap());
+    assert!(engine.repair(G, &LOG.entry(2)).unwrap());
     assert_eq!(engine.status().reserve, reserve);
 }
 
@@ -44,22 +46,23 @@ fn a_repair_does_not_trust_a_corrupt_table() {
     let mut image = vfs.image();
     let find = |bytes: &[u8], part: &[u8]| bytes.windows(part.len()).position(|window| window == part);
     let mut files = image.files.keys().map(|name| (name.clone(), image.read(name).unwrap()));
-    let (name, mut bytes) =
-        files.find(|(_, bytes)| find(bytes, &entry(2).data).is_some()).expect("a file contains the entry");
-    let place = |index| u32::try_from(find(&bytes, &entry(index).data).unwrap()).unwrap().to_le_bytes();
+    let (name, mut bytes) = files
+        .find(|(_, bytes)| find(bytes, &LOG.entry(2).data).is_some())
+        .expect("a file contains the entry");
+    let place = |index| u32::try_from(find(&bytes, &LOG.entry(index).data).unwrap()).unwrap().to_le_bytes();
     let (second, third) = (place(2), place(3));
-    let len = u32::try_from(entry(2).data.len()).unwrap().to_le_bytes();
+    let len = u32::try_from(LOG.entry(2).data.len()).unwrap().to_le_bytes();
     let row = find(&bytes, &[second, len].concat()).unwrap();
     bytes[row..row + 4].copy_from_slice(&third);
     image.put(&name, &bytes);
     let (vfs, engine, named) = open(&image);
     assert_eq!(named, [], "the tables of sealed segments are not read at open");
     assert!(matches!(engine.read(G, Index(2)..Index(3), 1), Err(Error::Damaged { .. })));
-    assert!(engine.repair(G, &entry(2)).unwrap());
-    assert_eq!(engine.read(G, Index(1)..Index(6), u64::MAX).unwrap(), [1, 2, 3, 4, 5].map(entry));
+    assert!(engine.repair(G, &LOG.entry(2)).unwrap());
+    assert_eq!(engine.read(G, Index(1)..Index(6), u64::MAX).unwrap(), LOG.entries(1..=5));
     assert_eq!(engine.lost(), []);
     drop(engine);
     let (_, engine, named) = open(&vfs.image());
     assert_eq!(named, []);
-    assert_eq!(engine.read(G, Index(1)..Index(6), u64::MAX).unwrap(), [1, 2, 3, 4, 5].map(entry));
+    assert_eq!(engine.read(G, Index(1)..Index(6), u64::MAX).unwrap(), LOG.entries(1..=5));
 }

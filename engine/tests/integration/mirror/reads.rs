@@ -1,41 +1,11 @@
 //! Reads of a mirror while a segment's name changes, and while a disk hangs.
 
 use seawall::MergePolicy;
+use seawall_testkit::faults::{EIO, Inject};
 
 use super::*;
 
 const QUIET: GroupId = GroupId(2);
-
-/// Holds up the calls of a disk that `is_held` selects, until it is dropped.
-struct Hold {
-    is_open: Arc<AtomicBool>,
-    held: Arc<AtomicU64>,
-}
-
-impl Hold {
-    fn new(disk: &MemVfs, is_held: impl Fn(&Call) -> bool + Send + Sync + 'static) -> Self {
-        let hold = Self { is_open: Arc::default(), held: Arc::default() };
-        let (is_open, held) = (hold.is_open.clone(), hold.held.clone());
-        disk.set_faults(Some(Arc::new(move |call: &Call| {
-            if is_held(call) {
-                held.fetch_add(1, SeqCst);
-                until(|| is_open.load(SeqCst));
-            }
-            None
-        })));
-        hold
-    }
-
-    fn held(&self) -> u64 {
-        self.held.load(SeqCst)
-    }
-}
-
-impl Drop for Hold {
-    fn drop(&mut self) {
-        self.is_open.store(true, SeqCst);
-    }
-}
 
 fn each_member() -> impl Iterator<Item = (MirrorMode, Side)> {
     MODES.into_iter().flat_map(|mode| Side::BOTH.map(|side| (mode, side)))
@@ -50,7 +20,7 @@ fn with_sparse_segment(mirror: Mirror) -> ([MemVfs; 2], Pair) {
     let (disks, engine) = paired(Options { merge: None, ..with(mirror) });
     engine.create_group(QUIET).unwrap();
     append(&engine, 8);
-    engine.append(QUIET, &[entry(1)]).unwrap();
+    engine.append(QUIET, &[LOG.entry(1)]).unwrap();
     engine.seal_now().unwrap();
     engine.remove_group(GROUP).unwrap();
     engine.resync().unwrap();
@@ -59,7 +29,7 @@ fn with_sparse_segment(mirror: Mirror) -> ([MemVfs; 2], Pair) {
 
 fn assert_readable(engine: &Pair, context: &str) {
     let read = engine.read(QUIET, Index(1)..Index(2), 0).unwrap_or_else(|e| panic!("{context}: {e}"));
-    assert!(read == [entry(1)], "{context}");
+    assert!(read == [LOG.entry(1)], "{context}");
     assert_eq!(engine.scrub(u64::MAX).unwrap().lost, [], "{context}");
 }
 
@@ -72,16 +42,15 @@ fn an_entry_is_readable_while_its_segment_is_rewritten() {
         let (disks, engine) = with_sparse_segment(patient(mode));
         thread::scope(|scope| {
             let is_renamed = AtomicBool::new(false);
-            let hold = Hold::new(&disks[slow], move |call| {
+            let hold = disks[slow].hang(move |call| {
                 is_renamed.fetch_or(call.kind == CallKind::Rename && !call.path.starts_with("spare"), SeqCst)
                     && call.kind == CallKind::SyncDir
             });
             scope.spawn(|| engine.merge(&MergePolicy::EAGER).unwrap());
-            until(|| hold.held() > 0);
+            assert!(hold.wait());
             until_idle(&engine, slow.other());
             if reads_fail {
-                let fail = |call: &Call| (call.kind == CallKind::Read).then_some(Fault::Errno(5));
-                disks[slow].set_faults(Some(Arc::new(fail)));
+                disks[slow].fail(EIO, |call| call.kind == CallKind::Read);
             }
             assert_readable(&engine, &context);
         });
@@ -98,11 +67,11 @@ fn a_read_of_a_hung_disk_is_answered_by_the_other_member() {
         for call in [CallKind::Open, CallKind::Read] {
             let (disks, engine) =
                 with_sparse_segment(Mirror { patience: Duration::from_millis(250), ..patient(mode) });
-            let hold = Hold::new(&disks[Side::First], move |made| made.kind == call);
+            let hold = disks[Side::First].hang(move |made| made.kind == call);
             assert_readable(&engine, &format!("{mode:?}, {call:?} hangs"));
-            assert!(hold.held() > 0, "reads start on the first member");
+            assert!(hold.has_begun(), "reads start on the first member");
             assert_eq!(out(&engine), Some((Side::First, SideFault::Stalled)));
-            engine.append(QUIET, &[entry(2)]).unwrap();
+            engine.append(QUIET, &[LOG.entry(2)]).unwrap();
             drop(hold);
             until(|| out(&engine).is_none());
         }
@@ -118,10 +87,9 @@ fn a_slow_read_succeeds_when_the_other_member_fails() {
     disks[Side::Second].set_faults(Some(Arc::new(move |call: &Call| {
         (call.kind == CallKind::Read).then_some(Fault::Errno(5)).inspect(|_| set.store(true, SeqCst))
     })));
-    disks[Side::First].set_faults(Some(Arc::new(move |call: &Call| {
+    disks[Side::First].watch(move |call| {
         until(|| call.kind != CallKind::Read || seen.load(SeqCst));
-        None
-    })));
+    });
     assert_readable(&engine, "the first disk is slow");
 }
 

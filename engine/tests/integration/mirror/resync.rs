@@ -4,6 +4,8 @@ use std::sync::Mutex;
 
 use seawall::vfs::mem::Image;
 use seawall::{Feature, MergePolicy, RecoveryReport};
+use seawall_testkit::faults::{EIO, Inject};
+use seawall_testkit::fixtures::staged;
 
 use super::*;
 
@@ -14,9 +16,7 @@ fn driven(mode: MirrorMode) -> Options {
 /// Appends, replaces the snapshot and compacts, so that files are written, removed, rewritten and recycled.
 fn churn(engine: &Pair) -> u64 {
     let last = append(engine, 9);
-    let mut writer = engine.snapshot_writer(GROUP, LogId::new(last, 1), b"").unwrap();
-    writer.write_all(&entry(last).data).unwrap();
-    writer.publish().unwrap();
+    staged(engine, GROUP, LogId::new(last, 1), b"", &LOG.entry(last).data).publish().unwrap();
     engine.compact_prefix(GROUP, Index(last.saturating_sub(30).max(1))).unwrap();
     engine.merge(&MergePolicy::EAGER).unwrap();
     last
@@ -27,7 +27,7 @@ fn record_crashes(disk: &MemVfs) -> Arc<Mutex<Vec<Image>>> {
     let images = Arc::new(Mutex::new(Vec::<Image>::new()));
     let (recorded, watched) = (images.clone(), disk.clone());
     disk.track();
-    disk.set_faults(Some(Arc::new(move |call: &Call| {
+    disk.watch(move |call| {
         if !matches!(call.kind, CallKind::Read | CallKind::Len | CallKind::Open | CallKind::List) {
             let mut recorded = recorded.lock().unwrap();
             for image in [watched.image(), watched.durable_image()] {
@@ -36,8 +36,7 @@ fn record_crashes(disk: &MemVfs) -> Arc<Mutex<Vec<Image>>> {
                 }
             }
         }
-        None
-    })));
+    });
     images
 }
 
@@ -193,10 +192,10 @@ fn an_enabled_feature_survives_a_crash_while_one_member_is_behind() {
         let (disks, engine) = paired(with(patient(MirrorMode::Either)));
         append(&engine, 3);
         engine.resync().unwrap();
-        let after_crash = hanging_at(&disks[behind], CallKind::SyncAll, |_| {
-            engine.enable_feature(Feature::ExactPayloads).unwrap();
-            disks.each_ref().map(durable)
-        });
+        let hang = disks[behind].hang(|call| call.kind == CallKind::SyncAll);
+        engine.enable_feature(Feature::ExactPayloads).unwrap();
+        let after_crash = disks.each_ref().map(durable);
+        drop(hang);
         let engine = open(&after_crash, driven(MirrorMode::Both)).unwrap();
         assert!(engine.has_feature(Feature::ExactPayloads), "the {behind} member was behind");
         assert_both_have_the_feature(engine, &after_crash);
@@ -218,9 +217,7 @@ fn assert_both_have_the_feature(engine: Pair, disks: &[MemVfs; 2]) {
 fn a_feature_can_be_enabled_whichever_call_of_a_member_fails() {
     for (side, failing) in Side::BOTH.into_iter().flat_map(|side| (0..8).map(move |call| (side, call))) {
         let (disks, engine) = paired(driven(MirrorMode::Both));
-        disks[side].set_faults(Some(Arc::new(move |call: &Call| {
-            (call.number >= failing).then_some(Fault::Errno(5))
-        })));
+        disks[side].fail(EIO, move |call| call.number >= failing);
         engine.enable_feature(Feature::ExactPayloads).unwrap();
         disks[side].set_faults(None);
         assert_both_have_the_feature(engine, &disks);

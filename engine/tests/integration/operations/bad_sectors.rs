@@ -1,21 +1,23 @@
 //! A sector that fails every read is handled as corruption of that sector, and a disk that fails all reads is not.
 
-use std::sync::Arc;
-
 use seawall::backup::{Backup, Purpose};
-use seawall::vfs::mem::{CallKind, Fault, Image};
+use seawall::vfs::mem::{CallKind, Image};
 use seawall::{Error, Index, Lost, MergePolicy, Mirror, MirrorMode, Side, Store, Vote};
+use seawall_testkit::faults::{EIO, Inject};
+use seawall_testkit::fixtures::{
+    G, Log, OTHER, aligned_segments_of, locate, names_ending, new_store, noise, staged,
+};
 
 use super::*;
 
 const SECTOR: usize = 4096;
 
 fn entries(group: GroupId) -> Vec<Entry> {
-    (1..=12).map(|index| entry(group, index, 1500)).collect()
+    Log::random(1500).of(group).entries(1..=12)
 }
 
 fn empty_store() -> MemVfs {
-    new_store(&CreateOptions { segment_bytes: 256 << 10, ..CreateOptions::new(1, 1) })
+    new_store(&aligned_segments_of(256 << 10))
 }
 
 /// Writes [`G`] to a sealed segment and [`OTHER`] to the active one.
@@ -92,7 +94,7 @@ fn each_bad_sector_costs_what_an_overwritten_one_does() {
             }
         }
         // The sector after the last frame may hold another.
-        let (name, last) = locate(&image, &entry(OTHER, 12, 1500).data);
+        let (name, last) = locate(&image, &Log::random(1500).of(OTHER).entry(12).data);
         assert_eq!(
             differences,
             Vec::from_iter((!is_closed).then_some((name, (last + 1500).next_multiple_of(SECTOR))))
@@ -105,7 +107,7 @@ fn an_unreadable_last_frame_is_not_taken_for_a_torn_write() {
     for index in [7, 12] {
         let vfs = empty_store();
         fill(&open(&vfs));
-        spoil(&vfs, &entry(OTHER, index, 1500).data);
+        spoil(&vfs, &Log::random(1500).of(OTHER).entry(index).data);
         assert!(matches!(recover(&vfs).unwrap_err()[..], [Lost::Unnamed { .. }]));
         assert!(Backup::of_vfs(vfs).is_err());
     }
@@ -116,7 +118,7 @@ fn a_rewrite_verify_and_a_restore_find_the_entries_of_a_bad_sector() {
     let (vfs, restored) = (empty_store(), MemVfs::new());
     let engine = open(&vfs);
     fill(&engine);
-    spoil(&vfs, &entry(G, 4, 1500).data);
+    spoil(&vfs, &Log::random(1500).entry(4).data);
     engine.merge(&MergePolicy::EAGER).unwrap();
     assert!(matches!(engine.lost()[..], [Lost::Entries { group: G, from: Index(3), to: Index(6), .. }]));
     let damage = || Store::open_read_only_in(vfs.clone()).unwrap().0.verify().unwrap().damage.len();
@@ -131,7 +133,7 @@ fn a_chunk_with_a_bad_sector_is_repaired() {
     // The smaller chunk has no other sector.
     for state in [noise(7, 4096), noise(7, 100)] {
         let (vfs, engine) = store();
-        writer(&engine, G, 1, &state).install().unwrap();
+        staged(&engine, G, LogId::new(1, 1), b"", &state).install().unwrap();
         spoil(&vfs, &state);
         assert_eq!(
             engine.scrub(u64::MAX).unwrap().lost,
@@ -148,9 +150,7 @@ fn an_outage_of_any_length_is_not_corruption() {
     let engine = open(&vfs);
     fill(&engine);
     for calls in 1..20 {
-        vfs.set_faults(Some(Arc::new(move |call| {
-            (call.kind == CallKind::Read && call.number < calls).then_some(Fault::Errno(5))
-        })));
+        vfs.fail(EIO, move |call| call.kind == CallKind::Read && call.number < calls);
         let read = engine.read(G, Index(4)..Index(5), 0);
         assert!(
             matches!(read, Ok(_) | Err(Error::Io { .. })) && engine.lost().is_empty(),
@@ -175,7 +175,7 @@ fn a_mirror_loses_nothing_to_a_bad_sector_and_keeps_both_members() {
     let disks = [empty_store(), MemVfs::new()];
     fill(&open_both(&disks));
     let images = disks.map(|disk| disk.image());
-    let (sealed, _) = locate(&images[0], &entry(G, 1, 1500).data);
+    let (sealed, _) = locate(&images[0], &Log::random(1500).entry(1).data);
     // The other member has no bad sector in the sealed segment, the next one, or its last.
     let seconds: [fn(usize) -> Option<usize>; 3] =
         [|_| None, |at| Some(at + SECTOR), |_| Some((256 << 10) - SECTOR)];
@@ -197,12 +197,12 @@ fn a_mirror_loses_nothing_to_a_bad_sector_and_keeps_both_members() {
 #[test]
 fn a_closed_store_opens_with_a_bad_last_sector_however_full_its_segment_is() {
     for count in 1..=16 {
-        let vfs = new_store(&CreateOptions { segment_bytes: 64 << 10, ..CreateOptions::new(1, 1) });
+        let vfs = new_store(&aligned_segments_of(64 << 10));
         let engine = open(&vfs);
         engine.create_group(G).unwrap();
         (0..count).for_each(|_| append(&engine, G, 100).unwrap());
         engine.close().unwrap();
-        let newest = files(&vfs, ".seg").pop().unwrap();
+        let newest = names_ending(&vfs.image(), ".seg").pop().unwrap();
         vfs.add_bad_sector(&newest, vfs.image().files[&newest].len - 1).unwrap();
         assert_eq!(open(&vfs).group(G).unwrap().last.index, Index(count));
     }
@@ -211,13 +211,13 @@ fn a_closed_store_opens_with_a_bad_last_sector_however_full_its_segment_is() {
 /// Its frames are shorter than a sector. After a restart, the open or a later rotation takes the file.
 #[test]
 fn a_segment_with_a_bad_sector_is_reused() {
-    let entries = |indexes: std::ops::Range<u64>| indexes.map(|index| entry(G, index, 700));
+    let entries = |indexes: std::ops::Range<u64>| indexes.map(|index| Log::random(700).entry(index));
     for (sector, restarts) in [0, 1, 7, 15].into_iter().flat_map(|sector| [0, 1].map(|n| (sector, n))) {
         let (vfs, mut engine) = store();
         entries(1..200).for_each(|entry| engine.append(G, &[entry]).unwrap());
-        let sealed = files(&vfs, ".seg").into_iter().rev().skip(1);
+        let sealed = names_ending(&vfs.image(), ".seg").into_iter().rev().skip(1);
         sealed.for_each(|name| vfs.add_bad_sector(&name, (sector * SECTOR) as u64).unwrap());
-        writer(&engine, G, 199, b"state").publish().unwrap();
+        staged(&engine, G, LogId::new(199, 1), b"", b"state").publish().unwrap();
         engine.compact_prefix(G, Index(199)).unwrap();
         for _ in 0..restarts {
             engine.close().unwrap();

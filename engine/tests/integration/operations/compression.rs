@@ -1,17 +1,18 @@
 //! Compressed entries: every reader returns the original bytes, and the dictionary is wherever the entries are.
 
 use std::ops::ControlFlow;
-use std::sync::Arc;
 use std::time::Duration;
 
 use seawall::backup::{Backup, Purpose};
-use seawall::vfs::mem::{CallKind, Fault};
+use seawall::vfs::mem::CallKind;
 use seawall::{
     Compression, Error, Feature, Index, Lost, MergePolicy, Mirror, MirrorMode, Outcome, Release, Store,
     WriteBatch,
 };
 use seawall_format::envelope::Dictionary;
 use seawall_format::identity;
+use seawall_testkit::faults::{ENOSPC, Inject};
+use seawall_testkit::fixtures::{G, Log, OTHER, flip, names_ending, noise, submit};
 
 use super::*;
 
@@ -44,7 +45,7 @@ fn compressed_store() -> (MemVfs, Engine<MemVfs>) {
 fn is_stored_as_is(vfs: &MemVfs, entry: &Entry) -> bool {
     let has =
         |name: &String| vfs.read(name).unwrap().windows(entry.data.len()).any(|part| *part == *entry.data);
-    files(vfs, ".seg").iter().any(has)
+    names_ending(&vfs.image(), ".seg").iter().any(has)
 }
 
 fn dictionary(vfs: &MemVfs) -> Option<Dictionary> {
@@ -53,7 +54,8 @@ fn dictionary(vfs: &MemVfs) -> Option<Dictionary> {
 
 /// Flips a bit in the newest envelope.
 fn corrupt_last_entry(vfs: &MemVfs) {
-    let (marker, name) = (dictionary(vfs).unwrap().marker(), files(vfs, ".seg").pop().unwrap());
+    let (marker, name) =
+        (dictionary(vfs).unwrap().marker(), names_ending(&vfs.image(), ".seg").pop().unwrap());
     let at = vfs.read(&name).unwrap().windows(marker.len()).rposition(|part| part == marker).unwrap();
     flip(vfs, &name, at + 30);
 }
@@ -111,9 +113,7 @@ fn the_builder_enables_the_feature_unless_a_release_must_read_the_store() {
 #[test]
 fn every_reader_returns_the_original_bytes_without_the_option() {
     let (vfs, engine) = compressed_store();
-    let mut batch = WriteBatch::new();
-    batch.append(G, text(COUNT + 1));
-    let queued = engine.write(batch).unwrap();
+    let queued = submit(&engine, WriteBatch::new().append(G, text(COUNT + 1)));
     check_engine(&engine, &texts(COUNT + 1));
     assert_eq!(queued.wait(), Outcome::Durable);
     check_store(&vfs, &texts(COUNT + 1));
@@ -144,7 +144,8 @@ fn limits_apply_to_uncompressed_sizes() {
 #[test]
 fn incompressible_and_short_entries_are_stored_as_they_are() {
     let (vfs, engine) = compressed_store();
-    let entries = [entry(G, COUNT + 1, LEN), Entry::command(COUNT + 2, 1, *b"a short and plain entry")];
+    let entries =
+        [Log::random(LEN).entry(COUNT + 1), Entry::command(COUNT + 2, 1, *b"a short and plain entry")];
     append_all(&engine, &entries);
     assert!(entries.iter().all(|entry| is_stored_as_is(&vfs, entry)));
     check_engine(&engine, &entries);
@@ -250,12 +251,12 @@ fn a_backup_that_is_retried_has_a_dictionary_that_the_first_attempt_lacked() {
     let ((vfs, engine), to) = (store(), MemVfs::new());
     append(&engine, OTHER, 100).unwrap();
     let backup = Backup::of_vfs(vfs.clone()).unwrap();
-    let first = files(&vfs, ".seg").pop().unwrap();
+    let first = names_ending(&vfs.image(), ".seg").pop().unwrap();
     engine.remove_group(OTHER).and_then(|()| engine.seal_now()).unwrap();
     engine.set_compression(Compression::Zstd).unwrap();
     append_all(&engine, &texts(COUNT));
     engine.maintain().unwrap();
-    assert!(!files(&vfs, ".seg").contains(&first));
+    assert!(!names_ending(&vfs.image(), ".seg").contains(&first));
     backup.write_in(&to, Purpose::Checkpoint, &|_, _| ()).unwrap();
     check_store(&to, &texts(COUNT));
 }
@@ -282,9 +283,7 @@ fn both_members_of_a_mirror_have_the_dictionary() {
 #[test]
 fn entries_are_accepted_uncompressed_while_there_is_no_space_for_the_dictionary() {
     let (vfs, engine) = store_of(1, 256 << 10);
-    vfs.set_faults(Some(Arc::new(|call| {
-        (call.kind == CallKind::Create && call.path == identity::NEW_NAME).then_some(Fault::Errno(28))
-    })));
+    vfs.fail(ENOSPC, |call| call.kind == CallKind::Create && call.path == identity::NEW_NAME);
     engine.set_compression(Compression::Zstd).unwrap();
     append_all(&engine, &texts(80));
     assert!(dictionary(&vfs).is_none() && is_stored_as_is(&vfs, &text(80)));

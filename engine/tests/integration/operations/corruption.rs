@@ -6,6 +6,8 @@ use std::sync::{Arc, Mutex, mpsc};
 
 use seawall::vfs::mem::CallKind;
 use seawall::{Error, Index, Lost, Term, Vote};
+use seawall_testkit::faults::Inject;
+use seawall_testkit::fixtures::{G, Log, OTHER, corrupt, durably, flip, locate, names_ending, noise, staged};
 
 use super::*;
 
@@ -35,7 +37,7 @@ fn each_read_of_a_corrupt_entry_blocks_its_group_until_it_is_repaired() {
         let (vfs, engine) = store();
         (0..3).for_each(|_| append(&engine, G, 100).unwrap());
         engine.close().unwrap();
-        corrupt(&vfs, &entry(G, 2, 100).data);
+        corrupt(&vfs, &Log::random(100).entry(2).data);
         let engine = open(&vfs);
         check_lost(&engine, &[]);
         read(&engine);
@@ -44,7 +46,7 @@ fn each_read_of_a_corrupt_entry_blocks_its_group_until_it_is_repaired() {
         drop(engine);
         let engine = open(&vfs);
         check_lost(&engine, &lost);
-        assert!(engine.repair(G, &entry(G, 2, 100)).unwrap());
+        assert!(engine.repair(G, &Log::random(100).entry(2)).unwrap());
         check_lost(&engine, &[]);
     }
 }
@@ -52,13 +54,13 @@ fn each_read_of_a_corrupt_entry_blocks_its_group_until_it_is_repaired() {
 #[test]
 fn an_entry_that_verifies_again_unblocks_its_group() {
     let routes: [Call; 2] = [
-        |engine| assert!(!engine.repair(G, &entry(G, 1, 100)).unwrap()),
+        |engine| assert!(!engine.repair(G, &Log::random(100).entry(1)).unwrap()),
         |engine| assert_eq!(engine.scrub(u64::MAX).unwrap().lost, []),
     ];
     for route in routes {
         let (vfs, engine) = store();
         append(&engine, G, 100).unwrap();
-        let (name, at) = locate(&vfs.image(), &entry(G, 1, 100).data);
+        let (name, at) = locate(&vfs.image(), &Log::random(100).entry(1).data);
         flip(&vfs, &name, at);
         assert_eq!(engine.scrub(u64::MAX).unwrap().lost.len(), 1);
         flip(&vfs, &name, at);
@@ -89,8 +91,8 @@ fn each_read_of_a_corrupt_chunk_blocks_its_group_over_restarts() {
     ];
     for read in reads {
         let (vfs, engine) = store();
-        writer(&engine, G, 5, &state()).install().unwrap();
-        flip(&vfs, &files(&vfs, ".chunk")[0], 200);
+        staged(&engine, G, LogId::new(5, 1), b"", &state()).install().unwrap();
+        flip(&vfs, &names_ending(&vfs.image(), ".chunk")[0], 200);
         read(&engine);
         engine.maintain().unwrap();
         check_lost(&engine, &SNAPSHOT_LOST);
@@ -105,10 +107,10 @@ fn every_route_that_ends_snapshot_corruption_unblocks_the_group_and_resumes_clea
     type Route = fn(&Engine<MemVfs>, &dyn Fn());
     let routes: [(&str, &[&str], Route); 7] = [
         ("a newer snapshot", &[".manifest", ".chunk"], |engine, _| {
-            _ = writer(engine, G, 9, b"new").install().unwrap()
+            _ = staged(engine, G, LogId::new(9, 1), b"", b"new").install().unwrap()
         }),
         ("the same snapshot", &[".manifest", ".chunk"], |engine, _| {
-            _ = writer(engine, G, 5, &state()).install().unwrap()
+            _ = staged(engine, G, LogId::new(5, 1), b"", &state()).install().unwrap()
         }),
         ("a new group", &[".manifest", ".chunk"], |engine, _| {
             engine.remove_group(G).and_then(|()| engine.create_group(G)).unwrap();
@@ -121,11 +123,11 @@ fn every_route_that_ends_snapshot_corruption_unblocks_the_group_and_resumes_clea
             engine.maintain().unwrap();
         }),
         ("another group with the same chunks", &[".chunk"], |engine, _| {
-            writer(engine, OTHER, 2, &state()).install().unwrap();
+            staged(engine, OTHER, LogId::new(2, 1), b"", &state()).install().unwrap();
         }),
         ("a transfer that is not installed", &[".manifest", ".chunk"], |engine, _| {
             let (_, leader) = store_of(2, 64 << 10);
-            writer(&leader, G, 5, &state()).install().unwrap();
+            staged(&leader, G, LogId::new(5, 1), b"", &state()).install().unwrap();
             let (sender, receiver) = (leader.snapshot_sender(G).unwrap(), engine.snapshot_receiver(G));
             for part in receiver.offer(&sender.manifest()).unwrap() {
                 receiver.put(&sender.chunk(part.hash).unwrap()).unwrap();
@@ -139,32 +141,36 @@ fn every_route_that_ends_snapshot_corruption_unblocks_the_group_and_resumes_clea
     {
         println!("{name}, {suffix}");
         let (vfs, engine) = store();
-        writer(&engine, G, 5, &state()).install().unwrap();
+        staged(&engine, G, LogId::new(5, 1), b"", &state()).install().unwrap();
         drop(engine);
-        let file = files(&vfs, suffix).remove(0);
+        let file = names_ending(&vfs.image(), suffix).remove(0);
         flip(&vfs, &file, 70);
         let engine = open(&vfs);
         assert!(snapshot_of(&engine, G).is_err());
         check_lost(&engine, &SNAPSHOT_LOST);
-        writer(&engine, OTHER, 1, &noise(2, 10_000)).install().unwrap();
+        staged(&engine, OTHER, LogId::new(1, 1), b"", &noise(2, 10_000)).install().unwrap();
         route(&engine, &|| flip(&vfs, &file, 70));
         check_lost(&engine, &[]);
-        (3..6).for_each(|index| _ = writer(&engine, OTHER, index, &noise(index, 10_000)).install().unwrap());
-        let running = files(&vfs, ".chunk");
+        (3..6).for_each(|index| {
+            _ = staged(&engine, OTHER, LogId::new(index, 1), b"", &noise(index, 10_000)).install().unwrap()
+        });
+        let running = names_ending(&vfs.image(), ".chunk");
         drop(engine);
         check_lost(&open(&vfs), &[]);
-        assert_eq!(running, files(&vfs, ".chunk"), "a restart found chunks to remove");
+        assert_eq!(running, names_ending(&vfs.image(), ".chunk"), "a restart found chunks to remove");
     }
 }
 
 /// A sealed segment in which 20 entries of each group are corrupt; and their intact copies.
 fn bad_sector() -> (MemVfs, Engine<MemVfs>, Vec<(GroupId, Entry)>) {
     let (vfs, engine) = store();
-    let copies: Vec<_> =
-        [G, OTHER].iter().flat_map(|g| (1..=20).map(|index| (*g, entry(*g, index, 50)))).collect();
+    let copies: Vec<_> = [G, OTHER]
+        .iter()
+        .flat_map(|g| (1..=20).map(|index| (*g, Log::random(50).of(*g).entry(index))))
+        .collect();
     let mut batch = seawall::WriteBatch::new();
     copies.iter().for_each(|(group, entry)| _ = batch.append(*group, entry.clone()));
-    assert_eq!(engine.write(batch).unwrap().wait(), seawall::Outcome::Durable);
+    durably(&engine, &batch);
     engine.create_group(GroupId(3)).unwrap();
     engine.seal_now().unwrap();
     for (_, entry) in &copies {
@@ -179,10 +185,9 @@ fn a_bad_sector_costs_one_copy_of_its_segment() {
     let (vfs, engine, copies) = bad_sector();
     let created = Arc::new(AtomicUsize::new(0));
     let count = created.clone();
-    vfs.set_faults(Some(Arc::new(move |call| {
+    vfs.watch(move |call| {
         count.fetch_add((call.kind == CallKind::Create).into(), Ordering::Relaxed);
-        None
-    })));
+    });
     assert_eq!(engine.repair_all(copies.iter().map(|(group, entry)| (*group, entry))).unwrap(), 40);
     assert_eq!(created.load(Ordering::Relaxed), 2, "the segment's copy, and the corrupt bytes in quarantine");
     check_lost(&engine, &[]);
@@ -232,7 +237,12 @@ fn a_repair_does_not_bring_back_a_segment_that_was_recycled_meanwhile() {
         [G, OTHER].into_iter().for_each(|group| engine.remove_group(group).unwrap());
     });
     assert_eq!(
-        (repaired, engine.lost(), files(&vfs, ".seg").len(), files(&vfs, ".new")),
+        (
+            repaired,
+            engine.lost(),
+            names_ending(&vfs.image(), ".seg").len(),
+            names_ending(&vfs.image(), ".new")
+        ),
         (0, vec![], 1, vec![])
     );
 }

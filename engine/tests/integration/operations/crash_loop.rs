@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use seawall::vfs::mem::{CallKind, Fault, PAGE};
+use seawall::vfs::mem::CallKind;
 use seawall::{Index, Vote};
+use seawall_testkit::faults::{EIO, Inject};
+use seawall_testkit::fixtures::{G, Log};
 
 use super::*;
 
-const EIO: i32 = 5;
 /// More than the reserve has segments.
 const KILLS: u64 = 8;
 const ENTRIES: u64 = 5;
@@ -21,7 +22,7 @@ fn dies_during_open(vfs: &MemVfs, at: u64) -> bool {
     vfs.set_faults(Some(Arc::new(move |call| {
         let changes = matches!(call.kind, Write | SyncData | SyncAll | SyncDir | Rename | Remove);
         let before = counted.fetch_add(changes.into(), Ordering::Relaxed);
-        (before + u64::from(changes) > at).then_some(Fault::Errno(EIO))
+        (before + u64::from(changes) > at).then_some(EIO)
     })));
     if let Ok((engine, _)) = Engine::open_in(vfs.clone(), options()) {
         engine.abandon();
@@ -34,9 +35,7 @@ fn dies_during_open(vfs: &MemVfs, at: u64) -> bool {
 fn full_store(votes: u64) -> MemVfs {
     let (vfs, engine) = store_of(1, 32 << 10);
     (0..ENTRIES).for_each(|_| append(&engine, G, 1000).unwrap());
-    let huge = 1 << 30;
-    vfs.set_capacity(Some(huge));
-    vfs.set_capacity(Some(huge - vfs.available_space().unwrap() / PAGE as u64));
+    vfs.leave_free(0);
     (1..=votes).for_each(|term| engine.save_vote(G, Vote::new(term, 0, [])).unwrap());
     engine.abandon();
     vfs
@@ -44,7 +43,7 @@ fn full_store(votes: u64) -> MemVfs {
 
 #[test]
 fn a_crash_loop_on_a_full_disk_does_not_use_up_the_reserve() {
-    let expected: Vec<_> = (1..=ENTRIES).map(|index| entry(G, index, 1000)).collect();
+    let expected: Vec<_> = Log::random(1000).entries(1..=ENTRIES);
     for votes in [0, 100] {
         let calls = (0..).find(|at| !dies_during_open(&full_store(votes), *at)).unwrap();
         // The process dies at the same call each time, or at every third call in turn.

@@ -1,13 +1,12 @@
 //! Enabling a format feature is atomic, durable on return, and keeps the store locked.
 
-use std::sync::Arc;
-
 use crashcheck_core::disk::{Disk, explore, record};
 use seawall::vfs::mem::Fault;
 use seawall::{Error, Feature};
+use seawall_testkit::faults::Inject;
+use seawall_testkit::fixtures::segments_of;
 
 use super::*;
-use seawall_testkit::fixtures::segments_of;
 
 const FEATURE: Feature = Feature::ExactPayloads;
 
@@ -51,7 +50,7 @@ fn a_failed_call_is_reported_and_loses_nothing() {
     for fault in [Fault::Errno(5), Fault::Errno(28)] {
         for number in 0..12 {
             let (vfs, engine) = store();
-            vfs.set_faults(Some(Arc::new(move |call| (call.number == number).then_some(fault))));
+            vfs.fail(fault, move |call| call.number == number);
             let enabled = engine.enable_feature(FEATURE);
             vfs.set_faults(None);
             assert_eq!(enabled.is_ok(), engine.has_feature(FEATURE));

@@ -2,6 +2,7 @@
 
 use seawall::backup::Purpose;
 use seawall::{Act, Error, Index, MergePolicy, Store, Vote};
+use seawall_testkit::fixtures::{G, Log, OTHER, corrupt, flip, locate, names_ending, noise, staged};
 
 use super::*;
 
@@ -17,14 +18,14 @@ fn with_corrupt_entries(count: u64) -> (MemVfs, Engine<MemVfs>) {
             .and_then(|()| engine.commit(G, Index(index)))
             .and_then(|()| engine.seal_now())
             .unwrap();
-        corrupt(&vfs, &entry(G, index, 100).data);
+        corrupt(&vfs, &Log::random(100).entry(index).data);
     }
     (vfs, engine)
 }
 
 /// Writes more events than the audit log holds by repairing another group, and restarts.
 fn flood_and_restart(vfs: &MemVfs, engine: Engine<MemVfs>) -> Engine<MemVfs> {
-    let entries: Vec<_> = (1..=150).map(|index| entry(OTHER, index, 16)).collect();
+    let entries: Vec<_> = Log::random(16).of(OTHER).entries(1..=150);
     entries.chunks(50).for_each(|batch| engine.append(OTHER, batch).unwrap());
     for batch in entries.chunks(50) {
         let (name, at) = locate(&vfs.image(), &batch[0].data);
@@ -52,8 +53,8 @@ fn a_corrupt_entry_is_remembered_whoever_finds_it() {
         ("read", |engine| drop(engine.read(G, Index(1)..Index(2), 0))),
         ("scrub", |engine| drop(engine.scrub(u64::MAX))),
         ("rewrite", |engine| drop(engine.merge(&MergePolicy::EAGER))),
-        ("append", |engine| drop(engine.append(G, &[entry(G, 1, 100)]))),
-        ("refused repair", |engine| drop(engine.repair(G, &entry(G, 1, 99)))),
+        ("append", |engine| drop(engine.append(G, &[Log::random(100).entry(1)]))),
+        ("refused repair", |engine| drop(engine.repair(G, &Log::random(99).entry(1)))),
     ];
     for (name, find) in finders.into_iter().chain(BACKUPS) {
         let (vfs, engine) = with_corrupt_entries(1);
@@ -69,7 +70,7 @@ fn a_corrupt_chunk_is_remembered_whoever_finds_it() {
     let read: Finder = ("read", |engine| drop(snapshot_of(engine, G)));
     for (name, find) in BACKUPS.into_iter().chain([read, scrub]) {
         let (vfs, engine) = store();
-        writer(&engine, G, 1, &noise(7, 3000)).install().unwrap();
+        staged(&engine, G, LogId::new(1, 1), b"", &noise(7, 3000)).install().unwrap();
         corrupt(&vfs, &noise(7, 100));
         find(&engine);
         assert!(is_blocked(&flood_and_restart(&vfs, engine)), "{name}");
@@ -84,7 +85,7 @@ fn more_corrupt_files_than_the_audit_log_holds_are_remembered_until_they_are_rep
     let lost = engine.lost();
     let engine = flood_and_restart(&vfs, engine);
     assert_eq!(engine.lost(), lost);
-    engine.repair_range(G, &(1..=70).map(|index| entry(G, index, 100)).collect::<Vec<_>>()).unwrap();
+    engine.repair_range(G, &Log::random(100).entries(1..=70)).unwrap();
     assert!(!is_blocked(&engine));
     let last = Store::evidence_in(&vfs).unwrap().events.pop().unwrap().event;
     assert_eq!((last.act, last.text.as_str()), (Act::Mended, "all files"));
@@ -107,7 +108,7 @@ fn findings_outlive_the_audit_log() {
 fn a_finding_in_the_last_frame_does_not_become_a_torn_write() {
     let (vfs, engine) = store();
     append(&engine, G, 100).unwrap();
-    corrupt(&vfs, &entry(G, 1, 100).data);
+    corrupt(&vfs, &Log::random(100).entry(1).data);
     assert_eq!(engine.scrub(u64::MAX).unwrap().lost.len(), 1);
     assert!(is_blocked(&open(&MemVfs::from_image(vfs.image()))));
 }
@@ -115,18 +116,18 @@ fn a_finding_in_the_last_frame_does_not_become_a_torn_write() {
 #[test]
 fn a_repair_of_many_scattered_entries_keeps_few_files() {
     let (vfs, engine) = store_of(1, 1 << 20);
-    let entries: Vec<_> = (1..=400).map(|index| entry(G, index, 16)).collect();
+    let entries: Vec<_> = Log::random(16).entries(1..=400);
     engine.append(G, &entries).unwrap();
     let (name, at) = locate(&vfs.image(), &entries[0].data);
     (0..200).for_each(|n| flip(&vfs, &name, at + 32 * n));
     assert_eq!(engine.repair_range(G, &entries).unwrap(), 200);
-    assert!(files(&vfs, ".bytes").len() <= 64);
+    assert!(names_ending(&vfs.image(), ".bytes").len() <= 64);
 }
 
 #[test]
 fn a_scrub_resumes_inside_a_snapshot() {
     let (_, engine) = store();
-    writer(&engine, G, 1, &noise(7, 5 * 4096)).install().unwrap();
+    staged(&engine, G, LogId::new(1, 1), b"", &noise(7, 5 * 4096)).install().unwrap();
     let calls = std::iter::repeat_with(|| engine.scrub(1).unwrap()).take_while(|done| !done.wrapped);
     assert_eq!(calls.map(|done| done.bytes).collect::<Vec<_>>(), [4096; 5]);
 }

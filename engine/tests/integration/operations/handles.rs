@@ -1,6 +1,7 @@
 //! Handles and guarded batches of a removed group cannot change a new group with the same id.
 
 use seawall::{Error, Index, Refusal, WriteBatch};
+use seawall_testkit::fixtures::{G, Log, OTHER, flip, names_ending, noise, staged};
 
 use super::*;
 
@@ -15,13 +16,13 @@ fn recreate(engine: &Engine<MemVfs>) {
 #[track_caller]
 fn check_untouched(vfs: &MemVfs, engine: Engine<MemVfs>) {
     engine.maintain().unwrap();
-    assert_eq!(files(vfs, ".chunk"), [""; 0]);
+    assert_eq!(names_ending(&vfs.image(), ".chunk"), [""; 0]);
     drop(engine);
     let engine = open(vfs);
     assert_eq!(engine.snapshot(G).unwrap(), None);
     assert_eq!(
         engine.read_present(G, Index(1)..Index(9), u64::MAX).unwrap(),
-        [1, 2].map(|index| entry(G, index, 20))
+        [1, 2].map(|index| Log::random(20).entry(index))
     );
 }
 
@@ -30,7 +31,7 @@ fn a_stale_writer_is_refused() {
     for (index, installs) in [(1, false), (1, true), (100, true)] {
         let (vfs, engine) = store();
         append(&engine, G, 10).unwrap();
-        let stale = writer(&engine, G, index, &noise(1, 10_000));
+        let stale = staged(&engine, G, LogId::new(index, 1), b"", &noise(1, 10_000));
         recreate(&engine);
         let finished = if installs { stale.install() } else { stale.publish() };
         assert!(matches!(finished, Err(Error::StaleHandle { group: G })), "{finished:?}");
@@ -41,7 +42,7 @@ fn a_stale_writer_is_refused() {
 #[test]
 fn a_stale_receiver_is_refused_at_each_step() {
     let (_, leader) = store_of(2, 64 << 10);
-    writer(&leader, G, 100, &noise(1, 10_000)).install().unwrap();
+    staged(&leader, G, LogId::new(100, 1), b"", &noise(1, 10_000)).install().unwrap();
     let sender = leader.snapshot_sender(G).unwrap();
     for steps_before in 0..4 {
         let (vfs, engine) = store();
@@ -70,8 +71,8 @@ fn a_stale_receiver_is_refused_at_each_step() {
 fn a_guarded_batch_is_refused_whole() {
     let (vfs, engine) = store();
     let mut batch = WriteBatch::new();
-    batch.append(OTHER, entry(OTHER, 1, 5));
-    batch.expect_incarnation(G, engine.group(G).unwrap().incarnation).append(G, entry(G, 3, 5));
+    batch.append(OTHER, Log::random(5).of(OTHER).entry(1));
+    batch.expect_incarnation(G, engine.group(G).unwrap().incarnation).append(G, Log::random(5).entry(3));
     recreate(&engine);
     assert!(matches!(engine.write(batch), Err(Error::StaleHandle { group: G })));
     assert_eq!(engine.group(OTHER).unwrap().last.index, Index(0));
@@ -82,13 +83,13 @@ fn a_guarded_batch_is_refused_whole() {
 fn a_stale_reader_returns_its_own_snapshot_and_blocks_no_other_group() {
     let (vfs, engine) = store();
     let state = noise(1, 10_000);
-    writer(&engine, G, 5, &state).install().unwrap();
+    staged(&engine, G, LogId::new(5, 1), b"", &state).install().unwrap();
     let [mut intact, mut corrupt] = [(); 2].map(|()| engine.snapshot_reader(G).unwrap());
     recreate(&engine);
     let mut read = Vec::new();
     intact.read_to_end(&mut read).unwrap();
     assert!(read == state);
-    flip(&vfs, &files(&vfs, ".chunk")[0], 200);
+    flip(&vfs, &names_ending(&vfs.image(), ".chunk")[0], 200);
     assert!(corrupt.read_to_end(&mut read).is_err());
     assert_eq!(engine.lost(), []);
     drop((intact, corrupt));

@@ -1,7 +1,8 @@
 //! A log that fills its disk leaves room for the snapshot that lets it shrink.
 
 use seawall::vfs::mem::PAGE;
-use seawall::{Error, Index, Outcome, Vote, WriteBatch};
+use seawall::{Error, Index, Vote, WriteBatch};
+use seawall_testkit::fixtures::{G, Log, durably, new_store, noise, staged, without_threads};
 
 use super::*;
 
@@ -28,7 +29,7 @@ fn fill(engine: &Engine<MemVfs>) -> (usize, usize) {
 
 fn snapshot_and_compact(engine: &Engine<MemVfs>, state: &[u8]) {
     let last = engine.group(G).unwrap().last.index;
-    writer(engine, G, last.0, state).publish().unwrap();
+    staged(engine, G, LogId::new(last.0, 1), b"", state).publish().unwrap();
     engine.compact_prefix(G, last).unwrap();
 }
 
@@ -92,8 +93,8 @@ fn only_urgent_entries_may_use_the_headroom() {
     fill(&engine);
     for _ in 0..3 {
         let mut batch = WriteBatch::new();
-        batch.urgent().append(G, entry(G, engine.group(G).unwrap().last.index.0 + 1, 4 * KIB));
-        assert_eq!(engine.write(batch).unwrap().wait(), Outcome::Durable);
+        batch.urgent().append(G, Log::random(4 * KIB).entry(engine.group(G).unwrap().last.index.0 + 1));
+        durably(&engine, &batch);
         assert_eq!(fill(&engine).0, 0);
     }
     snapshot_and_compact(&engine, b"small");
@@ -108,7 +109,7 @@ fn a_snapshot_counts_with_its_compressed_size() {
         if is_compressible {
             state.chunks_mut(64).for_each(|part| part[4..].fill(0));
         }
-        writer(&engine, G, 1, &state).install().unwrap();
+        staged(&engine, G, LogId::new(1, 1), b"", &state).install().unwrap();
         fill(&engine);
         engine.space().unwrap().snapshot_headroom_bytes
     });
@@ -120,7 +121,7 @@ fn a_snapshot_counts_with_its_compressed_size() {
 fn a_snapshot_that_does_not_fit_twice_does_not_stop_the_log() {
     let (_, engine) = on_disk_of(2000);
     let state = noise(0, 700 * KIB);
-    writer(&engine, G, 1, &state).install().unwrap();
+    staged(&engine, G, LogId::new(1, 1), b"", &state).install().unwrap();
     for _ in 0..20 {
         assert!(!engine.is_low_on_space() && fill(&engine).0 > 0);
         snapshot_and_compact(&engine, &state);
@@ -134,8 +135,8 @@ fn the_largest_entry_is_accepted() {
         let (_, engine) = store_of(1, segment_bytes);
         let most = usize::try_from(engine.max_entry_bytes()).unwrap();
         let mut batch = WriteBatch::new();
-        batch.vote(G, Vote::new(1, 0, [])).append(G, entry(G, 1, most)).commit(G, Index(1));
-        assert_eq!(engine.write(batch).unwrap().wait(), Outcome::Durable);
+        batch.vote(G, Vote::new(1, 0, [])).append(G, Log::random(most).entry(1)).commit(G, Index(1));
+        durably(&engine, &batch);
         assert!(matches!(append(&engine, G, most + 8 * KIB), Err(Error::TooLarge { .. })));
     }
 }
@@ -161,7 +162,7 @@ fn a_large_snapshot_that_changes_little_leaves_room_for_a_retained_log() {
         for round in 0..8 {
             let last = engine.group(G).unwrap().last.index.0;
             state[round] ^= 1;
-            writer(&engine, G, last, &state).publish().unwrap();
+            staged(&engine, G, LogId::new(last, 1), b"", &state).publish().unwrap();
             engine.compact_prefix(G, Index(last - 39)).unwrap();
             (0..10).for_each(|_| append(&engine, G, 4 * KIB).unwrap());
             assert!(!engine.is_low_on_space(), "{disk} KiB, round {round}: {:?}", engine.space());
@@ -172,7 +173,7 @@ fn a_large_snapshot_that_changes_little_leaves_room_for_a_retained_log() {
 #[test]
 fn the_application_can_cap_the_headroom() {
     let (_, engine) = on_disk_of(3000);
-    writer(&engine, G, 1, &noise(0, 600 * KIB)).install().unwrap();
+    staged(&engine, G, LogId::new(1, 1), b"", &noise(0, 600 * KIB)).install().unwrap();
     fill(&engine);
     engine.set_max_snapshot_headroom(100 << 10);
     assert!(fill(&engine).0 > 100);

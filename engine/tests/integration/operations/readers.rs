@@ -1,6 +1,7 @@
 //! `verify` and `records` report all damage in a segment, however it was sealed, and continue after it.
 
 use seawall::{Index, Proof, Store};
+use seawall_testkit::fixtures::{G, Log, corrupt, flip, locate};
 
 use super::*;
 
@@ -37,7 +38,7 @@ fn listing(store: &Store<MemVfs>) -> String {
 #[test]
 fn a_frame_with_a_corrected_bit_is_reported_and_listed() {
     for (vfs, byte) in [0, 20, 110].into_iter().flat_map(|byte| stores().map(|vfs| (vfs, byte))) {
-        let (name, at) = locate(&vfs.image(), &entry(G, 2, 100).data);
+        let (name, at) = locate(&vfs.image(), &Log::random(100).entry(2).data);
         flip(&vfs, &name, at / 512 * 512 + byte);
         let (store, report) = Store::open_read_only_in(vfs).unwrap();
         assert_eq!(
@@ -59,11 +60,11 @@ fn records_and_verify_continue_after_destroyed_frames() {
     for (headers, payloads, listed, ranges) in cases {
         for (ending, vfs) in stores().into_iter().enumerate() {
             for index in headers {
-                let (name, at) = locate(&vfs.image(), &entry(G, *index, 100).data);
+                let (name, at) = locate(&vfs.image(), &Log::random(100).entry(*index).data);
                 // One flipped bit would be corrected.
                 [20, 21].into_iter().for_each(|byte| flip(&vfs, &name, at / 512 * 512 + byte));
             }
-            payloads.iter().for_each(|index| corrupt(&vfs, &entry(G, *index, 100).data));
+            payloads.iter().for_each(|index| corrupt(&vfs, &Log::random(100).entry(*index).data));
             let (store, _) = Store::open_read_only_in(vfs).unwrap();
             assert_eq!(listing(&store), listed, "ending {ending}");
             let damage = store.verify().unwrap().damage;
@@ -80,7 +81,7 @@ fn records_and_verify_continue_after_destroyed_frames() {
 #[test]
 fn verify_fails_if_a_corrupt_entry_table_fails_a_read() {
     for vfs in &stores()[1..] {
-        let (name, at) = locate(&vfs.image(), &entry(G, 3, 100).data);
+        let (name, at) = locate(&vfs.image(), &Log::random(100).entry(3).data);
         let (in_file, row) =
             locate(&vfs.image(), &[u32::try_from(at).unwrap(), 100].map(u32::to_le_bytes).concat());
         assert_eq!(in_file, name);
@@ -94,7 +95,7 @@ fn verify_fails_if_a_corrupt_entry_table_fails_a_read() {
 #[test]
 fn verify_fails_if_a_segment_is_missing() {
     let vfs = &stores()[2];
-    vfs.remove(&locate(&vfs.image(), &entry(G, 3, 100).data).0).unwrap();
+    vfs.remove(&locate(&vfs.image(), &Log::random(100).entry(3).data).0).unwrap();
     let damage = Store::open_read_only_in(vfs.clone()).unwrap().0.verify().unwrap().damage;
     assert_eq!(damage[0].what, "the store has lost entries 1 to 6 of group 1");
 }

@@ -6,9 +6,12 @@ use seawall::{
     Error, Feature, Index, Lost, MAX_GROUP_RECORD_BYTES, MAX_RECORD_KEY_BYTES, MAX_RECORD_VALUE_BYTES,
     Outcome, Store, Vote, WriteBatch,
 };
+use seawall_testkit::faults::Inject;
+use seawall_testkit::fixtures::{
+    G, Log, OTHER, aligned_segments_of, corrupt, names_ending, new_store, noise, staged, submit,
+};
 
 use super::*;
-use seawall_testkit::fixtures::new_store;
 
 fn write(
     engine: &Engine<MemVfs>,
@@ -70,7 +73,7 @@ fn both_handles_read_by_key_and_by_prefix() {
 
 #[test]
 fn only_an_accepted_record_enables_the_feature() {
-    let (vfs, engine) = created(&CreateOptions { segment_bytes: 64 << 10, ..CreateOptions::new(1, 1) });
+    let (vfs, engine) = created(&aligned_segments_of(64 << 10));
     vfs.track();
     let before = vfs.image();
     write(&engine, |batch| batch.delete_record(G, "missing")).unwrap();
@@ -92,9 +95,7 @@ fn only_an_accepted_record_enables_the_feature() {
     assert!(are_right, "{refused:?}");
     assert!(engine.features().is_empty() && vfs.image() == before);
 
-    let mut batch = WriteBatch::new();
-    batch.put_record(G, "k", "v");
-    let ticket = engine.write(batch).unwrap();
+    let ticket = submit(&engine, WriteBatch::new().put_record(G, "k", "v"));
     let (durable, _) = Store::open_read_only_in(MemVfs::from_image(vfs.durable_image())).unwrap();
     assert_eq!(
         (durable.features(), durable.record(G, "k").unwrap()),
@@ -155,11 +156,11 @@ fn a_refused_batch_restores_records_across_other_operations() {
 fn records_outlive_their_segment_and_an_install_but_not_their_group() {
     let (vfs, engine) = store();
     write(&engine, |batch| batch.put_record(G, "kept", "1").put_record(OTHER, "gone", "2")).unwrap();
-    let first = files(&vfs, ".seg").pop().unwrap();
-    writer(&engine, G, 5, b"state").install().unwrap();
+    let first = names_ending(&vfs.image(), ".seg").pop().unwrap();
+    staged(&engine, G, LogId::new(5, 1), b"", b"state").install().unwrap();
     write(&engine, |batch| batch.remove_group(OTHER).create_group(OTHER)).unwrap();
     engine.seal_now().and_then(|_| engine.maintain()).unwrap();
-    assert!(!files(&vfs, ".seg").contains(&first));
+    assert!(!names_ending(&vfs.image(), ".seg").contains(&first));
     let crashed = vfs.copy();
     engine.close().unwrap();
     for engine in [open(&crashed), open(&vfs)] {
@@ -187,8 +188,7 @@ fn a_corrupt_copy_is_repaired_and_the_loss_of_both_is_reported() {
 fn a_full_disk_refuses_growth_but_neither_overwrites_nor_votes() {
     let (vfs, engine) = default_store();
     let fill_disk = || {
-        vfs.set_capacity(Some(1 << 30));
-        vfs.set_capacity(Some((1 << 30) - vfs.available_space().unwrap() / 512));
+        vfs.leave_free(0);
     };
     fill_disk();
     assert!(matches!(put(&engine, "first", ""), Err(Error::NoSpace { .. })) && engine.features().is_empty());
@@ -249,7 +249,7 @@ fn a_replacement_keeps_only_the_encoding_and_other_copies_keep_all() {
 fn a_blocked_group_accepts_records() {
     let (vfs, engine) = store();
     append(&engine, G, 100).unwrap();
-    corrupt(&vfs, &entry(G, 1, 100).data);
+    corrupt(&vfs, &Log::random(100).entry(1).data);
     assert!(engine.read(G, Index(1)..Index(2), u64::MAX).is_err());
     assert!(matches!(engine.save_vote(G, Vote::new(1, 0, [])), Err(Error::Blocked { .. })));
     put(&engine, "k", "v").unwrap();

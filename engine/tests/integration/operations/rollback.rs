@@ -3,6 +3,7 @@
 use seawall::backup::{Backup, Purpose};
 use seawall::vfs::mem::Image;
 use seawall::{Compression, Feature, Index, MergePolicy, Proof, Store, Vote, WriteBatch};
+use seawall_testkit::fixtures::G;
 
 use super::*;
 

@@ -1,13 +1,14 @@
 //! Callers that do not block on their tickets, and a process that is paused.
 
 use std::process::Command;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, waitpid};
 use seawall::vfs::mem::CallKind;
 use seawall::{Outcome, WriteBatch};
+use seawall_testkit::faults::Inject;
+use seawall_testkit::fixtures::{G, Log, submit};
 
 use super::*;
 
@@ -21,9 +22,7 @@ fn with_threads() -> (MemVfs, Engine<MemVfs>) {
 fn a_polled_ticket_becomes_durable() {
     let (_, engine) = with_threads();
     for index in 1..=3 {
-        let mut batch = WriteBatch::new();
-        batch.append(G, entry(G, index, 10));
-        let ticket = engine.write(batch).unwrap();
+        let ticket = submit(&engine, WriteBatch::new().append(G, Log::random(10).entry(index)));
         let mut polls = (0..30_000).map(|_| {
             std::thread::sleep(Duration::from_millis(1));
             ticket.outcome()
@@ -42,7 +41,7 @@ fn a_paused_process_keeps_its_store() {
         let (vfs, engine) = with_threads();
         engine.abandon_on_stall(STALL_LIMIT, |_| ()).unwrap();
         let has_stopped = AtomicBool::new(false);
-        vfs.set_faults(Some(Arc::new(move |call| {
+        vfs.watch(move |call| {
             if call.kind == CallKind::SyncData
                 && call.path.ends_with(".seg")
                 && !has_stopped.swap(true, Ordering::Relaxed)
@@ -51,8 +50,7 @@ fn a_paused_process_keeps_its_store() {
                 // Lets the watching thread run while the sync is still under way.
                 std::thread::sleep(Duration::from_millis(100));
             }
-            None
-        })));
+        });
         return append(&engine, G, 10).unwrap();
     }
     let mut command = Command::new(std::env::current_exe().unwrap());

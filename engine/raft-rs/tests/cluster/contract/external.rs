@@ -2,6 +2,7 @@
 
 use raft::eraftpb::SnapshotMetadata;
 use seawall_raft::{ExternalSnapshots, UsageError, engine_error, usage_error};
+use seawall_testkit::faults::Inject;
 
 use super::faults::{elect, flipped, long_log, open_with, probe, start, without_threads};
 use super::records::{store_applied, with_learner};
@@ -118,12 +119,11 @@ fn after_a_power_loss_at_any_point_of_an_install_the_log_matches_the_state_machi
         let mut raw = start(application.attach(with_entries(&engine)));
         let crashes = Arc::new(Mutex::new(Vec::new()));
         let (disk, machine, seen) = (vfs.clone(), application.clone(), crashes.clone());
-        vfs.set_faults(Some(Arc::new(move |call| {
+        vfs.watch(move |call| {
             if matches!(call.kind, CallKind::Write | CallKind::SyncData | CallKind::SyncDir) {
                 seen.lock().unwrap().push((disk.durable_image(), machine.state.lock().unwrap().clone()));
             }
-            None
-        })));
+        });
         raw.step(snapshot_message(5, new.clone())).unwrap();
         drop(turn(&engine, &mut raw));
         vfs.set_faults(None);

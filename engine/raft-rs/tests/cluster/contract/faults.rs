@@ -4,12 +4,13 @@ use raft::StateRole;
 use raft::eraftpb::{ConfChange, ConfChangeType, EntryType};
 use seawall::{Driver, Lost};
 use seawall_raft::{engine_error, is_recoverable};
+use seawall_testkit::faults::{EMFILE, Inject};
 
 use super::{
-    Arc, CallKind, ConfState, Config, Content, CreateOptions, Engine, Entry, Error, Fault, GetEntriesContext,
-    Group, GroupId, MemVfs, Message, MessageType, Mutex, Options, Raw, RawNode, Snapshot, Storage,
-    StorageError, Writer, after_power_loss, append, created, entry, follower, new_follower, open, terms,
-    turn, voters, with_entries,
+    Arc, CallKind, ConfState, Config, Content, CreateOptions, Engine, Entry, Error, GetEntriesContext, Group,
+    GroupId, MemVfs, Message, MessageType, Mutex, Options, Raw, RawNode, Snapshot, Storage, StorageError,
+    Writer, after_power_loss, append, created, entry, follower, new_follower, open, terms, turn, voters,
+    with_entries,
 };
 
 pub(super) fn open_with(vfs: &MemVfs, options: Options) -> Arc<Engine<MemVfs>> {
@@ -85,7 +86,7 @@ pub(super) fn long_log(commit: u64) -> MemVfs {
 }
 
 pub(super) fn deny_descriptors(vfs: &MemVfs) {
-    vfs.set_faults(Some(Arc::new(|call| (call.kind == CallKind::Open).then_some(Fault::Errno(24)))));
+    vfs.fail(EMFILE, |call| call.kind == CallKind::Open);
 }
 
 /// A store on a disk that has room for a few more segments.
@@ -111,10 +112,9 @@ fn a_ready_larger_than_the_in_flight_limit_is_written_and_every_prefix_restarts(
         drop(turn(&engine, &mut raw));
         let images = Arc::new(Mutex::new(Vec::new()));
         let (disk, seen) = (vfs.clone(), images.clone());
-        vfs.set_faults(Some(Arc::new(move |call| {
+        vfs.watch(move |call| {
             seen.lock().unwrap().extend(super::syncs_frames(call).then(|| disk.durable_image()));
-            None
-        })));
+        });
         raw.step(append(3, (1, 1), large(3, 2..100), 99)).unwrap();
         drop(turn(&engine, &mut raw));
         vfs.set_faults(None);

@@ -1,6 +1,7 @@
 //! Asynchronous entry fetch, on a leader with the entries 2 to 300.
 
 use seawall_raft::{Fetch, engine_error};
+use seawall_testkit::faults::Inject;
 
 use super::faults::{deny_descriptors, elect, large, long_log, message, open_with, probe, without_threads};
 use super::{
@@ -54,11 +55,10 @@ const WAIT: raft::Result<Vec<Entry>> = Err(Error::Store(StorageError::LogTempora
 fn followers_share_one_fetch_and_the_raft_thread_does_not_read_the_disk() {
     let mut leader = Leader::new(299);
     let raft_thread = std::thread::current().id();
-    leader.vfs.set_faults(Some(Arc::new(move |call| {
+    leader.vfs.watch(move |call| {
         let reads = matches!(call.kind, CallKind::Open | CallKind::Read);
         assert!(!reads || std::thread::current().id() != raft_thread, "raft's thread read {}", call.path);
-        None
-    })));
+    });
     for peer in [2, 3] {
         assert_eq!(probe(&mut leader.raw, peer, 1), []);
         (0..5).for_each(|_| leader.heartbeat(peer));

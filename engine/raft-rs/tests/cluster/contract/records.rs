@@ -2,6 +2,7 @@
 
 use raft::StateRole;
 use seawall_raft::{UsageError, engine_error, usage_error};
+use seawall_testkit::faults::Inject;
 
 use super::faults::{is_no_space, large, open_with, small_disk, start, without_threads};
 use super::{
@@ -87,10 +88,9 @@ fn no_crash_separates_records_from_the_applied_index_or_stores_them_before_their
         writer.submit().unwrap().wait().unwrap();
         let images = Arc::new(Mutex::new(Vec::new()));
         let (disk, seen) = (vfs.clone(), images.clone());
-        vfs.set_faults(Some(Arc::new(move |call| {
+        vfs.watch(move |call| {
             seen.lock().unwrap().extend(super::syncs_frames(call).then(|| disk.durable_image()));
-            None
-        })));
+        });
         raw.step(append(3, (7, 3), large(3, 8..last + 1), 8)).unwrap();
         let (ready, mut writer) = (raw.ready(), Writer::new(&engine));
         writer.put_record(raw.store(), "new", [7; 3000]).unwrap();
