@@ -20,7 +20,7 @@ use seawall::{
 };
 use seawall_archive::Archive;
 use seawall_monitor::Monitor;
-use seawall_testkit::fixtures::{Log, staged};
+use seawall_testkit::fixtures::{Log, receive, staged};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Feature {
@@ -79,11 +79,8 @@ fn install_state(engine: &Engine, index: u64) {
 }
 
 fn send_snapshot(from: &Engine, to: &Engine) {
-    let (sender, receiver) = (from.snapshot_sender(SNAPSHOT).unwrap(), to.snapshot_receiver(SNAPSHOT));
-    for chunk in receiver.offer(&sender.manifest()).unwrap() {
-        receiver.put(&sender.chunk(chunk.hash).unwrap()).unwrap();
-    }
-    receiver.install(receiver.finish(&sender.manifest()).unwrap()).unwrap();
+    let received = receive(to, SNAPSHOT, &from.snapshot_sender(SNAPSHOT).unwrap()).unwrap();
+    to.snapshot_receiver(SNAPSHOT).install(received).unwrap();
 }
 
 /// The last entry of `LOG` and the snapshot index that were acknowledged at some moment.

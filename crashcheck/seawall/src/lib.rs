@@ -2,7 +2,7 @@
 //!
 //! A [`campaign`] is the main loop. It takes sequences of [`step`]s from [`generate`], runs each on the real engine
 //! ([`execute`]), recovers every crash state ([`subject`]), and checks the result ([`observe`], [`judge`]) against an
-//! in-memory model ([`oracle`]). [`certificate`] reports what was covered.
+//! in-memory model ([`oracle`]). [`certificate`] reports what was covered. Tests write their sequences as typed [`op`]s.
 //!
 //! - Corruption: [`media`], [`availability`], [`flip`], [`misread`] and [`replicas`].
 //! - Individual features: [`mirror`], [`backup`], [`transfer`] and node [`replacement`].
@@ -51,6 +51,7 @@ pub mod media;
 pub mod mirror;
 pub mod misread;
 pub mod mutants;
+pub mod op;
 pub mod reader;
 pub mod replacement;
 pub mod replicas;

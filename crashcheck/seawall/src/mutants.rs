@@ -6,9 +6,11 @@
 //!
 //! A test that reveals a bug is repeated on the unmodified engine as a control. Every search panics if that fails too.
 
+mod hints;
+pub(crate) mod unhinted;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
-use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use seawall::vfs::mem::Image;
@@ -16,7 +18,7 @@ use seawall_format::frame::FrameKind;
 use serde::Serialize;
 
 use super::campaign::{first_failure, minimise};
-use super::certificate::{parse_replay, sequence_text};
+use super::certificate::sequence_text;
 use super::execute::{execute, stall, stalls};
 use super::generate::{Plan, Sequence};
 use super::inject::{Bug, Fault, Unchecked, with};
@@ -25,43 +27,9 @@ use super::tally::{each, seconds};
 use super::{availability, backup, kill, list, mirror, misread, quiet_result, replacement, replicas, within};
 use crashcheck_core::choices::{Bounds, Tears};
 use crashcheck_core::method::{Method, WEAKER};
+pub use hints::hints;
+use hints::sequences;
 
-pub(crate) mod unhinted;
-
-/// Whitespace-separated sequences for cases that short ones miss: overlapping flushes, full disks, fsync errors and
-/// corruption.
-const FAULTS: &str = "
-    rotate.0 overlap.0,overlap.2 overlap.4 overlap.32 overlap.36 overlap.12 overlap.34 overlap.140
-    no-space.4 no-space.20 no-space.60 no-space.200
-    publish.7,commit.2,maintain.17 publish.2,commit.2,maintain.17 publish.4,commit.3,maintain.17
-    rotate.0,overlap.4 rotate.0,overlap.20 rotate.0,fail-sync.0 rotate.0,fail-sync.4
-    append.4,group.1,group.2,append.0 reopen.2,publish.7 restarts.0 no-space.132 no-space.148
-    rot.146,maintain.2 rot.141,close.1 rotate.0,rot.141,close.1
-    errno.5,fail.2 errno.5,fail.10 errno.5,fail.18 errno.5,fail.26 errno.5,fail.34
-    storm.0 storm.6 stall.0
-    rot.0 rot.4 rot.8 rotate.0,rot.4 rotate.0,rot.8
-    refused.22 refused.128 compact.0,refused.14";
-/// Sequences with snapshots, compactions, segment recycling and restarts.
-const LIVES: &str = "
-    group.1,group.2,group.1
-    append.4,overwrite.0,install.4 append.4,install.4 append.4,batch.0,install.4
-    publish.2,reopen.0 publish.4,install.4 compact-owned.2
-    rotate.0,compact.0,maintain.0
-    rotate.0,rotate.1,commit.3,maintain.1,rotate.0
-    rotate.0,commit.2,compact.3,maintain.1,rotate.1
-    rotate.0,compact.6,maintain.0,rotate.1
-    rotate.0,commit.2,compact.0,maintain.0,rotate.0
-    rotate.0,commit.2,compact.2,compact.7,maintain.0,rotate.0,append.0
-    rotate.0,rotate.1,commit.2,commit.3,compact.0,compact.1,maintain.0,rotate.0
-    rotate.0,rotate.0,commit.2,compact.2,maintain.0,rotate.0,rotate.0,append.0
-    close.0,append.0 close.1,vote.0 reopen.0,reopen.0,append.0 rotate.0,reopen.0,append.0";
-/// Segment rewrites: plain, with a concurrent truncation or reader, of corrupt data, and with a failing fsync.
-const MERGES: &str =
-    "scatter.6,merge.0 scatter.2,merge.2 scatter.6,merge.4 scatter.2,rot.141,merge.0,reopen.0
-    scatter.2,fail-merge.200 scatter.2,fail-merge.192 scatter.2,fail-merge.193";
-/// Sequences in which the reserve or the state grows.
-const GROWTH: &str = "grow.66 grow.1 grow.3 install.0,install.1,grow.2,vote.1,vote.1,vote.1,maintain.0 \
-                      grow.3,grow.3,no-space.4 grow.3,grow.3,grow.3,grow.3 grow.32";
 const OF_GROWTH: &[Bug] = &[
     Bug::FloorBeforeReserve,
     Bug::ReserveGivenUpFirst,
@@ -72,14 +40,7 @@ const OF_GROWTH: &[Bug] = &[
     Bug::PartsWithoutParity,
     Bug::PartsNotRebuilt,
 ];
-/// Sequences in which a store shrinks after its state or a frame has grown, or reads through mappings.
-const SHRINK_OR_MAP: &str = "map.6 grow.1,shrink.0 grow.3,shrink.0 grow.3,grow.3,shrink.0 grow.3,shrink.64";
-/// Sequences with application records.
-const RECORDS: &str = "record.0 record.8 record.2,append.0,reopen.0 record.2,close.0";
 const OF_RECORDS: &[Bug] = &[Bug::CarryForgetsRecords, Bug::RefusedRecordKept, Bug::RecordWithoutFeature];
-/// Sequences with compressed entries.
-const COMPRESSION: &str = "compress.0 compress.0,reopen.0,compress.98 compress.1,rot.146,maintain.0 \
-                           compress.64 compress.196,compress.0 compress.212,compress.0";
 const OF_COMPRESSION: &[Bug] = &[
     Bug::DictionaryNameNotSynced,
     Bug::DictionaryTrusted,
@@ -87,36 +48,6 @@ const OF_COMPRESSION: &[Bug] = &[
     Bug::MarkerNotEscaped,
     Bug::RepairNotCompressed,
 ];
-/// Sequences for bugs that the general search finds only after hundreds of others. `!` is the store's creation.
-const FIRST: &str = "! refused.3 interrupt.0 fail-sync.224 install.4 read-error.9 rotate.0,fail.26";
-/// Sequences to explore with torn writes.
-const TORN: &str = "reopen.0 rotate.0";
-
-fn table(text: &'static str) -> impl Iterator<Item = String> {
-    text.split_whitespace().map(str::to_owned)
-}
-
-fn parsed(text: &str) -> Sequence {
-    parse_replay(text).expect("hints are well-formed").0
-}
-
-/// Returns the sequences to try first: the tables above, and failures of the first few fsyncs, reads and writes.
-pub fn hints() -> impl Iterator<Item = Sequence> {
-    let fails =
-        (0..8).flat_map(|inner| (0..6).map(move |nth| format!("fail-sync.{}", inner << 5 | nth << 2)));
-    let reads = |before, calls: Range<u8>| calls.map(move |nth| format!("{before},read-error.{nth}"));
-    let writes = (0..24).flat_map(|salt| ["interrupt", "short-write"].map(|kind| format!("{kind}.{salt}")));
-    // A persistent error leaves half-created files, which the next open has to handle.
-    let sticky = ["rotate.0", "rotate.0,rotate.1"].into_iter().flat_map(|before| {
-        (0..64).map(move |nth| format!("{before},errno.{},fail.{}", 16 * (nth / 32) + 8, 8 * (nth % 32) + 2))
-    });
-    let tables = table(FAULTS).chain(reads("append.0", 1..40)).chain(table(LIVES));
-    let all =
-        tables.chain(sticky).chain(fails).chain(reads("large.0", 0..40)).chain(writes).chain(table(MERGES));
-    // The first record replaces the identity file. Each of those calls fails in turn.
-    let records = [0].into_iter().chain(128..134).map(|salt| format!("record.{salt}"));
-    all.chain(records).map(|text| parsed(&text))
-}
 
 /// Name fragments of bugs in the read path, which corruption reveals sooner than crashes do.
 const OF_MEDIA: &str = "Unchecked Padding Foreign OneCarriedCopy Unseen RotTakenForTorn RotForgotten \
@@ -293,18 +224,18 @@ impl BugSearch {
                 return hunt_in_backups(self.fault, backup::cases(backup::STRIDE));
             }
             Fault::Bug(bug) if bug.name().starts_with("Merge") => {
-                return self.all(table(MERGES).map(|text| parsed(&text)), 0);
+                return self.all(sequences(hints::MERGES), 0);
             }
             Fault::Bug(bug) if bug.name().starts_with("Transfer") => return self.transfer(),
-            Fault::Bug(bug) if OF_GROWTH.contains(&bug) => return self.all(GROWTH.split(' ').map(parsed), 0),
+            Fault::Bug(bug) if OF_GROWTH.contains(&bug) => return self.all(sequences(hints::GROWTH), 0),
             Fault::Bug(bug) if OF_RECORDS.contains(&bug) => {
-                return self.all(RECORDS.split(' ').map(parsed), 0);
+                return self.all(sequences(hints::RECORDS), 0);
             }
             Fault::Bug(bug) if bug.name().starts_with("Shrunk") || bug.name().starts_with("Mapped") => {
-                return self.all(SHRINK_OR_MAP.split(' ').map(parsed), 0);
+                return self.all(sequences(hints::SHRINK_OR_MAP), 0);
             }
             Fault::Bug(bug) if OF_COMPRESSION.contains(&bug) => {
-                return self.all(COMPRESSION.split(' ').map(parsed), 0);
+                return self.all(sequences(hints::COMPRESSION), 0);
             }
             Fault::Believed => return self.misread(),
             Fault::Bug(bug) if bug.name().starts_with("Mirror") => {
@@ -318,7 +249,7 @@ impl BugSearch {
         }
         let plan = Plan::new(seed, 2, 2);
         let short = (0..64).map(|number| plan.sequence(number));
-        self.all(FIRST.split(' ').map(parsed).chain(hints()).chain(short), 0)
+        self.all(hints::first().chain(hints()).chain(short), 0)
             .or_else(|| self.torn())
             .or_else(|| self.all(hints(), 1))
             .or_else(|| if is_of_media { None } else { self.media() })
@@ -416,7 +347,7 @@ impl BugSearch {
     /// Tears every unit at every byte, also of what a recovery writes.
     fn torn(&mut self) -> Option<Kill> {
         let bounds = Bounds { tears: Tears::One, ..bounds(0) };
-        TORN.split(' ').find_map(|text| self.sequence(parsed(text), bounds))
+        sequences(hints::TORN).find_map(|sequence| self.sequence(sequence, bounds))
     }
 
     /// Runs a sequence with the bug. If it fails, minimises it and confirms that the correct engine passes.

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use seawall::vfs::mem::{Image, MemVfs, PAGE};
 use seawall::{CreateOptions, Engine, Error, Lost};
 use seawall::{Entry, GroupId, Index, Vote};
-use seawall_testkit::fixtures::Log;
+use seawall_testkit::fixtures::{Log, locate};
 
 use super::execute::{create_options, open};
 use super::generate::{Random, shuffle};
@@ -99,19 +99,12 @@ impl Replica {
             drop(engine);
         }
         let image = mem.image();
-        let places = (1..=ENTRIES).map(|index| find(&image, &LOG.entry(index).data)).collect();
+        let places = (1..=ENTRIES)
+            .map(|index| locate(&image, &LOG.entry(index).data))
+            .map(|(name, at)| (name, at as u64))
+            .collect();
         Self { image, places }
     }
-}
-
-/// Returns the file and offset that hold these bytes.
-fn find(image: &Image, bytes: &[u8]) -> (String, u64) {
-    let found = image.files.iter().find_map(|(name, content)| {
-        let all = content.to_bytes();
-        let at = all.windows(bytes.len()).position(|window| window == bytes)?;
-        Some((name.clone(), at as u64))
-    });
-    found.expect("some file contains the entry's payload")
 }
 
 #[derive(Clone, Copy)]

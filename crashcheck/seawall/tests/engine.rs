@@ -7,11 +7,13 @@ use crashcheck_core::choices::{Bounds, Tears};
 use crashcheck_core::replay::replay;
 use seawall_check::campaign::{crash_failure, first_failure};
 use seawall_check::certificate::{parse_replay, sequence_text};
-use seawall_check::execute::{Run, damages, execute};
+use seawall_check::execute::{CORRUPTIONS, Corruption, CorruptionTarget, Run, execute};
 use seawall_check::generate::{Plan, Sequence};
 use seawall_check::inject::{Bug, Fault, Unchecked, with};
 use seawall_check::media::{FileDamage, Known, Outcome, damaged_files, flip};
 use seawall_check::mutants::{hints, hunt};
+use seawall_check::op::Group::{A, B};
+use seawall_check::op::{Action, Compaction, EIO, Leader, Op, sequence};
 use seawall_check::replicas;
 use seawall_check::step::{self, Kind};
 use seawall_check::subject::EngineSubject;
@@ -69,14 +71,18 @@ fn sampled_sequences_pass_without_crash_exploration() {
 /// The disk stays full through every restart of the step.
 #[test]
 fn a_corrupt_store_opens_on_a_full_disk() {
-    for text in damages().flat_map(|salt| [0, 2, 9].map(|free| format!("rot.{salt},no-space.{free},close.1")))
-    {
-        let run = execute(&parse_replay(&text).unwrap().0);
-        assert!(run.wrong.is_empty(), "{text}: {:?}", run.wrong);
+    for corrupt in CORRUPTIONS.iter().map(|&(file, how)| Op::Corrupt(file, how)) {
+        for ops in [0, 2, 9].map(|free_blocks| [corrupt, Op::FillDisk { free_blocks }, Op::Close]) {
+            let run = execute(&sequence(&ops));
+            assert!(run.wrong.is_empty(), "{ops:?}: {:?}", run.wrong);
+        }
     }
-    for text in ["rot.0", "rot.128,no-space.0"] {
-        let run = with(Some(Fault::Bug(Bug::DamageNeedsRoom)), || execute(&parse_replay(text).unwrap().0));
-        assert!(!run.wrong.is_empty(), "{text}: an open that was refused went unnoticed");
+    let identity = Op::Corrupt(CorruptionTarget::First("IDENTITY"), Corruption::Flips(40));
+    for ops in
+        [&[Op::CorruptHeaderOnFullDisk { segment: 0 }][..], &[identity, Op::FillDisk { free_blocks: 0 }]]
+    {
+        let run = with(Some(Fault::Bug(Bug::DamageNeedsRoom)), || execute(&sequence(ops)));
+        assert!(!run.wrong.is_empty(), "{ops:?}: an open that was refused went unnoticed");
     }
 }
 
@@ -92,6 +98,15 @@ fn sequences_have_a_text_form() {
 }
 
 #[test]
+fn typed_operations_have_a_replay_form() {
+    let text = |ops: &[Op]| sequence_text(&sequence(ops));
+    let fail = Op::Fail { during: Action::Rotate, call: 3, error: EIO };
+    let fail_from = Op::FailFrom { during: Action::Open, call: 42, error: EIO };
+    assert_eq!(text(&[Op::Rotate(A), fail]), "rotate.0,fail.26");
+    assert_eq!(text(&[fail_from, fail_from, fail]), "errno.24,fail.81,fail.81,errno.0,fail.26");
+}
+
+#[test]
 fn a_run_repeats_byte_for_byte() {
     let plan = Plan::new(8, 2, 4);
     for number in plan.enumerated()..plan.enumerated() + 30 {
@@ -102,27 +117,31 @@ fn a_run_repeats_byte_for_byte() {
     }
 }
 
+#[track_caller]
+fn check(sequence: &Sequence, bounds: &Bounds) {
+    let failure = first_failure(&execute(sequence), bounds);
+    assert!(failure.is_none(), "{:?}: {failure:?}", sequence_text(sequence));
+}
+
 #[test]
 fn the_engine_passes_short_sequences() {
     let bounds = Bounds { max_subset_units: 6, omissions: 1, ..Bounds::default() };
-    for text in [
-        "",
-        "append.0",
-        "batch.0,vote.1",
-        "overwrite.0",
-        "publish.2",
-        "compact.0",
-        "install.1",
-        "overlap.0",
-        "stall.0",
-        "crowd.1",
-        "rot.0",
-        "group.1,end.0",
-        "4096:rotate.0",
+    for sequence in [
+        sequence(&[]),
+        sequence(&[Op::Append { group: A, entries: 1 }]),
+        sequence(&[Op::Batch, Op::Vote(B)]),
+        sequence(&[Op::Overwrite]),
+        sequence(&[Op::Publish { group: A, bytes: 200 }]),
+        sequence(&[Op::Compact(A, Compaction::TwoBatches)]),
+        sequence(&[Op::Install(B, Leader::Ahead)]),
+        sequence(&[Op::Overlap(&[])]),
+        sequence(&[Op::Stall]),
+        sequence(&[Op::Crowd { batches: 2 }]),
+        sequence(&[Op::CorruptHeaderOnFullDisk { segment: 0 }]),
+        sequence(&[Op::CreateGuest, Op::End]),
+        Sequence { unit: 4096, ..sequence(&[Op::Rotate(A)]) },
     ] {
-        let (sequence, _) = parse_replay(text).unwrap();
-        let failure = first_failure(&execute(&sequence), &bounds);
-        assert!(failure.is_none(), "{text:?}: {failure:?}");
+        check(&sequence, &bounds);
     }
 }
 
@@ -131,14 +150,11 @@ fn the_engine_passes_short_sequences() {
 #[cfg_attr(debug_assertions, ignore = "takes minutes unoptimised; the gate runs it with --release")]
 fn a_torn_footer_is_never_trusted() {
     let bounds = Bounds { nested_depth: 1, tears: Tears::One, ..Bounds::default() };
-    for text in ["!", "reopen.0"] {
-        let (sequence, _) = parse_replay(text).unwrap();
-        let failure = first_failure(&execute(&sequence), &bounds);
-        assert!(failure.is_none(), "{text:?}: {failure:?}");
-    }
+    check(&Sequence { from_nothing: true, ..sequence(&[]) }, &bounds);
+    check(&sequence(&[Op::Reopen]), &bounds);
 }
 
-/// Regression sequences, each with the bug that it exposed.
+/// Findings in the form in which they were printed for replay, each with the bug that it exposed.
 #[test]
 fn regression_sequences_pass() {
     let bounds = Bounds { max_subset_units: 5, omissions: 1, ..Bounds::default() };
@@ -188,13 +204,13 @@ fn corruption_of_two_files_is_never_silent() {
 
 #[test]
 fn a_finding_is_replayed_by_its_id() {
-    is_replayed(Bug::AckWithoutSync, "append.0");
+    is_replayed(Bug::AckWithoutSync, Op::Append { group: A, entries: 1 });
     // This bug shows only in the trace of a recovery.
-    is_replayed(Bug::EvidenceAfterAct, "large.28");
+    is_replayed(Bug::EvidenceAfterAct, Op::AppendLarge { bytes: 1900 });
 }
 
-fn is_replayed(bug: Bug, steps: &str) {
-    let sequence = Sequence::of(step::parse(steps).unwrap());
+fn is_replayed(bug: Bug, op: Op) {
+    let sequence = sequence(&[op]);
     let bounds = Bounds { nested_depth: 1, ..Bounds::default() };
     with(Some(Fault::Bug(bug)), || {
         let run = execute(&sequence);
@@ -229,7 +245,7 @@ fn corruption_outcomes_are_classified() {
     assert!(!bit(100).is_wrong(), "{:?}", bit(100));
     // A store that lost batches without reporting it must be classified as silent.
     let other = Known::unclean();
-    let mut shorter = execute(&Sequence::of(step::parse("batch.0").unwrap())).image;
+    let mut shorter = execute(&sequence(&[Op::Batch])).image;
     shorter.files.retain(|_, c| c.len > 0);
     assert!(matches!(other.probe(shorter), Outcome::Silent(_)));
 }

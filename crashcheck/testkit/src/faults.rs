@@ -57,8 +57,8 @@ pub trait Inject {
         Hang { arrived, _release: release }
     }
 
-    /// Sets the capacity so that only this many 512-byte blocks are free.
-    fn leave_free(&self, blocks: u64);
+    /// Sets the capacity so that only this many 512-byte blocks are free, and returns it.
+    fn leave_free(&self, blocks: u64) -> u64;
 }
 
 impl Inject for MemVfs {
@@ -73,11 +73,12 @@ impl Inject for MemVfs {
         })));
     }
 
-    fn leave_free(&self, blocks: u64) {
+    fn leave_free(&self, blocks: u64) -> u64 {
         const MANY: u64 = 1 << 30;
         self.set_capacity(Some(MANY));
         let used = MANY - self.available_space().expect("no fault is armed") / PAGE as u64;
         self.set_capacity(Some(used + blocks));
+        used + blocks
     }
 }
 

@@ -1,6 +1,6 @@
 //! The options, stores and entries that most tests start from, and ways to read and corrupt them.
 //!
-//! Every function panics if the engine returns an error.
+//! A function that returns no `Result` panics if the engine returns an error.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,8 +10,8 @@ use std::path::Path;
 use seawall::vfs::mem::{Image, MemVfs};
 use seawall::vfs::{Access, Vfs, write_all_at};
 use seawall::{
-    CreateOptions, Digest, Driver, Engine, Entry, GroupId, LogId, Options, Outcome, SnapshotWriter, Store,
-    Ticket, WriteBatch,
+    CreateOptions, Digest, Driver, Engine, Entry, GroupId, LogId, Options, Outcome, Received, SnapshotSender,
+    SnapshotWriter, Store, Ticket, WriteBatch,
 };
 
 /// The group that most tests use.
@@ -178,6 +178,19 @@ pub fn staged<'a, V: Vfs>(
     let mut writer = engine.snapshot_writer(group, id, membership).unwrap();
     writer.write_all(content).unwrap();
     writer
+}
+
+/// Transfers the missing chunks of a peer's snapshot, without installing it.
+pub fn receive<V: Vfs>(
+    engine: &Engine<V>,
+    group: GroupId,
+    sender: &SnapshotSender<V>,
+) -> seawall::Result<Received<V>> {
+    let receiver = engine.snapshot_receiver(group);
+    for chunk in receiver.offer(&sender.manifest())? {
+        receiver.put(&sender.chunk(chunk.hash)?)?;
+    }
+    receiver.finish(&sender.manifest())
 }
 
 /// Reads the content of a group's snapshot.

@@ -250,7 +250,7 @@ fn a_damaged_mirror_opens_with_both_disks_full() {
                 let image = disks[member].image();
                 MemVfs::from_image(if hit[member] { damaged(&image, file, *damage) } else { image })
             });
-            disks.iter().for_each(|disk| disk.leave_free(0));
+            disks.iter().for_each(|disk| _ = disk.leave_free(0));
             let case = format!("{file}, {damage:?}, {hit:?}");
             let (engine, report) = open_both(&disks).unwrap_or_else(|e| panic!("{case}: {e}"));
             assert!(report.is_alarm() && report.lost.is_empty(), "{case}: {report}");

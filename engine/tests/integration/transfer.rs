@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use seawall::vfs::mem::{CallKind, Fault, MemVfs};
 use seawall::{
-    ChunkRef, CreateOptions, Digest, Driver, Engine, Entry, Error, GroupId, Index, LogId, Options, Received,
-    Refusal, SnapshotSender,
+    ChunkRef, CreateOptions, Digest, Driver, Engine, Entry, Error, GroupId, Index, LogId, Options, Refusal,
+    SnapshotSender,
 };
 use seawall_format::layout::Field;
 use seawall_format::mend;
 use seawall_format::snapshot::{FileName, Manifest, ManifestBytes};
 use seawall_testkit::faults::Inject;
-use seawall_testkit::fixtures::{noise, small_chunks, snapshot_content, staged, with_group};
+use seawall_testkit::fixtures::{noise, receive, small_chunks, snapshot_content, staged, with_group};
 
 const GROUP: GroupId = GroupId(1);
 
@@ -41,16 +41,8 @@ fn peer(index: u8) -> Sender {
     store(&node(1, small_chunks()).0, index.into(), &noise(index.into(), 2048))
 }
 
-fn receive(engine: &Engine<MemVfs>, sender: &Sender) -> seawall::Result<Received<MemVfs>> {
-    let receiver = engine.snapshot_receiver(GROUP);
-    for part in receiver.offer(&sender.manifest())? {
-        receiver.put(&sender.chunk(part.hash)?)?;
-    }
-    receiver.finish(&sender.manifest())
-}
-
 fn install(engine: &Engine<MemVfs>, sender: &Sender) -> seawall::Result<()> {
-    engine.snapshot_receiver(GROUP).install(receive(engine, sender)?).map(drop)
+    engine.snapshot_receiver(GROUP).install(receive(engine, GROUP, sender)?).map(drop)
 }
 
 fn files(vfs: &MemVfs) -> usize {
@@ -77,7 +69,7 @@ fn an_invalid_manifest_leaves_the_transfer_unchanged() {
     let ((engine, vfs), sender) = (node(2, small_chunks()), peer(5));
     let (receiver, manifest) = (engine.snapshot_receiver(GROUP), sender.manifest());
     install(&engine, &peer(4)).unwrap();
-    drop(receive(&engine, &sender).unwrap());
+    drop(receive(&engine, GROUP, &sender).unwrap());
     let before = vfs.image().hash();
     for at in 0..manifest.len() {
         let mut flipped = manifest.clone();
@@ -149,7 +141,7 @@ fn each_invalid_chunk_is_rejected_with_a_specific_reason() {
 #[test]
 fn a_snapshot_of_an_earlier_incarnation_is_refused() {
     let (engine, vfs) = node(2, small_chunks());
-    let (own, received) = (store(&engine, 1, b"own").manifest(), receive(&engine, &peer(5)).unwrap());
+    let (own, received) = (store(&engine, 1, b"own").manifest(), receive(&engine, GROUP, &peer(5)).unwrap());
     engine.remove_group(GROUP).unwrap();
     engine.create_group(GROUP).unwrap();
     assert_eq!(refusal(engine.snapshot_receiver(GROUP).offer(&own)), Refusal::OtherIncarnation);
@@ -183,7 +175,7 @@ fn the_files_of_an_abandoned_transfer_can_be_reclaimed() {
     ];
     for (way, left) in ways.into_iter().zip([0, 0, 1]) {
         let (engine, vfs) = node(2, small_chunks());
-        drop((receive(&engine, &peer(5)).unwrap(), engine));
+        drop((receive(&engine, GROUP, &peer(5)).unwrap(), engine));
         let engine = open(&vfs);
         assert_eq!((files(&vfs), engine.incoming_snapshots().len()), (5, 1));
         way(&engine);
@@ -218,7 +210,7 @@ fn a_snapshot_that_contradicts_committed_entries_is_dropped() {
 fn a_newer_snapshot_does_not_delete_one_in_use_by_a_sender_or_receiver() {
     let ((leader, _), (engine, _)) = (node(1, small_chunks()), node(2, small_chunks()));
     let (old, new) = (store(&leader, 5, &noise(5, 2048)), store(&leader, 6, &noise(6, 2048)));
-    let (receiver, received) = (engine.snapshot_receiver(GROUP), receive(&engine, &old).unwrap());
+    let (receiver, received) = (engine.snapshot_receiver(GROUP), receive(&engine, GROUP, &old).unwrap());
     receiver.offer(&new.manifest()).unwrap();
     assert_eq!(refusal(receiver.finish(&old.manifest())), Refusal::NotOffered);
     receiver.install(received).unwrap();
@@ -228,7 +220,7 @@ fn a_newer_snapshot_does_not_delete_one_in_use_by_a_sender_or_receiver() {
 #[test]
 fn dropping_a_received_snapshot_after_a_reopen_removes_no_files() {
     let (engine, vfs) = node(2, small_chunks());
-    let late = receive(&engine, &peer(5)).unwrap();
+    let late = receive(&engine, GROUP, &peer(5)).unwrap();
     engine.close().unwrap();
     let engine = open(&vfs);
     install(&engine, &peer(5)).unwrap();
@@ -291,7 +283,7 @@ fn an_idle_transfer_expires_and_frees_its_space() {
 fn an_idle_transfer_expires_on_a_full_disk_but_a_received_snapshot_survives() {
     let ((engine, vfs), sender) =
         (node(2, Options { max_incoming_idle: Duration::ZERO, ..small_chunks() }), peer(5));
-    let received = receive(&engine, &sender).unwrap();
+    let received = receive(&engine, GROUP, &sender).unwrap();
     vfs.set_capacity(Some(0));
     let filled = (1..).try_for_each(|index| engine.append(GROUP, &[Entry::command(index, 1, [7; 30_000])]));
     assert!(matches!(filled, Err(Error::NoSpace { .. })) && engine.incoming_snapshots().is_empty());
@@ -328,7 +320,8 @@ fn an_insertion_changes_only_one_chunk() {
 fn concurrent_installs_of_one_snapshot_leak_no_files() {
     let (engine, vfs) = node(2, small_chunks());
     for sender in (1..60).map(peer) {
-        let (all, start) = ([(); 4].map(|()| receive(&engine, &sender).unwrap()), std::sync::Barrier::new(4));
+        let (all, start) =
+            ([(); 4].map(|()| receive(&engine, GROUP, &sender).unwrap()), std::sync::Barrier::new(4));
         std::thread::scope(|scope| {
             for received in all {
                 scope.spawn(|| (start.wait(), engine.snapshot_receiver(GROUP).install(received).unwrap()));

@@ -9,9 +9,10 @@ use seawall::vfs::mem::{Fault, Image, SyncFailure};
 use seawall_format::checksum::crc;
 use seawall_format::envelope::{self, Dictionary};
 use seawall_format::identity::{self, SECOND_COPY};
+use seawall_testkit::faults::Inject;
 
 use super::App;
-use super::faults::{EIO, leave_free};
+use super::faults::EIO;
 use super::records::{CHANGING, SYNCS};
 use crate::backup::restores_for;
 use crate::mirror::workload::{Judged, must};
@@ -70,7 +71,7 @@ impl App {
     fn disturb(&mut self, salt: u8) {
         self.faulty = true;
         match salt {
-            0..128 => leave_free(&self.disk.0, 0),
+            0..128 => _ = self.disk.0.leave_free(0),
             128..192 => self.arm((salt >> 2 & 15).into(), CHANGING, Fault::Errno(EIO)),
             _ => {
                 let failures = [SyncFailure::KeptClean, SyncFailure::Reverted];

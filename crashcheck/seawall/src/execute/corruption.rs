@@ -10,9 +10,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use seawall::vfs::mem::{Call, Fault, Image, MemVfs};
 use seawall::vfs::{Access, File, Vfs, read_exact_at, write_all_at};
 use seawall::{CreateOptions, Engine, Entry, Error, GroupId, Index, Lost, SnapshotOwner, Vote};
+use seawall_testkit::faults::Inject;
 
 use super::compression::stored_form;
-use super::faults::{EIO, FULL_DISK_RESTARTS, leave_free};
+use super::faults::{EIO, FULL_DISK_RESTARTS};
 use super::{App, CHUNK, open};
 use crate::audit::Kept;
 use crate::inject::FaultyVfs;
@@ -22,11 +23,11 @@ use crate::oracle::{Event, State};
 use crate::step::{GROUPS, Kind, Step};
 
 /// Salts from this value up corrupt the store itself rather than a copy.
-const IN_PLACE: u8 = 128;
+pub(crate) const IN_PLACE: u8 = 128;
 
 /// A kind of corruption.
-#[derive(Clone, Copy, Debug)]
-enum Corruption {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Corruption {
     /// Flips a bit in the byte at this offset. A negative offset counts from the end of the file.
     Flips(i64),
     /// A byte of the newest vote.
@@ -42,9 +43,11 @@ enum Corruption {
 }
 
 /// Selects the first or last file, in name order, whose name has this suffix.
-#[derive(Clone, Copy, Debug)]
-enum CorruptionTarget {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CorruptionTarget {
+    /// The first such file.
     First(&'static str),
+    /// The last such file.
     Last(&'static str),
 }
 
@@ -52,7 +55,7 @@ use Corruption::{Cut, Flips, Gone};
 use CorruptionTarget::{First, Last};
 
 /// The single faults that a step can inject.
-const CORRUPTIONS: &[(CorruptionTarget, Corruption)] = &[
+pub const CORRUPTIONS: &[(CorruptionTarget, Corruption)] = &[
     (First("IDENTITY"), Flips(40)),
     (First("IDENTITY"), Flips(4096 + 40)),
     (First("IDENTITY"), Cut(4096)),
@@ -293,7 +296,7 @@ impl App {
         let segments: Vec<&String> = image.files.keys().filter(|name| name.ends_with(".seg")).collect();
         let name = segments[usize::from(salt >> 2) % segments.len()];
         let disk = MemVfs::from_image(flip(&image, name, 8 * 40));
-        leave_free(&disk, salt & 3);
+        disk.leave_free(u64::from(salt & 3));
         for life in 0..u64::from(FULL_DISK_RESTARTS) {
             let voted = open(&disk).and_then(|(engine, _)| {
                 let is_whole = life > 0 || observe(&engine).is_ok_and(|seen| self.allows(&seen));

@@ -7,18 +7,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use seawall::Error;
 use seawall::Vote;
-use seawall::vfs::mem::{Call, CallKind, Fault, Faults, MemVfs, SyncFailure};
+use seawall::vfs::mem::{Call, CallKind, Fault, Faults, SyncFailure};
 use seawall::vfs::{Access, File, Vfs};
+use seawall_testkit::faults::Inject;
 
 use super::App;
+pub(super) use crate::op::EIO;
+use crate::op::EMFILE;
 use crate::oracle::{Act, Event, What};
 use crate::step::{GROUPS, Kind, Step, payload};
 
 const EINTR: i32 = 4;
-pub(super) const EIO: i32 = 5;
-const EMFILE: i32 = 24;
 /// EIO, ENOSPC, EDQUOT, EINTR, EROFS, EMFILE and ENOMEM. `None` means short reads and writes.
-const ERRORS: [Option<i32>; 8] =
+pub(crate) const ERRORS: [Option<i32>; 8] =
     [Some(EIO), Some(28), Some(122), Some(EINTR), Some(30), Some(EMFILE), Some(12), None];
 /// Calls that need a file descriptor.
 const OPENING: [CallKind; 3] = [CallKind::Create, CallKind::Open, CallKind::List];
@@ -34,22 +35,13 @@ const READING: [CallKind; 7] = [
     CallKind::IsNamed,
     CallKind::AvailableSpace,
 ];
-/// More 512-byte blocks than any run uses.
-const MANY_BLOCKS: u64 = 1 << 30;
 
 /// The number of restarts on a full disk. It exceeds the number of segments in the reserve.
 pub(super) const FULL_DISK_RESTARTS: u8 = 5;
 
 /// The fsync failure modes, indexed by the low bits of the salt.
-const FAILURES: [SyncFailure; 4] =
+pub(crate) const FAILURES: [SyncFailure; 4] =
     [SyncFailure::KeptClean, SyncFailure::Reverted, SyncFailure::Late, SyncFailure::Partial];
-
-/// Sets the disk's capacity so that only this many 512-byte blocks are free.
-pub(super) fn leave_free(mem: &MemVfs, blocks: u8) {
-    mem.set_capacity(Some(MANY_BLOCKS));
-    let used = MANY_BLOCKS - mem.available_space().expect("no fault is armed") / 512;
-    mem.set_capacity(Some(used + u64::from(blocks)));
-}
 
 impl App {
     /// Runs a step that injects an error.
@@ -182,7 +174,7 @@ impl App {
         // Fill the reserve first. The test is whether it lasts.
         self.maintain(0);
         let mem = self.disk.0.clone();
-        leave_free(&mem, salt);
+        mem.leave_free(u64::from(salt));
         for n in 0..6 {
             let kind = if n % 3 == 2 { Kind::Publish } else { Kind::AppendLarge };
             self.planned(Step::new(kind, salt.wrapping_add(n * 2)));

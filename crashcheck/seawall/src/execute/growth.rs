@@ -8,8 +8,9 @@ use seawall::vfs::mem::{CallKind, Fault, Image, MemVfs};
 use seawall::vfs::{Access, File, Vfs};
 use seawall::{Entry, GroupId, Vote};
 use seawall_format::segment::{is_spare, parse_name};
+use seawall_testkit::faults::Inject;
 
-use super::faults::{EIO, leave_free};
+use super::faults::EIO;
 use super::{App, open};
 use crate::media::changed;
 use crate::observe::observe;
@@ -87,7 +88,7 @@ impl App {
         } else if salt >= 64 && is_tried {
             self.faulty = true;
             self.maintain(0);
-            leave_free(&self.disk.0, (salt >> 2 & 15) * 16);
+            self.disk.0.leave_free(u64::from((salt >> 2 & 15) * 16));
         }
         change(self);
         if (64..128).contains(&salt) && is_tried {
@@ -199,7 +200,7 @@ impl App {
     fn restart_a_full_copy(&mut self, image: Image) {
         let (mem, term) = (MemVfs::from_image(image), self.live_term());
         let lived = (0..3).try_for_each(|life| {
-            leave_free(&mem, 0);
+            mem.leave_free(0);
             let (engine, _) = open(&mem)?;
             (1..=30).try_for_each(|n| engine.save_vote(GROUPS[1], Vote::new(term + 30 * life + n, 0, [7; 6])))
         });

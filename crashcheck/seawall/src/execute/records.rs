@@ -4,9 +4,10 @@
 
 use seawall::Feature;
 use seawall::vfs::mem::{CallKind, Fault, SyncFailure};
+use seawall_testkit::faults::Inject;
 
 use super::App;
-use super::faults::{EIO, leave_free};
+use super::faults::EIO;
 use crate::step::{GROUPS, Step};
 
 pub(super) const SYNCS: &[CallKind] = &[CallKind::SyncData, CallKind::SyncAll, CallKind::SyncDir];
@@ -61,7 +62,7 @@ impl App {
         }
         self.faulty = true;
         self.maintain(0);
-        leave_free(&self.disk.0, 0);
+        self.disk.0.leave_free(0);
         for _ in 0..4 * self.stretch {
             if self.works() && !put(self) {
                 self.fault("P17", "a record could not be overwritten on a full disk".into());

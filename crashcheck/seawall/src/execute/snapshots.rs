@@ -1,6 +1,7 @@
 //! Puts a snapshot into a store by transfer from a peer.
 
 use seawall::{CreateOptions, Engine, Error, SnapshotPointer};
+use seawall_testkit::fixtures::receive;
 
 use super::{create_options, open, write_snapshot};
 use crate::inject::FaultyVfs;
@@ -17,11 +18,7 @@ pub(super) fn receive_snapshot(
     let (peer, _) = open(&disk.0)?;
     peer.create_group(act.group)?;
     write_snapshot(&peer, act, || ())?;
-    let (sender, receiver) = (peer.snapshot_sender(act.group)?, engine.snapshot_receiver(act.group));
-    for part in receiver.offer(&sender.manifest())? {
-        receiver.put(&sender.chunk(part.hash)?)?;
-    }
-    let received = receiver.finish(&sender.manifest())?;
+    let received = receive(engine, act.group, &peer.snapshot_sender(act.group)?)?;
     issue();
-    receiver.install(received)
+    engine.snapshot_receiver(act.group).install(received)
 }

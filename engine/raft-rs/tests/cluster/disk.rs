@@ -12,13 +12,12 @@ use crashcheck_core::state::View;
 use fastrand::Rng;
 use seawall::vfs::mem::{CallKind, Fault, MemVfs, PAGE};
 use seawall::{CreateOptions, Engine};
+use seawall_testkit::faults::Inject;
 
 const SECTOR: usize = 512;
 const EIO: i32 = 5;
 const EMFILE: i32 = 24;
 const NEVER: u64 = u64::MAX;
-/// A capacity, in blocks, that no test reaches.
-const HUGE: u64 = 1 << 30;
 
 /// The state that the disk's fault hook reads.
 struct Switches {
@@ -122,7 +121,7 @@ impl Disk {
             first_lost.and_then(|bit| Some(Tear { bit, at: rng.choice(view.places(bit))?, new_first: true }));
         self.vfs = MemVfs::from_image(view.image(&Choice { kept, tear }));
         if let Some(capacity) = self.capacity {
-            self.limit(capacity.max(self.used_blocks()));
+            self.limit(capacity.max(self.vfs.leave_free(0)));
         }
         self.attach();
         first_lost.is_some()
@@ -138,7 +137,7 @@ impl Disk {
 
     /// Simulates another program filling the disk until only `free` bytes are left.
     pub(crate) fn fill(&mut self, free: u64) {
-        self.limit(self.used_blocks() + free / PAGE as u64);
+        self.limit(self.vfs.leave_free(free / PAGE as u64));
     }
 
     pub(crate) fn unlimit(&mut self) {
@@ -153,11 +152,6 @@ impl Disk {
     fn limit(&mut self, blocks: u64) {
         self.capacity = Some(blocks);
         self.vfs.set_capacity(self.capacity);
-    }
-
-    fn used_blocks(&self) -> u64 {
-        self.vfs.set_capacity(Some(HUGE));
-        HUGE - self.vfs.available_space().unwrap() / PAGE as u64
     }
 
     /// Zeroes a random sector among those that satisfy `is_target`. Returns whether there was one.

@@ -1,13 +1,14 @@
 //! Every read records the corruption that it finds, and whatever was blocked resumes once the corruption is gone.
 
 use std::ops::ControlFlow;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 
 use seawall::vfs::mem::CallKind;
 use seawall::{Error, Index, Lost, Term, Vote};
 use seawall_testkit::faults::Inject;
-use seawall_testkit::fixtures::{G, Log, OTHER, corrupt, durably, flip, locate, names_ending, noise, staged};
+use seawall_testkit::fixtures::{
+    G, Log, OTHER, corrupt, durably, flip, locate, names_ending, noise, receive, staged,
+};
 
 use super::*;
 
@@ -128,12 +129,8 @@ fn every_route_that_ends_snapshot_corruption_unblocks_the_group_and_resumes_clea
         ("a transfer that is not installed", &[".manifest", ".chunk"], |engine, _| {
             let (_, leader) = store_of(2, 64 << 10);
             staged(&leader, G, LogId::new(5, 1), b"", &state()).install().unwrap();
-            let (sender, receiver) = (leader.snapshot_sender(G).unwrap(), engine.snapshot_receiver(G));
-            for part in receiver.offer(&sender.manifest()).unwrap() {
-                receiver.put(&sender.chunk(part.hash).unwrap()).unwrap();
-            }
-            drop(receiver.finish(&sender.manifest()).unwrap());
-            receiver.cancel();
+            drop(receive(engine, G, &leader.snapshot_sender(G).unwrap()).unwrap());
+            engine.snapshot_receiver(G).cancel();
         }),
     ];
     for (name, suffix, route) in
@@ -183,13 +180,9 @@ fn bad_sector() -> (MemVfs, Engine<MemVfs>, Vec<(GroupId, Entry)>) {
 #[test]
 fn a_bad_sector_costs_one_copy_of_its_segment() {
     let (vfs, engine, copies) = bad_sector();
-    let created = Arc::new(AtomicUsize::new(0));
-    let count = created.clone();
-    vfs.watch(move |call| {
-        count.fetch_add((call.kind == CallKind::Create).into(), Ordering::Relaxed);
-    });
+    let created = vfs.calls(|call| call.kind == CallKind::Create);
     assert_eq!(engine.repair_all(copies.iter().map(|(group, entry)| (*group, entry))).unwrap(), 40);
-    assert_eq!(created.load(Ordering::Relaxed), 2, "the segment's copy, and the corrupt bytes in quarantine");
+    assert_eq!(created.try_iter().count(), 2, "the segment's copy, and the corrupt bytes in quarantine");
     check_lost(&engine, &[]);
     drop(engine);
     assert_eq!(open(&vfs).scrub(u64::MAX).unwrap().entries, 40);
@@ -236,13 +229,6 @@ fn a_repair_does_not_bring_back_a_segment_that_was_recycled_meanwhile() {
     let (vfs, engine, repaired) = during_a_repair(|engine| {
         [G, OTHER].into_iter().for_each(|group| engine.remove_group(group).unwrap());
     });
-    assert_eq!(
-        (
-            repaired,
-            engine.lost(),
-            names_ending(&vfs.image(), ".seg").len(),
-            names_ending(&vfs.image(), ".new")
-        ),
-        (0, vec![], 1, vec![])
-    );
+    let files = |suffix| names_ending(&vfs.image(), suffix);
+    assert_eq!((repaired, engine.lost(), files(".seg").len(), files(".new")), (0, vec![], 1, vec![]));
 }

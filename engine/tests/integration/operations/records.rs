@@ -8,7 +8,8 @@ use seawall::{
 };
 use seawall_testkit::faults::Inject;
 use seawall_testkit::fixtures::{
-    G, Log, OTHER, aligned_segments_of, corrupt, names_ending, new_store, noise, staged, submit,
+    G, Log, OTHER, aligned_segments_of, corrupt, names_ending, newest_segment, noise, staged, submit,
+    with_group,
 };
 
 use super::*;
@@ -32,14 +33,7 @@ fn text(records: seawall::Result<Vec<(Vec<u8>, Vec<u8>)>>) -> String {
 }
 
 fn default_store() -> (MemVfs, Engine<MemVfs>) {
-    created(&CreateOptions::new(1, 1))
-}
-
-fn created(options: &CreateOptions) -> (MemVfs, Engine<MemVfs>) {
-    let vfs = new_store(options);
-    let engine = open(&vfs);
-    engine.create_group(G).unwrap();
-    (vfs, engine)
+    with_group(&CreateOptions::new(1, 1), options())
 }
 
 #[test]
@@ -73,7 +67,7 @@ fn both_handles_read_by_key_and_by_prefix() {
 
 #[test]
 fn only_an_accepted_record_enables_the_feature() {
-    let (vfs, engine) = created(&aligned_segments_of(64 << 10));
+    let (vfs, engine) = with_group(&aligned_segments_of(64 << 10), options());
     vfs.track();
     let before = vfs.image();
     write(&engine, |batch| batch.delete_record(G, "missing")).unwrap();
@@ -156,7 +150,7 @@ fn a_refused_batch_restores_records_across_other_operations() {
 fn records_outlive_their_segment_and_an_install_but_not_their_group() {
     let (vfs, engine) = store();
     write(&engine, |batch| batch.put_record(G, "kept", "1").put_record(OTHER, "gone", "2")).unwrap();
-    let first = names_ending(&vfs.image(), ".seg").pop().unwrap();
+    let first = newest_segment(&vfs.image());
     staged(&engine, G, LogId::new(5, 1), b"", b"state").install().unwrap();
     write(&engine, |batch| batch.remove_group(OTHER).create_group(OTHER)).unwrap();
     engine.seal_now().and_then(|_| engine.maintain()).unwrap();
@@ -187,14 +181,11 @@ fn a_corrupt_copy_is_repaired_and_the_loss_of_both_is_reported() {
 #[test]
 fn a_full_disk_refuses_growth_but_neither_overwrites_nor_votes() {
     let (vfs, engine) = default_store();
-    let fill_disk = || {
-        vfs.leave_free(0);
-    };
-    fill_disk();
+    vfs.leave_free(0);
     assert!(matches!(put(&engine, "first", ""), Err(Error::NoSpace { .. })) && engine.features().is_empty());
     vfs.set_capacity(None);
     put(&engine, "0", noise(0, 8000)).and_then(|()| engine.maintain()).unwrap();
-    fill_disk();
+    vfs.leave_free(0);
     let refused = (1..8).find_map(|key| put(&engine, key.to_string(), noise(key, 8000)).err());
     assert!(matches!(refused, Some(Error::NoSpace { .. })), "{refused:?}");
     for term in 1..40 {

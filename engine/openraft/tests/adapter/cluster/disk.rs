@@ -10,7 +10,8 @@ use crashcheck_core::micro::split;
 use crashcheck_core::profile::{Profile, Unit};
 use crashcheck_core::state::View;
 use seawall::CreateOptions;
-use seawall::vfs::mem::{CallKind, Fault, Image, MemVfs, Op, PAGE, Trace};
+use seawall::vfs::mem::{CallKind, Image, MemVfs, Op, PAGE, Trace};
+use seawall_testkit::faults::{EMFILE, Inject};
 
 use crate::cluster::group::lock;
 use crate::cluster::history::{Event, History};
@@ -18,8 +19,6 @@ use crate::cluster::settings::Settings;
 
 pub(crate) const SEGMENT_BYTES: u64 = 32 << 10;
 pub(crate) const SECTOR: usize = 4096;
-const UNLIMITED_PAGES: u64 = 1 << 30;
-const EMFILE: i32 = 24;
 
 /// A file, and an offset in it.
 pub(crate) type Place = (String, u64);
@@ -156,9 +155,7 @@ impl Disk {
 
     /// Leaves only `free_bytes` of free space, or removes the limit.
     pub(crate) fn limit(&mut self, free_bytes: Option<u64>) {
-        self.vfs.set_capacity(Some(UNLIMITED_PAGES));
-        let used = UNLIMITED_PAGES - self.vfs.available_space().unwrap() / PAGE as u64;
-        self.capacity = free_bytes.map(|bytes| used + bytes / PAGE as u64);
+        self.capacity = free_bytes.map(|bytes| self.vfs.leave_free(bytes / PAGE as u64));
         self.vfs.set_capacity(self.capacity);
     }
 
@@ -169,7 +166,7 @@ impl Disk {
             let opens = matches!(call.kind, CallKind::Open | CallKind::Create | CallKind::List);
             (opens && seen.fetch_add(1, Ordering::Relaxed) < calls).then(|| {
                 history.count(Event::NoDescriptor);
-                Fault::Errno(EMFILE)
+                EMFILE
             })
         })));
     }
