@@ -330,7 +330,7 @@ fn try_pair([(one, first), (two, second)]: [(Feature, Step); 2]) {
     [second, first].into_iter().for_each(|step| node.run(&[step]));
 
     let node = machine.restart(node);
-    node.engine.never_votes(LOG).unwrap();
+    node.engine.skip_catch_up(LOG).unwrap();
     node.run(&[first, second]);
     node.close();
 

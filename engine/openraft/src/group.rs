@@ -114,7 +114,7 @@ pub(crate) fn cast<A: 'static, B: 'static>(value: A) -> Option<B> {
 fn create<V: Vfs>(engine: &Engine<V>, id: GroupId, part: Part) -> Result<()> {
     // A snapshot group never votes, so in a replacement store it has nothing to catch up with.
     match if part == Part::Snapshots { engine.create_new_group(id) } else { engine.create_group(id) } {
-        Err(Error::GroupExists { .. }) if part == Part::Snapshots => engine.never_votes(id),
+        Err(Error::GroupExists { .. }) if part == Part::Snapshots => engine.skip_catch_up(id),
         Err(Error::GroupExists { .. }) => Ok(()),
         other => other,
     }
@@ -235,7 +235,7 @@ impl<V: Vfs> Group<V> {
 
     /// The id of an entry. It is known even if the payload is corrupt.
     pub(crate) fn id_at(&self, index: Index) -> io::Result<Id> {
-        let (id, leader) = self.engine.name(self.id, index).map_err(io_error)?;
+        let (id, leader) = self.engine.entry_id(self.id, index).map_err(io_error)?;
         Ok(Id::from_stored(id, leader.as_bytes()))
     }
 

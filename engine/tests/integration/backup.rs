@@ -229,13 +229,13 @@ fn a_segment_recycled_before_it_is_archived_is_counted() {
         let vfs = new_store(&small());
         let engine = restart(&vfs);
         engine.create_group(G).unwrap();
-        engine.archived(&engine.backup().unwrap().bookmark().unwrap());
+        engine.mark_archived(&engine.backup().unwrap().bookmark().unwrap());
         engine.append(G, &[LOG.entry(1)]).and_then(|()| engine.seal_now()).unwrap();
         engine.truncate_suffix(G, Index(1)).unwrap();
         crate::recorded_metrics::told("seawall_pins_given_up", || then(&vfs, engine))
     };
     let push = |engine: &Engine<MemVfs>| {
-        engine.archived(&engine.backup().unwrap().bookmark().unwrap());
+        engine.mark_archived(&engine.backup().unwrap().bookmark().unwrap());
         engine.maintain().unwrap();
     };
     let restarts = |count, vfs: &MemVfs, engine| {

@@ -9,7 +9,7 @@ use seawall::vfs::mem::{CallKind, MemVfs, Op};
 use seawall::vfs::{Access, File, Vfs, read_exact_at, write_all_at};
 use seawall::{
     CreateOptions, Digest, Driver, Engine, Entry, Error, GroupId, Index, LogId, Lost, Options, Outcome,
-    Position, Store, Vote, Witness, WriteBatch,
+    Position, RollbackGuard, Store, Vote, WriteBatch,
 };
 use seawall_format::segment::{file_name, parse_name};
 use seawall_format::types::Shape;
@@ -618,9 +618,9 @@ fn the_rollback_guard_rejects_a_rolled_back_directory() {
     engine.append(G, &[LOG.entry(1)]).unwrap();
     let old = vfs.image();
     engine.append(G, &[LOG.entry(2)]).unwrap();
-    let seen = Witness { epoch: engine.epoch(), commits: [(G, Index(2))].into() };
+    let seen = RollbackGuard { epoch: engine.epoch(), commits: [(G, Index(2))].into() };
     drop(engine);
-    let open = |image, witness: &Witness| {
+    let open = |image, witness: &RollbackGuard| {
         let options = Options { witness: Some(witness.clone()), ..small_chunks() };
         Engine::open_in(MemVfs::from_image(image), options).map(|(engine, _)| engine.epoch())
     };
@@ -631,7 +631,7 @@ fn the_rollback_guard_rejects_a_rolled_back_directory() {
         matches!(refused, Error::RolledBack { what: "commit index", witnessed: 2, found: 1, .. }),
         "{refused}"
     );
-    let refused = open(vfs.image(), &Witness { epoch: next, ..Witness::default() }).unwrap_err();
+    let refused = open(vfs.image(), &RollbackGuard { epoch: next, ..RollbackGuard::default() }).unwrap_err();
     assert!(matches!(refused, Error::RolledBack { what: "epoch", .. }), "{refused}");
 }
 

@@ -139,7 +139,7 @@ fn indexes_above_the_maximum_are_rejected() {
     assert!(engine.append(G, &[Entry::command(u64::MAX, 3, *b"far off")]).is_err());
     assert!(engine.read(G, Index::LAST..last, 100).is_err());
     assert!(engine.term(G, last).is_err());
-    assert!(engine.name(G, last).is_err());
+    assert!(engine.entry_id(G, last).is_err());
     assert_eq!(engine.read_present(G, Index(0)..last, u64::MAX).unwrap(), []);
     assert!(matches!(engine.commit(G, last), Err(Error::CommitOutOfRange { .. })));
     engine.truncate_suffix(G, last).unwrap();

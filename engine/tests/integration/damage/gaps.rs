@@ -1,7 +1,7 @@
 //! Destroyed frames: what recovery keeps, how a peer repairs the rest, and when a group must catch up.
 
 use seawall::backup::{Backup, Purpose};
-use seawall::{Compression, EntryKind, Witness};
+use seawall::{Compression, EntryKind, RollbackGuard};
 use seawall_testkit::faults::{EIO, Inject};
 use seawall_testkit::fixtures::{
     G, OTHER, aligned_segments_of, corrupt, corrupt_image, durably, locate, new_store, small_chunks,
@@ -119,7 +119,7 @@ fn a_lost_vote_costs_only_its_group_a_catch_up() {
     assert_eq!(refusal(catching_up(strict).open_in(vfs.clone())), [Lost::Vote { group: G }]);
     assert!(vfs.image() == image, "a refused open changes nothing");
 
-    let witness = Some(Witness { commits: [(G, Index(9))].into(), ..Witness::default() });
+    let witness = Some(RollbackGuard { commits: [(G, Index(9))].into(), ..RollbackGuard::default() });
     let (engine, report) = catching_up(Options { witness, ..small_chunks() }).open_in(vfs.clone()).unwrap();
     assert_eq!(report.lost, [Lost::Vote { group: G }]);
     assert!(matches!(Engine::open_in(vfs.clone(), small_chunks()).map(drop), Err(Error::Locked)));

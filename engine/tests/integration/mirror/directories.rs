@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use seawall::{Epoch, Witness};
+use seawall::{Epoch, RollbackGuard};
 
 use super::*;
 
@@ -83,7 +83,7 @@ fn a_refused_open_changes_nothing() {
     let mut wrong = Vec::new();
     for (first, second, is_guarded, expected) in cases {
         let before = contents(home.path());
-        let witness = is_guarded.then(|| Witness { epoch: Epoch(99), commits: Default::default() });
+        let witness = is_guarded.then(|| RollbackGuard { epoch: Epoch(99), commits: Default::default() });
         let opened = Engine::open(at(first), Options { witness, ..mirrored_to(at(second)) }).map(drop);
         let after = contents(home.path());
         let changed: Vec<_> = after.keys().filter(|path| before.get(*path) != after.get(*path)).collect();

@@ -137,7 +137,7 @@ fn a_rollback_survives_a_crash_at_any_step() {
 fn a_refused_open_does_not_roll_back() {
     let (disks, engine, _) = crashed(MirrorMode::Both, Side::Second);
     (0..3).for_each(|_| engine.maintain().unwrap());
-    let witness = Some(seawall::Witness { epoch: engine.epoch(), commits: Default::default() });
+    let witness = Some(seawall::RollbackGuard { epoch: engine.epoch(), commits: Default::default() });
     let disks = [MemVfs::new(), durable(&disks[Side::Second])];
     let before = disks[Side::Second].image();
     let mirror = Mirror { go_on_with: Some(Side::Second), ..patient(MirrorMode::Both) };
