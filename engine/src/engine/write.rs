@@ -113,7 +113,7 @@ impl<V: Vfs> Engine<V> {
             replacement::check_recovering(groups, batch)?;
         }
         let earlier = EarlierRecords { shared: &self.shared, frames };
-        examine::<V, _>(groups, &earlier, frames.durable, frames.submitted, batch, draft)
+        examine(groups, &earlier, frames.durable, frames.submitted, batch, draft)
             .inspect_err(count_regression)
     }
 

@@ -97,7 +97,9 @@ mod tests {
             [1, 2].into_iter().flat_map(|store| Side::BOTH.map(|member| ([store; 16], member)))
         {
             for generation in 0..4 {
-                all.extend(Role::ALL.iter().map(|role| Ok(Badge { store, generation, member, role: *role })));
+                all.extend(
+                    Role::ALL.iter().map(|role| Ok(Badge { store, generation, side: member, role: *role })),
+                );
             }
         }
         all
@@ -111,7 +113,7 @@ mod tests {
         {
             match by_badges(&found, Side::First) {
                 Some(SideOut { maybe_ahead: true, .. }) => {}
-                Some(SideOut { member, .. }) => {
+                Some(SideOut { side: member, .. }) => {
                     let kept = found[member.other()].clone().unwrap();
                     assert_eq!((kept.role, kept.side), (Role::Alone, member.other()), "{found:?}");
                     let is_older =

@@ -19,7 +19,6 @@ use smallvec::SmallVec;
 use crate::state::group_map::ByGroup;
 use crate::state::transition;
 use crate::types::error::{Error, Result};
-use crate::vfs::Vfs;
 
 mod batch;
 mod records;
@@ -237,7 +236,7 @@ struct BatchValidation<'a, P> {
 /// Validates a batch, applies it to `groups` and adds its records to `draft`, at the positions after `last`. The entries
 /// are moved out of the batch even if it is rejected; `groups` is then unchanged.
 #[inline(always)]
-pub(crate) fn examine<V: Vfs, P: RecordLookup>(
+pub(crate) fn examine<P: RecordLookup>(
     groups: &mut SubmittedGroups,
     present: &P,
     durable: Position,

@@ -69,29 +69,33 @@ impl fmt::Debug for Backend {
     }
 }
 
+fn converted<T, E: From<io::Error>>(result: io::Result<T>) -> Result<T, E> {
+    result.map_err(E::from)
+}
+
 const _: () = {
     // redb 5 has its own `BackendError`, and this import then shadows the one above.
     use redb::*;
 
     impl StorageBackend for Backend {
         fn len(&self) -> Result<u64, BackendError> {
-            self.file.len().map_err(BackendError::from)
+            converted(self.file.len())
         }
 
         fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
-            vfs::read_exact_at(&self.file, out, offset).map_err(BackendError::from)
+            converted(vfs::read_exact_at(&self.file, out, offset))
         }
 
         fn set_len(&self, len: u64) -> Result<(), BackendError> {
-            self.file.set_len(len).map_err(BackendError::from)
+            converted(self.file.set_len(len))
         }
 
         fn sync_data(&self) -> Result<(), BackendError> {
-            if self.syncs { self.file.sync_data().map_err(BackendError::from) } else { Ok(()) }
+            converted(if self.syncs { self.file.sync_data() } else { Ok(()) })
         }
 
         fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
-            vfs::write_all_at::<MemVfs>(&self.file, data, offset).map_err(BackendError::from)
+            converted(vfs::write_all_at::<MemVfs>(&self.file, data, offset))
         }
     }
 };
