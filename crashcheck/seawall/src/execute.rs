@@ -112,6 +112,8 @@ pub(super) struct App {
     kept: Vec<(usize, Arc<Kept>)>,
     /// Whether peers can repair all current corruption.
     is_with_peers: bool,
+    /// The corrupt entries whose frame has a duplicate. Once removed they get no repair, and the next open reports the frame.
+    duplicated: Vec<seawall::Entry>,
     /// The page cache and the disk before recovering a corrupt store. After a failed fsync, recovery may read either.
     before_open: Option<[Image; 2]>,
     recording: bool,

@@ -68,6 +68,13 @@ fn sampled_sequences_pass_without_crash_exploration() {
     assert_eq!(runs.filter_map(told).collect::<Vec<_>>(), [""; 0]);
 }
 
+#[test]
+fn reporting_a_corrupt_frame_is_no_false_alarm_after_its_entry_was_truncated() {
+    let run = execute(&parse_replay("reopen.0,rot.184,maintain.175").unwrap().0);
+    let failure = seawall_check::campaign::first_failure(&run, &Bounds::default());
+    assert_eq!(failure.map(|(found, _)| found.violation.text), None);
+}
+
 /// The disk stays full through every restart of the step.
 #[test]
 fn a_corrupt_store_opens_on_a_full_disk() {

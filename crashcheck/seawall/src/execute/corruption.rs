@@ -126,14 +126,14 @@ impl Corruption {
     }
 }
 
-/// Returns whether the newest segment holds an entry of the target group that has no duplicate.
-fn ends_without_twin(image: &Image, state: &State) -> bool {
-    let bytes = image.files[Last(".seg").of(image).expect("a store has a segment")].to_bytes();
-    let copies = |entry: &Entry| {
+/// Returns the entries of the target group that a segment holds exactly this many times.
+fn with_copies(image: &Image, segment: CorruptionTarget, state: &State, copies: usize) -> Vec<Entry> {
+    let bytes = image.files[segment.of(image).expect("a store has a segment")].to_bytes();
+    let has_copies = |entry: &&Entry| {
         let stored = stored_form(image, &bytes, &entry.data);
-        bytes.windows(stored.len()).filter(|part| *part == stored).count()
+        bytes.windows(stored.len()).filter(|part| *part == stored).count() == copies
     };
-    state.groups[&GROUPS[1]].entries.values().any(|entry| copies(entry) == 1)
+    state.groups[&GROUPS[1]].entries.values().filter(has_copies).cloned().collect()
 }
 
 /// Repairs an engine's lost entries and chunks from peers that hold these states.
@@ -195,18 +195,23 @@ impl App {
         }
         let state = self.history.now().live().clone();
         // Advance the durable watermark first. Above it, a corrupt frame with no duplicate looks like a torn tail.
-        if matches!(harm, Corruption::Entry | Corruption::Entries)
-            && ends_without_twin(&mem.image(), &state)
+        let is_of_entries = matches!(harm, Corruption::Entry | Corruption::Entries);
+        if is_of_entries
+            && !with_copies(&mem.image(), Last(".seg"), &state, 1).is_empty()
             && let Err(e) = self.engine().maintain()
         {
             return self.surprise("maintain", &e);
         }
+        let duplicated = if is_of_entries { with_copies(&mem.image(), place, &state, 2) } else { Vec::new() };
         let struck = place.of(&mem.image()).map(|name| harm.strike(&mem, name, &state));
         if self.poisoned || !struck.is_some_and(|struck| struck.expect("no fault is armed")) {
             return;
         }
-        let is_with_peers =
-            matches!(harm, Corruption::Entry | Corruption::Entries) || matches!(place, First(".chunk"));
+        if is_of_entries {
+            let intact = with_copies(&mem.image(), place, &state, 2);
+            self.duplicated.extend(duplicated.into_iter().filter(|entry| !intact.contains(entry)));
+        }
+        let is_with_peers = is_of_entries || matches!(place, First(".chunk"));
         self.is_with_peers = is_with_peers && (self.is_with_peers || !self.is_damaged());
         self.hear();
         self.history.add(Event::Damaged);
@@ -245,7 +250,11 @@ impl App {
             return false;
         }
         self.disarmed(Self::compare);
-        if self.is_with_peers {
+        let live = self.history.now().live().groups.get(&GROUPS[1]);
+        let is_live =
+            |entry: &Entry| live.and_then(|group| group.entries.get(&entry.id.index)) == Some(entry);
+        if self.is_with_peers && self.duplicated.iter().all(is_live) {
+            self.duplicated.clear();
             self.event(Event::Healed);
             self.note_kept();
         }

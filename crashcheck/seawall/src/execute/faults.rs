@@ -52,7 +52,10 @@ impl App {
             Kind::FailMerge if step.salt >= 192 => self.fail_sync(step.salt, |app| app.merge(0)),
             Kind::FailMerge => self.fail(step.salt.into(), |app| app.merge(0)),
             Kind::Interrupt => self.disturb_write(step.salt, Fault::Errno(EINTR)),
-            Kind::ShortWrite => self.disturb_write(step.salt, Fault::ShortWrite(700)),
+            // A write is cut within its first unit, or few would lose anything but padding.
+            Kind::ShortWrite => {
+                self.disturb_write(step.salt, Fault::ShortWrite(if self.unit == 512 { 100 } else { 700 }))
+            }
             Kind::NoSpace => self.no_space(step.salt),
             Kind::ReadError => self.read_error(step.salt),
             Kind::Errno => self.errno = step.salt,

@@ -166,7 +166,7 @@ pub(super) fn first() -> impl Iterator<Item = Sequence> {
         &[FailSync { during: Action::Close, call: 0, failure: KeptClean }],
         &[Install(A, Conflicting)],
         &[FailReadOfOpen { call: 9 }],
-        &[ShortWrite { during: Action::AppendLarge, call: 1 }],
+        &[ShortWrite { during: Action::AppendLarge, call: 0 }],
         &[Rotate(A), Fail { during: Action::Rotate, call: 3, error: EIO }],
     ]);
     std::iter::once(Sequence { from_nothing: true, ..sequence(&[]) }).chain(others)
