@@ -36,6 +36,10 @@ const RENAMED: &[(&str, &str)] = &[
     ("seawall::Engine<V>::name(", "seawall::Engine<V>::entry_id("),
     ("seawall::Engine<V>::archived(", "seawall::Engine<V>::mark_archived("),
     ("seawall::Engine<V>::never_votes(", "seawall::Engine<V>::skip_catch_up("),
+    // Other libraries' listings name the engine's types by these private modules.
+    ("seawall::error::", "seawall::types::error::"),
+    ("seawall::options::", "seawall::types::options::"),
+    ("seawall::report::", "seawall::types::report::"),
 ];
 
 /// Separates an item from its members.
