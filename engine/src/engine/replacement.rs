@@ -41,7 +41,7 @@ impl<V: Vfs> Engine<V> {
     ///
     /// Propose any command that contains these ASCII bytes unchanged, pass the committed entries to [`Engine::catch_up`],
     /// and call this again. No entry from before the loss can contain a token, so a quorum that commits one has superseded
-    /// all votes and acknowledgements of the lost store. Two tokens are needed: `docs/design/fault-model.md` explains why.
+    /// all votes and acknowledgements of the lost store. Two tokens are needed: `docs/design/recovery.md` explains why.
     /// The idea is the nonce in Liskov and Cowling, "Viewstamped Replication Revisited", 2012, section 4.3.
     ///
     /// ```

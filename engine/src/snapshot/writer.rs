@@ -56,11 +56,11 @@ impl<V: Vfs> Writer<V> {
         call(&mut batch).and_then(|done| batch.sync().map(|()| done))
     }
 
-    /// Creates and writes a file, and starts its writeback. `None` if there is nothing to sync.
-    fn write_file(&self, name: FileName, path: &str, bytes: &[u8]) -> io::Result<Option<V::File>> {
+    /// Creates and writes a file, and starts its writeback.
+    fn write_file(&self, path: &str, bytes: &[u8]) -> io::Result<V::File> {
         let file = match self.vfs.create(path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                failpoint!(StaleChunkReused if path == name.path(), return Ok(None));
+                failpoint!(StaleChunkReused if path.ends_with(".chunk"), return self.vfs.open(path, crate::vfs::Access::Read));
                 // A leftover file may exist only in the page cache, so replace it.
                 self.vfs.remove(path)?;
                 self.vfs.create(path)?
@@ -69,14 +69,12 @@ impl<V: Vfs> Writer<V> {
         };
         write_all_at::<V>(&file, bytes, 0)?;
         file.begin_sync(0, bytes.len() as u64);
-        Ok(Some(file))
+        Ok(file)
     }
 
     /// Syncs a file and gives it its name, which is not durable yet.
     fn sync_file(&self, UnsyncedFile { name, path, file, repair }: &UnsyncedFile<V>) -> io::Result<()> {
-        if let Some(file) = file {
-            file.sync_data()?;
-        }
+        file.sync_data()?;
         if *path != name.path() {
             self.vfs.rename(path, &name.path())?;
         }
@@ -162,7 +160,7 @@ struct UnsyncedFile<V: Vfs> {
     name: FileName,
     /// Its path until it is synced.
     path: String,
-    file: Option<V::File>,
+    file: V::File,
     repair: bool,
 }
 
@@ -209,7 +207,7 @@ impl<V: Vfs> SyncBatch<'_, V> {
         drop(placed);
         let path = if replace { name.part_path() } else { name.path() };
         self.begun = Some(name);
-        let file = writer.write_file(name, &path, bytes()?).map_err(|e| SnapshotIo::named(&path, e))?;
+        let file = writer.write_file(&path, bytes()?).map_err(|e| SnapshotIo::named(&path, e))?;
         self.begun = None;
         self.files.push_back(UnsyncedFile { name, path, file, repair });
         if self.files.len() < MAX_BATCH_FILES { Ok(()) } else { self.sync() }

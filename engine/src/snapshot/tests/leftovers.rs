@@ -3,6 +3,7 @@
 use super::*;
 use crate::snapshot::collect::{load, sweep};
 use crate::vfs::mem::{CallKind, Fault, SyncFailure};
+use crate::vfs::{Access, File};
 
 /// Whether a snapshot survives a power loss if an earlier process left its chunks only in the page cache.
 fn survives_leftovers() -> bool {
@@ -14,6 +15,10 @@ fn survives_leftovers() -> bool {
     dying.write_all(&noise(200, 1)).unwrap();
     std::mem::forget(dying);
     vfs.set_faults(None);
+    // Each error is reported once, to another sync.
+    for file in files(&vfs.image()) {
+        drop(vfs.open(file, Access::Read).unwrap().sync_data());
+    }
 
     let mut table = load(&vfs, &WHO, &[]);
     sweep(&vfs, &mut table, |_, _| Ok(())).unwrap();
