@@ -157,6 +157,7 @@ impl<V: Vfs> Replica<V> {
             scope: (self.engine.identity().cluster, self.log.0),
             history: self.history.id(&self.engine, self.log),
             founded_at: History::founded_at(&self.engine, self.log).map(|index| index.0),
+            purged: status.purged.index.0,
             last: status.last.index.0,
             terms: self.committed_terms(status.purged.index.max(Index(1)), commit),
         })

@@ -20,7 +20,7 @@ use crate::types::error::Result;
 use crate::vfs::Vfs;
 
 /// The first leader's first entry. Both Raft libraries use index 1 for the initial membership.
-const FIRST_ENTRY: Index = Index(2);
+pub(super) const FIRST_ENTRY: Index = Index(2);
 /// The id of a replica that has committed entries which its peers do not have.
 const DIVERGED: u64 = 0;
 

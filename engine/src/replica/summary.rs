@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::history::FIRST_ENTRY;
+
 /// What a node's Raft instance is doing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -64,6 +66,8 @@ pub struct Summary {
     pub(super) history: Option<u64>,
     /// On a founder, the index of the founding's last entry.
     pub(super) founded_at: Option<u64>,
+    /// The last index that it has compacted.
+    pub(super) purged: u64,
     /// The last index of its log.
     pub(super) last: u64,
     /// The first index, the last index and the term of the newest committed runs of entries.
@@ -93,14 +97,17 @@ impl Summary {
     /// that.
     pub(super) fn has_diverged_from(&self, peer: &Self) -> bool {
         (self.scope, self.history) == (peer.scope, peer.history)
+            && !self.is_rival_of(peer)
             && self.overlaps(peer).any(|is_same| !is_same)
     }
 
-    /// Whether this is a founder, and `other` has followed another leader before it got a history id. The founder's own members
-    /// start with a snapshot that covers the founding.
+    /// Whether this is a founder, and `other` has followed another leader. The founder's own members start with a snapshot that
+    /// covers the founding. Neither the terms nor the history id decide this: both clusters may use the same term, and a node
+    /// can take the founder's id just before it elects another leader.
     fn is_rival_of(&self, other: &Self) -> bool {
-        other.history.is_none()
-            && self.founded_at.is_some_and(|founded_at| (2..founded_at).contains(&other.last))
+        let has_followed = other.last >= FIRST_ENTRY.0 && other.founded_at != self.founded_at;
+        let is_unrelated = || other.history.is_none() && self.overlaps(other).next().is_none();
+        has_followed && self.founded_at.is_some_and(|founded_at| other.purged < founded_at || is_unrelated())
     }
 
     /// Whether the two belong to different clusters, groups or histories.
@@ -184,24 +191,24 @@ mod tests {
     }
 
     #[test]
-    fn a_founder_refuses_a_cluster_that_has_no_history_id_yet_and_has_not_diverged_from_it() {
-        let founder =
-            Summary { history: Some(7), founded_at: Some(40), ..node(1, Role::Follower, &[(40, 40, 5)]) };
-        for (terms, last, conflicts) in [
-            (&[][..], 0, false),
-            (&[], 1, false),
-            (&[], 3, true),
-            (&[(1, 45, 1)], 45, true),
-            (&[(40, 40, 5)], 40, false),
-        ] {
-            let other = Summary { last, ..node(2, Role::Follower, terms) };
-            assert_eq!(
-                [founder.conflicts_with(&other), other.conflicts_with(&founder)],
-                [conflicts; 2],
-                "{last}"
-            );
-            assert!(!founder.has_diverged_from(&other));
+    fn a_founder_refuses_the_followers_of_another_leader_and_has_not_diverged_from_them() {
+        let founder = node(1, Role::Follower, &[(4, 4, 2)]);
+        let founder = Summary { history: Some(7), founded_at: Some(4), purged: 4, last: 4, ..founder };
+        let check = |other: Summary, conflicts| {
+            let found = [founder.conflicts_with(&other), other.conflicts_with(&founder)];
+            assert_eq!((found, founder.has_diverged_from(&other)), ([conflicts; 2], false), "{other:?}");
+        };
+        for (history, last) in (0..7).flat_map(|last| [(None, last), (Some(7), last)]) {
+            for (commit, term) in (0..=last).flat_map(|commit| [(commit, 1), (commit, 2)]) {
+                let terms = Vec::from_iter((commit > 0).then_some((1, commit, term)));
+                check(Summary { history, last, ..node(2, Role::Follower, &terms) }, last >= 2);
+            }
         }
+        let compacted = |at| Summary { purged: at, last: at, ..node(2, Role::Follower, &[(at, at, 2)]) };
+        check(compacted(4), false);
+        check(compacted(9), true);
+        check(Summary { history: Some(7), ..compacted(9) }, false);
+        check(Summary { node: 2, purged: 0, ..founder.clone() }, false);
     }
 
     #[test]
