@@ -101,9 +101,9 @@ impl Summary {
             && self.overlaps(peer).any(|is_same| !is_same)
     }
 
-    /// Whether this is a founder, and `other` has followed another leader. The founder's own members start with a snapshot that
-    /// covers the founding. Neither the terms nor the history id decide this: both clusters may use the same term, and a node
-    /// can take the founder's id just before it elects another leader.
+    /// Whether this is a founder, and `other` has followed another leader. The founder's members start with a snapshot that
+    /// covers the founding, so a log that begins earlier proves this, even if its terms and history id match. A log that begins
+    /// later counts only if it has no history id and no committed index in common with the founder's.
     fn is_rival_of(&self, other: &Self) -> bool {
         let has_followed = other.last >= FIRST_ENTRY.0 && other.founded_at != self.founded_at;
         let is_unrelated = || other.history.is_none() && self.overlaps(other).next().is_none();
