@@ -11,7 +11,7 @@ use std::time::Duration;
 use seawall::replica::{Fault, Members, Replica, Role, Summary};
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
-use seawall::{Index, Lost, Vote, WriteBatch};
+use seawall::{GroupStatus, Index, Lost, Vote, WriteBatch};
 
 use crate::error::failed;
 use crate::group::Group;
@@ -117,6 +117,8 @@ struct Progress {
     removed_by: Option<(u64, u64)>,
     /// The last member of the group has been asked to replace its corrupt data with a snapshot.
     has_asked_for_snapshot: bool,
+    /// The last step has started Raft or left it running.
+    was_running: bool,
 }
 
 impl<V: Vfs> Supervisor<V> {
@@ -168,8 +170,12 @@ impl<V: Vfs> Supervisor<V> {
         self.begin_step(raft.as_ref());
         let action = match &raft {
             Some(raft) => self.step_running(raft, &mut progress, &mut call)?,
+            // On a full disk, a `RawNode` may never last until the next step.
+            None if progress.was_running && self.would_snapshot_free_space(None) => Action::Snapshot,
             None => self.step_stopped(&mut progress, &mut call)?,
         };
+        progress.was_running =
+            if raft.is_some() { !matches!(action, Action::Stop) } else { matches!(action, Action::Start) };
         if matches!(action, Action::Stop) {
             self.view().role = Role::Stopped;
         }
@@ -271,11 +277,17 @@ impl<V: Vfs> Supervisor<V> {
         Ok(self.next_task(raft, &session.own, &session.peers))
     }
 
+    /// Without the applied index, this goes by the stored commit index.
+    fn would_snapshot_free_space(&self, applied: Option<u64>) -> bool {
+        let is_useful = |it: GroupStatus| it.lost.is_empty() && it.first.0 <= applied.unwrap_or(it.commit.0);
+        self.group.engine.is_low_on_space() && self.group.status().is_ok_and(is_useful)
+    }
+
     /// The tasks that are due take turns, so that one which keeps failing does not hold up the others.
     fn next_task(&self, raft: &Running, own: &Summary, peers: &[Summary]) -> Action {
         let applied = raft.members.index;
         let wanted = [self.group.snapshot_wanted(), self.replica.must_compact_to().map(|index| index.0)];
-        let frees_space = own.is_low_on_space && self.group.status().is_ok_and(|it| it.first.0 <= applied);
+        let frees_space = self.would_snapshot_free_space(Some(applied));
         let needs_snapshot = frees_space || wanted.into_iter().flatten().any(|index| index <= applied);
         let mut view = self.view();
         let tasks = (needs_snapshot.then_some(Action::Snapshot).into_iter())

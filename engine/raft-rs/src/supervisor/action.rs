@@ -33,8 +33,8 @@ impl Running {
     }
 }
 
-/// What the application must do after a step. `Start` and `Wait` are returned only while it has no `RawNode`, and the others
-/// only while it has one. A task that fails needs no handling: it is returned again for as long as it is due.
+/// What the application must do after a step. `Start` and `Wait` are returned only while it has no `RawNode`, `Snapshot` in
+/// either case, and the others only while it has one. A task that fails needs no handling: it is returned again for as long as it is due.
 #[derive(Debug)]
 #[must_use]
 pub enum Action {
@@ -48,7 +48,8 @@ pub enum Action {
     /// Drop the `RawNode`, so that the next step can repair the group. Keep the state machine.
     Stop,
     /// Save a snapshot at the applied index, and compact the log up to the
-    /// [limit](super::Supervisor::compaction_limit) for that index.
+    /// [limit](super::Supervisor::compaction_limit) for that index. After you have dropped a `RawNode` on a full disk, this
+    /// comes once before `Start`, so keep the state machine.
     Snapshot,
     /// Pass this node id to `RawNode::transfer_leader`. The disk is nearly full, and that voter's is not.
     TransferLeader(u64),

@@ -436,14 +436,6 @@ impl Process {
     pub(crate) fn flush(&self) {
         let _ = self.engine.write_timeout(WriteBatch::new(), HANG).map(|ticket| ticket.wait());
     }
-
-    fn free_space(&self, turn: &mut Turn<'_>) {
-        for replica in &self.replicas {
-            turn.check(replica, replica.snapshot(0));
-        }
-        // A full disk may have no room for the rewritten segment.
-        let _ = self.engine.merge(&MergePolicy::EAGER);
-    }
 }
 
 impl Node {
@@ -494,7 +486,8 @@ impl Node {
         }
         if turn.out_of_space {
             process.out_of_space = true;
-            process.free_space(&mut turn);
+            // The engine's threads would do this. A full disk may have no room for the rewritten segment.
+            let _ = process.engine.merge(&MergePolicy::EAGER);
         } else if process.replicas[0].group.last_index().unwrap() > last + 1
             && std::mem::take(&mut process.out_of_space)
             && self.disk.is_limited()

@@ -22,14 +22,18 @@ fn remedy(before: &GroupStatus, after: &GroupStatus) -> Option<Event> {
 }
 
 impl Cluster {
-    /// A local group is stepped only while it is stopped or corrupt, because each step scrubs the store.
+    /// A local group is stepped only while it is stopped, corrupt or low on space, because each step scrubs the store.
     pub(crate) fn step(&mut self, id: u64, group: u64) {
         let Self { rng, judge, nodes, isolated, has_faults, .. } = self;
         let (node, nth) = (&nodes[slot(id)], usize::from(group != SHARED));
         let Some(process) = node.process.as_ref().filter(|_| !node.disk.is_dead()) else { return };
         let (replica, status) = (&process.replicas[nth], || process.engine.group(GroupId(group)).unwrap());
         let before = status();
-        if group != SHARED && replica.raw.is_some() && before.lost.is_empty() {
+        if group != SHARED
+            && replica.raw.is_some()
+            && before.lost.is_empty()
+            && !process.engine.is_low_on_space()
+        {
             return;
         }
         let action = replica.supervisor.step(replica.raw.as_ref().map(Running::of), |to, request| {

@@ -182,7 +182,7 @@ fn compaction_waits_for_a_member_until_it_has_long_been_silent() {
 }
 
 #[test]
-fn a_leader_that_is_low_on_space_hands_over() {
+fn a_leader_that_is_low_on_space_hands_over_and_snapshots_before_a_restart() {
     let mut sim = cluster(Mode::StoredSnapshots, 3);
     assert_eq!(sim.elect(), 1);
     sim.members[&1].group.engine().set_snapshot_headroom(1 << 40);
@@ -195,14 +195,16 @@ fn a_leader_that_is_low_on_space_hands_over() {
         sim.write([nth]);
     }
     assert!(is_low(&sim));
-    let step = || {
+    let step = |is_running| {
         let leader = &sim.members[&1];
         let call = |to, request: &[u8]| Some(sim.members[&to].supervisor.serve(request));
-        leader.supervisor.step(leader.raw.as_ref().map(Running::of), call).unwrap()
+        leader.supervisor.step(leader.raw.as_ref().filter(|_| is_running).map(Running::of), call).unwrap()
     };
-    let tasks = [step(), step()];
+    let tasks = [true; 2].map(step);
     assert!(tasks.iter().any(|task| matches!(task, Action::Snapshot)), "{tasks:?}");
     assert!(tasks.iter().any(|task| matches!(task, Action::TransferLeader(2 | 3))), "{tasks:?}");
+    let tasks = [false; 3].map(step);
+    assert!(matches!(tasks, [Action::Snapshot, Action::Start, Action::Snapshot]), "{tasks:?}");
 }
 
 #[test]
