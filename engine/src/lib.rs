@@ -10,7 +10,7 @@
 //! # let dir = tempfile::tempdir()?;
 //! # let dir = dir.path().join("store");
 //! let group = GroupId(1);
-//! let small = CreateOptions { segment_bytes: 1 << 20, ..CreateOptions::new(1, 1) };
+//! let small = CreateOptions { segment_bytes: 1 << 20, ..CreateOptions::new(7, 1) }; // cluster 7, node 1
 //! Engine::create(&dir, &small)?;
 //!
 //! let (engine, _report) = Engine::open(&dir, Options::default())?;

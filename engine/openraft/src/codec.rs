@@ -257,7 +257,7 @@ impl From<Refusal> for io::Error {
         let message = match refusal {
             Refusal::TooLarge { bytes, limit } => format!(
                 "the command needs at least {bytes} bytes, and an entry holds at most {limit}: \
-                 split the command, or raise Options::max_batch_bytes on every node"
+                 split the command, or raise Options::max_entry_bytes and max_batch_bytes on every node"
             ),
             Refusal::Changed => {
                 "the command would come back changed, because its type deserializes it as another \

@@ -89,13 +89,15 @@ pub enum Error {
     )]
     CreationIncomplete,
     /// The directory for a new store is not empty.
-    #[error("the directory is not empty (found {found}); choose an empty or missing directory")]
+    #[error(
+        "the directory is not empty (found {found}); open it if it is this node's store, or choose an empty or missing directory"
+    )]
     NotEmpty {
         /// The name of one file in it.
         found: String,
     },
     /// Another handle has the store open for writing.
-    #[error("locked by another writer; open it read-only, or stop the other process")]
+    #[error("locked by another writer, in this process or another; open it read-only, or close that writer")]
     Locked,
     /// The store belongs to another cluster or node than [`Options::expect`](crate::Options::expect) specifies.
     #[error("the store belongs to cluster {} node {}, not to cluster {} node {}; check which volume is mounted", found.cluster, found.node, expected.0, expected.1)]
@@ -439,7 +441,7 @@ pub enum Error {
     },
     /// A node was started as a new one or as a replacement, but it already has a store.
     #[error(
-        "the directory already holds a store, which was not changed; start the node as a restart, or, if the store is unusable, move it aside and start a replacement"
+        "the directory already holds a store, which was not changed; start the node as a restart, after `seawall restore` if it is a backup; if the store is unusable, move it aside (with a mirror, both directories) and start a replacement"
     )]
     StoreExists,
     /// An adapter was given another codec or kind of node id than the group was written with. Nothing was changed.
