@@ -34,6 +34,12 @@ fn usage_errors_exit_with_2_and_a_hint() {
 }
 
 #[test]
+fn the_search_without_hints_catches_a_missing_sync() {
+    let output = check(&["mutants", "--no-hints", "--row", "AckWithoutSync", "--json"], 0);
+    assert_eq!(last_line(&output)["killed"], 1);
+}
+
+#[test]
 fn sizes_and_durations_take_units() {
     check(&["explore", "--seconds", "10m", "--states", "300", "--max-units", "6", "--nested", "0"], 0);
     // An error in a later option shows that the size was accepted.

@@ -35,17 +35,17 @@ pub(super) fn run(args: &MutantArgs, no_hints: bool) -> anyhow::Result<Exit> {
         text.push_str(&format!("{:26} {:6.2} s  {end}\n{:36}{}\n", row.bug, row.seconds, "", row.text));
     }
     let by = |method| rows.iter().flat_map(|r| &r.killed).filter(|k| k.weaker.contains(&method)).count();
-    let weaker = WEAKER.map(by);
+    let [by_kill, by_truncation, by_data_loss] = WEAKER.map(by);
     if !no_hints {
         text.push_str(&format!(
-        "an x means that a weaker crash model also catches the bug with this sequence: killing the process \
-         ({} bugs), truncating files ({}), losing file data but no directory entries ({})\n",
-        weaker[0], weaker[1], weaker[2]
-    ));
+            "an x means that a weaker crash model also catches the bug with this sequence: killing the process \
+             ({by_kill} bugs), truncating files ({by_truncation}), losing file data but no directory entries \
+             ({by_data_loss})\n"
+        ));
     }
     let survivors: Vec<&str> = rows.iter().filter(|r| r.killed.is_none()).map(|r| r.bug).collect();
     let killed = rows.len() - survivors.len();
-    for (bug, why) in mutants::COVERED {
+    for (bug, why) in mutants::COVERED.iter().filter(|(bug, _)| bug.name().contains(&args.row)) {
         text.push_str(&format!("not counted: {}, because {why}\n", bug.name()));
     }
     let how = if no_hints {
@@ -56,6 +56,6 @@ pub(super) fn run(args: &MutantArgs, no_hints: bool) -> anyhow::Result<Exit> {
     text.push_str(&format!("{killed} of {total} injected bugs caught{how}\n"));
     print(&text)?;
     let value = json!({ "total": total, "killed": killed, "survivors": survivors, "bugs": rows,
-        "found_by_kill": weaker[0], "found_by_file_prefix": weaker[1], "found_by_data_loss": weaker[2] });
+        "found_by_kill": by_kill, "found_by_file_prefix": by_truncation, "found_by_data_loss": by_data_loss });
     args.end(total, &survivors, &value)
 }
