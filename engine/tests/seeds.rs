@@ -5,50 +5,37 @@
 
 use std::path::Path;
 
+use fastrand::Rng;
 use seawall::internals::hostile;
 use seawall::{CreateOptions, Engine, Entry, GroupId, Index, LogId, Options, Vote, WriteBatch};
 use seawall_fuzz_inputs::{mutate, operations, pack};
 use seawall_testkit::fixtures::read_tree;
 
 /// How many mutations each test runs. The long suite sets `SEAWALL_MUTATIONS` to a larger number.
-fn mutations() -> u64 {
+fn mutations() -> usize {
     std::env::var("SEAWALL_MUTATIONS").map_or(1500, |count| count.parse().expect("a number"))
 }
 
-/// The next number of splitmix64.
-fn random(state: &mut u64) -> u64 {
-    *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let mut z = *state;
-    z = (z ^ z >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ z >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ z >> 31
-}
-
-fn below(state: &mut u64, end: usize) -> usize {
-    let end = u64::try_from(end.max(1)).expect("a small number");
-    usize::try_from(random(state) % end).expect("a small number")
-}
-
 /// Corrupts the bytes, either as in the fault model or in a way that no disk would.
-fn mutate(bytes: &mut Vec<u8>, state: &mut u64) {
+fn mutate(bytes: &mut Vec<u8>, rng: &mut Rng) {
     if bytes.is_empty() {
         bytes.push(0);
     }
-    let at = below(state, bytes.len());
+    let at = rng.usize(..bytes.len());
     let sector = at / 512 * 512;
     let end = bytes.len().min(sector + 512);
-    match random(state) % 7 {
-        0 => bytes[at] ^= 1 << (random(state) % 8),
+    match rng.u8(..7) {
+        0 => bytes[at] ^= 1 << rng.u8(..8),
         1 => bytes[at] = 0xff,
         2 => bytes.truncate(at),
         3 => bytes[sector..end].fill(0),
         4 => {
-            let from = below(state, bytes.len() - (end - sector) + 1);
+            let from = rng.usize(..=bytes.len() - (end - sector));
             bytes.copy_within(sector..end, from);
         }
         5 => {
             // A boundary value that a decoder may read as a length or a count.
-            let value = [0, 1, u32::MAX, 1 << 31, 0xffff][below(state, 5)];
+            let value = [0, 1, u32::MAX, 1 << 31, 0xffff][rng.usize(..5)];
             let field = at.min(bytes.len().saturating_sub(4));
             let width = 4.min(bytes.len() - field);
             bytes[field..field + width].copy_from_slice(&value.to_le_bytes()[..width]);
@@ -117,7 +104,7 @@ fn invalid_file_names_do_not_panic_the_fuzz_target() {
 #[test]
 fn decoders_neither_panic_nor_hang_on_mutated_bytes() {
     let seeds: Vec<Vec<u8>> = stores().into_iter().flatten().map(|(_, bytes)| bytes).collect();
-    let mut state = 1;
+    let mut rng = Rng::with_seed(1);
     for seed in &seeds {
         hostile::scan_segment(seed);
         for frame in seed.chunks(512) {
@@ -125,12 +112,12 @@ fn decoders_neither_panic_nor_hang_on_mutated_bytes() {
         }
     }
     for n in 0..mutations() {
-        let mut bytes = seeds[usize::try_from(n).expect("a small number") % seeds.len()].clone();
-        for _ in 0..=random(&mut state) % 3 {
-            mutate(&mut bytes, &mut state);
+        let mut bytes = seeds[n % seeds.len()].clone();
+        for _ in 0..=rng.u8(..3) {
+            mutate(&mut bytes, &mut rng);
         }
         hostile::scan_segment(&bytes);
-        let from = below(&mut state, bytes.len() / 512 + 1) * 512;
+        let from = rng.usize(..=bytes.len() / 512) * 512;
         hostile::decode_frame(&bytes[from.min(bytes.len())..]);
     }
 }
@@ -138,17 +125,17 @@ fn decoders_neither_panic_nor_hang_on_mutated_bytes() {
 #[test]
 fn recovery_neither_panics_nor_hangs_on_mutated_files() {
     let stores = stores();
-    let mut state = 2;
+    let mut rng = Rng::with_seed(2);
     for store in &stores {
         open_directory(store);
     }
     for n in 0..mutations() {
-        let mut files = stores[usize::try_from(n).expect("a small number") % stores.len()].clone();
-        let victim = below(&mut state, files.len());
-        match random(&mut state) % 8 {
+        let mut files = stores[n % stores.len()].clone();
+        let victim = rng.usize(..files.len());
+        match rng.u8(..8) {
             0 => drop(files.remove(victim)),
-            1 => files[victim].1 = files[below(&mut state, files.len())].1.clone(),
-            _ => mutate(&mut files[victim].1, &mut state),
+            1 => files[victim].1 = files[rng.usize(..files.len())].1.clone(),
+            _ => mutate(&mut files[victim].1, &mut rng),
         }
         open_directory(&files);
     }
@@ -158,12 +145,12 @@ fn recovery_neither_panics_nor_hangs_on_mutated_files() {
 #[test]
 fn state_recovered_from_forged_files_is_consistent() {
     let stores = stores();
-    let mut state = 4;
+    let mut rng = Rng::with_seed(4);
     for n in 0..mutations() {
-        let files = &stores[usize::try_from(n).expect("a small number") % stores.len()];
+        let files = &stores[n % stores.len()];
         let mut bytes = pack::pack(files);
-        for _ in 0..=random(&mut state) % 3 {
-            mutate::forge(&mut bytes, random(&mut state));
+        for _ in 0..=rng.u8(..3) {
+            mutate::forge(&mut bytes, rng.u64(..));
         }
         mutate::directory(&mut bytes);
         hostile::open_directory(&pack::unpack(&bytes));
@@ -172,10 +159,10 @@ fn state_recovered_from_forged_files_is_consistent() {
 
 #[test]
 fn operations_agree_with_the_model() {
-    let mut state = 3;
+    let mut rng = Rng::with_seed(3);
     for _ in 0..300 {
-        let count = 2 + below(&mut state, 80);
-        let bytes: Vec<u8> = (0..count).map(|_| random(&mut state).to_le_bytes()[3]).collect();
+        let count = rng.usize(2..82);
+        let bytes: Vec<u8> = (0..count).map(|_| rng.u8(..)).collect();
         operations::run(&bytes);
     }
 }

@@ -3,41 +3,21 @@
 
 use std::path::Path;
 
+use fastrand::Rng;
 use seawall::vfs::mem::{Image, Ino, MemVfs, Op, PAGE, Trace};
 use seawall::vfs::os::{OsVfs, PortableVfs};
 use seawall::vfs::{Access, File, Vfs};
 
 use super::contents;
 
-/// splitmix64.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, n: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        (z ^ (z >> 31)) % n
-    }
-
-    fn path(&mut self) -> &'static str {
-        const PATHS: [&str; 6] = ["a", "b", "d/a", "d/b", "d", "e/a"];
-        PATHS[usize::try_from(self.below(6)).unwrap()]
-    }
-
-    fn bytes(&mut self) -> Vec<u8> {
-        let len = usize::try_from(self.below(1500)).unwrap();
-        vec![u8::try_from(self.below(4)).unwrap(); len]
-    }
-}
+const PATHS: [&str; 6] = ["a", "b", "d/a", "d/b", "d", "e/a"];
 
 /// Makes one random call and returns its result as text.
-fn random_call<V: Vfs>(vfs: &V, random: &mut Random) -> String {
-    let (path, to) = (random.path(), random.path());
-    let (offset, bytes) = (random.below(3000), random.bytes());
+fn random_call<V: Vfs>(vfs: &V, random: &mut Rng) -> String {
+    let (path, to) = (PATHS[random.usize(..6)], PATHS[random.usize(..6)]);
+    let (offset, bytes) = (random.u64(..3000), vec![random.u8(..4); random.usize(..1500)]);
     let open = || vfs.open(path, Access::ReadWrite);
-    let result = match random.below(11) {
+    let result = match random.u64(..11) {
         0 => vfs.create(path).map(|_| 0),
         1 => vfs.create_dir("d").map(|()| 0),
         // A directory's rename is not in the contract.
@@ -82,7 +62,7 @@ fn compare_with_simulated<V: Vfs>(at: fn(&Path) -> V) {
         if seed % 2 == 0 {
             simulated.track();
         }
-        let (mut left, mut right) = (Random(seed), Random(seed));
+        let (mut left, mut right) = (Rng::with_seed(seed), Rng::with_seed(seed));
         for step in 0..150 {
             let (real, simulated) = (random_call(&real, &mut left), random_call(&simulated, &mut right));
             assert_eq!(real, simulated, "seed {seed}, step {step}");
@@ -123,7 +103,7 @@ fn durable_bytes(trace: &Trace, ino: Ino) -> Vec<u8> {
 fn the_durable_state_matches_a_replay_of_the_recording() {
     for seed in 100..400 {
         let vfs = MemVfs::new();
-        let mut random = Random(seed);
+        let mut random = Rng::with_seed(seed);
         for _ in 0..20 {
             random_call(&vfs, &mut random);
         }
