@@ -66,7 +66,7 @@ impl<V: Vfs> Engine<V> {
 
     /// Queues a batch. Fails at once on the in-flight limit, leaving the batch intact, but waits for disk space.
     fn submit(&self, batch: &mut WriteBatch) -> Result<Accepted<'_, V>> {
-        let Shared { queue, background, space, options, .. } = &*self.shared;
+        let Shared { queue, background, segments, space, options, .. } = &*self.shared;
         admission::check_size(batch, space, options)?;
         if self.shared.compressor.is_active() && !batch.is_encoded() {
             self.encode(batch)?;
@@ -84,6 +84,12 @@ impl<V: Vfs> Engine<V> {
                 Ok(Submission::NeedsSpace(request)) => request,
                 Err(e) => return Err(self.rejected(batch, e)),
             };
+            if weight.is_divisible
+                && matches!(request.shortage, MissingSpace::SegmentSize(len) if segments.would_crowd_disk(len))
+            {
+                queue.finish_request(request);
+                return Err(Error::NoSpace { doing: "making room for a large batch" });
+            }
             let is_for_growth = matches!(request.shortage, MissingSpace::SegmentSize(_)) && weight.growth > 0;
             match background.serve(request, admission::priority(&weight)) {
                 // `growth` is an upper bound: a long vote or a record may only replace another. Check again after validation.

@@ -70,6 +70,9 @@ impl<V: Vfs> Group<V> {
         loop {
             let (now, later) = entries.split_at(take.min(entries.len()));
             let mut batch = self.batch_of(now, urgent)?;
+            if now.len() > 1 {
+                batch.divisible();
+            }
             if later.is_empty() {
                 self.add_changes(&mut batch, &changes);
             }

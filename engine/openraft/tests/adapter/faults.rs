@@ -293,6 +293,17 @@ async fn a_full_disk_takes_a_vote_a_blank_entry_and_a_membership_change() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn one_large_append_does_not_fill_a_small_disk_with_preallocated_segments() {
+    for mib in [8, 12, 16, 32, 64] {
+        let mut store = Store::open(seawall_testkit::fixtures::new_store(&CreateOptions::new(1, OWN)));
+        store.vfs.set_capacity(Some((mib << 20) / PAGE as u64));
+        let entries = (0..mib * 10).map(|index| entry(1, index, text(10_000)));
+        Store::run(&store.node, store.log.append(entries, IOFlushed::noop())).await.unwrap();
+        assert!(!store.node.is_low_on_space(), "{mib} MiB: {:?}", store.node.engine().space());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn elections_and_restarts_on_a_full_disk_leave_room_for_the_snapshot() {
     let mut store = Store::new();
     let last = store.fill().await - 1;

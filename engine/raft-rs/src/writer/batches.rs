@@ -146,13 +146,13 @@ impl<V: Vfs> Batches<V> {
 
     /// Returns the ticket of the last batch that was submitted, if any.
     fn write_all(&mut self, ops: &[Queued]) -> Result<Option<Ticket<V>>> {
-        let batch = self.batch_of(ops);
+        let mut batch = self.batch_of(ops);
         if batch.is_empty() {
             return Ok(None);
         }
         let submitted = match ops {
             [only] => self.submit(batch).or_else(|error| self.retry(only, error)),
-            _ => self.submit(batch),
+            _ => self.submit(std::mem::take(batch.divisible())),
         };
         match (submitted.map_err(failed), ops) {
             (Ok(ticket), _) => {

@@ -17,6 +17,9 @@ use crate::types::error::{Error, Result};
 use crate::types::options::RESERVED_SEGMENTS;
 use crate::vfs::Vfs;
 
+/// The reserve takes at most this fraction of the log's disk space, unless a batch cannot do with less.
+const DISK_SHARE: u64 = 4;
+
 /// The shortest segment that holds a batch which overwrites all application records. Spares that have grown are not made
 /// shorter than this, because they could not grow again on a full disk.
 pub(crate) fn len_for_overwrites<'a>(shape: &Shape, groups: impl Iterator<Item = &'a Group>) -> u64 {
@@ -74,9 +77,21 @@ impl<V: Vfs> Segments<V> {
         Ok(opened)
     }
 
-    /// Grows the reserve to match the segments for entries, if there is space.
+    /// Whether growing the reserve to segments of this length would leave the log too little space. It could not shrink again,
+    /// because that needs space too.
+    pub(crate) fn would_crowd_disk(&self, len: u64) -> bool {
+        let (needed, catalog) = (DISK_SHARE * RESERVED_SEGMENTS as u64 * len, self.catalog());
+        let (grows, spares) = (len > catalog.policy.min_segment_len, catalog.spare_lengths().sum());
+        drop(catalog);
+        grows && self.free_for_log().is_ok_and(|free| free.saturating_add(spares) < needed)
+    }
+
+    /// Grows the reserve to match the segments for entries, if there is ample space.
     pub(crate) fn grow_reserve(&self) -> Result<()> {
         let reserve = self.catalog().policy.reserve();
+        if self.would_crowd_disk(reserve) {
+            return Ok(());
+        }
         match self.raise_min_segment_len(reserve, Urgency::Unlikely, Priority::Normal) {
             Err(Error::NoSpace { .. } | Error::OutOfDescriptors { .. }) => Ok(()),
             raised => raised,

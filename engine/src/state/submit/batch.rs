@@ -178,6 +178,13 @@ impl WriteBatch {
         self
     }
 
+    /// Declares that the caller will split the batch after [`Error::NoSpace`](crate::Error::NoSpace). It is then rejected if
+    /// the longer segments that it needs would crowd the disk.
+    pub fn divisible(&mut self) -> &mut Self {
+        self.weight.is_divisible = true;
+        self
+    }
+
     /// The number of operations.
     #[must_use]
     #[inline]
@@ -191,13 +198,13 @@ impl WriteBatch {
     /// Panics if `at > len`.
     #[must_use = "what was taken out is no longer part of the batch"]
     pub fn split_off(&mut self, at: usize) -> Self {
-        let later = Self::of(self.ops.drain(at..).collect(), self.weight.is_urgent);
-        *self = Self::of(std::mem::take(&mut self.ops), self.weight.is_urgent);
+        let later = Self::of(self.ops.drain(at..).collect(), self.weight);
+        *self = Self::of(std::mem::take(&mut self.ops), self.weight);
         later
     }
 
-    fn of(ops: SmallVec<Ops>, is_urgent: bool) -> Self {
-        let mut weight = BatchSize { is_urgent, ..BatchSize::default() };
+    fn of(ops: SmallVec<Ops>, BatchSize { is_urgent, is_divisible, .. }: BatchSize) -> Self {
+        let mut weight = BatchSize { is_urgent, is_divisible, ..BatchSize::default() };
         ops.iter().for_each(|(_, op)| weight.add(op));
         Self { ops, weight, is_encoded: false }
     }
@@ -254,7 +261,7 @@ impl WriteBatch {
             &mut ops
                 .filter_map(|(_, op)| if let Op::Append(entry) = op { Some(&mut entry.data) } else { None }),
         );
-        *self = Self { is_encoded: true, ..Self::of(std::mem::take(&mut self.ops), self.weight.is_urgent) };
+        *self = Self { is_encoded: true, ..Self::of(std::mem::take(&mut self.ops), self.weight) };
     }
 
     /// The size of the largest payload and its kind, for error messages.
@@ -279,6 +286,7 @@ pub(crate) struct BatchSize {
     pub(crate) largest: u64,
     /// Whether the batch may use the segment that is reserved for urgent batches.
     pub(crate) is_urgent: bool,
+    pub(crate) is_divisible: bool,
     /// Whether the batch sets or deletes an application record.
     pub(crate) has_records: bool,
 }

@@ -360,6 +360,19 @@ fn a_follower_on_a_full_disk_stores_votes_and_catches_up_by_compacting() {
 }
 
 #[test]
+fn one_large_ready_does_not_fill_a_small_disk_with_preallocated_segments() {
+    for mib in [8, 12, 16, 32, 64] {
+        let vfs = seawall_testkit::fixtures::new_store(&CreateOptions::new(1, 1));
+        vfs.set_capacity(Some((mib << 20) / seawall::vfs::mem::PAGE as u64));
+        let engine = open_with(&vfs, without_threads());
+        let mut raw = follower(&engine, 1);
+        raw.step(append(3, (1, 1), large(3, 2..mib * 100), 1)).unwrap();
+        drop(turn(&engine, &mut raw));
+        assert!(!engine.is_low_on_space(), "{mib} MiB: {:?}", engine.space());
+    }
+}
+
+#[test]
 fn a_refused_ready_can_be_written_again_once_there_is_space() {
     let vfs = small_disk();
     let engine = open_with(&vfs, without_threads());
