@@ -63,6 +63,9 @@ impl<V: Vfs> Engine<V> {
             self.replacement.is_some(),
             &groups,
         )?;
+        if guard.is_empty() && groups.iter().any(|(_, group)| group.vote.is_some()) {
+            tracing::warn!("there is no guard file, so nothing shows whether this store is an old copy");
+        }
         let (guard, queue) = (Mutex::new(guard), self.shared.queue.clone());
         let record: Arc<dyn Fn() -> Result<()> + Send + Sync> = Arc::new(move || {
             let mut guard = lock(&guard);

@@ -56,6 +56,12 @@ impl Progress {
     }
 }
 
+/// The part of the header that the slots do not repeat.
+#[derive(Deserialize)]
+struct Header {
+    earlier: Option<Progress>,
+}
+
 /// The guard file of one store.
 pub(crate) struct Guard<V: Vfs = OsVfs> {
     vfs: V,
@@ -64,6 +70,8 @@ pub(crate) struct Guard<V: Vfs = OsVfs> {
     path: String,
     /// The newest record, and its slot if it is in one.
     newest: Option<(Progress, Option<usize>)>,
+    /// The last record of the previous owner, which a start with a wrong id must not erase.
+    earlier: Option<Progress>,
     is_unreadable: bool,
 }
 
@@ -96,13 +104,11 @@ impl<V: Vfs> Guard<V> {
             let valid = slots.filter_map(|(slot, sector)| Some((Progress::of_slot(sector)?, Some(slot))));
             valid.max_by_key(|(progress, _)| (progress.epoch, progress.position))
         });
-        Ok(Self {
-            vfs,
-            name: name.to_owned(),
-            path,
-            newest,
-            is_unreadable: bytes.is_some() && newest.is_none(),
-        })
+        let is_unreadable = bytes.is_some() && newest.is_none();
+        let header =
+            bytes.and_then(|bytes| serde_json::from_slice(&[bytes.get(..SECTOR)?, b"]}"].concat()).ok());
+        let earlier = header.and_then(|Header { earlier }| earlier);
+        Ok(Self { vfs, name: name.to_owned(), path, newest, earlier, is_unreadable })
     }
 
     fn refuse(&self, why: &'static str) -> Result<()> {
@@ -116,8 +122,12 @@ impl<V: Vfs> Guard<V> {
                 "is unreadable; delete it if the store is certainly the current one, or else create a replacement",
             )?;
         }
-        let recorded = self.newest.map(|(recorded, _)| recorded);
-        Ok(recorded.filter(|recorded| recorded.owner.is_none() || recorded.owner == owner))
+        let mut records = self.newest.map(|(recorded, _)| recorded).into_iter().chain(self.earlier);
+        Ok(records.find(|recorded| recorded.owner.is_none() || recorded.owner == owner))
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.newest.is_none()
     }
 
     /// Fails if this node has had a store before.
@@ -159,6 +169,9 @@ impl<V: Vfs> Guard<V> {
 
     /// Records the store's progress. Durable on return.
     pub(crate) fn record(&mut self, now: Progress) -> Result<()> {
+        let displaced =
+            self.newest.map(|(old, _)| old).filter(|old| old.owner.is_some() && old.owner != now.owner);
+        self.earlier = displaced.or(self.earlier);
         let continues = |old: &Progress| old.store == now.store && old.epoch <= now.epoch;
         let slot = match self.newest {
             Some((old, _)) if old == now => return Ok(()),
@@ -179,7 +192,9 @@ impl<V: Vfs> Guard<V> {
     }
 
     fn replace(&self, now: Progress) -> io::Result<()> {
-        let header = Progress { position: 0, ..now }.text().replace('}', ",\"slots\":[");
+        let earlier = self.earlier.map_or("null".into(), |earlier| earlier.text());
+        let rest = format!(",\"earlier\":{earlier},\"slots\":[");
+        let header = Progress { position: 0, ..now }.text().replace('}', &rest);
         let (text, new) = (format!("{header:SECTOR$}{0},\n{0}]}}", now.slot()), format!("{}.new", self.name));
         drop(self.vfs.remove(&new));
         let file = self.vfs.create(&new)?;

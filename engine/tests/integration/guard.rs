@@ -44,8 +44,12 @@ fn a_node_that_has_run_gets_only_a_replacement_which_rules_out_the_old_store() {
     assert!(matches!(started(&builder, &create), Err(Error::Guard { .. })));
     assert!(matches!(builder.create_in(&old, &create), Err(Error::NotEmpty { .. })));
     started(&builder, &CreateOptions { replacement: true, seed: Some([9; 16]), ..create.clone() }).unwrap();
-    assert!(matches!(builder.open_in(old), Err(Error::Guard { .. })));
-    started(&builder, &CreateOptions { node: 2, ..create }).unwrap();
+    // Starts with a wrong id change nothing about that.
+    for replacement in [false, true] {
+        assert!(matches!(builder.open_in(old.clone()), Err(Error::Guard { .. })));
+        started(&builder, &CreateOptions { node: 2, replacement, seed: None, ..create.clone() }).unwrap();
+        assert!(matches!(started(&builder, &create), Err(Error::Guard { .. })));
+    }
 }
 
 #[test]
