@@ -3,13 +3,10 @@
 //! Decoders and recovery must not panic, and operations must match the fuzz target's model. The seeds are the golden files
 //! and a freshly written store, so they always include the current format.
 
-use std::path::Path;
-
 use fastrand::Rng;
 use seawall::internals::hostile;
-use seawall::{CreateOptions, Engine, Entry, GroupId, Index, LogId, Options, Vote, WriteBatch};
+use seawall_fuzz_inputs::seeds::stores;
 use seawall_fuzz_inputs::{mutate, operations, pack};
-use seawall_testkit::fixtures::read_tree;
 
 /// How many mutations each test runs. The long suite sets `SEAWALL_MUTATIONS` to a larger number.
 fn mutations() -> usize {
@@ -42,50 +39,6 @@ fn mutate(bytes: &mut Vec<u8>, rng: &mut Rng) {
         }
         _ => bytes.extend_from_within(sector..end),
     }
-}
-
-/// A small store of two groups, votes, a truncation and a compaction; unclean if asked for.
-fn make_store(dir: &Path, clean: bool) {
-    let mut create = CreateOptions::new(7, 1);
-    create.segment_bytes = 16 << 10;
-    create.unit = 512;
-    create.seed = Some([7; 16]);
-    Engine::create(dir, &create).expect("an empty directory");
-    let (engine, _) = Engine::open(dir, Options::default()).expect("a new store");
-    for group in [GroupId(1), GroupId(9)] {
-        engine.create_group(group).expect("a new group");
-        engine.save_vote(group, Vote::new(1, 3, *b"vote")).expect("a first vote");
-        for index in 1..=12 {
-            let size = if index % 4 == 0 { 1500 } else { 30 };
-            engine.append(group, &[Entry::command(index, 1, vec![b'a'; size])]).expect("the next entry");
-        }
-        engine.commit(group, Index(6)).expect("within the log");
-        engine.truncate_suffix(group, Index(11)).expect("above the commit index");
-        let mut batch = WriteBatch::new();
-        batch.external_snapshot(group, LogId::new(4, 1), seawall::Digest([5; 32]));
-        batch.compact_prefix(group, Index(4));
-        assert_eq!(engine.write(batch).expect("covered").wait(), seawall::Outcome::Durable);
-    }
-    if clean {
-        engine.close().expect("nothing fails");
-    }
-}
-
-/// The stores, each as a list of files.
-fn stores() -> Vec<Vec<(String, Vec<u8>)>> {
-    let mut stores = Vec::new();
-    for clean in [true, false] {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        make_store(&dir.path().join("store"), clean);
-        let files = Vec::from_iter(read_tree(&dir.path().join("store")));
-        assert!(files.len() > 1, "a store has files");
-        stores.push(files);
-    }
-    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
-    let files = Vec::from_iter(read_tree(&golden));
-    assert!(!files.is_empty(), "the golden store has files");
-    stores.push(files);
-    stores
 }
 
 fn open_directory(files: &[(String, Vec<u8>)]) {

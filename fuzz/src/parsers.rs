@@ -19,7 +19,7 @@ const GROUP: GroupId = GroupId(1);
 
 /// The files below a directory of the repository.
 fn golden(dir: &str) -> Vec<(String, Vec<u8>)> {
-    crate::files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(dir)).expect("the golden files")
+    Vec::from_iter(crate::seeds::read_tree(&Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(dir)))
 }
 
 /// Packs the parts of an input.

@@ -3,3 +3,4 @@
 pub mod mutate;
 pub mod operations;
 pub mod pack;
+pub mod seeds;
