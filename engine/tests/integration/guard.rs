@@ -45,9 +45,9 @@ fn a_node_that_has_run_gets_only_a_replacement_which_rules_out_the_old_store() {
     assert!(matches!(builder.create_in(&old, &create), Err(Error::NotEmpty { .. })));
     started(&builder, &CreateOptions { replacement: true, seed: Some([9; 16]), ..create.clone() }).unwrap();
     // Starts with a wrong id change nothing about that.
-    for replacement in [false, true] {
+    for (replacement, seed) in [(false, Some([1; 16])), (true, Some([2; 16]))] {
         assert!(matches!(builder.open_in(old.clone()), Err(Error::Guard { .. })));
-        started(&builder, &CreateOptions { node: 2, replacement, seed: None, ..create.clone() }).unwrap();
+        started(&builder, &CreateOptions { node: 2, replacement, seed, ..create.clone() }).unwrap();
         assert!(matches!(started(&builder, &create), Err(Error::Guard { .. })));
     }
 }
