@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::openraft::{
     BasicNode, Config, EntryPayload, LogIdOptionExt, RaftLogReader, ServerState, SnapshotPolicy,
 };
-use super::{Entry, Id, Log, LogId, Membership, Meta, Raft, Snapshots};
+use super::{Entry, Id, Log, LogId, Membership, Meta, Raft, Snapshots, Vote};
 use super::{confirm_leadership, meta_of, metrics, raft_id};
 use crate::cluster::disk::{OwnStore, create_options};
 use crate::cluster::group::{Build, Context, GROUP, Group, RaftCall, Source, StoreCall, View, lock};
@@ -250,8 +250,11 @@ impl Group for Application {
     fn run(&self, link: Link) -> LocalBoxFuture<'_, io::Result<()>> {
         // A range of one value, because openraft's own random numbers cannot be seeded.
         let election_timeout_min = self.context.history.random(250..500);
+        // openraft 0.9 draws its timeout once, and with `single-term-leader` no node id breaks a tie. On one paused clock,
+        // two candidates would split the vote forever, so their ticks drift apart as those of real machines do.
+        let can_tie = Vote::new(1, raft_id(1)).partial_cmp(&Vote::new(1, raft_id(2))).is_none();
         let config = Config {
-            heartbeat_interval: 100,
+            heartbeat_interval: 100 + if can_tie { self.context.id } else { 0 },
             election_timeout_min,
             election_timeout_max: election_timeout_min + 1,
             max_in_snapshot_log_to_keep: self.context.settings.kept_entries,

@@ -30,6 +30,7 @@ openraft::declare_raft_types!(Types: D = Command, R = (), NodeId = Id);
 type Raft = openraft::Raft<Types, StateMachine<Machine>>;
 type Entry = EntryOf<Types>;
 type LogId = LogIdOf<Types>;
+type Vote = VoteOf<Types>;
 type Membership = StoredMembershipOf<Types>;
 type Meta = SnapshotMetaOf<Types>;
 type Snapshot = SnapshotOf<Types, Cursor<Vec<u8>>>;

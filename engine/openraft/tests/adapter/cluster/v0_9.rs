@@ -28,6 +28,7 @@ openraft::declare_raft_types!(Types: D = Command, R = (), NodeId = Id, Node = Ba
 type Raft = openraft::Raft<Types>;
 type Entry = openraft::Entry<Types>;
 type LogId = openraft::LogId<Id>;
+type Vote = openraft::Vote<Id>;
 type Membership = openraft::StoredMembership<Id, BasicNode>;
 type Meta = openraft::SnapshotMeta<Id, BasicNode>;
 type Log = seawall_openraft::v0_9::Log<Types, MemVfs>;
