@@ -60,18 +60,36 @@ impl Peer {
         let (_, parcel) = self.snapshots.transfer().current()?.expect("a snapshot");
         parcel.send(Vote::new_committed(1, 1_u64), to).await
     }
+
+    /// A token is valid for one handle only, so each recorded token is overwritten, except for its final number.
+    async fn rejoin(&self, replies: impl Iterator<Item = Vec<u8>>) -> io::Result<()> {
+        let token = self.log.rejoin_token().expect("a new group").expect("a replacement");
+        let stem = &token.as_bytes()[..token.len() - 1];
+        let renew = |mut reply: Vec<u8>| {
+            for at in 0..reply.len().saturating_sub(stem.len()) {
+                if reply[at..].starts_with(b"rejoin-") {
+                    reply[at..][..stem.len()].copy_from_slice(stem);
+                }
+            }
+            reply
+        };
+        self.log.rejoin(replay(replies.map(renew))).await
+    }
+}
+
+fn replay(mut replies: impl Iterator<Item = Vec<u8>>) -> impl Transport {
+    move |_: Vec<u8>| ready(replies.next().ok_or_else(|| io::Error::other("the peer is gone")))
 }
 
 /// Delivers the messages that have the role of the first one.
 pub fn run(input: &[u8]) -> bool {
     let all = unpack(input);
     let Some(&(role, _)) = all.first() else { return false };
-    let mut messages = all.iter().filter(|(name, _)| *name == role).map(|(_, bytes)| bytes.to_vec());
+    let messages = all.iter().filter(|(name, _)| *name == role).map(|(_, bytes)| bytes.to_vec());
     block_on(async {
-        let replies = |_: Vec<u8>| ready(messages.next().ok_or_else(|| io::Error::other("the peer is gone")));
         let server = match role {
-            PULL_REPLY => return Peer::new(Intent::Replacement, 2).log.rejoin(replies).await.is_ok(),
-            PUSH_REPLY => return Peer::leader().await.push(replies).await.is_ok(),
+            PULL_REPLY => return Peer::new(Intent::Replacement, 2).rejoin(messages).await.is_ok(),
+            PUSH_REPLY => return Peer::leader().await.push(replay(messages)).await.is_ok(),
             PULL => Peer::leader().await,
             PUSH => Peer::new(Intent::NewCluster, 2),
             _ => return false,
