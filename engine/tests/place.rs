@@ -211,18 +211,23 @@ fn exactly_one_concurrent_creation_succeeds() {
     drop(open_intact_dir(&dir, without_threads()));
 }
 
-#[test]
-fn files_created_by_root_belong_to_the_owner_of_the_directory() {
-    let me = fs::metadata("/proc/self").unwrap().uid();
-    if me != 0 {
+/// An unreadable directory, inside which an unprivileged user owns the directory `own`.
+fn home_of_nobody() -> Option<tempfile::TempDir> {
+    if fs::metadata("/proc/self").unwrap().uid() != 0 {
         println!("SKIPPED 1 test: giving files away needs root");
-        return;
+        return None;
     }
     let home = tempfile::tempdir().unwrap();
     fs::set_permissions(home.path(), fs::Permissions::from_mode(0o711)).unwrap();
-    let dir = home.path().join("store");
-    fs::create_dir(&dir).unwrap();
-    std::os::unix::fs::chown(&dir, Some(65_534), Some(65_534)).unwrap();
+    fs::create_dir(home.path().join("own")).unwrap();
+    std::os::unix::fs::chown(home.path().join("own"), Some(65_534), Some(65_534)).unwrap();
+    Some(home)
+}
+
+#[test]
+fn files_created_by_root_belong_to_the_owner_of_the_directory() {
+    let Some(home) = home_of_nobody() else { return };
+    let dir = home.path().join("own");
     with_entries(&dir, 1, 100);
     for entry in fs::read_dir(&dir).unwrap() {
         let entry = entry.unwrap();
@@ -233,17 +238,9 @@ fn files_created_by_root_belong_to_the_owner_of_the_directory() {
 /// The environment variable that passes the directory of [`as_nobody`] to the unprivileged child.
 const NOBODY: &str = "SEAWALL_TEST_OF_NOBODY";
 
-/// Reruns a test of this file as an unprivileged user, who owns the directory `own` inside an unreadable parent.
+/// Reruns a test of this file as the unprivileged user of [`home_of_nobody`].
 fn as_nobody(test: &str, prepare: impl FnOnce(&Path)) {
-    if fs::metadata("/proc/self").unwrap().uid() != 0 {
-        println!("SKIPPED 1 test: to become another user needs root");
-        return;
-    }
-    let home = tempfile::tempdir().unwrap();
-    fs::set_permissions(home.path(), fs::Permissions::from_mode(0o711)).unwrap();
-    let own = home.path().join("own");
-    fs::create_dir(&own).unwrap();
-    std::os::unix::fs::chown(&own, Some(65_534), Some(65_534)).unwrap();
+    let Some(home) = home_of_nobody() else { return };
     prepare(home.path());
     // Run a copy, because that user may not have access to the test binary's path.
     let program = home.path().join("test");

@@ -23,12 +23,13 @@ fn small() -> CreateOptions {
 const LOG: Log = Log::text(4000);
 
 /// A store with sealed segments and a snapshot, and a sibling path for its copy.
-fn running(home: &Path) -> (Engine, PathBuf, PathBuf) {
-    let dir = home.join("store");
+fn running() -> (tempfile::TempDir, Engine, PathBuf, PathBuf) {
+    let home = tempfile::tempdir().unwrap();
+    let [dir, copy] = ["store", "copy"].map(|name| home.path().join(name));
     let engine = dir_with_group(&dir, &small(), Options::default());
     engine.save_vote(G, Vote::new(1, 0, [])).unwrap();
     go_on(&engine, 1);
-    (engine, dir, home.join("copy"))
+    (home, engine, dir, copy)
 }
 
 /// Each round replaces all entries and the snapshot.
@@ -65,8 +66,7 @@ fn whole(dir: &Path) -> u64 {
 #[test]
 fn neither_store_modifies_a_hard_linked_file() {
     for writer in 0..2 {
-        let home = tempfile::tempdir().unwrap();
-        let (engine, dir, copy) = running(home.path());
+        let (_home, engine, dir, copy) = running();
         engine.checkpoint(&copy).unwrap();
         drop(engine);
         for kind in ["seg", "chunk", "manifest"] {
@@ -87,8 +87,7 @@ fn neither_store_modifies_a_hard_linked_file() {
 
 #[test]
 fn a_linked_segment_is_not_repaired_in_place() {
-    let home = tempfile::tempdir().unwrap();
-    let (engine, dir, copy) = running(home.path());
+    let (_home, engine, dir, copy) = running();
     engine.checkpoint(&copy).unwrap();
     drop(engine);
     let linked = fs::File::options().write(true).open(&files(&copy).1[0]).unwrap();
@@ -103,8 +102,7 @@ fn a_linked_segment_is_not_repaired_in_place() {
 
 #[test]
 fn a_corrupt_segment_is_copied_instead_of_linked() {
-    let home = tempfile::tempdir().unwrap();
-    let (engine, dir, copy) = running(home.path());
+    let (_home, engine, dir, copy) = running();
     let find = |(path, bytes): (PathBuf, Vec<u8>)| {
         Some((path, bytes.windows(64).position(|part| *part == LOG.entry(3).data[..64])?))
     };
@@ -119,8 +117,8 @@ fn a_corrupt_segment_is_copied_instead_of_linked() {
 
 #[test]
 fn a_mirror_is_copied() {
-    let home = tempfile::tempdir().unwrap();
-    let ((_, dir, copy), second) = (running(home.path()), home.path().join("second"));
+    let (home, _, dir, copy) = running();
+    let second = home.path().join("second");
     fs::create_dir(&second).unwrap();
     let options = Options { mirror: Some(Mirror::new(second, MirrorMode::Both)), ..Options::default() };
     Engine::open(&dir, options).unwrap().0.checkpoint(&copy).unwrap();
@@ -130,8 +128,7 @@ fn a_mirror_is_copied() {
 
 #[test]
 fn checkpoints_and_seals_during_writes_hold_what_was_acknowledged() {
-    let home = tempfile::tempdir().unwrap();
-    let (engine, dir, copy) = running(home.path());
+    let (_home, engine, dir, copy) = running();
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| go_on(&engine, 15));
         for round in (0..).take_while(|round| *round < 3 || !writer.is_finished()) {
@@ -148,8 +145,7 @@ fn checkpoints_and_seals_during_writes_hold_what_was_acknowledged() {
 
 #[test]
 fn a_non_empty_or_invalid_target_is_rejected() {
-    let home = tempfile::tempdir().unwrap();
-    let (engine, dir, _) = running(home.path());
+    let (_home, engine, dir, _) = running();
     for purpose in [Purpose::Checkpoint, Purpose::Original, Purpose::Replacement] {
         assert!(matches!(
             engine.backup().unwrap().write_to(&dir, purpose, &|_, _| ()),
@@ -164,8 +160,7 @@ fn a_non_empty_or_invalid_target_is_rejected() {
 
 #[test]
 fn a_restored_node_votes_once_it_has_caught_up() {
-    let home = tempfile::tempdir().unwrap();
-    let (engine, _, copy) = running(home.path());
+    let (home, engine, _, copy) = running();
     engine.checkpoint(&copy).unwrap();
     let [node, again] = ["node", "again"].map(|name| {
         Backup::of(&copy)

@@ -24,19 +24,16 @@ pub fn pack(files: &[(String, Vec<u8>)]) -> Vec<u8> {
 /// Decodes the packed files, skipping those whose names are not UTF-8.
 #[must_use]
 pub fn unpack(bytes: &[u8]) -> Vec<(&str, &[u8])> {
-    let text = |name: Range<usize>| std::str::from_utf8(&bytes[name]).ok();
-    ranges(bytes).into_iter().filter_map(|(name, content)| Some((text(name)?, &bytes[content]))).collect()
+    ranges(bytes).into_iter().map(|(name, content)| (name, &bytes[content])).collect()
 }
 
 /// Returns the name of each packed file and the range of its contents.
 #[must_use]
 pub fn places(bytes: &[u8]) -> Vec<(String, Range<usize>)> {
-    let text = |name: Range<usize>| std::str::from_utf8(&bytes[name]).map(str::to_owned).ok();
-    ranges(bytes).into_iter().filter_map(|(name, content)| Some((text(name)?, content))).collect()
+    ranges(bytes).into_iter().map(|(name, content)| (name.to_owned(), content)).collect()
 }
 
-/// Returns the ranges of each file's name and contents.
-fn ranges(bytes: &[u8]) -> Vec<(Range<usize>, Range<usize>)> {
+fn ranges(bytes: &[u8]) -> Vec<(&str, Range<usize>)> {
     let mut files = Vec::new();
     let mut at = 0;
     let end = |from: usize, len: usize| from.saturating_add(len).min(bytes.len());
@@ -46,7 +43,7 @@ fn ranges(bytes: &[u8]) -> Vec<(Range<usize>, Range<usize>)> {
         let len = bytes[length.clone()].iter().rev().fold(0usize, |n, byte| n << 8 | usize::from(*byte));
         let content = length.end..end(length.end, len);
         at = content.end;
-        files.push((name, content));
+        files.extend(std::str::from_utf8(&bytes[name]).ok().map(|name| (name, content)));
     }
     files
 }
