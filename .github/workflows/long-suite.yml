@@ -6,9 +6,22 @@ on:
 permissions:
   contents: read
 jobs:
-  long-suite:
+  list:
     runs-on: ubuntu-24.04
-    # The limit of a hosted runner.
+    outputs:
+      steps: ${{ steps.list.outputs.steps }}
+    steps:
+      - uses: actions/checkout@v4
+      - id: list
+        run: echo "steps=$(tools/scripts/long-suite --list | jq -cRn '[inputs]')" >>"$GITHUB_OUTPUT"
+  long-suite:
+    needs: list
+    strategy:
+      fail-fast: false
+      matrix:
+        step: ${{ fromJSON(needs.list.outputs.steps) }}
+    runs-on: ubuntu-24.04
+    # The limit of a hosted runner. Together the steps take longer, so each has its own job.
     timeout-minutes: 360
     container:
       image: rust:1.95-bookworm
@@ -32,11 +45,12 @@ jobs:
           apt-get update && apt-get install --yes --no-install-recommends
           qemu-user gcc-aarch64-linux-gnu libc6-dev-arm64-cross
           postgresql redis-server etcd-server etcd-client sqlite3 curl
-      - run: tools/scripts/long-suite
+          libclang-dev clang cmake
+      - run: tools/scripts/long-suite ${{ matrix.step }}
       - name: Keep the fault test's timeline
         if: always()
         uses: actions/upload-artifact@v4
         with:
-          name: fault-test
+          name: fault-test-${{ matrix.step }}
           path: target/chaos-*.html
           if-no-files-found: ignore
