@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
 use etcd_client::Client;
+use seawall_openraft::seawall::{GroupId, Store};
 
 /// How long a condition may take to come true before the test counts as hung.
 const HUNG: Duration = Duration::from_secs(90);
@@ -52,10 +53,18 @@ impl Cluster {
         }
     }
 
+    /// A cluster in which every node has a first put on its disk. A follower may apply an entry before it has written it.
     pub async fn running(size: usize, flags: &str) -> Self {
         let mut cluster = Self::new(size);
         (1..=size).for_each(|n| cluster.start(n, &format!("--intent new-cluster {flags}")));
         cluster.put(1, "started", "yes").await;
+        cluster.get(1, "started").await;
+        let put = cluster.client(1).await.status().await.unwrap().raft_applied_index();
+        for n in 1..=size {
+            let last = || Some(Store::open_read_only(cluster.store(n)).ok()?.0.group(GroupId(1)).ok()?.last);
+            // The store counts from 1, and openraft from 0.
+            eventually("the put is stored", async || last().filter(|last| last.index.0 > put)).await;
+        }
         cluster
     }
 

@@ -16,7 +16,6 @@ fn found(cluster: &Cluster, flags: &str) -> (bool, String) {
 #[tokio::test]
 async fn only_the_dead_member_can_be_removed_and_it_exits_when_it_returns() {
     let mut cluster = Cluster::running(3, "").await;
-    cluster.get(3, "started").await;
     cluster.kill(3);
     cluster.put(1, "key", "value").await;
     let leader = cluster.leader(1).await;
@@ -34,7 +33,6 @@ async fn only_the_dead_member_can_be_removed_and_it_exits_when_it_returns() {
 #[tokio::test]
 async fn a_moved_member_exits_until_its_address_is_updated() {
     let mut cluster = Cluster::running(3, "").await;
-    cluster.get(3, "started").await;
     cluster.kill(3);
     let (old, new) = (cluster.address(3, 2380), cluster.address(4, 2380));
     let flags = format!("--listen-peer {new} --members {}", cluster.members.replace(&old, &new));
@@ -56,11 +54,9 @@ async fn a_node_whose_directory_is_deleted_exits() {
 #[tokio::test]
 async fn a_founding_takes_the_best_store_and_refuses_the_old_cluster_and_a_second_founding() {
     let mut cluster = Cluster::running(3, "").await;
-    cluster.get(3, "started").await;
     assert!(found(&cluster, "--from 3 --dry-run").1.contains("locked"));
     cluster.kill(3);
     cluster.put(1, "late", "value").await;
-    cluster.get(2, "late").await;
     (1..=2).for_each(|n| cluster.kill(n));
     assert!(found(&cluster, "--from 3,2 --dry-run").1.contains("most advanced: 2"));
     for (slip, advice) in
@@ -86,7 +82,6 @@ async fn a_founding_takes_the_best_store_and_refuses_the_old_cluster_and_a_secon
 #[tokio::test]
 async fn a_founder_keeps_its_data_if_the_others_start_without_join() {
     let mut cluster = Cluster::running(3, "").await;
-    cluster.get(1, "started").await;
     (1..=3).for_each(|n| cluster.kill(n));
     assert!(found(&cluster, "--from 1 --cluster 2 --id 1 --dir new1").0);
     (2..=3).for_each(|n| cluster.start(n, &format!("--cluster 2 --dir wrong{n} --intent new-cluster")));
