@@ -6,6 +6,7 @@ use std::cell::OnceCell;
 use std::path::Path;
 use std::sync::Arc;
 
+use seawall_format::snapshot::FileName;
 use seawall_format::types::{Outcome, Position, SegmentId};
 
 use super::Engine;
@@ -16,8 +17,8 @@ use crate::metadata::identity;
 use crate::snapshot::reader::SnapshotReader;
 use crate::types::error::{Error, Result};
 use crate::types::report::Lost;
-use crate::vfs::Vfs;
 use crate::vfs::os::{OsVfs, SHARED};
+use crate::vfs::{Access, Vfs};
 
 impl Engine<OsVfs> {
     /// Copies the store into a missing or empty directory while writes continue, and returns the last position in the copy.
@@ -142,6 +143,11 @@ fn of_mirror<V: Vfs>(vfs: V, of: impl Fn(&V) -> Result<Backup> + Send + Sync + '
         vfs.copies(identity::NAME).iter().map(of).filter_map(intact).collect()
     };
     let Some(mut backup) = intact(of(&vfs)).or_else(|| members(&vfs, &of).pop()) else { return of(&vfs) };
-    backup.members = Some(Box::new(move || members(&vfs, &of).into_iter().chain(of(&vfs)).collect()));
+    // Once the pins are gone, the store may delete a snapshot, beginning with its manifest. That is no loss to carry over.
+    let manifests: Vec<_> = backup.snapshots().map(|digest| FileName::Manifest(digest).path()).collect();
+    backup.members = Some(Box::new(move || {
+        let last = of(&vfs).ok().filter(|_| manifests.iter().all(|it| vfs.open(it, Access::Read).is_ok()));
+        members(&vfs, &of).into_iter().chain(last).collect()
+    }));
     Ok(backup)
 }

@@ -30,11 +30,16 @@ fn random_scenarios_pass() {
     assert!(failed.is_empty(), "scenarios in which each check failed: {failed:?}");
 }
 
-/// The offer did not ask for chunks that only the lagging member still had, so the transfer could not finish.
 #[test]
-fn a_removed_chunk_is_requested_again_on_a_mirror() {
-    let scenario: Scenario = "standby:install.6,remove.6,maintain.1,hold.61,resync.1".parse().unwrap();
-    assert_eq!(scenario.run(), []);
+fn regression_scenarios_pass() {
+    for text in [
+        // The offer did not ask for chunks that only the lagging member still had, so the transfer could not finish.
+        "standby:install.6,remove.6,maintain.1,hold.61,resync.1",
+        // A backup was written without the snapshot that the store had deleted after a restart.
+        "standby:publish.178,hold.134,restart.24,publish.175,restart.187",
+    ] {
+        assert_eq!(text.parse::<Scenario>().unwrap().run(), [], "{text}");
+    }
 }
 
 #[test]

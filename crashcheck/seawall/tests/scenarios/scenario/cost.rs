@@ -34,9 +34,13 @@ pub(super) struct Budget {
 }
 
 impl Budget {
-    /// A small frame is written twice. An append at an index that is taken reads the entry there.
+    /// A small frame is written twice. A batch may read the entry at its index or the identity file, and may seal a segment.
     pub(super) fn batch(payload: u64) -> Self {
-        Self { check: "cost of a batch", read: 8 << 10, written: 2 * payload + OVERHEAD }
+        Self {
+            check: "cost of a batch",
+            read: (8 << 10) + Self::seal().read,
+            written: 2 * payload + OVERHEAD,
+        }
     }
 
     /// Chunks that the store already has are read in order to verify them, and so are the manifests and suspect

@@ -271,17 +271,24 @@ impl<V: Vfs> Session<'_, V> {
         must("write a backup", self.write_backup(&backup, &self.world.state.clone())?)
     }
 
-    /// Writes a backup to a new disk. The inner result is the engine's; if that is `Ok`, the copy holds `state`.
+    /// Writes a backup to a new disk. The inner result is the engine's. If that is `Ok`, the copy holds `state`, or reports
+    /// the corruption that has struck since the backup was taken.
     pub(super) fn write_backup(&mut self, backup: &Backup, state: &State) -> Checked<seawall::Result<()>> {
         let target = Disks::new(1);
-        let budget = Budget::whole_store(BACKUP_COST, backup.files().values().map(|file| file.bytes()).sum());
+        // A corrupt backup of a mirror is tried again with each member, and then with both.
+        let attempts = if self.world.damage.ever && self.world.disks.all.len() > 1 { 4 } else { 1 };
+        let bytes: u64 = backup.files().values().map(|file| file.bytes()).sum();
+        let budget = Budget::whole_store(BACKUP_COST, attempts * bytes);
         if let Err(e) =
             self.metered(budget, || backup.write_in(&target.all[0], Purpose::Checkpoint, &|_, _| ()))
         {
             return Ok(Err(e));
         }
         self.world.failures.extend(budget.check(target.take_costs(), [0; 2]).err());
-        let (copy, _) = must("open a backup", Store::open_read_only_in(target.all[0].clone()))?;
+        let (copy, report) = must("open a backup", Store::open_read_only_in(target.all[0].clone()))?;
+        if self.world.damage.ever && !report.lost.is_empty() && report.lost == backup.lost() {
+            return Ok(Ok(()));
+        }
         let seen = must("read a backup", observe(&copy))?;
         ensure(state.admits(&seen), "backup", || difference(&[state], &seen)).map(Ok)
     }
