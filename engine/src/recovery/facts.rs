@@ -181,6 +181,7 @@ impl SegmentFact {
 }
 
 /// What was found in a store's directory.
+#[derive(Default)]
 pub(crate) struct Facts {
     /// The segments, ascending.
     pub segments: Vec<SegmentFact>,
@@ -337,20 +338,10 @@ pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape, checksums: Checksums) -> Re
     let (cache, mut files) = (FileCache::accepting(vfs, checksums), Vec::new());
     let (mut in_high, mut in_audit_log) = <(Vec<u64>, Vec<u64>)>::default();
     let mut facts = Facts {
-        segments: Vec::new(),
-        preallocated: Vec::new(),
-        stunted: Vec::new(),
-        sparse: Vec::new(),
-        stray: SegmentId(0),
-        unknown: Vec::new(),
-        has_snapshots: false,
-        is_mirror_member: false,
-        is_backup: false,
-        epoch: Epoch(0),
         // Read these before the segments: a concurrent writer may advance the high-water file.
         high: highwater::look(vfs, &shape.identity.store, &mut in_high)?,
         evidence: audit_log::look(vfs, &shape.identity.store, &mut in_audit_log)?,
-        misread: Vec::new(),
+        ..Facts::default()
     };
     facts.misread.extend(Misread::all(highwater::NAME, &in_high));
     facts.misread.extend(Misread::all(audit_log::NAME, &in_audit_log));

@@ -35,9 +35,21 @@ fn store() -> (MemVfs, Engine<MemVfs>) {
     (vfs, engine)
 }
 
-fn closed() -> Image {
+/// A closed store with these entries corrupt. Entries above 5 are added to the second group.
+fn closed(corrupt: impl IntoIterator<Item = u64> + Clone) -> Image {
     let (vfs, engine) = store();
+    let added = corrupt.clone().into_iter().filter(|index| *index > 5);
+    added.for_each(|index| engine.append(OTHER, &[LOG.entry(index)]).unwrap());
     engine.close().unwrap();
+    let mut image = vfs.image();
+    corrupt.into_iter().for_each(|index| corrupt_image(&mut image, &LOG.entry(index).data));
+    image
+}
+
+/// A store that was not closed.
+fn crashed() -> Image {
+    let (vfs, engine) = store();
+    drop(engine);
     vfs.image()
 }
 
@@ -54,19 +66,14 @@ fn lost(from: u64, to: u64) -> Lost {
 
 /// A store that was not closed, with entries 2 and 3 of the first group corrupt.
 fn corrupted() -> Image {
-    let (vfs, engine) = store();
-    drop(engine);
-    let mut image = vfs.image();
-    corrupt_image(&mut image, &LOG.entry(2).data);
-    corrupt_image(&mut image, &LOG.entry(3).data);
+    let mut image = crashed();
+    (2..=3).for_each(|index| corrupt_image(&mut image, &LOG.entry(index).data));
     image
 }
 
 /// The image of a crashed store, with `change` applied to its newest segment.
 fn changed_start(change: impl Fn(&mut Vec<u8>)) -> Image {
-    let (vfs, engine) = store();
-    drop(engine);
-    let mut image = vfs.image();
+    let mut image = crashed();
     let name = newest_segment(&image);
     edit(&mut image, &name, change);
     image
@@ -152,8 +159,7 @@ fn repair_accepts_only_the_original_bytes() {
 
 #[test]
 fn a_crash_inside_a_repair_leaves_the_old_file_or_the_new() {
-    let vfs = MemVfs::from_image(corrupted());
-    let (engine, _) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
+    let (vfs, _engine, _) = open(&corrupted());
     for calls in 0.. {
         let (copy, engine, _) = open(&vfs.image());
         copy.fail(EIO, move |call| call.number >= calls);
@@ -170,7 +176,6 @@ fn a_crash_inside_a_repair_leaves_the_old_file_or_the_new() {
             break;
         }
     }
-    drop(engine);
 }
 
 /// Fails each call of a repair in turn, including the calls of the rotation that it triggers.
@@ -196,27 +201,19 @@ fn a_close_after_a_repair_that_failed_loses_nothing() {
 
 #[test]
 fn corruption_in_a_sealed_segment_is_found_by_reading_and_repaired() {
-    let mut image = closed();
-    corrupt_image(&mut image, &LOG.entry(2).data);
-    let (vfs, engine, named) = open(&image);
+    let (vfs, engine, named) = open(&closed([2]));
     assert_eq!(named, [], "sealed segments are not read at open");
     assert!(matches!(engine.read(G, Index(1)..Index(4), u64::MAX), Err(Error::Damaged { .. })));
     assert!(engine.repair(G, &LOG.entry(2)).unwrap());
-    assert_eq!(
-        engine.read(G, Index(1)..Index(4), u64::MAX).unwrap(),
-        [LOG.entry(1), LOG.entry(2), LOG.entry(3)]
-    );
+    assert_eq!(engine.read(G, Index(1)..Index(4), u64::MAX).unwrap(), LOG.entries(1..=3));
     drop(engine);
     assert_eq!(open(&vfs.image()).2, []);
 }
 
 #[test]
 fn a_scrub_finds_corruption_and_can_resume() {
-    let mut image = closed();
-    corrupt_image(&mut image, &LOG.entry(2).data);
-    let (_, engine, _) = open(&image);
-    let (mut entries, mut found) = (0, Vec::new());
-    let mut calls = 0;
+    let (_, engine, _) = open(&closed([2]));
+    let (mut entries, mut found, mut calls) = (0, Vec::new(), 0);
     loop {
         let scrubbed = engine.scrub(30).unwrap();
         entries += scrubbed.entries;
@@ -238,13 +235,7 @@ fn a_scrub_finds_corruption_and_can_resume() {
 /// A known loss survives a restart, however many audit events follow it.
 #[test]
 fn corruption_found_by_a_scrub_is_remembered_after_a_restart() {
-    let (vfs, engine) = store();
-    (6..=45).for_each(|index| engine.append(OTHER, &[LOG.entry(index)]).unwrap());
-    engine.close().unwrap();
-    let mut image = vfs.image();
-    corrupt_image(&mut image, &LOG.entry(4).data);
-    (6..=45).for_each(|index| corrupt_image(&mut image, &LOG.entry(index).data));
-    let (vfs, engine, named) = open(&image);
+    let (vfs, engine, named) = open(&closed([4].into_iter().chain(6..=45)));
     assert_eq!(named, []);
     assert_eq!(engine.scrub(u64::MAX).unwrap().lost.len(), 41);
     engine.close().unwrap();
@@ -268,12 +259,7 @@ fn corruption_found_by_a_scrub_is_remembered_after_a_restart() {
 
 #[test]
 fn findings_about_an_obsolete_segment_are_not_logged_again() {
-    let (vfs, engine) = store();
-    (6..=45).for_each(|index| engine.append(OTHER, &[LOG.entry(index)]).unwrap());
-    engine.close().unwrap();
-    let mut image = vfs.image();
-    (6..=45).for_each(|index| corrupt_image(&mut image, &LOG.entry(index).data));
-    let (vfs, engine, _) = open(&image);
+    let (vfs, engine, _) = open(&closed(6..=45));
     assert_eq!(engine.scrub(u64::MAX).unwrap().lost.len(), 40);
     [G, OTHER].iter().for_each(|group| engine.remove_group(*group).unwrap());
     drop(engine);
@@ -289,7 +275,7 @@ fn a_corrupt_chunk_is_reported_with_its_byte_range() {
     staged(&engine, G, LogId::new(3, 1), b"members", &[7; 300]).publish().unwrap();
     engine.close().unwrap();
     let mut image = vfs.image();
-    let chunk = image.files.keys().find(|n| n.ends_with(".chunk")).unwrap().clone();
+    let chunk = names_ending(&image, ".chunk").remove(0);
     let mut bytes = image.read(&chunk).unwrap();
     *bytes.last_mut().unwrap() ^= 1;
     image.put(&chunk, &bytes);
@@ -362,8 +348,7 @@ fn a_missing_chunk_blocks_its_group_until_a_snapshot_is_installed() {
     engine.compact_prefix(G, Index(3)).unwrap();
     drop(engine);
     let mut image = vfs.image();
-    let chunk = image.files.keys().find(|n| n.ends_with(".chunk")).unwrap().clone();
-    image.files.remove(&chunk);
+    image.files.remove(&names_ending(&image, ".chunk")[0]);
     let (vfs, engine, named) = open(&image);
     assert_eq!(named, [Lost::SnapshotPointer { group: G, index: Index(3) }]);
     assert!(matches!(engine.save_vote(G, Vote::new(2, 0, *b"v")), Err(Error::Blocked { .. })));
@@ -405,9 +390,7 @@ fn changes_to_stored_bytes_are_in_the_audit_log() {
 
 #[test]
 fn a_scrub_records_its_findings_in_the_audit_log() {
-    let mut image = closed();
-    corrupt_image(&mut image, &LOG.entry(3).data);
-    let (vfs, engine, named) = open(&image);
+    let (vfs, engine, named) = open(&closed([3]));
     assert_eq!(named, [], "a sealed segment's entries are not read at open");
     assert_eq!(engine.scrub(u64::MAX).unwrap().lost, [lost(3, 3)]);
     assert_eq!(acts(&vfs), [Act::Created, Act::Found]);
@@ -417,7 +400,7 @@ fn a_scrub_records_its_findings_in_the_audit_log() {
 
 #[test]
 fn a_missing_audit_log_is_reported_once_and_recreated() {
-    let mut image = closed();
+    let mut image = closed([]);
     image.files.remove(seawall_format::evidence::NAME);
     let vfs = MemVfs::from_image(image);
     let (engine, report) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
@@ -430,14 +413,9 @@ fn a_missing_audit_log_is_reported_once_and_recreated() {
 /// A corrupt metadata file is quarantined before it is recreated. A missing one leaves nothing to quarantine.
 #[test]
 fn a_truncated_metadata_file_is_quarantined() {
-    let whole = closed();
-    for (name, left) in [
-        ("EVIDENCE", Some(4096)),
-        ("HIGHWATER", Some(30)),
-        ("HIGHWATER", Some(0)),
-        ("EVIDENCE", None),
-        ("HIGHWATER", None),
-    ] {
+    let whole = closed([]);
+    let truncated = [("EVIDENCE", Some(4096)), ("HIGHWATER", Some(30)), ("HIGHWATER", Some(0))];
+    for (name, left) in truncated.into_iter().chain([("EVIDENCE", None), ("HIGHWATER", None)]) {
         let mut image = whole.clone();
         let content = image.read(name).unwrap();
         match left {
@@ -473,9 +451,7 @@ fn memberships_are_readable_from_a_store_that_fails_to_open() {
     let mut image = vfs.image();
     image.files.remove("HIGHWATER");
     image.dirs.remove("snapshots");
-    let snapshots: Vec<String> =
-        image.files.keys().filter(|n| n.starts_with("snapshots/")).cloned().collect();
-    snapshots.iter().for_each(|n| drop(image.files.remove(n)));
+    image.files.retain(|name, _| !name.starts_with("snapshots/"));
     let vfs = MemVfs::from_image(image);
     assert!(matches!(Engine::open_in(vfs.clone(), small_chunks()), Err(Error::Corrupt { .. })));
     assert_eq!(told(&vfs), all[1..]);
@@ -615,10 +591,8 @@ fn a_corrupt_trailer_is_reported_and_repaired() {
 
 #[test]
 fn a_crash_during_rotation_is_not_a_clean_shutdown() {
-    let (vfs, engine) = store();
-    drop(engine);
+    let (vfs, engine, _) = open(&crashed());
     // The rotation seals the active segment, then fails to write the next segment's header.
-    let (engine, _) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
     vfs.fail(EIO, |call| call.kind == CallKind::Write && call.path.ends_with("4.seg"));
     let mut index = 5;
     while engine.status().poison.is_none() {

@@ -12,7 +12,7 @@ use seawall::{
 };
 use seawall_testkit::faults::{EIO, Inject};
 use seawall_testkit::fixtures::{
-    G, Log, OTHER, aligned_segments_of, corrupt_image, durably, locate, names_ending, new_store,
+    G, Log, OTHER, aligned_segments_of, corrupt_image, durably, edit, locate, names_ending, new_store,
     newest_segment, noise, open_intact, small_chunks, staged, with_group,
 };
 
@@ -62,10 +62,7 @@ fn history(is_closed: bool) -> Image {
 }
 
 fn zero(image: &mut Image, name: &str, at: usize, len: usize) {
-    let mut bytes = image.read(name).unwrap();
-    let end = bytes.len().min(at + len);
-    bytes[at..end].fill(0);
-    image.put(name, &bytes);
+    edit(image, name, |bytes| bytes.iter_mut().skip(at).take(len).for_each(|byte| *byte = 0));
 }
 
 fn store(vfs: &MemVfs) -> Store<MemVfs> {

@@ -8,7 +8,6 @@ use seawall_format::state::Checkpoint;
 use seawall_format::types::{Epoch, Identity};
 
 use super::*;
-use crate::metadata::audit_log::Evidence;
 use crate::metadata::highwater::HighWater;
 use crate::recovery::facts::FooterFact;
 
@@ -112,18 +111,10 @@ fn facts(found: [Found; 3], reached: Option<u64>) -> Facts {
     };
     Facts {
         segments: (1..).zip(found).map(|(id, found)| segment(id, found)).collect(),
-        preallocated: Vec::new(),
-        stunted: Vec::new(),
-        sparse: Vec::new(),
-        stray: SegmentId(0),
-        unknown: Vec::new(),
         has_snapshots: true,
-        is_mirror_member: false,
-        is_backup: false,
         epoch: Epoch(1),
         high: reached.map(high),
-        evidence: Evidence::default(),
-        misread: Vec::new(),
+        ..Facts::default()
     }
 }
 
