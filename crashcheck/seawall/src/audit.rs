@@ -16,7 +16,7 @@ use super::number_of;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Kept {
     /// Keyed by file name.
-    copies: BTreeMap<String, u64>,
+    pub(crate) copies: BTreeMap<String, u64>,
     /// Keyed by sequence number.
     events: BTreeMap<u64, u64>,
 }

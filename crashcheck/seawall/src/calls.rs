@@ -45,13 +45,13 @@ creating the file, which comes next, fails if the old one still exists
     metadata/audit_log.rs recreate remove; log/repair.rs replace remove; metadata/identity.rs replace_with remove; log/preallocate.rs prepare remove
     snapshot/writer.rs write_file remove
 the same directory is synced for the new segment before anything that an event describes is changed
-    metadata/audit_log.rs recreate sync_dir; metadata/highwater.rs open_or_create sync_dir
+    metadata/audit_log.rs recreate sync_dir
 each event is in both rings, and the next handle rewrites them before it adds one
     metadata/audit_log.rs write write_at; metadata/audit_log.rs write write_at 2
 either creating the file fails next, or the backup keeps a file that it does not need
     backup/copy.rs copy remove
 writing the slots extends the file far enough
-    metadata/highwater.rs create set_len
+    metadata/highwater.rs create_blank set_len
 the previous footer also names the newest segment, so this matters only after a second fault
     metadata/highwater.rs raise write_at; metadata/highwater.rs raise sync_data
 after a crash the corruption is found, reported and repaired again
@@ -108,6 +108,7 @@ const RENAMED: &[(&str, &str)] = &[
     ("metadata/audit_log.rs recreate", "evidence.rs open"),
     ("metadata/audit_log.rs zero_fill", "evidence.rs create"),
     ("metadata/audit_log.rs", "evidence.rs"),
+    ("metadata/highwater.rs create_blank", "highwater.rs create"),
     ("log/preallocate.rs sync_length", "log/spares.rs settle"),
     ("log/preallocate.rs write_zeros allocate", "log/spares.rs allocate allocate"),
     ("log/preallocate.rs", "log/spares.rs"),
@@ -122,6 +123,7 @@ const RENAMED: &[(&str, &str)] = &[
     ("mirror/vfs/", "vfs/mirrored/"),
     ("mirror/repair.rs", "mirror/heal.rs"),
     ("recovery/apply.rs continue_in_new_segment", "recovery/apply.rs carry"),
+    ("recovery/apply.rs create_segment_file sync_dir", "highwater.rs open_or_create sync_dir"),
     ("recovery/apply.rs create_segment_file", "recovery/apply.rs place_fresh"),
 ];
 

@@ -110,6 +110,8 @@ pub(super) struct App {
     history: History,
     before: usize,
     kept: Vec<(usize, Arc<Kept>)>,
+    /// The files that a failed open left only in the page cache. Such a quarantine copy counts once an open reports it.
+    unfinished: Vec<String>,
     /// Whether peers can repair all current corruption.
     is_with_peers: bool,
     /// The corrupt entries whose frame has a duplicate. Once removed they get no repair, and the next open reports the frame.

@@ -170,6 +170,7 @@ fn regression_sequences_pass() {
         ("record.193,record.2", "a record relied on a feature whose directory sync had failed"),
         ("errno.16,fail.81", "a segment with no valid start was trusted for where another one ends"),
         ("vote.57,install.62,read-error.144", "one failed read made a manifest count as missing"),
+        ("rot.131,fail.116", "a new high-water file named a segment whose start was not durable"),
         ("end.108,compress.71", "the model of a restore kept a commit index below the snapshot"),
     ] {
         let (sequence, _) = parse_replay(text).unwrap();
@@ -189,6 +190,18 @@ fn regression_sequences_pass() {
         let bounds = Bounds::default();
         let found = replay(&EngineSubject::REPLAYED, &run, &bounds, &id.unwrap()).unwrap();
         assert!(found.violations.is_empty(), "{text}: {wrong}: {:?}", found.violations);
+    }
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "takes minutes unoptimised; the gate runs it with --release")]
+fn a_failed_open_of_a_corrupt_store_leaves_nothing_that_a_crash_exposes() {
+    let bounds = Bounds { max_subset_units: 4, omissions: 1, nested_depth: 0, ..Bounds::default() };
+    for (&(file, how), call) in CORRUPTIONS.iter().flat_map(|it| (0..64).map(move |call| (it, call))) {
+        let (during, error) = (Action::Open, EIO);
+        for fail in [Op::Fail { during, call, error }, Op::FailFrom { during, call, error }] {
+            check(&sequence(&[Op::Corrupt(file, how), fail]), &bounds);
+        }
     }
 }
 

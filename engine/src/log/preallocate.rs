@@ -168,7 +168,7 @@ pub(crate) fn unshare<V: Vfs>(vfs: &V, segments: impl IntoIterator<Item = String
         == 0
 }
 
-/// Makes a spare's length durable, even if an earlier fsync of it failed: changing the length and changing it
+/// Makes a file's length durable, even if an earlier fsync of it failed: changing the length and changing it
 /// back forces the file system to write it again. Neither frees nor allocates blocks.
 pub(crate) fn sync_length<V: Vfs>(file: &V::File, path: &str, size: u64) -> Result<()> {
     let set = file.set_len(size + 1).and_then(|()| file.set_len(size)).and_then(|()| file.sync_all());

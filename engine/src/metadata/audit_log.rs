@@ -115,35 +115,24 @@ impl<V: Vfs> AuditLog<V> {
         reached: u64,
     ) -> io::Result<Self> {
         let (newest, findings) = (found.newest().max(reached), Findings::of(found, reached));
+        let with = |file, end| Self::after(vfs, file, store, epoch, newest, end);
         if found.missing {
-            return Ok(Self::after(
-                vfs,
-                Self::recreate(vfs)?,
-                store,
-                epoch,
-                newest,
-                AppendState { findings, ..AppendState::default() },
-            ));
+            return Ok(with(Self::recreate(vfs)?, AppendState { findings, ..AppendState::default() }));
         }
         let file = vfs.open(NAME, Access::ReadWrite)?;
         remap::<V>(&file, 0..FILE_LEN)?;
         assert_eq!(found.events.len(), found.slots.len(), "each event has one raw slot");
         let numbers = found.events.iter().map(|noted| noted.sequence);
         let unsettled: Vec<_> = numbers.zip(found.slots.iter().copied()).collect();
+        // The high-water file is about to count these events as durable, even if no other follows.
+        Self::write(&file, &unsettled[unsettled.partition_point(|(sequence, _)| *sequence <= reached)..])?;
         let whole = found.gone.is_empty() && found.newest() == newest;
         let last = unsettled.last().filter(|_| whole);
         let head = last.map_or(NOTHING, |(_, slot)| *blake3::hash(slot).as_bytes());
         let of_this =
             found.events.iter().filter(|noted| noted.epoch == epoch && noted.event.act != Act::Found);
         let tried = of_this.map(|noted| noted.event.clone()).collect();
-        Ok(Self::after(
-            vfs,
-            Some(file),
-            store,
-            epoch,
-            newest,
-            AppendState { head, unsettled, tried, findings },
-        ))
+        Ok(with(Some(file), AppendState { head, unsettled, tried, findings }))
     }
 
     fn after(

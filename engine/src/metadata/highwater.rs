@@ -80,30 +80,27 @@ pub(crate) enum Slots {
 impl<V: Vfs> HighWaterFile<V> {
     /// Creates and syncs the file. The caller syncs the directory.
     pub(crate) fn create(vfs: &V, store: &[u8; 16], high: &HighWater) -> io::Result<Self> {
-        let file = vfs.create(NAME)?;
-        file.set_len(FILE_LEN)?;
-        let file = Self { file: Some(file), store: *store, reached: Mutex::default() };
+        let file = Self { file: Some(Self::create_blank(vfs)?), store: *store, reached: Mutex::default() };
         file.raise(high, &History::default(), Slots::Both)?;
         if file.is_incomplete() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(file) }
     }
 
-    /// Opens the file for writing, or recreates it durably if it is missing. The next raise always writes.
-    pub(crate) fn open_or_create(vfs: &V, store: &[u8; 16], high: &HighWater) -> io::Result<Self> {
-        let open = || match vfs.open(NAME, Access::ReadWrite) {
-            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
-            other => other.map(Some),
+    /// Opens the file for writing. The next raise always writes. A missing file is created without a valid slot, because
+    /// what recovery has read may be only in the page cache. The caller syncs the directory.
+    pub(crate) fn open_or_create(vfs: &V, store: &[u8; 16]) -> io::Result<Self> {
+        let file = match vfs.open(NAME, Access::ReadWrite) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => match Self::create_blank(vfs) {
+                Err(e) if is_full(&e) => None,
+                file => Some(file?),
+            },
+            file => Some(file.and_then(|file| remap::<V>(&file, 0..FILE_LEN).map(|()| file))?),
         };
-        let with = |file| Self { file, store: *store, reached: Mutex::default() };
-        if let Some(file) = open()? {
-            remap::<V>(&file, 0..FILE_LEN)?;
-            return Ok(with(Some(file)));
-        }
-        let file = match Self::create(vfs, store, high) {
-            Err(e) if is_full(&e) => with(open()?),
-            created => created?,
-        };
-        vfs.sync_dir("")?;
-        Ok(file)
+        Ok(Self { file, store: *store, reached: Mutex::default() })
+    }
+
+    fn create_blank(vfs: &V) -> io::Result<V::File> {
+        let file = vfs.create(NAME)?;
+        file.set_len(FILE_LEN).map(|()| file)
     }
 
     /// Whether no raise has written both slots yet. After a raise, that means the disk was full.

@@ -39,9 +39,8 @@ use crate::log::preallocate::{
 use crate::log::window::Window;
 use crate::log::{Log, SegmentReader, Segments, len_for_overwrites, start_segment};
 use crate::metadata::audit_log::{self, Act, AuditLog, Event};
-use crate::metadata::highwater::{self, HighWater};
 use crate::metadata::identity::{self, IdentityFile};
-use crate::metadata::quarantine;
+use crate::metadata::{highwater, quarantine};
 use crate::snapshot::usage::ChunkUse;
 use crate::snapshot::{DIR as SNAPSHOTS, SnapshotFault, SnapshotSpec, collect, incoming};
 use crate::types::error::{Error, Result};
@@ -201,9 +200,7 @@ fn continue_in_new_segment<V: Vfs>(
     keep_small_files(vfs, &mut verdict.report)?;
     let audit_log = open_audit_log(vfs, facts, shape, epoch)?;
     audit_log.clear_findings_if(|| is_healthy)?;
-    let (position, evidence) = (verdict.watermark, audit_log.newest());
-    let reached = HighWater { epoch: facts.epoch, segment: old.id, position, evidence };
-    let high = highwater::HighWaterFile::open_or_create(vfs, &shape.identity.store, &reached);
+    let high = highwater::HighWaterFile::open_or_create(vfs, &shape.identity.store);
     let high = high.map_err(Error::space("opening", highwater::NAME))?;
     audit_and_quarantine(vfs, &audit_log, look, &verdict.unsealed, &mut verdict.report)?;
     let weight = verdict.state_size_bound();
@@ -339,10 +336,15 @@ fn finish_merges<V: Vfs>(log: &Log<V>, facts: &Facts) -> Result<()> {
 }
 
 fn open_audit_log<V: Vfs>(vfs: &V, facts: &Facts, shape: &Shape, epoch: Epoch) -> Result<AuditLog<V>> {
-    let store = &shape.identity.store;
-    let audit_log = AuditLog::open(vfs, store, epoch, &facts.evidence, facts.audit_log_reached());
-    let audit_log = audit_log.map_err(Error::space("opening", audit_log::NAME))?;
-    assert!(facts.audit_log_reached() <= audit_log.newest(), "audit event numbers are not reused");
+    let (name, found, reached) = (audit_log::NAME, &facts.evidence, facts.audit_log_reached());
+    if !found.missing && found.newest() != reached {
+        // An open that failed may have recreated the file.
+        let file = vfs.open(name, Access::ReadWrite).map_err(Error::io("open", name))?;
+        sync_length::<V>(&file, name, audit_log::FILE_LEN)?;
+    }
+    let audit_log = AuditLog::open(vfs, &shape.identity.store, epoch, found, reached);
+    let audit_log = audit_log.map_err(Error::space("opening", name))?;
+    assert!(reached <= audit_log.newest(), "audit event numbers are not reused");
     Ok(audit_log)
 }
 

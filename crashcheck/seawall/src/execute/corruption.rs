@@ -289,7 +289,8 @@ impl App {
     /// Records the quarantined data and audit events that must survive, just after an open or a repair.
     pub(super) fn note_kept(&mut self) {
         if !self.kept.is_empty() {
-            let kept = Kept::of(&self.disk.0);
+            let mut kept = Kept::of(&self.disk.0);
+            kept.copies.retain(|name, _| !self.unfinished.contains(name));
             self.kept.push((self.history.events.len(), kept.into()));
         }
     }

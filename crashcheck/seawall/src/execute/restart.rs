@@ -125,14 +125,21 @@ impl App {
 
     pub(crate) fn try_open(&mut self) -> Result<(Engine<FaultyVfs>, RecoveryReport), Error> {
         self.before_open = self.is_damaged().then(|| [self.disk.0.image(), self.disk.0.durable_image()]);
-        open(&self.disk.0)
+        open(&self.disk.0).inspect_err(|_| {
+            let (cached, durable) = (self.disk.0.image().files, self.disk.0.durable_image().files);
+            self.unfinished.extend(cached.keys().filter(|it| cached.get(*it) != durable.get(*it)).cloned());
+        })
     }
 
-    /// Whether an open that failed left its repair of the identity in the page cache (M4), so that this one saw no damage.
-    fn hides_corrupt_identity(&self, report: &RecoveryReport) -> bool {
-        const NAME: &str = "IDENTITY";
-        report.repaired.iter().all(|repair| repair.file != NAME)
-            && self.disk.0.image().files.get(NAME) != self.disk.0.durable_image().files.get(NAME)
+    /// Whether an open that failed left a repair in the page cache (M4), so that this one saw no damage. That is a copy of
+    /// the identity, or the length that ends a segment at its new footer.
+    fn hides_corruption(&self, report: &RecoveryReport) -> bool {
+        let durable = self.disk.0.durable_image().files;
+        self.disk.0.image().files.iter().any(|(name, cached)| {
+            let is_longer = name.ends_with(".seg") && durable.get(name).is_some_and(|it| it.len > cached.len);
+            (is_longer || name == "IDENTITY" && durable.get(name) != Some(cached))
+                && report.repaired.iter().all(|repair| repair.file != *name)
+        })
     }
 
     fn next_open_alarms(&self) -> bool {
@@ -173,13 +180,14 @@ impl App {
         }
         // Corruption may remain only if the report says so. Otherwise it is a false alarm at the next open.
         let is_postponed = || self.faulty && report.caveat.is_some() && self.next_open_alarms();
-        if moment.damaged && (is_postponed() || self.hides_corrupt_identity(report)) {
+        if moment.damaged && (is_postponed() || self.hides_corruption(report)) {
             self.is_with_peers = false;
             self.event(Event::RepairPostponed);
         }
         self.poisoned = false;
         self.engine = Some(engine);
         self.event(Event::Opened { kept: moment.unknown[..n].to_vec(), epoch: Epoch(report.epoch.0) });
+        self.unfinished.retain(|name| !report.quarantined.contains(name));
         self.note_kept();
     }
 }
