@@ -46,16 +46,12 @@ creating the file, which comes next, fails if the old one still exists
     snapshot/writer.rs write_file remove
 the same directory is synced for the new segment before anything that an event describes is changed
     metadata/audit_log.rs recreate sync_dir
-each event is in both rings, and the next handle rewrites them before it adds one
-    metadata/audit_log.rs write write_at; metadata/audit_log.rs write write_at 2
 either creating the file fails next, or the backup keeps a file that it does not need
     backup/copy.rs copy remove
 writing the slots extends the file far enough
     metadata/highwater.rs create_blank set_len
 the previous footer also names the newest segment, so this matters only after a second fault
-    metadata/highwater.rs raise write_at; metadata/highwater.rs raise sync_data
-after a crash the corruption is found, reported and repaired again
-    the error of metadata/identity.rs mend sync_all
+    metadata/highwater.rs raise write_at; the error of metadata/highwater.rs raise sync_data
 the first copy or the other parts exist, so this matters only after a second fault
     log.rs put write_at 2; log/start.rs start_segment write_at 2
 a repair reads its segment again, and rebuilds it with the peer's copy if the entry is still corrupt
@@ -84,8 +80,6 @@ this only keeps concurrent syncs short, and the whole file is synced at the end
     mirror/vfs/dir.rs keep_by_copy sync_data
 on the modelled file systems, changes to one name become durable in order
     mirror/vfs/dir.rs vacate sync_dir
-engine/tests/integration/operations/features.rs checks each crash state and each failing call of enabling a feature
-    metadata/identity.rs sync_name sync_dir
 no sequence has a guard file: a test in guard.rs checks that each record survives a power loss
     metadata/guard.rs overwrite sync_data; metadata/guard.rs replace sync_all; metadata/guard.rs replace sync_dir
 no sequence opens a store of the first release: tools/releases judges each crash state and each failing call of its upgrade
@@ -93,13 +87,13 @@ no sequence opens a store of the first release: tools/releases judges each crash
 on the modelled file systems, syncing a directory also makes its own name durable
     metadata/quarantine.rs keep sync_dir
 this matters only after an open that could neither sync nor remove the copy
-    metadata/quarantine.rs is_copy write_at; metadata/quarantine.rs is_copy sync_all
+    metadata/quarantine.rs is_copy write_at; the error of metadata/quarantine.rs is_copy sync_all
 the next open removes what is left
     recovery/apply.rs continue_in_new_segment remove; recovery/apply.rs remove_sparse remove; log/rewrite/write.rs replace_sources remove
 only a torn sector shows this, which the injected bug TrailerWithTables covers
     recovery/apply.rs reseal sync_data
 the next open writes the footer again, from the frames
-    recovery/apply.rs reseal write_at 3; recovery/apply.rs reseal sync_all
+    recovery/apply.rs reseal sync_all
 the next open sweeps what is left
     snapshot/collect.rs remove remove";
 
