@@ -35,9 +35,9 @@ mod versions;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Size {
-    /// Takes minutes
+    /// Takes about an hour on two cores
     Gate,
-    /// Takes hours
+    /// Takes days on two cores
     Full,
 }
 
