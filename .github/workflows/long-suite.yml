@@ -45,7 +45,7 @@ jobs:
           apt-get update && apt-get install --yes --no-install-recommends
           qemu-user gcc-aarch64-linux-gnu libc6-dev-arm64-cross
           postgresql redis-server etcd-server etcd-client sqlite3 curl
-          libclang-dev clang cmake
+          libclang-dev clang cmake libtdb1
       - run: tools/scripts/long-suite ${{ matrix.step }}
       - name: Keep the fault test's timeline
         if: always()
