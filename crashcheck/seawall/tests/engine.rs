@@ -170,7 +170,7 @@ fn regression_sequences_pass() {
         ("record.193,record.2", "a record relied on a feature whose directory sync had failed"),
         ("errno.16,fail.81", "a segment with no valid start was trusted for where another one ends"),
         ("vote.57,install.62,read-error.144", "one failed read made a manifest count as missing"),
-        ("rot.131,fail.116", "a new high-water file named a segment whose start was not durable"),
+        ("rot.131,fail.116", "a new high-water file named a segment with an unsynced state header"),
         ("end.108,compress.71", "the model of a restore kept a commit index below the snapshot"),
     ] {
         let (sequence, _) = parse_replay(text).unwrap();

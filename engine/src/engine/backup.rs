@@ -143,7 +143,7 @@ fn of_mirror<V: Vfs>(vfs: V, of: impl Fn(&V) -> Result<Backup> + Send + Sync + '
         vfs.copies(identity::NAME).iter().map(of).filter_map(intact).collect()
     };
     let Some(mut backup) = intact(of(&vfs)).or_else(|| members(&vfs, &of).pop()) else { return of(&vfs) };
-    // Once the pins are gone, the store may delete a snapshot, beginning with its manifest. That is no loss to carry over.
+    // Once the pins are released, the store may delete a snapshot, manifest first. The backup must then fail, not omit it.
     let manifests: Vec<_> = backup.snapshots().map(|digest| FileName::Manifest(digest).path()).collect();
     backup.members = Some(Box::new(move || {
         let last = of(&vfs).ok().filter(|_| manifests.iter().all(|it| vfs.open(it, Access::Read).is_ok()));

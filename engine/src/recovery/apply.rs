@@ -338,7 +338,7 @@ fn finish_merges<V: Vfs>(log: &Log<V>, facts: &Facts) -> Result<()> {
 fn open_audit_log<V: Vfs>(vfs: &V, facts: &Facts, shape: &Shape, epoch: Epoch) -> Result<AuditLog<V>> {
     let (name, found, reached) = (audit_log::NAME, &facts.evidence, facts.audit_log_reached());
     if !found.missing && found.newest() != reached {
-        // An open that failed may have recreated the file.
+        // A failed open may have recreated the file, and left its length only in the page cache.
         let file = vfs.open(name, Access::ReadWrite).map_err(Error::io("open", name))?;
         sync_length::<V>(&file, name, audit_log::FILE_LEN)?;
     }
