@@ -68,7 +68,7 @@ pub struct Engine<V: Vfs = OsVfs> {
     shape: Shape,
     epoch: Epoch,
     /// The bits of the store's format features.
-    features: AtomicU32,
+    features: Arc<AtomicU32>,
     /// Those that are known to be durable. After a failed directory sync, an open can see a feature that a power loss
     /// would still undo.
     durable_features: AtomicU32,
@@ -201,7 +201,7 @@ impl<V: Vfs> Engine<V> {
             shared,
             shape,
             epoch: report.epoch,
-            features: found.features.into(),
+            features: Arc::new(found.features.into()),
             durable_features,
             writers: Arc::default(),
             transfers,

@@ -31,12 +31,17 @@ pub(crate) mod types;
 pub(crate) mod vfs;
 
 pub(crate) use open::{OpenMirror, open};
+pub(crate) use repair::read_repaired;
 
 /// Resolves a member's directory again by its path, because another volume may have been mounted there.
 pub(crate) type Places<V> = Box<dyn Fn(Side) -> V + Send + Sync>;
 
 /// Durably records an event in the audit log.
 pub(crate) type Note = Box<dyn Fn(Event) -> Result<()> + Send + Sync>;
+
+/// Whether these bytes are known not to be an older version of the file at this path. `None` if the open store does not
+/// need that file.
+pub(crate) type IsCurrent = Box<dyn Fn(&str, &[u8]) -> Option<bool> + Send + Sync>;
 
 /// The initial and maximum delays between failed resyncs.
 const PAUSES: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(60)];
@@ -59,6 +64,7 @@ pub(crate) struct MirrorWorker<V: Vfs> {
     places: Places<V>,
     shape: Shape,
     note: Note,
+    is_current: IsCurrent,
     /// Held for each step.
     turn: Mutex<()>,
     healed: AtomicU64,
@@ -68,11 +74,11 @@ pub(crate) struct MirrorWorker<V: Vfs> {
 }
 
 impl<V: Vfs> MirrorWorker<V> {
-    pub(crate) fn new(opened: OpenMirror<V>, note: Note) -> Arc<Self> {
+    pub(crate) fn new(opened: OpenMirror<V>, note: Note, is_current: IsCurrent) -> Arc<Self> {
         let OpenMirror { stream, places, shape, healed, .. } = opened;
         let (turn, is_closed, was_tried) = Default::default();
         let healed = AtomicU64::new(healed.len() as u64);
-        Arc::new(Self { stream, places, shape, note, turn, healed, is_closed, was_tried })
+        Arc::new(Self { stream, places, shape, note, is_current, turn, healed, is_closed, was_tried })
     }
 
     /// Starts the maintenance thread. It is never joined, because it reads disks that may hang.

@@ -129,12 +129,23 @@ pub(crate) struct Source(Arc<Open>);
 
 impl Source {
     pub(crate) fn of<V: Vfs>(vfs: &V) -> Self {
+        Self::with_substitutes(vfs, |_| None)
+    }
+
+    /// A source in which `substitute` may replace the contents of a file.
+    pub(crate) fn with_substitutes<V: Vfs>(
+        vfs: &V,
+        substitute: impl Fn(&str) -> Option<Vec<u8>> + Send + Sync + 'static,
+    ) -> Self {
         let (vfs, last) = (vfs.clone(), Mutex::new(None::<(String, Arc<dyn File>)>));
         Self(Arc::new(move |path| {
             let mut last = lock(&last);
             let open = match last.take().filter(|(name, _)| name == path) {
                 Some(open) => open,
-                None => (path.to_owned(), Arc::new(vfs.open(path, Access::Read)?) as Arc<dyn File>),
+                None => match substitute(path) {
+                    Some(bytes) => (path.to_owned(), Arc::new(BackupFile::holding(bytes)) as Arc<dyn File>),
+                    None => (path.to_owned(), Arc::new(vfs.open(path, Access::Read)?) as Arc<dyn File>),
+                },
             };
             Ok(last.insert(open).1.clone())
         }))

@@ -7,13 +7,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use seawall_format::snapshot::FileName;
-use seawall_format::types::{Outcome, Position, SegmentId};
+use seawall_format::types::{Outcome, Position, SegmentId, Shape};
 
 use super::Engine;
 use crate::backup::copy::Target;
 use crate::backup::files::Source;
 use crate::backup::{Backup, Bookmark, LogEnd, Purpose, target};
 use crate::metadata::identity;
+use crate::mirror::read_repaired;
 use crate::snapshot::reader::SnapshotReader;
 use crate::types::error::{Error, Result};
 use crate::types::report::Lost;
@@ -27,8 +28,8 @@ impl Engine<OsVfs> {
     /// On the same file system, sealed segments and snapshots are hard-linked and never modified. Such a checkpoint does
     /// not protect against a disk failure. Read it with [`Store`](crate::Store), or restore it with [`Backup::write_to`].
     ///
-    /// A corrupt entry or snapshot does not fail the checkpoint. It blocks its group in this store and is listed in
-    /// [`Engine::lost`], and every open of the checkpoint reports it.
+    /// A corrupt entry or snapshot does not fail the checkpoint. Every open of the checkpoint reports it, so open it
+    /// before you delete older ones. [`Engine::lost`] lists it only until this store has repaired or replaced it.
     ///
     /// # Errors
     /// An error in the target directory does not affect this store. Opening a partial copy fails with
@@ -53,7 +54,7 @@ impl Engine<OsVfs> {
 
 impl<V: Vfs> Engine<V> {
     /// Waits until everything submitted is durable, and returns a consistent view of the store. Its files are pinned until
-    /// the backup or the engine is dropped, or the disk fills up.
+    /// the backup or the engine is dropped, or the disk fills up. Writing the backup may fail after that: take a new one.
     pub fn backup(&self) -> Result<Backup> {
         let (shared, segments) = (&self.shared, &self.shared.segments);
         let submitted = shared.queue.read(|state| state.frames.submitted);
@@ -70,13 +71,17 @@ impl<V: Vfs> Engine<V> {
         self.await_position(end.position)?;
         let sealed: Vec<_> = segments.catalog().sealed.keys().copied().collect();
         let (observer, vfs) = (shared.corruption_observer(), segments.vfs.clone());
-        let of = move |vfs: &V| {
-            let mut backup = Backup::assemble(&Source::of(vfs), sealed.iter().copied(), end, None, None)?;
+        let of = move |source: &Source| {
+            let mut backup = Backup::assemble(source, sealed.iter().copied(), end, None, None)?;
             backup.observer = Some(observer.clone());
             Ok(backup)
         };
-        let mut backup = if self.status().mirror.is_some() { of_mirror(vfs, of) } else { of(&vfs) }
-            .inspect_err(|e| shared.recheck(e))?;
+        let mut backup = if self.status().mirror.is_some() {
+            of_mirror(vfs, self.shape, of)
+        } else {
+            of(&Source::of(&vfs))
+        }
+        .inspect_err(|e| shared.recheck(e))?;
         if let Err(error) = backup.check_lost() {
             shared.recheck(&error);
             // A full disk releases the pins, so a file may be missing from the backup although the store has lost nothing.
@@ -132,21 +137,33 @@ impl<V: Vfs> Engine<V> {
     }
 }
 
-/// The backup of a mirror. If it is corrupt, retries read each member by itself, and only the last carries corruption over.
-fn of_mirror<V: Vfs>(vfs: V, of: impl Fn(&V) -> Result<Backup> + Send + Sync + 'static) -> Result<Backup> {
+/// The backup of a mirror. If it is corrupt, retries read each member by itself. The last combines the intact parts of both,
+/// and only that one carries corruption over.
+fn of_mirror<V: Vfs>(
+    vfs: V,
+    shape: Shape,
+    of: impl Fn(&Source) -> Result<Backup> + Send + Sync + 'static,
+) -> Result<Backup> {
     let intact = |backup: Result<Backup>| {
         let mut backup = backup.ok().filter(|backup| backup.check_lost().is_ok())?;
         backup.has_alternative = true;
         Some(backup)
     };
-    let members = move |vfs: &V, of: &dyn Fn(&V) -> Result<Backup>| -> Vec<_> {
-        vfs.copies(identity::NAME).iter().map(of).filter_map(intact).collect()
+    let members = move |vfs: &V, of: &dyn Fn(&Source) -> Result<Backup>| -> Vec<_> {
+        vfs.copies(identity::NAME).iter().map(|member| of(&Source::of(member))).filter_map(intact).collect()
     };
-    let Some(mut backup) = intact(of(&vfs)).or_else(|| members(&vfs, &of).pop()) else { return of(&vfs) };
+    let combined = move |vfs: &V| {
+        let (both, members) = (vfs.clone(), vfs.copies(identity::NAME));
+        Source::with_substitutes(vfs, move |path| read_repaired(&both, &members, path, &shape))
+    };
+    let first = intact(of(&Source::of(&vfs))).or_else(|| members(&vfs, &of).pop());
+    let Some(mut backup) = first else { return of(&combined(&vfs)) };
     // Once the pins are released, the store may delete a snapshot, manifest first. The backup must then fail, not omit it.
     let manifests: Vec<_> = backup.snapshots().map(|digest| FileName::Manifest(digest).path()).collect();
     backup.members = Some(Box::new(move || {
-        let last = of(&vfs).ok().filter(|_| manifests.iter().all(|it| vfs.open(it, Access::Read).is_ok()));
+        let last = of(&combined(&vfs))
+            .ok()
+            .filter(|_| manifests.iter().all(|it| vfs.open(it, Access::Read).is_ok()));
         members(&vfs, &of).into_iter().chain(last).collect()
     }));
     Ok(backup)

@@ -4,10 +4,15 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use seawall_format::segment::parse_name;
 
 use super::Engine;
+use crate::metadata::identity;
 use crate::mirror::types::{Side, SideFault};
-use crate::mirror::{self, MirrorControl, MirrorWorker, Places};
+use crate::mirror::{self, IsCurrent, MirrorControl, MirrorWorker, Places};
+use crate::sync::lock;
 use crate::types::error::{Error, Result};
 use crate::types::options::{Driver, Options};
 use crate::types::report::{RecoveryReport, Repair};
@@ -75,7 +80,7 @@ impl<V: Vfs> Engine<V> {
             let shared = shared.upgrade().ok_or(Error::Closed)?;
             shared.audit_log.note(event).inspect_err(|e| shared.poison_on(e))
         };
-        let worker = MirrorWorker::new(opened, Box::new(note));
+        let worker = MirrorWorker::new(opened, Box::new(note), engine.is_current());
         engine.mirror = Some(worker.clone());
         worker.discard_kept_files();
         events.into_iter().try_for_each(|event| engine.shared.audit_log.note(event))?;
@@ -85,13 +90,37 @@ impl<V: Vfs> Engine<V> {
         Ok((engine, report))
     }
 
+    /// Recognizes the files that a degraded member can supply whole, although it has missed writes.
+    fn is_current(&self) -> IsCurrent {
+        let (shared, features) = (Arc::downgrade(&self.shared), self.features.clone());
+        let (shape, is_replacement) = (self.shape, self.replacement.is_some());
+        Box::new(move |path, bytes| {
+            let shared = shared.upgrade()?;
+            if let Some(id) = parse_name(path) {
+                let catalog = shared.segments.catalog();
+                let reader = catalog.sealed.get(&id).or((id == catalog.active).then_some(&catalog.reader))?;
+                Some(reader.trailer.is_some_and(|trailer| bytes.ends_with(&trailer.encode(reader.salt))))
+            } else if let Some(name) = crate::snapshot::parse_path(path) {
+                lock(&shared.snapshots).is_live(name).then_some(true)
+            } else {
+                let found = identity::from_bytes(bytes).ok()?;
+                let has_dictionary = shared.compressor.codec().is_some();
+                let expected = (shape, is_replacement, features.load(Ordering::Acquire), has_dictionary);
+                Some(
+                    (found.shape, found.is_replacement, found.features, found.dictionary.is_some())
+                        == expected,
+                )
+            }
+        })
+    }
+
     fn tended(&self) -> Result<&dyn MirrorControl> {
         self.mirror.as_deref().ok_or(NOT_SET)
     }
 
     /// Synchronizes the two members of a mirror while writes continue, and returns when both are healthy.
     ///
-    /// Reads every segment and snapshot on both members, repairs each from the other, and resyncs a degraded member
+    /// Reads every segment and snapshot and the identity on both members, repairs each from the other, and resyncs a degraded member
     /// immediately. Call it periodically, because reads and scrubs check only one member.
     ///
     /// # Errors

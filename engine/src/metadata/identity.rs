@@ -162,6 +162,13 @@ pub fn read<V: Vfs>(file: &V::File) -> Result<IdentityFile> {
     found.map(|found| IdentityFile { misread, ..found })
 }
 
+/// Decodes the contents of an identity file.
+pub(crate) fn from_bytes(bytes: &[u8]) -> Result<IdentityFile> {
+    let mut raw = bytes.to_vec();
+    raw.resize(FILE_LEN, 0);
+    identify(&raw, bytes.len())
+}
+
 /// Where the two copies start.
 const HALVES: [usize; 2] = [0, SECOND_COPY];
 

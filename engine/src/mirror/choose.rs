@@ -57,6 +57,20 @@ pub(super) fn outdates(new: &Badge, old: &Badge) -> bool {
     }
 }
 
+/// How damaged a member is. Greater is better.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Health {
+    /// An open of it would be refused.
+    Refused,
+    /// It has lost an entry or a snapshot.
+    Incomplete,
+    /// Recovery would have to repair something.
+    Repairable,
+    /// Only one copy within its identity file is corrupt.
+    IdentityRepairable,
+    Sound,
+}
+
 /// How far a member's contents reach. Greater is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Freshness {
@@ -66,22 +80,24 @@ pub(super) struct Freshness {
     pub features: u32,
     /// Storing the compression dictionary writes no record either.
     pub has_dictionary: bool,
-    pub is_sound: bool,
+    pub health: Health,
     pub evidence: u64,
 }
 
 /// The member to leave out when both were in service. An `Err` means that a member's reach is unknown.
 pub(super) fn by_looks(looks: &[Result<Freshness, SideFault>; 2], roles: [Role; 2]) -> Option<SideOut> {
     let reach = |member: Side| looks[member].as_ref().ok();
-    let is_sound = |member| reach(member).is_some_and(|reach| reach.is_sound);
+    let health = |member| reach(member).map_or(Health::Refused, |reach| reach.health);
     let has_all = |member: Side| roles[member] != Role::Trailing;
     let ahead = if reach(Side::Second) > reach(Side::First) { Side::Second } else { Side::First };
     let behind = ahead.other();
     match &looks[behind] {
         Err(fault) if has_all(ahead) => spared(behind, fault.clone()),
         Err(fault) => missed(behind, fault.clone()),
-        Ok(_) if !is_sound(behind) => spared(behind, SideFault::Damaged),
-        Ok(_) if !is_sound(ahead) && has_all(behind) => spared(ahead, SideFault::Damaged),
+        Ok(_) if health(behind) > health(ahead).max(Health::Repairable) && has_all(behind) => {
+            spared(ahead, SideFault::Damaged)
+        }
+        Ok(_) if health(behind) != Health::Sound => spared(behind, SideFault::Damaged),
         Ok(_) if roles == [Role::Closed; 2] && looks[ahead] == looks[behind] => None,
         Ok(_) => spared(behind, SideFault::Behind),
     }

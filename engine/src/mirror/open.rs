@@ -10,7 +10,7 @@ use seawall_format::mirror::{Badge, JOURNAL, Journal, Role};
 use seawall_format::space::Space;
 use seawall_format::types::Shape;
 
-use super::choose::{Freshness, by_badges, by_looks};
+use super::choose::{Freshness, Health, by_badges, by_looks};
 use super::claim::{Claimed, bind, claim, is_set_aside, tree};
 use super::preview::Preview;
 use super::repair::{RepairedFile, repair_closed, repair_preview};
@@ -170,8 +170,9 @@ impl<'a> Chooser<'a> {
             return Err(e);
         }
         for member in Side::BOTH.into_iter().filter(|member| self.is_ours(member.other())) {
-            let is_damaged =
-                looks[member].as_ref().is_some_and(|look| !reach(look).is_ok_and(|reach| reach.is_sound));
+            let is_damaged = looks[member]
+                .as_ref()
+                .is_some_and(|look| !reach(look).is_ok_and(|reach| reach.health == Health::Sound));
             if let Some(shape) =
                 looks.iter().flatten().flatten().map(|look| look.shape).next().filter(|_| is_damaged)
             {
@@ -260,8 +261,15 @@ fn scan_locked<V: Vfs>(
         recovery::check_snapshots(vfs, &shape, &verdict.after, facts.has_snapshots, &mut Vec::new())?;
     recovery::check_suspects(vfs, &facts, &shape, &verdict.after, &mut snapshots)?;
     let report = &verdict.report;
-    let is_sound =
-        !report.is_alarm() && !verdict.has_corrupt_entries() && snapshots.is_empty() && found.mend.is_none();
+    let health = if !report.lost.is_empty() || verdict.has_corrupt_entries() || !snapshots.is_empty() {
+        Health::Incomplete
+    } else if report.is_alarm() {
+        Health::Repairable
+    } else if found.mend.is_some() {
+        Health::IdentityRepairable
+    } else {
+        Health::Sound
+    };
     let observed = report.maybe_acked.filter(|_| !report.lost.is_empty()).map(|maybe| maybe.observed);
     let position = observed.map_or(report.position, |observed| observed.max(report.position));
     failpoint!(MirrorFirstPreferred, let position = seawall_format::types::Position(0));
@@ -270,14 +278,17 @@ fn scan_locked<V: Vfs>(
         epoch: facts.epoch,
         features: found.features,
         has_dictionary: found.dictionary.is_some(),
-        is_sound,
+        health,
         evidence: facts.evidence.newest(),
     };
-    let reach = report.lost.iter().all(|lost| matches!(lost, Lost::Entries { .. })).then_some(reach);
+    let mut reach = report.lost.iter().all(|lost| matches!(lost, Lost::Entries { .. })).then_some(reach);
     let size = verdict.state_size_bound();
     let limit = Space::of(&shape, shape.longest(), u64::from(options.max_batch_bytes)).state();
     let fits = if size > limit { Err(Error::StateFull { size, limit }) } else { Ok(()) };
     let accepted = recovery::accept(verdict, &facts, snapshots, (options, Default::default())).and(fits);
+    if let Some(reach) = reach.as_mut().filter(|_| health == Health::Incomplete && accepted.is_err()) {
+        reach.health = Health::Refused;
+    }
     let mut files = tree(vfs).map_err(Error::io("list", "."))?.files;
     files.retain(|path| !is_set_aside(path));
     let has_gaps =

@@ -13,7 +13,8 @@ use seawall_format::segment::{Header, HeaderFact, Trailer, TrailerBytes, parse_n
 use seawall_format::snapshot::{ChunkBytes, ChunkHeader, FileName, Manifest};
 use seawall_format::types::{SegmentId, Shape};
 
-use crate::snapshot::DIR as SNAPSHOTS;
+use crate::metadata::identity;
+use crate::snapshot::parse_path;
 
 /// The ranges that a corrupt copy takes from the other.
 #[derive(Default)]
@@ -23,18 +24,15 @@ pub(super) struct Patches {
     pub length: bool,
 }
 
-pub(super) fn of_snapshot(path: &str) -> Option<FileName> {
-    FileName::parse(path.strip_prefix(SNAPSHOTS)?.strip_prefix('/')?)
-}
-
-/// What `damaged` takes from `other`. `in_step` means that both ran the same calls, so neither is older.
+/// What `damaged` takes from `other`. `in_step` means that `other` is known not to be an older version of the file.
 pub(super) fn patches(path: &str, shape: &Shape, damaged: &[u8], other: &[u8], in_step: bool) -> Patches {
-    match (parse_name(path), of_snapshot(path)) {
+    let whole = || Patches { parts: std::iter::once(0..other.len()).collect(), length: true };
+    let is_identity = |bytes| identity::from_bytes(bytes).is_ok();
+    match (parse_name(path), parse_path(path)) {
         _ if damaged == other => Patches::default(),
         (Some(id), _) => of_segment(id, shape, damaged, other, in_step).unwrap_or_default(),
-        (_, Some(name)) if holds(name, shape, other) && !holds(name, shape, damaged) => {
-            Patches { parts: std::iter::once(0..other.len()).collect(), length: true }
-        }
+        (_, Some(name)) if holds(name, shape, other) && !holds(name, shape, damaged) => whole(),
+        _ if in_step && path == identity::NAME && is_identity(other) && !is_identity(damaged) => whole(),
         _ => Patches::default(),
     }
 }
@@ -49,13 +47,15 @@ fn holds(name: FileName, shape: &Shape, bytes: &[u8]) -> bool {
     }
 }
 
+pub(super) fn header_of(id: SegmentId, shape: &Shape, bytes: &[u8]) -> Option<Header> {
+    match Header::decode(bytes.get(..shape.unit as usize)?, id, &shape.identity) {
+        HeaderFact::Ours(header) if header.unit == shape.unit => Some(header),
+        _ => None,
+    }
+}
+
 fn of_segment(id: SegmentId, shape: &Shape, damaged: &[u8], other: &[u8], in_step: bool) -> Option<Patches> {
-    let header_of =
-        |bytes: &[u8]| match Header::decode(bytes.get(..shape.unit as usize)?, id, &shape.identity) {
-            HeaderFact::Ours(header) if header.unit == shape.unit => Some(header),
-            _ => None,
-        };
-    let headers = [damaged, other].map(header_of);
+    let headers = [damaged, other].map(|bytes| header_of(id, shape, bytes));
     let header = match headers {
         [Some(one), Some(two)] if one != two => return None,
         [one, two] => one.or(two)?,

@@ -15,13 +15,15 @@ use seawall_format::types::Shape;
 
 use super::MirrorWorker;
 use super::claim::{is_set_aside, tree};
-use super::patches::{of_snapshot, patches};
+use super::patches::patches;
 use super::preview::{Overlay, Preview};
 use crate::metadata::audit_log::{Act, Event};
-use crate::metadata::quarantine;
+use crate::metadata::{identity, quarantine};
 use crate::mirror::types::Side;
 use crate::mirror::vfs::dir::Dir;
+use crate::mirror::vfs::journal::parent;
 use crate::mirror::vfs::queues::Kind;
+use crate::snapshot::parse_path;
 use crate::vfs::bad_sectors::{completed_from, remap};
 use crate::vfs::{Access, File, OutOfDescriptors, Vfs, read_or_fill, write_all_at};
 
@@ -65,11 +67,12 @@ pub(super) fn read_up_to(file: &impl File, offset: u64, len: usize) -> io::Resul
     Ok(bytes)
 }
 
-/// Opens and reads a file. Returns no bytes unless it is a segment or a snapshot file.
+/// Opens and reads a file. Returns no bytes unless it is a segment, a snapshot file or the identity.
 fn read<V: Vfs>(vfs: &V, path: &str, shape: &Shape, past_the_cache: bool) -> io::Result<(V::File, Vec<u8>)> {
-    let most = match (parse_name(path), of_snapshot(path)) {
+    let most = match (parse_name(path), parse_path(path)) {
         (Some(_), _) => shape.longest() + 1,
         (_, Some(_)) => CHUNK_FILE_BYTES.max(MAX_MANIFEST_BYTES),
+        _ if path == identity::NAME => identity::FILE_LEN as u64,
         _ => 0,
     };
     let file = vfs.open(path, Access::Again)?;
@@ -116,32 +119,57 @@ impl PlannedRepair {
                 .iter()
                 .all(|(at, bad, good)| read_up_to(&file, *at, good.len()).is_ok_and(|now| now == *bad))
         };
-        let is_unfinished = of_snapshot(&self.path).is_some() && dir.is_written(&self.path);
+        let is_unfinished = parse_path(&self.path).is_some() && dir.is_written(&self.path);
         !is_unfinished && dir.vfs.open(&self.path, Access::Again).is_ok_and(is_as_read)
     }
 
     /// Applies the repair durably. Returns the path of the quarantined bytes.
     fn apply<V: Vfs>(&self, vfs: &V) -> io::Result<String> {
         let file = vfs.open(&self.path, Access::ReadWrite)?;
+        let old_len = file.len()?;
+        if old_len == 0 {
+            // It may just have been created.
+            vfs.sync_dir(parent(&self.path))?;
+        }
         let name = format!("{}/{}", self.member, self.path);
         let copy = quarantine::keep(vfs, &name, &file, self.span.clone()).map_err(io::Error::other)?;
         remap::<V>(&file, self.span.clone())?;
-        self.parts.iter().try_for_each(|(at, _, good)| write_all_at::<V>(&file, good, *at))?;
         self.len.map_or(Ok(()), |len| file.set_len(len))?;
-        file.sync_all()?;
+        self.parts.iter().try_for_each(|(at, _, good)| write_all_at::<V>(&file, good, *at))?;
+        file.sync_all().inspect_err(|_| {
+            // Only the cache has the repair now, and it would hide the damage from the next attempt.
+            file.forget(self.span.start, self.span.end - self.span.start);
+            drop(file.set_len(old_len));
+        })?;
         metrics::counter!("seawall_mirror_healed").increment(1);
         Ok(copy)
     }
 }
 
-/// The repairs that the other member can supply before the store is opened, one file at a time.
+/// The contents of a file after repairs from `members`, without writing to them. `None` if they repair nothing.
+pub(crate) fn read_repaired<V: Vfs>(vfs: &V, members: &[V], path: &str, shape: &Shape) -> Option<Vec<u8>> {
+    let (mut bytes, mut is_repaired) = (read(vfs, path, shape, false).ok()?.1, false);
+    for (_, other) in members.iter().filter_map(|member| read(member, path, shape, false).ok()) {
+        let found = patches(path, shape, &bytes, &other, false);
+        for part in found.parts {
+            bytes.resize(if found.length { other.len() } else { bytes.len().max(part.end) }, 0);
+            bytes[part.clone()].copy_from_slice(&other[part]);
+            is_repaired = true;
+        }
+    }
+    is_repaired.then_some(bytes)
+}
+
+/// The repairs that the other member can supply before the store is opened, one file at a time. They exclude the identity,
+/// because a member that lagged may lack a feature.
 fn planned_repairs<V: Vfs>(
     members: &[V; 2],
     member: Side,
     shape: &Shape,
     in_step: bool,
 ) -> impl Iterator<Item = PlannedRepair> {
-    tree(&members[member]).unwrap_or_default().files.into_iter().filter_map(move |file| {
+    let files = tree(&members[member]).unwrap_or_default().files;
+    files.into_iter().filter(|file| file != identity::NAME).filter_map(move |file| {
         let [damaged, other] =
             [member, member.other()].map(|member| read(&members[member], &file, shape, false).ok());
         PlannedRepair::of(member, &file, shape, [&damaged?.1, &other?.1], in_step)
@@ -205,9 +233,17 @@ impl<V: Vfs> MirrorWorker<V> {
         caught_up(member)?;
         let damaged = read(member);
         caught_up(member.other())?;
+        let is_current = !in_step && (self.is_current)(path, &other) == Some(true);
+        let plan =
+            |own: &[u8]| PlannedRepair::of(member, path, &self.shape, [own, &other], in_step || is_current);
         let damaged = match damaged {
             _ if !named.is_named(path)? => return Ok(false),
             Err(e) if OutOfDescriptors::carried(&e).is_some() => return Err(e),
+            Err(e) if e.kind() == io::ErrorKind::NotFound && is_current && plan(&[]).is_some() => {
+                // The resync would delete the only copy. An empty file is repaired like a corrupt one.
+                let path = path.to_owned();
+                self.stream.ask(member, move |dir| dir.vfs.create(&path).map(|_| Vec::new()))?
+            }
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
                 // The file may just have been removed. Open it on both through the stream, which fails a
                 // member that alone lacks it.
@@ -221,11 +257,7 @@ impl<V: Vfs> MirrorWorker<V> {
             }
             Ok((_, bytes)) => bytes,
         };
-        let Some(repair) =
-            PlannedRepair::of(member, path, &self.shape, [&damaged, &other], in_step).map(Arc::new)
-        else {
-            return Ok(damaged == other);
-        };
+        let Some(repair) = plan(&damaged).map(Arc::new) else { return Ok(damaged == other) };
         let asked = repair.clone();
         if self.stream.ask(member, move |dir| Ok(asked.is_due(dir)))? {
             (self.note)(repair.event()).map_err(io::Error::other)?;

@@ -8,21 +8,26 @@
 //! can be rolled back until it is in service (see `rollback`). A directory without this store's badge is
 //! written only if the application asks for that.
 
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use seawall_format::mirror::{Badge, Role};
+use seawall_format::segment::parse_name;
 
 use super::MirrorWorker;
 use super::choose::outdates;
 use super::claim::{Tree, bind, claim, has_store_files, is_set_aside, tree};
+use super::patches::header_of;
 use super::repair::read_up_to;
+use crate::metadata::{identity, quarantine};
 use crate::mirror::types::{Side, SideFault};
 use crate::mirror::vfs::dir::{Dir, WritableFiles};
 use crate::mirror::vfs::queues::Kind;
 use crate::mirror::vfs::unless;
 use crate::sync::lock;
+use crate::types::error::Error;
 use crate::vfs::{Access, File, Unusual, Vfs, write_all_at};
 
 /// Bytes that are compared, written and synced at once.
@@ -50,8 +55,9 @@ impl<V: Vfs> MirrorWorker<V> {
         })?;
         // Repair the other member from this one before it is overwritten.
         let files = stream.ask(member, |dir| tree(&dir.vfs))?.files;
-        failpoint!(MirrorCopiesRot, let files = Default::default());
+        failpoint!(MirrorCopiesRot, let files = BTreeSet::<String>::new());
         files.iter().try_for_each(|path| self.heal(member.other(), path, false).map(drop))?;
+        self.protect_last_copies(member, &files)?;
         self.become_copy(found, badge)?;
         let weak = Arc::downgrade(stream);
         stream.ask(member.other(), move |dir| {
@@ -62,6 +68,34 @@ impl<V: Vfs> MirrorWorker<V> {
             Ok(())
         })?;
         stream.ask(member, |_| Ok(()))
+    }
+
+    /// Protects those of a member's `files` that the other has lost entirely, and that were too old to repair it.
+    fn protect_last_copies(&self, member: Side, files: &BTreeSet<String>) -> io::Result<()> {
+        let source = &self.stream.dir(member.other()).vfs;
+        let opened = source.open(identity::NAME, Access::Again).map_err(Error::io("open", identity::NAME));
+        // Without an identity, neither member could be opened afterwards.
+        opened
+            .and_then(|file| identity::read::<V>(&file))
+            .map_err(|e| io::Error::other(format!("not overwritten, because on the other member: {e}")))?;
+        for (id, path) in files.iter().filter_map(|path| Some((parse_name(path)?, path.clone()))) {
+            let head = match source.open(&path, Access::Again) {
+                Err(e) if e.kind() == ErrorKind::NotFound => Vec::new(),
+                file => read_up_to(&file?, 0, self.shape.unit as usize)?,
+            };
+            if header_of(id, &self.shape, &head).is_none() && (self.is_current)(&path, &head).is_some() {
+                let keep = move |dir: &Dir<V>| {
+                    let file = dir.vfs.open(&path, Access::Again)?;
+                    let name = format!("{member}/{path}");
+                    quarantine::keep(&dir.vfs, &name, &file, 0..u64::MAX).map_err(io::Error::other)
+                };
+                let copy = self.stream.ask(member, keep)?;
+                tracing::error!(
+                    "a segment is lost; the {member} side of the mirror keeps an older copy as {copy}"
+                );
+            }
+        }
+        Ok(())
     }
 
     /// Copies the next file. After the last one, puts the member in service.

@@ -356,6 +356,11 @@ impl ChunkUse {
         self.files.contains_key(&name)
     }
 
+    /// Whether a pointer names this file.
+    pub(crate) fn is_live(&self, name: FileName) -> bool {
+        self.files.get(&name).is_some_and(|usage| usage.live > 0)
+    }
+
     /// All files that a pointer names, in order.
     pub(super) fn live_names(&self) -> impl Iterator<Item = FileName> {
         self.files.iter().filter(|(_, usage)| usage.live > 0).map(|(name, _)| *name)

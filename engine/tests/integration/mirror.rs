@@ -21,6 +21,7 @@ use seawall_testkit::fixtures::{Log, flip, locate, segments_of, snapshot_content
 mod directories;
 mod reads;
 mod resync;
+mod whole_files;
 
 const GROUP: GroupId = GroupId(1);
 const MODES: [MirrorMode; 3] = [MirrorMode::Both, MirrorMode::Either, MirrorMode::Standby];
@@ -38,6 +39,10 @@ fn patient(mode: MirrorMode) -> Mirror {
 
 fn with(mirror: Mirror) -> Options {
     Options { mirror: Some(mirror), ..Options::default() }
+}
+
+fn driven(mode: MirrorMode) -> Options {
+    Options { driver: Driver::Caller, ..with(patient(mode)) }
 }
 
 fn open(disks: &[MemVfs; 2], options: Options) -> seawall::Result<Pair> {
@@ -172,8 +177,7 @@ fn a_resync_copies_a_file_again_after_a_failed_sync() {
         let disks = [MemVfs::new(), MemVfs::new()];
         disks[1].track();
         Engine::create_in(&disks[0], &small()).unwrap();
-        let engine =
-            open(&disks, Options { driver: Driver::Caller, ..with(patient(MirrorMode::Both)) }).unwrap();
+        let engine = open(&disks, driven(MirrorMode::Both)).unwrap();
         engine.create_group(GROUP).unwrap();
         append(&engine, 40);
         disks[1].fail(
@@ -206,7 +210,7 @@ fn a_member_keeps_its_lock_while_a_call_hangs() {
 #[test]
 fn votes_succeed_when_both_members_are_full() {
     for mode in MODES {
-        let (disks, engine) = paired(Options { driver: Driver::Caller, ..with(patient(mode)) });
+        let (disks, engine) = paired(driven(mode));
         disks.iter().for_each(|disk| disk.set_capacity(Some(700)));
         let refusal = (1..).find_map(|index| engine.append(GROUP, &[LOG.entry(index)]).err());
         assert!(matches!(refusal, Some(Error::NoSpace { .. })), "{refusal:?}");
@@ -217,7 +221,7 @@ fn votes_succeed_when_both_members_are_full() {
 
 #[test]
 fn a_member_that_lacks_acknowledged_writes_never_continues_alone() {
-    let options = Options { driver: Driver::Caller, ..with(patient(MirrorMode::Standby)) };
+    let options = driven(MirrorMode::Standby);
     let (disks, engine) = paired(options.clone());
     append(&engine, 3);
     disks.iter().for_each(kill);
@@ -229,7 +233,7 @@ fn a_member_that_lacks_acknowledged_writes_never_continues_alone() {
 
 #[test]
 fn a_read_that_fails_waits_for_the_member_that_is_behind() {
-    let (disks, engine) = paired(Options { driver: Driver::Caller, ..with(patient(MirrorMode::Standby)) });
+    let (disks, engine) = paired(driven(MirrorMode::Standby));
     append(&engine, 3);
     kill(&disks[0]);
     assert_eq!(engine.read(GROUP, Index(3)..Index(4), 0).unwrap(), [LOG.entry(3)]);
@@ -237,7 +241,7 @@ fn a_read_that_fails_waits_for_the_member_that_is_behind() {
 
 #[test]
 fn an_open_repairs_the_last_frame_of_a_member() {
-    let options = Options { driver: Driver::Caller, ..with(patient(MirrorMode::Either)) };
+    let options = driven(MirrorMode::Either);
     let (disks, engine) = paired(options.clone());
     append(&engine, 3);
     engine.maintain().unwrap();
@@ -304,7 +308,7 @@ fn real_directories_are_mirrored_repaired_and_replaced() {
 #[test]
 fn members_with_different_damage_in_one_frame_repair_each_other() {
     let entries = Log::random(300).entries(1..=6);
-    let options = || Options { driver: Driver::Caller, ..with(patient(MirrorMode::Both)) };
+    let options = || driven(MirrorMode::Both);
     // Offsets in the frame: its header, its record index, two payloads and the padding.
     let places = [20, 110, 400, 1500, 2040];
     for pair in places.into_iter().flat_map(|a| places.map(|b| [a, b])).filter(|[a, b]| a != b) {

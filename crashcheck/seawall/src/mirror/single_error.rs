@@ -53,6 +53,20 @@ pub(super) fn judge(failing: usize) -> Judged<usize> {
         disk.set_faults(Some(faults.clone()));
         ends_durable(&engine, &disk, what)?;
     }
+    // The first member is degraded, and has the only copy of the chunk.
+    let raw: &crashcheck_core::disk::Disk = &disk;
+    disk.set_faults(Some(Arc::new(|call: &Call| {
+        call.path.starts_with(&at(Side::First, "")).then_some(Fault::Errno(EIO))
+    })));
+    ensure(engine.resync().is_err(), "P33", || "a resync of a dead member succeeded".into())?;
+    disk.set_faults(None);
+    harm(raw, &at(Side::Second, chunk), None);
+    must("a lost chunk", raw.sync_dir(&at(Side::Second, "snapshots")))?;
+    // The store stops if its last member cannot record its role.
+    let role = at(Side::Second, seawall_format::mirror::NAME);
+    disk.set_faults(Some(Arc::new(move |call: &Call| (call.path != role).then(|| faults(call))?)));
+    ends_durable(&engine, &disk, "completed")?;
+    ensure(disk.read(&at(Side::Second, chunk)).is_ok(), "P34", || "the resync deleted the chunk".into())?;
     Ok(calls.load(Relaxed))
 }
 

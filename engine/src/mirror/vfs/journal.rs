@@ -29,7 +29,7 @@ pub(super) fn kept_name(path: &str) -> String {
     format!("{path}{SUFFIX}")
 }
 
-pub(super) fn parent(path: &str) -> &str {
+pub(crate) fn parent(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(dir, _)| dir)
 }
 

@@ -9,10 +9,6 @@ use seawall_testkit::fixtures::staged;
 
 use super::*;
 
-fn driven(mode: MirrorMode) -> Options {
-    Options { driver: Driver::Caller, ..with(patient(mode)) }
-}
-
 /// Appends, replaces the snapshot and compacts, so that files are written, removed, rewritten and recycled.
 fn churn(engine: &Pair) -> u64 {
     let last = append(engine, 9);

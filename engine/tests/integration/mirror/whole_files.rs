@@ -1,0 +1,132 @@
+//! A file that one member has lost entirely is taken from the other, even if that one is degraded or has other damage.
+
+use seawall::backup::Purpose;
+use seawall::vfs::{Access, File, write_all_at};
+use seawall_testkit::fixtures::{names_ending, newest_segment, verified};
+
+use super::*;
+
+const STATE: &[u8] = b"the state machine";
+const LAST: u64 = 60;
+
+type Harm = fn(&MemVfs, &str);
+
+const LOSSES: [(&str, Harm); 3] = [
+    ("removed", |disk, path| Vfs::remove(disk, path).and_then(|()| disk.sync_dir("snapshots")).unwrap()),
+    ("emptied", |disk, path| Vfs::open(disk, path, Access::ReadWrite).unwrap().set_len(0).unwrap()),
+    ("zeroed", |disk, path| {
+        let zeros = vec![0; disk.read(path).unwrap().len()];
+        write_all_at::<MemVfs>(&Vfs::open(disk, path, Access::ReadWrite).unwrap(), &zeros, 0).unwrap();
+    }),
+];
+
+fn filled() -> ([MemVfs; 2], Pair) {
+    let (disks, engine) = paired(driven(MirrorMode::Both));
+    append(&engine, LAST);
+    staged(&engine, GROUP, LogId::new(1, 1), b"", STATE).publish().unwrap();
+    (disks, engine)
+}
+
+/// A sealed segment, a chunk and a manifest.
+fn files(disk: &MemVfs) -> [String; 3] {
+    [".seg", ".chunk", ".manifest"].map(|suffix| names_ending(&disk.image(), suffix).remove(0))
+}
+
+fn degrade(disks: &[MemVfs; 2], engine: &Pair, side: Side) {
+    kill(&disks[side]);
+    engine.save_vote(GROUP, Vote::new(2, 0, *b"me")).unwrap();
+    disks[side].set_faults(None);
+}
+
+fn assert_resyncs(disks: &[MemVfs; 2], engine: Pair) {
+    engine.resync().unwrap();
+    engine.close().unwrap();
+    disks.iter().flat_map(|disk| [disk.clone(), durable(disk)]).for_each(|disk| assert_holds(disk, LAST));
+}
+
+#[test]
+fn a_resync_restores_a_file_that_only_the_other_member_has() {
+    for (side, is_degraded) in Side::BOTH.into_iter().flat_map(|side| [(side, false), (side, true)]) {
+        for (what, harm) in LOSSES {
+            for file in 0..4 {
+                let (disks, engine) = filled();
+                let path = files(&disks[side]).into_iter().nth(file).unwrap_or("IDENTITY".into());
+                println!("{path} is {what} on the {side} member; the other is degraded: {is_degraded}");
+                if is_degraded {
+                    degrade(&disks, &engine, side.other());
+                }
+                harm(&disks[side], &path);
+                assert_resyncs(&disks, engine);
+            }
+        }
+    }
+}
+
+#[test]
+fn an_outdated_identity_is_neither_used_nor_overwritten_with_a_destroyed_one() {
+    for (_, harm) in LOSSES {
+        let (disks, engine) = filled();
+        degrade(&disks, &engine, Side::Second);
+        engine.enable_feature(seawall::Feature::ExactPayloads).unwrap();
+        harm(&disks[0], "IDENTITY");
+        let before = disks.each_ref().map(|disk| disk.read("IDENTITY").ok());
+        assert!(engine.resync().unwrap_err().to_string().contains("IDENTITY"));
+        assert_eq!(disks.each_ref().map(|disk| disk.read("IDENTITY").ok()), before);
+    }
+}
+
+#[test]
+fn an_outdated_copy_of_a_lost_segment_is_quarantined() {
+    for (what, harm) in LOSSES {
+        let (disks, engine) = filled();
+        let path = newest_segment(&disks[0].image());
+        degrade(&disks, &engine, Side::Second);
+        engine.seal_now().unwrap();
+        harm(&disks[0], &path);
+        let older = disks[1].read(&path).unwrap();
+        engine.resync().unwrap();
+        let kept = disks[1].durable_image().read(&format!("quarantine/second-{path}-00000000-0.bytes"));
+        assert!(kept == Some(older), "{what}");
+    }
+}
+
+#[test]
+fn an_open_prefers_the_member_that_has_lost_less() {
+    for (side, is_closed) in Side::BOTH.into_iter().flat_map(|side| [(side, false), (side, true)]) {
+        for (lost, other) in (0..3).flat_map(|lost| (0..3).map(move |other| (lost, other))) {
+            println!("file {lost} is removed from the {side} member; harm {other}; closed: {is_closed}");
+            let (disks, engine) = filled();
+            let (paths, [(_, remove), _, (_, zero)]) = (files(&disks[side]), LOSSES);
+            if is_closed {
+                engine.close().unwrap()
+            } else {
+                drop(engine)
+            }
+            remove(&disks[side], &paths[lost]);
+            match other {
+                0 => flip(&disks[side.other()], "IDENTITY", 20),
+                1 => zero(&disks[side.other()], "HIGHWATER"),
+                _ => remove(&disks[side.other()], if lost == 0 { &paths[1] } else { "EVIDENCE" }),
+            }
+            let members = disks.clone();
+            let opened =
+                Engine::open_mirrored_in(move |side| members[side].clone(), driven(MirrorMode::Both));
+            assert_resyncs(&disks, opened.unwrap().0);
+        }
+    }
+}
+
+#[test]
+fn a_backup_combines_the_intact_files_of_both_members() {
+    for (one, two) in (0..3).flat_map(|one| (0..3).map(move |two| (one, two))).filter(|(a, b)| a != b) {
+        let (disks, engine) = filled();
+        for (disk, file) in disks.iter().zip([one, two]) {
+            let entry = locate(&disk.image(), &LOG.entry(2).data);
+            if file == 0 { flip(disk, &entry.0, entry.1) } else { flip(disk, &files(disk)[file], 20) }
+        }
+        let (backup, copy) = (engine.backup().unwrap(), MemVfs::new());
+        backup.write_in(&copy, Purpose::Checkpoint, &|_, _| ()).unwrap();
+        assert_eq!(backup.lost(), [], "files {one} and {two}");
+        verified(copy);
+    }
+}
