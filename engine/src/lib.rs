@@ -15,8 +15,8 @@
 //!
 //! let (engine, _report) = Engine::open(&dir, Options::default())?;
 //! engine.create_group(group)?;
-//! engine.save_vote(group, Vote::new(1, 0, *b"me"))?;
-//! engine.append(group, &[Entry::command(1, 1, *b"first"), Entry::command(2, 1, *b"second")])?;
+//! engine.save_vote(group, Vote::new(1, 0, *b"me"))?; // a vote in term 1
+//! engine.append(group, &[Entry::command(1, 1, *b"first"), Entry::command(2, 1, *b"second")])?; // index, term, data
 //! drop(engine); // as a crash would
 //!
 //! let (engine, report) = Engine::open(&dir, Options::default())?;
