@@ -67,6 +67,9 @@ fn a_read_of_a_hung_disk_is_answered_by_the_other_member() {
         for call in [CallKind::Open, CallKind::Read] {
             let (disks, engine) =
                 with_sparse_segment(Mirror { patience: Duration::from_millis(250), ..patient(mode) });
+            // A member that completes background work while the read hangs stays in service.
+            engine.maintain().unwrap();
+            until_idle(&engine, Side::First);
             let hold = disks[Side::First].hang(move |made| made.kind == call);
             assert_readable(&engine, &format!("{mode:?}, {call:?} hangs"));
             assert!(hold.has_begun(), "reads start on the first member");
