@@ -3,14 +3,16 @@
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::process::Command;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use seawall::vfs::mem::{Call, CallKind, Fault};
+use seawall::vfs::mem::CallKind;
+use seawall::vfs::os::OsVfs;
 use seawall::{CreateOptions, Engine, Error, Index, LogId, Options};
+use seawall_testkit::faults::{EMFILE, Inject};
 use seawall_testkit::fixtures::{
-    G, Log, compact_to, dir_with_group, durably, open_intact, open_intact_dir, with_group, without_threads,
+    G, Log, compact_to, dir_with_group, durably, open_intact, open_intact_dir, verified, with_group,
+    without_threads,
 };
 
 /// The environment variable that gives a child process its task and directory.
@@ -82,9 +84,7 @@ fn live(home: &Path) {
     append(&engine, || engine.group(G).unwrap().last.index.0 < last.index.0 + 120);
     read_all(&engine);
     drop(engine);
-    let (store, report) = seawall::Store::open_read_only(home).unwrap();
-    assert!(!report.is_alarm(), "{report}");
-    assert_eq!(store.verify().unwrap().damage, []);
+    let store = verified(OsVfs::at(home));
     let one = store.read(G, Index(last.index.0)..last.index.next(), 0).unwrap();
     assert_eq!(one, [LOG.entry(last.index.0)]);
     drop(store);
@@ -142,12 +142,11 @@ fn emfile_rejects_the_batch_without_poisoning_the_handle() {
     for turn in 0..200 {
         // Of every four turns, two fail all opens, one fails every second open, and one fails none.
         let opens = AtomicUsize::new(0);
-        let faults = move |call: &Call| {
+        vfs.fail(EMFILE, move |call| {
             let needs = matches!(call.kind, CallKind::Create | CallKind::Open | CallKind::List);
             let none = turn % 4 < 2 || (turn % 4 == 2 && opens.fetch_add(1, Ordering::Relaxed) % 2 == 1);
-            (needs && none).then_some(Fault::Errno(24))
-        };
-        vfs.set_faults(Some(Arc::new(faults)));
+            needs && none
+        });
         for _ in 0..3 {
             match engine.append(G, &[LOG.entry(last + 1)]) {
                 Ok(()) => last += 1,

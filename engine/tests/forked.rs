@@ -7,7 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
 use seawall::{Driver, Engine, Entry, Error, Index, LogId, Options};
-use seawall_testkit::fixtures::{G, Log, aligned_segments_of, staged};
+use seawall_testkit::fixtures::{G, Log, aligned_segments_of, dir_with_group, staged};
 
 const LOG: Log = Log::text(2000);
 
@@ -16,9 +16,8 @@ fn opened(dir: &Path, driver: Driver) -> Engine {
 }
 
 fn created(dir: &Path, driver: Driver) -> Engine {
-    Engine::create(dir, &aligned_segments_of(64 << 10)).unwrap();
-    let engine = opened(dir, driver);
-    engine.create_group(G).unwrap();
+    let engine =
+        dir_with_group(dir, &aligned_segments_of(64 << 10), Options { driver, ..Options::default() });
     engine.append(G, &[LOG.entry(1)]).unwrap();
     engine
 }

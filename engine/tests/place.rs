@@ -9,7 +9,9 @@ use std::path::Path;
 use std::process::Command;
 
 use seawall::{CreateOptions, Engine, Error, Index, Store};
-use seawall_testkit::fixtures::{G, Log, dir_with_group, open_intact_dir, without_threads};
+use seawall_testkit::fixtures::{
+    G, Log, compact_to, dir_with_group, open_intact_dir, read_tree, without_threads,
+};
 
 fn small(node: u64) -> CreateOptions {
     CreateOptions { segment_bytes: 64 << 10, ..CreateOptions::new(1, node) }
@@ -95,9 +97,7 @@ fn bytes_of(path: &Path) -> Vec<(String, Vec<u8>)> {
     if path.is_file() {
         return vec![(String::new(), fs::read(path).unwrap())];
     }
-    let mut all: Vec<_> = fs::read_dir(path).unwrap().map(|e| e.unwrap()).collect();
-    all.sort_by_key(|e| e.file_name());
-    all.iter().map(|e| (e.file_name().into_string().unwrap(), fs::read(e.path()).unwrap())).collect()
+    read_tree(path).into_iter().collect()
 }
 
 #[test]
@@ -149,8 +149,7 @@ fn a_hard_linked_segment_is_not_recycled() {
     let copy = home.path().join("backup");
     fs::hard_link(&first, &copy).unwrap();
     let before = fs::read(&copy).unwrap();
-    engine.record_external_snapshot(G, LOG.entry(50).id, Default::default()).unwrap();
-    engine.compact_prefix(G, Index(50)).unwrap();
+    compact_to(&engine, G, LOG.entry(50).id);
     LOG.append(&engine, 61..=300);
     engine.close().unwrap();
     assert_eq!(fs::read(&copy).unwrap(), before);

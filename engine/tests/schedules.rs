@@ -12,9 +12,10 @@ use seawall::internals::{enable_failpoints, wake_ups};
 use seawall::vfs::mem::{CallKind, Fault, Image, MemFile, MemVfs, SyncFailure};
 use seawall::vfs::{Access, Vfs};
 use seawall::{
-    CreateOptions, Digest, Driver, Engine, Entry, Error, GroupId, Index, LogId, Options, Outcome, Position,
-    Ticket, WriteBatch,
+    CreateOptions, Digest, Engine, Entry, Error, GroupId, Index, LogId, Options, Outcome, Position, Ticket,
+    WriteBatch,
 };
+use seawall_testkit::fixtures::{self, aligned_segments_of, without_threads};
 use shuttle::rand::{Rng, thread_rng};
 use shuttle::scheduler::{PctScheduler, RandomScheduler};
 use shuttle::sync::mpsc;
@@ -79,18 +80,9 @@ struct Node {
 
 /// The files of a store with three empty groups, and segments that a few large entries fill.
 fn new_store() -> Image {
-    let disk = MemVfs::new();
-    Engine::create_in(
-        &disk,
-        &CreateOptions {
-            segment_bytes: 512 << 10,
-            first_segment_bytes: u64::MAX,
-            ..CreateOptions::new(1, 1)
-        },
-    )
-    .unwrap();
-    let (engine, _) =
-        Engine::open_in(disk.clone(), Options { driver: Driver::Caller, ..Options::default() }).unwrap();
+    let create = CreateOptions { first_segment_bytes: u64::MAX, ..aligned_segments_of(512 << 10) };
+    let disk = fixtures::new_store(&create);
+    let (engine, _) = Engine::open_in(disk.clone(), without_threads()).unwrap();
     GROUPS.into_iter().for_each(|group| engine.create_group(group).unwrap());
     engine.close().unwrap();
     disk.image()
@@ -180,7 +172,7 @@ impl Node {
         drop(engine);
         let mut heard = std::mem::take(&mut *heard.lock().unwrap());
         let last_of = |image: &Image| {
-            let options = Options { driver: Driver::Caller, ..Options::default() };
+            let options = without_threads();
             let status = Engine::open_in(MemVfs::from_image(image.clone()), options).map(|(e, _)| e.status());
             status.map(|status| status.groups)
         };
@@ -314,10 +306,7 @@ const SCENARIOS: &[(&str, Scenario)] = &[
         assert_eq!(told.iter().take(5).collect::<Vec<_>>(), [0, 1, 2, 3, 4]);
     }),
     ("the host syncs the first frame last", |image| {
-        let node = Node::open(
-            image,
-            Options { driver: Driver::Caller, max_syncs_in_flight: 3, ..Options::default() },
-        );
+        let node = Node::open(image, Options { max_syncs_in_flight: 3, ..without_threads() });
         node.at_each(SYNCS, sometimes_fails);
         let [first, later @ ..] = GROUPS.map(|group| {
             let (ticket, hear) = node.submit(group, SMALL).unwrap();

@@ -5,7 +5,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use seawall::vfs::Vfs;
 use seawall::vfs::mem::{Call, CallKind, Fault, MemVfs, PAGE};
@@ -88,6 +88,18 @@ pub fn nth(n: u64, which: impl Fn(&Call) -> bool) -> impl Fn(&Call) -> bool {
     move |call| which(call) && seen.fetch_add(1, Ordering::SeqCst) == n
 }
 
+/// Polls a condition that another thread makes true. Returns whether it held within the limit.
+pub fn within(limit: Duration, mut holds: impl FnMut() -> bool) -> bool {
+    let begun = Instant::now();
+    while begun.elapsed() < limit {
+        if holds() {
+            return true;
+        }
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    holds()
+}
+
 /// Keeps calls blocked. Dropping it releases them.
 #[must_use]
 pub struct Hang {
@@ -106,5 +118,10 @@ impl Hang {
     /// Like [`Hang::wait`], without waiting.
     pub fn has_begun(&self) -> bool {
         self.arrived.try_recv().is_ok()
+    }
+
+    /// Releases the calls. The result has an item for each selected call that was not waited for, and for later ones.
+    pub fn release(self) -> Receiver<()> {
+        self.arrived
     }
 }

@@ -4,14 +4,15 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{Read, Write};
-use std::path::Path;
+use std::io::{Read, Seek, SeekFrom, Write};
+use std::path::{Path, PathBuf};
 
+use seawall::backup::{Backup, Purpose};
 use seawall::vfs::mem::{Image, MemVfs};
-use seawall::vfs::{Access, Vfs, write_all_at};
+use seawall::vfs::{Access, Mirrored, Vfs, write_all_at};
 use seawall::{
-    CreateOptions, Digest, Driver, Engine, Entry, GroupId, LogId, Options, Outcome, Received, SnapshotSender,
-    SnapshotWriter, Store, Ticket, WriteBatch,
+    CreateOptions, Digest, Driver, Engine, Entry, Error, GroupId, LogId, Lost, Mirror, MirrorMode, Options,
+    Outcome, Received, RecoveryReport, SnapshotSender, SnapshotWriter, Store, Ticket, WriteBatch,
 };
 
 /// The group that most tests use.
@@ -122,6 +123,15 @@ pub fn open_intact_dir(dir: impl AsRef<Path>, options: Options) -> Engine {
     engine
 }
 
+/// Opens a mirror of these disks that writes to both.
+pub fn open_mirror(
+    disks: &[MemVfs; 2],
+    options: Options,
+) -> seawall::Result<(Engine<Mirrored<MemVfs>>, RecoveryReport)> {
+    let (disks, mirror) = (disks.clone(), Some(Mirror::new("second", MirrorMode::Both)));
+    Engine::open_mirrored_in(move |side| disks[side].clone(), Options { mirror, ..options })
+}
+
 /// Opens a store read-only. Neither recovery nor verification may find corruption or loss.
 #[track_caller]
 pub fn verified<V: Vfs>(vfs: V) -> Store<V> {
@@ -157,6 +167,44 @@ pub fn submit<V: Vfs>(engine: &Engine<V>, batch: &WriteBatch) -> Ticket<V> {
 #[track_caller]
 pub fn durably(engine: &Engine<impl Vfs>, batch: &WriteBatch) {
     assert_eq!(submit(engine, batch).wait(), Outcome::Durable, "{:?}", engine.status().poison);
+}
+
+/// Writes and syncs all queued batches on this thread.
+#[track_caller]
+pub fn flush(engine: &Engine<impl Vfs>) {
+    while let Some(flush) = engine.begin_flush().unwrap() {
+        flush.sync().acknowledge().unwrap();
+    }
+}
+
+/// Reads a group's whole log.
+#[track_caller]
+pub fn stored(engine: &Engine<impl Vfs>, group: GroupId) -> Vec<Entry> {
+    let status = engine.group(group).unwrap();
+    engine.read(group, status.first..status.last.index.next(), u64::MAX).unwrap()
+}
+
+/// The losses for which an open was refused. Panics on any other result.
+#[track_caller]
+pub fn refusal<T>(opened: seawall::Result<T>) -> Vec<Lost> {
+    match opened.map(drop) {
+        Err(Error::Corrupt { report }) => report.lost,
+        other => panic!("the open did not report corruption: {other:?}"),
+    }
+}
+
+/// Writes a backup to a new simulated disk.
+#[track_caller]
+pub fn written(backup: &Backup, purpose: Purpose) -> MemVfs {
+    let to = MemVfs::new();
+    assert_eq!(backup.write_in(&to, purpose, &|_, _| ()).unwrap(), backup.position());
+    to
+}
+
+/// Like [`written`], for a backup of the store in this image.
+#[track_caller]
+pub fn written_from(image: &Image, purpose: Purpose) -> MemVfs {
+    written(&Backup::of_vfs(MemVfs::from_image(image.clone())).unwrap(), purpose)
 }
 
 /// Records an external snapshot, and compacts the log up to it.
@@ -254,6 +302,26 @@ pub fn corrupt(vfs: &MemVfs, bytes: &[u8]) {
 pub fn corrupt_image(image: &mut Image, bytes: &[u8]) {
     let (name, at) = locate(image, bytes);
     edit(image, &name, |content| content[at] ^= 1);
+}
+
+/// Flips a bit at the end of the first copy of these bytes in each file. Returns how many files had a copy.
+pub fn corrupt_each_file(image: &mut Image, bytes: &[u8]) -> usize {
+    let offset = |name| image.read(name)?.windows(bytes.len()).position(|window| window == bytes);
+    let found: Vec<_> = image.files.keys().filter_map(|name| Some((name.clone(), offset(name)?))).collect();
+    found.iter().for_each(|(name, at)| edit(image, name, |content| content[at + bytes.len() - 1] ^= 1));
+    found.len()
+}
+
+/// Like [`corrupt`], for the only file below a directory that holds these bytes. Returns its path.
+pub fn corrupt_dir(dir: &Path, bytes: &[u8]) -> PathBuf {
+    let find = |(name, content): (String, Vec<u8>)| {
+        Some((dir.join(name), content.windows(bytes.len()).position(|window| window == bytes)?))
+    };
+    let found: Vec<_> = read_tree(dir).into_iter().filter_map(find).collect();
+    let [(path, at)] = found.try_into().expect("one file holds the bytes");
+    let mut file = fs::File::options().write(true).open(&path).unwrap();
+    file.seek(SeekFrom::Start(at as u64)).and_then(|_| file.write_all(&[bytes[0] ^ 1])).unwrap();
+    path
 }
 
 /// Bytes that do not compress, and differ for each seed.

@@ -262,11 +262,12 @@ mod tests {
         (vfs, audit_log)
     }
 
-    fn damaged(vfs: &MemVfs, at: u64) -> Evidence {
+    /// Flips a bit of the byte at `at`, and reads the audit log.
+    fn damaged(vfs: &MemVfs, at: u64, bit: u64) -> Evidence {
         let file = vfs.open(NAME, Access::ReadWrite).unwrap();
         let mut byte = [0];
         read_or_fill(&file, &mut byte, at).unwrap();
-        write_all_at::<MemVfs>(&file, &[byte[0] ^ 1], at).unwrap();
+        write_all_at::<MemVfs>(&file, &[byte[0] ^ 1 << bit], at).unwrap();
         read(vfs, &STORE).unwrap()
     }
 
@@ -286,12 +287,7 @@ mod tests {
     fn any_bit_flip_is_detected_and_loses_no_event() {
         let (vfs, _) = audit_log(5);
         for bit in 0..4 * Slot::LEN as u64 * 8 {
-            let copy = MemVfs::from_image(vfs.image());
-            let file = copy.open(NAME, Access::ReadWrite).unwrap();
-            let mut byte = [0];
-            read_or_fill(&file, &mut byte, bit / 8).unwrap();
-            write_all_at::<MemVfs>(&file, &[byte[0] ^ 1 << (bit % 8)], bit / 8).unwrap();
-            let found = read(&copy, &STORE).unwrap();
+            let found = damaged(&MemVfs::from_image(vfs.image()), bit / 8, bit % 8);
             assert_eq!(found.events.len(), 5, "bit {bit}");
             assert_eq!(found.half, [bit / 8 / Slot::LEN as u64 + 1], "bit {bit}");
         }
@@ -301,8 +297,8 @@ mod tests {
     fn missing_events_are_reported() {
         let (vfs, _) = audit_log(5);
         let two = 2 * Slot::LEN as u64 + 50;
-        damaged(&vfs, two);
-        let found = damaged(&vfs, SECOND_RING + two);
+        damaged(&vfs, two, 0);
+        let found = damaged(&vfs, SECOND_RING + two, 0);
         assert_eq!((found.gone.clone(), found.newest()), (vec![3], 5));
         assert!(found.fault(5).is_some_and(|what| what.contains("gone")));
         // The high-water file's event number reveals an older copy of the whole file.
@@ -338,7 +334,7 @@ mod tests {
     fn a_corrupt_copy_is_repaired_with_the_next_event() {
         let (vfs, audit_log) = audit_log(4);
         drop(audit_log);
-        let found = damaged(&vfs, Slot::LEN as u64 + 9);
+        let found = damaged(&vfs, Slot::LEN as u64 + 9, 0);
         assert_eq!(found.fault(4), Some("a copy of an event, from the other"));
         let next = AuditLog::open(&vfs, &STORE, Epoch(4), &found, 4).unwrap();
         next.note(Event::new(Act::Mended, NAME, 0..FILE_LEN)).unwrap();

@@ -14,6 +14,7 @@ use seawall_format::snapshot::{ChunkBytes, ManifestBytes, VERSION};
 use seawall_format::types::{Digest, GroupId, Identity, Incarnation, LogId};
 
 use super::builder::{SealedSnapshot, SnapshotBuilder};
+use super::collect::{SweepResult, load, sweep};
 use super::reader::{SnapshotReader, verify};
 use super::usage::ChunkUse;
 use super::{DIR, SnapshotFault, SnapshotSpec};
@@ -82,10 +83,22 @@ fn publish<V: Vfs>(vfs: &V, known: &Known, index: u64, bytes: &[u8]) -> Digest {
     digest
 }
 
+/// A new disk with one published snapshot.
+fn published(bytes: &[u8]) -> (MemVfs, Known, Digest) {
+    let (vfs, known) = (disk(), Known::default());
+    let digest = publish(&vfs, &known, 1, bytes);
+    (vfs, known, digest)
+}
+
 fn read<V: Vfs>(vfs: &V, digest: Digest) -> io::Result<Vec<u8>> {
     let mut out = Vec::new();
     SnapshotReader::open(vfs, &WHO, digest)?.read_to_end(&mut out)?;
     Ok(out)
+}
+
+/// Makes every call of a kind fail.
+fn fail_all(vfs: &MemVfs, kind: CallKind, fault: Fault) {
+    vfs.set_faults(Some(Arc::new(move |call| (call.kind == kind).then_some(fault))));
 }
 
 /// Makes call number `at` fail, and records its kind.
@@ -106,18 +119,21 @@ fn fault(error: &io::Error) -> SnapshotFault {
     error.get_ref().and_then(|e| e.downcast_ref::<SnapshotFault>()).expect("a snapshot fault").clone()
 }
 
-/// The disk after a power loss that keeps only what is synced.
-fn power_loss(vfs: &MemVfs) -> MemVfs {
-    let vfs = MemVfs::from_image(vfs.durable_image());
+/// A disk with these files that tracks what has been synced.
+fn disk_of(image: Image) -> MemVfs {
+    let vfs = MemVfs::from_image(image);
     vfs.track();
     vfs
 }
 
-/// The disk after the process died.
-fn killed(vfs: &MemVfs) -> MemVfs {
-    let vfs = MemVfs::from_image(vfs.image());
-    vfs.track();
-    vfs
+/// The disk after a power loss that keeps only what is synced.
+fn power_loss(vfs: &MemVfs) -> MemVfs {
+    disk_of(vfs.durable_image())
+}
+
+/// Sweeps the disk as an open does that finds these snapshot pointers.
+fn swept(vfs: &MemVfs, live: &[Digest]) -> SweepResult {
+    sweep(vfs, &mut load(vfs, &WHO, live), |_, _| Ok(())).unwrap()
 }
 
 fn files(image: &Image) -> Vec<&str> {
@@ -187,8 +203,7 @@ fn incompressible_chunks_are_stored_uncompressed() {
 
 #[test]
 fn equal_chunks_are_stored_once() {
-    let (vfs, known) = (disk(), Known::default());
-    let first = publish(&vfs, &known, 1, &[noise(64, 1), noise(64, 1), noise(64, 2)].concat());
+    let (vfs, known, first) = published(&[noise(64, 1), noise(64, 1), noise(64, 2)].concat());
     assert_eq!(vfs.image().files.len(), 3, "two chunks and a manifest");
     vfs.record();
     let second = publish(&vfs, &known, 2, &[noise(64, 2), noise(64, 3)].concat());
@@ -202,8 +217,7 @@ fn equal_chunks_are_stored_once() {
 
 #[test]
 fn publishing_an_identical_snapshot_changes_no_file() {
-    let (vfs, known) = (disk(), Known::default());
-    let first = publish(&vfs, &known, 1, &noise(200, 1));
+    let (vfs, known, first) = published(&noise(200, 1));
     let before = vfs.image();
     let second = publish(&vfs, &known, 1, &noise(200, 1));
     assert_eq!((first, vfs.image()), (second, before));

@@ -12,8 +12,8 @@ use seawall::vfs::mem::{CallKind, Image, MemVfs};
 use seawall::{CreateOptions, Engine, Entry, Error, Index, Lost, Mirror, MirrorMode, Options, Store, Vote};
 use seawall_testkit::faults::{EIO, Inject};
 use seawall_testkit::fixtures::{
-    G, Log, dir_with_group, locate, new_store, newest_segment, open_intact_dir, segments_of, staged,
-    with_group, without_threads,
+    G, Log, corrupt_dir, dir_with_group, edit, locate, new_store, newest_segment, open_intact_dir, refusal,
+    segments_of, staged, with_group, without_threads, written_from,
 };
 
 fn small() -> CreateOptions {
@@ -103,11 +103,7 @@ fn a_linked_segment_is_not_repaired_in_place() {
 #[test]
 fn a_corrupt_segment_is_copied_instead_of_linked() {
     let (_home, engine, dir, copy) = running();
-    let find = |(path, bytes): (PathBuf, Vec<u8>)| {
-        Some((path, bytes.windows(64).position(|part| *part == LOG.entry(3).data[..64])?))
-    };
-    let (path, at) = files(&dir).0.into_iter().find_map(find).unwrap();
-    fs::File::options().write(true).open(&path).unwrap().write_all_at(b"bad", at as u64).unwrap();
+    let path = corrupt_dir(&dir, &LOG.entry(3).data[..64]);
     let before = fs::read(&path).unwrap();
     engine.checkpoint(&copy).unwrap();
     assert!(fs::read(&path).unwrap() == before && !files(&dir).1.contains(&path));
@@ -163,12 +159,10 @@ fn a_restored_node_votes_once_it_has_caught_up() {
     let (home, engine, _, copy) = running();
     engine.checkpoint(&copy).unwrap();
     let [node, again] = ["node", "again"].map(|name| {
-        Backup::of(&copy)
-            .unwrap()
-            .write_to(home.path().join(name), Purpose::Replacement, &|_, _| ())
-            .unwrap();
-        assert_eq!(whole(&home.path().join(name)), 21);
-        open_intact_dir(home.path().join(name), Options::default())
+        let dir = home.path().join(name);
+        Backup::of(&copy).unwrap().write_to(&dir, Purpose::Replacement, &|_, _| ()).unwrap();
+        assert_eq!(whole(&dir), 21);
+        open_intact_dir(dir, Options::default())
     });
     assert_ne!(node.rejoin_token(G).unwrap(), again.rejoin_token(G).unwrap());
     for index in [22, 23] {
@@ -206,11 +200,9 @@ fn a_truncated_entry_does_not_stand_in_for_one_of_a_missing_segment() {
             drop(engine)
         }
         Vfs::remove(&vfs, &missing).unwrap();
-        let Err(Error::Corrupt { report }) = Engine::open_in(vfs, without_threads()) else {
-            panic!("{ending}: not refused")
-        };
+        let lost = refusal(Engine::open_in(vfs, without_threads()));
         let to = Index(if goes_on { 2 } else { 3 });
-        assert_eq!(report.lost, [Lost::Entries { group: G, from: Index(1), to, term: None }], "{ending}");
+        assert_eq!(lost, [Lost::Entries { group: G, from: Index(1), to, term: None }], "{ending}");
     }
 }
 
@@ -269,17 +261,19 @@ fn newest_file(image: &Image) -> (String, Vec<u8>) {
     (name.clone(), image.read(&name).unwrap())
 }
 
+/// A copy of one of the backup's files, which holds these bytes.
+fn copy_of(backup: &Backup, name: &str, bytes: Vec<u8>) -> BackupFile {
+    BackupFile::new(backup.files()[name].bytes(), move |out, at| {
+        out.copy_from_slice(&bytes[usize::try_from(at).unwrap()..][..out.len()]);
+        Ok(())
+    })
+}
+
 #[test]
 fn a_copy_that_needs_repair_from_a_duplicate_frame_or_parity_is_rejected() {
     let (vfs, engine) = with_a_large_state();
     let (backup, (name, bytes)) = (engine.backup().unwrap(), newest_file(&vfs.image()));
-    let check = |bytes: Vec<u8>| {
-        let copy = BackupFile::new(backup.files()[&name].bytes(), move |out, at| {
-            out.copy_from_slice(&bytes[usize::try_from(at).unwrap()..][..out.len()]);
-            Ok(())
-        });
-        backup.check(&name, &copy)
-    };
+    let check = |bytes| backup.check(&name, &copy_of(&backup, &name, bytes));
     check(bytes.clone()).unwrap();
     for at in IN_A_CHECKPOINT {
         let mut bytes = bytes.clone();
@@ -295,10 +289,7 @@ fn a_copy_with_a_destroyed_frame_is_rejected() {
     let (backup, (name, mut bytes)) = (engine.backup().unwrap(), newest_file(&vfs.image()));
     let frame = locate(&vfs.image(), &LOG.entry(2).data).1 / 512 * 512;
     bytes[frame..frame + 512].fill(0);
-    let copy = BackupFile::new(backup.files()[&name].bytes(), move |out, at| {
-        out.copy_from_slice(&bytes[usize::try_from(at).unwrap()..][..out.len()]);
-        Ok(())
-    });
+    let copy = copy_of(&backup, &name, bytes);
     assert!(matches!(backup.check_or_carry(&name, &copy), Err(Error::Damaged { .. })));
 }
 
@@ -309,12 +300,9 @@ fn a_state_header_torn_during_recovery_is_not_corruption_in_a_backup() {
         crashed.fail(EIO, |call| call.kind == CallKind::SyncData && call.path.ends_with(".seg"));
         assert!(Engine::open_in(crashed.clone(), without_threads()).is_err());
         let mut image = crashed.image();
-        let (name, mut bytes) = newest_file(&image);
-        bytes[at] ^= 1;
-        image.put(&name, &bytes);
-        let restored = MemVfs::new();
-        let backup = Backup::of_vfs(MemVfs::from_image(image)).unwrap();
-        backup.write_in(&restored, Purpose::Original, &|_, _| ()).unwrap();
+        let name = newest_segment(&image);
+        edit(&mut image, &name, |bytes| bytes[at] ^= 1);
+        let restored = written_from(&image, Purpose::Original);
         let (engine, report) = Engine::open_in(restored.clone(), without_threads()).unwrap();
         assert!(!report.is_alarm() && engine.group(G).unwrap().last == LOG.entry(1).id, "{report}");
         assert_eq!(Store::open_read_only_in(restored).unwrap().0.verify().unwrap().damage, [], "byte {at}");

@@ -3,7 +3,7 @@
 mod gaps;
 mod repair;
 
-use std::io::Write;
+use std::time::Duration;
 
 use seawall::internals::look;
 use seawall::vfs::mem::{CallKind, Image, MemVfs};
@@ -15,10 +15,10 @@ use seawall::{
 use seawall_format::layout::Field;
 use seawall_format::types::Shape;
 use seawall_format::{frame, mend, segment};
-use seawall_testkit::faults::{EIO, Inject};
+use seawall_testkit::faults::{EIO, Inject, within};
 use seawall_testkit::fixtures::{
     G, Log, OTHER, compact_to, corrupt, corrupt_image, durably, edit, names_ending, new_store,
-    newest_segment, open_intact, segments_of, small_chunks, snapshot_content, staged,
+    newest_segment, open_intact, refusal, segments_of, small_chunks, snapshot_content, staged, stored,
 };
 
 const LOG: Log = Log::text(20);
@@ -51,6 +51,12 @@ fn crashed() -> Image {
     let (vfs, engine) = store();
     drop(engine);
     vfs.image()
+}
+
+/// Simulates a crash: drops the engine, and opens a copy of its disk.
+fn reopen(vfs: &MemVfs, engine: Engine<MemVfs>) -> (MemVfs, Engine<MemVfs>, Vec<Lost>) {
+    drop(engine);
+    open(&vfs.image())
 }
 
 fn open(image: &Image) -> (MemVfs, Engine<MemVfs>, Vec<Lost>) {
@@ -141,20 +147,18 @@ fn repair_accepts_only_the_original_bytes() {
     assert!(engine.repair(G, &LOG.entry(2)).unwrap());
     assert_eq!(engine.lost(), [lost(3, 3)]);
     assert_eq!(engine.read(G, Index(1)..Index(3), u64::MAX).unwrap(), [LOG.entry(1), LOG.entry(2)]);
-    drop(engine);
 
     // What is not repaired yet is still known after a restart.
-    let (vfs, engine, named) = open(&vfs.image());
+    let (vfs, engine, named) = reopen(&vfs, engine);
     assert_eq!(named, [lost(3, 3)]);
     assert_eq!(engine.repair_range(G, &[LOG.entry(2), LOG.entry(3)]).unwrap(), 1);
     engine.save_vote(G, Vote::new(2, 0, *b"v")).unwrap();
     engine.append(G, &[LOG.entry(6)]).unwrap();
     let kept = vfs.image().files.keys().filter(|n| n.starts_with("quarantine/")).count();
     assert_eq!(kept, 2, "the corrupt bytes are quarantined");
-    drop(engine);
-    let (_, engine, named) = open(&vfs.image());
+    let (_, engine, named) = reopen(&vfs, engine);
     assert_eq!(named, []);
-    assert_eq!(engine.read(G, Index(1)..Index(7), u64::MAX).unwrap(), LOG.entries(1..=6));
+    assert_eq!(stored(&engine, G), LOG.entries(1..=6));
 }
 
 #[test]
@@ -165,8 +169,7 @@ fn a_crash_inside_a_repair_leaves_the_old_file_or_the_new() {
         copy.fail(EIO, move |call| call.number >= calls);
         let done = engine.repair(G, &LOG.entry(2));
         copy.set_faults(None);
-        drop(engine);
-        let (after, engine, named) = open(&copy.image());
+        let (after, engine, named) = reopen(&copy, engine);
         assert!(named == [lost(2, 3)] || named == [lost(3, 3)], "after {calls} calls: {named:?}");
         assert!(!after.image().files.contains_key("repair.new"));
         engine.repair_range(G, &[LOG.entry(2), LOG.entry(3)]).unwrap();
@@ -206,8 +209,7 @@ fn corruption_in_a_sealed_segment_is_found_by_reading_and_repaired() {
     assert!(matches!(engine.read(G, Index(1)..Index(4), u64::MAX), Err(Error::Damaged { .. })));
     assert!(engine.repair(G, &LOG.entry(2)).unwrap());
     assert_eq!(engine.read(G, Index(1)..Index(4), u64::MAX).unwrap(), LOG.entries(1..=3));
-    drop(engine);
-    assert_eq!(open(&vfs.image()).2, []);
+    assert_eq!(reopen(&vfs, engine).2, []);
 }
 
 #[test]
@@ -243,8 +245,7 @@ fn corruption_found_by_a_scrub_is_remembered_after_a_restart() {
     assert!(named.contains(&lost(4, 4)) && named.len() == 2, "{named:?}");
     assert!(matches!(engine.save_vote(G, Vote::new(2, 0, *b"v")), Err(Error::Blocked { .. })));
     (6..=45).for_each(|index| assert!(engine.repair(OTHER, &LOG.entry(index)).unwrap()));
-    drop(engine);
-    let (vfs, engine, named) = open(&vfs.image());
+    let (vfs, engine, named) = reopen(&vfs, engine);
     assert_eq!(named, [lost(4, 4)]);
     // The finding is logged again before the audit log would overwrite it, not at every open.
     let newest = Store::evidence_in(&vfs).unwrap().newest();
@@ -253,8 +254,7 @@ fn corruption_found_by_a_scrub_is_remembered_after_a_restart() {
     assert_eq!(Store::evidence_in(&vfs).unwrap().newest(), newest);
     let (vfs, engine, _) = open(&vfs.image());
     assert!(engine.repair(G, &LOG.entry(4)).unwrap());
-    drop(engine);
-    assert_eq!(open(&vfs.image()).2, []);
+    assert_eq!(reopen(&vfs, engine).2, []);
 }
 
 #[test]
@@ -276,15 +276,11 @@ fn a_corrupt_chunk_is_reported_with_its_byte_range() {
     engine.close().unwrap();
     let mut image = vfs.image();
     let chunk = names_ending(&image, ".chunk").remove(0);
-    let mut bytes = image.read(&chunk).unwrap();
-    *bytes.last_mut().unwrap() ^= 1;
-    image.put(&chunk, &bytes);
+    let len = image.files[&chunk].len;
+    edit(&mut image, &chunk, |bytes| *bytes.last_mut().unwrap() ^= 1);
     let (store, _) = Store::open_read_only_in(MemVfs::from_image(image)).unwrap();
     let damage = store.verify().unwrap().damage;
-    assert!(
-        damage.iter().any(|d| d.file == chunk && (d.from, d.to) == (0, bytes.len() as u64)),
-        "{damage:?}"
-    );
+    assert!(damage.iter().any(|d| d.file == chunk && (d.from, d.to) == (0, len)), "{damage:?}");
 }
 
 #[test]
@@ -303,9 +299,7 @@ fn a_read_only_open_flags_corrupt_entries() {
 #[test]
 fn the_strict_policy_refuses_to_open_a_corrupt_store() {
     let strict = Options { recovery: RecoveryPolicy::Refuse, ..small_chunks() };
-    let refused = Engine::open_in(MemVfs::from_image(corrupted()), strict).map(|_| ()).unwrap_err();
-    let Error::Corrupt { report } = refused else { panic!("{refused}") };
-    assert_eq!(report.lost, [lost(2, 3)]);
+    assert_eq!(refusal(Engine::open_in(MemVfs::from_image(corrupted()), strict)), [lost(2, 3)]);
 }
 
 #[test]
@@ -354,8 +348,7 @@ fn a_missing_chunk_blocks_its_group_until_a_snapshot_is_installed() {
     assert!(matches!(engine.save_vote(G, Vote::new(2, 0, *b"v")), Err(Error::Blocked { .. })));
     staged(&engine, G, LogId::new(4, 1), b"members", &[8; 2000]).install().unwrap();
     engine.save_vote(G, Vote::new(2, 0, *b"v")).unwrap();
-    drop(engine);
-    let (_, engine, named) = open(&vfs.image());
+    let (_, engine, named) = reopen(&vfs, engine);
     assert_eq!((named, engine.group(G).unwrap().first), (vec![], Index(5)));
 }
 
@@ -495,7 +488,7 @@ fn a_saved_watermark_distinguishes_corruption_from_a_torn_write() {
 
 #[test]
 fn the_watermark_is_saved_when_idle() {
-    let idle = Some(std::time::Duration::from_millis(1));
+    let idle = Some(Duration::from_millis(1));
     let options = Options { driver: Driver::Threads, mark_when_idle: idle, ..small_chunks() };
     let (vfs, engine) = one_group(options);
     let store = engine.identity().store;
@@ -503,11 +496,8 @@ fn the_watermark_is_saved_when_idle() {
     // After the watermark is saved, a single batch is enough to trigger the next save.
     for index in 6..=8 {
         let position = engine.status().durable;
-        let waited = (0..2000).find(|_| {
-            std::thread::sleep(std::time::Duration::from_millis(5));
-            reached() >= position
-        });
-        assert!(waited.is_some(), "the watermark was not saved before entry {index}");
+        let is_saved = within(Duration::from_secs(10), || reached() >= position);
+        assert!(is_saved, "the watermark was not saved before entry {index}");
         engine.append(G, &[LOG.entry(index)]).unwrap();
     }
 }
@@ -548,8 +538,7 @@ fn a_snapshot_is_repaired_chunk_by_chunk() {
     assert_eq!(acts(&vfs), [Act::Created, Act::Found, Act::Found, Act::RestoredChunk, Act::RestoredChunk]);
     let kept = vfs.image().files.keys().filter(|n| n.starts_with("quarantine/")).count();
     assert_eq!(kept, 1, "only the corrupt chunk is quarantined");
-    drop(engine);
-    let (_, engine, named) = open(&vfs.image());
+    let (_, engine, named) = reopen(&vfs, engine);
     assert_eq!(named, []);
     assert_eq!(snapshot_content(&engine, G).len(), 1300);
 }
@@ -639,13 +628,9 @@ fn a_corrupt_entry_removed_by_the_last_records_is_not_lost() {
     let acts: [fn(&Engine<MemVfs>); 4] = [
         |engine| engine.truncate_suffix(G, Index(3)).unwrap(),
         |engine| {
-            let mut batch = WriteBatch::new();
-            batch.truncate_suffix(G, Index(3)).append(G, Entry::command(3, 2, *b"another"));
-            durably(engine, &batch);
+            durably(engine, WriteBatch::new().truncate_suffix(G, Index(3)).append(G, LOG.term(2).entry(3)))
         },
-        |engine| {
-            compact_to(engine, G, LogId::new(4, 1));
-        },
+        |engine| compact_to(engine, G, LogId::new(4, 1)),
         |engine| engine.remove_group(G).unwrap(),
     ];
     for (n, act) in acts.into_iter().enumerate() {
@@ -656,8 +641,7 @@ fn a_corrupt_entry_removed_by_the_last_records_is_not_lost() {
         corrupt_image(&mut image, &LOG.entry(3).data);
         let (vfs, engine, named) = open(&image);
         assert_eq!(named, [], "act {n}");
-        drop(engine);
-        assert_eq!(open(&vfs.image()).2, [], "act {n}, opened again");
+        assert_eq!(reopen(&vfs, engine).2, [], "act {n}, opened again");
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use seawall::internals::look;
 use seawall::vfs::mem::{CallKind, MemVfs, Op};
-use seawall::vfs::{Access, File, Vfs, read_exact_at, write_all_at};
+use seawall::vfs::{Access, File, Vfs, write_all_at};
 use seawall::{
     CreateOptions, Digest, Driver, Engine, Entry, Error, GroupId, Index, LogId, Lost, Options, Outcome,
     Position, RollbackGuard, Store, Vote, WriteBatch,
@@ -15,8 +15,9 @@ use seawall_format::segment::{file_name, parse_name};
 use seawall_format::types::Shape;
 use seawall_testkit::faults::{EIO, Inject};
 use seawall_testkit::fixtures::{
-    G, Log, aligned_segments_of, compact_to, durably, new_store, newest_segment, open_intact, segments_of,
-    small_chunks, snapshot_content, staged, with_group,
+    G, Log, aligned_segments_of, compact_to, dir_with_group, durably, locate, names_ending, new_store,
+    newest_segment, open_intact, refusal, segments_of, small_chunks, snapshot_content, staged, stored,
+    submit, with_group,
 };
 
 fn small() -> CreateOptions {
@@ -31,17 +32,16 @@ fn fresh() -> (MemVfs, Engine<MemVfs>) {
     (vfs, engine)
 }
 
+fn shape_of(engine: &Engine<MemVfs>) -> Shape {
+    Shape { identity: engine.identity(), unit: small().unit, size: small().segment_bytes, halvings: 0 }
+}
+
 fn reopen(vfs: &MemVfs, engine: Engine<MemVfs>) -> Engine<MemVfs> {
     drop(engine);
     open_intact(vfs, small_chunks())
 }
 
 const LOG: Log = Log::text(18);
-
-fn stored(engine: &Engine<MemVfs>) -> Vec<Entry> {
-    let status = engine.group(G).unwrap();
-    engine.read(G, status.first..status.last.index.next(), u64::MAX).unwrap()
-}
 
 #[test]
 fn acknowledged_writes_survive_a_reopen() {
@@ -52,16 +52,16 @@ fn acknowledged_writes_survive_a_reopen() {
     engine.truncate_suffix(G, Index(3)).unwrap();
     engine.append(G, &[LOG.term(2).entry(3)]).unwrap();
     let before = engine.group(G).unwrap();
-    let entries = stored(&engine);
+    let entries = stored(&engine, G);
     let engine = reopen(&vfs, engine);
     assert_eq!(engine.group(G).unwrap(), before);
-    assert_eq!(stored(&engine), entries);
+    assert_eq!(stored(&engine, G), entries);
     let engine = reopen(&vfs, engine);
     assert_eq!(engine.group(G).unwrap(), before);
     engine.close().unwrap();
     let (engine, report) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
     assert!(report.clean && report.maybe_acked.is_none());
-    assert_eq!(stored(&engine), entries);
+    assert_eq!(stored(&engine, G), entries);
 }
 
 /// Simulates a power loss, which keeps only synced data, after each vote and each reopen.
@@ -74,7 +74,7 @@ fn acknowledged_writes_survive_a_power_loss() {
             Engine::open_in(MemVfs::from_image(vfs.durable_image()), small_chunks()).unwrap();
         assert!(!report.is_alarm(), "{index}: {report}");
         assert_eq!(engine.group(G).unwrap().vote, Some(Vote::new(index, 0, *b"v")));
-        assert_eq!(stored(&engine).len() as u64, index);
+        assert_eq!(stored(&engine, G).len() as u64, index);
     };
     for index in 1..=60 {
         engine.append(G, &[Entry::command(index, 1, vec![b'e'; 1_000])]).unwrap();
@@ -99,12 +99,12 @@ fn many_segments_rotate_reopen_and_recycle() {
             engine.save_vote(G, Vote::new(i, 0, *b"v")).unwrap();
         }
     }
-    assert_eq!(stored(&engine).len(), 400);
+    assert_eq!(stored(&engine, G).len(), 400);
     assert!(engine.status().segments > 5);
     compact_to(&engine, G, LogId::new(390, 1));
     assert!(engine.status().segments <= 2, "{:?}", engine.status().segments);
     let engine = reopen(&vfs, engine);
-    assert_eq!(stored(&engine).len(), 10);
+    assert_eq!(stored(&engine, G).len(), 10);
     assert_eq!(engine.group(G).unwrap().vote.unwrap().key.term.0, 360);
     assert!(matches!(engine.read(G, Index(3)..Index(4), 9), Err(Error::Compacted { .. })));
     assert!(matches!(engine.read(G, Index(400)..Index(402), 999), Err(Error::PastEnd { .. })));
@@ -160,8 +160,7 @@ fn a_segment_is_kept_until_the_truncation_that_emptied_it_is_durable() {
 #[test]
 fn adjacent_segments_link_to_each_other() {
     let (vfs, mut engine) = fresh();
-    let shape =
-        Shape { identity: engine.identity(), unit: small().unit, size: small().segment_bytes, halvings: 0 };
+    let shape = shape_of(&engine);
     for index in 1..=300 {
         engine.append(G, &[LOG.entry(index)]).unwrap();
         if index % 50 == 0 {
@@ -196,18 +195,10 @@ fn a_corrupt_vote_is_recovered_from_its_duplicate_frame() {
         if marked {
             engine.maintain().unwrap();
         }
-        let shape = Shape {
-            identity: engine.identity(),
-            unit: small().unit,
-            size: small().segment_bytes,
-            halvings: 0,
-        };
+        let shape = shape_of(&engine);
         drop(engine);
-        let name = vfs.list("").unwrap().into_iter().rfind(|name| name.ends_with(".seg")).unwrap();
-        let file = vfs.open(&name, Access::ReadWrite).unwrap();
-        let mut bytes = vec![0; usize::try_from(shape.size).unwrap()];
-        read_exact_at(&file, &mut bytes, 0).unwrap();
-        let at = bytes.windows(vote.data.len()).position(|window| *window == *vote.data).unwrap() as u64;
+        let (name, at) = locate(&vfs.image(), &vote.data);
+        let (file, at) = (vfs.open(&name, Access::ReadWrite).unwrap(), at as u64);
         write_all_at::<MemVfs>(&file, b"W", at).unwrap();
         let unit = u64::from(shape.unit);
         let first = at / unit * unit;
@@ -331,10 +322,7 @@ fn snapshots_are_published_read_installed_and_retired() {
 #[test]
 fn a_closed_store_has_no_file_of_a_replaced_snapshot() {
     for driver in [Driver::Caller, Driver::Threads] {
-        let (vfs, engine) = fresh();
-        drop(engine);
-        let options = Options { driver, ..small_chunks() };
-        let (engine, _) = Engine::open_in(vfs.clone(), options).unwrap();
+        let (vfs, engine) = with_group(&small(), Options { driver, ..small_chunks() });
         engine.append(G, &[LOG.entry(1)]).unwrap();
         for byte in 0..4 {
             let bytes: Vec<u8> = (0..40 * 512u32).map(|n| ((n / 512) as u8) ^ (64 * byte)).collect();
@@ -397,7 +385,7 @@ fn a_recreated_group_inherits_nothing_from_the_old_one() {
     assert_eq!(engine.group(G).unwrap().last, LogId::default());
     engine.append(G, &[LOG.term(7).entry(1)]).unwrap();
     let engine = reopen(&vfs, engine);
-    assert_eq!(stored(&engine), [LOG.term(7).entry(1)]);
+    assert_eq!(stored(&engine, G), [LOG.term(7).entry(1)]);
 }
 
 #[test]
@@ -412,7 +400,7 @@ fn flushes_overlap_and_acknowledge_in_order() {
     assert_eq!((one.outcome(), two.outcome()), (Some(Outcome::Durable), Some(Outcome::Durable)));
     assert_eq!(engine.group(G).unwrap().durable_last, Index(2));
     let engine = reopen(&vfs, engine);
-    assert_eq!(stored(&engine).len(), 2);
+    assert_eq!(stored(&engine, G).len(), 2);
 }
 
 /// Dropping a flush completes it: as `Durable` if it was synced, otherwise as `Unknown`. An fsync error is reported.
@@ -479,15 +467,12 @@ fn threads_share_syncs_on_a_real_disk() {
             scope.spawn(move || {
                 let group = GroupId(g);
                 engine.create_group(group).unwrap();
-                for i in 1..=50 {
-                    engine.append(group, &[LOG.entry(i)]).unwrap();
-                }
+                LOG.of(group).append(engine, 1..=50);
             });
         }
     });
     for i in 51..=60 {
-        let mut batch = WriteBatch::new();
-        batch.append(GroupId(0), LOG.entry(i));
+        let batch = LOG.of(GroupId(0)).batch([i]);
         let (called, signalled) = (called.clone(), signalled.clone());
         let callback = move |o| called.lock().unwrap().push((i, o));
         match i % 3 {
@@ -518,10 +503,8 @@ fn a_frame_of_several_pieces_reads_back() {
     let sizes = [vec![0, 3 << 20, 1, 40_000, 0], vec![300; 9000], std::iter::repeat_n(65_537, 40).collect()];
     for unit in [512, 4096] {
         let store = dir.path().join(unit.to_string());
-        Engine::create(&store, &CreateOptions { segment_bytes: 16 << 20, unit, ..CreateOptions::new(1, 1) })
-            .unwrap();
-        let (engine, _) = Engine::open(&store, Options::default()).unwrap();
-        engine.create_group(G).unwrap();
+        let create = CreateOptions { unit, ..aligned_segments_of(16 << 20) };
+        let engine = dir_with_group(&store, &create, Options::default());
         let mut all = Vec::new();
         for sizes in &sizes {
             let next = all.len() as u64 + 1;
@@ -533,13 +516,11 @@ fn a_frame_of_several_pieces_reads_back() {
             engine.append(G, &entries).unwrap();
             all.extend(entries);
         }
-        let present =
-            |engine: &Engine| engine.read(G, Index(1)..engine.group(G).unwrap().last.index.next(), u64::MAX);
-        assert!(present(&engine).unwrap() == all);
+        assert!(stored(&engine, G) == all);
         drop(engine);
         let (engine, report) = Engine::open(&store, Options::default()).unwrap();
         assert!(!report.clean, "{report:?}");
-        assert!(present(&engine).unwrap() == all);
+        assert!(stored(&engine, G) == all);
         engine.close().unwrap();
     }
 }
@@ -563,16 +544,10 @@ fn a_hung_preallocation_does_not_block_commits() {
 #[test]
 fn in_flight_bytes_return_to_zero_after_a_batch_without_payload() {
     let (_, engine) = fresh();
-    let mut flushes = Vec::new();
-    let mut submit = |batch: &mut WriteBatch| {
-        let batch = std::mem::take(batch);
-        let ticket = engine.write(batch).unwrap();
-        flushes.push(engine.begin_flush().unwrap().unwrap());
-        ticket
-    };
-    let append = submit(WriteBatch::new().append(G, LOG.entry(1)));
-    let commit = submit(WriteBatch::new().commit(G, Index(1)));
-    flushes.into_iter().for_each(|flush| flush.sync().acknowledge().unwrap());
+    let begin = |batch: &WriteBatch| (submit(&engine, batch), engine.begin_flush().unwrap().unwrap());
+    let (append, first) = begin(&LOG.batch([1]));
+    let (commit, second) = begin(WriteBatch::new().commit(G, Index(1)));
+    [first, second].into_iter().for_each(|flush| flush.sync().acknowledge().unwrap());
     assert_eq!([append.wait(), commit.wait()], [Outcome::Durable; 2]);
     assert_eq!(engine.status().in_flight_bytes, 0);
 }
@@ -589,9 +564,8 @@ fn a_missing_newest_segment_is_reported() {
     let mut image = vfs.image();
     let newest = newest_segment(&image);
     image.files.remove(&newest);
-    let refused = Engine::open_in(MemVfs::from_image(image.clone()), small_chunks()).map(|_| ()).unwrap_err();
-    let Error::Corrupt { report } = refused else { panic!("{refused}") };
-    assert_eq!(report.lost, [seawall::Lost::File { name: newest }]);
+    let lost = refusal(Engine::open_in(MemVfs::from_image(image.clone()), small_chunks()));
+    assert_eq!(lost, [Lost::File { name: newest }]);
     // If the high-water file is missing too, the end of the log is unknown, and that is reported.
     image.files.remove("HIGHWATER");
     let (_, report) = Engine::open_in(MemVfs::from_image(image), small_chunks()).unwrap();
@@ -603,13 +577,10 @@ fn a_missing_middle_segment_is_reported_as_lost_entries() {
     let (vfs, engine) = fresh();
     LOG.append(&engine, 1..=100);
     drop(engine);
-    let names = vfs.list("").unwrap();
-    let segments: Vec<_> = names.iter().filter(|name| name.ends_with(".seg")).collect();
-    vfs.remove(segments[1]).unwrap();
-    let refused = Engine::open_in(vfs, small_chunks()).map(drop).unwrap_err();
-    let Error::Corrupt { report } = refused else { panic!("{refused}") };
-    let [Lost::Entries { group: G, from, to, .. }] = report.lost[..] else { panic!("{report}") };
-    assert!(Index(1) < from && from < to && to < Index(100), "{report}");
+    vfs.remove(&names_ending(&vfs.image(), ".seg")[1]).unwrap();
+    let lost = refusal(Engine::open_in(vfs, small_chunks()));
+    let [Lost::Entries { group: G, from, to, .. }] = lost[..] else { panic!("{lost:?}") };
+    assert!(Index(1) < from && from < to && to < Index(100), "{lost:?}");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //! consistent, usable store or report the problem.
 
 use seawall::internals::{SegmentFact, hostile, look};
-use seawall::vfs::mem::MemVfs;
+use seawall::vfs::mem::{MemFile, MemVfs};
 use seawall::vfs::{Access, File, Vfs, write_all_at};
 use seawall::{
     CreateOptions, Digest, Engine, Entry, Epoch, Error, Incarnation, Index, LeaderTag, LogId, Lost, Position,
@@ -16,7 +16,7 @@ use seawall_format::segment::{Header, file_name, parse_name};
 use seawall_format::state::{Checkpoint, Group, Groups};
 use seawall_format::types::{END, FULL, Shape};
 use seawall_format::{evidence, mend};
-use seawall_testkit::fixtures::{G, open_intact, segments_of, without_threads};
+use seawall_testkit::fixtures::{G, open_intact, refusal, segments_of, stored, without_threads};
 
 fn created() -> (MemVfs, Shape) {
     let vfs = MemVfs::new();
@@ -53,11 +53,22 @@ fn with_frames(batches: &[Vec<Record>]) -> (MemVfs, Position) {
     (vfs, first)
 }
 
+/// Writes a frame, and its duplicate if it has one.
+fn write_frame(file: &MemFile, draft: &Draft<'_>, place: &frame::Place) -> frame::Header {
+    let mut encoded = frame::encode(draft, place);
+    let header = encoded.header;
+    write_all_at::<MemVfs>(file, &encoded.bytes, u64::from(header.offset)).unwrap();
+    if header.twin > 0 {
+        encoded.make_twin(place.salt());
+        write_all_at::<MemVfs>(file, &encoded.bytes, u64::from(header.offset + header.twin)).unwrap();
+    }
+    header
+}
+
 /// Appends one forged frame per batch to the newest segment.
 fn add_frames(vfs: &MemVfs, shape: &Shape, batches: &[Vec<Record>]) -> Position {
     let fact = newest(vfs, shape);
     let scan = fact.scan.unwrap();
-    let place = scan.header.place();
     let (mut offset, mut position, mut chain) = (scan.offset, scan.position, scan.chain);
     let file = vfs.open(&file_name(fact.id), Access::ReadWrite).unwrap();
     for records in batches {
@@ -73,13 +84,7 @@ fn add_frames(vfs: &MemVfs, shape: &Shape, batches: &[Vec<Record>]) -> Position 
             twin: false,
             apart: usize::MAX,
         };
-        let mut encoded = frame::encode(&draft, &place);
-        write_all_at::<MemVfs>(&file, &encoded.bytes, u64::from(offset)).unwrap();
-        let header = encoded.header;
-        if header.twin > 0 {
-            encoded.make_twin(place.salt());
-            write_all_at::<MemVfs>(&file, &encoded.bytes, u64::from(offset + header.twin)).unwrap();
-        }
+        let header = write_frame(&file, &draft, &scan.header.place());
         (offset, position, chain) = (offset + header.span(), header.last(), header.chain_after());
     }
     scan.position.next()
@@ -179,8 +184,7 @@ fn unsound() -> Vec<(&'static str, Vec<Vec<Record>>, u64)> {
 fn read_all(engine: &Engine<MemVfs>) {
     for group in engine.groups() {
         let status = engine.group(group).unwrap();
-        let entries = engine.read(group, status.first..status.last.index.next(), u64::MAX).unwrap();
-        assert_eq!(entries.len() as u64, status.last.index.0 - status.purged.index.0);
+        assert_eq!(stored(engine, group).len() as u64, status.last.index.0 - status.purged.index.0);
     }
 }
 
@@ -297,15 +301,9 @@ fn begin(vfs: &MemVfs, header: &Header, group: Group, twin: bool) {
         twin,
         apart: usize::MAX,
     };
-    let place = header.place();
-    let mut encoded = frame::encode(&draft, &place);
     let file = vfs.open(&file_name(segment), Access::ReadWrite).unwrap();
     write_all_at::<MemVfs>(&file, &header.encode(), 0).unwrap();
-    write_all_at::<MemVfs>(&file, &encoded.bytes, u64::from(header.unit)).unwrap();
-    if twin {
-        encoded.make_twin(place.salt());
-        write_all_at::<MemVfs>(&file, &encoded.bytes, u64::from(header.unit + encoded.header.twin)).unwrap();
-    }
+    write_frame(&file, &draft, &header.place());
 }
 
 /// The state at the durable watermark is too large for a state header and its duplicate. A record above the watermark
@@ -401,6 +399,6 @@ fn a_header_with_a_higher_segment_id_reports_that_segment_missing() {
     let file = vfs.open(&file_name(fact.id), Access::ReadWrite).unwrap();
     write_all_at::<MemVfs>(&file, &header.encode(), 0).unwrap();
     // The file has no live data. If this open succeeded it would recycle the file, and the next open would fail.
-    let Err(Error::Corrupt { report }) = Engine::open_in(vfs, without_threads()) else { panic!("it opened") };
-    assert_eq!(report.lost, [Lost::File { name: file_name(SegmentId(99)) }]);
+    let lost = refusal(Engine::open_in(vfs, without_threads()));
+    assert_eq!(lost, [Lost::File { name: file_name(SegmentId(99)) }]);
 }

@@ -2,13 +2,10 @@
 
 use seawall::vfs::mem::{Image, MemVfs};
 use seawall::vfs::{Access, File, Vfs};
-use seawall::{
-    Act, Engine, GroupId, Index, LogId, Lost, MergePolicy, Mirror, MirrorMode, Options, RecoveryReport, Side,
-    Store, Vote,
-};
+use seawall::{Act, Engine, GroupId, Index, LogId, Lost, MergePolicy, Options, RecoveryReport, Store, Vote};
 use seawall_testkit::faults::Inject;
 use seawall_testkit::fixtures::{
-    G, Log, compact_to, corrupt, locate, new_store, segments_of, without_threads,
+    G, Log, compact_to, corrupt, locate, new_store, open_mirror, segments_of, without_threads,
 };
 
 /// The group whose entries fill most of each segment.
@@ -235,11 +232,7 @@ fn a_corrupt_entry_blocks_its_group_alone() {
 
 #[test]
 fn a_damaged_mirror_opens_with_both_disks_full() {
-    let open_both = |disks: &[MemVfs; 2]| {
-        let (disks, mirror) = (disks.clone(), Some(Mirror::new("second", MirrorMode::Both)));
-        let options = Options { merge: None, mirror, ..without_threads() };
-        Engine::open_mirrored_in(move |side| disks[usize::from(side == Side::Second)].clone(), options)
-    };
+    let open_both = |disks: &[MemVfs; 2]| open_mirror(disks, Options { merge: None, ..without_threads() });
     let disks = [MemVfs::from_image(store(true)), MemVfs::new()];
     let (engine, _) = open_both(&disks).unwrap();
     engine.save_vote(G, Vote::new(1, 0, *b"me")).unwrap();

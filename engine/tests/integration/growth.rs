@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use proptest::prelude::*;
-use seawall::vfs::mem::{CallKind, Fault, MemVfs};
+use seawall::vfs::mem::{CallKind, MemVfs};
 use seawall::{
     CreateOptions, Digest, Driver, Engine, Entry, Error, GroupId, Index, LogId, MergePolicy, Options,
     Outcome, Vote, WriteBatch,
 };
 use seawall_testkit::faults::{EIO, Inject};
-use seawall_testkit::fixtures::{Log, corrupt, durably, open_intact, without_threads};
+use seawall_testkit::fixtures::{Log, corrupt, durably, new_store, open_intact, without_threads};
 
 const G: GroupId = GroupId(0);
 const KIB: u64 = 1024;
@@ -20,9 +20,9 @@ fn open(vfs: &MemVfs, driver: Driver) -> Engine<MemVfs> {
 
 /// A store with one group, whose segments grow from `first` KiB to `full` KiB.
 fn fresh(first: u64, full: u64, unit: u32) -> (MemVfs, Engine<MemVfs>) {
-    let (vfs, first_segment_bytes, segment_bytes) = (MemVfs::new(), first * KIB, full * KIB);
-    let create = CreateOptions { first_segment_bytes, segment_bytes, unit, ..CreateOptions::new(1, 1) };
-    Engine::create_in(&vfs, &create).unwrap();
+    let (first_segment_bytes, segment_bytes) = (first * KIB, full * KIB);
+    let vfs =
+        new_store(&CreateOptions { first_segment_bytes, segment_bytes, unit, ..CreateOptions::new(1, 1) });
     let engine = open(&vfs, Driver::Caller);
     engine.create_group(G).unwrap();
     (vfs, engine)
@@ -357,8 +357,7 @@ proptest! {
 
 /// Flushes the queue with as many frames in flight as allowed. After each round, a copy must open on a full disk.
 fn write_all(vfs: &MemVfs, engine: &Engine<MemVfs>) {
-    let opening = [CallKind::Create, CallKind::Open];
-    vfs.set_faults(Some(Arc::new(move |call| opening.contains(&call.kind).then_some(Fault::Errno(5)))));
+    vfs.fail(EIO, |call| matches!(call.kind, CallKind::Create | CallKind::Open));
     loop {
         let flushes: Vec<_> = std::iter::from_fn(|| engine.begin_flush().unwrap()).collect();
         if flushes.is_empty() {

@@ -5,20 +5,18 @@ use seawall::vfs::mem::MemVfs;
 use seawall::{
     CreateOptions, Digest, Engine, Entry, Error, GroupId, Index, LogId, Options, Outcome, Vote, WriteBatch,
 };
-use seawall_testkit::fixtures::{G, compact_to, new_store, open_intact, without_threads};
+use seawall_testkit::fixtures::{
+    G, Log, compact_to, flush, new_store, open_intact, with_group, without_threads,
+};
 
-fn fresh(segment_bytes: u64, unit: u32, options: Options) -> (MemVfs, Engine<MemVfs>) {
-    let create = CreateOptions { segment_bytes, unit, seed: Some([3; 16]), ..CreateOptions::new(1, 1) };
-    let vfs = new_store(&create);
-    let (engine, _) = Engine::open_in(vfs.clone(), options).unwrap();
-    (vfs, engine)
+fn geometry(segment_bytes: u64, unit: u32) -> CreateOptions {
+    CreateOptions { segment_bytes, unit, seed: Some([3; 16]), ..CreateOptions::new(1, 1) }
 }
 
-/// Everything that is queued, written and synced on this thread.
-fn flush(engine: &Engine<MemVfs>) {
-    while let Some(flush) = engine.begin_flush().unwrap() {
-        flush.sync().acknowledge().unwrap();
-    }
+/// A store without groups.
+fn fresh(segment_bytes: u64, unit: u32) -> (MemVfs, Engine<MemVfs>) {
+    let vfs = new_store(&geometry(segment_bytes, unit));
+    (vfs.clone(), open_intact(&vfs, without_threads()))
 }
 
 fn vote(term: u64, len: usize) -> Vote {
@@ -27,7 +25,7 @@ fn vote(term: u64, len: usize) -> Vote {
 
 /// Every group votes in the same frame: in one batch or, if `apart`, in separate batches that are queued together.
 fn storm(segment_bytes: u64, groups: u64, apart: bool) {
-    let (vfs, engine) = fresh(segment_bytes, 4096, without_threads());
+    let (vfs, engine) = fresh(segment_bytes, 4096);
     for group in 1..=groups {
         drop(engine.write(WriteBatch::new().create_group(GroupId(group)).clone()).unwrap());
     }
@@ -60,8 +58,7 @@ fn an_election_storm_of_separate_batches_is_committed() {
 
 #[test]
 fn one_group_can_queue_many_votes_before_a_sync() {
-    let (_, engine) = fresh(1 << 20, 4096, without_threads());
-    engine.create_group(G).unwrap();
+    let (_, engine) = with_group(&geometry(1 << 20, 4096), without_threads());
     for term in 1..=2_000 {
         drop(engine.write(WriteBatch::new().vote(G, vote(term, 11)).clone()).unwrap());
     }
@@ -71,7 +68,7 @@ fn one_group_can_queue_many_votes_before_a_sync() {
 
 #[test]
 fn every_admitted_group_has_space_to_vote() {
-    let (_, engine) = fresh(64 << 10, 512, without_threads());
+    let (_, engine) = fresh(64 << 10, 512);
     let taken = (1..).find(|group| match engine.create_group(GroupId(*group)) {
         Ok(()) => false,
         Err(Error::StateFull { size, limit }) => {
@@ -121,8 +118,7 @@ fn create_rejects_segments_too_small_for_a_vote_and_an_entry() {
 
 #[test]
 fn indexes_above_the_maximum_are_rejected() {
-    let (vfs, engine) = fresh(64 << 10, 512, without_threads());
-    engine.create_group(G).unwrap();
+    let (vfs, engine) = with_group(&geometry(64 << 10, 512), without_threads());
     let last = Index::LAST.next();
     let out_of_range = |result: Result<(), Error>| {
         assert!(matches!(result, Err(Error::OutOfRange { index, .. }) if index == last), "{result:?}");
@@ -155,11 +151,8 @@ fn indexes_above_the_maximum_are_rejected() {
 fn maximum_limits_and_timeouts_do_not_overflow() {
     let highest =
         Options { max_in_flight_bytes: u64::MAX, max_in_flight_entries: u64::MAX, ..without_threads() };
-    let (_, engine) = fresh(64 << 10, 512, highest);
-    engine.create_group(G).unwrap();
-    let mut batch = WriteBatch::new();
-    batch.append(G, Entry::command(1, 1, *b"entry"));
-    let ticket = engine.write_timeout(batch, std::time::Duration::MAX).unwrap();
+    let (_, engine) = with_group(&geometry(64 << 10, 512), highest);
+    let ticket = engine.write_timeout(Log::text(5).batch([1]), std::time::Duration::MAX).unwrap();
     assert_eq!(ticket.wait(), seawall::Outcome::Durable);
     engine.save_vote(G, vote(1, 8)).unwrap();
     engine.close().unwrap();
@@ -228,7 +221,7 @@ proptest! {
         batches in proptest::collection::vec((proptest::collection::vec(step(6_000), 1..60), any::<bool>()), 1..30),
     ) {
         let (kib, unit) = shape;
-        let (vfs, engine) = fresh(kib << 10, unit, without_threads());
+        let (vfs, engine) = fresh(kib << 10, unit);
         for (steps, flushed) in &batches {
             let mut batch = WriteBatch::new();
             let mut seen = std::collections::BTreeSet::new();
@@ -263,8 +256,7 @@ proptest! {
 /// A close truncates the active segment to its contents and leaves the reserve unchanged.
 #[test]
 fn a_restart_with_one_small_append_does_not_cost_a_whole_segment() {
-    let (vfs, engine) = fresh(256 << 10, 4096, without_threads());
-    engine.create_group(G).unwrap();
+    let (vfs, engine) = with_group(&geometry(256 << 10, 4096), without_threads());
     engine.close().unwrap();
     let space = || vfs.image().files.values().map(|content| content.len).sum::<u64>();
     let begun = space();

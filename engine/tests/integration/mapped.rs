@@ -2,11 +2,10 @@
 #![cfg(all(target_os = "linux", not(seawall_portable)))]
 
 use std::ops::ControlFlow;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use seawall::{CreateOptions, Digest, Engine, Entry, Error, Index, LogId, WriteBatch};
-use seawall_testkit::fixtures::{G, Log, durably};
+use seawall_testkit::fixtures::{G, Log, corrupt_dir, durably};
 
 const COUNT: u64 = 400;
 
@@ -50,14 +49,7 @@ fn corruption_under_a_mapping_is_reported_and_repaired() {
     let dir = tempfile::tempdir().unwrap();
     let engine = filled(dir.path(), true);
     assert!(read(&engine, 2).unwrap() == LOG.entry(2));
-    let paths = std::fs::read_dir(dir.path()).unwrap().map(|file| file.unwrap().path());
-    let mut segments: Vec<_> =
-        paths.filter(|path| path.extension().is_some_and(|end| end == "seg")).collect();
-    segments.sort();
-    let start = &LOG.entry(2).data[..13];
-    let find = |path: &Path| std::fs::read(path).unwrap().windows(13).position(|bytes| bytes == start);
-    let (path, at) = segments.iter().find_map(|path| Some((path, find(path)?))).unwrap();
-    std::fs::File::options().write(true).open(path).unwrap().write_all_at(b"?", at as u64).unwrap();
+    corrupt_dir(dir.path(), &LOG.entry(2).data[..13]);
     assert!(matches!(read(&engine, 2), Err(Error::Damaged { .. })));
     engine.repair(G, &LOG.entry(2)).unwrap();
     assert!(read(&engine, 2).unwrap() == LOG.entry(2));

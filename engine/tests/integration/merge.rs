@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
-use seawall::vfs::Vfs;
 use seawall::vfs::mem::{CallKind, MemVfs};
 use seawall::{Driver, Engine, Entry, Error, GroupId, Index, LogId, MergePolicy, Options, Store};
 use seawall_testkit::faults::{EIO, ENOSPC, Inject};
@@ -14,6 +13,9 @@ use seawall_testkit::fixtures::{
 const SEGMENT: u64 = 64 << 10;
 const SLOW: GroupId = GroupId(1);
 const FAST: GroupId = GroupId(2);
+
+/// Never rewrites a segment because of its age alone.
+const PATIENT: MergePolicy = MergePolicy { age: std::time::Duration::MAX, ..MergePolicy::EAGER };
 
 type Node = Engine<MemVfs>;
 
@@ -150,9 +152,7 @@ fn a_damaged_entry_stays_where_it_is_until_it_is_repaired() {
 #[test]
 fn a_rewrite_on_a_full_disk_reports_how_much_space_it_needs() {
     let (disk, engine) = scattered(Driver::Caller, 40);
-    disk.set_capacity(Some(1 << 20));
-    let used = (1 << 20) - disk.available_space().unwrap() / 512;
-    disk.set_capacity(Some(used));
+    let used = disk.leave_free(0);
     assert!(matches!((41..100).try_for_each(|index| round(&engine, index)), Err(Error::NoSpace { .. })));
     let held = engine.merge(&MergePolicy::EAGER).unwrap().held.unwrap();
     let needed: u64 = held.split(' ').find_map(|word| word.parse().ok()).unwrap();
@@ -167,11 +167,11 @@ fn a_rewrite_on_a_full_disk_reports_how_much_space_it_needs() {
 #[test]
 fn a_rewrite_on_a_nearly_full_disk_ignores_the_minimum_age() {
     let (disk, engine) = scattered(Driver::Caller, 40);
-    let patient = MergePolicy { age: std::time::Duration::MAX, ..MergePolicy::EAGER };
+
     disk.set_capacity(Some(1 << 20));
-    assert_eq!(engine.merge(&patient).unwrap().moved_bytes, 0);
+    assert_eq!(engine.merge(&PATIENT).unwrap().moved_bytes, 0);
     disk.leave_free(SEGMENT / 2 / 512);
-    assert!(engine.merge(&patient).unwrap().moved_bytes > 0);
+    assert!(engine.merge(&PATIENT).unwrap().moved_bytes > 0);
 }
 
 #[test]
@@ -206,10 +206,10 @@ fn space_amplification_is_reported_whether_or_not_anything_is_merged() {
     drop(engine);
     let options = Options { merge: None, ..without_threads() };
     let (engine, _) = Engine::open_in(disk, options).unwrap();
-    let patient = MergePolicy { age: std::time::Duration::MAX, ..MergePolicy::EAGER };
+
     // One entry in 21 is live.
     assert!((15.0..30.0).contains(&told(&|| engine.maintain().unwrap())));
-    assert!((15.0..30.0).contains(&told(&|| drop(engine.merge(&patient)))));
+    assert!((15.0..30.0).contains(&told(&|| drop(engine.merge(&PATIENT)))));
     assert!((1.0..2.0).contains(&told(&|| drop(engine.merge(&MergePolicy::EAGER)))));
 }
 
@@ -225,12 +225,9 @@ fn a_rewrite_without_new_garbage_does_no_io() {
 fn each_policy_threshold_can_prevent_a_rewrite() {
     let (_, engine) = scattered(Driver::Caller, 8);
     let eager = MergePolicy::EAGER;
-    let age = std::time::Duration::MAX;
-    for policy in [
-        MergePolicy { amplification: 1e3, ..eager },
-        MergePolicy { dead_bytes: SEGMENT, ..eager },
-        MergePolicy { age, ..eager },
-    ] {
+    for policy in
+        [MergePolicy { amplification: 1e3, ..eager }, MergePolicy { dead_bytes: SEGMENT, ..eager }, PATIENT]
+    {
         assert_eq!(engine.merge(&policy).unwrap().moved_bytes, 0, "{policy:?}");
     }
     assert!(matches!(
@@ -287,20 +284,19 @@ fn a_store_opens_on_a_full_disk_after_an_interrupted_rewrite() {
 #[test]
 fn only_long_lived_entries_are_rewritten() {
     let (_, engine) = scattered(Driver::Caller, 0);
-    let patient = MergePolicy { age: std::time::Duration::MAX, ..MergePolicy::EAGER };
+
     for index in 1..=80 {
         round(&engine, index).unwrap();
         if (3..40).contains(&index) {
             compact_to(&engine, SLOW, LogId::new(index - 2, 1));
         }
-        assert!(engine.merge(&patient).unwrap().moved_bytes == 0 || index >= 40, "{index}");
+        assert!(engine.merge(&PATIENT).unwrap().moved_bytes == 0 || index >= 40, "{index}");
     }
     assert!(engine.status().merge.moved_bytes > 0);
 }
 
 #[test]
 fn a_regularly_compacted_group_is_rewritten_only_if_compaction_lags_far_behind() {
-    let patient = MergePolicy { age: std::time::Duration::MAX, ..MergePolicy::EAGER };
     for is_behind in [false, true] {
         let (_, engine) = scattered(Driver::Caller, 0);
         for index in 1..=80 {
@@ -308,7 +304,7 @@ fn a_regularly_compacted_group_is_rewritten_only_if_compaction_lags_far_behind()
             if index % 14 == 1 {
                 compact_to(&engine, SLOW, LogId::new(if is_behind { index.div_ceil(14) } else { index }, 1));
             }
-            engine.merge(&patient).unwrap();
+            engine.merge(&PATIENT).unwrap();
         }
         assert_eq!(engine.status().merge.moved_bytes > 0, is_behind);
     }
@@ -317,7 +313,7 @@ fn a_regularly_compacted_group_is_rewritten_only_if_compaction_lags_far_behind()
 #[test]
 fn a_known_slow_group_pins_full_segments_no_longer_than_the_fast_one() {
     let (disk, engine) = scattered(Driver::Caller, 0);
-    let patient = MergePolicy { age: std::time::Duration::MAX, ..MergePolicy::EAGER };
+
     for index in 1..=80u64 {
         engine.append(SLOW, &[SLOW_LOG.entry(index)]).unwrap();
         let fast = Log::text(400).of(FAST).entries(index * 20 - 19..=index * 20);
@@ -325,7 +321,7 @@ fn a_known_slow_group_pins_full_segments_no_longer_than_the_fast_one() {
         if let Some(upto @ 1..) = index.checked_sub(3).map(|old| old * 20) {
             compact_to(&engine, FAST, LogId::new(upto, 1));
         }
-        engine.merge(&patient).unwrap();
+        engine.merge(&PATIENT).unwrap();
         let files = disk.image().files;
         let whole = files.iter().filter(|(name, file)| name.ends_with(".seg") && file.len == SEGMENT);
         assert!(index < 25 || whole.count() <= engine.pinned_segments(FAST) + 1, "{index}");

@@ -8,15 +8,16 @@ use seawall::vfs::mem::{Call, CallKind, Fault, MemVfs, SyncFailure};
 use seawall::vfs::{Access, File, Vfs, write_all_at};
 use seawall::{Act, CreateOptions, Engine, Entry, Index, RecoveryReport, Store, Vote, WriteBatch};
 use seawall_testkit::faults::{Inject, nth};
-use seawall_testkit::fixtures::{G, Log, durably, segments_of, verified, with_group, without_threads};
+use seawall_testkit::fixtures::{
+    G, Log, corrupt_each_file, durably, segments_of, verified, with_group, without_threads,
+};
 
 const LAST: u64 = 40;
 
 const LOG: Log = Log::text(1000);
 
 fn open(vfs: &MemVfs) -> (Engine<MemVfs>, RecoveryReport) {
-    let options = without_threads();
-    Engine::open_in(vfs.clone(), options).unwrap()
+    Engine::open_in(vfs.clone(), without_threads()).unwrap()
 }
 
 /// A store with a group.
@@ -34,13 +35,8 @@ fn store() -> MemVfs {
 
 /// The same store, with an entry of its first segment corrupt in both its frame and the duplicate frame.
 fn corrupted(vfs: &MemVfs, entry: &Entry) -> MemVfs {
-    let name = vfs.list("").unwrap().into_iter().find(|name| name.ends_with(".seg")).unwrap();
     let mut image = vfs.image();
-    let mut content = image.read(&name).unwrap();
-    while let Some(at) = content.windows(entry.data.len()).position(|bytes| *bytes == *entry.data) {
-        content[at] ^= 2;
-    }
-    image.put(&name, &content);
+    while corrupt_each_file(&mut image, &entry.data) > 0 {}
     MemVfs::from_image(image)
 }
 

@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use seawall::vfs::mem::{Call, CallKind, MemVfs};
+use seawall::vfs::mem::{CallKind, MemVfs};
 use seawall::{
     CreateOptions, Engine, Entry, EntryView, Error, GroupId, Index, LogId, Options, Outcome, WriteBatch,
 };
@@ -101,16 +101,14 @@ fn a_read_restarts_if_its_entries_are_replaced() {
     let engine = Arc::new(engine);
     replace(&engine, 1);
     let (writer, reads) = (engine.clone(), AtomicU64::new(0));
-    let write = move |call: &Call| {
+    vfs.watch(move |call| {
         if call.kind == CallKind::Read && reads.fetch_add(1, Ordering::Relaxed) == 1 {
             for term in 2..200 {
                 replace(&writer, term);
                 writer.maintain().unwrap();
             }
         }
-        None
-    };
-    vfs.set_faults(Some(Arc::new(write)));
+    });
     let entries = engine.read(G, Index(1)..Index(9), u64::MAX).unwrap();
     vfs.set_faults(None);
     assert_eq!(entries.iter().map(|entry| entry.id.term.0).collect::<Vec<_>>(), [199; 8]);

@@ -2,19 +2,18 @@
 
 use seawall::vfs::mem::MemVfs;
 use seawall::{CreateOptions, Engine, Entry, Error, GroupId, Index, Options, Store, Vote, WriteBatch};
-use seawall_testkit::fixtures::{G, new_store, segments_of, without_threads};
+use seawall_testkit::fixtures::{G, segments_of, with_group, without_threads};
+
+fn options() -> Options {
+    Options { max_in_flight_entries: 8, ..without_threads() }
+}
 
 fn open(vfs: &MemVfs) -> Engine<MemVfs> {
-    let options = Options { max_in_flight_entries: 8, ..without_threads() };
-    Engine::open_in(vfs.clone(), options).unwrap().0
+    Engine::open_in(vfs.clone(), options()).unwrap().0
 }
 
 fn replacement() -> (MemVfs, Engine<MemVfs>) {
-    let create = CreateOptions { replacement: true, ..segments_of(16 << 10) };
-    let vfs = new_store(&create);
-    let engine = open(&vfs);
-    engine.create_group(G).unwrap();
-    (vfs, engine)
+    with_group(&CreateOptions { replacement: true, ..segments_of(16 << 10) }, options())
 }
 
 fn vote(entry: &Entry) -> Vote {

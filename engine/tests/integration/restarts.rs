@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use seawall::vfs::mem::{CallKind, Fault, MemVfs, SyncFailure};
 use seawall::vfs::{Access, File, Vfs};
-use seawall::{CreateOptions, Driver, Engine, Entry, Error, GroupId, Index, Options, Outcome, Vote};
-use seawall_testkit::faults::Inject;
-use seawall_testkit::fixtures::{G, Log, flip, open_intact, with_group, without_threads};
+use seawall::{CreateOptions, Driver, Engine, Entry, Error, Index, Options, Outcome, Vote};
+use seawall_testkit::faults::{Inject, within};
+use seawall_testkit::fixtures::{
+    G, Log, aligned_segments_of, flip, open_intact, with_group, without_threads,
+};
 
 /// Votes after each restart on a full disk, for more restarts than there are preallocated segments.
 fn lives(ends: impl Fn(Engine<MemVfs>)) {
@@ -20,12 +22,7 @@ fn lives(ends: impl Fn(Engine<MemVfs>)) {
 
 /// A store with a group and its whole reserve.
 fn prepared() -> MemVfs {
-    let create = CreateOptions {
-        segment_bytes: 256 << 10,
-        unit: 4096,
-        seed: Some([3; 16]),
-        ..CreateOptions::new(1, 1)
-    };
+    let create = CreateOptions { unit: 4096, seed: Some([3; 16]), ..aligned_segments_of(256 << 10) };
     let (vfs, engine) = with_group(&create, without_threads());
     engine.maintain().unwrap();
     engine.close().unwrap();
@@ -87,10 +84,7 @@ fn maintenance_replaces_all_missing_preallocated_segments() {
         if driver == Driver::Caller {
             engine.maintain().unwrap();
         }
-        let filled = (0..3_000).any(|_| {
-            std::thread::sleep(Duration::from_millis(10));
-            engine.status().reserve == 4
-        });
+        let filled = within(Duration::from_secs(30), || engine.status().reserve == 4);
         assert!(filled, "{}", engine.status().reserve);
     }
 }
@@ -204,12 +198,9 @@ fn recovery_rewrites_data_that_is_only_in_the_page_cache() {
 /// A copy made during recovery may capture the old segment at any step, and miss the new one.
 #[test]
 fn recovery_keeps_the_last_frame_until_a_trailer_links_to_the_next_segment() {
-    let (disk, group) = (MemVfs::new(), GroupId(1));
     let open = |disk: &MemVfs| Engine::open_in(disk.clone(), without_threads());
-    Engine::create_in(&disk, &CreateOptions::new(1, 1)).unwrap();
-    let (engine, _) = open(&disk).unwrap();
-    engine.create_group(group).unwrap();
-    (1..=2).for_each(|index| engine.append(group, &[Entry::command(index, 1, *b"entry")]).unwrap());
+    let (disk, engine) = with_group(&CreateOptions::new(1, 1), without_threads());
+    (1..=2).for_each(|index| engine.append(G, &[Entry::command(index, 1, *b"entry")]).unwrap());
     drop(engine);
     let (before, now, (sender, last_indexes)) = (disk.image(), disk.clone(), std::sync::mpsc::channel());
     disk.watch(move |_| {
@@ -221,7 +212,7 @@ fn recovery_keeps_the_last_frame_until_a_trailer_links_to_the_next_segment() {
                 .filter(|(name, _)| name.ends_with(".seg") && before.files.contains_key(name)),
         );
         if let Ok((engine, _)) = open(&MemVfs::from_image(copy)) {
-            sender.send(engine.group(group).unwrap().last.index.0).unwrap();
+            sender.send(engine.group(G).unwrap().last.index.0).unwrap();
         }
     });
     open(&disk).unwrap();

@@ -1,8 +1,7 @@
 //! The cost of backups and restores with many groups, restores of corrupt backups, and valid target directories.
 
 use std::fs;
-use std::os::unix::fs::{FileExt, symlink};
-use std::path::PathBuf;
+use std::os::unix::fs::symlink;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -14,8 +13,8 @@ use seawall::{
 };
 use seawall_testkit::faults::{EIO, Inject};
 use seawall_testkit::fixtures::{
-    Log, aligned_segments_of, corrupt, corrupt_image, durably, edit, flip, locate, new_store,
-    snapshot_content, staged, without_threads,
+    Log, aligned_segments_of, corrupt, corrupt_dir, corrupt_image, durably, edit, flip, locate, new_store,
+    snapshot_content, staged, without_threads, written, written_from,
 };
 
 const PURPOSES: [Purpose; 3] = [Purpose::Checkpoint, Purpose::Original, Purpose::Replacement];
@@ -29,12 +28,6 @@ fn create(options: &CreateOptions) -> (MemVfs, Engine<MemVfs>) {
     let vfs = new_store(options);
     let engine = open(&vfs);
     (vfs, engine)
-}
-
-fn written(backup: &Backup, purpose: Purpose) -> MemVfs {
-    let to = MemVfs::new();
-    assert_eq!(backup.write_in(&to, purpose, &|_, _| ()).unwrap(), backup.position());
-    to
 }
 
 /// The entries of the group that the tests damage.
@@ -102,11 +95,7 @@ fn a_restore_needs_no_more_space_than_the_original_store() {
             let (store, _) = Store::open_read_only_in(to).unwrap();
             for group in 1..=groups {
                 let entries = store.read(GroupId(group), Index(1)..Index(4), u64::MAX).unwrap();
-                assert!(
-                    entries
-                        .into_iter()
-                        .eq((1..=3).map(|index| Log::text(len).of(GroupId(group)).entry(index)))
-                );
+                assert!(entries == Log::text(len).of(GroupId(group)).entries(1..=3));
             }
         }
     }
@@ -144,7 +133,7 @@ fn checkpoint(ending: &str) -> Image {
 /// Restores a corrupt backup. Only group 2 may be blocked, by exactly this loss, until it is repaired.
 fn check_blocked(image: &Image, lost: &Lost, repair: impl Fn(&Engine<MemVfs>)) {
     for purpose in PURPOSES {
-        let mut to = written(&Backup::of_vfs(MemVfs::from_image(image.clone())).unwrap(), purpose);
+        let mut to = written_from(image, purpose);
         assert_eq!(
             Store::open_read_only_in(to.clone()).unwrap().1.lost,
             std::slice::from_ref(lost),
@@ -219,7 +208,7 @@ fn a_corrupt_entry_table_in_a_backup_loses_nothing() {
     assert_eq!(locate(&image, &row).0, path);
     corrupt_image(&mut image, &row);
     for purpose in [Purpose::Original, Purpose::Replacement] {
-        let engine = open(&written(&Backup::of_vfs(MemVfs::from_image(image.clone())).unwrap(), purpose));
+        let engine = open(&written_from(&image, purpose));
         assert_eq!(engine.lost(), []);
         assert_eq!(engine.read(GroupId(2), Index(2)..Index(3), 0).unwrap(), [SECOND.entry(2)]);
     }
@@ -371,16 +360,7 @@ fn a_checkpoint_of_a_mirror_is_corrupt_only_if_both_members_are() {
         engine.create_group(GroupId(1)).unwrap();
         engine.append(GroupId(1), std::slice::from_ref(&sound)).unwrap();
         is_sealed.then(|| engine.seal_now().unwrap());
-        let spoil = |path: PathBuf| {
-            let at = fs::read(&path).ok()?.windows(50).position(|bytes| *bytes == *sound.data)?;
-            fs::File::options()
-                .write(true)
-                .open(path)
-                .and_then(|file| file.write_all_at(b"?", at as u64))
-                .ok()
-        };
-        let files = corrupt.iter().flat_map(|member| fs::read_dir(&members[*member]).unwrap());
-        assert_eq!(files.filter_map(|file| spoil(file.unwrap().path())).count(), corrupt.len());
+        corrupt.iter().for_each(|member| _ = corrupt_dir(&members[*member], &sound.data));
         engine.checkpoint(&copy).unwrap();
         let (store, report) = Store::open_read_only(&copy).unwrap();
         if corrupt.len() == members.len() {

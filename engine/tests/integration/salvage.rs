@@ -4,7 +4,7 @@ use std::io::Read;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use seawall::backup::{Backup, Purpose};
+use seawall::backup::Purpose;
 use seawall::vfs::mem::{CallKind, Image, MemVfs};
 use seawall::{
     Act, Compression, CreateOptions, Engine, Entry, Error, GroupId, Index, LogId, LossCause, Lost, Options,
@@ -13,7 +13,7 @@ use seawall::{
 use seawall_testkit::faults::{EIO, Inject};
 use seawall_testkit::fixtures::{
     G, Log, OTHER, aligned_segments_of, corrupt_image, durably, edit, locate, names_ending, new_store,
-    newest_segment, noise, open_intact, small_chunks, staged, with_group,
+    newest_segment, noise, open_intact, small_chunks, staged, with_group, written_from,
 };
 
 const NEW_CLUSTER: u64 = 9;
@@ -375,10 +375,8 @@ fn the_result_cannot_vote_in_its_old_cluster() {
 
 #[test]
 fn a_checkpoint_can_be_salvaged() {
-    let (image, checkpoint) = (history(false), MemVfs::new());
-    let backup = Backup::of_vfs(MemVfs::from_image(image.clone())).unwrap();
-    backup.write_in(&checkpoint, Purpose::Checkpoint, &|_, _| ()).unwrap();
-    assert!(!check_against(&image, &checkpoint.image()));
+    let image = history(false);
+    assert!(!check_against(&image, &written_from(&image, Purpose::Checkpoint).image()));
 }
 
 #[test]

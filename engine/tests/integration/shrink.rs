@@ -4,9 +4,9 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use seawall::vfs::mem::{CallKind, MemVfs};
-use seawall::{CreateOptions, Engine, Index, MergePolicy, Options, WriteBatch};
-use seawall_testkit::faults::{Hang, Inject, nth};
-use seawall_testkit::fixtures::{G, Log, durably, open_intact, with_group, without_threads};
+use seawall::{CreateOptions, Engine, MergePolicy, Options, WriteBatch};
+use seawall_testkit::faults::{Hang, Inject, nth, within};
+use seawall_testkit::fixtures::{G, Log, durably, open_intact, stored, with_group, without_threads};
 
 const KIB: u64 = 1024;
 /// How long a background thread may take before it counts as hung.
@@ -29,9 +29,7 @@ fn append(engine: &Engine<MemVfs>, count: u64) {
 
 fn check_reopens_with(vfs: &MemVfs, count: u64) {
     let engine = open_intact(vfs, without_threads());
-    assert_eq!(engine.group(G).unwrap().last.index.0, count);
-    let entries = engine.read(G, Index(1)..Index(count + 1), u64::MAX).unwrap();
-    assert!(entries == LOG.entries(1..=count));
+    assert!(stored(&engine, G) == LOG.entries(1..=count));
 }
 
 fn kib(vfs: &MemVfs) -> u64 {
@@ -58,11 +56,7 @@ fn a_shrunk_store_is_small_and_grows_again() {
 fn an_idle_store_shrinks_by_itself() {
     let merge = MergePolicy { age: Duration::from_millis(10), dead_bytes: 1 << 20, ..MergePolicy::default() };
     let (vfs, engine) = grown(Options { merge: Some(merge), ..Options::default() });
-    let started = Instant::now();
-    while kib(&vfs) >= 800 {
-        assert!(started.elapsed() < HUNG, "{} KiB", kib(&vfs));
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    assert!(within(HUNG, || kib(&vfs) < 800), "{} KiB", kib(&vfs));
     engine.close().unwrap();
     check_reopens_with(&vfs, 600);
 }

@@ -9,7 +9,7 @@ use seawall::{
 };
 use seawall_testkit::faults::{EIO, Inject};
 use seawall_testkit::fixtures::{
-    G, Log, OTHER, aligned_segments_of, compact_to, corrupt, new_store, submit, with_group, without_threads,
+    G, Log, OTHER, aligned_segments_of, compact_to, corrupt, submit, with_group, without_threads,
 };
 
 /// How long a caller may wait before it counts as hung.
@@ -28,7 +28,7 @@ struct State {
 }
 
 /// A simulated disk on which one fsync hangs until the test releases it.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Stalls {
     disk: MemVfs,
     state: Arc<(Mutex<State>, Condvar)>,
@@ -172,13 +172,12 @@ fn a_store_on_a_hung_disk_can_be_abandoned_and_reopened() {
         let (vfs, engine) = started(Driver::Caller);
         let told = listen(&engine);
         let tickets: Vec<_> = (301..=400).map(|index| engine.write(LOG.batch([index])).unwrap()).collect();
-        let (last, state) = (engine.write(WriteBatch::new()).unwrap(), vfs.state.clone());
+        let (last, stalls) = (engine.write(WriteBatch::new()).unwrap(), vfs.clone());
         // Not earlier, because the submitting thread preallocates segments itself.
         *vfs.state.0.lock().unwrap() = State { nth: Some(nth), writes: true, ..State::default() };
         let waiting = std::thread::spawn(move || {
             let outcomes: Vec<_> = tickets.iter().map(Ticket::wait).collect();
-            state.0.lock().unwrap().done = true;
-            state.1.notify_all();
+            stalls.say_done();
             outcomes
         });
         let Some(what) = vfs.held() else {
@@ -213,10 +212,7 @@ fn a_store_on_a_hung_disk_can_be_abandoned_and_reopened() {
 /// Subscribes to stalls of a millisecond or more.
 fn listen(engine: &Engine<MemVfs>) -> mpsc::Receiver<Duration> {
     let (tell, told) = mpsc::channel();
-    let callback = move |since| {
-        let _ = tell.send(since);
-    };
-    engine.on_stall(Duration::from_millis(1), callback).unwrap();
+    engine.on_stall(Duration::from_millis(1), move |since| _ = tell.send(since)).unwrap();
     told
 }
 
@@ -267,9 +263,8 @@ fn a_wait_for_a_hung_preallocation_is_reported_and_ended_by_abandon() {
 /// A slow disk is not stalled: the stall time is measured from the last call that returned.
 #[test]
 fn each_preallocation_write_resets_the_stall_timer() {
-    let disk = new_store(&aligned_segments_of(4 << 20));
-    let engine = Arc::new(Engine::open_in(disk.clone(), without_threads()).unwrap().0);
-    engine.create_group(G).unwrap();
+    let (disk, engine) = with_group(&aligned_segments_of(4 << 20), without_threads());
+    let engine = Arc::new(engine);
     let (host, before) = (Arc::downgrade(&engine), Mutex::new(None::<Instant>));
     let (tell, told) = mpsc::channel();
     disk.watch(move |call| {

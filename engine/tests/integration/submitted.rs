@@ -10,7 +10,7 @@ use seawall::{
     Digest, Driver, Engine, Entry, Error, GroupId, Index, LogId, Options, Outcome, OverloadReason, Vote,
     WriteBatch,
 };
-use seawall_testkit::faults::Inject;
+use seawall_testkit::faults::{Inject, within};
 use seawall_testkit::fixtures::{G, Log, OTHER, open_intact, segments_of, with_group, without_threads};
 
 /// How long a caller may wait before it counts as hung.
@@ -344,10 +344,7 @@ fn background_threads_commit_unawaited_batches_and_run_callbacks() {
     let ticket = engine.write(LOG.batch([1])).unwrap();
     let position = ticket.position();
     drop(ticket);
-    let settled = (0..3_000).any(|_| {
-        std::thread::sleep(Duration::from_millis(10));
-        engine.status().durable >= position
-    });
+    let settled = within(PATIENCE, || engine.status().durable >= position);
     assert!(settled, "the batch was never committed");
     let called = Arc::new(Mutex::new(Vec::new()));
     for index in 2..=4 {
@@ -394,10 +391,7 @@ fn a_stall_is_reported_once_for_each_frame() {
     let (vfs, engine) = opened(64 << 10, without_threads());
     let (tell, told) = mpsc::channel();
     let limit = Duration::from_millis(20);
-    let watch = move |since| {
-        let _ = tell.send(since);
-    };
-    engine.on_stall(limit, watch).unwrap();
+    engine.on_stall(limit, move |since| _ = tell.send(since)).unwrap();
     drop(engine.write(LOG.batch([1])).unwrap());
     let held = engine.begin_flush().unwrap().unwrap();
     assert!(told.recv_timeout(3 * limit).is_err(), "a flush held by the application is not a stall");

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use seawall::vfs::mem::{CallKind, Fault, MemVfs};
+use seawall::vfs::mem::{CallKind, MemVfs};
 use seawall::{
     ChunkRef, CreateOptions, Digest, Driver, Engine, Entry, Error, GroupId, Index, LogId, Options, Refusal,
     SnapshotSender,
@@ -12,7 +12,7 @@ use seawall::{
 use seawall_format::layout::Field;
 use seawall_format::mend;
 use seawall_format::snapshot::{FileName, Manifest, ManifestBytes};
-use seawall_testkit::faults::Inject;
+use seawall_testkit::faults::{EMFILE, Inject};
 use seawall_testkit::fixtures::{noise, receive, small_chunks, snapshot_content, staged, with_group};
 
 const GROUP: GroupId = GroupId(1);
@@ -360,10 +360,10 @@ fn emfile_never_reports_snapshot_corruption_or_loses_a_transfer() {
     for nth in 0.. {
         let (vfs, opened) = (before.copy(), Arc::new(AtomicUsize::new(0)));
         let count = opened.clone();
-        vfs.set_faults(Some(Arc::new(move |call| {
+        vfs.fail(EMFILE, move |call| {
             let opens = matches!(call.kind, CallKind::Create | CallKind::Open | CallKind::List);
-            (opens && count.fetch_add(1, Ordering::Relaxed) == nth).then_some(Fault::Errno(24))
-        })));
+            opens && count.fetch_add(1, Ordering::Relaxed) == nth
+        });
         match read_each_file(&vfs, &offered, &own) {
             Ok(missing) => assert_eq!(missing, parts[1..], "call {nth}"),
             Err(e) => assert!(matches!(e, Error::OutOfDescriptors { .. }), "call {nth}: {e:?}"),

@@ -7,13 +7,13 @@ mod random;
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, IoSlice};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use seawall::vfs::mem::{
-    Call, CallKind, Content, Fault, Faults, Image, Ino, MemFile, MemVfs, Op, PAGE, SyncFailure, Trace,
+    CallKind, Content, Fault, Image, Ino, MemFile, MemVfs, Op, PAGE, SyncFailure, Trace,
 };
 use seawall::vfs::os::{FileSystemKind, OsVfs, PortableVfs, file_system_kind};
 use seawall::vfs::{Access, File, OutOfDescriptors, Vfs, read_exact_at, write_all_at, write_slices_at};
+use seawall_testkit::faults::{Inject, nth};
 
 /// Runs each contract on every implementation.
 macro_rules! contracts {
@@ -68,6 +68,12 @@ fn kind<T>(result: std::io::Result<T>) -> ErrorKind {
     result.err().expect("an error").kind()
 }
 
+fn file_with<V: Vfs>(vfs: &V, path: &str, bytes: &[u8]) -> V::File {
+    let file = vfs.create(path).unwrap();
+    write_all_at::<V>(&file, bytes, 0).unwrap();
+    file
+}
+
 fn contents<V: Vfs>(vfs: &V, path: &str) -> Vec<u8> {
     let file = vfs.open(path, Access::Read).unwrap();
     let mut bytes = vec![0; usize::try_from(file.len().unwrap()).unwrap()];
@@ -109,10 +115,8 @@ fn names_are_listed_sorted<V: Vfs>(vfs: &V) {
 
 fn a_rename_replaces<V: Vfs>(vfs: &V) {
     vfs.create_dir("d").unwrap();
-    let new = vfs.create("new").unwrap();
-    write_all_at::<V>(&new, b"new", 0).unwrap();
-    let old = vfs.create("d/old").unwrap();
-    write_all_at::<V>(&old, b"older", 0).unwrap();
+    let new = file_with(vfs, "new", b"new");
+    let old = file_with(vfs, "d/old", b"older");
     assert!(old.is_named("d/old").unwrap());
     vfs.rename("new", "d/old").unwrap();
     assert_eq!(contents(vfs, "d/old"), b"new");
@@ -133,8 +137,7 @@ fn a_rename_replaces<V: Vfs>(vfs: &V) {
 }
 
 fn an_unlinked_file_stays_usable<V: Vfs>(vfs: &V) {
-    let file = vfs.create("f").unwrap();
-    write_all_at::<V>(&file, b"bytes", 0).unwrap();
+    let file = file_with(vfs, "f", b"bytes");
     vfs.remove("f").unwrap();
     vfs.create("f").unwrap();
     assert!(!file.is_named("f").unwrap());
@@ -166,8 +169,7 @@ fn reads_and_writes_are_positioned<V: Vfs>(vfs: &V) {
 
 /// This includes data that has not been synced yet.
 fn cache_eviction_loses_no_data<V: Vfs>(vfs: &V) {
-    let file = vfs.create("f").unwrap();
-    write_all_at::<V>(&file, &[1; 200_000], 0).unwrap();
+    let file = file_with(vfs, "f", &[1; 200_000]);
     file.sync_data().unwrap();
     write_all_at::<V>(&file, &[2; 70_000], 1000).unwrap();
     for (offset, len) in [(0, 1), (100_000, 100_000), (0, 0), (0, 1 << 40), (1 << 40, 1)] {
@@ -184,11 +186,7 @@ fn slices_are_written_after_one_another<V: Vfs>(vfs: &V) {
     let mut slices: Vec<_> = parts.iter().map(|part| IoSlice::new(part)).collect();
     write_slices_at::<V>(&file, &mut slices, 5).unwrap();
     write_slices_at::<V>(&file, &mut [IoSlice::new(b""), IoSlice::new(b"")], 9000).unwrap();
-    let whole = [&[0; 5][..], &parts.concat()].concat();
-    assert_eq!(file.len().unwrap(), whole.len() as u64);
-    let mut bytes = vec![0; whole.len()];
-    read_exact_at(&file, &mut bytes, 0).unwrap();
-    assert!(bytes == whole);
+    assert!(contents(vfs, "f") == [&[0; 5][..], &parts.concat()].concat());
 }
 
 fn gaps_and_extensions_read_as_zeros<V: Vfs>(vfs: &V) {
@@ -201,8 +199,7 @@ fn gaps_and_extensions_read_as_zeros<V: Vfs>(vfs: &V) {
 }
 
 fn allocated_space_reads_as_zeros_and_is_not_sparse<V: Vfs>(vfs: &V) {
-    let file = vfs.create("f").unwrap();
-    write_all_at::<V>(&file, b"ab", 0).unwrap();
+    let file = file_with(vfs, "f", b"ab");
     if !file.allocate(1 << 20).unwrap() {
         return println!("SKIPPED 1 test: the temporary directory has no fallocate");
     }
@@ -212,8 +209,7 @@ fn allocated_space_reads_as_zeros_and_is_not_sparse<V: Vfs>(vfs: &V) {
 }
 
 fn truncation_discards_the_bytes<V: Vfs>(vfs: &V) {
-    let file = vfs.create("f").unwrap();
-    write_all_at::<V>(&file, &[9; 1200], 0).unwrap();
+    let file = file_with(vfs, "f", &[9; 1200]);
     file.set_len(600).unwrap();
     assert_eq!(file.len().unwrap(), 600);
     file.set_len(1200).unwrap();
@@ -249,8 +245,7 @@ fn the_lock_belongs_to_the_inode<V: Vfs>(vfs: &V) {
 
 fn syncs_succeed<V: Vfs>(vfs: &V) {
     vfs.create_dir("d").unwrap();
-    let file = vfs.create("d/f").unwrap();
-    write_all_at::<V>(&file, b"x", 0).unwrap();
+    let file = file_with(vfs, "d/f", b"x");
     file.sync_data().unwrap();
     file.sync_all().unwrap();
     vfs.sync_dir("d").unwrap();
@@ -333,13 +328,9 @@ fn durable(vfs: &MemVfs) -> Vec<u8> {
     vfs.durable_image().read("f").expect("f is durable")
 }
 
-/// Fails the `nth` call (from 0) of a kind.
-fn nth(kind: CallKind, nth: u64, fault: Fault) -> Option<Faults> {
-    let seen = AtomicU64::new(0);
-    Some(Arc::new(move |call: &Call| {
-        let hit = call.kind == kind && seen.fetch_add(1, Ordering::Relaxed) == nth;
-        hit.then_some(fault)
-    }))
+/// Fails the next call of a kind.
+fn fail_next(vfs: &MemVfs, kind: CallKind, fault: Fault) {
+    vfs.fail(fault, nth(0, move |call| call.kind == kind));
 }
 
 #[test]
@@ -378,7 +369,7 @@ fn truncated_bytes_do_not_reappear_when_the_file_grows() {
 #[test]
 fn a_size_update_lost_by_a_failed_sync_hides_the_appended_bytes() {
     let (vfs, file) = disk_with(&[1; 10]);
-    vfs.set_faults(nth(CallKind::SyncAll, 0, Fault::FailSync(SyncFailure::KeptClean)));
+    fail_next(&vfs, CallKind::SyncAll, Fault::FailSync(SyncFailure::KeptClean));
     write_all_at::<MemVfs>(&file, &[2; 100], 0).unwrap();
     file.sync_all().unwrap_err();
     write_all_at::<MemVfs>(&file, &[3; 5], 0).unwrap();
@@ -393,8 +384,7 @@ fn directory_entries_are_durable_after_a_directory_sync() {
     let vfs = MemVfs::new();
     vfs.track();
     vfs.create_dir("d").unwrap();
-    let file = vfs.create("d/f").unwrap();
-    write_all_at::<MemVfs>(&file, b"x", 0).unwrap();
+    let file = file_with(&vfs, "d/f", b"x");
     file.sync_all().unwrap();
     vfs.sync_dir("d").unwrap();
     assert_eq!(vfs.durable_image(), Image::default(), "d itself is not durable");
@@ -445,7 +435,7 @@ fn each_sync_failure_mode_leaves_the_expected_state() {
     ] {
         let (vfs, file) = disk_with(&[1; 2 * PAGE]);
         write_all_at::<MemVfs>(&file, &new, 0).unwrap();
-        vfs.set_faults(nth(CallKind::SyncData, 0, Fault::FailSync(failure)));
+        fail_next(&vfs, CallKind::SyncData, Fault::FailSync(failure));
         assert_eq!(file.sync_data().is_ok(), first_ok, "{failure:?}");
         let (cache, disk) = (vfs.image().read("f").unwrap(), durable(&vfs));
         match failure {
@@ -472,7 +462,7 @@ fn a_sync_error_is_reported_to_each_file_handle_once() {
     let (vfs, first) = disk_with(b"old");
     let second = vfs.open("f", Access::ReadWrite).unwrap();
     write_all_at::<MemVfs>(&first, b"new", 0).unwrap();
-    vfs.set_faults(nth(CallKind::SyncData, 0, Fault::FailSync(SyncFailure::KeptClean)));
+    fail_next(&vfs, CallKind::SyncData, Fault::FailSync(SyncFailure::KeptClean));
     assert!(first.sync_data().is_err());
     let late_comer = vfs.open("f", Access::ReadWrite).unwrap();
     late_comer.sync_data().expect("opened after the error was reported");
@@ -485,7 +475,7 @@ fn a_sync_error_is_reported_to_each_file_handle_once() {
 #[test]
 fn an_unreported_sync_error_goes_to_the_next_handle_opened() {
     let (vfs, first) = disk_with(b"old");
-    vfs.set_faults(nth(CallKind::SyncAll, 0, Fault::FailSync(SyncFailure::Late)));
+    fail_next(&vfs, CallKind::SyncAll, Fault::FailSync(SyncFailure::Late));
     first.sync_all().unwrap();
     drop(first);
     let next = vfs.open("f", Access::Read).unwrap();
@@ -502,7 +492,7 @@ fn a_failed_directory_sync_can_lose_directory_entries() {
         (SyncFailure::Partial, false, &["b"]),
     ] {
         let vfs = MemVfs::new();
-        vfs.set_faults(nth(CallKind::SyncDir, 0, Fault::FailSync(failure)));
+        fail_next(&vfs, CallKind::SyncDir, Fault::FailSync(failure));
         vfs.create("a").unwrap();
         vfs.create("b").unwrap();
         assert_eq!(vfs.sync_dir("").is_ok(), first_ok, "{failure:?}");
@@ -518,37 +508,31 @@ fn a_failed_directory_sync_can_lose_directory_entries() {
 fn the_fault_hook_sees_every_call_and_can_fail_it() {
     let (vfs, file) = disk_with(&[1; 100]);
     vfs.rename("f", "g").unwrap();
-    vfs.set_faults(nth(CallKind::Write, 0, Fault::ShortWrite(3)));
+    fail_next(&vfs, CallKind::Write, Fault::ShortWrite(3));
     assert_eq!(file.write_at(b"abcdef", 0).unwrap(), 3);
     assert_eq!(vfs.image().read("g").unwrap()[..5], *b"abc\x01\x01");
-    vfs.set_faults(nth(CallKind::Write, 0, Fault::Errno(4)));
+    fail_next(&vfs, CallKind::Write, Fault::Errno(4));
     write_all_at::<MemVfs>(&file, b"after EINTR", 0).unwrap();
     assert_eq!(vfs.image().read("g").unwrap()[..11], *b"after EINTR");
-    vfs.set_faults(nth(CallKind::Read, 0, Fault::ShortRead(2)));
+    fail_next(&vfs, CallKind::Read, Fault::ShortRead(2));
     assert_eq!(file.read_at(&mut [0; 9], 0).unwrap(), 2);
-    vfs.set_faults(nth(CallKind::Create, 0, Fault::Errno(24)));
+    fail_next(&vfs, CallKind::Create, Fault::Errno(24));
     let refused = vfs.create("h").unwrap_err();
     assert!(OutOfDescriptors::carried(&refused).unwrap().limit().contains("ulimit -n"), "{refused}");
     assert_eq!(vfs.list("").unwrap(), ["g"], "nothing was created");
     for ask in [|vfs: &MemVfs| vfs.create_root(), |vfs: &MemVfs| vfs.entropy().map(drop)] {
-        vfs.set_faults(nth(CallKind::List, 0, Fault::Errno(5)));
+        fail_next(&vfs, CallKind::List, Fault::Errno(5));
         assert_eq!(ask(&vfs).unwrap_err().raw_os_error(), Some(5));
         ask(&vfs).unwrap();
     }
 
-    let calls = Arc::new(std::sync::Mutex::new(Vec::new()));
-    let log = calls.clone();
-    vfs.set_faults(Some(Arc::new(move |call| {
-        log.lock().unwrap().push(call.clone());
-        None
-    })));
+    let calls = vfs.calls(|_| true);
     file.len().unwrap();
     file.read_at(&mut [0; 9], 4).unwrap();
     vfs.sync_dir("").unwrap();
     vfs.set_faults(None);
     file.len().unwrap();
-    let seen: Vec<_> =
-        calls.lock().unwrap().iter().map(|c| (c.number, c.kind, c.path.clone(), c.offset, c.bytes)).collect();
+    let seen: Vec<_> = calls.try_iter().map(|c| (c.number, c.kind, c.path, c.offset, c.bytes)).collect();
     let want = [
         (0, CallKind::Len, "g".to_owned(), 0, 0),
         (1, CallKind::Read, "g".to_owned(), 4, 9),
@@ -561,7 +545,7 @@ fn the_fault_hook_sees_every_call_and_can_fail_it() {
 fn an_injected_error_number_on_a_sync_loses_nothing() {
     let (vfs, file) = disk_with(b"old");
     write_all_at::<MemVfs>(&file, b"new", 0).unwrap();
-    vfs.set_faults(nth(CallKind::SyncAll, 0, Fault::Errno(28)));
+    fail_next(&vfs, CallKind::SyncAll, Fault::Errno(28));
     assert_eq!(kind(file.sync_all()), ErrorKind::StorageFull);
     assert_eq!(durable(&vfs), b"old");
     file.sync_all().unwrap();
@@ -578,7 +562,7 @@ fn the_recording_is_exact() {
     vfs.mark(7);
     write_all_at::<MemVfs>(&new, b"bytes", 3).unwrap();
     new.set_len(6).unwrap();
-    vfs.set_faults(nth(CallKind::SyncData, 0, Fault::FailSync(SyncFailure::Late)));
+    fail_next(&vfs, CallKind::SyncData, Fault::FailSync(SyncFailure::Late));
     new.sync_data().unwrap();
     assert!(new.sync_all().is_err());
     new.sync_all().unwrap();

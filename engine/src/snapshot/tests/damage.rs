@@ -38,12 +38,8 @@ fn refused(image: &Image, digest: Digest, file: &str, changed: &[u8], good: &[u8
 fn each_file(mut each: impl FnMut(&Image, Digest, &str, &[u8], &[u8])) {
     let (image, digest, good) = small();
     assert_eq!(image.files.len(), 4);
-    assert!(
-        image
-            .files
-            .values()
-            .any(|file| file.len < 64 + ChunkBytes::LEN as u64 && file.len > 9 + ChunkBytes::LEN as u64)
-    );
+    let header = ChunkBytes::LEN as u64;
+    assert!(image.files.values().any(|file| file.len < 64 + header && file.len > 9 + header));
     assert_eq!(read(&MemVfs::from_image(image.clone()), digest).unwrap(), good);
     for (file, content) in &image.files {
         each(&image, digest, file, &content.to_bytes(), &good);
@@ -82,8 +78,7 @@ fn every_truncation_and_extension_is_found() {
 
 #[test]
 fn an_oversized_manifest_is_rejected_by_its_length() {
-    let (vfs, known) = (disk(), Known::default());
-    let digest = publish(&vfs, &known, 1, &noise(64, 1));
+    let (vfs, _, digest) = published(&noise(64, 1));
     let file = vfs.open(&format!("{DIR}/{digest}.manifest"), Access::ReadWrite).unwrap();
     let fault = |len| {
         file.set_len(len).unwrap();
@@ -106,11 +101,9 @@ fn a_missing_file_is_reported() {
 
 #[test]
 fn verify_reports_all_corrupt_chunks_in_one_pass() {
-    let (vfs, known) = (disk(), Known::default());
-    let digest = publish(&vfs, &known, 1, &noise(256, 1));
+    let (vfs, _, digest) = published(&noise(256, 1));
     let mut image = vfs.image();
-    let chunks: Vec<_> =
-        files(&image).iter().filter(|f| f.ends_with("chunk")).map(|f| f.to_string()).collect();
+    let chunks: Vec<_> = image.files.keys().filter(|file| file.ends_with("chunk")).cloned().collect();
     chunks.iter().for_each(|file| image.put(file, b"bad"));
     let faults = verify(&MemVfs::from_image(image), &WHO, digest);
     assert_eq!(faults.iter().map(SnapshotFault::file).collect::<Vec<_>>(), chunks);
@@ -155,8 +148,7 @@ fn unknown_magic_newer_version_and_corruption_are_distinguished() {
 
 /// A manifest with a changed header and matching checksums.
 fn forged(change: impl FnOnce(&mut [u8])) -> Result<SnapshotReader<MemVfs>, SnapshotFault> {
-    let (vfs, known) = (disk(), Known::default());
-    let digest = publish(&vfs, &known, 1, &noise(100, 1));
+    let (vfs, _, digest) = published(&noise(100, 1));
     let mut image = vfs.image();
     let mut bytes = image.read(&format!("{DIR}/{digest}.manifest")).unwrap();
     change(&mut bytes);

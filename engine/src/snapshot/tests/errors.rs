@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::snapshot::SnapshotIo;
-use crate::snapshot::collect::{load, sweep};
 use crate::vfs::mem::SyncFailure;
 
 const EIO: i32 = 5;
@@ -11,8 +10,7 @@ const ENOSPC: i32 = 28;
 
 /// An older snapshot, and the bytes of a newer one that shares a chunk with it.
 fn shared() -> (MemVfs, Known, Digest, Vec<u8>) {
-    let (vfs, known) = (disk(), Known::default());
-    let older = publish(&vfs, &known, 1, &[noise(64, 1), noise(64, 2)].concat());
+    let (vfs, known, older) = published(&[noise(64, 1), noise(64, 2)].concat());
     (vfs, known, older, [noise(64, 2), noise(64, 3), noise(10, 4)].concat())
 }
 
@@ -120,7 +118,7 @@ fn a_failed_sync_is_not_retried_and_its_bytes_are_not_trusted() {
 fn an_interrupted_sync_is_not_reported_as_retryable() {
     let (vfs, known, older, newer) = shared();
     let before = vfs.image();
-    vfs.set_faults(Some(Arc::new(|call| (call.kind == CallKind::SyncData).then_some(Fault::Errno(4)))));
+    fail_all(&vfs, CallKind::SyncData, Fault::Errno(4));
     let error = seal(&vfs, &known, 2, &newer).unwrap_err();
     assert_ne!(error.kind(), io::ErrorKind::Interrupted);
     vfs.set_faults(None);
@@ -148,7 +146,7 @@ fn a_failed_builder_stays_failed() {
     let before = vfs.image();
     let mut builder = builder(&vfs, &known, 2, None);
     builder.write_all(&newer[..130]).unwrap();
-    vfs.set_faults(Some(Arc::new(|call| (call.kind == CallKind::Write).then_some(Fault::Errno(ENOSPC)))));
+    fail_all(&vfs, CallKind::Write, Fault::Errno(ENOSPC));
     assert_eq!(builder.write_all(&noise(64, 9)).unwrap_err().kind(), io::ErrorKind::StorageFull);
     vfs.set_faults(None);
     assert_eq!(files(&vfs.image()), files(&before), "removed at once");
@@ -163,7 +161,7 @@ fn a_read_error_fails_that_read_only() {
     let mut reader = SnapshotReader::open_pinned(&vfs, &WHO, older, &known).unwrap();
     let mut first = [0; 64];
     reader.read_exact(&mut first).unwrap();
-    vfs.set_faults(Some(Arc::new(|call| (call.kind == CallKind::Read).then_some(Fault::Errno(EIO)))));
+    fail_all(&vfs, CallKind::Read, Fault::Errno(EIO));
     let error = reader.read(&mut [0; 64]).unwrap_err();
     assert!(matches!(fault(&error), SnapshotFault::Unreadable { .. }), "{error}");
     vfs.set_faults(None);
@@ -174,21 +172,13 @@ fn a_read_error_fails_that_read_only() {
 
 #[test]
 fn leftover_chunks_of_a_dead_process_are_rewritten() {
-    for swept in [false, true] {
-        let (vfs, known) = (disk(), Known::default());
-        // The process dies mid-snapshot: the chunks are in the page cache, but their syncs did not persist them.
-        vfs.set_faults(Some(Arc::new(|call| {
-            (call.kind == CallKind::SyncData).then_some(Fault::FailSync(SyncFailure::Late))
-        })));
-        let mut dying = builder(&vfs, &known, 1, None);
-        dying.write_all(&noise(200, 1)).unwrap();
-        std::mem::forget(dying);
-        vfs.set_faults(None);
+    for is_swept in [false, true] {
+        let vfs = super::leftovers::of_a_dead_process();
         assert_eq!(vfs.image().files.len(), 3);
 
         // A new process starts without a reboot, so the page cache is unchanged.
         let mut table = load(&vfs, &WHO, &[]);
-        if swept {
+        if is_swept {
             assert_eq!(sweep(&vfs, &mut table, |_, _| Ok(())).unwrap().removed, 3);
             assert_eq!(files(&vfs.image()), [""; 0]);
         }

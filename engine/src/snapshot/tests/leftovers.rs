@@ -1,20 +1,23 @@
 //! A chunk that an earlier process left only in the page cache is written again.
 
 use super::*;
-use crate::snapshot::collect::{load, sweep};
 use crate::vfs::mem::{CallKind, Fault, SyncFailure};
 use crate::vfs::{Access, File};
 
-/// Whether a snapshot survives a power loss if an earlier process left its chunks only in the page cache.
-fn survives_leftovers() -> bool {
+/// The disk of a process that died mid-snapshot: the chunks are in the page cache, but their syncs did not persist them.
+pub(super) fn of_a_dead_process() -> MemVfs {
     let vfs = disk();
-    vfs.set_faults(Some(Arc::new(|call| {
-        (call.kind == CallKind::SyncData).then_some(Fault::FailSync(SyncFailure::Late))
-    })));
+    fail_all(&vfs, CallKind::SyncData, Fault::FailSync(SyncFailure::Late));
     let mut dying = builder(&vfs, &Known::default(), 1, None);
     dying.write_all(&noise(200, 1)).unwrap();
     std::mem::forget(dying);
     vfs.set_faults(None);
+    vfs
+}
+
+/// Whether a snapshot survives a power loss if an earlier process left its chunks only in the page cache.
+fn survives_leftovers() -> bool {
+    let vfs = of_a_dead_process();
     // Each error is reported once, to another sync.
     for file in files(&vfs.image()) {
         drop(vfs.open(file, Access::Read).unwrap().sync_data());

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
-use crate::snapshot::collect::{SweepResult, discard, load, retire, sweep};
+use crate::snapshot::collect::{discard, retire};
 use crate::vfs::mem::{CallKind, Fault};
 
 fn parts(seeds: &[u64]) -> Vec<u8> {
@@ -12,8 +12,7 @@ fn parts(seeds: &[u64]) -> Vec<u8> {
 
 #[test]
 fn retiring_a_snapshot_keeps_shared_chunks() {
-    let (vfs, known) = (disk(), Known::default());
-    let first = publish(&vfs, &known, 1, &parts(&[1, 2, 2]));
+    let (vfs, known, first) = published(&parts(&[1, 2, 2]));
     let second = publish(&vfs, &known, 2, &parts(&[2, 3]));
     assert_eq!(known.lock().unwrap().chunk_count(Digest::of(&noise(64, 2))), 2);
     retire(&vfs, &known, first).unwrap();
@@ -22,15 +21,13 @@ fn retiring_a_snapshot_keeps_shared_chunks() {
     retire(&vfs, &known, second).unwrap();
     assert_eq!(files(&vfs.image()), [""; 0]);
     let after = power_loss(&vfs);
-    let mut table = load(&after, &WHO, &[]);
-    sweep(&after, &mut table, |_, _| Ok(())).unwrap();
+    swept(&after, &[]);
     assert_eq!(files(&after.image()), [""; 0], "what a crash brings back is swept");
 }
 
 #[test]
 fn a_manifest_with_many_pointers_is_read_once() {
-    let (vfs, known) = (disk(), Known::default());
-    let digest = publish(&vfs, &known, 1, &parts(&[1]));
+    let (vfs, _, digest) = published(&parts(&[1]));
     let opened = Arc::new(AtomicUsize::new(0));
     let count = opened.clone();
     vfs.set_faults(Some(Arc::new(move |call| {
@@ -43,8 +40,7 @@ fn a_manifest_with_many_pointers_is_read_once() {
 
 #[test]
 fn files_are_kept_until_the_last_pointer_is_retired() {
-    let (vfs, known) = (disk(), Known::default());
-    let digest = publish(&vfs, &known, 1, &parts(&[1]));
+    let (vfs, known, digest) = published(&parts(&[1]));
     assert_eq!(publish(&vfs, &known, 1, &parts(&[1])), digest);
     retire(&vfs, &known, digest).unwrap();
     assert_eq!(read(&vfs, digest).unwrap(), parts(&[1]));
@@ -54,8 +50,7 @@ fn files_are_kept_until_the_last_pointer_is_retired() {
 
 #[test]
 fn a_snapshot_may_be_retired_before_its_pointer_is_registered() {
-    let (vfs, known) = (disk(), Known::default());
-    let shared = publish(&vfs, &known, 1, &parts(&[1, 2]));
+    let (vfs, known, shared) = published(&parts(&[1, 2]));
     let sealed = seal(&vfs, &known, 2, &parts(&[2, 3])).unwrap().digest;
     retire(&vfs, &known, sealed).unwrap();
     known.lock().unwrap().point(sealed);
@@ -63,15 +58,13 @@ fn a_snapshot_may_be_retired_before_its_pointer_is_registered() {
     // A later pointer to the same snapshot is not mistaken for the retired one.
     assert_eq!(publish(&vfs, &known, 2, &parts(&[2, 3])), sealed);
     assert_eq!(known.lock().unwrap().pointers(sealed), 1);
-    let mut table = load(&vfs, &WHO, &[shared]);
-    assert_eq!(sweep(&vfs, &mut table, |_, _| Ok(())).unwrap().removed, 2);
+    assert_eq!(swept(&vfs, &[shared]).removed, 2);
     assert_eq!(read(&vfs, shared).unwrap(), parts(&[1, 2]));
 }
 
 #[test]
 fn chunks_of_unpublished_snapshots_are_not_collected() {
-    let (vfs, known) = (disk(), Known::default());
-    let older = publish(&vfs, &known, 1, &parts(&[1, 2]));
+    let (vfs, known, older) = published(&parts(&[1, 2]));
     let sealed = seal(&vfs, &known, 2, &parts(&[2, 3])).unwrap().digest;
     let mut building = builder(&vfs, &known, 3, None);
     building.write_all(&parts(&[1, 4])).unwrap();
@@ -87,8 +80,7 @@ fn chunks_of_unpublished_snapshots_are_not_collected() {
 
 #[test]
 fn an_unfinished_builder_leaves_nothing() {
-    let (vfs, known) = (disk(), Known::default());
-    let older = publish(&vfs, &known, 1, &parts(&[1, 2]));
+    let (vfs, known, older) = published(&parts(&[1, 2]));
     let before = vfs.image();
     let mut dropped = builder(&vfs, &known, 2, None);
     dropped.write_all(&parts(&[2, 3, 4])).unwrap();
@@ -103,8 +95,7 @@ fn an_unfinished_builder_leaves_nothing() {
 
 #[test]
 fn a_pinned_reader_outlives_a_retirement() {
-    let (vfs, known) = (disk(), Known::default());
-    let digest = publish(&vfs, &known, 1, &parts(&[1, 2, 3]));
+    let (vfs, known, digest) = published(&parts(&[1, 2, 3]));
     let mut reader = SnapshotReader::open_pinned(&vfs, &WHO, digest, &known).unwrap();
     let mut first = [0; 64];
     reader.read_exact(&mut first).unwrap();
@@ -120,8 +111,7 @@ fn a_pinned_reader_outlives_a_retirement() {
 
 #[test]
 fn a_sweep_removes_our_left_overs_and_nothing_else() {
-    let (vfs, known) = (disk(), Known::default());
-    let live = publish(&vfs, &known, 1, &parts(&[1, 2]));
+    let (vfs, known, live) = published(&parts(&[1, 2]));
     let before = vfs.image();
     let _unpointed = seal(&vfs, &known, 2, &parts(&[2, 3])).unwrap();
     let mut image = vfs.image();
@@ -145,8 +135,7 @@ fn a_sweep_removes_our_left_overs_and_nothing_else() {
     for other in &others {
         image.put(&format!("{DIR}/{other}"), b"theirs");
     }
-    let vfs = MemVfs::from_image(image);
-    vfs.track();
+    let vfs = disk_of(image);
     let mut table = load(&vfs, &WHO, &[live]);
     let swept = sweep(&vfs, &mut table, |_, _| Ok(())).unwrap();
     assert_eq!(swept, SweepResult { removed: 4 + 2, unknown: others.clone(), missing: vec![] });
@@ -163,29 +152,22 @@ fn a_sweep_removes_our_left_overs_and_nothing_else() {
 
 #[test]
 fn a_sweep_reports_missing_chunks() {
-    let (vfs, known) = (disk(), Known::default());
-    let live = publish(&vfs, &known, 1, &parts(&[1, 2]));
+    let (vfs, _, live) = published(&parts(&[1, 2]));
     let gone = format!("{DIR}/{}.chunk", Digest::of(&noise(64, 2)));
     vfs.remove(&gone).unwrap();
-    let mut table = load(&vfs, &WHO, &[live]);
-    assert_eq!(
-        sweep(&vfs, &mut table, |_, _| Ok(())).unwrap().missing,
-        [SnapshotFault::Missing { file: gone }]
-    );
+    assert_eq!(swept(&vfs, &[live]).missing, [SnapshotFault::Missing { file: gone }]);
 }
 
 #[test]
 fn chunks_stay_while_a_live_manifest_is_damaged() {
-    let (vfs, known) = (disk(), Known::default());
-    let bad = publish(&vfs, &known, 1, &parts(&[1, 2]));
+    let (vfs, known, bad) = published(&parts(&[1, 2]));
     let good = publish(&vfs, &known, 2, &parts(&[2, 3]));
     let mut image = vfs.image();
     image.put(&format!("{DIR}/{bad}.manifest"), b"bad");
     let [left_over, chunk] = [Digest([1; 32]), Digest::of(&noise(64, 2))];
     image.put(&format!("{DIR}/{left_over}.manifest"), b"of no pointer");
     image.put(&format!("{DIR}/{chunk}.chunk.part"), b"half");
-    let vfs = MemVfs::from_image(image);
-    vfs.track();
+    let vfs = disk_of(image);
     let mut table = load(&vfs, &WHO, &[bad, good]);
     assert_eq!((table.faults().len(), table.pointers(bad)), (1, 1));
     assert_eq!(
@@ -203,18 +185,12 @@ fn chunks_stay_while_a_live_manifest_is_damaged() {
     retire(&vfs, &known, bad).unwrap();
     let after = power_loss(&vfs);
     assert_eq!(read(&after, bad).unwrap(), parts(&[1, 2]));
-    let mut table = load(&after, &WHO, &[bad]);
-    assert_eq!(
-        sweep(&after, &mut table, |_, _| Ok(())).unwrap().removed,
-        1,
-        "the third chunk is now unreferenced"
-    );
+    assert_eq!(swept(&after, &[bad]).removed, 1, "the third chunk is now unreferenced");
 }
 
 #[test]
 fn a_rebuilt_snapshot_survives_when_its_old_pointer_is_retired_first() {
-    let (vfs, known) = (disk(), Known::default());
-    let digest = publish(&vfs, &known, 1, &parts(&[1, 2]));
+    let (vfs, _, digest) = published(&parts(&[1, 2]));
     let mut image = vfs.image();
     image.put(&format!("{DIR}/{digest}.manifest"), b"bad");
     let vfs = MemVfs::from_image(image);
@@ -227,19 +203,17 @@ fn a_rebuilt_snapshot_survives_when_its_old_pointer_is_retired_first() {
 
 #[test]
 fn a_damaged_live_chunk_is_not_shared_but_repaired() {
-    let (vfs, known) = (disk(), Known::default());
-    let older = publish(&vfs, &known, 1, &parts(&[1, 2]));
+    let (vfs, _, older) = published(&parts(&[1, 2]));
     let path = format!("{DIR}/{}.chunk", Digest::of(&noise(64, 2)));
     let mut image = vfs.image();
     let mut bytes = image.read(&path).unwrap();
     *bytes.last_mut().unwrap() ^= 1;
     image.put(&path, &bytes);
-    let vfs = MemVfs::from_image(image);
-    vfs.track();
+    let vfs = disk_of(image);
     let known = Arc::new(Mutex::new(load(&vfs, &WHO, &[older])));
 
     // A failed repair leaves the corrupt file in place, because it belongs to the older snapshot.
-    vfs.set_faults(Some(Arc::new(|call| (call.kind == CallKind::Rename).then_some(Fault::Errno(5)))));
+    fail_all(&vfs, CallKind::Rename, Fault::Errno(5));
     seal(&vfs, &known, 2, &parts(&[2, 3])).unwrap_err();
     vfs.set_faults(None);
     assert_eq!(vfs.image().read(&path), Some(bytes));
@@ -254,14 +228,12 @@ fn a_damaged_live_chunk_is_not_shared_but_repaired() {
 
 #[test]
 fn a_failed_removal_is_swept_at_the_next_open() {
-    let (vfs, known) = (disk(), Known::default());
-    let digest = publish(&vfs, &known, 1, &parts(&[1, 2]));
-    vfs.set_faults(Some(Arc::new(|call| (call.kind == CallKind::Remove).then_some(Fault::Errno(5)))));
+    let (vfs, known, digest) = published(&parts(&[1, 2]));
+    fail_all(&vfs, CallKind::Remove, Fault::Errno(5));
     let error = retire(&vfs, &known, digest).unwrap_err();
     assert!(error.to_string().starts_with(&format!("{DIR}/{digest}.manifest")), "{error}");
     vfs.set_faults(None);
-    let vfs = killed(&vfs);
-    assert_eq!(sweep(&vfs, &mut load(&vfs, &WHO, &[]), |_, _| Ok(())).unwrap().removed, 3);
+    assert_eq!(swept(&disk_of(vfs.image()), &[]).removed, 3);
 }
 
 #[test]

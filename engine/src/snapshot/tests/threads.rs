@@ -202,8 +202,7 @@ fn any_call_that_fails_once_changes_nothing() {
 fn fail_each_call(seal: fn(&MemVfs, &Known) -> io::Result<SealedSnapshot>) {
     let mut failed = 0;
     for at in 0.. {
-        let (vfs, known) = (disk(), Known::default());
-        let older = publish(&vfs, &known, 1, &noise(64 * 3, 1));
+        let (vfs, known, older) = published(&noise(64 * 3, 1));
         let before = vfs.image();
         let hit = fail_once(&vfs, at, EIO);
         let result = seal(&vfs, &known);
@@ -227,8 +226,7 @@ fn fail_each_call(seal: fn(&MemVfs, &Known) -> io::Result<SealedSnapshot>) {
 
 #[test]
 fn a_missing_chunk_is_reported_after_all_earlier_chunks_are_read() {
-    let (vfs, known) = (disk(), Known::default());
-    let digest = publish(&vfs, &known, 1, &noise(64 * 9, 1));
+    let (vfs, _, digest) = published(&noise(64 * 9, 1));
     for damaged in 0..9 {
         let mut image = vfs.image();
         let reader = SnapshotReader::open(&vfs, &WHO, digest).unwrap();

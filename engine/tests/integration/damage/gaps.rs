@@ -1,10 +1,11 @@
 //! Destroyed frames: what recovery keeps, how a peer repairs the rest, and when a group must catch up.
 
-use seawall::backup::{Backup, Purpose};
+use seawall::backup::Purpose;
 use seawall::{Compression, EntryKind, RollbackGuard};
 use seawall_testkit::faults::{EIO, Inject};
 use seawall_testkit::fixtures::{
     G, OTHER, aligned_segments_of, corrupt, corrupt_image, durably, locate, new_store, small_chunks,
+    written_from,
 };
 
 use super::*;
@@ -32,22 +33,19 @@ fn filled() -> (MemVfs, Engine<MemVfs>) {
 /// Zeros `count` sectors, starting `skipped` sectors after the one that holds `bytes`.
 fn zero(image: &mut Image, bytes: &[u8], skipped: usize, count: usize) {
     let (name, at) = locate(image, bytes);
+    let start = (at / SECTOR + skipped) * SECTOR;
+    image.files.get_mut(&name).unwrap().write(start as u64, &vec![0; count * SECTOR]);
+}
+
+/// The disk's image, with `count` sectors zeroed from the one that holds `bytes`.
+fn zeroed(vfs: &MemVfs, bytes: &[u8], count: usize) -> Image {
+    let mut image = vfs.image();
+    zero(&mut image, bytes, 0, count);
     image
-        .files
-        .get_mut(&name)
-        .unwrap()
-        .write(((at / SECTOR + skipped) * SECTOR) as u64, &vec![0; count * SECTOR]);
 }
 
 fn verify(vfs: &MemVfs) -> Vec<seawall::Damage> {
     Store::open_read_only_in(vfs.clone()).unwrap().0.verify().unwrap().damage
-}
-
-fn refusal(opened: seawall::Result<(Engine<MemVfs>, seawall::RecoveryReport)>) -> Vec<Lost> {
-    match opened.map(drop) {
-        Err(Error::Corrupt { report }) => report.lost,
-        other => panic!("{other:?}"),
-    }
 }
 
 fn catching_up(options: Options) -> seawall::Builder {
@@ -56,8 +54,7 @@ fn catching_up(options: Options) -> seawall::Builder {
 
 #[test]
 fn entries_of_destroyed_frames_are_repaired_one_by_one_across_restarts() {
-    let mut image = filled().0.image();
-    zero(&mut image, &LOG.entry(3).data, 0, 4);
+    let mut image = zeroed(&filled().0, &LOG.entry(3).data, 4);
     let strict = Options { recovery: RecoveryPolicy::Refuse, ..small_chunks() };
     assert_eq!(refusal(Engine::open_in(MemVfs::from_image(image.clone()), strict)), [lost(3, 6)]);
     for index in 3..=6 {
@@ -78,8 +75,7 @@ fn entries_of_destroyed_frames_are_repaired_one_by_one_across_restarts() {
 
 #[test]
 fn a_rebuild_keeps_the_checksum_of_an_entry_that_it_cannot_repair() {
-    let mut image = filled().0.image();
-    zero(&mut image, &LOG.entry(3).data, 0, 1);
+    let mut image = zeroed(&filled().0, &LOG.entry(3).data, 1);
     corrupt_image(&mut image, &LOG.entry(6).data);
     let (vfs, engine, _) = open(&image);
     assert!(engine.repair(G, &LOG.entry(3)).unwrap());
@@ -111,8 +107,7 @@ fn a_lost_vote_costs_only_its_group_a_catch_up() {
     engine.save_vote(G, Vote::new(2, 0, *b"the lost vote")).unwrap();
     engine.append(G, &[Entry::command(9, 2, *b"uncommitted")]).unwrap();
     engine.append(OTHER, &[LOG.entry(1)]).unwrap();
-    let mut image = vfs.image();
-    zero(&mut image, b"the lost vote", 0, 2);
+    let image = zeroed(&vfs, b"the lost vote", 2);
     let vfs = MemVfs::from_image(image.clone());
     assert_eq!(refusal(Engine::open_in(vfs.clone(), small_chunks())), [Lost::Vote { group: G }]);
     let strict = Options { recovery: RecoveryPolicy::Refuse, ..small_chunks() };
@@ -123,8 +118,7 @@ fn a_lost_vote_costs_only_its_group_a_catch_up() {
     let (engine, report) = catching_up(Options { witness, ..small_chunks() }).open_in(vfs.clone()).unwrap();
     assert_eq!(report.lost, [Lost::Vote { group: G }]);
     assert!(matches!(Engine::open_in(vfs.clone(), small_chunks()).map(drop), Err(Error::Locked)));
-    drop(engine);
-    let (_, engine, _) = open(&vfs.image());
+    let (_, engine, _) = reopen(&vfs, engine);
     assert!(matches!(engine.save_vote(G, Vote::new(2, 1, [])), Err(Error::Recovering { .. })));
     assert_eq!(engine.read_present(G, Index(1)..Index(10), u64::MAX).unwrap(), LOG.entries(1..=8));
     assert_eq!(engine.read(OTHER, Index(1)..Index(2), 0).unwrap(), [LOG.entry(1)]);
@@ -138,8 +132,7 @@ fn a_snapshot_ahead_of_the_log_does_not_make_its_entries_committed() {
     engine.record_external_snapshot(G, LogId::new(20, 3), Digest([1; 32])).unwrap();
     engine.save_vote(G, Vote::new(3, 0, *b"the lost vote")).unwrap();
     engine.maintain().unwrap();
-    let mut image = vfs.image();
-    zero(&mut image, b"the lost vote", 0, 2);
+    let image = zeroed(&vfs, b"the lost vote", 2);
     let (engine, _) = catching_up(small_chunks()).open_in(MemVfs::from_image(image)).unwrap();
     assert_eq!(engine.group(G).unwrap().last, LogId::new(8, 1));
 }
@@ -150,8 +143,7 @@ fn no_interrupted_open_leaves_a_recovering_group_with_uncommitted_entries() {
     engine.create_group(voteless).and_then(|()| engine.append(voteless, &[LOG.entry(1)])).unwrap();
     engine.save_vote(G, Vote::new(2, 0, *b"the lost vote")).unwrap();
     engine.maintain().unwrap();
-    let mut image = vfs.image();
-    zero(&mut image, b"the lost vote", 0, 2);
+    let image = zeroed(&vfs, b"the lost vote", 2);
     for failing in 0.. {
         let vfs = MemVfs::from_image(image.clone());
         vfs.fail(EIO, move |call| call.number >= failing);
@@ -169,8 +161,7 @@ fn no_interrupted_open_leaves_a_recovering_group_with_uncommitted_entries() {
 fn a_destroyed_vote_that_a_later_one_replaces_costs_nothing() {
     let (vfs, engine) = filled();
     engine.save_vote(G, Vote::new(2, 0, [])).unwrap();
-    let mut image = vfs.image();
-    zero(&mut image, b"first vote of 1", 0, 2);
+    let image = zeroed(&vfs, b"first vote of 1", 2);
     let (_, engine, named) = open(&image);
     assert_eq!((named, engine.group(G).unwrap().vote), (vec![], Some(Vote::new(2, 0, []))));
 }
@@ -204,8 +195,7 @@ fn entries_between_two_of_the_same_leader_are_kept_through_a_catch_up() {
     };
     (9..=32).for_each(|index| engine.append(G, &[log(index)]).unwrap());
     engine.commit(G, Index(31)).unwrap();
-    let mut image = vfs.image();
-    zero(&mut image, &LOG.entry(10).data, 0, 20);
+    let image = zeroed(&vfs, &LOG.entry(10).data, 20);
     let vfs = MemVfs::from_image(image);
     assert!(matches!(
         refusal(Engine::open_in(vfs.clone(), small_chunks()))[..],
@@ -244,15 +234,9 @@ fn compressed_entries_of_destroyed_frames_are_repaired() {
 
 /// What a checkpoint of the store reports, and the last entry and the audit log of a replacement that is restored from it.
 fn backed_up(image: &Image) -> (Vec<Lost>, Index, Vec<Act>) {
-    let [copy, replacement] = [Purpose::Original, Purpose::Replacement].map(|purpose| {
-        let target = MemVfs::new();
-        Backup::of_vfs(MemVfs::from_image(image.clone()))
-            .unwrap()
-            .write_in(&target, purpose, &|_, _| ())
-            .unwrap();
-        target
-    });
-    let acts = Store::evidence_in(&replacement).unwrap().events.iter().map(|noted| noted.event.act).collect();
+    let [copy, replacement] =
+        [Purpose::Original, Purpose::Replacement].map(|purpose| written_from(image, purpose));
+    let acts = acts(&replacement);
     (open(&copy.image()).2, open(&replacement.image()).1.group(G).unwrap().last.index, acts)
 }
 
@@ -261,8 +245,7 @@ fn a_backup_keeps_what_identifies_a_destroyed_last_frame() {
     let (vfs, engine) = filled();
     engine.append(G, &[LOG.entry(9)]).unwrap();
     engine.maintain().unwrap();
-    let mut image = vfs.image();
-    zero(&mut image, &LOG.entry(9).data, 0, 1);
+    let image = zeroed(&vfs, &LOG.entry(9).data, 1);
     assert_eq!(backed_up(&image).0, [lost(9, 9)]);
 }
 
@@ -274,8 +257,7 @@ fn the_run_table_names_the_entries_if_the_last_frames_and_the_entry_table_are_de
     durably(&engine, WriteBatch::new().append(G, LOG.entry(401)).commit(G, Index(401)));
     engine.close().unwrap();
     drop(Engine::open_in(vfs.clone(), small_chunks()).unwrap());
-    let mut image = vfs.image();
-    zero(&mut image, &LOG.entry(401).data, 0, 2);
+    let image = zeroed(&vfs, &LOG.entry(401).data, 2);
     let (copy_lost, last, acts) = backed_up(&image);
     assert_eq!((copy_lost, last, acts.contains(&Act::Cut)), (vec![lost(401, 401)], Index(400), true));
     let (vfs, engine, _) = open(&image);
@@ -290,9 +272,7 @@ fn the_run_table_names_the_entries_if_the_last_frames_and_the_entry_table_are_de
 fn a_local_repair_compacts_only_what_an_intact_snapshot_covers() {
     for is_snapshot_intact in [true, false] {
         let (vfs, engine) = filled();
-        let mut snapshot = engine.snapshot_writer(G, LogId::new(4, 1), b"").unwrap();
-        snapshot.write_all(b"the state up to entry 4").unwrap();
-        snapshot.publish().unwrap();
+        staged(&engine, G, LogId::new(4, 1), b"", b"the state up to entry 4").publish().unwrap();
         let mut image = vfs.image();
         [3, 6].into_iter().for_each(|index| zero(&mut image, &LOG.entry(index).data, 0, 1));
         if !is_snapshot_intact {
@@ -336,8 +316,7 @@ fn a_report_of_many_losses_stays_short() {
     }
     [create, append].into_iter().for_each(|batch| durably(&engine, &batch));
     engine.maintain().unwrap();
-    let mut image = vfs.image();
-    zero(&mut image, &LOG.entry(1).data, 0, 1);
+    let image = zeroed(&vfs, &LOG.entry(1).data, 1);
     let (_, report) = Engine::open_in(MemVfs::from_image(image), small_chunks()).unwrap();
     assert_eq!(report.lost.len(), 100);
     assert!(report.to_string().contains(" and 94 more") && report.to_string().len() < 500, "{report}");
@@ -350,8 +329,7 @@ fn a_history_id_alone_does_not_prevent_a_catch_up() {
         keys.iter().for_each(|key| _ = batch.put_record(G, key, [1; 8]));
         durably(&engine, &batch);
         LOG.append(&engine, 9..=32);
-        let mut image = vfs.image();
-        zero(&mut image, &LOG.entry(10).data, 0, 20);
+        let image = zeroed(&vfs, &LOG.entry(10).data, 20);
         assert_eq!(catching_up(small_chunks()).open_in(MemVfs::from_image(image)).is_ok(), catches_up);
     }
 }

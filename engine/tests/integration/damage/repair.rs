@@ -1,6 +1,6 @@
 //! What a repair verifies, and what it leaves unchanged.
 
-use seawall_testkit::fixtures::{G, corrupt};
+use seawall_testkit::fixtures::{G, corrupt, locate};
 
 use super::*;
 
@@ -44,25 +44,18 @@ fn a_repair_does_not_trust_a_corrupt_table() {
     let (vfs, engine) = store();
     engine.close().unwrap();
     let mut image = vfs.image();
-    let find = |bytes: &[u8], part: &[u8]| bytes.windows(part.len()).position(|window| window == part);
-    let mut files = image.files.keys().map(|name| (name.clone(), image.read(name).unwrap()));
-    let (name, mut bytes) = files
-        .find(|(_, bytes)| find(bytes, &LOG.entry(2).data).is_some())
-        .expect("a file contains the entry");
-    let place = |index| u32::try_from(find(&bytes, &LOG.entry(index).data).unwrap()).unwrap().to_le_bytes();
+    let place = |index| u32::try_from(locate(&image, &LOG.entry(index).data).1).unwrap().to_le_bytes();
     let (second, third) = (place(2), place(3));
     let len = u32::try_from(LOG.entry(2).data.len()).unwrap().to_le_bytes();
-    let row = find(&bytes, &[second, len].concat()).unwrap();
-    bytes[row..row + 4].copy_from_slice(&third);
-    image.put(&name, &bytes);
+    let (name, row) = locate(&image, &[second, len].concat());
+    edit(&mut image, &name, |bytes| bytes[row..row + 4].copy_from_slice(&third));
     let (vfs, engine, named) = open(&image);
     assert_eq!(named, [], "the tables of sealed segments are not read at open");
     assert!(matches!(engine.read(G, Index(2)..Index(3), 1), Err(Error::Damaged { .. })));
     assert!(engine.repair(G, &LOG.entry(2)).unwrap());
     assert_eq!(engine.read(G, Index(1)..Index(6), u64::MAX).unwrap(), LOG.entries(1..=5));
     assert_eq!(engine.lost(), []);
-    drop(engine);
-    let (_, engine, named) = open(&vfs.image());
+    let (_, engine, named) = reopen(&vfs, engine);
     assert_eq!(named, []);
     assert_eq!(engine.read(G, Index(1)..Index(6), u64::MAX).unwrap(), LOG.entries(1..=5));
 }

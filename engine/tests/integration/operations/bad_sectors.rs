@@ -2,10 +2,11 @@
 
 use seawall::backup::{Backup, Purpose};
 use seawall::vfs::mem::{CallKind, Image};
-use seawall::{Error, Index, Lost, MergePolicy, Mirror, MirrorMode, Side, Store, Vote};
+use seawall::{Error, Index, Lost, MergePolicy, Store, Vote};
 use seawall_testkit::faults::{EIO, Inject};
 use seawall_testkit::fixtures::{
-    G, Log, OTHER, aligned_segments_of, locate, names_ending, new_store, noise, staged,
+    G, Log, OTHER, aligned_segments_of, locate, names_ending, new_store, newest_segment, noise, open_mirror,
+    staged, with_group, written,
 };
 
 use super::*;
@@ -27,6 +28,13 @@ fn fill<V: Vfs>(engine: &Engine<V>) {
         engine.save_vote(group, Vote::new(1, 0, [])).unwrap();
         entries(group).chunks(6).for_each(|batch| engine.append(group, batch).unwrap());
     }
+}
+
+fn filled_store() -> (MemVfs, Engine<MemVfs>) {
+    let vfs = empty_store();
+    let engine = open(&vfs);
+    fill(&engine);
+    (vfs, engine)
 }
 
 fn spoil(vfs: &MemVfs, bytes: &[u8]) {
@@ -75,9 +83,7 @@ fn recover(vfs: &MemVfs) -> Result<Vec<Lost>, Vec<Lost>> {
 #[test]
 fn each_bad_sector_costs_what_an_overwritten_one_does() {
     for is_closed in [false, true] {
-        let vfs = empty_store();
-        let engine = open(&vfs);
-        fill(&engine);
+        let (vfs, engine) = filled_store();
         if is_closed {
             engine.close().unwrap()
         } else {
@@ -105,8 +111,7 @@ fn each_bad_sector_costs_what_an_overwritten_one_does() {
 #[test]
 fn an_unreadable_last_frame_is_not_taken_for_a_torn_write() {
     for index in [7, 12] {
-        let vfs = empty_store();
-        fill(&open(&vfs));
+        let (vfs, _) = filled_store();
         spoil(&vfs, &Log::random(1500).of(OTHER).entry(index).data);
         assert!(matches!(recover(&vfs).unwrap_err()[..], [Lost::Unnamed { .. }]));
         assert!(Backup::of_vfs(vfs).is_err());
@@ -115,15 +120,13 @@ fn an_unreadable_last_frame_is_not_taken_for_a_torn_write() {
 
 #[test]
 fn a_rewrite_verify_and_a_restore_find_the_entries_of_a_bad_sector() {
-    let (vfs, restored) = (empty_store(), MemVfs::new());
-    let engine = open(&vfs);
-    fill(&engine);
+    let (vfs, engine) = filled_store();
     spoil(&vfs, &Log::random(1500).entry(4).data);
     engine.merge(&MergePolicy::EAGER).unwrap();
     assert!(matches!(engine.lost()[..], [Lost::Entries { group: G, from: Index(3), to: Index(6), .. }]));
     let damage = || Store::open_read_only_in(vfs.clone()).unwrap().0.verify().unwrap().damage.len();
     assert_eq!(damage(), 4);
-    Backup::of_vfs(vfs.clone()).unwrap().write_in(&restored, Purpose::Original, &|_, _| ()).unwrap();
+    let restored = written(&Backup::of_vfs(vfs.clone()).unwrap(), Purpose::Original);
     assert_eq!(recover(&restored), Ok(engine.lost()));
     assert_eq!((engine.repair_range(G, &entries(G)).unwrap(), damage()), (4, 0));
 }
@@ -146,9 +149,7 @@ fn a_chunk_with_a_bad_sector_is_repaired() {
 
 #[test]
 fn an_outage_of_any_length_is_not_corruption() {
-    let vfs = empty_store();
-    let engine = open(&vfs);
-    fill(&engine);
+    let (vfs, engine) = filled_store();
     for calls in 1..20 {
         vfs.fail(EIO, move |call| call.kind == CallKind::Read && call.number < calls);
         let read = engine.read(G, Index(4)..Index(5), 0);
@@ -162,13 +163,7 @@ fn an_outage_of_any_length_is_not_corruption() {
 #[test]
 fn a_mirror_loses_nothing_to_a_bad_sector_and_keeps_both_members() {
     let open_both = |disks: &[MemVfs; 2]| {
-        let (disks, mirror) = (disks.clone(), Some(Mirror::new("second", MirrorMode::Both)));
-        let engine = Engine::open_mirrored_in(
-            move |side| disks[usize::from(side == Side::Second)].clone(),
-            Options { mirror, ..options() },
-        )
-        .unwrap()
-        .0;
+        let (engine, _) = open_mirror(disks, options()).unwrap();
         engine.resync().unwrap();
         engine
     };
@@ -197,12 +192,10 @@ fn a_mirror_loses_nothing_to_a_bad_sector_and_keeps_both_members() {
 #[test]
 fn a_closed_store_opens_with_a_bad_last_sector_however_full_its_segment_is() {
     for count in 1..=16 {
-        let vfs = new_store(&aligned_segments_of(64 << 10));
-        let engine = open(&vfs);
-        engine.create_group(G).unwrap();
+        let (vfs, engine) = with_group(&aligned_segments_of(64 << 10), options());
         (0..count).for_each(|_| append(&engine, G, 100).unwrap());
         engine.close().unwrap();
-        let newest = names_ending(&vfs.image(), ".seg").pop().unwrap();
+        let newest = newest_segment(&vfs.image());
         vfs.add_bad_sector(&newest, vfs.image().files[&newest].len - 1).unwrap();
         assert_eq!(open(&vfs).group(G).unwrap().last.index, Index(count));
     }

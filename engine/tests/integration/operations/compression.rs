@@ -12,7 +12,9 @@ use seawall::{
 use seawall_format::envelope::Dictionary;
 use seawall_format::identity;
 use seawall_testkit::faults::{ENOSPC, Inject};
-use seawall_testkit::fixtures::{G, Log, OTHER, flip, names_ending, noise, submit};
+use seawall_testkit::fixtures::{
+    G, Log, OTHER, flip, names_ending, newest_segment, noise, submit, verified, written,
+};
 
 use super::*;
 
@@ -54,8 +56,7 @@ fn dictionary(vfs: &MemVfs) -> Option<Dictionary> {
 
 /// Flips a bit in the newest envelope.
 fn corrupt_last_entry(vfs: &MemVfs) {
-    let (marker, name) =
-        (dictionary(vfs).unwrap().marker(), names_ending(&vfs.image(), ".seg").pop().unwrap());
+    let (marker, name) = (dictionary(vfs).unwrap().marker(), newest_segment(&vfs.image()));
     let at = vfs.read(&name).unwrap().windows(marker.len()).rposition(|part| part == marker).unwrap();
     flip(vfs, &name, at + 30);
 }
@@ -79,12 +80,10 @@ fn check_engine<V: Vfs>(engine: &Engine<V>, entries: &[Entry]) {
 
 #[track_caller]
 fn check_store(vfs: &MemVfs, entries: &[Entry]) {
-    let (store, report) = Store::open_read_only_in(vfs.clone()).unwrap();
-    assert!(!report.is_alarm(), "{report}");
+    let store = verified(vfs.clone());
     assert!(store.read(G, all(entries), u64::MAX).unwrap() == entries);
     let listed: Vec<_> = store.records().unwrap().map(|record| record.unwrap().data).collect();
     assert!(entries.iter().all(|entry| listed.contains(&entry.data)));
-    assert_eq!(store.verify().unwrap().damage, []);
 }
 
 #[test]
@@ -229,19 +228,16 @@ fn every_kind_of_restore_has_the_dictionary() {
     let (_, engine) = compressed_store();
     engine.commit(G, Index(COUNT)).unwrap();
     for purpose in [Purpose::Checkpoint, Purpose::Original, Purpose::Replacement] {
-        let to = MemVfs::new();
-        engine.backup().unwrap().write_in(&to, purpose, &|_, _| ()).unwrap();
-        check_store(&to, &texts(COUNT));
+        check_store(&written(&engine.backup().unwrap(), purpose), &texts(COUNT));
     }
 }
 
 #[test]
 fn a_replacement_can_repair_an_entry_that_was_corrupt_in_the_backup() {
-    let ((vfs, engine), to) = (compressed_store(), MemVfs::new());
+    let (vfs, engine) = compressed_store();
     engine.commit(G, Index(COUNT)).and_then(|()| engine.close()).unwrap();
     corrupt_last_entry(&vfs);
-    Backup::of_vfs(vfs).unwrap().write_in(&to, Purpose::Replacement, &|_, _| ()).unwrap();
-    let engine = open(&to);
+    let engine = open(&written(&Backup::of_vfs(vfs).unwrap(), Purpose::Replacement));
     assert!(engine.repair(G, &text(COUNT)).unwrap());
     check_engine(&engine, &texts(COUNT));
 }
@@ -251,7 +247,7 @@ fn a_backup_that_is_retried_has_a_dictionary_that_the_first_attempt_lacked() {
     let ((vfs, engine), to) = (store(), MemVfs::new());
     append(&engine, OTHER, 100).unwrap();
     let backup = Backup::of_vfs(vfs.clone()).unwrap();
-    let first = names_ending(&vfs.image(), ".seg").pop().unwrap();
+    let first = newest_segment(&vfs.image());
     engine.remove_group(OTHER).and_then(|()| engine.seal_now()).unwrap();
     engine.set_compression(Compression::Zstd).unwrap();
     append_all(&engine, &texts(COUNT));

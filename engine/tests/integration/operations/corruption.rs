@@ -1,11 +1,10 @@
 //! Every read records the corruption that it finds, and whatever was blocked resumes once the corruption is gone.
 
 use std::ops::ControlFlow;
-use std::sync::{Arc, Mutex, mpsc};
 
 use seawall::vfs::mem::CallKind;
 use seawall::{Error, Index, Lost, Term, Vote};
-use seawall_testkit::faults::Inject;
+use seawall_testkit::faults::{Inject, within};
 use seawall_testkit::fixtures::{
     G, Log, OTHER, corrupt, durably, flip, locate, names_ending, noise, receive, staged,
 };
@@ -76,6 +75,10 @@ fn state() -> Vec<u8> {
     noise(1, 10_000)
 }
 
+fn install(engine: &Engine<MemVfs>, group: GroupId, index: u64, content: &[u8]) {
+    staged(engine, group, LogId::new(index, 1), b"", content).install().unwrap();
+}
+
 #[test]
 fn each_read_of_a_corrupt_chunk_blocks_its_group_over_restarts() {
     let reads: [Call; 4] = [
@@ -92,7 +95,7 @@ fn each_read_of_a_corrupt_chunk_blocks_its_group_over_restarts() {
     ];
     for read in reads {
         let (vfs, engine) = store();
-        staged(&engine, G, LogId::new(5, 1), b"", &state()).install().unwrap();
+        install(&engine, G, 5, &state());
         flip(&vfs, &names_ending(&vfs.image(), ".chunk")[0], 200);
         read(&engine);
         engine.maintain().unwrap();
@@ -107,12 +110,8 @@ fn each_read_of_a_corrupt_chunk_blocks_its_group_over_restarts() {
 fn every_route_that_ends_snapshot_corruption_unblocks_the_group_and_resumes_clean_up() {
     type Route = fn(&Engine<MemVfs>, &dyn Fn());
     let routes: [(&str, &[&str], Route); 7] = [
-        ("a newer snapshot", &[".manifest", ".chunk"], |engine, _| {
-            _ = staged(engine, G, LogId::new(9, 1), b"", b"new").install().unwrap()
-        }),
-        ("the same snapshot", &[".manifest", ".chunk"], |engine, _| {
-            _ = staged(engine, G, LogId::new(5, 1), b"", &state()).install().unwrap()
-        }),
+        ("a newer snapshot", &[".manifest", ".chunk"], |engine, _| install(engine, G, 9, b"new")),
+        ("the same snapshot", &[".manifest", ".chunk"], |engine, _| install(engine, G, 5, &state())),
         ("a new group", &[".manifest", ".chunk"], |engine, _| {
             engine.remove_group(G).and_then(|()| engine.create_group(G)).unwrap();
         }),
@@ -123,12 +122,10 @@ fn every_route_that_ends_snapshot_corruption_unblocks_the_group_and_resumes_clea
             restore_file();
             engine.maintain().unwrap();
         }),
-        ("another group with the same chunks", &[".chunk"], |engine, _| {
-            staged(engine, OTHER, LogId::new(2, 1), b"", &state()).install().unwrap();
-        }),
+        ("another group with the same chunks", &[".chunk"], |engine, _| install(engine, OTHER, 2, &state())),
         ("a transfer that is not installed", &[".manifest", ".chunk"], |engine, _| {
             let (_, leader) = store_of(2, 64 << 10);
-            staged(&leader, G, LogId::new(5, 1), b"", &state()).install().unwrap();
+            install(&leader, G, 5, &state());
             drop(receive(engine, G, &leader.snapshot_sender(G).unwrap()).unwrap());
             engine.snapshot_receiver(G).cancel();
         }),
@@ -138,19 +135,17 @@ fn every_route_that_ends_snapshot_corruption_unblocks_the_group_and_resumes_clea
     {
         println!("{name}, {suffix}");
         let (vfs, engine) = store();
-        staged(&engine, G, LogId::new(5, 1), b"", &state()).install().unwrap();
+        install(&engine, G, 5, &state());
         drop(engine);
         let file = names_ending(&vfs.image(), suffix).remove(0);
         flip(&vfs, &file, 70);
         let engine = open(&vfs);
         assert!(snapshot_of(&engine, G).is_err());
         check_lost(&engine, &SNAPSHOT_LOST);
-        staged(&engine, OTHER, LogId::new(1, 1), b"", &noise(2, 10_000)).install().unwrap();
+        install(&engine, OTHER, 1, &noise(2, 10_000));
         route(&engine, &|| flip(&vfs, &file, 70));
         check_lost(&engine, &[]);
-        (3..6).for_each(|index| {
-            _ = staged(&engine, OTHER, LogId::new(index, 1), b"", &noise(index, 10_000)).install().unwrap()
-        });
+        (3..6).for_each(|index| install(&engine, OTHER, index, &noise(index, 10_000)));
         let running = names_ending(&vfs.image(), ".chunk");
         drop(engine);
         check_lost(&open(&vfs), &[]);
@@ -192,26 +187,16 @@ fn a_bad_sector_costs_one_copy_of_its_segment() {
 /// Calls `meanwhile` while a repair of the first group is stuck in the sync of its copy.
 fn during_a_repair(meanwhile: Call) -> (MemVfs, Engine<MemVfs>, u64) {
     let (vfs, engine, copies) = bad_sector();
-    let ((arrive, arrived), (resume, resumed)) = (mpsc::channel(), mpsc::channel::<()>());
-    let resumed = Mutex::new(resumed);
-    vfs.set_faults(Some(Arc::new(move |call| {
-        if call.kind == CallKind::SyncAll && call.path == "repair.new" {
-            arrive.send(()).unwrap();
-            resumed
-                .lock()
-                .unwrap()
-                .recv_timeout(std::time::Duration::from_secs(60))
-                .expect("the other call returned");
-        }
-        None
-    })));
+    let hang = vfs.hang(|call| call.kind == CallKind::SyncAll && call.path == "repair.new");
     let own: Vec<Entry> =
         copies.into_iter().filter(|(group, _)| *group == G).map(|(_, entry)| entry).collect();
     let repaired = std::thread::scope(|scope| {
         let repair = scope.spawn(|| engine.repair_range(G, &own).unwrap());
-        arrived.recv().unwrap();
-        meanwhile(&engine);
-        resume.send(()).unwrap();
+        assert!(hang.wait());
+        let other = scope.spawn(|| meanwhile(&engine));
+        let has_returned = within(std::time::Duration::from_secs(60), || other.is_finished());
+        drop(hang);
+        assert!(has_returned, "the other call waited for the repair");
         repair.join().unwrap()
     });
     (vfs, engine, repaired)

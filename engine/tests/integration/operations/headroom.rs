@@ -2,7 +2,9 @@
 
 use seawall::vfs::mem::PAGE;
 use seawall::{Error, Index, Vote, WriteBatch};
-use seawall_testkit::fixtures::{G, Log, durably, new_store, noise, staged, without_threads};
+use seawall_testkit::fixtures::{
+    G, Log, durably, new_store, noise, segments_of, staged, with_group, without_threads,
+};
 
 use super::*;
 
@@ -65,12 +67,8 @@ fn a_full_log_can_always_be_compacted() {
 fn the_low_space_signal_precedes_no_space_errors_at_any_disk_size() {
     for first_segment_bytes in [0, 32 << 10] {
         for kib in (340..400).step_by(2) {
-            let vfs = MemVfs::new();
-            let create = CreateOptions::new(1, 1);
-            let create = CreateOptions { segment_bytes: 32 << 10, first_segment_bytes, unit: 512, ..create };
-            Engine::create_in(&vfs, &create).unwrap();
-            let engine = open(&vfs);
-            engine.create_group(G).unwrap();
+            let create = CreateOptions { first_segment_bytes, ..segments_of(32 << 10) };
+            let (vfs, engine) = with_group(&create, options());
             vfs.set_capacity(Some((kib * KIB / PAGE) as u64));
             assert!(fill(&engine).1 > 0, "{kib} KiB, first segment of {first_segment_bytes} bytes");
         }

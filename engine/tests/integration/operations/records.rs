@@ -9,7 +9,7 @@ use seawall::{
 use seawall_testkit::faults::Inject;
 use seawall_testkit::fixtures::{
     G, Log, OTHER, aligned_segments_of, corrupt, names_ending, newest_segment, noise, staged, submit,
-    with_group,
+    with_group, written,
 };
 
 use super::*;
@@ -202,11 +202,7 @@ fn a_flood_of_records_cannot_block_a_vote() {
     let limits =
         Options { max_in_flight_bytes: 8000, max_batch_bytes: 4000, max_entry_bytes: 2000, ..options() };
     let (engine, _) = Engine::open_in(vfs, limits).unwrap();
-    let queue = |n: u64| {
-        let mut batch = WriteBatch::new();
-        batch.put_record(G, "k", noise(n, 50));
-        engine.write(batch).err()
-    };
+    let queue = |n| engine.write(WriteBatch::new().put_record(G, "k", noise(n, 50)).clone()).err();
     assert!(matches!((0..1000).find_map(queue), Some(Error::Overloaded { .. })));
     engine.save_vote(G, Vote::new(1, 0, [7; 64])).unwrap();
 }
@@ -223,8 +219,7 @@ fn a_replacement_keeps_only_the_encoding_and_other_copies_keep_all() {
         (Purpose::Original, all),
         (Purpose::Replacement, "seawall/openraft/encoding=1"),
     ] {
-        let copy = MemVfs::new();
-        engine.backup().unwrap().write_in(&copy, purpose, &|_, _| ()).unwrap();
+        let copy = written(&engine.backup().unwrap(), purpose);
         let (store, _) = Store::open_read_only_in(copy.clone()).unwrap();
         assert_eq!(text(store.group_records(G, "")), expected, "{purpose:?}");
         assert_eq!(store.features(), [Feature::ApplicationRecords], "{purpose:?}");

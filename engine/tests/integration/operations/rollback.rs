@@ -3,7 +3,7 @@
 use seawall::backup::{Backup, Purpose};
 use seawall::vfs::mem::Image;
 use seawall::{Compression, Feature, Index, MergePolicy, Proof, Store, Vote, WriteBatch};
-use seawall_testkit::fixtures::G;
+use seawall_testkit::fixtures::{G, stored, written_from};
 
 use super::*;
 
@@ -53,10 +53,7 @@ fn with_file(image: &Image, name: &str, bytes: &[u8]) -> MemVfs {
 
 #[track_caller]
 fn check_complete(engine: &Engine<MemVfs>, case: &str) {
-    assert!(
-        engine.read(G, Index(1)..Index(LAST + 1), u64::MAX).unwrap().into_iter().eq((1..=LAST).map(text)),
-        "{case}"
-    );
+    assert!(stored(engine, G).into_iter().eq((1..=LAST).map(text)), "{case}");
     assert_eq!(engine.group(G).unwrap().vote, Some(Vote::new(2, 0, [])), "{case}");
     assert_eq!(engine.record(G, "key").unwrap().unwrap(), b"value", "{case}");
 }
@@ -104,9 +101,7 @@ fn every_reader_names_a_missing_dictionary() {
 
 #[test]
 fn a_restored_replacement_notices_another_dictionary() {
-    let restored = MemVfs::new();
-    let backup = Backup::of_vfs(MemVfs::from_image(versions(ENDINGS[1]).pop().unwrap())).unwrap();
-    backup.write_in(&restored, Purpose::Replacement, &|_, _| ()).unwrap();
+    let restored = written_from(versions(ENDINGS[1]).last().unwrap(), Purpose::Replacement);
     let mut identity = restored.read("IDENTITY").unwrap();
     [77, 4096 + 77].into_iter().for_each(|in_marker| identity[in_marker] ^= 1);
     seawall_format::mend::identity(&mut identity);

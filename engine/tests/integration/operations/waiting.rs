@@ -7,7 +7,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, waitpid};
 use seawall::vfs::mem::CallKind;
 use seawall::{Outcome, WriteBatch};
-use seawall_testkit::faults::Inject;
+use seawall_testkit::faults::{Inject, within};
 use seawall_testkit::fixtures::{G, Log, submit};
 
 use super::*;
@@ -23,11 +23,8 @@ fn a_polled_ticket_becomes_durable() {
     let (_, engine) = with_threads();
     for index in 1..=3 {
         let ticket = submit(&engine, WriteBatch::new().append(G, Log::random(10).entry(index)));
-        let mut polls = (0..30_000).map(|_| {
-            std::thread::sleep(Duration::from_millis(1));
-            ticket.outcome()
-        });
-        assert_eq!(polls.find_map(|outcome| outcome), Some(Outcome::Durable));
+        assert!(within(Duration::from_secs(30), || ticket.outcome().is_some()));
+        assert_eq!(ticket.outcome(), Some(Outcome::Durable));
     }
 }
 
