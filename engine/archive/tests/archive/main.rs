@@ -14,23 +14,19 @@ use std::sync::{Arc, LazyLock, Mutex};
 
 use history::{History, digest};
 use seawall::backup::{Backup, Purpose};
-use seawall::vfs::mem::{Call, MemVfs};
-use seawall::{Digest, Driver, Engine, GroupId, Index, Options, Position, Store, Vote};
+use seawall::vfs::mem::MemVfs;
+use seawall::{Digest, Engine, GroupId, Index, Options, Position, Store, Vote};
 use seawall_archive::object_store::memory::InMemory;
 use seawall_archive::{Archive, Error, Format, Result};
-use seawall_testkit::fixtures::new_store;
+use seawall_testkit::faults::Inject;
+use seawall_testkit::fixtures::{locate, new_store, without_threads};
 use storage::{Fate, Storage};
 
 const HISTORY: History = History { round: 20, segment_bytes: 32 << 10 };
 static DIGESTS: LazyLock<Vec<Digest>> = LazyLock::new(|| HISTORY.digests(1..=70).unwrap());
 
 fn open(vfs: &MemVfs, unarchived_segments: u32) -> Engine<MemVfs> {
-    Engine::open_in(
-        vfs.clone(),
-        Options { driver: Driver::Caller, unarchived_segments, ..Options::default() },
-    )
-    .unwrap()
-    .0
+    Engine::open_in(vfs.clone(), Options { unarchived_segments, ..without_threads() }).unwrap().0
 }
 
 fn node(number: u64, pins: u32) -> (Engine<MemVfs>, MemVfs) {
@@ -60,6 +56,14 @@ fn push_at(archive: &Archive, engine: &Engine<MemVfs>, positions: &[u64]) {
     }
 }
 
+/// A node that has pushed at these positions to an archive in a directory.
+fn pushed_to_dir(positions: &[u64]) -> (Engine<MemVfs>, Archive, tempfile::TempDir) {
+    let ((engine, _), home) = (node(1, 99), tempfile::tempdir().unwrap());
+    let archive = Archive::create(&home).unwrap();
+    push_at(&archive, &engine, positions);
+    (engine, archive, home)
+}
+
 /// Restores, and checks that the result matches the original, or that a failure leaves only `IDENTITY.new`.
 fn restore(archive: &Archive, position: Option<u64>) -> Result<u64> {
     let vfs = MemVfs::new();
@@ -87,9 +91,8 @@ fn every_position_is_restored_and_archived_segments_are_released() {
 
 #[test]
 fn a_file_of_several_blocks_is_sent_once() {
-    let (long, vfs, (archive, _)) =
-        (History { round: 9_999, segment_bytes: 16 << 20 }, MemVfs::new(), empty());
-    Engine::create_in(&vfs, &long.create_options(1)).unwrap();
+    let long = History { round: 9_999, segment_bytes: 16 << 20 };
+    let (vfs, (archive, _)) = (new_store(&long.create_options(1)), empty());
     let engine = open(&vfs, 9);
     let [_, second] = [1_400, 1_410].map(|end| {
         long.run_to(&engine, end).unwrap();
@@ -181,9 +184,7 @@ fn an_external_push_succeeds_during_concurrent_writes() {
         HISTORY.run_to(&engine, 35).unwrap();
         let (backup, engine) = (Backup::of_vfs(vfs.clone()).unwrap(), Arc::new(engine));
         let writer = engine.clone();
-        vfs.set_faults(Some(Arc::new(move |call: &Call| {
-            (call.number == instant).then(|| HISTORY.run_to(&writer, 55).unwrap()).and(None)
-        })));
+        vfs.watch(move |call| _ = (call.number == instant).then(|| HISTORY.run_to(&writer, 55).unwrap()));
         let pushed = archive.push_backup(&backup).unwrap();
         vfs.set_faults(None);
         assert_eq!(restore(&archive, None).unwrap(), pushed.point.position.0);
@@ -198,11 +199,9 @@ fn corruption_in_the_store_is_archived_and_reported_until_it_is_repaired() {
     let ((engine, vfs), (archive, _)) = (node(1, 99), empty());
     push_at(&archive, &engine, &[2]);
     HISTORY.run_to(&engine, 19).unwrap();
-    let (image, entry) = (vfs.image(), engine.read(GroupId(1), Index(1)..Index(2), 0).unwrap().remove(0));
-    let find =
-        |path| Some((path, image.read(path)?.windows(32).position(|bytes| *bytes == entry.data[..32])?));
-    let (path, at) = image.files.keys().map(String::as_str).find_map(find).unwrap();
-    vfs.open(path).unwrap().write_at(b"bad", at as u64).unwrap();
+    let entry = engine.read(GroupId(1), Index(1)..Index(2), 0).unwrap().remove(0);
+    let (path, at) = locate(&vfs.image(), &entry.data[..32]);
+    vfs.open(&path).unwrap().write_at(b"bad", at as u64).unwrap();
     let restored_loss = || {
         let restored = MemVfs::new();
         archive.restore_in(None, &restored, Purpose::Original).unwrap();
@@ -255,9 +254,7 @@ fn a_rolled_back_store_is_refused_even_after_it_catches_up() {
 
 #[test]
 fn each_corrupt_object_is_reported_and_never_restored_silently() {
-    let ((engine, _), home) = (node(1, 99), tempfile::tempdir().unwrap());
-    let archive = Archive::create(&home).unwrap();
-    push_at(&archive, &engine, &[3, 12, 25]);
+    let (engine, archive, home) = pushed_to_dir(&[3, 12, 25]);
     let objects = ["blocks", "points"].iter().flat_map(|dir| fs::read_dir(home.path().join(dir)).unwrap());
     let objects: Vec<_> = objects.map(|entry| entry.unwrap().path()).collect();
     for (n, path) in objects.iter().enumerate() {
@@ -319,9 +316,7 @@ fn an_inconsistent_point_with_a_valid_hash_is_refused() {
 
 #[test]
 fn a_push_repairs_missing_truncated_and_replaced_objects() {
-    let ((engine, _), home) = (node(1, 99), tempfile::tempdir().unwrap());
-    let archive = Archive::create(&home).unwrap();
-    push_at(&archive, &engine, &[25]);
+    let (engine, archive, home) = pushed_to_dir(&[25]);
     let blocks = fs::read_dir(home.path().join("blocks")).unwrap().map(|entry| entry.unwrap().path());
     let block = blocks.max_by_key(|path| path.metadata().unwrap().len()).unwrap();
     for path in [home.path().join("OWNER"), home.path().join("LATEST"), block.clone()] {

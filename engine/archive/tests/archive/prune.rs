@@ -13,7 +13,7 @@ use seawall_testkit::fixtures::Log;
 
 use crate::storage::Fate;
 use crate::transfer::{large_node, objects_in};
-use crate::{HISTORY, empty, failing_from, fated, node, push_at, restore};
+use crate::{HISTORY, empty, failing_from, fated, node, push_at, pushed_to_dir, restore};
 
 const PUSHED: [u64; 4] = [3, 25, 41, 45];
 
@@ -80,9 +80,8 @@ fn a_prune_keeps_the_newest_points_and_the_positions_between_them() {
 
 #[test]
 fn a_prune_keeps_recent_points() {
-    let ((engine, _), home) = (node(1, 99), tempfile::tempdir().unwrap());
-    let (archive, hours) = (Archive::create(&home).unwrap(), |n: u64| Duration::from_secs(n * 3600));
-    push_at(&archive, &engine, &PUSHED);
+    let (_engine, archive, home) = pushed_to_dir(&PUSHED);
+    let hours = |n: u64| Duration::from_secs(n * 3600);
     for (number, age) in [(1, 40), (2, 30), (3, 20), (4, 10)] {
         let point = fs::File::open(home.path().join(format!("points/{number:010}"))).unwrap();
         point.set_modified(point.metadata().unwrap().modified().unwrap() - hours(age)).unwrap();
@@ -182,9 +181,7 @@ fn a_push_whose_number_was_taken_and_pruned_fails() {
 
 #[test]
 fn nothing_is_pruned_while_a_kept_point_is_damaged() {
-    let ((engine, _), home) = (node(1, 99), tempfile::tempdir().unwrap());
-    let archive = Archive::create(&home).unwrap();
-    push_at(&archive, &engine, &PUSHED);
+    let (engine, archive, home) = pushed_to_dir(&PUSHED);
     fs::write(home.path().join("points/0000000003"), b"cut").unwrap();
     assert!(matches!(archive.prune(&Retention::keep_last(2)), Err(Error::Damaged { .. })));
     let blocks = fs::read_dir(home.path().join("blocks")).unwrap().map(|found| found.unwrap().path());
@@ -301,10 +298,8 @@ fn a_prune_frees_a_full_disk_even_if_it_is_interrupted_at_any_call() {
 
 #[test]
 fn the_blocks_of_failed_pushes_are_pruned_unless_a_push_is_running() {
-    let ((engine, _), home) = (node(1, 99), tempfile::tempdir().unwrap());
+    let (engine, archive, home) = pushed_to_dir(&[3]);
     let (path, rule) = (home.path().to_owned(), Retention::keep_last(9));
-    let archive = Archive::create(&path).unwrap();
-    push_at(&archive, &engine, &[3]);
     fs::write(path.join(format!("blocks/{}", seawall::Digest::of(b"abandoned"))), b"abandoned").unwrap();
     let pruning = Archive::open(&path).unwrap().with_progress(move |_, _| {
         assert_eq!(Archive::open(&path).unwrap().prune(&rule).unwrap().blocks, 0);

@@ -11,7 +11,7 @@ use seawall_archive::object_store::ObjectStore;
 use seawall_archive::object_store::memory::InMemory;
 use seawall_archive::{Archive, Error};
 use seawall_testkit::faults::Inject;
-use seawall_testkit::fixtures::{Log, durably, noise, staged};
+use seawall_testkit::fixtures::{Log, aligned_segments_of, durably, new_store, noise, staged, written};
 
 use crate::storage::Fate;
 use crate::{empty, fated, node, open, push_at, restore};
@@ -29,10 +29,7 @@ fn stored_bytes(objects: &InMemory) -> u64 {
 
 /// A store with segments of 8 MiB and these groups.
 pub(crate) fn large_node(groups: u64) -> (Engine<MemVfs>, MemVfs) {
-    let (vfs, full) = (MemVfs::new(), 8 << 20);
-    let options =
-        CreateOptions { segment_bytes: full, first_segment_bytes: full, ..CreateOptions::new(1, 1) };
-    Engine::create_in(&vfs, &options).unwrap();
+    let vfs = new_store(&CreateOptions { first_segment_bytes: 8 << 20, ..aligned_segments_of(8 << 20) });
     let engine = open(&vfs, 9);
     each(&engine, groups, |batch, group| _ = batch.create_group(group));
     (engine, vfs)
@@ -168,8 +165,7 @@ fn a_corrupt_entry_or_chunk_in_an_archive_blocks_its_group_alone() {
             let mut to = MemVfs::new();
             archive.restore_in(None, &to, purpose).unwrap();
             if purpose == Purpose::Checkpoint {
-                let checkpoint = Backup::of_vfs(std::mem::take(&mut to)).unwrap();
-                checkpoint.write_in(&to, Purpose::Original, &|_, _| ()).unwrap();
+                to = written(&Backup::of_vfs(to).unwrap(), Purpose::Original);
             }
             let restored = open(&to, 0);
             match restored.lost()[..] {
@@ -221,12 +217,11 @@ fn checkpoints_pushes_and_restores_preserve_format_features() {
     push_at(&archive, &engine, &[25]);
     engine.enable_feature(Feature::ExactPayloads).unwrap();
     assert_eq!(archive.push(&engine).unwrap().point.number, 2, "the feature alone is new");
-    let checkpoint = MemVfs::new();
-    engine.backup().unwrap().write_in(&checkpoint, Purpose::Checkpoint, &|_, _| ()).unwrap();
+    let checkpoint = written(&engine.backup().unwrap(), Purpose::Checkpoint);
     for purpose in [Purpose::Original, Purpose::Replacement] {
-        let [from_archive, from_checkpoint] = [MemVfs::new(), MemVfs::new()];
+        let from_archive = MemVfs::new();
         archive.restore_in(None, &from_archive, purpose).unwrap();
-        Backup::of_vfs(checkpoint.clone()).unwrap().write_in(&from_checkpoint, purpose, &|_, _| ()).unwrap();
+        let from_checkpoint = written(&Backup::of_vfs(checkpoint.clone()).unwrap(), purpose);
         for restored in [from_archive, from_checkpoint] {
             assert_eq!(open(&restored, 0).features(), [Feature::ExactPayloads], "{purpose:?}");
         }

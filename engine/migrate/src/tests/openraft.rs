@@ -7,7 +7,7 @@ use seawall::CreateOptions;
 use seawall_openraft::Node;
 use seawall_testkit::state_machine::{Application, StateMachine};
 
-use super::assert_fails;
+use super::{assert_fails, temporary};
 use crate::{BoxError, Migration, Outcome, Source, Summary};
 
 const MIGRATED: Outcome = Outcome::Migrated(Summary { entries: 10, has_snapshot: true });
@@ -112,8 +112,7 @@ mod v0_10 {
 
     #[tokio::test]
     async fn a_leader_moves_with_its_snapshot_after_failed_attempts() {
-        let dir = tempfile::tempdir().unwrap();
-        let (old, new) = (dir.path().join("old"), dir.path().join("new"));
+        let (dir, [old, new]) = temporary(["old", "new"]);
         fill(&old).await;
         let running = open(&old, false).unwrap();
         assert_fails(run(&old, &new, 1, true).await, "the store is still open");
@@ -134,8 +133,7 @@ mod v0_10 {
 
     #[tokio::test]
     async fn a_snapshot_moves_as_a_parcel() {
-        let dir = tempfile::tempdir().unwrap();
-        let (old, new) = (dir.path().join("old"), dir.path().join("new"));
+        let (_dir, [old, new]) = temporary(["old", "new"]);
         fill(&old).await;
         let on_disk = |path: &Path, is_new| {
             open(path, is_new).map(|(log, machine)| (log, StateMachine(OnDisk(machine.0.0))))
@@ -159,8 +157,7 @@ mod v0_10 {
 
     #[tokio::test]
     async fn a_wrong_group_id_does_not_retire_the_store() {
-        let dir = tempfile::tempdir().unwrap();
-        let (old, new) = (dir.path().join("old"), dir.path().join("new"));
+        let (_dir, [old, new]) = temporary(["old", "new"]);
         fill(&old).await;
         let migrated = migrate(
             Migration::new(&old, &new, 1),
@@ -203,8 +200,7 @@ mod v0_9 {
 
     #[tokio::test]
     async fn a_follower_moves_with_its_snapshot() {
-        let dir = tempfile::tempdir().unwrap();
-        let (old, new) = (dir.path().join("old"), dir.path().join("new"));
+        let (_dir, [old, new]) = temporary(["old", "new"]);
         let id = |index| LogId::new(CommittedLeaderId::new(2, 3), index);
         let entry = |index| Entry { log_id: id(index), payload: EntryPayload::Normal(format!("{index}")) };
         let entries: Vec<_> = (5..15).map(entry).collect();

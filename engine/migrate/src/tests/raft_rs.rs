@@ -9,7 +9,7 @@ use raft::{GetEntriesContext, RaftState, RawNode, Storage, StorageError};
 use seawall::{CreateOptions, Engine};
 use seawall_raft::Group;
 
-use super::assert_fails;
+use super::{assert_fails, temporary};
 use crate::raft_rs::{Export, Import, StoredSnapshot, copy, migrate, verify};
 use crate::{BoxError, Migration, Options, Outcome, Source, Summary};
 
@@ -159,8 +159,7 @@ fn every_shape_of_store_moves_to_seawall_starts_raft_and_moves_back() {
         },
     ];
     for store in shapes.map(changed) {
-        let dir = tempfile::tempdir().unwrap();
-        let (old, new) = (dir.path().join("old"), dir.path().join("new"));
+        let (_dir, [old, new]) = temporary(["old", "new"]);
         std::fs::write(&old, "stands for the store in memory").unwrap();
         let migrated = migrate(Migration::new(old, &new, 1), |_| Ok(Source::of_node(store.clone(), 1)), open);
         let summary = Summary { entries: store.entries.len() as u64, has_snapshot: store.snapshot.is_some() };
@@ -240,8 +239,7 @@ fn every_difference_fails_the_verification() {
 
 #[test]
 fn one_of_many_groups_does_not_retire_the_source() {
-    let dir = tempfile::tempdir().unwrap();
-    let [old, file, new] = ["old", "file", "new"].map(|name| dir.path().join(name));
+    let (_dir, [old, file, new]) = temporary(["old", "file", "new"]);
     std::fs::create_dir(&old).unwrap();
     let engine = open(&old.join("log"), true).unwrap().engine().clone();
     for id in [1, 2, 1 | (1 << 63)] {

@@ -51,8 +51,7 @@ fn the_readme_shows_this_function() {
 
 #[tokio::test]
 async fn a_wrong_path_of_a_later_source_does_not_start_its_group_empty() {
-    let dir = tempfile::tempdir().unwrap();
-    let [one, two, wrong, new] = ["one", "two", "wrong", "new"].map(|name| dir.path().join(name));
+    let (_dir, [one, two, wrong, new]) = super::temporary(["one", "two", "wrong", "new"]);
     let vote = openraft::Vote::new_committed(2, 3);
     for old in [&one, &two] {
         let (store, _) = Node::start(old, Intent::NewCluster, 1, &1).unwrap();

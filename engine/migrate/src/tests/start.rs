@@ -10,7 +10,7 @@ use seawall::{GroupId, Mirror, MirrorMode, Side, WriteBatch};
 use seawall_openraft::v0_10::{Log, Snapshots};
 use seawall_openraft::{Codec, Intent, Node};
 
-use super::assert_fails;
+use super::{assert_fails, temporary};
 use crate::openraft_0_10::migrate;
 use crate::{Error, Migration, Outcome, Result, Source, Summary};
 
@@ -78,8 +78,7 @@ async fn run(old: &Path, new: &Path, group: u64, intent: Intent) -> Result<Outco
 #[tokio::test]
 async fn a_node_without_an_old_store_starts_and_restarts() {
     for intent in [Intent::NewCluster, Intent::Replacement] {
-        let dir = tempfile::tempdir().unwrap();
-        let [old, new] = ["absent/old", "new"].map(|name| dir.path().join(name));
+        let (_dir, [old, new]) = temporary(["absent/old", "new"]);
         assert_fails(run(&old, &new, 1, Intent::Restart).await, "cannot find the directory");
         for intent in [intent, Intent::Restart] {
             assert_eq!(run(&old, &new, 1, intent).await.unwrap(), Outcome::NoSource);
@@ -91,8 +90,7 @@ async fn a_node_without_an_old_store_starts_and_restarts() {
 
 #[tokio::test]
 async fn a_migrated_node_is_replaced_only_on_request() {
-    let dir = tempfile::tempdir().unwrap();
-    let [old, new, other] = ["old", "new", "other"].map(|name| dir.path().join(name));
+    let (_dir, [old, new, other]) = temporary(["old", "new", "other"]);
     filled(&old, &[1]).await;
     assert_eq!(run(&old, &new, 1, Intent::NewCluster).await.unwrap(), MIGRATED, "an intent hid the source");
     assert_fails(run(&old, &other, 1, Intent::Replacement).await, "has moved to new");
@@ -105,8 +103,7 @@ async fn a_migrated_node_is_replaced_only_on_request() {
 
 #[tokio::test]
 async fn sources_with_different_groups_share_one_target() {
-    let dir = tempfile::tempdir().unwrap();
-    let [new, again, foreign] = ["new", "again", "foreign"].map(|name| dir.path().join(name));
+    let (dir, [new, again, foreign]) = temporary(["new", "again", "foreign"]);
     let old = |group: u8| dir.path().join(format!("old-{group}"));
     for group in 1..=3 {
         filled(&old(group), &[group]).await;
@@ -145,8 +142,7 @@ async fn a_source_that_holds_more_than_one_log_is_not_retired() {
         (&[1], record, "has application records"),
     ];
     for (groups, add, cause) in cases {
-        let dir = tempfile::tempdir().unwrap();
-        let [old, new] = ["old", "new"].map(|name| dir.path().join(name));
+        let (dir, [old, new]) = temporary(["old", "new"]);
         add(&filled(&old, groups).await);
         assert_fails(run(&old, &new, 1, Intent::Restart).await, cause);
         assert_eq!(dir.path().read_dir().unwrap().count(), 1);
@@ -156,8 +152,7 @@ async fn a_source_that_holds_more_than_one_log_is_not_retired() {
 
 #[tokio::test]
 async fn an_empty_group_does_not_prevent_a_migration() {
-    let dir = tempfile::tempdir().unwrap();
-    let [old, new] = ["old", "new"].map(|name| dir.path().join(name));
+    let (_dir, [old, new]) = temporary(["old", "new"]);
     filled(&old, &[1]).await;
     assert_fails(run(&old, &new, 2, Intent::Restart).await, "no vote and no log");
     assert_eq!(run(&old, &new, 1, Intent::Restart).await.unwrap(), MIGRATED);
@@ -185,8 +180,7 @@ impl Codec<EntryOf<Types>> for Complete {
 
 #[tokio::test]
 async fn a_field_that_only_the_codec_stores_arrives_or_the_migration_is_refused() {
-    let dir = tempfile::tempdir().unwrap();
-    let [old, new] = ["old", "new"].map(|name| dir.path().join(name));
+    let (_dir, [old, new]) = temporary(["old", "new"]);
     let complete = |path: &Path, is_new| Log::<Types>::open_with(&open(path, is_new), 1, Complete);
     fill(complete(&old, true).unwrap(), entry(1, 99)).await;
     let run = async |has_codec: bool| {
@@ -207,8 +201,7 @@ async fn a_field_that_only_the_codec_stores_arrives_or_the_migration_is_refused(
 
 #[tokio::test]
 async fn a_remaining_source_does_not_recreate_a_lost_target() {
-    let dir = tempfile::tempdir().unwrap();
-    let [first, second, new] = ["first", "second", "new"].map(|name| dir.path().join(name));
+    let (_dir, [first, second, new]) = temporary(["first", "second", "new"]);
     filled(&first, &[1]).await;
     filled(&second, &[2]).await;
     assert_eq!(run(&first, &new, 1, Intent::Restart).await.unwrap(), MIGRATED);
@@ -219,8 +212,7 @@ async fn a_remaining_source_does_not_recreate_a_lost_target() {
 
 #[tokio::test]
 async fn one_member_of_a_mirror_is_not_retired_without_the_other() {
-    let dir = tempfile::tempdir().unwrap();
-    let [old, new, lost] = ["old", "new", "lost"].map(|name| dir.path().join(name));
+    let (_dir, [old, new, lost]) = temporary(["old", "new", "lost"]);
     let [first, second] = ["first", "second"].map(|name| old.join(name));
     let mirrored = |path: &Path, go_on_with| {
         let mirror = Mirror { go_on_with, ..Mirror::new(path.with_file_name("second"), MirrorMode::Both) };

@@ -4,23 +4,21 @@
 //! differs in 0.9, is asked of both.
 
 use std::io;
-use std::sync::mpsc;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, RaftLogStorage, RaftLogStorageExt};
 use openraft::type_config::TypeConfigExt;
-use openraft::type_config::alias::{EntryOf, LogIdOf, SnapshotMetaOf, StoredMembershipOf, VoteOf};
+use openraft::type_config::alias::{EntryOf, LogIdOf, SnapshotMetaOf, VoteOf};
 use openraft::vote::leader_id_adv::LeaderId;
 use openraft::{LogId, Membership, RaftLogReader};
 use openraft_0_10 as openraft;
-use seawall::vfs::mem::{Call, CallKind, Content, Fault, MemVfs, SyncFailure};
+use seawall::vfs::mem::{Call, CallKind, Fault, MemVfs, SyncFailure};
 use seawall::{CreateOptions, EntryKind, Error, GroupId, Index, Options, RecoveryReport};
 use seawall_openraft::v0_10::{Log, Snapshots};
 use seawall_openraft::{Node, v0_9};
 use seawall_testkit::faults::Inject;
-use seawall_testkit::fixtures::{new_store, segments_of};
+use seawall_testkit::fixtures::{corrupt_each_file, durably, new_store, segments_of};
 
 openraft::declare_raft_types!(
     /// Texts as commands.
@@ -68,6 +66,10 @@ fn after_power_loss(vfs: &MemVfs) -> (Node<MemVfs>, Log<Types, MemVfs>) {
 
 fn id(term: u64, index: u64) -> LogIdOf<Types> {
     LogId::new(LeaderId { term, node_id: 7 }, index)
+}
+
+fn meta(term: u64, index: u64) -> SnapshotMetaOf<Types> {
+    SnapshotMetaOf::<Types> { last_log_id: Some(id(term, index)), ..Default::default() }
 }
 
 fn entry(term: u64, index: u64) -> EntryOf<Types> {
@@ -289,13 +291,9 @@ async fn the_snapshot_is_there_after_a_restart_and_an_older_one_changes_nothing(
     let (vfs, node, _log) = fresh();
     let snapshots = Snapshots::<Types, MemVfs>::open(&node, 1).unwrap();
     assert!(snapshots.load().unwrap().is_none());
-    let meta = |index| SnapshotMetaOf::<Types> {
-        last_log_id: Some(id(2, index)),
-        last_membership: StoredMembershipOf::<Types>::default(),
-    };
-    assert!(snapshots.save(&meta(5), b"five").unwrap());
-    assert!(snapshots.save(&meta(8), b"eight").unwrap());
-    assert!(!snapshots.save(&meta(6), b"six").unwrap());
+    assert!(snapshots.save(&meta(2, 5), b"five").unwrap());
+    assert!(snapshots.save(&meta(2, 8), b"eight").unwrap());
+    assert!(!snapshots.save(&meta(2, 6), b"six").unwrap());
     let (node, _) = open(&MemVfs::from_image(vfs.durable_image()));
     let found = Snapshots::<Types, MemVfs>::open(&node, 1).unwrap().load().unwrap().unwrap();
     assert_eq!((found.0.last_log_id, &found.1[..]), (Some(id(2, 8)), &b"eight"[..]));
@@ -306,8 +304,7 @@ async fn a_parcel_arrives_in_chunks_and_an_older_one_is_answered_with_the_stored
     let ((_, leader, _log), (_, follower, _other)) = (fresh(), fresh());
     let leader = Snapshots::<Types, MemVfs>::open(&leader, 1).unwrap();
     let [older, newer] = [5, 8].map(|index| {
-        let meta = SnapshotMetaOf::<Types> { last_log_id: Some(id(2, index)), ..Default::default() };
-        leader.save_with(&meta, |out| write!(out, "up to {index}")).unwrap();
+        leader.save_with(&meta(2, index), |out| write!(out, "up to {index}")).unwrap();
         leader.transfer().current().unwrap().unwrap().1
     });
     let transfer = Snapshots::<Types, MemVfs>::open(&follower, 1).unwrap().transfer();
@@ -339,16 +336,7 @@ async fn membership_entries_are_marked_as_such() {
 /// Changes a byte of the only file that holds `text`.
 pub(crate) fn corrupted(vfs: &MemVfs, text: &[u8]) -> MemVfs {
     let mut image = vfs.durable_image();
-    let mut hits = 0;
-    for content in image.files.values_mut() {
-        let mut bytes = content.to_bytes();
-        if let Some(at) = bytes.windows(text.len()).position(|window| window == text) {
-            bytes[at] ^= 1;
-            hits += 1;
-            *content = Content::from_bytes(&bytes);
-        }
-    }
-    assert_eq!(hits, 1, "the text is in one file");
+    assert_eq!(corrupt_each_file(&mut image, text), 1, "the text is in one file");
     MemVfs::from_image(image)
 }
 
@@ -385,7 +373,7 @@ async fn a_group_with_named_damage_does_not_vote_until_a_peer_gave_the_entry_bac
 async fn a_group_with_a_damaged_snapshot_does_not_vote_until_a_peer_gave_it_back() {
     let (vfs, node, log) = fresh();
     let snapshots = Snapshots::<Types, MemVfs>::open(&node, 1).unwrap();
-    let meta = SnapshotMetaOf::<Types> { last_log_id: Some(id(1, 3)), ..Default::default() };
+    let meta = meta(1, 3);
     snapshots.save(&meta, b"what the machine holds").unwrap();
     drop((log, snapshots));
     assert!(node.close(PATIENCE).await.unwrap());
@@ -428,7 +416,7 @@ async fn a_poisoned_store_refuses_every_write_and_still_reads() {
     fail_syncs(&vfs);
     assert!(log.save_vote(&VoteOf::<Types>::new(1, 7)).await.is_err());
     vfs.set_faults(None);
-    let meta = SnapshotMetaOf::<Types> { last_log_id: Some(id(1, 3)), ..Default::default() };
+    let meta = meta(1, 3);
     for refused in [
         log.save_vote(&VoteOf::<Types>::new(2, 7)).await,
         log.truncate_after(Some(id(1, 1))).await,
@@ -478,7 +466,7 @@ async fn what_another_program_wrote_into_a_group_is_an_error() {
     let mut batch = seawall::WriteBatch::new();
     batch.vote(GroupId(1), seawall::Vote::new(1, u128::MAX, *b""));
     batch.append(GroupId(1), seawall::Entry::command(1, 1, *b"not MessagePack \xc1"));
-    assert_eq!(node.engine().write(batch).unwrap().wait(), seawall::Outcome::Durable);
+    durably(node.engine(), &batch);
     let kind = |e: io::Error| e.kind();
     assert_eq!(log.read_vote().await.map_err(kind).unwrap_err(), io::ErrorKind::InvalidData);
     assert_eq!(log.try_get_log_entries(..).await.map_err(kind).unwrap_err(), io::ErrorKind::InvalidData);
@@ -490,26 +478,18 @@ async fn many_groups_share_one_sync() {
     let mut others: Vec<Log<Types, MemVfs>> = (2..22).map(|g| Log::open(&node, g).unwrap()).collect();
     // Warm up, so that segments are ready.
     append(&mut log, 1, 0..1).await;
-    let syncs = Arc::new(std::sync::atomic::AtomicUsize::new(0));
-    let (release, held) = mpsc::channel::<()>();
-    let (counted, held) = (syncs.clone(), Mutex::new(held));
-    vfs.watch(move |call| {
-        if syncs_frames(call) {
-            counted.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-            let _ = held.lock().unwrap().recv();
-        }
-    });
+    let hang = vfs.hang(syncs_frames);
     let mut answers = Vec::new();
     for log in &mut others {
         let (done, flushed) = watched();
         log.append([entry(1, 0)], done).await.unwrap();
         answers.push(flushed);
     }
-    drop(release);
+    let syncs = hang.release();
     for answer in answers {
         answer.await.unwrap().unwrap();
     }
-    let syncs = syncs.load(std::sync::atomic::Ordering::Relaxed);
+    let syncs = syncs.try_iter().count();
     assert!(syncs <= 6, "{syncs} syncs for 20 groups");
 }
 
@@ -536,19 +516,24 @@ async fn a_vote_that_openraft_calls_greater_is_taken_with_either_kind_of_leader(
     votes_rise::<seawall_conformance::for_openraft::Types>().await;
 }
 
-#[tokio::test]
-async fn a_node_that_lost_its_store_catches_up_from_a_snapshot_and_has_the_vote_of_its_token() {
-    let vfs = created_as(true);
-    let (node, _) = open(&vfs);
-    let mut log = Log::<Types, _>::open(&node, 1).unwrap();
-    let meta = SnapshotMetaOf::<Types> { last_log_id: Some(id(2, 50)), ..Default::default() };
-    Snapshots::<Types, _>::open(&node, 1).unwrap().save(&meta, b"a peer's").unwrap();
-    log.purge(id(2, 50)).await.unwrap();
+/// Supplies both tokens as the entries 51 and 52. Until the second, the log must report that it is recovering.
+async fn catch_up(log: &mut Log<Types, MemVfs>) {
     for index in 51..=52 {
         assert!(matches!(engine_error(&log.read_vote().await.unwrap_err()), Error::Recovering { .. }));
         let token = log.rejoin_token().unwrap().unwrap();
         log.catch_up(&[EntryOf::<Types>::new_normal(id(3, index), token)]).unwrap();
     }
+}
+
+#[tokio::test]
+async fn a_node_that_lost_its_store_catches_up_from_a_snapshot_and_has_the_vote_of_its_token() {
+    let vfs = created_as(true);
+    let (node, _) = open(&vfs);
+    let mut log = Log::<Types, _>::open(&node, 1).unwrap();
+    let meta = meta(2, 50);
+    Snapshots::<Types, _>::open(&node, 1).unwrap().save(&meta, b"a peer's").unwrap();
+    log.purge(id(2, 50)).await.unwrap();
+    catch_up(&mut log).await;
     let (node, mut log) = after_power_loss(&vfs);
     assert_eq!(log.read_vote().await.unwrap(), Some(VoteOf::<Types>::new(3, 7)));
     assert_eq!(log.read_committed().await.unwrap(), Some(id(3, 52)));
@@ -558,7 +543,7 @@ async fn a_node_that_lost_its_store_catches_up_from_a_snapshot_and_has_the_vote_
 #[tokio::test]
 async fn a_restored_node_has_its_snapshot_and_no_group_stays_recovering() {
     let ((_, old, mut log), vfs) = (fresh(), MemVfs::new());
-    let meta = SnapshotMetaOf::<Types> { last_log_id: Some(id(2, 50)), ..Default::default() };
+    let meta = meta(2, 50);
     log.save_vote(&VoteOf::<Types>::new(2, 7)).await.unwrap();
     Snapshots::<Types, _>::open(&old, 1).unwrap().save(&meta, b"its own").unwrap();
     log.purge(id(2, 50)).await.unwrap();
@@ -566,11 +551,7 @@ async fn a_restored_node_has_its_snapshot_and_no_group_stays_recovering() {
     let (node, _) = open(&vfs);
     let mut log = Log::<Types, _>::open(&node, 1).unwrap();
     assert_eq!(Snapshots::<Types, _>::open(&node, 1).unwrap().load().unwrap().unwrap().1, b"its own");
-    for index in 51..=52 {
-        assert!(matches!(engine_error(&log.read_vote().await.unwrap_err()), Error::Recovering { .. }));
-        let token = log.rejoin_token().unwrap().unwrap();
-        log.catch_up(&[EntryOf::<Types>::new_normal(id(3, index), token)]).unwrap();
-    }
+    catch_up(&mut log).await;
     assert_eq!(log.get_log_state().await.unwrap().last_purged_log_id, Some(id(2, 50)));
     assert!(node.engine().status().groups.values().all(|group| !group.recovering));
 }

@@ -10,13 +10,15 @@ use std::time::Duration;
 
 use openraft::RaftLogReader;
 use openraft::entry::RaftEntry;
-use openraft::storage::{IOFlushed, RaftLogStorage};
+use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::type_config::alias::{EntryOf, LogIdOf, SnapshotMetaOf, VoteOf};
 use openraft::vote::leader_id_adv::LeaderId;
 use openraft_0_10 as openraft;
-use seawall::vfs::mem::{CallKind, Content, Fault, MemVfs, PAGE};
-use seawall::{CreateOptions, Driver, Engine, Feature, GroupId, Index, Options, WriteBatch};
+use seawall::vfs::mem::{CallKind, MemVfs, PAGE};
+use seawall::{CreateOptions, Feature, GroupId, Index, Options, WriteBatch};
 use seawall_openraft::{Intent, Node, v0_9, v0_10};
+use seawall_testkit::faults::{EMFILE, Inject};
+use seawall_testkit::fixtures::{corrupt_each_file, flush, new_store, segments_of, without_threads};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -60,16 +62,12 @@ struct Store {
 impl Store {
     /// A store without format features. It has no background threads, so it syncs only when a test asks.
     fn new() -> Self {
-        let vfs = MemVfs::new();
-        let options = CreateOptions { segment_bytes: SEGMENT_BYTES, unit: 512, ..CreateOptions::new(1, OWN) };
-        Engine::create_in(&vfs, &options).unwrap();
-        Self::open(vfs)
+        Self::open(new_store(&CreateOptions { node: OWN, ..segments_of(SEGMENT_BYTES) }))
     }
 
     fn open(vfs: MemVfs) -> Self {
         vfs.track();
-        let options = Options { driver: Driver::Caller, ..Options::default() };
-        let (node, _) = Node::open_in(vfs.clone(), 1, OWN, options).unwrap();
+        let (node, _) = Node::open_in(vfs.clone(), 1, OWN, without_threads()).unwrap();
         let (log, snapshots) =
             (v0_10::Log::open(&node, 1).unwrap(), v0_10::Snapshots::open(&node, 1).unwrap());
         Self { vfs, capacity: None, node, log, snapshots }
@@ -81,6 +79,11 @@ impl Store {
         Self { capacity: self.capacity, ..Self::open(vfs) }
     }
 
+    /// The purge point and the last log id that a power loss would leave.
+    async fn durable_state(&self) -> LogState<Types> {
+        self.after_power_loss().log.get_log_state().await.unwrap()
+    }
+
     /// Runs a call, and syncs whenever it waits.
     async fn run<T>(node: &Node<MemVfs>, call: impl Future<Output = T>) -> T {
         let mut call = std::pin::pin!(call);
@@ -88,13 +91,13 @@ impl Store {
             if let Ok(result) = tokio::time::timeout(Duration::from_millis(5), &mut call).await {
                 return result;
             }
-            sync(node);
+            flush(node.engine());
         }
     }
 
     async fn append(&mut self, entry: Entry) -> io::Result<()> {
         let appended = Self::run(&self.node, self.log.append([entry], IOFlushed::noop())).await;
-        appended.map(|()| sync(&self.node))
+        appended.map(|()| flush(self.node.engine()))
     }
 
     async fn vote(&mut self, vote: Vote) {
@@ -127,12 +130,6 @@ impl Store {
             }
         }
         index
-    }
-}
-
-fn sync(node: &Node<MemVfs>) {
-    while let Some(frame) = node.engine().begin_flush().unwrap() {
-        frame.sync().acknowledge().unwrap();
     }
 }
 
@@ -188,7 +185,7 @@ async fn a_truncation_is_durable_on_return() {
     let mut store = Store::new();
     store.append(entry(1, 0, text(1))).await.unwrap();
     Store::run(&store.node, store.log.truncate_after(None)).await.unwrap();
-    assert_eq!(store.after_power_loss().log.get_log_state().await.unwrap().last_log_id, None);
+    assert_eq!(store.durable_state().await.last_log_id, None);
 }
 
 #[tokio::test(start_paused = true)]
@@ -239,13 +236,7 @@ async fn entries_of_both_encodings_are_repaired_in_one_store() {
     }
     store.vote(Vote::new(2, 7)).await;
     let mut image = store.vfs.durable_image();
-    for content in image.files.values_mut() {
-        let mut bytes = content.to_bytes();
-        while let Some(at) = bytes.windows(6).position(|window| window == b"marked") {
-            bytes[at] ^= 1;
-        }
-        *content = Content::from_bytes(&bytes);
-    }
+    while corrupt_each_file(&mut image, b"marked") > 0 {}
     let mut store = Store::open(MemVfs::from_image(image));
     assert_eq!(store.log.lost_entries().into_iter().flatten().collect::<Vec<_>>(), [0, 1]);
     assert!(store.log.repair(&entry(1, 0, text(8))).is_err());
@@ -259,11 +250,11 @@ async fn each_call_waits_for_a_free_descriptor() {
     let mut store = Store::new();
     let armed = Arc::new(AtomicU64::new(0));
     let failures = armed.clone();
-    store.vfs.set_faults(Some(Arc::new(move |call| {
+    store.vfs.fail(EMFILE, move |call| {
         let opens = matches!(call.kind, CallKind::Open | CallKind::Create);
         let one_less = |left: u64| left.checked_sub(1).filter(|_| opens);
-        failures.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_less).ok().map(|_| Fault::Errno(24))
-    })));
+        failures.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_less).is_ok()
+    });
     let rearm = || assert_eq!(armed.swap(2, Ordering::Relaxed), 0, "the call opened no file");
     rearm();
     for index in 0..40 {
@@ -286,16 +277,13 @@ async fn a_full_disk_takes_a_vote_a_blank_entry_and_a_membership_change() {
     store.append(Entry::new_blank(id(2, next))).await.unwrap();
     let members = openraft::Membership::new_with_defaults(vec![[1, 7].into()], [1, 7]);
     store.append(Entry::new_membership(id(2, next + 1), members)).await.unwrap();
-    assert_eq!(
-        store.after_power_loss().log.get_log_state().await.unwrap().last_log_id,
-        Some(id(2, next + 1))
-    );
+    assert_eq!(store.durable_state().await.last_log_id, Some(id(2, next + 1)));
 }
 
 #[tokio::test(start_paused = true)]
 async fn one_large_append_does_not_fill_a_small_disk_with_preallocated_segments() {
     for mib in [8, 12, 16, 32, 64] {
-        let mut store = Store::open(seawall_testkit::fixtures::new_store(&CreateOptions::new(1, OWN)));
+        let mut store = Store::open(new_store(&CreateOptions::new(1, OWN)));
         store.vfs.set_capacity(Some((mib << 20) / PAGE as u64));
         let entries = (0..mib * 10).map(|index| entry(1, index, text(10_000)));
         Store::run(&store.node, store.log.append(entries, IOFlushed::noop())).await.unwrap();
@@ -331,10 +319,7 @@ async fn an_append_on_a_full_disk_purges_what_the_snapshot_covers_and_no_read_co
         store.log.limited_get_log_entries(next - 2, next).await.unwrap_err().kind(),
         ErrorKind::StorageFull
     );
-    assert_eq!(
-        store.after_power_loss().log.get_log_state().await.unwrap().last_purged_log_id,
-        meta(next - 2).last_log_id
-    );
+    assert_eq!(store.durable_state().await.last_purged_log_id, meta(next - 2).last_log_id);
 }
 
 #[tokio::test(start_paused = true)]
@@ -400,7 +385,7 @@ async fn version_0_9_reads_what_was_stored_with_either_kind_of_leader() {
     let mut batch = WriteBatch::new();
     batch.append(GroupId(1), seawall::Entry { leader, ..seawall::Entry::command(1, 1, *b"\xa5Blank") });
     drop(node.engine().write(batch).unwrap());
-    sync(&node);
+    flush(node.engine());
 
     let (mut log, id) =
         (v0_9::Log::<stable::Types, _>::open(&node, 1).unwrap(), LogId::new(CommittedLeaderId::new(1, 7), 0));

@@ -7,17 +7,16 @@
     reason = "the codecs generate different structs, which are made alike only this way"
 )]
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use raft::eraftpb::{ConfState, Entry, Message, MessageType, Snapshot};
-use raft::{Config, Error, GetEntriesContext, RawNode, Storage, StorageError};
-use seawall::vfs::mem::{Call, CallKind, Content, Fault, MemVfs, SyncFailure};
+use raft::{Config, Error, GetEntriesContext, RawNode, Ready, Storage, StorageError};
+use seawall::vfs::mem::{Call, CallKind, Fault, Image, MemVfs, SyncFailure};
 use seawall::{CreateOptions, Engine, EntryKind, GroupId, Index, Options};
-use seawall_raft::{Group, Writer};
+use seawall_raft::{Group, Writer, Written};
 use seawall_testkit::faults::{EMFILE, Inject};
-use seawall_testkit::fixtures::{new_store, segments_of};
+use seawall_testkit::fixtures::{new_store, segments_of, without_threads};
 
 mod external;
 mod faults;
@@ -40,34 +39,32 @@ fn created_as(replacement: bool) -> MemVfs {
 }
 
 fn open(vfs: &MemVfs) -> Arc<Engine<MemVfs>> {
-    let (engine, _) = Engine::open_in(vfs.clone(), Options::default()).unwrap();
-    Arc::new(engine)
+    open_with(vfs, Options::default())
+}
+
+fn open_with(vfs: &MemVfs, options: Options) -> Arc<Engine<MemVfs>> {
+    Arc::new(Engine::open_in(vfs.clone(), options).unwrap().0)
 }
 
 fn voters() -> ConfState {
-    let mut conf = ConfState::default();
-    conf.voters = vec![1, 2, 3];
-    conf
+    ConfState::from(([1, 2, 3], []))
 }
 
 fn follower(engine: &Arc<Engine<MemVfs>>, group: u64) -> Raw {
     let group = Group::open(engine, group).unwrap();
     group.bootstrap(&voters(), b"nothing").unwrap();
-    let config = Config { id: 1, applied: group.applied().unwrap(), ..Config::default() };
-    RawNode::new(&config, group, &slog::Logger::root(slog::Discard, slog::o!())).unwrap()
+    faults::start(group)
 }
 
-fn new_follower() -> (MemVfs, Arc<Engine<MemVfs>>, Raw) {
+fn new_follower() -> (MemVfs, Raw) {
     let vfs = created();
-    let engine = open(&vfs);
-    (vfs, engine.clone(), follower(&engine, 1))
+    (vfs.clone(), follower(&open(&vfs), 1))
 }
 
 /// A group with the entries 2 to 7 of term 3, of which those up to 6 are committed.
 fn with_entries(engine: &Arc<Engine<MemVfs>>) -> Group<MemVfs> {
     let mut raw = follower(engine, 1);
-    raw.step(append(3, (1, 1), (2..8).map(|index| entry(3, index)).collect(), 6)).unwrap();
-    drop(turn(engine, &mut raw));
+    deliver(&mut raw, append(3, (1, 1), (2..8).map(|index| entry(3, index)).collect(), 6));
     raw.store().clone()
 }
 
@@ -76,6 +73,13 @@ fn entry(term: u64, index: u64) -> Entry {
     (entry.term, entry.index) = (term, index);
     entry.data = format!("entry {index} of term {term}").into_bytes().into();
     entry
+}
+
+/// The entry with which the peers commit the group's next token.
+fn token_entry(group: &Group<MemVfs>, index: u64) -> Entry {
+    let mut proposed = entry(4, index);
+    proposed.context = group.rejoin_token().unwrap().unwrap().into_bytes().into();
+    proposed
 }
 
 /// A `MsgAppend` from the leader of `term`. `after` is the index and term of the preceding entry.
@@ -103,16 +107,32 @@ fn snapshot_message(term: u64, snapshot: Snapshot) -> Message {
     message
 }
 
+fn submit_ready(group: &Group<MemVfs>, ready: &Ready) -> raft::Result<Written<MemVfs>> {
+    let mut writer = Writer::new(group.engine());
+    writer.ready(group, ready).unwrap();
+    writer.submit()
+}
+
+fn submit_entries(group: &Group<MemVfs>, entries: &[Entry]) -> raft::Result<Written<MemVfs>> {
+    let mut writer = Writer::new(group.engine());
+    writer.entries(group, entries).unwrap();
+    writer.submit()
+}
+
 /// Persists one `Ready` and advances. Returns the messages that may then be sent.
-fn turn(engine: &Arc<Engine<MemVfs>>, raw: &mut Raw) -> Vec<Message> {
+fn turn(raw: &mut Raw) -> Vec<Message> {
     let mut ready = raw.ready();
-    let mut writer = Writer::new(engine);
-    writer.ready(raw.store(), &ready).unwrap();
-    writer.submit().unwrap().wait().unwrap();
+    submit_ready(raw.store(), &ready).unwrap().wait().unwrap();
     let messages = ready.take_persisted_messages();
     drop(raw.advance(ready));
     raw.advance_apply();
     messages
+}
+
+/// Steps a message, and then takes a [`turn`].
+fn deliver(raw: &mut Raw, message: Message) -> Vec<Message> {
+    raw.step(message).unwrap();
+    turn(raw)
 }
 
 /// Reopens group 1 after a power loss that drops all unsynced writes.
@@ -120,10 +140,14 @@ fn after_power_loss(vfs: &MemVfs) -> Group<MemVfs> {
     Group::open(&open(&MemVfs::from_image(vfs.durable_image())), 1).unwrap()
 }
 
+/// Reads entries at once, without a size limit.
+fn read(group: &Group<MemVfs>, low: u64, high: u64) -> raft::Result<Vec<Entry>> {
+    group.entries(low, high, None, GetEntriesContext::empty(false))
+}
+
 fn terms(group: &Group<MemVfs>) -> Vec<(u64, u64)> {
     let (first, last) = (group.first_index().unwrap(), group.last_index().unwrap());
-    let entries = group.entries(first, last + 1, None, GetEntriesContext::empty(false)).unwrap();
-    entries.iter().map(|e| (e.index, e.term)).collect()
+    read(group, first, last + 1).unwrap().iter().map(|e| (e.index, e.term)).collect()
 }
 
 fn engine_error(e: &Error) -> &seawall::Error {
@@ -142,30 +166,17 @@ fn fail_syncs(vfs: &MemVfs) {
     vfs.fail(Fault::FailSync(SyncFailure::KeptClean), syncs_frames);
 }
 
-/// Counts the syncs of frames, and blocks them until the returned sender is dropped.
-fn hold_syncs(vfs: &MemVfs) -> (mpsc::Sender<()>, Arc<AtomicUsize>) {
-    hold_syncs_then(vfs, None)
-}
-
-fn hold_syncs_then(vfs: &MemVfs, fault: Option<Fault>) -> (mpsc::Sender<()>, Arc<AtomicUsize>) {
-    let (release, held) = mpsc::channel::<()>();
-    let (held, syncs) = (Mutex::new(held), Arc::new(AtomicUsize::new(0)));
-    let counted = syncs.clone();
-    vfs.set_faults(Some(Arc::new(move |call| {
-        if syncs_frames(call) {
-            counted.fetch_add(1, Ordering::Relaxed);
-            let _ = held.lock().unwrap().recv();
-        }
-        fault.filter(|_| syncs_frames(call))
-    })));
-    (release, syncs)
+/// Reports what a power loss would leave just before each sync of frames.
+fn images_before_syncs(vfs: &MemVfs) -> mpsc::Receiver<Image> {
+    let (disk, (sender, images)) = (vfs.clone(), mpsc::channel());
+    vfs.watch(move |call| _ = syncs_frames(call).then(|| sender.send(disk.durable_image())));
+    images
 }
 
 #[test]
 fn hard_state_and_entries_are_durable_when_persisted_messages_go_out() {
-    let (vfs, engine, mut raw) = new_follower();
-    raw.step(append(3, (1, 1), vec![entry(3, 2), entry(3, 3)], 2)).unwrap();
-    let messages = turn(&engine, &mut raw);
+    let (vfs, mut raw) = new_follower();
+    let messages = deliver(&mut raw, append(3, (1, 1), vec![entry(3, 2), entry(3, 3)], 2));
     assert!(messages.iter().any(|m| m.get_msg_type() == MessageType::MsgAppendResponse && m.index == 3));
     let group = after_power_loss(&vfs);
     assert_eq!(terms(&group), [(2, 3), (3, 3)]);
@@ -176,12 +187,11 @@ fn hard_state_and_entries_are_durable_when_persisted_messages_go_out() {
 
 #[test]
 fn a_vote_is_durable_before_it_is_sent() {
-    let (vfs, engine, mut raw) = new_follower();
+    let (vfs, mut raw) = new_follower();
     let mut request = append(7, (9, 6), Vec::new(), 0);
     request.set_msg_type(MessageType::MsgRequestVote);
     request.from = 3;
-    raw.step(request).unwrap();
-    let messages = turn(&engine, &mut raw);
+    let messages = deliver(&mut raw, request);
     assert!(messages.iter().any(|m| m.get_msg_type() == MessageType::MsgRequestVoteResponse && !m.reject));
     let hard = after_power_loss(&vfs).initial_state().unwrap().hard_state;
     assert_eq!((hard.term, hard.vote), (7, 3));
@@ -189,28 +199,26 @@ fn a_vote_is_durable_before_it_is_sent() {
 
 #[test]
 fn entries_of_a_new_leader_replace_those_from_their_index_on() {
-    let (vfs, engine, mut raw) = new_follower();
-    raw.step(append(3, (1, 1), (2..8).map(|index| entry(3, index)).collect(), 1)).unwrap();
-    drop(turn(&engine, &mut raw));
-    raw.step(append(5, (3, 3), vec![entry(5, 4)], 1)).unwrap();
-    drop(turn(&engine, &mut raw));
+    let (vfs, mut raw) = new_follower();
+    deliver(&mut raw, append(3, (1, 1), (2..8).map(|index| entry(3, index)).collect(), 1));
+    deliver(&mut raw, append(5, (3, 3), vec![entry(5, 4)], 1));
     assert_eq!(terms(raw.store()), [(2, 3), (3, 3), (4, 5)]);
     assert_eq!(terms(&after_power_loss(&vfs)), [(2, 3), (3, 3), (4, 5)], "truncated entries reappeared");
 }
 
 #[test]
 fn an_async_ready_is_readable_at_once_and_durable_at_its_callback() {
-    let (vfs, engine, mut raw) = new_follower();
-    let (release, _) = hold_syncs(&vfs);
+    let (vfs, mut raw) = new_follower();
+    let release = vfs.hang(syncs_frames);
     let (durable, told) = mpsc::channel();
     for index in 2..5 {
         raw.step(append(3, (index - 1, if index == 2 { 1 } else { 3 }), vec![entry(3, index)], 1)).unwrap();
         let ready = raw.ready();
         let number = ready.number();
-        let mut writer = Writer::new(&engine);
-        writer.ready(raw.store(), &ready).unwrap();
         let durable = durable.clone();
-        writer.submit().unwrap().on_durable(move |done| durable.send((number, done.is_ok())).unwrap());
+        submit_ready(raw.store(), &ready)
+            .unwrap()
+            .on_durable(move |done| durable.send((number, done.is_ok())).unwrap());
         raw.advance_append_async(ready);
     }
     assert_eq!(terms(raw.store()).len(), 3, "readable at once");
@@ -228,16 +236,13 @@ fn an_async_ready_is_readable_at_once_and_durable_at_its_callback() {
 
 #[test]
 fn a_ready_that_need_not_be_synced_is_not_waited_for() {
-    let (vfs, engine, mut raw) = new_follower();
-    raw.step(append(3, (1, 1), vec![entry(3, 2)], 1)).unwrap();
-    drop(turn(&engine, &mut raw));
+    let (vfs, mut raw) = new_follower();
+    deliver(&mut raw, append(3, (1, 1), vec![entry(3, 2)], 1));
     raw.step(append(3, (2, 3), Vec::new(), 2)).unwrap();
     let ready = raw.ready();
     assert!(!ready.must_sync() && ready.hs().is_some(), "only the commit index changed");
-    let mut writer = Writer::new(&engine);
-    writer.ready(raw.store(), &ready).unwrap();
-    let (release, _) = hold_syncs(&vfs);
-    let written = writer.submit().unwrap();
+    let release = vfs.hang(syncs_frames);
+    let written = submit_ready(raw.store(), &ready).unwrap();
     assert!(!written.must_sync());
     written.wait().unwrap();
     drop(release);
@@ -249,8 +254,7 @@ fn the_readies_of_many_groups_share_one_sync() {
     let vfs = created();
     let engine = open(&vfs);
     let mut groups: Vec<Raw> = (1..=20).map(|group| follower(&engine, group)).collect();
-    let (release, syncs) = hold_syncs(&vfs);
-    drop(release);
+    let syncs = vfs.calls(syncs_frames);
     let mut writer = Writer::new(&engine);
     for raw in &mut groups {
         raw.step(append(3, (1, 1), vec![entry(3, 2)], 1)).unwrap();
@@ -258,20 +262,18 @@ fn the_readies_of_many_groups_share_one_sync() {
         writer.ready(raw.store(), &ready).unwrap();
     }
     writer.submit().unwrap().wait().unwrap();
-    let syncs = syncs.load(Ordering::Relaxed);
+    let syncs = syncs.try_iter().count();
     assert!(syncs <= 2, "{syncs} syncs for one batch; a second may come with a new segment");
     assert_eq!(terms(&after_power_loss(&vfs)), [(2, 3)]);
 }
 
 #[test]
 fn a_leaders_snapshot_replaces_the_log_state_and_configuration() {
-    let (vfs, engine, mut raw) = new_follower();
-    raw.step(append(3, (1, 1), vec![entry(3, 2)], 1)).unwrap();
-    drop(turn(&engine, &mut raw));
+    let (vfs, mut raw) = new_follower();
+    deliver(&mut raw, append(3, (1, 1), vec![entry(3, 2)], 1));
     let mut conf = voters();
     conf.learners = vec![9];
-    raw.step(snapshot_message(5, snapshot_of(40, 4, &conf, b"all of it"))).unwrap();
-    drop(turn(&engine, &mut raw));
+    deliver(&mut raw, snapshot_message(5, snapshot_of(40, 4, &conf, b"all of it")));
     let group = after_power_loss(&vfs);
     let state = group.initial_state().unwrap();
     assert_eq!((state.hard_state.term, state.hard_state.commit), (5, 40));
@@ -298,17 +300,15 @@ fn a_leader_without_a_free_descriptor_sends_its_snapshot_later() {
 #[test]
 fn a_snapshot_allows_compaction_and_reads_report_it() {
     let vfs = created();
-    let engine = open(&vfs);
-    let group = with_entries(&engine);
+    let group = with_entries(&open(&vfs));
     assert!(matches!(engine_error(&group.compact(5).unwrap_err()), seawall::Error::NotCovered { .. }));
     group.save_snapshot(5, &voters(), b"up to 5").unwrap();
     group.compact(5).unwrap();
-    let read = |low, high| group.entries(low, high, None, GetEntriesContext::empty(false));
-    assert_eq!(read(4, 7).unwrap_err(), Error::Store(StorageError::Compacted));
-    assert_eq!(read(6, 9).unwrap_err(), Error::Store(StorageError::Unavailable));
+    assert_eq!(read(&group, 4, 7).unwrap_err(), Error::Store(StorageError::Compacted));
+    assert_eq!(read(&group, 6, 9).unwrap_err(), Error::Store(StorageError::Unavailable));
     assert_eq!(group.term(4).unwrap_err(), Error::Store(StorageError::Compacted));
     assert_eq!(group.term(5).unwrap(), 3, "the term of the last compacted entry is kept");
-    assert_eq!(read(6, 8).unwrap().len(), 2);
+    assert_eq!(read(&group, 6, 8).unwrap().len(), 2);
     let limited = group.entries(6, 8, 1, GetEntriesContext::empty(false)).unwrap();
     assert_eq!(limited.len(), 1, "a size-limited read returns at least one entry");
     assert_eq!(terms(&after_power_loss(&vfs)), [(6, 3), (7, 3)]);
@@ -316,41 +316,34 @@ fn a_snapshot_allows_compaction_and_reads_report_it() {
 
 #[test]
 fn entries_are_stored_in_the_engines_own_records() {
-    let (_, engine, mut raw) = new_follower();
+    let (_, mut raw) = new_follower();
     let mut change = entry(3, 3);
     change.set_entry_type(raft::eraftpb::EntryType::EntryConfChangeV2);
-    raw.step(append(3, (1, 1), vec![entry(3, 2), change.clone()], 1)).unwrap();
-    drop(turn(&engine, &mut raw));
-    let stored = engine.read(GroupId(1), Index(2)..Index(4), u64::MAX).unwrap();
+    deliver(&mut raw, append(3, (1, 1), vec![entry(3, 2), change.clone()], 1));
+    let stored = raw.store().engine().read(GroupId(1), Index(2)..Index(4), u64::MAX).unwrap();
     assert_eq!((stored[0].id.index, stored[0].id.term.0), (Index(2), 3));
     assert!(stored[0].data.ends_with(b"entry 2 of term 3") && stored[0].data.len() == 18);
     assert_eq!(stored[1].kind, EntryKind::Membership, "the configuration history depends on this entry kind");
-    let back = raw.store().entries(3, 4, None, GetEntriesContext::empty(false)).unwrap();
-    assert_eq!(back, [change]);
+    assert_eq!(read(raw.store(), 3, 4).unwrap(), [change]);
 }
 
 #[test]
 fn a_failed_sync_fails_the_pending_ready_and_later_ones() {
-    let (vfs, engine, mut raw) = new_follower();
+    let (vfs, mut raw) = new_follower();
     fail_syncs(&vfs);
     raw.step(append(3, (1, 1), vec![entry(3, 2)], 1)).unwrap();
     let ready = raw.ready();
-    let mut writer = Writer::new(&engine);
-    writer.ready(raw.store(), &ready).unwrap();
-    let failed = writer.submit().unwrap().wait().unwrap_err();
+    let failed = submit_ready(raw.store(), &ready).unwrap().wait().unwrap_err();
     assert!(matches!(engine_error(&failed), seawall::Error::NotAcknowledged { .. }));
-    let mut writer = Writer::new(&engine);
-    writer.ready(raw.store(), &ready).unwrap();
-    let refused = writer.submit().map(drop).unwrap_err();
+    let refused = submit_ready(raw.store(), &ready).map(drop).unwrap_err();
     assert!(matches!(engine_error(&refused), seawall::Error::Poisoned { .. }), "{refused}");
 }
 
 #[test]
 fn a_corrupt_group_cannot_start_until_it_is_repaired_from_a_peer() {
-    let (vfs, engine, mut raw) = new_follower();
+    let (vfs, mut raw) = new_follower();
     for index in 2..6 {
-        raw.step(append(3, (index - 1, if index == 2 { 1 } else { 3 }), vec![entry(3, index)], 1)).unwrap();
-        drop(turn(&engine, &mut raw));
+        deliver(&mut raw, append(3, (index - 1, if index == 2 { 1 } else { 3 }), vec![entry(3, index)], 1));
     }
     let group = Group::open(&open(&faults::flipped(&vfs, b"entry 3 of term 3")), 1).unwrap();
     assert_eq!(group.lost().len(), 1);
@@ -387,12 +380,11 @@ fn compacted_indexes_gaps_older_snapshots_and_stale_votes_are_refused() {
     let group = with_entries(&engine);
     group.save_snapshot(5, &voters(), b"up to 5").unwrap();
     group.compact(5).unwrap();
-    let mut writer = Writer::new(&engine);
-    writer.entries(&group, &[entry(4, 4)]).unwrap();
-    assert_eq!(writer.submit().map(drop).unwrap_err(), Error::Store(StorageError::Compacted));
-    let mut writer = Writer::new(&engine);
-    writer.entries(&group, &[entry(4, 12)]).unwrap();
-    let gap = writer.submit().map(drop).unwrap_err();
+    assert_eq!(
+        submit_entries(&group, &[entry(4, 4)]).map(drop).unwrap_err(),
+        Error::Store(StorageError::Compacted)
+    );
+    let gap = submit_entries(&group, &[entry(4, 12)]).map(drop).unwrap_err();
     assert!(matches!(engine_error(&gap), seawall::Error::Gap { .. }), "{gap}");
     let older = group.save_snapshot(4, &voters(), b"up to 4").unwrap_err();
     assert_eq!(older, Error::Store(StorageError::Compacted));
@@ -412,13 +404,18 @@ fn callbacks_are_called_when_the_engine_fails_and_when_it_is_dropped() {
         let engine = open(&vfs);
         let group = Group::open(&engine, 1).unwrap();
         group.bootstrap(&voters(), b"").unwrap();
-        let (release, _) = hold_syncs_then(&vfs, fails.then_some(Fault::FailSync(SyncFailure::KeptClean)));
+        let (release, held) = mpsc::channel::<()>();
+        let held = Mutex::new(held);
+        // Each sync waits for the release, and may then fail.
+        vfs.fail(Fault::FailSync(SyncFailure::KeptClean), move |call| {
+            syncs_frames(call) && held.lock().unwrap().recv().is_err() && fails
+        });
         let (done, told) = mpsc::channel();
         for index in 2..12 {
-            let mut writer = Writer::new(&engine);
-            writer.entries(&group, &[entry(3, index)]).unwrap();
             let done = done.clone();
-            writer.submit().unwrap().on_durable(move |result| done.send(result.is_ok()).unwrap());
+            submit_entries(&group, &[entry(3, index)])
+                .unwrap()
+                .on_durable(move |result| done.send(result.is_ok()).unwrap());
         }
         drop(release);
         drop((group, engine));
@@ -439,7 +436,7 @@ fn a_vote_or_entry_in_a_foreign_encoding_is_an_error() {
     batch.append(GroupId(1), seawall::Entry::command(1, 1, *b"\xff"));
     assert_eq!(engine.write(batch).unwrap().wait(), seawall::Outcome::Durable);
     assert!(matches!(group.initial_state(), Err(Error::Store(StorageError::Other(_)))));
-    let read = group.entries(1, 2, None, GetEntriesContext::empty(false));
+    let read = read(&group, 1, 2);
     assert!(matches!(read, Err(Error::Store(StorageError::Other(_)))), "{read:?}");
 }
 
@@ -479,17 +476,18 @@ fn a_node_that_lost_its_store_starts_once_it_has_caught_up() {
     for index in 7..=8 {
         let refused = group.initial_state().unwrap_err();
         assert!(matches!(engine_error(&refused), seawall::Error::Recovering { .. }));
-        let mut proposed = entry(4, index);
-        proposed.context = group.rejoin_token().unwrap().unwrap().into_bytes().into();
         let covered = snapshot.iter().flat_map(|_| [entry(1, 5), entry(1, 6)]);
-        let entries: Vec<_> = covered.chain([proposed]).collect();
+        let entries: Vec<_> = covered.chain([token_entry(&group, index)]).collect();
         group.catch_up(snapshot.take().as_ref(), &entries).unwrap();
     }
     drop(group);
     let mut raw = follower(&engine, 1);
     assert_eq!((raw.raft.term, raw.raft.raft_log.committed), (4, 8));
-    raw.step(append(4, (8, 4), vec![entry(4, 9)], 8)).unwrap();
-    assert!(turn(&engine, &mut raw).iter().any(|answer| !answer.reject && answer.index == 9));
+    assert!(
+        deliver(&mut raw, append(4, (8, 4), vec![entry(4, 9)], 8))
+            .iter()
+            .any(|answer| !answer.reject && answer.index == 9)
+    );
 }
 
 #[test]
@@ -499,7 +497,7 @@ fn a_chunked_snapshot_is_installed_by_its_ready_and_an_older_one_is_ignored() {
         leader.save_snapshot(index, &voters(), format!("up to {index}").as_bytes()).unwrap();
         (leader.snapshot(0, 1).unwrap(), leader.sender(1).unwrap())
     });
-    let (vfs, engine, mut raw) = new_follower();
+    let (vfs, mut raw) = new_follower();
     let group = raw.store().clone();
     for ((snapshot, sender), before) in [(newer, 1), (older, 6)] {
         for hash in group.offer(&snapshot).unwrap() {
@@ -511,8 +509,7 @@ fn a_chunked_snapshot_is_installed_by_its_ready_and_an_older_one_is_ignored() {
         group.finish(&other).unwrap_err();
         group.finish(&snapshot).unwrap();
         assert_eq!(group.applied().unwrap(), before);
-        raw.step(snapshot_message(3, snapshot)).unwrap();
-        assert_eq!(turn(&engine, &mut raw)[0].index, 6);
+        assert_eq!(deliver(&mut raw, snapshot_message(3, snapshot))[0].index, 6);
         assert_eq!(&after_power_loss(&vfs).snapshot(0, 1).unwrap().data[..], b"up to 6");
     }
 }

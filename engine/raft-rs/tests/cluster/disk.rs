@@ -10,9 +10,10 @@ use crashcheck_core::micro::split;
 use crashcheck_core::profile::{Profile, Unit};
 use crashcheck_core::state::View;
 use fastrand::Rng;
+use seawall::CreateOptions;
 use seawall::vfs::mem::{CallKind, Fault, MemVfs, PAGE};
-use seawall::{CreateOptions, Engine};
 use seawall_testkit::faults::Inject;
+use seawall_testkit::fixtures::new_store;
 
 const SECTOR: usize = 512;
 const EIO: i32 = 5;
@@ -54,14 +55,9 @@ pub(crate) struct Disk {
 
 impl Disk {
     pub(crate) fn create(node: u64, replacement: bool) -> Self {
-        let vfs = MemVfs::new();
-        let options = CreateOptions {
-            segment_bytes: 32 << 10,
-            unit: SECTOR as u32,
-            replacement,
-            ..CreateOptions::new(1, node)
-        };
-        Engine::create_in(&vfs, &options).unwrap();
+        let (segment_bytes, unit) = (32 << 10, SECTOR as u32);
+        let vfs =
+            new_store(&CreateOptions { segment_bytes, unit, replacement, ..CreateOptions::new(1, node) });
         let switches = Arc::new(Switches { calls_left: NEVER.into(), no_descriptors: false.into() });
         let disk = Self { vfs, switches, capacity: None };
         disk.attach();
@@ -156,9 +152,7 @@ impl Disk {
 
     /// Zeroes a random sector among those that satisfy `is_target`. Returns whether there was one.
     pub(crate) fn zero_sector(&self, rng: &mut Rng, path: &str, is_target: impl Fn(&[u8]) -> bool) -> bool {
-        let file = self.vfs.open(path).unwrap();
-        let mut bytes = vec![0; usize::try_from(file.len().unwrap()).unwrap()];
-        file.read_at(&mut bytes, 0).unwrap();
+        let (file, bytes) = (self.vfs.open(path).unwrap(), self.vfs.read(path).unwrap());
         let targets: Vec<_> = bytes.chunks(SECTOR).zip(0..).filter(|(sector, _)| is_target(sector)).collect();
         let Some((sector, nth)) = rng.choice(targets) else { return false };
         file.write_at(&vec![0; sector.len()], nth * SECTOR as u64).unwrap();

@@ -12,6 +12,7 @@ use seawall::replica::Fault;
 use seawall::vfs::mem::MemVfs;
 use seawall::{CreateOptions, Driver, Engine, GroupId, GroupStatus, Options, WriteBatch};
 use seawall_raft::{Action, ExternalSnapshots, Group, Running, Supervisor, Wait, Writer};
+use seawall_testkit::fixtures::{durably, new_store};
 
 mod ctrl;
 mod founding;
@@ -90,11 +91,9 @@ struct Remains {
 
 impl Remains {
     fn empty(cluster: u64, node: u64, replacement: bool) -> Self {
-        let vfs = MemVfs::new();
         let options =
             CreateOptions { segment_bytes: 256 << 10, replacement, ..CreateOptions::new(cluster, node) };
-        Engine::create_in(&vfs, &options).unwrap();
-        Self { vfs, state: State::default() }
+        Self { vfs: new_store(&options), state: State::default() }
     }
 
     fn copy(&self) -> Self {
@@ -166,7 +165,7 @@ impl Member {
     }
 
     fn flush(&self) {
-        assert_eq!(self.group.engine().write(WriteBatch::new()).unwrap().wait(), seawall::Outcome::Durable);
+        durably(self.group.engine(), &WriteBatch::new());
     }
 
     fn start(&mut self, id: u64) -> raft::Result<()> {

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::openraft::{
     BasicNode, Config, EntryPayload, LogIdOptionExt, RaftLogReader, ServerState, SnapshotPolicy,
 };
-use super::{Entry, Id, Log, LogId, Membership, Meta, Raft, Snapshots, Vote};
+use super::{Entry, Id, Log, LogId, Membership, Meta, Raft, Snapshots, Unreachable, Vote};
 use super::{confirm_leadership, meta_of, metrics, raft_id};
 use crate::cluster::disk::{OwnStore, create_options};
 use crate::cluster::group::{Build, Context, GROUP, Group, RaftCall, Source, StoreCall, View, lock};
@@ -218,14 +218,17 @@ fn found(
     }
 }
 
-/// Calls a peer's Raft. `None` if that failed, or if the request or the response was lost.
-pub(super) async fn send<T, E, F>(link: &Link, call: impl FnOnce(Raft) -> F) -> Option<T>
+/// Calls a peer's Raft. The peer is unreachable if that failed, or if the request or the response was lost.
+pub(super) async fn send<T, E, F>(link: &Link, call: impl FnOnce(Raft) -> F) -> Result<T, Unreachable>
 where
     F: Future<Output = Result<T, E>>,
 {
-    let peer = link.connect().await?;
-    let raft = (&*peer.group as &dyn Any).downcast_ref::<Application>()?.supervisor.raft()?;
-    call(raft).await.ok().filter(|_| link.can_reply(&peer))
+    let answer = async {
+        let peer = link.connect().await?;
+        let raft = (&*peer.group as &dyn Any).downcast_ref::<Application>()?.supervisor.raft()?;
+        call(raft).await.ok().filter(|_| link.can_reply(&peer))
+    };
+    answer.await.ok_or_else(|| Unreachable::new(&io::Error::other("no answer")))
 }
 
 impl Application {

@@ -12,7 +12,7 @@ use seawall::{Engine, Error, Founding, GroupId, Index, Options, Salvage, Salvage
 use crate::cluster::disk::{Damage, Disk, crash_image};
 use crate::cluster::group::{GROUP, Source};
 use crate::cluster::scenario;
-use crate::cluster::scenarios::each_with;
+use crate::cluster::scenarios::{each_with, scenarios};
 use crate::cluster::settings::{Encoding, Ids, Settings, Storage};
 use crate::cluster::world::World;
 
@@ -59,123 +59,106 @@ impl World {
 #[test]
 fn a_cluster_is_founded_from_a_store_a_checkpoint_a_backup_or_a_salvaged_store() {
     for settings in each_with(&[Storage::Stored]) {
+        let settings = Settings { ids: Ids::Uuids, encoding: Encoding::Cipher, ..settings };
         for remains in [Remains::Store, Remains::Checkpoint, Remains::Backup, Remains::Salvaged] {
-            scenario(
-                Settings { ids: Ids::Uuids, encoding: Encoding::Cipher, ..settings },
-                3,
-                async |world| {
-                    world.history.step(format!("{remains:?}"));
-                    world.fill().await?;
-                    world.kill(&world.ids());
-                    let (store, mut source) = (world.disks[&2].vfs.copy(), MemVfs::new());
-                    let backup = Backup::of_vfs(store.copy())?;
-                    match remains {
-                        Remains::Store | Remains::Backup => source = store,
-                        Remains::Checkpoint => {
-                            _ = backup.write_in(&source, Purpose::Checkpoint, &|_, _| ())?
-                        }
-                        Remains::Salvaged => _ = Salvage::of_vfs(store)?.write_in(&source, &|_, _| ())?,
-                    }
-                    let founding = Founding::of_vfs(source, NEW_CLUSTER)?;
-                    let source = match remains {
-                        Remains::Backup => Source::Backup(&backup, NEW_CLUSTER),
-                        _ => Source::Disk(&founding),
-                    };
-                    let (founder, report) = world.found(source, 2, MemVfs::new())?;
-                    assert!(!report.has_loss(), "{report:?}");
-                    world.check_founded(2, founder).await
-                },
-            );
-        }
-    }
-}
-
-#[test]
-fn a_corrupt_entry_that_the_snapshot_covers_costs_a_founding_nothing() {
-    for settings in each_with(&[Storage::Stored]) {
-        scenario(settings, 3, async |world| {
-            let index = world.commit_findable().await?;
-            world.settle().await?;
-            world.process(1).snapshot().await.unwrap();
-            world.settle().await?;
-            world.kill_and_corrupt(1, index)?;
-            world.kill(&[2, 3]);
-            let (founder, report) = world.found_from_store(1)?;
-            assert!(!report.has_loss(), "{report:?}");
-            world.check_founded(1, founder).await
-        });
-    }
-}
-
-#[test]
-fn a_purged_log_whose_snapshot_is_lost_founds_nothing() {
-    for settings in each_with(&[Storage::Stored]) {
-        for extension in [".chunk", ".manifest"] {
-            scenario(settings, 1, async |world| {
+            scenario(settings, 3, async |world| {
+                world.history.step(format!("{remains:?}"));
                 world.fill().await?;
-                world.kill(&[1]);
-                let places = world.disks[&1].middles(extension);
-                world.disk(1).damage(&places, Damage::Bit);
-                assert!(world.founding(1)?.dry_run()?.has_loss());
-                let refused = world.found_from_store(1).err();
-                assert!(matches!(refused, Some(Error::LossNotAccepted { .. })), "{refused:?}");
-                let (founding, target) = (world.founding(1)?.accept_loss(), MemVfs::new());
-                let refused =
-                    world.found(Source::Disk(&founding), 1, target.clone()).map(|(_, report)| report);
-                assert!(matches!(refused, Err(Error::InvalidOption { option: "source", .. })), "{refused:?}");
-                assert!(Engine::open_in(target, Options::default()).is_err());
-                Ok(())
+                world.kill(&world.ids());
+                let (store, mut source) = (world.disks[&2].vfs.copy(), MemVfs::new());
+                let backup = Backup::of_vfs(store.copy())?;
+                match remains {
+                    Remains::Store | Remains::Backup => source = store,
+                    Remains::Checkpoint => _ = backup.write_in(&source, Purpose::Checkpoint, &|_, _| ())?,
+                    Remains::Salvaged => _ = Salvage::of_vfs(store)?.write_in(&source, &|_, _| ())?,
+                }
+                let founding = Founding::of_vfs(source, NEW_CLUSTER)?;
+                let source = match remains {
+                    Remains::Backup => Source::Backup(&backup, NEW_CLUSTER),
+                    _ => Source::Disk(&founding),
+                };
+                let (founder, report) = world.found(source, 2, MemVfs::new())?;
+                assert!(!report.has_loss(), "{report:?}");
+                world.check_founded(2, founder).await
             });
         }
     }
 }
 
 #[test]
-fn a_purged_log_whose_own_snapshot_is_lost_founds_nothing() {
-    for settings in each_with(&[Storage::Own]) {
-        scenario(settings, 1, async |world| {
+fn a_corrupt_entry_that_the_snapshot_covers_costs_a_founding_nothing() {
+    scenarios(&[Storage::Stored], 3, async |world| {
+        let index = world.commit_findable().await?;
+        world.settle().await?;
+        world.process(1).snapshot().await.unwrap();
+        world.settle().await?;
+        world.kill_and_corrupt(1, index)?;
+        world.kill(&[2, 3]);
+        let (founder, report) = world.found_from_store(1)?;
+        assert!(!report.has_loss(), "{report:?}");
+        world.check_founded(1, founder).await
+    });
+}
+
+#[test]
+fn a_purged_log_whose_snapshot_is_lost_founds_nothing() {
+    for extension in [".chunk", ".manifest"] {
+        scenarios(&[Storage::Stored], 1, async |world| {
             world.fill().await?;
             world.kill(&[1]);
-            *world.disk(1) = Disk::holding(world.disks[&1].vfs.copy());
-            let refused = world.found_from_store(1).map(|(_, report)| report);
+            let places = world.disks[&1].middles(extension);
+            world.disk(1).damage(&places, Damage::Bit);
+            assert!(world.founding(1)?.dry_run()?.has_loss());
+            let refused = world.found_from_store(1).err();
+            assert!(matches!(refused, Some(Error::LossNotAccepted { .. })), "{refused:?}");
+            let (founding, target) = (world.founding(1)?.accept_loss(), MemVfs::new());
+            let refused = world.found(Source::Disk(&founding), 1, target.clone()).map(|(_, report)| report);
             assert!(matches!(refused, Err(Error::InvalidOption { option: "source", .. })), "{refused:?}");
+            assert!(Engine::open_in(target, Options::default()).is_err());
             Ok(())
         });
     }
 }
 
 #[test]
+fn a_purged_log_whose_own_snapshot_is_lost_founds_nothing() {
+    scenarios(&[Storage::Own], 1, async |world| {
+        world.fill().await?;
+        world.kill(&[1]);
+        *world.disk(1) = Disk::holding(world.disks[&1].vfs.copy());
+        let refused = world.found_from_store(1).map(|(_, report)| report);
+        assert!(matches!(refused, Err(Error::InvalidOption { option: "source", .. })), "{refused:?}");
+        Ok(())
+    });
+}
+
+#[test]
 fn an_own_snapshot_that_was_staged_for_a_peer_does_not_limit_a_founding() {
-    for settings in each_with(&[Storage::Own]) {
-        scenario(settings, 3, async |world| {
-            world.fill().await?;
-            let leader = world.commit(0).await?.0.id;
-            let replacement = world.lose_store(world.others(leader)[0])?;
-            world.supervise(&replacement);
-            world.settle().await?;
-            assert!(world.routes().chunk_requests > 0);
-            world.fill().await?;
-            world.kill(&world.ids());
-            let (founder, _) = world.found_from_store(leader)?;
-            world.check_founded(leader, founder).await
-        });
-    }
+    scenarios(&[Storage::Own], 3, async |world| {
+        world.fill().await?;
+        let leader = world.commit(0).await?.0.id;
+        let replacement = world.lose_store(world.others(leader)[0])?;
+        world.supervise(&replacement);
+        world.settle().await?;
+        assert!(world.routes().chunk_requests > 0);
+        world.fill().await?;
+        world.kill(&world.ids());
+        let (founder, _) = world.found_from_store(leader)?;
+        world.check_founded(leader, founder).await
+    });
 }
 
 #[test]
 fn a_log_that_is_whole_makes_up_for_a_lost_snapshot() {
-    for settings in each_with(&[Storage::Stored]) {
-        scenario(settings, 3, async |world| {
-            world.process(1).snapshot().await.unwrap();
-            world.settle().await?;
-            world.kill(&world.ids());
-            let places = world.disks[&1].middles(".chunk");
-            world.disk(1).damage(&places, Damage::Bit);
-            let (founder, _) =
-                world.found(Source::Disk(&world.founding(1)?.accept_loss()), 1, MemVfs::new())?;
-            world.check_founded(1, founder).await
-        });
-    }
+    scenarios(&[Storage::Stored], 3, async |world| {
+        world.process(1).snapshot().await.unwrap();
+        world.settle().await?;
+        world.kill(&world.ids());
+        let places = world.disks[&1].middles(".chunk");
+        world.disk(1).damage(&places, Damage::Bit);
+        let (founder, _) = world.found(Source::Disk(&world.founding(1)?.accept_loss()), 1, MemVfs::new())?;
+        world.check_founded(1, founder).await
+    });
 }
 
 #[test]
@@ -264,44 +247,37 @@ fn contents(vfs: &MemVfs) -> Result<Option<String>> {
 
 #[test]
 fn a_power_loss_leaves_a_founding_refused_or_complete() {
-    for settings in each_with(&[Storage::Stored]) {
-        scenario(settings, 1, async |world| {
-            world.fill().await?;
-            world.kill(&[1]);
-            let target = MemVfs::new();
-            target.record();
-            let context = world.context(1);
-            (settings.build().found)(Source::Disk(&world.founding(1)?), &target, &context, &[1, 2, 3])?;
-            let (trace, complete) = (target.take_trace(), contents(&target.copy())?);
-            assert!(complete.is_some());
-            for count in 0..=trace.steps.len() {
-                let choices: [&mut dyn FnMut() -> bool; 3] =
-                    [&mut || false, &mut || true, &mut || world.history.one_in(2)];
-                for loses in choices {
-                    let found = contents(&MemVfs::from_image(crash_image(&trace, count, loses)))?;
-                    let may_be_refused = count < trace.steps.len();
-                    assert!(
-                        found == complete || (found.is_none() && may_be_refused),
-                        "step {count}: {found:?}"
-                    );
-                }
+    scenarios(&[Storage::Stored], 1, async |world| {
+        world.fill().await?;
+        world.kill(&[1]);
+        let target = MemVfs::new();
+        target.record();
+        let context = world.context(1);
+        (world.settings.build().found)(Source::Disk(&world.founding(1)?), &target, &context, &[1, 2, 3])?;
+        let (trace, complete) = (target.take_trace(), contents(&target.copy())?);
+        assert!(complete.is_some());
+        for count in 0..=trace.steps.len() {
+            let choices: [&mut dyn FnMut() -> bool; 3] =
+                [&mut || false, &mut || true, &mut || world.history.one_in(2)];
+            for loses in choices {
+                let found = contents(&MemVfs::from_image(crash_image(&trace, count, loses)))?;
+                let may_be_refused = count < trace.steps.len();
+                assert!(found == complete || (found.is_none() && may_be_refused), "step {count}: {found:?}");
             }
-            Ok(())
-        });
-    }
+        }
+        Ok(())
+    });
 }
 
 #[test]
 fn a_founder_must_be_one_of_the_members() {
-    for settings in each_with(&[Storage::Stored]) {
-        scenario(settings, 1, async |world| {
-            world.kill(&[1]);
-            let (founding, target) = (world.founding(1)?, MemVfs::new());
-            let refused =
-                (settings.build().found)(Source::Disk(&founding), &target, &world.context(1), &[2, 3]);
-            assert!(matches!(refused, Err(Error::InvalidOption { option: "id", .. })), "{refused:?}");
-            assert!(Vfs::list(&target, "")?.is_empty());
-            Ok(())
-        });
-    }
+    scenarios(&[Storage::Stored], 1, async |world| {
+        world.kill(&[1]);
+        let (founding, target) = (world.founding(1)?, MemVfs::new());
+        let refused =
+            (world.settings.build().found)(Source::Disk(&founding), &target, &world.context(1), &[2, 3]);
+        assert!(matches!(refused, Err(Error::InvalidOption { option: "id", .. })), "{refused:?}");
+        assert!(Vfs::list(&target, "")?.is_empty());
+        Ok(())
+    });
 }

@@ -28,6 +28,11 @@ pub(crate) fn each_with(storages: &[Storage]) -> Vec<Settings> {
     VERSIONS.into_iter().flat_map(with).collect()
 }
 
+/// Runs a script on a new cluster for both versions with each of these kinds of snapshots.
+pub(crate) fn scenarios(storages: &[Storage], size: u64, script: impl AsyncFn(&mut World) -> Result<()>) {
+    each_with(storages).into_iter().for_each(|settings| scenario(settings, size, &script));
+}
+
 impl World {
     /// Kills a node, and flips a bit in its entry with this index of the engine.
     pub(crate) fn kill_and_corrupt(&mut self, id: u64, index: u64) -> Result<()> {
@@ -63,38 +68,34 @@ impl World {
 
 #[test]
 fn a_single_node_drops_corrupt_entries_that_its_snapshot_covers() {
-    for settings in each_with(&[Storage::Stored, Storage::Own]) {
-        scenario(settings, 1, async |world| {
-            let index = world.commit_findable().await?;
-            world.process(1).snapshot().await.unwrap();
-            world.settle().await?;
-            world.kill_and_corrupt(1, index)?;
-            let process = world.start(1)?;
-            world.settle().await?;
-            assert_eq!((process.group.status().repairs, process.stored().purged.index.0), (1, index));
-            Ok(())
-        });
-    }
+    scenarios(&[Storage::Stored, Storage::Own], 1, async |world| {
+        let index = world.commit_findable().await?;
+        world.process(1).snapshot().await.unwrap();
+        world.settle().await?;
+        world.kill_and_corrupt(1, index)?;
+        let process = world.start(1)?;
+        world.settle().await?;
+        assert_eq!((process.group.status().repairs, process.stored().purged.index.0), (1, index));
+        Ok(())
+    });
 }
 
 #[test]
 fn a_single_node_stops_at_a_corrupt_entry_that_no_snapshot_covers() {
-    for settings in each_with(&[Storage::Stored]) {
-        scenario(settings, 1, async |world| {
-            world.process(1).snapshot().await.unwrap();
-            let index = world.commit_findable().await?;
-            world.settle().await?;
-            world.kill_and_corrupt(1, index)?;
-            let (process, fault) = world.start_until_fault(1).await?;
-            let Fault::Unrepairable { lost } = fault else { panic!("{fault}") };
-            assert!(
-                matches!(lost[..], [Lost::Entries { from, to, .. }] if [from.0, to.0] == [index; 2]),
-                "{lost:?}"
-            );
-            assert_eq!(process.starts(), 0);
-            Ok(())
-        });
-    }
+    scenarios(&[Storage::Stored], 1, async |world| {
+        world.process(1).snapshot().await.unwrap();
+        let index = world.commit_findable().await?;
+        world.settle().await?;
+        world.kill_and_corrupt(1, index)?;
+        let (process, fault) = world.start_until_fault(1).await?;
+        let Fault::Unrepairable { lost } = fault else { panic!("{fault}") };
+        assert!(
+            matches!(lost[..], [Lost::Entries { from, to, .. }] if [from.0, to.0] == [index; 2]),
+            "{lost:?}"
+        );
+        assert_eq!(process.starts(), 0);
+        Ok(())
+    });
 }
 
 #[test]
@@ -134,32 +135,28 @@ async fn check_fetch(world: &World, process: &Arc<Process>, call: StoreCall) -> 
 
 #[test]
 fn a_plain_rejoin_fetches_the_applications_own_snapshot() {
-    for settings in each_with(&[Storage::Own, Storage::OwnWithoutHook]) {
-        scenario(settings, 3, async |world| {
-            let [leader, victim, _] = world.roles().await?;
-            world.compact(&[leader]).await;
-            world.routes().plain.insert(leader);
-            let process = world.lose_store(victim)?;
-            check_fetch(world, &process, StoreCall::Rejoin(world.link(victim, leader))).await
-        });
-    }
+    scenarios(&[Storage::Own, Storage::OwnWithoutHook], 3, async |world| {
+        let [leader, victim, _] = world.roles().await?;
+        world.compact(&[leader]).await;
+        world.routes().plain.insert(leader);
+        let process = world.lose_store(victim)?;
+        check_fetch(world, &process, StoreCall::Rejoin(world.link(victim, leader))).await
+    });
 }
 
 #[test]
 fn a_plain_repair_fetches_the_applications_own_snapshot() {
-    for settings in each_with(&[Storage::Own, Storage::OwnWithoutHook]) {
-        scenario(settings, 3, async |world| {
-            let [leader, victim, _] = world.roles().await?;
-            let index = world.commit_findable().await?;
-            world.settle().await?;
-            world.compact(&[leader]).await;
-            world.routes().plain.insert(leader);
-            world.kill_and_corrupt(victim, index)?;
-            let process = world.open(victim, Intent::Restart)?;
-            assert!(process.group.store(StoreCall::ReadLog).await.is_err());
-            check_fetch(world, &process, StoreCall::RepairFrom(world.link(victim, leader))).await
-        });
-    }
+    scenarios(&[Storage::Own, Storage::OwnWithoutHook], 3, async |world| {
+        let [leader, victim, _] = world.roles().await?;
+        let index = world.commit_findable().await?;
+        world.settle().await?;
+        world.compact(&[leader]).await;
+        world.routes().plain.insert(leader);
+        world.kill_and_corrupt(victim, index)?;
+        let process = world.open(victim, Intent::Restart)?;
+        assert!(process.group.store(StoreCall::ReadLog).await.is_err());
+        check_fetch(world, &process, StoreCall::RepairFrom(world.link(victim, leader))).await
+    });
 }
 
 #[test]
@@ -212,73 +209,66 @@ fn a_transfer_that_outlasts_several_snapshots_is_not_repeated() {
 
 #[test]
 fn the_log_is_not_purged_before_the_application_has_stored_the_leaders_snapshot() {
-    for settings in each_with(&[Storage::Own, Storage::OwnWithoutHook]) {
-        scenario(settings, 3, async |world| {
-            let [leader, victim, _] = world.roles().await?;
-            world.kill(&[victim]);
-            let last = world.settle().await?;
-            world.compact(&[leader]).await;
-            world.until("the purge", |world| world.process(leader).stored().purged.index.0 > 0).await?;
-            let (process, mut was_early) = (world.start(victim)?, false);
-            let watch = async {
-                while !process.has_applied(last) {
-                    was_early |= process.stored().purged.index.0 > process.context.own.covered();
-                    sleep(Duration::from_millis(1)).await;
-                }
-                Ok(())
-            };
-            tokio::try_join!(world.settle(), watch)?;
-            assert!(world.history.count_of(Event::SnapshotInstalled) > 0);
-            // openraft 0.9 purges first, and only the hook lets the adapter wait.
-            assert_eq!(
-                was_early,
-                (settings.version, settings.storage) == (Version::V0_9, Storage::OwnWithoutHook)
-            );
+    scenarios(&[Storage::Own, Storage::OwnWithoutHook], 3, async |world| {
+        let [leader, victim, _] = world.roles().await?;
+        world.kill(&[victim]);
+        let last = world.settle().await?;
+        world.compact(&[leader]).await;
+        world.until("the purge", |world| world.process(leader).stored().purged.index.0 > 0).await?;
+        let (process, mut was_early) = (world.start(victim)?, false);
+        let watch = async {
+            while !process.has_applied(last) {
+                was_early |= process.stored().purged.index.0 > process.context.own.covered();
+                sleep(Duration::from_millis(1)).await;
+            }
             Ok(())
-        });
-    }
+        };
+        tokio::try_join!(world.settle(), watch)?;
+        assert!(world.history.count_of(Event::SnapshotInstalled) > 0);
+        // openraft 0.9 purges first, and only the hook lets the adapter wait.
+        assert_eq!(
+            was_early,
+            (world.settings.version, world.settings.storage) == (Version::V0_9, Storage::OwnWithoutHook)
+        );
+        Ok(())
+    });
 }
 
 #[test]
 fn a_removed_member_stops_whether_it_was_running_or_returns() {
-    for settings in each_with(&[Storage::Stored]) {
-        for was_down in [false, true] {
-            scenario(settings, 3, async |world| {
-                let [leader, removed, other] = world.roles().await?;
-                let process = world.process(removed);
-                world.may_end.insert(removed);
-                world.kill(&[removed][..usize::from(was_down)]);
-                world.process(leader).group.raft(RaftCall::ChangeVoters(vec![leader, other], false)).await?;
-                if !was_down {
-                    world.until("the removed member to stop", |_| process.end.get().is_some()).await?;
-                    assert_eq!((process.fault(), process.is_running()), (Some(&Fault::Removed), false));
-                    world.kill(&[removed]);
-                }
-                assert_eq!(world.start_until_fault(removed).await?.1, Fault::Removed);
-                world.settle().await.map(drop)
-            });
-        }
+    for was_down in [false, true] {
+        scenarios(&[Storage::Stored], 3, async |world| {
+            let [leader, removed, other] = world.roles().await?;
+            let process = world.process(removed);
+            world.may_end.insert(removed);
+            world.kill(&[removed][..usize::from(was_down)]);
+            world.process(leader).group.raft(RaftCall::ChangeVoters(vec![leader, other], false)).await?;
+            if !was_down {
+                world.until("the removed member to stop", |_| process.end.get().is_some()).await?;
+                assert_eq!((process.fault(), process.is_running()), (Some(&Fault::Removed), false));
+                world.kill(&[removed]);
+            }
+            assert_eq!(world.start_until_fault(removed).await?.1, Fault::Removed);
+            world.settle().await.map(drop)
+        });
     }
 }
 
 #[test]
 fn a_removal_is_refused_if_it_leaves_no_running_majority() {
-    for settings in each_with(&[Storage::Stored]) {
-        scenario(settings, 3, async |world| {
-            let [leader, healthy, dead] = world.roles().await?;
-            let process = world.process(leader);
-            let check =
-                async |id| process.group.store(StoreCall::CheckRemoval(id)).await.map_err(|e| e.kind());
-            assert_eq!(check(healthy).await, Ok(()));
-            world.kill(&[dead]);
-            let refused = Err(ErrorKind::InvalidInput);
-            assert_eq!(
-                [check(leader).await, check(healthy).await, check(dead).await],
-                [refused, refused, Ok(())]
-            );
-            Ok(())
-        });
-    }
+    scenarios(&[Storage::Stored], 3, async |world| {
+        let [leader, healthy, dead] = world.roles().await?;
+        let process = world.process(leader);
+        let check = async |id| process.group.store(StoreCall::CheckRemoval(id)).await.map_err(|e| e.kind());
+        assert_eq!(check(healthy).await, Ok(()));
+        world.kill(&[dead]);
+        let refused = Err(ErrorKind::InvalidInput);
+        assert_eq!(
+            [check(leader).await, check(healthy).await, check(dead).await],
+            [refused, refused, Ok(())]
+        );
+        Ok(())
+    });
 }
 
 /// Kills the cluster, and restores all nodes with their votes. The backup of `newest` has five more commands than the others.
@@ -299,51 +289,46 @@ async fn restore_from_backups(world: &mut World, newest: u64) -> Result<()> {
 
 #[test]
 fn a_node_that_is_restored_ahead_of_a_running_majority_stops_for_good() {
-    for settings in each_with(&[Storage::Stored]) {
-        for newest in 1..=3 {
-            scenario(settings, 3, async |world| {
-                restore_from_backups(world, newest).await?;
-                world.others(newest).into_iter().try_for_each(|id| world.start(id).map(drop))?;
-                for _ in 0..8 {
-                    world.settle().await?;
-                }
-                let (process, fault) = world.start_until_fault(newest).await?;
-                assert_eq!((fault, process.starts()), (Fault::OtherHistory, 0));
-                // The entries that showed the difference are gone at the next start.
-                world.kill(&[newest]);
-                world.compact(&world.others(newest)).await;
-                let (process, fault) = world.start_until_fault(newest).await?;
-                assert_eq!((fault, process.starts()), (Fault::OtherHistory, 0));
-                world.settle().await.map(drop)
-            });
-        }
+    for newest in 1..=3 {
+        scenarios(&[Storage::Stored], 3, async |world| {
+            restore_from_backups(world, newest).await?;
+            world.others(newest).into_iter().try_for_each(|id| world.start(id).map(drop))?;
+            for _ in 0..8 {
+                world.settle().await?;
+            }
+            let (process, fault) = world.start_until_fault(newest).await?;
+            assert_eq!((fault, process.starts()), (Fault::OtherHistory, 0));
+            // The entries that showed the difference are gone at the next start.
+            world.kill(&[newest]);
+            world.compact(&world.others(newest)).await;
+            let (process, fault) = world.start_until_fault(newest).await?;
+            assert_eq!((fault, process.starts()), (Fault::OtherHistory, 0));
+            world.settle().await.map(drop)
+        });
     }
 }
 
 #[test]
 fn nodes_that_are_restored_together_end_equal_or_the_odd_one_stops() {
-    for settings in each_with(&[Storage::Stored]) {
-        for newest in 1..=3 {
-            scenario(settings, 3, async |world| {
-                restore_from_backups(world, newest).await?;
-                world.may_end.insert(newest);
-                world.ids().into_iter().try_for_each(|id| world.start(id).map(drop))?;
-                for _ in 0..8 {
-                    world.commit(0).await?;
-                }
-                let odd = world.process(newest);
-                let are_equal =
-                    |world: &World| world.processes().iter().all(|it| it.applied() == odd.applied());
-                world
-                    .until("equal states or a stop", |world| are_equal(world) || odd.end.get().is_some())
-                    .await?;
-                let Some(end) = odd.end.get() else { return Ok(()) };
-                // In a debug build, openraft's own assertion about committed entries may come before the supervisor's round.
-                assert!(PANICKED.take() || odd.fault() == Some(&Fault::OtherHistory), "{end:?}");
-                world.kill(&[newest]);
-                assert_eq!(world.start_until_fault(newest).await?.1, Fault::OtherHistory);
-                world.settle().await.map(drop)
-            });
-        }
+    for newest in 1..=3 {
+        scenarios(&[Storage::Stored], 3, async |world| {
+            restore_from_backups(world, newest).await?;
+            world.may_end.insert(newest);
+            world.ids().into_iter().try_for_each(|id| world.start(id).map(drop))?;
+            for _ in 0..8 {
+                world.commit(0).await?;
+            }
+            let odd = world.process(newest);
+            let are_equal = |world: &World| world.processes().iter().all(|it| it.applied() == odd.applied());
+            world
+                .until("equal states or a stop", |world| are_equal(world) || odd.end.get().is_some())
+                .await?;
+            let Some(end) = odd.end.get() else { return Ok(()) };
+            // In a debug build, openraft's own assertion about committed entries may come before the supervisor's round.
+            assert!(PANICKED.take() || odd.fault() == Some(&Fault::OtherHistory), "{end:?}");
+            world.kill(&[newest]);
+            assert_eq!(world.start_until_fault(newest).await?.1, Fault::OtherHistory);
+            world.settle().await.map(drop)
+        });
     }
 }

@@ -4,12 +4,12 @@
 #[path = "application.rs"]
 mod application;
 
-use std::io::{self, Cursor};
+use std::io::Cursor;
 
 use openraft_0_10 as openraft;
 
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::type_config::alias::{
@@ -36,6 +36,7 @@ type Meta = SnapshotMetaOf<Types>;
 type Snapshot = SnapshotOf<Types, Cursor<Vec<u8>>>;
 type Log = seawall_openraft::v0_10::Log<Types, MemVfs>;
 type Snapshots = seawall_openraft::v0_10::Snapshots<Types, MemVfs>;
+type Unreachable = openraft::errors::Unreachable<Types>;
 type Sent<T> = Result<T, RPCError<Types>>;
 
 fn metrics<T>(raft: &Raft, read: impl FnOnce(&RaftMetrics<Types>) -> T) -> T {
@@ -48,10 +49,6 @@ async fn confirm_leadership(raft: &Raft) -> bool {
 
 fn meta_of(position: Position) -> Meta {
     Meta { last_log_id: position.applied, last_membership: position.membership }
-}
-
-fn unreachable() -> Unreachable<Types> {
-    Unreachable::new(&io::Error::other("no answer"))
 }
 
 impl RaftNetworkFactory<Types> for Link {
@@ -70,13 +67,11 @@ impl RaftNetworkV2<Types> for Link {
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
     ) -> Sent<AppendResult<Types>> {
-        Ok(send(self, |peer| async move { peer.append_entries(request).await })
-            .await
-            .ok_or_else(unreachable)?)
+        Ok(send(self, |peer| async move { peer.append_entries(request).await }).await?)
     }
 
     async fn vote(&mut self, request: VoteRequest<Types>, _: RPCOption) -> Sent<VoteResponse<Types>> {
-        Ok(send(self, |peer| async move { peer.vote(request).await }).await.ok_or_else(unreachable)?)
+        Ok(send(self, |peer| async move { peer.vote(request).await }).await?)
     }
 
     async fn full_snapshot(
@@ -87,6 +82,6 @@ impl RaftNetworkV2<Types> for Link {
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let installed = send(self, |peer| async move { peer.install_full_snapshot(vote, snapshot).await });
-        Ok(installed.await.ok_or_else(unreachable)?)
+        Ok(installed.await?)
     }
 }

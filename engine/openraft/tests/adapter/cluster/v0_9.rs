@@ -4,7 +4,7 @@
 #[path = "application.rs"]
 mod application;
 
-use std::io::{self, Cursor};
+use std::io::Cursor;
 
 use openraft_0_9 as openraft;
 
@@ -47,10 +47,6 @@ fn meta_of(Position { applied, membership }: Position) -> Meta {
     Meta { last_log_id: applied, last_membership: membership, snapshot_id: format!("{applied:?}") }
 }
 
-fn unreachable() -> Unreachable {
-    Unreachable::new(&io::Error::other("no answer"))
-}
-
 impl RaftNetworkFactory<Types> for Link {
     type Network = Self;
 
@@ -65,9 +61,7 @@ impl RaftNetwork<Types> for Link {
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
     ) -> Sent<AppendEntriesResponse<Id>> {
-        Ok(send(self, |peer| async move { peer.append_entries(request).await })
-            .await
-            .ok_or_else(unreachable)?)
+        Ok(send(self, |peer| async move { peer.append_entries(request).await }).await?)
     }
 
     async fn install_snapshot(
@@ -75,12 +69,10 @@ impl RaftNetwork<Types> for Link {
         request: InstallSnapshotRequest<Types>,
         _: RPCOption,
     ) -> Sent<InstallSnapshotResponse<Id>, InstallSnapshotError> {
-        Ok(send(self, |peer| async move { peer.install_snapshot(request).await })
-            .await
-            .ok_or_else(unreachable)?)
+        Ok(send(self, |peer| async move { peer.install_snapshot(request).await }).await?)
     }
 
     async fn vote(&mut self, request: VoteRequest<Id>, _: RPCOption) -> Sent<VoteResponse<Id>> {
-        Ok(send(self, |peer| async move { peer.vote(request).await }).await.ok_or_else(unreachable)?)
+        Ok(send(self, |peer| async move { peer.vote(request).await }).await?)
     }
 }

@@ -2,15 +2,10 @@
 
 use raft::eraftpb::SnapshotMetadata;
 use seawall_raft::{ExternalSnapshots, UsageError, engine_error, usage_error};
-use seawall_testkit::faults::Inject;
 
-use super::faults::{elect, flipped, long_log, open_with, probe, start, without_threads};
+use super::faults::{elect, flipped, long_log, probe, start};
 use super::records::{store_applied, with_learner};
-use super::{
-    Arc, CallKind, Error, Group, MemVfs, Mutex, Snapshot, Storage, StorageError, Writer, after_power_loss,
-    append, created, created_as, entry, open, snapshot_message, snapshot_of, terms, turn, voters,
-    with_entries,
-};
+use super::*;
 
 /// A state machine that is just its last snapshot.
 #[derive(Default)]
@@ -81,7 +76,7 @@ fn the_log_is_compacted_up_to_the_stored_applied_index_and_no_further() {
     let group = application.attach(after_power_loss(&vfs));
     assert_eq!((terms(&group), group.applied().unwrap()), (vec![(5, 3), (6, 3), (7, 3)], 5));
     let mut raw = start(group.clone());
-    elect(group.engine(), &mut raw);
+    elect(&mut raw);
     assert_eq!(probe(&mut raw, 4, 0)[0].get_snapshot(), &snapshot_of(5, 3, &with_learner(), b"up to 5"));
     assert_eq!(*application.requests.lock().unwrap(), [4]);
 }
@@ -124,8 +119,7 @@ fn after_a_power_loss_at_any_point_of_an_install_the_log_matches_the_state_machi
                 seen.lock().unwrap().push((disk.durable_image(), machine.state.lock().unwrap().clone()));
             }
         });
-        raw.step(snapshot_message(5, new.clone())).unwrap();
-        drop(turn(&engine, &mut raw));
+        deliver(&mut raw, snapshot_message(5, new.clone()));
         vfs.set_faults(None);
         assert_eq!(*application.state.lock().unwrap(), new);
         let mut crashes = std::mem::take(&mut *crashes.lock().unwrap());
@@ -172,9 +166,7 @@ fn a_failed_install_keeps_raft_from_starting_until_it_is_resolved() {
         let resumed = start(group.clone().resume_at(metadata.index, metadata.get_conf_state()).unwrap());
         assert_eq!(resumed.raft.raft_log.last_index(), if takes_effect { 40 } else { 7 });
 
-        let mut writer = Writer::new(&engine);
-        writer.ready(&group, &ready).unwrap();
-        writer.submit().unwrap().wait().unwrap();
+        submit_ready(&group, &ready).unwrap().wait().unwrap();
         assert_eq!((application.metadata().index, group.first_index().unwrap()), (40, 41));
         let error = group.resume_at(7, &voters()).map(drop).unwrap_err();
         let behind = UsageError::StateMachineBehind { group: 1, applied: 7, stored: 40 };
@@ -211,16 +203,16 @@ fn bootstrap_and_catch_up_pass_their_snapshots_to_the_application() {
         (voters(), 0)
     );
 
-    let engine = open(&created_as(true));
-    let group = application.attach(Group::open(&engine, 1).unwrap());
+    let group = application.attach(Group::open(&open(&created_as(true)), 1).unwrap());
     let mut snapshot = Some(snapshot_of(6, 3, &voters(), b"up to 6"));
     for index in 7..=8 {
-        let mut proposed = entry(4, index);
-        proposed.context = group.rejoin_token().unwrap().unwrap().bytes().collect();
-        group.catch_up(snapshot.take().as_ref(), &[proposed]).unwrap();
+        group.catch_up(snapshot.take().as_ref(), &[token_entry(&group, index)]).unwrap();
     }
     let mut raw = start(group);
     assert_eq!((application.metadata().index, raw.raft.raft_log.applied), (6, 6));
-    raw.step(append(4, (8, 4), vec![entry(4, 9)], 8)).unwrap();
-    assert!(turn(&engine, &mut raw).iter().any(|answer| !answer.reject && answer.index == 9));
+    assert!(
+        deliver(&mut raw, append(4, (8, 4), vec![entry(4, 9)], 8))
+            .iter()
+            .any(|answer| !answer.reject && answer.index == 9)
+    );
 }

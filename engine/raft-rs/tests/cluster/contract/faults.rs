@@ -4,21 +4,12 @@ use raft::StateRole;
 use raft::eraftpb::{ConfChange, ConfChangeType, EntryType};
 use seawall::{Driver, Lost};
 use seawall_raft::{engine_error, is_recoverable};
-use seawall_testkit::faults::{EMFILE, Inject};
+use seawall_testkit::fixtures::corrupt_each_file;
 
-use super::{
-    Arc, CallKind, ConfState, Config, Content, CreateOptions, Engine, Entry, Error, GetEntriesContext, Group,
-    GroupId, MemVfs, Message, MessageType, Mutex, Options, Raw, RawNode, Snapshot, Storage, StorageError,
-    Writer, after_power_loss, append, created, entry, follower, new_follower, open, terms, turn, voters,
-    with_entries,
-};
+use super::*;
 
-pub(super) fn open_with(vfs: &MemVfs, options: Options) -> Arc<Engine<MemVfs>> {
-    Arc::new(Engine::open_in(vfs.clone(), options).unwrap().0)
-}
-
-pub(super) fn without_threads() -> Options {
-    Options { driver: Driver::Caller, ..Options::default() }
+fn follower_without_threads(vfs: &MemVfs) -> Raw {
+    follower(&open_with(vfs, without_threads()), 1)
 }
 
 pub(super) fn start(group: Group<MemVfs>) -> Raw {
@@ -43,11 +34,10 @@ pub(super) fn message(kind: MessageType, from: u64, term: u64) -> Message {
 }
 
 /// Lets node 1 win an election with the vote of node 2.
-pub(super) fn elect(engine: &Arc<Engine<MemVfs>>, raw: &mut Raw) {
+pub(super) fn elect(raw: &mut Raw) {
     raw.campaign().unwrap();
-    drop(turn(engine, raw));
-    raw.step(message(MessageType::MsgRequestVoteResponse, 2, raw.raft.term)).unwrap();
-    drop(turn(engine, raw));
+    drop(turn(raw));
+    deliver(raw, message(MessageType::MsgRequestVoteResponse, 2, raw.raft.term));
     assert_eq!(raw.raft.state, StateRole::Leader);
 }
 
@@ -64,23 +54,16 @@ pub(super) fn probe(raw: &mut Raw, peer: u64, last: u64) -> Vec<Message> {
 /// Returns the disk after a power loss, with a bit flipped in the last byte of `needle` in each file that has it.
 pub(super) fn flipped(vfs: &MemVfs, needle: &[u8]) -> MemVfs {
     let mut image = vfs.durable_image();
-    for content in image.files.values_mut() {
-        let mut bytes = content.to_bytes();
-        if let Some(at) = bytes.windows(needle.len()).position(|window| window == needle) {
-            bytes[at + needle.len() - 1] ^= 1;
-            *content = Content::from_bytes(&bytes);
-        }
-    }
+    assert!(corrupt_each_file(&mut image, needle) > 0);
     MemVfs::from_image(image)
 }
 
 /// A store with the entries 2 to 299 of term 3, most of them in sealed segments, which an open does not read.
 pub(super) fn long_log(commit: u64) -> MemVfs {
-    let (vfs, engine, mut raw) = new_follower();
+    let (vfs, mut raw) = new_follower();
     for first in (2..300).step_by(2) {
         let after = (first - 1, if first == 2 { 1 } else { 3 });
-        raw.step(append(3, after, large(3, first..first + 2), commit)).unwrap();
-        drop(turn(&engine, &mut raw));
+        deliver(&mut raw, append(3, after, large(3, first..first + 2), commit));
     }
     vfs
 }
@@ -108,18 +91,12 @@ fn a_ready_larger_than_the_in_flight_limit_is_written_and_every_prefix_restarts(
             Options { driver, max_batch_bytes: 8 << 10, max_in_flight_bytes: 8 << 10, ..Options::default() };
         let engine = open_with(&vfs, options);
         let mut raw = follower(&engine, 1);
-        raw.step(append(2, (1, 1), large(2, 2..5), 1)).unwrap();
-        drop(turn(&engine, &mut raw));
-        let images = Arc::new(Mutex::new(Vec::new()));
-        let (disk, seen) = (vfs.clone(), images.clone());
-        vfs.watch(move |call| {
-            seen.lock().unwrap().extend(super::syncs_frames(call).then(|| disk.durable_image()));
-        });
-        raw.step(append(3, (1, 1), large(3, 2..100), 99)).unwrap();
-        drop(turn(&engine, &mut raw));
+        deliver(&mut raw, append(2, (1, 1), large(2, 2..5), 1));
+        let images = images_before_syncs(&vfs);
+        deliver(&mut raw, append(3, (1, 1), large(3, 2..100), 99));
         vfs.set_faults(None);
         assert_eq!(terms(&after_power_loss(&vfs)), (2..100).map(|index| (index, 3)).collect::<Vec<_>>());
-        let images = std::mem::take(&mut *images.lock().unwrap());
+        let images = Vec::from_iter(images.try_iter());
         assert!(images.len() > 5);
         for image in images {
             let raw = start(Group::open(&open(&MemVfs::from_image(image)), 1).unwrap());
@@ -141,8 +118,7 @@ fn a_proposal_passes_the_check_exactly_if_it_can_be_stored() {
     let len = usize::try_from(engine.max_entry_bytes()).unwrap() - 8;
     assert!(fits(&len) && !fits(&(len + 1)));
     largest.data = std::iter::repeat_n(7, len).collect();
-    raw.step(append(3, (1, 1), vec![largest], 2)).unwrap();
-    drop(turn(&engine, &mut raw));
+    deliver(&mut raw, append(3, (1, 1), vec![largest], 2));
     assert_eq!(terms(raw.store()), [(2, 3)]);
 }
 
@@ -171,11 +147,10 @@ fn a_durable_state_machine_resumes_with_its_own_index_and_configuration() {
 
 #[test]
 fn a_node_does_not_campaign_with_a_configuration_that_is_two_changes_old() {
-    let (vfs, engine, mut raw) = new_follower();
+    let (vfs, mut raw) = new_follower();
     let mut entries: Vec<_> = (2..7).map(|index| entry(3, index)).collect();
     [1, 3].into_iter().for_each(|at| entries[at].set_entry_type(EntryType::EntryConfChange));
-    raw.step(append(3, (1, 1), entries, 1)).unwrap();
-    drop(turn(&engine, &mut raw));
+    deliver(&mut raw, append(3, (1, 1), entries, 1));
     let mut raw = start(after_power_loss(&vfs));
     raw.campaign().unwrap();
     assert_eq!((raw.raft.state, raw.raft.raft_log.committed), (StateRole::Follower, 3));
@@ -183,33 +158,23 @@ fn a_node_does_not_campaign_with_a_configuration_that_is_two_changes_old() {
 
 #[test]
 fn the_log_ends_at_an_installed_snapshot_even_if_later_entries_matched() {
-    let engine = open(&created());
-    let mut raw = follower(&engine, 1);
-    raw.step(append(3, (1, 1), large(3, 2..8), 1)).unwrap();
-    drop(turn(&engine, &mut raw));
+    let (_, mut raw) = new_follower();
+    deliver(&mut raw, append(3, (1, 1), large(3, 2..8), 1));
     // Two leaders overwrite each other before the next `Ready`, so the snapshot matches the store but not raft's log.
     raw.step(append(4, (1, 1), large(4, 2..3), 1)).unwrap();
-    let mut snapshot = Snapshot::default();
-    (snapshot.mut_metadata().index, snapshot.mut_metadata().term) = (4, 3);
-    snapshot.mut_metadata().set_conf_state(voters());
-    let mut install = message(MessageType::MsgSnapshot, 2, 5);
-    install.set_snapshot(snapshot);
-    raw.step(install).unwrap();
-    drop(turn(&engine, &mut raw));
-    raw.step(append(5, (4, 3), [large(3, 5..8), large(5, 8..9)].concat(), 1)).unwrap();
-    drop(turn(&engine, &mut raw));
+    deliver(&mut raw, snapshot_message(5, snapshot_of(4, 3, &voters(), b"")));
+    deliver(&mut raw, append(5, (4, 3), [large(3, 5..8), large(5, 8..9)].concat(), 1));
     assert_eq!(terms(raw.store()), [(5, 3), (6, 3), (7, 3), (8, 5)]);
 }
 
 #[test]
 fn a_new_member_gets_no_snapshot_until_one_includes_it() {
     for in_chunks in [false, true] {
-        let engine = open(&created());
-        let group = with_entries(&engine);
+        let group = with_entries(&open(&created()));
         group.save_snapshot(5, &voters(), b"three nodes").unwrap();
         group.compact(5).unwrap();
         let mut raw = start(if in_chunks { group.in_chunks() } else { group });
-        elect(&engine, &mut raw);
+        elect(&mut raw);
         let mut change = ConfChange { node_id: 4, ..ConfChange::default() };
         change.set_change_type(ConfChangeType::AddLearnerNode);
         assert_eq!(raw.store().snapshot_wanted(), None);
@@ -232,7 +197,7 @@ fn a_corrupt_entry_ends_the_committed_entries_and_blocks_only_its_group() {
     assert_eq!(raw.raft.state, StateRole::Follower, "it cannot rule out a configuration change");
     assert!(matches!(raw.store().lost()[..], [Lost::Entries { from, .. }] if from.0 == 10));
     assert!(raw.store().take_read_error().is_some_and(|error| is_recoverable(&error)));
-    raw.store().entries(2, 20, None, GetEntriesContext::empty(false)).unwrap_err();
+    read(raw.store(), 2, 20).unwrap_err();
     raw.store().check_proposal(b"", b"").unwrap_err();
 
     raw.step(append(3, (299, 3), large(3, 300..301), 299)).unwrap();
@@ -246,9 +211,7 @@ fn a_corrupt_entry_ends_the_committed_entries_and_blocks_only_its_group() {
     assert_eq!(terms(other.store()), [(2, 3)]);
 
     assert_eq!(raw.store().repair_range(&large(3, 9..12)).unwrap(), 1);
-    let mut writer = Writer::new(&engine);
-    writer.ready(raw.store(), &ready).unwrap();
-    writer.submit().unwrap().wait().unwrap();
+    submit_ready(raw.store(), &ready).unwrap().wait().unwrap();
     assert_eq!(raw.advance(ready).committed_entries(), &large(3, 10..300));
 }
 
@@ -270,8 +233,7 @@ fn a_group_that_is_blocked_just_before_the_submit_is_refused_alone() {
 #[test]
 fn a_candidate_that_cannot_read_newly_committed_entries_steps_down() {
     let vfs = long_log(1);
-    let engine = open_with(&vfs, without_threads());
-    let mut raw = follower(&engine, 1);
+    let mut raw = follower_without_threads(&vfs);
     raw.campaign().unwrap();
     deny_descriptors(&vfs);
     let mut reject = message(MessageType::MsgRequestVoteResponse, 2, raw.raft.term);
@@ -283,8 +245,7 @@ fn a_candidate_that_cannot_read_newly_committed_entries_steps_down() {
 #[test]
 fn reads_without_a_free_descriptor_are_retried_and_block_nothing() {
     let vfs = long_log(299);
-    let engine = open_with(&vfs, without_threads());
-    let mut raw = follower(&engine, 1);
+    let mut raw = follower_without_threads(&vfs);
     deny_descriptors(&vfs);
     let ready = raw.ready();
     let mut applied = ready.committed_entries().clone();
@@ -295,7 +256,7 @@ fn reads_without_a_free_descriptor_are_retried_and_block_nothing() {
     assert_eq!([&applied[..], ready.committed_entries()].concat(), large(3, 2..300));
     drop(raw.advance(ready));
 
-    elect(&engine, &mut raw);
+    elect(&mut raw);
     deny_descriptors(&vfs);
     assert_eq!(probe(&mut raw, 3, 1), []);
     let error = raw.store().take_read_error().unwrap();
@@ -318,10 +279,9 @@ fn check_corrupt_snapshot(needle: &[u8]) {
     let peer = with_entries(&open(&vfs));
     peer.save_snapshot(5, &voters(), b"the state up to 5").unwrap();
     peer.compact(5).unwrap();
-    let engine = open(&flipped(&vfs, needle));
-    let mut raw = follower(&engine, 1);
+    let mut raw = follower(&open(&flipped(&vfs, needle)), 1);
     let snapshot = peer.snapshot(0, 1).unwrap();
-    elect(&engine, &mut raw);
+    elect(&mut raw);
     assert_eq!(probe(&mut raw, 3, 1), []);
     let group = raw.store().clone();
     drop(raw);
@@ -337,17 +297,15 @@ fn check_corrupt_snapshot(needle: &[u8]) {
 fn a_follower_on_a_full_disk_stores_votes_and_catches_up_by_compacting() {
     let (vfs, mut refusals) = (small_disk(), 0);
     for term in 3..30 {
-        let engine = open_with(&vfs, without_threads());
-        let mut raw = follower(&engine, 1);
+        let mut raw = follower_without_threads(&vfs);
         let (group, log) = (raw.store().clone(), &raw.raft.raft_log);
         assert!(term == 3 || raw.raft.term == term - 1, "the vote of the refused ready is stored");
         group.save_snapshot(log.committed, &voters(), b"state").unwrap();
         group.compact(log.committed).unwrap();
         let after = (log.last_index(), log.last_term());
         raw.step(append(term, after, large(3, after.0 + 1..1000), 999)).unwrap();
-        let (ready, mut writer) = (raw.ready(), Writer::new(&engine));
-        writer.ready(&group, &ready).unwrap();
-        match writer.submit() {
+        let ready = raw.ready();
+        match submit_ready(&group, &ready) {
             Ok(written) => written.wait().unwrap(),
             Err(error) => assert!(is_no_space(&error), "{error}"),
         }
@@ -362,12 +320,11 @@ fn a_follower_on_a_full_disk_stores_votes_and_catches_up_by_compacting() {
 #[test]
 fn one_large_ready_does_not_fill_a_small_disk_with_preallocated_segments() {
     for mib in [8, 12, 16, 32, 64] {
-        let vfs = seawall_testkit::fixtures::new_store(&CreateOptions::new(1, 1));
+        let vfs = new_store(&CreateOptions::new(1, 1));
         vfs.set_capacity(Some((mib << 20) / seawall::vfs::mem::PAGE as u64));
-        let engine = open_with(&vfs, without_threads());
-        let mut raw = follower(&engine, 1);
-        raw.step(append(3, (1, 1), large(3, 2..mib * 100), 1)).unwrap();
-        drop(turn(&engine, &mut raw));
+        let mut raw = follower_without_threads(&vfs);
+        deliver(&mut raw, append(3, (1, 1), large(3, 2..mib * 100), 1));
+        let engine = raw.store().engine();
         assert!(!engine.is_low_on_space(), "{mib} MiB: {:?}", engine.space());
     }
 }
@@ -375,15 +332,10 @@ fn one_large_ready_does_not_fill_a_small_disk_with_preallocated_segments() {
 #[test]
 fn a_refused_ready_can_be_written_again_once_there_is_space() {
     let vfs = small_disk();
-    let engine = open_with(&vfs, without_threads());
-    let mut raw = follower(&engine, 1);
+    let mut raw = follower_without_threads(&vfs);
     raw.step(append(3, (1, 1), large(3, 2..1000), 999)).unwrap();
     let ready = raw.ready();
-    let write = || {
-        let mut writer = Writer::new(&engine);
-        writer.ready(raw.store(), &ready)?;
-        writer.submit()?.wait()
-    };
+    let write = || submit_ready(raw.store(), &ready)?.wait();
     assert!(is_no_space(&write().unwrap_err()));
     vfs.set_capacity(None);
     write().unwrap();
@@ -392,9 +344,7 @@ fn a_refused_ready_can_be_written_again_once_there_is_space() {
 
 #[test]
 fn a_leader_on_a_full_disk_is_warned_early_and_can_be_elected_again() {
-    let vfs = MemVfs::new();
-    let create = CreateOptions { segment_bytes: 64 << 10, unit: 512, ..CreateOptions::new(1, 1) };
-    Engine::create_in(&vfs, &create).unwrap();
+    let vfs = new_store(&segments_of(64 << 10));
     vfs.set_capacity(Some(1800));
     let (engine, conf) = (open_with(&vfs, without_threads()), ConfState::from(([1], [])));
     engine.set_snapshot_headroom(100 << 10);
@@ -407,9 +357,8 @@ fn a_leader_on_a_full_disk_is_warned_early_and_can_be_elected_again() {
         loop {
             warnings += u32::from(group.check_proposal(b"", b"").is_err_and(|error| is_no_space(&error)));
             raw.propose(Vec::new(), vec![1; len]).unwrap();
-            let (ready, mut writer) = (raw.ready(), Writer::new(&engine));
-            writer.ready(&group, &ready).unwrap();
-            if let Err(error) = writer.submit().and_then(|written| written.wait()) {
+            let ready = raw.ready();
+            if let Err(error) = submit_ready(&group, &ready).and_then(|written| written.wait()) {
                 assert!(is_no_space(&error) && warnings > 1, "{warnings} warnings before: {error}");
                 break;
             }
@@ -417,41 +366,38 @@ fn a_leader_on_a_full_disk_is_warned_early_and_can_be_elected_again() {
         }
         raw = start(group.clone());
         raw.campaign().unwrap();
-        drop(turn(&engine, &mut raw));
+        drop(turn(&mut raw));
     }
     let last = group.last_index().unwrap();
     assert_eq!(raw.raft.raft_log.committed, last, "the new leader's empty entry commits the log");
     group.save_snapshot(last, &conf, b"state").unwrap();
     group.compact(last).unwrap();
     raw.propose(Vec::new(), vec![1; 4000]).unwrap();
-    drop(turn(&engine, &mut raw));
+    drop(turn(&mut raw));
 }
 
 #[test]
 fn raft_keeps_running_when_the_fsync_of_asynchronous_readies_fails() {
     let vfs = created();
-    let engine = open_with(&vfs, without_threads());
-    let mut raw = follower(&engine, 1);
-    raw.step(append(2, (1, 1), large(2, 2..4), 1)).unwrap();
-    drop(turn(&engine, &mut raw));
+    let mut raw = follower_without_threads(&vfs);
+    deliver(&mut raw, append(2, (1, 1), large(2, 2..4), 1));
     for (term, after, indexes) in [(3, (3, 2), 4..8), (4, (5, 3), 6..7), (5, (6, 4), 7..9), (6, (6, 4), 7..8)]
     {
         raw.step(append(term, after, large(term, indexes), 1)).unwrap();
-        let (ready, mut writer) = (raw.ready(), Writer::new(&engine));
-        writer.ready(raw.store(), &ready).unwrap();
-        drop(writer.submit().unwrap());
+        let ready = raw.ready();
+        drop(submit_ready(raw.store(), &ready).unwrap());
         raw.advance_append_async(ready);
     }
-    super::fail_syncs(&vfs);
+    fail_syncs(&vfs);
+    let engine = raw.store().engine();
     engine.commit(GroupId(1), seawall::Index(2)).unwrap_err();
     engine.term(GroupId(1), seawall::Index(4)).unwrap_err();
     let terms: Vec<_> = (1..=7).map(|index| raw.store().term(index).unwrap()).collect();
     assert_eq!(terms, [1, 2, 2, 3, 3, 4, 6]);
     raw.step(append(6, (7, 6), large(6, 8..9), 5)).unwrap();
     raw.campaign().unwrap();
-    let (ready, mut writer) = (raw.ready(), Writer::new(&engine));
-    writer.ready(raw.store(), &ready).unwrap();
-    assert!(!is_recoverable(&writer.submit().map(drop).unwrap_err()));
+    let ready = raw.ready();
+    assert!(!is_recoverable(&submit_ready(raw.store(), &ready).map(drop).unwrap_err()));
 }
 
 #[test]

@@ -1,17 +1,12 @@
 //! Asynchronous entry fetch, on a leader with the entries 2 to 300.
 
 use seawall_raft::{Fetch, engine_error};
-use seawall_testkit::faults::Inject;
 
-use super::faults::{deny_descriptors, elect, large, long_log, message, open_with, probe, without_threads};
-use super::{
-    Arc, CallKind, Config, Engine, Entry, Error, GetEntriesContext, Group, MemVfs, Message, MessageType, Raw,
-    RawNode, Storage, StorageError, Writer, mpsc, voters,
-};
+use super::faults::{deny_descriptors, elect, large, long_log, message, probe};
+use super::*;
 
 struct Leader {
     vfs: MemVfs,
-    engine: Arc<Engine<MemVfs>>,
     raw: Raw,
     fetches: mpsc::Receiver<Fetch<MemVfs>>,
 }
@@ -24,8 +19,8 @@ impl Leader {
             Group::open(&engine, 1).unwrap().with_async_fetch(10, move |fetch| drop(sender.send(fetch)));
         let config = Config { id: 1, applied: commit, max_size_per_msg: 3500, ..Config::default() };
         let mut raw = RawNode::new(&config, group, &slog::Logger::root(slog::Discard, slog::o!())).unwrap();
-        elect(&engine, &mut raw);
-        Self { vfs, engine, raw, fetches }
+        elect(&mut raw);
+        Self { vfs, raw, fetches }
     }
 
     fn only_fetch(&self) -> Fetch<MemVfs> {
@@ -83,10 +78,7 @@ fn recent_entries_invalid_ranges_and_callers_that_cannot_wait_are_answered_at_on
     assert_eq!(leader.read(291, 293).unwrap(), large(3, 291..293));
     assert_eq!(leader.read(1, 5), Err(Error::Store(StorageError::Compacted)));
     assert_eq!(leader.read(5, 400), Err(Error::Store(StorageError::Unavailable)));
-    assert_eq!(
-        leader.raw.store().entries(2, 4, None, GetEntriesContext::empty(false)).unwrap(),
-        large(3, 2..4)
-    );
+    assert_eq!(read(leader.raw.store(), 2, 4).unwrap(), large(3, 2..4));
     assert!(leader.fetches.try_recv().is_err());
     assert_eq!(leader.read(290, 293), WAIT);
 }
@@ -121,9 +113,7 @@ fn entries_that_were_replaced_after_they_were_read_are_fetched_again() {
     let leader = Leader::new(1);
     assert_eq!(leader.read(2, 6), WAIT);
     let stale = leader.only_fetch().run();
-    let mut writer = Writer::new(&leader.engine);
-    writer.entries(leader.raw.store(), &large(5, 4..30)).unwrap();
-    writer.submit().unwrap().wait().unwrap();
+    submit_entries(leader.raw.store(), &large(5, 4..30)).unwrap().wait().unwrap();
     let mut answers = Vec::new();
     stale.deliver(|_| answers.extend([leader.read(2, 4), leader.read(2, 6)]));
     leader.only_fetch().run().deliver(|_| answers.push(leader.read(2, 6)));

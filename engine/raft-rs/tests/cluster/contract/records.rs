@@ -2,20 +2,16 @@
 
 use raft::StateRole;
 use seawall_raft::{UsageError, engine_error, usage_error};
-use seawall_testkit::faults::Inject;
 
-use super::faults::{is_no_space, large, open_with, small_disk, start, without_threads};
-use super::{
-    Arc, ConfState, Group, MemVfs, Mutex, Options, Storage, Writer, after_power_loss, append, created,
-    follower, open, snapshot_message, snapshot_of, turn, voters, with_entries,
-};
+use super::faults::{is_no_space, large, small_disk, start};
+use super::*;
 
 /// Stores an applied index, and waits until it is durable.
 pub(super) fn store_applied(group: &Group<MemVfs>, index: u64, conf: &ConfState) {
-    let (mut writer, (sender, durable)) = (Writer::new(group.engine()), super::mpsc::channel());
+    let (mut writer, (sender, durable)) = (Writer::new(group.engine()), mpsc::channel());
     writer.applied(group, index, conf).unwrap();
     writer.submit().unwrap().on_durable(move |result| sender.send(result).unwrap());
-    durable.recv_timeout(super::PATIENCE).unwrap().unwrap();
+    durable.recv_timeout(PATIENCE).unwrap().unwrap();
 }
 
 pub(super) fn with_learner() -> ConfState {
@@ -44,13 +40,12 @@ fn a_node_restarts_from_its_stored_applied_index_and_configuration() {
 #[test]
 fn a_group_starts_from_a_configuration_without_a_snapshot() {
     let vfs = created();
-    let engine = open(&vfs);
-    let group = Group::open(&engine, 1).unwrap();
+    let group = Group::open(&open(&vfs), 1).unwrap();
     store_applied(&group, 0, &ConfState::from(([1], [])));
     assert!(!group.bootstrap(&voters(), b"").unwrap());
     let mut raw = start(group);
     raw.campaign().unwrap();
-    drop(turn(&engine, &mut raw));
+    drop(turn(&mut raw));
     assert_eq!((raw.raft.state, raw.raft.raft_log.applied), (StateRole::Leader, 1));
     assert_eq!(after_power_loss(&vfs).initial_state().unwrap().conf_state.voters, [1]);
 }
@@ -86,11 +81,7 @@ fn no_crash_separates_records_from_the_applied_index_or_stores_them_before_their
         let mut writer = Writer::new(&engine);
         writer.put_record(raw.store(), "old", "value").unwrap();
         writer.submit().unwrap().wait().unwrap();
-        let images = Arc::new(Mutex::new(Vec::new()));
-        let (disk, seen) = (vfs.clone(), images.clone());
-        vfs.watch(move |call| {
-            seen.lock().unwrap().extend(super::syncs_frames(call).then(|| disk.durable_image()));
-        });
+        let images = images_before_syncs(&vfs);
         raw.step(append(3, (7, 3), large(3, 8..last + 1), 8)).unwrap();
         let (ready, mut writer) = (raw.ready(), Writer::new(&engine));
         writer.put_record(raw.store(), "new", [7; 3000]).unwrap();
@@ -107,7 +98,7 @@ fn no_crash_separates_records_from_the_applied_index_or_stores_them_before_their
         };
         let (old, new) = ((1, voters(), vec![b"old".to_vec()]), (7, with_learner(), vec![b"new".to_vec()]));
         assert_eq!(state(after_power_loss(&vfs)), (new.clone(), last));
-        let images = std::mem::take(&mut *images.lock().unwrap());
+        let images = Vec::from_iter(images.try_iter());
         assert!(images.len() > if last == 9 { 0 } else { 3 });
         for image in images {
             let (records, end) = state(Group::open(&open(&MemVfs::from_image(image)), 1).unwrap());

@@ -2,7 +2,6 @@
 
 use seawall_raft::{UsageError, engine_error, is_recoverable, usage_error};
 
-use super::faults::{open_with, without_threads};
 use super::*;
 
 #[test]
@@ -11,9 +10,7 @@ fn a_compacted_log_without_snapshot_data_asks_for_a_snapshot() {
         let group = Group::open(&open(&created()), 1).unwrap();
         let group = if in_chunks { group.in_chunks() } else { group };
         group.start_log_after(5, 3).unwrap();
-        let mut writer = Writer::new(group.engine());
-        writer.entries(&group, &[entry(3, 6)]).unwrap();
-        writer.submit().unwrap().wait().unwrap();
+        submit_entries(&group, &[entry(3, 6)]).unwrap().wait().unwrap();
 
         assert_eq!(group.snapshot(0, 2), Err(StorageError::SnapshotTemporarilyUnavailable.into()));
         assert_eq!((group.snapshot_wanted(), group.take_read_error()), (Some(5), None));
@@ -30,9 +27,7 @@ fn a_group_does_not_open_on_entries_whose_fsync_fails() {
         let engine = open_with(&vfs, without_threads());
         let (group, idle) = (with_entries(&engine), Group::open(&engine, 2).unwrap());
         fail_syncs(&vfs);
-        let mut writer = Writer::new(&engine);
-        writer.entries(&group, &[entry(3, 8)]).unwrap();
-        let written = writer.submit().unwrap();
+        let written = submit_entries(&group, &[entry(3, 8)]).unwrap();
         if fails_before_open {
             written.wait().unwrap_err();
         }
@@ -42,13 +37,6 @@ fn a_group_does_not_open_on_entries_whose_fsync_fails() {
             assert!(matches!(Group::open(&engine, id), Err(seawall::Error::Poisoned { .. })), "group {id}");
         }
     }
-}
-
-/// The entry with which the peers commit the group's next token.
-fn token_entry(group: &Group<MemVfs>, index: u64) -> Entry {
-    let mut proposed = entry(4, index);
-    proposed.context = group.rejoin_token().unwrap().unwrap().into_bytes().into();
-    proposed
 }
 
 #[test]
