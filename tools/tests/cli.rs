@@ -1,5 +1,7 @@
 //! End-to-end tests of the `seawall` binary on real directories, with one module per subcommand.
 
+use seawall::{Engine, Mirror, MirrorMode, Options};
+use seawall_testkit::fixtures::{read_tree, without_threads};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::{fs, io::Write};
@@ -84,11 +86,29 @@ impl Bench {
         run(&all, input)
     }
 
+    /// Runs each command line, and checks its exit code and a substring of its output. `@` is the test directory.
+    fn check(&self, lines: &[(&str, i32, &str)]) {
+        let home = self.dir.path().to_str().unwrap();
+        for (line, code, said) in lines {
+            let words: Vec<_> = line.split(' ').map(|word| word.replace('@', home)).collect();
+            let words: Vec<_> = words.iter().map(String::as_str).collect();
+            let all = run(&words, b"more\n").expect_code(*code).all();
+            assert!(all.contains(said), "{line}: {all}");
+        }
+    }
+
+    /// Opens the store as a mirror, with the new directory `second` as its other member.
+    fn open_mirrored(&self) -> Engine {
+        let second = self.dir.path().join("second");
+        fs::create_dir(&second).unwrap();
+        let mirror = Some(Mirror::new(second, MirrorMode::Both));
+        Engine::open(self.store(), Options { mirror, ..without_threads() }).unwrap().0
+    }
+
     /// Flips one bit in every occurrence of `needle`, so that no intact copy remains.
     fn damage(&self, needle: &[u8]) {
         let mut copies = 0;
-        for path in files(&self.store()) {
-            let mut bytes = fs::read(&path).expect("a readable file");
+        for (path, mut bytes) in self.bytes() {
             while let Some(at) = bytes.windows(needle.len()).position(|window| window == needle) {
                 bytes[at + needle.len() / 2] ^= 1;
                 copies += 1;
@@ -98,30 +118,19 @@ impl Bench {
         assert!(copies > 0, "no file of the store holds {:?}", String::from_utf8_lossy(needle));
     }
 
+    /// The store's files with this extension, in order.
+    fn files_with(&self, extension: &str) -> Vec<PathBuf> {
+        files(&self.store()).into_iter().filter(|path| path.extension() == Some(extension.as_ref())).collect()
+    }
+
     /// The bytes of every file, to see whether a command wrote.
     fn bytes(&self) -> Vec<(PathBuf, Vec<u8>)> {
-        files(&self.store())
-            .into_iter()
-            .map(|path| {
-                let bytes = fs::read(&path).expect("a readable file");
-                (path, bytes)
-            })
-            .collect()
+        read_tree(&self.store()).into_iter().map(|(name, bytes)| (self.store().join(name), bytes)).collect()
     }
 }
 
 fn files(dir: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(dir).expect("a directory") {
-        let path = entry.expect("an entry").path();
-        if path.is_dir() {
-            found.extend(files(&path));
-        } else {
-            found.push(path);
-        }
-    }
-    found.sort();
-    found
+    read_tree(dir).into_keys().map(|name| dir.join(name)).collect()
 }
 
 /// What a run of the binary printed.
@@ -134,6 +143,18 @@ impl Ran {
     #[track_caller]
     fn expect_code(self, code: i32) -> Self {
         assert_eq!(self.output.status.code(), Some(code), "seawall {}\n{}", self.args, self.all());
+        self
+    }
+
+    #[track_caller]
+    fn out_has(self, text: &str) -> Self {
+        assert!(self.out().contains(text), "seawall {} did not print {text:?}\n{}", self.args, self.all());
+        self
+    }
+
+    #[track_caller]
+    fn err_has(self, text: &str) -> Self {
+        assert!(self.err().contains(text), "seawall {} did not report {text:?}\n{}", self.args, self.all());
         self
     }
 

@@ -20,8 +20,7 @@ fn reports_the_durable_index() {
 #[test]
 fn creates_a_store_only_on_request() {
     let bench = Bench::new();
-    let ran = bench.run("append", &[], b"a\n").expect_code(3);
-    assert!(ran.err().contains("not a store"), "{}", ran.all());
+    bench.run("append", &[], b"a\n").expect_code(3).err_has("not a store");
     assert!(!bench.store().exists());
     // An existing store is opened, not created again.
     bench.run("append", &["--create"], b"a\n").expect_code(0);
@@ -51,8 +50,7 @@ fn reports_an_oversized_entry_and_the_durable_index() {
     let bench = Bench::with_lines("a\n");
     let input = [b"b\n".as_slice(), &vec![b'x'; 9 << 20]].concat();
     let ran = bench.run("append", &["--batch", "1"], &input).expect_code(2);
-    assert!(ran.err().contains("entry 2 is larger than"), "{}", ran.all());
-    assert!(ran.err().contains("durable through index 2"), "{}", ran.all());
+    ran.err_has("entry 2 is larger than").err_has("durable through index 2");
     assert_eq!(bench.run("read", &[], b"").expect_code(0).out(), "a\nb\n");
 }
 

@@ -1,62 +1,43 @@
 //! The output and exit codes of `checkpoint`, `restore` and `archive`.
 
-use seawall::{Driver, Engine, Mirror, MirrorMode, Options};
-
-use crate::{Bench, run};
-
-/// Runs each command line, and checks its exit code and a substring of its output. `@` is the test directory.
-pub(crate) fn check(bench: &Bench, lines: &[(&str, i32, &str)]) {
-    for (line, code, said) in lines {
-        let words: Vec<_> =
-            line.split(' ').map(|word| word.replace('@', bench.dir.path().to_str().unwrap())).collect();
-        let all =
-            run(&words.iter().map(String::as_str).collect::<Vec<_>>(), b"more\n").expect_code(*code).all();
-        assert!(all.contains(said), "{line}: {all}");
-    }
-}
+use crate::Bench;
 
 #[test]
 fn a_checkpoint_can_be_read_and_restored_but_not_written() {
     let bench = Bench::with_lines("a needle\nsecond\n");
     let before = bench.bytes();
-    check(
-        &bench,
-        &[
-            ("checkpoint @/store @/copy", 0, "a checkpoint"),
-            ("checkpoint @/store @/copy", 3, "not empty"),
-            ("checkpoint @/store @/other --json", 0, "{\"position\":3}"),
-            ("read @/copy", 0, "second"),
-            ("verify @/copy", 0, "ok"),
-            ("append @/copy", 3, "`seawall restore`"),
-            ("restore @/copy @/node", 0, "it has 0 entries"),
-            ("append @/node", 3, "recovering"),
-            ("restore @/copy @/same --keep-votes", 0, "with its votes"),
-            ("append @/same", 0, "through index 3"),
-        ],
-    );
+    bench.check(&[
+        ("checkpoint @/store @/copy", 0, "a checkpoint"),
+        ("checkpoint @/store @/copy", 3, "not empty"),
+        ("checkpoint @/store @/other --json", 0, "{\"position\":3}"),
+        ("read @/copy", 0, "second"),
+        ("verify @/copy", 0, "ok"),
+        ("append @/copy", 3, "`seawall restore`"),
+        ("restore @/copy @/node", 0, "it has 0 entries"),
+        ("append @/node", 3, "recovering"),
+        ("restore @/copy @/same --keep-votes", 0, "with its votes"),
+        ("append @/same", 0, "through index 3"),
+    ]);
     assert!(bench.bytes() == before);
 }
 
 #[test]
 fn a_backup_of_a_corrupt_store_reports_the_loss_and_holds_the_rest() {
     let bench = Bench::with_lines("a needle\nsecond\n");
-    check(&bench, &[("append @/store --group 2", 0, "")]);
+    bench.check(&[("append @/store --group 2", 0, "")]);
     bench.damage(b"a needle");
     let lost = "LOST: entries 1 to 1 of group 1";
     let restored = [("append @/node --group 2", 0, "through index 2"), ("append @/node", 3, "data loss")];
-    check(&bench, &[("checkpoint @/store @/copy", 0, lost), ("restore @/copy @/node --keep-votes", 0, lost)]);
-    check(&bench, &restored);
+    bench.check(&[("checkpoint @/store @/copy", 0, lost), ("restore @/copy @/node --keep-votes", 0, lost)]);
+    bench.check(&restored);
     if cfg!(feature = "archive") {
         std::fs::remove_dir_all(bench.dir.path().join("node")).unwrap();
-        check(
-            &bench,
-            &[
-                ("archive push @/store @/archive", 0, lost),
-                ("archive push @/store @/archive --json", 0, "\"lost\":[{"),
-                ("archive restore @/archive @/node --keep-votes", 0, lost),
-            ],
-        );
-        check(&bench, &restored);
+        bench.check(&[
+            ("archive push @/store @/archive", 0, lost),
+            ("archive push @/store @/archive --json", 0, "\"lost\":[{"),
+            ("archive restore @/archive @/node --keep-votes", 0, lost),
+        ]);
+        bench.check(&restored);
     }
 }
 
@@ -64,32 +45,26 @@ fn a_backup_of_a_corrupt_store_reports_the_loss_and_holds_the_rest() {
 #[test]
 fn an_archive_is_pushed_to_and_restored() {
     let bench = Bench::with_lines("first\n");
-    check(
-        &bench,
-        &[
-            ("archive list @/archive", 3, "nothing is archived"),
-            ("archive list ftp://host", 2, "s3://"),
-            ("archive push @/store @/archive", 0, "point 1"),
-            ("append @/store", 0, ""),
-            ("archive push @/store @/archive --json", 0, "\"unbroken\":true"),
-            ("archive restore @/archive @/node --position 99", 2, "not archived"),
-            ("archive restore @/archive @/node", 0, "a replacement"),
-            ("archive restore @/archive @/node", 3, "not empty"),
-            ("archive push @/node @/archive", 3, "belongs to cluster 7"),
-            ("archive restore @/archive @/copy --checkpoint", 0, "a checkpoint"),
-            ("read @/copy", 0, "first\nmore"),
-        ],
-    );
+    bench.check(&[
+        ("archive list @/archive", 3, "nothing is archived"),
+        ("archive list ftp://host", 2, "s3://"),
+        ("archive push @/store @/archive", 0, "point 1"),
+        ("append @/store", 0, ""),
+        ("archive push @/store @/archive --json", 0, "\"unbroken\":true"),
+        ("archive restore @/archive @/node --position 99", 2, "not archived"),
+        ("archive restore @/archive @/node", 0, "a replacement"),
+        ("archive restore @/archive @/node", 3, "not empty"),
+        ("archive push @/node @/archive", 3, "belongs to cluster 7"),
+        ("archive restore @/archive @/copy --checkpoint", 0, "a checkpoint"),
+        ("read @/copy", 0, "first\nmore"),
+    ]);
     bench.file("archive/points/0000000002", b"cut");
-    check(
-        &bench,
-        &[
-            ("archive list @/archive", 1, "point 1"),
-            ("archive verify @/archive", 1, "points/0000000002 fails its hash"),
-            ("archive push @/store @/archive --repair", 1, "1 damaged object of older points"),
-            ("archive list @/archive", 1, "after a GAP"),
-        ],
-    );
+    bench.check(&[
+        ("archive list @/archive", 1, "point 1"),
+        ("archive verify @/archive", 1, "points/0000000002 fails its hash"),
+        ("archive push @/store @/archive --repair", 1, "1 damaged object of older points"),
+        ("archive list @/archive", 1, "after a GAP"),
+    ]);
 }
 
 #[cfg(feature = "archive")]
@@ -99,17 +74,14 @@ fn an_archive_is_pruned_on_a_full_disk() {
     let bench = Bench::with_lines("first\n");
     std::os::unix::fs::symlink(disk.0.path(), bench.dir.path().join("disk")).unwrap();
     for _ in 0..9 {
-        check(&bench, &[("append @/store", 0, ""), ("archive push @/store @/disk/archive", 0, "point")]);
+        bench.check(&[("append @/store", 0, ""), ("archive push @/store @/disk/archive", 0, "point")]);
     }
     std::fs::write(disk.0.path().join("filler"), vec![1; 2 << 20]).unwrap_err();
-    check(
-        &bench,
-        &[
-            ("archive prune @/disk/archive --keep-last 1", 0, "removed 8 points"),
-            ("archive push @/store @/disk/archive", 0, "point 9"),
-            ("archive verify @/disk/archive", 0, "ok: 1 intact"),
-        ],
-    );
+    bench.check(&[
+        ("archive prune @/disk/archive --keep-last 1", 0, "removed 8 points"),
+        ("archive push @/store @/disk/archive", 0, "point 9"),
+        ("archive verify @/disk/archive", 0, "ok: 1 intact"),
+    ]);
 }
 
 #[cfg(feature = "archive")]
@@ -117,41 +89,35 @@ fn an_archive_is_pruned_on_a_full_disk() {
 fn an_archive_is_pruned() {
     let bench = Bench::with_lines("first\n");
     for _ in 0..3 {
-        check(
-            &bench,
-            &[("append @/store", 0, ""), ("archive push @/store @/archive --format compatible", 0, "point")],
-        );
+        bench.check(&[
+            ("append @/store", 0, ""),
+            ("archive push @/store @/archive --format compatible", 0, "point"),
+        ]);
     }
-    check(
-        &bench,
-        &[
-            ("archive prune @/archive", 2, "--keep-last"),
-            ("archive prune @/archive --keep-within 30d", 0, "removed 0 points and 0 blocks"),
-            ("archive prune @/archive --keep-last 1 --dry-run", 0, "would remove 2 points (1 to 2)"),
-            ("archive prune @/archive --keep-last 2 --json", 0, "{\"removed\":[1],\"kept\":2,"),
-            ("archive list @/archive", 0, "the oldest that was kept\npoint 3"),
-            ("archive prune @/archive --keep-within 0", 0, "kept 1 point\n"),
-            ("archive verify @/archive", 0, "ok: 1 intact"),
-            ("archive restore @/archive @/node --keep-votes", 0, ""),
-            ("read @/node", 0, "first\nmore\nmore\nmore"),
-        ],
-    );
+    bench.check(&[
+        ("archive prune @/archive", 2, "--keep-last"),
+        ("archive prune @/archive --keep-within 30d", 0, "removed 0 points and 0 blocks"),
+        ("archive prune @/archive --keep-last 1 --dry-run", 0, "would remove 2 points (1 to 2)"),
+        ("archive prune @/archive --keep-last 2 --json", 0, "{\"removed\":[1],\"kept\":2,"),
+        ("archive list @/archive", 0, "the oldest that was kept\npoint 3"),
+        ("archive prune @/archive --keep-within 0", 0, "kept 1 point\n"),
+        ("archive verify @/archive", 0, "ok: 1 intact"),
+        ("archive restore @/archive @/node --keep-votes", 0, ""),
+        ("read @/node", 0, "first\nmore\nmore\nmore"),
+    ]);
 }
 
 #[test]
 fn a_restore_of_a_corrupt_copy_reports_the_loss() {
     let bench = Bench::with_lines("a needle\nsecond\n");
-    check(&bench, &[("append @/store --group 2", 0, "")]);
+    bench.check(&[("append @/store --group 2", 0, "")]);
     bench.damage(b"a needle");
-    check(
-        &bench,
-        &[
-            ("restore @/store @/node --keep-votes", 0, "LOST: entries 1 to 1 of group 1"),
-            ("restore @/store @/other --keep-votes --json", 0, "\"lost\":[{"),
-            ("read @/node --group 2", 0, "more"),
-            ("verify @/node", 1, "DAMAGED"),
-        ],
-    );
+    bench.check(&[
+        ("restore @/store @/node --keep-votes", 0, "LOST: entries 1 to 1 of group 1"),
+        ("restore @/store @/other --keep-votes --json", 0, "\"lost\":[{"),
+        ("read @/node --group 2", 0, "more"),
+        ("verify @/node", 1, "DAMAGED"),
+    ]);
 }
 
 #[test]
@@ -164,7 +130,7 @@ fn a_target_inside_the_store_is_refused() {
         ["checkpoint", "restore"].into_iter().chain(cfg!(feature = "archive").then_some("archive push"));
     for command in commands {
         for target in ["store/copy", "link/copy", "new/../store/copy"] {
-            check(&bench, &[(&format!("{command} @/store @/{target}"), 2, "inside the store")]);
+            bench.check(&[(&format!("{command} @/store @/{target}"), 2, "inside the store")]);
         }
     }
     assert!((names(), bench.bytes()) == before);
@@ -173,39 +139,25 @@ fn a_target_inside_the_store_is_refused() {
 #[test]
 fn a_member_of_a_mirror_is_backed_up_unless_it_is_being_resynced() {
     let bench = Bench::with_lines("first\n");
-    let second = bench.dir.path().join("second");
-    std::fs::create_dir(&second).unwrap();
-    let open = || {
-        let mirror = Some(Mirror::new(&second, MirrorMode::Both));
-        Engine::open(bench.store(), Options { mirror, driver: Driver::Caller, ..Options::default() })
-            .unwrap()
-            .0
-    };
-    let engine = open();
+    let engine = bench.open_mirrored();
     engine.maintain().unwrap();
-    check(&bench, &[("checkpoint @/second @/early", 3, "is behind"), ("checkpoint @/store @/early", 0, "")]);
+    bench.check(&[("checkpoint @/second @/early", 3, "is behind"), ("checkpoint @/store @/early", 0, "")]);
     (0..100).for_each(|_| engine.maintain().unwrap());
     engine.close().unwrap();
-    check(
-        &bench,
-        &[
-            ("checkpoint @/store @/second/copy", 2, "inside the store"),
-            ("checkpoint @/second @/copy", 0, "it is behind if the store has run without it"),
-            ("restore @/store @/node --keep-votes", 0, "warning: "),
-            ("append @/node", 0, "through index 2"),
-            ("restore @/copy @/other --keep-votes", 0, ""),
-            ("append @/other", 0, "through index 2"),
-        ],
-    );
+    bench.check(&[
+        ("checkpoint @/store @/second/copy", 2, "inside the store"),
+        ("checkpoint @/second @/copy", 0, "it is behind if the store has run without it"),
+        ("restore @/store @/node --keep-votes", 0, "warning: "),
+        ("append @/node", 0, "through index 2"),
+        ("restore @/copy @/other --keep-votes", 0, ""),
+        ("append @/other", 0, "through index 2"),
+    ]);
     if cfg!(feature = "archive") {
         let restore = "archive restore @/archive @/third --keep-votes";
-        check(
-            &bench,
-            &[
-                ("archive push @/second @/archive", 0, "warning: "),
-                (restore, 0, ""),
-                ("append @/third", 0, ""),
-            ],
-        );
+        bench.check(&[
+            ("archive push @/second @/archive", 0, "warning: "),
+            (restore, 0, ""),
+            ("append @/third", 0, ""),
+        ]);
     }
 }

@@ -7,11 +7,9 @@ use crate::Bench;
 #[test]
 fn makes_a_store_once() {
     let bench = Bench::new();
-    let made = bench.run("create", &["--cluster", "7", "--node", "3"], b"").expect_code(0);
-    assert!(made.out().contains("cluster 7, node 3"), "{}", made.all());
+    bench.run("create", &["--cluster", "7", "--node", "3"], b"").expect_code(0).out_has("cluster 7, node 3");
     let before = bench.bytes();
-    let again = bench.run("create", &["--cluster", "7", "--node", "3"], b"").expect_code(3);
-    assert!(again.err().contains("next: "), "{}", again.all());
+    bench.run("create", &["--cluster", "7", "--node", "3"], b"").expect_code(3).err_has("next: ");
     assert_eq!(bench.bytes(), before, "a refused creation changes nothing");
 }
 
@@ -51,25 +49,22 @@ fn an_interrupted_create_is_reported_with_a_next_step() {
     for (subcommand, args) in
         [("status", &[][..]), ("create", &["--cluster", "7", "--node", "3"]), ("verify", &[])]
     {
-        let ran = bench.run(subcommand, args, b"").expect_code(3);
-        assert!(ran.err().contains("next: remove the directory"), "{subcommand}: {}", ran.err());
+        bench.run(subcommand, args, b"").expect_code(3).err_has("next: remove the directory");
     }
 }
 
 #[test]
 fn create_mentions_replacement_and_a_replacement_refuses_appends() {
-    let new = Bench::new().run("create", &["--cluster", "7", "--node", "3"], b"").expect_code(0);
-    assert!(new.out().contains("--replacement"), "{}", new.all());
+    let new = Bench::new().run("create", &["--cluster", "7", "--node", "3"], b"");
+    new.expect_code(0).out_has("--replacement");
     let bench = Bench::new();
     bench.run("create", &["--cluster", "7", "--node", "3", "--replacement"], b"").expect_code(0);
-    let refused = bench.run("append", &[], b"a line\n").expect_code(3);
-    assert!(refused.err().contains("is recovering"), "{}", refused.all());
+    bench.run("append", &[], b"a line\n").expect_code(3).err_has("is recovering");
     let (engine, _) = seawall::Engine::open(bench.store(), seawall::Options::default()).expect("it opens");
     engine.create_group(seawall::GroupId(1)).expect("a group");
     for (subcommand, says) in
         [("status", "a replacement"), ("status", "RECOVERING"), ("history", "as a replacement")]
     {
-        let ran = bench.run(subcommand, &[], b"").expect_code(0);
-        assert!(ran.out().contains(says), "{}", ran.all());
+        bench.run(subcommand, &[], b"").expect_code(0).out_has(says);
     }
 }

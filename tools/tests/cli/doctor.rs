@@ -5,7 +5,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::{Mounted, Ran, run};
+use crate::{Bench, Mounted, Ran, run};
 
 mod liar;
 
@@ -23,23 +23,22 @@ fn finding(ran: &Ran, of: &str) -> (String, String) {
     (text("level"), text("what"))
 }
 
+/// Makes an ext4 image in `home`, and mounts it.
+fn ext4(home: &Bench, options: &[&str]) -> Option<Mounted> {
+    let image = home.file("disk", b"");
+    std::fs::File::create(&image).and_then(|file| file.set_len(400 << 20)).expect("a sparse file");
+    let made = Command::new("mkfs.ext4").arg("-q").args(options).arg(&image).status();
+    assert!(made.is_ok_and(|status| status.success()));
+    Mounted::new(&["-o", "loop", &image])
+}
+
 #[test]
 fn ext4_passes_unless_mounted_nobarrier_and_no_files_are_left() {
-    let home = tempfile::tempdir().expect("a temporary directory");
-    let image = home.path().join("disk");
-    let file = std::fs::File::create(&image).expect("a file");
-    file.set_len(400 << 20).expect("a sparse file");
-    let image = image.to_str().expect("a plain path");
-    assert!(Command::new("mkfs.ext4").args(["-q", image]).status().is_ok_and(|status| status.success()));
-    let Some(disk) = Mounted::new(&["-o", "loop", image]) else { return };
+    let home = Bench::new();
+    let Some(disk) = ext4(&home, &[]) else { return };
     let ran = doctor(disk.0.path()).expect_code(0);
     assert!(finding(&ran, "file system").1.starts_with("ext4 on loop"), "{}", ran.all());
-    assert_eq!(
-        (finding(&ran, "sync").0, finding(&ran, "lock").0),
-        ("ok".into(), "ok".into()),
-        "{}",
-        ran.all()
-    );
+    assert_eq!(["sync", "lock"].map(|of| finding(&ran, of).0), ["ok"; 2], "{}", ran.all());
     let left = std::fs::read_dir(disk.0.path()).expect("it can be listed").flatten();
     assert_eq!(left.filter(|name| name.file_name() != "lost+found").count(), 0);
 
@@ -56,12 +55,8 @@ fn ext4_passes_unless_mounted_nobarrier_and_no_files_are_left() {
 #[test]
 fn ext4_gets_a_warning_only_without_a_journal() {
     for (feature, is_warned) in [("has_journal", false), ("^has_journal", true)] {
-        let image = tempfile::NamedTempFile::new().expect("a file");
-        image.as_file().set_len(400 << 20).expect("a sparse file");
-        let path = image.path().to_str().expect("a plain path");
-        let made = Command::new("mkfs.ext4").args(["-q", "-O", feature, path]).status();
-        assert!(made.is_ok_and(|status| status.success()));
-        let Some(disk) = Mounted::new(&["-o", "loop", path]) else { return };
+        let home = Bench::new();
+        let Some(disk) = ext4(&home, &["-O", feature]) else { return };
         let ran = doctor(disk.0.path()).expect_code(0);
         assert_eq!(ran.out().contains("ext4 has no journal"), is_warned, "{}", ran.all());
     }
@@ -119,6 +114,5 @@ fn a_fuse_mount_is_reported_by_the_doctor_and_by_the_library() {
 
 #[test]
 fn an_unwritable_directory_is_an_error_with_a_next_step() {
-    let ran = doctor(Path::new("/proc")).expect_code(4);
-    assert!(ran.err().contains("next: "), "{}", ran.all());
+    doctor(Path::new("/proc")).expect_code(4).err_has("next: ");
 }

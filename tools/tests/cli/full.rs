@@ -6,24 +6,26 @@ use std::process::Command;
 
 use seawall::vfs::os::OsVfs;
 use seawall::vfs::{Access, File as _, Vfs};
-use seawall::{CreateOptions, Driver, Engine, Entry, Error, GroupId, Options, Vote};
+use seawall::{CreateOptions, Engine, Entry, Error, Options, Vote};
+use seawall_testkit::fixtures::{G, aligned_segments_of, without_threads};
 
 use crate::{Bench, Mounted, run};
 
-const G: GroupId = GroupId(1);
+/// Formats an image in `home`, and mounts it. If `mkfs` fails, so does the mount, which reports a skipped test.
+fn formatted(home: &Bench, mib: u64, mkfs: &str, options: &[&str]) -> Option<Mounted> {
+    let image = home.file("disk", b"");
+    File::create(&image).unwrap().set_len(mib << 20).unwrap();
+    let _ = Command::new(mkfs).arg("-q").args(options).arg(&image).status();
+    Mounted::new(&["-o", "loop", &image])
+}
 
 #[test]
 fn preallocated_space_allows_votes_and_restarts_on_a_full_disk() {
     for (mkfs, mib) in [("mkfs.ext4", 48), ("mkfs.xfs", 300)] {
         let home = Bench::new();
-        let image = home.file("disk", b"");
-        File::create(&image).unwrap().set_len(mib << 20).unwrap();
-        // If mkfs fails, so does the mount below, which reports a skipped test.
-        let _ = Command::new(mkfs).args(["-q", &image]).status();
-        let Some(disk) = Mounted::new(&["-o", "loop", &image]) else { continue };
+        let Some(disk) = formatted(&home, mib, mkfs, &[]) else { continue };
         let (store, vfs) = (disk.0.path().join("store"), OsVfs::at(disk.0.path()));
-        Engine::create(&store, &CreateOptions { segment_bytes: 2 << 20, ..CreateOptions::new(1, 1) })
-            .unwrap();
+        Engine::create(&store, &aligned_segments_of(2 << 20)).unwrap();
         let open = || {
             let (engine, report) = Engine::open(&store, Options::default()).unwrap();
             assert!(report.repaired.is_empty() && !report.is_alarm(), "{mkfs}: {report}");
@@ -57,25 +59,15 @@ fn preallocated_space_allows_votes_and_restarts_on_a_full_disk() {
 fn reserved_space_stays_usable_after_a_reflink_copy() {
     for is_running in [false, true] {
         let home = Bench::new();
-        let image = home.file("disk", b"");
-        File::create(&image).unwrap().set_len(300 << 20).unwrap();
-        // If mkfs fails, so does the mount below, which reports a skipped test.
-        let _ = Command::new("mkfs.xfs").args(["-q", "-m", "reflink=1", &image]).status();
-        let Some(disk) = Mounted::new(&["-o", "loop", &image]) else { return };
+        let Some(disk) = formatted(&home, 300, "mkfs.xfs", &["-m", "reflink=1"]) else { return };
         let (store, vfs) = (disk.0.path().join("store"), OsVfs::at(disk.0.path()));
         let copy = || {
             let mut cp = Command::new("cp");
-            assert!(
-                cp.args(["-a", "--reflink=always"])
-                    .arg(&store)
-                    .arg(disk.0.path().join("copy"))
-                    .status()
-                    .unwrap()
-                    .success()
-            );
+            cp.args(["-a", "--reflink=always"]).arg(&store).arg(disk.0.path().join("copy"));
+            assert!(cp.status().unwrap().success());
         };
         Engine::create(&store, &CreateOptions::new(1, 1)).unwrap();
-        let open = || Engine::open(&store, Options { driver: Driver::Caller, ..Options::default() }).unwrap();
+        let open = || Engine::open(&store, without_threads()).unwrap();
         let (mut engine, _) = open();
         engine.create_group(G).unwrap();
         (1..=50).for_each(|index| engine.append(G, &[Entry::command(index, 1, vec![7; 20_000])]).unwrap());

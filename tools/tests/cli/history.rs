@@ -9,16 +9,14 @@ fn prints_the_audit_log_even_if_the_store_is_corrupt() {
     let ran = bench.run("history", &["--json"], b"").expect_code(0);
     let first = &ran.json()[0];
     assert_eq!((&first["what"], &first["act"]), (&"evidence".into(), &"created".into()));
-    let text = bench.run("history", &[], b"").expect_code(0).out();
-    assert!(text.contains("epoch 1  created"), "{text}");
+    bench.run("history", &[], b"").expect_code(0).out_has("epoch 1  created");
     assert_eq!(bench.bytes(), before, "history writes nothing");
 
-    for (path, _) in bench.bytes().iter().filter(|(path, _)| path.extension().is_some_and(|e| e == "seg")) {
+    for path in bench.files_with("seg") {
         std::fs::write(path, b"").expect("a file that was just listed");
     }
     bench.run("status", &[], b"").expect_code(1);
-    let text = bench.run("history", &[], b"").expect_code(1).out();
-    assert!(text.contains("epoch 1  created"), "{text}");
+    bench.run("history", &[], b"").expect_code(1).out_has("epoch 1  created");
 }
 
 #[test]
@@ -32,12 +30,7 @@ fn a_missing_manifest_is_a_gap_and_a_missing_chunk_is_not() {
     let bench = Bench::with_lines("a\n");
     crate::run(&["snapshot", "write", bench.store().to_str().expect("UTF-8")], b"state").expect_code(0);
     for (extension, code) in [("chunk", 0), ("manifest", 1)] {
-        let (path, _) = bench
-            .bytes()
-            .into_iter()
-            .find(|(path, _)| path.extension().is_some_and(|e| e == extension))
-            .expect("a snapshot");
-        std::fs::remove_file(path).expect("a file that was just listed");
+        std::fs::remove_file(&bench.files_with(extension)[0]).expect("a file that was just listed");
         bench.run("history", &[], b"").expect_code(code);
     }
 }

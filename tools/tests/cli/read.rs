@@ -22,19 +22,8 @@ fn the_final_newline_is_omitted_on_request() {
 #[test]
 fn a_range_or_a_group_that_is_not_there_is_a_usage_error() {
     let bench = Bench::with_lines("one\ntwo\n");
-    let ran = bench.run("read", &["--to", "3"], b"").expect_code(2);
-    assert!(ran.err().contains("1..=2"), "{}", ran.all());
-    let ran = bench.run("read", &["--group", "9"], b"").expect_code(2);
-    assert!(ran.err().contains("--group: 1"), "{}", ran.all());
-}
-
-#[test]
-fn a_corrupt_entry_is_not_printed() {
-    let bench = Bench::with_lines("first line\nsecond line\nthird line\n");
-    bench.damage(b"second line");
-    let ran = bench.run("read", &[], b"");
-    assert_eq!(ran.output.status.code(), Some(1), "{}", ran.all());
-    assert!("first line\nsecond line\n".starts_with(&ran.out()), "{}", ran.all());
+    bench.run("read", &["--to", "3"], b"").expect_code(2).err_has("1..=2");
+    bench.run("read", &["--group", "9"], b"").expect_code(2).err_has("--group: 1");
 }
 
 #[test]
@@ -45,8 +34,7 @@ fn no_command_succeeds_on_a_store_that_lost_its_newest_segment() {
     let snapshot = |command| crate::run(&["snapshot", command, store.to_str().unwrap()], b"state");
     snapshot("write").expect_code(0);
     bench.run("append", &["--batch", "100"], line.repeat(1000).as_bytes()).expect_code(0);
-    let segments = crate::files(&store).into_iter().filter(|path| path.extension() == Some("seg".as_ref()));
-    std::fs::remove_file(segments.max().unwrap()).unwrap();
+    std::fs::remove_file(bench.files_with("seg").pop().unwrap()).unwrap();
 
     let salvaged = bench.run("read", &[], b"").expect_code(1);
     assert!(salvaged.out().starts_with(&line) && salvaged.err().contains("has lost"), "{}", salvaged.err());
@@ -71,5 +59,5 @@ fn prints_the_entries_before_a_corrupt_one_and_names_it() {
     bench.damage(b"third line");
     let ran = bench.run("read", &[], b"").expect_code(1);
     assert_eq!(ran.out(), "first\nsecond\n");
-    assert!(ran.err().contains("entry 3 of group 1"), "{}", ran.err());
+    ran.err_has("entry 3 of group 1");
 }

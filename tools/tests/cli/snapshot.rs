@@ -19,8 +19,7 @@ fn leader() -> (Bench, String, Vec<u8>) {
 #[test]
 fn an_interrupted_import_resumes_with_the_missing_chunks() {
     let ((leader, rows, export), peer) = (leader(), Bench::with_lines("one\n"));
-    let cut = snapshot(&peer, &["import"], &export[..export.len() - 1]).expect_code(3);
-    assert!(cut.err().contains("1 chunks are missing"), "{}", cut.all());
+    snapshot(&peer, &["import"], &export[..export.len() - 1]).expect_code(3).err_has("1 chunks are missing");
     assert_eq!(snapshot(&peer, &["list"], b"").expect_code(0).out(), "");
     let asked = peer.file("asked", b"");
     snapshot(&peer, &["import", &asked, "--ask", &asked], b"").expect_code(2);

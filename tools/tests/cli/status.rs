@@ -28,7 +28,6 @@ fn status_refuses_a_path_without_a_store() {
     let bench = Bench::new();
     bench.run("status", &[], b"").expect_code(3);
     std::fs::create_dir(bench.store()).expect("a directory");
-    let ran = bench.run("status", &[], b"").expect_code(3);
-    assert!(ran.err().contains("next: "), "{}", ran.all());
+    bench.run("status", &[], b"").expect_code(3).err_has("next: ");
     assert!(bench.bytes().is_empty(), "status leaves an empty directory empty");
 }

@@ -30,8 +30,8 @@ fn only_upgrade_changes_a_store_of_the_first_release() {
             bench.run(command, &[], b"").expect_code(0);
         }
         let entries = bench.run("read", &[], b"").output.stdout;
-        let dry_run = bench.run("upgrade", &["--dry-run"], b"").expect_code(0).out();
-        assert!(dry_run.contains("would be upgraded from release 948f855"), "{dry_run}");
+        let dry_run = bench.run("upgrade", &["--dry-run"], b"");
+        dry_run.expect_code(0).out_has("would be upgraded from release 948f855");
         assert!(bench.bytes() == before);
 
         let upgraded = bench.run("upgrade", &["--json"], b"").expect_code(0).json();
@@ -45,8 +45,7 @@ fn only_upgrade_changes_a_store_of_the_first_release() {
 
 fn assert_nothing_to_convert(bench: &Bench) {
     let before = bench.bytes();
-    let ran = bench.run("upgrade", &[], b"").expect_code(0);
-    assert!(ran.out().contains("nothing to convert"), "{}", ran.all());
+    bench.run("upgrade", &[], b"").expect_code(0).out_has("nothing to convert");
     assert!(bench.bytes() == before);
 }
 
