@@ -1,25 +1,24 @@
 //! Tests the exit codes and output of the `seawall-check` program.
 
-use std::io::Read;
 use std::process::{Command, Output, Stdio};
 
 use serde_json::Value;
 
-fn run(args: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_seawall-check")).args(args).output().expect("the program starts")
-}
+const PROGRAM: &str = env!("CARGO_BIN_EXE_seawall-check");
 
 #[track_caller]
 fn check(args: &[&str], code: i32) -> Output {
-    let output = run(args);
+    let output = Command::new(PROGRAM).args(args).output().expect("the program starts");
     let text =
         String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(code), "{args:?}: {text}");
     output
 }
 
-fn last_line(output: &Output) -> Value {
-    let text = String::from_utf8_lossy(&output.stdout);
+/// Like [`check`], and parses the JSON summary on the last line of the output.
+#[track_caller]
+fn summary(args: &[&str], code: i32) -> Value {
+    let text = String::from_utf8(check(args, code).stdout).expect("the output is UTF-8");
     serde_json::from_str(text.lines().last().expect("something is printed")).expect("the last line is JSON")
 }
 
@@ -35,8 +34,7 @@ fn usage_errors_exit_with_2_and_a_hint() {
 
 #[test]
 fn the_search_without_hints_catches_a_missing_sync() {
-    let output = check(&["mutants", "--no-hints", "--row", "AckWithoutSync", "--json"], 0);
-    assert_eq!(last_line(&output)["killed"], 1);
+    assert_eq!(summary(&["mutants", "--no-hints", "--row", "AckWithoutSync", "--json"], 0)["killed"], 1);
 }
 
 #[test]
@@ -55,8 +53,7 @@ fn help_exits_with_0_and_lists_the_exit_codes() {
 
 #[test]
 fn a_short_exploration_passes_and_prints_a_json_summary() {
-    let output = check(&["explore", "--states", "300", "--max-units", "6", "--nested", "0", "--json"], 0);
-    let value = last_line(&output);
+    let value = summary(&["explore", "--states", "300", "--max-units", "6", "--nested", "0", "--json"], 0);
     assert_eq!(value["verdict"], "PASS");
     assert!(value["distinct_states"].as_u64().unwrap() >= 300);
     assert_eq!(value["silent"], 0);
@@ -85,8 +82,7 @@ fn the_tour_recovers_every_state_and_catches_the_bug() {
 
 #[test]
 fn a_zero_time_limit_reports_not_measured() {
-    let output = check(&["explore", "--seconds", "0", "--json"], 4);
-    assert_eq!(last_line(&output)["verdict"], "NOT-MEASURED");
+    assert_eq!(summary(&["explore", "--seconds", "0", "--json"], 4)["verdict"], "NOT-MEASURED");
 }
 
 #[test]
@@ -98,8 +94,7 @@ fn a_state_is_replayed() {
 
 #[test]
 fn five_kill_cycles_lose_no_acknowledged_write() {
-    let output = check(&["kill", "--cycles", "5", "--json"], 0);
-    let value = last_line(&output);
+    let value = summary(&["kill", "--cycles", "5", "--json"], 0);
     assert_eq!(
         (value["cycles"].as_u64(), value["lost"].as_u64(), value["resurrected"].as_u64()),
         (Some(5), Some(0), Some(0))
@@ -112,12 +107,12 @@ fn a_scoreboard_resumes_from_its_progress_file() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("progress");
     let row = ["scoreboard", "--row", "stall", "--json", "--progress", file.to_str().unwrap()];
-    let whole = last_line(&check(&row[..4], 0))["rows"][0].clone();
-    let none = last_line(&check(&[&row[..], &["--seconds", "0"]].concat(), 4));
+    let whole = summary(&row[..4], 0)["rows"][0].clone();
+    let none = summary(&[&row[..], &["--seconds", "0"]].concat(), 4);
     assert_eq!(none["rows"][0]["cases"], 0);
     let mut earlier = 0;
     loop {
-        let piece = last_line(&check(&[&row[..], &["--seconds", "1"]].concat(), 0))["rows"][0].clone();
+        let piece = summary(&[&row[..], &["--seconds", "1"]].concat(), 0)["rows"][0].clone();
         let next = piece["next"].as_u64().unwrap();
         assert!(next > earlier, "nothing was tried in a second: {piece}");
         earlier = next;
@@ -138,21 +133,19 @@ fn a_non_empty_directory_is_a_usage_error() {
 
 #[test]
 fn a_closed_pipe_ends_quietly() {
-    let mut child = Command::new(env!("CARGO_BIN_EXE_seawall-check"))
+    let mut child = Command::new(PROGRAM)
         .args(["explore", "--states", "1", "--json"])
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
     drop(child.stdout.take());
-    let status = child.wait().unwrap();
-    let mut complaint = String::new();
-    child.stderr.take().unwrap().read_to_string(&mut complaint).unwrap();
-    assert_eq!((status.code(), complaint.as_str()), (Some(0), ""));
+    let Output { status, stderr, .. } = child.wait_with_output().unwrap();
+    assert_eq!((status.code(), &*String::from_utf8_lossy(&stderr)), (Some(0), ""));
 }
 
 #[test]
 fn concurrent_inspection_raises_no_false_alarm() {
-    let value = last_line(&check(&["scoreboard", "--row", "looks", "--seconds", "3", "--json"], 0));
+    let value = summary(&["scoreboard", "--row", "looks", "--seconds", "3", "--json"], 0);
     assert!(value["rows"][0]["cases"].as_u64().unwrap() > 0, "{value}");
 }

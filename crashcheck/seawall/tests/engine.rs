@@ -70,9 +70,7 @@ fn sampled_sequences_pass_without_crash_exploration() {
 
 #[test]
 fn reporting_a_corrupt_frame_is_no_false_alarm_after_its_entry_was_truncated() {
-    let run = execute(&parse_replay("reopen.0,rot.184,maintain.175").unwrap().0);
-    let failure = seawall_check::campaign::first_failure(&run, &Bounds::default());
-    assert_eq!(failure.map(|(found, _)| found.violation.text), None);
+    check(&parse_replay("reopen.0,rot.184,maintain.175").unwrap().0, &Bounds::default());
 }
 
 /// The disk stays full through every restart of the step.
@@ -286,9 +284,7 @@ fn replicas_repair_each_other() {
 #[cfg_attr(debug_assertions, ignore = "slow unoptimised; the gate runs it with --release")]
 fn a_run_corrupts_only_what_must_be_repairable() {
     for text in ["rot.240,no-space.25", "install.113,large.235,rot.142,reopen.0"] {
-        let run = execute(&parse_replay(text).unwrap().0);
-        let found = first_failure(&run, &Bounds::default());
-        assert_eq!(found.map(|(found, _)| found.violation.text), None, "{text}");
+        check(&parse_replay(text).unwrap().0, &Bounds::default());
     }
 }
 

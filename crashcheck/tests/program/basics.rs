@@ -328,8 +328,7 @@ pub(crate) fn undetected_sync_removals_are_reported() {
 }
 
 pub(crate) fn injected_errors_are_followed_by_crashes() {
-    let fixture = Fixture::new();
-    fixture.write("data/conf", "value 0\n");
+    let fixture = Fixture::holding("conf", "value 0\n");
     let (me, check) = (me(), play("check-publish"));
     let fault = |role: &str, call: &str, error: &str| {
         let head = ["fault", "--json", "--dir", "data", "--call", call, "--error", error, "--check", &check];

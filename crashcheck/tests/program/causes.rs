@@ -6,6 +6,7 @@ use crashcheck::program::crash_states::{Loss, MicroTrace};
 use crashcheck::program::explore::{Failure, Options, Tally};
 use serde_json::{Value, json};
 
+use super::fixture::{RECORDERS, recorded};
 use crate::common::{Fixture, Ran};
 
 /// A correct program, and its checker.
@@ -14,14 +15,6 @@ const IS_WHOLE: &str = "grep -Eqx 'old|new' conf";
 /// Appends to many files without a sync, and acknowledges that.
 const APPEND: &str =
     "cd data; for name in a b c d log e f index g; do echo one >>$name; done; echo durable-ack one";
-
-/// Records a script in a directory that holds `files`, each with `contents`.
-fn recorded(files: &str, contents: &str, script: &str) -> Fixture {
-    let fixture = Fixture::new();
-    files.split(' ').for_each(|name| fixture.write(&format!("data/{name}"), contents));
-    fixture.record_shell(&[], script).ends(0);
-    fixture
-}
 
 fn appended() -> Fixture {
     recorded("a b c d log e f index g", "", APPEND)
@@ -52,14 +45,12 @@ pub(crate) fn every_needed_sync_is_named_and_no_other() {
     let fixture = appended();
     let [index, log] = ["index", "log"].map(|name| format!("fsync of {name} after write of {name}"));
     // The only failure of so short a search loses everything.
-    let explore = |files| fixture.explore_with(&["--check", &needs(files), "--states", "2"]).ends(1);
+    let explore = |files| fixture.check(&needs(files), &["--states", "2"]).ends(1);
     assert_eq!(confirmed(&explore("log")), [&*log]);
     assert_eq!(confirmed(&explore("log index")), [&*index, &*log]);
     // A baseline from a release without the second exploration lists only the first of them.
     fixture.write("known.json", json!({ "classes": { index: "gone" } }).to_string());
-    fixture
-        .explore_with(&["--check", &needs("log index"), "--states", "2", "--baseline", "known.json"])
-        .out_has(" 0 new");
+    fixture.check(&needs("log index"), &["--states", "2", "--baseline", "known.json"]).out_has(" 0 new");
 }
 
 pub(crate) fn cause_is_unconfirmed_when_time_runs_out() {
@@ -127,7 +118,7 @@ pub(crate) fn unanswered_question_confirms_nothing() {
 pub(crate) fn acknowledgements_are_never_reordered() {
     let fixture =
         recorded("log", "", "echo >>data/log; sync data/log; echo durable-ack 1; echo durable-ack 2");
-    let ran = fixture.explore_with(&["--check", "[ $(wc -l <$CRASHCHECK_ACKS) != 1 ]"]).ends(1);
+    let ran = fixture.check("[ $(wc -l <$CRASHCHECK_ACKS) != 1 ]", &[]).ends(1);
     assert!(!ran.out.contains("must come before"), "{}", ran.out);
     ran.out_has("make it accept every prefix");
 }
@@ -136,7 +127,7 @@ pub(crate) fn torn_page_gets_advice_for_pages() {
     let write =
         "printf %01024d 0 | dd of=data/db bs=1024 seek=2 iflag=fullblock conv=notrunc,fsync status=none";
     let fixture = recorded("db", &"a".repeat(8192), write);
-    let ran = fixture.explore_with(&["--check", "[ $(tr -d a <db | wc -c) != 512 ]", "--tears", "0"]).ends(1);
+    let ran = fixture.check("[ $(tr -d a <db | wc -c) != 512 ]", &["--tears", "0"]).ends(1);
     assert_eq!(confirmed(&ran), ["write of db in place"]);
     assert!(!ran.out_has("doublewrite buffer").out.contains("rename"));
 }
@@ -145,15 +136,10 @@ pub(crate) fn title_tells_the_error_and_old_baselines_match() {
     let fixture = recorded("conf", "old\n", "cd data; echo new >tmp; mv tmp conf");
     let sync = "fsync of tmp after step # (write: a write of # bytes at # of tmp)";
     for (last, symptom) in [("Aborting", "Aborting"), ("\t/src/main.go:9 +0x1d", "/src/main.go:# +#x#")] {
-        fixture.write(
-            "known.json",
-            json!({ "classes": [{ "symptom": symptom, "missing_sync": sync }] }).to_string(),
-        );
+        let baseline = json!({ "classes": [{ "symptom": symptom, "missing_sync": sync }] });
+        fixture.write("known.json", baseline.to_string());
         let check = format!("{IS_WHOLE} || {{ echo 'bad conf' >&2; echo '{last}' >&2; exit 1; }}");
-        fixture
-            .explore_with(&["--check", &check, "--baseline", "known.json"])
-            .ends(0)
-            .out_has("class 1: bad conf\n");
+        fixture.check(&check, &["--baseline", "known.json"]).ends(0).out_has("class 1: bad conf\n");
     }
 }
 
@@ -165,7 +151,7 @@ pub(crate) fn torn_overwrite_is_one_class_without_a_sync() {
     for rest in [later, "sync data/page"] {
         let fixture = recorded("page", &"a".repeat(1024), &format!("{write}; {rest}"));
         for options in [&[][..], &["--fail-fast", "--jobs", "1"]] {
-            let ran = fixture.explore_with(&[&["--check", check], options].concat()).ends(1);
+            let ran = fixture.check(check, options).ends(1);
             assert_eq!(confirmed(&ran), ["write of page in place"]);
             ran.out_has("no sync helps: ").out_has("can tear");
         }
@@ -176,7 +162,7 @@ pub(crate) fn append_can_both_tear_and_lack_a_sync() {
     let check = format!("[ ! -s log ] || grep -q one log || {{ echo torn >&2; exit 1; }}; {}", needs("log"));
     let fixture = recorded("log", "", "echo one >>data/log; echo durable-ack one");
     for options in [&[][..], &["--states", "2"]] {
-        let ran = fixture.explore_with(&[&["--check", &check], options].concat()).ends(1);
+        let ran = fixture.check(&check, options).ends(1);
         assert_eq!(confirmed(&ran), ["fsync of log after write of log", "write of log in place"]);
     }
 }
@@ -188,7 +174,7 @@ pub(crate) fn torn_write_does_not_hide_a_sync_with_the_same_message() {
     let check = "[ ! -s log ] || [ $(head -c 512 log | tr -cd b | wc -c) = 512 ] || exit 1
         [ ! -s commit ] || [ ! -s log ] || [ -z \"$(tr '\\0' x <log | tr -d b)\" ]";
     let fixture = recorded("log commit", "", &format!("{write}; echo >>data/commit"));
-    let ran = fixture.explore_with(&["--check", check]).ends(1);
+    let ran = fixture.check(check, &[]).ends(1);
     assert_eq!(confirmed(&ran), ["fsync of log after write of log", "write of log in place"]);
 }
 
@@ -233,7 +219,7 @@ pub(crate) fn random_directories_match_the_baseline() {
             "cd data; mkdir job.{name}; cd job.*; touch log; sync . ..; echo one >log; echo durable-ack one"
         );
         fixture.record_shell(&[], &script).ends(0);
-        let ran = fixture.explore_with(&["--check", &needs("*/log"), "--baseline", "known.json"]).ends(code);
+        let ran = fixture.check(&needs("*/log"), &["--baseline", "known.json"]).ends(code);
         assert_eq!(ran.json()["ratchet"]["gone"], json!({}));
     }
     assert!(fixture.read("known.json").contains("fsync of job.*/log after write of job.*/log"));
@@ -241,9 +227,7 @@ pub(crate) fn random_directories_match_the_baseline() {
 
 pub(crate) fn short_budget_is_announced() {
     let fixture = recorded("log", "", "for n in $(seq 200); do echo $n >>data/log; done");
-    let ran = fixture
-        .explore_with(&["--check", "sleep 0.05", "--seconds", "2", "--jobs", "1", "--prune", "never"])
-        .ends(4);
+    let ran = fixture.check("sleep 0.05", &["--seconds", "2", "--jobs", "1", "--prune", "never"]).ends(4);
     ran.err_has("too short for a pass: at this rate, that needs about --seconds ").out_has(" s are needed");
 }
 
@@ -251,7 +235,7 @@ pub(crate) fn narrow_races_and_incomplete_profiles_are_labelled() {
     let check = "[ ! -e conf ] || grep -Eqx 'old|new' conf";
     for (existing, is_race) in [("conf", true), ("other", false)] {
         let fixture = recorded(existing, "old\n", "cd data; echo new >tmp; mv tmp conf");
-        let ran = fixture.explore_with(&["--check", check, "--profile", "btrfs"]).ends(1);
+        let ran = fixture.check(check, &["--profile", "btrfs"]).ends(1);
         assert_eq!(ran.json()["classes"][0]["narrow_race"].is_string(), is_race, "{}", ran.out);
         assert_eq!(ran.out.contains("ext4 (in a narrow race)"), is_race);
         ran.out_has("the btrfs profile is incomplete");
@@ -260,12 +244,11 @@ pub(crate) fn narrow_races_and_incomplete_profiles_are_labelled() {
 
 /// The file system zeroes the rest of the last block apart from the size change, so a log can end in zeros.
 pub(crate) fn truncation_within_a_block_is_not_atomic() {
-    for by in super::fixture::RECORDERS {
+    for by in RECORDERS {
         for (len, code) in [(4000, 1), (4096, 0)] {
-            let fixture = Fixture::new();
-            fixture.write("data/log", "x".repeat(5000));
+            let fixture = Fixture::holding("log", &"x".repeat(5000));
             fixture.record_shell(&by, &format!("truncate -s {len} data/log; sync data/log")).ends(0);
-            let ran = fixture.explore_with(&["--check", "test $(tr -d x < log | wc -c) = 0"]).ends(code);
+            let ran = fixture.check("test $(tr -d x < log | wc -c) = 0", &[]).ends(code);
             assert_eq!(ran.out.contains("no sync helps"), code == 1, "{}", ran.out);
         }
     }

@@ -10,7 +10,7 @@ use std::thread;
 use crashcheck_core::profile::Profile;
 
 use super::classes::{filled, number};
-use super::fixture::setting;
+use super::fixture::{recorded, setting};
 use super::roles::{Done, ack, acks, fail, prepared};
 use crate::common::Fixture;
 
@@ -119,9 +119,7 @@ pub(crate) fn correct_stores_pass() {
 
 /// Recovery repairs only a torn file, and does so in place.
 pub(crate) fn repair_of_a_torn_state_is_explored() {
-    let fixture = Fixture::new();
-    fixture.write("data/f", "aa");
-    fixture.record_shell(&[], "printf bb 1<> data/f").ends(0);
+    let fixture = recorded("f", "aa", "printf bb 1<> data/f");
     let check = "case $(cat f) in aa | bb) ;; ab | ba) printf aa > f ;; *) exit 1 ;; esac";
     let explore = ["explore", "run.trace", "--json", "--nested", "1", "--check", check];
     let json = fixture.run(&explore).ends(0).json();

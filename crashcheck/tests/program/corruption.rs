@@ -9,8 +9,7 @@ use crate::common::{Fixture, Ran, finish};
 const CHECKED: &str = "cksum < value | cmp -s - sum && cat value";
 
 fn store() -> Fixture {
-    let fixture = Fixture::new();
-    fixture.write("data/value", "one\ntwo\nthree\n");
+    let fixture = Fixture::holding("value", "one\ntwo\nthree\n");
     finish(Command::new("sh").args(["-c", "cksum < value > sum"]).current_dir(fixture.path("data"))).ends(0);
     fixture
 }

@@ -38,6 +38,13 @@ impl Fixture {
         fixture
     }
 
+    /// A fixture whose directory holds these files, separated by spaces, each with `contents`.
+    pub(crate) fn holding(files: &str, contents: &str) -> Self {
+        let fixture = Self::new();
+        files.split(' ').for_each(|name| fixture.write(&format!("data/{name}"), contents));
+        fixture
+    }
+
     pub(crate) fn recording(&self) -> Recording {
         file::read(&self.trace()).unwrap()
     }
@@ -101,7 +108,12 @@ impl Fixture {
 
     /// Explores the recording with a role as its checker.
     pub(crate) fn explore(&self, role: &str, options: &[&str]) -> Ran {
-        self.explore_with(&[&["--check", &play(role)][..], options].concat())
+        self.check(&play(role), options)
+    }
+
+    /// Explores the recording with a shell command as its checker.
+    pub(crate) fn check(&self, checker: &str, options: &[&str]) -> Ran {
+        self.explore_with(&[&["--check", checker], options].concat())
     }
 
     pub(crate) fn explore_with(&self, options: &[&str]) -> Ran {
@@ -130,6 +142,13 @@ impl Ran {
         );
         self
     }
+}
+
+/// Records a script in a directory that holds `files`, each with `contents`.
+pub(crate) fn recorded(files: &str, contents: &str, script: &str) -> Fixture {
+    let fixture = Fixture::holding(files, contents);
+    fixture.record_shell(&[], script).ends(0);
+    fixture
 }
 
 /// This program's path.

@@ -100,11 +100,12 @@ pub(crate) fn impossible_recording_is_rejected() {
             assert!(ran.code == 3 && ran.err.contains("damaged"), "{what}: {}{}", ran.out, ran.err);
         }
     };
+    let refuse_op = |what: &str, op: Op| refuse(what, &|recording| add(recording, op.clone()));
     for path in ["../x", "/etc/x", "a/../../x", "..", ".", "", "a//b", "nul\0", "conf.tmp/in"] {
-        refuse(path, &|recording| add(recording, Op::CreateDir { path: path.into() }));
-        refuse(path, &|recording| add(recording, Op::Create { path: path.into(), ino: Ino(900) }));
-        refuse(path, &|recording| add(recording, Op::Symlink { path: path.into(), target: "t".into() }));
-        refuse(path, &|recording| add(recording, Op::Rename { from: "conf".into(), to: path.into() }));
+        refuse_op(path, Op::CreateDir { path: path.into() });
+        refuse_op(path, Op::Create { path: path.into(), ino: Ino(900) });
+        refuse_op(path, Op::Symlink { path: path.into(), target: "t".into() });
+        refuse_op(path, Op::Rename { from: "conf".into(), to: path.into() });
         refuse(path, &|recording| recording.trace.initial.links.extend([(path.into(), "t".into())]));
         refuse(path, &|recording| recording.trace.initial.dirs.extend([path.into()]));
         refuse(path, &|recording| {
@@ -116,20 +117,14 @@ pub(crate) fn impossible_recording_is_rejected() {
         add(recording, Op::Symlink { path: "l".into(), target: "/etc".into() });
         add(recording, Op::Create { path: "l/ld.so.preload".into(), ino: Ino(900) });
     });
-    refuse("no file", &|recording| {
-        add(recording, Op::Write { ino: Ino(99), offset: 0, data: b"x"[..].into() })
-    });
-    refuse("no name", &|recording| add(recording, Op::Remove { path: "never".into() }));
+    refuse_op("no file", Op::Write { ino: Ino(99), offset: 0, data: b"x"[..].into() });
+    refuse_op("no name", Op::Remove { path: "never".into() });
     let data: Arc<[u8]> = b"far away"[..].into();
     let far = 1 << 63;
-    refuse("a write", &|recording| {
-        add(recording, Op::Write { ino: Ino(1), offset: far, data: data.clone() })
-    });
-    refuse("the end", &|recording| {
-        add(recording, Op::Write { ino: Ino(1), offset: u64::MAX - 3, data: data.clone() })
-    });
-    refuse("a length", &|recording| add(recording, Op::SetLen { ino: Ino(1), len: far }));
-    refuse("a mark", &|recording| add(recording, Op::Mark(1 << 20)));
+    refuse_op("a write", Op::Write { ino: Ino(1), offset: far, data: data.clone() });
+    refuse_op("the end", Op::Write { ino: Ino(1), offset: u64::MAX - 3, data });
+    refuse_op("a length", Op::SetLen { ino: Ino(1), len: far });
+    refuse_op("a mark", Op::Mark(1 << 20));
     refuse("no meta", &|recording| recording.metas.truncate(1));
     refuse("an order", &|recording| recording.trace.steps[0].since = Some(9));
 }

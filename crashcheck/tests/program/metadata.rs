@@ -75,7 +75,7 @@ pub(crate) fn changes_apply_from_their_crash_point() {
             echo y >data/g; chmod 400 data/f; echo durable-ack 400";
         let fixture = Fixture::of_shell(&recorder, script);
         let check = "m=$(tail -n 1 $CRASHCHECK_ACKS); [ ${m:-any} = any ] || [ $(stat -c %a f) = $m ]";
-        fixture.explore_with(&["--check", check]).ends(0);
+        fixture.check(check, &[]).ends(0);
     }
 }
 

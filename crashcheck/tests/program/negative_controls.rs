@@ -12,6 +12,9 @@ use crate::common::{Fixture, Ran, finish};
 /// Requires that every acknowledged text is a line of the log.
 const DURABLE: &str = r#"for n in $(cat "$CRASHCHECK_ACKS"); do grep -qx "$n" wal/log || exit 1; done"#;
 
+/// Syncs the log, and then acknowledges the line.
+const SYNC_AND_ACK: &str = "sync data/wal/log; echo durable-ack $n";
+
 /// A store that appends two lines to its log, and runs `after` for each.
 fn store(after: &str) -> String {
     format!("echo running >data/pid; for n in 1 2; do echo $n >>data/wal/log; {after}; done")
@@ -38,6 +41,11 @@ fn test(fixture: &Fixture, options: &[&str], script: &str) -> Ran {
     fixture.run(&[&head, options, &["--", "sh", "-c", script]].concat())
 }
 
+/// Tests a script that starts with an empty log, with [`DURABLE`] as the checker.
+fn test_durable(script: &str) -> Ran {
+    test(&with_log(), &["--check", DURABLE], script)
+}
+
 #[track_caller]
 fn passes(ran: Ran, durability: &str) -> Ran {
     assert_eq!(ran.json()["coverage"]["durability"], durability, "{}", ran.out);
@@ -47,12 +55,12 @@ fn passes(ran: Ran, durability: &str) -> Ran {
 /// Asserts that a corrected setup passes if the store syncs its log, and fails if it does not.
 #[track_caller]
 fn is_sound(fixture: fn() -> Fixture, options: &[&str]) {
-    passes(test(&fixture(), options, &store("sync data/wal/log; echo durable-ack $n")), "tested");
+    passes(test(&fixture(), options, &store(SYNC_AND_ACK)), "tested");
     test(&fixture(), &[options, &["--fail-fast"]].concat(), &store("echo durable-ack $n")).ends(1);
 }
 
 pub(crate) fn pass_names_the_control_that_was_caught() {
-    let script = store("sync data/wal/log; echo durable-ack $n");
+    let script = store(SYNC_AND_ACK);
     for check in [&["--check", DURABLE][..], &["--expect", "files"]] {
         let ran = passes(test(&with_log(), check, &script), "tested");
         let control = "the state at acknowledgement 1 with 2 acknowledgements";
@@ -62,7 +70,7 @@ pub(crate) fn pass_names_the_control_that_was_caught() {
 }
 
 pub(crate) fn pass_names_a_control_that_was_missed() {
-    let script = store("sync data/wal/log; echo durable-ack $n");
+    let script = store(SYNC_AND_ACK);
     for (check, is_missed) in [(DURABLE.replace("cat", "head -n 1"), true), (DURABLE.to_owned(), false)] {
         let ran = passes(test(&with_log(), &["--check", &check], &script), "tested");
         assert_eq!(
@@ -80,7 +88,7 @@ pub(crate) fn unrecognised_acknowledgements_do_not_pass() {
         ("echo stored $n", "print `durable-ack TEXT`"),
         ("echo durable-ack $n >/dev/null", "print `durable-ack TEXT`"),
     ] {
-        test(&with_log(), &["--check", DURABLE], &store(ack)).ends(4).out_has(hint);
+        test_durable(&store(ack)).ends(4).out_has(hint);
     }
     is_sound(with_log, &["--check", DURABLE]);
     let persistent = r#"while read -r state; do ok=true
@@ -98,19 +106,15 @@ pub(crate) fn unrecognised_acknowledgements_do_not_pass() {
 }
 
 pub(crate) fn acknowledgement_is_not_dropped_silently() {
-    let script = |last: &str| {
-        format!("{}; echo 3 >>data/wal/log; {last}", store("sync data/wal/log; echo durable-ack $n"))
-    };
-    test(&with_log(), &["--check", DURABLE], &script("printf 'durable-ack 3'")).ends(1);
-    test(&with_log(), &["--check", DURABLE], &script("echo durable_ack 3"))
-        .ends(0)
-        .out_has("note: line \"durable_ack 3\"");
-    test(&with_log(), &["--check", DURABLE], &script("echo progress... durable-ack 3"))
+    let script = |last: &str| format!("{}; echo 3 >>data/wal/log; {last}", store(SYNC_AND_ACK));
+    test_durable(&script("printf 'durable-ack 3'")).ends(1);
+    test_durable(&script("echo durable_ack 3")).ends(0).out_has("note: line \"durable_ack 3\"");
+    test_durable(&script("echo progress... durable-ack 3"))
         .ends(4)
         .out_has("line \"progress... durable-ack 3\" is no acknowledgement");
     // The shell's trace repeats each acknowledgement with a prefix.
     let traced = format!("set -x; {}", script("sync data/wal/log; echo durable-ack 3"));
-    assert!(!passes(test(&with_log(), &["--check", DURABLE], &traced), "tested").out.contains("is no ack"));
+    assert!(!passes(test_durable(&traced), "tested").out.contains("is no ack"));
 }
 
 pub(crate) fn working_directory_and_failed_clone_are_recorded() {
@@ -118,26 +122,14 @@ pub(crate) fn working_directory_and_failed_clone_are_recorded() {
     fixture.write("source", "1\n");
     for by in RECORDERS {
         fixture.write("data/wal/log", "");
-        let words = [
-            "--dir",
-            ".",
-            "--check",
-            DURABLE,
-            "--",
-            "sh",
-            "-c",
-            "cp ../source wal/log; sync wal/log; echo durable-ack 1",
-        ];
+        let script = "cp ../source wal/log; sync wal/log; echo durable-ack 1";
+        let words = ["--dir", ".", "--check", DURABLE, "--", "sh", "-c", script];
         let mut command = fixture.command(&[&["test", "--json"], &by[..], &words].concat());
         let ran = finish(command.current_dir(fixture.data()));
         // On a file system with reflinks, the clone succeeds.
-        if !ran.out.contains("cloned")
-            || finish(
-                Command::new("cp").args(["--reflink=always", "source", "clone"]).current_dir(&fixture.home),
-            )
-            .code
-                != 0
-        {
+        let clone = ["--reflink=always", "source", "clone"];
+        let has_reflinks = || finish(Command::new("cp").args(clone).current_dir(&fixture.home)).code == 0;
+        if !ran.out.contains("cloned") || !has_reflinks() {
             passes(ran, "tested");
         }
     }
@@ -145,11 +137,9 @@ pub(crate) fn working_directory_and_failed_clone_are_recorded() {
 
 pub(crate) fn buffered_acknowledgements_are_pointed_out() {
     let script = format!("{}; sync data/wal/log; seq -f 'durable-ack %g' 2", store(":"));
-    passes(test(&with_log(), &["--check", DURABLE], &script), "all-at-once").out_has("flush each line");
-    let flushed = store("sync data/wal/log; echo durable-ack $n");
-    assert!(
-        !passes(test(&with_log(), &["--check", DURABLE], &flushed), "tested").out.contains("flush each line")
-    );
+    passes(test_durable(&script), "all-at-once").out_has("flush each line");
+    let flushed = store(SYNC_AND_ACK);
+    assert!(!passes(test_durable(&flushed), "tested").out.contains("flush each line"));
 }
 
 pub(crate) fn data_outside_the_directory_does_not_pass() {
@@ -159,7 +149,7 @@ pub(crate) fn data_outside_the_directory_does_not_pass() {
         let ran = test(&fixture, &[&by[..], &["-o", "run.trace", "--check", DURABLE]].concat(), &script);
         let cause = format!("outside the directory, to {}", fixture.path("wal/log").display());
         ran.ends(4).out_has(&cause);
-        fixture.explore_with(&["--check", DURABLE]).ends(4).out_has(&cause);
+        fixture.check(DURABLE, &[]).ends(4).out_has(&cause);
         assert_eq!(fixture.read("wal/log"), "1\n2\n");
     }
     // The initial state fails for the lack of another file, and the log is replaced by a rename.
@@ -209,7 +199,7 @@ pub(crate) fn check_that_cannot_miss_a_write_does_not_pass() {
     {
         piped.write("data/wal/log", "");
         piped.write("verify", format!("#!/bin/sh\n{DURABLE}"));
-        passes(test(&piped, &["--check", check], &store("sync data/wal/log; echo durable-ack $n")), "tested");
+        passes(test(&piped, &["--check", check], &store(SYNC_AND_ACK)), "tested");
     }
 }
 
@@ -236,7 +226,7 @@ pub(crate) fn several_directories_are_recorded_together() {
         } else {
             ran.finds("", "fsync of wal/log");
         }
-        fixture.explore_with(&["--check", &check, "--fail-fast"]).ends(code);
+        fixture.check(&check, &["--fail-fast"]).ends(code);
         assert_eq!(fixture.read("wal/log"), "");
         fixture.leaves_nothing();
     }

@@ -13,8 +13,7 @@ fn test(fixture: &Fixture, options: &[&str], script: &str) -> Ran {
 
 /// The built-in checks find the bug without a checker.
 pub(crate) fn finds_a_bug_without_a_checker() {
-    let fixture = Fixture::new();
-    fixture.write("data/conf", "old\n");
+    let fixture = Fixture::holding("conf", "old\n");
     let ran = test(&fixture, &[], REPLACE).ends(1);
     assert_eq!(symptoms(&ran.json()).len(), 1, "{}", ran.out);
     ran.finds("conf holds only zeros", "fsync of tmp after step 1").err_has("must succeed when run again");
@@ -40,11 +39,10 @@ pub(crate) fn checks_a_command_that_runs_only_once() {
 
 /// `test` accepts the options of `record` and `explore`, and reports as they do.
 pub(crate) fn matches_record_and_explore() {
-    let fixture = Fixture::new();
-    fixture.write("data/conf", "old\n");
+    let fixture = Fixture::holding("conf", "old\n");
     let check = "test -s conf || { echo nothing in it >&2; false; }";
     let ran = test(&fixture, &["-o", "run.trace", "--check", check, "--html", "page.html"], REPLACE).ends(1);
-    let explored = fixture.explore_with(&["--check", check]).json();
+    let explored = fixture.check(check, &[]).json();
     assert_eq!(ran.json()["classes"], explored["classes"]);
     let page = || fixture.read("page.html");
     assert!(page().contains("crashcheck replay 3-1x2 run.trace --into state"));
@@ -65,7 +63,7 @@ pub(crate) fn failed_or_idle_command_does_not_pass() {
         let fixture = Fixture::new();
         let options = ["-o", "run.trace", "--check", "true"];
         let ran = test(&fixture, &options, script);
-        let explored = fixture.explore_with(&["--check", "true"]);
+        let explored = fixture.check("true", &[]);
         for ran in [ran.ends(4), explored.ends(4)] {
             let json = ran.json();
             assert!(json["reason"].as_str().unwrap().starts_with(message), "{json}");

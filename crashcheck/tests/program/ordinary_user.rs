@@ -15,8 +15,9 @@ const IS_PLAIN: &str =
 const AS_USER: &str = "mount -t tmpfs none dev && mknod -m 666 dev/fuse c 10 229 && mount --bind dev/fuse /dev/fuse && \
                        exec setpriv --reuid 54321 --regid 54321 --clear-groups \"$@\"";
 
-/// A directory that the user owns, with a copy of crashcheck.
-fn home() -> Fixture {
+/// A directory that the user owns, with a copy of crashcheck. Skips the case and returns `None` if the user may not
+/// create a user namespace here.
+fn home() -> Option<Fixture> {
     let fixture = Fixture::new();
     fs::create_dir(fixture.path("dev")).unwrap();
     let copy = fixture.path("crashcheck");
@@ -24,7 +25,11 @@ fn home() -> Fixture {
     for name in ["", "data"] {
         chown(fixture.path(name), Some(ID), Some(ID)).unwrap();
     }
-    fixture
+    if run(&fixture, &["unshare", "-rm", "true"]).code != 0 {
+        crate::skip("ordinary users cannot use user namespaces here");
+        return None;
+    }
+    Some(fixture)
 }
 
 fn run(fixture: &Fixture, words: &[&str]) -> Ran {
@@ -35,20 +40,8 @@ fn run(fixture: &Fixture, words: &[&str]) -> Ran {
     )
 }
 
-/// Whether the user may create a user namespace here. If not, the case is skipped.
-fn is_allowed(fixture: &Fixture) -> bool {
-    let is_allowed = run(fixture, &["unshare", "-rm", "true"]).code == 0;
-    if !is_allowed {
-        crate::skip("ordinary users cannot use user namespaces here");
-    }
-    is_allowed
-}
-
 pub(crate) fn keeps_their_ids_and_gains_no_capabilities() {
-    let fixture = home();
-    if !is_allowed(&fixture) {
-        return;
-    }
+    let Some(fixture) = home() else { return };
     let workload = format!("{IS_PLAIN} && echo x >> data/f && sync data/f data && echo durable-ack f");
     let check = format!(
         "{IS_PLAIN} && acks=$(cat \"$CRASHCHECK_ACKS\") && touch recovered && ([ -z \"$acks\" ] || grep -q x f)"
@@ -63,21 +56,15 @@ pub(crate) fn keeps_their_ids_and_gains_no_capabilities() {
         &["test", "--dir", "data", "--by", "ptrace", "--server", &server, "--ready", &ready],
         &["mount", "data", "--losses", "2"],
     ] {
-        run(
-            &fixture,
-            &[&["./crashcheck"], options, &["--check", &check, "--", "sh", "-c", &workload]].concat(),
-        )
-        .ends(0);
+        let rest = ["--check", &check, "--", "sh", "-c", &workload];
+        run(&fixture, &[&["./crashcheck"], options, &rest].concat()).ends(0);
     }
     fixture.leaves_nothing();
 }
 
 /// The limit is lowered only within a user namespace of the test's own.
 pub(crate) fn missing_user_namespaces_are_explained() {
-    let fixture = home();
-    if !is_allowed(&fixture) {
-        return;
-    }
+    let Some(fixture) = home() else { return };
     let script = "echo 0 > /proc/sys/user/max_user_namespaces && exec ./crashcheck test --dir data -- true";
     let ran = run(&fixture, &["unshare", "--map-current-user", "--keep-caps", "sh", "-c", script]);
     ran.ends(3).err_has("user.max_user_namespaces is 0");

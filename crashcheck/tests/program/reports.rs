@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use super::fixture::recorded;
 use crate::common::{CRASHCHECK, Fixture, Ran, finish};
 
 /// Explores the recording, and returns the HTML and JUnit reports too.
@@ -133,9 +134,7 @@ pub(crate) fn closed_output_changes_no_verdict() {
 }
 
 pub(crate) fn unsynced_append_is_possible_under_every_profile() {
-    let fixture = Fixture::new();
-    fixture.write("data/log", "");
-    fixture.record_shell(&[], "echo new >> data/log; echo durable-ack new").ends(0);
+    let fixture = recorded("log", "", "echo new >> data/log; echo durable-ack new");
     fixture.explore_with(&["--expect", "files"]).ends(1).out_has("ext4-writeback, xfs, btrfs\n");
 }
 
@@ -144,7 +143,7 @@ const CHECK: &str =
     "if grep -q done \"$CRASHCHECK_ACKS\"; then grep -q new sub/file || { echo lost >&2; exit 1; }; fi";
 
 fn explore(fixture: &Fixture) -> Ran {
-    fixture.explore_with(&["--check", CHECK])
+    fixture.check(CHECK, &[])
 }
 
 /// `sync` and `syncfs` cover every file and directory, whoever wrote it.

@@ -3,6 +3,7 @@
 
 use serde_json::Value;
 
+use super::fixture::recorded;
 use crate::common::Fixture;
 
 /// A server that writes before it is ready and after SIGTERM, each time in place.
@@ -16,57 +17,47 @@ fn causes(json: &Value) -> Vec<&Value> {
 
 pub(crate) fn client_comes_first_and_can_be_searched_alone() {
     let record = |client: &str| {
-        let fixture = Fixture::new();
-        fixture.write("data/log", "");
+        let fixture = Fixture::holding("log", "");
         fixture.write("data/status", "0\n");
         fixture.record_shell(&["--server", SERVER, "--ready", "test -e ready"], client).ends(0);
         fixture
     };
     let fixture = record("echo new >>data/log; sync data/log; echo durable-ack new");
-    let ran = fixture.explore_with(&["--check", DURABLE, "--client-only", "--states", "30"]).ends(0);
+    let ran = fixture.check(DURABLE, &["--client-only", "--states", "30"]).ends(0);
     assert_eq!(ran.json()["coverage"]["crash_points"], 4);
     ran.out_has("left out: 12 crash points before and after the client's run\n");
-    fixture.explore_with(&["--check", DURABLE, "--states", "8"]).ends(4);
-    fixture.explore_with(&["--check", DURABLE, "--tears", "0"]).ends(0);
+    fixture.check(DURABLE, &["--states", "8"]).ends(4);
+    fixture.check(DURABLE, &["--tears", "0"]).ends(0);
 
     let fixture = record("echo new >>data/log; echo durable-ack new");
     let check = format!("[ -e log ] && {DURABLE}");
-    fixture.explore_with(&["--check", &check, "--states", "3", "--tears", "0"]).ends(1);
+    fixture.check(&check, &["--states", "3", "--tears", "0"]).ends(1);
     let fixture = record("true");
-    fixture
-        .explore_with(&["--check", "true", "--client-only"])
-        .ends(4)
-        .out_has("nothing changed while the client ran");
-    fixture.explore_with(&["--check", "true", "--tears", "0"]).ends(0);
+    fixture.check("true", &["--client-only"]).ends(4).out_has("nothing changed while the client ran");
+    fixture.check("true", &["--tears", "0"]).ends(0);
     let alone = Fixture::of_shell(&[], "echo a >data/a");
-    alone.explore_with(&["--check", "true", "--client-only"]).ends(2).err_has("--server");
-    alone.explore_with(&["--check", "true"]).ends(0);
+    alone.check("true", &["--client-only"]).ends(2).err_has("--server");
+    alone.check("true", &[]).ends(0);
 }
 
 pub(crate) fn ignored_files_make_no_states() {
-    let fixture = Fixture::new();
-    fixture.write("data/log", "");
     let script = "for n in 1 2 3; do echo $n >>data/a.tmp; done; echo new >>data/log; echo durable-ack new";
-    fixture.record_shell(&[], script).ends(0);
+    let fixture = recorded("log", "", script);
     let states = |options: &[&str]| {
         let ran = fixture.explore_with(&[&["--check", DURABLE, "--tears", "0"], options].concat());
         ran.ends(1).finds("", "fsync of log").json()["distinct_states"].as_u64().unwrap()
     };
     assert!(states(&["--ignore", "*.tmp"]) * 3 < states(&[]));
-    fixture
-        .explore_with(&["--check", "true", "--ignore", "*.tmp"])
-        .ends(0)
-        .out_has("left out: changes to *.tmp\n");
-    fixture.explore_with(&["--check", "true", "--ignore", "data/a.tmp"]).ends(2).err_has("matches no file");
-    fixture.explore_with(&["--check", "true", "--ignore", "a.tmp"]).ends(0);
-    fixture.explore_with(&["--check", "true", "--ignore", "[a"]).ends(2).err_has("--ignore");
-    fixture.explore_with(&["--check", "true", "--ignore", "[a].tmp"]).ends(0);
+    fixture.check("true", &["--ignore", "*.tmp"]).ends(0).out_has("left out: changes to *.tmp\n");
+    fixture.check("true", &["--ignore", "data/a.tmp"]).ends(2).err_has("matches no file");
+    fixture.check("true", &["--ignore", "a.tmp"]).ends(0);
+    fixture.check("true", &["--ignore", "[a"]).ends(2).err_has("--ignore");
+    fixture.check("true", &["--ignore", "[a].tmp"]).ends(0);
 }
 
 /// Each checker fails on a state that differs from passing ones only in what one kind of system call reveals.
 pub(crate) fn pruning_changes_no_result() {
-    let fixture = Fixture::new();
-    fixture.write("data/a", "x".repeat(1024));
+    let fixture = Fixture::holding("a", &"x".repeat(1024));
     fixture.write("data/unread", "");
     let script = "cd data; echo 1 >>unread; echo 2 >>unread; sync unread
         printf y | dd of=a bs=1 seek=600 conv=notrunc,fsync status=none; printf z >>a; sync a
@@ -101,8 +92,8 @@ pub(crate) fn pruning_changes_no_result() {
 }
 
 pub(crate) fn pruning_does_not_change_which_states_a_budget_covers() {
-    let fixture = Fixture::new();
-    fixture.record_shell(&[], "cd data; for n in 1 2 3; do echo $n >>a; echo $n >>b; sync a; done").ends(0);
+    let fixture =
+        Fixture::of_shell(&[], "cd data; for n in 1 2 3; do echo $n >>a; echo $n >>b; sync a; done");
     let explore = |prune| {
         let options = ["--check", "cat a || true", "--states", "12", "--jobs", "1", "--prune", prune];
         fixture.explore_with(&options).ends(4).json()["stages"].clone()

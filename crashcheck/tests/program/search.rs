@@ -48,8 +48,7 @@ print('durable-ack rows')
 pub(crate) fn expect_sqlite_needs_the_changed_database() {
     const MAKE: &str = "import sqlite3
 for path in 'data/db', 'outside.db': sqlite3.connect(path).execute('CREATE TABLE t (v)')";
-    let fixture = Fixture::new();
-    fixture.write("data/empty", "");
+    let fixture = Fixture::holding("empty", "");
     for (target, link) in [("db", "data/alias"), ("../outside.db", "data/exit")] {
         std::os::unix::fs::symlink(target, fixture.path(link)).unwrap();
     }
@@ -169,8 +168,7 @@ pub(crate) fn incomplete_search_does_not_pass() {
     let known = fixture.explore("check-publish", &["--states", "10", "--baseline", "known.json"]);
     known.ends(4).json_has("verdict", "FAIL");
     // A run with a failing call, too.
-    let fixture = Fixture::new();
-    fixture.write("data/conf", "value 0\n");
+    let fixture = Fixture::holding("conf", "value 0\n");
     let (me, check) = (me(), play("check-publish"));
     let fault = ["fault", "--json", "--dir", "data", "--call", "fsync", "--error", "EIO", "--states", "1"];
     fixture.run(&[&fault[..], &["--check", &check, "--", &me, "publish-synced", "data"]].concat()).ends(4);

@@ -17,8 +17,7 @@ const UNSYNCED: &str = "echo new > data/tmp && mv data/tmp data/conf";
 /// Runs `crashcheck test` on a directory that holds `conf`, and asserts that nothing stays behind.
 #[track_caller]
 fn test(server: &str, ready: &str, options: &[&str], client: &str) -> Ran {
-    let fixture = Fixture::new();
-    fixture.write("data/conf", "old\n");
+    let fixture = Fixture::holding("conf", "old\n");
     let head = ["test", "--json", "--states", "30", "--dir", "data", "--server", server, "--ready", ready];
     let ran = fixture.run(&[&head, options, &["--", "sh", "-c", client]].concat());
     fixture.leaves_nothing();
@@ -30,8 +29,7 @@ pub(crate) fn finding_keeps_the_output() {
     let server = format!("seq 20000; echo \"conf has $(wc -c < data/conf) bytes\" >&2; {UP}; {IDLE}");
     let serving = ["--server", &server, "--ready", IS_UP];
     for by in RECORDERS {
-        let fixture = Fixture::new();
-        fixture.write("data/conf", "old\n");
+        let fixture = Fixture::holding("conf", "old\n");
         fixture.record_shell(&[&by[..], &serving].concat(), UNSYNCED).ends(0).json_has("gaps", 0);
         fixture.shows(&["run.trace: /bin/sh -c"]);
         let ran = fixture.explore_with(&[&serving[..], &["--check", "test -s conf"]].concat()).ends(1);

@@ -9,27 +9,21 @@ use crate::common::{Fixture, Ran, signal, until};
 const ENDLESS: &str = "echo new > data/tmp; mv data/tmp data/conf; touch started; sleep 600";
 const CHECK: [&str; 2] = ["--check", "test -s conf"];
 
-fn prepared() -> Fixture {
-    let fixture = Fixture::new();
-    fixture.write("data/conf", "old\n");
-    fixture
-}
-
 pub(crate) fn time_limit_keeps_the_recording() {
     for by in RECORDERS {
-        let fixture = prepared();
+        let fixture = Fixture::holding("conf", "old\n");
         let head = ["test", "--json", "--time-limit", "1500ms", "--dir", "data", "-o", "run.trace"];
         let ran = fixture.run(&[&head[..], &by, &["--", "sh", "-c", ENDLESS]].concat());
         assert!(!ran.err.contains("fails when run again"), "an endless command is no checker: {}", ran.err);
         ran.ends(1).finds("", "fsync of tmp");
         // The rest of the command's work is unknown, so there is no pass.
-        fixture.explore_with(&["--check", "true"]).ends(4).out_has("killed at --time-limit");
+        fixture.check("true", &[]).ends(4).out_has("killed at --time-limit");
         fixture.leaves_nothing();
     }
 }
 
 pub(crate) fn signal_keeps_the_recording() {
-    let fixture = prepared();
+    let fixture = Fixture::holding("conf", "old\n");
     let mut record =
         fixture.spawn(&["record", "--dir", "data", "-o", "run.trace", "--", "sh", "-c", ENDLESS]);
     until("the command does not start", || fixture.path("started").exists());
@@ -39,7 +33,7 @@ pub(crate) fn signal_keeps_the_recording() {
     assert_eq!(record.wait().unwrap().code(), Some(4));
     fixture.explore_with(&CHECK).ends(1).finds("", "fsync of tmp");
 
-    let fixture = prepared();
+    let fixture = Fixture::holding("conf", "old\n");
     let head = ["test", "--json", "--seconds", "2", "--dir", "data"];
     let mut test = fixture.command(&[&head[..], &CHECK, &["--", "sh", "-c", ENDLESS]].concat());
     let mut test = test.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();

@@ -1,15 +1,12 @@
 //! The crash states of a truncation or a zeroed range that ends within a block.
 
 use std::collections::BTreeSet;
-use std::ops::ControlFlow;
 
-use crashcheck_core::body::Tree;
-use crashcheck_core::choices::{self, Bounds};
-use crashcheck_core::doubt::Doubt;
-use crashcheck_core::micro::split;
+use crashcheck_core::choices::Bounds;
 use crashcheck_core::profile::{Profile, Unit};
-use crashcheck_core::state::View;
 use crashcheck_core::trace::{Ino, Op, Step, Trace};
+
+use crate::states::last_images;
 
 const FILE: Ino = Ino(0);
 const HALF: u64 = 2048;
@@ -24,20 +21,12 @@ fn set_len(halves: u64) -> Op {
 fn check(step: fn(Op) -> Step, ops: &[Op], expected: &[&str]) {
     let mut trace = Trace { inos: [("f".to_owned(), FILE)].into(), ..Trace::default() };
     trace.initial.put("f", &[b'a'; 6 * HALF as usize]);
-    let (tree, steps) = (Tree::initial(&trace), ops.iter().cloned().map(step).collect::<Vec<_>>());
-    let micro = split(&tree, &steps, Profile::Ext4, Unit::Block);
-    let mut doubt = Doubt::new(tree, &steps, &micro);
-    for _ in &steps {
-        doubt.advance();
-    }
-    let (mut view, mut states) = (View::new(&doubt), BTreeSet::new());
-    let _ = choices::each(&view.order.clone(), &Bounds::default(), None, &[], &mut |choice| {
-        let image = view.image(choice);
-        assert_eq!(view.hash(choice), image.hash());
-        let halves = image.read("f").unwrap().into_iter().step_by(HALF as usize);
-        states.insert(halves.map(|byte| char::from(byte.max(b'0'))).collect::<String>());
-        ControlFlow::Continue(())
-    });
+    trace.steps = ops.iter().cloned().map(step).collect();
+    let images =
+        last_images(&trace, &Bounds { profile: Profile::Ext4, unit: Unit::Block, ..Bounds::default() });
+    let halves = images.iter().map(|image| image.read("f").unwrap().into_iter().step_by(HALF as usize));
+    let states: BTreeSet<String> =
+        halves.map(|bytes| bytes.map(|byte| char::from(byte.max(b'0'))).collect()).collect();
     assert_eq!(states, expected.iter().map(|state| (*state).to_owned()).collect());
 }
 

@@ -320,9 +320,14 @@ fn cut_states(trace: &Trace, micro: &Micro, steps: usize, bounds: &Bounds) -> Ve
     images
 }
 
-fn last_cut(trace: &Trace, bounds: &Bounds) -> BTreeSet<Bytes> {
+/// Every state of a crash after the last step.
+pub(crate) fn last_images(trace: &Trace, bounds: &Bounds) -> Vec<Image> {
     let micro = split(&Tree::initial(trace), &trace.steps, bounds.profile, bounds.unit);
-    cut_states(trace, &micro, trace.steps.len(), bounds).iter().map(Bytes::of).collect()
+    cut_states(trace, &micro, trace.steps.len(), bounds)
+}
+
+fn last_cut(trace: &Trace, bounds: &Bounds) -> BTreeSet<Bytes> {
+    last_images(trace, bounds).iter().map(Bytes::of).collect()
 }
 
 /// A random operation on three files and two spare names; sizes up to four pages.
