@@ -39,9 +39,19 @@ pub(crate) type Places<V> = Box<dyn Fn(Side) -> V + Send + Sync>;
 /// Durably records an event in the audit log.
 pub(crate) type Note = Box<dyn Fn(Event) -> Result<()> + Send + Sync>;
 
-/// Whether these bytes are known not to be an older version of the file at this path. `None` if the open store does not
-/// need that file.
-pub(crate) type IsCurrent = Box<dyn Fn(&str, &[u8]) -> Option<bool> + Send + Sync>;
+/// How one member's copy of a file relates to the other's.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CopyAge {
+    Current,
+    /// The active segment, on a member that was in service during this open. It can only lack the newest frames.
+    Prefix,
+    /// The store needs the file, and this copy may be an older version of it.
+    MaybeOutdated,
+    Unneeded,
+}
+
+/// Determines the age of a degraded member's copy from its path and contents.
+pub(crate) type AgeOf = Box<dyn Fn(&str, &[u8]) -> CopyAge + Send + Sync>;
 
 /// The initial and maximum delays between failed resyncs.
 const PAUSES: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(60)];
@@ -64,7 +74,9 @@ pub(crate) struct MirrorWorker<V: Vfs> {
     places: Places<V>,
     shape: Shape,
     note: Note,
-    is_current: IsCurrent,
+    age_of: AgeOf,
+    /// The newest generation of a badge before this open.
+    opened_at: u64,
     /// Held for each step.
     turn: Mutex<()>,
     healed: AtomicU64,
@@ -74,11 +86,11 @@ pub(crate) struct MirrorWorker<V: Vfs> {
 }
 
 impl<V: Vfs> MirrorWorker<V> {
-    pub(crate) fn new(opened: OpenMirror<V>, note: Note, is_current: IsCurrent) -> Arc<Self> {
-        let OpenMirror { stream, places, shape, healed, .. } = opened;
+    pub(crate) fn new(opened: OpenMirror<V>, note: Note, age_of: AgeOf) -> Arc<Self> {
+        let OpenMirror { stream, places, shape, healed, generation: opened_at, .. } = opened;
         let (turn, is_closed, was_tried) = Default::default();
         let healed = AtomicU64::new(healed.len() as u64);
-        Arc::new(Self { stream, places, shape, note, is_current, turn, healed, is_closed, was_tried })
+        Arc::new(Self { stream, places, shape, note, age_of, opened_at, turn, healed, is_closed, was_tried })
     }
 
     /// Starts the maintenance thread. It is never joined, because it reads disks that may hang.
@@ -111,7 +123,14 @@ impl<V: Vfs> MirrorWorker<V> {
         self.status().out.is_some_and(|out| out.fault == SideFault::Full)
     }
 
+    /// Resyncs the member that is out of service, and then the other if it turns out to lack a file.
     fn bring_back(&self, is_new: bool) -> io::Result<()> {
+        self.finish_resync(is_new)?;
+        self.step(false)?;
+        self.finish_resync(false)
+    }
+
+    fn finish_resync(&self, is_new: bool) -> io::Result<()> {
         while self.stream.absent().is_some() {
             self.step(is_new)?;
             if let Some((_, Phase::Out)) = self.stream.absent() {

@@ -24,6 +24,16 @@ pub(crate) use bad_sectors::read_or_fill;
 
 pub use crate::mirror::vfs::{Mirrored, MirroredFile};
 
+/// Defines the methods of a read-only [`Vfs`] or [`File`] that fail with `ReadOnlyFilesystem`.
+macro_rules! refused {
+    ($($name:ident($($type:ty),*) -> $result:ty;)*) => {$(
+        fn $name(&self, $(_: $type),*) -> io::Result<$result> {
+            Err(io::ErrorKind::ReadOnlyFilesystem.into())
+        }
+    )*};
+}
+pub(crate) use refused;
+
 /// An [`io::Error`] payload that describes an unexpected file type, such as a symlink, a pipe or a hard-linked file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Unusual(pub &'static str);

@@ -13,7 +13,7 @@ use crate::recovery::facts::SegmentFact;
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::sync::{Mutex, lock};
 use crate::types::error::{Error, Result};
-use crate::vfs::{Access, File, Vfs, read_or_fill};
+use crate::vfs::{Access, File, Vfs, read_or_fill, refused};
 
 type Read = dyn Fn(&mut [u8], u64) -> io::Result<()> + Send + Sync;
 
@@ -72,15 +72,6 @@ impl BackupFile {
 
 pub(super) fn small(n: u64) -> usize {
     usize::try_from(n).expect("64-bit")
-}
-
-/// Defines methods that fail with `ReadOnlyFilesystem`.
-macro_rules! refused {
-    ($($name:ident($($type:ty),*) -> $result:ty;)*) => {$(
-        fn $name(&self, $(_: $type),*) -> io::Result<$result> {
-            Err(io::ErrorKind::ReadOnlyFilesystem.into())
-        }
-    )*};
 }
 
 impl File for BackupFile {

@@ -11,7 +11,7 @@ use seawall_format::segment::parse_name;
 use super::Engine;
 use crate::metadata::identity;
 use crate::mirror::types::{Side, SideFault};
-use crate::mirror::{self, IsCurrent, MirrorControl, MirrorWorker, Places};
+use crate::mirror::{self, AgeOf, CopyAge, MirrorControl, MirrorWorker, Places};
 use crate::sync::lock;
 use crate::types::error::{Error, Result};
 use crate::types::options::{Driver, Options};
@@ -80,7 +80,7 @@ impl<V: Vfs> Engine<V> {
             let shared = shared.upgrade().ok_or(Error::Closed)?;
             shared.audit_log.note(event).inspect_err(|e| shared.poison_on(e))
         };
-        let worker = MirrorWorker::new(opened, Box::new(note), engine.is_current());
+        let worker = MirrorWorker::new(opened, Box::new(note), engine.age_of_copies());
         engine.mirror = Some(worker.clone());
         worker.discard_kept_files();
         events.into_iter().try_for_each(|event| engine.shared.audit_log.note(event))?;
@@ -91,26 +91,33 @@ impl<V: Vfs> Engine<V> {
     }
 
     /// Recognizes the files that a degraded member can supply whole, although it has missed writes.
-    fn is_current(&self) -> IsCurrent {
+    fn age_of_copies(&self) -> AgeOf {
         let (shared, features) = (Arc::downgrade(&self.shared), self.features.clone());
         let (shape, is_replacement) = (self.shape, self.replacement.is_some());
         Box::new(move |path, bytes| {
-            let shared = shared.upgrade()?;
-            if let Some(id) = parse_name(path) {
+            let Some(shared) = shared.upgrade() else { return CopyAge::Unneeded };
+            let is_current = if let Some(id) = parse_name(path) {
                 let catalog = shared.segments.catalog();
-                let reader = catalog.sealed.get(&id).or((id == catalog.active).then_some(&catalog.reader))?;
-                Some(reader.trailer.is_some_and(|trailer| bytes.ends_with(&trailer.encode(reader.salt))))
+                let is_active = id == catalog.active;
+                let Some(reader) = catalog.sealed.get(&id).or(is_active.then_some(&catalog.reader)) else {
+                    return CopyAge::Unneeded;
+                };
+                if is_active && reader.trailer.is_none() {
+                    return CopyAge::Prefix;
+                }
+                reader.trailer.is_some_and(|trailer| bytes.ends_with(&trailer.encode(reader.salt)))
             } else if let Some(name) = crate::snapshot::parse_path(path) {
-                lock(&shared.snapshots).is_live(name).then_some(true)
+                // A snapshot file is named after its contents.
+                let is_live = lock(&shared.snapshots).is_live(name);
+                return if is_live { CopyAge::Current } else { CopyAge::Unneeded };
             } else {
-                let found = identity::from_bytes(bytes).ok()?;
                 let has_dictionary = shared.compressor.codec().is_some();
                 let expected = (shape, is_replacement, features.load(Ordering::Acquire), has_dictionary);
-                Some(
-                    (found.shape, found.is_replacement, found.features, found.dictionary.is_some())
-                        == expected,
-                )
-            }
+                identity::from_bytes(bytes).is_ok_and(|it| {
+                    (it.shape, it.is_replacement, it.features, it.dictionary.is_some()) == expected
+                })
+            };
+            if is_current { CopyAge::Current } else { CopyAge::MaybeOutdated }
         })
     }
 

@@ -121,6 +121,24 @@ mod tests {
         all
     }
 
+    #[test]
+    fn a_member_that_is_behind_is_chosen_only_if_its_log_is_intact_and_it_is_less_damaged() {
+        use Health::{IdentityRepairable, Incomplete, Repairable, Sound};
+        let look = |position, health| {
+            let (position, epoch) = (Position(position), Epoch(1));
+            Ok(Freshness { position, epoch, features: 0, has_dictionary: false, health, evidence: 0 })
+        };
+        for (ahead, behind, excluded) in [
+            (Repairable, IdentityRepairable, Side::First),
+            (IdentityRepairable, Sound, Side::First),
+            (IdentityRepairable, IdentityRepairable, Side::Second),
+            (Incomplete, Repairable, Side::Second),
+        ] {
+            let out = by_looks(&[look(2, ahead), look(1, behind)], [Role::Closed; 2]);
+            assert_eq!(out, spared(excluded, SideFault::Damaged), "{ahead:?}, {behind:?}");
+        }
+    }
+
     /// Checks every pair of member files.
     #[test]
     fn an_excluded_member_may_be_ahead_unless_proven_stale() {

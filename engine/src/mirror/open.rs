@@ -35,6 +35,8 @@ pub(crate) struct OpenMirror<V: Vfs> {
     pub shape: Shape,
     pub out: Option<SideOut>,
     pub healed: Vec<RepairedFile>,
+    /// The generation of the newest badge that the open found.
+    pub generation: u64,
     /// Whether a checkpoint may have hard links to files of the first member.
     pub has_links: bool,
 }
@@ -79,15 +81,18 @@ pub(crate) fn open<V: Vfs>(places: Places<V>, mirror: &Mirror, options: &Options
     })?;
 
     let ours = Side::BOTH.into_iter().filter(|member| chooser.is_ours(*member));
-    let newest = ours.flat_map(|member| &chooser.badges[member]).max_by_key(|badge| badge.generation);
+    let newest = ours
+        .flat_map(|member| &chooser.badges[member])
+        .max_by_key(|badge| badge.generation)
+        .expect("usable member");
     let has_links = !members[Side::First].list("").is_ok_and(|names| names.iter().all(|name| name != SHARED));
     let mut locks = claims.map(|claimed| claimed.ok().map(|(_, file)| Arc::new(file)));
     let dirs = Side::BOTH.map(|member| {
         Dir::new(member, members[member].clone(), 0, locks[member].take().filter(|_| chooser.is_ours(member)))
     });
-    let stream = Stream::new(dirs, newest.expect("usable member"), mirror, options.driver == Driver::Threads);
+    let stream = Stream::new(dirs, newest, mirror, options.driver == Driver::Threads);
     stream.start(out.as_ref()).inspect_err(|_| stream.stop()).map_err(Error::io("start", "the mirror"))?;
-    Ok(OpenMirror { stream, places, shape, out, healed, has_links })
+    Ok(OpenMirror { stream, places, shape, out, healed, generation: newest.generation, has_links })
 }
 
 impl<'a> Chooser<'a> {

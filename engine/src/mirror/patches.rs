@@ -13,6 +13,7 @@ use seawall_format::segment::{Header, HeaderFact, Trailer, TrailerBytes, parse_n
 use seawall_format::snapshot::{ChunkBytes, ChunkHeader, FileName, Manifest};
 use seawall_format::types::{SegmentId, Shape};
 
+use super::CopyAge;
 use crate::metadata::identity;
 use crate::snapshot::parse_path;
 
@@ -24,15 +25,21 @@ pub(super) struct Patches {
     pub length: bool,
 }
 
-/// What `damaged` takes from `other`. `in_step` means that `other` is known not to be an older version of the file.
-pub(super) fn patches(path: &str, shape: &Shape, damaged: &[u8], other: &[u8], in_step: bool) -> Patches {
+/// What `damaged` takes from `other`. `age` is that of `other`.
+pub(super) fn patches(path: &str, shape: &Shape, damaged: &[u8], other: &[u8], age: CopyAge) -> Patches {
     let whole = || Patches { parts: std::iter::once(0..other.len()).collect(), length: true };
     let is_identity = |bytes| identity::from_bytes(bytes).is_ok();
     match (parse_name(path), parse_path(path)) {
         _ if damaged == other => Patches::default(),
-        (Some(id), _) => of_segment(id, shape, damaged, other, in_step).unwrap_or_default(),
+        (Some(id), _) => of_segment(id, shape, damaged, other, age).unwrap_or_default(),
         (_, Some(name)) if holds(name, shape, other) && !holds(name, shape, damaged) => whole(),
-        _ if in_step && path == identity::NAME && is_identity(other) && !is_identity(damaged) => whole(),
+        _ if age == CopyAge::Current
+            && path == identity::NAME
+            && is_identity(other)
+            && !is_identity(damaged) =>
+        {
+            whole()
+        }
         _ => Patches::default(),
     }
 }
@@ -54,7 +61,8 @@ pub(super) fn header_of(id: SegmentId, shape: &Shape, bytes: &[u8]) -> Option<He
     }
 }
 
-fn of_segment(id: SegmentId, shape: &Shape, damaged: &[u8], other: &[u8], in_step: bool) -> Option<Patches> {
+fn of_segment(id: SegmentId, shape: &Shape, damaged: &[u8], other: &[u8], age: CopyAge) -> Option<Patches> {
+    let is_current = age == CopyAge::Current;
     let headers = [damaged, other].map(|bytes| header_of(id, shape, bytes));
     let header = match headers {
         [Some(one), Some(two)] if one != two => return None,
@@ -64,14 +72,14 @@ fn of_segment(id: SegmentId, shape: &Shape, damaged: &[u8], other: &[u8], in_ste
     let (mut parts, other_trailer) = vouched(&header, headers[1].is_some(), other);
     // An older copy with this name may predate a segment rewrite.
     let is_shared = |part: &Range<usize>| damaged.get(part.clone()) == other.get(part.clone());
-    if !in_step && !sound.iter().any(is_shared) {
+    if !is_current && !sound.iter().any(is_shared) {
         return None;
     }
     parts.extend(intact_parts_of_corrupt_frames(&header, &parts, [damaged, other]));
     let end = match trailer {
         Some(_) if trailer == other_trailer => usize::MAX,
         Some(trailer) => trailer.cut as usize,
-        None if in_step => usize::MAX,
+        None if is_current || age == CopyAge::Prefix => usize::MAX,
         None => sound.last()?.start,
     };
     parts.retain(|part| {
@@ -79,7 +87,7 @@ fn of_segment(id: SegmentId, shape: &Shape, damaged: &[u8], other: &[u8], in_ste
         let is_other = damaged.get(part.clone()) != other.get(part.clone());
         part.end <= end && next.is_none_or(|next| part.end <= next.start) && is_other
     });
-    let length = in_step && trailer.is_none() && other_trailer.is_some() && damaged.len() != other.len();
+    let length = is_current && trailer.is_none() && other_trailer.is_some() && damaged.len() != other.len();
     Some(Patches { parts, length })
 }
 
@@ -188,8 +196,7 @@ mod tests {
         let ending = Ending { seal, next, position, chain: 0, cut: 512, lost: 0 };
         let (footer, _) = Footer::default().encode(&header.place(), &ending, 512);
         let (damaged, older) = ([vec![0xff; 512], footer].concat(), [header.encode(), vec![0; 512]].concat());
-        let healed =
-            |in_step| patches(&file_name(header.segment), &shape, &damaged, &older, in_step).parts.len();
-        assert_eq!([true, false].map(healed), [1, 0]);
+        let healed = |age| patches(&file_name(header.segment), &shape, &damaged, &older, age).parts.len();
+        assert_eq!([CopyAge::Current, CopyAge::Prefix, CopyAge::MaybeOutdated].map(healed), [1, 0, 0]);
     }
 }

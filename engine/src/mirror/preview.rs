@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use crate::mirror::vfs::journal::{Rollback, join};
 use crate::sync::{Mutex, lock};
-use crate::vfs::{Access, File, Vfs, read_exact_at, read_or_fill};
+use crate::vfs::{Access, File, Vfs, read_exact_at, read_or_fill, refused};
 
 /// What a repair changes of one file.
 #[derive(Clone, Default)]
@@ -48,10 +48,6 @@ impl<V: Vfs> Preview<V> {
         known.parts.extend(overlay.parts);
         known.len = overlay.len.or(known.len);
     }
-}
-
-fn read_only<T>() -> io::Result<T> {
-    Err(ErrorKind::ReadOnlyFilesystem.into())
 }
 
 impl<V: Vfs> Vfs for Preview<V> {
@@ -93,32 +89,14 @@ impl<V: Vfs> Vfs for Preview<V> {
         self.own.available_space()
     }
 
-    fn create_root(&self) -> io::Result<()> {
-        read_only()
-    }
-
-    fn create_dir(&self, _: &str) -> io::Result<()> {
-        read_only()
-    }
-
-    fn create(&self, _: &str) -> io::Result<Self::File> {
-        read_only()
-    }
-
-    fn rename(&self, _: &str, _: &str) -> io::Result<()> {
-        read_only()
-    }
-
-    fn remove(&self, _: &str) -> io::Result<()> {
-        read_only()
-    }
-
-    fn sync_dir(&self, _: &str) -> io::Result<()> {
-        read_only()
-    }
-
-    fn entropy(&self) -> io::Result<[u8; 16]> {
-        read_only()
+    refused! {
+        create_root() -> ();
+        create_dir(&str) -> ();
+        create(&str) -> Self::File;
+        rename(&str, &str) -> ();
+        remove(&str) -> ();
+        sync_dir(&str) -> ();
+        entropy() -> [u8; 16];
     }
 }
 
@@ -164,19 +142,10 @@ impl<F: File> File for PreviewFile<F> {
         Ok(true)
     }
 
-    fn write_at(&self, _: &[u8], _: u64) -> io::Result<usize> {
-        read_only()
-    }
-
-    fn set_len(&self, _: u64) -> io::Result<()> {
-        read_only()
-    }
-
-    fn sync_data(&self) -> io::Result<()> {
-        read_only()
-    }
-
-    fn sync_all(&self) -> io::Result<()> {
-        read_only()
+    refused! {
+        write_at(&[u8], u64) -> usize;
+        set_len(u64) -> ();
+        sync_data() -> ();
+        sync_all() -> ();
     }
 }

@@ -13,10 +13,10 @@ use seawall_format::segment::parse_name;
 use seawall_format::snapshot::MAX_MANIFEST_BYTES;
 use seawall_format::types::Shape;
 
-use super::MirrorWorker;
 use super::claim::{is_set_aside, tree};
 use super::patches::patches;
 use super::preview::{Overlay, Preview};
+use super::{CopyAge, MirrorWorker};
 use crate::metadata::audit_log::{Act, Event};
 use crate::metadata::{identity, quarantine};
 use crate::mirror::types::Side;
@@ -36,6 +36,14 @@ pub(crate) struct RepairedFile {
     pub event: Event,
     /// The path of its quarantined bytes.
     pub copy: String,
+}
+
+/// The state of the member that supplies a repair.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Donor {
+    InService,
+    LeftSinceOpen,
+    LeftBeforeOpen,
 }
 
 /// A planned repair of one member's file.
@@ -90,11 +98,11 @@ impl PlannedRepair {
         path: &str,
         shape: &Shape,
         [damaged, other]: [&[u8]; 2],
-        in_step: bool,
+        age: CopyAge,
     ) -> Option<Self> {
         // An entry or a chunk may span one bad sector on each member.
         let other = &*completed_from(other, damaged);
-        let found = patches(path, shape, damaged, other, in_step);
+        let found = patches(path, shape, damaged, other, age);
         let ends = [damaged.len(), other.len()].into_iter().filter(|_| found.length);
         let ends = found.parts.iter().flat_map(|part| [part.start, part.end]).chain(ends);
         let span = ends.clone().min()? as u64..ends.max()? as u64;
@@ -150,7 +158,7 @@ impl PlannedRepair {
 pub(crate) fn read_repaired<V: Vfs>(vfs: &V, members: &[V], path: &str, shape: &Shape) -> Option<Vec<u8>> {
     let (mut bytes, mut is_repaired) = (read(vfs, path, shape, false).ok()?.1, false);
     for (_, other) in members.iter().filter_map(|member| read(member, path, shape, false).ok()) {
-        let found = patches(path, shape, &bytes, &other, false);
+        let found = patches(path, shape, &bytes, &other, CopyAge::MaybeOutdated);
         for part in found.parts {
             bytes.resize(if found.length { other.len() } else { bytes.len().max(part.end) }, 0);
             bytes[part.clone()].copy_from_slice(&other[part]);
@@ -169,10 +177,11 @@ fn planned_repairs<V: Vfs>(
     in_step: bool,
 ) -> impl Iterator<Item = PlannedRepair> {
     let files = tree(&members[member]).unwrap_or_default().files;
+    let age = if in_step { CopyAge::Current } else { CopyAge::MaybeOutdated };
     files.into_iter().filter(|file| file != identity::NAME).filter_map(move |file| {
         let [damaged, other] =
             [member, member.other()].map(|member| read(&members[member], &file, shape, false).ok());
-        PlannedRepair::of(member, &file, shape, [&damaged?.1, &other?.1], in_step)
+        PlannedRepair::of(member, &file, shape, [&damaged?.1, &other?.1], age)
     })
 }
 
@@ -215,7 +224,10 @@ impl<V: Vfs> MirrorWorker<V> {
     /// Repairs each copy of a file from the other, if both members are in service.
     pub(super) fn compare(&self, path: &str) -> io::Result<()> {
         for member in Side::BOTH {
-            if is_set_aside(path) || self.stream.absent().is_some() || self.heal(member, path, true)? {
+            if is_set_aside(path)
+                || self.stream.absent().is_some()
+                || self.heal(member, path, Donor::InService)?
+            {
                 break;
             }
         }
@@ -224,7 +236,8 @@ impl<V: Vfs> MirrorWorker<V> {
 
     /// Repairs a member's copy of a file, and returns whether the copies were already equal. A member that
     /// cannot read the file is taken out of service, so that a resync replaces it.
-    pub(super) fn heal(&self, member: Side, path: &str, in_step: bool) -> io::Result<bool> {
+    pub(super) fn heal(&self, member: Side, path: &str, donor: Donor) -> io::Result<bool> {
+        let in_step = donor == Donor::InService;
         let read = |member| read(&self.stream.dir(member).vfs, path, &self.shape, in_step);
         let caught_up = |member| self.stream.ask(member, |_| Ok(()));
         // The order matters: this member has then applied every write seen in `other`, and the other member
@@ -233,13 +246,16 @@ impl<V: Vfs> MirrorWorker<V> {
         caught_up(member)?;
         let damaged = read(member);
         caught_up(member.other())?;
-        let is_current = !in_step && (self.is_current)(path, &other) == Some(true);
-        let plan =
-            |own: &[u8]| PlannedRepair::of(member, path, &self.shape, [own, &other], in_step || is_current);
+        let age = if in_step { CopyAge::Current } else { (self.age_of)(path, &other) };
+        // An interrupted open may have started a segment with the same header on that member alone.
+        let may_differ = age == CopyAge::Prefix && donor == Donor::LeftBeforeOpen;
+        let age = if may_differ { CopyAge::MaybeOutdated } else { age };
+        let is_last_copy = !in_step && age == CopyAge::Current;
+        let plan = |own: &[u8]| PlannedRepair::of(member, path, &self.shape, [own, &other], age);
         let damaged = match damaged {
             _ if !named.is_named(path)? => return Ok(false),
             Err(e) if OutOfDescriptors::carried(&e).is_some() => return Err(e),
-            Err(e) if e.kind() == io::ErrorKind::NotFound && is_current && plan(&[]).is_some() => {
+            Err(e) if e.kind() == io::ErrorKind::NotFound && is_last_copy && plan(&[]).is_some() => {
                 // The resync would delete the only copy. An empty file is repaired like a corrupt one.
                 let path = path.to_owned();
                 self.stream.ask(member, move |dir| dir.vfs.create(&path).map(|_| Vec::new()))?

@@ -16,18 +16,17 @@ use std::sync::{Arc, OnceLock};
 use seawall_format::mirror::{Badge, Role};
 use seawall_format::segment::parse_name;
 
-use super::MirrorWorker;
 use super::choose::outdates;
 use super::claim::{Tree, bind, claim, has_store_files, is_set_aside, tree};
 use super::patches::header_of;
-use super::repair::read_up_to;
+use super::repair::{Donor, read_up_to};
+use super::{CopyAge, MirrorWorker};
 use crate::metadata::{identity, quarantine};
 use crate::mirror::types::{Side, SideFault};
 use crate::mirror::vfs::dir::{Dir, WritableFiles};
 use crate::mirror::vfs::queues::Kind;
 use crate::mirror::vfs::unless;
 use crate::sync::lock;
-use crate::types::error::Error;
 use crate::vfs::{Access, File, Unusual, Vfs, write_all_at};
 
 /// Bytes that are compared, written and synced at once.
@@ -35,7 +34,7 @@ const PIECE: usize = 1 << 20;
 
 /// A file that is being copied: its name and handle on the source, and its handle on the target.
 struct FileCopy<F> {
-    from: OnceLock<(String, F)>,
+    from: OnceLock<(String, Arc<F>)>,
     /// With whether the rollback journal needed the file unchanged when it was opened.
     to: OnceLock<(F, bool)>,
 }
@@ -56,14 +55,22 @@ impl<V: Vfs> MirrorWorker<V> {
         // Repair the other member from this one before it is overwritten.
         let files = stream.ask(member, |dir| tree(&dir.vfs))?.files;
         failpoint!(MirrorCopiesRot, let files = BTreeSet::<String>::new());
-        files.iter().try_for_each(|path| self.heal(member.other(), path, false).map(drop))?;
+        let has_served = found.generation > self.opened_at && found.role != Role::Copy;
+        let donor = if has_served { Donor::LeftSinceOpen } else { Donor::LeftBeforeOpen };
+        files.iter().try_for_each(|path| self.heal(member.other(), path, donor).map(drop))?;
         self.protect_last_copies(member, &files)?;
         self.become_copy(found, badge)?;
         let weak = Arc::downgrade(stream);
         stream.ask(member.other(), move |dir| {
-            let (tree, written) = (tree(&dir.vfs)?, lock(&dir.written).clone());
-            lock(&dir.uncopied).clone_from(&tree.files);
+            let (mut tree, written) = (tree(&dir.vfs)?, lock(&dir.written).clone());
             let stream = weak.upgrade().expect("the stream is alive while it runs this call");
+            for (_, path) in written.iter().filter(|(handle, _)| handle.strong_count() > 0) {
+                // An open file that was deleted from outside is copied too, and then restored by a resync in the other direction.
+                if tree.files.insert(path.clone()) {
+                    stream.suspect(path);
+                }
+            }
+            lock(&dir.uncopied).clone_from(&tree.files);
             stream.follow(member, Box::new(move |dir| align(dir, &tree, &written)));
             Ok(())
         })?;
@@ -72,18 +79,20 @@ impl<V: Vfs> MirrorWorker<V> {
 
     /// Protects those of a member's `files` that the other has lost entirely, and that were too old to repair it.
     fn protect_last_copies(&self, member: Side, files: &BTreeSet<String>) -> io::Result<()> {
-        let source = &self.stream.dir(member.other()).vfs;
-        let opened = source.open(identity::NAME, Access::Again).map_err(Error::io("open", identity::NAME));
-        // Without an identity, neither member could be opened afterwards.
-        opened
-            .and_then(|file| identity::read::<V>(&file))
-            .map_err(|e| io::Error::other(format!("not overwritten, because on the other member: {e}")))?;
+        let source = self.stream.dir(member.other());
+        let start_of = |path: &str, len| match source.open_to_copy(path) {
+            Err(e) if e.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+            file => read_up_to(&*file?, 0, len),
+        };
+        if identity::from_bytes(&start_of(identity::NAME, identity::FILE_LEN)?).is_err() {
+            let why =
+                "neither member has a current IDENTITY, so the store will not open again: replace the node";
+            return Err(io::Error::other(why));
+        }
         for (id, path) in files.iter().filter_map(|path| Some((parse_name(path)?, path.clone()))) {
-            let head = match source.open(&path, Access::Again) {
-                Err(e) if e.kind() == ErrorKind::NotFound => Vec::new(),
-                file => read_up_to(&file?, 0, self.shape.unit as usize)?,
-            };
-            if header_of(id, &self.shape, &head).is_none() && (self.is_current)(&path, &head).is_some() {
+            let head = start_of(&path, self.shape.unit as usize)?;
+            if header_of(id, &self.shape, &head).is_none() && (self.age_of)(&path, &head) != CopyAge::Unneeded
+            {
                 let keep = move |dir: &Dir<V>| {
                     let file = dir.vfs.open(&path, Access::Again)?;
                     let name = format!("{member}/{path}");
@@ -192,7 +201,7 @@ impl<F: File> FileCopy<F> {
     fn open<V: Vfs<File = F>>(&self, dir: &Dir<V>, gets: Side) -> io::Result<()> {
         if dir.member != gets {
             let Some(path) = lock(&dir.uncopied).pop_first() else { return Ok(()) };
-            let file = dir.vfs.open(&path, Access::Again)?;
+            let file = dir.open_to_copy(&path)?;
             self.from.get_or_init(|| (path, file));
         } else if let Some((path, _)) = self.from.get() {
             let file = open_target(dir, path)?;

@@ -109,7 +109,7 @@ pub enum Error {
     },
     /// A mirror member is unusable. This fails an open if the member may hold acknowledged writes that the other lacks.
     #[error(
-        "the {side} member of the mirror {fault}; fix that, or set `Mirror::go_on_with` to open with one member and lose any writes that only the other has"
+        "the {side} member of the mirror {fault}; fix that. If this fails an open, `Mirror::go_on_with` opens with one member and loses any writes that only the other has"
     )]
     Mirror {
         /// The member.

@@ -29,11 +29,24 @@ pub(super) fn paired(options: &CreateOptions, mode: MirrorMode, operations: usiz
     Ok((disk, engine))
 }
 
-/// Runs the second half of the operations while every call on one member fails.
-pub(super) fn outage(disk: &MemVfs, engine: &Pair, side: Side) -> Judged {
+/// Fails every call on one member.
+fn kill(disk: &MemVfs, side: Side) {
     disk.set_faults(Some(Arc::new(move |call: &Call| {
         call.path.starts_with(&at(side, "")).then_some(Fault::Errno(EIO))
     })));
+}
+
+/// Takes a member out of service without writing to the log.
+pub(super) fn degrade(disk: &MemVfs, engine: &Pair, side: Side) -> Judged {
+    kill(disk, side);
+    let resynced = engine.resync();
+    disk.set_faults(None);
+    ensure(resynced.is_err(), "P33", || "a resync of a dead member succeeded".into())
+}
+
+/// Runs the second half of the operations while every call on one member fails.
+pub(super) fn outage(disk: &MemVfs, engine: &Pair, side: Side) -> Judged {
+    kill(disk, side);
     run(engine, HALF..OPERATIONS)?;
     must("maintain", engine.maintain())?;
     disk.set_faults(None);
@@ -195,6 +208,8 @@ pub(super) fn harm(disk: &crashcheck_core::disk::Disk, path: &str, sector: Optio
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum StoreCondition {
     Open,
+    /// Open, and the other member is out of service.
+    Degraded,
     Closed,
     Dropped,
 }
@@ -219,13 +234,13 @@ impl MemberCorruption {
                 sectors.chain((path != "MIRROR").then_some(None)).map(|sector| (path.clone(), sector)),
             );
         }
-        places.into_iter().flat_map(|(path, sector)| {
-            [StoreCondition::Open, StoreCondition::Closed, StoreCondition::Dropped].map(|when| Self {
-                path: path.clone(),
-                sector,
-                when,
-            })
-        })
+        let case = |(path, sector), when| Self { path, sector, when };
+        let in_service = [StoreCondition::Open, StoreCondition::Closed, StoreCondition::Dropped];
+        let cases = places
+            .clone()
+            .into_iter()
+            .flat_map(move |place| in_service.map(|when| case(place.clone(), when)));
+        cases.chain(places.into_iter().map(move |place| case(place, StoreCondition::Degraded)))
     }
 
     pub(super) fn judge(&self, mode: MirrorMode, side: Side) -> Judged {
@@ -233,6 +248,10 @@ impl MemberCorruption {
         let harm = || harm(&disk, &at(side, &self.path), self.sector);
         if self.when == StoreCondition::Open {
             harm();
+        } else if self.when == StoreCondition::Degraded {
+            degrade(&disk, &engine, side.other())?;
+            harm();
+            must("resync", engine.resync())?;
         } else {
             if self.when == StoreCondition::Closed {
                 must("close", engine.close())?

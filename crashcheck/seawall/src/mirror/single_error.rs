@@ -11,7 +11,7 @@ use seawall::{MirrorMode, Side};
 
 use super::crashes::EIO;
 use super::member_dir::at;
-use super::member_faults::{harm, paired};
+use super::member_faults::{degrade, harm, paired};
 use super::workload::{Judged, OPERATIONS, Pair, ensure, joined, must, open_calmly, side_of};
 use crate::execute::create_options;
 
@@ -55,11 +55,7 @@ pub(super) fn judge(failing: usize) -> Judged<usize> {
     }
     // The first member is degraded, and has the only copy of the chunk.
     let raw: &crashcheck_core::disk::Disk = &disk;
-    disk.set_faults(Some(Arc::new(|call: &Call| {
-        call.path.starts_with(&at(Side::First, "")).then_some(Fault::Errno(EIO))
-    })));
-    ensure(engine.resync().is_err(), "P33", || "a resync of a dead member succeeded".into())?;
-    disk.set_faults(None);
+    degrade(&disk, &engine, Side::First)?;
     harm(raw, &at(Side::Second, chunk), None);
     must("a lost chunk", raw.sync_dir(&at(Side::Second, "snapshots")))?;
     // The store stops if its last member cannot record its role.

@@ -84,6 +84,17 @@ impl<V: Vfs> Dir<V> {
         lock(&self.written).iter().any(|(handle, name)| name == path && handle.strong_count() > 0)
     }
 
+    /// Opens a file for reading. One that was deleted from outside can still be read while it is open for writing.
+    pub(crate) fn open_to_copy(&self, path: &str) -> io::Result<Arc<V::File>> {
+        self.vfs.open(path, Access::Again).map(Arc::new).or_else(|e| {
+            let written = lock(&self.written).clone();
+            let mut handles =
+                written.iter().filter(|(_, name)| name == path && e.kind() == ErrorKind::NotFound);
+            let file = handles.find_map(|(handle, _)| handle.upgrade()?.open_on(self));
+            file.ok_or(e)
+        })
+    }
+
     pub(crate) fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         self.keep_by_copy(from)?;
         self.keep_by_rename(to)?;

@@ -32,10 +32,22 @@ fn files(disk: &MemVfs) -> [String; 3] {
     [".seg", ".chunk", ".manifest"].map(|suffix| names_ending(&disk.image(), suffix).remove(0))
 }
 
+/// The vote that the degraded member misses.
+fn vote() -> Vote {
+    Vote::new(2, 0, *b"me")
+}
+
 fn degrade(disks: &[MemVfs; 2], engine: &Pair, side: Side) {
     kill(&disks[side]);
-    engine.save_vote(GROUP, Vote::new(2, 0, *b"me")).unwrap();
+    engine.save_vote(GROUP, vote()).unwrap();
     disks[side].set_faults(None);
+}
+
+/// Opens the mirror, whatever it has to repair.
+fn reopen(disks: &[MemVfs; 2], go_on_with: Option<Side>) -> seawall::Result<Pair> {
+    let (disks, mirror) = (disks.clone(), Some(Mirror { go_on_with, ..patient(MirrorMode::Both) }));
+    let options = Options { mirror, ..driven(MirrorMode::Both) };
+    Ok(Engine::open_mirrored_in(move |side| disks[side].clone(), options)?.0)
 }
 
 fn assert_resyncs(disks: &[MemVfs; 2], engine: Pair) {
@@ -63,14 +75,65 @@ fn a_resync_restores_a_file_that_only_the_other_member_has() {
 }
 
 #[test]
+fn a_resync_restores_a_deleted_file_that_is_open_for_writing() {
+    for (side, file) in Side::BOTH.into_iter().flat_map(|side| (0..4).map(move |file| (side, file))) {
+        let (disks, engine) = filled();
+        degrade(&disks, &engine, side.other());
+        engine.enable_feature(seawall::Feature::ExactPayloads).unwrap();
+        let path =
+            [&newest_segment(&disks[side].image()), "HIGHWATER", "EVIDENCE", "IDENTITY"][file].to_owned();
+        Vfs::remove(&disks[side], &path).unwrap();
+        assert_resyncs(&disks, engine);
+        assert!(disks.iter().all(|disk| durable(disk).read(&path).is_ok()), "{path}");
+        assert_eq!(open(&disks, driven(MirrorMode::Both)).unwrap().group(GROUP).unwrap().vote, Some(vote()));
+    }
+}
+
+#[test]
+fn the_newest_frame_is_repaired_only_from_a_member_that_left_during_this_open() {
+    let (disks, engine) = filled();
+    append(&engine, 1);
+    kill(&disks[1]);
+    engine.resync().unwrap_err();
+    disks[1].set_faults(None);
+    let (path, at) = locate(&disks[0].image(), &LOG.entry(LAST + 1).data);
+    flip(&disks[0], &path, at);
+    engine.resync().unwrap();
+    engine.close().unwrap();
+    disks.iter().for_each(|disk| assert_holds(durable(disk), LAST + 1));
+
+    // The second member alone gets another entry at the same place, in an open of which the first has only the role record.
+    let copy = |disk: &MemVfs| MemVfs::from_image(disk.image());
+    let (ahead, entry) = (disks.each_ref().map(copy), LOG.entry(LAST + 2));
+    let other = seawall::Entry { id: LogId::new(LAST + 2, 2), ..entry.clone() };
+    reopen(&ahead, None).unwrap().append(GROUP, &[other]).unwrap();
+    let role = Vfs::open(&disks[0], "MIRROR", Access::ReadWrite).unwrap();
+    write_all_at::<MemVfs>(&role, &ahead[0].read("MIRROR").unwrap(), 0).unwrap();
+    let disks = [copy(&disks[0]), copy(&ahead[1])];
+    kill(&disks[1]);
+    let engine = reopen(&disks, Some(Side::First)).unwrap();
+    append(&engine, 1);
+    let (path, at) = locate(&disks[0].image(), &entry.data);
+    assert_eq!(locate(&disks[1].image(), &entry.data), (path.clone(), at));
+    flip(&disks[0], &path, at);
+    let corrupt = disks[0].read(&path).unwrap();
+    disks[1].set_faults(None);
+    engine.resync().unwrap();
+    assert!(disks[0].read(&path).unwrap() == corrupt);
+}
+
+#[test]
 fn an_outdated_identity_is_neither_used_nor_overwritten_with_a_destroyed_one() {
-    for (_, harm) in LOSSES {
+    // A file that is only removed is still open, and is restored.
+    for (_, harm) in &LOSSES[1..] {
         let (disks, engine) = filled();
         degrade(&disks, &engine, Side::Second);
         engine.enable_feature(seawall::Feature::ExactPayloads).unwrap();
         harm(&disks[0], "IDENTITY");
         let before = disks.each_ref().map(|disk| disk.read("IDENTITY").ok());
-        assert!(engine.resync().unwrap_err().to_string().contains("IDENTITY"));
+        let error = engine.resync().unwrap_err().to_string();
+        assert!(error.contains("IDENTITY") && error.contains("will not open again"), "{error}");
+
         assert_eq!(disks.each_ref().map(|disk| disk.read("IDENTITY").ok()), before);
     }
 }
@@ -108,11 +171,42 @@ fn an_open_prefers_the_member_that_has_lost_less() {
                 1 => zero(&disks[side.other()], "HIGHWATER"),
                 _ => remove(&disks[side.other()], if lost == 0 { &paths[1] } else { "EVIDENCE" }),
             }
-            let members = disks.clone();
-            let opened =
-                Engine::open_mirrored_in(move |side| members[side].clone(), driven(MirrorMode::Both));
-            assert_resyncs(&disks, opened.unwrap().0);
+            assert_resyncs(&disks, reopen(&disks, None).unwrap());
         }
+    }
+}
+
+/// The manual's procedure. It excludes the newest segment, because after a crash nothing may show that its copy is outdated.
+#[test]
+fn a_segment_that_is_copied_by_hand_restores_everything_unless_the_open_is_refused() {
+    for ((what, harm), is_outdated) in LOSSES.into_iter().flat_map(|loss| [(loss, false), (loss, true)]) {
+        let (disks, engine) = filled();
+        let path = if is_outdated { newest_segment(&disks[0].image()) } else { files(&disks[0])[0].clone() };
+        degrade(&disks, &engine, Side::Second);
+        let last = append(&engine, LAST);
+        drop(engine);
+        harm(&disks[0], &path);
+        assert!(reopen(&disks, None).is_err(), "{what}");
+        drop(Vfs::remove(&disks[0], &path));
+        let copy = Vfs::create(&disks[0], &path).unwrap();
+        write_all_at::<MemVfs>(&copy, &disks[1].read(&path).unwrap(), 0).unwrap();
+        let state = reopen(&disks, None).ok().map(|it| (append(&it, 0), it.group(GROUP).unwrap().vote));
+        assert_eq!(state, (!is_outdated).then_some((last, Some(vote()))), "{what}");
+    }
+}
+
+#[test]
+fn a_member_without_its_role_file_returns_as_a_new_disk() {
+    for (side, (what, harm)) in Side::BOTH.into_iter().flat_map(|side| LOSSES.map(|loss| (side, loss))) {
+        let (disks, engine) = filled();
+        drop(engine);
+        harm(&disks[side], "MIRROR");
+        let refusal = reopen(&disks, None).map(drop);
+        assert!(matches!(refusal, Err(Error::Mirror { fault: SideFault::Foreign, .. })), "{what}");
+        let engine = reopen(&disks, Some(side.other())).unwrap();
+        disks[side].image().files.keys().for_each(|path| Vfs::remove(&disks[side], path).unwrap());
+        engine.resync_new_disk().unwrap();
+        assert_resyncs(&disks, engine);
     }
 }
 
