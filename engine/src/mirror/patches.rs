@@ -1,8 +1,10 @@
 //! Decides which bytes of one member's file may overwrite the other's. Does no I/O.
 //!
 //! Only bytes with a valid checksum are copied, and only over bytes without one. A copy that may be older
-//! only fills gaps, because its tail may be data that a recovery has since cut off.
+//! only fills gaps, because its tail may be data that a recovery has since cut off. It may even continue
+//! differently under the same header, so the chain values must confirm its frames.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use seawall_format::checksum::{crc, seed};
@@ -76,11 +78,14 @@ fn of_segment(id: SegmentId, shape: &Shape, damaged: &[u8], other: &[u8], age: C
         return None;
     }
     parts.extend(intact_parts_of_corrupt_frames(&header, &parts, [damaged, other]));
+    let is_same_history = is_current || age == CopyAge::Prefix;
+    let shared_end =
+        || if is_same_history { usize::MAX } else { confirmed_end(&header, trailer, [damaged, other]) };
     let end = match trailer {
         Some(_) if trailer == other_trailer => usize::MAX,
-        Some(trailer) => trailer.cut as usize,
-        None if is_current || age == CopyAge::Prefix => usize::MAX,
-        None => sound.last()?.start,
+        Some(trailer) => shared_end().min(trailer.cut as usize),
+        None if is_same_history => usize::MAX,
+        None => shared_end().min(sound.last()?.start),
     };
     parts.retain(|part| {
         let next = sound.get(sound.partition_point(|sound| sound.end <= part.start));
@@ -89,6 +94,34 @@ fn of_segment(id: SegmentId, shape: &Shape, damaged: &[u8], other: &[u8], age: C
     });
     let length = is_current && trailer.is_none() && other_trailer.is_some() && damaged.len() != other.len();
     Some(Patches { parts, length })
+}
+
+/// The offset up to which the chain values in `damaged` prove that `other` was given the same frames.
+fn confirmed_end(header: &Header, trailer: Option<Trailer>, [damaged, other]: [&[u8]; 2]) -> usize {
+    // The offsets at which frames start and end, each with the chain value there.
+    let links = |bytes: &[u8]| -> Vec<(u32, u64)> {
+        let starts = (0..bytes.len()).step_by(header.unit as usize);
+        let frames = starts.filter_map(|at| frame_header(header, bytes, at));
+        frames
+            .flat_map(|it| {
+                [
+                    (it.offset.saturating_sub(if it.is_twin { it.twin } else { 0 }), it.chain),
+                    (it.offset + it.frame_len, it.chain_after()),
+                ]
+            })
+            .collect()
+    };
+    let known: BTreeSet<_> =
+        links(damaged).into_iter().map(|(_, chain)| chain).chain(trailer.map(|it| it.chain)).collect();
+    let confirmed = links(other).into_iter().filter(|(_, chain)| known.contains(chain));
+    confirmed.map(|(at, _)| at).fold(header.unit, u32::max) as usize
+}
+
+fn frame_header(header: &Header, bytes: &[u8], at: usize) -> Option<frame::Header> {
+    match frame::probe(bytes.get(at..)?, &header.place(), u32::try_from(at).ok()?) {
+        Probe::Frame(found) => Some(*found),
+        Probe::Blank | Probe::Other => None,
+    }
 }
 
 /// The record indexes, payloads and padding that are valid in `other` although their frame is not among its `valid`
@@ -100,11 +133,7 @@ fn intact_parts_of_corrupt_frames(
 ) -> Vec<Range<usize>> {
     let (place, checksums) = (header.place(), Checksums::CurrentOrLegacy);
     let (mut parts, mut at, salt) = (Vec::new(), place.unit as usize, place.salt());
-    let probe =
-        |bytes: &[u8], at: usize| match frame::probe(bytes.get(at..)?, &place, u32::try_from(at).ok()?) {
-            Probe::Frame(found) => Some(*found),
-            Probe::Blank | Probe::Other => None,
-        };
+    let probe = |bytes, at| frame_header(header, bytes, at);
     while at < other.len() {
         let Some(found) = probe(other, at).or_else(|| probe(damaged, at)) else {
             at += place.unit as usize;

@@ -18,6 +18,7 @@ use seawall::{
 use seawall_testkit::faults::{EIO, Hang, Inject, nth};
 use seawall_testkit::fixtures::{Log, flip, locate, segments_of, snapshot_content, staged};
 
+mod degraded_frames;
 mod directories;
 mod reads;
 mod resync;
@@ -50,6 +51,13 @@ fn open(disks: &[MemVfs; 2], options: Options) -> seawall::Result<Pair> {
     let (engine, report) = Engine::open_mirrored_in(move |side| disks[side].clone(), options)?;
     assert!(!report.is_alarm(), "{report}");
     Ok(engine)
+}
+
+/// Opens the mirror, whatever it has to repair.
+fn reopen(disks: &[MemVfs; 2], go_on_with: Option<Side>) -> seawall::Result<Pair> {
+    let (disks, mirror) = (disks.clone(), Some(Mirror { go_on_with, ..patient(MirrorMode::Both) }));
+    let options = Options { mirror, ..driven(MirrorMode::Both) };
+    Ok(Engine::open_mirrored_in(move |side| disks[side].clone(), options)?.0)
 }
 
 fn paired(options: Options) -> ([MemVfs; 2], Pair) {

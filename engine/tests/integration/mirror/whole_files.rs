@@ -43,13 +43,6 @@ fn degrade(disks: &[MemVfs; 2], engine: &Pair, side: Side) {
     disks[side].set_faults(None);
 }
 
-/// Opens the mirror, whatever it has to repair.
-fn reopen(disks: &[MemVfs; 2], go_on_with: Option<Side>) -> seawall::Result<Pair> {
-    let (disks, mirror) = (disks.clone(), Some(Mirror { go_on_with, ..patient(MirrorMode::Both) }));
-    let options = Options { mirror, ..driven(MirrorMode::Both) };
-    Ok(Engine::open_mirrored_in(move |side| disks[side].clone(), options)?.0)
-}
-
 fn assert_resyncs(disks: &[MemVfs; 2], engine: Pair) {
     engine.resync().unwrap();
     engine.close().unwrap();
@@ -87,39 +80,6 @@ fn a_resync_restores_a_deleted_file_that_is_open_for_writing() {
         assert!(disks.iter().all(|disk| durable(disk).read(&path).is_ok()), "{path}");
         assert_eq!(open(&disks, driven(MirrorMode::Both)).unwrap().group(GROUP).unwrap().vote, Some(vote()));
     }
-}
-
-#[test]
-fn the_newest_frame_is_repaired_only_from_a_member_that_left_during_this_open() {
-    let (disks, engine) = filled();
-    append(&engine, 1);
-    kill(&disks[1]);
-    engine.resync().unwrap_err();
-    disks[1].set_faults(None);
-    let (path, at) = locate(&disks[0].image(), &LOG.entry(LAST + 1).data);
-    flip(&disks[0], &path, at);
-    engine.resync().unwrap();
-    engine.close().unwrap();
-    disks.iter().for_each(|disk| assert_holds(durable(disk), LAST + 1));
-
-    // The second member alone gets another entry at the same place, in an open of which the first has only the role record.
-    let copy = |disk: &MemVfs| MemVfs::from_image(disk.image());
-    let (ahead, entry) = (disks.each_ref().map(copy), LOG.entry(LAST + 2));
-    let other = seawall::Entry { id: LogId::new(LAST + 2, 2), ..entry.clone() };
-    reopen(&ahead, None).unwrap().append(GROUP, &[other]).unwrap();
-    let role = Vfs::open(&disks[0], "MIRROR", Access::ReadWrite).unwrap();
-    write_all_at::<MemVfs>(&role, &ahead[0].read("MIRROR").unwrap(), 0).unwrap();
-    let disks = [copy(&disks[0]), copy(&ahead[1])];
-    kill(&disks[1]);
-    let engine = reopen(&disks, Some(Side::First)).unwrap();
-    append(&engine, 1);
-    let (path, at) = locate(&disks[0].image(), &entry.data);
-    assert_eq!(locate(&disks[1].image(), &entry.data), (path.clone(), at));
-    flip(&disks[0], &path, at);
-    let corrupt = disks[0].read(&path).unwrap();
-    disks[1].set_faults(None);
-    engine.resync().unwrap();
-    assert!(disks[0].read(&path).unwrap() == corrupt);
 }
 
 #[test]
