@@ -43,10 +43,12 @@ pub(crate) type Note = Box<dyn Fn(Event) -> Result<()> + Send + Sync>;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CopyAge {
     Current,
-    /// The active segment, on a member that was in service during this open. It can only lack the newest frames.
+    /// The active segment, which can only lack the newest frames.
     Prefix,
-    /// The store needs the file, and this copy may be an older version of it.
-    MaybeOutdated,
+    /// It may be an older version of the file.
+    Older,
+    /// Like `Older`, but an interrupted open may have written other frames to it under the same header.
+    MaybeDiverged,
     Unneeded,
 }
 

@@ -117,7 +117,7 @@ impl<V: Vfs> Engine<V> {
                     (it.shape, it.is_replacement, it.features, it.dictionary.is_some()) == expected
                 })
             };
-            if is_current { CopyAge::Current } else { CopyAge::MaybeOutdated }
+            if is_current { CopyAge::Current } else { CopyAge::Older }
         })
     }
 

@@ -144,7 +144,7 @@ impl<'a> Chooser<'a> {
         rollback
             .apply(&members[member], &found.dirs)
             .map_err(Error::io("roll back", "an unfinished resync"))?;
-        tracing::warn!("the {member} side of the mirror was rolled back to its state before the resync");
+        tracing::warn!("the {member} member of the mirror was rolled back to its state before the resync");
         Ok(true)
     }
 

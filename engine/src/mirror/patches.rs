@@ -1,8 +1,8 @@
 //! Decides which bytes of one member's file may overwrite the other's. Does no I/O.
 //!
 //! Only bytes with a valid checksum are copied, and only over bytes without one. A copy that may be older
-//! only fills gaps, because its tail may be data that a recovery has since cut off. It may even continue
-//! differently under the same header, so the chain values must confirm its frames.
+//! only fills gaps, because its tail may be data that a recovery has since cut off. A copy that may have
+//! diverged supplies only the frames that the chain values confirm.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -56,7 +56,7 @@ fn holds(name: FileName, shape: &Shape, bytes: &[u8]) -> bool {
     }
 }
 
-pub(super) fn header_of(id: SegmentId, shape: &Shape, bytes: &[u8]) -> Option<Header> {
+fn header_of(id: SegmentId, shape: &Shape, bytes: &[u8]) -> Option<Header> {
     match Header::decode(bytes.get(..shape.unit as usize)?, id, &shape.identity) {
         HeaderFact::Ours(header) if header.unit == shape.unit => Some(header),
         _ => None,
@@ -78,15 +78,18 @@ fn of_segment(id: SegmentId, shape: &Shape, damaged: &[u8], other: &[u8], age: C
         return None;
     }
     parts.extend(intact_parts_of_corrupt_frames(&header, &parts, [damaged, other]));
-    let is_same_history = is_current || age == CopyAge::Prefix;
-    let shared_end =
-        || if is_same_history { usize::MAX } else { confirmed_end(&header, trailer, [damaged, other]) };
     let end = match trailer {
-        Some(_) if trailer == other_trailer => usize::MAX,
-        Some(trailer) => shared_end().min(trailer.cut as usize),
-        None if is_same_history => usize::MAX,
-        None => shared_end().min(sound.last()?.start),
+        Some(_) if trailer == other_trailer => None,
+        Some(trailer) => Some(trailer.cut as usize),
+        None if is_current || age == CopyAge::Prefix => None,
+        None => Some(sound.last()?.start),
     };
+    let end = end.map_or(usize::MAX, |end| match age {
+        CopyAge::Current | CopyAge::Prefix | CopyAge::Older => end,
+        CopyAge::MaybeDiverged | CopyAge::Unneeded => {
+            end.min(confirmed_end(&header, trailer, [damaged, other]))
+        }
+    });
     parts.retain(|part| {
         let next = sound.get(sound.partition_point(|sound| sound.end <= part.start));
         let is_other = damaged.get(part.clone()) != other.get(part.clone());
@@ -226,6 +229,6 @@ mod tests {
         let (footer, _) = Footer::default().encode(&header.place(), &ending, 512);
         let (damaged, older) = ([vec![0xff; 512], footer].concat(), [header.encode(), vec![0; 512]].concat());
         let healed = |age| patches(&file_name(header.segment), &shape, &damaged, &older, age).parts.len();
-        assert_eq!([CopyAge::Current, CopyAge::Prefix, CopyAge::MaybeOutdated].map(healed), [1, 0, 0]);
+        assert_eq!([CopyAge::Current, CopyAge::Prefix, CopyAge::Older].map(healed), [1, 0, 0]);
     }
 }

@@ -158,7 +158,7 @@ impl PlannedRepair {
 pub(crate) fn read_repaired<V: Vfs>(vfs: &V, members: &[V], path: &str, shape: &Shape) -> Option<Vec<u8>> {
     let (mut bytes, mut is_repaired) = (read(vfs, path, shape, false).ok()?.1, false);
     for (_, other) in members.iter().filter_map(|member| read(member, path, shape, false).ok()) {
-        let found = patches(path, shape, &bytes, &other, CopyAge::MaybeOutdated);
+        let found = patches(path, shape, &bytes, &other, CopyAge::Older);
         for part in found.parts {
             bytes.resize(if found.length { other.len() } else { bytes.len().max(part.end) }, 0);
             bytes[part.clone()].copy_from_slice(&other[part]);
@@ -177,7 +177,7 @@ fn planned_repairs<V: Vfs>(
     in_step: bool,
 ) -> impl Iterator<Item = PlannedRepair> {
     let files = tree(&members[member]).unwrap_or_default().files;
-    let age = if in_step { CopyAge::Current } else { CopyAge::MaybeOutdated };
+    let age = if in_step { CopyAge::Current } else { CopyAge::MaybeDiverged };
     files.into_iter().filter(|file| file != identity::NAME).filter_map(move |file| {
         let [damaged, other] =
             [member, member.other()].map(|member| read(&members[member], &file, shape, false).ok());
@@ -247,9 +247,8 @@ impl<V: Vfs> MirrorWorker<V> {
         let damaged = read(member);
         caught_up(member.other())?;
         let age = if in_step { CopyAge::Current } else { (self.age_of)(path, &other) };
-        // An interrupted open may have started a segment with the same header on that member alone.
-        let may_differ = age == CopyAge::Prefix && donor == Donor::LeftBeforeOpen;
-        let age = if may_differ { CopyAge::MaybeOutdated } else { age };
+        let may_differ = donor == Donor::LeftBeforeOpen && matches!(age, CopyAge::Prefix | CopyAge::Older);
+        let age = if may_differ { CopyAge::MaybeDiverged } else { age };
         let is_last_copy = !in_step && age == CopyAge::Current;
         let plan = |own: &[u8]| PlannedRepair::of(member, path, &self.shape, [own, &other], age);
         let damaged = match damaged {

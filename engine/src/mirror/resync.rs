@@ -8,7 +8,6 @@
 //! can be rolled back until it is in service (see `rollback`). A directory without this store's badge is
 //! written only if the application asks for that.
 
-use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -18,7 +17,7 @@ use seawall_format::segment::parse_name;
 
 use super::choose::outdates;
 use super::claim::{Tree, bind, claim, has_store_files, is_set_aside, tree};
-use super::patches::header_of;
+use super::patches::patches;
 use super::repair::{Donor, read_up_to};
 use super::{CopyAge, MirrorWorker};
 use crate::metadata::{identity, quarantine};
@@ -54,11 +53,19 @@ impl<V: Vfs> MirrorWorker<V> {
         })?;
         // Repair the other member from this one before it is overwritten.
         let files = stream.ask(member, |dir| tree(&dir.vfs))?.files;
-        failpoint!(MirrorCopiesRot, let files = BTreeSet::<String>::new());
+        failpoint!(MirrorCopiesRot, let files = std::collections::BTreeSet::<String>::new());
         let has_served = found.generation > self.opened_at && found.role != Role::Copy;
         let donor = if has_served { Donor::LeftSinceOpen } else { Donor::LeftBeforeOpen };
-        files.iter().try_for_each(|path| self.heal(member.other(), path, donor).map(drop))?;
-        self.protect_last_copies(member, &files)?;
+        for path in files {
+            if !self.heal(member.other(), &path, donor)? && parse_name(&path).is_some() {
+                self.quarantine_last_copy(member, path)?;
+            }
+        }
+        if identity::from_bytes(&self.read_copy(member.other(), identity::NAME)?).is_err() {
+            let why =
+                "neither member has a current IDENTITY, so the store will not open again: replace the node";
+            return Err(io::Error::other(why));
+        }
         self.become_copy(found, badge)?;
         let weak = Arc::downgrade(stream);
         stream.ask(member.other(), move |dir| {
@@ -77,32 +84,29 @@ impl<V: Vfs> MirrorWorker<V> {
         stream.ask(member, |_| Ok(()))
     }
 
-    /// Protects those of a member's `files` that the other has lost entirely, and that were too old to repair it.
-    fn protect_last_copies(&self, member: Side, files: &BTreeSet<String>) -> io::Result<()> {
-        let source = self.stream.dir(member.other());
-        let start_of = |path: &str, len| match source.open_to_copy(path) {
+    /// A member's copy of a segment or the identity. It is empty if the file is missing.
+    fn read_copy(&self, member: Side, path: &str) -> io::Result<Vec<u8>> {
+        let most = if path == identity::NAME { identity::FILE_LEN as u64 } else { self.shape.longest() + 1 };
+        match self.stream.dir(member).open_to_copy(path) {
             Err(e) if e.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-            file => read_up_to(&*file?, 0, len),
-        };
-        if identity::from_bytes(&start_of(identity::NAME, identity::FILE_LEN)?).is_err() {
-            let why =
-                "neither member has a current IDENTITY, so the store will not open again: replace the node";
-            return Err(io::Error::other(why));
+            Err(e) => Err(e),
+            Ok(file) => read_up_to(&*file, 0, usize::try_from(file.len()?.min(most)).expect("64-bit")),
         }
-        for (id, path) in files.iter().filter_map(|path| Some((parse_name(path)?, path.clone()))) {
-            let head = start_of(&path, self.shape.unit as usize)?;
-            if header_of(id, &self.shape, &head).is_none() && (self.age_of)(&path, &head) != CopyAge::Unneeded
-            {
-                let keep = move |dir: &Dir<V>| {
-                    let file = dir.vfs.open(&path, Access::Again)?;
-                    let name = format!("{member}/{path}");
-                    quarantine::keep(&dir.vfs, &name, &file, 0..u64::MAX).map_err(io::Error::other)
-                };
-                let copy = self.stream.ask(member, keep)?;
-                tracing::error!(
-                    "a segment is lost; the {member} side of the mirror keeps an older copy as {copy}"
-                );
-            }
+    }
+
+    /// Keeps a member's copy of a segment if it has valid bytes that the other lacks, and that were not safe to repair it with.
+    fn quarantine_last_copy(&self, member: Side, path: String) -> io::Result<()> {
+        let (older, newer) =
+            (self.read_copy(member, &path).unwrap_or_default(), self.read_copy(member.other(), &path)?);
+        let has_more = !patches(&path, &self.shape, &newer, &older, CopyAge::Current).parts.is_empty();
+        if has_more && (self.age_of)(&path, &older) != CopyAge::Unneeded {
+            let copy = self.stream.ask(member, move |dir| {
+                let (file, name) = (dir.vfs.open(&path, Access::Again)?, format!("{member}/{path}"));
+                quarantine::keep(&dir.vfs, &name, &file, 0..u64::MAX).map_err(io::Error::other)
+            })?;
+            tracing::error!(
+                "a segment may be corrupt or lost; the {member} member of the mirror keeps an older copy as {copy}"
+            );
         }
         Ok(())
     }

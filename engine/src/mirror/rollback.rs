@@ -25,7 +25,7 @@ impl<V: Vfs> MirrorWorker<V> {
         let member = copy.side;
         if self.was_tried.swap(true, Ordering::Relaxed) && self.is_full() && self.fits_only_once(member)? {
             tracing::warn!(
-                "the {member} side of the mirror is too full to keep its previous state during the resync"
+                "the {member} member of the mirror is too full to keep its previous state during the resync"
             );
             return self.stream.ask(member, move |dir| discard_all(dir).and_then(|()| dir.write_role(&copy)));
         }

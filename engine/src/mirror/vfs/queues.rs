@@ -257,7 +257,7 @@ impl<V: Vfs> MemberQueues<V> {
         if was == Phase::Out || !self.is_in(other) {
             return;
         }
-        tracing::warn!(target: "seawall::vfs::mirrored::lanes", "the {member} side of the mirror {fault}");
+        tracing::warn!(target: "seawall::vfs::mirrored::lanes", "the {member} member of the mirror {fault}");
         let lane = &mut self.queues[member];
         (lane.phase, lane.fault, lane.bytes) = (Phase::Out, fault, 0);
         if self.queues[other].is_halted() {

@@ -24,6 +24,28 @@ fn a_member_that_left_during_this_open_repairs_the_newest_frame() {
 }
 
 #[test]
+fn a_frame_that_no_later_one_confirms_is_repaired_or_quarantined() {
+    for is_restarted in [false, true] {
+        let (disks, mut engine) = paired(driven(MirrorMode::Both));
+        append(&engine, 2);
+        kill(&disks[1]);
+        append(&engine, 60);
+        if is_restarted {
+            engine.close().unwrap();
+            engine = reopen(&disks, None).unwrap();
+        }
+        // Zero the frame of the second member's last entry and the next one, with their headers.
+        let [(path, from), (_, to)] = [1, 3].map(|index| locate(&disks[0].image(), &LOG.entry(index).data));
+        let file = Vfs::open(&disks[0], &path, Access::ReadWrite).unwrap();
+        write_all_at::<MemVfs>(&file, &vec![0; to - from], (from + LOG.entry(1).data.len()) as u64).unwrap();
+        disks[1].set_faults(None);
+        engine.resync().unwrap();
+        let (found, _) = locate(&disks[1].durable_image(), &LOG.entry(2).data);
+        assert_eq!(found.starts_with("quarantine"), is_restarted, "{found}");
+    }
+}
+
+#[test]
 fn a_member_that_ran_ahead_does_not_supply_its_own_frames() {
     for (entries, is_restarted) in [(1, false), (2, false), (2, true)] {
         let (disks, engine) = paired(driven(MirrorMode::Both));
