@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::Ordering;
 
-use seawall_format::mirror::{Badge, Journal, Role};
+use seawall_format::mirror::{Badge, JOURNAL, Journal, Role};
 use seawall_format::segment::is_spare;
 
 use super::MirrorWorker;
@@ -90,6 +90,10 @@ fn record<V: Vfs>(dir: &Dir<V>, found: &Badge, copy: &Badge) -> io::Result<()> {
         sync_dirs(vfs, &present.dirs)?;
         earlier.files
     } else {
+        if present.kept.contains(JOURNAL) {
+            // After a failed sync, the badge that ends that journal may exist only in the page cache.
+            dir.write_role(found)?;
+        }
         discard_all(dir)?;
         if found.role == Role::Copy {
             // It was never complete, or has already dropped its previous state.

@@ -112,6 +112,17 @@ fn a_member_is_usable_after_a_crash_at_any_step_of_its_resync() {
 }
 
 #[test]
+fn a_member_is_usable_if_the_role_record_that_ends_its_resync_is_not_durable() {
+    let (disks, engine, last) = crashed(MirrorMode::Both, Side::Second);
+    engine.maintain().unwrap();
+    disks[1].fail(Fault::FailSync(SyncFailure::KeptClean), |call| {
+        call.kind == CallKind::SyncData && call.path == "MIRROR"
+    });
+    (0..2).for_each(|_| _ = engine.resync().unwrap_err());
+    assert_usable(&durable(&disks[1]), Side::Second, last, "after two attempts");
+}
+
+#[test]
 fn a_rollback_survives_a_crash_at_any_step() {
     let (disks, engine, last) = crashed(MirrorMode::Both, Side::Second);
     for _ in 0..3 {
