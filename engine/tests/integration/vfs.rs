@@ -380,6 +380,16 @@ fn a_size_update_lost_by_a_failed_sync_hides_the_appended_bytes() {
 }
 
 #[test]
+fn a_size_change_does_not_write_the_data_that_a_failed_sync_lost() {
+    let (vfs, file) = disk_with(&[1; 10]);
+    fail_next(&vfs, CallKind::SyncAll, Fault::FailSync(SyncFailure::KeptClean));
+    write_all_at::<MemVfs>(&file, &[2; 10], 0).unwrap();
+    file.sync_all().unwrap_err();
+    file.set_len(9).and_then(|()| file.sync_all()).unwrap();
+    assert_eq!(durable(&vfs), [1; 9]);
+}
+
+#[test]
 fn directory_entries_are_durable_after_a_directory_sync() {
     let vfs = MemVfs::new();
     vfs.track();

@@ -117,7 +117,10 @@ impl Inode {
             let kept = self.kept.get_or_insert_with(|| self.live.clone());
             self.len_dirty = true;
             // Dirty the page that contains the new end, and the truncated pages that have data on disk.
-            let cut = page_at(len)..old_end;
+            // As in a trace's crash states, that does not bring back data that a failed sync has lost.
+            let last = page_at(len);
+            let is_lost = self.errors > 0 && last < end && kept.pages.get(last) != self.live.pages.get(last);
+            let cut = if is_lost { end } else { last }..old_end;
             self.dirty.extend(cut.clone().take(1));
             self.dirty.extend(kept.pages.from(cut.start).map(|(page, _)| page).take_while(|p| *p < cut.end));
         }
