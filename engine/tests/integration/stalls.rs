@@ -1,13 +1,13 @@
 //! A hung fsync blocks only the callers that wait for durability.
 
-use std::sync::{Arc, Condvar, Mutex, mpsc};
+use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, Instant};
 
 use seawall::vfs::mem::{Call, CallKind, MemVfs};
 use seawall::{
     Digest, Driver, Engine, Entry, Error, Index, LogId, Options, Outcome, Term, Ticket, Vote, WriteBatch,
 };
-use seawall_testkit::faults::{EIO, Inject};
+use seawall_testkit::faults::{EIO, Hang, Inject, nth};
 use seawall_testkit::fixtures::{
     G, Log, OTHER, aligned_segments_of, compact_to, corrupt, submit, with_group, without_threads,
 };
@@ -15,85 +15,33 @@ use seawall_testkit::fixtures::{
 /// How long a caller may wait before it counts as hung.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Selects the call that stalls, and records it.
-#[derive(Default)]
-struct State {
-    /// The sync that stalls, counted from the next one on.
-    nth: Option<u32>,
-    /// Whether writes are counted too.
-    writes: bool,
-    /// The file or directory whose call is stalled.
-    held: Option<String>,
-    done: bool,
+fn is_sync(call: &Call) -> bool {
+    matches!(call.kind, CallKind::SyncData | CallKind::SyncAll | CallKind::SyncDir)
 }
 
-/// A simulated disk on which one fsync hangs until the test releases it.
-#[derive(Clone, Default)]
-struct Stalls {
-    disk: MemVfs,
-    state: Arc<(Mutex<State>, Condvar)>,
+fn is_write_or_sync(call: &Call) -> bool {
+    call.kind == CallKind::Write || is_sync(call)
 }
 
-impl Stalls {
-    fn new() -> Self {
-        let stalls = Self::default();
-        let state = stalls.state.clone();
-        stalls.disk.watch(move |call| match call.kind {
-            CallKind::SyncDir => pass(&state, "the directory"),
-            CallKind::SyncData | CallKind::SyncAll => pass(&state, &call.path),
-            CallKind::Write if state.0.lock().unwrap().writes => pass(&state, &call.path),
-            _ => {}
-        });
-        stalls
-    }
-
-    /// The n-th sync from now on stalls.
-    fn arm(&self, nth: u32) {
-        *self.state.0.lock().unwrap() = State { nth: Some(nth), ..State::default() };
-    }
-
-    /// Waits until a call stalls and returns its path, or `None` if the operation finishes first.
-    fn held(&self) -> Option<String> {
-        let (state, changed) = &*self.state;
-        let state = changed.wait_while(state.lock().unwrap(), |state| state.held.is_none() && !state.done);
-        state.unwrap().held.clone()
-    }
-
-    fn let_go(&self) {
-        *self.state.0.lock().unwrap() = State::default();
-        self.state.1.notify_all();
-    }
-
-    fn say_done(&self) {
-        self.state.0.lock().unwrap().done = true;
-        self.state.1.notify_all();
-    }
-}
-
-fn pass((state, changed): &(Mutex<State>, Condvar), what: &str) {
-    let mut state = state.lock().unwrap();
-    let Some(nth) = &mut state.nth else { return };
-    *nth -= 1;
-    if *nth == 0 {
-        state.nth = None;
-        state.held = Some(what.into());
-        changed.notify_all();
-        drop(changed.wait_while(state, |state| state.held.is_some()).unwrap());
-    }
+/// Blocks the `n`-th of the selected calls, counting from 0. The receiver gets the name of that call's file, or is
+/// disconnected if the injector is removed first.
+fn hang_nth(disk: &MemVfs, n: u64, which: fn(&Call) -> bool) -> (Hang, mpsc::Receiver<String>) {
+    let (is_nth, (sender, file)) = (nth(n, which), mpsc::channel());
+    let hang = disk.hang(move |call| {
+        let name = if call.kind == CallKind::SyncDir { "the directory" } else { &call.path };
+        is_nth(call) && sender.send(name.to_owned()).is_ok()
+    });
+    (hang, file)
 }
 
 const LOG: Log = Log::text(1000);
 
 /// A store of small segments with 300 entries of one group, an entry of another, and a snapshot.
-fn started(driver: Driver) -> (Stalls, Engine<MemVfs>) {
-    let vfs = Stalls::new();
-    let create = aligned_segments_of(64 << 10);
-    Engine::create_in(&vfs.disk, &create).unwrap();
-    let (engine, _) = Engine::open_in(vfs.disk.clone(), Options { driver, ..Options::default() }).unwrap();
-    for group in [G, OTHER] {
-        engine.create_group(group).unwrap();
-        LOG.of(group).append(&engine, 1..=1);
-    }
+fn started(driver: Driver) -> (MemVfs, Engine<MemVfs>) {
+    let (vfs, engine) = with_group(&aligned_segments_of(64 << 10), Options { driver, ..Options::default() });
+    LOG.append(&engine, 1..=1);
+    engine.create_group(OTHER).unwrap();
+    LOG.of(OTHER).append(&engine, 1..=1);
     LOG.append(&engine, 2..=300);
     engine.snapshot_writer(OTHER, LogId::new(1, 1), b"").unwrap().publish().unwrap();
     engine.maintain().unwrap();
@@ -121,22 +69,22 @@ fn look(engine: &Engine<MemVfs>) {
 /// accepts the stalled file, a vote must become durable too. Returns the files that stalled.
 fn check(
     driver: Driver,
-    before: impl Fn(&Stalls, &Engine<MemVfs>),
+    before: impl Fn(&MemVfs, &Engine<MemVfs>),
     act: impl Fn(&Engine<MemVfs>) + Sync,
     beside: impl Fn(&str) -> bool,
 ) -> Vec<String> {
     let mut stalled = Vec::new();
-    for nth in 1.. {
+    for n in 0.. {
         let (vfs, engine) = started(driver);
         before(&vfs, &engine);
-        vfs.arm(nth);
+        let (hang, file) = hang_nth(&vfs, n, is_sync);
         let more = std::thread::scope(|scope| {
-            let (act, engine, vfs) = (&act, &engine, &vfs);
-            scope.spawn(move || {
+            let engine = &engine;
+            scope.spawn(|| {
                 act(engine);
-                vfs.say_done();
+                vfs.set_faults(None);
             });
-            let Some(what) = vfs.held() else { return false };
+            let Ok(what) = file.recv() else { return false };
             let votes = beside(&what);
             let (done, wait) = mpsc::channel();
             scope.spawn(move || {
@@ -147,12 +95,11 @@ fn check(
                 done.send(()).unwrap();
             });
             let seen = wait.recv_timeout(PATIENCE);
-            vfs.let_go();
-            assert!(seen.is_ok(), "a caller is blocked by sync {nth} of {what}");
+            drop(hang);
+            assert!(seen.is_ok(), "a caller is blocked by sync {n} of {what}");
             stalled.push(what);
             true
         });
-        vfs.let_go();
         engine.close().unwrap();
         if !more {
             break;
@@ -161,26 +108,26 @@ fn check(
     stalled
 }
 
-fn nothing(_: &Stalls, _: &Engine<MemVfs>) {}
+fn nothing(_: &MemVfs, _: &Engine<MemVfs>) {}
 
 /// Stalls each write and fsync of a few frames and a rotation in turn. The application is notified and abandons the store.
 /// Once the stalled call has returned, it finds all acknowledged data.
 #[test]
 fn a_store_on_a_hung_disk_can_be_abandoned_and_reopened() {
     let mut stalled = Vec::new();
-    for nth in 1.. {
+    for n in 0.. {
         let (vfs, engine) = started(Driver::Caller);
         let told = listen(&engine);
         let tickets: Vec<_> = (301..=400).map(|index| engine.write(LOG.batch([index])).unwrap()).collect();
-        let (last, stalls) = (engine.write(WriteBatch::new()).unwrap(), vfs.clone());
+        let (last, disk) = (engine.write(WriteBatch::new()).unwrap(), vfs.clone());
         // Not earlier, because the submitting thread preallocates segments itself.
-        *vfs.state.0.lock().unwrap() = State { nth: Some(nth), writes: true, ..State::default() };
+        let (hang, file) = hang_nth(&vfs, n, is_write_or_sync);
         let waiting = std::thread::spawn(move || {
             let outcomes: Vec<_> = tickets.iter().map(Ticket::wait).collect();
-            stalls.say_done();
+            disk.set_faults(None);
             outcomes
         });
-        let Some(what) = vfs.held() else {
+        let Ok(what) = file.recv() else {
             assert!(waiting.join().unwrap().iter().all(|outcome| *outcome == Outcome::Durable));
             break;
         };
@@ -191,9 +138,9 @@ fn a_store_on_a_hung_disk_can_be_abandoned_and_reopened() {
         engine.abandon();
         assert!(last.wait_for(PATIENCE).is_some_and(|outcome| outcome != Outcome::Durable));
         drop((engine, last));
-        let open = || Engine::open_in(vfs.disk.clone(), without_threads());
+        let open = || Engine::open_in(vfs.clone(), without_threads());
         assert!(matches!(open(), Err(Error::Locked)));
-        vfs.let_go();
+        drop(hang);
         let outcomes = waiting.join().unwrap();
         let durable = outcomes.iter().take_while(|outcome| **outcome == Outcome::Durable).count() as u64;
         assert!(outcomes[durable as usize..].iter().all(|outcome| *outcome != Outcome::Durable));
@@ -238,7 +185,7 @@ fn two_concurrent_hung_syncs_are_both_reported() {
 fn a_wait_for_a_hung_preallocation_is_reported_and_ended_by_abandon() {
     let (vfs, engine) = started(Driver::Caller);
     let prepares = |call: &Call| call.kind == CallKind::Write && call.path.starts_with("spare-");
-    let (stalled, told) = (vfs.disk.hang(prepares), listen(&engine));
+    let (stalled, told) = (vfs.hang(prepares), listen(&engine));
     let (done, answered) = mpsc::channel();
     std::thread::scope(|scope| {
         let engine = &engine;
@@ -296,7 +243,7 @@ fn abandon_wakes_a_blocked_submitter() {
         compact_to(&engine, G, LogId::new(150, 1));
         LOG.append(&engine, 301..=300 + before);
         engine.maintain().unwrap();
-        let (stalled, told) = (vfs.disk.hang(|_| true), listen(&engine));
+        let (stalled, told) = (vfs.hang(|_| true), listen(&engine));
         let (done, answered) = mpsc::channel();
         std::thread::scope(|scope| {
             let engine = &engine;
@@ -374,12 +321,12 @@ fn abandon_wakes_a_repair_that_waits_for_a_hung_write() {
     // The repair of an entry in the active segment must seal it, so it waits for the write.
     let victim = Entry::command(301, 1, *b"an entry in the active segment");
     engine.append(G, std::slice::from_ref(&victim)).unwrap();
-    corrupt(&vfs.disk, &victim.data);
+    corrupt(&vfs, &victim.data);
     let ticket = engine.write(LOG.batch([302])).unwrap();
-    *vfs.state.0.lock().unwrap() = State { nth: Some(1), writes: true, ..State::default() };
+    let hang = vfs.hang(nth(0, is_write_or_sync));
     std::thread::scope(|scope| {
         let writes = scope.spawn(move || ticket.wait());
-        assert!(vfs.held().is_some());
+        assert!(hang.wait());
         let (done, wait) = mpsc::channel();
         let engine = &engine;
         scope.spawn(move || done.send(engine.repair(G, &victim)).unwrap());
@@ -387,7 +334,7 @@ fn abandon_wakes_a_repair_that_waits_for_a_hung_write() {
         std::thread::yield_now();
         engine.abandon();
         let answered = wait.recv_timeout(PATIENCE);
-        vfs.let_go();
+        drop(hang);
         assert!(matches!(answered, Ok(Err(Error::Poisoned { .. }))), "{answered:?}");
         assert_ne!(writes.join().unwrap(), Outcome::Durable);
     });
@@ -396,7 +343,7 @@ fn abandon_wakes_a_repair_that_waits_for_a_hung_write() {
 #[test]
 fn abandon_on_stall_poisons_the_store_when_a_sync_hangs() {
     let (vfs, engine) = started(Driver::Threads);
-    let stalled = vfs.disk.hang(|call| call.kind == CallKind::SyncData);
+    let stalled = vfs.hang(|call| call.kind == CallKind::SyncData);
     let (tell, told) = mpsc::channel();
     engine.abandon_on_stall(Duration::from_millis(1), move |since| tell.send(since).unwrap()).unwrap();
     let ticket = submit(&engine, WriteBatch::new().vote(OTHER, Vote::new(9, 9, *b"in doubt")));
@@ -411,7 +358,7 @@ fn abandon_on_stall_poisons_the_store_when_a_sync_hangs() {
 #[test]
 fn abandon_on_stall_also_applies_during_close() {
     let (vfs, engine) = started(Driver::Caller);
-    let stalled = vfs.disk.hang(|call| call.kind == CallKind::SyncData);
+    let stalled = vfs.hang(|call| call.kind == CallKind::SyncData);
     let ticket = submit(&engine, WriteBatch::new().vote(OTHER, Vote::new(9, 9, *b"in doubt")));
     let (tell, told) = mpsc::channel();
     engine.abandon_on_stall(Duration::from_millis(1), move |since| tell.send(since).unwrap()).unwrap();
@@ -431,7 +378,7 @@ fn closing_an_abandoned_store_fails_and_is_not_a_clean_shutdown() {
     let (vfs, engine) = started(Driver::Caller);
     engine.abandon();
     assert!(matches!(engine.close(), Err(Error::Poisoned { .. })));
-    let (_, report) = Engine::open_in(vfs.disk, Options::default()).unwrap();
+    let (_, report) = Engine::open_in(vfs, Options::default()).unwrap();
     assert!(!report.clean && !report.is_alarm(), "{report}");
 }
 
@@ -440,12 +387,12 @@ fn closing_an_abandoned_store_fails_and_is_not_a_clean_shutdown() {
 fn a_snapshot_rejected_by_an_abandoned_store_is_removed_by_the_next_open() {
     let (vfs, engine) = started(Driver::Caller);
     let writer = engine.snapshot_writer(G, LogId::new(300, 1), b"").unwrap();
-    let removed = vfs.disk.calls(|call| call.kind == CallKind::Remove && call.path.starts_with("snapshots/"));
+    let removed = vfs.calls(|call| call.kind == CallKind::Remove && call.path.starts_with("snapshots/"));
     engine.abandon();
     assert!(matches!(writer.publish(), Err(Error::Poisoned { .. })));
     assert_eq!(removed.try_iter().count(), 0);
     drop(engine);
-    Engine::open_in(vfs.disk, without_threads()).unwrap();
+    Engine::open_in(vfs, without_threads()).unwrap();
     assert_eq!(removed.try_iter().count(), 1);
 }
 
@@ -454,7 +401,7 @@ fn a_snapshot_rejected_by_an_abandoned_store_is_removed_by_the_next_open() {
 fn a_failed_write_or_sync_is_not_a_stall() {
     for kind in [CallKind::Write, CallKind::SyncData] {
         let (vfs, engine) = started(Driver::Caller);
-        vfs.disk.fail(EIO, move |call| call.kind == kind);
+        vfs.fail(EIO, move |call| call.kind == kind);
         assert!(engine.append(G, &[LOG.entry(301)]).is_err());
         assert_eq!(engine.status().stalled, None);
     }
@@ -479,7 +426,7 @@ fn a_stall_with_background_threads_blocks_neither_reads_nor_submissions() {
 
 #[test]
 fn stalled_recycling_does_not_block_votes() {
-    let snapshot = |_: &Stalls, engine: &Engine<_>| {
+    let snapshot = |_: &MemVfs, engine: &Engine<_>| {
         engine.record_external_snapshot(G, LogId::new(150, 1), Digest([1; 32])).unwrap();
     };
     let compact = |engine: &Engine<_>| engine.compact_prefix(G, Index(150)).unwrap();
@@ -490,7 +437,7 @@ fn stalled_recycling_does_not_block_votes() {
 #[test]
 fn a_stalled_repair_does_not_block_reads() {
     let act = |engine: &Engine<_>| assert!(engine.repair(G, &LOG.entry(150)).unwrap());
-    let stalled = check(Driver::Caller, |vfs, _| corrupt(&vfs.disk, &LOG.entry(150).data), act, |_| false);
+    let stalled = check(Driver::Caller, |vfs, _| corrupt(vfs, &LOG.entry(150).data), act, |_| false);
     for what in ["EVIDENCE", "repair.new", "the directory"] {
         assert!(stalled.iter().any(|stalled| stalled == what), "{stalled:?}");
     }
@@ -499,14 +446,14 @@ fn a_stalled_repair_does_not_block_reads() {
 #[test]
 fn a_scrub_stalled_on_the_audit_log_does_not_block_votes() {
     let act = |engine: &Engine<_>| assert_eq!(engine.scrub(u64::MAX).unwrap().lost.len(), 1);
-    let stalled = check(Driver::Caller, |vfs, _| corrupt(&vfs.disk, &LOG.entry(150).data), act, |_| true);
+    let stalled = check(Driver::Caller, |vfs, _| corrupt(vfs, &LOG.entry(150).data), act, |_| true);
     assert!(stalled.iter().any(|what| what == "EVIDENCE"), "{stalled:?}");
 }
 
 #[test]
 fn the_status_has_the_age_of_the_oldest_record_that_is_not_durable() {
     let (_, engine) = with_group(&aligned_segments_of(64 << 10), without_threads());
-    let submit = |index| engine.write(WriteBatch::new().append(G, LOG.entry(index)).clone()).unwrap();
+    let submit = |index| engine.write(LOG.batch([index])).unwrap();
     for first in [1, 3] {
         assert_eq!(engine.status().in_flight_age, None);
         let (before, _older, after) = (Instant::now(), submit(first), Instant::now());
