@@ -3,18 +3,18 @@
 #![expect(unsafe_code, reason = "an allocator that counts is unsafe by nature")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 
 use seawall::internals::{Window, read_trailer, scan};
-use seawall::vfs::mem::{CallKind, Content, MemVfs};
+use seawall::vfs::mem::{CallKind, MemVfs};
 use seawall::vfs::os::OsVfs;
 use seawall::vfs::{Access, File, Vfs, read_exact_at};
 use seawall::{
-    CreateOptions, Driver, Engine, Entry, GroupId, Incarnation, Index, LeaderTag, LogId, Options, Position,
+    CreateOptions, Engine, Entry, GroupId, Incarnation, Index, LeaderTag, LogId, Options, Position,
     SegmentId, Store, VerifyReport,
 };
 use seawall_format::frame::{self, Place};
@@ -22,7 +22,7 @@ use seawall_format::mend::{self, put};
 use seawall_format::record::{Kind, Name, take_items};
 use seawall_format::segment::{self, Ending, EntryRef, Footer, Header, HeaderFact, Run, Seal, file_name};
 use seawall_testkit::faults::Inject;
-use seawall_testkit::fixtures::staged;
+use seawall_testkit::fixtures::{G, segments_of, staged, without_threads};
 
 /// An allocator that tracks current and peak heap usage.
 struct Counting;
@@ -59,19 +59,13 @@ fn most_in<T>(call: impl FnOnce() -> T) -> (usize, T) {
     (MOST.load(Ordering::Relaxed) - before, given)
 }
 
-const G: GroupId = GroupId(1);
 const ENTRIES: u32 = 20_000;
 const SEGMENT: u64 = 8 << 20;
 
-fn caller() -> Options {
-    Options { driver: Driver::Caller, zstd_level: None, chunk_bytes: 4096, ..Options::default() }
-}
-
 fn create<V: Vfs>(vfs: &V) -> Engine<V> {
-    let create =
-        CreateOptions { segment_bytes: SEGMENT, unit: 512, seed: Some([4; 16]), ..CreateOptions::new(1, 1) };
-    Engine::create_in(vfs, &create).unwrap();
-    Engine::open_in(vfs.clone(), caller()).unwrap().0
+    Engine::create_in(vfs, &CreateOptions { seed: Some([4; 16]), ..segments_of(SEGMENT) }).unwrap();
+    let options = Options { zstd_level: None, chunk_bytes: 4096, ..without_threads() };
+    Engine::open_in(vfs.clone(), options).unwrap().0
 }
 
 /// A closed store with one group of many small entries.
@@ -127,27 +121,17 @@ fn forge(vfs: &MemVfs, runs: impl Fn(Name) -> Vec<Run>, shift: u32) -> MemVfs {
     let mut forged = bytes[..old.cut as usize].to_vec();
     forged.extend_from_slice(&footer.encode(&place, &ending, old.cut).0);
     let mut image = vfs.image();
-    image.files.insert(name, Content::from_bytes(&forged));
+    image.put(&name, &forged);
     MemVfs::from_image(image)
 }
 
-/// Opens a store read-only and verifies it. Returns the bytes read per file, the peak heap usage, the report and the
-/// last index of group 1.
-fn look(vfs: &MemVfs) -> (BTreeMap<String, usize>, usize, VerifyReport, Index) {
-    let read = Arc::new(Mutex::new(BTreeMap::new()));
-    let count = read.clone();
-    vfs.watch(move |call| {
-        if call.kind == CallKind::Read {
-            *count.lock().unwrap().entry(call.path.clone()).or_insert(0) += call.bytes;
-        }
-    });
+/// Opens a store read-only and verifies it. Returns the peak heap usage, the report and the last index of group 1.
+fn inspect(vfs: &impl Vfs) -> (usize, VerifyReport, Index) {
     let (most, (report, last)) = most_in(|| {
         let (store, _) = Store::open_read_only_in(vfs.clone()).unwrap();
-        (store.verify().unwrap(), store.group(GroupId(1)).unwrap().last.index)
+        (store.verify().unwrap(), store.group(G).unwrap().last.index)
     });
-    vfs.set_faults(None);
-    let read = read.lock().unwrap().clone();
-    (read, most, report, last)
+    (most, report, last)
 }
 
 #[test]
@@ -165,7 +149,7 @@ fn overlapping_runs_in_a_footer_use_bounded_memory() {
     let vfs = MemVfs::new();
     filled(&vfs, ENTRIES);
     let whole = |name: Name| vec![Run { name, count: ENTRIES, start: 0, step: 0 }; 4000];
-    let (_, most, _, last) = look(&forge(&vfs, whole, 0));
+    let (most, _, last) = inspect(&forge(&vfs, whole, 0));
     assert_eq!(last, Index(u64::from(ENTRIES)));
     assert!(most < 64 << 20, "{most} bytes");
 }
@@ -177,7 +161,7 @@ fn overlapping_entries_in_a_footer_use_bounded_memory() {
     filled(&vfs, ENTRIES);
     let whole = |name: Name| vec![Run { name, count: ENTRIES, start: 0, step: 0 }];
     let forged = forge(&vfs, whole, 3);
-    let (_, most, _, last) = look(&forged);
+    let (most, _, last) = inspect(&forged);
     assert_eq!(last, Index(u64::from(ENTRIES)));
     assert!(most < 64 << 20, "{most} bytes");
     // The forged table is ignored, and the entries are located by scanning the frames.
@@ -199,11 +183,7 @@ fn a_sparse_file_that_claims_millions_of_runs_takes_no_memory() {
         let path = dir.path().join("store").join(&name);
         let file = OpenOptions::new().write(true).open(path).unwrap();
         file.write_all_at(&old.encode(place.salt()), state.end).unwrap();
-        let (most, looked) = most_in(|| {
-            let (store, _) = Store::open_read_only_in(vfs.clone()).unwrap();
-            (store.verify().unwrap(), store.group(G).unwrap().last.index)
-        });
-        let (report, last) = looked;
+        let (most, report, last) = inspect(&vfs);
         assert_eq!(last, Index(1000));
         assert!(report.damage.iter().any(|d| d.what == "the file is longer than a segment"), "{report:?}");
         assert!(most < 64 << 20, "{most} bytes for {claimed} runs");
@@ -239,7 +219,7 @@ fn nested_frames_cause_at_most_two_passes_over_the_segment() {
         mend::frame_header(raw, &place);
     }
     let mut image = vfs.image();
-    image.files.insert(name.clone(), Content::from_bytes(&bytes));
+    image.put(&name, &bytes);
     let file = MemVfs::from_image(image).open(&name, Access::Read).unwrap();
     let fact = Header::decode(&bytes[..512], place.segment, &identity);
     let HeaderFact::Ours(header) = fact else { panic!("{fact:?}") };
@@ -264,11 +244,13 @@ fn a_chunk_shared_by_many_groups_is_read_once() {
         staged(&engine, group, LogId::new(1, 1), b"", &[9; 4096]).publish().unwrap();
     }
     engine.close().unwrap();
-    let (read, _, report, _) = look(&vfs);
-    let chunks: Vec<_> = read.iter().filter(|(name, _)| name.ends_with(".chunk")).collect();
+    let reads = vfs.calls(|call| call.kind == CallKind::Read && call.path.ends_with(".chunk"));
+    let (_, report, _) = inspect(&vfs);
+    let (chunks, lengths): (BTreeSet<_>, Vec<_>) =
+        reads.try_iter().map(|call| (call.path, call.bytes)).unzip();
     assert!(report.damage.is_empty() && report.snapshots == GROUPS, "{report:?}");
     assert_eq!(chunks.len(), 1);
-    assert!(*chunks[0].1 < 2 * 4096 + 200, "{} bytes of one chunk", chunks[0].1);
+    assert!(lengths.iter().sum::<usize>() < 2 * 4096 + 200, "reads of one chunk: {lengths:?}");
 }
 
 #[test]

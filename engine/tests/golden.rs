@@ -5,34 +5,34 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::io::Write as _;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use seawall::vfs::mem::MemVfs;
 use seawall::{
-    CreateOptions, Digest, Driver, Engine, Entry, EntryKind, GroupId, Index, LeaderTag, LogId, Options,
-    Store, Vote, WriteBatch,
+    CreateOptions, Digest, Engine, Entry, EntryKind, GroupId, Index, LeaderTag, LogId, Options, Store, Vote,
+    WriteBatch,
 };
 use seawall_format::layout::{Field, Fields};
 use seawall_format::{evidence, frame, highwater, identity, segment, snapshot};
-use seawall_testkit::fixtures::read_tree;
+use seawall_testkit::fixtures::{G, durably, new_store, read_tree, small_chunks, staged};
 
 fn options() -> Options {
-    Options { driver: Driver::Caller, zstd_level: None, chunk_bytes: 512, ..Options::default() }
+    Options { zstd_level: None, ..small_chunks() }
 }
 
 fn created(seed: [u8; 16]) -> MemVfs {
-    let vfs = MemVfs::new();
-    let create =
-        CreateOptions { segment_bytes: 16 << 10, unit: 512, seed: Some(seed), ..CreateOptions::new(3, 4) };
-    Engine::create_in(&vfs, &create).unwrap();
-    vfs
+    new_store(&CreateOptions {
+        segment_bytes: 16 << 10,
+        unit: 512,
+        seed: Some(seed),
+        ..CreateOptions::new(3, 4)
+    })
 }
 
 /// Application records in a state header, in frames and in a footer.
 fn golden_store_with_records() -> MemVfs {
-    let (vfs, a, b) = (created(*b"golden-store-two"), GroupId(1), GroupId(1 << 40));
+    let (vfs, a, b) = (created(*b"golden-store-two"), G, GroupId(1 << 40));
     let (mut first, mut second) = (WriteBatch::new(), WriteBatch::new());
     first.create_group(a).vote(a, Vote::new(2, 77, *b"node four")).put_record(a, "peer/1", "removed");
     first.create_group(b).put_record(b, [0, 255], [0xab; 200]).put_record(a, "peer/2", "replaced");
@@ -40,7 +40,7 @@ fn golden_store_with_records() -> MemVfs {
     second.put_record(a, "peer/2", "10.0.0.2").put_record(a, "empty", "");
     for batch in [first, second] {
         let (engine, _) = Engine::open_in(vfs.clone(), options()).unwrap();
-        assert_eq!(engine.write(batch).unwrap().wait(), seawall::Outcome::Durable);
+        durably(&engine, &batch);
         engine.close().unwrap();
     }
     vfs
@@ -58,12 +58,10 @@ fn golden_store_with_compression() -> MemVfs {
     let vfs = created(*b"golden-store-zip");
     let builder = Engine::builder().options(options()).compression(seawall::Compression::Zstd);
     let (engine, _) = builder.open_in(vfs.clone()).unwrap();
-    engine.create_group(GroupId(1)).unwrap();
-    entries_of_compressed_store(&[])[..30]
-        .chunks(5)
-        .for_each(|batch| engine.append(GroupId(1), batch).unwrap());
+    engine.create_group(G).unwrap();
+    entries_of_compressed_store(&[])[..30].chunks(5).for_each(|batch| engine.append(G, batch).unwrap());
     let dictionary = identity::dictionary(&vfs.read(identity::NAME).unwrap()).unwrap();
-    engine.append(GroupId(1), &entries_of_compressed_store(&dictionary.marker())[30..]).unwrap();
+    engine.append(G, &entries_of_compressed_store(&dictionary.marker())[30..]).unwrap();
     engine.close().unwrap();
     vfs
 }
@@ -72,10 +70,10 @@ fn golden_store_with_compression() -> MemVfs {
 fn golden_store() -> MemVfs {
     let vfs = created(*b"golden-store-one");
     let (engine, _) = Engine::open_in(vfs.clone(), options()).unwrap();
-    let (a, b) = (GroupId(1), GroupId(1 << 40));
+    let (a, b) = (G, GroupId(1 << 40));
     let mut batch = WriteBatch::new();
     batch.create_group(a).create_group(b);
-    assert_eq!(engine.write(batch).unwrap().wait(), seawall::Outcome::Durable);
+    durably(&engine, &batch);
     engine.save_vote(a, Vote::new(2, 77, *b"node four")).unwrap();
     let member = Entry {
         id: LogId::new(2, 2),
@@ -87,9 +85,7 @@ fn golden_store() -> MemVfs {
     engine.append(b, &[Entry::command(1, 1, *b""), Entry::command(2, 1, vec![0xab; 700])]).unwrap();
     engine.commit(a, Index(2)).unwrap();
     engine.truncate_suffix(a, Index(3)).unwrap();
-    let mut writer = engine.snapshot_writer(a, LogId::new(1, 2), b"members: 4").unwrap();
-    writer.write_all(&[7; 600]).unwrap();
-    writer.publish().unwrap();
+    staged(&engine, a, LogId::new(1, 2), b"members: 4", &[7; 600]).publish().unwrap();
     engine.compact_prefix(a, Index(1)).unwrap();
     engine.record_external_snapshot(b, LogId::new(2, 1), Digest([9; 32])).unwrap();
     drop(engine);
@@ -171,8 +167,8 @@ fn the_golden_records_read_back() {
 fn check_records(store: Store<MemVfs>) {
     assert_eq!(store.features(), [seawall::Feature::ApplicationRecords]);
     let expected = [("empty".into(), Vec::new()), ("peer/2".into(), "10.0.0.2".into())];
-    assert_eq!(store.group_records(GroupId(1), "").unwrap(), expected);
-    assert_eq!(store.group(GroupId(1)).unwrap().vote, Some(Vote::new(2, 77, *b"node four")));
+    assert_eq!(store.group_records(G, "").unwrap(), expected);
+    assert_eq!(store.group(G).unwrap().vote, Some(Vote::new(2, 77, *b"node four")));
     assert_eq!(store.record(GroupId(1 << 40), [0, 255]).unwrap(), Some(vec![0xab; 200]));
     assert_eq!(store.verify().unwrap().damage, []);
 }
@@ -191,7 +187,7 @@ fn check_compressed(name: &str) {
     let store = open_golden(&dir);
     assert_eq!(store.features(), [seawall::Feature::CompressedEntries]);
     let marker = &std::fs::read(dir.join(identity::NAME)).unwrap()[76..84];
-    let entries = store.read(GroupId(1), Index(1)..Index(32), u64::MAX).unwrap();
+    let entries = store.read(G, Index(1)..Index(32), u64::MAX).unwrap();
     assert_eq!(entries, entries_of_compressed_store(marker));
     assert_eq!(store.verify().unwrap().damage, []);
 }
@@ -215,10 +211,10 @@ fn the_golden_store_reads_back() {
 
 fn check_store(store: Store<MemVfs>) {
     assert_eq!((store.identity().cluster, store.identity().node), (3, 4));
-    let a = store.group(GroupId(1)).unwrap();
+    let a = store.group(G).unwrap();
     assert_eq!((a.first, a.last, a.commit), (Index(2), LogId::new(3, 3), Index(2)));
     assert_eq!(a.vote, Some(Vote::new(2, 77, *b"node four")));
-    let entries = store.read(GroupId(1), Index(2)..Index(4), u64::MAX).unwrap();
+    let entries = store.read(G, Index(2)..Index(4), u64::MAX).unwrap();
     assert_eq!((entries[0].kind, entries[0].leader.as_bytes()), (EntryKind::Membership, &b"leader-4"[..]));
     assert_eq!(&entries[1].data[..], b"after a crash");
     let b = store.group(GroupId(1 << 40)).unwrap();

@@ -25,6 +25,12 @@ fn with_entries(dir: &Path, node: u64, count: u64) {
     engine.close().unwrap();
 }
 
+/// The preallocated segments in a directory.
+fn spares(dir: &Path) -> Vec<fs::DirEntry> {
+    let files = fs::read_dir(dir).unwrap().map(Result::unwrap);
+    files.filter(|file| file.file_name().to_string_lossy().starts_with("spare-")).collect()
+}
+
 fn last(dir: &Path) -> Index {
     Store::open_read_only(dir).unwrap().0.group(G).unwrap().last.index
 }
@@ -194,19 +200,13 @@ fn an_empty_identity_file_in_a_store_with_segments_is_corruption() {
 fn exactly_one_concurrent_creation_succeeds() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("store");
-    let made = std::thread::scope(|scope| {
-        let threads: Vec<_> =
-            (0..20).map(|_| scope.spawn(|| Engine::create(&dir, &small(1)).map(drop))).collect();
-        let results = threads.into_iter().map(|thread| thread.join().unwrap());
-        results
-            .filter(|result| match result {
-                Ok(()) => true,
-                Err(Error::Locked | Error::NotEmpty { .. }) => false,
-                Err(e) => panic!("{e}"),
-            })
-            .count()
+    let results = std::thread::scope(|scope| {
+        let threads = [(); 20].map(|()| scope.spawn(|| Engine::create(&dir, &small(1)).map(drop)));
+        threads.map(|thread| thread.join().unwrap())
     });
-    assert_eq!(made, 1);
+    let refusals: Vec<_> = results.iter().filter_map(|result| result.as_ref().err()).collect();
+    assert!(refusals.iter().all(|e| matches!(e, Error::Locked | Error::NotEmpty { .. })), "{refusals:?}");
+    assert_eq!(results.len() - refusals.len(), 1);
     drop(open_intact_dir(&dir, without_threads()));
 }
 
@@ -274,11 +274,8 @@ fn a_preallocated_segment_of_another_user_is_replaced() {
     let Some(home) = std::env::var_os(NOBODY).map(std::path::PathBuf::from) else {
         as_nobody("a_preallocated_segment_of_another_user_is_replaced", |home| {
             with_entries(&home.join("own"), 1, 100);
-            for entry in fs::read_dir(home.join("own")).unwrap() {
-                let path = entry.unwrap().path();
-                if path.file_name().unwrap().to_str().unwrap().starts_with("spare-") {
-                    std::os::unix::fs::chown(path, Some(0), Some(0)).unwrap();
-                }
+            for spare in spares(&home.join("own")) {
+                std::os::unix::fs::chown(spare.path(), Some(0), Some(0)).unwrap();
             }
         });
         return;
@@ -292,8 +289,7 @@ fn a_preallocated_segment_of_another_user_is_replaced() {
 
 /// The preallocated segments in a directory, and whether all their blocks are allocated.
 fn prepared(dir: &Path) -> (usize, bool) {
-    let files = fs::read_dir(dir).unwrap().map(|file| file.unwrap());
-    let spares: Vec<_> = files.filter(|f| f.file_name().to_string_lossy().starts_with("spare-")).collect();
+    let spares = spares(dir);
     let takes_room = |file: &fs::DirEntry| {
         let stat = file.metadata().unwrap();
         stat.blocks() * 512 >= stat.len()

@@ -20,7 +20,7 @@ use seawall::{
 };
 use seawall_archive::Archive;
 use seawall_monitor::Monitor;
-use seawall_testkit::fixtures::{Log, receive, staged};
+use seawall_testkit::fixtures::{Log, durably, receive, snapshot_content, staged};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Feature {
@@ -171,12 +171,8 @@ impl Machine {
                 self.snapshot.store(*snapshot, SeqCst);
             }
             None => {
-                _ = node
-                    .engine
-                    .backup()
-                    .unwrap()
-                    .write_to(&restored, Purpose::Replacement, &|_, _| ())
-                    .unwrap()
+                let backup = node.engine.backup().unwrap();
+                backup.write_to(&restored, Purpose::Replacement, &|_, _| ()).unwrap();
             }
         }
         drop(node);
@@ -217,7 +213,7 @@ impl Node<'_> {
     fn write_and_read(&self) {
         let (next, mut batch) = (self.engine.group(LOG).unwrap().last.index.next(), WriteBatch::new());
         batch.append(LOG, ENTRIES.entry(next.0)).commit(LOG, next);
-        assert_eq!(self.engine.write(batch).unwrap().wait(), seawall::Outcome::Durable);
+        durably(&self.engine, &batch);
         self.machine.last.store(next.0, SeqCst);
         let found = self.engine.read(LOG, Index(1)..next.next(), u64::MAX).unwrap();
         assert!(found == ENTRIES.entries(1..=next.0));
@@ -288,13 +284,12 @@ impl Node<'_> {
             engine.create_group(SNAPSHOT).unwrap();
             engine
         });
-        let (index, mut content) = (10 + node.round as u64, Vec::new());
+        let index = 10 + node.round as u64;
         install_state(&leader, index);
         send_snapshot(&leader, &node.engine);
         node.machine.snapshot.store(index, SeqCst);
         send_snapshot(&node.engine, &follower);
-        follower.snapshot_reader(SNAPSHOT).unwrap().read_to_end(&mut content).unwrap();
-        assert!(content == state(index));
+        assert!(snapshot_content(&follower, SNAPSHOT) == state(index));
     }
 
     /// Catches up with the other nodes, and votes again. The store is a new replacement in the first and the last round.

@@ -243,10 +243,8 @@ fn a_segment_recycled_before_it_is_archived_is_counted() {
 
 /// A store with a multi-part state header, and its last entry above the durable watermark.
 fn with_a_large_state() -> (MemVfs, Engine<MemVfs>) {
-    let (vfs, engine) = with_group(
-        &CreateOptions { segment_bytes: 256 << 10, first_segment_bytes: u64::MAX, ..small() },
-        without_threads(),
-    );
+    let create = CreateOptions { first_segment_bytes: u64::MAX, ..segments_of(256 << 10) };
+    let (vfs, engine) = with_group(&create, without_threads());
     engine.save_vote(G, Vote::new(1, 0, vec![7; 20_000])).unwrap();
     engine.seal_now().unwrap();
     engine.append(G, &[LOG.entry(1)]).unwrap();

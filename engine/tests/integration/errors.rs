@@ -1,14 +1,10 @@
 //! The classification of errors, and the text that an operator sees.
 
 use seawall::vfs::mem::MemVfs;
-use seawall::{
-    CreateOptions, Engine, Error, ErrorKind, GroupId, Index, Lost, Options, Refusal, SnapshotFault, Vote,
-};
-use seawall_testkit::fixtures::{segments_of, with_group, without_threads};
+use seawall::{CreateOptions, Engine, Error, ErrorKind, Index, Lost, Options, Refusal, SnapshotFault, Vote};
+use seawall_testkit::fixtures::{G, segments_of, with_group, without_threads};
 
 use tracing::span;
-
-const GROUP: GroupId = GroupId(1);
 
 #[test]
 fn errors_have_a_kind_and_a_readable_message() {
@@ -17,20 +13,20 @@ fn errors_have_a_kind_and_a_readable_message() {
     let missing = open().err().unwrap();
     Engine::create_in(&vfs, &CreateOptions::new(1, 1)).unwrap();
     let engine = open().unwrap();
-    let vote = |term| engine.save_vote(GROUP, Vote::new(term, 0, []));
-    engine.create_group(GROUP).and_then(|()| vote(5)).unwrap();
+    let vote = |term| engine.save_vote(G, Vote::new(term, 0, []));
+    engine.create_group(G).and_then(|()| vote(5)).unwrap();
     let (locked, stale) = (open().err().unwrap(), vote(4).unwrap_err());
     engine.abandon();
 
-    let lost = Lost::Entries { group: GROUP, from: Index(3), to: Index(7), term: None };
-    let transfer = |refusal| Error::Transfer { group: GROUP, refusal };
+    let lost = Lost::Entries { group: G, from: Index(3), to: Index(7), term: None };
+    let transfer = |refusal| Error::Transfer { group: G, refusal };
     let newer = SnapshotFault::Unsupported { file: "a".into(), version: 9, supported: 1 };
     for (error, kind, text) in [
         (locked, ErrorKind::Retry, "locked by another writer"),
         (transfer(Refusal::AlteredChunk), ErrorKind::Retry, "group 1"),
         (stale, ErrorKind::InvalidRequest, "(term 4, rank 0) is not newer"),
         (transfer(Refusal::OtherCluster(2)), ErrorKind::InvalidRequest, "cluster 2"),
-        (Error::Blocked { group: GROUP, lost }, ErrorKind::Corruption, "lost entries 3 to 7 of group 1"),
+        (Error::Blocked { group: G, lost }, ErrorKind::Corruption, "lost entries 3 to 7 of group 1"),
         (SnapshotFault::Missing { file: "a".into() }.into(), ErrorKind::Corruption, "a is missing"),
         (newer.into(), ErrorKind::Fatal, "version 9"),
         (missing, ErrorKind::Fatal, "not a store"),

@@ -145,6 +145,8 @@ fn unsound() -> Vec<(&'static str, Vec<Vec<Record>>, u64)> {
     let commit = |index| record(Kind::Commit, index, 0, b"");
     let compact = |upto| record(Kind::Compact, upto, 2, b"");
     let one = |record: Record| vec![vec![record]];
+    let after_compaction = |record| vec![sound()[3][0].clone(), vec![record]];
+    let create = || record(Kind::CreateGroup, 0, 0, b"");
     vec![
         ("a gap", vec![vec![entry(6)], vec![entry(100)]], 1),
         ("a gap in one frame", vec![vec![entry(6), entry(8)]], 1),
@@ -156,27 +158,19 @@ fn unsound() -> Vec<(&'static str, Vec<Vec<Record>>, u64)> {
         ("an entry of an unknown group", one(of(|name| name.group.0 = 8, entry(6))), 0),
         ("a truncation above the last", vec![vec![entry(6)], vec![cut(50)]], 1),
         ("a truncation of what is committed", one(cut(2)), 0),
-        ("a truncation of what is purged", vec![sound()[3][0].clone(), vec![cut(4)]], 2),
+        ("a truncation of what is purged", after_compaction(cut(4)), 2),
         ("a commit index above the last", one(commit(6)), 0),
         ("a commit index that goes back", one(commit(1)), 0),
         ("a compaction above the last", one(compact(9)), 0),
-        ("a compaction that goes back", vec![sound()[3][0].clone(), vec![compact(3)]], 2),
-        ("a group twice", one(of(|name| name.incarnation.0 = 1, record(Kind::CreateGroup, 0, 0, b""))), 0),
-        (
-            "a new group with the wrong incarnation",
-            one(of(|name| name.group.0 = 8, record(Kind::CreateGroup, 0, 0, b""))),
-            0,
-        ),
+        ("a compaction that goes back", after_compaction(compact(3)), 2),
+        ("a group twice", one(of(|name| name.incarnation.0 = 1, create())), 0),
+        ("a new group with the wrong incarnation", one(of(|name| name.group.0 = 8, create())), 0),
         ("a malformed vote", one(record(Kind::Vote, 0, 3, b"short")), 0),
         ("a vote that goes back", one(vote(2, 6)), 0),
         ("a malformed snapshot pointer", one(record(Kind::Snapshot, 4, 2, b"short")), 0),
         ("an install that keeps a missing suffix", one(pointer(Kind::Install, 9, 2, true)), 0),
         ("an install that drops what is committed", one(pointer(Kind::Install, 2, 3, false)), 0),
-        (
-            "an install below what is purged",
-            vec![sound()[3][0].clone(), vec![pointer(Kind::Install, 3, 2, true)]],
-            2,
-        ),
+        ("an install below what is purged", after_compaction(pointer(Kind::Install, 3, 2, true)), 2),
     ]
 }
 

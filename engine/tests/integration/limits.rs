@@ -69,16 +69,10 @@ fn one_group_can_queue_many_votes_before_a_sync() {
 #[test]
 fn every_admitted_group_has_space_to_vote() {
     let (_, engine) = fresh(64 << 10, 512);
-    let taken = (1..).find(|group| match engine.create_group(GroupId(*group)) {
-        Ok(()) => false,
-        Err(Error::StateFull { size, limit }) => {
-            assert_eq!(limit, 8 << 10);
-            assert!(size > limit);
-            true
-        }
-        Err(e) => panic!("{e}"),
-    });
-    let taken = taken.unwrap() - 1;
+    let (taken, refused) = (0..).find_map(|n| Some((n, engine.create_group(GroupId(n + 1)).err()?))).unwrap();
+    let Error::StateFull { size, limit } = refused else { panic!("{refused}") };
+    assert_eq!(limit, 8 << 10);
+    assert!(size > limit);
     assert_eq!(taken, (8 << 10) / 240);
     for group in 1..=taken {
         engine.save_vote(GroupId(group), vote(1, 64)).unwrap();
@@ -127,8 +121,7 @@ fn indexes_above_the_maximum_are_rejected() {
     out_of_range(engine.record_external_snapshot(G, id, Digest([1; 32])));
     // `Index::LAST` itself is valid, but nothing can follow it.
     let id = LogId { index: Index::LAST, ..id };
-    engine.record_external_snapshot(G, id, Digest([1; 32])).unwrap();
-    engine.compact_prefix(G, Index::LAST).unwrap();
+    compact_to(&engine, G, id);
     let writer = engine.snapshot_writer(G, LogId { index: last, term: 3.into() }, &[]).unwrap();
     out_of_range(writer.install().map(drop));
     out_of_range(engine.append(G, &[Entry::command(last.0, 3, *b"one more")]));

@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use seawall::vfs::Mirrored;
 use seawall::vfs::mem::{Call, CallKind, Fault, MemVfs, SyncFailure};
-use seawall::{Digest, Engine, GroupId, Index, Mirror, MirrorMode, Options};
+use seawall::{Digest, Engine, GroupId, Index, MergePolicy, Mirror, MirrorMode, Options};
 use seawall_format::checksum::mix;
-use seawall_testkit::fixtures::{Log, segments_of};
+use seawall_testkit::faults::{EIO, ENOSPC, Inject};
+use seawall_testkit::fixtures::{Log, new_store, segments_of};
 
 const GROUPS: [GroupId; 2] = [GroupId(1), GroupId(2)];
 
@@ -20,10 +21,8 @@ const LOG: Log = Log::text(900);
 fn open(disks: &[MemVfs; 2], seed: u64) -> Engine<Mirrored<MemVfs>> {
     let mode = [MirrorMode::Both, MirrorMode::Either, MirrorMode::Standby][(seed % 3) as usize];
     let mirror = Mirror { patience: Duration::from_millis(2), ..Mirror::new("second", mode) };
-    let (disks, options) = (
-        disks.clone(),
-        Options { mirror: Some(mirror), merge: Some(seawall::MergePolicy::EAGER), ..Options::default() },
-    );
+    let options = Options { mirror: Some(mirror), merge: Some(MergePolicy::EAGER), ..Options::default() };
+    let disks = disks.clone();
     disks.iter().for_each(|disk| disk.track());
     let (engine, report) = Engine::open_mirrored_in(move |side| disks[side].clone(), options).unwrap();
     assert!(!report.is_alarm(), "{report}");
@@ -36,9 +35,9 @@ fn trouble(disks: &[MemVfs; 2], seed: u64) {
     let faults = Arc::new(move |call: &Call| {
         let number = calls.fetch_add(1, SeqCst);
         match mix(seed, number) % 1500 {
-            _ if number > seed % 3000 => return Some(Fault::Errno(5)),
-            0 => return Some(Fault::Errno(5)),
-            1 => return Some(Fault::Errno(28)),
+            _ if number > seed % 3000 => return Some(EIO),
+            0 => return Some(EIO),
+            1 => return Some(ENOSPC),
             2..8 if call.kind == CallKind::SyncData => return Some(Fault::FailSync(SyncFailure::KeptClean)),
             8..12 => std::thread::sleep(Duration::from_millis(number % 4)),
             _ => {}
@@ -68,9 +67,7 @@ fn acknowledged_entries_survive_each_power_loss() {
     let (from, to) = seeds.split_once("..").expect("SEAWALL_SEEDS is FROM..TO");
     for seed in from.parse().unwrap()..to.parse().unwrap() {
         println!("SEAWALL_SEEDS={seed}..{}", seed + 1);
-        let mut disks = [MemVfs::new(), MemVfs::new()];
-        let small = segments_of(32 << 10);
-        Engine::create_in(&disks[0], &small).unwrap();
+        let mut disks = [new_store(&segments_of(32 << 10)), MemVfs::new()];
         let mut engine = open(&disks, seed);
         GROUPS.iter().for_each(|group| engine.create_group(*group).unwrap());
         for life in (0..5).map(|life| mix(seed, life)) {
@@ -81,7 +78,7 @@ fn acknowledged_entries_survive_each_power_loss() {
                     .map(|group| scope.spawn(move || write(engine, group)))
                     .map(|writer| writer.join().unwrap())
             });
-            disks.iter().for_each(|disk| disk.set_faults(Some(Arc::new(|_: &Call| Some(Fault::Errno(5))))));
+            disks.iter().for_each(|disk| disk.fail(EIO, |_| true));
             drop(engine);
             disks = disks.map(|disk| MemVfs::from_image(disk.durable_image()));
             engine = open(&disks, life);

@@ -1,7 +1,6 @@
 //! A transient read error must have no lasting effect, least of all on disk.
 
-use std::slice::from_ref;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use seawall::vfs::mem::{Call, CallKind, Fault, MemVfs, SyncFailure};
@@ -177,14 +176,11 @@ fn recovery_tolerates_page_cache_eviction_at_any_read() {
             Fault::FailSync(SyncFailure::KeptClean),
             nth(failing, |call| call.kind == CallKind::SyncData),
         );
-        let acked: Vec<_> = (1..)
-            .map(|index| LOG.entry(index))
-            .take_while(|e| engine.append(G, from_ref(e)).is_ok())
-            .collect();
+        let acked = LOG.entries((1..).take_while(|index| engine.append(G, &[LOG.entry(*index)]).is_ok()));
         drop(engine);
-        let (disk, reads) = (vfs.clone(), AtomicUsize::new(0));
+        let (disk, evicts) = (vfs.clone(), nth(evicting, |call| call.kind == CallKind::Read));
         vfs.watch(move |call| {
-            if call.kind == CallKind::Read && reads.fetch_add(1, Ordering::Relaxed) == evicting {
+            if evicts(call) {
                 disk.open(&call.path, Access::Read).unwrap().forget(0, 16 << 10);
             }
         });

@@ -2,10 +2,8 @@
 
 use seawall::vfs::Vfs;
 use seawall::vfs::mem::MemVfs;
-use seawall::{Engine, Entry, Error, GroupId, Index, MergePolicy, Vote};
-use seawall_testkit::fixtures::{new_store, segments_of, without_threads};
-
-const GROUP: GroupId = GroupId(1);
+use seawall::{Engine, Entry, Error, Index, MergePolicy, Vote};
+use seawall_testkit::fixtures::{G, new_store, segments_of, without_threads};
 
 fn open(disk: &MemVfs) -> seawall::Result<Engine<MemVfs>> {
     Engine::open_in(disk.clone(), without_threads()).map(|(engine, _)| engine)
@@ -17,29 +15,29 @@ const STEPS: [u8; 6] = *b"atvcdm";
 /// Runs the steps on a store and returns its entries.
 fn run(disk: &MemVfs, steps: &[u8]) -> Vec<Entry> {
     let (mut engine, mut term) = (open(disk).unwrap(), 1);
-    engine.create_group(GROUP).unwrap();
+    engine.create_group(G).unwrap();
     for (rank, step) in (1..).zip(steps) {
-        let last = engine.group(GROUP).unwrap().last.index;
-        let vote = |rank| engine.save_vote(GROUP, Vote::new(term, rank, *b"me")).unwrap();
+        let last = engine.group(G).unwrap().last.index;
+        let vote = |rank| engine.save_vote(G, Vote::new(term, rank, *b"me")).unwrap();
         match step {
-            b'a' => engine.append(GROUP, &[Entry::command(last.0 + 1, term, *b"entry")]).unwrap(),
-            b't' => term += engine.truncate_suffix(GROUP, last).map(|()| 1).unwrap(),
+            b'a' => engine.append(G, &[Entry::command(last.0 + 1, term, *b"entry")]).unwrap(),
+            b't' => term += engine.truncate_suffix(G, last).map(|()| 1).unwrap(),
             b'v' => vote(10 * rank),
             b'm' => {
                 (0..3).for_each(|n| vote(10 * rank + n));
                 engine.merge(&MergePolicy::EAGER).unwrap();
             }
+            b'c' => {
+                engine.close().unwrap();
+                engine = open(disk).unwrap();
+            }
             _ => {
-                if *step == b'c' {
-                    engine.close().unwrap()
-                } else {
-                    drop(engine)
-                }
+                drop(engine);
                 engine = open(disk).unwrap();
             }
         }
     }
-    engine.read_present(GROUP, Index(1)..Index::LAST, u64::MAX).unwrap()
+    engine.read_present(G, Index(1)..Index::LAST, u64::MAX).unwrap()
 }
 
 #[test]
@@ -52,9 +50,7 @@ fn overwritten_entries_do_not_reappear_when_a_segment_is_missing() {
         for name in image.files.keys().filter(|name| name.ends_with(".seg")) {
             let lacking = MemVfs::from_image(image.clone());
             lacking.remove(name).unwrap();
-            match open(&lacking)
-                .and_then(|engine| engine.read_present(GROUP, Index(1)..Index::LAST, u64::MAX))
-            {
+            match open(&lacking).and_then(|engine| engine.read_present(G, Index(1)..Index::LAST, u64::MAX)) {
                 Err(Error::Corrupt { .. }) => {}
                 found => assert_eq!(found.unwrap(), entries, "{}, without {name}", after.escape_ascii()),
             }

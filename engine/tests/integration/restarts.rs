@@ -7,18 +7,10 @@ use std::time::Duration;
 use seawall::vfs::mem::{CallKind, Fault, MemVfs, SyncFailure};
 use seawall::vfs::{Access, File, Vfs};
 use seawall::{CreateOptions, Driver, Engine, Entry, Error, Index, Options, Outcome, Vote};
-use seawall_testkit::faults::{Inject, within};
+use seawall_testkit::faults::{EIO, Inject, within};
 use seawall_testkit::fixtures::{
     G, Log, aligned_segments_of, flip, open_intact, with_group, without_threads,
 };
-
-/// Votes after each restart on a full disk, for more restarts than there are preallocated segments.
-fn lives(ends: impl Fn(Engine<MemVfs>)) {
-    let vfs = prepared();
-    let (engine, _) = Engine::open_in(vfs.clone(), without_threads()).unwrap();
-    ends(engine);
-    vote_in_each_life(&vfs, ends);
-}
 
 /// A store with a group and its whole reserve.
 fn prepared() -> MemVfs {
@@ -29,22 +21,27 @@ fn prepared() -> MemVfs {
     vfs
 }
 
+/// The names of the preallocated segments.
+fn spares(vfs: &MemVfs) -> Vec<String> {
+    vfs.list("").unwrap().into_iter().filter(|name| name.starts_with("spare-")).collect()
+}
+
+/// Votes after each restart on a full disk, for more restarts than there are preallocated segments.
 fn vote_in_each_life(vfs: &MemVfs, ends: impl Fn(Engine<MemVfs>)) {
     vfs.set_capacity(Some(0));
-    let spares = || vfs.image().files.keys().filter(|name| name.starts_with("spare-")).count();
-    let begun = spares();
+    let begun = spares(vfs).len();
     for term in 1..=20 {
         let (engine, report) = Engine::open_in(vfs.clone(), without_threads()).unwrap();
         assert!(!report.is_alarm(), "{term}: {report:?}");
         engine.save_vote(G, Vote::new(term, 0, *b"me")).unwrap();
         ends(engine);
-        assert_eq!(spares(), begun, "after restart {term}");
+        assert_eq!(spares(vfs).len(), begun, "after restart {term}");
     }
 }
 
-/// Makes the preallocated segments sparse, as a sparse copy would.
-fn make_sparse(vfs: &MemVfs) {
-    for name in vfs.list("").unwrap().iter().filter(|name| name.starts_with("spare-")) {
+/// Makes these files sparse, as a sparse copy would.
+fn make_sparse(vfs: &MemVfs, names: &[String]) {
+    for name in names {
         let file = vfs.open(name, Access::ReadWrite).unwrap();
         let len = file.len().unwrap();
         file.set_len(0).unwrap();
@@ -56,7 +53,7 @@ fn make_sparse(vfs: &MemVfs) {
 #[test]
 fn sparse_reserve_segments_are_reallocated() {
     let vfs = prepared();
-    make_sparse(&vfs);
+    make_sparse(&vfs, &spares(&vfs));
     vfs.set_capacity(Some(0));
     let names = || vfs.list("").unwrap().into_iter().filter(|name| !name.starts_with("spare-"));
     let before: Vec<String> = names().collect();
@@ -78,8 +75,7 @@ fn sparse_reserve_segments_are_reallocated() {
 fn maintenance_replaces_all_missing_preallocated_segments() {
     for driver in [Driver::Caller, Driver::Threads] {
         let vfs = prepared();
-        let names = vfs.list("").unwrap();
-        names.iter().filter(|name| name.starts_with("spare-")).for_each(|name| vfs.remove(name).unwrap());
+        spares(&vfs).iter().for_each(|name| vfs.remove(name).unwrap());
         let (engine, _) = Engine::open_in(vfs, Options { driver, ..without_threads() }).unwrap();
         if driver == Driver::Caller {
             engine.maintain().unwrap();
@@ -90,20 +86,20 @@ fn maintenance_replaces_all_missing_preallocated_segments() {
 }
 
 #[test]
-fn clean_restarts_on_a_full_disk_preserve_the_reserve() {
-    lives(|engine| engine.close().unwrap());
-}
-
-#[test]
-fn crashes_on_a_full_disk_preserve_the_reserve() {
-    lives(drop);
+fn clean_restarts_and_crashes_on_a_full_disk_preserve_the_reserve() {
+    let endings: [fn(Engine<MemVfs>); 2] = [|engine| engine.close().unwrap(), drop];
+    for ends in endings {
+        let vfs = prepared();
+        ends(open_intact(&vfs, without_threads()));
+        vote_in_each_life(&vfs, ends);
+    }
 }
 
 /// Once appends fail with `NoSpace`, votes still succeed, however many segments they fill.
 #[test]
 fn votes_on_a_full_disk_rotate_within_the_reserve() {
     let vfs = prepared();
-    let (engine, _) = Engine::open_in(vfs.clone(), without_threads()).unwrap();
+    let engine = open_intact(&vfs, without_threads());
     vfs.set_capacity(Some(0));
     let refused =
         (1..).find_map(|index| engine.append(G, &[Entry::command(index, 1, vec![7; 20_000])]).err());
@@ -120,7 +116,7 @@ fn votes_on_a_full_disk_rotate_within_the_reserve() {
 #[test]
 fn queued_batches_have_reserved_space() {
     let vfs = prepared();
-    let (engine, _) = Engine::open_in(vfs.clone(), without_threads()).unwrap();
+    let engine = open_intact(&vfs, without_threads());
     engine.maintain().unwrap();
     vfs.set_capacity(Some(0));
     let submit = |index| engine.write(Log::text(20_000).batch([index]));
@@ -135,26 +131,26 @@ fn queued_batches_have_reserved_space() {
 #[test]
 fn an_open_may_fail_at_any_call() {
     let vfs = prepared();
-    let (engine, _) = Engine::open_in(vfs.clone(), without_threads()).unwrap();
+    let engine = open_intact(&vfs, without_threads());
     let entries = [1, 2].map(|index| Entry::command(index, 1, *b"kept"));
     entries.iter().for_each(|entry| engine.append(G, std::slice::from_ref(entry)).unwrap());
     drop(engine);
-    make_sparse(&vfs);
+    make_sparse(&vfs, &spares(&vfs));
     vfs.open("HIGHWATER", Access::ReadWrite).unwrap().set_len(30).unwrap();
     let opened = |failing: u64| {
         let (vfs, calls) = (vfs.copy(), Arc::new(AtomicU64::new(0)));
         let seen = calls.clone();
-        vfs.set_faults(Some(Arc::new(move |call| {
+        vfs.fail(EIO, move |call| {
             seen.fetch_add(1, Ordering::Relaxed);
-            (call.number == failing).then_some(Fault::Errno(5))
-        })));
+            call.number == failing
+        });
         let report = Engine::open_in(vfs.clone(), without_threads()).map(|(_, report)| report);
         vfs.set_faults(None);
         (vfs, report, calls.load(Ordering::Relaxed))
     };
     let (whole, first, calls) = opened(u64::MAX);
     let (names, first) = (whole.list("").unwrap(), first.unwrap());
-    for name in names.iter().filter(|name| name.starts_with("spare-")) {
+    for name in &spares(&whole) {
         assert!(!whole.open(name, Access::Read).unwrap().has_hole().unwrap(), "{name} is sparse");
     }
     assert_eq!((first.repaired.len(), first.quarantined.len()), (1, 1), "{first}");
@@ -205,12 +201,8 @@ fn recovery_keeps_the_last_frame_until_a_trailer_links_to_the_next_segment() {
     let (before, now, (sender, last_indexes)) = (disk.image(), disk.clone(), std::sync::mpsc::channel());
     disk.watch(move |_| {
         let mut copy = before.clone();
-        copy.files.extend(
-            now.image()
-                .files
-                .into_iter()
-                .filter(|(name, _)| name.ends_with(".seg") && before.files.contains_key(name)),
-        );
+        let is_old_segment = |name: &String| name.ends_with(".seg") && before.files.contains_key(name);
+        copy.files.extend(now.image().files.into_iter().filter(|(name, _)| is_old_segment(name)));
         if let Ok((engine, _)) = open(&MemVfs::from_image(copy)) {
             sender.send(engine.group(G).unwrap().last.index.0).unwrap();
         }
@@ -223,9 +215,7 @@ fn recovery_keeps_the_last_frame_until_a_trailer_links_to_the_next_segment() {
 #[test]
 fn one_caveat_does_not_hide_another() {
     let vfs = prepared();
-    let spare = vfs.list("").unwrap().into_iter().find(|name| name.starts_with("spare-")).unwrap();
-    let file = vfs.open(&spare, Access::ReadWrite).unwrap();
-    file.len().and_then(|len| file.set_len(0).and_then(|()| file.set_len(len))).unwrap();
+    make_sparse(&vfs, &spares(&vfs)[..1]);
     flip(&vfs, "IDENTITY", 50);
     vfs.set_capacity(Some(0));
     let caveat = Engine::open_in(vfs, without_threads()).unwrap().1.caveat.unwrap();

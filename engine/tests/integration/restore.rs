@@ -8,13 +8,13 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use seawall::backup::{Backup, Purpose};
 use seawall::vfs::mem::{CallKind, Image, MemVfs, PAGE};
 use seawall::{
-    CreateOptions, Driver, Engine, Entry, Error, GroupId, Index, LogId, Lost, Mirror, MirrorMode, Options,
-    Store, Term, WriteBatch,
+    CreateOptions, Engine, Entry, Error, GroupId, Index, LogId, Lost, Mirror, MirrorMode, Options, Store,
+    Term, WriteBatch,
 };
 use seawall_testkit::faults::{EIO, Inject};
 use seawall_testkit::fixtures::{
-    Log, aligned_segments_of, corrupt, corrupt_dir, corrupt_image, durably, edit, flip, locate, new_store,
-    snapshot_content, staged, without_threads, written, written_from,
+    G, Log, OTHER, aligned_segments_of, corrupt, corrupt_dir, corrupt_image, durably, edit, flip, locate,
+    new_store, snapshot_content, staged, without_threads, written, written_from,
 };
 
 const PURPOSES: [Purpose; 3] = [Purpose::Checkpoint, Purpose::Original, Purpose::Replacement];
@@ -31,7 +31,12 @@ fn create(options: &CreateOptions) -> (MemVfs, Engine<MemVfs>) {
 }
 
 /// The entries of the group that the tests damage.
-const SECOND: Log = Log::text(50).of(GroupId(2));
+const SECOND: Log = Log::text(50).of(OTHER);
+
+/// The losses that a read-only open reports.
+fn lost_in(vfs: MemVfs) -> Vec<Lost> {
+    Store::open_read_only_in(vfs).unwrap().1.lost
+}
 
 /// Appends and commits three entries per group, interleaving the groups.
 fn fill(engine: &Engine<MemVfs>, groups: u64, len: usize) {
@@ -134,18 +139,14 @@ fn checkpoint(ending: &str) -> Image {
 fn check_blocked(image: &Image, lost: &Lost, repair: impl Fn(&Engine<MemVfs>)) {
     for purpose in PURPOSES {
         let mut to = written_from(image, purpose);
-        assert_eq!(
-            Store::open_read_only_in(to.clone()).unwrap().1.lost,
-            std::slice::from_ref(lost),
-            "{purpose:?}"
-        );
+        assert_eq!(lost_in(to.clone()), std::slice::from_ref(lost), "{purpose:?}");
         if purpose == Purpose::Checkpoint {
             to = written(&Backup::of_vfs(to).unwrap(), Purpose::Original);
         }
         drop(open(&to));
         let engine = open(&to);
         assert_eq!(engine.lost(), std::slice::from_ref(lost), "{purpose:?}");
-        assert_eq!(engine.group(GroupId(2)).unwrap().recovering, purpose == Purpose::Replacement);
+        assert_eq!(engine.group(OTHER).unwrap().recovering, purpose == Purpose::Replacement);
         repair(&engine);
         assert_eq!(engine.lost(), [], "{purpose:?}");
         for group in 1..=3 {
@@ -163,24 +164,23 @@ fn a_corrupt_entry_in_a_backup_blocks_its_group_alone() {
     for (ending, index) in [("active", 2), ("active", 3), ("rotated", 2), ("closed", 3)] {
         let (mut image, sound) = (checkpoint(ending), SECOND.entry(index));
         corrupt_image(&mut image, &sound.data);
-        let lost =
-            Lost::Entries { group: GroupId(2), from: Index(index), to: Index(index), term: Some(Term(1)) };
+        let lost = Lost::Entries { group: OTHER, from: Index(index), to: Index(index), term: Some(Term(1)) };
         check_blocked(&image, &lost, |engine| {
-            let read = engine.read(GroupId(2), Index(index)..Index(index + 1), u64::MAX);
+            let read = engine.read(OTHER, Index(index)..Index(index + 1), u64::MAX);
             assert!(matches!(read, Err(Error::Damaged { .. })), "{read:?}");
             let other = Entry::command(index, 1, [0; 50]);
-            assert!(matches!(engine.repair(GroupId(2), &other), Err(Error::RepairMismatch { .. })));
-            assert!(engine.repair(GroupId(2), &sound).unwrap());
+            assert!(matches!(engine.repair(OTHER, &other), Err(Error::RepairMismatch { .. })));
+            assert!(engine.repair(OTHER, &sound).unwrap());
         });
     }
 }
 
 #[test]
 fn a_corrupt_or_missing_snapshot_file_in_a_backup_blocks_its_group_alone() {
-    let (sound, lost) = (checkpoint("active"), Lost::SnapshotPointer { group: GroupId(2), index: Index(1) });
+    let (sound, lost) = (checkpoint("active"), Lost::SnapshotPointer { group: OTHER, index: Index(1) });
     let (peer, _) = Store::open_read_only_in(MemVfs::from_image(sound.clone())).unwrap();
-    let reader = peer.snapshot_reader(GroupId(2)).unwrap();
-    let (chunk, digest) = (reader.chunks()[1], peer.group(GroupId(2)).unwrap().snapshot.unwrap().digest);
+    let reader = peer.snapshot_reader(OTHER).unwrap();
+    let (chunk, digest) = (reader.chunks()[1], peer.group(OTHER).unwrap().snapshot.unwrap().digest);
     for path in [format!("snapshots/{}.chunk", chunk.hash), format!("snapshots/{digest}.manifest")] {
         let (mut corrupt, mut missing) = (sound.clone(), sound.clone());
         edit(&mut corrupt, &path, |bytes| bytes[150] ^= 1);
@@ -188,13 +188,10 @@ fn a_corrupt_or_missing_snapshot_file_in_a_backup_blocks_its_group_alone() {
         for image in [corrupt, missing] {
             check_blocked(&image, &lost, |engine| {
                 if path.ends_with(".chunk") {
-                    return assert!(
-                        engine.repair_chunk(GroupId(2), &reader.read_chunk(&chunk).unwrap()).unwrap()
-                    );
+                    assert!(engine.repair_chunk(OTHER, &reader.read_chunk(&chunk).unwrap()).unwrap());
+                } else {
+                    staged(engine, OTHER, SNAPSHOT_ID, b"from a peer", &snapshot_bytes(2)).install().unwrap();
                 }
-                staged(engine, GroupId(2), SNAPSHOT_ID, b"from a peer", &snapshot_bytes(2))
-                    .install()
-                    .unwrap();
             });
         }
     }
@@ -210,13 +207,13 @@ fn a_corrupt_entry_table_in_a_backup_loses_nothing() {
     for purpose in [Purpose::Original, Purpose::Replacement] {
         let engine = open(&written_from(&image, purpose));
         assert_eq!(engine.lost(), []);
-        assert_eq!(engine.read(GroupId(2), Index(2)..Index(3), 0).unwrap(), [SECOND.entry(2)]);
+        assert_eq!(engine.read(OTHER, Index(2)..Index(3), 0).unwrap(), [SECOND.entry(2)]);
     }
 }
 
 #[test]
 fn a_checkpoint_of_a_corrupt_store_blocks_only_the_corrupt_group() {
-    let (group, sound) = (GroupId(2), SECOND.entry(2));
+    let (group, sound) = (OTHER, SECOND.entry(2));
     let lost = Lost::Entries { group, from: Index(2), to: Index(2), term: Some(Term(1)) };
     for (ending, is_open) in [("active", false), ("closed", false), ("rotated", true), ("closed", true)] {
         let vfs = three_groups(ending);
@@ -232,24 +229,25 @@ fn a_checkpoint_of_a_corrupt_store_blocks_only_the_corrupt_group() {
 
 #[test]
 fn an_open_store_is_backed_up_without_a_lost_snapshot() {
-    let lost = [Lost::SnapshotPointer { group: GroupId(2), index: Index(1) }];
+    let lost = [Lost::SnapshotPointer { group: OTHER, index: Index(1) }];
     for needle in [&b"[state 2.500]"[..], b"SWALLMAN"] {
         let vfs = three_groups("closed");
         let engine = open(&vfs);
-        match engine.group(GroupId(2)).unwrap().snapshot.filter(|_| needle == b"SWALLMAN") {
+        match engine.group(OTHER).unwrap().snapshot.filter(|_| needle == b"SWALLMAN") {
             Some(pointer) => flip(&vfs, &format!("snapshots/{}.manifest", pointer.digest), 20),
             None => corrupt(&vfs, needle),
         }
         let backup = engine.backup().unwrap();
-        let (_, report) = Store::open_read_only_in(written(&backup, Purpose::Checkpoint)).unwrap();
-        assert_eq!([report.lost, backup.lost(), engine.lost()], [&lost; 3]);
+        assert_eq!(
+            [lost_in(written(&backup, Purpose::Checkpoint)), backup.lost(), engine.lost()],
+            [&lost; 3]
+        );
     }
 }
 
 #[test]
 fn a_zeroed_or_unreadable_sector_of_a_sealed_segment_costs_a_backup_only_its_entries() {
-    let (image, lost_in) =
-        (three_groups("rotated").image(), |vfs| Store::open_read_only_in(vfs).unwrap().1.lost);
+    let image = three_groups("rotated").image();
     let (path, _) = locate(&image, &SECOND.entry(2).data);
     let bytes = image.read(&path).unwrap();
     let used = (0..).zip(bytes.chunks(PAGE)).filter(|(_, sector)| sector.iter().any(|byte| *byte != 0));
@@ -277,7 +275,7 @@ fn a_zeroed_or_unreadable_sector_of_a_sealed_segment_costs_a_backup_only_its_ent
 #[test]
 fn a_destroyed_frame_costs_a_backup_only_its_entries() {
     for (ending, is_opened) in [("active", false), ("active", true), ("rotated", false)] {
-        let (vfs, group) = (MemVfs::from_image(three_groups(ending).image()), GroupId(2));
+        let (vfs, group) = (MemVfs::from_image(three_groups(ending).image()), OTHER);
         let (path, at) = locate(&vfs.image(), &SECOND.entry(2).data);
         vfs.open(&path).unwrap().write_at(&[0; PAGE], (at / PAGE * PAGE) as u64).unwrap();
         is_opened.then(|| open(&vfs));
@@ -305,7 +303,7 @@ fn a_read_error_blocks_no_group() {
                 call.kind == CallKind::Read && counted.fetch_add(1, Relaxed) == failing
             });
             if backup.write_in(&to, purpose, &|_, _| ()).is_ok() {
-                assert_eq!(Store::open_read_only_in(to).unwrap().1.lost, [], "{purpose:?}, read {failing}");
+                assert_eq!(lost_in(to), [], "{purpose:?}, read {failing}");
             }
             if reads.load(Relaxed) <= failing {
                 break;
@@ -353,12 +351,12 @@ fn a_checkpoint_of_a_mirror_is_corrupt_only_if_both_members_are() {
         Engine::create(&members[0], &CreateOptions::new(1, 1)).unwrap();
         fs::create_dir(&members[1]).unwrap();
         let mirror = Some(Mirror::new(&members[1], MirrorMode::Both));
-        let options = Options { mirror, driver: Driver::Caller, ..Options::default() };
+        let options = Options { mirror, ..without_threads() };
         let (engine, _) = Engine::open(&members[0], options).unwrap();
         (0..30).for_each(|_| engine.maintain().unwrap());
         let sound = Log::text(50).entry(1);
-        engine.create_group(GroupId(1)).unwrap();
-        engine.append(GroupId(1), std::slice::from_ref(&sound)).unwrap();
+        engine.create_group(G).unwrap();
+        engine.append(G, std::slice::from_ref(&sound)).unwrap();
         is_sealed.then(|| engine.seal_now().unwrap());
         corrupt.iter().for_each(|member| _ = corrupt_dir(&members[*member], &sound.data));
         engine.checkpoint(&copy).unwrap();
@@ -369,6 +367,6 @@ fn a_checkpoint_of_a_mirror_is_corrupt_only_if_both_members_are() {
         }
         assert_eq!(engine.lost(), []);
         assert_eq!(store.verify().unwrap().damage, []);
-        assert_eq!(store.read(GroupId(1), Index(1)..Index(2), 0).unwrap(), [sound]);
+        assert_eq!(store.read(G, Index(1)..Index(2), 0).unwrap(), [sound]);
     }
 }

@@ -13,7 +13,7 @@ use seawall::{
 use seawall_testkit::faults::{EIO, Inject};
 use seawall_testkit::fixtures::{
     G, Log, OTHER, aligned_segments_of, corrupt_image, durably, edit, locate, names_ending, new_store,
-    newest_segment, noise, open_intact, small_chunks, staged, with_group, written_from,
+    newest_segment, noise, open_intact, read_tree, small_chunks, staged, with_group, written_from,
 };
 
 const NEW_CLUSTER: u64 = 9;
@@ -323,9 +323,7 @@ fn a_lost_dictionary_ends_the_log_before_the_first_compressed_entry() {
 fn a_lost_dictionary_is_noticed_without_tags() {
     let (golden, mut image) =
         (concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden-compressed"), Image::default());
-    for file in std::fs::read_dir(golden).unwrap().map(Result::unwrap).filter(|file| file.path().is_file()) {
-        image.put(file.file_name().to_str().unwrap(), &std::fs::read(file.path()).unwrap());
-    }
+    read_tree(golden.as_ref()).iter().for_each(|(name, bytes)| image.put(name, bytes));
     let whole = store(&salvage(&image, Some(NEW_CLUSTER)).1);
     image.put("IDENTITY", b"");
     let (report, to) = salvage(&image, Some(NEW_CLUSTER));

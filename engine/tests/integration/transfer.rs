@@ -13,9 +13,7 @@ use seawall_format::layout::Field;
 use seawall_format::mend;
 use seawall_format::snapshot::{FileName, Manifest, ManifestBytes};
 use seawall_testkit::faults::{EMFILE, Inject};
-use seawall_testkit::fixtures::{noise, receive, small_chunks, snapshot_content, staged, with_group};
-
-const GROUP: GroupId = GroupId(1);
+use seawall_testkit::fixtures::{G, noise, receive, small_chunks, snapshot_content, staged, with_group};
 
 type Sender = SnapshotSender<MemVfs>;
 
@@ -32,8 +30,8 @@ fn open(vfs: &MemVfs) -> Engine<MemVfs> {
 }
 
 fn store(engine: &Engine<MemVfs>, index: u64, content: &[u8]) -> Sender {
-    staged(engine, GROUP, LogId::new(index, 2), b"members", content).install().unwrap();
-    engine.snapshot_sender(GROUP).unwrap()
+    staged(engine, G, LogId::new(index, 2), b"members", content).install().unwrap();
+    engine.snapshot_sender(G).unwrap()
 }
 
 /// A peer's snapshot of four chunks.
@@ -42,7 +40,7 @@ fn peer(index: u8) -> Sender {
 }
 
 fn install(engine: &Engine<MemVfs>, sender: &Sender) -> seawall::Result<()> {
-    engine.snapshot_receiver(GROUP).install(receive(engine, GROUP, sender)?).map(drop)
+    engine.snapshot_receiver(G).install(receive(engine, G, sender)?).map(drop)
 }
 
 fn files(vfs: &MemVfs) -> usize {
@@ -67,9 +65,9 @@ fn forged(sender: &Sender, change: impl FnOnce(&mut Manifest)) -> Vec<u8> {
 #[test]
 fn an_invalid_manifest_leaves_the_transfer_unchanged() {
     let ((engine, vfs), sender) = (node(2, small_chunks()), peer(5));
-    let (receiver, manifest) = (engine.snapshot_receiver(GROUP), sender.manifest());
+    let (receiver, manifest) = (engine.snapshot_receiver(G), sender.manifest());
     install(&engine, &peer(4)).unwrap();
-    drop(receive(&engine, GROUP, &sender).unwrap());
+    drop(receive(&engine, G, &sender).unwrap());
     let before = vfs.image().hash();
     for at in 0..manifest.len() {
         let mut flipped = manifest.clone();
@@ -104,20 +102,19 @@ fn an_invalid_manifest_leaves_the_transfer_unchanged() {
 fn a_forged_length_for_an_existing_chunk_does_not_corrupt_it() {
     let ((engine, _), sender) = (node(2, small_chunks()), peer(5));
     install(&engine, &sender).unwrap();
-    let (receiver, lie) = (engine.snapshot_receiver(GROUP), forged(&sender, |m| m.chunks[0].raw_len = 100));
+    let (receiver, lie) = (engine.snapshot_receiver(G), forged(&sender, |m| m.chunks[0].raw_len = 100));
     let [part] = receiver.offer(&lie).unwrap()[..] else { panic!("expected one missing chunk") };
     assert_eq!(refusal(receiver.put(&sender.chunk(part.hash).unwrap())), Refusal::OversizedChunk);
     assert_eq!(refusal(receiver.put(&part.file([1; 16], &noise(5, 100)))), Refusal::AlteredChunk);
     assert_eq!(refusal(receiver.finish(&lie)), Refusal::Incomplete(1));
     receiver.cancel();
-    assert_eq!(snapshot_content(&engine, GROUP), noise(5, 2048));
+    assert_eq!(snapshot_content(&engine, G), noise(5, 2048));
 }
 
 #[test]
 fn each_invalid_chunk_is_rejected_with_a_specific_reason() {
     let ((engine, vfs), sender, other) = (node(2, small_chunks()), peer(5), peer(6));
-    let (receiver, part, foreign) =
-        (engine.snapshot_receiver(GROUP), sender.chunks()[0], other.chunks()[0].hash);
+    let (receiver, part, foreign) = (engine.snapshot_receiver(G), sender.chunks()[0], other.chunks()[0].hash);
     let chunk = sender.chunk(part.hash).unwrap();
     assert_eq!(refusal(receiver.put(&chunk)), Refusal::NotOffered);
     receiver.offer(&sender.manifest()).unwrap();
@@ -141,11 +138,11 @@ fn each_invalid_chunk_is_rejected_with_a_specific_reason() {
 #[test]
 fn a_snapshot_of_an_earlier_incarnation_is_refused() {
     let (engine, vfs) = node(2, small_chunks());
-    let (own, received) = (store(&engine, 1, b"own").manifest(), receive(&engine, GROUP, &peer(5)).unwrap());
-    engine.remove_group(GROUP).unwrap();
-    engine.create_group(GROUP).unwrap();
-    assert_eq!(refusal(engine.snapshot_receiver(GROUP).offer(&own)), Refusal::OtherIncarnation);
-    assert_eq!(refusal(engine.snapshot_receiver(GROUP).install(received)), Refusal::OtherIncarnation);
+    let (own, received) = (store(&engine, 1, b"own").manifest(), receive(&engine, G, &peer(5)).unwrap());
+    engine.remove_group(G).unwrap();
+    engine.create_group(G).unwrap();
+    assert_eq!(refusal(engine.snapshot_receiver(G).offer(&own)), Refusal::OtherIncarnation);
+    assert_eq!(refusal(engine.snapshot_receiver(G).install(received)), Refusal::OtherIncarnation);
     assert_eq!(files(&vfs), 0);
 }
 
@@ -158,7 +155,7 @@ fn a_full_disk_fails_only_the_transfer() {
         vfs.leave_free(blocks);
         assert!(matches!(install(&engine, &new), Err(Error::NoSpace { .. })), "{blocks}");
         assert_eq!(
-            (vfs.available_space().unwrap(), snapshot_content(&engine, GROUP)),
+            (vfs.available_space().unwrap(), snapshot_content(&engine, G)),
             (blocks * 512, noise(4, 2048))
         );
         vfs.set_capacity(None);
@@ -168,14 +165,11 @@ fn a_full_disk_fails_only_the_transfer() {
 
 #[test]
 fn the_files_of_an_abandoned_transfer_can_be_reclaimed() {
-    let ways: [fn(&Engine<MemVfs>); 3] = [
-        |e| e.snapshot_receiver(GROUP).cancel(),
-        |e| e.remove_group(GROUP).unwrap(),
-        |e| drop(store(e, 6, b"")),
-    ];
+    let ways: [fn(&Engine<MemVfs>); 3] =
+        [|e| e.snapshot_receiver(G).cancel(), |e| e.remove_group(G).unwrap(), |e| drop(store(e, 6, b""))];
     for (way, left) in ways.into_iter().zip([0, 0, 1]) {
         let (engine, vfs) = node(2, small_chunks());
-        drop((receive(&engine, GROUP, &peer(5)).unwrap(), engine));
+        drop((receive(&engine, G, &peer(5)).unwrap(), engine));
         let engine = open(&vfs);
         assert_eq!((files(&vfs), engine.incoming_snapshots().len()), (5, 1));
         way(&engine);
@@ -200,8 +194,8 @@ fn offers_are_bounded_in_number_and_in_bytes() {
 #[test]
 fn a_snapshot_that_contradicts_committed_entries_is_dropped() {
     let (engine, vfs) = node(2, small_chunks());
-    engine.append(GROUP, &[Entry::command(1, 1, *b"of another term")]).unwrap();
-    engine.commit(GROUP, Index(1)).unwrap();
+    engine.append(G, &[Entry::command(1, 1, *b"of another term")]).unwrap();
+    engine.commit(G, Index(1)).unwrap();
     assert!(matches!(install(&engine, &peer(1)), Err(Error::Committed { .. })));
     assert_eq!(files(&vfs), 0);
 }
@@ -210,22 +204,22 @@ fn a_snapshot_that_contradicts_committed_entries_is_dropped() {
 fn a_newer_snapshot_does_not_delete_one_in_use_by_a_sender_or_receiver() {
     let ((leader, _), (engine, _)) = (node(1, small_chunks()), node(2, small_chunks()));
     let (old, new) = (store(&leader, 5, &noise(5, 2048)), store(&leader, 6, &noise(6, 2048)));
-    let (receiver, received) = (engine.snapshot_receiver(GROUP), receive(&engine, GROUP, &old).unwrap());
+    let (receiver, received) = (engine.snapshot_receiver(G), receive(&engine, G, &old).unwrap());
     receiver.offer(&new.manifest()).unwrap();
     assert_eq!(refusal(receiver.finish(&old.manifest())), Refusal::NotOffered);
     receiver.install(received).unwrap();
-    assert_eq!((snapshot_content(&engine, GROUP), engine.incoming_snapshots().len()), (noise(5, 2048), 1));
+    assert_eq!((snapshot_content(&engine, G), engine.incoming_snapshots().len()), (noise(5, 2048), 1));
 }
 
 #[test]
 fn dropping_a_received_snapshot_after_a_reopen_removes_no_files() {
     let (engine, vfs) = node(2, small_chunks());
-    let late = receive(&engine, GROUP, &peer(5)).unwrap();
+    let late = receive(&engine, G, &peer(5)).unwrap();
     engine.close().unwrap();
     let engine = open(&vfs);
     install(&engine, &peer(5)).unwrap();
     drop(late);
-    assert_eq!(snapshot_content(&engine, GROUP), noise(5, 2048));
+    assert_eq!(snapshot_content(&engine, G), noise(5, 2048));
 }
 
 #[test]
@@ -233,14 +227,14 @@ fn the_same_snapshot_again_repairs_a_lost_manifest_or_chunk() {
     for lost_chunks in [0, 1] {
         let ((engine, vfs), sender) = (node(2, small_chunks()), peer(5));
         install(&engine, &sender).unwrap();
-        let manifest = FileName::Manifest(engine.snapshot(GROUP).unwrap().unwrap().digest);
+        let manifest = FileName::Manifest(engine.snapshot(G).unwrap().unwrap().digest);
         engine.close().unwrap();
         vfs.remove(&[manifest, FileName::Chunk(sender.chunks()[0].hash)][lost_chunks].path()).unwrap();
         let engine = open(&vfs);
         assert_eq!(engine.lost().len(), 1);
-        assert_eq!(engine.snapshot_receiver(GROUP).offer(&sender.manifest()).unwrap().len(), lost_chunks);
+        assert_eq!(engine.snapshot_receiver(G).offer(&sender.manifest()).unwrap().len(), lost_chunks);
         install(&engine, &sender).unwrap();
-        assert_eq!((engine.lost().len(), snapshot_content(&engine, GROUP)), (0, noise(5, 2048)));
+        assert_eq!((engine.lost().len(), snapshot_content(&engine, G)), (0, noise(5, 2048)));
     }
 }
 
@@ -258,9 +252,9 @@ fn concurrent_transfers_leave_one_complete_snapshot() {
             }
         };
         std::thread::scope(|scope| senders.iter().for_each(|sender| drop(scope.spawn(move || send(sender)))));
-        assert_eq!(snapshot_content(&engine, GROUP), bytes(3));
+        assert_eq!(snapshot_content(&engine, G), bytes(3));
         drop(engine);
-        assert_eq!((snapshot_content(&open(&vfs), GROUP), files(&vfs)), (bytes(3), 9));
+        assert_eq!((snapshot_content(&open(&vfs), G), files(&vfs)), (bytes(3), 9));
     }
 }
 
@@ -269,13 +263,12 @@ fn an_idle_transfer_expires_and_frees_its_space() {
     let sender = peer(5);
     for (idle, offers) in [(Duration::MAX, 1), (Duration::ZERO, 0)] {
         let (engine, vfs) = node(2, Options { max_incoming_idle: idle, ..small_chunks() });
-        let receiver = engine.snapshot_receiver(GROUP);
+        let receiver = engine.snapshot_receiver(G);
         let parts = receiver.offer(&sender.manifest()).unwrap();
         receiver.put(&sender.chunk(parts[0].hash).unwrap()).unwrap();
         assert_eq!(receiver.offer(&sender.manifest()).unwrap(), parts[1..], "a repeated offer resumes");
         engine.maintain().unwrap();
-        let files = vfs.image().files.keys().filter(|path| path.starts_with("snapshots/")).count();
-        assert_eq!((engine.incoming_snapshots().len(), files), (offers, 2 * offers));
+        assert_eq!((engine.incoming_snapshots().len(), files(&vfs)), (offers, 2 * offers));
     }
 }
 
@@ -283,13 +276,13 @@ fn an_idle_transfer_expires_and_frees_its_space() {
 fn an_idle_transfer_expires_on_a_full_disk_but_a_received_snapshot_survives() {
     let ((engine, vfs), sender) =
         (node(2, Options { max_incoming_idle: Duration::ZERO, ..small_chunks() }), peer(5));
-    let received = receive(&engine, GROUP, &sender).unwrap();
+    let received = receive(&engine, G, &sender).unwrap();
     vfs.set_capacity(Some(0));
-    let filled = (1..).try_for_each(|index| engine.append(GROUP, &[Entry::command(index, 1, [7; 30_000])]));
+    let filled = (1..).try_for_each(|index| engine.append(G, &[Entry::command(index, 1, [7; 30_000])]));
     assert!(matches!(filled, Err(Error::NoSpace { .. })) && engine.incoming_snapshots().is_empty());
     vfs.set_capacity(None);
-    engine.snapshot_receiver(GROUP).install(received).unwrap();
-    assert_eq!(engine.snapshot_reader(GROUP).unwrap().damaged_chunks(), []);
+    engine.snapshot_receiver(G).install(received).unwrap();
+    assert_eq!(engine.snapshot_reader(G).unwrap().damaged_chunks(), []);
 }
 
 #[test]
@@ -300,7 +293,7 @@ fn an_insertion_changes_only_one_chunk() {
         let mut bytes = noise(1, 1 << 20);
         install(&engine, &store(&leader, 1, &bytes)).unwrap();
         let lengths: Vec<_> =
-            engine.snapshot_reader(GROUP).unwrap().chunks().iter().map(|part| part.raw_len).collect();
+            engine.snapshot_reader(G).unwrap().chunks().iter().map(|part| part.raw_len).collect();
         lengths[..20].iter().fold(&bytes[..], |rest, len| {
             let word = |at: &usize| u32::from_le_bytes(rest[at - 4..*at].try_into().unwrap());
             let least = (4096..=16 << 10)
@@ -310,9 +303,9 @@ fn an_insertion_changes_only_one_chunk() {
         });
         bytes.insert(30_000, 7);
         let sender = store(&leader, 2, &bytes);
-        assert_eq!(engine.snapshot_receiver(GROUP).offer(&sender.manifest()).unwrap().len(), 1);
+        assert_eq!(engine.snapshot_receiver(G).offer(&sender.manifest()).unwrap().len(), 1);
         install(&engine, &sender).unwrap();
-        assert!(snapshot_content(&engine, GROUP) == bytes);
+        assert!(snapshot_content(&engine, G) == bytes);
     }
 }
 
@@ -321,10 +314,10 @@ fn concurrent_installs_of_one_snapshot_leak_no_files() {
     let (engine, vfs) = node(2, small_chunks());
     for sender in (1..60).map(peer) {
         let (all, start) =
-            ([(); 4].map(|()| receive(&engine, GROUP, &sender).unwrap()), std::sync::Barrier::new(4));
+            ([(); 4].map(|()| receive(&engine, G, &sender).unwrap()), std::sync::Barrier::new(4));
         std::thread::scope(|scope| {
             for received in all {
-                scope.spawn(|| (start.wait(), engine.snapshot_receiver(GROUP).install(received).unwrap()));
+                scope.spawn(|| (start.wait(), engine.snapshot_receiver(G).install(received).unwrap()));
             }
         });
         assert_eq!(files(&vfs), 5);
@@ -334,17 +327,17 @@ fn concurrent_installs_of_one_snapshot_leak_no_files() {
 #[test]
 fn a_chunk_stored_meanwhile_by_another_snapshot_is_not_requested() {
     let ((engine, _), manifest) = (node(2, small_chunks()), peer(5).manifest());
-    assert_eq!(engine.snapshot_receiver(GROUP).offer(&manifest).unwrap().len(), 4);
+    assert_eq!(engine.snapshot_receiver(G).offer(&manifest).unwrap().len(), 4);
     drop(store(&engine, 1, &noise(5, 512)));
-    assert_eq!(engine.snapshot_receiver(GROUP).offer(&manifest).unwrap().len(), 3);
+    assert_eq!(engine.snapshot_receiver(G).offer(&manifest).unwrap().len(), 3);
 }
 
 /// Reads each snapshot file by opening the store, resuming a transfer and trying a repair. Returns the missing chunks.
 fn read_each_file(vfs: &MemVfs, offered: &[u8], own: &[u8]) -> seawall::Result<Vec<ChunkRef>> {
     let (engine, report) = Engine::open_in(vfs.clone(), small_chunks())?;
     assert!(!report.is_alarm(), "{report}");
-    let missing = engine.snapshot_receiver(GROUP).offer(offered)?;
-    assert!(!engine.repair_chunk(GROUP, own)?, "the chunk is sound");
+    let missing = engine.snapshot_receiver(G).offer(offered)?;
+    assert!(!engine.repair_chunk(G, own)?, "the chunk is sound");
     Ok(missing)
 }
 
@@ -353,7 +346,7 @@ fn emfile_never_reports_snapshot_corruption_or_loses_a_transfer() {
     let ((engine, before), sender) = (node(2, small_chunks()), peer(5));
     let (own, offered) = (noise(5, 512), sender.manifest());
     drop(store(&engine, 1, &own));
-    let receiver = engine.snapshot_receiver(GROUP);
+    let receiver = engine.snapshot_receiver(G);
     let parts = receiver.offer(&offered).unwrap();
     receiver.put(&sender.chunk(parts[0].hash).unwrap()).unwrap();
     drop(engine);

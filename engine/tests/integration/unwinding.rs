@@ -54,13 +54,9 @@ fn check(driver: Driver, call: CallKind) {
 }
 
 #[test]
-fn a_panic_in_a_write_poisons_the_handle_and_wakes_all_waiters() {
-    check(Driver::Caller, CallKind::Write);
-    check(Driver::Threads, CallKind::Write);
-}
-
-#[test]
-fn a_panic_in_a_sync_poisons_the_handle_and_wakes_all_waiters() {
-    check(Driver::Caller, CallKind::SyncData);
-    check(Driver::Threads, CallKind::SyncData);
+fn a_panic_in_a_write_or_a_sync_poisons_the_handle_and_wakes_all_waiters() {
+    for call in [CallKind::Write, CallKind::SyncData] {
+        check(Driver::Caller, call);
+        check(Driver::Threads, call);
+    }
 }

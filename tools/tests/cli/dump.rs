@@ -3,7 +3,8 @@
 use std::io::Read;
 use std::process::Stdio;
 
-use seawall::{Digest, Engine, GroupId, Options, Outcome, WriteBatch};
+use seawall::{Engine, Entry, Options, WriteBatch};
+use seawall_testkit::fixtures::{G, compact_to, durably};
 use serde_json::json;
 
 use crate::{Bench, command};
@@ -41,9 +42,8 @@ fn reports_entries_that_a_writer_removes_while_the_output_waits() {
     dump.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("the listing begins");
 
     let (engine, _) = Engine::open(bench.store(), Options::default()).expect("the store opens");
-    let last = engine.group(GroupId(1)).expect("the group").last;
-    engine.record_external_snapshot(GroupId(1), last, Digest([1; 32])).expect("a snapshot");
-    engine.compact_prefix(GroupId(1), last.index).and_then(|()| engine.close()).expect("a compaction");
+    compact_to(&engine, G, engine.group(G).expect("the group").last);
+    engine.close().expect("the store closes");
 
     let ended = dump.wait_with_output().expect("seawall ends");
     let message = String::from_utf8_lossy(&ended.stderr);
@@ -55,11 +55,11 @@ fn reports_entries_that_a_writer_removes_while_the_output_waits() {
 fn prints_application_records_and_their_changes() {
     let bench = Bench::with_lines("text\n");
     let (engine, _) = Engine::open(bench.store(), Options::default()).expect("the store opens");
-    let (group, mut batch) = (GroupId(1), WriteBatch::new());
-    batch.put_record(group, "peer", "node two").put_record(group, [0xff], [0xfe]);
-    batch.put_record(group, "old", "x").delete_record(group, "old");
-    batch.append(group, seawall::Entry::command(2, 1, *b"keeps the segment"));
-    assert_eq!(engine.write(batch).expect("a valid batch").wait(), Outcome::Durable);
+    let mut batch = WriteBatch::new();
+    batch.put_record(G, "peer", "node two").put_record(G, [0xff], [0xfe]);
+    batch.put_record(G, "old", "x").delete_record(G, "old");
+    batch.append(G, Entry::command(2, 1, *b"keeps the segment"));
+    durably(&engine, &batch);
     engine.close().expect("the store closes");
 
     let current = bench.run("dump", &["--records", "--json"], b"").expect_code(0).json();
@@ -76,7 +76,7 @@ fn prints_application_records_and_their_changes() {
     let changes: Vec<_> =
         log.iter().filter(|r| r["key"] == "old").map(|r| json!([r["kind"], r["data"]])).collect();
     assert_eq!(changes, [json!(["put_record", "x"]), json!(["delete_record", ""])]);
-    assert!(bench.run("dump", &[], b"").expect_code(0).out().contains("put_record peer"));
+    bench.run("dump", &[], b"").expect_code(0).out_has("put_record peer");
 
     bench.damage(b"node two");
     bench.run("dump", &["--records"], b"").expect_code(1);
@@ -96,9 +96,7 @@ fn dump_and_history_report_a_destroyed_frame_and_continue() {
     let bench = Bench::with_lines("one\n");
     let (engine, _) = Engine::open(bench.store(), Options::default()).expect("the store opens");
     for (index, data) in (2..).zip(["before", "destroyed", "after"]) {
-        engine
-            .append(GroupId(1), &[seawall::Entry::command(index, 1, data.as_bytes())])
-            .expect("a valid entry");
+        engine.append(G, &[Entry::command(index, 1, data.as_bytes())]).expect("a valid entry");
     }
     engine.close().expect("the store closes");
     for (path, mut bytes) in bench.bytes() {
@@ -112,6 +110,6 @@ fn dump_and_history_report_a_destroyed_frame_and_continue() {
     let listed: Vec<_> =
         ran.json().iter().filter(|r| r["kind"] == "command").map(|r| r["data"].clone()).collect();
     assert_eq!(listed, ["one", "before", "", "after"]);
-    assert!(ran.err().contains("gap"), "{}", ran.all());
-    assert!(bench.run("history", &[], b"").expect_code(1).err().contains("gap"));
+    ran.err_has("gap");
+    bench.run("history", &[], b"").expect_code(1).err_has("gap");
 }

@@ -17,9 +17,8 @@ fn prints_the_identity_and_the_groups() {
     assert_eq!((group(0, "group"), group(0, "last_index")), (1.into(), 3.into()));
     assert_eq!((group(0, "first_index"), group(0, "durable_index")), (1.into(), 3.into()));
     assert_eq!((group(1, "group"), group(1, "last_term")), (4.into(), 9.into()));
-    let text = bench.run("status", &[], b"").expect_code(0).out();
-    assert!(text.contains("cluster 7, node 1"), "{text}");
-    assert!(text.contains("group 1: entries 1..=3"), "{text}");
+    let ran = bench.run("status", &[], b"").expect_code(0);
+    ran.out_has("cluster 7, node 1").out_has("group 1: entries 1..=3");
     assert_eq!(bench.bytes(), before, "status writes nothing");
 }
 

@@ -2,11 +2,7 @@
 
 use seawall::backup::Purpose;
 use seawall::{Compression, EntryKind, RollbackGuard};
-use seawall_testkit::faults::{EIO, Inject};
-use seawall_testkit::fixtures::{
-    G, OTHER, aligned_segments_of, corrupt, corrupt_image, durably, locate, new_store, small_chunks,
-    written_from,
-};
+use seawall_testkit::fixtures::{aligned_segments_of, locate, written_from};
 
 use super::*;
 
@@ -179,8 +175,7 @@ fn no_catch_up_replaces_an_application_record_or_a_snapshot_pointer() {
         let (vfs, engine) = filled();
         durably(&engine, &batch);
         engine.maintain().unwrap();
-        let mut image = vfs.image();
-        zero(&mut image, &[0xee; 32], 0, 2);
+        let image = zeroed(&vfs, &[0xee; 32], 2);
         assert_eq!(refusal(catching_up(small_chunks()).open_in(MemVfs::from_image(image))), [expected]);
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use seawall::{Epoch, RollbackGuard};
+use seawall_testkit::fixtures::dir_with_group;
 
 use super::*;
 
@@ -25,9 +26,7 @@ fn mirrored_to(second: PathBuf) -> Options {
 
 /// A running store without a mirror that has sealed segments.
 fn plain(dir: &Path) -> Engine {
-    Engine::create(dir, &small()).unwrap();
-    let (engine, _) = Engine::open(dir, Options::default()).unwrap();
-    engine.create_group(GROUP).unwrap();
+    let engine = dir_with_group(dir, &small(), Options::default());
     append(&engine, 50);
     engine
 }
@@ -88,10 +87,8 @@ fn a_refused_open_changes_nothing() {
         let after = contents(home.path());
         let changed: Vec<_> = after.keys().filter(|path| before.get(*path) != after.get(*path)).collect();
         if !format!("{opened:?}").contains(expected) || before != after {
-            wrong.push(format!(
-                "{first} + {second}: {:?}, changed {changed:?}",
-                opened.map_err(|e| e.to_string())
-            ));
+            let opened = opened.map_err(|e| e.to_string());
+            wrong.push(format!("{first} + {second}: {opened:?}, changed {changed:?}"));
         }
     }
     assert!(wrong.is_empty(), "{wrong:#?}");

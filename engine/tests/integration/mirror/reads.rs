@@ -100,7 +100,7 @@ fn a_slow_read_succeeds_when_the_other_member_fails() {
 #[test]
 fn appends_continue_while_one_member_has_free_space() {
     for side in Side::BOTH {
-        let (disks, engine) = paired(Options { driver: Driver::Caller, ..with(patient(MirrorMode::Both)) });
+        let (disks, engine) = paired(driven(MirrorMode::Both));
         disks[side].set_capacity(Some(700));
         append(&engine, 400);
         assert_eq!(out(&engine), Some((side, SideFault::Full)));

@@ -84,11 +84,7 @@ fn recover(vfs: &MemVfs) -> Result<Vec<Lost>, Vec<Lost>> {
 fn each_bad_sector_costs_what_an_overwritten_one_does() {
     for is_closed in [false, true] {
         let (vfs, engine) = filled_store();
-        if is_closed {
-            engine.close().unwrap()
-        } else {
-            engine.maintain().unwrap()
-        }
+        if is_closed { engine.close() } else { engine.maintain() }.unwrap();
         let (image, mut differences) = (vfs.image(), Vec::new());
         for (name, at) in used_sectors(&image) {
             println!("closed: {is_closed}, {name} at {at}");
@@ -204,10 +200,10 @@ fn a_closed_store_opens_with_a_bad_last_sector_however_full_its_segment_is() {
 /// Its frames are shorter than a sector. After a restart, the open or a later rotation takes the file.
 #[test]
 fn a_segment_with_a_bad_sector_is_reused() {
-    let entries = |indexes: std::ops::Range<u64>| indexes.map(|index| Log::random(700).entry(index));
+    let log = Log::random(700);
     for (sector, restarts) in [0, 1, 7, 15].into_iter().flat_map(|sector| [0, 1].map(|n| (sector, n))) {
         let (vfs, mut engine) = store();
-        entries(1..200).for_each(|entry| engine.append(G, &[entry]).unwrap());
+        log.append(&engine, 1..200);
         let sealed = names_ending(&vfs.image(), ".seg").into_iter().rev().skip(1);
         sealed.for_each(|name| vfs.add_bad_sector(&name, (sector * SECTOR) as u64).unwrap());
         staged(&engine, G, LogId::new(199, 1), b"", b"state").publish().unwrap();
@@ -216,9 +212,9 @@ fn a_segment_with_a_bad_sector_is_reused() {
             engine.close().unwrap();
             engine = open(&vfs);
         }
-        entries(200..600).for_each(|entry| engine.append(G, &[entry]).unwrap());
+        log.append(&engine, 200..600);
         engine.close().unwrap();
         let read = open(&vfs).read(G, Index(200)..Index(600), u64::MAX).unwrap();
-        assert!(read.into_iter().eq(entries(200..600)));
+        assert!(read == log.entries(200..600));
     }
 }

@@ -1,9 +1,8 @@
 //! Enabling a format feature is atomic, durable on return, and keeps the store locked.
 
 use crashcheck_core::disk::{Disk, explore, record};
-use seawall::vfs::mem::Fault;
 use seawall::{Error, Feature};
-use seawall_testkit::faults::Inject;
+use seawall_testkit::faults::{EIO, ENOSPC, Inject};
 use seawall_testkit::fixtures::segments_of;
 
 use super::*;
@@ -47,7 +46,7 @@ fn each_crash_state_opens_without_an_alarm() {
 
 #[test]
 fn a_failed_call_is_reported_and_loses_nothing() {
-    for fault in [Fault::Errno(5), Fault::Errno(28)] {
+    for fault in [EIO, ENOSPC] {
         for number in 0..12 {
             let (vfs, engine) = store();
             vfs.fail(fault, move |call| call.number == number);
