@@ -42,6 +42,7 @@ pub(crate) type Note = Box<dyn Fn(Event) -> Result<()> + Send + Sync>;
 /// How one member's copy of a file relates to the other's.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CopyAge {
+    /// The same version of the file.
     Current,
     /// The active segment, which can only lack the newest frames.
     Prefix,
@@ -49,6 +50,7 @@ pub(crate) enum CopyAge {
     Older,
     /// Like `Older`, but an interrupted open may have written other frames to it under the same header.
     MaybeDiverged,
+    /// The store no longer needs the file.
     Unneeded,
 }
 
@@ -77,7 +79,7 @@ pub(crate) struct MirrorWorker<V: Vfs> {
     shape: Shape,
     note: Note,
     age_of: AgeOf,
-    /// The newest generation of a badge before this open.
+    /// The newest role record's generation before this open. A member with a later one has been written since.
     opened_at: u64,
     /// Held for each step.
     turn: Mutex<()>,

@@ -90,7 +90,7 @@ impl<V: Vfs> Engine<V> {
         Ok((engine, report))
     }
 
-    /// Recognizes the files that a degraded member can supply whole, although it has missed writes.
+    /// Compares a degraded member's files with the open store, to decide what that member can still supply.
     fn age_of_copies(&self) -> AgeOf {
         let (shared, features) = (Arc::downgrade(&self.shared), self.features.clone());
         let (shape, is_replacement) = (self.shape, self.replacement.is_some());

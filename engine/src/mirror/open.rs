@@ -35,7 +35,7 @@ pub(crate) struct OpenMirror<V: Vfs> {
     pub shape: Shape,
     pub out: Option<SideOut>,
     pub healed: Vec<RepairedFile>,
-    /// The generation of the newest badge that the open found.
+    /// The generation of the newest role record that the open found.
     pub generation: u64,
     /// Whether a checkpoint may have hard links to files of the first member.
     pub has_links: bool,

@@ -101,7 +101,8 @@ fn of_segment(id: SegmentId, shape: &Shape, damaged: &[u8], other: &[u8], age: C
 
 /// The offset up to which the chain values in `damaged` prove that `other` was given the same frames.
 fn confirmed_end(header: &Header, trailer: Option<Trailer>, [damaged, other]: [&[u8]; 2]) -> usize {
-    // The offsets at which frames start and end, each with the chain value there.
+    // The offsets at which frames start and end, each with the chain value there. A duplicate frame starts where its
+    // original does.
     let links = |bytes: &[u8]| -> Vec<(u32, u64)> {
         let starts = (0..bytes.len()).step_by(header.unit as usize);
         let frames = starts.filter_map(|at| frame_header(header, bytes, at));

@@ -91,7 +91,7 @@ fn record<V: Vfs>(dir: &Dir<V>, found: &Badge, copy: &Badge) -> io::Result<()> {
         earlier.files
     } else {
         if present.kept.contains(JOURNAL) {
-            // After a failed sync, the badge that ends that journal may exist only in the page cache.
+            // After a failed sync, the role record that ended the last resync may exist only in the page cache.
             dir.write_role(found)?;
         }
         discard_all(dir)?;

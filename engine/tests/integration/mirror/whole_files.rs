@@ -109,7 +109,19 @@ fn an_outdated_copy_of_a_lost_segment_is_quarantined() {
         let older = disks[1].read(&path).unwrap();
         engine.resync().unwrap();
         let kept = disks[1].durable_image().read(&format!("quarantine/second-{path}-00000000-0.bytes"));
-        assert!(kept == Some(older), "{what}");
+        assert!(kept.as_ref() == Some(&older), "{what}");
+
+        // Under its original name, the copy lets a salvage keep the entries in it.
+        drop(engine);
+        let last_salvaged = |image| {
+            let (salvage, to) = (seawall::Salvage::of_vfs(MemVfs::from_image(image)).unwrap(), MemVfs::new());
+            salvage.new_cluster(9).accept_loss().write_in(&to, &|_, _| ()).unwrap();
+            verified(to).group(GROUP).unwrap().last.index
+        };
+        let mut image = disks[1].image();
+        assert!(last_salvaged(image.clone()) < Index(LAST), "{what}");
+        image.put(&path, &older);
+        assert_eq!(last_salvaged(image), Index(LAST), "{what}");
     }
 }
 
@@ -166,6 +178,23 @@ fn a_member_without_its_role_file_returns_as_a_new_disk() {
         let engine = reopen(&disks, Some(side.other())).unwrap();
         disks[side].image().files.keys().for_each(|path| Vfs::remove(&disks[side], path).unwrap());
         engine.resync_new_disk().unwrap();
+        assert_resyncs(&disks, engine);
+    }
+}
+
+#[test]
+fn the_only_member_in_service_starts_a_new_mirror_once_its_role_file_is_removed() {
+    for side in Side::BOTH {
+        let (disks, engine) = filled();
+        degrade(&disks, &engine, side.other());
+        drop(engine);
+        LOSSES[2].1(&disks[side], "MIRROR");
+        assert!(matches!(reopen(&disks, Some(side)).map(drop), Err(Error::Mirror { .. })));
+        Vfs::remove(&disks[side], "MIRROR").unwrap();
+        let disks = [disks[side].clone(), MemVfs::new()];
+        disks[1].track();
+        let engine = reopen(&disks, None).unwrap();
+        assert_eq!(engine.group(GROUP).unwrap().vote, Some(vote()));
         assert_resyncs(&disks, engine);
     }
 }
