@@ -9,8 +9,8 @@ use seawall::Store;
 use seawall::vfs::mem::{Image, MemVfs};
 use seawall_format::evidence::SLOTS;
 
-use super::inject::FaultyVfs;
-use super::number_of;
+use crate::inject::FaultyVfs;
+use crate::number_of;
 
 /// Hashes of a store's quarantined files and audit events.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

@@ -6,17 +6,15 @@
 use crashcheck_core::subject::Violation;
 use seawall::backup::Purpose;
 
-use crate::judge::p22;
-use crate::quiet_result;
+use crate::panics::quiet_result;
+use crate::violation::{Judged, p22};
 
 mod copies;
 pub mod live;
 mod pins;
 mod workload;
 
-pub(crate) use copies::{restores, restores_for};
-pub(crate) use workload::crashes;
-use workload::{Judged, OPERATIONS};
+use workload::OPERATIONS;
 
 const PURPOSES: [Purpose; 3] = [Purpose::Checkpoint, Purpose::Original, Purpose::Replacement];
 

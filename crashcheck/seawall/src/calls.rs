@@ -13,14 +13,16 @@ use serde::Serialize;
 
 use crate::certificate::sequence_text;
 use crate::execute::{damages, execute};
-use crate::generate::{Plan, Sequence};
+use crate::generate::Plan;
 use crate::inject::{Fault, SYNCS, Site, locate, sites};
 use crate::mutants::{
     Kill, control, hints, hunt_in, hunt_in_backups, hunt_in_mirror, hunt_in_resync, try_each,
 };
+use crate::panics::quiet_result;
+use crate::sequence::Sequence;
 use crate::step::{Kind, Step};
 use crate::tally::seconds;
-use crate::{backup, mirror, quiet_result};
+use crate::{backup, mirror};
 use Change::{ErrorIgnored, LeftOut};
 
 /// The engine's source, relative to the workspace.

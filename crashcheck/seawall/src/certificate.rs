@@ -4,10 +4,11 @@
 
 use serde_json::{Value, json};
 
-use super::campaign::{Found, Options, Summary};
-use super::generate::{EXHAUSTIVE, Sequence};
-use super::step::{self, Kind};
-use super::subject::SAMPLE;
+use crate::campaign::{Found, Options, Summary};
+use crate::generate::EXHAUSTIVE;
+use crate::sequence::Sequence;
+use crate::step::{self, Kind};
+use crate::subject::SAMPLE;
 use crashcheck_core::choices::{Bounds, Tears};
 use crashcheck_core::counts::{Counters, CutBounds};
 use crashcheck_core::id::Id;

@@ -16,13 +16,13 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::campaign::{self, Options, crash_failure};
-use crate::certificate;
 use crate::execute::execute;
+use crate::independent::{kill, reader, spec};
 use crate::inject::Fault;
 use crate::subject::EngineSubject;
+use crate::sweeps::{flip, replicas};
 use crate::tally::Piece;
-use crate::temp_dir;
-use crate::{flip, inject, kill, reader, replicas, spec};
+use crate::{certificate, inject, temp_dir};
 
 mod calls;
 mod killed;

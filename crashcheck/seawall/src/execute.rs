@@ -11,7 +11,6 @@ mod faults;
 mod growth;
 mod mapped;
 mod merge;
-mod options;
 mod overlap;
 mod records;
 mod restart;
@@ -26,28 +25,31 @@ use seawall::vfs::mem::{Faults, Image};
 use seawall::{CreateOptions, Engine, Error, Ticket, WriteBatch};
 use seawall::{Entry, GroupId, Index, Outcome, Position, SnapshotFault};
 
-use super::audit::Kept;
-use super::generate::Sequence;
-use super::inject::{FaultyVfs, forget_sites};
-use super::judge::{difference, false_alarm, p22, silent};
-use super::observe::observe;
-use super::oracle::{Act, Event, History, Moment, Refusal, State, What};
-use super::step::{GROUPS, Kind, Planner, Step, payload};
-use super::{number_of, quiet_result};
+use crate::audit::Kept;
+use crate::difference::difference;
+use crate::inject::{FaultyVfs, forget_sites};
+use crate::number_of;
+use crate::observe::observe;
+#[doc(hidden)]
+pub use crate::options::{create_options, open, open_options};
+use crate::oracle::{Act, Event, History, Moment, Refusal, State, What};
+use crate::panics::quiet_result;
+use crate::random::payload;
+use crate::sequence::Sequence;
+use crate::step::{GROUPS, Kind, Planner, Step};
+use crate::violation::{false_alarm, p22, silent};
 pub(crate) use corruption::IN_PLACE;
 pub use corruption::{CORRUPTIONS, Corruption, CorruptionTarget, damages, heal};
 use crashcheck_core::subject::Violation;
 use crashcheck_core::trace::Trace;
+pub use faults::{EIO, EMFILE};
 pub(crate) use faults::{ERRORS, FAILURES};
-pub use options::{create_options, open, open_options};
 pub use seawall_testkit::operations::{add_to_batch, refusal, write_batch, write_snapshot};
 use snapshots::receive_snapshot;
 pub use stalled::{stall, stalls};
 
 /// The value of every trace marker. Only their count matters.
 const MARK: u32 = 0;
-/// The snapshot chunk size in bytes.
-const CHUNK: usize = 512;
 
 /// One executed sequence.
 #[derive(Debug)]
@@ -84,7 +86,7 @@ impl Run {
 
 /// Runs a sequence.
 pub fn execute(sequence: &Sequence) -> Run {
-    let mut app = App::create(sequence, &options::of(sequence));
+    let mut app = App::create(sequence, &options_of(sequence));
     let mut last_step_at = 0;
     for step in &sequence.steps {
         if app.engine.is_none() {
@@ -588,7 +590,7 @@ impl App {
 
     /// Returns the second group's current term.
     pub(super) fn live_term(&self) -> u64 {
-        super::step::term_of(&self.history.now().live().groups[&GROUPS[1]])
+        crate::step::term_of(&self.history.now().live().groups[&GROUPS[1]])
     }
 
     /// Returns whether the history allows this state.
@@ -612,4 +614,14 @@ impl App {
 
 fn kept_after(kept: &[(usize, Arc<Kept>)], events: usize) -> Option<&Arc<Kept>> {
     kept.iter().rfind(|(from, _)| *from <= events).map(|(_, kept)| kept)
+}
+
+/// Returns the options for a sequence. If it has a `grow` step, segments start at half their full size.
+fn options_of(sequence: &Sequence) -> CreateOptions {
+    let fixed = create_options(sequence.unit);
+    if sequence.steps.iter().all(|step| step.kind != Kind::Grow) {
+        return fixed;
+    }
+    let first_segment_bytes = if sequence.unit == 512 { 16 << 10 } else { 36 << 10 };
+    CreateOptions { first_segment_bytes, segment_bytes: 2 * first_segment_bytes, ..fixed }
 }

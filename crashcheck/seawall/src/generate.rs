@@ -6,8 +6,13 @@
 //! At least 30% of random steps are truncations, compactions, snapshots or installs. Each random sequence disables a
 //! random subset of the kinds, so that rare combinations occur (swarm testing: Groce et al., ISSTA 2012).
 
-use super::execute::damages;
-use super::step::{Kind, Step};
+use crate::execute::damages;
+#[doc(hidden)]
+pub use crate::random::Random;
+use crate::random::shuffle;
+#[doc(hidden)]
+pub use crate::sequence::Sequence;
+use crate::step::{Kind, Step};
 
 /// The kinds whose sequences are enumerated exhaustively. A step's position determines its variant.
 pub const EXHAUSTIVE: [Kind; 10] = [
@@ -22,87 +27,6 @@ pub const EXHAUSTIVE: [Kind; 10] = [
     Kind::Reopen,
     Kind::Overlap,
 ];
-
-/// A `SplitMix64` generator, which gives the same numbers on every machine.
-#[derive(Clone, Debug)]
-pub struct Random(u64);
-
-impl Random {
-    /// A stream of numbers for a seed.
-    #[must_use]
-    pub fn new(seed: u64) -> Self {
-        Self(seed)
-    }
-
-    /// The next number.
-    #[expect(clippy::should_implement_trait, reason = "the stream has no end, so it is no iterator")]
-    pub fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    /// A number below `n`.
-    pub fn below(&mut self, n: u64) -> u64 {
-        self.next() % n
-    }
-
-    /// An index below `end`.
-    ///
-    /// # Panics
-    /// If that is 0.
-    pub fn index(&mut self, end: usize) -> usize {
-        usize::try_from(self.below(end as u64)).expect("below a length")
-    }
-
-    /// Picks a random element.
-    ///
-    /// # Panics
-    /// If the slice is empty.
-    pub fn pick<'a, T>(&mut self, all: &'a [T]) -> &'a T {
-        &all[self.index(all.len())]
-    }
-
-    /// A random byte.
-    pub fn byte(&mut self) -> u8 {
-        self.next().to_le_bytes()[3]
-    }
-
-    /// Random bytes.
-    pub fn bytes(&mut self, len: usize) -> Vec<u8> {
-        (0..len).map(|_| self.byte()).collect()
-    }
-
-    /// A random salt for a step.
-    pub fn salt(&mut self) -> u8 {
-        self.next().to_le_bytes()[0]
-    }
-}
-
-/// One sequence and how it is recorded.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Sequence {
-    /// The steps.
-    pub steps: Vec<Step>,
-    /// The number of permanent groups, from 2 to 4. Steps may also create a guest group.
-    pub groups: usize,
-    /// Whether creating the store and its initial entries is also recorded and crashed.
-    pub from_nothing: bool,
-    /// The alignment unit, 512 or 4096. Segments have the minimum size for it.
-    pub unit: u32,
-    /// Whether the sequence without its last step is explored separately, so that its crash points can be skipped.
-    pub prefix_known: bool,
-}
-
-impl Sequence {
-    /// Creates a sequence with the defaults: two initialised groups and 512-byte alignment.
-    #[must_use]
-    pub fn of(steps: Vec<Step>) -> Self {
-        Self { steps, groups: 2, from_nothing: false, unit: 512, prefix_known: false }
-    }
-}
 
 /// The plan of a campaign.
 #[derive(Clone, Debug)]
@@ -266,22 +190,6 @@ fn draw(random: &mut Random, kinds: &[Kind]) -> Step {
         n -= kind.weight();
     }
     unreachable!("below the sum of the weights")
-}
-
-/// Permutes `0..count` with an affine map, so that any prefix is spread over the whole range.
-pub(crate) fn shuffle(n: u64, count: u64, seed: u64) -> u64 {
-    let mut random = Random::new(seed);
-    let shift = random.below(count);
-    let mut factor = random.below(count).max(1);
-    while gcd(factor, count) != 1 {
-        factor = factor % count + 1;
-    }
-    let product = u128::from(n) * u128::from(factor) + u128::from(shift);
-    u64::try_from(product % u128::from(count)).expect("below the count")
-}
-
-fn gcd(a: u64, b: u64) -> u64 {
-    if b == 0 { a } else { gcd(b, a % b) }
 }
 
 #[cfg(test)]

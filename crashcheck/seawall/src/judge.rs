@@ -4,10 +4,9 @@
 //! fails, to identify what broke.
 //!
 //! After a lying fsync (one that reports success without persisting anything), only P8, P9 and P13 apply: recovery must
-//! return some prefix of the batches issued since, report a loss, or fail. [`crate::media`] checks corruption.
+//! return some prefix of the batches issued since, report a loss, or fail. [`crate::sweeps::media`] checks corruption.
 
-use std::borrow::Borrow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use seawall::{
@@ -16,9 +15,13 @@ use seawall::{
 };
 use seawall_format::evidence::{self, Act as Done, Evidence, Noted};
 
-use super::audit::Kept;
-use super::execute::Run;
-use super::oracle::{Act, Group, Moment, Snapshot, State, What};
+use crate::audit::Kept;
+#[doc(hidden)]
+pub use crate::difference::difference;
+use crate::execute::Run;
+use crate::oracle::{Act, Group, Moment, Snapshot, State, What};
+#[doc(hidden)]
+pub use crate::violation::{false_alarm, p22, silent};
 use crashcheck_core::subject::Violation;
 use crashcheck_core::trace::{Op, Trace};
 
@@ -127,18 +130,6 @@ pub fn refused(moment: &Moment, error: &Error) -> Option<Violation> {
 #[must_use]
 pub fn unreadable(moment: &Moment, what: &str) -> Option<Violation> {
     (!moment.lied).then(|| false_alarm(format!("after the open, {what}")))
-}
-
-/// Creates a violation that the application would not have noticed.
-#[must_use]
-pub fn silent(property: &'static str, text: String) -> Violation {
-    Violation { property, silent: true, false_alarm: false, text }
-}
-
-/// Creates a violation for an error or alarm that no fault explains.
-#[must_use]
-pub fn false_alarm(text: String) -> Violation {
-    Violation { property: "P12", silent: false, false_alarm: true, text }
 }
 
 /// P23 (audit log): the hash chain is intact, and the event for a torn tail is durable before that segment is modified.
@@ -439,12 +430,6 @@ pub fn p20(case: &Case<'_>) -> Option<String> {
     (case.report.epoch <= shown).then(|| format!("epoch {} after epoch {shown}", case.report.epoch))
 }
 
-/// P22 (totality): recovery terminates without a panic on any input. `panic` is the panic message.
-#[must_use]
-pub fn p22(panic: &str) -> Violation {
-    Violation { property: "P22", silent: false, false_alarm: false, text: format!("panic: {panic}") }
-}
-
 /// P25 (time independence): recovering the same bytes later gives the same state and leaves the same bytes. The order
 /// of directory listings is not varied, because the `Vfs` sorts them.
 #[must_use]
@@ -489,65 +474,4 @@ pub fn p27(seen: &Result<State, String>, writable: &State, changed: bool) -> Opt
             Some(format!("a read-only open reads another state: {}", difference(&[writable], state)))
         }
     }
-}
-
-/// Describes how a state differs from the closest allowed one.
-#[must_use]
-pub fn difference(allowed: &[impl Borrow<State>], seen: &State) -> String {
-    let mut best = allowed
-        .iter()
-        .map(|state| differences(state.borrow(), seen))
-        .min_by_key(Vec::len)
-        .unwrap_or_default();
-    let more = best.len().saturating_sub(4);
-    best.truncate(4);
-    if more > 0 {
-        best.push(format!("and {more} more"));
-    }
-    format!("the state differs from the closest allowed state (of {}); {}", allowed.len(), best.join("; "))
-}
-
-fn differences(wanted: &State, seen: &State) -> Vec<String> {
-    let ids: BTreeSet<_> = wanted.groups.keys().chain(seen.groups.keys()).collect();
-    let one = |id| match (wanted.groups.get(id), seen.groups.get(id)) {
-        (Some(wanted), Some(seen)) => group_differences(id, wanted, seen),
-        (wanted, _) => {
-            vec![format!("group {id} is {}", if wanted.is_some() { "missing" } else { "unexpected" })]
-        }
-    };
-    ids.into_iter().flat_map(one).collect()
-}
-
-fn group_differences(id: &GroupId, wanted: &Group, seen: &Group) -> Vec<String> {
-    let indexes: BTreeSet<_> = wanted.entries.keys().chain(seen.entries.keys()).collect();
-    let entry = |entry: &Entry| {
-        let text = String::from_utf8_lossy(&entry.data);
-        let serial = text.split(':').next().unwrap_or_default();
-        format!("{} ({} bytes, payload {serial})", entry.id, entry.data.len())
-    };
-    let snapshot = |s: &Snapshot| format!("{} {:?} of {} bytes", s.id, s.owner, s.content.len());
-    let record =
-        |(key, value): (&Vec<u8>, &Vec<u8>)| format!("{}={}", key.escape_ascii(), value.escape_ascii());
-    let facts = |g: &Group| -> Vec<(String, String)> {
-        let vote = g.vote.as_ref().map(|vote| (vote.key.term.0, vote.key.rank));
-        let incarnation = wanted.incarnation.map(|_| ("incarnation", format!("{:?}", g.incarnation)));
-        let rest = [
-            ("first index", g.first.to_string()),
-            ("purged", g.purged.to_string()),
-            ("last entry", g.last.to_string()),
-            ("commit index", g.commit.to_string()),
-            ("vote", format!("{vote:?}")),
-            ("snapshot", g.snapshot.as_ref().map_or("none".into(), snapshot)),
-            ("the record map", format!("{{{}}}", super::list(&g.records, ", ", record))),
-        ];
-        let entries = indexes
-            .iter()
-            .map(|index| (format!("entry {index}"), g.entries.get(index).map_or("missing".into(), entry)));
-        let group = incarnation.into_iter().chain(rest).map(|(name, fact)| (name.to_owned(), fact));
-        group.chain(entries).collect()
-    };
-    let differing = facts(wanted).into_iter().zip(facts(seen)).filter(|(wanted, seen)| wanted != seen);
-    differing
-        .map(|((name, wanted), (_, seen))| format!("group {id}: {name} is {seen}, expected {wanted}"))
-        .collect()
 }

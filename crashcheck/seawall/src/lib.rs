@@ -4,10 +4,9 @@
 //! ([`execute`]), recovers every crash state ([`subject`]), and checks the result ([`observe`], [`judge`]) against an
 //! in-memory model ([`oracle`]). [`certificate`] reports what was covered. Tests write their sequences as typed [`op`]s.
 //!
-//! - Corruption: [`media`], [`availability`], [`flip`], [`misread`] and [`replicas`].
+//! - Corruption: the exhaustive [`sweeps`].
 //! - Individual features: [`mirror`], [`backup`], [`transfer`] and node [`replacement`].
-//! - Real processes and directories: [`kill`].
-//! - Independent checks: a second [`reader`] of the format, and traces for the TLA+ [`spec`].
+//! - [`independent`] checks: a second reader of the format, traces for the TLA+ specification, and killed processes.
 //! - Tests of the checker itself: [`inject`] injects bugs, and [`mutants`] shows that they are caught.
 
 /// Declares an enum with a constant value attached to each variant.
@@ -33,42 +32,52 @@ macro_rules! table {
     };
 }
 
-mod agreement;
 pub mod audit;
-pub mod availability;
 pub mod backup;
 pub mod calls;
 pub mod campaign;
 pub mod certificate;
 pub mod cli;
+mod crash_states;
+pub mod difference;
 pub mod execute;
-pub mod flip;
+pub mod frames;
 pub mod generate;
+pub mod images;
+pub mod independent;
 pub mod inject;
 pub mod judge;
-pub mod kill;
-pub mod media;
 pub mod mirror;
-pub mod misread;
 pub mod mutants;
 pub mod op;
-pub mod reader;
+pub mod options;
+pub mod panics;
+pub mod random;
 pub mod replacement;
-pub mod replicas;
+mod restored;
 pub mod scoreboard;
-pub mod spec;
+pub mod sequence;
 pub mod step;
 pub mod subject;
+pub mod sweeps;
 pub mod tally;
 pub mod temp_dir;
 pub mod transfer;
-pub mod watermarks;
+pub mod violation;
 
 pub use seawall_testkit::{model as oracle, observe};
 
-// The released names of these modules.
+// The released paths of these modules and functions.
 #[doc(hidden)]
-pub use {audit as kept, replacement as amnesia, temp_dir as swept, watermarks as truth};
+pub use {
+    audit as kept,
+    independent::{kill, reader, spec},
+    panics::{quiet_result, within},
+    replacement as amnesia,
+    sweeps::watermarks as truth,
+    sweeps::{availability, flip, media, misread, replicas, watermarks},
+    temp_dir as swept,
+};
 
 /// The released names of [`inject`] and its types.
 #[deprecated(note = "use `inject`")]
@@ -77,16 +86,7 @@ pub mod planted {
     pub use crate::inject::{FaultyFile as PlantedFile, FaultyVfs as PlantedVfs, Reresolve as Anew};
 }
 
-use std::any::Any;
-use std::cell::Cell;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Once, mpsc};
-use std::time::Duration;
-
-thread_local! {
-    static QUIET: Cell<u32> = const { Cell::new(0) };
-}
 
 /// Formats each item and joins the results with a separator.
 pub fn list<T>(all: impl IntoIterator<Item = T>, separator: &str, one: impl Fn(T) -> String) -> String {
@@ -98,44 +98,4 @@ pub fn number_of(value: &impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
     hasher.finish()
-}
-
-/// Runs `f` and catches a panic without printing it.
-///
-/// # Errors
-/// Returns the panic message.
-pub fn quiet_result<T>(f: impl FnOnce() -> T) -> Result<T, String> {
-    static HOOK: Once = Once::new();
-    HOOK.call_once(|| {
-        let print = std::panic::take_hook();
-        std::panic::set_hook(Box::new(move |info| {
-            if QUIET.get() == 0 {
-                print(info);
-            }
-        }));
-    });
-    QUIET.set(QUIET.get() + 1);
-    let result = catch_unwind(AssertUnwindSafe(f));
-    QUIET.set(QUIET.get() - 1);
-    result.map_err(|cause: Box<dyn Any + Send>| {
-        let text = cause.downcast_ref::<String>().map(String::as_str);
-        text.or_else(|| cause.downcast_ref::<&str>().copied()).unwrap_or("no message").to_owned()
-    })
-}
-
-/// Runs `f` on a new thread with a timeout. A thread that times out is assumed to be stuck and is leaked.
-///
-/// # Errors
-/// If it panics or takes longer than `limit`.
-pub fn within<T: Send + 'static>(
-    limit: Duration,
-    f: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, String> {
-    let (sender, result) = mpsc::channel();
-    // The receiver is gone after a timeout.
-    std::thread::spawn(move || drop(sender.send(quiet_result(f))));
-    match result.recv_timeout(limit) {
-        Ok(result) => result.map_err(|panic| format!("a panic: {panic}")),
-        Err(_) => Err(format!("timed out after {limit:?}")),
-    }
 }

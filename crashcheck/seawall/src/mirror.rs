@@ -4,18 +4,20 @@
 //! therefore combine any crash state of one member with any of the other. The expected states come from running the
 //! same operations on an unmirrored store.
 
-use crashcheck_core::subject::{TOTAL, Violation};
+use crashcheck_core::subject::Violation;
 use seawall::{MirrorMode, Side};
 
-use crate::judge::p22;
-use crate::quiet_result;
+use crate::panics::quiet_result;
+#[doc(hidden)]
+pub use crate::violation::counted_as;
+use crate::violation::{Judged, p22};
 
 mod crashes;
 mod member_dir;
 mod member_faults;
 mod rollback;
 mod single_error;
-pub(crate) mod workload;
+mod workload;
 
 use crashes::{Crashes, MemberFailure};
 use member_faults::{MemberCorruption, MemberFault};
@@ -105,7 +107,7 @@ impl Case {
     #[must_use]
     pub fn run(&self, hurry: bool) -> (u64, Vec<Violation>) {
         let Self { mode, side, what } = self;
-        let one = |judged: workload::Judged| (1, judged.err().into_iter().collect());
+        let one = |judged: Judged| (1, judged.err().into_iter().collect());
         let run = || match what {
             CaseKind::MemberFault(mishap) => one(mishap.judge(*mode, *side)),
             CaseKind::FailsOnce(call) => one(single_error::judge(*call).map(drop)),
@@ -120,15 +122,5 @@ impl Case {
             .iter_mut()
             .for_each(|wrong| wrong.text.insert_str(0, &format!("{mode:?}, {side} side, {what:?}: ")));
         (states, wrong)
-    }
-}
-
-/// Returns the name of the scoreboard counter for a violation.
-#[must_use]
-pub fn counted_as(wrong: &Violation) -> &'static str {
-    match wrong {
-        Violation { property: TOTAL, .. } => "panics",
-        Violation { false_alarm: true, .. } => "false_alarms",
-        _ => "silent",
     }
 }

@@ -10,11 +10,9 @@ use std::fmt::Debug;
 use seawall::vfs::mem::SyncFailure;
 
 use crate::execute::{CORRUPTIONS, Corruption, CorruptionTarget, ERRORS, FAILURES, IN_PLACE};
-use crate::generate::Sequence;
+pub use crate::execute::{EIO, EMFILE};
+use crate::sequence::Sequence;
 use crate::step::{Kind, Step};
-
-pub const EIO: i32 = 5;
-pub const EMFILE: i32 = 24;
 
 /// An operation. The [`Kind`] of its step describes it in more detail. Calls are counted from 0.
 #[derive(Clone, Copy, Debug)]

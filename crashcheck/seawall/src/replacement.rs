@@ -11,11 +11,11 @@ use seawall::vfs::mem::{Fault, Image, MemVfs};
 use seawall::{CreateOptions, Engine, Entry, Error, GroupId, GroupStatus, Index, LogId, Options};
 use seawall::{Outcome, RollbackGuard, Vote, WriteBatch};
 
-use crate::execute::{create_options, open_options};
-use crate::generate::Random;
 use crate::inject::FaultyVfs;
-use crate::misread::Finding;
-use crate::quiet_result;
+use crate::options::{create_options, open_options};
+use crate::panics::quiet_result;
+use crate::random::Random;
+use crate::sweeps::misread::Finding;
 
 const GROUP: GroupId = GroupId(7);
 /// The number of random steps before the network becomes reliable.

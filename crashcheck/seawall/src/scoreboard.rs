@@ -10,13 +10,18 @@ use clap::ValueEnum;
 use seawall::vfs::mem::Image;
 use serde::{Deserialize, Serialize};
 
-use super::campaign::{self, Options, all_failures};
-use super::certificate::{parse_replay, replay_command, replay_id, sequence_text};
-use super::execute::{execute, stall, stalls};
-use super::generate::{Plan, Random, brief};
-use super::media::{self, Known, changed};
-use super::tally::{Piece, Tally, seconds};
-use super::{flip, kill, mirror, misread, replacement, replicas};
+use crate::campaign::{self, Options, all_failures};
+use crate::certificate::{parse_replay, replay_command, replay_id, sequence_text};
+use crate::execute::{execute, stall, stalls};
+use crate::generate::{Plan, brief};
+use crate::images::{changed, extend};
+use crate::independent::kill;
+use crate::random::Random;
+use crate::sweeps::media::{self, Known};
+use crate::sweeps::{flip, misread, replicas};
+use crate::tally::{Piece, Tally, seconds};
+use crate::violation::counted_as;
+use crate::{mirror, replacement};
 use crashcheck_core::choices::{Bounds, Tears};
 use crashcheck_core::counts::Counters;
 use crashcheck_core::explore::Sink;
@@ -264,7 +269,7 @@ fn two_directories(row: &mut Row, size: Size, piece: &Piece) {
         let (mut tally, (states, wrong)) = (Tally::of(COUNTED), tried.run(false));
         tally["cases"] = states;
         for wrong in wrong {
-            tally.wrong(mirror::counted_as(&wrong), format!("{}: {}", wrong.property, wrong.text));
+            tally.wrong(counted_as(&wrong), format!("{}: {}", wrong.property, wrong.text));
         }
         tally
     });
@@ -289,7 +294,7 @@ fn extension(row: &mut Row, size: Size, piece: &Piece) {
         let longer = names.flat_map(move |name| (1..=most).map(move |more| (name, more)));
         let filled = longer.flat_map(|(name, more)| [0, 0xa5].map(|byte| (name, more, byte)));
         Box::new(filled.map(move |(name, more, byte)| {
-            let image = changed(&known.image, name, |content| media::extend(content, more, byte));
+            let image = changed(&known.image, name, |content| extend(content, more, byte));
             (format!("{name} longer by {more} bytes of {byte:#04x}"), image)
         }))
     });
@@ -465,7 +470,7 @@ fn transfers(row: &mut Row, size: Size, piece: &Piece) {
         tally["cases"] = states;
         if let Some(wrong) = wrong {
             let again = format!("seawall-check scoreboard {} --row transfer", size.pick("gate", "full"));
-            tally.wrong(mirror::counted_as(&wrong), format!("{}: {}; {again}", wrong.property, wrong.text));
+            tally.wrong(counted_as(&wrong), format!("{}: {}; {again}", wrong.property, wrong.text));
         }
         tally
     });

@@ -8,8 +8,10 @@ use std::str::FromStr;
 
 use seawall::{Digest, Entry, EntryKind, GroupId, Index, LeaderTag, LogId, Term, Vote};
 
-use super::list;
-use super::oracle::{Act, Group, Snapshot, State, What};
+use crate::list;
+use crate::oracle::{Act, Group, Snapshot, State, What};
+#[doc(hidden)]
+pub use crate::random::{content, payload};
 
 mod compression;
 mod records;
@@ -514,25 +516,6 @@ fn of_guest(whats: Vec<What>) -> Vec<Act> {
 #[must_use]
 pub fn term_of(group: &Group) -> u64 {
     group.vote.as_ref().map_or(1, |v| v.key.term.0).max(group.last.term.0).max(1)
-}
-
-/// Generates a payload that differs from every other in the run, in every page.
-#[must_use]
-pub fn payload(serial: u64, bytes: usize) -> Vec<u8> {
-    let mut random = super::generate::Random::new(serial ^ 0x5eed);
-    let mut out = format!("#{serial}:").into_bytes();
-    while out.len() < bytes {
-        out.extend_from_slice(&random.next().to_le_bytes());
-    }
-    out.truncate(bytes);
-    out
-}
-
-/// Generates snapshot content. Full chunks are identical across snapshots, which exercises chunk sharing.
-#[must_use]
-pub fn content(serial: u64, bytes: usize) -> Vec<u8> {
-    let same = bytes / 512 * 512;
-    [payload(1_000_000, same), payload(serial + 1_000_000, bytes - same)].concat()
 }
 
 fn digest(serial: u64) -> Digest {

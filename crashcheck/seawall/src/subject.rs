@@ -11,13 +11,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use seawall::vfs::mem::MemVfs;
 use seawall::{Engine, Store};
 
-use super::audit::Kept;
-use super::execute::{Run, heal, open};
-use super::inject::FaultyVfs;
-use super::judge::{self, Case, Exposed, silent};
-use super::observe::observe;
-use super::oracle::{Moment, State};
-use super::quiet_result;
+use crate::audit::Kept;
+use crate::execute::{Run, heal};
+use crate::inject::FaultyVfs;
+use crate::judge::{self, Case, Exposed};
+use crate::observe::observe;
+use crate::options::open;
+use crate::oracle::{Moment, State};
+use crate::panics::quiet_result;
+use crate::violation::{false_alarm, p22, silent};
 use crashcheck_core::image::Image;
 use crashcheck_core::subject::{Checked, Subject, Violation};
 use crashcheck_core::trace::{Cut, Op, Trace};
@@ -78,7 +80,7 @@ impl Subject for EngineSubject<'_> {
             return checked.unwrap_or_else(|panic| resume_unwind(Box::new(panic)));
         };
         let checked = checked.unwrap_or_else(|panic| Checked {
-            violations: vec![judge::p22(&panic)],
+            violations: vec![p22(&panic)],
             trace: None,
             exposed: None,
         });
@@ -169,7 +171,7 @@ fn check_sampled(
     for _ in 0..4 {
         match open(mem) {
             Ok((engine, _)) => states.extend(observe(&engine)),
-            Err(e) => return vec![judge::false_alarm(format!("another open refused: {e}"))],
+            Err(e) => return vec![false_alarm(format!("another open refused: {e}"))],
         }
         bytes.push(mem.image().bytes());
     }
@@ -186,12 +188,12 @@ fn check_sampled(
     let p27 = judge::p27(&seen, state, looked.image() != before);
     let p12 = verified.and_then(|verified| judge::p12_verify(&verified, corrupted));
 
-    let p43 = super::agreement::check_intact(&before).err();
+    let p43 = crate::sweeps::agreement::check_intact(&before).err();
 
     let asked = [("P11", p11), ("P19", p19), ("P25", p25), ("P27", p27), ("P43", p43)];
     asked
         .into_iter()
         .filter_map(|(property, text)| Some(silent(property, text?)))
-        .chain(p12.map(judge::false_alarm))
+        .chain(p12.map(false_alarm))
         .collect()
 }

@@ -13,10 +13,9 @@ use seawall::{Digest, Error, GroupId, Refusal};
 use seawall_format::mend;
 use seawall_format::snapshot::FileName;
 
-use crate::generate::Random;
-use crate::judge::p22;
-use crate::mirror::workload::{Judged, ensure, must};
-use crate::quiet_result;
+use crate::panics::quiet_result;
+use crate::random::Random;
+use crate::violation::{Judged, ensure, must, p22};
 
 mod node;
 

@@ -8,15 +8,17 @@ use crashcheck_core::replay::replay;
 use seawall_check::campaign::{crash_failure, first_failure};
 use seawall_check::certificate::{parse_replay, sequence_text};
 use seawall_check::execute::{CORRUPTIONS, Corruption, CorruptionTarget, Run, execute};
-use seawall_check::generate::{Plan, Sequence};
+use seawall_check::generate::Plan;
+use seawall_check::images::flip;
 use seawall_check::inject::{Bug, Fault, Unchecked, with};
-use seawall_check::media::{FileDamage, Known, Outcome, damaged_files, flip};
 use seawall_check::mutants::{hints, hunt};
 use seawall_check::op::Group::{A, B};
 use seawall_check::op::{Action, Compaction, EIO, Leader, Op, sequence};
-use seawall_check::replicas;
+use seawall_check::sequence::Sequence;
 use seawall_check::step::{self, Kind};
 use seawall_check::subject::EngineSubject;
+use seawall_check::sweeps::media::{FileDamage, Known, Outcome, damaged_files};
+use seawall_check::sweeps::replicas;
 use seawall_check::tally::Piece;
 
 #[test]
@@ -302,7 +304,9 @@ fn released_names_still_work() {
 #[test]
 fn destroyed_sectors_cost_no_more_than_they_held() {
     assert!(
-        seawall_check::availability::first_failure().inspect(|failure| println!("{failure:?}")).is_none()
+        seawall_check::sweeps::availability::first_failure()
+            .inspect(|failure| println!("{failure:?}"))
+            .is_none()
     );
 }
 

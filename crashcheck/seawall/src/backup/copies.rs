@@ -7,81 +7,19 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
 use seawall::backup::{Backup, Purpose};
-use seawall::vfs::mem::{Call, CallKind, Fault, Image, MemVfs, SyncFailure};
-use seawall::{Error, Position, Store};
+use seawall::vfs::mem::{Call, CallKind, Fault, MemVfs, SyncFailure};
+use seawall::{Error, Store};
 
-use super::workload::{Judged, OPERATIONS, PAST, Workload, crashes, ensure, holds, must, open};
-use crate::execute::{self, create_options};
+use super::workload::{OPERATIONS, PAST, Workload};
+use crate::crash_states::crashes;
 use crate::inject::FaultyVfs;
-use crate::judge::difference;
-use crate::observe::observe;
-use crate::oracle::State;
+use crate::restored::{judge, write};
+use crate::violation::{Judged, ensure, must};
 
 /// After this many operations the store has sealed segments, a snapshot, and committed and uncommitted entries.
 pub(super) const TAKEN: usize = 21;
 const EIO: i32 = 5;
 const ENOSPC: i32 = 28;
-
-fn write(backup: &Backup, disk: &MemVfs, purpose: Purpose) -> seawall::Result<Position> {
-    backup.write_in(&FaultyVfs(disk.clone()), purpose, &|_, _| ())
-}
-
-/// Writes a backup and checks that it holds `state`.
-pub(crate) fn restores(backup: &Backup, state: &State) -> Judged {
-    restores_for(Purpose::Original, backup, state)
-}
-
-/// Like [`restores`], for any purpose.
-pub(crate) fn restores_for(purpose: Purpose, backup: &Backup, state: &State) -> Judged {
-    let disk = MemVfs::new();
-    must("write", write(backup, &disk, purpose))?;
-    judge(disk.image(), purpose, state, true)
-}
-
-/// Returns the part of a state that a replacement node keeps.
-fn committed(state: &State) -> State {
-    let mut state = state.clone();
-    for group in state.groups.values_mut() {
-        (group.incarnation, group.vote) = (None, None);
-        group.records.retain(|key, _| key.starts_with(b"seawall/openraft/"));
-        if let Some(snapshot) = &mut group.snapshot {
-            (group.purged, group.first, snapshot.digest) = (snapshot.id, snapshot.id.index.next(), None);
-            // A snapshot holds only committed entries, even if the stored commit index lags behind it.
-            group.commit = group.commit.max(snapshot.id.index);
-        }
-        group.entries.retain(|index, _| (group.first..=group.commit).contains(index));
-        group.last = group.entries.values().last().map_or(group.purged, |entry| entry.id);
-    }
-    state
-}
-
-fn judge(image: Image, purpose: Purpose, state: &State, is_done: bool) -> Judged {
-    let (is_empty, disk) = (image.files.is_empty(), MemVfs::from_image(image));
-    let (store, report) = match Store::open_read_only_in(FaultyVfs(disk.clone())) {
-        Err(Error::CreationIncomplete) if !is_done => return Ok(()),
-        Err(Error::NotAStore { .. }) if !is_done && is_empty => return Ok(()),
-        looked => must("open read-only", looked)?,
-    };
-    ensure(!report.is_alarm(), "P41", || format!("a read-only open reports {report}"))?;
-    let exact = std::slice::from_ref(state);
-    match purpose {
-        Purpose::Checkpoint => {
-            let is_refused = matches!(execute::open(&disk), Err(Error::IsBackup));
-            ensure(is_refused, "P42", || "a node starts from a checkpoint".into())?;
-            holds(&store, exact, "P41", "the checkpoint").map(drop)
-        }
-        Purpose::Original => {
-            holds(&open(&disk, 0)?, exact, "P41", "the copy")?;
-            holds(&open(&disk, 0)?, exact, "P41", "the copy, opened again").map(drop)
-        }
-        Purpose::Replacement => {
-            let is_new = store.is_replacement() && Some(store.identity().store) != create_options(512).seed;
-            ensure(is_new, "P42", || "the store is no replacement with tokens of its own".into())?;
-            let (seen, kept) = (must("read", observe(&open(&disk, 0)?))?, committed(state));
-            ensure(kept.admits(&seen), "P42", || difference(&[kept], &seen))
-        }
-    }
-}
 
 pub(super) fn written(purpose: Purpose, after: usize) -> Judged<u64> {
     let (mut life, disk) = (Workload::after(after)?, MemVfs::new());
@@ -165,7 +103,8 @@ pub(super) fn rotting(purpose: Purpose) -> Judged<u64> {
             let opened = Store::open_read_only_in(FaultyVfs(MemVfs::from_image(disk.image())));
             if is_done && opened.is_ok_and(|(_, report)| report.is_alarm()) {
                 // P42: corrupt data in a backup blocks its group, and costs nothing else.
-                let carried = crate::agreement::check_carried(life.disk.image(), disk.image(), purpose);
+                let carried =
+                    crate::sweeps::agreement::check_carried(life.disk.image(), disk.image(), purpose);
                 ensure(carried.is_ok(), "P42", || format!("{path} at {at}: {carried:?}"))?;
             } else {
                 judge(disk.image(), purpose, &PAST.1[TAKEN], is_done)?;

@@ -12,11 +12,12 @@ use crashcheck_core::subject::Violation;
 use seawall::Error;
 use seawall::vfs::mem::{Call, Content, Image, MemVfs};
 
-use super::workload::{self, Judged, OPERATIONS, PAST, Workload, ensure, holds, must};
-use crate::execute::open;
-use crate::judge::{difference, p22};
+use super::workload::{self, OPERATIONS, PAST, Workload};
+use crate::difference::difference;
 use crate::observe::observe;
-use crate::quiet_result;
+use crate::options::open;
+use crate::panics::quiet_result;
+use crate::violation::{Judged, ensure, holds, must, p22};
 
 /// A range of operations during which a copy is made.
 pub struct Span {

@@ -8,9 +8,11 @@ use seawall::vfs::mem::{Content, MemVfs};
 use seawall::vfs::read_exact_at;
 use seawall::{Error, Vote};
 
-use super::copies::restores;
-use super::workload::{GROUP, Judged, OPERATIONS, PAST, Workload, crashes, ensure, holds, must, open};
+use super::workload::{GROUP, OPERATIONS, PAST, Workload, open};
+use crate::crash_states::crashes;
 use crate::inject::FaultyVfs;
+use crate::restored::restores;
+use crate::violation::{Judged, ensure, holds, must};
 
 /// More segments than the workload creates.
 const ALL: u32 = 1_000;

@@ -6,7 +6,7 @@ use clap::Args;
 use crashcheck_console::{Exit, bar, complain, escape};
 
 use super::report;
-use crate::kill;
+use crate::independent::kill;
 
 #[derive(Args, Debug)]
 pub(super) struct KillArgs {

@@ -8,8 +8,8 @@ use crashcheck_core::explore::Sink;
 
 use crate::campaign::{all_failures, crash_failure};
 use crate::execute::execute;
-use crate::generate::Sequence;
 use crate::inject::{Bug, Fault, with};
+use crate::sequence::Sequence;
 use crate::step::{Kind, Step};
 
 /// The steps of the workload, each with its description.

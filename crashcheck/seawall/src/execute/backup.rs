@@ -7,11 +7,11 @@ use seawall::backup::Continuity;
 use seawall::{Error, MergePolicy, Position};
 
 use super::App;
-use crate::backup::restores;
-use crate::mirror::workload::{Judged, must};
 use crate::observe::observe;
 use crate::oracle::State;
+use crate::restored::restores;
 use crate::step::{Kind, Step};
+use crate::violation::{Judged, must};
 
 /// Steps that modify the files that a backup needs.
 const MEANWHILE: [Kind; 8] = [

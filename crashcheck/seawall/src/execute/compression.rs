@@ -14,11 +14,11 @@ use seawall_testkit::faults::Inject;
 use super::App;
 use super::faults::EIO;
 use super::records::{CHANGING, SYNCS};
-use crate::backup::restores_for;
-use crate::mirror::workload::{Judged, must};
 use crate::observe::observe;
 use crate::oracle::{Act, What};
+use crate::restored::restores_for;
 use crate::step::{GROUPS, TEXT_BATCH_BYTES};
+use crate::violation::{Judged, must};
 
 impl App {
     /// The salt's lowest bit selects the group, and the next one adds an entry that looks like an envelope. Salts 64 to 95

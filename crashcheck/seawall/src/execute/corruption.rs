@@ -1,6 +1,6 @@
 //! Steps that corrupt an open store, and the repair from peers that follows.
 //!
-//! Each injects one fault that the fault model promises to repair. [`crate::media`] covers corruption that loses data.
+//! Each injects one fault that the fault model promises to repair. [`crate::sweeps::media`] covers corruption that loses data.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -12,13 +12,14 @@ use seawall::vfs::{Access, File, Vfs, read_exact_at, write_all_at};
 use seawall::{CreateOptions, Engine, Entry, Error, GroupId, Index, Lost, SnapshotOwner, Vote};
 use seawall_testkit::faults::Inject;
 
+use super::App;
 use super::compression::stored_form;
 use super::faults::{EIO, FULL_DISK_RESTARTS};
-use super::{App, CHUNK, open};
 use crate::audit::Kept;
+use crate::images::flip;
 use crate::inject::FaultyVfs;
-use crate::media::flip;
 use crate::observe::observe;
+use crate::options::{CHUNK, open};
 use crate::oracle::{Event, State};
 use crate::step::{GROUPS, Kind, Step};
 

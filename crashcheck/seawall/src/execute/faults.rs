@@ -12,10 +12,9 @@ use seawall::vfs::{Access, File, Vfs};
 use seawall_testkit::faults::Inject;
 
 use super::App;
-pub(super) use crate::op::EIO;
-use crate::op::EMFILE;
 use crate::oracle::{Act, Event, What};
-use crate::step::{GROUPS, Kind, Step, payload};
+use crate::random::payload;
+use crate::step::{GROUPS, Kind, Step};
 
 const EINTR: i32 = 4;
 /// EIO, ENOSPC, EDQUOT, EINTR, EROFS, EMFILE and ENOMEM. `None` means short reads and writes.
@@ -35,6 +34,12 @@ const READING: [CallKind; 7] = [
     CallKind::IsNamed,
     CallKind::AvailableSpace,
 ];
+
+/// The error number of an I/O error.
+pub const EIO: i32 = 5;
+
+/// The error number for too many open files.
+pub const EMFILE: i32 = 24;
 
 /// The number of restarts on a full disk. It exceeds the number of segments in the reserve.
 pub(super) const FULL_DISK_RESTARTS: u8 = 5;

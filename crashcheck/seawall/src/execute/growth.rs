@@ -10,13 +10,15 @@ use seawall::{Entry, GroupId, Vote};
 use seawall_format::segment::{is_spare, parse_name};
 use seawall_testkit::faults::Inject;
 
+use super::App;
 use super::faults::EIO;
-use super::{App, open};
-use crate::media::changed;
+use crate::frames::frames;
+use crate::images::changed;
 use crate::observe::observe;
+use crate::options::open;
 use crate::oracle::{Act, What};
-use crate::step::{GROUPS, payload, term_of};
-use crate::watermarks::frames;
+use crate::random::payload;
+use crate::step::{GROUPS, term_of};
 
 /// The calls that create and remove preallocated segments.
 const CHANGING: &[CallKind] =

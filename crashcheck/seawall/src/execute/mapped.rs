@@ -9,8 +9,9 @@ use seawall::vfs::{Access, Vfs, write_all_at};
 use seawall::{GroupId, MergePolicy};
 use seawall_format::segment::parse_name;
 
-use super::{App, open};
+use super::App;
 use crate::observe::observe;
+use crate::options::open;
 use crate::step::GROUPS;
 
 impl App {

@@ -2,11 +2,13 @@
 
 use seawall::{CreateOptions, Flush, GroupId, Synced, Vote};
 
-use super::{App, create_options};
-use crate::generate::Sequence;
+use super::App;
 use crate::inject::FaultyVfs;
+use crate::options::create_options;
 use crate::oracle::{Act, What};
-use crate::step::{Kind, payload};
+use crate::random::payload;
+use crate::sequence::Sequence;
+use crate::step::Kind;
 
 impl App {
     /// Runs two overlapping flushes.

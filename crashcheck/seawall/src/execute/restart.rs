@@ -6,13 +6,15 @@ use seawall::Epoch;
 use seawall::vfs::mem::{Image, MemVfs};
 use seawall::{Engine, Error, RecoveryReport};
 
-use super::{App, heal, open};
+use super::{App, heal};
 use crate::audit::false_copy;
+use crate::difference::difference;
 use crate::inject::FaultyVfs;
-use crate::judge::difference;
 use crate::observe::observe;
+use crate::options::open;
 use crate::oracle::Event;
-use crate::step::{GROUPS, content};
+use crate::random::content;
+use crate::step::GROUPS;
 
 /// The number of restarts in a `restarts` step.
 const RESTARTS: usize = 8;

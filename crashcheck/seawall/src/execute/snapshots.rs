@@ -3,8 +3,9 @@
 use seawall::{CreateOptions, Engine, Error, SnapshotPointer};
 use seawall_testkit::fixtures::receive;
 
-use super::{create_options, open, write_snapshot};
+use super::write_snapshot;
 use crate::inject::FaultyVfs;
+use crate::options::{create_options, open};
 use crate::oracle::Act;
 
 /// Installs the snapshot on a peer and transfers it from there. Calls `issue` as [`write_snapshot`] does.

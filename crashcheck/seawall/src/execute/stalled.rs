@@ -8,9 +8,10 @@ use std::thread;
 use seawall::vfs::mem::{Call, CallKind, MemVfs};
 use seawall::{Error, WriteBatch};
 
-use super::{App, create_options, open};
-use crate::generate::Sequence;
+use super::App;
 use crate::inject::{FaultyVfs, current, with};
+use crate::options::{create_options, open};
+use crate::sequence::Sequence;
 use crate::step::{Kind, Step};
 use crashcheck_core::subject::Violation;
 

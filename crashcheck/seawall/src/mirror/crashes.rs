@@ -15,12 +15,10 @@ use seawall::vfs::mem::{Call, CallKind, Fault, Image, MemVfs, SyncFailure};
 use seawall::{Error, MirrorMode, Side};
 
 use super::member_dir::at;
-use super::workload::{
-    Judged, OPERATIONS, STATES, created, ends_alike, ensure, holds, must, open, open_calmly, replaced, run,
-    side_out,
-};
-use crate::execute::create_options;
+use super::workload::{OPERATIONS, STATES, created, ends_alike, open, open_calmly, replaced, run, side_out};
+use crate::options::create_options;
 use crate::oracle::State;
+use crate::violation::{Judged, ensure, holds, must};
 
 pub(super) const EIO: i32 = 5;
 const ENOSPC: i32 = 28;

@@ -10,11 +10,12 @@ use seawall::{CreateOptions, Engine, Error, Mirror, MirrorMode, Options, Side, S
 use super::crashes::EIO;
 use super::member_dir::{MemberDir, at};
 use super::workload::{
-    Judged, OPERATIONS, Pair, STATES, created, ends_alike, ensure, holds, joined, must, open, open_calmly,
-    replaced, run, side_of, side_out,
+    OPERATIONS, Pair, STATES, created, ends_alike, joined, open, open_calmly, replaced, run, side_of,
+    side_out,
 };
-use crate::execute::{self, create_options, open_options};
 use crate::inject::FaultyVfs;
+use crate::options::{self, create_options, open_options};
+use crate::violation::{Judged, ensure, holds, must};
 
 pub(super) const HALF: usize = OPERATIONS / 2;
 
@@ -110,7 +111,7 @@ impl MemberFault {
         match self {
             Self::SecondWriter => second_writer(&disk, mode, side),
             Self::OpenedAlone => {
-                let said = execute::open(&MemVfs::from_image(side_of(&early, side))).map(drop);
+                let said = options::open(&MemVfs::from_image(side_of(&early, side))).map(drop);
                 ensure(matches!(said, Err(Error::OneSide)), "P33", || format!("open says {said:?}"))
             }
             Self::NotMounted => {

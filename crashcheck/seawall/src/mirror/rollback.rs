@@ -13,8 +13,9 @@ use seawall::vfs::mem::{Call, CallKind, Image, MemVfs, PAGE};
 use seawall::{Error, MirrorMode, Side};
 
 use super::member_faults::{HALF, outage, paired};
-use super::workload::{Judged, OPERATIONS, STATES, holds, must, open, open_calmly, replaced, side_of};
-use crate::execute::create_options;
+use super::workload::{OPERATIONS, STATES, open, open_calmly, replaced, side_of};
+use crate::options::create_options;
+use crate::violation::{Judged, holds, must};
 
 const MODE: MirrorMode = MirrorMode::Both;
 

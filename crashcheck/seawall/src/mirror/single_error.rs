@@ -12,8 +12,9 @@ use seawall::{MirrorMode, Side};
 use super::crashes::EIO;
 use super::member_dir::at;
 use super::member_faults::{degrade, harm, paired};
-use super::workload::{Judged, OPERATIONS, Pair, ensure, joined, must, open_calmly, side_of};
-use crate::execute::create_options;
+use super::workload::{OPERATIONS, Pair, joined, open_calmly, side_of};
+use crate::options::create_options;
+use crate::violation::{Judged, ensure, must};
 
 const MODE: MirrorMode = MirrorMode::Both;
 

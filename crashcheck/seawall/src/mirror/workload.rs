@@ -4,7 +4,6 @@ use std::io::Write;
 use std::ops::Range;
 use std::sync::LazyLock;
 
-use crashcheck_core::subject::Violation;
 use seawall::vfs::mem::{Image, MemVfs};
 use seawall::vfs::{Mirrored, Vfs};
 use seawall::{
@@ -13,14 +12,13 @@ use seawall::{
 };
 
 use super::member_dir::{MemberDir, at};
-use crate::execute::{self, create_options, open_options};
 use crate::inject::FaultyVfs;
-use crate::judge::{difference, false_alarm, silent};
-use crate::observe::{View, observe};
+use crate::observe::observe;
+use crate::options::{self, create_options, open_options};
 use crate::oracle::State;
+use crate::violation::{Judged, ensure, holds, must, silent};
 
 pub(super) type Pair = Engine<Mirrored<FaultyVfs<MemberDir>>>;
-pub(crate) type Judged<T = ()> = Result<T, Violation>;
 
 const GROUP: GroupId = GroupId(1);
 /// Enough operations to fill several segments, recycle some, and replace a snapshot.
@@ -30,7 +28,7 @@ pub(super) const OPERATIONS: usize = 24;
 pub(super) static STATES: LazyLock<Vec<State>> = LazyLock::new(|| {
     let disk = MemVfs::new();
     Engine::create_in(&FaultyVfs(disk.clone()), &create_options(512)).expect("an empty disk");
-    let (engine, _) = execute::open(&disk).expect("a new store");
+    let (engine, _) = options::open(&disk).expect("a new store");
     let after = (0..OPERATIONS).map(|n| {
         operate(&engine, n).expect("nothing fails");
         observe(&engine).expect("nothing is damaged")
@@ -56,15 +54,6 @@ fn operate<V: Vfs>(engine: &Engine<V>, n: usize) -> seawall::Result<()> {
         _ => engine
             .append(GROUP, &[Entry::command(last.0 + 1, 1, vec![salt; if n % 4 == 2 { 40 } else { 1_900 }])]),
     }
-}
-
-/// Turns an error from a call that must succeed into a false alarm.
-pub(crate) fn must<T>(doing: &str, done: Result<T, impl std::fmt::Display>) -> Judged<T> {
-    done.map_err(|e| false_alarm(format!("{doing}: {e}")))
-}
-
-pub(crate) fn ensure(holds: bool, property: &'static str, text: impl FnOnce() -> String) -> Judged {
-    if holds { Ok(()) } else { Err(silent(property, text())) }
 }
 
 pub(super) fn run(engine: &Pair, mut operations: Range<usize>) -> Judged {
@@ -121,18 +110,6 @@ pub(super) fn joined(sides: [&Image; 2]) -> MemVfs {
 pub(super) fn replaced(image: &Image, side: Side, by: &Image) -> MemVfs {
     let kept = side_of(image, side.other());
     joined(Side::BOTH.map(|place| if place == side { by } else { &kept }))
-}
-
-/// Reads a store and checks that it is in one of the allowed states.
-pub(crate) fn holds(
-    view: &impl View,
-    allowed: &[State],
-    property: &'static str,
-    when: &str,
-) -> Judged<State> {
-    let seen = observe(view).map_err(|e| silent(property, format!("{when}: {e}")))?;
-    ensure(allowed.contains(&seen), property, || format!("{when}: {}", difference(allowed, &seen)))?;
-    Ok(seen)
 }
 
 /// Resynchronises and closes, then checks that both members have the same files and each durably holds `state` (P34).

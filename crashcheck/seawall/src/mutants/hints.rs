@@ -6,7 +6,6 @@ use seawall::vfs::mem::SyncFailure::{KeptClean, Reverted};
 
 use crate::execute::Corruption;
 use crate::execute::CorruptionTarget::{First, Last};
-use crate::generate::Sequence;
 use crate::op::Compaction::{OneBatch, PastEnd, TwoBatches};
 use crate::op::Flushes::*;
 use crate::op::Group::{A, B};
@@ -14,6 +13,7 @@ use crate::op::Growth::{LargeFrame, LongVote, StateHeaderInParts, TwoLongVotes};
 use crate::op::Leader::{Ahead, Conflicting};
 use crate::op::Op::*;
 use crate::op::{Action, EIO, EMFILE, Invalid, Op, sequence};
+use crate::sequence::Sequence;
 
 type Table = &'static [&'static [Op]];
 

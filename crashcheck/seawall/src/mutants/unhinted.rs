@@ -11,16 +11,21 @@ use crashcheck_core::choices::{Bounds, Tears};
 use crashcheck_core::subject::Violation;
 
 use super::{Kill, Row, control};
-use crate::availability::{Ending, Fixture, Writer};
 use crate::campaign::first_failure;
 use crate::certificate::sequence_text;
 use crate::execute::{execute, stall, stalls};
-use crate::flip::processor_time;
-use crate::generate::{Plan, Random, Sequence, brief, shuffle};
+use crate::generate::{Plan, brief};
+use crate::images::flip;
 use crate::inject::{Fault, with};
-use crate::media::{Known, damaged_files, damaged_sectors, flip};
+use crate::panics::quiet_result;
+use crate::random::{Random, shuffle};
+use crate::sequence::Sequence;
+use crate::sweeps::availability::{Ending, Fixture, Writer};
+use crate::sweeps::flip::processor_time;
+use crate::sweeps::media::{Known, damaged_files, damaged_sectors};
+use crate::sweeps::{misread, replicas};
 use crate::tally::seconds;
-use crate::{backup, mirror, misread, quiet_result, replacement, replicas, transfer};
+use crate::{backup, mirror, replacement, transfer};
 
 /// A violated property, and the case that violated it.
 type Finding = Option<(&'static str, String)>;

@@ -1,7 +1,7 @@
 //! The scoreboard rows that count what it takes to bring a damaged store back.
 
 use super::{COUNTED, Row, Size, case};
-use crate::availability::{Damage, Ending, Failure, Fault, Fixture, Outcome, Writer};
+use crate::sweeps::availability::{Damage, Ending, Failure, Fault, Fixture, Outcome, Writer};
 use crate::tally::{Piece, Tally};
 
 const ENDINGS: [Ending; 3] = [Ending::Crashed, Ending::Idle, Ending::Closed];

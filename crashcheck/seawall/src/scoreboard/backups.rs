@@ -4,8 +4,8 @@ use crashcheck_core::subject::Violation;
 
 use super::{Row, Size, case};
 use crate::backup::{self, live};
-use crate::mirror::counted_as;
 use crate::tally::{Piece, Tally};
+use crate::violation::counted_as;
 
 fn tally(judged: Result<u64, Violation>) -> Tally {
     let told = |wrong: &Violation| (counted_as(wrong), format!("{}: {}", wrong.property, wrong.text));

@@ -7,12 +7,13 @@ use seawall_format::frame::{self, Draft, FrameKind, Place, Probe};
 use seawall_format::record::{Kind, Name, Record};
 
 use super::{COUNTED, Row, Size, case, matrix};
-use crate::execute::{create_options, open};
-use crate::generate::Random;
-use crate::media::{Known, Outcome, flip};
-use crate::quiet_result;
+use crate::frames::frames;
+use crate::images::flip;
+use crate::options::{create_options, open};
+use crate::panics::quiet_result;
+use crate::random::Random;
+use crate::sweeps::media::{Known, Outcome};
 use crate::tally::{Piece, Tally};
-use crate::watermarks::frames;
 
 const PLACE: Place = Place { store: [3; 16], segment: SegmentId(9), epoch: Epoch(4), unit: 512 };
 /// Every pair of bits is flipped in this many bytes at the start of a frame.

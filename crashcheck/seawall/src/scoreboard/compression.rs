@@ -2,7 +2,7 @@
 
 use super::records::corrupt;
 use super::{Row, Size, sequences};
-use crate::media::Known;
+use crate::sweeps::media::Known;
 use crate::tally::Piece;
 
 /// What follows the first compressed entries: each way in which they are copied, repaired or read by another handle.

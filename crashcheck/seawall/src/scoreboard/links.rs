@@ -19,10 +19,10 @@ use seawall_format::highwater;
 use seawall_testkit::fixtures::Log;
 
 use super::{Row, Size, case};
-use crate::kill::{names, tree};
+use crate::independent::kill::{names, tree};
+use crate::panics::within;
 use crate::tally::Piece;
 use crate::temp_dir::Swept;
-use crate::within;
 
 /// What is put in place of a file or a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

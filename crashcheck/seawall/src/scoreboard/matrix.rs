@@ -12,12 +12,13 @@ use seawall::Error;
 use seawall::vfs::mem::{Image, MemVfs, PAGE};
 
 use super::{Row, Size, case};
-use crate::execute::open;
-use crate::media::{Known, changed, flip, torn_tail};
+use crate::frames::{Frame, frames};
+use crate::images::{changed, flip};
 use crate::observe::observe;
+use crate::options::open;
 use crate::oracle::State;
+use crate::sweeps::media::{Known, torn_tail};
 use crate::tally::Piece;
-use crate::watermarks::{Frame, frames};
 
 /// How recovery should classify a bad frame, given the watermarks that survive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

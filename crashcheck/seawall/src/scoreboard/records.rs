@@ -1,7 +1,8 @@
 //! The scoreboard rows for application records: crashes, errors and a full disk, and then corruption.
 
 use super::{Row, Size, sequences};
-use crate::media::{self, Known};
+use crate::images::flip;
+use crate::sweeps::media::{self, Known};
 use crate::tally::Piece;
 
 /// What follows the first record: each way in which a state header or footer takes over, and a second change.
@@ -41,9 +42,8 @@ pub(super) fn corrupt(row: &mut Row, size: Size, piece: &Piece, contents: &str, 
     let pages =
         image.files.iter().flat_map(|(name, file)| file.pages.from(0).map(move |(page, _)| (name, page)));
     let bits = pages.flat_map(|(name, page)| (0..4096).map(move |bit| (name, page as u64 * 4096 + bit)));
-    let flips = bits
-        .step_by(stride)
-        .map(|(name, bit)| (format!("bit {bit} of {name}"), media::flip(image, name, bit)));
+    let flips =
+        bits.step_by(stride).map(|(name, bit)| (format!("bit {bit} of {name}"), flip(image, name, bit)));
     let files = media::damaged_files(known).into_iter().map(|damage| (damage.what.clone(), damage.on(image)));
     let all = flips.chain(files).chain(media::damaged_sectors(known, longest));
     row.run(piece, all, |_, (what, image)| known.probe_all_readers(image).tally(&what));

@@ -8,11 +8,12 @@ use seawall::{Error, Store};
 use seawall_format::{FORMAT_VERSION, identity, mend};
 
 use super::{COUNTED, Row, Size, case};
-use crate::execute::{execute, open};
+use crate::execute::execute;
 use crate::generate::Plan;
-use crate::media::changed;
+use crate::images::changed;
 use crate::observe::observe;
-use crate::quiet_result;
+use crate::options::open;
+use crate::panics::quiet_result;
 use crate::step::Kind;
 use crate::tally::{Piece, Tally};
 

@@ -16,12 +16,11 @@ use seawall::vfs::mem::{Image, MemVfs};
 use seawall::{CreateOptions, Digest, Engine, Entry, Error, GroupId, LogId, Options};
 use seawall_format::snapshot::{DIR, FileName};
 
-use crate::execute::{create_options, open_options};
 use crate::inject::FaultyVfs;
-use crate::judge::silent;
-use crate::mirror::workload::{Judged, ensure, holds, must};
 use crate::observe::observe;
+use crate::options::{create_options, open_options};
 use crate::oracle::State;
+use crate::violation::{Judged, ensure, holds, must, silent};
 
 pub(super) const GROUP: GroupId = GroupId(1);
 pub(super) const CHUNK: usize = 512;

@@ -13,8 +13,9 @@ use std::time::Duration;
 
 use seawall::MirrorMode;
 
-use seawall_check::generate::Random;
-use seawall_check::{list, table, within};
+use seawall_check::panics::within;
+use seawall_check::random::Random;
+use seawall_check::{list, table};
 
 mod cost;
 mod damage;

@@ -12,7 +12,7 @@ use seawall_format::snapshot::FileName;
 use super::cost::Budget;
 use super::run::{Session, World};
 use super::{Checked, Step, must};
-use seawall_check::execute::open_options;
+use seawall_check::options::open_options;
 use seawall_check::oracle::{State, What};
 
 /// What is corrupt on every disk.

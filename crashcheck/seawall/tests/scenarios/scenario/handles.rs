@@ -17,7 +17,8 @@ use super::cost::Budget;
 use super::run::{Session, create_small};
 use super::steps::snapshot_of;
 use super::{Checked, Failure, ensure, must};
-use seawall_check::execute::{add_to_batch, open_options, write_snapshot};
+use seawall_check::execute::{add_to_batch, write_snapshot};
+use seawall_check::options::open_options;
 use seawall_check::oracle::{Act, State, What};
 
 const STALE: &str = "stale handle";

@@ -147,7 +147,7 @@ impl<V: Vfs> Session<'_, V> {
                     reader.check(engine, &groups).inspect(|()| finished.send(()).unwrap_or_default())
                 })
             });
-            let stepped = seawall_check::quiet_result(|| step(self));
+            let stepped = seawall_check::panics::quiet_result(|| step(self));
             // Closes the channel, which ends the reader.
             self.world.disks.set_pause(None);
             let read = reading.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));

@@ -12,9 +12,9 @@ use super::damage::Damage;
 use super::disks::{Disks, SEGMENT_BYTES};
 use super::handles::{Borrowed, HeldHandle, Owned};
 use super::{Checked, Failure, Kind, Scenario, Step, ensure, must};
-use seawall_check::execute::{create_options, open_options};
-use seawall_check::judge::difference;
+use seawall_check::difference::difference;
 use seawall_check::observe::observe_each;
+use seawall_check::options::{create_options, open_options};
 use seawall_check::oracle::{Act, State, What};
 
 /// The groups that steps act on.

@@ -13,11 +13,12 @@ use super::cost::Budget;
 use super::disks::Disks;
 use super::run::Session;
 use super::{Checked, Failure, ensure, must};
+use seawall_check::difference::difference;
 use seawall_check::execute::{refusal, write_batch, write_snapshot};
-use seawall_check::judge::difference;
 use seawall_check::observe::observe;
 use seawall_check::oracle::{Act, Group, Snapshot, State, What};
-use seawall_check::step::{content, payload, term_of};
+use seawall_check::random::{content, payload};
+use seawall_check::step::term_of;
 
 /// The entry sizes of a batch.
 const BATCHES: [&[usize]; 4] = [&[40], &[24, 90, 300], &[1500, 60], &[6000, 6000]];

@@ -13,8 +13,8 @@ use seawall_format::{evidence, highwater, identity, mend, record, segment, state
 use super::bases::{BaseStores, FrameLocation, PLAIN};
 use super::damage::{damage, poke};
 use super::gaps;
-use crate::generate::Random;
-use crate::media::flip_bit;
+use crate::images::flip_bit;
+use crate::random::Random;
 
 /// What the readers must decode.
 #[derive(Clone, Debug)]

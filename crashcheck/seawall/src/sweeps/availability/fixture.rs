@@ -8,11 +8,11 @@ use seawall::{
 };
 
 use super::layout::Layout;
-use crate::execute::open_options;
 use crate::inject::{self, Bug, FaultyVfs, with};
 use crate::observe::observe;
+use crate::options::open_options;
 use crate::oracle::State;
-use crate::watermarks::Marks;
+use crate::sweeps::watermarks::Marks;
 
 /// What wrote a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

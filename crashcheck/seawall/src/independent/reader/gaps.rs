@@ -16,10 +16,10 @@ use super::answer_of;
 use super::bases::{BaseStores, FrameLocation};
 use super::cases::{DecodeRequest, ReaderCase};
 use super::damage::poke;
-use crate::execute::open_options;
-use crate::generate::Random;
+use crate::images::flip_bit;
 use crate::inject::{Bug, Fault, FaultyVfs, with};
-use crate::media::flip_bit;
+use crate::options::open_options;
+use crate::random::Random;
 
 /// The number of long stores that each writer contributes.
 const STORES: u64 = 8;

@@ -11,7 +11,7 @@ use seawall::vfs::mem::{Content, Image, PAGE};
 
 use super::bases::BaseStores;
 use super::cases::{DecodeRequest, ReaderCase};
-use crate::media::sectors;
+use crate::images::sectors;
 
 const SERVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/reader/serve.py");
 const REMOVED: u32 = 0;

@@ -10,8 +10,8 @@ use seawall::backup::{Backup, Purpose};
 use seawall::vfs::mem::{Image, MemVfs};
 use seawall::{DumpRecord, Entry, GroupId, Index, Lost, Proof, SnapshotOwner, Store};
 
-use super::execute::open;
-use super::inject::FaultyVfs;
+use crate::inject::FaultyVfs;
+use crate::options::open;
 
 /// An entry of a group, or `None` for its snapshot.
 type Item = (GroupId, Option<Index>);

@@ -13,12 +13,12 @@ use seawall::{CreateOptions, Engine, Error, Lost};
 use seawall::{Entry, GroupId, Index, Vote};
 use seawall_testkit::fixtures::{Log, locate};
 
-use super::execute::{create_options, open};
-use super::generate::{Random, shuffle};
-use super::inject::FaultyVfs;
-use super::media::{flip_bit, overwrite};
-use super::quiet_result;
-use super::tally::{Piece, Tally};
+use crate::images::{flip_bit, overwrite};
+use crate::inject::FaultyVfs;
+use crate::options::{create_options, open};
+use crate::panics::quiet_result;
+use crate::random::{Random, shuffle};
+use crate::tally::{Piece, Tally};
 
 /// Entries in each replica's log.
 pub const ENTRIES: u64 = 4;

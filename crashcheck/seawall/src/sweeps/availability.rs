@@ -7,8 +7,8 @@ use std::ops::Range;
 
 use seawall::vfs::mem::{Image, MemVfs, PAGE};
 
-use crate::media::{changed, flip_bit};
-use crate::quiet_result;
+use crate::images::{changed, flip_bit};
+use crate::panics::quiet_result;
 
 mod fixture;
 mod judge;

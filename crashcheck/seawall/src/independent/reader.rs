@@ -26,9 +26,9 @@ use bases::BaseStores;
 use cases::{DecodeRequest, ReaderCase};
 use pipe::PythonReader;
 
-use super::inject::FaultyVfs;
-use super::quiet_result;
-use super::tally::{Piece, Tally, seconds};
+use crate::inject::FaultyVfs;
+use crate::panics::quiet_result;
+use crate::tally::{Piece, Tally, seconds};
 
 /// The counters. A case is `undecided` if the second reader would need zstd to answer it.
 const COUNTED: &str = "cases agreed disagreed undecided panics seed";

@@ -9,14 +9,15 @@ use crashcheck_core::image::{Image, PAGE};
 use seawall::Store;
 use seawall::vfs::mem::MemVfs;
 
-use crate::execute::open;
+use crate::difference::difference;
+use crate::frames::frames;
+use crate::images::changed;
 use crate::inject::{FaultyVfs, Harm, Misread, Source, with_misread};
-use crate::judge::difference;
-use crate::media::{Known, changed, torn_tail};
 use crate::observe::observe;
+use crate::options::open;
 use crate::oracle::State;
-use crate::quiet_result;
-use crate::watermarks::frames;
+use crate::panics::quiet_result;
+use crate::sweeps::media::{Known, torn_tail};
 
 /// The name of a scoreboard counter, and a description of the violation.
 pub type Finding = (&'static str, String);

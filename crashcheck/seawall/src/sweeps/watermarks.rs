@@ -8,23 +8,16 @@ use std::ops::Range;
 use seawall::Position;
 use seawall::vfs::mem::{Image, PAGE};
 
+use crate::frames::{FRAME, MARK, OFFSET, SEGMENT, number, read};
+#[doc(hidden)]
+pub use crate::frames::{Frame, frames};
+
 /// The high-water file, which records how far the log had reached.
 const HIGHWATER: &str = "HIGHWATER";
 /// The position field within a slot of that file, and the slot's length.
 const SLOT: (Range<usize>, u64) = (40..48, 52);
 /// Where its slots start.
 const SLOTS: [u64; 2] = [0, 4096];
-/// A frame's magic number and header length.
-const FRAME: (&[u8; 4], u64) = (b"SWFR", 104);
-/// The offsets of fields in a frame header.
-const COPY: usize = 9;
-const FRAME_LEN: Range<usize> = 16..20;
-const RECORDS: Range<usize> = 32..36;
-const TWIN: Range<usize> = 36..40;
-const FIRST: Range<usize> = 80..88;
-const OFFSET: Range<usize> = 44..48;
-const SEGMENT: Range<usize> = 48..56;
-const MARK: Range<usize> = 88..96;
 
 /// A durable watermark and the bytes that hold it.
 #[derive(Clone, Debug)]
@@ -79,18 +72,6 @@ impl Marks {
     }
 }
 
-fn read(image: &Image, file: &str, at: u64, len: u64) -> Vec<u8> {
-    let mut bytes = vec![0; usize::try_from(len).expect("small")];
-    if let Some(content) = image.files.get(file) {
-        content.read(at, &mut bytes);
-    }
-    bytes
-}
-
-fn number(bytes: &[u8]) -> u64 {
-    bytes.iter().rev().fold(0, |n, byte| n << 8 | u64::from(*byte))
-}
-
 /// If the images differ in exactly one sector and in no name or length, returns that sector's file.
 #[must_use]
 pub fn one_sector(before: &Image, after: &Image) -> Option<String> {
@@ -107,32 +88,4 @@ pub fn one_sector(before: &Image, after: &Image) -> Option<String> {
         }
     }
     found
-}
-
-/// The location of a frame in a segment.
-#[derive(Clone, Copy, Debug)]
-pub struct Frame {
-    /// Where it starts.
-    pub at: u64,
-    /// Its length, including padding and any duplicate.
-    pub len: u64,
-    /// The position of its last record.
-    pub last: Position,
-}
-
-/// Returns the batch frames of a segment, in order.
-#[must_use]
-pub fn frames(image: &Image, file: &str) -> Vec<Frame> {
-    let len = image.files.get(file).map_or(0, |content| content.len);
-    let found = (0..len).step_by(PAGE).filter_map(|at| {
-        let bytes = read(image, file, at, FRAME.1);
-        let records = number(&bytes[RECORDS]);
-        let ours = bytes.starts_with(FRAME.0) && number(&bytes[OFFSET]) == at && bytes[COPY] == 0;
-        (ours && records > 0).then(|| Frame {
-            at,
-            len: number(&bytes[FRAME_LEN]) + number(&bytes[TWIN]),
-            last: Position(number(&bytes[FIRST]) + records - 1),
-        })
-    });
-    found.collect()
 }

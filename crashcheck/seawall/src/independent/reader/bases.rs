@@ -17,10 +17,12 @@ use seawall_format::types::Shape;
 use seawall_format::{identity, mend};
 
 use super::gaps::long_stores;
-use crate::execute::{execute, open};
-use crate::generate::{Random, Sequence};
-use crate::media::{Known, damaged_files, torn_tail};
-use crate::step::{GROUPS, Kind, Step, payload};
+use crate::execute::execute;
+use crate::options::open;
+use crate::random::{Random, payload};
+use crate::sequence::Sequence;
+use crate::step::{GROUPS, Kind, Step};
+use crate::sweeps::media::{Known, damaged_files, torn_tail};
 
 const EIO: i32 = 5;
 /// Stores after random operations.

@@ -24,16 +24,17 @@ use seawall::vfs::os::OsVfs;
 use seawall::{CreateOptions, Engine, Options, Outcome, SnapshotOwner, Ticket};
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
 
-use super::execute::{write_batch, write_snapshot};
-use super::generate::Random;
-use super::inject::{Fault, FaultyVfs, with};
-use super::judge::difference;
-use super::observe::observe;
-use super::oracle::{Act, Moment, State};
-use super::step::{self, GROUPS, Planner, Step};
-use super::tally::{Tally, seconds};
-use super::temp_dir::Swept;
-use super::{number_of, within};
+use crate::difference::difference;
+use crate::execute::{write_batch, write_snapshot};
+use crate::inject::{Fault, FaultyVfs, with};
+use crate::number_of;
+use crate::observe::observe;
+use crate::oracle::{Act, Moment, State};
+use crate::panics::within;
+use crate::random::Random;
+use crate::step::{self, GROUPS, Planner, Step};
+use crate::tally::{Tally, seconds};
+use crate::temp_dir::Swept;
 
 /// The kinds of step that a child chooses from.
 const KINDS: &str = "append,append,large,large,batch,vote,commit,truncate,overwrite,compact,compact-owned,publish,install,group";

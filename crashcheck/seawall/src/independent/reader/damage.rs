@@ -5,8 +5,8 @@ use std::ops::Range;
 
 use seawall::vfs::mem::{Content, Image, PAGE};
 
-use crate::generate::Random;
-use crate::media::{extend, flip_bit, overwrite, sectors};
+use crate::images::{extend, flip_bit, overwrite, sectors};
+use crate::random::Random;
 
 /// Boundary values for lengths, counts and positions.
 const EDGES: [u64; 15] =

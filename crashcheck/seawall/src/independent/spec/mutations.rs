@@ -5,7 +5,7 @@
 
 use super::event::Event;
 use super::translate::SpecTrace;
-use crate::generate::Random;
+use crate::random::Random;
 
 /// Mutates a trace, or returns `None` if the mutation does not apply.
 type Change = fn(&mut Vec<Event>) -> Option<()>;

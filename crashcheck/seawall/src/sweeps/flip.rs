@@ -1,6 +1,6 @@
 //! Tests every single-bit flip and every truncation of three small stores: closed, rewritten and left open.
 //!
-//! [`crate::media`] decides whether each outcome is acceptable.
+//! [`crate::sweeps::media`] decides whether each outcome is acceptable.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -8,8 +8,9 @@ use std::time::Duration;
 use crashcheck_core::pool::Progress;
 use rustix::time::{ClockId, clock_gettime};
 
-use super::media::{Known, Outcome, changed, flip};
-use super::tally::{Piece, Tally};
+use crate::images::{changed, flip};
+use crate::sweeps::media::{Known, Outcome};
+use crate::tally::{Piece, Tally};
 
 /// An open of these 100 KiB stores that uses more CPU time than this counts as hung.
 pub const HANG: Duration = Duration::from_secs(10);

@@ -4,10 +4,10 @@ use seawall::vfs::mem::MemVfs;
 use seawall::{CreateOptions, Driver, Engine, Options, RecoveryReport};
 use seawall_format::space::{self, Space};
 
-use super::CHUNK;
-use crate::generate::Sequence;
 use crate::inject::FaultyVfs;
-use crate::step::Kind;
+
+/// The snapshot chunk size in bytes.
+pub(crate) const CHUNK: usize = 512;
 
 /// Returns creation options with a fixed seed and the smallest segments that the alignment unit allows.
 #[must_use]
@@ -18,16 +18,6 @@ pub fn create_options(unit: u32) -> CreateOptions {
         seed: Some(*b"crashcheck seed!"),
         ..CreateOptions::new(11, 3)
     }
-}
-
-/// Returns the options for a sequence. If it has a `grow` step, segments start at half their full size.
-pub(super) fn of(sequence: &Sequence) -> CreateOptions {
-    let fixed = create_options(sequence.unit);
-    if sequence.steps.iter().all(|step| step.kind != Kind::Grow) {
-        return fixed;
-    }
-    let first_segment_bytes = if sequence.unit == 512 { 16 << 10 } else { 36 << 10 };
-    CreateOptions { first_segment_bytes, segment_bytes: 2 * first_segment_bytes, ..fixed }
 }
 
 /// Returns the smallest segment size that the engine accepts with this alignment unit.

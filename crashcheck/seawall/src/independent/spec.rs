@@ -12,11 +12,13 @@ use std::io;
 use std::path::Path;
 use std::time::Instant;
 
-use super::execute::execute;
-use super::generate::{Plan, Random, Sequence};
-use super::list;
-use super::step::{Kind, Step};
-use super::tally::{Tally, seconds};
+use crate::execute::execute;
+use crate::generate::Plan;
+use crate::list;
+use crate::random::Random;
+use crate::sequence::Sequence;
+use crate::step::{Kind, Step};
+use crate::tally::{Tally, seconds};
 use event::Event;
 use mutations::spoil;
 use translate::{SpecTrace, translate};

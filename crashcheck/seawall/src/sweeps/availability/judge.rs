@@ -7,11 +7,12 @@ use seawall::{Engine, Entry, Error, GroupId, Index, Lost, Position, RecoveryRepo
 
 use super::layout::Cost;
 use super::{Damage, Fixture};
-use crate::execute::{open, open_options};
+use crate::difference::difference;
 use crate::inject::FaultyVfs;
-use crate::judge::{difference, silent};
 use crate::observe::observe;
+use crate::options::{open, open_options};
 use crate::oracle::{Group, State};
+use crate::violation::silent;
 
 /// What it took to bring a store back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,7 +94,7 @@ impl<'a> Case<'a> {
         self.repair(&engine)?;
         self.is_retry = true;
         let crashed =
-            crate::backup::crashes(disk, &|image, _| match self.recover(&MemVfs::from_image(image)) {
+            crate::crash_states::crashes(disk, &|image, _| match self.recover(&MemVfs::from_image(image)) {
                 Ok(Outcome::Salvage) => Err(silent("needless", "the store no longer opens".into())),
                 judged => judged.map(drop).map_err(|failure| silent(failure.counter, failure.text)),
             });

@@ -18,15 +18,19 @@ use seawall::{
 };
 use seawall_format::types;
 
-use super::execute::{create_options, execute, open, write_batch};
-use super::generate::Sequence;
-use super::inject::FaultyVfs;
-use super::observe::{observe, observe_each};
-use super::oracle::{Act, Group, State, What};
-use super::quiet_result;
-use super::step::{self, GROUPS, payload};
-use super::tally::Tally;
-use super::watermarks::{Marks, one_sector};
+use crate::execute::{execute, write_batch};
+#[doc(hidden)]
+pub use crate::images::{changed, extend, flip, flip_bit, overwrite, sectors};
+use crate::inject::FaultyVfs;
+use crate::observe::{observe, observe_each};
+use crate::options::{create_options, open};
+use crate::oracle::{Act, Group, State, What};
+use crate::panics::quiet_result;
+use crate::random::payload;
+use crate::sequence::Sequence;
+use crate::step::{self, GROUPS};
+use crate::sweeps::watermarks::{Marks, one_sector};
+use crate::tally::Tally;
 
 /// A store whose contents are known.
 #[derive(Clone, Debug)]
@@ -132,7 +136,7 @@ impl Known {
 
     /// Like [`Known::probe`], and also requires all readers to report the same loss (P43).
     pub fn probe_all_readers(&self, image: Image) -> Outcome {
-        match quiet_result(|| super::agreement::check(&image)) {
+        match quiet_result(|| crate::sweeps::agreement::check(&image)) {
             Ok(Ok(())) => self.probe(image),
             Ok(Err(text)) => Outcome::Silent(text),
             Err(text) => Outcome::Panic(text),
@@ -397,50 +401,6 @@ fn group_unexcused(id: GroupId, wanted: &Group, seen: &Group, lost: &[Lost]) -> 
     Some(format!("group {id}: {text}"))
 }
 
-/// Returns a copy of the image with one file modified.
-#[must_use]
-pub fn changed(image: &Image, file: &str, change: impl FnOnce(&mut Content)) -> Image {
-    let mut image = image.clone();
-    change(image.files.get_mut(file).expect("a file of the image"));
-    image
-}
-
-/// Returns a copy of the image with one bit flipped.
-#[must_use]
-pub fn flip(image: &Image, file: &str, bit: u64) -> Image {
-    changed(image, file, |content| flip_bit(content, bit))
-}
-
-/// Flips one bit, if it is within the file.
-pub fn flip_bit(content: &mut Content, bit: u64) {
-    let mut value = [0];
-    if content.read(bit / 8, &mut value) == 1 {
-        content.write(bit / 8, &[value[0] ^ 1 << (bit % 8)]);
-    }
-}
-
-/// Makes a file longer by `more` bytes of one value.
-pub fn extend(content: &mut Content, more: u64, byte: u8) {
-    let len = content.len;
-    content.set_len(len + more);
-    content.write(len, &vec![byte; usize::try_from(more).expect("a small file")]);
-}
-
-/// The bytes of whole sectors.
-#[must_use]
-pub fn sectors(content: &Content, sector: usize, count: usize) -> Vec<u8> {
-    let mut bytes = vec![0; count * PAGE];
-    content.read((sector * PAGE) as u64, &mut bytes);
-    bytes
-}
-
-/// Writes whole sectors without making the file longer.
-pub fn overwrite(content: &mut Content, sector: usize, bytes: &[u8]) {
-    let at = (sector * PAGE) as u64;
-    let room = usize::try_from(content.len.saturating_sub(at)).expect("a small file").min(bytes.len());
-    content.write(at, &bytes[..room]);
-}
-
 /// Checks that foreign files were reported as unknown and left unchanged.
 fn mistaken(strange: &[(String, Content)], opened: &Opened, mem: &MemVfs) -> Option<String> {
     let now = mem.image();
@@ -571,7 +531,7 @@ pub fn damaged_sectors(known: &Known, longest: usize) -> Vec<(String, Image)> {
 
 impl Known {
     /// The same store after fewer steps.
-    pub(super) fn older(&self) -> Vec<Image> {
+    pub(crate) fn older(&self) -> Vec<Image> {
         let steps = step::parse(self.ancestry).expect("the steps are well-formed");
         let ends = [2, 5, steps.len() - 1];
         let older = ends.map(|n| execute(&Sequence::of(steps[..n].to_vec())).image);
