@@ -10,7 +10,9 @@ mod cases;
 mod control;
 mod damage;
 mod gaps;
+mod long_stores;
 mod pipe;
+mod request;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,8 +25,8 @@ use seawall::vfs::mem::MemVfs;
 use serde::Serialize;
 
 use bases::BaseStores;
-use cases::{DecodeRequest, ReaderCase};
 use pipe::PythonReader;
+use request::{DecodeRequest, ReaderCase};
 
 use crate::inject::FaultyVfs;
 use crate::panics::quiet_result;

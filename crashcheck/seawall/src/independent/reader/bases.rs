@@ -16,7 +16,7 @@ use seawall_format::segment::parse_name;
 use seawall_format::types::Shape;
 use seawall_format::{identity, mend};
 
-use super::gaps::long_stores;
+use super::long_stores::long_stores;
 use crate::execute::execute;
 use crate::options::open;
 use crate::random::{Random, payload};

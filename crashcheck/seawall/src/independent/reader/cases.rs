@@ -5,7 +5,7 @@
 
 use seawall::vfs::mem::{Content, Image};
 use seawall::{Digest, SegmentId};
-use seawall_format::frame::{HEADER_LEN, Place};
+use seawall_format::frame::HEADER_LEN;
 use seawall_format::layout::Field;
 use seawall_format::segment::TrailerBytes;
 use seawall_format::{evidence, highwater, identity, mend, record, segment, state};
@@ -13,46 +13,9 @@ use seawall_format::{evidence, highwater, identity, mend, record, segment, state
 use super::bases::{BaseStores, FrameLocation, PLAIN};
 use super::damage::{damage, poke};
 use super::gaps;
+use super::request::{DecodeRequest, ReaderCase};
 use crate::images::flip_bit;
 use crate::random::Random;
-
-/// What the readers must decode.
-#[derive(Clone, Debug)]
-pub(super) enum DecodeRequest {
-    Directory,
-    Segment(String),
-    Identity,
-    HighWater,
-    /// The audit log.
-    Evidence,
-    Snapshot(Digest),
-    /// Bytes as a frame.
-    Frame {
-        place: Place,
-        at: u32,
-        bytes: Vec<u8>,
-    },
-    /// The serialised state of all groups.
-    State(Vec<u8>),
-    /// A frame's record index, or its repeated record headers.
-    Items {
-        bytes: Vec<u8>,
-        is_echo: bool,
-    },
-}
-
-/// One input.
-#[derive(Clone, Debug)]
-pub(super) struct ReaderCase {
-    /// The kind that it is counted under.
-    pub(super) kind: &'static str,
-    /// The store that it came from.
-    pub(super) base: usize,
-    /// The modified store.
-    pub(super) image: Image,
-    /// What to decode.
-    pub(super) ask: DecodeRequest,
-}
 
 /// A prime stride, so that stepping through a store's bits visits each once.
 const STRIDE: u64 = 1_000_003;

@@ -5,8 +5,9 @@
 use std::collections::BTreeMap;
 
 use super::bases::BaseStores;
-use super::cases::{self, ReaderCase};
+use super::cases;
 use super::pipe::PythonReader;
+use super::request::ReaderCase;
 use super::{BATCH, answer_of, unavailable};
 use crate::inject::{Bug, Fault, Unchecked, with};
 

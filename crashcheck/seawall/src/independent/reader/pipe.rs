@@ -10,7 +10,7 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use seawall::vfs::mem::{Content, Image, PAGE};
 
 use super::bases::BaseStores;
-use super::cases::{DecodeRequest, ReaderCase};
+use super::request::{DecodeRequest, ReaderCase};
 use crate::images::sectors;
 
 const SERVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/reader/serve.py");
