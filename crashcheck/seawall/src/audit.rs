@@ -19,6 +19,8 @@ pub struct Kept {
     pub(crate) copies: BTreeMap<String, u64>,
     /// Keyed by sequence number.
     events: BTreeMap<u64, u64>,
+    /// The error, if the audit log could not be read.
+    read_error: Option<String>,
 }
 
 impl Kept {
@@ -27,14 +29,18 @@ impl Kept {
     pub fn of(mem: &MemVfs) -> Self {
         let files = mem.image().files.into_iter().filter(|(name, _)| name.starts_with("quarantine/"));
         let copies = files.map(|(name, content)| (name, number_of(&content.to_bytes()))).collect();
-        let evidence = Store::evidence_in(&FaultyVfs(mem.clone())).unwrap_or_default();
+        let evidence = Store::evidence_in(&FaultyVfs(mem.clone()));
+        let read_error = evidence.as_ref().err().map(ToString::to_string);
         let event = |noted: &seawall::Noted| (noted.sequence, number_of(&format!("{noted:?}")));
-        Self { copies, events: evidence.events.iter().map(event).collect() }
+        Self { copies, events: evidence.unwrap_or_default().events.iter().map(event).collect(), read_error }
     }
 
     /// Checks P23: describes a record that is in `self` but missing from `now`.
     #[must_use]
     pub fn lost_in(&self, now: &Self) -> Option<String> {
+        if let Some(e) = &now.read_error {
+            return Some(format!("the audit log cannot be read: {e}"));
+        }
         let copy = self.copies.iter().find(|(name, content)| now.copies.get(*name) != Some(content));
         if let Some((name, _)) = copy {
             return Some(format!("{name} was kept, and is gone or has other bytes"));
@@ -58,4 +64,14 @@ pub fn false_copy(before: &Image, now: &Image, copies: &[String]) -> Option<Stri
     };
     let wrong = copies.iter().find(|copy| is_true(copy) != Some(true));
     wrong.map(|copy| format!("{copy} does not hold the bytes that were damaged"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unreadable_audit_log_is_not_an_empty_one() {
+        assert!(Kept::default().lost_in(&Kept::of(&MemVfs::new())).is_some());
+    }
 }

@@ -39,7 +39,7 @@ use crate::sequence::Sequence;
 use crate::step::{GROUPS, Kind, Planner, Step};
 use crate::violation::{false_alarm, p22, silent};
 pub(crate) use corruption::IN_PLACE;
-pub use corruption::{CORRUPTIONS, Corruption, CorruptionTarget, damages, heal};
+pub use corruption::{CORRUPTIONS, Corruption, CorruptionTarget, LastingCorruption, damages, heal};
 use crashcheck_core::subject::Violation;
 use crashcheck_core::trace::Trace;
 pub use faults::{EIO, EMFILE};
@@ -66,6 +66,8 @@ pub struct Run {
     pub keys: Vec<u64>,
     /// The quarantined data and audit events that must survive, from each event count onwards.
     pub kept: Vec<(usize, Arc<Kept>)>,
+    /// The corruption that recovery need not repair. All of it precedes the recording.
+    pub lasting: Vec<LastingCorruption>,
     /// The log position of each batch, if the engine returned one.
     pub positions: Vec<Option<Position>>,
     /// The number of events before the last step began.
@@ -112,6 +114,7 @@ pub(super) struct App {
     history: History,
     before: usize,
     kept: Vec<(usize, Arc<Kept>)>,
+    lasting: Vec<LastingCorruption>,
     /// The files that a failed open left only in the page cache. Such a quarantine copy counts once an open reports it.
     unfinished: Vec<String>,
     /// Whether peers can repair all current corruption.
@@ -209,6 +212,7 @@ impl App {
             history: self.history,
             before: self.before,
             kept: self.kept,
+            lasting: self.lasting,
             positions: self.positions,
             last_step_at,
             wrong: self.wrong,

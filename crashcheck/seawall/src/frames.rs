@@ -45,6 +45,17 @@ pub fn frames(image: &Image, file: &str) -> Vec<Frame> {
     found.collect()
 }
 
+/// Returns the start of the frame that holds the byte at `offset`, if that frame is stored twice.
+pub(crate) fn duplicated_frame(image: &Image, file: &str, offset: u64) -> Option<u64> {
+    let starts = (0..=offset).step_by(PAGE).filter(|at| {
+        let header = read(image, file, *at, FRAME.1);
+        let is_first_copy =
+            header.starts_with(FRAME.0) && number(&header[OFFSET]) == *at && header[COPY] == 0;
+        is_first_copy && number(&header[TWIN]) > 0 && offset < at + number(&header[FRAME_LEN])
+    });
+    starts.last()
+}
+
 pub(crate) fn read(image: &Image, file: &str, at: u64, len: u64) -> Vec<u8> {
     let mut bytes = vec![0; usize::try_from(len).expect("small")];
     if let Some(content) = image.files.get(file) {

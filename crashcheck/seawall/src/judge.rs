@@ -18,7 +18,7 @@ use seawall_format::evidence::{self, Act as Done, Evidence, Noted};
 use crate::audit::Kept;
 #[doc(hidden)]
 pub use crate::difference::difference;
-use crate::execute::Run;
+use crate::execute::{LastingCorruption, Run};
 use crate::oracle::{Act, Group, Moment, Snapshot, State, What};
 #[doc(hidden)]
 pub use crate::violation::{false_alarm, p22, silent};
@@ -446,17 +446,18 @@ pub fn p26(first: &Run, second: &Run) -> Option<String> {
         .then(|| "the same steps wrote different bytes".into())
 }
 
-/// P12 for `verify`: what a crash leaves is not reported as corruption. After injected corruption, a closed segment may
-/// still hold the bad copy of a duplicated frame, and `verify` may report that.
+/// P12 for `verify`: what a crash leaves is not reported as corruption. Each reported range must overlap bytes of the
+/// same file that the run corrupted and that recovery need not repair.
 #[must_use]
-pub fn p12_verify(verified: &Result<VerifyReport, String>, corrupted: bool) -> Option<String> {
+pub fn p12_verify(verified: &Result<VerifyReport, String>, lasting: &[LastingCorruption]) -> Option<String> {
     match verified {
         Ok(report) => {
-            // Recovery does not read the state or entry table of an old footer either.
-            let unrepaired = [", from its duplicate", "the state is damaged", "the entry table is damaged"];
-            let stays =
-                |damage: &&Damage| corrupted && unrepaired.iter().any(|what| damage.what.ends_with(what));
-            let wrong = report.damage.iter().find(|damage| !stays(damage));
+            let is_explained = |damage: &Damage| {
+                lasting.iter().any(|LastingCorruption { file, bytes }| {
+                    *file == damage.file && bytes.start < damage.to && damage.from < bytes.end
+                })
+            };
+            let wrong = report.damage.iter().find(|damage| !is_explained(damage));
             wrong.map(|damage| format!("verify reported {damage:?}"))
         }
         Err(e) => Some(format!("verify failed: {e}")),
@@ -472,6 +473,29 @@ pub fn p27(seen: &Result<State, String>, writable: &State, changed: bool) -> Opt
         Ok(state) if state == writable => None,
         Ok(state) => {
             Some(format!("a read-only open reads another state: {}", difference(&[writable], state)))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn verify_may_report_only_the_bytes_that_were_corrupted() {
+        let lasting = [LastingCorruption { file: "1.seg".into(), bytes: 600..601 }];
+        for what in ["the entry table is damaged", "any other text"] {
+            for (file, bytes, is_excused) in [
+                ("1.seg", 512..1024, true),
+                ("2.seg", 512..1024, false),
+                ("1.seg", 0..600, false),
+                ("1.seg", 601..1024, false),
+            ] {
+                let damage =
+                    Damage { file: file.into(), from: bytes.start, to: bytes.end, what: what.into() };
+                let report = Ok(VerifyReport { damage: vec![damage], ..VerifyReport::default() });
+                assert_eq!(p12_verify(&report, &lasting).is_none(), is_excused, "{report:?}");
+            }
         }
     }
 }

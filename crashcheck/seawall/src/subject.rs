@@ -12,7 +12,7 @@ use seawall::vfs::mem::MemVfs;
 use seawall::{Engine, Store};
 
 use crate::audit::Kept;
-use crate::execute::{Run, heal};
+use crate::execute::{LastingCorruption, Run, heal};
 use crate::inject::FaultyVfs;
 use crate::judge::{self, Case, Exposed};
 use crate::observe::observe;
@@ -136,8 +136,7 @@ fn recover(run: &Run, cut: Cut, image: Image, exposed: Option<&Exposed>, record:
     let engine = ManuallyDrop::into_inner(engine);
     if let Some(before) = kept {
         violations.extend(p13(&before, moment));
-        let corrupted = run.kept_after(events).is_some();
-        violations.extend(check_sampled(before, &mem, engine, &state, corrupted));
+        violations.extend(check_sampled(before, &mem, engine, &state, &run.lasting));
     }
     let exposed = Exposed { state: Arc::new(state), epoch: report.epoch, kept: promised };
     Checked { violations, trace, exposed: Some(exposed) }
@@ -160,7 +159,7 @@ fn check_sampled(
     mem: &MemVfs,
     engine: Engine<FaultyVfs>,
     state: &State,
-    corrupted: bool,
+    lasting: &[LastingCorruption],
 ) -> Vec<Violation> {
     let after = mem.image();
     let second = open(mem).map(drop);
@@ -169,8 +168,9 @@ fn check_sampled(
 
     let (mut states, mut bytes) = (Vec::new(), vec![after.bytes()]);
     for _ in 0..4 {
-        match open(mem) {
-            Ok((engine, _)) => states.extend(observe(&engine)),
+        match open(mem).map(|(engine, _)| observe(&engine)) {
+            Ok(Ok(state)) => states.push(state),
+            Ok(Err(e)) => return vec![silent("P11", format!("after another open, {e}"))],
             Err(e) => return vec![false_alarm(format!("another open refused: {e}"))],
         }
         bytes.push(mem.image().bytes());
@@ -186,7 +186,7 @@ fn check_sampled(
     let verified = seen.as_ref().ok().map(|(store, _)| store.verify().map_err(|e| e.to_string()));
     let seen = seen.map_err(|e| e.to_string()).and_then(|(store, _)| observe(&store).map_err(|e| e.text));
     let p27 = judge::p27(&seen, state, looked.image() != before);
-    let p12 = verified.and_then(|verified| judge::p12_verify(&verified, corrupted));
+    let p12 = verified.and_then(|verified| judge::p12_verify(&verified, lasting));
 
     let p43 = crate::sweeps::agreement::check_intact(&before).err();
 
@@ -196,4 +196,43 @@ fn check_sampled(
         .filter_map(|(property, text)| Some(silent(property, text?)))
         .chain(p12.map(false_alarm))
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::execute::{damages, execute};
+    use crate::images::flip;
+    use crate::sequence::Sequence;
+    use crate::step::{Kind, Step};
+    use crate::sweeps::media::Known;
+
+    #[test]
+    fn a_read_error_after_another_open_is_a_violation() {
+        let intact = Known::unclean().image;
+        let mem = MemVfs::from_image(intact.clone());
+        let (engine, _) = open(&mem).unwrap();
+        let state = observe(&engine).unwrap();
+        for name in intact.files.keys().filter(|name| name.ends_with(".chunk")) {
+            let corrupt = flip(&intact, name, intact.files[name].len * 8 - 1);
+            mem.open(name).unwrap().write_at(&corrupt.read(name).unwrap(), 0).unwrap();
+        }
+        let found = check_sampled(intact, &mem, engine, &state, &[]);
+        assert!(found.iter().any(|violation| violation.property == "P11"), "{found:?}");
+    }
+
+    #[test]
+    fn a_run_records_the_corruption_that_outlasts_recovery() {
+        let mut reported = 0;
+        for salt in damages() {
+            let rotate = Step::new(Kind::Rotate, 0);
+            let steps = vec![Step::new(Kind::Rot, salt), rotate, rotate, Step::new(Kind::Reopen, 0)];
+            let run = execute(&Sequence::of(steps));
+            let (store, _) = Store::open_read_only_in(MemVfs::from_image(run.image)).unwrap();
+            let report = store.verify().unwrap();
+            reported += report.damage.len();
+            assert_eq!(judge::p12_verify(&Ok(report), &run.lasting), None, "rot.{salt}");
+        }
+        assert!(reported > 0, "no case needed an excuse");
+    }
 }

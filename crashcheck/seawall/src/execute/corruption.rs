@@ -4,18 +4,22 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use seawall::vfs::mem::{Call, Fault, Image, MemVfs};
 use seawall::vfs::{Access, File, Vfs, read_exact_at, write_all_at};
 use seawall::{CreateOptions, Engine, Entry, Error, GroupId, Index, Lost, SnapshotOwner, Vote};
+use seawall_format::layout::Field as _;
+use seawall_format::segment::TrailerBytes;
 use seawall_testkit::faults::Inject;
 
 use super::App;
 use super::compression::stored_form;
 use super::faults::{EIO, FULL_DISK_RESTARTS};
 use crate::audit::Kept;
+use crate::frames::duplicated_frame;
 use crate::images::flip;
 use crate::inject::FaultyVfs;
 use crate::observe::observe;
@@ -94,9 +98,32 @@ impl CorruptionTarget {
     }
 }
 
+/// Injected corruption that may outlast a recovery. Recovery does not rewrite the bad copy of a duplicated frame in a
+/// closed segment, and does not read the state or entry table of an old footer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LastingCorruption {
+    /// The segment file.
+    pub file: String,
+    /// The flipped byte. In a duplicated frame the range begins with the frame, because the whole copy is invalid.
+    pub bytes: Range<u64>,
+}
+
 impl Corruption {
+    /// Describes the flip of byte `at`, unless recovery or a peer must repair it.
+    fn lasting(self, image: &Image, file: &str, at: u64) -> Option<LastingCorruption> {
+        let is_in_footer = matches!(self, Flips(from_end) if from_end < 0 && from_end.unsigned_abs() > TrailerBytes::LEN as u64);
+        let start = duplicated_frame(image, file, at).or(is_in_footer.then_some(at))?;
+        Some(LastingCorruption { file: file.to_owned(), bytes: start..at + 1 })
+    }
+
     /// Corrupts a file, and returns whether the target existed.
-    fn strike(self, mem: &MemVfs, name: &str, state: &State) -> io::Result<bool> {
+    fn strike(
+        self,
+        mem: &MemVfs,
+        name: &str,
+        state: &State,
+        lasting: &mut Vec<LastingCorruption>,
+    ) -> io::Result<bool> {
         let file = mem.open(name, Access::ReadWrite)?;
         let len = file.len()?;
         let group = &state.groups[&GROUPS[1]];
@@ -119,6 +146,7 @@ impl Corruption {
         };
         places.retain(|at| *at < len);
         for at in &places {
+            lasting.extend(self.lasting(&mem.image(), name, *at));
             let mut byte = [0];
             read_exact_at(&file, &mut byte, *at)?;
             write_all_at::<MemVfs>(&file, &[byte[0] ^ 1], *at)?;
@@ -204,7 +232,7 @@ impl App {
             return self.surprise("maintain", &e);
         }
         let duplicated = if is_of_entries { with_copies(&mem.image(), place, &state, 2) } else { Vec::new() };
-        let struck = place.of(&mem.image()).map(|name| harm.strike(&mem, name, &state));
+        let struck = place.of(&mem.image()).map(|name| harm.strike(&mem, name, &state, &mut self.lasting));
         if self.poisoned || !struck.is_some_and(|struck| struck.expect("no fault is armed")) {
             return;
         }
