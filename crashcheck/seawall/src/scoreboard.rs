@@ -34,7 +34,10 @@ mod concurrent_reads;
 mod links;
 mod matrix;
 mod records;
+mod seed;
 mod versions;
+
+pub use seed::Seed;
 
 /// How much to test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
@@ -73,6 +76,9 @@ pub struct Row {
     pub next: u64,
     /// Whether all cases have run.
     pub finished: bool,
+    /// Selects the cases that are drawn or sampled. It is saved once for the whole scoreboard.
+    #[serde(skip)]
+    pub seed: Seed,
 }
 
 /// Returns the tally of one case. An error names the counter to increment and describes the finding.
@@ -97,7 +103,7 @@ impl Row {
     #[must_use]
     pub fn new(name: &'static str) -> Self {
         let (name, what, tally) = (name.into(), String::new(), Tally::of(COUNTED));
-        Self { name, what, tally, next: 0, finished: false }
+        Self { name, what, tally, next: 0, finished: false, seed: Seed::default() }
     }
 
     /// Returns whether any case failed.
@@ -181,6 +187,7 @@ pub const ROWS: &[(&str, Make)] = &[
 
 fn campaign_row(row: &mut Row, piece: &Piece, options: Options) {
     let options = Options {
+        seed: row.seed.0,
         first: row.next,
         states: options.states.map(|most| most.saturating_sub(row.tally["cases"]).max(1)),
         seconds: piece.limit.map(|limit| limit.as_secs().max(1)),
@@ -217,7 +224,8 @@ fn power_loss(row: &mut Row, size: Size, piece: &Piece) {
 fn brief_sequences(row: &mut Row, size: Size, piece: &Piece) {
     let runs = size.pick(1_000, 1_000_000);
     row.what = format!("{runs} runs of one or two random steps of any kind; power loss at every step");
-    sequences(row, piece, (0..runs).map(|number| sequence_text(&brief(1, number))));
+    let Seed(seed) = row.seed;
+    sequences(row, piece, (0..runs).map(|number| sequence_text(&brief(seed, number))));
 }
 
 fn tears(row: &mut Row, size: Size, piece: &Piece) {
@@ -265,7 +273,7 @@ fn two_directories(row: &mut Row, size: Size, piece: &Piece) {
         "3 modes: power loss at every step, recovered with both members and with each alone; a member fails, \
          fills up or loses writes (1 case in {stride}), or is corrupt, missing, swapped, stale or foreign"
     );
-    row.run(piece, mirror::cases(stride).into_iter(), |_, tried| {
+    row.run(piece, row.seed.rotated(mirror::cases(stride)), |_, tried| {
         let (mut tally, (states, wrong)) = (Tally::of(COUNTED), tried.run(false));
         tally["cases"] = states;
         for wrong in wrong {
@@ -321,11 +329,12 @@ fn files(row: &mut Row, _: Size, piece: &Piece) {
 /// Runs sequences and explores the crashes of each.
 fn sequences(row: &mut Row, piece: &Piece, texts: impl Iterator<Item = String> + Send) {
     let bounds = Bounds { max_subset_units: 5, omissions: 1, ..Bounds::default() };
+    let seed = row.seed.of_case(0);
     row.run(piece, texts, |number, text| {
         let (sequence, _) = parse_replay(&text).expect("it is well-formed");
         let run = execute(&sequence);
         let (counters, found) =
-            all_failures(&run, &bounds, Sink::new(0, number)).expect("nobody stops the exploration");
+            all_failures(&run, &bounds, Sink::new(seed, number)).expect("nobody stops the exploration");
         let mut tally = crashes(&counters);
         tally["cases"] += 1;
         for wrong in &run.wrong {
@@ -346,7 +355,7 @@ fn merges(row: &mut Row, size: Size, piece: &Piece) {
         "{runs} runs with power loss at every step of a segment rewrite: with concurrent truncations and readers, \
          after corruption, repeated, and with a failing call or fsync"
     );
-    let mut random = Random::new(1);
+    let mut random = Random::new(row.seed.0);
     let run = |n: u32| {
         let [scatter, first, second, error] = [(); 4].map(|()| random.salt());
         let rest = match n % 4 {
@@ -375,7 +384,7 @@ fn mapped_reads(row: &mut Row, size: Size, piece: &Piece) {
                 every step"
         .into();
     let after = ["", ",compact.6,compact.7,rotate.0,rotate.1", ",rot.141,maintain.0", ",fail-merge.200"];
-    let salts = size.pick(5..8, 0..32);
+    let salts = row.seed.shifted(size.pick(5..8, 0..32), 32);
     sequences(row, piece, salts.flat_map(|salt| after.map(|then| format!("map.{salt}{then}"))));
 }
 
@@ -420,7 +429,7 @@ fn two_errors(row: &mut Row, size: Size, piece: &Piece) {
     let runs: u64 = size.pick(6_000, 100_000);
     row.what =
         format!("{runs} pairs of errors at two calls of one of 8 operations, then a restart and power loss");
-    let mut random = Random::new(1);
+    let mut random = Random::new(row.seed.0);
     let pair = |_| {
         let (first, second) = (random.below(3) << 4 | random.below(8), random.salt());
         format!("errno.{first},second-errno.{second},fail.{}", random.salt())
@@ -449,7 +458,7 @@ fn heal(row: &mut Row, size: Size, piece: &Piece) {
         if (from..to).contains(&row.next) {
             let limit = piece.limit.map(|limit| limit.saturating_sub(begun.elapsed()));
             let rest = Piece { jobs: piece.jobs, first: row.next - from, limit };
-            let healed = replicas::run(replicas, to - row.next, 1, &rest, |_| {});
+            let healed = replicas::run(replicas, to - row.next, row.seed.0, &rest, |_| {});
             row.next = from + healed["next"];
             row.tally["silent"] += healed["wrong"];
             row.tally.add(healed);
@@ -465,11 +474,16 @@ fn transfers(row: &mut Row, size: Size, piece: &Piece) {
         "snapshots between two stores: chunks dropped, duplicated, reordered, corrupted and shared; failing \
          calls; power loss on either store at every step"
             .into();
-    row.run(piece, 0..size.pick(100, 20_000), |_, seed| {
-        let (mut tally, (states, wrong)) = (Tally::of(COUNTED), crate::transfer::run(seed));
+    let seed = row.seed;
+    row.run(piece, 0..size.pick(100, 20_000), |_, number| {
+        let (mut tally, (states, wrong)) = (Tally::of(COUNTED), crate::transfer::run(seed.of_case(number)));
         tally["cases"] = states;
         if let Some(wrong) = wrong {
-            let again = format!("seawall-check scoreboard {} --row transfer", size.pick("gate", "full"));
+            let again = format!(
+                "seawall-check scoreboard {} --row transfer --seed {}",
+                size.pick("gate", "full"),
+                seed.0
+            );
             tally.wrong(counted_as(&wrong), format!("{}: {}; {again}", wrong.property, wrong.text));
         }
         tally
@@ -480,8 +494,9 @@ fn lost_stores(row: &mut Row, size: Size, piece: &Piece) {
     row.what =
         "Raft clusters of 3 and 5 nodes whose disks are emptied, rolled back or swapped, then replaced"
             .into();
-    row.run(piece, 0..size.pick(4_000, 1_000_000), |_, seed| {
-        case(replacement::finding(seed).map_or(Ok(()), Err))
+    let seed = row.seed;
+    row.run(piece, 0..size.pick(4_000, 1_000_000), |_, number| {
+        case(replacement::finding(seed.of_case(number)).map_or(Ok(()), Err))
     });
 }
 
@@ -495,7 +510,7 @@ fn kill(row: &mut Row, size: Size, piece: &Piece) {
         "a real process whose directory is sometimes renamed; a tenth of the kills aim at recovery".into();
     while row.next < stores {
         row.next += 1;
-        let (cycles, segment_bytes, seed) = (KILLS, 1 << 20, row.next);
+        let (cycles, segment_bytes, seed) = (KILLS, 1 << 20, row.seed.of_case(row.next));
         match kill::run(&kill::Settings { cycles, dir: None, segment_bytes, seed, bug: None }, |_| {}) {
             Ok(mut kills) => {
                 row.tally["cases"] += kills["cycles"];

@@ -2,7 +2,8 @@
 
 use std::process::{Command, Output, Stdio};
 
-use serde_json::Value;
+use seawall_check::scoreboard::Row;
+use serde_json::{Value, json};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_seawall-check");
 
@@ -122,6 +123,40 @@ fn a_scoreboard_resumes_from_its_progress_file() {
         }
     }
     check(&["scoreboard", "full", "--progress", file.to_str().unwrap()], 2);
+}
+
+#[test]
+fn the_seed_selects_the_cases_of_a_scoreboard() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("progress");
+    let states_of_last_sequence = |seed: u64| {
+        let mut row = Row::new("brief sequences");
+        row.next = 999;
+        std::fs::write(&file, json!({ "size": "gate", "seed": seed, "rows": [row] }).to_string()).unwrap();
+        let args = ["scoreboard", "--row", "brief", "--json", "--progress", file.to_str().unwrap()];
+        let value = summary(&[&args[..], &["--seed", &seed.to_string()]].concat(), 0);
+        assert_eq!(value["seed"], seed);
+        value["rows"][0]["cases"].clone()
+    };
+    let states = states_of_last_sequence(2);
+    assert_eq!(states, states_of_last_sequence(2));
+    assert_ne!(states, states_of_last_sequence(3));
+}
+
+#[test]
+fn a_scoreboard_resumes_only_with_the_same_seed() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("progress");
+    let args = ["scoreboard", "--row", "stall", "--progress", file.to_str().unwrap()];
+    let run =
+        |seed, seconds, code| check(&[&args[..], &["--seed", seed, "--seconds", seconds]].concat(), code);
+    run("7", "1", 0);
+    run("7", "0", 0);
+    assert!(String::from_utf8_lossy(&run("1", "0", 2).stderr).contains("--seed 7"));
+    // Earlier releases recorded no seed.
+    std::fs::write(&file, r#"{"size":"gate","rows":[]}"#).unwrap();
+    run("7", "0", 2);
+    run("1", "0", 4);
 }
 
 #[test]

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::Common;
-use crate::scoreboard::{self, Size};
+use crate::scoreboard::{self, Seed, Size};
 
 #[derive(Args, Debug)]
 pub(super) struct ScoreboardArgs {
@@ -38,6 +38,8 @@ const PIECE: Duration = Duration::from_secs(60);
 #[derive(Serialize, Deserialize)]
 struct Scored {
     size: Size,
+    #[serde(default)]
+    seed: Seed,
     rows: Vec<scoreboard::Row>,
 }
 
@@ -53,13 +55,15 @@ impl Scored {
 
 /// Loads the progress of an earlier run.
 fn earlier(args: &ScoreboardArgs, size: Size) -> anyhow::Result<Scored> {
+    let seed = Seed(args.common.seed);
     let Some(file) = args.progress.as_ref().filter(|file| file.exists()) else {
-        return Ok(Scored { size, rows: Vec::new() });
+        return Ok(Scored { size, seed, rows: Vec::new() });
     };
     let scored =
         std::fs::read(file).map_err(anyhow::Error::from).and_then(|b| Ok(serde_json::from_slice(&b)?));
     let mut scored: Scored = scored.with_context(|| format!("cannot resume from {}", file.display()))?;
     ensure!(scored.size == size, "{} was written by a scoreboard of a different size", file.display());
+    ensure!(scored.seed == seed, "{} was written with --seed {}", file.display(), scored.seed.0);
     // Release ea81978 had no such counter.
     scored.rows.iter_mut().for_each(|row| row.tally.include("needless", 0));
     Ok(scored)
@@ -96,6 +100,7 @@ pub(super) fn run(args: &ScoreboardArgs) -> anyhow::Result<Exit> {
             scored.rows.push(scoreboard::Row::new(name));
             scored.rows.len() - 1
         });
+        scored.rows[at].seed = scored.seed;
         let mut length = PIECE;
         while !scored.rows[at].finished && scored.rows[at].tally.is_pass() {
             let left = share.map(|end| end.saturating_duration_since(Instant::now()));
@@ -140,6 +145,6 @@ pub(super) fn run(args: &ScoreboardArgs) -> anyhow::Result<Exit> {
         (Exit::Pass, "PASS")
     };
     print(&format!("{text}\n"))?;
-    print_json(args.common.json, &json!({ "verdict": text, "rows": rows }))?;
+    print_json(args.common.json, &json!({ "verdict": text, "seed": scored.seed, "rows": rows }))?;
     Ok(verdict)
 }

@@ -26,7 +26,8 @@ fn run(row: &mut Row, piece: &Piece, lines: &[String], cases: &[(usize, &Fixture
     for line in lines {
         Outcome::NAMES.into_iter().for_each(|outcome| row.tally.include(counter(line, outcome), 0));
     }
-    let spread = (0..STRIDE).flat_map(|first| cases.iter().skip(first).step_by(STRIDE));
+    let offsets = row.seed.shifted(0..STRIDE, STRIDE);
+    let spread = offsets.flat_map(|first| cases.iter().skip(first).step_by(STRIDE));
     row.run(piece, spread, |_, (line, fixture, damage)| tally(&lines[*line], fixture.check(damage)));
     row.what += &format!("\n    {:22}{}", "", Outcome::NAMES.map(|name| format!("{name:>9}")).concat());
     for line in lines {
@@ -57,8 +58,9 @@ pub(super) fn bits(row: &mut Row, size: Size, piece: &Piece) {
     row.what = format!("1 bit in {stride} of a small store, crashed and closed");
     let endings = [Ending::Crashed, Ending::Closed];
     let fixtures = endings.map(|ending| Fixture::new(Writer::Small, ending));
+    let offset = row.seed.offset(stride);
     let of_fixture = |(line, fixture)| {
-        Fixture::bit_damage(fixture).step_by(stride).map(move |damage| (line, fixture, damage))
+        Fixture::bit_damage(fixture).skip(offset).step_by(stride).map(move |damage| (line, fixture, damage))
     };
     let cases: Vec<_> = fixtures.iter().enumerate().flat_map(of_fixture).collect();
     run(row, piece, &endings.map(|ending| format!("{ending:?}")), &cases);
@@ -75,7 +77,8 @@ pub(super) fn crashes(row: &mut Row, size: Size, piece: &Piece) {
             fixture.sector_damage(count).into_iter().filter(|damage| damage.fault() == Fault::Zeroed);
         cases.extend(zeroed.map(|damage| (fixture, damage)));
     }
-    let spread = (0..size.pick(1, STRIDE)).flat_map(|first| cases.iter().skip(first).step_by(STRIDE));
+    let offsets = row.seed.shifted(0..size.pick(1, STRIDE), STRIDE);
+    let spread = offsets.flat_map(|first| cases.iter().skip(first).step_by(STRIDE));
     row.run(piece, spread, |_, (fixture, damage)| {
         let mut tally = Tally::of(COUNTED);
         match fixture.check_crashes(damage) {

@@ -19,7 +19,8 @@ pub(super) fn backups(row: &mut Row, size: Size, piece: &Piece) {
         "checkpoints and restores: power loss at every step on either disk, failing calls, corruption, \
          concurrent writes, pinned segments, restores to every position"
             .into();
-    row.run(piece, backup::cases(size.pick(backup::STRIDE, 1)).into_iter(), |_, tried| tally(tried.run()));
+    let cases = row.seed.rotated(backup::cases(size.pick(backup::STRIDE, 1)));
+    row.run(piece, cases, |_, tried| tally(tried.run()));
 }
 
 pub(super) fn live_copy(row: &mut Row, size: Size, piece: &Piece) {

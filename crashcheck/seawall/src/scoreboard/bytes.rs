@@ -104,11 +104,12 @@ fn open_pairs(known: &Known, first: u64) -> Tally {
 
 /// Checks that random bytes and heavily corrupted stores cause no panic.
 pub(super) fn hostile(row: &mut Row, size: Size, piece: &Piece) {
-    row.what = "random frames and segments, and stores with up to 64 changed bytes, seed 1".into();
+    let seed = row.seed;
+    row.what = format!("random frames and segments, and stores with up to 64 changed bytes, seed {}", seed.0);
     let files = Known::unclean().image.files;
     let files: Vec<_> = files.into_iter().map(|(name, content)| (name, content.to_bytes())).collect();
     row.run(piece, 0..size.pick(60_000, 10_000_000), |number, _: u64| {
-        let attacked = quiet_result(|| attack(number, &files));
+        let attacked = quiet_result(|| attack(seed.of_case(number), &files));
         case(attacked.map_err(|panic| ("panics", format!("case {number}: {panic}"))))
     });
 }

@@ -23,8 +23,8 @@ pub(super) fn crashes(row: &mut Row, size: Size, piece: &Piece) {
         .into();
     let faults = || [112].into_iter().chain((128..160).step_by(4)).chain((192..224).step_by(4));
     let alone = (0..4).chain([64, 67]).chain(faults()).map(|salt| format!("compress.{salt}"));
-    let followed =
-        size.pick(1..2, 0..256).flat_map(|salt| AFTER.map(|after| format!("compress.{salt},{after}")));
+    let first = row.seed.shifted(size.pick(1..2, 0..256), 256);
+    let followed = first.flat_map(|salt| AFTER.map(|after| format!("compress.{salt},{after}")));
     let retried = faults().map(|salt| format!("compress.{salt},compress.2"));
     let reopened = faults().map(|salt| format!("compress.0,reopen.0,compress.{salt}"));
     sequences(row, piece, alone.chain(followed).chain(retried).chain(reopened));

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use seawall::Error;
 use seawall::vfs::mem::{Image, MemVfs, PAGE};
 
-use super::{Row, Size, case};
+use super::{Row, Seed, Size, case};
 use crate::frames::{Frame, frames};
 use crate::images::{changed, flip};
 use crate::observe::observe;
@@ -41,6 +41,9 @@ enum Verdict {
     Silent,
 }
 
+/// One bit in this many is flipped.
+const BIT_STRIDE: usize = 11;
+
 enum FrameDamage {
     Bit(u64),
     Sector(u64, u8),
@@ -58,7 +61,7 @@ pub(super) fn matrix(row: &mut Row, _: Size, piece: &Piece) {
     let known = Known::unclean();
     let called: Mutex<BTreeMap<(ExpectedClass, Verdict), u64>> = Mutex::default();
     let widest = AtomicU64::new(0);
-    row.run(piece, corrupted(&known).chain(torn(&known)), |_, trial| {
+    row.run(piece, corrupted(&known, row.seed).chain(torn(&known)), |_, trial| {
         let (verdict, width) = judge(&trial);
         let Trial { what, truth, .. } = trial;
         widest.fetch_max(width, Ordering::Relaxed);
@@ -80,11 +83,11 @@ pub(super) fn matrix(row: &mut Row, _: Size, piece: &Piece) {
 }
 
 /// Each frame of the newest segment with a bit flipped, a sector of zeros, or a sector of ones.
-fn corrupted(known: &Known) -> impl Iterator<Item = Trial> + Send {
+fn corrupted(known: &Known, seed: Seed) -> impl Iterator<Item = Trial> + Send {
     let file = newest(&known.image);
     let whole = known.state().clone();
     frames(&known.image, &file).into_iter().flat_map(move |frame| {
-        let damaged = damages(&known.image, &file, frame);
+        let damaged = damages(&known.image, &file, frame, seed);
         let (file, whole) = (file.clone(), whole.clone());
         damaged.map(move |(what, image)| {
             let truth = if frame.last <= known.proven(&image) {
@@ -97,11 +100,16 @@ fn corrupted(known: &Known) -> impl Iterator<Item = Trial> + Send {
     })
 }
 
-fn damages(image: &Image, file: &str, frame: Frame) -> impl Iterator<Item = (String, Image)> + Send + use<> {
+fn damages(
+    image: &Image,
+    file: &str,
+    frame: Frame,
+    seed: Seed,
+) -> impl Iterator<Item = (String, Image)> + Send + use<> {
     let (start, end) = (frame.at, frame.at + frame.len);
     let sectors =
         (start..end).step_by(PAGE).flat_map(|at| [0, 0xff].map(|byte| FrameDamage::Sector(at, byte)));
-    let bits = (start * 8..end * 8).step_by(11).map(FrameDamage::Bit);
+    let bits = (start * 8..end * 8).skip(seed.offset(BIT_STRIDE)).step_by(BIT_STRIDE).map(FrameDamage::Bit);
     let (image, file) = (image.clone(), file.to_owned());
     sectors.chain(bits).map(move |harm| match harm {
         FrameDamage::Bit(bit) => (format!("bit {bit} flipped"), flip(&image, &file, bit)),

@@ -19,7 +19,7 @@ pub(super) fn crashes(row: &mut Row, size: Size, piece: &Piece) {
     row.what = "set, overwritten, deleted and refused; on a full disk and with failing calls; then recycling, restarts, \
                 a rewrite, a backup and group removal; power loss at every step"
         .into();
-    let first = size.pick(2..4, 0..256);
+    let first = row.seed.shifted(size.pick(2..4, 0..256), 256);
     let alone =
         (0..16).chain([112, 113]).chain(128..136).chain(192..200).map(|salt| format!("record.{salt}"));
     let followed = first.flat_map(|salt| AFTER.map(|after| format!("record.{salt},{after}")));
@@ -42,8 +42,10 @@ pub(super) fn corrupt(row: &mut Row, size: Size, piece: &Piece, contents: &str, 
     let pages =
         image.files.iter().flat_map(|(name, file)| file.pages.from(0).map(move |(page, _)| (name, page)));
     let bits = pages.flat_map(|(name, page)| (0..4096).map(move |bit| (name, page as u64 * 4096 + bit)));
-    let flips =
-        bits.step_by(stride).map(|(name, bit)| (format!("bit {bit} of {name}"), flip(image, name, bit)));
+    let flips = bits
+        .skip(row.seed.offset(stride))
+        .step_by(stride)
+        .map(|(name, bit)| (format!("bit {bit} of {name}"), flip(image, name, bit)));
     let files = media::damaged_files(known).into_iter().map(|damage| (damage.what.clone(), damage.on(image)));
     let all = flips.chain(files).chain(media::damaged_sectors(known, longest));
     row.run(piece, all, |_, (what, image)| known.probe_all_readers(image).tally(&what));

@@ -35,7 +35,7 @@ const ALL: [NewerFormat; 4] =
 pub(super) fn versions(row: &mut Row, size: Size, piece: &Piece) {
     let stores: u64 = size.pick(1_000, 100_000);
     row.what = format!("{stores} stores, each with a newer version and three classes of feature bit");
-    let plan = Plan::new(1, 3, 2);
+    let plan = Plan::new(row.seed.0, 3, 2);
     row.run(piece, 0..stores, |_, number| {
         // Start from an intact store. Corruption has its own rows.
         let mut sequence = plan.sequence(number);
