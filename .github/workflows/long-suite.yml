@@ -3,6 +3,9 @@ on:
   schedule:
     - cron: "17 2 * * 0"
   workflow_dispatch:
+    inputs:
+      seed:
+        description: The seed to replay. Leave it empty to draw a new one.
 permissions:
   contents: read
 jobs:
@@ -10,10 +13,13 @@ jobs:
     runs-on: ubuntu-24.04
     outputs:
       steps: ${{ steps.list.outputs.steps }}
+      seed: ${{ steps.draw.outputs.seed }}
     steps:
       - uses: actions/checkout@v4
       - id: list
         run: echo "steps=$(tools/scripts/long-suite --list | jq -cRn '[inputs]')" >>"$GITHUB_OUTPUT"
+      - id: draw
+        run: echo "seed=$SRANDOM" >>"$GITHUB_OUTPUT"
   long-suite:
     needs: list
     strategy:
@@ -46,7 +52,9 @@ jobs:
           qemu-user gcc-aarch64-linux-gnu libc6-dev-arm64-cross
           postgresql redis-server etcd-server etcd-client sqlite3 curl
           libclang-dev clang cmake libtdb1
-      - run: tools/scripts/long-suite ${{ matrix.step }}
+      - run: tools/scripts/long-suite --seed "$SUITE_SEED" ${{ matrix.step }}
+        env:
+          SUITE_SEED: ${{ inputs.seed || needs.list.outputs.seed }}
       - name: Keep the fault test's timeline
         if: always()
         uses: actions/upload-artifact@v4

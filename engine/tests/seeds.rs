@@ -13,6 +13,16 @@ fn mutations() -> usize {
     std::env::var("SEAWALL_MUTATIONS").map_or(1500, |count| count.parse().expect("a number"))
 }
 
+/// Returns the generator of the test with this number. `SEAWALL_FIRST_SEED` selects other mutations.
+fn generator(test: u64) -> Rng {
+    let first: u64 = std::env::var("SEAWALL_FIRST_SEED").map_or(0, |seed| seed.parse().expect("a number"));
+    println!(
+        "SEAWALL_FIRST_SEED={first} SEAWALL_MUTATIONS={} cargo test -p seawall --test seeds",
+        mutations()
+    );
+    Rng::with_seed(first + test)
+}
+
 /// Corrupts the bytes, either as in the fault model or in a way that no disk would.
 fn mutate(bytes: &mut Vec<u8>, rng: &mut Rng) {
     if bytes.is_empty() {
@@ -57,7 +67,7 @@ fn invalid_file_names_do_not_panic_the_fuzz_target() {
 #[test]
 fn decoders_neither_panic_nor_hang_on_mutated_bytes() {
     let seeds: Vec<Vec<u8>> = stores().into_iter().flatten().map(|(_, bytes)| bytes).collect();
-    let mut rng = Rng::with_seed(1);
+    let mut rng = generator(1);
     for seed in &seeds {
         hostile::scan_segment(seed);
         for frame in seed.chunks(512) {
@@ -78,7 +88,7 @@ fn decoders_neither_panic_nor_hang_on_mutated_bytes() {
 #[test]
 fn recovery_neither_panics_nor_hangs_on_mutated_files() {
     let stores = stores();
-    let mut rng = Rng::with_seed(2);
+    let mut rng = generator(2);
     for store in &stores {
         open_directory(store);
     }
@@ -98,7 +108,7 @@ fn recovery_neither_panics_nor_hangs_on_mutated_files() {
 #[test]
 fn state_recovered_from_forged_files_is_consistent() {
     let stores = stores();
-    let mut rng = Rng::with_seed(4);
+    let mut rng = generator(4);
     for n in 0..mutations() {
         let files = &stores[n % stores.len()];
         let mut bytes = pack::pack(files);
@@ -112,7 +122,7 @@ fn state_recovered_from_forged_files_is_consistent() {
 
 #[test]
 fn operations_agree_with_the_model() {
-    let mut rng = Rng::with_seed(3);
+    let mut rng = generator(3);
     for _ in 0..300 {
         let count = rng.usize(2..82);
         let bytes: Vec<u8> = (0..count).map(|_| rng.u8(..)).collect();

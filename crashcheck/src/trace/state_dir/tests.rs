@@ -211,9 +211,10 @@ fn run(seed: u64) {
 #[test]
 fn a_state_has_no_leftovers_of_earlier_states_or_checkers() {
     let setting = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
+    let first = setting("STATE_DIR_FIRST_SEED").unwrap_or(0);
     match setting("STATE_DIR_SEED") {
         Some(seed) => run(seed),
-        None => (0..setting("STATE_DIR_CASES").unwrap_or(40)).for_each(run),
+        None => (first..first + setting("STATE_DIR_CASES").unwrap_or(40)).for_each(run),
     }
 }
 

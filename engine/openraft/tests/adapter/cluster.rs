@@ -5,7 +5,8 @@
 //! A seed fails on a stale read, a lost or changed write, a panic in any task, a node that stops without cause or cannot
 //! restart, and a cluster that makes no progress once a fault has ended.
 //!
-//! `SEAWALL_SEEDS=N` runs N seeds, and `SEAWALL_SEED=S` replays one. All timeouts use tokio's paused clock, so a busy
+//! `SEAWALL_SEEDS=N` runs N seeds, starting at `SEAWALL_FIRST_SEED`, and `SEAWALL_SEED=S` replays one.
+//! All timeouts use tokio's paused clock, so a busy
 //! machine cannot make a seed fail. A seed fixes the faults and their nodes, but not the order in which openraft polls
 //! futures that are ready at the same time, so a replay may need a few attempts.
 
@@ -99,9 +100,10 @@ fn scenario(settings: Settings, size: u64, script: impl AsyncFnOnce(&mut World) 
 }
 
 fn run_seeds(test: &str, version: Version) {
+    let first = variable("SEAWALL_FIRST_SEED").unwrap_or(0);
     let seeds = match variable("SEAWALL_SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..variable("SEAWALL_SEEDS").unwrap_or(DEFAULT_SEEDS),
+        None => first..first + variable("SEAWALL_SEEDS").unwrap_or(DEFAULT_SEEDS),
     };
     let mut counts = BTreeMap::from(Event::ALL.map(|event| (event, 0)));
     let mut failed = Vec::new();

@@ -6,7 +6,7 @@
 //! Then the faults stop, and the cluster must make progress. A seed fails on a panic, a stale read, a lost
 //! write, a useless snapshot, an error that no fault explains, or a node that cannot restart.
 //!
-//! `SEAWALL_SEEDS=N` sets the number of seeds, and `SEAWALL_SEED=S` replays one.
+//! `SEAWALL_SEEDS=N` sets the number of seeds and `SEAWALL_FIRST_SEED` the first, and `SEAWALL_SEED=S` replays one.
 //!
 //! The tests in `contract` and `scenarios` share this binary, so that raft and the engine are instantiated once.
 
@@ -407,7 +407,8 @@ fn setting(name: &str) -> Option<u64> {
 
 #[test]
 fn a_cluster_with_faults_stays_safe_and_recovers() {
-    let all = 0..setting("SEAWALL_SEEDS").unwrap_or(DEFAULT_SEEDS);
+    let first = setting("SEAWALL_FIRST_SEED").unwrap_or(0);
+    let all = first..first + setting("SEAWALL_SEEDS").unwrap_or(DEFAULT_SEEDS);
     let seeds = setting("SEAWALL_SEED").map_or(all, |seed| seed..seed + 1);
     let (mut total, mut failed) = (Counts::new(), Vec::new());
     for seed in seeds.clone() {
