@@ -2,7 +2,7 @@
 //!
 //! [`record`] runs a workload once. [`explore`] then passes each crash state to your check, as a disk on which the
 //! store can recover, and also tests crashes during that recovery. The disk supports one writing thread at a time, and
-//! has no links or directory renames.
+//! has no symbolic links or directory renames.
 //!
 //! ```
 //! use crashcheck_core::disk::{Disk, explore, record};
@@ -52,7 +52,7 @@ mod inner;
 mod inode;
 mod names;
 
-pub use fault::{Call, CallKind, Fault, Faults, SyncFailure};
+pub use fault::{Call, CallKind, Fate, Fault, Faults, SyncFailure};
 
 use inner::{fail_whole, Inner};
 
@@ -103,6 +103,22 @@ impl Disk {
     #[must_use]
     pub fn durable_image(&self) -> Image {
         self.lock().durable_image()
+    }
+
+    /// Returns an independent disk as killing the process would leave it: no file is open, and unsynced changes are
+    /// still at risk. Hard links, bad sectors and the capacity are kept.
+    #[must_use]
+    pub fn after_kill(&self) -> Self {
+        Self::of(self.lock().after_kill())
+    }
+
+    /// Like [`Disk::after_kill`], followed by a power failure. `fate` decides what becomes of each unsynced page, file
+    /// size and directory entry. Without [tracking](Disk::track), nothing is unsynced.
+    #[must_use]
+    pub fn after_power_loss(&self, mut fate: impl FnMut() -> Fate) -> Self {
+        let mut inner = self.lock().after_kill();
+        inner.lose_power(&mut fate);
+        Self::of(inner)
     }
 
     /// Starts tracking which changes are synced, at some cost. The contents when tracking starts count as durable.
@@ -165,6 +181,21 @@ impl Disk {
         let mut inner = self.lock();
         let ino = inner.lookup(path)?;
         inner.inode_mut(ino).bad_sectors.add(offset);
+        Ok(())
+    }
+
+    /// Returns the path and offset of each [bad sector](Disk::add_bad_sector).
+    #[must_use]
+    pub fn bad_sectors(&self) -> Vec<(String, u64)> {
+        self.lock().bad_sectors()
+    }
+
+    /// Changes bytes of a file on the medium and in the cache, as a media fault does. Bytes beyond the end of the file are
+    /// ignored. This is not recorded, and makes nothing else durable.
+    pub fn corrupt(&self, path: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let mut inner = self.lock();
+        let ino = inner.lookup(path)?;
+        inner.inode_mut(ino).corrupt(offset, bytes);
         Ok(())
     }
 
@@ -251,6 +282,12 @@ impl Disk {
     /// Renames a file, replacing any file at `to`.
     pub fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         self.enter_path(CallKind::Rename, from)?.rename(from, to)
+    }
+
+    /// Gives a file a second name, which must not exist. A fault injector sees this as the creation of `to`. In an
+    /// [`Image`], each name is a file of its own.
+    pub fn hard_link(&self, from: &str, to: &str) -> io::Result<()> {
+        self.enter_path(CallKind::Create, to)?.hard_link(from, to)
     }
 
     /// Unlinks a file. Open handles remain usable.
@@ -356,6 +393,12 @@ impl File {
     /// Returns whether the file has an unallocated page.
     pub fn has_hole(&self) -> io::Result<bool> {
         Ok(self.enter_whole(CallKind::Len, 0)?.inode(self.ino).has_hole())
+    }
+
+    /// Returns the number of names that the file has.
+    #[must_use]
+    pub fn links(&self) -> u32 {
+        self.disk.lock().inode(self.ino).links
     }
 
     /// Returns whether `path` currently refers to this file.

@@ -168,9 +168,11 @@ impl File for MemFile {
         super::write_all_at::<MemVfs>(self, &zeros, end).map(|()| true)
     }
 
-    /// Truncates the file in one step. The engine calls this only for unlinked files.
+    /// Truncates the file in one step.
     fn release(&self) {
-        let _ = self.file.set_len(0);
+        if self.file.links() == 0 {
+            let _ = self.file.set_len(0);
+        }
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
@@ -188,6 +190,10 @@ impl File for MemFile {
 
     fn try_lock(&self) -> io::Result<bool> {
         self.file.try_lock()
+    }
+
+    fn is_shared(&self) -> io::Result<bool> {
+        Ok(self.file.links() > 1)
     }
 
     fn has_hole(&self) -> io::Result<bool> {

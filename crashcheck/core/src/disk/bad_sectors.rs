@@ -8,12 +8,16 @@ const SECTOR: u64 = 4096;
 const EIO: i32 = 5;
 
 /// The offsets of the sectors.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct BadSectors(BTreeSet<u64>);
 
 impl BadSectors {
     pub(super) fn add(&mut self, offset: u64) {
         self.0.insert(offset / SECTOR * SECTOR);
+    }
+
+    pub(super) fn offsets(&self) -> impl Iterator<Item = u64> + '_ {
+        self.0.iter().copied()
     }
 
     fn touched_by(&self, bytes: Range<u64>) -> impl Iterator<Item = u64> + '_ {

@@ -12,7 +12,7 @@ pub enum CallKind {
     CreateDir,
     /// `Disk::list`.
     List,
-    /// `Disk::create_new`.
+    /// `Disk::create_new` and `Disk::hard_link`.
     Create,
     /// `Disk::open`.
     Open,
@@ -82,6 +82,18 @@ pub enum SyncFailure {
     Late,
     /// Every second page or directory entry persists, starting with the second. The others behave as in `KeptClean`.
     Partial,
+}
+
+/// What a power failure does to one unsynced change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Fate {
+    /// It does not reach the disk, unless it is a directory entry on which a surviving change to the same path builds.
+    Lost,
+    /// It reaches the disk.
+    Kept,
+    /// Only this many bytes at the start of a page reach the disk. Other changes are atomic, and are lost.
+    Torn(usize),
 }
 
 /// A fault injector: decides for each call whether it fails. It runs outside the disk's lock.

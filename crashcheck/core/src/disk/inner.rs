@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind};
 use std::sync::atomic::AtomicU64;
 use std::sync::Arc;
 
-use super::fault::{Fault, Faults, SyncFailure};
+use super::fault::{Fate, Fault, Faults, SyncFailure};
 use super::inode::Inode;
 use super::names::{parent, Change, Names, Tree};
 use crate::image::{Content, Image, PAGE};
@@ -66,6 +66,39 @@ impl Inner {
             capacity: self.capacity,
             ..Self::default()
         }
+    }
+
+    pub(super) fn after_kill(&self) -> Self {
+        Self {
+            names: self.names.clone(),
+            inodes: self.inodes.iter().map(Inode::closed).collect(),
+            tracking: self.tracking,
+            capacity: self.capacity,
+            ..Self::default()
+        }
+    }
+
+    /// No file may be open.
+    pub(super) fn lose_power(&mut self, fate: &mut impl FnMut() -> Fate) {
+        self.names.lose_power(fate);
+        self.inodes.iter_mut().for_each(|inode| inode.links = 0);
+        for ino in self.names.live.files.values() {
+            self.inodes[ino.0 as usize].links += 1;
+        }
+        for inode in &mut self.inodes {
+            match inode.links {
+                0 => *inode = Inode::default(),
+                _ => inode.lose_power(fate),
+            }
+        }
+    }
+
+    pub(super) fn bad_sectors(&self) -> Vec<(String, u64)> {
+        let mut all = Vec::new();
+        for (path, ino) in &self.names.live.files {
+            all.extend(self.inode(*ino).bad_sectors.offsets().map(|offset| (path.clone(), offset)));
+        }
+        all
     }
 
     pub(super) fn image(&self) -> Image {
@@ -186,6 +219,15 @@ impl Inner {
         Ok(ino)
     }
 
+    pub(super) fn hard_link(&mut self, from: &str, to: &str) -> io::Result<()> {
+        let ino = self.lookup(from)?;
+        self.need_free_name(to)?;
+        self.inode_mut(ino).links += 1;
+        self.names.change(Change::Add(to.to_owned(), ino), self.tracking);
+        self.note(|| Op::Link { path: to.to_owned(), ino });
+        Ok(())
+    }
+
     pub(super) fn rename(&mut self, from: &str, to: &str) -> io::Result<()> {
         self.need_parent(from)?;
         self.need_parent(to)?;
@@ -196,15 +238,16 @@ impl Inner {
             let kind = if above { ErrorKind::DirectoryNotEmpty } else { ErrorKind::IsADirectory };
             return Err(kind.into());
         }
-        if from == to {
+        let replaced = self.names.live.files.get(to).copied();
+        // As in POSIX, a rename between two names of one file does nothing.
+        if replaced == Some(ino) {
             return Ok(());
         }
-        let replaced = self.names.live.files.get(to).copied();
         let change = Change::Move { from: from.to_owned(), to: to.to_owned(), ino };
         self.names.change(change, self.tracking);
         self.note(|| Op::Rename { from: from.to_owned(), to: to.to_owned() });
         if let Some(replaced) = replaced {
-            self.inode_mut(replaced).linked = false;
+            self.inode_mut(replaced).links -= 1;
             self.reclaim(replaced);
         }
         Ok(())
@@ -214,7 +257,7 @@ impl Inner {
         let ino = self.lookup(path)?;
         self.names.change(Change::Remove(path.to_owned()), self.tracking);
         self.note(|| Op::Remove { path: path.to_owned() });
-        self.inode_mut(ino).linked = false;
+        self.inode_mut(ino).links -= 1;
         self.reclaim(ino);
         Ok(())
     }
@@ -223,7 +266,7 @@ impl Inner {
     fn reclaim(&mut self, ino: Ino) {
         let tracking = self.tracking;
         let inode = self.inode_mut(ino);
-        if !tracking && !inode.linked && inode.open == 0 {
+        if !tracking && inode.links == 0 && inode.open == 0 {
             *inode = Inode::default();
         }
     }
@@ -263,7 +306,7 @@ impl Inner {
         let Some(capacity) = self.capacity else {
             return PLENTY;
         };
-        let taken = self.inodes.iter().filter(|i| i.linked || i.open > 0);
+        let taken = self.inodes.iter().filter(|i| i.links > 0 || i.open > 0);
         capacity.saturating_sub(taken.map(Inode::blocks).sum())
     }
 

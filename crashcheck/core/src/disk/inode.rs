@@ -7,10 +7,10 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::bad_sectors::BadSectors;
-use super::fault::SyncFailure;
-use crate::image::{pages_of, Content, PAGE};
+use super::fault::{Fate, SyncFailure};
+use crate::image::{bytes_of, page_of, pages_of, Content, PAGE};
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Inode {
     /// The cached contents, which readers see.
     pub(super) live: Content,
@@ -24,8 +24,8 @@ pub(super) struct Inode {
     /// The number of failed syncs, and whether the latest has been reported (like Linux's `errseq_t`).
     errors: u64,
     reported: bool,
-    /// Whether a directory entry refers to this file.
-    pub(super) linked: bool,
+    /// The number of directory entries that refer to this file.
+    pub(super) links: u32,
     /// The number of open handles.
     pub(super) open: u32,
     /// The handle that holds the file lock.
@@ -36,15 +36,53 @@ pub(super) struct Inode {
 
 impl Inode {
     pub(super) fn new(live: Content) -> Self {
-        Self { live, linked: true, reported: true, ..Self::default() }
+        Self { live, links: 1, reported: true, ..Self::default() }
     }
 
     /// Copies the file for another disk, with all contents durable. An unlinked file becomes empty.
     pub(super) fn copy(&self) -> Self {
-        if !self.linked {
+        if self.links == 0 {
             return Self::default();
         }
-        Self { holes: self.holes.clone(), ..Self::new(self.live.clone()) }
+        Self { holes: self.holes.clone(), links: self.links, ..Self::new(self.live.clone()) }
+    }
+
+    /// Copies the file with its unsynced changes, but without its handles.
+    pub(super) fn closed(&self) -> Self {
+        Self { open: 0, lock: None, ..self.clone() }
+    }
+
+    /// Drops the cache, after writing back the changes that `fate` selects.
+    pub(super) fn lose_power(&mut self, fate: &mut impl FnMut() -> Fate) {
+        let Some(mut kept) = self.kept.take() else { return };
+        if kept.len != self.live.len && fate() == Fate::Kept {
+            kept.set_len(self.live.len);
+        }
+        let end = pages_of(kept.len.min(self.live.len));
+        for page in kept.pages.differing(&self.live.pages).into_iter().filter(|page| *page < end) {
+            let written = match fate() {
+                Fate::Lost => continue,
+                Fate::Kept => PAGE,
+                Fate::Torn(bytes) => bytes.min(PAGE),
+            };
+            let read = |content: &Content| *bytes_of(content.pages.get(page).and_then(Option::as_ref));
+            let mut bytes = read(&kept);
+            bytes[..written].copy_from_slice(&read(&self.live)[..written]);
+            kept.pages.set(page, page_of(&bytes));
+        }
+        kept.clear_tail();
+        self.fill(&(pages_of(kept.len)..usize::MAX));
+        self.bad_sectors.truncate(kept.len);
+        self.live = kept;
+        self.errors = 0;
+        self.settle();
+    }
+
+    pub(super) fn corrupt(&mut self, offset: u64, bytes: &[u8]) {
+        for content in [&mut self.live].into_iter().chain(&mut self.kept) {
+            let within = content.len.saturating_sub(offset).min(bytes.len() as u64);
+            content.write(offset, &bytes[..within as usize]);
+        }
     }
 
     pub(super) fn durable(&self) -> &Content {
@@ -56,7 +94,7 @@ impl Inode {
         self.kept = None;
         self.dirty.clear();
         self.len_dirty = false;
-        self.unseen = !self.linked;
+        self.unseen = self.links == 0;
     }
 
     /// Returns the number of allocated blocks.

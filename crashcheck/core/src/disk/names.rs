@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::fault::SyncFailure;
+use super::fault::{Fate, SyncFailure};
 use crate::trace::Ino;
 
 /// Directories and files by path.
@@ -52,7 +52,7 @@ impl Change {
 }
 
 /// A change that is not durable yet.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Pending {
     change: Change,
     /// The affected directories that have not been synced since the change.
@@ -62,7 +62,7 @@ struct Pending {
 }
 
 /// The live namespace, the durable namespace and the changes between them.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Names {
     pub(super) live: Tree,
     /// The durable namespace; `None` if it equals `live`.
@@ -113,6 +113,19 @@ impl Names {
         self.kept = None;
         self.pending.clear();
         self.late.clear();
+    }
+
+    /// Reverts to the durable namespace, with the pending changes that `fate` selects.
+    pub(super) fn lose_power(&mut self, fate: &mut impl FnMut() -> Fate) {
+        for pending in self.pending.iter_mut().filter(|_| fate() == Fate::Kept) {
+            pending.waits.clear();
+        }
+        self.keep_what_is_ready();
+        let durable = self.durable();
+        let mut reachable = durable.clone();
+        reachable.dirs.retain(|path| durable.reaches(path));
+        reachable.files.retain(|path, _| durable.reaches(path));
+        *self = Self::new(reachable);
     }
 
     pub(super) fn durable(&self) -> &Tree {
