@@ -247,7 +247,7 @@ impl<V: Vfs> Background<V> {
         let ((sender, result), this) = (mpsc::channel(), self.clone());
         let work = Arc::new(move || {
             // A waiting batch cuts zero-filling short. Without threads a batch waits for every segment, so none would be filled.
-            let waiting = usize::from(this.has_threads);
+            let waiting = usize::from(this.queue.has_maintainer());
             this.segments.catalog().traffic.waiting += waiting;
             let resolved = unwound(|| this.resolve(request, priority));
             this.segments.catalog().traffic.waiting -= waiting;
@@ -289,7 +289,7 @@ impl<V: Vfs> Background<V> {
             MissingSpace::Segments { total, open } => {
                 self.segments.ensure_spares(total, open, request.durable, priority)?;
                 // Otherwise the maintenance thread does this.
-                if !self.has_threads {
+                if !self.queue.has_maintainer() {
                     self.segments.grow_reserve()?;
                 }
             }

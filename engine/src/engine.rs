@@ -42,6 +42,8 @@ mod replacement;
 pub(crate) mod restore;
 mod scrub;
 mod shared;
+#[cfg(feature = "mem")]
+pub mod simulation;
 mod snapshots;
 mod space;
 mod status;

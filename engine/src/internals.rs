@@ -5,6 +5,8 @@
 #[cfg(feature = "mem")]
 pub mod hostile;
 
+#[cfg(feature = "mem")]
+pub use crate::engine::simulation;
 #[cfg(feature = "failpoints")]
 pub use crate::failpoints::enable_failpoints;
 pub use crate::log::footer::{read_runs, read_table, read_trailer};

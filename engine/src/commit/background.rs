@@ -3,6 +3,7 @@
 //! The requests are stored under the queue's mutex, so a background thread cannot miss one between checking and going to
 //! sleep. No call here holds that mutex across I/O.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use seawall_format::types::{Position, SegmentId};
@@ -22,12 +23,14 @@ pub(super) struct Signals {
     /// Wakes the stall watchers when the queue closes.
     closed: Condvar,
     rotated_at: Mutex<Instant>,
+    /// Whether a simulator serves the maintenance requests in place of the thread.
+    is_simulated: AtomicBool,
 }
 
 impl Signals {
     pub(super) fn new() -> Self {
-        let (maintenance, progress, closed) = Default::default();
-        Self { maintenance, progress, closed, rotated_at: Mutex::new(Instant::now()) }
+        let (maintenance, progress, closed, is_simulated) = Default::default();
+        Self { maintenance, progress, closed, rotated_at: Mutex::new(Instant::now()), is_simulated }
     }
 }
 
@@ -92,6 +95,12 @@ impl State {
         self.admission.shortest_segment(segments).max(for_records)
     }
 
+    /// Takes the maintenance request, if there is one, and returns whether the active segment needs a successor.
+    fn take_maintenance(&mut self) -> Option<bool> {
+        let is_requested = self.poison.is_none() && std::mem::take(&mut self.background.needs_maintenance);
+        is_requested.then(|| self.background.successor_of == self.admission.tail().segment)
+    }
+
     pub(super) fn has_stale_watermark(&self) -> bool {
         self.frames.durable > self.background.watermark
     }
@@ -119,10 +128,10 @@ impl<V: Vfs> CommitQueue<V> {
             self.note_quarter(has_rotated);
         }
         let is_due = state.admission.wants_successor() && state.background.successor_of != tail.segment;
-        if is_due && self.has_threads() {
+        if is_due && self.has_maintainer() {
             state.background.successor_of = tail.segment;
         }
-        if (is_due || has_rotated) && self.has_threads() {
+        if (is_due || has_rotated) && self.has_maintainer() {
             state.background.needs_maintenance = true;
             self.background.maintenance.notify_one();
         }
@@ -148,21 +157,39 @@ impl<V: Vfs> CommitQueue<V> {
         }
     }
 
+    /// Whether maintenance requests are served, so that callers may leave work for later.
+    pub(crate) fn has_maintainer(&self) -> bool {
+        self.has_threads() || self.background.is_simulated.load(Ordering::Relaxed)
+    }
+
+    /// Raises maintenance requests from now on, although there is no thread to serve them.
+    #[cfg(feature = "mem")]
+    pub(crate) fn simulate_maintainer(&self) {
+        self.background.is_simulated.store(true, Ordering::Relaxed);
+        self.request_maintenance();
+    }
+
+    /// Like [`CommitQueue::next_maintenance`], but returns `None` instead of waiting.
+    #[cfg(feature = "mem")]
+    pub(crate) fn pending_maintenance(&self) -> Option<bool> {
+        self.lock().take_maintenance()
+    }
+
     /// Wakes the maintenance thread. Returns `false` if the store runs without threads.
     pub(crate) fn request_maintenance(&self) -> bool {
-        if self.has_threads() {
+        if self.has_maintainer() {
             self.lock().background.needs_maintenance = true;
             self.background.maintenance.notify_one();
         }
-        self.has_threads()
+        self.has_maintainer()
     }
 
     /// Waits for a maintenance request, and returns whether the active segment needs a successor. `None` once closed.
     pub(crate) fn next_maintenance(&self) -> Option<bool> {
         let mut state = self.lock();
         while !state.closed {
-            if state.poison.is_none() && std::mem::take(&mut state.background.needs_maintenance) {
-                return Some(state.background.successor_of == state.admission.tail().segment);
+            if let Some(needs_successor) = state.take_maintenance() {
+                return Some(needs_successor);
             }
             state = self.recover(self.background.maintenance.wait(state));
         }

@@ -117,7 +117,7 @@ impl<V: Vfs> CommitQueue<V> {
         log.active.largest_state = largest_state;
         if !log.fits_active(&encoded, records) {
             // The maintenance thread is woken after this write, and completes the high-water file.
-            log.rotate(content.is_control(), if self.has_threads() { Slots::One } else { Slots::Both })?;
+            log.rotate(content.is_control(), if self.has_maintainer() { Slots::One } else { Slots::Both })?;
             log.active.largest_state = largest_state;
             encoded = log.encode(records, FrameKind::Batch, watermark);
             assert!(log.fits_active(&encoded, records), "an admitted frame fits a fresh segment");

@@ -3,6 +3,7 @@
 //! Appends are blocked only while that point is read from memory. `crate::backup` selects and writes the bytes.
 
 use std::cell::OnceCell;
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -35,24 +36,34 @@ impl Engine<OsVfs> {
     /// An error in the target directory does not affect this store. Opening a partial copy fails with
     /// [`Error::CreationIncomplete`]. Returns [`Error::InsideStore`] if `dir` is inside this store's directory.
     pub fn checkpoint(&self, dir: impl AsRef<Path>) -> Result<Position> {
-        let (segments, to, shares) = (&self.shared.segments, OsVfs::at(dir), OnceCell::new());
+        let (own, to) = (&self.shared.segments.vfs, OsVfs::at(dir));
         target::refuse_inside(&to, &self.shape.identity)?;
-        let link = |path: &str| {
-            if shares.get().is_none() {
-                let agreed =
-                    segments.vfs.share_with(&to).map_err(Error::io("sync the directory for", SHARED));
-                let agreed = agreed.inspect_err(|e| self.shared.poison_on(e))?;
-                shares.get_or_init(|| agreed);
-            }
-            // A full disk releases pins. Link under the lock, so that recycling sees the new link and spares the file.
-            segments.without_recycling(|| shares.get() == Some(&true) && segments.vfs.link(path, &to))
-        };
-        Target { vfs: &to, purpose: Purpose::Checkpoint, link: &link, progress: &|_, _| () }
-            .write(&self.backup()?)
+        self.checkpoint_in(&to, || own.share_with(&to), |path| own.link(path, &to))
     }
 }
 
 impl<V: Vfs> Engine<V> {
+    /// Writes a checkpoint. `share` marks both directories before the first hard link, and returns whether they can have links.
+    pub(super) fn checkpoint_in<T: Vfs>(
+        &self,
+        to: &T,
+        share: impl Fn() -> io::Result<bool>,
+        hard_link: impl Fn(&str) -> bool,
+    ) -> Result<Position> {
+        let shares = OnceCell::new();
+        let link = |path: &str| {
+            if shares.get().is_none() {
+                let agreed = share().map_err(Error::io("sync the directory for", SHARED));
+                let agreed = agreed.inspect_err(|e| self.shared.poison_on(e))?;
+                shares.get_or_init(|| agreed);
+            }
+            // A full disk releases pins. Link under the lock, so that recycling sees the new link and spares the file.
+            self.shared.segments.without_recycling(|| shares.get() == Some(&true) && hard_link(path))
+        };
+        Target { vfs: to, purpose: Purpose::Checkpoint, link: &link, progress: &|_, _| () }
+            .write(&self.backup()?)
+    }
+
     /// Waits until everything submitted is durable, and returns a consistent view of the store. Its files are pinned until
     /// the backup or the engine is dropped, or the disk fills up. Writing the backup may fail after that: take a new one.
     pub fn backup(&self) -> Result<Backup> {

@@ -175,12 +175,20 @@ impl Builder {
     pub fn open(&self, dir: impl AsRef<Path>) -> Result<(Engine, RecoveryReport)> {
         let Some(mirror) = &self.options.mirror else { return self.open_in(OsVfs::at(dir)) };
         let members = [dir.as_ref(), &mirror.dir].map(OsVfs::at);
-        self.open_checked(members, || Engine::open(dir, self.options.clone()))
+        self.open_checked(self.guard()?, members, || Engine::open(dir, self.options.clone()))
     }
 
     /// Like [`Builder::open`], on any file system.
     pub fn open_in<V: Vfs>(&self, vfs: V) -> Result<(Engine<V>, RecoveryReport)> {
-        self.open_checked([vfs.clone()], || {
+        self.open_guarded(self.guard()?, vfs)
+    }
+
+    pub(super) fn open_guarded<V: Vfs>(
+        &self,
+        guard: Option<Guard<impl Vfs>>,
+        vfs: V,
+    ) -> Result<(Engine<V>, RecoveryReport)> {
+        self.open_checked(guard, [vfs.clone()], || {
             Engine::open_plain(vfs, self.options.clone(), self.catch_up_after_loss)
         })
     }
@@ -190,9 +198,17 @@ impl Builder {
         &self,
         members: impl Fn(Side) -> V + Send + Sync + 'static,
     ) -> Result<(Engine<Mirrored<V>>, RecoveryReport)> {
-        let both = [Side::First, Side::Second].into_iter().filter(|_| self.guard_file.is_some());
+        self.open_mirror_guarded(self.guard()?, members)
+    }
+
+    pub(super) fn open_mirror_guarded<V: Vfs>(
+        &self,
+        guard: Option<Guard<impl Vfs>>,
+        members: impl Fn(Side) -> V + Send + Sync + 'static,
+    ) -> Result<(Engine<Mirrored<V>>, RecoveryReport)> {
+        let both = [Side::First, Side::Second].into_iter().filter(|_| guard.is_some());
         let both: Vec<_> = both.map(&members).collect();
-        self.open_checked(both, || Engine::open_mirrored_in(members, self.options.clone()))
+        self.open_checked(guard, both, || Engine::open_mirrored_in(members, self.options.clone()))
     }
 
     fn guard(&self) -> Result<Option<Guard>> {
@@ -201,11 +217,11 @@ impl Builder {
 
     fn open_checked<M: Vfs, V: Vfs>(
         &self,
+        guard: Option<Guard<impl Vfs>>,
         members: impl IntoIterator<Item = M>,
         open: impl FnOnce() -> Result<(Engine<V>, RecoveryReport)>,
     ) -> Result<(Engine<V>, RecoveryReport)> {
         self.check()?;
-        let guard = self.guard()?;
         guard.as_ref().map_or(Ok(()), |guard| check_before_open(guard, members))?;
         let (mut engine, report) = open()?;
         guard.map_or(Ok(()), |guard| engine.start_guard(guard, &report))?;

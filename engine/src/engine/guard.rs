@@ -18,7 +18,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Checks what an open has found in a store.
 fn check(
-    guard: &Guard,
+    guard: &Guard<impl Vfs>,
     found: Progress,
     is_replacement: bool,
     groups: &[(GroupId, GroupStatus)],
@@ -34,7 +34,10 @@ fn check(
 
 /// Refuses an old copy before a writable open changes it. One current member of a mirror is enough. A directory that
 /// cannot be read, or has lost more than a repair can replace, is left for that open to judge.
-pub(super) fn check_before_open<V: Vfs>(guard: &Guard, members: impl IntoIterator<Item = V>) -> Result<()> {
+pub(super) fn check_before_open<V: Vfs>(
+    guard: &Guard<impl Vfs>,
+    members: impl IntoIterator<Item = V>,
+) -> Result<()> {
     let is_repairable = |lost: &Lost| matches!(lost, Lost::Entries { .. } | Lost::SnapshotPointer { .. });
     let mut verdict = Ok(());
     for member in members {
@@ -54,7 +57,7 @@ pub(super) fn check_before_open<V: Vfs>(guard: &Guard, members: impl IntoIterato
 
 impl<V: Vfs> Engine<V> {
     /// Checks the store that has just been opened, and starts to record its progress.
-    pub(super) fn start_guard(&mut self, guard: Guard, report: &RecoveryReport) -> Result<()> {
+    pub(super) fn start_guard(&mut self, guard: Guard<impl Vfs>, report: &RecoveryReport) -> Result<()> {
         let (identity, epoch) = (self.identity(), self.epoch.0);
         let groups: Vec<_> = self.status().groups.into_iter().collect();
         check(

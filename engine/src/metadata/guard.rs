@@ -87,7 +87,7 @@ impl Guard {
 }
 
 impl<V: Vfs> Guard<V> {
-    fn read(vfs: V, name: &str, path: String) -> Result<Self> {
+    pub(crate) fn read(vfs: V, name: &str, path: String) -> Result<Self> {
         let read = |file: V::File| {
             let mut bytes = vec![0; file.len()?.min(FILE_LEN as u64) as usize];
             read_or_fill(&file, &mut bytes, 0).map(|_| bytes)

@@ -46,7 +46,7 @@ pub(crate) fn is_plain(path: &str) -> bool {
 
 /// Decides whether a file with several hard links may be opened. It is never opened for writing, so no write can reach a
 /// file outside the store. `is_marked` returns whether the store has the file [`SHARED`].
-fn check_links(name: &str, access: Access, is_marked: impl FnOnce() -> bool) -> io::Result<()> {
+pub(crate) fn check_links(name: &str, access: Access, is_marked: impl FnOnce() -> bool) -> io::Result<()> {
     let is_linked_by_checkpoints = [".seg", ".chunk", ".manifest"].iter().any(|end| name.ends_with(end));
     match access {
         Access::Again => Ok(()),
