@@ -28,6 +28,7 @@ mod calls;
 mod killed;
 mod mutants;
 mod scoreboard;
+mod simulate;
 mod tour;
 
 const EXAMPLES: &str = include_str!("cli/examples.txt");
@@ -44,6 +45,9 @@ enum Command {
     /// Show in a few seconds how a store is crashed and recovered, and how an injected bug is caught
     #[command(after_help = EXIT_CODES)]
     Tour,
+    /// Simulate whole lives of a store, with faults, remedies and an operator's mistakes
+    #[command(after_help = EXIT_CODES)]
+    Simulate(simulate::SimulateArgs),
     /// Run sequences of operations on a simulated disk and check recovery from their crash states
     #[command(after_help = EXIT_CODES)]
     Explore(ExploreArgs),
@@ -288,6 +292,7 @@ pub fn main() -> ExitCode {
     };
     console::end(match cli.command {
         Command::Tour => tour::run(),
+        Command::Simulate(args) => simulate::run(&args),
         Command::Explore(args) => explore(&args),
         Command::Replay(args) => replay_one(&args),
         Command::Scoreboard(args) => scoreboard::run(&args),

@@ -1,6 +1,8 @@
 //! Crash and fault-injection testing of the seawall engine, built on `crashcheck-core`.
 //!
-//! A [`campaign`] is the main loop. It takes sequences of [`step`]s from [`generate`], runs each on the real engine
+//! The [`simulator`] runs whole lives of a store, with faults that accumulate, and the [`oracle`] judges them.
+//!
+//! A [`campaign`] checks short runs exhaustively. It takes sequences of [`step`]s from [`generate`], runs each on the real engine
 //! ([`execute`]), recovers every crash state ([`subject`]), and checks the result ([`observe`], [`judge`]) against an
 //! in-memory model ([`oracle`]). [`certificate`] reports what was covered. Tests write their sequences as typed [`op`]s.
 //!
@@ -51,12 +53,14 @@ pub mod mirror;
 pub mod mutants;
 pub mod op;
 pub mod options;
+pub mod oracle;
 pub mod panics;
 pub mod random;
 pub mod replacement;
 mod restored;
 pub mod scoreboard;
 pub mod sequence;
+pub mod simulator;
 pub mod step;
 pub mod subject;
 pub mod sweeps;
@@ -65,7 +69,7 @@ pub mod temp_dir;
 pub mod transfer;
 pub mod violation;
 
-pub use seawall_testkit::{model as oracle, observe};
+pub use seawall_testkit::observe;
 
 // The released paths of these modules and functions.
 #[doc(hidden)]

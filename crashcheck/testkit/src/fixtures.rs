@@ -232,7 +232,7 @@ pub fn staged<'a, V: Vfs>(
 pub fn receive<V: Vfs>(
     engine: &Engine<V>,
     group: GroupId,
-    sender: &SnapshotSender<V>,
+    sender: &SnapshotSender<impl Vfs>,
 ) -> seawall::Result<Received<V>> {
     let receiver = engine.snapshot_receiver(group);
     for chunk in receiver.offer(&sender.manifest())? {

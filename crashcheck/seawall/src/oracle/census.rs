@@ -1,0 +1,326 @@
+//! Finds the intact copies in a store's directories, and what their absence makes impossible.
+//!
+//! A census depends only on the bytes, so it needs no account of how faults, repairs and copies have combined. Where it
+//! is unsure, it counts a copy as missing. That can excuse the engine, but cannot accuse it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use seawall::vfs::mem::Content;
+use seawall::{Digest, Entry, GroupId, Position, Side};
+use seawall_format::checksum::crc;
+use seawall_format::highwater::{self, HighWater};
+use seawall_format::identity;
+use seawall_format::layout::Field;
+use seawall_format::mirror::{self, Badge, Role};
+use seawall_format::segment::{is_spare, parse_name};
+use seawall_format::snapshot::{ChunkBytes, ChunkHeader, FileName, Manifest};
+use seawall_format::types::SegmentId;
+
+use super::excuse::Excuse;
+use super::ledger::{Ledger, StoreRecord};
+use super::segment::Remains;
+
+const BAD_SECTOR: usize = 4096;
+
+/// The files of one directory, by relative path.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Directory {
+    /// Their contents. An unreadable sector holds zeros.
+    pub files: BTreeMap<String, Content>,
+    /// The number of unreadable sectors of each file that has any.
+    bad_sectors: BTreeMap<String, u64>,
+}
+
+impl Directory {
+    /// Marks a sector as unreadable.
+    pub fn add_bad_sector(&mut self, name: &str, offset: u64) {
+        let Some(content) = self.files.get_mut(name) else { return };
+        let len = content.len.saturating_sub(offset).min(BAD_SECTOR as u64);
+        content.write(offset, &[0; BAD_SECTOR][..len as usize]);
+        *self.bad_sectors.entry(name.to_owned()).or_default() += 1;
+    }
+
+    /// The two copies that a small file holds.
+    fn slots<const LEN: usize>(&self, name: &str) -> [[u8; LEN]; 2] {
+        mirror::SLOTS.map(|offset| {
+            let mut slot = [0; LEN];
+            self.files.get(name).inspect(|content| _ = content.read(offset, &mut slot));
+            slot
+        })
+    }
+
+    fn has_unreadable_file(&self) -> bool {
+        self.bad_sectors
+            .iter()
+            .any(|(name, count)| !name.contains('/') && count * BAD_SECTOR as u64 >= self.files[name].len)
+    }
+}
+
+/// The most recently parsed segment files, most of which do not change from one census to the next.
+#[derive(Clone, Default)]
+pub struct SegmentCache(BTreeMap<([u8; 16], SegmentId), Vec<Parsed>>);
+
+type Parsed = Arc<(Content, Arc<Remains>)>;
+
+impl SegmentCache {
+    /// Each mirror member has a cached and a durable form of a file.
+    const FORMS: usize = 4;
+
+    fn parse(&mut self, content: &Content, id: SegmentId, store: &StoreRecord) -> Arc<Remains> {
+        let forms = self.0.entry((store.id, id)).or_default();
+        if let Some(known) = forms.iter().find(|known| known.0 == *content) {
+            return known.1.clone();
+        }
+        let remains = Arc::new(Remains::of(&content.to_bytes(), id, store.id, store.unit));
+        forms.insert(0, Arc::new((content.clone(), remains.clone())));
+        forms.truncate(Self::FORMS);
+        remains
+    }
+}
+
+/// A store's only directory, or one member of a mirror.
+struct Member {
+    directory: Directory,
+    segments: BTreeMap<SegmentId, Arc<Remains>>,
+    high_water: Option<HighWater>,
+    has_identity: bool,
+    role: Option<Role>,
+    /// Whether the engine may rely on it. A member in a resync or from another past holds copies that nothing vouches for.
+    counts: bool,
+}
+
+impl Member {
+    fn of(directory: Directory, is_diverged: bool, store: &StoreRecord, cache: &mut SegmentCache) -> Self {
+        let files = directory.files.iter().filter_map(|(name, content)| Some((parse_name(name)?, content)));
+        let segments = files.map(|(id, content)| (id, cache.parse(content, id, store))).collect();
+        let high_water = directory
+            .slots(highwater::NAME)
+            .iter()
+            .filter_map(|slot| HighWater::decode(slot, &store.id))
+            .max();
+        let has_identity = directory.slots::<{ identity::SECOND_COPY }>(identity::NAME).iter().any(|slot| {
+            matches!(identity::decode(slot), identity::Copy::Good { shape, .. } if shape.identity.store == store.id)
+        });
+        let badges = directory.slots(mirror::NAME).map(|slot| Badge::decode(&slot));
+        let badge = badges.into_iter().flatten().max_by_key(|badge| badge.generation);
+        let role = badge.filter(|badge| badge.store == store.id).map(|badge| badge.role);
+        let counts = !is_diverged && role != Some(Role::Copy);
+        Self { directory, segments, high_water, has_identity, role, counts }
+    }
+
+    /// The highest segment that exists, or that something refers to.
+    fn newest(&self) -> Option<SegmentId> {
+        let successors = self.segments.values().filter_map(|segment| Some(segment.trailer?.next));
+        self.segments.keys().copied().chain(successors).chain(self.high_water.map(|it| it.segment)).max()
+    }
+
+    /// The last position that counts in a segment. Recovery leaves stale frames after it.
+    fn end_of(&self, id: SegmentId) -> Option<Position> {
+        if Some(id) == self.newest() {
+            return Some(Position(u64::MAX));
+        }
+        self.segments.get(&id.next())?.header.filter(|header| !header.is_merged()).map(|header| header.cut)
+    }
+
+    /// The segment in which an entry lives, if that can be established.
+    fn home_of(&self, group: GroupId, entry: &Entry) -> Option<&Remains> {
+        self.segments.iter().rev().find_map(|(id, segment)| {
+            let end = self.end_of(*id).unwrap_or_default();
+            let is_scannable = || {
+                let all_named =
+                    |start: Position| (start.0 + 1..=end.0).all(|at| segment.records.contains_key(&at));
+                segment.start.is_some_and(|start| end.0 == u64::MAX || all_named(start))
+            };
+            (segment.lists(group, entry, end) && (segment.runs.is_some() || is_scannable()))
+                .then_some(&**segment)
+        })
+    }
+
+    fn manifest(&self, digest: Digest) -> Option<Manifest> {
+        Manifest::decode(&self.directory.files.get(&FileName::Manifest(digest).path())?.to_bytes(), &digest)
+            .ok()
+    }
+
+    fn chunk(&self, hash: Digest, store: [u8; 16]) -> Option<Vec<u8>> {
+        let bytes = self.directory.files.get(&FileName::Chunk(hash).path())?.to_bytes();
+        let header = ChunkHeader::decode(&bytes).ok()?;
+        let is_intact = header.stored_crc == crc(0, bytes.get(ChunkBytes::LEN..)?);
+        (is_intact && header.hash == hash && header.store == store).then_some(bytes)
+    }
+}
+
+/// The intact copies in a store's directories.
+pub struct Census {
+    members: Vec<Member>,
+    store: [u8; 16],
+}
+
+impl Census {
+    /// Takes the census of one directory, or of both members of a mirror.
+    pub fn of(directories: Vec<Directory>, store: &StoreRecord, cache: &mut SegmentCache) -> Self {
+        let diverged = if directories.len() == 2 { store.diverged } else { [false; 2] };
+        let members = directories.into_iter().zip(diverged);
+        let members =
+            members.map(|(directory, is_diverged)| Member::of(directory, is_diverged, store, cache));
+        Self { members: members.collect(), store: store.id }
+    }
+
+    fn counted(&self) -> impl Iterator<Item = &Member> + Clone {
+        self.members.iter().filter(|member| member.counts)
+    }
+
+    /// The directories.
+    pub fn directories(&self) -> impl Iterator<Item = &Directory> {
+        self.members.iter().map(|member| &member.directory)
+    }
+
+    /// The highest durable watermark that survives.
+    #[must_use]
+    pub fn watermark(&self) -> Position {
+        let of_segments = self.counted().flat_map(|member| member.segments.values()).map(|it| it.watermark);
+        let of_files = self.counted().filter_map(|member| member.high_water).map(|it| it.position);
+        of_segments.chain(of_files).max().unwrap_or_default()
+    }
+
+    /// The position up to which the newest frames follow each other intact, on one member or the other.
+    #[must_use]
+    pub fn intact_end(&self) -> Position {
+        let segments = || self.counted().flat_map(|member| &member.segments);
+        let newest = segments().filter_map(|(id, segment)| Some((*id, segment.start?))).max();
+        let Some((newest, mut end)) = newest else { return Position(0) };
+        let copies = || segments().filter(|(id, _)| **id == newest);
+        while let Some(last) = copies().find_map(|(_, segment)| segment.frames.get(&(end.0 + 1))) {
+            end = Position(*last);
+        }
+        end
+    }
+
+    /// The stored form of an entry, if it is intact where it belongs.
+    #[must_use]
+    pub fn entry(&self, group: GroupId, entry: &Entry) -> Option<&[u8]> {
+        self.counted().find_map(|member| {
+            let stored = member.home_of(group, entry)?.record_of(group, entry)?.1.payload.as_deref()?;
+            // Another past may have an entry with the same id. Only a compressed entry starts with other bytes.
+            let is_compressed = stored.len() < entry.data.len() && stored.first() != entry.data.first();
+            (is_compressed || *stored == *entry.data).then_some(stored)
+        })
+    }
+
+    /// The contents of a snapshot's files, if each has an intact copy.
+    #[must_use]
+    pub fn snapshot(&self, digest: Digest) -> Option<Vec<Vec<u8>>> {
+        let manifest = self.counted().find_map(|member| member.manifest(digest))?;
+        let chunks = manifest.distinct().into_iter();
+        let chunks =
+            chunks.map(|chunk| self.counted().find_map(|member| member.chunk(chunk.hash, self.store)));
+        chunks.chain([Some(manifest.encode())]).collect()
+    }
+
+    /// Whether these bytes are in any file that is not about to be reused, including quarantined ones.
+    #[must_use]
+    pub fn holds_anywhere(&self, bytes: &[u8]) -> bool {
+        let mut files = self.directories().flat_map(|it| &it.files).filter(|(name, _)| !is_spare(name));
+        bytes.is_empty()
+            || files.any(|(_, content)| content.to_bytes().windows(bytes.len()).any(|it| it == bytes))
+    }
+
+    /// Whether a copy of the identity is intact.
+    #[must_use]
+    pub fn has_identity(&self) -> bool {
+        self.counted().any(|member| member.has_identity)
+    }
+
+    /// Whether any file has an unreadable sector.
+    #[must_use]
+    pub fn has_bad_sector(&self) -> bool {
+        self.directories().any(|directory| !directory.bad_sectors.is_empty())
+    }
+
+    /// Whether a segment has an intact footer but no header.
+    #[must_use]
+    pub fn has_footer_without_header(&self) -> bool {
+        self.counted().flat_map(|it| it.segments.values()).any(|it| it.runs.is_some() && it.header.is_none())
+    }
+
+    /// Whether each member has an intact role record.
+    #[must_use]
+    pub fn has_roles(&self) -> bool {
+        self.members.iter().all(|member| member.role.is_some())
+    }
+
+    /// Whether a mirror member has recorded that it runs without the other.
+    #[must_use]
+    pub fn is_alone(&self, side: Side) -> bool {
+        self.members
+            .get(usize::from(side == Side::Second))
+            .is_some_and(|member| member.role == Some(Role::Alone))
+    }
+
+    /// Returns why no engine could establish the store's state and identify its entries, if there is a reason.
+    #[must_use]
+    pub fn obstacle(&self, ledger: &Ledger) -> Option<Excuse> {
+        let Some(witnesses) = self.witnesses() else { return Some(Excuse::MemberInDoubt) };
+        if !self.has_identity() {
+            return Some(Excuse::IdentityLost);
+        }
+        if witnesses.iter().any(|set| set.iter().all(|member| member.directory.has_unreadable_file())) {
+            return Some(Excuse::UnreadableFile);
+        }
+        let end = ledger.store.position.max(self.watermark());
+        let of_state = witnesses.iter().find_map(|members| state_obstacle(members, end));
+        of_state.or_else(|| {
+            let mut groups = ledger.allowed().flat_map(|version| &ledger.state(version).groups);
+            let is_identified = |id, entry| self.counted().any(|member| member.home_of(id, entry).is_some());
+            let are_all =
+                groups.all(|(id, group)| group.entries.values().all(|entry| is_identified(*id, entry)));
+            (!are_all).then_some(Excuse::SegmentLost)
+        })
+    }
+
+    /// The sets of members that must each show where the log ends, or `None` if the role records leave that open.
+    fn witnesses(&self) -> Option<Vec<Vec<&Member>>> {
+        use Role::{Alone, Awaited, Closed, Copy, Trailing};
+        let [first, second] = &self.members[..] else { return Some(vec![self.members.iter().collect()]) };
+        let sets = match (first.role, second.role) {
+            // The first open makes a mirror of a plain store.
+            (None, None | Some(Copy))
+                if second.segments.is_empty() && !first.directory.files.contains_key(mirror::NAME) =>
+            {
+                vec![vec![first]]
+            }
+            // Each may have writes that the other lacks.
+            (Some(Alone), Some(Alone)) => return None,
+            (Some(Alone), _) => vec![vec![first]],
+            (_, Some(Alone)) => vec![vec![second]],
+            // The member without a usable record may have continued alone.
+            (None | Some(Copy), _) | (_, None | Some(Copy)) => return None,
+            (Some(Awaited | Closed), Some(Awaited | Closed)) => vec![vec![first, second]],
+            (Some(Awaited | Closed), Some(Trailing)) => vec![vec![first]],
+            (Some(Trailing), _) => vec![vec![first], vec![second]],
+        };
+        sets.iter().flatten().all(|member| member.counts).then_some(sets)
+    }
+}
+
+/// Returns why the newest segment of these members does not give the state at `end`.
+fn state_obstacle(members: &[&Member], end: Position) -> Option<Excuse> {
+    let Some(newest) = members.iter().filter_map(|member| member.newest()).max() else {
+        return Some(Excuse::StateLost);
+    };
+    let copies = || members.iter().filter_map(|member| member.segments.get(&newest));
+    if copies().any(|segment| segment.has_final_state && segment.watermark >= end) {
+        return None;
+    }
+    let Some(start) = copies().find_map(|segment| segment.start) else { return Some(Excuse::StateLost) };
+    for position in start.0 + 1..=end.0 {
+        let records = || copies().filter_map(|segment| segment.records.get(&position));
+        let Some(record) = records().next() else { return Some(Excuse::UnidentifiedRecords) };
+        if record.name.kind.wants_twin() && records().all(|record| record.payload.is_none()) {
+            return Some(Excuse::ControlRecordLost);
+        }
+    }
+    let name = seawall_format::segment::file_name(newest);
+    let is_readable = |it: &Directory| it.files.contains_key(&name) && !it.bad_sectors.contains_key(&name);
+    (!members.iter().any(|member| is_readable(&member.directory))).then_some(Excuse::UnreadableTail)
+}

@@ -1,0 +1,212 @@
+//! Every state that a store has had, and which of them it has acknowledged.
+//!
+//! The versions form a tree. A crash that drops unacknowledged batches, a rollback and a restore each start a branch, and
+//! the versions that do not lead to the current one are abandoned.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use seawall::vfs::mem::Content;
+use seawall::{Entry, GroupId, Index, Position, Side};
+use seawall_testkit::model::{Act, Group, Refusal, State};
+
+/// A version's place in its [`Ledger`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct VersionId(usize);
+
+#[derive(Clone, Debug, Default)]
+struct Version {
+    parent: Option<VersionId>,
+    state: Arc<State>,
+    was_acked: bool,
+}
+
+/// How much a store's files have suffered since it was created.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Damage {
+    /// Nothing, so any alarm is false.
+    #[default]
+    None,
+    /// One readable sector, which may cost entries or a snapshot but nothing else (P13).
+    OneSector,
+    /// Anything more.
+    More,
+}
+
+impl Damage {
+    /// Adds a fault.
+    pub fn add(&mut self, fault: Self) {
+        *self = if *self == Self::None { fault } else { Self::More };
+    }
+}
+
+/// What is known about one store. A copy of its directories gets a copy of this.
+#[derive(Clone, Debug, Default)]
+pub struct StoreRecord {
+    /// The store's unique id.
+    pub id: [u8; 16],
+    /// Its alignment unit.
+    pub unit: u32,
+    /// The newest version that was acknowledged.
+    pub acked: VersionId,
+    /// The log position of that version.
+    pub position: Position,
+    /// The versions after it whose outcome is unknown, oldest first.
+    pub pending: Vec<VersionId>,
+    /// Whether its groups without a vote have to catch up.
+    pub is_replacement: bool,
+    /// What the peers have of each group that has to catch up.
+    pub peers: BTreeMap<GroupId, Group>,
+    /// The media faults so far.
+    pub damage: Damage,
+    /// The names and contents of the files that were put back and may still be there.
+    pub outdated: Vec<(String, Content)>,
+    /// Whether the whole store was put back since it was last opened.
+    pub is_rolled_back: bool,
+    /// Whether an open that did not finish had a reason to start a catch-up.
+    pub may_catch_up: bool,
+    /// The mirror member that the operator has chosen, until an open with it has succeeded or was refused.
+    pub chosen: Option<Side>,
+    /// Whether a mirror member may have lacked the space to keep its previous state during a resync.
+    pub may_lack_rollback: bool,
+    /// For each mirror member, whether it may hold frames of an abandoned past.
+    pub diverged: [bool; 2],
+    /// For each mirror member that has been complete, the newest version that it certainly holds.
+    pub held: [Option<VersionId>; 2],
+}
+
+/// The history of a node's store.
+#[derive(Clone, Debug)]
+pub struct Ledger {
+    versions: Vec<Version>,
+    /// The store that the node uses now.
+    pub store: StoreRecord,
+    /// The newest version that the guard file is known to have recorded.
+    pub guarded: Option<VersionId>,
+    /// Whether the guard file has had a media fault.
+    pub is_guard_damaged: bool,
+}
+
+impl Ledger {
+    /// The ledger of a store that holds `state`.
+    #[must_use]
+    pub fn new(state: State, store: StoreRecord) -> Self {
+        let first = Version { parent: None, state: state.into(), was_acked: true };
+        Self { versions: vec![first], store, guarded: None, is_guard_damaged: false }
+    }
+
+    /// The same history, for a copy of the store that has no guard file.
+    #[must_use]
+    pub fn of_copy(&self, store: StoreRecord) -> Self {
+        Self { versions: self.versions.clone(), store, guarded: None, is_guard_damaged: false }
+    }
+
+    /// The state of a version.
+    #[must_use]
+    pub fn state(&self, id: VersionId) -> &Arc<State> {
+        &self.versions[id.0].state
+    }
+
+    /// The acknowledged state.
+    #[must_use]
+    pub fn acked(&self) -> &Arc<State> {
+        self.state(self.store.acked)
+    }
+
+    /// The state with every submitted batch applied.
+    #[must_use]
+    pub fn live(&self) -> &Arc<State> {
+        self.state(self.newest())
+    }
+
+    fn newest(&self) -> VersionId {
+        self.store.pending.last().copied().unwrap_or(self.store.acked)
+    }
+
+    /// The versions that a crash may leave, newest first.
+    pub fn allowed(&self) -> impl Iterator<Item = VersionId> {
+        self.store.pending.iter().rev().copied().chain([self.store.acked])
+    }
+
+    /// The versions that lead to the live state, newest first.
+    pub fn past(&self) -> impl Iterator<Item = VersionId> {
+        self.ancestors(self.newest())
+    }
+
+    /// A version and those that lead to it.
+    pub fn ancestors(&self, id: VersionId) -> impl Iterator<Item = VersionId> {
+        std::iter::successors(Some(id), |id| self.versions[id.0].parent)
+    }
+
+    /// Every version, newest first.
+    pub fn all(&self) -> impl Iterator<Item = VersionId> + use<> {
+        (0..self.versions.len()).rev().map(VersionId)
+    }
+
+    /// Whether a version was acknowledged in any past.
+    #[must_use]
+    pub fn was_acked(&self, id: VersionId) -> bool {
+        self.versions[id.0].was_acked
+    }
+
+    /// The forms that a group has had on the way to the live state, newest first.
+    pub fn past_of(&self, group: GroupId) -> impl Iterator<Item = &Group> {
+        self.past().filter_map(move |id| self.state(id).groups.get(&group))
+    }
+
+    /// The entries that were committed at an index, newest first. They differ only if the group's id was used again.
+    pub fn committed(&self, group: GroupId, index: Index) -> impl Iterator<Item = &Entry> {
+        // An entry may be committed and compacted in one batch, so a later version's commit index counts too.
+        let mut was_compacted = false;
+        self.past_of(group).filter_map(move |form| {
+            let is_committed = was_compacted || index <= form.commit.max(form.floor());
+            was_compacted = index <= form.purged.index;
+            form.entries.get(&index).filter(|_| is_committed)
+        })
+    }
+
+    /// Whether a group has to catch up before it may vote.
+    #[must_use]
+    pub fn is_recovering(&self, group: GroupId) -> bool {
+        self.store.is_replacement && self.live().groups.get(&group).is_some_and(|group| group.vote.is_none())
+    }
+
+    /// Adds a batch whose outcome is unknown, or returns why the engine must refuse it.
+    pub fn submit(&mut self, batch: &[Act]) -> Result<(), Refusal> {
+        let mut state = State::clone(self.live());
+        state.apply(batch)?;
+        let id = self.add(self.newest(), state);
+        self.store.pending.push(id);
+        Ok(())
+    }
+
+    /// Adds a version.
+    pub fn add(&mut self, parent: VersionId, state: State) -> VersionId {
+        self.versions.push(Version { parent: Some(parent), state: state.into(), was_acked: false });
+        VersionId(self.versions.len() - 1)
+    }
+
+    /// Acknowledges every submitted batch.
+    pub fn acknowledge(&mut self, position: Position) {
+        self.continue_from(self.newest(), position);
+    }
+
+    /// Makes a version the acknowledged one, and abandons those after it.
+    pub fn continue_from(&mut self, id: VersionId, position: Position) {
+        self.versions[id.0].was_acked = true;
+        self.store.acked = id;
+        self.store.position = position;
+        self.store.pending.clear();
+    }
+
+    /// Completes the acknowledged state with the incarnations and digests that the engine chose.
+    pub fn learn(&mut self, seen: &State) {
+        let state = Arc::make_mut(&mut self.versions[self.store.acked.0].state);
+        for (group, seen) in state.groups.values_mut().zip(seen.groups.values()) {
+            group.incarnation = seen.incarnation;
+            if let Some((snapshot, seen)) = group.snapshot.as_mut().zip(seen.snapshot.as_ref()) {
+                snapshot.digest = seen.digest;
+            }
+        }
+    }
+}

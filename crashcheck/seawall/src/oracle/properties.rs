@@ -1,0 +1,11 @@
+//! The checks of a simulated life. Each compares one answer of the engine with the ledger and a census.
+
+mod availability;
+mod contents;
+mod open;
+mod rebuilt;
+
+pub use availability::{last_copies, loss, refusal};
+pub use contents::{contents, outline, unchanged};
+pub use open::{Opened, opened};
+pub use rebuilt::{restored, salvaged};

@@ -1,0 +1,87 @@
+//! Checks that the engine gives up only what has no intact copy, and never destroys the last one.
+
+use seawall::{Error, Lost, SnapshotOwner};
+
+use crate::oracle::census::Census;
+use crate::oracle::excuse::Excuse;
+use crate::oracle::finding::{Check, Fact, Finding};
+use crate::oracle::ledger::{Damage, Ledger};
+
+/// Checks the failure of an open, a checkpoint or a restore during which no system call failed.
+pub fn refusal(ledger: &Ledger, census: &Census, error: &Error) -> Result<Excuse, Finding> {
+    let store = &ledger.store;
+    let is_by_guard = matches!(error, Error::RolledBack { .. } | Error::Guard { .. });
+    let obstacle = census.obstacle(ledger);
+    let excuse = match store.damage {
+        _ if ledger.is_guard_damaged && matches!(error, Error::Guard { .. } | Error::Io { .. }) => {
+            Some(Excuse::GuardLost)
+        }
+        _ if store.is_rolled_back && is_by_guard => Some(Excuse::OutdatedFile),
+        _ if !store.outdated.is_empty() => Some(Excuse::OutdatedFile),
+        // The operator's choice of a member can leave two that each ran alone.
+        _ if store.diverged.contains(&true) && matches!(error, Error::Mirror { .. }) => {
+            Some(Excuse::MemberInDoubt)
+        }
+        Damage::None => None,
+        // The guard file is a watermark that identifies no record, and a crash can leave one valid role record.
+        Damage::OneSector => obstacle.filter(|it| is_by_guard || *it == Excuse::MemberInDoubt),
+        Damage::More => obstacle,
+    };
+    excuse.ok_or_else(|| {
+        let check = if store.damage == Damage::None { Check::FalseAlarm } else { Check::NeedlessRefusal };
+        check
+            .found(format!("refused, although all that is needed has an intact copy: {error}"))
+            .with_if(is_by_guard, Fact::Guard)
+            .with_if(matches!(error, Error::Unusual { .. }), Fact::HardLink)
+            .with_if(census.has_footer_without_header(), Fact::FooterWithoutHeader)
+    })
+}
+
+/// Checks a loss that is left after every local remedy.
+pub fn loss(ledger: &Ledger, census: &Census, lost: &Lost) -> Result<Excuse, Finding> {
+    Check::FalseAlarm.ensure(ledger.store.damage > Damage::None, || format!("the store has lost {lost}"))?;
+    let model = lost.group().and_then(|id| ledger.acked().groups.get(&id));
+    let has_copy = match (lost, model) {
+        (Lost::Entries { group, from, to, .. }, Some(model)) => {
+            model.entries.range(from..=to).any(|(_, entry)| census.entry(*group, entry).is_some())
+        }
+        (Lost::SnapshotPointer { .. }, Some(model)) => {
+            model.snapshot.as_ref().and_then(|snapshot| census.snapshot(snapshot.digest?)).is_some()
+        }
+        _ => {
+            return Err(
+                Check::NotRepaired.found(format!("an open store has lost {lost}, which no peer can repair"))
+            );
+        }
+    };
+    Check::NeedlessLoss.ensure(!has_copy, || format!("the store gives up {lost}, but has an intact copy"))?;
+    Ok(Excuse::NoLocalCopy)
+}
+
+/// Checks that whatever may be needed after an automatic step, and had an intact copy before it, still has one (P45).
+pub fn last_copies(ledger: &Ledger, before: &Census, after: &Census) -> Result<(), Finding> {
+    let destroyed =
+        |what: String| Check::LastCopyDestroyed.found(format!("the last intact copy of {what} is gone"));
+    if before.has_identity() && !after.has_identity() {
+        return Err(destroyed("the identity".into()));
+    }
+    for (&id, live) in &ledger.live().groups {
+        // A group that is catching up may have acknowledged entries that no peer has.
+        let cut = ledger.store.peers.get(&id).filter(|_| ledger.is_recovering(id));
+        let cut = cut.into_iter().flat_map(|group| group.entries.range(live.last.index.next()..));
+        for (&index, entry) in live.entries.iter().chain(cut) {
+            let is_gone = |stored| after.entry(id, entry).is_none() && !after.holds_anywhere(stored);
+            if before.entry(id, entry).is_some_and(is_gone) {
+                let what = format!("entry {} of group {id}", entry.id);
+                return Err(destroyed(what).with_if(index > live.last.index, Fact::CatchUp));
+            }
+        }
+        let snapshot = live.snapshot.as_ref().filter(|snapshot| snapshot.owner == SnapshotOwner::Owned);
+        let lacking = snapshot.and_then(|it| it.digest).filter(|digest| after.snapshot(*digest).is_none());
+        let files = lacking.and_then(|digest| before.snapshot(digest)).unwrap_or_default();
+        if !files.iter().all(|file| after.holds_anywhere(file)) {
+            return Err(destroyed(format!("a snapshot file of group {id}")));
+        }
+    }
+    Ok(())
+}

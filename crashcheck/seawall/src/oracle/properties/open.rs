@@ -1,0 +1,144 @@
+//! Decides which version an open has returned, and whether it was allowed to.
+
+use std::collections::BTreeSet;
+
+use seawall::{GroupId, RecoveryReport, Side};
+use seawall_testkit::model::State;
+
+use super::contents::outline_of;
+use super::rebuilt::committed_part;
+use crate::difference::difference;
+use crate::oracle::census::Census;
+use crate::oracle::excuse::Excuse;
+use crate::oracle::finding::{Check, Fact, Finding};
+use crate::oracle::ledger::{Damage, Ledger, VersionId};
+
+/// What a successful open returned.
+pub struct Opened<'a> {
+    /// Its report.
+    pub report: &'a RecoveryReport,
+    /// The store's [outline](super::outline).
+    pub outline: State,
+    /// The groups that the engine calls recovering.
+    pub recovering: BTreeSet<GroupId>,
+    /// The mirror member that the operator chose.
+    pub chosen: Option<Side>,
+    /// Whether a system call failed during the open.
+    pub had_failure: bool,
+}
+
+/// Checks an open against the census from before it, and continues the ledger from the version that it returned.
+pub fn opened(ledger: &mut Ledger, census: &Census, open: &Opened<'_>) -> Result<Vec<Excuse>, Finding> {
+    let report = open.report;
+    let is_intact = ledger.store.damage == Damage::None && open.chosen.is_none() && !open.had_failure;
+    Check::FalseAlarm.ensure(!(is_intact && report.is_alarm()), || format!("the open reports {report}"))?;
+
+    let cut = if ledger.store.may_catch_up { open.recovering.clone() } else { BTreeSet::new() };
+    let version = find_version(ledger, open, &cut)?;
+    let mut excuses = Vec::from_iter(excuse_for(ledger, census, open, version)?);
+    check_guard(ledger, open, version)?;
+    excuses.extend(std::mem::take(&mut ledger.store.is_rolled_back).then_some(Excuse::UnguardedRollback));
+
+    if let Some(out) = report.side_out.as_ref().filter(|_| ledger.allowed().next() != Some(version)) {
+        ledger.store.diverged[out.side] = true;
+    }
+    let version = if cut.is_empty() { version } else { begin_catch_up(ledger, open, version)? };
+    excuses.extend(census.obstacle(ledger).filter(|_| !cut.is_empty() && !report.lost.is_empty()));
+    ledger.store.may_catch_up = false;
+    ledger.continue_from(version, report.position);
+    ledger.learn(&open.outline);
+    // A catch-up that an open begins also affects the groups that had never voted.
+    let needless = open.recovering.iter().find(|id| !ledger.is_recovering(**id));
+    if let Some(id) = needless.filter(|_| ledger.store.outdated.is_empty()) {
+        return Err(Check::NeedlessLoss
+            .found(format!("group {id} must catch up: {report}"))
+            .with(Fact::CatchUp));
+    }
+    ledger.store.is_replacement |= !open.recovering.is_empty();
+    Ok(excuses)
+}
+
+/// Returns the newest version with the store's outline, apart from the groups that were cut for a catch-up.
+fn find_version(ledger: &Ledger, open: &Opened<'_>, cut: &BTreeSet<GroupId>) -> Result<VersionId, Finding> {
+    let without_cut = |mut state: State| {
+        state.groups.retain(|id, _| !cut.contains(id));
+        state
+    };
+    let seen = without_cut(open.outline.clone());
+    let matches = |version: &VersionId| without_cut(outline_of(ledger.state(*version))).admits(&seen);
+    // A batch can replace entries without changing the outline, but not without advancing the position.
+    let unmoved = Some(ledger.store.acked).filter(|_| open.report.position == ledger.store.position);
+    unmoved.into_iter().chain(ledger.past()).chain(ledger.all()).find(matches).ok_or_else(|| {
+        let text = format!("{}; the open reports {}", changes(ledger, open), open.report);
+        let is_catch_up = open.recovering.iter().any(|id| !ledger.is_recovering(*id)) && cut.is_empty();
+        if is_catch_up {
+            Check::NeedlessLoss.found(text).with(Fact::CatchUp)
+        } else {
+            Check::WrongState.found(text)
+        }
+    })
+}
+
+fn changes(ledger: &Ledger, open: &Opened<'_>) -> String {
+    let allowed: Vec<_> = ledger.allowed().map(|version| outline_of(ledger.state(version))).collect();
+    difference(&allowed, &open.outline)
+}
+
+/// Returns the excuse that a version needs, unless it has every acknowledged batch.
+fn excuse_for(
+    ledger: &Ledger,
+    census: &Census,
+    open: &Opened<'_>,
+    version: VersionId,
+) -> Result<Option<Excuse>, Finding> {
+    let (store, report) = (&ledger.store, open.report);
+    if ledger.allowed().any(|allowed| allowed == version) {
+        return Ok(None);
+    }
+    let is_damaged = store.damage > Damage::None;
+    if let Some(side) = open.chosen {
+        let has_its_share = store.held[side].is_none_or(|held| held <= version);
+        if is_damaged || has_its_share {
+            return Ok(Some(Excuse::AcceptedLoss));
+        }
+    }
+    let is_abandoned = ledger.was_acked(version) && ledger.past().all(|past| past != version);
+    let has_all_that_is_left = report.position >= census.intact_end().max(census.watermark());
+    if is_damaged && has_all_that_is_left && !is_abandoned {
+        return Ok(Some(Excuse::AboveWatermark));
+    }
+    let check = if is_abandoned { Check::AbandonedPast } else { Check::SilentLoss };
+    Err(check.found(format!(
+        "{}; frames are intact up to position {} and a watermark proves {}, but the open reports {report}",
+        changes(ledger, open),
+        census.intact_end(),
+        census.watermark()
+    )))
+}
+
+/// Checks that a store that can vote is not older than its guard file.
+fn check_guard(ledger: &Ledger, open: &Opened<'_>, version: VersionId) -> Result<(), Finding> {
+    let Some(guarded) = ledger.guarded.filter(|_| !ledger.is_guard_damaged) else { return Ok(()) };
+    let can_vote = open.outline.groups.keys().any(|id| !open.recovering.contains(id));
+    if !can_vote || ledger.ancestors(version).any(|past| ledger.state(past) == ledger.state(guarded)) {
+        return Ok(());
+    }
+    let is_older = ledger.ancestors(guarded).any(|past| past == version);
+    let check = if is_older { Check::SilentLoss } else { Check::AbandonedPast };
+    let finding = check.found("the guard file accepts a store that lacks what it has recorded");
+    Err(finding.with(Fact::Guard).with_if(!open.recovering.is_empty(), Fact::CatchUp))
+}
+
+/// Adds the version in which the recovering groups hold only committed entries.
+fn begin_catch_up(ledger: &mut Ledger, open: &Opened<'_>, version: VersionId) -> Result<VersionId, Finding> {
+    let mut state = State::clone(ledger.state(version));
+    for id in &open.recovering {
+        let kept =
+            committed_part(ledger, *id, &open.outline.groups[id]).map_err(|it| it.with(Fact::CatchUp))?;
+        if let Some(whole) = state.groups.insert(*id, kept).filter(|_| !ledger.is_recovering(*id)) {
+            ledger.store.peers.insert(*id, whole);
+        }
+    }
+    ledger.store.is_replacement = true;
+    Ok(ledger.add(version, state))
+}

@@ -1,0 +1,146 @@
+//! The settings that stay the same for a whole life.
+
+use seawall::{Builder, Compression, CreateOptions, Driver, Engine, Mirror, MirrorMode, Options, Side};
+use serde::{Deserialize, Serialize};
+use strum::VariantArray;
+
+use crate::random::Random;
+
+/// How a store is set up, and how its application uses it. The default is the engine's.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Config(pub Vec<Setting>);
+
+/// One departure from the defaults. Of settings that exclude each other, the first counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, VariantArray, strum::IntoStaticStr)]
+pub enum Setting {
+    /// A mirror in mode `Both`.
+    MirrorBoth,
+    /// A mirror in mode `Either`.
+    MirrorEither,
+    /// A mirror in mode `Standby`.
+    MirrorStandby,
+    /// A guard file.
+    Guard,
+    /// Entries are compressed.
+    Compression,
+    /// The application keeps records.
+    Records,
+    /// `catch_up_after_loss`. The application then never uses a group's id twice.
+    CatchUp,
+    /// An alignment unit of 512 bytes.
+    SmallUnit,
+    /// Segments of a fixed size that holds a few frames.
+    FixedSegments,
+    /// Segments that start at that size and can grow.
+    GrowingSegments,
+    /// Uncompressed snapshot chunks of 512 bytes.
+    SmallChunks,
+    /// The life starts with a store that release 948f855 wrote, which also determines the unit and the segments.
+    FirstFormat,
+    /// The same for release 7ededbd.
+    SecondFormat,
+    /// `Driver::Caller`'s order of writes, instead of that of the background threads.
+    NoThreads,
+    /// Each term has one leader and entries have no leader tag, as with raft-rs.
+    OneLeaderPerTerm,
+    /// The application does not read its log after a start, so corruption stays unnoticed for longer.
+    LazyReads,
+}
+
+impl Config {
+    /// Draws the defaults for one life in five, and otherwise any mix.
+    pub fn draw(random: &mut Random) -> Self {
+        use Setting::*;
+        /// Settings that exclude each other, and the percentage of lives that have one of them.
+        const ODDS: &[(&[Setting], u64)] = &[
+            (&[MirrorBoth, MirrorBoth, MirrorEither, MirrorStandby], 35),
+            (&[Guard], 25),
+            (&[Compression], 20),
+            (&[Records], 30),
+            (&[CatchUp], 40),
+            (&[SmallUnit], 50),
+            (&[FixedSegments, FixedSegments, GrowingSegments], 90),
+            (&[SmallChunks], 70),
+            (&[FirstFormat, SecondFormat], 8),
+            (&[NoThreads], 15),
+            (&[OneLeaderPerTerm], 30),
+            (&[LazyReads], 50),
+        ];
+        if random.below(5) == 0 {
+            return Self::default();
+        }
+        let draw = |(settings, percent): &(&[Setting], u64)| {
+            (random.below(100) < *percent).then(|| *random.pick(settings))
+        };
+        Self(ODDS.iter().filter_map(draw).collect())
+    }
+
+    /// Whether it has a setting.
+    #[must_use]
+    pub fn has(&self, setting: Setting) -> bool {
+        self.0.contains(&setting)
+    }
+
+    /// The mode of the mirror, if there is one.
+    #[must_use]
+    pub fn mirror(&self) -> Option<MirrorMode> {
+        self.0.iter().find_map(|setting| match setting {
+            Setting::MirrorBoth => Some(MirrorMode::Both),
+            Setting::MirrorEither => Some(MirrorMode::Either),
+            Setting::MirrorStandby => Some(MirrorMode::Standby),
+            _ => None,
+        })
+    }
+
+    /// Whether every write waits for this mirror member while it is in service.
+    pub(super) fn awaits(&self, side: Side) -> bool {
+        matches!(
+            (self.mirror(), side),
+            (Some(MirrorMode::Both), _) | (Some(MirrorMode::Standby), Side::First)
+        )
+    }
+
+    /// The release whose store the life starts with.
+    pub(super) fn release(&self) -> Option<&'static str> {
+        self.0.iter().find_map(|setting| match setting {
+            Setting::FirstFormat => Some("948f855"),
+            Setting::SecondFormat => Some("7ededbd"),
+            _ => None,
+        })
+    }
+
+    pub(super) fn create_options(&self, cluster: u64, node: u64) -> CreateOptions {
+        let (unit, small) = if self.has(Setting::SmallUnit) { (512, 24 << 10) } else { (4096, 56 << 10) };
+        let default = CreateOptions { unit, ..CreateOptions::new(cluster, node) };
+        let factor = self.0.iter().find_map(|setting| match setting {
+            Setting::FixedSegments => Some(1),
+            Setting::GrowingSegments => Some(4),
+            _ => None,
+        });
+        match factor {
+            Some(factor) => {
+                CreateOptions { segment_bytes: factor * small, first_segment_bytes: small, ..default }
+            }
+            None => default,
+        }
+    }
+
+    /// The options of a store in one directory.
+    pub(super) fn options(&self) -> Options {
+        let default = Options { driver: Driver::Caller, ..Options::default() };
+        if self.has(Setting::SmallChunks) {
+            Options { chunk_bytes: 512, zstd_level: None, ..default }
+        } else {
+            default
+        }
+    }
+
+    pub(super) fn builder(&self, go_on_with: Option<Side>) -> Builder {
+        let mirror = self.mirror().map(|mode| Mirror { go_on_with, ..Mirror::new("mirror", mode) });
+        Engine::builder()
+            .options(Options { mirror, ..self.options() })
+            .compression(if self.has(Setting::Compression) { Compression::Zstd } else { Compression::None })
+            .catch_up_after_loss(self.has(Setting::CatchUp))
+    }
+}

@@ -1,0 +1,219 @@
+//! Draws a life from a seed.
+//!
+//! Each life switches off a random part of the kinds of step, of file and of media fault, and favours some of the others.
+//! Rare combinations appear only when the common steps are absent (swarm testing: Groce et al., ISSTA 2012).
+
+use strum::VariantArray;
+
+use super::config::{Config, Setting};
+use super::life::Life;
+use super::step::{Calls, Effect, FileKind, Harm, Job, Kind, Place, Spot, Step};
+use crate::random::Random;
+
+/// Draws the life of a seed.
+#[must_use]
+pub fn life(seed: u64) -> Life {
+    let mut random = Random::new(Random::new(seed).next());
+    let config = Config::draw(&mut random);
+    let length = 100 + random.index(200);
+    let steps = Generator::new(random, &config, weight).steps(length);
+    Life { config, steps }
+}
+
+/// How often a kind of step occurs, relative to the others.
+#[must_use]
+pub fn weight(kind: Kind) -> usize {
+    use Kind::*;
+    match kind {
+        Append | Run => 16,
+        Elect | Interrupt => 10,
+        Commit | CatchUp | Seal | Corrupt => 6,
+        Batch | Snapshot | Compact | Record | Resync | FixDisks => 4,
+        Close | Kill | PowerLoss | Start | Overlap | Repair | Outage | SaveCopy | Checkpoint => 3,
+        Install | CreateGroup | Read | Maintain | Scrub | PutBackFile => 2,
+        RemoveGroup | Shrink | FillDisk | NewDisk | GoOnWith | Restore | Salvage | PutBackDirectory
+        | Repeat => 1,
+    }
+}
+
+/// Draws the steps of one life.
+pub struct Generator {
+    random: Random,
+    /// Each of these lists repeats an item according to its weight in this life.
+    kinds: Vec<Kind>,
+    jobs: Vec<Job>,
+    places: Vec<Place>,
+    files: Vec<FileKind>,
+    harms: Vec<fn(&mut Self) -> Harm>,
+}
+
+impl Generator {
+    /// A generator for a store with this configuration.
+    pub fn new(mut random: Random, config: &Config, weight: impl Fn(Kind) -> usize) -> Self {
+        let mirror = usize::from(config.mirror().is_some());
+        let guard = usize::from(config.has(Setting::Guard));
+        let applies = |kind: &&Kind| match kind {
+            Kind::Outage | Kind::Resync | Kind::NewDisk | Kind::GoOnWith => mirror > 0,
+            Kind::Record => config.has(Setting::Records),
+            _ => true,
+        };
+        let kinds: Vec<_> =
+            Kind::VARIANTS.iter().filter(applies).map(|kind| (*kind, weight(*kind))).collect();
+        let jobs =
+            [(Job::Maintenance, 4), (Job::Rewrite, 2), (Job::Mirror, 6 * mirror), (Job::Guard, 2 * guard)];
+        let places =
+            [(Place::First, 8), (Place::Second, 8 * mirror), (Place::Checkpoint, 2), (Place::Guard, guard)];
+        let files = [
+            (FileKind::Segment, 12),
+            (FileKind::Identity, 2),
+            (FileKind::HighWater, 2),
+            (FileKind::AuditLog, 1),
+            (FileKind::Role, 2 * mirror),
+            (FileKind::Snapshot, 3),
+            (FileKind::Other, 1),
+        ];
+        let harms: [(fn(&mut Self) -> Harm, _); 8] = [
+            (|it| Harm::FlipBit(it.random.next() as u16), 4),
+            (|it| Harm::Zeros { units: 1 + it.small(4) }, 4),
+            (|it| Harm::Garbage { units: 1 + it.small(4) }, 2),
+            (|_| Harm::Unreadable, 1),
+            (|_| Harm::LostWrite, 1),
+            (|_| Harm::MisdirectedWrite, 1),
+            (|_| Harm::Truncate, 1),
+            (|_| Harm::Delete, 3),
+        ];
+        Self {
+            kinds: swarm(&mut random, &kinds),
+            jobs: swarm(&mut random, &jobs),
+            places: swarm(&mut random, &places),
+            files: swarm(&mut random, &files),
+            harms: swarm(&mut random, &harms),
+            random,
+        }
+    }
+
+    /// Draws the creation of a few groups, and then this many steps.
+    pub fn steps(&mut self, length: usize) -> Vec<Step> {
+        let mut steps = vec![Step::CreateGroup; 1 + self.random.index(3)];
+        for _ in 0..length {
+            let kind = *self.random.pick(&self.kinds);
+            steps.push(self.step(kind));
+        }
+        steps
+    }
+
+    /// Draws a step of one kind.
+    pub fn step(&mut self, kind: Kind) -> Step {
+        let group = self.small(3);
+        match kind {
+            Kind::Append => Step::Append { group, entries: 1 + self.small(2), size: self.any() },
+            Kind::Elect => {
+                Step::Elect { group, same_term: self.flag(), replaced: self.small(4), entries: self.small(4) }
+            }
+            Kind::Commit => Step::Commit { group, lag: self.small(3) },
+            Kind::Batch => Step::Batch,
+            Kind::Snapshot => Step::Snapshot { group, external: self.random.below(3) == 0, size: self.any() },
+            Kind::Compact => Step::Compact { group, kept: self.small(2) },
+            Kind::Install => Step::Install { group, fit: self.any(), transfer: self.flag() },
+            Kind::Record => Step::Record { group, key: self.small(2), bytes: self.small(6) },
+            Kind::CreateGroup => Step::CreateGroup,
+            Kind::RemoveGroup => Step::RemoveGroup { group },
+            Kind::Seal => Step::Seal,
+            Kind::Read => Step::Read,
+            Kind::Run => Step::Run(*self.random.pick(&self.jobs)),
+            Kind::Overlap => Step::Overlap(*self.random.pick(&self.jobs)),
+            Kind::Shrink => Step::Shrink,
+            Kind::Maintain => Step::Maintain,
+            Kind::Start => Step::Start,
+            Kind::Close => Step::Close,
+            Kind::Kill => Step::Kill,
+            Kind::PowerLoss => Step::PowerLoss { seed: self.random.byte() },
+            Kind::Interrupt => self.interrupt(),
+            Kind::FillDisk => Step::FillDisk { free: self.small(6) },
+            Kind::Outage => Step::Outage(self.any(), self.any()),
+            Kind::FixDisks => Step::FixDisks,
+            Kind::Corrupt => self.corrupt(),
+            Kind::Scrub => Step::Scrub,
+            Kind::Repair => Step::Repair,
+            Kind::Resync => Step::Resync,
+            Kind::NewDisk => Step::NewDisk,
+            Kind::GoOnWith => Step::GoOnWith(self.any()),
+            Kind::Checkpoint => Step::Checkpoint { linked: self.flag() },
+            Kind::Restore => Step::Restore { keep_votes: self.flag() },
+            Kind::Salvage => {
+                Step::Salvage { from: *self.random.pick(&self.places), new_cluster: self.flag() }
+            }
+            Kind::CatchUp => Step::CatchUp { group },
+            Kind::SaveCopy => Step::SaveCopy,
+            Kind::PutBackFile => Step::PutBackFile {
+                copy: self.small(2),
+                member: self.any(),
+                file: self.file(),
+                nth: self.small(3),
+            },
+            Kind::PutBackDirectory => {
+                Step::PutBackDirectory { copy: self.small(2), member: self.flag().then(|| self.any()) }
+            }
+            Kind::Repeat => Step::Repeat(self.any()),
+        }
+    }
+
+    fn interrupt(&mut self) -> Step {
+        let effect = match self.random.below(8) {
+            0 | 1 => Effect::PowerLoss { seed: self.random.byte() },
+            2 => Effect::PowerLossAtEach { seed: self.random.byte() },
+            3 => Effect::Kill,
+            _ => Effect::Fail(self.any()),
+        };
+        let calls = if matches!(effect, Effect::Fail(_)) { self.any() } else { Calls::Changes };
+        let file = (self.random.below(4) == 0).then(|| self.file());
+        Step::Interrupt { calls, file, skipped: self.small(if file.is_some() { 4 } else { 6 }), effect }
+    }
+
+    fn corrupt(&mut self) -> Step {
+        let at = match self.random.below(4) {
+            0 => Spot::Start(self.small(5)),
+            1 => Spot::End(self.small(2)),
+            _ => Spot::Written(self.small(5)),
+        };
+        let harm = (*self.random.pick(&self.harms))(self);
+        Step::Corrupt {
+            place: *self.random.pick(&self.places),
+            file: self.file(),
+            nth: self.small(3),
+            at,
+            harm,
+        }
+    }
+
+    /// A number of at most this many bits. Each length is equally likely, which favours small numbers.
+    fn small(&mut self, bits: u64) -> u8 {
+        let length = self.random.below(bits + 1);
+        self.random.below(1 << length) as u8
+    }
+
+    fn flag(&mut self) -> bool {
+        self.random.below(2) == 0
+    }
+
+    fn any<T: VariantArray + Copy>(&mut self) -> T {
+        *self.random.pick(T::VARIANTS)
+    }
+
+    fn file(&mut self) -> FileKind {
+        *self.random.pick(&self.files)
+    }
+}
+
+/// Switches off up to two thirds of the items and favours a few. Returns each as often as its new weight says.
+fn swarm<T: Copy>(random: &mut Random, weighted: &[(T, usize)]) -> Vec<T> {
+    let percent_off = random.below(67);
+    let mut items = Vec::new();
+    while items.is_empty() {
+        for (item, weight) in weighted {
+            let factor = if random.below(100) < percent_off { 0 } else { *random.pick(&[1, 1, 1, 4]) };
+            items.extend(std::iter::repeat_n(*item, weight * factor));
+        }
+    }
+    items
+}

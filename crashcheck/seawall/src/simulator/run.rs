@@ -1,0 +1,63 @@
+//! Runs one life from the creation of its store to its last check.
+
+use std::time::Duration;
+
+use seawall::vfs::Mirrored;
+
+use super::coverage::Coverage;
+use super::life::Life;
+use super::machine::Volume;
+use super::world::{Layout, World};
+use crate::inject;
+use crate::oracle::{Check, Finding};
+use crate::panics::{quiet_result, within};
+
+/// A life that takes this long is hung.
+const HANG: Duration = Duration::from_secs(600);
+
+/// The result of a life.
+#[derive(Clone, Debug, Default)]
+pub struct Lived {
+    /// The first check that failed, which ended it.
+    pub finding: Option<Finding>,
+    /// What it reached.
+    pub coverage: Coverage,
+    /// A hash of the engine's system calls, and of the disk's contents at each stop. It is stable within one build.
+    pub digest: u64,
+    /// What happened, line by line, if the life was [narrated](narrate).
+    pub story: Vec<String>,
+}
+
+/// Runs a life, with this thread's injected bug.
+#[must_use]
+pub fn run(life: &Life) -> Lived {
+    watched(life, false)
+}
+
+/// Like [`run`], and tells the story.
+#[must_use]
+pub fn narrate(life: &Life) -> Lived {
+    watched(life, true)
+}
+
+fn watched(life: &Life, is_narrated: bool) -> Lived {
+    let (life, bug) = (life.clone(), inject::current());
+    let live = if life.config.mirror().is_some() { live::<Mirrored<Volume>> } else { live::<Volume> };
+    within(HANG, move || inject::with(bug, || live(&life, is_narrated)))
+        .unwrap_or_else(|text| Lived { finding: Some(Check::Panic.found(text)), ..Lived::default() })
+}
+
+fn live<L: Layout>(life: &Life, is_narrated: bool) -> Lived {
+    let mut world = World::<L>::new(&life.config, is_narrated);
+    let finding = quiet_result(|| world.live(&life.steps).err()).unwrap_or_else(|panic| {
+        // The engine may still hold its locks, so dropping it could panic again.
+        std::mem::forget(world.engine.take());
+        Some(Check::Panic.found(panic))
+    });
+    Lived {
+        finding: finding.map(|finding| world.with_circumstances(finding)),
+        digest: world.machine.digest(),
+        coverage: world.coverage,
+        story: world.story.unwrap_or_default(),
+    }
+}

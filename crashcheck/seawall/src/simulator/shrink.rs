@@ -1,0 +1,32 @@
+//! Removes the steps and settings that a failure does not need.
+
+use crashcheck_core::minimise::ddmin;
+
+use super::config::Config;
+use super::known::class_of;
+use super::life::Life;
+use super::run::run;
+use crate::oracle::Finding;
+
+/// Returns a shorter life that fails the same check, and is known or new like the original. Once `is_stopped` returns
+/// `true`, it returns the shortest so far.
+pub fn shrink(life: &Life, finding: &Finding, is_stopped: impl Fn() -> bool) -> Life {
+    let is_same = |other: Finding| other.check == finding.check && class_of(&other) == class_of(finding);
+    let fails = |life: Life| !is_stopped() && run(&life).finding.is_some_and(is_same);
+    let mut life = life.clone();
+    // A life that hangs does not report how far it got.
+    let Some(reached) = Some(run(&life).coverage.steps).filter(|steps| *steps > 0) else { return life };
+    life.steps.truncate(reached as usize);
+    loop {
+        let steps =
+            ddmin(&life.steps, |steps| fails(Life { config: life.config.clone(), steps: steps.to_vec() }));
+        let settings = ddmin(&life.config.0, |settings| {
+            fails(Life { config: Config(settings.to_vec()), steps: steps.clone() })
+        });
+        let is_done = settings == life.config.0;
+        life = Life { config: Config(settings), steps };
+        if is_done {
+            return life;
+        }
+    }
+}

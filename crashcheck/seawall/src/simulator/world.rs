@@ -1,0 +1,401 @@
+//! The state of a life in progress, and the dispatch of its steps.
+//!
+//! Every call of the engine goes through [`World::call`], where the faults apply. A batch enters the ledger before that
+//! call, and is acknowledged only if the call returns without a crash.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use crashcheck_core::disk::Disk;
+use crashcheck_core::image::Image;
+use seawall::{Engine, Error, GroupId, Side};
+
+use super::application::Application;
+use super::config::Config;
+use super::coverage::Coverage;
+use super::hook::{Trap, lose_power};
+use super::machine::Machine;
+use super::step::{Effect, Job, Step};
+use crate::oracle::{Census, Check, Damage, Excuse, Fact, Finding, Ledger, SegmentCache, properties};
+
+/// Adds a line to the story, if one is being told.
+macro_rules! note {
+    ($world:expr, $($format:tt)*) => {
+        if $world.story.is_some() {
+            let line = format!("     {}", format_args!($($format)*));
+            $world.story.get_or_insert_default().push(line);
+        }
+    };
+}
+
+mod background;
+mod backups;
+mod ending;
+mod media;
+mod new_store;
+mod repair;
+mod slips;
+mod start;
+mod work;
+
+pub(super) use start::Layout;
+
+/// How many images of the disk are kept to find the last change of a file.
+const RECENT_IMAGES: usize = 6;
+
+/// Why a step ends early.
+enum Stop {
+    /// The node crashed, or a call returned an error that a fault explains. Life goes on.
+    Interrupted,
+    Failed(Finding),
+}
+
+impl From<Finding> for Stop {
+    fn from(finding: Finding) -> Self {
+        Self::Failed(finding)
+    }
+}
+
+type Flow<T = ()> = Result<T, Stop>;
+
+/// Ends a step. Returns `None` if it was interrupted.
+fn completed<T>(flow: Flow<T>) -> Result<Option<T>, Finding> {
+    match flow {
+        Ok(value) => Ok(Some(value)),
+        Err(Stop::Interrupted) => Ok(None),
+        Err(Stop::Failed(finding)) => Err(finding),
+    }
+}
+
+/// A node with its machine, its operator and the oracle's records.
+pub(super) struct World<L: Layout> {
+    config: Config,
+    pub machine: Machine,
+    /// The directory of the store, and of the second member if it is mirrored.
+    dirs: Vec<String>,
+    guard_dir: Option<String>,
+    cluster: u64,
+    /// `None` while the node is stopped.
+    pub engine: Option<Arc<Engine<L>>>,
+    application: Application,
+    ledger: Ledger,
+    segments: SegmentCache,
+    /// Whether a system call has failed since the node was started.
+    has_failed: bool,
+    /// What the previous steps have set up for the next one.
+    trap: Option<Trap>,
+    overlap: Option<Job>,
+    checkpoint: Option<backups::Checkpoint>,
+    /// Newest first.
+    copies: VecDeque<slips::SavedCopy>,
+    recent: VecDeque<Image>,
+    has_slipped: bool,
+    /// The recovering groups whose first token the running engine has seen.
+    first_tokens: BTreeSet<GroupId>,
+    /// The last error that was excused.
+    last_error: String,
+    pub coverage: Coverage,
+    pub story: Option<Vec<String>>,
+}
+
+impl<L: Layout> World<L> {
+    /// A machine without a store.
+    pub(super) fn new(config: &Config, is_narrated: bool) -> Self {
+        let settings = config.0.iter().map(<&str>::from).chain(config.0.is_empty().then_some("Defaults"));
+        Self {
+            config: config.clone(),
+            machine: Machine::new(),
+            dirs: Vec::new(),
+            guard_dir: None,
+            cluster: 1,
+            engine: None,
+            application: Application::new(config),
+            ledger: Ledger::new(Default::default(), Default::default()),
+            segments: SegmentCache::default(),
+            has_failed: false,
+            trap: None,
+            overlap: None,
+            checkpoint: None,
+            copies: VecDeque::new(),
+            recent: VecDeque::new(),
+            has_slipped: false,
+            first_tokens: BTreeSet::new(),
+            last_error: String::new(),
+            coverage: Coverage { features: settings.map(|name| (name, 1)).collect(), ..Coverage::default() },
+            story: is_narrated.then(Vec::new),
+        }
+    }
+
+    /// The same node, stopped, on another disk. What happens there does not affect this world.
+    fn branch(&self, disk: Disk) -> Self {
+        Self {
+            machine: self.machine.branch(disk),
+            dirs: self.dirs.clone(),
+            guard_dir: self.guard_dir.clone(),
+            cluster: self.cluster,
+            ledger: self.ledger.clone(),
+            segments: self.segments.clone(),
+            coverage: Coverage::default(),
+            ..Self::new(&self.config, self.story.is_some())
+        }
+    }
+
+    /// Creates the store, runs the steps, and then requires the store to recover.
+    pub(super) fn live(&mut self, steps: &[Step]) -> Result<(), Finding> {
+        self.set_up()?;
+        for (number, step) in steps.iter().enumerate() {
+            if let Some(story) = &mut self.story {
+                story.push(format!("{:3}. {step:?}", number + 1));
+            }
+            let mut upcoming = steps[number + 1..].iter().take(RECENT_IMAGES);
+            if upcoming.any(|step| matches!(step, Step::Corrupt { .. })) {
+                self.recent.truncate(RECENT_IMAGES - 1);
+                self.recent.push_front(self.machine.disk.image());
+            }
+            self.coverage.steps += 1;
+            completed(self.step(*step))?;
+            self.machine.hook().trap = None;
+        }
+        self.recover()
+    }
+
+    fn step(&mut self, step: Step) -> Flow {
+        match step {
+            Step::Interrupt { calls, file, skipped, effect } => {
+                self.trap = Some(Trap { calls, file, skipped, effect })
+            }
+            Step::Overlap(job) => self.overlap = Some(job),
+            Step::Kill => self.crash("Kill", self.machine.disk.after_kill()),
+            Step::PowerLoss { seed } => self.crash("PowerLoss", lose_power(&self.machine.disk, seed)),
+            Step::FillDisk { free } => {
+                self.machine.set_free_space(Some(u64::from(free) << 12));
+                self.coverage.fault("FullDisk");
+            }
+            Step::Outage(member, outage) => {
+                self.machine.hook().outage = Some((self.dir(member.into()).to_owned(), outage));
+                self.coverage.fault("Outage");
+            }
+            Step::FixDisks => self.fix_disks(),
+            Step::Corrupt { place, file, nth, at, harm } => self.corrupt(place, file, nth, at, harm),
+            Step::SaveCopy => self.save_copy(),
+            Step::PutBackFile { copy, member, file, nth } => {
+                self.put_back_file(copy, member.into(), file, nth)
+            }
+            Step::PutBackDirectory { copy, member } => self.put_back_directory(copy, member.map(Side::from)),
+            Step::Start => self.stopped(Self::open)?,
+            Step::GoOnWith(member) => self.stopped(|world| world.go_on_with(member.into()))?,
+            Step::Restore { keep_votes } => self.stopped(|world| world.restore(keep_votes))?,
+            Step::Salvage { from, new_cluster } => self.stopped(|world| world.salvage(from, new_cluster))?,
+            Step::NewDisk => self.new_disk()?,
+            Step::Repeat(command) => self.repeat(command)?,
+            Step::Close => self.running(Self::close)?,
+            Step::Read => self.running(Self::read_all)?,
+            Step::Run(job) => self.running(|world| world.run_job(job))?,
+            Step::Seal => self.running(|world| world.attempt("the seal", Engine::seal_now).map(drop))?,
+            Step::Shrink => self.running(|world| world.attempt("the shrink", Engine::shrink))?,
+            Step::Maintain => self.running(|world| world.attempt("maintenance", Engine::maintain))?,
+            Step::Scrub => self.running(Self::scrub)?,
+            Step::Repair => self.running(Self::repair)?,
+            Step::Resync => self.running(Self::resync)?,
+            Step::CatchUp { group } => self.running(|world| world.catch_up(group))?,
+            Step::Checkpoint { linked } => self.running(|world| world.take_checkpoint(linked))?,
+            Step::Append { .. }
+            | Step::Elect { .. }
+            | Step::Commit { .. }
+            | Step::Batch
+            | Step::Snapshot { .. }
+            | Step::Compact { .. }
+            | Step::Install { .. }
+            | Step::Record { .. }
+            | Step::CreateGroup
+            | Step::RemoveGroup { .. } => self.running(|world| world.work(step))?,
+        }
+        Ok(())
+    }
+
+    /// Runs a step that needs the node stopped.
+    fn stopped(&mut self, step: impl FnOnce(&mut Self) -> Flow) -> Flow {
+        self.kill();
+        self.machine.hook().trap = self.trap.take();
+        step(self)
+    }
+
+    /// Runs a step that needs the engine. It must leave the acknowledged state and the last copy of everything.
+    fn running(&mut self, step: impl FnOnce(&mut Self) -> Flow) -> Flow {
+        self.bring_up()?;
+        self.machine.hook().trap = self.trap.take();
+        let before = self.durable_census();
+        let result = completed(step(self))?;
+        self.check_last_copies(before)?;
+        self.check_engine()?;
+        result.ok_or(Stop::Interrupted)
+    }
+
+    /// Compares a running engine with the ledger. The application exits if it is poisoned.
+    fn check_engine(&mut self) -> Flow {
+        let Some(engine) = self.engine.clone() else { return Ok(()) };
+        let status = engine.status();
+        if let Some(cause) = status.poison {
+            return Err(self.excuse_error("the engine", &Error::Poisoned { cause }));
+        }
+        properties::unchanged(&mut self.ledger, &*engine)?;
+        let Some(mirror) = status.mirror else { return Ok(()) };
+        let (out, store) = (mirror.out.map(|out| out.side), &mut self.ledger.store);
+        for side in Side::BOTH.into_iter().filter(|side| out != Some(*side)) {
+            store.diverged[side] = false;
+            let earlier = store.held[side].unwrap_or_default();
+            store.held[side] =
+                Some(if self.config.awaits(side) { store.acked } else { earlier.min(store.acked) });
+        }
+        Ok(())
+    }
+
+    fn engine(&self) -> Arc<Engine<L>> {
+        self.engine.clone().expect("the node is running")
+    }
+
+    fn dir(&self, side: Side) -> &str {
+        if side == Side::First { &self.dirs[0] } else { &self.dirs[self.dirs.len() - 1] }
+    }
+
+    /// Makes a call of the engine with the faults in effect.
+    fn call<T>(&mut self, call: impl FnOnce() -> T) -> Flow<T> {
+        let (result, incidents) = self.machine.run(call);
+        if self.machine.is_full() || incidents.lacked_space {
+            // A mirror member without space gives up its previous state during a resync.
+            self.ledger.store.may_lack_rollback = true;
+        }
+        self.has_failed |= incidents.has_failed;
+        for (call, disk) in incidents.branches {
+            self.coverage.fault("PowerLossInCall");
+            let what = || format!("suppose that the power fails before {:?} of {}", call.kind, call.path);
+            self.suppose(disk, what, Self::check_restart)?;
+        }
+        match (incidents.hit, incidents.crashed) {
+            (Some((Effect::Fail(failure), call)), _) => {
+                note!(self, "{:?} of {} fails ({failure:?})", call.kind, call.path);
+                self.coverage.fault(failure.into());
+            }
+            (Some((effect, call)), Some(disk)) => {
+                note!(self, "the node crashes before {:?} of {}", call.kind, call.path);
+                self.crash(if effect == Effect::Kill { "KillInCall" } else { "PowerLossInCall" }, disk);
+                return Err(Stop::Interrupted);
+            }
+            _ => {}
+        }
+        Ok(result)
+    }
+
+    /// Runs a check in a [branch](Self::branch). Its story is told only if it fails.
+    fn suppose(
+        &mut self,
+        disk: Disk,
+        what: impl Fn() -> String,
+        check: impl FnOnce(&mut Self) -> Flow,
+    ) -> Result<(), Finding> {
+        let mut branch = self.branch(disk);
+        let result = completed(check(&mut branch));
+        self.coverage.add(Coverage {
+            outcomes: branch.coverage.outcomes,
+            excuses: branch.coverage.excuses,
+            ..Coverage::default()
+        });
+        if result.is_err() {
+            note!(self, "{}", what());
+            self.story.iter_mut().zip(branch.story).for_each(|(story, rest)| story.extend(rest));
+        }
+        result.map(drop)
+    }
+
+    /// Makes a call that may fail only because of a fault.
+    fn attempt<T>(&mut self, what: &str, call: impl FnOnce(&Engine<L>) -> seawall::Result<T>) -> Flow<T> {
+        let engine = self.engine();
+        self.call(|| call(&engine))?.map_err(|e| self.excuse_error(what, &e))
+    }
+
+    /// Decides whether a fault explains the error of a running engine. The application exits if that is poisoned.
+    fn excuse_error(&mut self, what: &str, error: &Error) -> Stop {
+        let is_rejected = seawall_testkit::operations::refusal(error).is_some();
+        let is_alarm = matches!(error, Error::Damaged { .. } | Error::Blocked { .. } | Error::Corrupt { .. });
+        let excuse = match error {
+            _ if is_rejected => None,
+            _ if self.calls_fail() && !is_alarm => Some(Excuse::FailedCall),
+            Error::Mirror { side, .. } if self.ledger.store.diverged[*side] => Some(Excuse::MemberInDoubt),
+            _ => self.is_damaged().then_some(Excuse::ReportedDamage),
+        };
+        self.last_error = format!("{what} fails: {error}");
+        let Some(excuse) = excuse else { return Check::FalseAlarm.found(&self.last_error).into() };
+        note!(self, "{}", self.last_error);
+        self.excuse(excuse);
+        if self.engine.as_ref().is_some_and(|engine| engine.status().poison.is_some()) {
+            self.kill();
+        }
+        Stop::Interrupted
+    }
+
+    fn excuse(&mut self, excuse: Excuse) {
+        note!(self, "(excused: {excuse})");
+        *self.coverage.excuses.entry(excuse).or_default() += 1;
+    }
+
+    fn calls_fail(&self) -> bool {
+        self.has_failed || self.machine.is_full()
+    }
+
+    fn is_damaged(&self) -> bool {
+        self.ledger.store.damage > Damage::None
+    }
+
+    fn fix_disks(&mut self) {
+        self.machine.set_free_space(None);
+        self.machine.hook().outage = None;
+    }
+
+    fn crash(&mut self, fault: &'static str, disk: Disk) {
+        self.coverage.fault(fault);
+        self.reboot(disk);
+    }
+
+    /// Stops the node without a close, if it is running.
+    fn kill(&mut self) {
+        if self.engine.is_some() {
+            self.reboot(self.machine.disk.after_kill());
+        }
+        self.has_failed = false;
+    }
+
+    fn reboot(&mut self, disk: Disk) {
+        self.machine.boot(disk);
+        self.machine.digest();
+        self.engine = None;
+    }
+
+    fn census(&mut self) -> Census {
+        self.census_of(self.machine.disk.image())
+    }
+
+    /// The copies that a power loss would leave. Without damage there is no need, because any loss is then a failure.
+    fn durable_census(&mut self) -> Option<Census> {
+        self.is_damaged().then(|| self.census_of(self.machine.disk.durable_image()))
+    }
+
+    fn census_of(&mut self, mut image: Image) -> Census {
+        let directories = self.dirs.iter().map(|dir| self.machine.take_directory(&mut image, dir)).collect();
+        Census::of(directories, &self.ledger.store, &mut self.segments)
+    }
+
+    fn check_last_copies(&mut self, before: Option<Census>) -> Result<(), Finding> {
+        let Some(before) = before else { return Ok(()) };
+        let after = self.census();
+        properties::last_copies(&self.ledger, &before, &after)
+    }
+
+    /// Adds the facts that hold for the whole life.
+    pub(super) fn with_circumstances(&mut self, finding: Finding) -> Finding {
+        finding
+            .with_if(self.config.mirror().is_some(), Fact::Mirror)
+            .with_if(self.is_damaged(), Fact::Damaged)
+            .with_if(self.has_slipped, Fact::PutBack)
+            .with_if(self.census().has_bad_sector(), Fact::BadSector)
+    }
+}

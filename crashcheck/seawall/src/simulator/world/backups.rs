@@ -1,0 +1,89 @@
+//! Takes checkpoints, and restores the newest one.
+
+use seawall::Store;
+use seawall::backup::{Backup, Purpose};
+use seawall::internals::simulation;
+
+use super::{Flow, Layout, World};
+use crate::oracle::{Check, Damage, Fact, Finding, Ledger, State, StoreRecord, properties};
+use crate::simulator::machine::Volume;
+
+/// A checkpoint, and what the store had acknowledged when it was taken.
+pub(super) struct Checkpoint {
+    pub dir: String,
+    pub store: StoreRecord,
+}
+
+impl<L: Layout> World<L> {
+    pub(super) fn take_checkpoint(&mut self, linked: bool) -> Flow {
+        let (engine, own) = (self.engine(), self.machine.volume(&self.dirs[0]).0);
+        let linked = linked && self.dirs.len() == 1;
+        let dir = self.machine.new_directory("checkpoint");
+        let taken = self.write_directory(&dir, |to| {
+            let share = || if linked { own.share_with(&to.0) } else { Ok(false) };
+            simulation::checkpoint(&engine, to, share, |path| own.link(path, &to.0))
+        })?;
+        if let Err(e) = taken {
+            let census = self.census();
+            return Err(self.excuse_command(&self.ledger.clone(), &census, &e, Fact::Backup));
+        }
+        note!(self, "the checkpoint is in {dir}");
+        let store = StoreRecord { diverged: [false; 2], ..self.ledger.store.clone() };
+        let copy = self.inspect(&dir);
+        copy.and_then(|copy| holds(self.ledger.of_copy(store.clone()), &copy))
+            .map_err(|it| it.with(Fact::Backup))?;
+        self.discard_checkpoint();
+        self.checkpoint = Some(Checkpoint { dir, store });
+        self.coverage.remedy(if linked { "LinkedCheckpoint" } else { "Checkpoint" });
+        Ok(())
+    }
+
+    pub(super) fn discard_checkpoint(&mut self) {
+        self.checkpoint.take().inspect(|old| self.machine.put_files(&old.dir, &[].into()));
+    }
+
+    pub(super) fn restore(&mut self, keep_votes: bool) -> Flow {
+        let Some((from, origin)) = self.checkpoint.as_ref().map(|it| (it.dir.clone(), it.store.clone()))
+        else {
+            return Ok(());
+        };
+        let (source, census) = self.source(&from, origin.clone());
+        let volume = self.machine.volume(&from);
+        let purpose = if keep_votes { Purpose::Original } else { Purpose::Replacement };
+        let dir = self.machine.new_directory("store");
+        note!(self, "the operator restores {from} into {dir}");
+        let written =
+            self.write_directory(&dir, |to| Backup::of_vfs(volume)?.write_in(to, purpose, &|_, _| ()))?;
+        written.map_err(|e| self.excuse_command(&source, &census, &e, Fact::Backup))?;
+        let in_backup = |finding: Finding| finding.with(Fact::Backup);
+        let store = self.inspect(&dir).map_err(in_backup)?;
+        let state = if keep_votes {
+            self.delete_guard();
+            self.application.abandon_past();
+            State::clone(source.acked())
+        } else {
+            let is_new = store.identity().store != origin.id;
+            Check::SecondVote
+                .ensure(is_new, || "a replacement has the old store's id, and so its tokens".into())?;
+            properties::restored(&source, &census, &properties::outline(&store)?).map_err(in_backup)?
+        };
+        let is_replacement = origin.is_replacement || !keep_votes;
+        self.adopt(dir, &store, state, StoreRecord { is_replacement, ..origin });
+        self.coverage.remedy(if keep_votes { "RestoreWithVotes" } else { "Restore" });
+        Ok(holds(self.ledger.clone(), &store).map_err(in_backup)?)
+    }
+}
+
+/// Checks that a copy has the acknowledged state, and reports whatever of it cannot be read (P41, P42).
+fn holds(mut ledger: Ledger, copy: &Store<Volume>) -> Result<(), Finding> {
+    properties::unchanged(&mut ledger, copy)?;
+    let report = copy.report();
+    Check::FalseAlarm.ensure(!report.is_alarm() || ledger.store.damage > Damage::None, || {
+        format!("the copy reports {report}")
+    })?;
+    let unread = properties::contents(&ledger, copy)?;
+    let unreported = unread.iter().find(|(lost, _)| report.lost.iter().all(|it| it.group() != lost.group()));
+    unreported.map_or(Ok(()), |(lost, e)| {
+        Err(Check::ReadersDisagree.found(format!("the copy does not report {lost}: {e}")))
+    })
+}

@@ -1,0 +1,71 @@
+//! The end of a life: the faults stop, and the usual remedies must make the store healthy.
+
+use super::{Flow, Layout, Stop, World, completed};
+use crate::oracle::{Check, Finding, properties};
+use crate::simulator::step::Step;
+
+/// One remedy can uncover the need for another, as a restart does for a missing file.
+const ROUNDS: usize = 4;
+
+impl<L: Layout> World<L> {
+    pub(super) fn recover(&mut self) -> Result<(), Finding> {
+        if let Some(story) = &mut self.story {
+            story.push("Then the faults stop.".into());
+        }
+        self.fix_disks();
+        self.trap = None;
+        self.overlap = None;
+        for _ in 0..ROUNDS {
+            if completed(self.recover_once())?.is_some() {
+                return Ok(());
+            }
+            self.kill();
+        }
+        Err(Check::NotRepaired
+            .found(format!("after {ROUNDS} rounds of restarts and repairs, {}", self.last_error)))
+    }
+
+    fn recover_once(&mut self) -> Flow {
+        self.running(Self::read_all)?;
+        if completed(self.running(Self::resync))?.is_none() {
+            self.new_disk()?;
+        }
+        self.running(Self::repair)?;
+        while !self.recovering().is_empty() {
+            self.running(|world| world.catch_up(0))?;
+        }
+        self.running(|world| world.work(Step::Batch))?;
+        self.running(Self::close)?;
+        self.dirs.clone().iter().try_for_each(|dir| self.verify(dir))
+    }
+
+    /// Checks that a directory by itself durably holds everything, and that no reader finds any damage (P34, P43, P44).
+    fn verify(&mut self, dir: &str) -> Flow {
+        let Some(problem) = self.problem_in(dir)? else { return Ok(()) };
+        self.last_error = format!("{dir} is not healthy: {problem}");
+        Check::FalseAlarm.ensure(self.is_damaged() || self.has_failed, || self.last_error.clone())?;
+        note!(self, "{}", self.last_error);
+        Err(Stop::Interrupted)
+    }
+
+    fn problem_in(&mut self, dir: &str) -> Result<Option<String>, Finding> {
+        let store = match self.open_durable(dir) {
+            Ok(store) => store,
+            Err(e) => return Ok(Some(e.to_string())),
+        };
+        match store.verify().map(|report| report.damage) {
+            Ok(damage) if damage.is_empty() && !store.report().is_alarm() => {}
+            Ok(damage) => {
+                return Ok(Some(format!("{}; verify reports {:?}", store.report(), damage.first())));
+            }
+            Err(e) => return Ok(Some(format!("verify fails: {e}"))),
+        }
+        properties::unchanged(&mut self.ledger, &store)?;
+        match properties::contents(&self.ledger, &store)?.first() {
+            Some((lost, e)) => {
+                Err(Check::ReadersDisagree.found(format!("verify passes, but {lost} cannot be read: {e}")))
+            }
+            None => Ok(None),
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! Media faults. They know the alignment unit, but nothing else about the format.
+
+use std::ops::Range;
+
+use crashcheck_core::image::{Content, PAGE};
+use seawall::Side;
+
+use super::{Layout, World};
+use crate::oracle::{Damage, StoreRecord};
+use crate::random::Random;
+use crate::simulator::step::{FileKind, Harm, Place, Spot};
+
+/// The file that a fault hits.
+struct Victim {
+    dir: String,
+    name: String,
+    content: Content,
+    /// Its contents before its last change, if that was recent.
+    earlier: Option<Content>,
+    unit: u64,
+}
+
+impl Victim {
+    fn path(&self) -> String {
+        format!("{}/{}", self.dir, self.name)
+    }
+
+    /// The pages that the last change wrote.
+    fn changed(&self) -> Vec<usize> {
+        let pages = self.earlier.iter().flat_map(|earlier| earlier.pages.differing(&self.content.pages));
+        pages.filter(|page| ((page * PAGE) as u64) < self.content.len).collect()
+    }
+
+    fn offset_of(&self, spot: Spot) -> u64 {
+        let units = self.content.len.div_ceil(self.unit);
+        let unit = match spot {
+            Spot::Start(nth) => u64::from(nth) % units,
+            Spot::End(nth) => units - 1 - u64::from(nth) % units,
+            Spot::Written(nth) => {
+                // A recycled segment has obsolete bytes after the last write.
+                let last = self.changed().last().copied().unwrap_or(usize::MAX);
+                let pages = self.content.pages.from(0).map(|(page, _)| page).filter(|page| *page <= last);
+                let mut written: Vec<_> = pages.map(|page| (page * PAGE) as u64 / self.unit).collect();
+                written.dedup();
+                written.into_iter().rev().cycle().nth(nth.into()).unwrap_or(0)
+            }
+        };
+        unit * self.unit
+    }
+}
+
+fn read(content: &Content, bytes: Range<u64>) -> Vec<u8> {
+    let mut buffer = vec![0; (bytes.end - bytes.start) as usize];
+    content.read(bytes.start, &mut buffer);
+    buffer
+}
+
+impl<L: Layout> World<L> {
+    pub(super) fn dir_at(&self, place: Place) -> Option<String> {
+        match place {
+            Place::First => Some(self.dir(Side::First).to_owned()),
+            Place::Second => Some(self.dir(Side::Second).to_owned()),
+            Place::Checkpoint => self.checkpoint.as_ref().map(|checkpoint| checkpoint.dir.clone()),
+            Place::Guard => self.guard_dir.clone(),
+        }
+    }
+
+    fn victim(&self, place: Place, kind: FileKind, nth: u8) -> Option<Victim> {
+        let dir = self.dir_at(place)?;
+        let files = self.machine.read(&dir).files;
+        let is_candidate = |(name, content): &(&String, &Content)| {
+            content.len > 0 && (place == Place::Guard || FileKind::of(name) == kind)
+        };
+        let (name, content) = files.iter().rev().filter(is_candidate).cycle().nth(nth.into())?;
+        let path = format!("{dir}/{name}");
+        let earlier =
+            self.recent.iter().filter_map(|image| image.files.get(&path)).find(|it| *it != content).cloned();
+        Some(Victim {
+            dir,
+            name: name.clone(),
+            content: content.clone(),
+            earlier,
+            unit: self.ledger.store.unit.into(),
+        })
+    }
+
+    pub(super) fn corrupt(&mut self, place: Place, kind: FileKind, nth: u8, spot: Spot, harm: Harm) {
+        let Some(victim) = self.victim(place, kind, nth) else { return };
+        let path = victim.path();
+        let is_linked = self.machine.by_hand(|disk| disk.open(&path)).links() > 1;
+        let Some(damage) = self.harm(&victim, victim.offset_of(spot), harm) else { return };
+        self.coverage.fault(harm.into());
+        let is_outdated = matches!(harm, Harm::LostWrite | Harm::MisdirectedWrite)
+            && matches!(kind, FileKind::Identity | FileKind::Role);
+        let outdated =
+            self.machine.read(&victim.dir).files.remove_entry(&victim.name).filter(|_| is_outdated);
+        let add_to = |store: &mut StoreRecord| {
+            store.damage.add(damage);
+            store.outdated.extend(outdated.clone());
+        };
+        self.ledger.is_guard_damaged |= place == Place::Guard;
+        if is_linked || matches!(place, Place::First | Place::Second) {
+            add_to(&mut self.ledger.store);
+        }
+        if let Some(checkpoint) = self.checkpoint.as_mut().filter(|_| is_linked || place == Place::Checkpoint)
+        {
+            add_to(&mut checkpoint.store);
+        }
+    }
+
+    /// Returns `None` if the fault does not apply to the file.
+    fn harm(&mut self, victim: &Victim, offset: u64, harm: Harm) -> Option<Damage> {
+        let path = victim.path();
+        match harm {
+            Harm::FlipBit(number) => {
+                let unit = read(&victim.content, offset..offset + victim.unit);
+                let used: Vec<_> = (offset..).zip(unit).filter(|(_, byte)| *byte != 0).collect();
+                let (at, byte) =
+                    used.get(usize::from(number / 8) % used.len().max(1)).copied().unwrap_or((offset, 0));
+                self.overwrite(&path, at, &[byte ^ 1 << (number % 8)], "a flipped bit");
+                return Some(Damage::OneSector);
+            }
+            Harm::Zeros { units } | Harm::Garbage { units } => {
+                let len = (u64::from(units.max(1)) * victim.unit).min(victim.content.len - offset) as usize;
+                match harm {
+                    Harm::Zeros { .. } => self.overwrite(&path, offset, &vec![0; len], "zeros"),
+                    _ => self.overwrite(&path, offset, &Random::new(offset).bytes(len), "garbage"),
+                }
+                return Some(if units > 1 { Damage::More } else { Damage::OneSector });
+            }
+            Harm::LostWrite | Harm::MisdirectedWrite => {
+                let changed = victim.changed();
+                let run = changed.chunk_by(|page, next| page + 1 == *next).next_back()?;
+                let bytes = (run[0] * PAGE) as u64..((run[0] + run.len()) * PAGE) as u64;
+                self.overwrite(
+                    &path,
+                    bytes.start,
+                    &read(victim.earlier.as_ref()?, bytes.clone()),
+                    "its previous contents",
+                );
+                if harm == Harm::MisdirectedWrite {
+                    self.overwrite(&path, offset, &read(&victim.content, bytes), "that write");
+                }
+            }
+            Harm::Unreadable => {
+                note!(self, "{path} becomes unreadable at byte {offset}");
+                self.machine.by_hand(|disk| disk.add_bad_sector(&path, offset));
+            }
+            Harm::Truncate => {
+                note!(self, "{path} is cut from {} to {offset} bytes", victim.content.len);
+                let file = self.machine.by_hand(|disk| disk.open(&path));
+                // The sync may report an earlier failure, but persists the length all the same.
+                drop(file.set_len(offset).and_then(|()| file.sync_all()));
+            }
+            Harm::Delete => {
+                note!(self, "{path} goes missing");
+                self.machine.put_file(&victim.dir, &victim.name, None);
+            }
+        }
+        Some(Damage::More)
+    }
+
+    fn overwrite(&mut self, path: &str, offset: u64, bytes: &[u8], what: &str) {
+        note!(self, "{path} has {what} in bytes {offset}..{}", offset + bytes.len() as u64);
+        self.machine.by_hand(|disk| disk.corrupt(path, offset, bytes));
+    }
+}

@@ -1,0 +1,130 @@
+//! An operator's mistakes: files and directories come back from an earlier copy, and commands are repeated.
+
+use seawall::backup::{Backup, Purpose};
+use seawall::internals::simulation;
+use seawall::{Engine, Salvage, Side};
+
+use super::new_store::NODE;
+use super::{Flow, Layout, World};
+use crate::oracle::{Check, Damage, Directory, StoreRecord};
+use crate::simulator::step::{Command, FileKind, Place};
+
+const MAX_COPIES: usize = 4;
+
+/// The store's directories at one instant, and what it had acknowledged then.
+#[derive(Clone)]
+pub(super) struct SavedCopy {
+    members: [Directory; 2],
+    store: StoreRecord,
+    step: u64,
+}
+
+impl<L: Layout> World<L> {
+    pub(super) fn save_copy(&mut self) {
+        let members = Side::BOTH.map(|side| self.machine.read(self.dir(side)));
+        self.copies.truncate(MAX_COPIES - 1);
+        self.copies.push_front(SavedCopy {
+            members,
+            store: self.ledger.store.clone(),
+            step: self.coverage.steps,
+        });
+    }
+
+    fn saved_copy(&self, rank: u8) -> Option<SavedCopy> {
+        self.copies.iter().cycle().nth(rank.into()).cloned()
+    }
+
+    pub(super) fn put_back_file(&mut self, copy: u8, side: Side, kind: FileKind, nth: u8) {
+        let Some(copy) = self.saved_copy(copy) else { return };
+        let now = self.machine.read(self.dir(side)).files;
+        let files = copy.members[side].files.iter().rev();
+        let differing =
+            files.filter(|(name, content)| FileKind::of(name) == kind && now.get(*name) != Some(content));
+        let Some((name, content)) = differing.cycle().nth(nth.into()) else { return };
+        self.slip("PutBackFile");
+        note!(self, "{}/{name} is put back as it was at step {}", self.dir(side), copy.step);
+        self.machine.put_file(self.dir(side), name, Some(content));
+        self.ledger.store.damage = Damage::More;
+        self.ledger.store.outdated.push((name.clone(), content.clone()));
+    }
+
+    pub(super) fn put_back_directory(&mut self, copy: u8, member: Option<Side>) {
+        let Some(copy) = self.saved_copy(copy) else { return };
+        let member = member.filter(|_| self.dirs.len() == 2);
+        self.slip(if member.is_some() { "PutBackMember" } else { "PutBackStore" });
+        for side in Side::BOTH.into_iter().take(self.dirs.len()).filter(|side| member != Some(side.other())) {
+            note!(self, "{} is put back as it was at step {}", self.dir(side), copy.step);
+            self.machine.put_files(self.dir(side), &copy.members[side].files);
+        }
+        let Some(side) = member else {
+            self.ledger.store = StoreRecord { is_rolled_back: true, ..copy.store };
+            return self.application.abandon_past();
+        };
+        let store = &mut self.ledger.store;
+        store.damage = Damage::More;
+        store.diverged[side] = true;
+        store.outdated.extend(
+            copy.members[side]
+                .files
+                .clone()
+                .into_iter()
+                .filter(|(name, _)| FileKind::of(name) == FileKind::Role),
+        );
+    }
+
+    fn slip(&mut self, name: &'static str) {
+        self.kill();
+        self.has_slipped = true;
+        self.coverage.fault(name);
+    }
+
+    /// A file that was put back stops being an excuse once it has been replaced or deleted.
+    pub(super) fn forget_replaced_files(&mut self) {
+        if !self.ledger.store.outdated.is_empty() {
+            let census = self.census();
+            self.ledger
+                .store
+                .outdated
+                .retain(|(name, content)| census.directories().any(|it| it.files.get(name) == Some(content)));
+        }
+    }
+
+    /// Runs a command whose target is the running store or its checkpoint. It must be refused, and change nothing (P46).
+    pub(super) fn repeat(&mut self, command: Command) -> Flow {
+        self.bring_up()?;
+        // The lock is on a file, so it goes with that file.
+        if command == Command::Open && self.is_damaged() {
+            return Ok(());
+        }
+        let store = self.machine.volume(&self.dirs[0]);
+        let checkpoint = self.dir_at(Place::Checkpoint);
+        let target = checkpoint
+            .clone()
+            .filter(|_| command == Command::Checkpoint)
+            .unwrap_or_else(|| self.dirs[0].clone());
+        let before = self.machine.footprint(&target);
+        let is_accepted = match (command, checkpoint.map(|dir| self.machine.volume(&dir))) {
+            (Command::Create, _) => {
+                Engine::create_in(&store, &self.config.create_options(self.cluster, NODE)).is_ok()
+            }
+            (Command::Open, _) => self.call_open()?.is_ok(),
+            (Command::Checkpoint, Some(to)) => {
+                simulation::checkpoint(&self.engine(), &to, || Ok(false), |_| false).is_ok()
+            }
+            (Command::Restore, Some(from)) => Backup::of_vfs(from)
+                .and_then(|it| it.write_in(&store, Purpose::Replacement, &|_, _| ()))
+                .is_ok(),
+            (Command::Salvage, Some(from)) => {
+                Salvage::of_vfs(from).and_then(|it| it.accept_loss().write_in(&store, &|_, _| ())).is_ok()
+            }
+            (_, None) => return Ok(()),
+        };
+        self.coverage.fault("RepeatedCommand");
+        Check::UnsafeCommand
+            .ensure(!is_accepted, || format!("the command succeeds although {target} is in use"))?;
+        Check::UnsafeCommand.ensure(self.machine.footprint(&target) == before, || {
+            format!("a refused command has changed {target}")
+        })?;
+        self.check_engine()
+    }
+}

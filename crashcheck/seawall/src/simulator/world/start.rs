@@ -1,0 +1,249 @@
+//! Opens and closes the store, and does what the runbook says when an open is refused.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use seawall::internals::simulation::{self, GUARD_FILE};
+use seawall::vfs::{Mirrored, Vfs};
+use seawall::{Builder, Engine, Error, RecoveryReport, Side, Store, Tail};
+
+use super::{Flow, Stop, World, completed};
+use crate::oracle::properties::{self, Opened};
+use crate::oracle::{Census, Check, Excuse, Finding};
+use crate::simulator::config::Setting;
+use crate::simulator::machine::{Machine, Volume};
+use crate::simulator::step::Place;
+
+type Members = Box<dyn Fn(Side) -> Volume + Send + Sync>;
+type OpenResult<L> = seawall::Result<(Engine<L>, RecoveryReport)>;
+
+/// The file system of a store in one directory, or of a mirror.
+pub(in crate::simulator) trait Layout: Vfs {
+    fn open_store(builder: &Builder, guard: Option<Volume>, members: Members) -> OpenResult<Self>;
+}
+
+impl Layout for Volume {
+    fn open_store(builder: &Builder, guard: Option<Volume>, members: Members) -> OpenResult<Self> {
+        simulation::open(builder, guard, members(Side::First))
+    }
+}
+
+impl Layout for Mirrored<Volume> {
+    fn open_store(builder: &Builder, guard: Option<Volume>, members: Members) -> OpenResult<Self> {
+        simulation::open_mirrored(builder, guard, members)
+    }
+}
+
+impl<L: Layout> World<L> {
+    /// Starts the node if it is stopped. Each remedy is tried only after the oracle has excused the previous refusal.
+    pub(super) fn bring_up(&mut self) -> Result<(), Finding> {
+        let remedies: [fn(&mut Self) -> Flow; 7] = [
+            |_| Ok(()),
+            |world| {
+                world.fix_disks();
+                Ok(())
+            },
+            |world| {
+                if world.ledger.is_guard_damaged {
+                    world.delete_guard();
+                }
+                Ok(())
+            },
+            |world| world.go_on_with(Side::First),
+            |world| world.go_on_with(Side::Second),
+            |world| world.salvage(Place::First, false),
+            |world| Ok(world.create_store(true)?),
+        ];
+        for remedy in remedies {
+            if self.engine.is_none() && completed(remedy(self))?.is_some() && self.engine.is_none() {
+                completed(self.open())?;
+            }
+        }
+        Check::NotRepaired.ensure(self.engine.is_some(), || "not even a new replacement store opens".into())
+    }
+
+    /// Calls the engine's open. The other member of a chosen one is unmounted meanwhile.
+    pub(super) fn call_open(&mut self) -> Flow<OpenResult<L>> {
+        let chosen = self.ledger.store.chosen;
+        let members = Side::BOTH.map(|side| self.machine.volume(self.dir(side)));
+        let mount_point = self.machine.volume("unmounted");
+        let is_opening = Arc::new(AtomicBool::new(true));
+        let is_unmounted = is_opening.clone();
+        let member = move |side: Side| {
+            let is_absent = chosen == Some(side.other()) && is_unmounted.load(Ordering::Relaxed);
+            if is_absent { mount_point.clone() } else { members[side].clone() }
+        };
+        let builder = self.config.builder(chosen);
+        let guard = self.guard_dir.as_ref().map(|dir| self.machine.volume(dir));
+        let opened = self.call(|| L::open_store(&builder, guard, Box::new(member)));
+        is_opening.store(false, Ordering::Relaxed);
+        opened
+    }
+
+    /// Opens the store once. A refusal that has an excuse interrupts the step.
+    pub(super) fn open(&mut self) -> Flow {
+        self.has_failed = false;
+        self.first_tokens.clear();
+        let chosen = self.ledger.store.chosen;
+        let census = self.census();
+        let copies = self.durable_census().filter(|_| chosen.is_none());
+        let has_reason = census.obstacle(&self.ledger).is_some() || !self.ledger.store.outdated.is_empty();
+        self.ledger.store.may_catch_up |=
+            self.config.has(Setting::CatchUp) && self.is_damaged() && has_reason;
+        let before = self.machine.branch(self.machine.disk.after_kill());
+        let (engine, report) = self.call_open()?.map_err(|e| self.refused(&before, &census, &e))?;
+        note!(self, "the node starts: {report}");
+        if !self.config.has(Setting::NoThreads) {
+            simulation::defer_maintenance(&engine);
+        }
+        let groups = engine.status().groups.into_iter();
+        let open = Opened {
+            report: &report,
+            outline: properties::outline(&engine)?,
+            recovering: groups.filter(|(_, group)| group.recovering).map(|(id, _)| id).collect(),
+            chosen,
+            had_failure: self.has_failed,
+        };
+        self.engine = Some(engine.into());
+        self.coverage.outcome(outcome(&open));
+        for excuse in properties::opened(&mut self.ledger, &census, &open)? {
+            self.excuse(excuse);
+        }
+        self.ledger.store.chosen = None;
+        self.ledger.guarded = None;
+        self.note_guarded();
+        self.check_last_copies(copies)?;
+        self.forget_replaced_files();
+        self.check_engine()?;
+        self.check_cannot_vote()?;
+        if self.config.has(Setting::LazyReads) {
+            return Ok(());
+        }
+        if self.dirs.len() == 1 && report.lost.is_empty() && !self.has_failed {
+            self.check_read_only(before.volume(&self.dirs[0]), &open)?;
+        }
+        self.read_all()?;
+        self.check_engine()
+    }
+
+    fn refused(&mut self, before: &Machine, census: &Census, error: &Error) -> Stop {
+        note!(self, "the open is refused: {error}");
+        self.coverage.outcome("refused");
+        match self.excuse_refusal(before, census, error) {
+            Ok(excuse) => self.excuse(excuse),
+            Err(finding) => return finding.into(),
+        }
+        Stop::Interrupted
+    }
+
+    fn excuse_refusal(
+        &mut self,
+        before: &Machine,
+        census: &Census,
+        error: &Error,
+    ) -> Result<Excuse, Finding> {
+        let is_short_of_space = self.machine.is_full() && !self.has_reserve();
+        if self.has_failed || is_short_of_space {
+            return Ok(Excuse::FailedCall);
+        }
+        let is_unchanged = !matches!(error, Error::Corrupt { .. })
+            || self.dirs.iter().all(|dir| before.footprint(dir) == self.machine.footprint(dir));
+        Check::UnsafeCommand
+            .ensure(is_unchanged, || "an open that refused the store has changed it".into())?;
+        let Some(side) = self.ledger.store.chosen.take() else {
+            return properties::refusal(&self.ledger, census, error);
+        };
+        let store = &self.ledger.store;
+        let is_complete = store.held[side].is_some()
+            && !store.may_lack_rollback
+            && !store.is_rolled_back
+            && !self.is_damaged();
+        Check::NeedlessRefusal
+            .ensure(!is_complete, || format!("a member that has been complete is refused: {error}"))?;
+        Ok(Excuse::MemberInDoubt)
+    }
+
+    /// Whether opens and votes must succeed on a full disk (P17).
+    pub(super) fn has_reserve(&self) -> bool {
+        self.dirs.len() == 1 && !self.is_damaged() && !self.has_failed
+    }
+
+    /// Checks that a read-only open of the disk from before an open sees what that open returned (P27).
+    fn check_read_only(&self, volume: Volume, open: &Opened<'_>) -> Result<(), Finding> {
+        let disagree = |text| Check::ReadersDisagree.found(format!("a read-only open {text}"));
+        let (store, report) =
+            Store::open_read_only_in(volume).map_err(|e| disagree(format!("fails: {e}")))?;
+        // What a failed fsync left only in the page cache may be evicted between the two.
+        if report.position > open.report.position {
+            return Ok(());
+        }
+        if properties::outline(&store)? != open.outline {
+            return Err(disagree(format!("sees another state: {report}")));
+        }
+        let unread = properties::contents(&self.ledger, &store)?;
+        let unexplained = unread.first().filter(|_| !self.is_damaged());
+        unexplained.map_or(Ok(()), |(lost, e)| Err(disagree(format!("cannot read {lost}: {e}"))))
+    }
+
+    /// Checks a stopped node: it starts with all that it should have, and so does each mirror member by itself.
+    pub(super) fn check_restart(&mut self) -> Flow {
+        let is_intact_mirror = self.dirs.len() == 2 && !self.is_damaged();
+        for side in Side::BOTH.into_iter().filter(|_| is_intact_mirror) {
+            let what = || format!("and that only the {side} member is left");
+            self.suppose(self.machine.disk.after_kill(), what, |world| world.go_on_with(side))?;
+        }
+        self.open()?;
+        if self.config.has(Setting::LazyReads) { self.read_all() } else { Ok(()) }
+    }
+
+    /// The operator keeps to the choice until an open has either succeeded or refused it.
+    pub(super) fn go_on_with(&mut self, side: Side) -> Flow {
+        if self.dirs.len() == 1 {
+            return Err(Stop::Interrupted);
+        }
+        let side = *self.ledger.store.chosen.get_or_insert(side);
+        note!(self, "the operator goes on with the {side} member");
+        self.delete_guard();
+        self.ledger.store.diverged[side.other()] = true;
+        self.open()?;
+        self.coverage.remedy("GoOnWith");
+        Ok(())
+    }
+
+    pub(super) fn delete_guard(&mut self) {
+        let Some(dir) = &self.guard_dir else { return };
+        self.machine.put_file(dir, GUARD_FILE, None);
+        note!(self, "the operator deletes the guard file");
+        self.ledger.guarded = None;
+        self.ledger.is_guard_damaged = false;
+    }
+
+    /// Records that the engine has just updated the guard file, unless that may have failed.
+    pub(super) fn note_guarded(&mut self) {
+        if self.guard_dir.is_some() && !self.calls_fail() {
+            self.ledger.guarded = Some(self.ledger.store.acked);
+        }
+    }
+
+    pub(super) fn close(&mut self) -> Flow {
+        let engine = self.engine.take().and_then(Arc::into_inner).expect("no step holds the engine");
+        self.call(|| engine.close())?.map_err(|e| self.excuse_error("the close", &e))?;
+        self.note_guarded();
+        Ok(())
+    }
+}
+
+fn outcome(open: &Opened<'_>) -> &'static str {
+    let report = open.report;
+    if !report.lost.is_empty() {
+        return if open.recovering.is_empty() { "groups blocked" } else { "catch-up" };
+    }
+    match report.tail {
+        _ if !report.repaired.is_empty() => "repaired",
+        _ if open.chosen.is_some() => "one member",
+        Tail::Sealed => "clean",
+        Tail::Ended => "interrupted rotation",
+        Tail::Whole => "whole tail",
+        Tail::Torn => "torn tail",
+    }
+}
