@@ -16,6 +16,8 @@ pub enum Excuse {
     AboveWatermark,
     /// The whole store was rolled back, and no guard file had recorded anything newer.
     UnguardedRollback,
+    /// The operator let each mirror member run alone, and only the abandoned one can be read.
+    SplitMirror,
     /// The operator chose a mirror member or accepted the report of a salvage.
     AcceptedLoss,
     /// Every copy of a vote, an application record, a snapshot pointer or a group's creation or removal is destroyed.

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use serde::Serialize;
 use strum::Display;
 
+use super::ledger::{Damage, StoreRecord};
+
 /// What went wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Display, Serialize)]
 pub enum Check {
@@ -74,10 +76,12 @@ pub enum Fact {
     Mirror,
     /// The store has had a media fault or a file was put back.
     Damaged,
-    /// A file or directory was put back from an earlier copy.
+    /// A file or a mirror member was put back from an earlier copy.
     PutBack,
-    /// The failure is in a checkpoint or a restore.
-    Backup,
+    /// The failure is in a checkpoint.
+    Checkpoint,
+    /// The failure is in a restore.
+    Restore,
     /// The failure is in a salvage.
     Salvage,
     /// The failure concerns a group that has to catch up.
@@ -90,6 +94,8 @@ pub enum Fact {
     SameTerm,
     /// A segment has lost its header, but has an intact footer.
     FooterWithoutHeader,
+    /// A mirror member has no intact role record.
+    NoRoleRecord,
     /// A file of the store has an unreadable sector.
     BadSector,
 }
@@ -116,6 +122,12 @@ impl Finding {
     #[must_use]
     pub fn with(self, fact: Fact) -> Self {
         self.with_if(true, fact)
+    }
+
+    /// Adds what has happened to the store in question.
+    #[must_use]
+    pub fn with_store(self, store: &StoreRecord) -> Self {
+        self.with_if(store.damage > Damage::None, Fact::Damaged).with_if(store.is_mixed, Fact::PutBack)
     }
 
     /// Adds a circumstance if it applies.

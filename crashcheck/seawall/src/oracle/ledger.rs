@@ -61,6 +61,10 @@ pub struct StoreRecord {
     pub damage: Damage,
     /// The names and contents of the files that were put back and may still be there.
     pub outdated: Vec<(String, Content)>,
+    /// Whether a file or a mirror member was ever put back.
+    pub is_mixed: bool,
+    /// Whether it was restored with its votes, which copies no preallocated segments.
+    pub lacks_reserve: bool,
     /// Whether the whole store was put back since it was last opened.
     pub is_rolled_back: bool,
     /// Whether an open that did not finish had a reason to start a catch-up.

@@ -16,8 +16,26 @@ pub fn life(seed: u64) -> Life {
     let mut random = Random::new(Random::new(seed).next());
     let config = Config::draw(&mut random);
     let length = 100 + random.index(200);
-    let steps = Generator::new(random, &config, weight).steps(length);
-    Life { config, steps }
+    let focus = (random.below(2) == 0).then(|| focus(&mut random, &config));
+    let mut generator = Generator::new(random, &config, weight);
+    focus.inspect(|kinds| generator.favour(kinds));
+    Life { config, steps: generator.steps(length) }
+}
+
+/// Draws the steps of one of the operator's procedures. Each needs several of them in a row, which is otherwise rare.
+fn focus(random: &mut Random, config: &Config) -> &'static [Kind] {
+    use Kind::*;
+    const MIRROR: [&[Kind]; 2] = [
+        &[Append, Append, Elect, Corrupt, Outage, FixDisks, Resync, Start],
+        &[Append, Append, Append, Corrupt, GoOnWith, Resync, Resync, Close],
+    ];
+    const ANY: [&[Kind]; 3] = [
+        &[Append, Commit, Start, Corrupt, Checkpoint, Restore, CatchUp],
+        &[Elect, Elect, Elect, Commit, Seal, Seal, Corrupt, Salvage, CatchUp],
+        &[Append, Append, Start, Corrupt, SaveCopy, PutBackFile, PutBackDirectory],
+    ];
+    let is_of_mirror = config.mirror().is_some() && random.below(4) > 0;
+    random.pick::<&[Kind]>(if is_of_mirror { &MIRROR } else { &ANY })
 }
 
 /// How often a kind of step occurs, relative to the others.
@@ -90,6 +108,12 @@ impl Generator {
             harms: swarm(&mut random, &harms),
             random,
         }
+    }
+
+    /// Makes these kinds about four fifths of the steps.
+    fn favour(&mut self, kinds: &[Kind]) {
+        let count = (4 * self.kinds.len()).max(kinds.len());
+        self.kinds.extend(kinds.iter().cycle().take(count));
     }
 
     /// Draws the creation of a few groups, and then this many steps.

@@ -2,6 +2,8 @@
 //!
 //! Each has a life in `tests/lives/known` that must keep failing, so a fix has to delete its line here.
 
+use crate::oracle::Check::*;
+use crate::oracle::Fact::*;
 use crate::oracle::{Check, Fact, Finding};
 
 /// A class of findings.
@@ -17,7 +19,80 @@ pub struct Known {
 }
 
 /// The first class that matches counts.
-pub const KNOWN: &[Known] = &[];
+pub const KNOWN: &[Known] = &[
+    Known {
+        name: "same-term",
+        text: "entries that a leader of the same term truncated return when their replacements are lost",
+        checks: &[TruncatedEntry],
+        facts: &[Damaged, SameTerm],
+    },
+    Known {
+        name: "salvage",
+        text: "a salvage keeps truncated entries as committed",
+        checks: &[TruncatedEntry],
+        facts: &[Damaged, Salvage],
+    },
+    Known {
+        name: "abandoned-past",
+        text: "a file from an abandoned past is accepted",
+        checks: &[AbandonedPast],
+        facts: &[PutBack],
+    },
+    Known {
+        name: "old-identity",
+        text: "an identity file from before a catch-up lets the group vote",
+        checks: &[SecondVote],
+        facts: &[PutBack, CatchUp],
+    },
+    Known {
+        name: "mirror-tail",
+        text: "a mirror drops the end of its log although the other member has it",
+        checks: &[SilentLoss],
+        facts: &[Mirror, Damaged],
+    },
+    Known {
+        name: "hard-link",
+        text: "an open fails if it must repair a file that a checkpoint shares",
+        checks: &[NeedlessRefusal],
+        facts: &[Damaged, HardLink],
+    },
+    Known {
+        name: "checkpoint",
+        text: "damage that an open survives fails a checkpoint",
+        checks: &[NeedlessRefusal],
+        facts: &[Damaged, Checkpoint],
+    },
+    Known {
+        name: "restore",
+        text: "damage that a closed store survives fails the restore of a checkpoint",
+        checks: &[NeedlessRefusal],
+        facts: &[Damaged, Restore],
+    },
+    Known {
+        name: "mirror-refusal",
+        text: "a mirror is refused although every byte has a copy",
+        checks: &[NeedlessRefusal],
+        facts: &[Mirror, Damaged],
+    },
+    Known {
+        name: "segment-header",
+        text: "a segment without its first sectors fails the open, although its footer is intact",
+        checks: &[NeedlessRefusal],
+        facts: &[Damaged, FooterWithoutHeader],
+    },
+    Known {
+        name: "role-record",
+        text: "a resync succeeds without restoring a lost role record",
+        checks: &[NotRepaired],
+        facts: &[Damaged, NoRoleRecord],
+    },
+    Known {
+        name: "early-cut",
+        text: "a catch-up discards intact entries before any peer has answered",
+        checks: &[LastCopyDestroyed],
+        facts: &[CatchUp],
+    },
+];
 
 /// Returns the class of a finding, if it is known.
 #[must_use]

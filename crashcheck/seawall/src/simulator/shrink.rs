@@ -6,6 +6,7 @@ use super::config::Config;
 use super::known::class_of;
 use super::life::Life;
 use super::run::run;
+use super::step::Step;
 use crate::oracle::Finding;
 
 /// Returns a shorter life that fails the same check, and is known or new like the original. Once `is_stopped` returns
@@ -26,7 +27,18 @@ pub fn shrink(life: &Life, finding: &Finding, is_stopped: impl Fn() -> bool) -> 
         let is_done = settings == life.config.0;
         life = Life { config: Config(settings), steps };
         if is_done {
-            return life;
+            break;
         }
     }
+    // Many steps are needed only for what they do first.
+    for at in 0..life.steps.len() {
+        let with = |plain| {
+            let mut plainer = life.clone();
+            plainer.steps[at] = plain;
+            plainer
+        };
+        let mut candidates = [Step::Kill, Step::Start, Step::CreateGroup, Step::Batch].into_iter().map(with);
+        life = candidates.find(|plainer| *plainer == life || fails(plainer.clone())).unwrap_or(life);
+    }
+    life
 }

@@ -89,7 +89,6 @@ pub(super) struct World<L: Layout> {
     /// Newest first.
     copies: VecDeque<slips::SavedCopy>,
     recent: VecDeque<Image>,
-    has_slipped: bool,
     /// The recovering groups whose first token the running engine has seen.
     first_tokens: BTreeSet<GroupId>,
     /// The last error that was excused.
@@ -118,7 +117,7 @@ impl<L: Layout> World<L> {
             checkpoint: None,
             copies: VecDeque::new(),
             recent: VecDeque::new(),
-            has_slipped: false,
+
             first_tokens: BTreeSet::new(),
             last_error: String::new(),
             coverage: Coverage { features: settings.map(|name| (name, 1)).collect(), ..Coverage::default() },
@@ -359,6 +358,7 @@ impl<L: Layout> World<L> {
     /// Stops the node without a close, if it is running.
     fn kill(&mut self) {
         if self.engine.is_some() {
+            note!(self, "the node is killed");
             self.reboot(self.machine.disk.after_kill());
         }
         self.has_failed = false;
@@ -394,8 +394,7 @@ impl<L: Layout> World<L> {
     pub(super) fn with_circumstances(&mut self, finding: Finding) -> Finding {
         finding
             .with_if(self.config.mirror().is_some(), Fact::Mirror)
-            .with_if(self.is_damaged(), Fact::Damaged)
-            .with_if(self.has_slipped, Fact::PutBack)
+            .with_store(&self.ledger.store)
             .with_if(self.census().has_bad_sector(), Fact::BadSector)
     }
 }

@@ -102,6 +102,10 @@ fn excuse_for(
             return Ok(Some(Excuse::AcceptedLoss));
         }
     }
+    let serving = report.side_out.as_ref().map(|out| out.side.other()).filter(|side| store.diverged[*side]);
+    if serving.is_some_and(|side| census.is_alone(side) && (open.had_failure || !census.has_roles())) {
+        return Ok(Some(Excuse::SplitMirror));
+    }
     let is_abandoned = ledger.was_acked(version) && ledger.past().all(|past| past != version);
     let has_all_that_is_left = report.position >= census.intact_end().max(census.watermark());
     if is_damaged && has_all_that_is_left && !is_abandoned {

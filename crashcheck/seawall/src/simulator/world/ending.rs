@@ -27,10 +27,10 @@ impl<L: Layout> World<L> {
 
     fn recover_once(&mut self) -> Flow {
         self.running(Self::read_all)?;
+        self.running(Self::repair)?;
         if completed(self.running(Self::resync))?.is_none() {
             self.new_disk()?;
         }
-        self.running(Self::repair)?;
         while !self.recovering().is_empty() {
             self.running(|world| world.catch_up(0))?;
         }

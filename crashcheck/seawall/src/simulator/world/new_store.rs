@@ -8,7 +8,7 @@ use seawall_testkit::fixtures::read_tree;
 
 use super::{Flow, Layout, Stop, World};
 use crate::observe::observe;
-use crate::oracle::{Census, Check, Excuse, Fact, Finding, Ledger, State, StoreRecord, properties};
+use crate::oracle::{Census, Check, Damage, Excuse, Fact, Finding, Ledger, State, StoreRecord, properties};
 use crate::simulator::config::Setting;
 use crate::simulator::hook::lose_power;
 use crate::simulator::machine::Volume;
@@ -83,6 +83,7 @@ impl<L: Layout> World<L> {
             unit: store.sizes().0,
             is_replacement: origin.is_replacement,
             damage: origin.damage,
+            is_mixed: origin.is_mixed && origin.damage > Damage::None,
             peers,
             ..StoreRecord::default()
         };
@@ -124,7 +125,7 @@ impl<L: Layout> World<L> {
             properties::refusal(source, census, error)
         } {
             Ok(excuse) => self.excuse(excuse),
-            Err(finding) => return finding.with(kind).into(),
+            Err(finding) => return finding.with(kind).with_store(&source.store).into(),
         }
         Stop::Interrupted
     }
@@ -149,13 +150,15 @@ impl<L: Layout> World<L> {
         let store = self.inspect(&dir)?;
         let state = read_all(&store)?;
         let excuse = properties::salvaged(&source, &census, &report, &state, !new_cluster);
-        excuse.map_err(|finding| finding.with(Fact::Salvage))?.inspect(|excuse| self.excuse(*excuse));
+        excuse
+            .map_err(|finding| finding.with(Fact::Salvage).with_store(&source.store))?
+            .inspect(|excuse| self.excuse(*excuse));
         self.coverage.remedy("Salvage");
         self.adopt(
             dir,
             &store,
             state,
-            StoreRecord { is_replacement: !new_cluster, damage: Default::default(), ..origin },
+            StoreRecord { is_replacement: !new_cluster, damage: Damage::None, ..origin },
         );
         Ok(())
     }

@@ -2,8 +2,8 @@
 
 use seawall::{Engine, Entry, GroupId, Lost, SnapshotOwner};
 
-use super::{Flow, Layout, World};
-use crate::oracle::{Check, Group, Snapshot, What, properties};
+use super::{Flow, Layout, Stop, World, completed};
+use crate::oracle::{Check, Directory, Fact, Group, Snapshot, What, properties};
 use crate::simulator::application::{acts, elected_by};
 use crate::simulator::step::Size;
 
@@ -23,9 +23,13 @@ impl<L: Layout> World<L> {
         self.attempt("the resync", Engine::resync)?;
         note!(self, "the resync succeeds");
         self.coverage.remedy("Resync");
-        let census = self.census();
-        Ok(Check::NotRepaired
-            .ensure(census.has_roles(), || "after a resync, a member has no role record".into())?)
+        if !self.census().has_roles() {
+            return Err(Check::NotRepaired
+                .found("a member has no role record")
+                .with(Fact::NoRoleRecord)
+                .into());
+        }
+        Ok(())
     }
 
     pub(super) fn new_disk(&mut self) -> Flow {
@@ -37,7 +41,7 @@ impl<L: Layout> World<L> {
             return Ok(());
         }
         note!(self, "the {} member gets a new disk", out.side);
-        self.machine.put_files(self.dir(out.side), &[].into());
+        self.replace_directory(out.side, &Directory::default());
         self.ledger.store.held[out.side] = None;
         self.ledger.store.diverged[out.side] = true;
         self.running(|world| world.attempt("the resync", Engine::resync_new_disk))?;
@@ -47,7 +51,11 @@ impl<L: Layout> World<L> {
 
     /// Tries every local remedy, and then asks a peer for what is still lost.
     pub(super) fn repair(&mut self) -> Flow {
-        self.resync()?;
+        // A peer can help even if the other member cannot.
+        completed(self.resync())?;
+        if self.engine.is_none() {
+            return Err(Stop::Interrupted);
+        }
         self.scrub()?;
         let state = self.ledger.live().clone();
         let is_covered = |lost: &Lost| matches!(lost, Lost::Entries { group, from, .. } if *from <= state.groups[group].floor());

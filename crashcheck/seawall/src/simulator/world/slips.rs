@@ -45,16 +45,22 @@ impl<L: Layout> World<L> {
         note!(self, "{}/{name} is put back as it was at step {}", self.dir(side), copy.step);
         self.machine.put_file(self.dir(side), name, Some(content));
         self.ledger.store.damage = Damage::More;
+        self.ledger.store.is_mixed = true;
         self.ledger.store.outdated.push((name.clone(), content.clone()));
     }
 
     pub(super) fn put_back_directory(&mut self, copy: u8, member: Option<Side>) {
         let Some(copy) = self.saved_copy(copy) else { return };
-        let member = member.filter(|_| self.dirs.len() == 2);
+        // What was not a member of this mirror can only come back as a whole.
+        let is_member = |side: &Side| {
+            copy.store.id == self.ledger.store.id
+                && copy.members[*side].files.contains_key(seawall_format::mirror::NAME)
+        };
+        let member = member.filter(is_member);
         self.slip(if member.is_some() { "PutBackMember" } else { "PutBackStore" });
         for side in Side::BOTH.into_iter().take(self.dirs.len()).filter(|side| member != Some(side.other())) {
-            note!(self, "{} is put back as it was at step {}", self.dir(side), copy.step);
-            self.machine.put_files(self.dir(side), &copy.members[side].files);
+            self.replace_directory(side, &copy.members[side]);
+            note!(self, "the node now uses {}, a copy from step {}", self.dir(side), copy.step);
         }
         let Some(side) = member else {
             self.ledger.store = StoreRecord { is_rolled_back: true, ..copy.store };
@@ -62,6 +68,7 @@ impl<L: Layout> World<L> {
         };
         let store = &mut self.ledger.store;
         store.damage = Damage::More;
+        store.is_mixed = true;
         store.diverged[side] = true;
         store.outdated.extend(
             copy.members[side]
@@ -72,9 +79,20 @@ impl<L: Layout> World<L> {
         );
     }
 
+    /// Gives a stopped node another directory with these files.
+    pub(super) fn replace_directory(&mut self, side: Side, copy: &Directory) {
+        let dir = self.machine.new_directory(["store", "mirror"][side]);
+        if copy.files.keys().any(|name| FileKind::of(name) == FileKind::Segment) {
+            self.machine.by_hand(|disk| disk.create_dir(&format!("{dir}/{}", seawall_format::snapshot::DIR)));
+        }
+        self.machine.put_files(&dir, &copy.files);
+        self.machine.hook().loses_names = (self.dirs.len() == 1).then(|| dir.clone());
+        let old = std::mem::replace(&mut self.dirs[[0, 1][side]], dir);
+        self.machine.put_files(&old, &[].into());
+    }
+
     fn slip(&mut self, name: &'static str) {
         self.kill();
-        self.has_slipped = true;
         self.coverage.fault(name);
     }
 

@@ -40,15 +40,11 @@ impl<L: Layout> World<L> {
         let remedies: [fn(&mut Self) -> Flow; 7] = [
             |_| Ok(()),
             |world| {
+                let may_help = world.calls_fail();
                 world.fix_disks();
-                Ok(())
+                may_help.then_some(()).ok_or(Stop::Interrupted)
             },
-            |world| {
-                if world.ledger.is_guard_damaged {
-                    world.delete_guard();
-                }
-                Ok(())
-            },
+            |world| world.ledger.is_guard_damaged.then(|| world.delete_guard()).ok_or(Stop::Interrupted),
             |world| world.go_on_with(Side::First),
             |world| world.go_on_with(Side::Second),
             |world| world.salvage(Place::First, false),
@@ -89,7 +85,7 @@ impl<L: Layout> World<L> {
         let copies = self.durable_census().filter(|_| chosen.is_none());
         let has_reason = census.obstacle(&self.ledger).is_some() || !self.ledger.store.outdated.is_empty();
         self.ledger.store.may_catch_up |=
-            self.config.has(Setting::CatchUp) && self.is_damaged() && has_reason;
+            self.config.has(Setting::CatchUp) && self.dirs.len() == 1 && self.is_damaged() && has_reason;
         let before = self.machine.branch(self.machine.disk.after_kill());
         let (engine, report) = self.call_open()?.map_err(|e| self.refused(&before, &census, &e))?;
         note!(self, "the node starts: {report}");
@@ -112,9 +108,9 @@ impl<L: Layout> World<L> {
         self.ledger.store.chosen = None;
         self.ledger.guarded = None;
         self.note_guarded();
-        self.check_last_copies(copies)?;
         self.forget_replaced_files();
         self.check_engine()?;
+        self.check_last_copies(copies)?;
         self.check_cannot_vote()?;
         if self.config.has(Setting::LazyReads) {
             return Ok(());
@@ -165,7 +161,7 @@ impl<L: Layout> World<L> {
 
     /// Whether opens and votes must succeed on a full disk (P17).
     pub(super) fn has_reserve(&self) -> bool {
-        self.dirs.len() == 1 && !self.is_damaged() && !self.has_failed
+        self.dirs.len() == 1 && !self.is_damaged() && !self.has_failed && !self.ledger.store.lacks_reserve
     }
 
     /// Checks that a read-only open of the disk from before an open sees what that open returned (P27).

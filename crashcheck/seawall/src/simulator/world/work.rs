@@ -21,6 +21,10 @@ impl<L: Layout> World<L> {
                 note!(self, "the group is still recovering");
                 return Ok(());
             }
+            // Entries that are sent again keep their size, whatever the step asks for.
+            if !batch[0].what.is_written() && !self.engine().fits(&write_batch(&batch)) {
+                return Ok(());
+            }
             match batch[0].what {
                 What::Create(_) if self.ledger.store.is_replacement => {
                     let batch = acts(group, [What::Create(None), What::Vote(Vote::new(0, 0, []))]);
