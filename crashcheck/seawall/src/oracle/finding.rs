@@ -78,8 +78,8 @@ pub enum Fact {
     Damaged,
     /// A file or a mirror member was put back from an earlier copy.
     PutBack,
-    /// The failure is in a checkpoint.
-    Checkpoint,
+    /// The failure is in a checkpoint or a restore.
+    Backup,
     /// The failure is in a restore.
     Restore,
     /// The failure is in a salvage.
@@ -94,6 +94,10 @@ pub enum Fact {
     SameTerm,
     /// A segment has lost its header, but has an intact footer.
     FooterWithoutHeader,
+    /// The engine reported an I/O error, and not corruption.
+    IoError,
+    /// A recovery or a rewrite had moved the entry, so the members of a mirror held it in different files.
+    Moved,
     /// A mirror member has no intact role record.
     NoRoleRecord,
     /// A file of the store has an unreadable sector.

@@ -3,12 +3,16 @@
 //! The versions form a tree. A crash that drops unacknowledged batches, a rollback and a restore each start a branch, and
 //! the versions that do not lead to the current one are abandoned.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use seawall::vfs::mem::Content;
 use seawall::{Entry, GroupId, Index, Position, Side};
+use seawall_format::segment::parse_name;
+use seawall_format::types::SegmentId;
 use seawall_testkit::model::{Act, Group, Refusal, State};
+
+use super::segment::Remains;
 
 /// A version's place in its [`Ledger`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,13 +37,6 @@ pub enum Damage {
     More,
 }
 
-impl Damage {
-    /// Adds a fault.
-    pub fn add(&mut self, fault: Self) {
-        *self = if *self == Self::None { fault } else { Self::More };
-    }
-}
-
 /// What is known about one store. A copy of its directories gets a copy of this.
 #[derive(Clone, Debug, Default)]
 pub struct StoreRecord {
@@ -59,6 +56,8 @@ pub struct StoreRecord {
     pub peers: BTreeMap<GroupId, Group>,
     /// The media faults so far.
     pub damage: Damage,
+    /// The segments that faults have hit, other than rewritten ones.
+    pub harmed: BTreeSet<SegmentId>,
     /// The names and contents of the files that were put back and may still be there.
     pub outdated: Vec<(String, Content)>,
     /// Whether a file or a mirror member was ever put back.
@@ -77,6 +76,16 @@ pub struct StoreRecord {
     pub diverged: [bool; 2],
     /// For each mirror member that has been complete, the newest version that it certainly holds.
     pub held: [Option<VersionId>; 2],
+}
+
+impl StoreRecord {
+    /// Records a media fault in a file that had these contents.
+    pub fn add_fault(&mut self, name: &str, content: &Content, damage: Damage) {
+        self.damage = if self.damage == Damage::None { damage } else { Damage::More };
+        let header = |id| Remains::of(&content.to_bytes(), id, self.id, self.unit).header;
+        self.harmed
+            .extend(parse_name(name).and_then(header).filter(|it| !it.is_merged()).map(|it| it.segment));
+    }
 }
 
 /// The history of a node's store.

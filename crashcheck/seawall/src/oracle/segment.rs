@@ -26,6 +26,7 @@ pub(super) struct Record {
 /// What is intact in a segment file.
 #[derive(Debug, Default)]
 pub(super) struct Remains {
+    pub id: SegmentId,
     pub header: Option<Header>,
     /// The position before the first record, if a copy of the state header is intact.
     pub start: Option<Position>,
@@ -54,7 +55,7 @@ impl Remains {
             let place = Place { store, segment, epoch: frame::claimed_epoch(&bytes[*at..])?, unit };
             mend::believed(bytes, *at, &place).map(|_| place)
         };
-        let mut remains = Self { header, ..Self::default() };
+        let mut remains = Self { id: segment, header, ..Self::default() };
         let place = header.map(|header| header.place()).or_else(|| offsets.iter().find_map(place_of_frame));
         let Some(place) = place else { return remains };
         for frame in offsets.iter().filter_map(|at| mend::believed(bytes, *at, &place)) {

@@ -19,6 +19,7 @@ pub fn life(seed: u64) -> Life {
     let focus = (random.below(2) == 0).then(|| focus(&mut random, &config));
     let mut generator = Generator::new(random, &config, weight);
     focus.inspect(|kinds| generator.favour(kinds));
+    generator.has_sequels = generator.random.below(3) > 0;
     Life { config, steps: generator.steps(length) }
 }
 
@@ -29,13 +30,30 @@ fn focus(random: &mut Random, config: &Config) -> &'static [Kind] {
         &[Append, Append, Elect, Corrupt, Outage, FixDisks, Resync, Start],
         &[Append, Append, Append, Corrupt, GoOnWith, Resync, Resync, Close],
     ];
-    const ANY: [&[Kind]; 3] = [
+    const ANY: [&[Kind]; 4] = [
+        &[Elect, Elect, Batch, Corrupt, Corrupt, Start, SaveCopy, PutBackFile, CatchUp],
         &[Append, Commit, Start, Corrupt, Checkpoint, Restore, CatchUp],
         &[Elect, Elect, Elect, Commit, Seal, Seal, Corrupt, Salvage, CatchUp],
         &[Append, Append, Start, Corrupt, SaveCopy, PutBackFile, PutBackDirectory],
     ];
     let is_of_mirror = config.mirror().is_some() && random.below(4) > 0;
     random.pick::<&[Kind]>(if is_of_mirror { &MIRROR } else { &ANY })
+}
+
+/// What tends to follow a step in practice, and may be nothing.
+fn sequels(kind: Kind, is_mirrored: bool) -> &'static [&'static [Kind]] {
+    use Kind::*;
+    match kind {
+        // Faults come in bursts, and with crashes.
+        Corrupt => &[&[], &[], &[Corrupt], &[Start]],
+        Outage | FillDisk => &[&[], &[Append, FixDisks], &[Append, FixDisks, Corrupt, Start]],
+        // A mirror is in sync for most of the time.
+        Start | Kill | PowerLoss | Salvage | Restore if is_mirrored => &[&[], &[Resync], &[Resync]],
+        Close => &[&[], &[Append, Append]],
+        GoOnWith => &[&[NewDisk], &[Append, Append, Corrupt]],
+        Salvage | Restore => &[&[], &[CatchUp, CatchUp]],
+        _ => &[&[]],
+    }
 }
 
 /// How often a kind of step occurs, relative to the others.
@@ -57,6 +75,9 @@ pub fn weight(kind: Kind) -> usize {
 /// Draws the steps of one life.
 pub struct Generator {
     random: Random,
+    is_mirrored: bool,
+    /// Whether a step is often followed by one of its [`sequels`].
+    has_sequels: bool,
     /// Each of these lists repeats an item according to its weight in this life.
     kinds: Vec<Kind>,
     jobs: Vec<Job>,
@@ -97,7 +118,7 @@ impl Generator {
             (|_| Harm::Unreadable, 1),
             (|_| Harm::LostWrite, 1),
             (|_| Harm::MisdirectedWrite, 1),
-            (|_| Harm::Truncate, 1),
+            (|_| Harm::Truncate, 2),
             (|_| Harm::Delete, 3),
         ];
         Self {
@@ -107,6 +128,8 @@ impl Generator {
             files: swarm(&mut random, &files),
             harms: swarm(&mut random, &harms),
             random,
+            is_mirrored: mirror > 0,
+            has_sequels: false,
         }
     }
 
@@ -119,9 +142,12 @@ impl Generator {
     /// Draws the creation of a few groups, and then this many steps.
     pub fn steps(&mut self, length: usize) -> Vec<Step> {
         let mut steps = vec![Step::CreateGroup; 1 + self.random.index(3)];
-        for _ in 0..length {
+        let end = steps.len() + length;
+        while steps.len() < end {
             let kind = *self.random.pick(&self.kinds);
-            steps.push(self.step(kind));
+            let sequel =
+                if self.has_sequels { *self.random.pick(sequels(kind, self.is_mirrored)) } else { &[] };
+            steps.extend([kind].iter().chain(sequel).map(|kind| self.step(*kind)));
         }
         steps
     }
@@ -172,7 +198,7 @@ impl Generator {
             Kind::PutBackFile => Step::PutBackFile {
                 copy: self.small(2),
                 member: self.any(),
-                file: self.file(),
+                file: if self.flag() { self.file() } else { self.any() },
                 nth: self.small(3),
             },
             Kind::PutBackDirectory => {

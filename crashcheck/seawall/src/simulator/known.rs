@@ -57,16 +57,22 @@ pub const KNOWN: &[Known] = &[
         facts: &[Damaged, HardLink],
     },
     Known {
-        name: "checkpoint",
-        text: "damage that an open survives fails a checkpoint",
+        name: "backup-io",
+        text: "a missing audit log or an unreadable snapshot file fails a checkpoint or a restore",
         checks: &[NeedlessRefusal],
-        facts: &[Damaged, Checkpoint],
+        facts: &[Damaged, Backup, IoError],
     },
     Known {
         name: "restore",
         text: "damage that a closed store survives fails the restore of a checkpoint",
         checks: &[NeedlessRefusal],
-        facts: &[Damaged, Restore],
+        facts: &[Damaged, Backup, Restore],
+    },
+    Known {
+        name: "checkpoint",
+        text: "damage that an open survives fails a checkpoint",
+        checks: &[NeedlessRefusal],
+        facts: &[Damaged, Backup],
     },
     Known {
         name: "mirror-refusal",
@@ -85,6 +91,12 @@ pub const KNOWN: &[Known] = &[
         text: "a resync succeeds without restoring a lost role record",
         checks: &[NotRepaired],
         facts: &[Damaged, NoRoleRecord],
+    },
+    Known {
+        name: "moved-entry",
+        text: "a resync overwrites the only intact copy of an entry that the other member has in another file",
+        checks: &[LastCopyDestroyed],
+        facts: &[Mirror, Moved],
     },
     Known {
         name: "early-cut",

@@ -1,6 +1,6 @@
 //! Checks that the engine gives up only what has no intact copy, and never destroys the last one.
 
-use seawall::{Error, Lost, SnapshotOwner};
+use seawall::{Error, Lost, SnapshotFault, SnapshotOwner};
 
 use crate::oracle::census::Census;
 use crate::oracle::excuse::Excuse;
@@ -32,6 +32,13 @@ pub fn refusal(ledger: &Ledger, census: &Census, error: &Error) -> Result<Excuse
         check
             .found(format!("refused, although all that is needed has an intact copy: {error}"))
             .with_if(is_by_guard, Fact::Guard)
+            .with_if(
+                matches!(
+                    error,
+                    Error::Io { .. } | Error::Snapshot { fault: SnapshotFault::Unreadable { .. } }
+                ),
+                Fact::IoError,
+            )
             .with_if(matches!(error, Error::Unusual { .. }), Fact::HardLink)
             .with_if(census.has_footer_without_header(), Fact::FooterWithoutHeader)
     })
@@ -73,7 +80,9 @@ pub fn last_copies(ledger: &Ledger, before: &Census, after: &Census) -> Result<(
             let is_gone = |stored| after.entry(id, entry).is_none() && !after.holds_anywhere(stored);
             if before.entry(id, entry).is_some_and(is_gone) {
                 let what = format!("entry {} of group {id}", entry.id);
-                return Err(destroyed(what).with_if(index > live.last.index, Fact::CatchUp));
+                return Err(destroyed(what)
+                    .with_if(index > live.last.index, Fact::CatchUp)
+                    .with_if(before.was_moved(&ledger.store, id, entry), Fact::Moved));
             }
         }
         let snapshot = live.snapshot.as_ref().filter(|snapshot| snapshot.owner == SnapshotOwner::Owned);

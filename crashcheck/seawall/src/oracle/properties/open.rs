@@ -111,6 +111,10 @@ fn excuse_for(
     if is_damaged && has_all_that_is_left && !is_abandoned {
         return Ok(Some(Excuse::AboveWatermark));
     }
+    // Putting back the newest files of another past can amount to putting back all of it. Reads detect a mixture.
+    if store.is_mixed && has_all_that_is_left {
+        return Ok(Some(Excuse::UnguardedRollback));
+    }
     let check = if is_abandoned { Check::AbandonedPast } else { Check::SilentLoss };
     Err(check.found(format!(
         "{}; frames are intact up to position {} and a watermark proves {}, but the open reports {report}",

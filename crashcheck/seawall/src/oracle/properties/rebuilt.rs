@@ -7,11 +7,15 @@ use super::contents::wrong_entry;
 use crate::oracle::census::Census;
 use crate::oracle::excuse::Excuse;
 use crate::oracle::finding::{Check, Finding};
-use crate::oracle::ledger::{Damage, Ledger};
+use crate::oracle::ledger::{Damage, Ledger, StoreRecord};
 
 /// Fills the outline of a group that has to catch up with the committed entries and the snapshot that it must hold.
 pub(super) fn committed_part(ledger: &Ledger, id: GroupId, outline: &Group) -> Result<Group, Finding> {
-    let wrong = |what: String| Check::WrongState.found(format!("group {id} would catch up after {what}"));
+    let has_it =
+        |version| ledger.state(version).groups.get(&id).is_some_and(|it| it.commit >= outline.last.index);
+    let is_abandoned = ledger.all().any(has_it) && !ledger.past().any(has_it);
+    let check = if is_abandoned { Check::AbandonedPast } else { Check::WrongState };
+    let wrong = |what: String| check.found(format!("group {id} would catch up after {what}"));
     Check::SecondVote
         .ensure(outline.vote.is_none(), || format!("group {id} keeps a vote that may be stale"))?;
     let mut group = outline.clone();
@@ -53,6 +57,26 @@ pub fn restored(source: &Ledger, census: &Census, outline: &State) -> Result<Sta
 
 /// Checks the whole contents of a salvaged store against the report, and against the ledger and census of its source.
 pub fn salvaged(
+    source: &Ledger,
+    census: &Census,
+    report: &SalvageReport,
+    seen: &State,
+    is_replacement: bool,
+) -> Result<Option<Excuse>, Finding> {
+    salvaged_from(source, census, report, seen, is_replacement).or_else(|finding| {
+        // Putting back the newest files of another past can amount to putting back all of it.
+        let mut abandoned = source.all().filter(|version| source.past().all(|past| past != *version));
+        let explains = |acked| {
+            let other = source.of_copy(StoreRecord { acked, pending: Vec::new(), ..source.store.clone() });
+            salvaged_from(&other, census, report, seen, is_replacement).is_ok()
+        };
+        let is_explained =
+            source.store.is_mixed && finding.check != Check::TruncatedEntry && abandoned.any(explains);
+        if is_explained { Ok(Some(Excuse::UnguardedRollback)) } else { Err(finding) }
+    })
+}
+
+fn salvaged_from(
     source: &Ledger,
     census: &Census,
     report: &SalvageReport,

@@ -25,13 +25,13 @@ impl<L: Layout> World<L> {
         })?;
         if let Err(e) = taken {
             let census = self.census();
-            return Err(self.excuse_command(&self.ledger.clone(), &census, &e, Fact::Checkpoint));
+            return Err(self.excuse_command(&self.ledger.clone(), &census, &e, &[Fact::Backup]));
         }
         note!(self, "the checkpoint is in {dir}");
         let store = StoreRecord { diverged: [false; 2], ..self.ledger.store.clone() };
         let copy = self.inspect(&dir);
         copy.and_then(|copy| holds(self.ledger.of_copy(store.clone()), &copy))
-            .map_err(|it| it.with(Fact::Checkpoint))?;
+            .map_err(|it| it.with(Fact::Backup))?;
         self.discard_checkpoint();
         self.checkpoint = Some(Checkpoint { dir, store });
         self.coverage.remedy(if linked { "LinkedCheckpoint" } else { "Checkpoint" });
@@ -54,8 +54,9 @@ impl<L: Layout> World<L> {
         note!(self, "the operator restores {from} into {dir}");
         let written =
             self.write_directory(&dir, |to| Backup::of_vfs(volume)?.write_in(to, purpose, &|_, _| ()))?;
-        written.map_err(|e| self.excuse_command(&source, &census, &e, Fact::Restore))?;
-        let in_backup = |finding: Finding| finding.with(Fact::Restore).with_store(&source.store);
+        written.map_err(|e| self.excuse_command(&source, &census, &e, &[Fact::Backup, Fact::Restore]))?;
+        let in_backup =
+            |finding: Finding| finding.with(Fact::Backup).with(Fact::Restore).with_store(&source.store);
         let store = self.inspect(&dir).map_err(in_backup)?;
         let state = if keep_votes {
             self.delete_guard();

@@ -5,7 +5,7 @@ use crate::oracle::{Check, Finding, properties};
 use crate::simulator::step::Step;
 
 /// One remedy can uncover the need for another, as a restart does for a missing file.
-const ROUNDS: usize = 4;
+const ROUNDS: usize = 6;
 
 impl<L: Layout> World<L> {
     pub(super) fn recover(&mut self) -> Result<(), Finding> {
@@ -30,6 +30,7 @@ impl<L: Layout> World<L> {
         self.running(Self::repair)?;
         if completed(self.running(Self::resync))?.is_none() {
             self.new_disk()?;
+            return Err(Stop::Interrupted);
         }
         while !self.recovering().is_empty() {
             self.running(|world| world.catch_up(0))?;

@@ -95,7 +95,7 @@ impl<L: Layout> World<L> {
         let outdated =
             self.machine.read(&victim.dir).files.remove_entry(&victim.name).filter(|_| is_outdated);
         let add_to = |store: &mut StoreRecord| {
-            store.damage.add(damage);
+            store.add_fault(&victim.name, &victim.content, damage);
             store.outdated.extend(outdated.clone());
         };
         self.ledger.is_guard_damaged |= place == Place::Guard;

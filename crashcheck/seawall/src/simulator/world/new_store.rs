@@ -116,7 +116,7 @@ impl<L: Layout> World<L> {
         source: &Ledger,
         census: &Census,
         error: &Error,
-        kind: Fact,
+        facts: &[Fact],
     ) -> Stop {
         note!(self, "the command fails: {error}");
         match if self.calls_fail() {
@@ -125,7 +125,9 @@ impl<L: Layout> World<L> {
             properties::refusal(source, census, error)
         } {
             Ok(excuse) => self.excuse(excuse),
-            Err(finding) => return finding.with(kind).with_store(&source.store).into(),
+            Err(finding) => {
+                return facts.iter().copied().fold(finding, Finding::with).with_store(&source.store).into();
+            }
         }
         Stop::Interrupted
     }
@@ -143,7 +145,7 @@ impl<L: Layout> World<L> {
         })?;
         let is_unchanged = self.machine.footprint(&from) == before;
         Check::UnsafeCommand.ensure(is_unchanged, || "a salvage has changed its source".into())?;
-        let report = salvaged.map_err(|e| self.excuse_command(&source, &census, &e, Fact::Salvage))?;
+        let report = salvaged.map_err(|e| self.excuse_command(&source, &census, &e, &[Fact::Salvage]))?;
         for group in &report.groups {
             note!(self, "group {} keeps {:?} and loses {:?}", group.group, group.kept, group.lost);
         }
