@@ -202,7 +202,8 @@ impl Census {
         self.counted().find_map(|member| {
             let stored = member.home_of(group, entry)?.record_of(group, entry)?.1.payload.as_deref()?;
             // Another past may have an entry with the same id. Only a compressed entry starts with other bytes.
-            let is_compressed = stored.len() < entry.data.len() && stored.first() != entry.data.first();
+            let is_compressed =
+                (1..entry.data.len()).contains(&stored.len()) && stored.first() != entry.data.first();
             (is_compressed || *stored == *entry.data).then_some(stored)
         })
     }

@@ -92,6 +92,8 @@ pub enum Fact {
     HardLink,
     /// The wrong entry has the term of the right one.
     SameTerm,
+    /// An earlier release wrote the entry.
+    OldFormat,
     /// A segment has lost its header, but has an intact footer.
     FooterWithoutHeader,
     /// The engine reported an I/O error, and not corruption.

@@ -156,6 +156,12 @@ impl Ledger {
         (0..self.versions.len()).rev().map(VersionId)
     }
 
+    /// The version with which the node's first store began.
+    #[must_use]
+    pub fn first(&self) -> VersionId {
+        VersionId(1.min(self.versions.len() - 1))
+    }
+
     /// Whether a version was acknowledged in any past.
     #[must_use]
     pub fn was_acked(&self, id: VersionId) -> bool {

@@ -82,8 +82,8 @@ pub const KNOWN: &[Known] = &[
     },
     Known {
         name: "segment-header",
-        text: "a segment without its first sectors fails the open, although its footer is intact",
-        checks: &[NeedlessRefusal],
+        text: "the intact footer of a segment without a header is ignored",
+        checks: &[NeedlessRefusal, SilentLoss],
         facts: &[Damaged, FooterWithoutHeader],
     },
     Known {
@@ -97,6 +97,30 @@ pub const KNOWN: &[Known] = &[
         text: "a resync overwrites the only intact copy of an entry that the other member has in another file",
         checks: &[LastCopyDestroyed],
         facts: &[Mirror, Moved],
+    },
+    Known {
+        name: "mirror-bad-sector",
+        text: "an unreadable sector fails a resync, which may have overwritten the intact copy",
+        checks: &[LastCopyDestroyed, NeedlessLoss, NotRepaired],
+        facts: &[Mirror, BadSector],
+    },
+    Known {
+        name: "guard",
+        text: "the guard file refuses the current store, after damage to its last batch or an open on a full disk",
+        checks: &[NeedlessRefusal],
+        facts: &[Guard],
+    },
+    Known {
+        name: "old-format",
+        text: "in segments of the first two releases, truncated entries return when their replacements are lost",
+        checks: &[TruncatedEntry],
+        facts: &[Damaged, OldFormat],
+    },
+    Known {
+        name: "salvage-duplicate",
+        text: "a salvage gives up a corrupt entry whose frame has an intact duplicate",
+        checks: &[NeedlessLoss],
+        facts: &[Damaged, Salvage],
     },
     Known {
         name: "early-cut",

@@ -18,7 +18,7 @@ const HANG: Duration = Duration::from_secs(600);
 /// The result of a life.
 #[derive(Clone, Debug, Default)]
 pub struct Lived {
-    /// The first check that failed, which ended it.
+    /// The failure that ended it, or else the last known failure that it survived.
     pub finding: Option<Finding>,
     /// What it reached.
     pub coverage: Coverage,
@@ -55,7 +55,7 @@ fn live<L: Layout>(life: &Life, is_narrated: bool) -> Lived {
         Some(Check::Panic.found(panic))
     });
     Lived {
-        finding: finding.map(|finding| world.with_circumstances(finding)),
+        finding: finding.map(|finding| world.with_circumstances(finding)).or(world.survived),
         digest: world.machine.digest(),
         coverage: world.coverage,
         story: world.story.unwrap_or_default(),

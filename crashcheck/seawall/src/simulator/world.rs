@@ -14,6 +14,7 @@ use super::application::Application;
 use super::config::Config;
 use super::coverage::Coverage;
 use super::hook::{Trap, lose_power};
+use super::known::class_of;
 use super::machine::Machine;
 use super::step::{Effect, Job, Step};
 use crate::oracle::{Census, Check, Damage, Excuse, Fact, Finding, Ledger, SegmentCache, properties};
@@ -93,6 +94,8 @@ pub(super) struct World<L: Layout> {
     first_tokens: BTreeSet<GroupId>,
     /// The last error that was excused.
     last_error: String,
+    /// The last known failure after which the life went on.
+    pub survived: Option<Finding>,
     pub coverage: Coverage,
     pub story: Option<Vec<String>>,
 }
@@ -120,6 +123,7 @@ impl<L: Layout> World<L> {
 
             first_tokens: BTreeSet::new(),
             last_error: String::new(),
+            survived: None,
             coverage: Coverage { features: settings.map(|name| (name, 1)).collect(), ..Coverage::default() },
             story: is_narrated.then(Vec::new),
         }
@@ -299,7 +303,8 @@ impl<L: Layout> World<L> {
             excuses: branch.coverage.excuses,
             ..Coverage::default()
         });
-        if result.is_err() {
+        if result.is_err() || branch.survived.is_some() {
+            self.survived = branch.survived.or(self.survived.take());
             note!(self, "{}", what());
             self.story.iter_mut().zip(branch.story).for_each(|(story, rest)| story.extend(rest));
         }
@@ -387,7 +392,16 @@ impl<L: Layout> World<L> {
     fn check_last_copies(&mut self, before: Option<Census>) -> Result<(), Finding> {
         let Some(before) = before else { return Ok(()) };
         let after = self.census();
-        properties::last_copies(&self.ledger, &before, &after)
+        properties::last_copies(&self.ledger, &before, &after).or_else(|finding| self.survive(finding))
+    }
+
+    /// Goes on after a known failure that leaves the ledger right, so that it does not hide what would follow it.
+    fn survive(&mut self, finding: Finding) -> Result<(), Finding> {
+        let finding = self.with_circumstances(finding);
+        let Some(known) = class_of(&finding) else { return Err(finding) };
+        note!(self, "(known failure: {})", known.name);
+        self.survived = Some(finding);
+        Ok(())
     }
 
     /// Adds the facts that hold for the whole life.

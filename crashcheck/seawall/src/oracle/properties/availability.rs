@@ -28,7 +28,12 @@ pub fn refusal(ledger: &Ledger, census: &Census, error: &Error) -> Result<Excuse
         Damage::More => obstacle,
     };
     excuse.ok_or_else(|| {
-        let check = if store.damage == Damage::None { Check::FalseAlarm } else { Check::NeedlessRefusal };
+        let is_guard_behind = is_by_guard && ledger.guarded.is_none();
+        let check = if store.damage == Damage::None && !is_guard_behind {
+            Check::FalseAlarm
+        } else {
+            Check::NeedlessRefusal
+        };
         check
             .found(format!("refused, although all that is needed has an intact copy: {error}"))
             .with_if(is_by_guard, Fact::Guard)

@@ -115,7 +115,9 @@ pub(super) fn wrong_entry(ledger: &Ledger, group: GroupId, index: Index, seen: O
     let entry_in = |version: VersionId| ledger.state(version).groups.get(&group)?.entries.get(&index);
     let has_it = |version| entry_in(version) == Some(seen);
     let right = ledger.past().find_map(entry_in);
-    let (check, origin) = if ledger.past().any(has_it) {
+    // The ledger does not know what a released build truncated before the life began.
+    let is_inherited = entry_in(ledger.first()).is_some_and(|first| seen.id.term < first.id.term);
+    let (check, origin) = if is_inherited || ledger.past().any(has_it) {
         (Check::TruncatedEntry, "had been truncated")
     } else if ledger.all().any(has_it) {
         (Check::AbandonedPast, "belongs to an abandoned past")
@@ -123,5 +125,8 @@ pub(super) fn wrong_entry(ledger: &Ledger, group: GroupId, index: Index, seen: O
         (Check::WrongBytes, "was never written")
     };
     let is_same_term = right.is_some_and(|right| right.id == seen.id);
-    check.found(format!("entry {} of group {group} {origin}", seen.id)).with_if(is_same_term, Fact::SameTerm)
+    check
+        .found(format!("entry {} of group {group} {origin}", seen.id))
+        .with_if(is_same_term, Fact::SameTerm)
+        .with_if(is_inherited, Fact::OldFormat)
 }

@@ -121,7 +121,7 @@ fn excuse_for(
         changes(ledger, open),
         census.intact_end(),
         census.watermark()
-    )))
+    )).with_if(census.has_footer_without_header(), Fact::FooterWithoutHeader))
 }
 
 /// Checks that a store that can vote is not older than its guard file.

@@ -126,7 +126,8 @@ impl<L: Layout> World<L> {
         } {
             Ok(excuse) => self.excuse(excuse),
             Err(finding) => {
-                return facts.iter().copied().fold(finding, Finding::with).with_store(&source.store).into();
+                let finding = facts.iter().copied().fold(finding, Finding::with).with_store(&source.store);
+                return self.survive(finding).map_or_else(Stop::Failed, |()| Stop::Interrupted);
             }
         }
         Stop::Interrupted
@@ -146,6 +147,11 @@ impl<L: Layout> World<L> {
         let is_unchanged = self.machine.footprint(&from) == before;
         Check::UnsafeCommand.ensure(is_unchanged, || "a salvage has changed its source".into())?;
         let report = salvaged.map_err(|e| self.excuse_command(&source, &census, &e, &[Fact::Salvage]))?;
+        if report.source.store != origin.id && origin.is_mixed {
+            note!(self, "the report shows that only files of another store were left");
+            self.excuse(Excuse::OutdatedFile);
+            return Err(Stop::Interrupted);
+        }
         for group in &report.groups {
             note!(self, "group {} keeps {:?} and loses {:?}", group.group, group.kept, group.lost);
         }

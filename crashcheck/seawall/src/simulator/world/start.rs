@@ -127,7 +127,7 @@ impl<L: Layout> World<L> {
         self.coverage.outcome("refused");
         match self.excuse_refusal(before, census, error) {
             Ok(excuse) => self.excuse(excuse),
-            Err(finding) => return finding.into(),
+            Err(finding) => return self.survive(finding).map_or_else(Stop::Failed, |()| Stop::Interrupted),
         }
         Stop::Interrupted
     }
