@@ -84,7 +84,8 @@ struct Member {
     directory: Directory,
     segments: BTreeMap<SegmentId, Arc<Remains>>,
     high_water: Option<HighWater>,
-    has_identity: bool,
+    /// The bits that a writer must know, if a copy of the identity is intact.
+    identity: Option<u32>,
     role: Option<Role>,
     /// Whether the engine may rely on it. A member in a resync or from another past holds copies that nothing vouches for.
     counts: bool,
@@ -99,14 +100,19 @@ impl Member {
             .iter()
             .filter_map(|slot| HighWater::decode(slot, &store.id))
             .max();
-        let has_identity = directory.slots::<{ identity::SECOND_COPY }>(identity::NAME).iter().any(|slot| {
-            matches!(identity::decode(slot), identity::Copy::Good { shape, .. } if shape.identity.store == store.id)
+        let identity = directory.slots::<{ identity::SECOND_COPY }>(identity::NAME).iter().find_map(|slot| {
+            match identity::decode(slot) {
+                identity::Copy::Good { shape, read_only, .. } if shape.identity.store == store.id => {
+                    Some(read_only)
+                }
+                _ => None,
+            }
         });
         let badges = directory.slots(mirror::NAME).map(|slot| Badge::decode(&slot));
         let badge = badges.into_iter().flatten().max_by_key(|badge| badge.generation);
         let role = badge.filter(|badge| badge.store == store.id).map(|badge| badge.role);
         let counts = !is_diverged && role != Some(Role::Copy);
-        Self { directory, segments, high_water, has_identity, role, counts }
+        Self { directory, segments, high_water, identity, role, counts }
     }
 
     /// The highest segment that exists, or that something refers to.
@@ -254,7 +260,19 @@ impl Census {
     /// Whether a copy of the identity is intact.
     #[must_use]
     pub fn has_identity(&self) -> bool {
-        self.counted().any(|member| member.has_identity)
+        self.counted().any(|member| member.identity.is_some())
+    }
+
+    /// Whether the identity marks the store as a replacement.
+    #[must_use]
+    pub fn is_replacement(&self) -> bool {
+        self.counted().filter_map(|member| member.identity).any(|bits| bits & identity::REPLACEMENT != 0)
+    }
+
+    /// Whether acknowledged frames are destroyed together with every watermark that covered them.
+    #[must_use]
+    pub fn is_tail_gone(&self, store: &StoreRecord) -> bool {
+        self.intact_end().max(self.watermark()) < store.position
     }
 
     /// Whether any file has an unreadable sector.

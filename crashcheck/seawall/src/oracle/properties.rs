@@ -6,6 +6,6 @@ mod open;
 mod rebuilt;
 
 pub use availability::{last_copies, loss, refusal};
-pub use contents::{contents, outline, unchanged};
+pub use contents::{contents, earlier_version, outline, unchanged};
 pub use open::{Opened, opened};
 pub use rebuilt::{restored, salvaged};

@@ -44,8 +44,8 @@ fn focus(random: &mut Random, config: &Config) -> &'static [Kind] {
 fn sequels(kind: Kind, is_mirrored: bool) -> &'static [&'static [Kind]] {
     use Kind::*;
     match kind {
-        // Faults come in bursts, and with crashes.
-        Corrupt => &[&[], &[], &[Corrupt], &[Start]],
+        // Faults come in bursts and with crashes, and an alarm makes people reach for a backup.
+        Corrupt => &[&[], &[], &[Corrupt], &[Start], &[Start, PutBackFile]],
         Outage | FillDisk => &[&[], &[Append, FixDisks], &[Append, FixDisks, Corrupt, Start]],
         // A mirror is in sync for most of the time.
         Start | Kill | PowerLoss | Salvage | Restore if is_mirrored => &[&[], &[Resync], &[Resync]],
@@ -142,6 +142,7 @@ impl Generator {
     /// Draws the creation of a few groups, and then this many steps.
     pub fn steps(&mut self, length: usize) -> Vec<Step> {
         let mut steps = vec![Step::CreateGroup; 1 + self.random.index(3)];
+        steps.extend(self.has_sequels.then_some(Step::SaveCopy));
         let end = steps.len() + length;
         while steps.len() < end {
             let kind = *self.random.pick(&self.kinds);

@@ -319,7 +319,8 @@ impl<L: Layout> World<L> {
 
     /// Decides whether a fault explains the error of a running engine. The application exits if that is poisoned.
     fn excuse_error(&mut self, what: &str, error: &Error) -> Stop {
-        let is_rejected = seawall_testkit::operations::refusal(error).is_some();
+        let is_rejected = seawall_testkit::operations::refusal(error).is_some()
+            || matches!(error, Error::Recovering { .. });
         let is_alarm = matches!(error, Error::Damaged { .. } | Error::Blocked { .. } | Error::Corrupt { .. });
         let excuse = match error {
             _ if is_rejected => None,

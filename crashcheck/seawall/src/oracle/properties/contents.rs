@@ -51,6 +51,12 @@ pub(super) fn outline_of(state: &State) -> State {
     State { groups: state.groups.iter().map(|(id, group)| (*id, of_group(group))).collect() }
 }
 
+/// Returns the newest version on the way to the live state that has a store's outline.
+pub fn earlier_version(ledger: &Ledger, view: &impl View) -> Option<VersionId> {
+    let seen = outline(view).ok()?;
+    ledger.past().find(|version| outline_of(ledger.state(*version)).admits(&seen))
+}
+
 /// Checks that a store has the outline of the acknowledged state.
 pub fn unchanged(ledger: &mut Ledger, view: &impl View) -> Result<(), Finding> {
     let (wanted, seen) = (outline_of(ledger.acked()), outline(view)?);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use seawall::{GroupId, RecoveryReport, Side};
+use seawall::{GroupId, RecoveryReport, Side, Vote};
 use seawall_testkit::model::State;
 
 use super::contents::outline_of;
@@ -21,6 +21,8 @@ pub struct Opened<'a> {
     pub outline: State,
     /// The groups that the engine calls recovering.
     pub recovering: BTreeSet<GroupId>,
+    /// Whether the store is damaged, and its identity file now marks it as a replacement.
+    pub is_replacement: bool,
     /// The mirror member that the operator chose.
     pub chosen: Option<Side>,
     /// Whether a system call failed during the open.
@@ -33,7 +35,8 @@ pub fn opened(ledger: &mut Ledger, census: &Census, open: &Opened<'_>) -> Result
     let is_intact = ledger.store.damage == Damage::None && open.chosen.is_none() && !open.had_failure;
     Check::FalseAlarm.ensure(!(is_intact && report.is_alarm()), || format!("the open reports {report}"))?;
 
-    let cut = if ledger.store.may_catch_up { open.recovering.clone() } else { BTreeSet::new() };
+    let is_catch_up = ledger.store.may_catch_up && open.is_replacement;
+    let cut = if is_catch_up { open.recovering.clone() } else { BTreeSet::new() };
     let version = find_version(ledger, open, &cut)?;
     let mut excuses = Vec::from_iter(excuse_for(ledger, census, open, version)?);
     check_guard(ledger, open, version)?;
@@ -42,19 +45,18 @@ pub fn opened(ledger: &mut Ledger, census: &Census, open: &Opened<'_>) -> Result
     if let Some(out) = report.side_out.as_ref().filter(|_| ledger.allowed().next() != Some(version)) {
         ledger.store.diverged[out.side] = true;
     }
-    let version = if cut.is_empty() { version } else { begin_catch_up(ledger, open, version)? };
-    excuses.extend(census.obstacle(ledger).filter(|_| !cut.is_empty() && !report.lost.is_empty()));
+    let version = if is_catch_up { begin_catch_up(ledger, open, version)? } else { version };
+    excuses.extend(census.obstacle(ledger).filter(|_| is_catch_up && !report.lost.is_empty()));
     ledger.store.may_catch_up = false;
     ledger.continue_from(version, report.position);
     ledger.learn(&open.outline);
-    // A catch-up that an open begins also affects the groups that had never voted.
     let needless = open.recovering.iter().find(|id| !ledger.is_recovering(**id));
     if let Some(id) = needless.filter(|_| ledger.store.outdated.is_empty()) {
         return Err(Check::NeedlessLoss
             .found(format!("group {id} must catch up: {report}"))
             .with(Fact::CatchUp));
     }
-    ledger.store.is_replacement |= !open.recovering.is_empty();
+    ledger.store.is_replacement |= open.is_replacement;
     Ok(excuses)
 }
 
@@ -62,6 +64,10 @@ pub fn opened(ledger: &mut Ledger, census: &Census, open: &Opened<'_>) -> Result
 fn find_version(ledger: &Ledger, open: &Opened<'_>, cut: &BTreeSet<GroupId>) -> Result<VersionId, Finding> {
     let without_cut = |mut state: State| {
         state.groups.retain(|id, _| !cut.contains(id));
+        // A catch-up gives an empty vote to each group that has lost nothing and has never voted.
+        for group in state.groups.values_mut().filter(|_| ledger.store.may_catch_up) {
+            group.vote.get_or_insert(Vote::new(0, 0, []));
+        }
         state
     };
     let seen = without_cut(open.outline.clone());
@@ -94,6 +100,10 @@ fn excuse_for(
     let (store, report) = (&ledger.store, open.report);
     if ledger.allowed().any(|allowed| allowed == version) {
         return Ok(None);
+    }
+    // A replacement in which no group can vote promises nothing, not even which groups exist.
+    if store.may_catch_up && open.is_replacement && open.recovering.len() == open.outline.groups.len() {
+        return Ok(Some(Excuse::UnidentifiedRecords));
     }
     let is_damaged = store.damage > Damage::None;
     if let Some(side) = open.chosen {
@@ -140,6 +150,9 @@ fn check_guard(ledger: &Ledger, open: &Opened<'_>, version: VersionId) -> Result
 /// Adds the version in which the recovering groups hold only committed entries.
 fn begin_catch_up(ledger: &mut Ledger, open: &Opened<'_>, version: VersionId) -> Result<VersionId, Finding> {
     let mut state = State::clone(ledger.state(version));
+    for (id, group) in state.groups.iter_mut().filter(|(id, _)| !open.recovering.contains(id)) {
+        group.vote.clone_from(&open.outline.groups[id].vote);
+    }
     for id in &open.recovering {
         let kept =
             committed_part(ledger, *id, &open.outline.groups[id]).map_err(|it| it.with(Fact::CatchUp))?;

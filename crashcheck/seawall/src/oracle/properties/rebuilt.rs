@@ -83,7 +83,7 @@ fn salvaged_from(
     seen: &State,
     is_replacement: bool,
 ) -> Result<Option<Excuse>, Finding> {
-    let is_tail_gone = census.intact_end().max(census.watermark()) < source.store.position;
+    let is_tail_gone = census.is_tail_gone(&source.store);
     for reported in &report.groups {
         let id = reported.group;
         let group =

@@ -5,7 +5,7 @@ use seawall::backup::{Backup, Purpose};
 use seawall::internals::simulation;
 
 use super::{Flow, Layout, World};
-use crate::oracle::{Check, Damage, Fact, Finding, Ledger, State, StoreRecord, properties};
+use crate::oracle::{Check, Damage, Excuse, Fact, Finding, Ledger, State, StoreRecord, properties};
 use crate::simulator::machine::Volume;
 
 /// A checkpoint, and what the store had acknowledged when it was taken.
@@ -43,11 +43,11 @@ impl<L: Layout> World<L> {
     }
 
     pub(super) fn restore(&mut self, keep_votes: bool) -> Flow {
-        let Some((from, origin)) = self.checkpoint.as_ref().map(|it| (it.dir.clone(), it.store.clone()))
+        let Some((from, mut origin)) = self.checkpoint.as_ref().map(|it| (it.dir.clone(), it.store.clone()))
         else {
             return Ok(());
         };
-        let (source, census) = self.source(&from, origin.clone());
+        let (mut source, census) = self.source(&from, origin.clone());
         let volume = self.machine.volume(&from);
         let purpose = if keep_votes { Purpose::Original } else { Purpose::Replacement };
         let dir = self.machine.new_directory("store");
@@ -55,6 +55,12 @@ impl<L: Layout> World<L> {
         let written =
             self.write_directory(&dir, |to| Backup::of_vfs(volume)?.write_in(to, purpose, &|_, _| ()))?;
         written.map_err(|e| self.excuse_command(&source, &census, &e, &[Fact::Backup, Fact::Restore]))?;
+        if origin.damage > Damage::None && census.is_tail_gone(&origin) {
+            self.excuse(Excuse::AboveWatermark);
+            origin.acked =
+                properties::earlier_version(&source, &self.inspect(&from)?).unwrap_or(origin.acked);
+            source.store.acked = origin.acked;
+        }
         let in_backup =
             |finding: Finding| finding.with(Fact::Backup).with(Fact::Restore).with_store(&source.store);
         let store = self.inspect(&dir).map_err(in_backup)?;

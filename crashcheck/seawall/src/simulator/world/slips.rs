@@ -30,27 +30,32 @@ impl<L: Layout> World<L> {
         });
     }
 
-    fn saved_copy(&self, rank: u8) -> Option<SavedCopy> {
-        self.copies.iter().cycle().nth(rank.into()).cloned()
-    }
-
     pub(super) fn put_back_file(&mut self, copy: u8, side: Side, kind: FileKind, nth: u8) {
-        let Some(copy) = self.saved_copy(copy) else { return };
         let now = self.machine.read(self.dir(side)).files;
-        let files = copy.members[side].files.iter().rev();
-        let differing =
-            files.filter(|(name, content)| FileKind::of(name) == kind && now.get(*name) != Some(content));
-        let Some((name, content)) = differing.cycle().nth(nth.into()) else { return };
+        let differing_in = |copy: &SavedCopy| {
+            let files = copy.members[side].files.iter().rev();
+            let differing =
+                files.filter(|(name, content)| FileKind::of(name) == kind && now.get(*name) != Some(content));
+            differing
+                .cycle()
+                .nth(nth.into())
+                .map(|(name, content)| (copy.step, name.clone(), content.clone()))
+        };
+        let Some((step, name, content)) =
+            self.copies.iter().filter_map(differing_in).cycle().nth(copy.into())
+        else {
+            return;
+        };
         self.slip("PutBackFile");
-        note!(self, "{}/{name} is put back as it was at step {}", self.dir(side), copy.step);
-        self.machine.put_file(self.dir(side), name, Some(content));
+        note!(self, "{}/{name} is put back as it was at step {step}", self.dir(side));
+        self.machine.put_file(self.dir(side), &name, Some(&content));
         self.ledger.store.damage = Damage::More;
         self.ledger.store.is_mixed = true;
-        self.ledger.store.outdated.push((name.clone(), content.clone()));
+        self.ledger.store.outdated.push((name, content));
     }
 
     pub(super) fn put_back_directory(&mut self, copy: u8, member: Option<Side>) {
-        let Some(copy) = self.saved_copy(copy) else { return };
+        let Some(copy) = self.copies.iter().cycle().nth(copy.into()).cloned() else { return };
         // What was not a member of this mirror can only come back as a whole.
         let is_member = |side: &Side| {
             copy.store.id == self.ledger.store.id

@@ -47,7 +47,8 @@ impl<L: Layout> World<L> {
             |world| world.ledger.is_guard_damaged.then(|| world.delete_guard()).ok_or(Stop::Interrupted),
             |world| world.go_on_with(Side::First),
             |world| world.go_on_with(Side::Second),
-            |world| world.salvage(Place::First, false),
+            // A store that has been a replacement stays one, so the next is founded anew.
+            |world| world.salvage(Place::First, world.ledger.store.is_replacement),
             |world| Ok(world.create_store(true)?),
         ];
         for remedy in remedies {
@@ -97,6 +98,7 @@ impl<L: Layout> World<L> {
             report: &report,
             outline: properties::outline(&engine)?,
             recovering: groups.filter(|(_, group)| group.recovering).map(|(id, _)| id).collect(),
+            is_replacement: self.is_damaged() && self.census().is_replacement(),
             chosen,
             had_failure: self.has_failed,
         };
