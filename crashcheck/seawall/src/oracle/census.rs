@@ -215,28 +215,22 @@ impl Census {
     }
 
     /// Whether the members of a mirror keep an entry in different files. That is so if the file with its intact copy has not
-    /// been harmed on either member, or if the other's footer for that file omits it.
+    /// been harmed on the other member, or no longer counts there.
     #[must_use]
     pub fn was_moved(&self, store: &StoreRecord, group: GroupId, entry: &Entry) -> bool {
-        let homes = self.counted().filter_map(|member| member.home_of(group, entry));
-        let mut intact =
-            homes.filter(|home| home.record_of(group, entry).is_some_and(|(_, it)| it.payload.is_some()));
-        let Some(id) = intact.next().map(|home| home.id).filter(|_| self.members.len() == 2) else {
-            return false;
+        let Ok(members) = <&[Member; 2]>::try_from(&self.members[..]) else { return false };
+        let intact_on = |side: Side| {
+            let home = members[side].home_of(group, entry)?;
+            let (position, _) =
+                home.record_of(group, entry).filter(|(_, record)| record.payload.is_some())?;
+            Some((side.other(), home.id, position))
         };
-        let omits = |member: &Member| {
-            let end = member.end_of(id).unwrap_or(Position(u64::MAX));
-            let is_copied_on = self
-                .counted()
-                .filter_map(|it| it.segments.get(&id)?.record_of(group, entry))
-                .any(|(at, _)| at > end.0);
-            is_copied_on
-                || member
-                    .segments
-                    .get(&id)
-                    .is_some_and(|it| it.runs.is_some() && !it.lists(group, entry, end))
-        };
-        !store.harmed.contains(&id) || self.counted().any(omits)
+        let Some((other, id, position)) = Side::BOTH.into_iter().find_map(intact_on) else { return false };
+        let end = members[other].end_of(id).unwrap_or(Position(u64::MAX));
+        let sealed = members[other].segments.get(&id).filter(|segment| segment.runs.is_some());
+        !store.harmed[other].contains(&id)
+            || position > end.0
+            || sealed.is_some_and(|it| !it.lists(group, entry, end))
     }
 
     /// The contents of a snapshot's files, if each has an intact copy.

@@ -56,8 +56,8 @@ pub struct StoreRecord {
     pub peers: BTreeMap<GroupId, Group>,
     /// The media faults so far.
     pub damage: Damage,
-    /// The segments that faults have hit, other than rewritten ones.
-    pub harmed: BTreeSet<SegmentId>,
+    /// For each mirror member, the segments that faults have hit, other than rewritten ones.
+    pub harmed: [BTreeSet<SegmentId>; 2],
     /// The names and contents of the files that were put back and may still be there.
     pub outdated: Vec<(String, Content)>,
     /// Whether a file or a mirror member was ever put back.
@@ -80,10 +80,10 @@ pub struct StoreRecord {
 
 impl StoreRecord {
     /// Records a media fault in a file that had these contents.
-    pub fn add_fault(&mut self, name: &str, content: &Content, damage: Damage) {
+    pub fn add_fault(&mut self, side: Side, name: &str, content: &Content, damage: Damage) {
         self.damage = if self.damage == Damage::None { damage } else { Damage::More };
         let header = |id| Remains::of(&content.to_bytes(), id, self.id, self.unit).header;
-        self.harmed
+        self.harmed[side]
             .extend(parse_name(name).and_then(header).filter(|it| !it.is_merged()).map(|it| it.segment));
     }
 }

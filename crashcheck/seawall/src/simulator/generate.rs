@@ -28,12 +28,12 @@ fn focus(random: &mut Random, config: &Config) -> &'static [Kind] {
     use Kind::*;
     const MIRROR: [&[Kind]; 2] = [
         &[Append, Append, Elect, Corrupt, Outage, FixDisks, Resync, Start],
-        &[Append, Append, Append, Corrupt, GoOnWith, Resync, Resync, Close],
+        &[Append, Append, Append, OnEachFile, GoOnWith, Resync, Resync, Close, Close],
     ];
     const ANY: [&[Kind]; 4] = [
         &[Elect, Elect, Batch, Corrupt, Corrupt, Start, SaveCopy, PutBackFile, CatchUp],
         &[Append, Commit, Start, Corrupt, Checkpoint, Restore, CatchUp],
-        &[Elect, Elect, Elect, Commit, Seal, Seal, Corrupt, Salvage, CatchUp],
+        &[Elect, Elect, Elect, Commit, Seal, Seal, OnEachFile, Corrupt],
         &[Append, Append, Start, Corrupt, SaveCopy, PutBackFile, PutBackDirectory],
     ];
     let is_of_mirror = config.mirror().is_some() && random.below(4) > 0;
@@ -45,12 +45,13 @@ fn sequels(kind: Kind, is_mirrored: bool) -> &'static [&'static [Kind]] {
     use Kind::*;
     match kind {
         // Faults come in bursts and with crashes, and an alarm makes people reach for a backup.
-        Corrupt => &[&[], &[], &[Corrupt], &[Start], &[Start, PutBackFile]],
+        Corrupt => &[&[], &[], &[Corrupt], &[Start], &[Start, OnEachFile, PutBackFile]],
         Outage | FillDisk => &[&[], &[Append, FixDisks], &[Append, FixDisks, Corrupt, Start]],
         // A mirror is in sync for most of the time.
         Start | Kill | PowerLoss | Salvage | Restore if is_mirrored => &[&[], &[Resync], &[Resync]],
+        OnEachFile => &[&[Corrupt], &[Corrupt], &[PutBackFile]],
         Close => &[&[], &[Append, Append]],
-        GoOnWith => &[&[NewDisk], &[Append, Append, Corrupt]],
+        GoOnWith => &[&[NewDisk], &[Append, Append, Append, OnEachFile, Corrupt]],
         Salvage | Restore => &[&[], &[CatchUp, CatchUp]],
         _ => &[&[]],
     }
@@ -66,7 +67,7 @@ pub fn weight(kind: Kind) -> usize {
         Commit | CatchUp | Seal | Corrupt => 6,
         Batch | Snapshot | Compact | Record | Resync | FixDisks => 4,
         Close | Kill | PowerLoss | Start | Overlap | Repair | Outage | SaveCopy | Checkpoint => 3,
-        Install | CreateGroup | Read | Maintain | Scrub | PutBackFile => 2,
+        Install | CreateGroup | Read | Maintain | Scrub | PutBackFile | OnEachFile => 2,
         RemoveGroup | Shrink | FillDisk | NewDisk | GoOnWith | Restore | Salvage | PutBackDirectory
         | Repeat => 1,
     }
@@ -184,6 +185,7 @@ impl Generator {
             Kind::Outage => Step::Outage(self.any(), self.any()),
             Kind::FixDisks => Step::FixDisks,
             Kind::Corrupt => self.corrupt(),
+            Kind::OnEachFile => Step::OnEachFile,
             Kind::Scrub => Step::Scrub,
             Kind::Repair => Step::Repair,
             Kind::Resync => Step::Resync,

@@ -61,6 +61,8 @@ pub enum Step {
     FixDisks,
     /// A media fault. `nth` counts from the newest file of its kind.
     Corrupt { place: Place, file: FileKind, nth: u8, at: Spot, harm: Harm },
+    /// Makes the next `Corrupt` or `PutBackFile` hit each of several files in turn, on copies of the machine.
+    OnEachFile,
 
     Scrub,
     /// Repairs what the store reports as lost, locally and then from a peer.
@@ -137,7 +139,7 @@ pub enum Effect {
 pub enum Spot {
     /// Counted from the start of the file.
     Start(u8),
-    /// Counted backwards among the units that were written last or, without any, that are not all zeros.
+    /// Counted backwards among the units that are not all zeros, from the one that was written last.
     Written(u8),
     /// Counted backwards from the end of the file.
     End(u8),

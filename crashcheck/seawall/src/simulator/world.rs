@@ -31,6 +31,7 @@ macro_rules! note {
 
 mod background;
 mod backups;
+mod each_file;
 mod ending;
 mod media;
 mod new_store;
@@ -86,6 +87,7 @@ pub(super) struct World<L: Layout> {
     /// What the previous steps have set up for the next one.
     trap: Option<Trap>,
     overlap: Option<Job>,
+    is_on_each_file: bool,
     checkpoint: Option<backups::Checkpoint>,
     /// Newest first.
     copies: VecDeque<slips::SavedCopy>,
@@ -117,6 +119,7 @@ impl<L: Layout> World<L> {
             has_failed: false,
             trap: None,
             overlap: None,
+            is_on_each_file: false,
             checkpoint: None,
             copies: VecDeque::new(),
             recent: VecDeque::new(),
@@ -177,6 +180,11 @@ impl<L: Layout> World<L> {
             Step::Outage(member, outage) => {
                 self.machine.hook().outage = Some((self.dir(member.into()).to_owned(), outage));
                 self.coverage.fault("Outage");
+            }
+            Step::OnEachFile => self.is_on_each_file = true,
+            Step::Corrupt { .. } | Step::PutBackFile { .. } if self.is_on_each_file => {
+                self.is_on_each_file = false;
+                self.on_each_file(step)?;
             }
             Step::FixDisks => self.fix_disks(),
             Step::Corrupt { place, file, nth, at, harm } => self.corrupt(place, file, nth, at, harm),
@@ -297,7 +305,7 @@ impl<L: Layout> World<L> {
         check: impl FnOnce(&mut Self) -> Flow,
     ) -> Result<(), Finding> {
         let mut branch = self.branch(disk);
-        let result = completed(check(&mut branch));
+        let result = completed(check(&mut branch)).map_err(|finding| branch.with_circumstances(finding));
         self.coverage.add(Coverage {
             outcomes: branch.coverage.outcomes,
             excuses: branch.coverage.excuses,
@@ -382,7 +390,10 @@ impl<L: Layout> World<L> {
 
     /// The copies that a power loss would leave. Without damage there is no need, because any loss is then a failure.
     fn durable_census(&mut self) -> Option<Census> {
-        self.is_damaged().then(|| self.census_of(self.machine.disk.durable_image()))
+        let mut image = self.is_damaged().then(|| self.machine.disk.durable_image())?;
+        // A file whose deletion is not durable yet was given up before this step.
+        image.files.retain(|path, _| self.machine.disk.open(path).is_ok());
+        Some(self.census_of(image))
     }
 
     fn census_of(&mut self, mut image: Image) -> Census {

@@ -94,8 +94,9 @@ impl<L: Layout> World<L> {
             && matches!(kind, FileKind::Identity | FileKind::Role);
         let outdated =
             self.machine.read(&victim.dir).files.remove_entry(&victim.name).filter(|_| is_outdated);
+        let side = if place == Place::Second { Side::Second } else { Side::First };
         let add_to = |store: &mut StoreRecord| {
-            store.add_fault(&victim.name, &victim.content, damage);
+            store.add_fault(side, &victim.name, &victim.content, damage);
             store.outdated.extend(outdated.clone());
         };
         self.ledger.is_guard_damaged |= place == Place::Guard;

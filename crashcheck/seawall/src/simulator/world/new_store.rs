@@ -63,6 +63,7 @@ impl<L: Layout> World<L> {
 
     /// Makes `dir` the node's store. It holds `state`, which derives from the version that `origin` has acknowledged.
     pub(super) fn adopt(&mut self, dir: String, store: &Store<Volume>, state: State, origin: StoreRecord) {
+        let takes_copies = !self.copies.is_empty();
         self.dirs.drain(..).for_each(|old| self.machine.put_files(&old, &[].into()));
         self.machine.hook().loses_names = self.config.mirror().is_none().then(|| dir.clone());
         self.dirs.push(dir);
@@ -88,6 +89,10 @@ impl<L: Layout> World<L> {
             ..StoreRecord::default()
         };
         self.ledger.continue_from(version, store.report().position);
+        if takes_copies {
+            self.copies.truncate(1);
+            self.save_copy();
+        }
     }
 
     /// Runs a command that writes a new directory. If it does not complete, the directory is deleted.

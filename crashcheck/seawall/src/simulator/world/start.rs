@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use seawall::internals::simulation::{self, GUARD_FILE};
 use seawall::vfs::{Mirrored, Vfs};
-use seawall::{Builder, Engine, Error, RecoveryReport, Side, Store, Tail};
+use seawall::{Builder, Engine, Error, Lost, RecoveryReport, Side, Store, Tail};
 
 use super::{Flow, Stop, World, completed};
 use crate::oracle::properties::{self, Opened};
@@ -234,7 +234,8 @@ impl<L: Layout> World<L> {
 fn outcome(open: &Opened<'_>) -> &'static str {
     let report = open.report;
     if !report.lost.is_empty() {
-        return if open.recovering.is_empty() { "groups blocked" } else { "catch-up" };
+        let blocks = |lost: &Lost| matches!(lost, Lost::Entries { .. } | Lost::SnapshotPointer { .. });
+        return if report.lost.iter().all(blocks) { "groups blocked" } else { "catch-up" };
     }
     match report.tail {
         _ if !report.repaired.is_empty() => "repaired",
