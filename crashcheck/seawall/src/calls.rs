@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use serde::Serialize;
 
+use crate::backup;
 use crate::certificate::sequence_text;
 use crate::execute::{damages, execute};
 use crate::generate::Plan;
@@ -20,9 +21,11 @@ use crate::mutants::{
 };
 use crate::panics::quiet_result;
 use crate::sequence::Sequence;
+use crate::simulator::presets::mirror;
+use crate::simulator::step::probe::Sample;
+use crate::simulator::{Life, check};
 use crate::step::{Kind, Step};
 use crate::tally::seconds;
-use crate::{backup, mirror};
 use Change::{ErrorIgnored, LeftOut};
 
 /// The engine's source, relative to the workspace.
@@ -370,16 +373,11 @@ fn visits(seed: u64, jobs: usize) -> Result<Visits> {
         until_none.collect::<Vec<_>>()
     };
     let mut visits = Visits::new();
+    let sites_of = |lives: &[Life]| sites(|| lives.iter().for_each(|life| control(check(life).err())));
     let of_features = || {
         [
-            (
-                MIRROR,
-                sites(|| control(mirror::failing_once().last().and_then(|case| case.run(true).1.pop()))),
-            ),
-            (
-                JOURNAL,
-                sites(|| mirror::resync_crashes().iter().for_each(|case| control(case.run(true).1.first()))),
-            ),
+            (MIRROR, sites_of(&[mirror::single_errors(Sample::NONE)])),
+            (JOURNAL, sites_of(&mirror::rollbacks(0))),
             (BACKUP, sites(|| backup::of_calls().into_iter().for_each(|case| control(case.run().err())))),
         ]
     };

@@ -7,7 +7,7 @@
 //! in-memory model ([`oracle`]). [`certificate`] reports what was covered. Tests write their sequences as typed [`op`]s.
 //!
 //! - Corruption: the exhaustive [`sweeps`].
-//! - Individual features: [`mirror`], [`backup`], [`transfer`] and node [`replacement`].
+//! - Individual features: [`backup`], [`transfer`] and node [`replacement`].
 //! - [`independent`] checks: a second reader of the format, traces for the TLA+ specification, and killed processes.
 //! - Tests of the checker itself: [`inject`] injects bugs, and [`mutants`] shows that they are caught.
 
@@ -49,6 +49,7 @@ pub mod images;
 pub mod independent;
 pub mod inject;
 pub mod judge;
+#[doc(hidden)]
 pub mod mirror;
 pub mod mutants;
 pub mod op;

@@ -26,10 +26,13 @@ use crate::independent::kill;
 use crate::inject::{Bug, Fault, Unchecked, with};
 use crate::panics::{quiet_result, within};
 use crate::sequence::Sequence;
+use crate::simulator::presets::{Preset, mirror};
+use crate::simulator::step::probe::Sample;
+use crate::simulator::{Life, check};
 use crate::sweeps::media::{Known, Outcome, damaged_files, damaged_sectors};
 use crate::sweeps::{availability, misread, replicas};
 use crate::tally::{each, seconds};
-use crate::{backup, list, mirror, replacement};
+use crate::{backup, list, replacement};
 use crashcheck_core::choices::{Bounds, Tears};
 use crashcheck_core::method::{Method, WEAKER};
 pub use hints::hints;
@@ -169,12 +172,12 @@ pub fn hunt_in(fault: Fault, sequences: &[Sequence], limit: Duration) -> Option<
 /// Searches for a fault in a mirror on which one call fails.
 #[must_use]
 pub fn hunt_in_mirror(fault: Fault, limit: Duration) -> Option<Kill> {
-    BugSearch::new(fault, limit).mirrored(mirror::failing_once())
+    BugSearch::new(fault, limit).lives([mirror::single_errors(Sample::ALL)])
 }
 
 /// Searches for a fault in the crash states of a resync and its rollback.
 pub(crate) fn hunt_in_resync(fault: Fault, limit: Duration) -> Option<Kill> {
-    BugSearch::new(fault, limit).mirrored(mirror::resync_crashes())
+    BugSearch::new(fault, limit).lives(mirror::rollbacks(0))
 }
 
 /// Searches for a fault in the backup tests.
@@ -244,7 +247,7 @@ impl BugSearch {
             }
             Fault::Believed => return self.misread(),
             Fault::Bug(bug) if bug.name().starts_with("Mirror") => {
-                return self.mirrored(mirror::cases(mirror::STRIDE));
+                return self.lives(Preset::Mirror.rounds(0, 1));
             }
             _ => {}
         }
@@ -303,13 +306,11 @@ impl BugSearch {
         })
     }
 
-    /// Searches in these mirror tests.
-    fn mirrored(&mut self, cases: Vec<mirror::Case>) -> Option<Kill> {
-        cases.into_iter().find_map(|case| {
-            let (states, wrong) = with(Some(self.fault), || case.run(true));
-            self.states += states;
-            let wrong = wrong.into_iter().next()?;
-            control(case.run(true).1.first());
+    /// Searches in these lives of the simulator.
+    fn lives(&mut self, lives: impl IntoIterator<Item = Life>) -> Option<Kill> {
+        lives.into_iter().find_map(|life| {
+            let wrong = with(Some(self.fault), || check(&life)).map(|states| self.states += states).err()?;
+            control(check(&life).err());
             Some(self.kill(wrong.property, wrong.text))
         })
     }

@@ -17,11 +17,13 @@ use crate::generate::{Plan, brief};
 use crate::images::{changed, extend};
 use crate::independent::kill;
 use crate::random::Random;
+use crate::replacement;
+use crate::simulator::presets::{Preset, mirror};
+use crate::simulator::{Life, check};
 use crate::sweeps::media::{self, Known};
 use crate::sweeps::{flip, misread, replicas};
 use crate::tally::{Piece, Tally, seconds};
 use crate::violation::counted_as;
-use crate::{mirror, replacement};
 use crashcheck_core::choices::{Bounds, Tears};
 use crashcheck_core::counts::Counters;
 use crashcheck_core::explore::Sink;
@@ -268,17 +270,23 @@ fn misreads(row: &mut Row, _: Size, piece: &Piece) {
 }
 
 fn two_directories(row: &mut Row, size: Size, piece: &Piece) {
-    let stride = size.pick(mirror::STRIDE, 1);
+    let stride = size.pick(mirror::ROUNDS, 1);
     row.what = format!(
         "3 modes: power loss at every step, recovered with both members and with each alone; a member fails, \
          fills up or loses writes (1 case in {stride}), or is corrupt, missing, swapped, stale or foreign"
     );
-    row.run(piece, row.seed.rotated(mirror::cases(stride)), |_, tried| {
-        let (mut tally, (states, wrong)) = (Tally::of(COUNTED), tried.run(false));
-        tally["cases"] = states;
-        for wrong in wrong {
+    let lives = Preset::Mirror.rounds(row.seed.of_case(0), (mirror::ROUNDS / stride).into());
+    run_lives(row, piece, row.seed.rotated(lives.collect()));
+}
+
+/// Runs lives of the simulator. Each state that a probe checks counts as a case.
+fn run_lives(row: &mut Row, piece: &Piece, lives: impl Iterator<Item = Life> + Send) {
+    row.run(piece, lives, |_, life| {
+        let mut tally = Tally::of(COUNTED);
+        tally["cases"] = check(&life).unwrap_or_else(|wrong| {
             tally.wrong(counted_as(&wrong), format!("{}: {}", wrong.property, wrong.text));
-        }
+            1
+        });
         tally
     });
 }

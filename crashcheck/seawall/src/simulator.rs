@@ -22,5 +22,5 @@ mod world;
 
 pub use coverage::{Counts, Coverage};
 pub use life::Life;
-pub use run::{Lived, narrate, run};
+pub use run::{Lived, check, narrate, run, run_here};
 pub use shrink::shrink;

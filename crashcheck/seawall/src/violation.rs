@@ -45,8 +45,21 @@ pub(crate) fn holds(
     when: &str,
 ) -> Judged<State> {
     let seen = observe(view).map_err(|e| silent(property, format!("{when}: {e}")))?;
-    ensure(allowed.contains(&seen), property, || format!("{when}: {}", difference(allowed, &seen)))?;
+    ensure(allowed.iter().any(|it| it.admits(&seen)), property, || {
+        format!("{when}: {}", difference(allowed, &seen))
+    })?;
     Ok(seen)
+}
+
+/// Adds up the states that each case has checked. A violation says in which case it occurred.
+pub(crate) fn sum_cases<T: std::fmt::Debug>(
+    name: &str,
+    cases: impl Iterator<Item = T>,
+    mut check: impl FnMut(&T) -> Judged<u64>,
+) -> Judged<u64> {
+    let located =
+        |case, wrong: Violation| Violation { text: format!("{name} {case:?}: {}", wrong.text), ..wrong };
+    cases.map(|case| check(&case).map_err(|wrong| located(case, wrong))).sum()
 }
 
 /// Returns the name of the scoreboard counter for a violation.

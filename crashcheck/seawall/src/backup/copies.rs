@@ -31,7 +31,7 @@ pub(super) fn written(purpose: Purpose, after: usize) -> Judged<u64> {
     let position = must("write", write(&backup, &disk, purpose))?;
     disk.mark(0);
     ensure(position == PAST.0[after], "P41", || format!("it says position {position}"))?;
-    crashes(&disk, &|image, is_done| judge(image, purpose, &PAST.1[after], is_done))
+    crashes(&disk, &|image, marks| judge(image, purpose, &PAST.1[after], marks > 0))
 }
 
 pub(super) fn failing(purpose: Purpose) -> Judged<u64> {

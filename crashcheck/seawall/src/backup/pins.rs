@@ -67,11 +67,10 @@ pub(super) fn crashed(operation: usize) -> Judged<u64> {
     life.disk.record();
     life.run_to(operation + 1)?;
     life.disk.mark(0);
-    crashes(&life.disk, &|image, is_done| {
+    crashes(&life.disk, &|image, marks| {
         let unopened = must("backup", Backup::of_vfs(FaultyVfs(MemVfs::from_image(image.clone()))))?;
         let engine = open(&MemVfs::from_image(image), ALL)?;
-        let state =
-            holds(&engine, &PAST.1[operation + usize::from(is_done)..=operation + 1], "P1", "the store")?;
+        let state = holds(&engine, &PAST.1[operation + marks..=operation + 1], "P1", "the store")?;
         let opened = must("backup", engine.backup())?;
         stands(&opened, &must("bookmark", unopened.bookmark())?, Continuity::Unbroken)?;
         for backup in [unopened, opened] {

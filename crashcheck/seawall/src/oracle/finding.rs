@@ -38,6 +38,9 @@ pub enum Check {
     UnsafeCommand,
     /// The engine panicked or hung.
     Panic,
+    /// A probe found a violation of this property.
+    #[serde(untagged)]
+    Probe(&'static str),
 }
 
 impl Check {
@@ -55,6 +58,7 @@ impl Check {
             Self::LastCopyDestroyed => "P45",
             Self::UnsafeCommand => "P46",
             Self::Panic => "P22",
+            Self::Probe(property) => property,
         }
     }
 

@@ -14,6 +14,8 @@ pub type Counts = BTreeMap<&'static str, u64>;
 pub struct Coverage {
     /// The steps that ran.
     pub steps: u64,
+    /// The crash states and other cases that probes checked.
+    pub states: u64,
     /// The lives with each setting.
     pub features: Counts,
     /// The faults and slips.
@@ -62,6 +64,7 @@ impl Coverage {
     /// Adds what another life has reached.
     pub fn add(&mut self, other: Self) {
         self.steps += other.steps;
+        self.states += other.states;
         add_counts(&mut self.features, other.features);
         add_counts(&mut self.faults, other.faults);
         add_counts(&mut self.remedies, other.remedies);

@@ -7,6 +7,7 @@ use strum::VariantArray;
 
 use super::config::{Config, Setting};
 use super::life::Life;
+use super::step::probe::{MirrorProbe, Probe};
 use super::step::{Calls, Effect, FileKind, Harm, Job, Kind, Place, Spot, Step};
 use crate::random::Random;
 
@@ -62,6 +63,7 @@ fn sequels(kind: Kind, is_mirrored: bool) -> &'static [&'static [Kind]] {
 pub fn weight(kind: Kind) -> usize {
     use Kind::*;
     match kind {
+        Probe => 0,
         Append | Run => 16,
         Elect | Interrupt => 10,
         Commit | CatchUp | Seal | Corrupt => 6,
@@ -95,6 +97,7 @@ impl Generator {
         let applies = |kind: &&Kind| match kind {
             Kind::Outage | Kind::Resync | Kind::NewDisk | Kind::GoOnWith => mirror > 0,
             Kind::Record => config.has(Setting::Records),
+            Kind::Probe => weight(Kind::Probe) > 0,
             _ => true,
         };
         let kinds: Vec<_> =
@@ -171,6 +174,7 @@ impl Generator {
             Kind::CreateGroup => Step::CreateGroup,
             Kind::RemoveGroup => Step::RemoveGroup { group },
             Kind::Seal => Step::Seal,
+            Kind::Probe => Step::Probe(Probe::Mirror(MirrorProbe::Fault(self.any(), self.any()))),
             Kind::Read => Step::Read,
             Kind::Run => Step::Run(*self.random.pick(&self.jobs)),
             Kind::Overlap => Step::Overlap(*self.random.pick(&self.jobs)),

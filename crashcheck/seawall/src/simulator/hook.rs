@@ -105,7 +105,14 @@ impl Hook {
 
     fn outage_fault(&self, call: &Call) -> Option<Fault> {
         let (_, outage) = self.outage.as_ref().filter(|(dir, _)| dir == top_directory(call))?;
-        match (outage, call.kind) {
+        outage.fault(call)
+    }
+}
+
+impl Outage {
+    /// What a call on the failing disk gets.
+    pub(super) fn fault(self, call: &Call) -> Option<Fault> {
+        match (self, call.kind) {
             (Outage::Dead, _) => Some(Fault::Errno(EIO)),
             (Outage::Full, CallKind::Write | CallKind::Create) => Some(Fault::Errno(ENOSPC)),
             (Outage::LosesWrites, CallKind::SyncData | CallKind::SyncAll) => {

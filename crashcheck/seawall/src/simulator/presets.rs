@@ -6,6 +6,9 @@ use serde::Serialize;
 use super::generate;
 use super::life::Life;
 
+pub(crate) mod mirror;
+mod work;
+
 /// Which lives a search draws.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, ValueEnum, strum::Display)]
 #[strum(serialize_all = "kebab-case")]
@@ -14,6 +17,8 @@ pub enum Preset {
     /// Every setting, fault, remedy and slip
     #[default]
     All,
+    /// Every crash state, failing call, corrupt sector and wrong member of a mirror
+    Mirror,
 }
 
 impl Preset {
@@ -22,6 +27,24 @@ impl Preset {
     pub fn life(self, seed: u64) -> Life {
         match self {
             Self::All => generate::life(seed),
+            _ => {
+                let lives = self.round(0).len() as u64;
+                self.round(seed / lives).swap_remove((seed % lives) as usize)
+            }
         }
+    }
+
+    /// Consecutive seeds form rounds of equal length, each of which has all of the preset's probes.
+    fn round(self, number: u64) -> Vec<Life> {
+        match self {
+            Self::Mirror => mirror::round(number),
+            _ => vec![self.life(number)],
+        }
+    }
+
+    /// The lives of `count` consecutive rounds. Each seed has other rounds.
+    pub fn rounds(self, seed: u64, count: u64) -> impl Iterator<Item = Life> {
+        let first = seed % (1 << 32) * count;
+        (first..first + count).flat_map(move |number| self.round(number))
     }
 }

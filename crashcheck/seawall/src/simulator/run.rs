@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crashcheck_core::subject::Violation;
 use seawall::vfs::Mirrored;
 
 use super::coverage::Coverage;
@@ -38,6 +39,33 @@ pub fn run(life: &Life) -> Lived {
 #[must_use]
 pub fn narrate(life: &Life) -> Lived {
     watched(life, true)
+}
+
+/// Like [`run`], but on this thread, and so without a time limit.
+#[must_use]
+pub fn run_here(life: &Life) -> Lived {
+    if life.config.mirror().is_some() {
+        live::<Mirrored<Volume>>(life, false)
+    } else {
+        live::<Volume>(life, false)
+    }
+}
+
+/// Runs a life on this thread. Returns the number of states that its probes checked, or its failure and how to replay it.
+pub fn check(life: &Life) -> Result<u64, Violation> {
+    let lived = run_here(life);
+    let Some(finding) = lived.finding else { return Ok(lived.coverage.states) };
+    let text = format!("{}; seawall-check simulate --replay '{life}'", finding.text);
+    Err(Finding { text, ..finding }.into())
+}
+
+impl From<Finding> for Violation {
+    fn from(finding: Finding) -> Self {
+        let property = finding.check.property();
+        let false_alarm = property == Check::FalseAlarm.property();
+        let silent = !false_alarm && property != Check::Panic.property();
+        Self { property, silent, false_alarm, text: finding.text }
+    }
 }
 
 fn watched(life: &Life, is_narrated: bool) -> Lived {

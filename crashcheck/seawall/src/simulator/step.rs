@@ -10,6 +10,8 @@ use seawall::Side;
 use serde::{Deserialize, Serialize};
 use strum::{EnumDiscriminants, IntoStaticStr, VariantArray};
 
+pub mod probe;
+
 /// One event in the life of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, EnumDiscriminants)]
 #[strum_discriminants(name(Kind), derive(VariantArray, IntoStaticStr, PartialOrd, Ord))]
@@ -88,6 +90,9 @@ pub enum Step {
     PutBackDirectory { copy: u8, member: Option<Member> },
     /// Runs a command again although its target is in use.
     Repeat(Command),
+
+    /// Checks one feature exhaustively, on copies of the life.
+    Probe(probe::Probe),
 }
 
 /// Declares an enum of plain choices for a step.

@@ -35,6 +35,7 @@ mod each_file;
 mod ending;
 mod media;
 mod new_store;
+mod probes;
 mod repair;
 mod slips;
 mod start;
@@ -159,6 +160,7 @@ impl<L: Layout> World<L> {
                 self.recent.push_front(self.machine.disk.image());
             }
             self.coverage.steps += 1;
+            self.probe(steps, number)?;
             completed(self.step(*step))?;
             self.machine.hook().trap = None;
         }
@@ -188,6 +190,7 @@ impl<L: Layout> World<L> {
             }
             Step::FixDisks => self.fix_disks(),
             Step::Corrupt { place, file, nth, at, harm } => self.corrupt(place, file, nth, at, harm),
+            Step::Probe(_) => {}
             Step::SaveCopy => self.save_copy(),
             Step::PutBackFile { copy, member, file, nth } => {
                 self.put_back_file(copy, member.into(), file, nth)

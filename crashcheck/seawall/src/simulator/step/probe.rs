@@ -1,0 +1,94 @@
+//! Steps that check one feature exhaustively, on copies of the life.
+//!
+//! A probe never changes the life itself, and does nothing unless the store is healthy and has small segments. If it needs
+//! work, it takes the steps that follow it. An *operation* is one batch of those steps, or a step that writes no batch.
+
+use serde::{Deserialize, Serialize};
+
+use super::{FileKind, Member, Outage};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Probe {
+    Mirror(MirrorProbe),
+}
+
+/// Selects among the numbered cases of a probe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sample {
+    pub first: u16,
+    pub stride: u16,
+}
+
+impl Sample {
+    pub const ALL: Self = Self { first: 0, stride: 1 };
+    pub const NONE: Self = Self { first: u16::MAX, stride: 1 };
+
+    /// One case in `stride`. Consecutive rounds select all cases.
+    #[must_use]
+    pub fn in_round(round: u64, stride: u16) -> Self {
+        Self { first: (round % u64::from(stride.max(1))) as u16, stride }
+    }
+
+    /// The selected cases.
+    pub fn of<T>(self, cases: impl IntoIterator<Item = T>) -> impl Iterator<Item = T> {
+        cases.into_iter().skip(self.first.into()).step_by(self.stride.max(1).into())
+    }
+}
+
+/// A check of a mirror (P32 to P34).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[rustfmt::skip]
+pub enum MirrorProbe {
+    /// Recovers every crash state of the following work, with both members and with each alone.
+    Crashes,
+    /// Crashes at the end of each operation, and again anywhere in the recovery.
+    NestedCrashes(Sample),
+    /// Starts an outage at each call in turn, and checks the crash states of this many operations from there on.
+    Outages { member: Member, outage: Outage, file: Option<FileKind>, operations: u8, calls: Sample },
+    /// Fails each call in turn while the second member is attached, filled, brought back and repaired.
+    SingleErrors(Sample),
+    /// Crashes the second member's resync and its rollback, with the first member lost.
+    Rollback(Resync),
+    Fault(Member, MemberFault),
+    /// Corrupts each used sector of a member in turn, and deletes each file.
+    Corruption(Member, Condition, Sample),
+}
+
+/// The circumstances of a resync.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::VariantArray)]
+pub enum Resync {
+    /// The member is behind, and its disk cannot hold both states. It may give up the previous one and refuse to open.
+    DiskFull,
+    /// The member missed the following work, so most files differ.
+    Behind,
+    /// The process was killed, so most files are equal.
+    Restarted,
+}
+
+/// A fault that affects a whole member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::VariantArray)]
+pub enum MemberFault {
+    SecondWriter,
+    OpenedAlone,
+    NotMounted,
+    Swapped,
+    Stale,
+    Foreign,
+    Diverged,
+    /// It is degraded for a while and then returns.
+    Outage,
+    /// It is degraded, and is missing at the next open.
+    Dead,
+    /// It is degraded, and the other member has corrupt data of which it has a good copy.
+    LastCopy,
+}
+
+/// The state of a mirror when a member is corrupted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::VariantArray)]
+pub enum Condition {
+    Open,
+    /// Open, and the other member is out of service.
+    Degraded,
+    Closed,
+    Killed,
+}

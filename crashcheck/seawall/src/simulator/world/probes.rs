@@ -1,0 +1,41 @@
+//! Runs [probes](Probe). They accept no excuse: each injects only faults that must cost nothing.
+
+use super::{Layout, World};
+use crate::oracle::{Check, Finding};
+use crate::simulator::config::Setting;
+use crate::simulator::step::Step;
+use crate::simulator::step::probe::Probe;
+
+mod fork;
+mod mirror;
+
+use fork::Origin;
+
+impl<L: Layout> World<L> {
+    /// Runs the step with this number if it is a probe.
+    pub(super) fn probe(&mut self, steps: &[Step], number: usize) -> Result<(), Finding> {
+        let Step::Probe(probe) = steps[number] else { return Ok(()) };
+        if !self.can_be_probed() {
+            note!(self, "the probe does not apply to this store");
+            return Ok(());
+        }
+        let origin =
+            Origin { config: self.config.clone(), past: &steps[..number], future: &steps[number + 1..] };
+        let is_mirrored = self.dirs.len() == 2;
+        let states = match probe {
+            Probe::Mirror(probe) if is_mirrored => mirror::run(&origin, probe),
+            _ => Ok(0),
+        };
+        self.coverage.states += states.map_err(|wrong| Check::Probe(wrong.property).found(wrong.text))?;
+        Ok(())
+    }
+
+    fn can_be_probed(&self) -> bool {
+        let store = &self.ledger.store;
+        let is_small = self.config.has(Setting::FixedSegments) && self.config.release().is_none();
+        let is_harmed = self.is_damaged() || store.is_rolled_back || self.ledger.is_guard_damaged;
+        let is_failing = self.calls_fail() || self.machine.hook().outage.is_some();
+        let is_in_doubt = store.is_replacement || store.chosen.is_some() || store.diverged.contains(&true);
+        is_small && !is_harmed && !is_failing && !is_in_doubt
+    }
+}
