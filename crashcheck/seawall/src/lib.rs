@@ -7,7 +7,7 @@
 //! in-memory model ([`oracle`]). [`certificate`] reports what was covered. Tests write their sequences as typed [`op`]s.
 //!
 //! - Corruption: the exhaustive [`sweeps`].
-//! - Individual features: [`backup`], [`transfer`] and node [`replacement`].
+//! - Individual features: [`transfer`] and node [`replacement`].
 //! - [`independent`] checks: a second reader of the format, traces for the TLA+ specification, and killed processes.
 //! - Tests of the checker itself: [`inject`] injects bugs, and [`mutants`] shows that they are caught.
 
@@ -35,6 +35,7 @@ macro_rules! table {
 }
 
 pub mod audit;
+#[doc(hidden)]
 pub mod backup;
 pub mod calls;
 pub mod campaign;

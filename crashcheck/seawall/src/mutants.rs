@@ -183,12 +183,7 @@ pub(crate) fn hunt_in_resync(fault: Fault, limit: Duration) -> Option<Kill> {
 /// Searches for a fault in the backup tests.
 #[must_use]
 pub fn hunt_in_backups(fault: Fault, cases: Vec<backup::Case>) -> Option<Kill> {
-    let mut hunter = BugSearch::new(fault, Duration::ZERO);
-    cases.into_iter().find_map(|case| {
-        let wrong = with(Some(fault), || case.run()).map(|states| hunter.states += states).err()?;
-        control(case.run().err());
-        Some(hunter.kill(wrong.property, wrong.text))
-    })
+    BugSearch::new(fault, Duration::ZERO).lives(cases.into_iter().map(|case| case.0))
 }
 
 struct BugSearch {

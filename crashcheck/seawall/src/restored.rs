@@ -74,7 +74,7 @@ pub(crate) fn judge(image: Image, purpose: Purpose, state: &State, is_done: bool
     }
 }
 
-fn open_without_alarm(disk: &MemVfs) -> Judged<Engine<FaultyVfs>> {
+pub(crate) fn open_without_alarm(disk: &MemVfs) -> Judged<Engine<FaultyVfs>> {
     let (engine, report) = must("open", open(disk))?;
     must("open", if report.is_alarm() { Err(report) } else { Ok(engine) })
 }

@@ -46,6 +46,10 @@ pub enum Setting {
     OneLeaderPerTerm,
     /// The application does not read its log after a start, so corruption stays unnoticed for longer.
     LazyReads,
+    /// Every segment is pinned until it is archived.
+    PinAll,
+    /// At most two are.
+    PinTwo,
 }
 
 impl Config {
@@ -128,7 +132,13 @@ impl Config {
 
     /// The options of a store in one directory.
     pub(super) fn options(&self) -> Options {
-        let default = Options { driver: Driver::Caller, ..Options::default() };
+        let pins = self.0.iter().find_map(|setting| match setting {
+            Setting::PinAll => Some(1_000),
+            Setting::PinTwo => Some(2),
+            _ => None,
+        });
+        let default =
+            Options { driver: Driver::Caller, unarchived_segments: pins.unwrap_or(0), ..Options::default() };
         if self.has(Setting::SmallChunks) {
             Options { chunk_bytes: 512, zstd_level: None, ..default }
         } else {

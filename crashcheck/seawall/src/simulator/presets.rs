@@ -6,6 +6,7 @@ use serde::Serialize;
 use super::generate;
 use super::life::Life;
 
+pub(crate) mod backup;
 pub(crate) mod mirror;
 mod work;
 
@@ -19,6 +20,8 @@ pub enum Preset {
     All,
     /// Every crash state, failing call, corrupt sector and wrong member of a mirror
     Mirror,
+    /// Backups under crashes, errors, corruption and writes; pinned segments; copies made file by file
+    Backup,
 }
 
 impl Preset {
@@ -38,13 +41,21 @@ impl Preset {
     fn round(self, number: u64) -> Vec<Life> {
         match self {
             Self::Mirror => mirror::round(number),
+            Self::Backup => {
+                backup::round(number).into_iter().chain(backup::mixed_copies(number, 200)).collect()
+            }
             _ => vec![self.life(number)],
         }
     }
 
     /// The lives of `count` consecutive rounds. Each seed has other rounds.
     pub fn rounds(self, seed: u64, count: u64) -> impl Iterator<Item = Life> {
-        let first = seed % (1 << 32) * count;
-        (first..first + count).flat_map(move |number| self.round(number))
+        round_numbers(seed, count).flat_map(move |number| self.round(number))
     }
+}
+
+/// The numbers of a seed's rounds. They start at a multiple of `count`, so that their samples complement each other.
+pub(crate) fn round_numbers(seed: u64, count: u64) -> std::ops::Range<u64> {
+    let first = seed % (1 << 32) * count;
+    first..first + count
 }

@@ -7,7 +7,7 @@ use super::known::class_of;
 use super::life::Life;
 use super::run::run;
 use super::step::Step;
-use crate::oracle::Finding;
+use crate::oracle::{Check, Finding};
 
 /// Returns a shorter life that fails the same check, and is known or new like the original. Once `is_stopped` returns
 /// `true`, it returns the shortest so far.
@@ -17,7 +17,10 @@ pub fn shrink(life: &Life, finding: &Finding, is_stopped: impl Fn() -> bool) -> 
     let mut life = life.clone();
     // A life that hangs does not report how far it got.
     let Some(reached) = Some(run(&life).coverage.steps).filter(|steps| *steps > 0) else { return life };
-    life.steps.truncate(reached as usize);
+    // A probe also uses the steps after it.
+    if !matches!(finding.check, Check::Probe(_)) {
+        life.steps.truncate(reached as usize);
+    }
     loop {
         let steps =
             ddmin(&life.steps, |steps| fails(Life { config: life.config.clone(), steps: steps.to_vec() }));

@@ -3,6 +3,7 @@
 //! A probe never changes the life itself, and does nothing unless the store is healthy and has small segments. If it needs
 //! work, it takes the steps that follow it. An *operation* is one batch of those steps, or a step that writes no batch.
 
+use seawall::backup::Purpose;
 use serde::{Deserialize, Serialize};
 
 use super::{FileKind, Member, Outage};
@@ -10,6 +11,7 @@ use super::{FileKind, Member, Outage};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Probe {
     Mirror(MirrorProbe),
+    Backup(BackupProbe),
 }
 
 /// Selects among the numbered cases of a probe.
@@ -91,4 +93,54 @@ pub enum Condition {
     Degraded,
     Closed,
     Killed,
+}
+
+/// The most copies that one [`BackupProbe::MixedCopies`] checks.
+pub const MAX_MIXES: u32 = 5_000;
+
+/// A check of the backups of a store in one directory (P41, P42).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BackupProbe {
+    /// Takes a backup and writes it after the following work, with a power loss at every call.
+    Crashes(Target),
+    /// Fails each call on the destination in turn.
+    Errors(Target),
+    /// Corrupts each sector of the source in turn while a backup is held.
+    Corruption(Target),
+    /// Runs operations before each call in turn of a backup that pins no segments.
+    ConcurrentWrites { operations: u8 },
+    /// Archives a backup at this interval of operations, and restores every position.
+    Rewinds { every: u8 },
+    /// Crashes the store at every call while segments await archiving.
+    PinnedCrashes { operations: u8 },
+    /// Stops archiving, and checks that the pinned segments stay within their limit.
+    PinLimit,
+    /// Stops archiving, on a full disk.
+    PinsOnFullDisk,
+    /// Omits each segment in turn from a copy, after each operation.
+    MissingSegments,
+    /// Copies all files atomically before each call, as a volume snapshot does.
+    AtomicCopies,
+    /// Reads the start of a file, and the rest some operations later.
+    SplicedCopies { operations: u8 },
+    /// Copies each file at another operation or call, within the longest span that has at most `most` combinations.
+    MixedCopies { each_call: bool, most: u32, mixes: Sample },
+}
+
+/// What a backup is written as.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::VariantArray)]
+pub enum Target {
+    Checkpoint,
+    Original,
+    Replacement,
+}
+
+impl From<Target> for Purpose {
+    fn from(target: Target) -> Self {
+        match target {
+            Target::Checkpoint => Self::Checkpoint,
+            Target::Original => Self::Original,
+            Target::Replacement => Self::Replacement,
+        }
+    }
 }

@@ -6,6 +6,7 @@ use crate::simulator::config::Setting;
 use crate::simulator::step::Step;
 use crate::simulator::step::probe::Probe;
 
+mod backup;
 mod fork;
 mod mirror;
 
@@ -24,6 +25,7 @@ impl<L: Layout> World<L> {
         let is_mirrored = self.dirs.len() == 2;
         let states = match probe {
             Probe::Mirror(probe) if is_mirrored => mirror::run(&origin, probe),
+            Probe::Backup(probe) if !is_mirrored => backup::run(&origin, probe),
             _ => Ok(0),
         };
         self.coverage.states += states.map_err(|wrong| Check::Probe(wrong.property).found(wrong.text))?;

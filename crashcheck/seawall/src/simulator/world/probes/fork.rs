@@ -14,7 +14,7 @@ use seawall::{CreateOptions, Engine, Position, RecoveryReport, Side};
 
 use crate::inject::FaultyVfs;
 use crate::oracle::{Act, State, StoreRecord};
-use crate::simulator::config::Config;
+use crate::simulator::config::{Config, Setting};
 use crate::simulator::dir::Dir;
 use crate::simulator::machine::Volume;
 use crate::simulator::step::Step;
@@ -34,6 +34,11 @@ pub(super) struct Origin<'a> {
 }
 
 impl Origin<'_> {
+    /// The same place in a life that has one more setting.
+    pub(super) fn with(&self, setting: Setting) -> Self {
+        Self { config: Config([&[setting], &self.config.0[..]].concat()), ..*self }
+    }
+
     /// Returns a fork whose node may be stopped.
     pub(super) fn replay<L: Layout>(&self) -> Judged<Fork<L>> {
         let mut world = World::new(&self.config, false);
