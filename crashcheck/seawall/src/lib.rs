@@ -7,7 +7,7 @@
 //! in-memory model ([`oracle`]). [`certificate`] reports what was covered. Tests write their sequences as typed [`op`]s.
 //!
 //! - Corruption: the exhaustive [`sweeps`].
-//! - Individual features: [`transfer`] and node [`replacement`].
+//! - Node [`replacement`] in a cluster.
 //! - [`independent`] checks: a second reader of the format, traces for the TLA+ specification, and killed processes.
 //! - Tests of the checker itself: [`inject`] injects bugs, and [`mutants`] shows that they are caught.
 
@@ -68,6 +68,7 @@ pub mod subject;
 pub mod sweeps;
 pub mod tally;
 pub mod temp_dir;
+#[doc(hidden)]
 pub mod transfer;
 pub mod violation;
 

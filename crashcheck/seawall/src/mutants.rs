@@ -284,12 +284,9 @@ impl BugSearch {
     }
 
     /// Searches in the snapshot transfer test.
-    fn transfer(&self) -> Option<Kill> {
-        (0..).take_while(|_| !self.late()).find_map(|seed| {
-            let wrong = with(Some(self.fault), || crate::transfer::run(seed)).1?;
-            control(crate::transfer::run(seed).1);
-            Some(self.kill(wrong.property, wrong.text))
-        })
+    fn transfer(&mut self) -> Option<Kill> {
+        let end = self.end;
+        self.lives((0..).take_while(|_| Instant::now() <= end).map(|seed| Preset::Transfer.life(seed)))
     }
 
     /// Searches in the transient read error test.

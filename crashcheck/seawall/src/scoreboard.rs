@@ -483,19 +483,11 @@ fn transfers(row: &mut Row, size: Size, piece: &Piece) {
          calls; power loss on either store at every step"
             .into();
     let seed = row.seed;
-    row.run(piece, 0..size.pick(100, 20_000), |_, number| {
-        let (mut tally, (states, wrong)) = (Tally::of(COUNTED), crate::transfer::run(seed.of_case(number)));
-        tally["cases"] = states;
-        if let Some(wrong) = wrong {
-            let again = format!(
-                "seawall-check scoreboard {} --row transfer --seed {}",
-                size.pick("gate", "full"),
-                seed.0
-            );
-            tally.wrong(counted_as(&wrong), format!("{}: {}; {again}", wrong.property, wrong.text));
-        }
-        tally
-    });
+    run_lives(
+        row,
+        piece,
+        (0..size.pick(100, 20_000)).map(|number| Preset::Transfer.life(seed.of_case(number))),
+    );
 }
 
 fn lost_stores(row: &mut Row, size: Size, piece: &Piece) {

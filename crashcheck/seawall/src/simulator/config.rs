@@ -50,6 +50,8 @@ pub enum Setting {
     PinAll,
     /// At most two are.
     PinTwo,
+    /// Snapshot chunks of 512 bytes that are compressed. This overrides `SmallChunks`.
+    CompressedChunks,
 }
 
 impl Config {
@@ -139,7 +141,9 @@ impl Config {
         });
         let default =
             Options { driver: Driver::Caller, unarchived_segments: pins.unwrap_or(0), ..Options::default() };
-        if self.has(Setting::SmallChunks) {
+        if self.has(Setting::CompressedChunks) {
+            Options { chunk_bytes: 512, zstd_level: Some(1), ..default }
+        } else if self.has(Setting::SmallChunks) {
             Options { chunk_bytes: 512, zstd_level: None, ..default }
         } else {
             default

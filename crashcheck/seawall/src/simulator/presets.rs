@@ -8,6 +8,7 @@ use super::life::Life;
 
 pub(crate) mod backup;
 pub(crate) mod mirror;
+mod transfer;
 mod work;
 
 /// Which lives a search draws.
@@ -22,6 +23,8 @@ pub enum Preset {
     Mirror,
     /// Backups under crashes, errors, corruption and writes; pinned segments; copies made file by file
     Backup,
+    /// Snapshots over a lossy network, with every crash state of both stores
+    Transfer,
 }
 
 impl Preset {
@@ -30,7 +33,8 @@ impl Preset {
     pub fn life(self, seed: u64) -> Life {
         match self {
             Self::All => generate::life(seed),
-            _ => {
+            Self::Transfer => transfer::life(seed),
+            Self::Mirror | Self::Backup => {
                 let lives = self.round(0).len() as u64;
                 self.round(seed / lives).swap_remove((seed % lives) as usize)
             }

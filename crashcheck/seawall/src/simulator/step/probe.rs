@@ -12,6 +12,12 @@ use super::{FileKind, Member, Outage};
 pub enum Probe {
     Mirror(MirrorProbe),
     Backup(BackupProbe),
+    /// Receives a snapshot under the events that follow, and checks every crash state of both stores (P39, P40).
+    Transfer {
+        chunks: u8,
+    },
+    /// Does nothing without an earlier `Transfer`.
+    InTransfer(TransferEvent),
 }
 
 /// Selects among the numbered cases of a probe.
@@ -143,4 +149,35 @@ impl From<Target> for Purpose {
             Target::Replacement => Self::Replacement,
         }
     }
+}
+
+/// What happens during a transfer. `chunks` is the seed of a snapshot's content.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[rustfmt::skip]
+pub enum TransferEvent {
+    /// The sender gets a newer snapshot.
+    Publish { chunks: u8 },
+    /// Another group of the receiver takes a snapshot, which may share chunks.
+    PublishOther { chunks: u8 },
+    RestartSender { power_loss: bool },
+    RestartReceiver { power_loss: bool },
+    /// An offer arrives. `age` counts from the newest snapshot.
+    Offer { age: u8 },
+    /// One of the chunks in flight leaves the network.
+    Deliver { nth: u8, how: Delivery },
+    Finish,
+    /// Fails one call on a snapshot file during a whole transfer, and then restarts the receiver.
+    Fail { call: u8, no_space: bool },
+}
+
+/// What the network does to a chunk. A `Forged` one has other bytes and valid checksums.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Delivery {
+    Intact,
+    Dropped,
+    Duplicated,
+    FlipBit(u16),
+    Truncated(u16),
+    Extended,
+    Forged,
 }

@@ -137,6 +137,13 @@ impl<L: Layout> Fork<L> {
         self.strictly(|world| world.running(|world| world.write(batch)))
     }
 
+    /// Enters a batch into the ledger that the probe has made durable with its own calls.
+    pub(super) fn acknowledge(&mut self, batch: &[Act]) -> Judged {
+        self.world.ledger.submit(batch).expect("the probe has checked the batch");
+        self.world.ledger.acknowledge(self.engine().status().durable);
+        self.strictly(World::check_engine)
+    }
+
     /// Drops the engine without a close, and opens the store.
     pub(super) fn reopen(&mut self) -> Judged {
         self.world.engine = None;
