@@ -214,7 +214,7 @@ pub(super) fn elected_by(vote: &Vote) -> Leader {
     (vote.key.term, LeaderTag::new(if vote.key.rank == 0 { &[] } else { &rank }).expect("four bytes fit"))
 }
 
-fn leader_of(group: &Group) -> Leader {
+pub(super) fn leader_of(group: &Group) -> Leader {
     let (term, tag) = group.vote.as_ref().map(elected_by).unwrap_or_default();
     (term.max(group.last.term).max(Term(1)), tag)
 }

@@ -52,6 +52,8 @@ pub enum Setting {
     PinTwo,
     /// Snapshot chunks of 512 bytes that are compressed. This overrides `SmallChunks`.
     CompressedChunks,
+    /// What the budgets of a scenario assume: small segments have 64 KiB, and only a step rewrites them.
+    Budgets,
 }
 
 impl Config {
@@ -118,6 +120,7 @@ impl Config {
 
     pub(super) fn create_options(&self, cluster: u64, node: u64) -> CreateOptions {
         let (unit, small) = if self.has(Setting::SmallUnit) { (512, 24 << 10) } else { (4096, 56 << 10) };
+        let small = if self.has(Setting::Budgets) { 64 << 10 } else { small };
         let default = CreateOptions { unit, ..CreateOptions::new(cluster, node) };
         let factor = self.0.iter().find_map(|setting| match setting {
             Setting::FixedSegments => Some(1),
@@ -141,6 +144,7 @@ impl Config {
         });
         let default =
             Options { driver: Driver::Caller, unarchived_segments: pins.unwrap_or(0), ..Options::default() };
+        let default = if self.has(Setting::Budgets) { Options { merge: None, ..default } } else { default };
         if self.has(Setting::CompressedChunks) {
             Options { chunk_bytes: 512, zstd_level: Some(1), ..default }
         } else if self.has(Setting::SmallChunks) {

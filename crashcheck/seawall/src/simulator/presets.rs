@@ -8,8 +8,11 @@ use super::life::Life;
 
 pub(crate) mod backup;
 pub(crate) mod mirror;
+mod scenarios;
 mod transfer;
 mod work;
+
+pub use scenarios::parse_scenario;
 
 /// Which lives a search draws.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, ValueEnum, strum::Display)]
@@ -25,6 +28,8 @@ pub enum Preset {
     Backup,
     /// Snapshots over a lossy network, with every crash state of both stores
     Transfer,
+    /// Mixed features with held handles, an overlapping reader and budgets of bytes
+    Scenarios,
 }
 
 impl Preset {
@@ -33,6 +38,7 @@ impl Preset {
     pub fn life(self, seed: u64) -> Life {
         match self {
             Self::All => generate::life(seed),
+            Self::Scenarios => scenarios::life(seed),
             Self::Transfer => transfer::life(seed),
             Self::Mirror | Self::Backup => {
                 let lives = self.round(0).len() as u64;

@@ -6,7 +6,7 @@
 use seawall::backup::Purpose;
 use serde::{Deserialize, Serialize};
 
-use super::{FileKind, Member, Outage};
+use super::{FileKind, Member, Outage, Size};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Probe {
@@ -18,6 +18,10 @@ pub enum Probe {
     },
     /// Does nothing without an earlier `Transfer`.
     InTransfer(TransferEvent),
+    /// Runs the following steps and actions on the selected group, each within a budget of bytes. Needs the setting `Budgets`.
+    Scenario,
+    /// Does nothing without an earlier `Scenario`.
+    InScenario(Action),
 }
 
 /// Selects among the numbered cases of a probe.
@@ -180,4 +184,68 @@ pub enum Delivery {
     Truncated(u16),
     Extended,
     Forged,
+}
+
+/// What a scenario does in addition to the ordinary steps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[rustfmt::skip]
+pub enum Action {
+    /// Selects one of three groups. Any step creates the selected group if it is missing.
+    Select(u8),
+    /// Appends a batch that fills a fifth of a segment.
+    Fill,
+    /// Removes the uncommitted entries, or the last one, without a new vote.
+    Truncate { all: bool },
+    /// Commits the log and takes a snapshot of it, even if there is one at that index.
+    Publish { size: Size, compact: bool },
+    /// Removes the group and creates it again, in one batch.
+    Recreate,
+    /// Creates many small groups, or removes them.
+    ManyGroups,
+    Hold(Handle, Size),
+    UseHandles,
+    /// Appends and seals entries, and corrupts every copy but that of the spared member.
+    CorruptEntries { entries: u8, spared: Option<Member>, scrub: bool },
+    /// Corrupts every copy of a snapshot file during a restart.
+    CorruptSnapshot(SnapshotHarm),
+    /// A second thread reads in the middle of the next step. The failing member fails only its reads.
+    ReadDuringNext { method: Method, at: Pauses, failing: Option<Member> },
+    /// Releases all handles, and checks that no unreferenced file is left.
+    Audit,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::VariantArray)]
+pub enum Handle {
+    Publisher,
+    Installer,
+    Receiver,
+    Reader,
+    Sender,
+    Received,
+    Batch,
+    Claim,
+    Backup,
+    GuardedBatch,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::VariantArray)]
+pub enum SnapshotHarm {
+    Manifest,
+    Chunk,
+    MissingChunk,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::VariantArray)]
+pub enum Method {
+    Read,
+    Scan,
+    Scrub,
+}
+
+/// The calls before which a step pauses for a reader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::VariantArray)]
+pub enum Pauses {
+    DirectorySyncs,
+    NameChanges,
+    Syncs,
 }

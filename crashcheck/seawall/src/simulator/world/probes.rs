@@ -9,6 +9,7 @@ use crate::simulator::step::probe::Probe;
 mod backup;
 mod fork;
 mod mirror;
+mod scenario;
 mod transfer;
 
 use fork::Origin;
@@ -28,6 +29,7 @@ impl<L: Layout> World<L> {
             Probe::Mirror(probe) if is_mirrored => mirror::run(&origin, probe),
             Probe::Backup(probe) if !is_mirrored => backup::run(&origin, probe),
             Probe::Transfer { chunks } if !is_mirrored => transfer::run(&origin, chunks),
+            Probe::Scenario => scenario::run(&origin),
             _ => Ok(0),
         };
         self.coverage.states += states.map_err(|wrong| Check::Probe(wrong.property).found(wrong.text))?;

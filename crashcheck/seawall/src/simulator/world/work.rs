@@ -97,7 +97,7 @@ impl<L: Layout> World<L> {
     }
 
     /// Another node of the cluster that has installed this snapshot.
-    fn peer_with(&self, install: &Act) -> seawall::Result<Engine<Volume>> {
+    pub(super) fn peer_with(&self, install: &Act) -> seawall::Result<Engine<Volume>> {
         let mut machine = Machine::new();
         let dir = machine.new_directory("peer");
         let options = seawall::CreateOptions {

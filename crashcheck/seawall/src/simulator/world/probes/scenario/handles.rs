@@ -6,20 +6,19 @@
 use std::io::{Read, Write};
 
 use seawall::backup::Backup;
-use seawall::vfs::Vfs;
-use seawall::vfs::mem::MemVfs;
 use seawall::{
-    Claim, Engine, Error, GroupId, Incarnation, Received, SnapshotPointer, SnapshotReader, SnapshotReceiver,
+    Claim, Error, GroupId, Incarnation, Received, SnapshotPointer, SnapshotReader, SnapshotReceiver,
     SnapshotSender, SnapshotWriter, WriteBatch,
 };
+use seawall_testkit::operations::add_to_batch;
 
 use super::cost::Budget;
-use super::run::{Session, create_small};
 use super::steps::snapshot_of;
-use super::{Checked, Failure, ensure, must};
-use seawall_check::execute::{add_to_batch, write_snapshot};
-use seawall_check::options::open_options;
-use seawall_check::oracle::{Act, State, What};
+use super::{Layout, Running};
+use crate::oracle::{Act, State, What};
+use crate::simulator::step::Size;
+use crate::simulator::step::probe::Handle;
+use crate::violation::{Judged, ensure, must, silent};
 
 const STALE: &str = "stale handle";
 const HELD: &str = "held handle";
@@ -38,7 +37,7 @@ struct Origin {
 }
 
 /// A handle that borrows the engine, and so ends with it.
-pub(super) enum Borrowed<'a, V: Vfs> {
+pub(super) enum Borrowed<'a, V: Layout> {
     /// It has been given all bytes of the snapshot.
     Writer(Box<SnapshotWriter<'a, V>>, Act),
     /// It has been given the offer, and no chunk yet.
@@ -46,7 +45,7 @@ pub(super) enum Borrowed<'a, V: Vfs> {
 }
 
 /// A handle that can outlive the engine.
-pub(super) enum Owned<V: Vfs> {
+pub(super) enum Owned<V: Layout> {
     /// With the content that it must return.
     Reader(Box<SnapshotReader<V>>, Vec<u8>),
     /// With the chunks that it returned at first.
@@ -68,24 +67,20 @@ pub(super) struct SentSnapshot {
 }
 
 impl SentSnapshot {
-    fn of(act: Act) -> seawall::Result<Self> {
-        let disk = MemVfs::new();
-        Engine::create_in(&disk, &create_small(2))?;
-        let (peer, _) = Engine::open_in(disk, open_options())?;
-        peer.create_group(act.group)?;
-        write_snapshot(&peer, &act, || ())?;
+    fn of<V: Layout>(fork: &super::Fork<V>, act: Act) -> seawall::Result<Self> {
+        let peer = fork.world.peer_with(&act)?;
         let sender = peer.snapshot_sender(act.group)?;
         Ok(Self { act, manifest: sender.manifest(), chunks: chunks_of(&sender)? })
     }
 
     /// Sends the chunks to a receiver that has the offer.
-    fn deliver<V: Vfs>(&self, receiver: &SnapshotReceiver<'_, V>) -> seawall::Result<Received<V>> {
+    fn deliver<V: Layout>(&self, receiver: &SnapshotReceiver<'_, V>) -> seawall::Result<Received<V>> {
         self.chunks.iter().try_for_each(|chunk| receiver.put(chunk).map(drop))?;
         receiver.finish(&self.manifest)
     }
 }
 
-fn chunks_of<V: Vfs>(sender: &SnapshotSender<V>) -> seawall::Result<Vec<Vec<u8>>> {
+fn chunks_of<V: Layout>(sender: &SnapshotSender<V>) -> seawall::Result<Vec<Vec<u8>>> {
     sender.chunks().iter().map(|chunk| sender.chunk(chunk.hash)).collect()
 }
 
@@ -94,10 +89,10 @@ fn is_refusal(error: &Error) -> bool {
     matches!(error, Error::StaleHandle { .. } | Error::UnknownGroup { .. } | Error::Transfer { .. })
 }
 
-impl<'a, V: Vfs> Session<'a, V> {
+impl<'a, V: Layout> Running<'a, V> {
     fn origin(&self, group: GroupId) -> Origin {
-        let incarnation = self.world.state.groups.get(&group).and_then(|group| group.incarnation);
-        Origin { group, incarnation, restarts: self.world.restarts }
+        let incarnation = self.state().groups.get(&group).and_then(|group| group.incarnation);
+        Origin { group, incarnation, restarts: self.scenario.restarts }
     }
 
     fn is_stale(&self, origin: Origin) -> bool {
@@ -105,27 +100,28 @@ impl<'a, V: Vfs> Session<'a, V> {
     }
 
     /// Offers the group a snapshot from a peer.
-    fn offer(&mut self, group: GroupId, variant: usize) -> Checked<(SnapshotReceiver<'a, V>, SentSnapshot)> {
-        let shipment = must("the peer", SentSnapshot::of(self.leaders_snapshot(group, variant)))?;
+    fn offer(&mut self, act: Act) -> Judged<(SnapshotReceiver<'a, V>, SentSnapshot)> {
+        let group = act.group;
+        let shipment = must("the peer", SentSnapshot::of(&self.scenario.fork, act))?;
         let receiver = self.engine.snapshot_receiver(group);
         must("offer", receiver.offer(&shipment.manifest))?;
         self.offered.insert(group, shipment.manifest.clone());
         Ok((receiver, shipment))
     }
 
-    pub(super) fn transfer(&mut self, group: GroupId, variant: usize) -> Checked {
-        let (receiver, shipment) = self.offer(group, variant)?;
+    pub(super) fn transfer(&mut self, act: Act) -> Judged {
+        let (receiver, shipment) = self.offer(act)?;
         let budget = Budget::snapshot(snapshot_of(&shipment.act).content.len() as u64);
-        let result = self.metered(budget, || receiver.install(shipment.deliver(&receiver)?));
+        let result = self.metered(budget, || receiver.install(shipment.deliver(&receiver)?))?;
         self.settle_snapshot(&shipment.act, result)
     }
 
-    /// Opens a handle of the kind that the variant selects.
-    pub(super) fn hold(&mut self, group: GroupId, variant: usize) -> Checked {
-        let (engine, origin, (kind, size)) = (self.engine, self.origin(group), (variant % 9, variant / 9));
+    /// Opens a handle and keeps it.
+    pub(super) fn hold(&mut self, group: GroupId, kind: Handle, size: Size) -> Judged {
+        let (engine, origin) = (self.engine, self.origin(group));
         let borrowed = match kind {
-            0 | 1 => {
-                let act = if kind == 0 {
+            Handle::Publisher | Handle::Installer => {
+                let act = if kind == Handle::Publisher {
                     self.own_snapshot(group, size)?
                 } else {
                     self.leaders_snapshot(group, size)
@@ -136,12 +132,13 @@ impl<'a, V: Vfs> Session<'a, V> {
                 must("write", writer.write_all(&snapshot.content))?;
                 Borrowed::Writer(writer.into(), act)
             }
-            2 => {
-                self.offer(group, size).map(|(receiver, shipment)| Borrowed::Receiver(receiver, shipment))?
+            Handle::Receiver => {
+                let act = self.leaders_snapshot(group, size);
+                self.offer(act).map(|(receiver, shipment)| Borrowed::Receiver(receiver, shipment))?
             }
             _ => {
                 let owned = self.open_owned(group, kind, size)?;
-                self.world.owned.extend(owned.map(|handle| HeldHandle { handle, origin }));
+                self.scenario.owned.extend(owned.map(|handle| HeldHandle { handle, origin }));
                 return Ok(());
             }
         };
@@ -149,30 +146,32 @@ impl<'a, V: Vfs> Session<'a, V> {
         Ok(())
     }
 
-    fn open_owned(&mut self, group: GroupId, kind: usize, size: usize) -> Checked<Option<Owned<V>>> {
+    fn open_owned(&mut self, group: GroupId, kind: Handle, size: Size) -> Judged<Option<Owned<V>>> {
         let engine = self.engine;
-        if matches!(kind, 3 | 4) && (self.group(group).snapshot.is_none() || self.world.damage.blocks(group))
+        if matches!(kind, Handle::Reader | Handle::Sender)
+            && (self.group(group).snapshot.is_none() || self.scenario.damage.blocks(group))
         {
-            self.publish(group, size)?;
+            self.publish(group, size, size != Size::Medium)?;
         }
         Ok(match kind {
-            3 => {
+            Handle::Reader => {
                 let content = self.group(group).snapshot.as_ref().expect("just published").content.to_vec();
                 Some(Owned::Reader(must("reader", engine.snapshot_reader(group))?.into(), content))
             }
-            4 => {
+            Handle::Sender => {
                 let sender = must("sender", engine.snapshot_sender(group))?;
                 let chunks = must("chunk", chunks_of(&sender))?;
                 Some(Owned::Sender(sender.into(), chunks))
             }
-            5 => {
-                let (receiver, shipment) = self.offer(group, size)?;
+            Handle::Received => {
+                let act = self.leaders_snapshot(group, size);
+                let (receiver, shipment) = self.offer(act)?;
                 Some(Owned::Received(must("finish", shipment.deliver(&receiver))?.into(), shipment.act))
             }
-            6 => {
-                let acts = self.next_entries(group, &[50, 70]);
+            Handle::Batch | Handle::GuardedBatch => {
+                let acts = self.next_entries(group, &[Size::Small; 2]);
                 let mut batch = WriteBatch::new();
-                Some(match self.origin(group).incarnation.filter(|_| size % 2 == 1) {
+                Some(match self.origin(group).incarnation.filter(|_| kind == Handle::GuardedBatch) {
                     Some(incarnation) => {
                         batch.expect_incarnation(group, incarnation);
                         Owned::GuardedBatch(add_to_batch(batch, &acts), acts)
@@ -180,38 +179,38 @@ impl<'a, V: Vfs> Session<'a, V> {
                     None => Owned::Batch(add_to_batch(batch, &acts), acts),
                 })
             }
-            7 => self.claim(group)?.map(Owned::Claim),
-            _ => self.take_backup()?.map(|backup| Owned::Backup(backup.into(), self.world.state.clone())),
+            Handle::Claim => self.claim(group)?.map(Owned::Claim),
+            _ => self.take_backup()?.map(|backup| Owned::Backup(backup.into(), self.state().clone())),
         })
     }
 
     /// A current claim excludes another one. Without any claim from this engine the group is free.
-    fn claim(&self, group: GroupId) -> Checked<Option<Claim>> {
+    fn claim(&self, group: GroupId) -> Judged<Option<Claim>> {
         let (now, claim) = (self.origin(group), self.engine.claim(group).ok());
         let is_claim = |held: &&HeldHandle<Owned<V>>| {
             matches!(&held.handle, Owned::Claim(claim) if claim.group() == group)
                 && held.origin.restarts == now.restarts
         };
-        let claims: Vec<_> = self.world.owned.iter().filter(is_claim).map(|held| held.origin).collect();
+        let claims: Vec<_> = self.scenario.owned.iter().filter(is_claim).map(|held| held.origin).collect();
         let is_right = if claim.is_some() { !claims.contains(&now) } else { !claims.is_empty() };
         ensure(is_right, HELD, || format!("with {} claims held, another gave {claim:?}", claims.len()))?;
         Ok(claim)
     }
 
     /// Uses and drops the handles of the selected groups.
-    pub(super) fn use_handles(&mut self, selects: impl Fn(GroupId) -> bool) -> Checked {
+    pub(super) fn use_handles(&mut self, selects: impl Fn(GroupId) -> bool) -> Judged {
         let borrowed: Vec<_> = self.borrowed.extract_if(.., |held| selects(held.origin.group)).collect();
         for HeldHandle { handle, origin } in borrowed {
             self.use_borrowed(handle, origin)?;
         }
-        while let Some(at) = self.world.owned.iter().position(|held| selects(held.origin.group)) {
-            let HeldHandle { handle, origin } = self.world.owned.remove(at);
+        while let Some(at) = self.scenario.owned.iter().position(|held| selects(held.origin.group)) {
+            let HeldHandle { handle, origin } = self.scenario.owned.remove(at);
             self.use_owned(handle, origin)?;
         }
         Ok(())
     }
 
-    fn use_borrowed(&mut self, handle: Borrowed<'a, V>, origin: Origin) -> Checked {
+    fn use_borrowed(&mut self, handle: Borrowed<'a, V>, origin: Origin) -> Judged {
         match handle {
             Borrowed::Writer(writer, act) => {
                 let result =
@@ -220,8 +219,7 @@ impl<'a, V: Vfs> Session<'a, V> {
             }
             Borrowed::Receiver(receiver, shipment) => {
                 let is_replaced = self.offered.get(&origin.group) != Some(&shipment.manifest);
-                let is_outdated =
-                    self.world.state.clone().apply(std::slice::from_ref(&shipment.act)).is_err();
+                let is_outdated = self.state().clone().apply(std::slice::from_ref(&shipment.act)).is_err();
                 match shipment.deliver(&receiver).and_then(|received| receiver.install(received)) {
                     Err(Error::Transfer { .. }) if is_replaced || is_outdated => Ok(()),
                     result => self.settle_held("receiver", origin, &shipment.act, result),
@@ -230,9 +228,9 @@ impl<'a, V: Vfs> Session<'a, V> {
         }
     }
 
-    fn use_owned(&mut self, handle: Owned<V>, origin: Origin) -> Checked {
+    fn use_owned(&mut self, handle: Owned<V>, origin: Origin) -> Judged {
         let (engine, group) = (self.engine, origin.group);
-        let is_old = self.world.restarts != origin.restarts;
+        let is_old = self.scenario.restarts != origin.restarts;
         let same = |what: &str, is_same: Result<bool, String>| {
             ensure(is_same.clone().unwrap_or(is_old), HELD, || {
                 format!("{what} gives the same bytes: {is_same:?}")
@@ -269,7 +267,7 @@ impl<'a, V: Vfs> Session<'a, V> {
                 self.claim(group).map(drop)
             }
             Owned::Backup(backup, state) => match self.write_backup(&backup, &state)? {
-                Err(_) if is_old || self.world.damage.ever => Ok(()),
+                Err(_) if is_old || self.scenario.damage.ever => Ok(()),
                 written => must("write a held backup", written),
             },
         }
@@ -282,16 +280,13 @@ impl<'a, V: Vfs> Session<'a, V> {
         origin: Origin,
         act: &Act,
         result: seawall::Result<SnapshotPointer>,
-    ) -> Checked {
+    ) -> Judged {
         match result {
             result if !self.is_stale(origin) => self.settle_snapshot(act, result),
             Err(e) if is_refusal(&e) => Ok(()),
             result => {
                 let result = result.map(|pointer| pointer.id.to_string());
-                Err(Failure {
-                    check: STALE,
-                    text: format!("the {what} of a removed group returned {result:?}"),
-                })
+                Err(silent(STALE, format!("the {what} of a removed group returned {result:?}")))
             }
         }
     }

@@ -10,20 +10,20 @@ use std::ops::ControlFlow;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
-use seawall::vfs::Vfs;
 use seawall::vfs::mem::{Call, CallKind, Fault};
 use seawall::{Engine, Entry, Error, GroupId};
 
-use super::run::Session;
-use super::{Checked, Failure, ensure};
-use seawall_check::oracle::Group;
+use super::{Layout, Running};
+use crate::oracle::Group;
+use crate::simulator::step::probe::{Method, Pauses};
+use crate::violation::{Judged, ensure, silent};
 
 const CHECK: &str = "overlapping read";
 const EIO: i32 = 5;
 const MAX_PAUSE: Duration = Duration::from_millis(200);
 const MAX_PAUSES_IN_A_STEP: u32 = 16;
 
-/// The sets of calls before which a step may be paused.
+/// The calls of each variant of [`Pauses`].
 const PAUSED_CALLS: [&[CallKind]; 3] = [
     &[CallKind::SyncDir],
     &[CallKind::SyncDir, CallKind::Rename, CallKind::Remove],
@@ -37,16 +37,10 @@ thread_local! {
 /// How the second thread reads.
 #[derive(Clone, Copy)]
 pub(super) struct Reader {
-    method: Method,
+    pub method: Method,
+    pub at: Pauses,
     /// The mirror member that fails this reader's reads, so that they go to the other one.
-    failing: Option<usize>,
-}
-
-#[derive(Clone, Copy, Debug)]
-enum Method {
-    Read,
-    Scan,
-    Scrub,
+    pub failing: Option<usize>,
 }
 
 /// The reader that runs on this thread, if any.
@@ -79,19 +73,19 @@ impl Reader {
     }
 
     /// Checks that reads of the groups match the model.
-    fn check<V: Vfs>(self, engine: &Engine<V>, groups: &[(GroupId, Group)]) -> Checked {
-        let Self { method, failing } = self;
+    fn check<V: Layout>(self, engine: &Engine<V>, groups: &[(GroupId, Group)]) -> Judged {
+        let Self { method, failing, .. } = self;
         match self.first_difference(engine, groups) {
             // The failing member may be the only one that has the file open.
             Err(Error::Io { .. }) if failing.is_some() => Ok(()),
-            Err(e) => Err(Failure { check: CHECK, text: format!("{method:?} of sound entries failed: {e}") }),
+            Err(e) => Err(silent(CHECK, format!("{method:?} of sound entries failed: {e}"))),
             Ok(wrong) => {
                 ensure(wrong.is_none(), CHECK, || format!("{method:?}: {}", wrong.unwrap_or_default()))
             }
         }
     }
 
-    fn first_difference<V: Vfs>(
+    fn first_difference<V: Layout>(
         self,
         engine: &Engine<V>,
         groups: &[(GroupId, Group)],
@@ -120,25 +114,22 @@ impl Reader {
     }
 }
 
-impl<V: Vfs> Session<'_, V> {
+impl<V: Layout> Running<'_, V> {
     /// Runs `step` while a second thread reads the intact groups other than `changed`.
     pub(super) fn overlapped(
         &mut self,
-        salt: u8,
+        reader: Reader,
         changed: Option<GroupId>,
-        step: impl FnOnce(&mut Self) -> Checked,
-    ) -> Checked {
-        let (engine, salt) = (self.engine, usize::from(salt));
+        step: impl FnOnce(&mut Self) -> Judged,
+    ) -> Judged {
+        let engine = self.engine;
         let is_redundant = engine.status().mirror.is_some_and(|mirror| mirror.out.is_none());
-        let reader = Reader {
-            method: [Method::Read, Method::Scan, Method::Scrub][salt % 3],
-            failing: Some(salt / 9 % 4).filter(|member| *member < 2 && is_redundant),
-        };
-        let mut groups: Vec<_> = self.world.state.groups.clone().into_iter().collect();
-        groups.retain(|(id, _)| Some(*id) != changed && !self.world.damage.blocks(*id));
+        let reader = Reader { failing: reader.failing.filter(|_| is_redundant), ..reader };
+        let mut groups: Vec<_> = self.state().groups.clone().into_iter().collect();
+        groups.retain(|(id, _)| Some(*id) != changed && !self.scenario.damage.blocks(*id));
         let ((wake, woken), (finished, done)) = (channel(), channel());
-        let pause = Pause { calls: PAUSED_CALLS[salt / 3 % 3], left: MAX_PAUSES_IN_A_STEP, wake, done };
-        self.world.disks.set_pause(Some(pause));
+        let pause = Pause { calls: PAUSED_CALLS[reader.at as usize], left: MAX_PAUSES_IN_A_STEP, wake, done };
+        self.scenario.disks.set_pause(Some(pause));
         std::thread::scope(|scope| {
             let reading = scope.spawn(move || {
                 READER.set(Some(reader));
@@ -147,9 +138,9 @@ impl<V: Vfs> Session<'_, V> {
                     reader.check(engine, &groups).inspect(|()| finished.send(()).unwrap_or_default())
                 })
             });
-            let stepped = seawall_check::panics::quiet_result(|| step(self));
+            let stepped = crate::panics::quiet_result(|| step(self));
             // Closes the channel, which ends the reader.
-            self.world.disks.set_pause(None);
+            self.scenario.disks.set_pause(None);
             let read = reading.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
             read.and(stepped.unwrap_or_else(|panic| panic!("{panic}")))
         })

@@ -3,11 +3,9 @@
 //! A budget is linear in the data that the operation handles: its payload, one segment, or the store. The constants are
 //! generous. The aim is to catch work that is repeated for each entry or group, not to measure.
 
-use seawall::vfs::Vfs;
-
 use super::disks::SEGMENT_BYTES;
-use super::run::Session;
-use super::{Checked, ensure};
+use super::{Layout, Running};
+use crate::violation::{Judged, ensure};
 
 /// Frame headers, padding, and the footer and state header of a rotation.
 const OVERHEAD: u64 = 24 << 10;
@@ -92,7 +90,7 @@ impl Budget {
     }
 
     /// Checks the costs of both disks. `lag` is what each still had to write for earlier operations.
-    pub(super) fn check(self, costs: [Cost; 2], lag: [u64; 2]) -> Checked {
+    pub(super) fn check(self, costs: [Cost; 2], lag: [u64; 2]) -> Judged {
         let Self { check, read, written } = self;
         costs.into_iter().zip(lag).try_for_each(|(cost, lag)| {
             let fits = cost.read <= read
@@ -103,13 +101,12 @@ impl Budget {
     }
 }
 
-impl<V: Vfs> Session<'_, V> {
-    /// Runs an operation, and records a failure if it exceeds its budget.
-    pub(super) fn metered<T>(&mut self, budget: Budget, operation: impl FnOnce() -> T) -> T {
+impl<V: Layout> Running<'_, V> {
+    /// Runs an operation, and fails if it exceeds its budget.
+    pub(super) fn metered<T>(&mut self, budget: Budget, operation: impl FnOnce() -> T) -> Judged<T> {
         let lag = self.engine.status().mirror.map_or([0; 2], |mirror| mirror.lag_bytes);
-        self.world.disks.take_costs();
+        self.scenario.disks.take_costs();
         let result = operation();
-        self.world.failures.extend(budget.check(self.world.disks.take_costs(), lag).err());
-        result
+        budget.check(self.scenario.disks.take_costs(), lag).map(|()| result)
     }
 }

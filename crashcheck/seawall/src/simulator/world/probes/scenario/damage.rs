@@ -4,16 +4,17 @@
 
 use std::collections::BTreeMap;
 
-use seawall::vfs::mem::MemVfs;
-use seawall::vfs::{Access, Vfs, write_all_at};
+use crashcheck_core::disk::Disk;
 use seawall::{Digest, Entry, GroupId};
 use seawall_format::snapshot::FileName;
 
 use super::cost::Budget;
-use super::run::{Session, World};
-use super::{Checked, Step, must};
-use seawall_check::options::open_options;
-use seawall_check::oracle::{State, What};
+use super::{Layout, Running, Scenario};
+use crate::options::CHUNK;
+use crate::oracle::{State, What};
+use crate::simulator::step::probe::SnapshotHarm;
+use crate::simulator::step::{Member, Size};
+use crate::violation::{Judged, must};
 
 /// What is corrupt on every disk.
 #[derive(Clone, Default)]
@@ -54,90 +55,95 @@ impl Damage {
 }
 
 /// Inverts the byte at each of the offsets that `places` finds in a file.
-fn invert(disk: &MemVfs, path: &str, places: impl Fn(&[u8]) -> Vec<usize>) -> Checked {
-    let (bytes, file) =
-        (must("read", disk.read(path))?, must("open", Vfs::open(disk, path, Access::ReadWrite))?);
-    let flip = |at: usize| must("write", write_all_at::<MemVfs>(&file, &[!bytes[at]], at as u64));
+fn invert(disk: &Disk, path: &str, places: impl Fn(&[u8]) -> Vec<usize>) -> Judged {
+    let bytes = must("read", disk.read(path))?;
+    let flip = |at: usize| must("corrupt", disk.corrupt(path, at as u64, &[!bytes[at]]));
     places(&bytes).into_iter().try_for_each(flip)
 }
 
-impl<V: Vfs> World<V> {
+impl<V: Layout> Scenario<V> {
     /// Corrupts the manifest or the last chunk of a group's snapshot, while the store is closed.
-    pub(super) fn corrupt_snapshot(&mut self, step: Step) -> Checked {
-        let snapshot = self.state.groups[&step.group()].snapshot.as_ref().expect("the step published one");
+    pub(super) fn corrupt_snapshot(&mut self, harm: SnapshotHarm) -> Judged {
+        let snapshot =
+            self.fork.state().groups[&self.selected].snapshot.as_ref().expect("the step published one");
         let digest = snapshot.digest.expect("the engine returned it");
-        let chunk = snapshot.content.chunks(open_options().chunk_bytes as usize).next_back();
-        let chunk = chunk.filter(|_| step.variant().is_multiple_of(3));
-        let path_of = |chunk| FileName::Chunk(Digest::of(chunk)).path();
-        for disk in &self.disks.all {
-            match chunk {
-                Some(chunk) if step.variant().is_multiple_of(2) => {
-                    must("remove", disk.remove(&path_of(chunk)))?
-                }
+        let chunk = snapshot.content.chunks(CHUNK).next_back();
+        let chunk = chunk.filter(|_| harm != SnapshotHarm::Manifest);
+        let name = chunk.map_or(FileName::Manifest(digest), |chunk| FileName::Chunk(Digest::of(chunk)));
+        for dir in &self.disks.dirs {
+            let (disk, path) = (&self.disks.disk, format!("{dir}/{}", name.path()));
+            match harm {
+                SnapshotHarm::MissingChunk => must("remove", disk.remove(&path))?,
                 // An open does not read chunks, so the first read must find this.
-                Some(chunk) => invert(disk, &path_of(chunk), |bytes| vec![bytes.len() - 1])?,
-                None => invert(disk, &FileName::Manifest(digest).path(), |bytes| vec![bytes.len() / 2])?,
+                SnapshotHarm::Chunk => invert(disk, &path, |bytes| vec![bytes.len() - 1])?,
+                SnapshotHarm::Manifest => invert(disk, &path, |bytes| vec![bytes.len() / 2])?,
             }
         }
-        self.damage.snapshots.insert(step.group(), (digest, chunk.map(<[u8]>::to_vec)));
+        self.damage.snapshots.insert(self.selected, (digest, chunk.map(<[u8]>::to_vec)));
         self.damage.ever = true;
         Ok(())
     }
 }
 
-impl<V: Vfs> Session<'_, V> {
-    /// Gives the group an intact snapshot on every disk, for [`World::corrupt_snapshot`].
-    pub(super) fn prepare_snapshot_damage(&mut self, id: GroupId) -> Checked {
-        if self.group(id).snapshot.is_none() || self.world.damage.snapshots.contains_key(&id) {
-            self.publish(id, 4)?;
+impl<V: Layout> Running<'_, V> {
+    /// Gives the group an intact snapshot on every disk, for [`Scenario::corrupt_snapshot`].
+    pub(super) fn prepare_snapshot_damage(&mut self, id: GroupId) -> Judged {
+        if self.group(id).snapshot.is_none() || self.scenario.damage.snapshots.contains_key(&id) {
+            self.publish(id, Size::Text, false)?;
         }
         self.resync()
     }
 
     /// Appends a batch, seals it and corrupts it. If a mirror member keeps an intact copy, nothing is lost.
-    pub(super) fn corrupt_entries(&mut self, id: GroupId, variant: usize) -> Checked {
-        if self.world.damage.blocks(id) {
+    pub(super) fn corrupt_entries(
+        &mut self,
+        id: GroupId,
+        count: u8,
+        spared: Option<Member>,
+        scrub: bool,
+    ) -> Judged {
+        if self.scenario.damage.blocks(id) {
             return Ok(());
         }
-        let acts = self.next_entries(id, &[80; 6][..1 + variant % 6]);
+        let acts = self.next_entries(id, &vec![Size::Small; count.clamp(1, 6).into()]);
         self.submit(&acts)?;
         self.seal()?;
         self.resync()?;
         let entry = |what| if let What::Append(entry) = what { Some(entry) } else { None };
         let entries: Vec<Entry> = acts.into_iter().filter_map(|act| entry(act.what)).collect();
-        let all = &self.world.disks.all;
-        let spared = Some(variant / 6 % 4).filter(|member| all.len() == 2 && *member < 2);
-        for (_, disk) in all.iter().enumerate().filter(|(member, _)| Some(*member) != spared) {
+        let (disk, dirs) = (&self.scenario.disks.disk, &self.scenario.disks.dirs);
+        let spared = spared.filter(|_| dirs.len() == 2).map(|member| member as usize);
+        for (_, dir) in dirs.iter().enumerate().filter(|(member, _)| Some(*member) != spared) {
             // The newest segment is the empty one that the seal began.
-            let names = must("list", disk.list(""))?;
+            let names = must("list", disk.list(dir))?;
             let sealed =
                 names.iter().rev().filter(|name| name.ends_with(".seg")).nth(1).expect("it was sealed");
-            invert(disk, sealed, |bytes| {
+            invert(disk, &format!("{dir}/{sealed}"), |bytes| {
                 let is_payload =
                     |at: &usize| entries.iter().any(|entry| bytes[*at..].starts_with(&entry.data));
                 (0..bytes.len()).filter(|at| bytes[*at] == b'#').filter(is_payload).collect()
             })?;
         }
-        self.world.damage.ever = true;
+        self.scenario.damage.ever = true;
         if spared.is_some() {
             return self.compare().and_then(|()| self.resync());
         }
-        self.world.damage.entries.insert(id, entries);
+        self.scenario.damage.entries.insert(id, entries);
         // Without a scrub, the read that follows every step must find it.
-        if variant < 48 { self.scrub() } else { Ok(()) }
+        if scrub { self.scrub() } else { Ok(()) }
     }
 
     /// Gives the group a peer's copy of its corrupt entries and chunk. A manifest cannot be repaired this way.
-    pub(super) fn repair(&mut self, id: GroupId) -> Checked {
+    pub(super) fn repair(&mut self, id: GroupId) -> Judged {
         let engine = self.engine;
-        if let Some(entries) = self.world.damage.entries.remove(&id) {
+        if let Some(entries) = self.scenario.damage.entries.remove(&id) {
             let budget = Budget::repair(entries.iter().map(|entry| entry.data.len() as u64).sum());
-            must("repair_range", self.metered(budget, || engine.repair_range(id, &entries)))?;
+            must("repair_range", self.metered(budget, || engine.repair_range(id, &entries))?)?;
         }
-        if let Some((_, Some(chunk))) = self.world.damage.snapshots.get(&id).cloned() {
+        if let Some((_, Some(chunk))) = self.scenario.damage.snapshots.get(&id).cloned() {
             let budget = Budget::snapshot(chunk.len() as u64);
-            must("repair_chunk", self.metered(budget, || engine.repair_chunk(id, &chunk)))?;
-            self.world.damage.snapshots.remove(&id);
+            must("repair_chunk", self.metered(budget, || engine.repair_chunk(id, &chunk))?)?;
+            self.scenario.damage.snapshots.remove(&id);
         }
         Ok(())
     }

@@ -5,7 +5,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use seawall::vfs::mem::{Call, CallKind, Fault, MemVfs};
+use crashcheck_core::disk::{Call, CallKind, Disk, Fault};
 
 use super::cost::Cost;
 use super::overlap::{self, Pause};
@@ -13,9 +13,10 @@ use super::overlap::{self, Pause};
 /// The length of every segment. It has room for the state of about thirty groups.
 pub(super) const SEGMENT_BYTES: u64 = 64 << 10;
 
-/// One disk, or the two of a mirror.
+/// One directory, or the two of a mirror.
 pub(super) struct Disks {
-    pub all: Vec<MemVfs>,
+    pub disk: Disk,
+    pub dirs: Vec<String>,
     hook: Arc<Mutex<Hook>>,
 }
 
@@ -30,12 +31,12 @@ fn lock(hook: &Mutex<Hook>) -> MutexGuard<'_, Hook> {
 }
 
 impl Disks {
-    pub(super) fn new(count: usize) -> Self {
-        let disks = Self { all: (0..count).map(|_| MemVfs::new()).collect(), hook: Arc::default() };
-        for (member, disk) in disks.all.iter().enumerate() {
-            let hook = disks.hook.clone();
-            disk.set_faults(Some(Arc::new(move |call: &Call| on_call(&hook, member, call))));
-        }
+    pub(super) fn new(disk: &Disk, dirs: &[String]) -> Self {
+        let disks = Self { disk: disk.clone(), dirs: dirs.to_vec(), hook: Arc::default() };
+        let (hook, dirs) = (disks.hook.clone(), dirs.to_vec());
+        // A file that was deleted has no path, and counts for the first directory.
+        let member = move |call: &Call| dirs.iter().position(|dir| call.path.starts_with(dir)).unwrap_or(0);
+        disk.set_faults(Some(Arc::new(move |call: &Call| on_call(&hook, member(call), call))));
         disks
     }
 
@@ -50,10 +51,15 @@ impl Disks {
 
     /// The total length of the files whose path contains `part`, on the disk that has most.
     pub(super) fn bytes_in(&self, part: &str) -> u64 {
-        let total = |disk: &MemVfs| {
-            disk.image().files.iter().filter(|(path, _)| path.contains(part)).map(|(_, file)| file.len).sum()
+        let files = self.disk.image().files;
+        let total = |dir: &String| {
+            files
+                .iter()
+                .filter(|(path, _)| path.starts_with(dir) && path.contains(part))
+                .map(|(_, file)| file.len)
+                .sum()
         };
-        self.all.iter().map(total).max().unwrap_or(0)
+        self.dirs.iter().map(total).max().unwrap_or(0)
     }
 }
 
@@ -69,7 +75,7 @@ fn on_call(hook: &Mutex<Hook>, member: usize, call: &Call) -> Option<Fault> {
             cost.read += bytes.min(SEGMENT_BYTES.saturating_sub(call.offset));
         }
         CallKind::Read => cost.read += bytes,
-        CallKind::Write if call.path.starts_with("spare-") => cost.zero_filled += bytes,
+        CallKind::Write if call.path.contains("/spare-") => cost.zero_filled += bytes,
         CallKind::Write => cost.written += bytes,
         _ => {}
     }
