@@ -27,6 +27,11 @@ pub(crate) struct CatchUp {
 impl CatchUp {
     /// The groups that must catch up after these losses, or `None` if that would not make the store safe.
     pub(super) fn groups(self, verdict: &Verdict) -> Option<BTreeSet<GroupId>> {
+        // Frames stay above the watermark despite a loss only if the high-water file contradicts the log, as one of another
+        // past does. Nothing then shows which of the two is right.
+        if !verdict.above.is_empty() {
+            return None;
+        }
         let (mut groups, mut is_any) = (BTreeSet::new(), false);
         // If the history id explains the feature, the application finds no records, as in any replacement.
         let mut keys = verdict.after.values().flat_map(|group| group.records.with_prefix(b"")).peekable();
