@@ -3,6 +3,7 @@
 mod disk;
 mod partial_blocks;
 mod range_syncs;
+mod reboots;
 mod states;
 mod toys;
 mod workload;

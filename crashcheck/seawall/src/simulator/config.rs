@@ -1,5 +1,6 @@
 //! The settings that stay the same for a whole life.
 
+use include_dir::{Dir, include_dir};
 use seawall::{Builder, Compression, CreateOptions, Driver, Engine, Mirror, MirrorMode, Options, Side};
 use serde::{Deserialize, Serialize};
 use strum::VariantArray;
@@ -109,11 +110,15 @@ impl Config {
         )
     }
 
-    /// The release whose store the life starts with.
-    pub(super) fn release(&self) -> Option<&'static str> {
+    /// The released store that the life starts with. It is built in, so that the command needs no checkout.
+    pub(super) fn released_store(&self) -> Option<&'static Dir<'static>> {
+        static FIRST: Dir =
+            include_dir!("$CARGO_MANIFEST_DIR/../../tools/releases/golden/948f855/closed/0/store");
+        static SECOND: Dir =
+            include_dir!("$CARGO_MANIFEST_DIR/../../tools/releases/golden/7ededbd/closed/0/store");
         self.0.iter().find_map(|setting| match setting {
-            Setting::FirstFormat => Some("948f855"),
-            Setting::SecondFormat => Some("7ededbd"),
+            Setting::FirstFormat => Some(&FIRST),
+            Setting::SecondFormat => Some(&SECOND),
             _ => None,
         })
     }

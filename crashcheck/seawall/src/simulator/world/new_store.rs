@@ -1,10 +1,7 @@
 //! Gives the node a store: its first one, an empty replacement, or what a salvage keeps.
 
-use std::path::Path;
-
 use crashcheck_core::image::Content;
 use seawall::{CreateOptions, Engine, Error, Salvage, Store};
-use seawall_testkit::fixtures::read_tree;
 
 use super::{Flow, Layout, Stop, World};
 use crate::observe::observe;
@@ -14,16 +11,19 @@ use crate::simulator::hook::lose_power;
 use crate::simulator::machine::Volume;
 use crate::simulator::step::Place;
 
-const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tools/releases/golden");
 pub(super) const NODE: u64 = 1;
 
 impl<L: Layout> World<L> {
     pub(super) fn set_up(&mut self) -> Result<(), Finding> {
         self.guard_dir = self.config.has(Setting::Guard).then(|| self.machine.new_directory("guard"));
-        let Some(release) = self.config.release() else { return self.create_store(false) };
+        let Some(released) = self.config.released_store() else { return self.create_store(false) };
         let dir = self.machine.new_directory("store");
-        for (name, bytes) in read_tree(&Path::new(GOLDEN).join(release).join("closed/0/store")) {
-            self.machine.put_file(&dir, &name, Some(&Content::from_bytes(&bytes)));
+        for file in released.files().chain(released.dirs().flat_map(|dir| dir.files())) {
+            self.machine.put_file(
+                &dir,
+                &file.path().to_string_lossy(),
+                Some(&Content::from_bytes(file.contents())),
+            );
         }
         let store = self.inspect(&dir)?;
         self.adopt(dir, &store, read_all(&store)?, StoreRecord::default());

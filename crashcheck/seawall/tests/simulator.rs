@@ -1,0 +1,155 @@
+//! Replays the kept lives, and tests the simulator itself and its command.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::process::{Command, Output, Stdio};
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use seawall_check::inject::{self, Bug, Fault};
+use seawall_check::oracle::{Check, Excuse};
+use seawall_check::simulator::known::{KNOWN, class_of};
+use seawall_check::simulator::step::{Kind, Step};
+use seawall_check::simulator::{Life, generate, narrate, run, shrink};
+use seawall_testkit::fixtures::read_tree;
+use serde_json::Value;
+use strum::VariantArray;
+
+/// The lives in a directory of `tests/lives`, each with its file name up to the first dot.
+fn kept(dir: &str) -> Vec<(String, Life)> {
+    let files = read_tree(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/lives").join(dir));
+    let parse = |(name, text): (String, Vec<u8>)| {
+        let life = String::from_utf8(text).unwrap().parse().unwrap_or_else(|e| panic!("{name}: {e}"));
+        (name.split('.').next().unwrap().to_owned(), life)
+    };
+    files.into_iter().map(parse).collect()
+}
+
+#[test]
+fn lives_that_once_failed_pass() {
+    let lives = kept("fixed");
+    assert!(!lives.is_empty());
+    for (name, life) in lives {
+        let lived = narrate(&life);
+        assert_eq!(lived.finding, None, "{name}:\n{}", lived.story.join("\n"));
+    }
+}
+
+#[test]
+fn each_known_failure_has_a_life_that_still_fails() {
+    let mut shown = BTreeSet::new();
+    for (name, life) in kept("known") {
+        let finding =
+            run(&life).finding.unwrap_or_else(|| panic!("{name} passes: move it to tests/lives/fixed"));
+        assert_eq!(class_of(&finding).map(|known| known.name), Some(&*name), "{finding}");
+        shown.insert(name);
+    }
+    assert_eq!(shown, KNOWN.iter().map(|known| known.name.to_owned()).collect());
+}
+
+#[test]
+fn the_fault_model_has_each_excuse_and_known_failure() {
+    let page = include_str!("../../../docs/design/fault-model.md");
+    let names =
+        Excuse::VARIANTS.iter().map(Excuse::to_string).chain(KNOWN.iter().map(|known| known.name.into()));
+    let missing: Vec<_> = names.filter(|name| !page.contains(&format!("`{name}`"))).collect();
+    assert!(missing.is_empty(), "{missing:?}");
+}
+
+#[test]
+fn lives_have_every_kind_of_step_and_survive_their_text_form() {
+    let mut kinds = BTreeSet::new();
+    for life in (0..50).map(generate::life) {
+        kinds.extend(life.steps.iter().map(Kind::from));
+        assert_eq!(life.to_string().parse(), Ok(life));
+    }
+    assert_eq!(kinds, Kind::VARIANTS.iter().copied().filter(|kind| generate::weight(*kind) > 0).collect());
+}
+
+#[test]
+fn an_injected_bug_is_found_and_shrunk() {
+    let life: Life = "(config:[SmallUnit,FixedSegments],steps:[CreateGroup,Batch,Seal,Scrub,Batch,Read,PowerLoss(seed:0),Batch])".parse().unwrap();
+    assert_eq!(run(&life).finding, None);
+    inject::with(Some(Fault::Bug(Bug::AckWithoutSync)), || {
+        let finding = run(&life).finding.unwrap();
+        assert_eq!((finding.check, class_of(&finding)), (Check::SilentLoss, None));
+        let shortest =
+            Life { steps: vec![Step::CreateGroup, Step::PowerLoss { seed: 0 }], ..Life::default() };
+        assert_eq!(shrink(&life, &finding, || false), shortest);
+    });
+}
+
+#[test]
+fn a_rotation_leaves_the_second_high_water_slot_to_the_background_job() {
+    let job_writes_it = |config: &str| {
+        let steps = "CreateGroup,Run(Maintenance),Batch,Batch,Batch,Batch,Batch,Batch,Batch,Batch,\
+            Interrupt(calls:Changes,file:Some(HighWater),skipped:0,effect:Kill),Run(Maintenance)";
+        let life = format!("(config:[FixedSegments,{config}],steps:[{steps}])").parse().unwrap();
+        run(&life).coverage.faults.contains_key("KillInCall")
+    };
+    assert!(job_writes_it(""));
+    assert!(!job_writes_it("NoThreads"));
+}
+
+fn simulate(args: &[&str]) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_seawall-check"));
+    command.arg("simulate").args(args).stdout(Stdio::piped());
+    command
+}
+
+#[track_caller]
+fn json(output: Output, code: i32) -> Value {
+    let text = String::from_utf8(output.stdout).unwrap();
+    assert_eq!(output.status.code(), Some(code), "{text}");
+    serde_json::from_str(text.lines().last().unwrap()).unwrap()
+}
+
+#[test]
+fn a_seed_gives_the_same_disk_operations_in_each_process() {
+    let digest = |seed, jobs| {
+        let output = simulate(&["--seed", seed, "--lives", "2", "--jobs", jobs, "--json"]).output().unwrap();
+        json(output, 0)["digest"].as_str().unwrap().to_owned()
+    };
+    let first = digest("1", "1");
+    assert_eq!(first, digest("1", "2"));
+    assert_ne!(first, digest("3", "2"));
+}
+
+#[test]
+fn a_replay_of_a_failure_fails_and_tells_its_story() {
+    let (name, life) = kept("known").swap_remove(0);
+    let result = json(simulate(&["--replay", &life.to_string(), "--json"]).output().unwrap(), 1);
+    assert_eq!(result["known"], name);
+    assert!(result["story"].as_array().unwrap().len() > life.steps.len());
+}
+
+#[test]
+fn bad_input_is_a_usage_error_and_an_empty_run_does_not_pass() {
+    let too_long = format!("(steps:[{}])", "Kill,".repeat(2001));
+    for (args, code) in [
+        (&["--preset", "fly"][..], 2),
+        (&["--replay", ""], 2),
+        (&["--replay", "(steps:[Fly])"], 2),
+        (&["--replay", "(steps:[PowerLoss(seed:256)])"], 2),
+        (&["--replay", &too_long], 2),
+        (&["--replay", "(steps:[Kill])", "--seed", "2"], 2),
+        (&["--replay", "(steps:[])"], 4),
+        (&["--lives", "0"], 4),
+    ] {
+        assert_eq!(simulate(args).output().unwrap().status.code(), Some(code), "{args:?}");
+    }
+}
+
+#[test]
+fn an_interrupted_run_prints_what_it_covered() {
+    let mut child = simulate(&["--seconds", "10m", "--jobs", "1", "--json"]).spawn().unwrap();
+    // The signal handler is installed before the first thread starts.
+    while std::fs::read_dir(format!("/proc/{}/task", child.id())).unwrap().count() < 2 {
+        assert_eq!(child.try_wait().unwrap(), None);
+        std::thread::yield_now();
+    }
+    kill(Pid::from_raw(child.id() as i32), Signal::SIGINT).unwrap();
+    let result = json(child.wait_with_output().unwrap(), 4);
+    assert_eq!(result["verdict"], "INTERRUPTED");
+    assert!(result["steps"].as_u64().unwrap() > 0);
+}
