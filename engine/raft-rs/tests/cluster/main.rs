@@ -8,13 +8,14 @@
 //!
 //! `SEAWALL_SEEDS=N` sets the number of seeds and `SEAWALL_FIRST_SEED` the first, and `SEAWALL_SEED=S` replays one.
 //!
-//! The tests in `contract` and `scenarios` share this binary, so that raft and the engine are instantiated once.
+//! The tests in `contract`, `released` and `scenarios` share this binary, so that raft and the engine are instantiated once.
 
 mod contract;
 mod disk;
 mod external;
 mod judge;
 mod node;
+mod released;
 mod scenarios;
 
 use std::collections::BTreeSet;

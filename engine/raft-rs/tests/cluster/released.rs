@@ -1,0 +1,126 @@
+//! The messages between the supervisors of release 8781872.
+//!
+//! The archive was written by that release's own build, and never changes. Each of its directories holds the stores of a
+//! leader and of a stopped node, and the requests and replies of that node's next steps.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::sync::{Arc, Mutex};
+
+use raft::eraftpb::{ConfState, Entry, Snapshot};
+use raft::{Config, GetEntriesContext, RawNode, StateRole, Storage};
+use seawall::{Engine, GroupId, Index, Options};
+use seawall_raft::{Action, ExternalSnapshots, Group, Running, Supervisor};
+
+const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/8781872.tar.gz");
+const STATE: &[u8] = b"state";
+
+/// A state machine that keeps its own snapshots.
+#[derive(Default)]
+struct Machine {
+    installed: Mutex<Vec<u8>>,
+}
+
+impl ExternalSnapshots for Machine {
+    fn snapshot(&self, _: u64, _: u64) -> raft::Result<Snapshot> {
+        let mut snapshot = Snapshot { data: STATE.into(), ..Snapshot::default() };
+        snapshot.mut_metadata().index = 3;
+        snapshot.mut_metadata().set_conf_state(ConfState::from(([1, 2, 3], [4])));
+        Ok(snapshot)
+    }
+
+    fn install(&self, snapshot: &Snapshot) -> raft::Result<()> {
+        *self.installed.lock().unwrap() = snapshot.data.to_vec();
+        Ok(())
+    }
+
+    fn installed_index(&self) -> raft::Result<u64> {
+        Ok(0)
+    }
+}
+
+fn unpack(scenario: &str) -> tempfile::TempDir {
+    assert_eq!(blake3::hash(&fs::read(ARCHIVE).unwrap()).to_hex()[..16], *"da134e2efb686dc0");
+    let dir = tempfile::tempdir().unwrap();
+    let mut tar = Command::new("tar");
+    tar.args(["-xzf", ARCHIVE, "--strip-components=1", "-C"]).arg(dir.path()).arg(scenario);
+    assert!(tar.status().unwrap().success());
+    dir
+}
+
+/// The groups of the leader, node 1, and of the stopped node 2.
+fn open(dir: &Path) -> [Group; 2] {
+    ["leader", "stopped"].map(|name| {
+        let (engine, _) = Engine::open(dir.join(name), Options::default()).unwrap();
+        Group::open(&Arc::new(engine), 3).unwrap()
+    })
+}
+
+fn entries_after_snapshot(group: &Group) -> raft::Result<Vec<Entry>> {
+    group.entries(4, group.last_index()? + 1, None, GetEntriesContext::empty(false))
+}
+
+/// Checks that each node sends the released bytes when it receives the other's. Returns the leader's next action.
+fn replay(dir: &Path, leader: &Group, stopped: &Group) -> Action {
+    let logger = slog::Logger::root(slog::Discard, slog::o!());
+    let config = Config { id: 1, applied: 3, ..Config::default() };
+    let mut raw = RawNode::new(&config, leader.clone(), &logger).unwrap();
+    // An election would change the stored term.
+    raw.raft.state = StateRole::Leader;
+    let callee = Supervisor::new(leader, 1);
+    let step_leader = || callee.step(Some(Running::of(&raw)), |_, _| None).unwrap();
+    assert!(matches!(step_leader(), Action::Continue));
+
+    let caller = Supervisor::new(stopped, 2).with_seeds([1]);
+    let token = stopped.rejoin_token().unwrap().unwrap_or_default();
+    let mut count = 0;
+    let mut exchange = |sent: &[u8]| {
+        let [request, reply] =
+            ["request", "reply"].map(|side| fs::read(dir.join(format!("{count}.{side}"))).unwrap());
+        // Tokens are random.
+        let compared = sent.strip_suffix(token.as_bytes()).unwrap_or(sent);
+        assert_eq!(sent.len(), request.len(), "request {count}");
+        assert_eq!(compared, &request[..compared.len()], "request {count}");
+        assert_eq!(callee.serve(&request), reply, "reply {count}");
+        count += 1;
+        reply
+    };
+    for _ in 0..2 {
+        drop(caller.step(None, |node, sent| (node == 1).then(|| exchange(sent))).unwrap());
+    }
+    assert!(!dir.join(format!("{count}.request")).exists(), "request {count} was not sent");
+    step_leader()
+}
+
+#[test]
+fn a_replacement_fetches_chunks_and_entries_and_proposes_its_token() {
+    let dir = unpack("replacement");
+    let [leader, stopped] = open(dir.path());
+    let action = replay(dir.path(), &leader, &stopped);
+    assert!(matches!(&action, Action::Propose(token) if token.starts_with(b"rejoin-2-")), "{action:?}");
+    assert_eq!(std::io::read_to_string(stopped.snapshot_reader().unwrap()).unwrap().as_bytes(), STATE);
+    assert_eq!(entries_after_snapshot(&stopped).unwrap(), entries_after_snapshot(&leader).unwrap());
+}
+
+#[test]
+fn a_replacement_fetches_the_snapshot_of_an_application() {
+    let dir = unpack("external");
+    let machine = Arc::new(Machine::default());
+    let [leader, stopped] =
+        open(dir.path()).map(|group| group.with_external_snapshots(machine.clone()).unwrap());
+    assert!(matches!(replay(dir.path(), &leader, &stopped), Action::Propose(_)));
+    assert_eq!(*machine.installed.lock().unwrap(), STATE);
+}
+
+/// Entries 4 and 6 are corrupt, and the leader has committed another entry 6.
+#[test]
+fn a_repair_fetches_one_entry_and_truncates_another() {
+    let dir = unpack("repair");
+    let [leader, stopped] = open(dir.path());
+    for index in [4, 6] {
+        stopped.engine().read(GroupId(3), Index(index)..Index(index + 1), u64::MAX).unwrap_err();
+    }
+    assert!(matches!(replay(dir.path(), &leader, &stopped), Action::Continue));
+    assert_eq!(entries_after_snapshot(&stopped).unwrap(), entries_after_snapshot(&leader).unwrap()[..2]);
+}
