@@ -1,4 +1,4 @@
-//! Frames that nodes of release ea81978 exchanged. A line of a file has the frames of one exchange, in hexadecimal.
+//! Frames that nodes of each release exchanged. A line of a file has the frames of one exchange, in hexadecimal.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -10,9 +10,9 @@ use crate::consensus::Failure;
 use crate::messages::{AppendReply, Request};
 use crate::{Outcome, Types};
 
-fn released<const N: usize>(file: &str) -> Vec<[Vec<u8>; N]> {
-    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/ea81978.tar.gz");
-    let text = Command::new("tar").args(["-xzOf", archive, file]).output().unwrap().stdout;
+fn released<const N: usize>(release: &str, file: &str) -> Vec<[Vec<u8>; N]> {
+    let archive = format!("{}/tests/released/{release}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+    let text = Command::new("tar").args(["-xzOf", &archive, file]).output().unwrap().stdout;
     let frame = |hex: &str| {
         (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect()
     };
@@ -29,17 +29,26 @@ fn round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> T {
 
 #[test]
 fn released_requests_and_replies_keep_their_encoding() {
+    check_exchanges("ea81978", &[0, 1, 2, 3, 4, 5, 6, 7]);
+    // It does not send `TakeSnapshot`.
+    check_exchanges("8781872", &[0, 1, 2, 3, 4, 5, 7]);
+}
+
+/// `expected_kinds` are the variants of [`Request`] that the release sends.
+fn check_exchanges(release: &str, expected_kinds: &[u8]) {
     let (mut kinds, mut appends, mut transfers) = (BTreeSet::new(), BTreeSet::new(), 0);
-    for [sent, reply] in released("wire/requests.txt") {
+    for [sent, reply] in released(release, "wire/requests.txt") {
         kinds.insert(sent[0]);
         let mut request = decode(&sent).unwrap();
-        if let (Request::Vote(vote), Some(1)) = (&mut request, sent.last()) {
+        if let (Request::Vote(vote), Some(1), "ea81978") = (&mut request, sent.last(), release) {
             assert_eq!(vote.leadership_transfer_from.replace(vote.vote), None);
             assert!(encode(&request).unwrap().starts_with(&sent));
             round_trip::<Request>(&encode(&request).unwrap());
-            transfers += 1;
         } else {
             round_trip::<Request>(&sent);
+        }
+        if matches!(&request, Request::Vote(vote) if vote.leadership_transfer_from.is_some()) {
+            transfers += 1;
         }
         let Ok(reply) = round_trip::<Result<Bytes, String>>(&reply) else { continue };
         match request {
@@ -56,18 +65,21 @@ fn released_requests_and_replies_keep_their_encoding() {
             Request::ForLeader(_) => _ = round_trip::<Result<(u64, Vec<Outcome>), Failure>>(&reply),
         }
     }
-    assert_eq!((kinds, appends), ((0..8).collect(), [(0, true), (2, false), (3, false)].into()));
+    assert_eq!(Vec::from_iter(kinds), expected_kinds);
+    assert_eq!(appends, [(0, true), (2, false), (3, false)].into());
     assert!(transfers > 0);
 }
 
 #[test]
 fn a_released_handshake_is_valid() {
-    let [challenge, hello, verdict] = &released("wire/handshake.txt")[0];
-    let Hello { cluster, callee, nonce, proof } = round_trip(hello);
-    let (peers, nonces) = (Peers::new(cluster, callee, b""), [round_trip(challenge), nonce]);
-    assert_eq!(peers.proof("caller", callee, nonces), proof);
-    assert_eq!(
-        peers.proof("callee", callee, nonces),
-        round_trip::<Result<[u8; 32], String>>(verdict).unwrap()
-    );
+    for release in ["ea81978", "8781872"] {
+        let [challenge, hello, verdict] = &released(release, "wire/handshake.txt")[0];
+        let Hello { cluster, callee, nonce, proof } = round_trip(hello);
+        let (peers, nonces) = (Peers::new(cluster, callee, b""), [round_trip(challenge), nonce]);
+        assert_eq!(peers.proof("caller", callee, nonces), proof);
+        assert_eq!(
+            peers.proof("callee", callee, nonces),
+            round_trip::<Result<[u8; 32], String>>(verdict).unwrap()
+        );
+    }
 }

@@ -1,20 +1,37 @@
-//! The flags and the data of release ea81978, and clusters that mix it with this build.
+//! The flags and the data of each release since ea81978, and clusters that mix a release with this build.
 //!
-//! The archive was written by that release's own build, and never changes. It holds the output of `--help`, the store and
-//! guard file of a node that was killed, and messages between nodes, which a unit test reads.
+//! Each archive was written by its release's own build, and never changes. It holds the output of `--help`, the store and
+//! guard file of a node that was killed, and messages between nodes, which a unit test reads. That of 8781872 also holds
+//! the store of a cluster that was founded from that node.
 
 use std::fs;
 use std::process::Command;
 
 use crate::cluster::{CURRENT_BUILD, Cluster, eventually};
 
-const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/ea81978.tar.gz");
+#[derive(Clone, Copy)]
+struct Release {
+    name: &'static str,
+    archive_hash: &'static str,
+    has_found: bool,
+}
 
-fn unpacked() -> Cluster {
-    assert_eq!(blake3::hash(&fs::read(ARCHIVE).unwrap()).to_hex()[..16], *"c6c89021841c817e");
+const RELEASES: [Release; 2] = [
+    Release { name: "ea81978", archive_hash: "c6c89021841c817e", has_found: false },
+    Release { name: "8781872", archive_hash: "8ef6b571d0459956", has_found: true },
+];
+
+fn unpacked(release: Release) -> Cluster {
+    let archive = format!("{}/tests/released/{}.tar.gz", env!("CARGO_MANIFEST_DIR"), release.name);
+    assert_eq!(blake3::hash(&fs::read(&archive).unwrap()).to_hex()[..16], *release.archive_hash);
     let cluster = Cluster::new(1);
     assert!(
-        Command::new("tar").args(["-xzf", ARCHIVE, "-C"]).arg(cluster.dir.path()).status().unwrap().success()
+        Command::new("tar")
+            .args(["-xzf", &archive, "-C"])
+            .arg(cluster.dir.path())
+            .status()
+            .unwrap()
+            .success()
     );
     cluster
 }
@@ -31,13 +48,21 @@ fn interface(help: &str) -> Vec<&str> {
 
 #[test]
 fn every_released_flag_remains() {
-    let cluster = unpacked();
+    RELEASES.into_iter().for_each(check_flags);
+}
+
+fn check_flags(release: Release) {
+    let cluster = unpacked(release);
     for (name, program, arguments) in [
         ("serve", CURRENT_BUILD, &["serve"][..]),
         ("dev", CURRENT_BUILD, &["dev"]),
+        ("found", CURRENT_BUILD, &["found"]),
         ("chaos", env!("CARGO_BIN_EXE_seawall-chaos"), &[]),
         ("load", env!("CARGO_BIN_EXE_seawall-load"), &[]),
     ] {
+        if name == "found" && !release.has_found {
+            continue;
+        }
         let released = fs::read_to_string(cluster.dir.path().join(format!("help/{name}.txt"))).unwrap();
         let help = Command::new(program).args(arguments).arg("--help").output().unwrap().stdout;
         let (released, current) = (interface(&released), interface(str::from_utf8(&help).unwrap()));
@@ -48,10 +73,25 @@ fn every_released_flag_remains() {
 
 #[tokio::test]
 async fn a_released_store_opens_and_its_guard_still_counts() {
-    let mut cluster = unpacked();
-    let refused = cluster.refusal(1, "--dir lost --guard-file 1.guard --intent new-cluster").await;
-    assert!(refused.contains("has run before"), "{refused}");
-    cluster.start(1, "");
+    for release in RELEASES {
+        let mut cluster = unpacked(release);
+        let refused = cluster.refusal(1, "--dir lost --guard-file 1.guard --intent new-cluster").await;
+        assert!(refused.contains("has run before"), "{refused}");
+        cluster.start(1, "");
+        check_keys(&cluster).await;
+    }
+}
+
+#[tokio::test]
+async fn a_store_that_a_release_founded_starts() {
+    for release in RELEASES.into_iter().filter(|release| release.has_found) {
+        let mut cluster = unpacked(release);
+        cluster.start(1, "--dir founded --cluster 2");
+        check_keys(&cluster).await;
+    }
+}
+
+async fn check_keys(cluster: &Cluster) {
     cluster.put(1, "new", "value").await;
     // The snapshot has the first keys, and the log the rest.
     for n in 0..25 {
