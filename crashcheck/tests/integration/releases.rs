@@ -6,6 +6,8 @@
 //!   8 MiB. `operations.txt` is what `crashcheck show` printed for it.
 //! - `rename.trace` records a script that replaces `conf` without any sync, and `rename.baseline` is what
 //!   `crashcheck explore --ratchet` wrote for it with [`CHECKER`].
+//! - `server.trace`, from 8781872 on, records that script as the client of a server. The client also writes outside the directory
+//!   and prints a malformed acknowledgement. `server.baseline` was written for it with `--client-only`.
 //!
 //! `golden/format-7.trace` never changes either. It records a script that sets modes and times.
 
@@ -19,7 +21,7 @@ use serde_json::{Value, json};
 
 use crate::common::{CRASHCHECK, Fixture, Ran, finish, missing_for_mounting};
 
-const RELEASES: [&str; 3] = ["948f855", "7ededbd", "ea81978"];
+const RELEASES: [&str; 4] = ["948f855", "7ededbd", "ea81978", "8781872"];
 
 const CHECKER: &str = r#"c=$(cat conf) || { echo "conf is missing" >&2; exit 1; }
 if grep -q renamed "$CRASHCHECK_ACKS" && [ "$c" = old ]; then echo "promised, but conf is old" >&2; exit 1; fi
@@ -142,6 +144,7 @@ fn recordings_keep_the_encoding_that_their_release_reads() {
     for (release, name) in RELEASES[1..]
         .iter()
         .flat_map(|release| ["operations.trace", "rename.trace"].map(|name| (release, name)))
+        .chain([(&"8781872", "server.trace")])
     {
         let released = fs::read(golden(release, name)).unwrap();
         let written = file::encode(&file::decode(&released, Path::new(name)).unwrap());
@@ -178,6 +181,21 @@ fn format_8_keeps_its_encoding_and_its_context() {
     let Some(home) = for_exploring() else { return };
     let ran = run(&home, &["explore", path, "--at", "data", "--check", "true", "--client-only"], 0);
     ran.prints("left out: 4 crash points").prints("INFO durable-ack a").prints("/elsewhere");
+}
+
+#[test]
+fn a_released_recording_of_a_server_keeps_its_context_and_matches_its_baseline() {
+    let Some(home) = for_exploring() else { return };
+    let trace = golden("8781872", "server.trace");
+    let explore = ["explore", &trace, "--at", "data", "--client-only", "--check"];
+    let ran = run(&home, &[&explore[..], &["true"]].concat(), 0);
+    ran.prints("left out: 3 crash points").prints("INFO durable-ack early").prints("/elsewhere");
+
+    home.write("known.json", fs::read(golden("8781872", "server.baseline")).unwrap());
+    // The malformed acknowledgement rules out a pass for a check of durability.
+    let ran = run(&home, &[&explore[..], &["./check", "--baseline", "known.json", "--json"]].concat(), 4);
+    let expected = json!({ "written": false, "known": 2, "new": {}, "gone": {}, "unseen": {} });
+    assert_eq!(ran.json()["ratchet"], expected);
 }
 
 #[test]
