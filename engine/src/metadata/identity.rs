@@ -48,11 +48,13 @@ pub enum Release {
     /// Commit ea81978, the last release with version 0.1.0. It knows [`Feature::ExactPayloads`],
     /// [`Feature::LegacyChecksums`], [`Feature::ApplicationRecords`] and [`Feature::CompressedEntries`].
     CommitEa81978,
+    /// Commit 8781872, version 0.1.1. It knows the same features as [`Release::CommitEa81978`].
+    Commit8781872,
 }
 
 impl Release {
     /// All of them, oldest first.
-    pub const ALL: &[Self] = &[Self::Commit7ededbd, Self::CommitEa81978];
+    pub const ALL: &[Self] = &[Self::Commit7ededbd, Self::CommitEa81978, Self::Commit8781872];
 
     /// The abbreviated commit hash that identifies the release.
     #[must_use]
@@ -60,6 +62,7 @@ impl Release {
         match self {
             Self::Commit7ededbd => "7ededbd",
             Self::CommitEa81978 => "ea81978",
+            Self::Commit8781872 => "8781872",
         }
     }
 
@@ -68,7 +71,7 @@ impl Release {
     pub fn supports(self, feature: Feature) -> bool {
         let known = match self {
             Self::Commit7ededbd => 0,
-            Self::CommitEa81978 => {
+            Self::CommitEa81978 | Self::Commit8781872 => {
                 EXACT_PAYLOADS | LEGACY_CHECKSUMS | APPLICATION_RECORDS | COMPRESSED_ENTRIES
             }
         };

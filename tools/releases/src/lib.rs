@@ -2,7 +2,8 @@
 //!
 //! A case is a directory with the data and a file `EXPECTED`, in which the last writer described what it stored. This
 //! package is also compiled against every released commit, so it may only use the API of the oldest one. The exceptions
-//! are `version.rs`, of which release 948f855 has its own, and `features.rs`, which is left out before ea81978.
+//! are `version.rs`, of which release 948f855 has its own, `features.rs`, which is left out before ea81978, and
+//! `recovery.rs`, which is left out before 8781872.
 
 mod adapter_openraft;
 mod adapter_raft;
@@ -10,6 +11,8 @@ pub mod case;
 mod crashes;
 #[cfg(feature = "since-ea81978")]
 mod features;
+#[cfg(feature = "since-8781872")]
+mod recovery;
 pub mod store;
 mod version;
 pub mod workload;
@@ -47,5 +50,7 @@ pub fn kinds() -> impl Iterator<Item = Kind> {
     let kinds = common.into_iter().chain(version::KINDS.iter().copied());
     #[cfg(feature = "since-ea81978")]
     let kinds = kinds.chain(features::KINDS.iter().copied());
+    #[cfg(feature = "since-8781872")]
+    let kinds = kinds.chain(recovery::KINDS.iter().copied());
     kinds
 }

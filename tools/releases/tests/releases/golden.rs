@@ -10,6 +10,7 @@ const HASHES: &[(&str, &str)] = &[
     ("948f855", "3452f488a1603269bea202a40546e6164966dda8940d9785dfbd2751718e5dd1"),
     ("7ededbd", "6bee8a6343395d2c305f43581c4c27f2aab7d1bcb0a5545ba15ebf21a617935a"),
     ("ea81978", "61af6b284c29c8c2988e5a56a3bb37615ef2a02bb729ff6266f816d26c4c3f9a"),
+    ("8781872", "4da1eaf908ad07d2350b0451eea37504aa689fdb687ca5240030f5afdba00242"),
 ];
 
 fn releases() -> Vec<&'static str> {
