@@ -1,6 +1,6 @@
 //! A search that knows nothing about the bug, and so shows what the ordinary tests would find.
 //!
-//! Every bug gets the same cases: the generator's sequences, and those of the scoreboard's other tests.
+//! Every bug gets the same cases: the simulator's lives, the explorer's sequences, and those of the scoreboard's other tests.
 //! No hand-written sequence is among them. The tests take turns, each with a fixed share of the time.
 
 use std::rc::Rc;
@@ -19,13 +19,15 @@ use crate::images::flip;
 use crate::inject::{Fault, with};
 use crate::panics::quiet_result;
 use crate::random::{Random, shuffle};
+use crate::replacement;
 use crate::sequence::Sequence;
+use crate::simulator::presets::Preset;
+use crate::simulator::{check, run_here};
 use crate::sweeps::availability::{Ending, Fixture, Writer};
 use crate::sweeps::flip::processor_time;
 use crate::sweeps::media::{Known, damaged_files, damaged_sectors};
 use crate::sweeps::{misread, replicas};
 use crate::tally::seconds;
-use crate::{backup, mirror, replacement, transfer};
 
 /// A violated property, and the case that violated it.
 type Finding = Option<(&'static str, String)>;
@@ -34,6 +36,7 @@ type Cases = Box<dyn Iterator<Item = Box<dyn FnOnce() -> Finding>>>;
 type Test = (&'static str, u32, fn(u64) -> Cases);
 
 const TESTS: &[Test] = &[
+    ("lives", 8, lives),
     ("brief sequences", 8, |seed| briefly(seed, None)),
     ("brief sequences, crashed", 10, |seed| briefly(!seed, Some(few_crashes(0)))),
     ("long sequences", 2, |seed| cases(random(seed), |sequence| explored(&sequence, None))),
@@ -42,13 +45,12 @@ const TESTS: &[Test] = &[
     ("bits", 2, bits),
     ("files and sectors", 2, files_and_sectors),
     ("availability", 2, availability),
-    ("transfer", 1, |seed| cases(seed.., |seed| transfer::run(seed).1.map(finding))),
+    ("transfer", 1, |seed| preset(Preset::Transfer, seed)),
     ("replacement", 1, |seed| cases(seed.., |seed| Some(("P31", replacement::finding(seed)?.1)))),
     ("replicas", 1, |_| cases(2..=2, |count| Some(("P13", replicas::first_finding(count)?)))),
-    ("mirror", 3, |_| {
-        cases(mirror::cases(mirror::STRIDE).into_iter(), |it| it.run(true).1.pop().map(finding))
-    }),
-    ("backups", 3, |_| cases(backup::cases(backup::STRIDE).into_iter(), |it| it.run().err().map(finding))),
+    ("mirror", 3, |seed| preset(Preset::Mirror, seed)),
+    ("backups", 3, |seed| preset(Preset::Backup, seed)),
+    ("scenarios", 1, |seed| preset(Preset::Scenarios, seed)),
     ("misreads", 1, |seed| {
         cases(shuffled(misread::cases().collect(), seed), |case| Some(("P30", case.finding()?.1)))
     }),
@@ -109,6 +111,20 @@ fn cases<T: 'static>(
         let run = run.clone();
         Box::new(move || run(input))
     }))
+}
+
+/// A life counts only if it passes without the bug, so that no failure of the engine itself is taken for a catch.
+fn lives(seed: u64) -> Cases {
+    cases(seed.., |seed| {
+        let life = Preset::All.life(seed);
+        let finding = run_here(&life).finding?;
+        let passes = with(None, || run_here(&life).finding.is_none());
+        passes.then(|| (finding.check.property(), format!("seed {seed}: {}", finding.text)))
+    })
+}
+
+fn preset(preset: Preset, seed: u64) -> Cases {
+    cases(preset.rounds(seed, 1 << 10), |life| check(&life).err().map(finding))
 }
 
 fn shuffled<T>(all: Vec<T>, seed: u64) -> impl Iterator<Item = T> {

@@ -51,9 +51,11 @@ impl Directory {
     }
 
     fn has_unreadable_file(&self) -> bool {
-        self.bad_sectors
-            .iter()
-            .any(|(name, count)| !name.contains('/') && count * BAD_SECTOR as u64 >= self.files[name].len)
+        // For a snapshot file, the identity file can show that the disk is online.
+        let is_identity_bad = self.bad_sectors.contains_key(identity::NAME);
+        self.bad_sectors.iter().any(|(name, count)| {
+            (!name.contains('/') || is_identity_bad) && count * BAD_SECTOR as u64 >= self.files[name].len
+        })
     }
 }
 

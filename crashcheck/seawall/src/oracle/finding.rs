@@ -100,6 +100,8 @@ pub enum Fact {
     OldFormat,
     /// A segment has lost its header, but has an intact footer.
     FooterWithoutHeader,
+    /// The newest segment has no intact state header.
+    NoStateHeader,
     /// The engine reported an I/O error, and not corruption.
     IoError,
     /// A recovery or a rewrite had moved the entry, so the members of a mirror held it in different files.

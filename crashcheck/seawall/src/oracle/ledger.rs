@@ -48,6 +48,8 @@ pub struct StoreRecord {
     pub acked: VersionId,
     /// The log position of that version.
     pub position: Position,
+    /// The position up to which a released build wrote it. The ledger has no version from before that.
+    pub inherited: Position,
     /// The versions after it whose outcome is unknown, oldest first.
     pub pending: Vec<VersionId>,
     /// Whether its groups without a vote have to catch up.

@@ -55,7 +55,12 @@ impl Remains {
             let place = Place { store, segment, epoch: frame::claimed_epoch(&bytes[*at..])?, unit };
             mend::believed(bytes, *at, &place).map(|_| place)
         };
-        let mut remains = Self { id: segment, header, ..Self::default() };
+        let mut remains = Self {
+            id: segment,
+            header,
+            watermark: header.map(|it| it.cut).unwrap_or_default(),
+            ..Self::default()
+        };
         let place = header.map(|header| header.place()).or_else(|| offsets.iter().find_map(place_of_frame));
         let Some(place) = place else { return remains };
         for frame in offsets.iter().filter_map(|at| mend::believed(bytes, *at, &place)) {

@@ -37,9 +37,14 @@ impl Application {
         Self { config: config.clone(), ..Self::default() }
     }
 
-    /// Lets leaders write other entries under ids that they have used, as they do after the whole cluster is rolled back.
-    pub(super) fn abandon_past(&mut self) {
+    /// Lets leaders write other entries under ids that they have used, as they do after the whole cluster is rolled back
+    /// to `state`.
+    pub(super) fn abandon_past(&mut self, state: &State) {
         self.sent.clear();
+        for (id, group) in &state.groups {
+            self.sent
+                .extend(group.entries.values().map(|entry| ((*id, entry.id, entry.leader), entry.clone())));
+        }
     }
 
     /// Returns the batches of a step, or none if the step writes nothing. An owned snapshot is alone in its batch.

@@ -87,6 +87,12 @@ pub const KNOWN: &[Known] = &[
         facts: &[Damaged, FooterWithoutHeader],
     },
     Known {
+        name: "newest-segment",
+        text: "without a current high-water file, a newest segment that has lost its state header is dropped",
+        checks: &[SilentLoss],
+        facts: &[Damaged, NoStateHeader],
+    },
+    Known {
         name: "role-record",
         text: "a resync succeeds without restoring a lost role record",
         checks: &[NotRepaired],

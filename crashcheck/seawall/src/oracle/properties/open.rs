@@ -42,8 +42,9 @@ pub fn opened(ledger: &mut Ledger, census: &Census, open: &Opened<'_>) -> Result
     check_guard(ledger, open, version)?;
     excuses.extend(std::mem::take(&mut ledger.store.is_rolled_back).then_some(Excuse::UnguardedRollback));
 
-    if let Some(out) = report.side_out.as_ref().filter(|_| ledger.allowed().next() != Some(version)) {
-        ledger.store.diverged[out.side] = true;
+    if let Some(out) = &report.side_out {
+        let has_dropped_batches = ledger.allowed().next() != Some(version);
+        ledger.store.diverged[out.side] |= has_dropped_batches || ledger.store.diverged[out.side.other()];
     }
     let version = if is_catch_up { begin_catch_up(ledger, open, version)? } else { version };
     excuses.extend(census.obstacle(ledger).filter(|_| is_catch_up && !report.lost.is_empty()));
@@ -131,7 +132,7 @@ fn excuse_for(
         changes(ledger, open),
         census.intact_end(),
         census.watermark()
-    )).with_if(census.has_footer_without_header(), Fact::FooterWithoutHeader))
+    )).with_if(census.has_footer_without_header(), Fact::FooterWithoutHeader).with_if(census.obstacle(ledger) == Some(Excuse::StateLost), Fact::NoStateHeader))
 }
 
 /// Checks that a store that can vote is not older than its guard file.

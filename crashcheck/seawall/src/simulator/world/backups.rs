@@ -48,6 +48,7 @@ impl<L: Layout> World<L> {
             return Ok(());
         };
         let (mut source, census) = self.source(&from, origin.clone());
+        self.require_known_past(&census, &origin)?;
         let volume = self.machine.volume(&from);
         let purpose = if keep_votes { Purpose::Original } else { Purpose::Replacement };
         let dir = self.machine.new_directory("store");
@@ -66,7 +67,7 @@ impl<L: Layout> World<L> {
         let store = self.inspect(&dir).map_err(in_backup)?;
         let state = if keep_votes {
             self.delete_guard();
-            self.application.abandon_past();
+            self.application.abandon_past(source.acked());
             State::clone(source.acked())
         } else {
             let is_new = store.identity().store != origin.id;

@@ -1,7 +1,7 @@
 //! Gives the node a store: its first one, an empty replacement, or what a salvage keeps.
 
 use crashcheck_core::image::Content;
-use seawall::{CreateOptions, Engine, Error, Salvage, Store};
+use seawall::{CreateOptions, Engine, Error, Position, Salvage, Store};
 
 use super::{Flow, Layout, Stop, World};
 use crate::observe::observe;
@@ -27,6 +27,17 @@ impl<L: Layout> World<L> {
         }
         let store = self.inspect(&dir)?;
         self.adopt(dir, &store, read_all(&store)?, StoreRecord::default());
+        self.ledger.store.inherited = self.ledger.store.position;
+        Ok(())
+    }
+
+    /// Gives a store up if all that is left of its state is from before the life began, which the oracle cannot judge.
+    pub(super) fn require_known_past(&mut self, census: &Census, store: &StoreRecord) -> Flow {
+        if store.damage > Damage::None && census.intact_end() < store.inherited {
+            note!(self, "only a state from before this life is left");
+            self.coverage.outcome("not judged");
+            return Err(Stop::Interrupted);
+        }
         Ok(())
     }
 
@@ -85,6 +96,7 @@ impl<L: Layout> World<L> {
             is_replacement: origin.is_replacement,
             damage: origin.damage,
             is_mixed: origin.is_mixed && origin.damage > Damage::None,
+            inherited: if store.identity().store == origin.id { origin.inherited } else { Position(0) },
             peers,
             ..StoreRecord::default()
         };
@@ -141,6 +153,7 @@ impl<L: Layout> World<L> {
     pub(super) fn salvage(&mut self, from: Place, new_cluster: bool) -> Flow {
         let (from, origin) = self.salvageable(from).ok_or(Stop::Interrupted)?;
         let (source, census) = self.source(&from, origin.clone());
+        self.require_known_past(&census, &origin)?;
         let (volume, cluster) = (self.machine.volume(&from), self.cluster + 1);
         let dir = self.machine.new_directory("store");
         note!(self, "the operator salvages {from} into {dir}");

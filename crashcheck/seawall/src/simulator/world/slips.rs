@@ -69,7 +69,7 @@ impl<L: Layout> World<L> {
         }
         let Some(side) = member else {
             self.ledger.store = StoreRecord { is_rolled_back: true, ..copy.store };
-            return self.application.abandon_past();
+            return self.application.abandon_past(self.ledger.live());
         };
         let store = &mut self.ledger.store;
         store.damage = Damage::More;
