@@ -172,7 +172,9 @@ pub fn hunt_in(fault: Fault, sequences: &[Sequence], limit: Duration) -> Option<
 /// Searches for a fault in a mirror on which one call fails.
 #[must_use]
 pub fn hunt_in_mirror(fault: Fault, limit: Duration) -> Option<Kill> {
-    BugSearch::new(fault, limit).lives([mirror::single_errors(Sample::ALL)])
+    // The control repeats the life that fails, so short lives make it cheap.
+    let lives = (0..16).map(|part| mirror::single_errors(Sample::in_round(part, 16)));
+    BugSearch::new(fault, limit).lives(lives)
 }
 
 /// Searches for a fault in the crash states of a resync and its rollback.
