@@ -283,6 +283,20 @@ impl Census {
         self.counted().flat_map(|it| it.segments.values()).any(|it| it.runs.is_some() && it.header.is_none())
     }
 
+    /// Whether an entry is in a segment whose footer counts some entries as lost.
+    #[must_use]
+    pub fn is_among_lost(&self, group: GroupId, entry: &Entry) -> bool {
+        self.counted()
+            .filter_map(|member| member.home_of(group, entry))
+            .all(|home| home.trailer.is_some_and(|it| it.lost > 0))
+    }
+
+    /// Whether a segment has frames of two pasts.
+    #[must_use]
+    pub fn has_mixed_segment(&self) -> bool {
+        self.members.iter().flat_map(|member| member.segments.values()).any(|segment| segment.is_mixed)
+    }
+
     /// Whether each member has an intact role record.
     #[must_use]
     pub fn has_roles(&self) -> bool {

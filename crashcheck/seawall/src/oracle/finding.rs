@@ -102,6 +102,8 @@ pub enum Fact {
     FooterWithoutHeader,
     /// The newest segment has no intact state header.
     NoStateHeader,
+    /// The footer that a recovery wrote counts entries as lost.
+    LostInFooter,
     /// The engine reported an I/O error, and not corruption.
     IoError,
     /// A recovery or a rewrite had moved the entry, so the members of a mirror held it in different files.

@@ -32,6 +32,10 @@ pub(super) struct Remains {
     pub start: Option<Position>,
     /// The first and last position of each frame that has an entirely intact copy.
     pub frames: BTreeMap<u64, u64>,
+    /// The chain value before each position at which a frame starts or ends.
+    chains: BTreeMap<u64, u64>,
+    /// Whether two adjacent frames disagree on the chain value between them, and so belong to different pasts.
+    pub is_mixed: bool,
     /// By position.
     pub records: BTreeMap<u64, Record>,
     /// The position of the last record of each entry.
@@ -88,6 +92,10 @@ impl Remains {
             Err(frame::BadFrame { hollow: Some(frame), .. }) => *frame,
             Err(bad) => return self.add_names(header.first.0, &bad.items),
         };
+        for (position, chain) in [(header.first, header.chain), (header.last().next(), header.chain_after())]
+        {
+            self.is_mixed |= *self.chains.entry(position.0).or_insert(chain) != chain;
+        }
         self.add_names(header.first.0 - names(&frame.echo).count() as u64, &frame.echo);
         self.add_names(header.first.0, &frame.items);
         let sizes: Vec<_> = frame.items.iter().flat_map(|item| item.sizes.iter().copied()).collect();

@@ -87,8 +87,13 @@ impl Application {
             }
             Step::Install { fit, .. } => return self.install(group, fit),
             Step::Record { key, bytes, .. } => {
-                let value = (bytes > 0).then(|| payload(self.serial(), bytes.min(MAX_RECORD_BYTES).into()));
-                vec![What::Record(vec![b'a' + key % 2], value)]
+                let value =
+                    bytes.checked_sub(1).map(|len| payload(self.serial(), len.min(MAX_RECORD_BYTES).into()));
+                let entries = u8::from(bytes % 4 == 3);
+                let mut batch =
+                    self.entries(id, leader_of(group), group.last.index.next(), entries, Size::Small);
+                batch.push(What::Record(["a", "ab"][usize::from(key % 2)].into(), value));
+                batch
             }
             Step::RemoveGroup { .. } => vec![What::Remove],
             _ => Vec::new(),

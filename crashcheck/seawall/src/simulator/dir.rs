@@ -14,7 +14,7 @@ use crate::random::Random;
 
 /// A top-level directory of a simulated disk.
 #[derive(Clone)]
-pub struct Dir {
+pub(super) struct Dir {
     vfs: MemVfs,
     name: Arc<str>,
     /// Counts the entropy that the machine has handed out.
@@ -22,7 +22,7 @@ pub struct Dir {
 }
 
 /// A file of a [`Dir`].
-pub struct DirFile {
+pub(super) struct DirFile {
     file: MemFile,
     dir: Dir,
 }

@@ -75,6 +75,8 @@ pub fn weight(kind: Kind) -> usize {
     }
 }
 
+type DrawHarm = fn(&mut Generator) -> Harm;
+
 /// Draws the steps of one life.
 pub struct Generator {
     random: Random,
@@ -86,7 +88,7 @@ pub struct Generator {
     jobs: Vec<Job>,
     places: Vec<Place>,
     files: Vec<FileKind>,
-    harms: Vec<fn(&mut Self) -> Harm>,
+    harms: Vec<DrawHarm>,
 }
 
 impl Generator {
@@ -115,7 +117,7 @@ impl Generator {
             (FileKind::Snapshot, 3),
             (FileKind::Other, 1),
         ];
-        let harms: [(fn(&mut Self) -> Harm, _); 8] = [
+        let harms: [(DrawHarm, _); 8] = [
             (|it| Harm::FlipBit(it.random.next() as u16), 4),
             (|it| Harm::Zeros { units: 1 + it.small(4) }, 4),
             (|it| Harm::Garbage { units: 1 + it.small(4) }, 2),

@@ -129,6 +129,12 @@ pub const KNOWN: &[Known] = &[
         facts: &[Damaged, Salvage],
     },
     Known {
+        name: "cut-frame",
+        text: "a file that ends within a frame costs the intact entries of that frame too",
+        checks: &[NeedlessLoss],
+        facts: &[Damaged, LostInFooter],
+    },
+    Known {
         name: "early-cut",
         text: "a catch-up discards intact entries before any peer has answered",
         checks: &[LastCopyDestroyed],

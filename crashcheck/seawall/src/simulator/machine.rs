@@ -18,7 +18,7 @@ use crate::inject::FaultyVfs;
 use crate::oracle::Directory;
 
 /// The file system of one directory, subject to the thread's injected bug.
-pub type Volume = FaultyVfs<Dir>;
+pub(super) type Volume = FaultyVfs<Dir>;
 
 pub(super) struct Machine {
     pub disk: Disk,

@@ -7,6 +7,7 @@ use super::generate;
 use super::life::Life;
 
 pub(crate) mod backup;
+mod degraded;
 pub(crate) mod mirror;
 mod scenarios;
 mod transfer;
@@ -24,6 +25,8 @@ pub enum Preset {
     All,
     /// Every crash state, failing call, corrupt sector and wrong member of a mirror
     Mirror,
+    /// Damage on one member of a mirror while the other is out of service
+    Degraded,
     /// Backups under crashes, errors, corruption and writes; pinned segments; copies made file by file
     Backup,
     /// Snapshots over a lossy network, with every crash state of both stores
@@ -38,6 +41,7 @@ impl Preset {
     pub fn life(self, seed: u64) -> Life {
         match self {
             Self::All => generate::life(seed),
+            Self::Degraded => degraded::life(seed),
             Self::Scenarios => scenarios::life(seed),
             Self::Transfer => transfer::life(seed),
             Self::Mirror | Self::Backup => {

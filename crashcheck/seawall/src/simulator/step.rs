@@ -31,7 +31,7 @@ pub enum Step {
     Compact { group: u8, kept: u8 },
     /// Installs a leader's snapshot, through a writer or a transfer.
     Install { group: u8, fit: Fit, transfer: bool },
-    /// Sets an application record, or deletes it if `bytes` is 0.
+    /// Sets an application record, sometimes in one batch with an entry. With 1 it is empty, and with 0 it is deleted.
     Record { group: u8, key: u8, bytes: u8 },
     CreateGroup,
     RemoveGroup { group: u8 },

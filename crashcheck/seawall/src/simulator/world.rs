@@ -16,7 +16,7 @@ use super::coverage::Coverage;
 use super::hook::{Trap, lose_power};
 use super::known::class_of;
 use super::machine::Machine;
-use super::step::{Effect, Job, Step};
+use super::step::{Effect, FileKind, Job, Step};
 use crate::oracle::{Census, Check, Damage, Excuse, Fact, Finding, Ledger, SegmentCache, properties};
 
 /// Adds a line to the story, if one is being told.
@@ -387,8 +387,22 @@ impl<L: Layout> World<L> {
         self.engine = None;
     }
 
+    /// The copies that the engine can use. The page cache of a member that is out of service may hold writes that failed.
     fn census(&mut self) -> Census {
-        self.census_of(self.machine.disk.image())
+        let cached = self.census_of(self.machine.disk.image());
+        let Some(out) =
+            Side::BOTH.into_iter().find(|side| cached.is_alone(side.other())).filter(|_| self.is_damaged())
+        else {
+            return cached;
+        };
+        let mut image = self.machine.disk.image();
+        let prefix = format!("{}/", self.dir(out));
+        for (path, durable) in self.machine.disk.durable_image().files {
+            if path.starts_with(&prefix) && FileKind::of(&path) != FileKind::Role {
+                image.files.entry(path).and_modify(|content| *content = durable);
+            }
+        }
+        self.census_of(image)
     }
 
     /// The copies that a power loss would leave. Without damage there is no need, because any loss is then a failure.
@@ -406,7 +420,7 @@ impl<L: Layout> World<L> {
 
     fn check_last_copies(&mut self, before: Option<Census>) -> Result<(), Finding> {
         let Some(before) = before else { return Ok(()) };
-        let after = self.census();
+        let after = self.census_of(self.machine.disk.image());
         properties::last_copies(&self.ledger, &before, &after).or_else(|finding| self.survive(finding))
     }
 

@@ -53,21 +53,22 @@ pub fn refusal(ledger: &Ledger, census: &Census, error: &Error) -> Result<Excuse
 pub fn loss(ledger: &Ledger, census: &Census, lost: &Lost) -> Result<Excuse, Finding> {
     Check::FalseAlarm.ensure(ledger.store.damage > Damage::None, || format!("the store has lost {lost}"))?;
     let model = lost.group().and_then(|id| ledger.acked().groups.get(&id));
-    let has_copy = match (lost, model) {
+    let needless = || Check::NeedlessLoss.found(format!("the store gives up {lost}, but has an intact copy"));
+    let finding = match (lost, model) {
         (Lost::Entries { group, from, to, .. }, Some(model)) => {
-            model.entries.range(from..=to).any(|(_, entry)| census.entry(*group, entry).is_some())
+            let intact =
+                model.entries.range(from..=to).find(|(_, entry)| census.entry(*group, entry).is_some());
+            intact
+                .map(|(_, entry)| needless().with_if(census.is_among_lost(*group, entry), Fact::LostInFooter))
         }
         (Lost::SnapshotPointer { .. }, Some(model)) => {
-            model.snapshot.as_ref().and_then(|snapshot| census.snapshot(snapshot.digest?)).is_some()
+            model.snapshot.as_ref().and_then(|snapshot| census.snapshot(snapshot.digest?)).map(|_| needless())
         }
         _ => {
-            return Err(
-                Check::NotRepaired.found(format!("an open store has lost {lost}, which no peer can repair"))
-            );
+            Some(Check::NotRepaired.found(format!("an open store has lost {lost}, which no peer can repair")))
         }
     };
-    Check::NeedlessLoss.ensure(!has_copy, || format!("the store gives up {lost}, but has an intact copy"))?;
-    Ok(Excuse::NoLocalCopy)
+    finding.map_or(Ok(Excuse::NoLocalCopy), Err)
 }
 
 /// Checks that whatever may be needed after an automatic step, and had an intact copy before it, still has one (P45).
@@ -76,6 +77,10 @@ pub fn last_copies(ledger: &Ledger, before: &Census, after: &Census) -> Result<(
         |what: String| Check::LastCopyDestroyed.found(format!("the last intact copy of {what} is gone"));
     if before.has_identity() && !after.has_identity() {
         return Err(destroyed("the identity".into()));
+    }
+    // Otherwise the next census would take the engine's own work for a fault, and excuse a refusal.
+    if after.has_mixed_segment() && !before.has_mixed_segment() {
+        return Err(Check::WrongBytes.found("a segment was repaired with a frame of another past"));
     }
     for (&id, live) in &ledger.live().groups {
         // A group that is catching up may have acknowledged entries that no peer has.

@@ -27,7 +27,9 @@ const KINDS: &[Kind] = &[
         _ => vec![Step::Append { group: 0, entries: 1 + n % 3, size: nth(n) }],
     }),
     Kind("vote", 1, 0, |_| vec![Step::Elect { group: 0, same_term: false, replaced: 0, entries: 0 }]),
-    Kind("record", 3, 0, |n| vec![Step::Record { group: 0, key: n % 3, bytes: n % 4 * 13 }]),
+    Kind("record", 3, 0, |n| {
+        vec![Step::Record { group: 0, key: n % 3, bytes: [0, 1, 11, 41][usize::from(n % 4)] }]
+    }),
     Kind("truncate", 2, 0, |n| vec![act(Action::Truncate { all: n % 2 == 0 })]),
     Kind("publish", 5, 1, |n| vec![act(Action::Publish { size: snapshot_size(n), compact: n % 4 > 0 })]),
     Kind("install", 2, 0, |n| vec![Step::Install { group: 0, fit: nth(n / 3), transfer: false }]),

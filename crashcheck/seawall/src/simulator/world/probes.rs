@@ -38,7 +38,7 @@ impl<L: Layout> World<L> {
 
     fn can_be_probed(&self) -> bool {
         let store = &self.ledger.store;
-        let is_small = self.config.has(Setting::FixedSegments) && self.config.release().is_none();
+        let is_small = self.config.has(Setting::FixedSegments) && self.config.released_store().is_none();
         let is_harmed = self.is_damaged() || store.is_rolled_back || self.ledger.is_guard_damaged;
         let is_failing = self.calls_fail() || self.machine.hook().outage.is_some();
         let is_in_doubt = store.is_replacement || store.chosen.is_some() || store.diverged.contains(&true);

@@ -28,7 +28,7 @@ impl<V: Layout> Running<'_, V> {
     /// The application, which here never sends the same entry twice, so that stale data cannot pass for current.
     fn application(&mut self) -> &mut Application {
         let application = &mut self.scenario.fork.world.application;
-        application.abandon_past();
+        application.abandon_past(&Default::default());
         application
     }
 
