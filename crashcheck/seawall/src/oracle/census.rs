@@ -85,6 +85,8 @@ impl SegmentCache {
 struct Member {
     directory: Directory,
     segments: BTreeMap<SegmentId, Arc<Remains>>,
+    /// The highest segment that exists, or that something refers to.
+    newest: Option<SegmentId>,
     high_water: Option<HighWater>,
     /// The bits that a writer must know, if a copy of the identity is intact.
     identity: Option<u32>,
@@ -96,7 +98,8 @@ struct Member {
 impl Member {
     fn of(directory: Directory, is_diverged: bool, store: &StoreRecord, cache: &mut SegmentCache) -> Self {
         let files = directory.files.iter().filter_map(|(name, content)| Some((parse_name(name)?, content)));
-        let segments = files.map(|(id, content)| (id, cache.parse(content, id, store))).collect();
+        let segments: BTreeMap<_, _> =
+            files.map(|(id, content)| (id, cache.parse(content, id, store))).collect();
         let high_water = directory
             .slots(highwater::NAME)
             .iter()
@@ -114,18 +117,14 @@ impl Member {
         let badge = badges.into_iter().flatten().max_by_key(|badge| badge.generation);
         let role = badge.filter(|badge| badge.store == store.id).map(|badge| badge.role);
         let counts = !is_diverged && role != Some(Role::Copy);
-        Self { directory, segments, high_water, identity, role, counts }
-    }
-
-    /// The highest segment that exists, or that something refers to.
-    fn newest(&self) -> Option<SegmentId> {
-        let successors = self.segments.values().filter_map(|segment| Some(segment.trailer?.next));
-        self.segments.keys().copied().chain(successors).chain(self.high_water.map(|it| it.segment)).max()
+        let successors = segments.values().filter_map(|segment| Some(segment.trailer?.next));
+        let newest = segments.keys().copied().chain(successors).chain(high_water.map(|it| it.segment)).max();
+        Self { directory, segments, newest, high_water, identity, role, counts }
     }
 
     /// The last position that counts in a segment. Recovery leaves stale frames after it.
     fn end_of(&self, id: SegmentId) -> Option<Position> {
-        if Some(id) == self.newest() {
+        if Some(id) == self.newest {
             return Some(Position(u64::MAX));
         }
         self.segments.get(&id.next())?.header.filter(|header| !header.is_merged()).map(|header| header.cut)
@@ -359,7 +358,7 @@ impl Census {
 
 /// Returns why the newest segment of these members does not give the state at `end`.
 fn state_obstacle(members: &[&Member], end: Position) -> Option<Excuse> {
-    let Some(newest) = members.iter().filter_map(|member| member.newest()).max() else {
+    let Some(newest) = members.iter().filter_map(|member| member.newest).max() else {
         return Some(Excuse::StateLost);
     };
     let copies = || members.iter().filter_map(|member| member.segments.get(&newest));

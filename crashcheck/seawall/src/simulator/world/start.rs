@@ -85,9 +85,10 @@ impl<L: Layout> World<L> {
         let census = self.census();
         self.require_known_past(&census, &self.ledger.store.clone())?;
         let copies = self.durable_census().filter(|_| chosen.is_none());
-        let has_reason = census.obstacle(&self.ledger).is_some() || !self.ledger.store.outdated.is_empty();
-        self.ledger.store.may_catch_up |=
-            self.config.has(Setting::CatchUp) && self.dirs.len() == 1 && self.is_damaged() && has_reason;
+        let has_reason = || census.obstacle(&self.ledger).is_some() || !self.ledger.store.outdated.is_empty();
+        let may_catch_up =
+            self.config.has(Setting::CatchUp) && self.dirs.len() == 1 && self.is_damaged() && has_reason();
+        self.ledger.store.may_catch_up |= may_catch_up;
         let before = self.machine.branch(self.machine.disk.after_kill());
         let (engine, report) = self.call_open()?.map_err(|e| self.refused(&before, &census, &e))?;
         note!(self, "the node starts: {report}");
