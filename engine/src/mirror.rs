@@ -81,6 +81,8 @@ pub(crate) struct MirrorWorker<V: Vfs> {
     age_of: AgeOf,
     /// The newest role record's generation before this open. A member with a later one has been written since.
     opened_at: u64,
+    /// The member that has not been in service since this open, if any. The open may not have seen its role record.
+    never_served: Mutex<Option<Side>>,
     /// Held for each step.
     turn: Mutex<()>,
     healed: AtomicU64,
@@ -91,10 +93,23 @@ pub(crate) struct MirrorWorker<V: Vfs> {
 
 impl<V: Vfs> MirrorWorker<V> {
     pub(crate) fn new(opened: OpenMirror<V>, note: Note, age_of: AgeOf) -> Arc<Self> {
-        let OpenMirror { stream, places, shape, healed, generation: opened_at, .. } = opened;
+        let OpenMirror { stream, places, shape, out, healed, generation: opened_at, .. } = opened;
         let (turn, is_closed, was_tried) = Default::default();
         let healed = AtomicU64::new(healed.len() as u64);
-        Arc::new(Self { stream, places, shape, note, age_of, opened_at, turn, healed, is_closed, was_tried })
+        let never_served = Mutex::new(out.map(|out| out.side));
+        Arc::new(Self {
+            stream,
+            places,
+            shape,
+            note,
+            age_of,
+            opened_at,
+            never_served,
+            turn,
+            healed,
+            is_closed,
+            was_tried,
+        })
     }
 
     /// Starts the maintenance thread. It is never joined, because it reads disks that may hang.

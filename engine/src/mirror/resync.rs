@@ -54,7 +54,9 @@ impl<V: Vfs> MirrorWorker<V> {
         // Repair the other member from this one before it is overwritten.
         let files = stream.ask(member, |dir| tree(&dir.vfs))?.files;
         failpoint!(MirrorCopiesRot, let files = std::collections::BTreeSet::<String>::new());
-        let has_served = found.generation > self.opened_at && found.role != Role::Copy;
+        let has_served = *lock(&self.never_served) != Some(member)
+            && found.generation > self.opened_at
+            && found.role != Role::Copy;
         let donor = if has_served { Donor::LeftSinceOpen } else { Donor::LeftBeforeOpen };
         for path in files {
             if !self.heal(member.other(), &path, donor)? && parse_name(&path).is_some() {
@@ -123,6 +125,7 @@ impl<V: Vfs> MirrorWorker<V> {
                 tree(&dir.vfs)?.dirs.iter().try_for_each(|name| dir.vfs.sync_dir(name))
             })?;
             self.stream.join(member, || self.discard_kept(member))?;
+            *lock(&self.never_served) = None;
             self.was_tried.store(false, Ordering::Relaxed);
             return Ok(());
         }
