@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::{Args, CommandFactory, Parser, Subcommand, ValueEnum};
-use crashcheck_console::{self as console, EXIT_CODES, Exit, bar, complain, print, print_json, values};
+use crashcheck_console::{self as console, EXIT_CODES, Exit, bar, complain, values};
 use crashcheck_core::choices::{Bounds, Tears};
 use crashcheck_core::profile::Profile;
 use crashcheck_core::replay::replay;
 use serde::Serialize;
 use serde_json::Value;
 
+use self::output::{print, print_json};
 use crate::campaign::{self, Options, crash_failure};
 use crate::execute::execute;
 use crate::independent::{kill, reader, spec};
@@ -27,6 +28,7 @@ use crate::{certificate, inject, temp_dir};
 mod calls;
 mod killed;
 mod mutants;
+mod output;
 mod scoreboard;
 mod simulate;
 mod tour;

@@ -134,10 +134,19 @@ fn bad_input_is_a_usage_error_and_an_empty_run_does_not_pass() {
         (&["--replay", &too_long], 2),
         (&["--replay", "(steps:[Kill])", "--seed", "2"], 2),
         (&["--replay", "(steps:[])"], 4),
+        (&["--replay", "(steps:[Probe(Scenario)])"], 4),
+        (&["--replay", "missing.ron"], 2),
         (&["--lives", "0"], 4),
     ] {
         assert_eq!(simulate(args).output().unwrap().status.code(), Some(code), "{args:?}");
     }
+}
+
+#[test]
+fn a_closed_pipe_does_not_hide_a_failure() {
+    let (_, closed) = std::io::pipe().unwrap();
+    let status = simulate(&["--replay", "tests/lives/known/salvage.ron"]).stdout(closed).status().unwrap();
+    assert_eq!(status.code(), Some(1));
 }
 
 #[test]

@@ -1,9 +1,10 @@
 //! `seawall-check mutate-calls`: prints each mutated file-system call and how the mutation was caught.
 
-use crashcheck_console::{Exit, bar, print};
+use crashcheck_console::{Exit, bar};
 use serde_json::json;
 
 use super::MutantArgs;
+use super::output::print;
 use crate::calls::{self, Change, Row};
 
 #[derive(clap::Args, Debug)]

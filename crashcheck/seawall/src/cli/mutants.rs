@@ -1,10 +1,11 @@
 //! `seawall-check mutants`: prints how each injected bug was caught, and which weaker crash models also catch it.
 
-use crashcheck_console::{Exit, bar, print};
+use crashcheck_console::{Exit, bar};
 use crashcheck_core::method::WEAKER;
 use serde_json::json;
 
 use super::MutantArgs;
+use super::output::print;
 use crate::mutants;
 
 pub(super) fn run(args: &MutantArgs, no_hints: bool) -> anyhow::Result<Exit> {

@@ -6,11 +6,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use clap::Args;
 use crashcheck_console::escape;
-use crashcheck_console::{Exit, bar, complain, print, print_json, values};
+use crashcheck_console::{Exit, bar, complain, values};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::Common;
+use super::output::{print, print_json};
 use crate::scoreboard::{self, Seed, Size};
 
 #[derive(Args, Debug)]

@@ -2,22 +2,27 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::fs::File;
+use std::io::{self, Read};
 use std::ops::ControlFlow;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use crashcheck_console::{Exit, bar, busy, count, print, print_json, values};
+use crashcheck_console::{Exit, bar, busy, count, values};
 use serde::Serialize;
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use super::Common;
+use super::output::{print, print_json};
 use crate::list;
 use crate::simulator::known::class_of;
 use crate::simulator::presets::Preset;
 use crate::simulator::search::{Failure, Search, Summary};
+use crate::simulator::step::Step;
 use crate::simulator::{Life, narrate, shrink};
 use crate::tally::seconds;
 
@@ -40,11 +45,20 @@ pub(super) struct SimulateArgs {
     /// Also shrink the known failures, and fail because of them
     #[arg(long)]
     strict: bool,
-    /// Run this life, as a failure prints it, and tell its story. A known failure fails too
-    #[arg(long, value_name = "LIFE", conflicts_with_all = ["preset", "seconds", "lives", "seed"])]
+    /// Run this life, as a failure prints it or from a file, and tell its story. A known failure fails too
+    #[arg(long, value_name = "LIFE", value_parser = parse_life, conflicts_with_all = ["preset", "seconds", "lives", "seed"])]
     replay: Option<Life>,
     #[command(flatten)]
     common: Common,
+}
+
+fn parse_life(argument: &str) -> Result<Life, String> {
+    const MAX_FILE_BYTES: u64 = 1 << 20;
+    if !Path::new(argument).is_file() {
+        return argument.parse();
+    }
+    let text = File::open(argument).and_then(|file| io::read_to_string(file.take(MAX_FILE_BYTES)));
+    text.map_err(|e| format!("{e}; give a readable text file"))?.parse()
 }
 
 /// A failure, with its shrunk life if it has one.
@@ -140,6 +154,7 @@ fn replay(args: &SimulateArgs, life: &Life) -> anyhow::Result<Exit> {
     let begun = Instant::now();
     let lived = narrate(life);
     let known = lived.finding.as_ref().and_then(class_of).map(|known| known.name);
+    let has_probe = life.steps.iter().any(|step| matches!(step, Step::Probe(_)));
     let (exit, verdict, detail) = match &lived.finding {
         Some(finding) => (
             Exit::Finding,
@@ -147,6 +162,9 @@ fn replay(args: &SimulateArgs, life: &Life) -> anyhow::Result<Exit> {
             format!("{finding}{}", list(known, "", |name| format!(" (known: {name})"))),
         ),
         None if life.steps.is_empty() => (Exit::NotMeasured, "NOT-MEASURED", "the life has no steps".into()),
+        None if has_probe && lived.coverage.states == 0 => {
+            (Exit::NotMeasured, "NOT-MEASURED", "no probe checked anything".into())
+        }
         None => (Exit::Pass, "PASS", count(life.steps.len(), "step")),
     };
     print(&format!("{}\n{verdict}: {detail}\n", lived.story.join("\n")))?;
@@ -200,7 +218,8 @@ fn coverage(summary: &Summary) -> String {
         ),
         line("opens", &reached.outcomes),
         line("excuses", &reached.excuses),
-        format!("digest    {:016x}\n", summary.digest),
+        format!("probes    {} checked\n", count(reached.states, "state")),
+        format!("digest    {:016x} of all disk operations\n", summary.digest),
     ]
     .concat()
 }

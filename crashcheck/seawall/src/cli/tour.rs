@@ -2,10 +2,11 @@
 //!
 //! It explores one fixed workload on the correct engine, then shows that the same checks catch an injected bug.
 
-use crashcheck_console::{Exit, busy, print};
+use crashcheck_console::{Exit, busy};
 use crashcheck_core::choices::Bounds;
 use crashcheck_core::explore::Sink;
 
+use super::output::print;
 use crate::campaign::{all_failures, crash_failure};
 use crate::execute::execute;
 use crate::inject::{Bug, Fault, with};

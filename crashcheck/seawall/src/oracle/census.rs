@@ -13,9 +13,10 @@ use seawall_format::highwater::{self, HighWater};
 use seawall_format::identity;
 use seawall_format::layout::Field;
 use seawall_format::mirror::{self, Badge, Role};
-use seawall_format::segment::{is_spare, parse_name};
+use seawall_format::segment::{file_name, is_spare, parse_name};
 use seawall_format::snapshot::{ChunkBytes, ChunkHeader, FileName, Manifest};
 use seawall_format::types::SegmentId;
+use seawall_testkit::model::State;
 
 use super::excuse::Excuse;
 use super::ledger::{Ledger, StoreRecord};
@@ -194,7 +195,9 @@ impl Census {
     #[must_use]
     pub fn intact_end(&self) -> Position {
         let segments = || self.counted().flat_map(|member| &member.segments);
-        let newest = segments().filter_map(|(id, segment)| Some((*id, segment.start?))).max();
+        let written =
+            segments().filter(|(_, segment)| segment.header.is_none_or(|header| !header.is_merged()));
+        let newest = written.filter_map(|(id, segment)| Some((*id, segment.start?))).max();
         let Some((newest, mut end)) = newest else { return Position(0) };
         let copies = || segments().filter(|(id, _)| **id == newest);
         while let Some(last) = copies().find_map(|(_, segment)| segment.frames.get(&(end.0 + 1))) {
@@ -213,6 +216,14 @@ impl Census {
                 (1..entry.data.len()).contains(&stored.len()) && stored.first() != entry.data.first();
             (is_compressed || *stored == *entry.data).then_some(stored)
         })
+    }
+
+    /// The number of a state's entries that have no intact copy.
+    #[must_use]
+    pub fn missing_entries(&self, state: &State) -> usize {
+        let entries =
+            state.groups.iter().flat_map(|(id, group)| group.entries.values().map(|entry| (*id, entry)));
+        entries.filter(|(id, entry)| self.entry(*id, entry).is_none()).count()
     }
 
     /// Whether the members of a mirror keep an entry in different files. That is so if the file with its intact copy has not
@@ -290,10 +301,14 @@ impl Census {
             .all(|home| home.trailer.is_some_and(|it| it.lost > 0))
     }
 
-    /// Whether a segment has frames of two pasts.
+    /// The name of a segment that has frames of two pasts.
     #[must_use]
-    pub fn has_mixed_segment(&self) -> bool {
-        self.members.iter().flat_map(|member| member.segments.values()).any(|segment| segment.is_mixed)
+    pub fn mixed_segment(&self) -> Option<String> {
+        self.members
+            .iter()
+            .flat_map(|member| member.segments.values())
+            .find(|segment| segment.is_mixed)
+            .map(|segment| file_name(segment.id))
     }
 
     /// Whether each member has an intact role record.
@@ -373,7 +388,7 @@ fn state_obstacle(members: &[&Member], end: Position) -> Option<Excuse> {
             return Some(Excuse::ControlRecordLost);
         }
     }
-    let name = seawall_format::segment::file_name(newest);
+    let name = file_name(newest);
     let is_readable = |it: &Directory| it.files.contains_key(&name) && !it.bad_sectors.contains_key(&name);
     (!members.iter().any(|member| is_readable(&member.directory))).then_some(Excuse::UnreadableTail)
 }

@@ -18,7 +18,7 @@ pub enum Excuse {
     UnguardedRollback,
     /// The operator let each mirror member run alone, and only the abandoned one can be read.
     SplitMirror,
-    /// The operator chose a mirror member or accepted the report of a salvage.
+    /// The operator chose a mirror member, restored old votes, or accepted the report of a salvage.
     AcceptedLoss,
     /// Every copy of a vote, an application record, a snapshot pointer or a group's creation or removal is destroyed.
     ControlRecordLost,

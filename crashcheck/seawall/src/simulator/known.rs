@@ -105,12 +105,6 @@ pub const KNOWN: &[Known] = &[
         facts: &[Mirror, Moved],
     },
     Known {
-        name: "mirror-bad-sector",
-        text: "an unreadable sector fails a resync, which may have overwritten the intact copy",
-        checks: &[LastCopyDestroyed, NeedlessLoss, NotRepaired],
-        facts: &[Mirror, BadSector],
-    },
-    Known {
         name: "guard",
         text: "the guard file refuses the current store, after damage to its last batch or an open on a full disk",
         checks: &[NeedlessRefusal],

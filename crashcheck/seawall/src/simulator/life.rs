@@ -34,7 +34,7 @@ impl FromStr for Life {
     fn from_str(text: &str) -> Result<Self, String> {
         let life: Self = ron::from_str(text).map_err(|e| {
             format!(
-                "{e}\ncopy the life as a failure prints it, such as '(config:[Guard],steps:[Batch,Kill])'"
+                "{e}\ngive an existing file, or a life such as '(config:[Guard],steps:[CreateGroup,Kill])'"
             )
         })?;
         if life.steps.len() > MAX_STEPS {

@@ -23,7 +23,7 @@ pub enum Preset {
     /// Every setting, fault, remedy and slip
     #[default]
     All,
-    /// Every crash state, failing call, corrupt sector and wrong member of a mirror
+    /// Every crash state, failing call, corrupt sector and wrong member of a mirror, in rounds of 127 lives
     Mirror,
     /// Damage on one member of a mirror while the other is out of service
     Degraded,

@@ -2,7 +2,8 @@
 //!
 //! Any step is valid in any state, so shrinking can remove steps freely. A step selects a group, file or copy by its rank
 //! among those that exist, wrapping around. A step that needs the engine starts the node, and one that needs it stopped
-//! kills it.
+//! kills it. Work on a store without groups creates one instead. A batch is cut to 12 entries and 2,400 bytes, and a fault
+//! covers at least one unit.
 
 #![expect(missing_docs, reason = "a variant or field is documented only if its name does not explain it")]
 
@@ -168,6 +169,24 @@ pub enum Harm {
     MisdirectedWrite,
     Truncate,
     Delete,
+}
+
+impl Step {
+    /// Whether it does nothing without a suitable file, copy or entry.
+    pub(super) fn needs_target(self) -> bool {
+        use Kind::{CatchUp, Commit, Compact, Corrupt, PutBackDirectory, PutBackFile, Snapshot};
+        matches!(
+            self.into(),
+            CatchUp | Commit | Compact | Corrupt | PutBackDirectory | PutBackFile | Snapshot
+        )
+    }
+}
+
+impl std::fmt::Display for Step {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let text = ron::to_string(self).map_err(|_| std::fmt::Error)?;
+        f.write_str(&text.replace(',', ", ").replace(':', ": "))
+    }
 }
 
 impl From<Member> for Side {

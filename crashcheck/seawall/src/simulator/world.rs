@@ -152,7 +152,7 @@ impl<L: Layout> World<L> {
         self.set_up()?;
         for (number, step) in steps.iter().enumerate() {
             if let Some(story) = &mut self.story {
-                story.push(format!("{:3}. {step:?}", number + 1));
+                story.push(format!("{:3}. {step}", number + 1));
             }
             let mut upcoming = steps[number + 1..].iter().take(RECENT_IMAGES);
             if upcoming.any(|step| matches!(step, Step::Corrupt { .. })) {
@@ -160,9 +160,20 @@ impl<L: Layout> World<L> {
                 self.recent.push_front(self.machine.disk.image());
             }
             self.coverage.steps += 1;
+            let lines = self.story.as_ref().map(Vec::len);
             self.probe(steps, number)?;
             completed(self.step(*step))?;
-            self.machine.hook().trap = None;
+            if self
+                .machine
+                .hook()
+                .trap
+                .take()
+                .is_some_and(|trap| !matches!(trap.effect, Effect::PowerLossAtEach { .. }))
+            {
+                note!(self, "no call was interrupted");
+            } else if step.needs_target() && lines == self.story.as_ref().map(Vec::len) {
+                note!(self, "there is nothing for this step to act on");
+            }
         }
         self.recover()
     }
@@ -295,7 +306,10 @@ impl<L: Layout> World<L> {
                 self.crash(if effect == Effect::Kill { "KillInCall" } else { "PowerLossInCall" }, disk);
                 return Err(Stop::Interrupted);
             }
-            _ => {}
+            (Some((_, call)), None) => {
+                note!(self, "each power loss from {:?} of {} on is recovered", call.kind, call.path)
+            }
+            (None, _) => {}
         }
         Ok(result)
     }

@@ -79,8 +79,10 @@ pub fn last_copies(ledger: &Ledger, before: &Census, after: &Census) -> Result<(
         return Err(destroyed("the identity".into()));
     }
     // Otherwise the next census would take the engine's own work for a fault, and excuse a refusal.
-    if after.has_mixed_segment() && !before.has_mixed_segment() {
-        return Err(Check::WrongBytes.found("a segment was repaired with a frame of another past"));
+    if let Some(name) = after.mixed_segment().filter(|_| before.mixed_segment().is_none()) {
+        return Err(
+            Check::WrongBytes.found(format!("the engine has put a frame of another past into {name}"))
+        );
     }
     for (&id, live) in &ledger.live().groups {
         // A group that is catching up may have acknowledged entries that no peer has.

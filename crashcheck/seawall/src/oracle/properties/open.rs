@@ -23,6 +23,8 @@ pub struct Opened<'a> {
     pub recovering: BTreeSet<GroupId>,
     /// Whether the store is damaged, and its identity file now marks it as a replacement.
     pub is_replacement: bool,
+    /// The directory in service, if it may hold another past than the ledger expects.
+    pub serving: Option<Census>,
     /// The mirror member that the operator chose.
     pub chosen: Option<Side>,
     /// Whether a system call failed during the open.
@@ -75,7 +77,16 @@ fn find_version(ledger: &Ledger, open: &Opened<'_>, cut: &BTreeSet<GroupId>) -> 
     let matches = |version: &VersionId| without_cut(outline_of(ledger.state(*version))).admits(&seen);
     // A batch can replace entries without changing the outline, but not without advancing the position.
     let unmoved = Some(ledger.store.acked).filter(|_| open.report.position == ledger.store.position);
-    unmoved.into_iter().chain(ledger.past()).chain(ledger.all()).find(matches).ok_or_else(|| {
+    let mut candidates =
+        unmoved.into_iter().chain(ledger.past()).chain(ledger.all()).filter(matches).peekable();
+    let is_expected =
+        open.chosen.is_none() && ledger.allowed().any(|allowed| candidates.peek() == Some(&allowed));
+    let found = match open.serving.as_ref().filter(|_| !is_expected) {
+        // Two pasts can have the same outline, but not the same entries.
+        Some(census) => candidates.min_by_key(|version| census.missing_entries(ledger.state(*version))),
+        None => candidates.next(),
+    };
+    found.ok_or_else(|| {
         let text = format!("{}; the open reports {}", changes(ledger, open), open.report);
         let is_catch_up = open.recovering.iter().any(|id| !ledger.is_recovering(*id)) && cut.is_empty();
         if is_catch_up {
@@ -108,7 +119,8 @@ fn excuse_for(
     }
     let is_damaged = store.damage > Damage::None;
     if let Some(side) = open.chosen {
-        let has_its_share = store.held[side].is_none_or(|held| held <= version);
+        let has_its_share = store.held[side]
+            .is_none_or(|held| held <= version || outline_of(ledger.state(held)).admits(&open.outline));
         if is_damaged || has_its_share {
             return Ok(Some(Excuse::AcceptedLoss));
         }
@@ -123,7 +135,7 @@ fn excuse_for(
         return Ok(Some(Excuse::AboveWatermark));
     }
     // Putting back the newest files of another past can amount to putting back all of it. Reads detect a mixture.
-    if store.is_mixed && has_all_that_is_left {
+    if !store.outdated.is_empty() && has_all_that_is_left {
         return Ok(Some(Excuse::UnguardedRollback));
     }
     let check = if is_abandoned { Check::AbandonedPast } else { Check::SilentLoss };

@@ -45,6 +45,7 @@ impl<L: Layout> World<L> {
     pub(super) fn restore(&mut self, keep_votes: bool) -> Flow {
         let Some((from, mut origin)) = self.checkpoint.as_ref().map(|it| (it.dir.clone(), it.store.clone()))
         else {
+            note!(self, "there is no checkpoint");
             return Ok(());
         };
         let (mut source, census) = self.source(&from, origin.clone());
@@ -66,6 +67,7 @@ impl<L: Layout> World<L> {
             |finding: Finding| finding.with(Fact::Backup).with(Fact::Restore).with_store(&source.store);
         let store = self.inspect(&dir).map_err(in_backup)?;
         let state = if keep_votes {
+            self.excuse(Excuse::AcceptedLoss);
             self.delete_guard();
             self.application.abandon_past(source.acked());
             State::clone(source.acked())

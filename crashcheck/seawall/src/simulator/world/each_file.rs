@@ -17,6 +17,7 @@ const FILES: [(FileKind, u8); 6] = [
 
 impl<L: Layout> World<L> {
     pub(super) fn on_each_file(&mut self, mut fault: Step) -> Flow {
+        note!(self, "this hits each of several files, on copies of the machine");
         for target in FILES {
             if let Step::Corrupt { file, nth, .. } | Step::PutBackFile { file, nth, .. } = &mut fault {
                 (*file, *nth) = target;

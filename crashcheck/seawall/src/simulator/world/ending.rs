@@ -1,7 +1,9 @@
 //! The end of a life: the faults stop, and the usual remedies must make the store healthy.
 
 use super::{Flow, Layout, Stop, World, completed};
+use crate::list;
 use crate::oracle::{Check, Finding, properties};
+use crate::simulator::config::Setting;
 use crate::simulator::step::Step;
 
 /// One remedy can uncover the need for another, as a restart does for a missing file.
@@ -13,6 +15,8 @@ impl<L: Layout> World<L> {
             story.push("Then the faults stop.".into());
         }
         self.fix_disks();
+        // Damage stays in a pinned segment until it is archived.
+        self.config.0.retain(|setting| !matches!(setting, Setting::PinAll | Setting::PinTwo));
         self.trap = None;
         self.overlap = None;
         for _ in 0..ROUNDS {
@@ -28,7 +32,9 @@ impl<L: Layout> World<L> {
     fn recover_once(&mut self) -> Flow {
         self.running(Self::read_all)?;
         self.running(Self::repair)?;
-        if completed(self.running(Self::resync))?.is_none() {
+        if self.engine().status().mirror.is_some_and(|mirror| mirror.out.is_some())
+            && completed(self.running(Self::resync))?.is_none()
+        {
             self.new_disk()?;
             return Err(Stop::Interrupted);
         }
@@ -57,7 +63,11 @@ impl<L: Layout> World<L> {
         match store.verify().map(|report| report.damage) {
             Ok(damage) if damage.is_empty() && !store.report().is_alarm() => {}
             Ok(damage) => {
-                return Ok(Some(format!("{}; verify reports {:?}", store.report(), damage.first())));
+                return Ok(Some(format!(
+                    "{}; verify reports: {}",
+                    store.report(),
+                    list(damage.first(), "", |it| format!("{}: {}", it.file, it.what))
+                )));
             }
             Err(e) => return Ok(Some(format!("verify fails: {e}"))),
         }

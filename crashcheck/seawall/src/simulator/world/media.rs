@@ -75,6 +75,9 @@ impl<L: Layout> World<L> {
         let path = format!("{dir}/{name}");
         let earlier =
             self.recent.iter().filter_map(|image| image.files.get(&path)).find(|it| *it != content).cloned();
+        // A segment with another header was another file.
+        let earlier =
+            earlier.filter(|it| kind != FileKind::Segment || it.pages.get(0) == content.pages.get(0));
         Some(Victim {
             dir,
             name: name.clone(),

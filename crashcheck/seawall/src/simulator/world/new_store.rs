@@ -1,7 +1,9 @@
 //! Gives the node a store: its first one, an empty replacement, or what a salvage keeps.
 
+use std::ops::RangeInclusive;
+
 use crashcheck_core::image::Content;
-use seawall::{CreateOptions, Engine, Error, Position, Salvage, Store};
+use seawall::{CreateOptions, Engine, Error, Index, Position, Salvage, Store};
 
 use super::{Flow, Layout, Stop, World};
 use crate::observe::observe;
@@ -171,7 +173,16 @@ impl<L: Layout> World<L> {
             return Err(Stop::Interrupted);
         }
         for group in &report.groups {
-            note!(self, "group {} keeps {:?} and loses {:?}", group.group, group.kept, group.lost);
+            note!(
+                self,
+                "group {} keeps {} and loses {}",
+                group.group,
+                entries(&group.kept),
+                entries(&group.lost)
+            );
+        }
+        for lost in &report.lost {
+            note!(self, "the salvage reports the loss of {lost}");
         }
         let store = self.inspect(&dir)?;
         let state = read_all(&store)?;
@@ -204,6 +215,10 @@ impl<L: Layout> World<L> {
             || (store.held[side].is_some() && !store.diverged[side] && store.chosen.is_none());
         is_usable.then(|| (self.dir(side).to_owned(), store.clone()))
     }
+}
+
+fn entries(range: &Option<RangeInclusive<Index>>) -> String {
+    range.as_ref().map_or("no entry".into(), |range| format!("entries {} to {}", range.start(), range.end()))
 }
 
 /// Reads a store that must be intact.

@@ -19,7 +19,7 @@ impl<L: Layout> World<L> {
     pub(super) fn probe(&mut self, steps: &[Step], number: usize) -> Result<(), Finding> {
         let Step::Probe(probe) = steps[number] else { return Ok(()) };
         if !self.can_be_probed() {
-            note!(self, "the probe does not apply to this store");
+            note!(self, "a probe needs a healthy store with FixedSegments, which is not a replacement");
             return Ok(());
         }
         let origin =
@@ -30,9 +30,18 @@ impl<L: Layout> World<L> {
             Probe::Backup(probe) if !is_mirrored => backup::run(&origin, probe),
             Probe::Transfer { chunks } if !is_mirrored => transfer::run(&origin, chunks),
             Probe::Scenario => scenario::run(&origin),
-            _ => Ok(0),
+            _ => {
+                note!(
+                    self,
+                    "the probe needs a store {} a mirror",
+                    if is_mirrored { "without" } else { "with" }
+                );
+                Ok(0)
+            }
         };
-        self.coverage.states += states.map_err(|wrong| Check::Probe(wrong.property).found(wrong.text))?;
+        let states = states.map_err(|wrong| Check::Probe(wrong.property).found(wrong.text))?;
+        note!(self, "states checked: {states}");
+        self.coverage.states += states;
         Ok(())
     }
 

@@ -8,6 +8,7 @@ use seawall::vfs::{Mirrored, Vfs};
 use seawall::{Builder, Engine, Error, Lost, RecoveryReport, Side, Store, Tail};
 
 use super::{Flow, Stop, World, completed};
+use crate::difference::difference;
 use crate::oracle::properties::{self, Opened};
 use crate::oracle::{Census, Check, Excuse, Finding};
 use crate::simulator::config::Setting;
@@ -96,7 +97,13 @@ impl<L: Layout> World<L> {
             simulation::defer_maintenance(&engine);
         }
         let groups = engine.status().groups.into_iter();
+        let store = self.ledger.store.clone();
+        let in_service =
+            self.dir(report.side_out.as_ref().map_or(Side::First, |out| out.side.other())).to_owned();
+        let acked = self.ledger.acked().clone();
         let open = Opened {
+            serving: (store.is_mixed || store.diverged.contains(&true))
+                .then(|| self.source(&in_service, store).1),
             report: &report,
             outline: properties::outline(&engine)?,
             recovering: groups.filter(|(_, group)| group.recovering).map(|(id, _)| id).collect(),
@@ -107,6 +114,9 @@ impl<L: Layout> World<L> {
         self.engine = Some(engine.into());
         self.coverage.outcome(outcome(&open));
         for excuse in properties::opened(&mut self.ledger, &census, &open)? {
+            if excuse == Excuse::AboveWatermark {
+                note!(self, "{}", difference(&[&*acked], self.ledger.acked()));
+            }
             self.excuse(excuse);
         }
         self.ledger.store.chosen = None;
@@ -228,6 +238,7 @@ impl<L: Layout> World<L> {
     pub(super) fn close(&mut self) -> Flow {
         let engine = self.engine.take().and_then(Arc::into_inner).expect("no step holds the engine");
         self.call(|| engine.close())?.map_err(|e| self.excuse_error("the close", &e))?;
+        note!(self, "the store is sealed and closed");
         self.note_guarded();
         Ok(())
     }
