@@ -13,6 +13,7 @@ use seawall::{Error, Side, Store};
 use super::{Origin, Volume};
 use crate::crash_states::crashes;
 use crate::inject::FaultyVfs;
+use crate::options::open;
 use crate::restored::{judge, write};
 use crate::simulator::step::Outage;
 use crate::sweeps::agreement::check_carried;
@@ -115,6 +116,13 @@ pub(super) fn corrupted(origin: &Origin<'_>, purpose: Purpose) -> Judged<u64> {
                 let carried = check_carried(fork.image(), disk.image(), purpose);
                 ensure(carried.is_ok(), "P42", || format!("{name} at {at}: {carried:?}"))?;
             } else {
+                if is_done && purpose == Purpose::Original {
+                    // The first open may quarantine the corrupt bytes of a discarded entry. That alarm is not false.
+                    let (_, report) = must("open", open(&disk))?;
+                    ensure(report.lost.is_empty(), "P43", || {
+                        format!("only a writable open reports {report}")
+                    })?;
+                }
                 judge(disk.image(), purpose, fork.state(), is_done)?;
             }
             must("restore", source.corrupt(&path, at, &[byte]))?;
