@@ -47,7 +47,8 @@ pub(crate) fn committed(state: &State) -> State {
 
 /// Checks that a backup's destination holds `state`. Unless `is_done`, it may instead be recognisably incomplete.
 pub(crate) fn judge(image: Image, purpose: Purpose, state: &State, is_done: bool) -> Judged {
-    let (is_empty, disk) = (image.files.is_empty(), MemVfs::from_image(image));
+    let is_empty = image.files.is_empty();
+    let disk = MemVfs::from_image(image);
     let (store, report) = match Store::open_read_only_in(FaultyVfs(disk.clone())) {
         Err(Error::CreationIncomplete) if !is_done => return Ok(()),
         Err(Error::NotAStore { .. }) if !is_done && is_empty => return Ok(()),
@@ -68,7 +69,8 @@ pub(crate) fn judge(image: Image, purpose: Purpose, state: &State, is_done: bool
         Purpose::Replacement => {
             let is_new = store.is_replacement() && Some(store.identity().store) != create_options(512).seed;
             ensure(is_new, "P42", || "the store is no replacement with tokens of its own".into())?;
-            let (seen, kept) = (must("read", observe(&open_without_alarm(&disk)?))?, committed(state));
+            let seen = must("read", observe(&open_without_alarm(&disk)?))?;
+            let kept = committed(state);
             ensure(kept.admits(&seen), "P42", || difference(&[kept], &seen))
         }
     }

@@ -510,7 +510,9 @@ fn kill(row: &mut Row, size: Size, piece: &Piece) {
         "a real process whose directory is sometimes renamed; a tenth of the kills aim at recovery".into();
     while row.next < stores {
         row.next += 1;
-        let (cycles, segment_bytes, seed) = (KILLS, 1 << 20, row.seed.of_case(row.next));
+        let cycles = KILLS;
+        let segment_bytes = 1 << 20;
+        let seed = row.seed.of_case(row.next);
         match kill::run(&kill::Settings { cycles, dir: None, segment_bytes, seed, bug: None }, |_| {}) {
             Ok(mut kills) => {
                 row.tally["cases"] += kills["cycles"];

@@ -86,7 +86,8 @@ pub(super) fn run(args: &SimulateArgs) -> anyhow::Result<Exit> {
     for failure in &summary.failures {
         let mut one = Reported { failure: failure.clone(), steps: None, life: None, story: Vec::new() };
         if (args.strict || failure.known.is_none()) && !is_interrupted() && stories.next().is_some() {
-            let (_busy, begun) = (busy("shrinking a failure"), Instant::now());
+            let _busy = busy("shrinking a failure");
+            let begun = Instant::now();
             let is_stopped = || is_interrupted() || begun.elapsed() > SHRINK_LIMIT;
             let life = shrink(&args.preset.life(failure.seed), &failure.finding, is_stopped);
             let lived = narrate(&life);

@@ -72,7 +72,8 @@ impl Counts {
         } else if theirs.contains("packed") && !panicked {
             self.tally["undecided"] += 1;
         } else {
-            let (kind, seed) = (case.kind, self.tally["seed"]);
+            let kind = case.kind;
+            let seed = self.tally["seed"];
             self.tally.wrong(
                 "disagreed",
                 format!(

@@ -37,7 +37,8 @@ const COUNTED: &str = "traces events frames restarts rotations";
 /// # Errors
 /// If a write fails, or a run cannot be translated.
 pub fn write(seed: u64, count: u64, dir: &Path) -> io::Result<Tally> {
-    let (begun, mut written) = (Instant::now(), Tally::of(COUNTED));
+    let begun = Instant::now();
+    let mut written = Tally::of(COUNTED);
     let mut random = Random::new(seed);
     let mut batch = Vec::new();
     for sequence in sequences(seed) {

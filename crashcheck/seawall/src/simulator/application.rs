@@ -206,7 +206,8 @@ impl Application {
         index: Index,
         size: Size,
     ) -> Entry {
-        let (serial, id) = (self.serial(), LogId { index, term });
+        let serial = self.serial();
+        let id = LogId { index, term };
         let new = || {
             let kind = if serial.is_multiple_of(7) { EntryKind::Membership } else { EntryKind::Command };
             let random = payload(serial, bytes_of(size));

@@ -69,7 +69,8 @@ impl From<Finding> for Violation {
 }
 
 fn watched(life: &Life, is_narrated: bool) -> Lived {
-    let (life, bug) = (life.clone(), inject::current());
+    let life = life.clone();
+    let bug = inject::current();
     let live = if life.config.mirror().is_some() { live::<Mirrored<Volume>> } else { live::<Volume> };
     within(HANG, move || inject::with(bug, || live(&life, is_narrated)))
         .unwrap_or_else(|text| Lived { finding: Some(Check::Panic.found(text)), ..Lived::default() })

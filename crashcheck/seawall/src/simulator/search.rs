@@ -100,7 +100,8 @@ impl Summary {
 impl Search {
     /// Runs the search, with this thread's injected bug. `progress` is called after each life, and can stop it.
     pub fn run(&self, mut progress: impl FnMut(&Summary) -> ControlFlow<()>) -> Summary {
-        let (begun, bug) = (Instant::now(), inject::current());
+        let begun = Instant::now();
+        let bug = inject::current();
         let mut summary = Summary::default();
         let seeds = (0..self.lives).map(|number| self.seed.wrapping_add(number));
         let seeds = seeds.take_while(|_| self.limit.is_none_or(|limit| begun.elapsed() < limit));

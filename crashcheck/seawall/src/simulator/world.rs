@@ -265,7 +265,8 @@ impl<L: Layout> World<L> {
         }
         properties::unchanged(&mut self.ledger, &*engine)?;
         let Some(mirror) = status.mirror else { return Ok(()) };
-        let (out, store) = (mirror.out.map(|out| out.side), &mut self.ledger.store);
+        let out = mirror.out.map(|out| out.side);
+        let store = &mut self.ledger.store;
         for side in Side::BOTH.into_iter().filter(|side| out != Some(*side)) {
             store.diverged[side] = false;
             let earlier = store.held[side].unwrap_or_default();

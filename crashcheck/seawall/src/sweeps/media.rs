@@ -108,7 +108,8 @@ impl Known {
         let (engine, _) = open(&mem).expect("it was left open");
         let before = mem.image();
         let mut state = State::clone(&left.states[0].0);
-        let (group, last) = (GROUPS[1], state.groups[&GROUPS[1]].last);
+        let group = GROUPS[1];
+        let last = state.groups[&GROUPS[1]].last;
         let next = Entry::command(last.index.0 + 1, last.term.0, payload(7, 60));
         let acts = [Act::new(group, What::Append(next))];
         state.apply(&acts).expect("the batch continues the log");
@@ -458,7 +459,9 @@ impl FileDamage {
 /// Returns faults that remove, empty, swap or roll back each file, replace it with another store's, or add a foreign
 /// file.
 pub fn damaged_files(known: &Known) -> Vec<FileDamage> {
-    let (image, older, foreign) = (&known.image, known.older(), foreign());
+    let image = &known.image;
+    let older = known.older();
+    let foreign = foreign();
     let empty = Content::default();
     let mut all = Vec::new();
     let mut add = |what: String, changes: &[(&String, Option<&Content>)]| {
@@ -495,7 +498,8 @@ pub fn damaged_files(known: &Known) -> Vec<FileDamage> {
 /// Returns images with each used sector zeroed, filled with ones or stale, and with every misdirected write of up to
 /// `longest` sectors.
 pub fn damaged_sectors(known: &Known, longest: usize) -> Vec<(String, Image)> {
-    let (image, older) = (&known.image, known.older());
+    let image = &known.image;
+    let older = known.older();
     let mut all = Vec::new();
     let mut add = |what: String, file: &str, sector: usize, bytes: &[u8]| {
         all.push((what, changed(image, file, |content| overwrite(content, sector, bytes))));

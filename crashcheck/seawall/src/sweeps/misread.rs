@@ -66,7 +66,8 @@ fn subjects() -> Vec<Arc<Subject>> {
         let (state, _) = used.unwrap_or_else(|(_, text)| panic!("store {name} fails without faults: {text}"));
         Arc::new(Subject { name, disk: Source { now, older }, state, reads })
     };
-    let (clean, unclean) = (Known::clean(), Known::unclean());
+    let clean = Known::clean();
+    let unclean = Known::unclean();
     let (mut torn, _) = torn_tail(&unclean);
     let newest =
         torn.files.keys().rfind(|name| name.ends_with(".seg")).expect("a store has a segment").clone();

@@ -143,7 +143,8 @@ impl RepairCase {
     fn run(self, replicas: &[Replica]) -> Result<Tally, String> {
         let judged =
             quiet_result(|| self.judge(replicas)).unwrap_or_else(|panic| Err(format!("a panic: {panic}")));
-        let (count, seed) = (replicas.len(), self.seed);
+        let count = replicas.len();
+        let seed = self.seed;
         judged.map_err(|text| format!("case {:#x} of {count} replicas, seed {seed}: {text}", self.number))
     }
 

@@ -49,7 +49,8 @@ fn item(item: &Item) -> String {
 }
 
 fn name(n: &Name) -> String {
-    let (kind, leader) = (n.kind as u8, hex(n.leader.as_bytes()));
+    let kind = n.kind as u8;
+    let leader = hex(n.leader.as_bytes());
     format!("{kind}.{}.{}.{}.{}.{leader}", n.group, n.incarnation, n.id.index, n.id.term)
 }
 
@@ -64,7 +65,8 @@ fn groups(all: Option<&Groups>) -> String {
         let vote = g.vote.as_ref().map(|(p, v)| format!("{p}:{}", vote_text(v)));
         let snapshot = g.snapshot.as_ref().map(|(p, s)| format!("{p}:{}", pointer_text(s)));
         let dash = |text: Option<String>| text.unwrap_or_else(|| "-".into());
-        let (vote, snapshot) = (dash(vote), dash(snapshot));
+        let vote = dash(vote);
+        let snapshot = dash(snapshot);
         let records = list(g.records.with_prefix(b""), "", |(key, value)| record_text(key, value));
         format!("{id}={} {} {} {} {vote} {snapshot}{records}", g.incarnation, g.purged, g.last, g.commit)
     };
@@ -99,7 +101,9 @@ pub(super) fn frame(bytes: &[u8], place: &Place, at: u32) -> String {
     };
     let frame::Header { offset, frame_len, directory_len, echo_len, payload_len, records, twin, .. } = &*h;
     let frame::Header { content_crc, first, mark, chain, .. } = &*h;
-    let (kind, is_twin, after) = (h.kind as u8, u8::from(h.is_twin), h.chain_after());
+    let kind = h.kind as u8;
+    let is_twin = u8::from(h.is_twin);
+    let after = h.chain_after();
     let mut text = format!(
         "{offset} {kind} {is_twin} {frame_len} {directory_len} {echo_len} {payload_len} {records} {twin} \
          {content_crc:x} {first} {mark} {chain:x} {after:x} {grade} {}",
@@ -121,7 +125,8 @@ pub(super) fn identity(vfs: &FaultyVfs) -> String {
     let file = vfs.open(identity::NAME, Access::Read).expect("the case has the file");
     match read_identity::<FaultyVfs>(&file) {
         Ok(found) => {
-            let (s, i) = (found.shape, found.shape.identity);
+            let s = found.shape;
+            let i = found.shape.identity;
             let mend = u8::from(found.mend.is_some());
             format!("{} {} {} {} {} {mend}", s.unit, s.size, i.cluster, i.node, hex(&i.store))
         }
@@ -175,7 +180,8 @@ pub(super) fn events(vfs: &FaultyVfs, store: &[u8; 16]) -> String {
         Err(e) => return format!("{e:?}"),
     };
     let noted = list(&found.events, ", ", |n| {
-        let (e, sum) = (&n.event, checksum::crc(0, n.event.text.as_bytes()));
+        let e = &n.event;
+        let sum = checksum::crc(0, n.event.text.as_bytes());
         let act = Act::ALL.iter().position(|act| *act == e.act).map_or(0, |at| at + 1);
         let bytes = format!("{}..{}", e.bytes.start, e.bytes.end);
         format!("{} {} {act} {bytes} {} {} {} {sum:x}", n.sequence, n.epoch, e.group, e.index, e.position)
@@ -250,7 +256,9 @@ fn walk(scan: &Scan) -> String {
         .filter(is_read)
         .map(|f| f.header.offset)
         .collect();
-    let (good, header, mark) = (u8::from(scan.header_good), header(&scan.header), scan.mark());
+    let good = u8::from(scan.header_good);
+    let header = header(&scan.header);
+    let mark = scan.mark();
     let (observed, complete, live) =
         (scan.observed(), u8::from(scan.is_complete()), u8::from(scan.was_live()));
     let Scan { offset, position, chain, from_twin, .. } = scan;
@@ -304,8 +312,11 @@ pub(super) fn snapshot(vfs: &FaultyVfs, shape: &Shape, digest: Digest) -> String
                 let name = fault.file().trim_start_matches("snapshots/");
                 format!("{} {}", &name[..8], fault_text(&fault))
             });
-            let (group, incarnation, id) = (reader.group(), reader.incarnation(), reader.id());
-            let (len, sum) = (reader.len(), checksum::crc(0, reader.membership()));
+            let group = reader.group();
+            let incarnation = reader.incarnation();
+            let id = reader.id();
+            let len = reader.len();
+            let sum = checksum::crc(0, reader.membership());
             format!("{group} {incarnation} {id} {len} {sum:x} {} bad [{bad}]", reader.chunks().len())
         }
         Err(fault) => fault_text(&fault).into(),
@@ -350,8 +361,10 @@ fn report_text(report: &RecoveryReport) -> String {
     let mut repaired: Vec<String> =
         report.repaired.iter().map(|r| format!("{} {}", r.file, made_good(r.what))).collect();
     repaired.sort();
-    let (clean, lost) = (u8::from(report.clean), losses(&report.lost));
-    let (repaired, unknown) = (repaired.join(", "), report.unknown.join(", "));
+    let clean = u8::from(report.clean);
+    let lost = losses(&report.lost);
+    let repaired = repaired.join(", ");
+    let unknown = report.unknown.join(", ");
     format!(
         "epoch {} clean {clean} {tail} at {} maybe {maybe} lost {lost} repaired [{repaired}] unknown [{unknown}]",
         report.epoch, report.position
@@ -404,7 +417,8 @@ fn group(store: &Store<FaultyVfs>, id: GroupId, g: &GroupStatus) -> String {
         read.map_or("?".into(), |entries| {
             let [e] = &entries[..] else { return format!("{} entries", entries.len()) };
             let kind = if e.kind == EntryKind::Membership { "m" } else { "c" };
-            let (leader, sum) = (hex(e.leader.as_bytes()), checksum::crc(0, &e.data));
+            let leader = hex(e.leader.as_bytes());
+            let sum = checksum::crc(0, &e.data);
             format!("{}{kind}{leader}:{}:{sum:x}", e.id.term, e.data.len())
         })
     });

@@ -93,8 +93,10 @@ fn several(bases: &BaseStores, r: &mut Random) -> ReaderCase {
         match r.below(8) {
             0 => drop(image.files.remove(r.pick(&names))),
             1 => {
-                let (one, two) = (r.pick(&names).clone(), r.pick(&names).clone());
-                let (first, second) = (image.files[&one].clone(), image.files[&two].clone());
+                let one = r.pick(&names).clone();
+                let two = r.pick(&names).clone();
+                let first = image.files[&one].clone();
+                let second = image.files[&two].clone();
                 image.files.extend([(one, second), (two, first)]);
             }
             2 => {
@@ -331,7 +333,8 @@ fn snapshot(bases: &BaseStores, r: &mut Random) -> ReaderCase {
     let with: Vec<usize> = (0..bases.images.len()).filter(|n| has(&bases.images[*n])).collect();
     let base = *r.pick(&with);
     let mut image = bases.images[base].clone();
-    let (manifests, chunks) = (of(&image, ".manifest"), of(&image, ".chunk"));
+    let manifests = of(&image, ".manifest");
+    let chunks = of(&image, ".chunk");
     let named = r.pick(&manifests).clone();
     let mut digest = digest_of(&named);
     match r.below(6) {
@@ -366,7 +369,8 @@ fn digest_of(path: &str) -> Digest {
 /// Generates a serialised state: taken from a segment or synthesised, and then mutated.
 fn coded_state(bases: &BaseStores, r: &mut Random) -> ReaderCase {
     let standing = r.pick(&bases.frames);
-    let (base, image) = (standing.base, bases.images[standing.base].clone());
+    let base = standing.base;
+    let image = bases.images[standing.base].clone();
     let mut bytes = vec![0; 400];
     let skipped = u64::from(standing.at) + HEADER_LEN as u64 + r.below(3);
     let read = image.files[&standing.file].read(skipped, &mut bytes);
@@ -440,13 +444,15 @@ fn one_group(r: &mut Random) -> Vec<u8> {
 /// Generates a record index: taken from a frame or synthesised, and then mutated.
 fn coded_items(bases: &BaseStores, r: &mut Random) -> ReaderCase {
     let standing = r.pick(&bases.frames);
-    let (base, image) = (standing.base, bases.images[standing.base].clone());
+    let base = standing.base;
+    let image = bases.images[standing.base].clone();
     let is_echo = r.below(2) == 0;
     let mut header = vec![0; HEADER_LEN];
     let start = u64::from(standing.at);
     image.files[&standing.file].read(start, &mut header);
     let length = |at: usize| u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
-    let (directory, echo) = (length(20).min(4096), length(24).min(4096));
+    let directory = length(20).min(4096);
+    let echo = length(24).min(4096);
     let (skip, len) = if is_echo { (directory, echo) } else { (0, directory) };
     let mut bytes = vec![0; len as usize];
     image.files[&standing.file].read(start + HEADER_LEN as u64 + u64::from(skip), &mut bytes);

@@ -44,14 +44,17 @@ pub(super) fn case(bases: &BaseStores, r: &mut Random) -> ReaderCase {
 
 /// Returns the kind of the case.
 fn damage(r: &mut Random, content: &mut Content, frames: &[&FrameLocation]) -> &'static str {
-    let (frame, bytes) = (*r.pick(frames), content.to_bytes());
-    let (at, unit) = (u64::from(frame.at), u64::from(frame.place.unit));
+    let frame = *r.pick(frames);
+    let bytes = content.to_bytes();
+    let at = u64::from(frame.at);
+    let unit = u64::from(frame.place.unit);
     let byte = *r.pick(&[0, 0, 0, 0xff]);
     let header = |frame: &FrameLocation| mend::believed(&bytes, frame.at as usize, &frame.place);
     match r.below(8) {
         0 => {
             let covered = header(frame).map_or(1, |h| u64::from(h.directory_len + h.echo_len).max(1));
-            let (head, which) = (HEADER_LEN as u64, r.below(4));
+            let head = HEADER_LEN as u64;
+            let which = r.below(4);
             let bits = [at * 8 + r.below(head * 8), (at + head) * 8 + r.below(covered * 8)];
             let flipped =
                 [&bits[..1], &bits[1..], &bits[..], &bits[..]][usize::try_from(which).expect("small")];

@@ -21,8 +21,10 @@ pub(super) fn long_stores(r: &mut Random, is_old: bool) -> Result<Vec<Image>, St
 
 fn long_store(r: &mut Random, number: u64) -> anyhow::Result<Image> {
     let (unit, segment_bytes, writes) = if number < 6 { (512, 128 << 10, 60) } else { (4096, 256 << 10, 30) };
-    let (disk, builder) = (MemVfs::new(), Engine::builder().options(open_options()));
-    let (seed, first_segment_bytes) = (Some(*b"stores with gaps"), segment_bytes);
+    let disk = MemVfs::new();
+    let builder = Engine::builder().options(open_options());
+    let seed = Some(*b"stores with gaps");
+    let first_segment_bytes = segment_bytes;
     let options =
         CreateOptions { unit, segment_bytes, first_segment_bytes, seed, ..CreateOptions::new(5, 6) };
     builder.create_in(&disk, &options)?;
@@ -52,7 +54,8 @@ fn long_store(r: &mut Random, number: u64) -> anyhow::Result<Image> {
 fn write(engine: &Engine<FaultyVfs>, r: &mut Random) -> anyhow::Result<()> {
     let id = GroupId(1 + r.below(3));
     let Ok(group) = engine.group(id) else { return Ok(engine.create_group(id)?) };
-    let (last, commit) = (group.last, group.commit);
+    let last = group.last;
+    let commit = group.commit;
     let term = group.vote.as_ref().map_or(1, |vote| vote.key.term.0).max(last.term.0);
     let vote = Vote::new(term + 1, 0, *b"node 6");
     let mut batch = WriteBatch::new();

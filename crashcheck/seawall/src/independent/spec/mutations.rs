@@ -30,7 +30,8 @@ pub(super) const WRONG: [(&str, Change); 7] = [
             Event::Frame { again: false, position, .. } => Some(position),
             _ => None,
         });
-        let (last, before) = (positions.next()?, positions.next()?);
+        let last = positions.next()?;
+        let before = positions.next()?;
         std::mem::swap(last, before);
         Some(())
     }),

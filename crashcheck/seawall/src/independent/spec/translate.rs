@@ -208,7 +208,8 @@ impl Translator {
                 }
             }
             self.headers.insert(ino, header);
-            let (cut, recovered_to) = (self.frames(header.cut)?, self.frames(header.recovered_to)?);
+            let cut = self.frames(header.cut)?;
+            let recovered_to = self.frames(header.recovered_to)?;
             self.push(Event::Head { file, segment: id.0, cut, recovered_to });
             return Ok(());
         }
@@ -273,7 +274,8 @@ impl Translator {
             self.mark_obsolete();
             self.stream.len() - 1
         };
-        let (segment, position) = (header.segment.0, frame + 1);
+        let segment = header.segment.0;
+        let position = frame + 1;
         self.push(Event::Frame { file, segment, position, mark, frame, again });
         Ok(())
     }
@@ -328,7 +330,8 @@ fn is_of_log(path: &str) -> bool {
 fn changes(items: &[Item], mut payload: &[u8]) -> Vec<LogChange> {
     let mut changes = Vec::new();
     for item in items {
-        let (name, index) = (&item.name, item.name.id.index.0);
+        let name = &item.name;
+        let index = item.name.id.index.0;
         for (n, (len, _)) in (0..).zip(&item.sizes) {
             let (data, rest) = payload.split_at(*len as usize);
             payload = rest;

@@ -59,7 +59,8 @@ pub fn earlier_version(ledger: &Ledger, view: &impl View) -> Option<VersionId> {
 
 /// Checks that a store has the outline of the acknowledged state.
 pub fn unchanged(ledger: &mut Ledger, view: &impl View) -> Result<(), Finding> {
-    let (wanted, seen) = (outline_of(ledger.acked()), outline(view)?);
+    let wanted = outline_of(ledger.acked());
+    let seen = outline(view)?;
     Check::WrongState.ensure(wanted.admits(&seen), || difference(&[&wanted], &seen))?;
     if wanted != seen {
         ledger.learn(&seen);

@@ -109,7 +109,8 @@ fn excuse_for(
     open: &Opened<'_>,
     version: VersionId,
 ) -> Result<Option<Excuse>, Finding> {
-    let (store, report) = (&ledger.store, open.report);
+    let store = &ledger.store;
+    let report = open.report;
     if ledger.allowed().any(|allowed| allowed == version) {
         return Ok(None);
     }

@@ -16,7 +16,9 @@ const GROWN: u8 = 20;
 fn life(seed: u64, at: u8, probe: BackupProbe) -> Life {
     use Step::{Close, CreateGroup, Kill, Seal};
     let random = &mut Random::new(seed);
-    let (medium, slow, rewrite) = (append(0, Size::Medium), append(1, Size::Small), Step::Run(Job::Rewrite));
+    let medium = append(0, Size::Medium);
+    let slow = append(1, Size::Small);
+    let rewrite = Step::Run(Job::Rewrite);
     let steps = [
         // The truncation is in another segment than the entry that it removes.
         &[CreateGroup, CreateGroup, slow, medium, medium, Seal, TRUNCATE, medium, Seal, LARGE, Seal][..],

@@ -36,7 +36,8 @@ pub(super) fn round(round: u64) -> Vec<Life> {
     lives.extend(MODES.map(|mode| life(round, mode, Crashes)));
     // Few calls write a role record, but each is a commit point, so none is left out.
     for (_, (mode, member)) in pairs.clone() {
-        let (outage, file) = (Outage::LosesWrites, Some(FileKind::Role));
+        let outage = Outage::LosesWrites;
+        let file = Some(FileKind::Role);
         lives.push(life(round, mode, Outages { member, outage, file, operations: 3, calls: Sample::ALL }));
     }
     for (turn, (mode, member)) in pairs {

@@ -112,7 +112,8 @@ fn empty(mirror: Option<Setting>) -> Life {
 /// Leaves out a random quarter of the kinds, so that rare mixes occur.
 fn draw(seed: u64) -> (Life, Vec<&'static str>) {
     let mut random = Random::new(seed);
-    let (mut life, mut names) = (empty(random.pick(&LAYOUTS).1), Vec::new());
+    let mut life = empty(random.pick(&LAYOUTS).1);
+    let mut names = Vec::new();
     let kinds = KINDS.iter().filter(|Kind(name, ..)| *name == "append" || random.below(4) > 0);
     let weighted: Vec<_> = kinds.flat_map(|kind @ Kind(_, weight, ..)| vec![kind; *weight]).collect();
     for _ in 0..10 + random.below(25) {

@@ -17,7 +17,8 @@ pub(super) fn life(seed: u64) -> Life {
 }
 
 fn event(random: &mut Random) -> TransferEvent {
-    let (number, flag) = (random.byte(), random.below(2) == 0);
+    let number = random.byte();
+    let flag = random.below(2) == 0;
     let how = match random.below(14) {
         0 => Delivery::Dropped,
         1..=2 => Delivery::Duplicated,

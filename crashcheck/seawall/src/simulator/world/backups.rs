@@ -16,7 +16,8 @@ pub(super) struct Checkpoint {
 
 impl<L: Layout> World<L> {
     pub(super) fn take_checkpoint(&mut self, linked: bool) -> Flow {
-        let (engine, own) = (self.engine(), self.machine.volume(&self.dirs[0]).0);
+        let engine = self.engine();
+        let own = self.machine.volume(&self.dirs[0]).0;
         let linked = linked && self.dirs.len() == 1;
         let dir = self.machine.new_directory("checkpoint");
         let taken = self.write_directory(&dir, |to| {

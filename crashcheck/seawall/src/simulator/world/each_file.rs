@@ -22,7 +22,8 @@ impl<L: Layout> World<L> {
             if let Step::Corrupt { file, nth, .. } | Step::PutBackFile { file, nth, .. } = &mut fault {
                 (*file, *nth) = target;
             }
-            let (copies, recent) = (self.copies.clone(), self.recent.clone());
+            let copies = self.copies.clone();
+            let recent = self.recent.clone();
             let check = |world: &mut Self| {
                 (world.copies, world.recent) = (copies, recent);
                 world.step(fault)?;

@@ -156,7 +156,8 @@ impl<L: Layout> World<L> {
         let (from, origin) = self.salvageable(from).ok_or(Stop::Interrupted)?;
         let (source, census) = self.source(&from, origin.clone());
         self.require_known_past(&census, &origin)?;
-        let (volume, cluster) = (self.machine.volume(&from), self.cluster + 1);
+        let volume = self.machine.volume(&from);
+        let cluster = self.cluster + 1;
         let dir = self.machine.new_directory("store");
         note!(self, "the operator salvages {from} into {dir}");
         let before = self.machine.footprint(&from);

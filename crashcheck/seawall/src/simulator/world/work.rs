@@ -112,7 +112,8 @@ impl<L: Layout> World<L> {
     }
 
     pub(super) fn read_all(&mut self) -> Flow {
-        let (engine, ledger) = (self.engine(), self.ledger.clone());
+        let engine = self.engine();
+        let ledger = self.ledger.clone();
         let unread = self.call(|| properties::contents(&ledger, &*engine))??;
         let Some((lost, error)) = unread.first() else { return Ok(()) };
         let text = format!("{lost} cannot be read: {error}");
@@ -133,7 +134,8 @@ impl<L: Layout> World<L> {
             let last = self.ledger.live().groups[&id].last;
             let vote = What::Vote(Vote::new(last.term.0, 0, *b"another candidate"));
             for what in [vote, What::Append(Entry::command(last.index.0 + 1, last.term.0, *b"x"))] {
-                let (engine, batch) = (self.engine(), acts(id, [what]));
+                let engine = self.engine();
+                let batch = acts(id, [what]);
                 if self.call(|| engine.write(write_batch(&batch)).is_ok())? {
                     let text = format!("accepted before the catch-up: {}", describe(&batch));
                     return Err(Check::SecondVote.found(text).with(Fact::CatchUp).into());

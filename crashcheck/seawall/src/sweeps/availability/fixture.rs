@@ -63,7 +63,8 @@ impl Fixture {
         let old = Some(inject::Fault::Bug(Bug::HistoryNotRepeated));
         let (image, states) = if writer == Writer::Ea81978 { with(old, write) } else { write() };
         let closed = states.last().filter(|_| ending == Ending::Closed).map(|(position, _)| *position);
-        let (marks, layout) = (Marks::of(&image, closed), Layout::of(&image, writer, ending));
+        let marks = Marks::of(&image, closed);
+        let layout = Layout::of(&image, writer, ending);
         Self {
             name: format!("{writer:?} store, {ending:?}"),
             image,
@@ -83,7 +84,8 @@ struct Workload {
 
 impl Workload {
     fn run(writer: Writer, ending: Ending) -> anyhow::Result<(Image, Vec<(Position, State)>)> {
-        let (disk, is_small) = (MemVfs::new(), writer == Writer::Small);
+        let disk = MemVfs::new();
+        let is_small = writer == Writer::Small;
         let is_full = is_small || writer == Writer::Full;
         let (unit, segment_bytes) = if is_small { (512, 64 << 10) } else { (4096, 256 << 10) };
         let builder = Engine::builder().options(open_options());
@@ -140,7 +142,8 @@ impl Workload {
         self.append(&[(a, 400), (b, 150), (b, 150)])?;
         self.commit(a)?;
         if compacts {
-            let (covered, bytes) = (self.engine.group(a)?.last, text(0, 1200));
+            let covered = self.engine.group(a)?.last;
+            let bytes = text(0, 1200);
             let mut snapshot = self.engine.snapshot_writer(a, covered, b"members")?;
             snapshot.write_all(&bytes)?;
             snapshot.publish()?;

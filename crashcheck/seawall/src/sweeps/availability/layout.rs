@@ -58,7 +58,8 @@ pub(super) struct Cost {
 
 impl Segment {
     fn parse(file: &str, bytes: &[u8]) -> Option<Self> {
-        let (place, mut frames) = (mend::claimed_place(bytes)?, Vec::<Vec<Copy>>::new());
+        let place = mend::claimed_place(bytes)?;
+        let mut frames = Vec::<Vec<Copy>>::new();
         for header in
             mend::frames(bytes, place.unit).into_iter().filter_map(|at| mend::believed(bytes, at, &place))
         {

@@ -271,7 +271,8 @@ impl<V: Layout> Running<'_, V> {
 
     /// Checks that intact groups match the model, reads of corrupt ones fail, and exactly the corrupt ones are blocked.
     fn compare(&self) -> Judged {
-        let (state, damage) = (self.state(), &self.scenario.damage);
+        let state = self.state();
+        let damage = &self.scenario.damage;
         let mut seen = State::default();
         for (id, group) in observe_each(self.engine) {
             let group = match group {

@@ -33,7 +33,8 @@ pub(super) fn run(origin: &Origin<'_>, chunks: u8) -> Judged<u64> {
     // With threads, unreferenced files stay until the next maintenance.
     let origin = origin.with(Setting::CompressedChunks).with(Setting::NoThreads);
     let receiver = Node::new(origin.fork()?)?;
-    let (cluster, group) = (receiver.fork.world.cluster, receiver.groups[0]);
+    let cluster = receiver.fork.world.cluster;
+    let group = receiver.groups[0];
     let sender = Node::with_group(origin.stranger(cluster, u64::MAX)?, group)?;
     let mut transfer =
         Transfer { group, sender, receiver, versions: Vec::new(), network: Vec::new(), missing: None };
@@ -76,7 +77,8 @@ fn content(seed: u8) -> Vec<u8> {
 fn leftover_chunk(origin: &Origin<'_>, version: &Version, is_corrupt: bool) -> Judged {
     let (hash, chunk) = version.chunks.first_key_value().expect("no snapshot is empty");
     let mut node = Node::new(origin.fork()?)?;
-    let (disk, paths) = (node.fork.disk(), node.fork.paths());
+    let disk = node.fork.disk();
+    let paths = node.fork.paths();
     if is_corrupt {
         node.publish_other(&version.snapshot.content)?;
     } else {
@@ -219,7 +221,9 @@ impl Transfer {
     }
 
     fn fail(&mut self, nth: u8, errno: Errno) -> Judged {
-        let (disk, version, calls) = (self.receiver.fork.disk(), self.newest(), AtomicU64::new(0));
+        let disk = self.receiver.fork.disk();
+        let version = self.newest();
+        let calls = AtomicU64::new(0);
         disk.set_faults(Some(Arc::new(move |call: &Call| {
             let fault = match call.kind {
                 CallKind::SyncData => Fault::FailSync(SyncFailure::KeptClean),

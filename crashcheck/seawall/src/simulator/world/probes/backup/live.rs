@@ -52,7 +52,8 @@ fn check_copy(image: Image, allowed: &[State]) -> Judged<u64> {
 }
 
 pub(super) fn atomic(origin: &Origin<'_>) -> Judged<u64> {
-    let (mut fork, mut cases) = (origin.fork()?, 0);
+    let mut fork = origin.fork()?;
+    let mut cases = 0;
     while let Some(images) = instants(&mut fork)? {
         for image in images {
             let copy = open_without_alarm(&MemVfs::from_image(image))?;
@@ -65,12 +66,14 @@ pub(super) fn atomic(origin: &Origin<'_>) -> Judged<u64> {
 
 /// The other files are copied before or after the spliced one.
 pub(super) fn spliced(origin: &Origin<'_>, operations: usize) -> Judged<u64> {
-    let (mut fork, mut cases) = (origin.fork()?, 0);
+    let mut fork = origin.fork()?;
+    let mut cases = 0;
     let images = images(&mut fork)?;
     for (span, allowed) in images.windows(operations + 1).zip(fork.states.windows(operations + 1)) {
         for (name, old) in &span[0].files {
             let Some(new) = span[operations].files.get(name).filter(|new| *new != old) else { continue };
-            let (old, new) = (old.to_bytes(), new.to_bytes());
+            let old = old.to_bytes();
+            let new = new.to_bytes();
             let differs = |at: &usize| old[at - PAGE..*at] != new[at - PAGE..*at];
             let offsets = (PAGE..old.len().min(new.len())).step_by(PAGE).filter(differs);
             for others in [&span[0], &span[operations]] {

@@ -63,7 +63,8 @@ pub(super) fn rewound(origin: &Origin<'_>, every: usize) -> Judged<u64> {
 
 pub(super) fn crashed(origin: &Origin<'_>, operations: usize) -> Judged<u64> {
     let mut fork = origin.with(Setting::PinAll).fork()?;
-    let (disk, paths) = (fork.disk(), fork.paths());
+    let disk = fork.disk();
+    let paths = fork.paths();
     let (_, bookmark) = archive(&fork)?;
     disk.record();
     for _ in 0..operations {
@@ -93,7 +94,8 @@ pub(super) fn bounded(origin: &Origin<'_>) -> Judged<u64> {
     if origin.past.iter().any(is_rewrite) {
         return Ok(0);
     }
-    let (mut pinned, mut free) = (origin.with(Setting::PinTwo).fork()?, origin.fork::<Volume>()?);
+    let mut pinned = origin.with(Setting::PinTwo).fork()?;
+    let mut free = origin.fork::<Volume>()?;
     pinned.steps.retain(|step| !is_rewrite(step));
     free.steps = pinned.steps.clone();
     let (_, bookmark) = archive(&pinned)?;
@@ -105,7 +107,8 @@ pub(super) fn bounded(origin: &Origin<'_>) -> Judged<u64> {
         let segments = |it: &Fork<Volume>| {
             must("maintain", it.engine().maintain()).map(|()| it.engine().status().segments)
         };
-        let (with, without) = (segments(&pinned)?, segments(&free)?);
+        let with = segments(&pinned)?;
+        let without = segments(&free)?;
         ensure(with <= without + 2, "P42", || format!("{with} segments with 2 pins, and {without} without"))?;
     }
     let expected = if ids(&pinned).ends_with(&unarchived) { Continuity::Unbroken } else { Continuity::Gap };

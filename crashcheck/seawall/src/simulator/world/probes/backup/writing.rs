@@ -24,7 +24,8 @@ fn inspect(image: Image) -> seawall::Result<Store<FaultyVfs>> {
 }
 
 pub(super) fn crashed(origin: &Origin<'_>, purpose: Purpose) -> Judged<u64> {
-    let (mut fork, disk) = (origin.fork::<Volume>()?, MemVfs::new());
+    let mut fork = origin.fork::<Volume>()?;
+    let disk = MemVfs::new();
     let backup = fork.backup()?;
     // A restart releases a backup's pins.
     fork.skip_restarts();
@@ -33,7 +34,8 @@ pub(super) fn crashed(origin: &Origin<'_>, purpose: Purpose) -> Judged<u64> {
     let position = must("write", write(&backup, &disk, purpose))?;
     disk.mark(0);
     ensure(position == fork.positions[0], "P41", || format!("it reports position {position}"))?;
-    let (state, id) = (&fork.states[0], fork.world.ledger.store.id);
+    let state = &fork.states[0];
+    let id = fork.world.ledger.store.id;
     crashes(&disk, &|image, marks| {
         let keeps_id = purpose == Purpose::Replacement
             && inspect(image.clone()).is_ok_and(|it| it.identity().store == id);
@@ -46,7 +48,8 @@ pub(super) fn failing(origin: &Origin<'_>, purpose: Purpose) -> Judged<u64> {
     let fork = origin.fork::<Volume>()?;
     let backup = fork.backup()?;
     for failing in 0.. {
-        let (disk, calls) = (MemVfs::new(), Arc::new(AtomicU64::new(0)));
+        let disk = MemVfs::new();
+        let calls = Arc::new(AtomicU64::new(0));
         let counted = calls.clone();
         disk.set_faults(Some(Arc::new(move |call: &Call| {
             let fault =
@@ -71,7 +74,9 @@ pub(super) fn failing(origin: &Origin<'_>, purpose: Purpose) -> Judged<u64> {
 pub(super) fn concurrent(origin: &Origin<'_>, operations: usize) -> Judged<u64> {
     let limit = origin.max_forks() as u64;
     for case in 0..limit {
-        let (fork, disk, can_remove) = (origin.fork::<Volume>()?, MemVfs::new(), case % 2 == 0);
+        let fork = origin.fork::<Volume>()?;
+        let disk = MemVfs::new();
+        let can_remove = case % 2 == 0;
         let source = fork.disk();
         let volume = fork.paths().volume(&source, Side::First);
         let (fork, (sender, advanced)) = (Arc::new(Mutex::new(fork)), mpsc::channel());
@@ -103,7 +108,9 @@ pub(super) fn concurrent(origin: &Origin<'_>, operations: usize) -> Judged<u64> 
 
 pub(super) fn corrupted(origin: &Origin<'_>, purpose: Purpose) -> Judged<u64> {
     let fork = origin.fork::<Volume>()?;
-    let (backup, source, mut cases) = (fork.backup()?, fork.disk(), 0);
+    let backup = fork.backup()?;
+    let source = fork.disk();
+    let mut cases = 0;
     for (name, file) in backup.files().iter().filter(|(name, _)| name.contains('.')) {
         let path = fork.paths().at(Side::First, name);
         let bytes = (0..file.bytes()).zip(must("read", source.read(&path))?);

@@ -74,9 +74,13 @@ impl Recording {
     fn of(origin: &Origin<'_>, failing: Option<Failing>, first: usize) -> Judged<Self> {
         let is_new = origin.past.is_empty();
         let mut fork = if is_new { origin.replay()? } else { origin.fork()? };
-        let (disk, paths) = (fork.disk(), fork.paths());
-        let (may_fail, calls) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
-        let (is_on, counted, dirs) = (may_fail.clone(), calls.clone(), paths.dirs.clone());
+        let disk = fork.disk();
+        let paths = fork.paths();
+        let may_fail = Arc::new(AtomicBool::new(false));
+        let calls = Arc::new(AtomicUsize::new(0));
+        let is_on = may_fail.clone();
+        let counted = calls.clone();
+        let dirs = paths.dirs.clone();
         disk.record();
         disk.set_faults(Some(Arc::new(move |call: &Call| {
             let failing =
@@ -93,7 +97,8 @@ impl Recording {
         let ledger = &fork.world.ledger;
         let mut states: Vec<_> = ledger.past().skip(1).map(|id| State::clone(ledger.state(id))).collect();
         states.reverse();
-        let (mut out, mut failed) = (vec![side_out(fork.engine())], None);
+        let mut out = vec![side_out(fork.engine())];
+        let mut failed = None;
         for n in 0.. {
             // Do not fail the only working member. Other steps test the errors of a single disk.
             let is_redundant = failing.is_some_and(|it| out[n] != Some(it.side.other()));
@@ -152,7 +157,8 @@ impl Recording {
     /// With one member gone, the open must be exact or identify that member (P33). The other must hold all that the
     /// mode promises, and stay usable while it is resynchronised (P32).
     fn without(&self, gone: Side, image: &Image, marks: usize) -> Judged {
-        let (disk, when) = (self.paths.without(image, gone), format!("without the {gone} member"));
+        let disk = self.paths.without(image, gone);
+        let when = format!("without the {gone} member");
         match self.paths.open(&disk, None) {
             Err(Error::Mirror { side, .. }) if side == gone => {}
             opened => return holds(&must(&when, opened)?.0, self.allowed(marks), "P33", &when).map(drop),

@@ -48,7 +48,9 @@ impl Paths<Pair> {
 
 pub(super) fn fault(origin: &Origin<'_>, side: Side, fault: MemberFault) -> Judged {
     let mut fork = paired(origin)?;
-    let (disk, paths, other) = (fork.disk(), fork.paths(), side.other());
+    let disk = fork.disk();
+    let paths = fork.paths();
+    let other = side.other();
     let early = disk.image();
     match fault {
         MemberFault::SecondWriter => paths.is_locked(&disk, side),
@@ -126,7 +128,9 @@ pub(super) fn corruption(origin: &Origin<'_>, side: Side, when: Condition, sampl
     }
     sum_cases("file and sector", sample.of(places).take(origin.max_forks()), |(path, sector)| {
         let mut fork = paired(origin)?;
-        let (disk, paths, mut engine) = (fork.disk(), fork.paths(), fork.take_engine());
+        let disk = fork.disk();
+        let paths = fork.paths();
+        let mut engine = fork.take_engine();
         let harm = || harm(&disk, &paths.at(side, path), *sector);
         match when {
             Condition::Open => harm()?,

@@ -21,7 +21,8 @@ pub(super) fn rollback(origin: &Origin<'_>, resync: Resync) -> Judged<u64> {
         return Ok(0);
     }
     let mut fork = paired(origin)?;
-    let (disk, paths) = (fork.disk(), fork.paths());
+    let disk = fork.disk();
+    let paths = fork.paths();
     if resync == Resync::Restarted {
         fork.reopen()?
     } else {
@@ -79,8 +80,10 @@ pub(super) fn single_errors(origin: &Origin<'_>, sample: Sample) -> Judged<u64> 
 
 /// Fails the given call among those that modify the second member, and returns the number of such calls.
 fn fail_once(paths: &Paths<Pair>, store: &Image, chunk: &str, failing: usize) -> Judged<usize> {
-    let (disk, calls) = (paths.joined([store, &Image::default()]), Arc::new(AtomicUsize::new(0)));
-    let (counted, dir) = (calls.clone(), paths.dirs[Second].clone());
+    let disk = paths.joined([store, &Image::default()]);
+    let calls = Arc::new(AtomicUsize::new(0));
+    let counted = calls.clone();
+    let dir = paths.dirs[Second].clone();
     let faults = Arc::new(move |call: &Call| {
         let fault = match call.kind {
             CallKind::Write | CallKind::SetLen | CallKind::Remove | CallKind::SyncDir => {

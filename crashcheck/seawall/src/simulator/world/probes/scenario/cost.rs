@@ -70,7 +70,8 @@ impl Budget {
     /// One copy of the segment, however many entries of it are repaired. The source is read twice to detect misreads,
     /// and the copy is scanned for other damage.
     pub(super) fn repair(payload: u64) -> Self {
-        let (read, written) = (5 * SEGMENT_BYTES + 4 * payload, SEGMENT_BYTES + 2 * payload + OVERHEAD);
+        let read = 5 * SEGMENT_BYTES + 4 * payload;
+        let written = SEGMENT_BYTES + 2 * payload + OVERHEAD;
         Self { check: "cost of a repair", read, written }
     }
 

@@ -71,7 +71,8 @@ impl<V: Layout> Scenario<V> {
         let chunk = chunk.filter(|_| harm != SnapshotHarm::Manifest);
         let name = chunk.map_or(FileName::Manifest(digest), |chunk| FileName::Chunk(Digest::of(chunk)));
         for dir in &self.disks.dirs {
-            let (disk, path) = (&self.disks.disk, format!("{dir}/{}", name.path()));
+            let disk = &self.disks.disk;
+            let path = format!("{dir}/{}", name.path());
             match harm {
                 SnapshotHarm::MissingChunk => must("remove", disk.remove(&path))?,
                 // An open does not read chunks, so the first read must find this.
@@ -111,7 +112,8 @@ impl<V: Layout> Running<'_, V> {
         self.resync()?;
         let entry = |what| if let What::Append(entry) = what { Some(entry) } else { None };
         let entries: Vec<Entry> = acts.into_iter().filter_map(|act| entry(act.what)).collect();
-        let (disk, dirs) = (&self.scenario.disks.disk, &self.scenario.disks.dirs);
+        let disk = &self.scenario.disks.disk;
+        let dirs = &self.scenario.disks.dirs;
         let spared = spared.filter(|_| dirs.len() == 2).map(|member| member as usize);
         for (_, dir) in dirs.iter().enumerate().filter(|(member, _)| Some(*member) != spared) {
             // The newest segment is the empty one that the seal began.

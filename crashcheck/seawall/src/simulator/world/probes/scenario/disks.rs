@@ -33,7 +33,8 @@ fn lock(hook: &Mutex<Hook>) -> MutexGuard<'_, Hook> {
 impl Disks {
     pub(super) fn new(disk: &Disk, dirs: &[String]) -> Self {
         let disks = Self { disk: disk.clone(), dirs: dirs.to_vec(), hook: Arc::default() };
-        let (hook, dirs) = (disks.hook.clone(), dirs.to_vec());
+        let hook = disks.hook.clone();
+        let dirs = dirs.to_vec();
         // A file that was deleted has no path, and counts for the first directory.
         let member = move |call: &Call| dirs.iter().position(|dir| call.path.starts_with(dir)).unwrap_or(0);
         disk.set_faults(Some(Arc::new(move |call: &Call| on_call(&hook, member(call), call))));
@@ -68,7 +69,8 @@ fn on_call(hook: &Mutex<Hook>, member: usize, call: &Call) -> Option<Fault> {
         return reader.fault(member, call);
     }
     let mut hook = lock(hook);
-    let (cost, bytes) = (&mut hook.costs[member], call.bytes as u64);
+    let cost = &mut hook.costs[member];
+    let bytes = call.bytes as u64;
     match call.kind {
         // A read may ask for more than the file has.
         CallKind::Read if call.path.ends_with(".seg") => {

@@ -118,7 +118,8 @@ impl<'a, V: Layout> Running<'a, V> {
 
     /// Opens a handle and keeps it.
     pub(super) fn hold(&mut self, group: GroupId, kind: Handle, size: Size) -> Judged {
-        let (engine, origin) = (self.engine, self.origin(group));
+        let engine = self.engine;
+        let origin = self.origin(group);
         let borrowed = match kind {
             Handle::Publisher | Handle::Installer => {
                 let act = if kind == Handle::Publisher {
@@ -186,7 +187,8 @@ impl<'a, V: Layout> Running<'a, V> {
 
     /// A current claim excludes another one. Without any claim from this engine the group is free.
     fn claim(&self, group: GroupId) -> Judged<Option<Claim>> {
-        let (now, claim) = (self.origin(group), self.engine.claim(group).ok());
+        let now = self.origin(group);
+        let claim = self.engine.claim(group).ok();
         let is_claim = |held: &&HeldHandle<Owned<V>>| {
             matches!(&held.handle, Owned::Claim(claim) if claim.group() == group)
                 && held.origin.restarts == now.restarts
@@ -229,7 +231,8 @@ impl<'a, V: Layout> Running<'a, V> {
     }
 
     fn use_owned(&mut self, handle: Owned<V>, origin: Origin) -> Judged {
-        let (engine, group) = (self.engine, origin.group);
+        let engine = self.engine;
+        let group = origin.group;
         let is_old = self.scenario.restarts != origin.restarts;
         let same = |what: &str, is_same: Result<bool, String>| {
             ensure(is_same.clone().unwrap_or(is_old), HELD, || {

@@ -96,12 +96,15 @@ impl Reader {
             return Ok((!lost.is_empty()).then(|| format!("sound entries were reported as lost: {lost:?}")));
         }
         for (id, group) in groups {
-            let (range, mut found) = (group.first..group.last.index.next(), Vec::new());
+            let range = group.first..group.last.index.next();
+            let mut found = Vec::new();
             if let Method::Read = self.method {
                 found = engine.read(*id, range, u64::MAX)?;
             } else {
                 engine.scan(*id, range, |view| {
-                    let (id, leader, kind) = (view.id, view.leader, view.kind);
+                    let id = view.id;
+                    let leader = view.leader;
+                    let kind = view.kind;
                     found.push(Entry { id, leader, kind, data: view.data.into() });
                     ControlFlow::Continue(())
                 })?;

@@ -55,7 +55,8 @@ impl<V: Layout> Running<'_, V> {
 
     /// Entries of these sizes that follow the group's last one.
     pub(super) fn next_entries(&mut self, id: GroupId, sizes: &[Size]) -> Vec<Act> {
-        let (last, leader) = (self.group(id).last.index.0, leader_of(self.group(id)));
+        let last = self.group(id).last.index.0;
+        let leader = leader_of(self.group(id));
         let entry = |(index, size): (u64, &Size)| {
             Act::new(id, What::Append(self.application().entry(id, leader, Index(index), *size)))
         };
@@ -68,7 +69,8 @@ impl<V: Layout> Running<'_, V> {
 
     /// Writes the batch of these operations, and applies them to the model if they must be accepted.
     pub(super) fn submit_built(&mut self, acts: &[Act], batch: WriteBatch) -> Judged {
-        let (engine, mut next) = (self.engine, self.state().clone());
+        let engine = self.engine;
+        let mut next = self.state().clone();
         let verdict = next.apply(acts);
         let damage = self.scenario.damage.left_in(&next);
         let is_blocked = acts
@@ -151,7 +153,8 @@ impl<V: Layout> Running<'_, V> {
     }
 
     fn write_snapshot(&mut self, act: &Act) -> Judged {
-        let (engine, budget) = (self.engine, Budget::snapshot(snapshot_of(act).content.len() as u64));
+        let engine = self.engine;
+        let budget = Budget::snapshot(snapshot_of(act).content.len() as u64);
         let result = self.metered(budget, || write_snapshot(engine, act, || ()))?;
         self.settle_snapshot(act, result)
     }
@@ -233,7 +236,8 @@ impl<V: Layout> Running<'_, V> {
         if self.scenario.damage.blocks_any() {
             return Ok(None);
         }
-        let (engine, budget) = (self.engine, Budget::whole_store(BACKUP_COST, self.scenario.store_bytes()));
+        let engine = self.engine;
+        let budget = Budget::whole_store(BACKUP_COST, self.scenario.store_bytes());
         must("backup", self.metered(budget, || engine.backup())?).map(Some)
     }
 
@@ -247,7 +251,8 @@ impl<V: Layout> Running<'_, V> {
     pub(super) fn write_backup(&mut self, backup: &Backup, state: &State) -> Judged<seawall::Result<()>> {
         let mut machine = Machine::new();
         let dir = machine.new_directory("checkpoint");
-        let (volume, target) = (machine.volume(&dir), Disks::new(&machine.disk, &[dir]));
+        let volume = machine.volume(&dir);
+        let target = Disks::new(&machine.disk, &[dir]);
         // A corrupt backup of a mirror is tried again with each member, and then with both.
         let attempts = if self.scenario.damage.ever && self.scenario.disks.dirs.len() > 1 { 4 } else { 1 };
         let bytes: u64 = backup.files().values().map(|file| file.bytes()).sum();

@@ -44,7 +44,8 @@ impl Version {
 
     /// Checks that the engine's snapshot content, membership and log boundary are those of this snapshot.
     pub(super) fn is_in(&self, engine: &Engine<Volume>) -> Judged {
-        let (mut reader, mut content) = (must("read", engine.snapshot_reader(self.group))?, Vec::new());
+        let mut reader = must("read", engine.snapshot_reader(self.group))?;
+        let mut content = Vec::new();
         let read = reader.read_to_end(&mut content);
         let found =
             Snapshot::owned(must("status", engine.group(self.group))?.purged, reader.membership(), content);
@@ -138,7 +139,8 @@ impl Node {
 
     /// Replaces the first group's snapshot.
     pub(super) fn install(&mut self, id: LogId, content: &[u8]) -> Judged<Version> {
-        let (group, snapshot) = (self.groups[0], self.snapshot(id, content));
+        let group = self.groups[0];
+        let snapshot = self.snapshot(id, content);
         self.fork.write(&[Act::new(group, What::Install(snapshot.clone()))])?;
         self.mark()?;
         let sender = must("send", self.engine().snapshot_sender(group))?;
@@ -178,7 +180,8 @@ impl Node {
             let (old, before) = &marks[done];
             let (new, after) = marks.get(done + 1).unwrap_or(&marks[done]);
             let disk = Disk::from_image(image);
-            let (engine, volume) = (paths.recover(&disk)?, paths.volume(&disk, Side::First));
+            let engine = paths.recover(&disk)?;
+            let volume = paths.volume(&disk, Side::First);
             holds(&engine, &[old, new].map(|id| State::clone(ledger.state(*id))), "P39", "after the open")?;
             let Some(version) = &after.offer else {
                 engine.snapshot_receiver(group).cancel();
@@ -203,9 +206,11 @@ pub(super) fn live_chunks(engine: &Engine<Volume>) -> Judged<BTreeSet<Digest>> {
 
 /// Checks that every snapshot file belongs to a group's snapshot, or to the incoming one among `versions`.
 pub(super) fn keeps_no_more(engine: &Engine<Volume>, volume: &Volume, versions: &[Arc<Version>]) -> Judged {
-    let (incoming, live) = (engine.incoming_snapshots(), live_chunks(engine)?);
+    let incoming = engine.incoming_snapshots();
+    let live = live_chunks(engine)?;
     let offer = versions.iter().find(|version| incoming.iter().any(|it| it.id == version.snapshot.id));
-    let (groups, mut unseen) = (engine.status().groups, offer);
+    let groups = engine.status().groups;
+    let mut unseen = offer;
     let needless = must("list", volume.0.list(DIR))?.into_iter().find(|name| match FileName::parse(name) {
         Some(FileName::Chunk(hash)) => {
             !live.contains(&hash) && offer.is_none_or(|it| !it.chunks.contains_key(&hash))
