@@ -9,21 +9,22 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use seawall::{
-    Damage, Entry, Epoch, Error, GroupId, Index, Position, RecoveryReport, SnapshotOwner, Tail, Term,
-    VerifyReport,
-};
+use seawall::{Entry, Epoch, Error, GroupId, Index, Position, RecoveryReport, SnapshotOwner, Tail, Term};
 use seawall_format::evidence::{self, Act as Done, Evidence, Noted};
 
 use crate::audit::Kept;
 #[doc(hidden)]
 pub use crate::difference::difference;
-use crate::execute::{LastingCorruption, Run};
+use crate::execute::Run;
 use crate::oracle::{Act, Group, Moment, Snapshot, State, What};
 #[doc(hidden)]
 pub use crate::violation::{false_alarm, p22, silent};
 use crashcheck_core::subject::Violation;
 use crashcheck_core::trace::{Op, Trace};
+
+mod verify;
+
+pub use verify::*;
 
 /// What a completed recovery exposed to the application.
 #[derive(Clone, Debug, Hash)]
@@ -446,24 +447,6 @@ pub fn p26(first: &Run, second: &Run) -> Option<String> {
         .then(|| "the same steps wrote different bytes".into())
 }
 
-/// P12 for `verify`: what a crash leaves is not reported as corruption. Each reported range must overlap bytes of the
-/// same file that the run corrupted and that recovery need not repair.
-#[must_use]
-pub fn p12_verify(verified: &Result<VerifyReport, String>, lasting: &[LastingCorruption]) -> Option<String> {
-    match verified {
-        Ok(report) => {
-            let is_explained = |damage: &Damage| {
-                lasting.iter().any(|LastingCorruption { file, bytes }| {
-                    *file == damage.file && bytes.start < damage.to && damage.from < bytes.end
-                })
-            };
-            let wrong = report.damage.iter().find(|damage| !is_explained(damage));
-            wrong.map(|damage| format!("verify reported {damage:?}"))
-        }
-        Err(e) => Some(format!("verify failed: {e}")),
-    }
-}
-
 /// P27 (read-only): a read-only open changes nothing and sees the same state as a writable one.
 #[must_use]
 pub fn p27(seen: &Result<State, String>, writable: &State, changed: bool) -> Option<String> {
@@ -473,29 +456,6 @@ pub fn p27(seen: &Result<State, String>, writable: &State, changed: bool) -> Opt
         Ok(state) if state == writable => None,
         Ok(state) => {
             Some(format!("a read-only open reads another state: {}", difference(&[writable], state)))
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn verify_may_report_only_the_bytes_that_were_corrupted() {
-        let lasting = [LastingCorruption { file: "1.seg".into(), bytes: 600..601 }];
-        for what in ["the entry table is damaged", "any other text"] {
-            for (file, bytes, is_excused) in [
-                ("1.seg", 512..1024, true),
-                ("2.seg", 512..1024, false),
-                ("1.seg", 0..600, false),
-                ("1.seg", 601..1024, false),
-            ] {
-                let damage =
-                    Damage { file: file.into(), from: bytes.start, to: bytes.end, what: what.into() };
-                let report = Ok(VerifyReport { damage: vec![damage], ..VerifyReport::default() });
-                assert_eq!(p12_verify(&report, &lasting).is_none(), is_excused, "{report:?}");
-            }
         }
     }
 }

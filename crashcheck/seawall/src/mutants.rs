@@ -185,7 +185,7 @@ pub(crate) fn hunt_in_resync(fault: Fault, limit: Duration) -> Option<Kill> {
 /// Searches for a fault in the backup tests.
 #[must_use]
 pub fn hunt_in_backups(fault: Fault, cases: Vec<backup::Case>) -> Option<Kill> {
-    BugSearch::new(fault, Duration::ZERO).lives(cases.into_iter().map(|case| case.0))
+    BugSearch::new(fault, Duration::ZERO).lives(cases.into_iter().map(backup::Case::life))
 }
 
 struct BugSearch {
@@ -226,7 +226,7 @@ impl BugSearch {
             Fault::Bug(bug) if OF_GAPS.contains(&bug) => return self.gaps(),
             Fault::Bug(bug) if OF_REPLACEMENT.contains(&bug) => return self.replacement(),
             Fault::Bug(bug) if bug.name().starts_with("Backup") => {
-                return hunt_in_backups(self.fault, backup::cases(backup::STRIDE));
+                return self.lives(Preset::Backup.rounds(0, 1));
             }
             Fault::Bug(bug) if bug.name().starts_with("Merge") => {
                 return self.all(sequences(hints::MERGES), 0);

@@ -24,3 +24,5 @@ pub use coverage::{Counts, Coverage};
 pub use life::Life;
 pub use run::{Lived, check, narrate, run, run_here};
 pub use shrink::shrink;
+#[doc(hidden)]
+pub use world::Span;

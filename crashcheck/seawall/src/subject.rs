@@ -186,7 +186,7 @@ fn check_sampled(
     let verified = seen.as_ref().ok().map(|(store, _)| store.verify().map_err(|e| e.to_string()));
     let seen = seen.map_err(|e| e.to_string()).and_then(|(store, _)| observe(&store).map_err(|e| e.text));
     let p27 = judge::p27(&seen, state, looked.image() != before);
-    let p12 = verified.and_then(|verified| judge::p12_verify(&verified, lasting));
+    let p12 = verified.and_then(|verified| judge::unexplained_damage(&verified, lasting));
 
     let p43 = crate::sweeps::agreement::check_intact(&before).err();
 
@@ -231,7 +231,7 @@ mod tests {
             let (store, _) = Store::open_read_only_in(MemVfs::from_image(run.image)).unwrap();
             let report = store.verify().unwrap();
             reported += report.damage.len();
-            assert_eq!(judge::p12_verify(&Ok(report), &run.lasting), None, "rot.{salt}");
+            assert_eq!(judge::unexplained_damage(&Ok(report), &run.lasting), None, "rot.{salt}");
         }
         assert!(reported > 0, "no case needed an excuse");
     }

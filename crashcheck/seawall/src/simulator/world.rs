@@ -41,6 +41,7 @@ mod slips;
 mod start;
 mod work;
 
+pub use probes::Span;
 pub(super) use start::Layout;
 
 /// How many images of the disk are kept to find the last change of a file.

@@ -9,11 +9,11 @@ use crate::simulator::step::probe::{BackupProbe, MAX_MIXES, Probe, Sample, Targe
 use crate::simulator::step::{Job, Size, Step};
 
 pub(crate) const ROUNDS: u16 = 7;
-const STEPS: u8 = 45;
+pub(crate) const STEPS: u8 = 45;
 /// After this many steps the store has sealed segments, a snapshot, and committed and uncommitted entries.
-const GROWN: u8 = 20;
+pub(crate) const GROWN: u8 = 20;
 
-fn life(seed: u64, at: u8, probe: BackupProbe) -> Life {
+pub(crate) fn life(seed: u64, at: u8, probe: BackupProbe) -> Life {
     use Step::{Close, CreateGroup, Kill, Seal};
     let random = &mut Random::new(seed);
     let medium = append(0, Size::Medium);
@@ -64,12 +64,4 @@ pub(crate) fn mixed_copies(seed: u64, most: u32) -> impl Iterator<Item = Life> {
         })
     });
     probes.flat_map(move |probe| (0..STEPS).map(move |at| life(seed, at, probe)))
-}
-
-/// The lives that reach every call that modifies the destination, both succeeding and failing.
-pub(crate) fn of_calls() -> Vec<Life> {
-    use BackupProbe::{ConcurrentWrites, Crashes, Errors};
-    let probes =
-        [Errors(Target::Checkpoint), Crashes(Target::Checkpoint), ConcurrentWrites { operations: 18 }];
-    probes.map(|probe| life(0, GROWN, probe)).into()
 }

@@ -155,6 +155,16 @@ impl From<Target> for Purpose {
     }
 }
 
+impl From<Purpose> for Target {
+    fn from(purpose: Purpose) -> Self {
+        match purpose {
+            Purpose::Checkpoint => Self::Checkpoint,
+            Purpose::Original => Self::Original,
+            Purpose::Replacement => Self::Replacement,
+        }
+    }
+}
+
 /// What happens during a transfer. `chunks` is the seed of a snapshot's content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[rustfmt::skip]

@@ -12,6 +12,7 @@ mod mirror;
 mod scenario;
 mod transfer;
 
+pub use backup::Span;
 use fork::Origin;
 
 impl<L: Layout> World<L> {

@@ -13,6 +13,8 @@ mod live;
 mod pins;
 mod writing;
 
+pub use live::Span;
+
 /// Returns the number of states checked.
 pub(super) fn run(origin: &Origin<'_>, probe: BackupProbe) -> Judged<u64> {
     match probe {

@@ -3,9 +3,10 @@
 //! The copy must recover to a state that the store had during the copying, or report what is missing (P41). An atomic copy
 //! must lose nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, mpsc};
 
+use crashcheck_core::subject::Violation;
 use seawall::vfs::mem::{Call, Content, Image, MemVfs, PAGE};
 use seawall::{Error, Side};
 
@@ -14,9 +15,11 @@ use crate::difference::difference;
 use crate::observe::observe;
 use crate::options::open;
 use crate::oracle::State;
+use crate::panics::quiet_result;
 use crate::restored::open_without_alarm;
+use crate::simulator::life::Life;
 use crate::simulator::step::probe::{MAX_MIXES, Sample};
-use crate::violation::{Judged, ensure, holds, must, sum_cases};
+use crate::violation::{Judged, ensure, holds, must, p22, sum_cases};
 
 /// Runs one operation, if any is left. Returns the images before each of its calls, and the one after it.
 fn instants(fork: &mut Fork<Volume>) -> Judged<Option<Vec<Image>>> {
@@ -132,22 +135,52 @@ impl Versions {
     }
 }
 
-pub(super) fn mixed(origin: &Origin<'_>, each_call: bool, most: u32, mixes: Sample) -> Judged<u64> {
-    let mut fork = origin.fork::<Volume>()?;
-    let Image { dirs, files, .. } = fork.image();
-    let mut versions = Versions(files.into_iter().map(|(name, it)| (name, vec![Some(it)])).collect());
-    let mut operations = 0;
-    while let Some(images) = instants(&mut fork)? {
-        let skipped = if each_call { 0 } else { images.len() - 1 };
-        let longer = images[skipped..].iter().fold(versions.clone(), Versions::with);
-        if longer.mixes() > most as usize {
-            break;
+/// A range of operations during which a copy is made.
+pub struct Span {
+    dirs: BTreeSet<String>,
+    versions: Versions,
+    states: Vec<State>,
+}
+
+impl Span {
+    /// The longest span from the origin that has at most `most` mixes.
+    fn longest(origin: &Origin<'_>, each_call: bool, most: u64) -> Judged<Self> {
+        let mut fork = origin.fork::<Volume>()?;
+        let Image { dirs, files, .. } = fork.image();
+        let mut versions = Versions(files.into_iter().map(|(name, it)| (name, vec![Some(it)])).collect());
+        while let Some(images) = instants(&mut fork)? {
+            let skipped = if each_call { 0 } else { images.len() - 1 };
+            let longer = images[skipped..].iter().fold(versions.clone(), Versions::with);
+            if longer.mixes() as u64 > most {
+                fork.states.pop();
+                break;
+            }
+            versions = longer;
         }
-        versions = longer;
-        operations += 1;
+        Ok(Self { dirs, versions, states: fork.states })
     }
-    sum_cases("mix", mixes.of(0..versions.mixes()).take(MAX_MIXES as usize), |&number| {
-        let image = Image { dirs: dirs.clone(), files: versions.mix(number), ..Image::default() };
-        check_copy(image, &fork.states[..=operations])
-    })
+
+    /// The same, from the step with this index.
+    pub(crate) fn in_life(life: &Life, at: usize, each_call: bool, most: u64) -> Judged<Self> {
+        let (past, future) = life.steps.split_at(at);
+        Self::longest(&Origin { config: life.config.clone(), past, future }, each_call, most)
+    }
+
+    /// Returns the number of possible copies.
+    #[must_use]
+    pub fn mixes(&self) -> u64 {
+        self.versions.mixes() as u64
+    }
+
+    /// Builds and checks the copy with this number.
+    pub fn judge(&self, mix: u64) -> Result<(), Violation> {
+        let image =
+            Image { dirs: self.dirs.clone(), files: self.versions.mix(mix as usize), ..Image::default() };
+        quiet_result(|| check_copy(image, &self.states)).map_err(|panic| p22(&panic))?.map(drop)
+    }
+}
+
+pub(super) fn mixed(origin: &Origin<'_>, each_call: bool, most: u32, mixes: Sample) -> Judged<u64> {
+    let span = Span::longest(origin, each_call, most.into())?;
+    sum_cases("mix", mixes.of(0..span.mixes()).take(MAX_MIXES as usize), |&mix| span.judge(mix).map(|()| 1))
 }
