@@ -6,7 +6,7 @@ use seawall_check::simulator::{Life, run, shrink};
 
 #[test]
 fn each_life_is_parsed_from_its_text() {
-    for preset in [Preset::Mirror, Preset::Backup, Preset::Transfer, Preset::Scenarios] {
+    for preset in [Preset::Crashes, Preset::Mirror, Preset::Backup, Preset::Transfer, Preset::Scenarios] {
         for life in preset.rounds(1, 1).step_by(5) {
             assert_eq!(life.to_string().parse(), Ok(life));
         }

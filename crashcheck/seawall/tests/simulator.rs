@@ -9,6 +9,7 @@ use nix::unistd::Pid;
 use seawall_check::inject::{self, Bug, Fault};
 use seawall_check::oracle::{Check, Excuse};
 use seawall_check::simulator::known::{KNOWN, class_of};
+use seawall_check::simulator::presets::Preset;
 use seawall_check::simulator::step::{Kind, Step};
 use seawall_check::simulator::{Life, generate, narrate, run, shrink};
 use seawall_testkit::fixtures::read_tree;
@@ -80,6 +81,51 @@ fn an_injected_bug_is_found_and_shrunk() {
 }
 
 #[test]
+fn the_crashes_preset_catches_bugs_that_need_batches_in_flight_or_a_failed_call() {
+    for (bug, check) in [
+        (Bug::AckLateWriter, Check::SilentLoss),
+        (Bug::SyncErrorIgnored, Check::SilentLoss),
+        (Bug::RecycledBeforeDurable, Check::FalseAlarm),
+        (Bug::NoLastIndex, Check::UnsafeCommand),
+        (Bug::RotForgotten, Check::ReadersDisagree),
+    ] {
+        let fails = |life: &Life| {
+            inject::with(Some(Fault::Bug(bug)), || run(life)).finding.is_some_and(|it| it.check == check)
+        };
+        let life = (1..50)
+            .map(|seed| Preset::Crashes.life(seed))
+            .find(fails)
+            .unwrap_or_else(|| panic!("{bug:?} survives"));
+        assert_eq!(run(&life).finding, None, "{life}");
+    }
+}
+
+#[test]
+fn a_burst_makes_the_store_compress() {
+    let writes_identity = |config: &str| {
+        let steps = "CreateGroup,Interrupt(calls:Syncs,file:Some(Other),skipped:0,effect:Kill),Burst(group:0,batches:4)";
+        let life = format!("(config:[SmallUnit,FixedSegments,{config}],steps:[{steps}])").parse().unwrap();
+        narrate(&life).story.iter().any(|line| line.contains("IDENTITY.new"))
+    };
+    assert!(writes_identity("Compression"));
+    assert!(!writes_identity(""));
+}
+
+#[test]
+fn a_life_reports_each_known_failure_that_it_survives() {
+    let steps = |text: &str| text.parse::<Life>().unwrap().steps;
+    let steps = [
+        steps(include_str!("lives/known/restore.ron")),
+        steps(include_str!("lives/known/restore-reserve.ron")),
+    ]
+    .concat();
+    let lived = run(&Life { steps, ..Life::default() });
+    let names: Vec<_> =
+        lived.earlier.iter().chain(&lived.finding).map(|it| class_of(it).unwrap().name).collect();
+    assert_eq!(names, ["restore", "restore-reserve"]);
+}
+
+#[test]
 fn a_rotation_leaves_the_second_high_water_slot_to_the_background_job() {
     let job_writes_it = |config: &str| {
         let steps = "CreateGroup,Run(Maintenance),Batch,Batch,Batch,Batch,Batch,Batch,Batch,Batch,\
@@ -126,12 +172,16 @@ fn a_replay_of_a_failure_fails_and_tells_its_story() {
 #[test]
 fn bad_input_is_a_usage_error_and_an_empty_run_does_not_pass() {
     let too_long = format!("(steps:[{}])", "Kill,".repeat(2001));
+    let too_large =
+        format!("(config:[SmallUnit],steps:[{}])", "Append(group:0,entries:12,size:Small),".repeat(1000));
     for (args, code) in [
         (&["--preset", "fly"][..], 2),
         (&["--replay", ""], 2),
         (&["--replay", "(steps:[Fly])"], 2),
         (&["--replay", "(steps:[PowerLoss(seed:256)])"], 2),
         (&["--replay", &too_long], 2),
+        (&["--replay", &too_large], 4),
+        (&["--replay", "(steps:[Probe(Transfer(chunks:1,fly:2))])"], 2),
         (&["--replay", "(steps:[Kill])", "--seed", "2"], 2),
         (&["--replay", "(steps:[])"], 4),
         (&["--replay", "(steps:[Probe(Scenario)])"], 4),
@@ -140,6 +190,13 @@ fn bad_input_is_a_usage_error_and_an_empty_run_does_not_pass() {
     ] {
         assert_eq!(simulate(args).output().unwrap().status.code(), Some(code), "{args:?}");
     }
+}
+
+#[test]
+fn a_life_that_was_saved_on_windows_replays() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "\u{feff}(\r\n steps: [Batch],\r\n)\r\n").unwrap();
+    json(simulate(&["--replay", file.path().to_str().unwrap(), "--json"]).output().unwrap(), 0);
 }
 
 #[test]

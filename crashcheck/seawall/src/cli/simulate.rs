@@ -36,7 +36,7 @@ pub(super) struct SimulateArgs {
     /// Which lives to draw
     #[arg(long, value_enum, default_value = "all")]
     preset: Preset,
-    /// Start no life after this time, such as 90 or 10m (60 seconds unless --lives is given)
+    /// Start no life after this many whole seconds, such as 90 or 10m (60 seconds unless --lives is given)
     #[arg(long, value_parser = values::whole_seconds)]
     seconds: Option<u64>,
     /// Stop after this many lives. The first has the given seed, and each further one the next
@@ -54,11 +54,13 @@ pub(super) struct SimulateArgs {
 
 fn parse_life(argument: &str) -> Result<Life, String> {
     const MAX_FILE_BYTES: u64 = 1 << 20;
-    if !Path::new(argument).is_file() {
+    if argument.contains('(') && !Path::new(argument).exists() {
         return argument.parse();
     }
     let text = File::open(argument).and_then(|file| io::read_to_string(file.take(MAX_FILE_BYTES)));
-    text.map_err(|e| format!("{e}; give a readable text file"))?.parse()
+    text.map_err(|e| format!("{e}; give a readable UTF-8 file, or a life in parentheses"))?
+        .trim_start_matches('\u{feff}')
+        .parse()
 }
 
 /// A failure, with its shrunk life if it has one.
@@ -91,7 +93,7 @@ pub(super) fn run(args: &SimulateArgs) -> anyhow::Result<Exit> {
             let is_stopped = || is_interrupted() || begun.elapsed() > SHRINK_LIMIT;
             let life = shrink(&args.preset.life(failure.seed), &failure.finding, is_stopped);
             let lived = narrate(&life);
-            one.failure.finding = lived.finding.unwrap_or(one.failure.finding);
+            one.failure.finding = lived.failure_like(&failure.finding).unwrap_or(&failure.finding).clone();
             one = Reported {
                 steps: Some(life.steps.len()),
                 life: Some(life.to_string()),
@@ -110,12 +112,11 @@ pub(super) fn run(args: &SimulateArgs) -> anyhow::Result<Exit> {
         _ => (Exit::Pass, "PASS"),
     };
     let next = args.common.seed.wrapping_add(summary.lives);
-    let failed: u64 = summary.failures.iter().map(|failure| failure.lives).sum();
     let new: u64 = summary.new_failures().map(|failure| failure.lives).sum();
     print(&format!(
         "{verdict}: lives {}, with a new failure {new}, with a known failure {}; steps {}; {:.1} s; continue with --seed {next}\n",
         summary.lives,
-        failed - new,
+        summary.failed_lives - new,
         summary.coverage.steps,
         summary.seconds
     ))?;
@@ -163,6 +164,11 @@ fn replay(args: &SimulateArgs, life: &Life) -> anyhow::Result<Exit> {
             format!("{finding}{}", list(known, "", |name| format!(" (known: {name})"))),
         ),
         None if life.steps.is_empty() => (Exit::NotMeasured, "NOT-MEASURED", "the life has no steps".into()),
+        None if lived.coverage.steps < life.steps.len() as u64 => (
+            Exit::NotMeasured,
+            "NOT-MEASURED",
+            "the life writes too much; shorten it or compact its logs".into(),
+        ),
         None if has_probe && lived.coverage.states == 0 => {
             (Exit::NotMeasured, "NOT-MEASURED", "no probe checked anything".into())
         }

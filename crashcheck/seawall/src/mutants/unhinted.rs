@@ -10,13 +10,14 @@ use std::time::{Duration, Instant};
 use crashcheck_core::choices::{Bounds, Tears};
 use crashcheck_core::subject::Violation;
 
-use super::{Kill, Row, control};
+use super::{Damaged, Kill, MOVES, Row, control, whole_files};
 use crate::campaign::first_failure;
 use crate::certificate::sequence_text;
 use crate::execute::{execute, stall, stalls};
 use crate::generate::{Plan, brief};
 use crate::images::flip;
-use crate::inject::{Fault, with};
+use crate::independent::kill;
+use crate::inject::{Fault, current, with};
 use crate::panics::quiet_result;
 use crate::random::{Random, shuffle};
 use crate::replacement;
@@ -25,7 +26,7 @@ use crate::simulator::presets::Preset;
 use crate::simulator::{check, run_here};
 use crate::sweeps::availability::{Ending, Fixture, Writer};
 use crate::sweeps::flip::processor_time;
-use crate::sweeps::media::{Known, damaged_files, damaged_sectors};
+use crate::sweeps::media::{Known, damaged_sectors};
 use crate::sweeps::{misread, replicas};
 use crate::tally::seconds;
 
@@ -36,16 +37,18 @@ type Cases = Box<dyn Iterator<Item = Box<dyn FnOnce() -> Finding>>>;
 type Test = (&'static str, u32, fn(u64) -> Cases);
 
 const TESTS: &[Test] = &[
-    ("lives", 8, lives),
-    ("brief sequences", 8, |seed| briefly(seed, None)),
-    ("brief sequences, crashed", 10, |seed| briefly(!seed, Some(few_crashes(0)))),
+    ("lives", 5, |seed| lives(Preset::All, seed)),
+    ("crashes", 24, |seed| lives(Preset::Crashes, seed)),
+    ("brief sequences", 10, |seed| briefly(seed, None)),
+    ("brief sequences, crashed", 6, |seed| briefly(!seed, Some(few_crashes(0)))),
     ("long sequences", 2, |seed| cases(random(seed), |sequence| explored(&sequence, None))),
     ("nested crashes", 2, |seed| short(seed, few_crashes(1))),
     ("tears", 1, |seed| short(seed, Bounds { tears: Tears::One, ..few_crashes(0) })),
     ("bits", 2, bits),
-    ("files and sectors", 2, files_and_sectors),
-    ("availability", 2, availability),
-    ("transfer", 1, |seed| preset(Preset::Transfer, seed)),
+    ("files", 2, |seed| damaged(seed, whole_files)),
+    ("sectors", 1, |seed| damaged(seed, |known| damaged_sectors(known, 4))),
+    ("availability", 3, availability),
+    ("transfer", 2, |seed| preset(Preset::Transfer, seed)),
     ("replacement", 1, |seed| cases(seed.., |seed| Some(("P31", replacement::finding(seed)?.1)))),
     ("replicas", 1, |_| cases(2..=2, |count| Some(("P13", replicas::first_finding(count)?)))),
     ("mirror", 3, |seed| preset(Preset::Mirror, seed)),
@@ -55,7 +58,11 @@ const TESTS: &[Test] = &[
         cases(shuffled(misread::cases().collect(), seed), |case| Some(("P30", case.finding()?.1)))
     }),
     ("stalls", 1, |_| cases(stalls(), |(nth, answer)| stall(nth, answer)?.pop().map(finding))),
+    ("killed processes", 1, |seed| cases(seed..=seed, killed)),
 ];
+
+/// Each test starts as if it had used this much, so that those with a small share do not all set up first.
+const HEAD_START: Duration = Duration::from_millis(100);
 
 /// A case that takes this long is hung.
 const HANG: Duration = Duration::from_secs(120);
@@ -89,7 +96,7 @@ pub(crate) fn hunt(bug: Fault, seed: u64, limit: Duration) -> Row {
 
 /// Runs the next case of whichever test is furthest behind its share, on a new thread's CPU time.
 fn search(seed: u64, limit: Duration, begin: impl Fn(usize)) -> Finding {
-    let mut tests: Vec<_> = TESTS.iter().map(|_| (Duration::ZERO, None)).collect();
+    let mut tests: Vec<_> = TESTS.iter().map(|_| (HEAD_START, None)).collect();
     while processor_time() < limit {
         let next = (0..TESTS.len()).min_by_key(|at| tests[*at].0 / TESTS[*at].1)?;
         let (started, (spent, cases)) = (processor_time(), &mut tests[next]);
@@ -114,9 +121,9 @@ fn cases<T: 'static>(
 }
 
 /// A life counts only if it passes without the bug, so that no failure of the engine itself is taken for a catch.
-fn lives(seed: u64) -> Cases {
-    cases(seed.., |seed| {
-        let life = Preset::All.life(seed);
+fn lives(preset: Preset, seed: u64) -> Cases {
+    cases(seed.., move |seed| {
+        let life = preset.life(seed);
         let finding = run_here(&life).finding?;
         let passes = with(None, || run_here(&life).finding.is_none());
         passes.then(|| (finding.check.property(), format!("seed {seed}: {}", finding.text)))
@@ -125,6 +132,12 @@ fn lives(seed: u64) -> Cases {
 
 fn preset(preset: Preset, seed: u64) -> Cases {
     cases(preset.rounds(seed, 1 << 10), |life| check(&life).err().map(finding))
+}
+
+/// The children's CPU time is not counted, so this test has only one case.
+fn killed(seed: u64) -> Finding {
+    let settings = kill::Settings { cycles: MOVES, dir: None, segment_bytes: 64 << 10, seed, bug: current() };
+    Some(("P1", kill::run(&settings, |_| {}).ok()?.findings.into_iter().next()?))
 }
 
 fn shuffled<T>(all: Vec<T>, seed: u64) -> impl Iterator<Item = T> {
@@ -190,14 +203,9 @@ fn bits(seed: u64) -> Cases {
     })
 }
 
-fn files_and_sectors(seed: u64) -> Cases {
-    let (mut files, mut sectors) = (Vec::new(), Vec::new());
-    for known in stores() {
-        let whole = damaged_files(&known).into_iter().map(|it| (it.what.clone(), it.on(&known.image)));
-        files.extend(whole.map(|damage| (known.clone(), damage)));
-        sectors.extend(damaged_sectors(&known, 4).into_iter().map(|damage| (known.clone(), damage)));
-    }
-    cases(shuffled(files, seed).chain(shuffled(sectors, seed)), |(known, (what, image))| {
+fn damaged(seed: u64, damage: fn(&Known) -> Damaged) -> Cases {
+    let of_store = |known: Rc<Known>| damage(&known).into_iter().map(move |it| (known.clone(), it));
+    cases(shuffled(stores().into_iter().flat_map(of_store).collect(), seed), |(known, (what, image))| {
         known
             .probe_all_readers(image)
             .is_wrong()

@@ -269,6 +269,12 @@ impl Census {
         self.counted().any(|member| member.identity.is_some())
     }
 
+    /// The same, including a member in a resync, which can still be rolled back.
+    #[must_use]
+    pub fn has_identity_anywhere(&self) -> bool {
+        self.members.iter().any(|member| member.identity.is_some())
+    }
+
     /// Whether the identity marks the store as a replacement.
     #[must_use]
     pub fn is_replacement(&self) -> bool {
@@ -301,11 +307,12 @@ impl Census {
             .all(|home| home.trailer.is_some_and(|it| it.lost > 0))
     }
 
-    /// The name of a segment that has frames of two pasts.
+    /// The name of a segment that has frames of two pasts. A member in a resync is exempt, because its files are half copied.
     #[must_use]
     pub fn mixed_segment(&self) -> Option<String> {
         self.members
             .iter()
+            .filter(|member| member.role != Some(Role::Copy))
             .flat_map(|member| member.segments.values())
             .find(|segment| segment.is_mixed)
             .map(|segment| file_name(segment.id))
@@ -376,7 +383,9 @@ fn state_obstacle(members: &[&Member], end: Position) -> Option<Excuse> {
     let Some(newest) = members.iter().filter_map(|member| member.newest).max() else {
         return Some(Excuse::StateLost);
     };
-    let copies = || members.iter().filter_map(|member| member.segments.get(&newest));
+    // A rewritten segment holds only entries.
+    let has_state = |segment: &&Arc<Remains>| segment.header.is_none_or(|header| !header.is_merged());
+    let copies = || members.iter().filter_map(|member| member.segments.get(&newest)).filter(has_state);
     if copies().any(|segment| segment.has_final_state && segment.watermark >= end) {
         return None;
     }

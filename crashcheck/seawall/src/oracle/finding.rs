@@ -110,6 +110,14 @@ pub enum Fact {
     Moved,
     /// A mirror member has no intact role record.
     NoRoleRecord,
+    /// The store was restored with its votes, which copies no preallocated segments.
+    NoReserve,
+    /// Each member of the mirror has recorded that it runs alone.
+    BothAlone,
+    /// The open ends below a watermark that has survived.
+    BelowWatermark,
+    /// An open has started a segment under the number and the epoch of a lost one, whose frames remain in the file.
+    ReusedEpoch,
     /// A file of the store has an unreadable sector.
     BadSector,
 }

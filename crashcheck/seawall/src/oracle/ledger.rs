@@ -14,6 +14,11 @@ use seawall_testkit::model::{Act, Group, Refusal, State};
 
 use super::segment::Remains;
 
+/// About 250 MB. A generated life needs a small part of that.
+const MAX_SIZE: usize = 2_000_000;
+/// A group takes about as much memory as this many entries.
+const GROUP_SIZE: usize = 30;
+
 /// A version's place in its [`Ledger`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct VersionId(usize);
@@ -64,6 +69,10 @@ pub struct StoreRecord {
     pub outdated: Vec<(String, Content)>,
     /// Whether a file or a mirror member was ever put back.
     pub is_mixed: bool,
+    /// Whether a fault has cut a segment short.
+    pub has_cut_segment: bool,
+    /// Whether a file was ever put back from a past that it had abandoned.
+    pub has_other_past: bool,
     /// Whether it was restored with its votes, which copies no preallocated segments.
     pub lacks_reserve: bool,
     /// Whether the whole store was put back since it was last opened.
@@ -94,6 +103,8 @@ impl StoreRecord {
 #[derive(Clone, Debug)]
 pub struct Ledger {
     versions: Vec<Version>,
+    /// The groups and entries in all versions together, as a measure of their memory.
+    size: usize,
     /// The store that the node uses now.
     pub store: StoreRecord,
     /// The newest version that the guard file is known to have recorded.
@@ -107,13 +118,25 @@ impl Ledger {
     #[must_use]
     pub fn new(state: State, store: StoreRecord) -> Self {
         let first = Version { parent: None, state: state.into(), was_acked: true };
-        Self { versions: vec![first], store, guarded: None, is_guard_damaged: false }
+        Self { versions: vec![first], size: 0, store, guarded: None, is_guard_damaged: false }
     }
 
     /// The same history, for a copy of the store that has no guard file.
     #[must_use]
     pub fn of_copy(&self, store: StoreRecord) -> Self {
-        Self { versions: self.versions.clone(), store, guarded: None, is_guard_damaged: false }
+        Self {
+            versions: self.versions.clone(),
+            size: self.size,
+            store,
+            guarded: None,
+            is_guard_damaged: false,
+        }
+    }
+
+    /// Whether it has grown so large that the life must end.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.size > MAX_SIZE
     }
 
     /// The state of a version.
@@ -203,6 +226,7 @@ impl Ledger {
 
     /// Adds a version.
     pub fn add(&mut self, parent: VersionId, state: State) -> VersionId {
+        self.size += state.groups.values().map(|group| GROUP_SIZE + group.entries.len()).sum::<usize>();
         self.versions.push(Version { parent: Some(parent), state: state.into(), was_acked: false });
         VersionId(self.versions.len() - 1)
     }
@@ -210,6 +234,13 @@ impl Ledger {
     /// Acknowledges every submitted batch.
     pub fn acknowledge(&mut self, position: Position) {
         self.continue_from(self.newest(), position);
+    }
+
+    /// Acknowledges the oldest batch whose outcome was unknown.
+    pub fn acknowledge_oldest(&mut self, position: Position) {
+        let later = self.store.pending.split_off(1);
+        self.acknowledge(position);
+        self.store.pending = later;
     }
 
     /// Makes a version the acknowledged one, and abandons those after it.

@@ -5,7 +5,7 @@ mod contents;
 mod open;
 mod rebuilt;
 
-pub use availability::{last_copies, loss, refusal};
+pub use availability::{last_copies, loss, losses_are_live, refusal};
 pub use contents::{contents, earlier_version, outline, unchanged};
 pub use open::{Opened, opened};
 pub use rebuilt::{restored, salvaged};

@@ -3,7 +3,7 @@
 //! The batches keep Raft's Log Matching property. Every election has a new term or rank, even if the store has lost the
 //! previous one, and a leader that sends an entry again sends the same bytes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use seawall::{Digest, Entry, EntryKind, GroupId, Index, LeaderTag, LogId, Term, Vote};
 
@@ -232,6 +232,27 @@ pub(super) fn leader_of(group: &Group) -> Leader {
 
 pub(super) fn acts(group: GroupId, whats: impl IntoIterator<Item = What>) -> Vec<Act> {
     whats.into_iter().map(|what| Act::new(group, what)).collect()
+}
+
+/// Each operation at each edge of a group's log, if the model refuses it.
+pub(super) fn invalid_batches(state: &State, rank: u8) -> Vec<Vec<Act>> {
+    let Some((&id, group)) = state.groups.iter().cycle().nth(rank.into()) else { return Vec::new() };
+    let (term, _) = leader_of(group);
+    let edges = [group.purged.index, group.floor(), group.commit, group.last.index, group.last.index.next()];
+    let indexes: BTreeSet<_> =
+        edges.into_iter().flat_map(|edge| [edge, edge.next()]).chain([Index(u64::MAX)]).collect();
+    let operations = indexes.into_iter().flat_map(|index| {
+        [
+            What::Append(Entry::command(index.0, term.0, *b"invalid")),
+            What::Commit(index),
+            What::Truncate(index),
+            What::Compact(index),
+            What::Snapshot(Snapshot::external(LogId { index, term }, Digest::of(b"invalid"))),
+        ]
+    });
+    let others = [What::Vote(Vote::new(0, 0, *b"invalid")), What::Create(None)];
+    let batches = operations.chain(others).map(|what| acts(id, [what]));
+    batches.filter(|batch| state.clone().apply(batch).is_err()).collect()
 }
 
 fn commit(group: &Group, lag: u8) -> Option<What> {

@@ -61,7 +61,6 @@ impl Config {
     /// Draws the defaults for one life in five, and otherwise any mix.
     pub fn draw(random: &mut Random) -> Self {
         use Setting::*;
-        /// Settings that exclude each other, and the percentage of lives that have one of them.
         const ODDS: &[(&[Setting], u64)] = &[
             (&[MirrorBoth, MirrorBoth, MirrorEither, MirrorStandby], 35),
             (&[Guard], 25),
@@ -76,13 +75,15 @@ impl Config {
             (&[OneLeaderPerTerm], 30),
             (&[LazyReads], 50),
         ];
-        if random.below(5) == 0 {
-            return Self::default();
-        }
+        if random.below(5) == 0 { Self::default() } else { Self::with_odds(ODDS, random) }
+    }
+
+    /// Each row has settings that exclude each other, and the percentage of lives that have one of them.
+    pub(super) fn with_odds(odds: &[(&[Setting], u64)], random: &mut Random) -> Self {
         let draw = |(settings, percent): &(&[Setting], u64)| {
             (random.below(100) < *percent).then(|| *random.pick(settings))
         };
-        Self(ODDS.iter().filter_map(draw).collect())
+        Self(odds.iter().filter_map(draw).collect())
     }
 
     /// Whether it has a setting.

@@ -8,7 +8,7 @@ use strum::VariantArray;
 use super::config::{Config, Setting};
 use super::life::Life;
 use super::step::probe::{MirrorProbe, Probe};
-use super::step::{Calls, Effect, FileKind, Harm, Job, Kind, Place, Spot, Step};
+use super::step::{Calls, Effect, Failure, FileKind, Harm, Job, Kind, Place, Spot, Step};
 use crate::random::Random;
 
 /// Draws the life of a seed.
@@ -50,6 +50,7 @@ fn sequels(kind: Kind, is_mirrored: bool) -> &'static [&'static [Kind]] {
         Outage | FillDisk => &[&[], &[Append, FixDisks], &[Append, FixDisks, Corrupt, Start]],
         // A mirror is in sync for most of the time.
         Start | Kill | PowerLoss | Salvage | Restore if is_mirrored => &[&[], &[Resync], &[Resync]],
+        Resync => &[&[], &[], &[Append, Outage, Append, FixDisks, OnEachFile, Corrupt]],
         OnEachFile => &[&[Corrupt], &[Corrupt], &[PutBackFile]],
         Close => &[&[], &[Append, Append]],
         GoOnWith => &[&[NewDisk], &[Append, Append, Append, OnEachFile, Corrupt]],
@@ -68,10 +69,10 @@ pub fn weight(kind: Kind) -> usize {
         Elect | Interrupt => 10,
         Commit | CatchUp | Seal | Corrupt => 6,
         Batch | Snapshot | Compact | Record | Resync | FixDisks => 4,
-        Close | Kill | PowerLoss | Start | Overlap | Repair | Outage | SaveCopy | Checkpoint => 3,
+        Pipeline | Close | Kill | PowerLoss | Start | Overlap | Repair | Outage | SaveCopy | Checkpoint => 3,
         Install | CreateGroup | Read | Maintain | Scrub | PutBackFile | OnEachFile => 2,
-        RemoveGroup | Shrink | FillDisk | NewDisk | GoOnWith | Restore | Salvage | PutBackDirectory
-        | Repeat => 1,
+        Burst | Invalid | RemoveGroup | Shrink | FillDisk | NewDisk | GoOnWith | Restore | Salvage
+        | PutBackDirectory | Repeat => 1,
     }
 }
 
@@ -81,6 +82,7 @@ type DrawHarm = fn(&mut Generator) -> Harm;
 pub struct Generator {
     random: Random,
     is_mirrored: bool,
+    is_compressed: bool,
     /// Whether a step is often followed by one of its [`sequels`].
     has_sequels: bool,
     /// Each of these lists repeats an item according to its weight in this life.
@@ -135,6 +137,7 @@ impl Generator {
             harms: swarm(&mut random, &harms),
             random,
             is_mirrored: mirror > 0,
+            is_compressed: config.has(Setting::Compression),
             has_sequels: false,
         }
     }
@@ -145,10 +148,11 @@ impl Generator {
         self.kinds.extend(kinds.iter().cycle().take(count));
     }
 
-    /// Draws the creation of a few groups, and then this many steps.
+    /// Draws the creation of a few groups, samples for a compression dictionary, and then this many steps.
     pub fn steps(&mut self, length: usize) -> Vec<Step> {
         let mut steps = vec![Step::CreateGroup; 1 + self.random.index(3)];
         steps.extend(self.has_sequels.then_some(Step::SaveCopy));
+        steps.extend(self.is_compressed.then(|| self.step(Kind::Burst)));
         let end = steps.len() + length;
         while steps.len() < end {
             let kind = *self.random.pick(&self.kinds);
@@ -168,6 +172,13 @@ impl Generator {
                 Step::Elect { group, same_term: self.flag(), replaced: self.small(4), entries: self.small(4) }
             }
             Kind::Commit => Step::Commit { group, lag: self.small(3) },
+            Kind::Pipeline => Step::Pipeline {
+                steps: 2 + self.small(3),
+                seed: self.random.byte(),
+                close: self.random.below(4) == 0,
+            },
+            Kind::Burst => Step::Burst { group, batches: 4 + self.small(3) },
+            Kind::Invalid => Step::Invalid { group },
             Kind::Batch => Step::Batch,
             Kind::Snapshot => Step::Snapshot { group, external: self.random.below(3) == 0, size: self.any() },
             Kind::Compact => Step::Compact { group, kept: self.small(2) },
@@ -224,9 +235,15 @@ impl Generator {
             3 => Effect::Kill,
             _ => Effect::Fail(self.any()),
         };
-        let calls = if matches!(effect, Effect::Fail(_)) { self.any() } else { Calls::Changes };
+        let calls = match effect {
+            Effect::Fail(_) if self.random.below(3) == 0 => self.any(),
+            Effect::Fail(Failure::KeptClean | Failure::Reverted | Failure::Partial) => Calls::Syncs,
+            Effect::Fail(Failure::NoDescriptors) => Calls::Opens,
+            _ => Calls::Changes,
+        };
         let file = (self.random.below(4) == 0).then(|| self.file());
-        Step::Interrupt { calls, file, skipped: self.small(if file.is_some() { 4 } else { 6 }), effect }
+        let is_narrow = file.is_some() || matches!(calls, Calls::Syncs | Calls::Opens);
+        Step::Interrupt { calls, file, skipped: self.small(if is_narrow { 4 } else { 6 }), effect }
     }
 
     fn corrupt(&mut self) -> Step {

@@ -24,6 +24,8 @@ pub(super) struct Trap {
     pub file: Option<FileKind>,
     pub skipped: u8,
     pub effect: Effect,
+    /// The number of copies that it has taken.
+    pub branches: usize,
 }
 
 /// What the hook did during one call of the engine.
@@ -33,6 +35,9 @@ pub(super) struct Incidents {
     pub hit: Option<(Effect, Call)>,
     pub has_failed: bool,
     pub lacked_space: bool,
+    pub lacked_descriptor: bool,
+    /// Whether the trap has returned `EIO`, because its own failure does not apply to the call.
+    pub got_eio: bool,
     /// The disk as a crash left it.
     pub crashed: Option<Disk>,
     /// The disks that a power loss before these calls would have left.
@@ -63,6 +68,7 @@ impl Hook {
         let fault = self.spring_trap(call).or_else(|| self.outage_fault(call));
         self.incidents.has_failed |= matches!(fault, Some(Fault::Errno(_) | Fault::FailSync(_)));
         self.incidents.lacked_space |= fault == Some(Fault::Errno(ENOSPC));
+        self.incidents.lacked_descriptor |= fault == Some(Fault::Errno(EMFILE));
         fault
     }
 
@@ -75,13 +81,18 @@ impl Hook {
         let trap = self.trap.take()?;
         self.incidents.hit.get_or_insert_with(|| (trap.effect, call.clone()));
         match trap.effect {
-            Effect::Fail(failure) => return Some(self.fault(failure, call)),
+            Effect::Fail(failure) => {
+                let fault = self.fault(failure, call);
+                self.incidents.got_eio = fault == Fault::Errno(EIO);
+                return Some(fault);
+            }
             Effect::Kill => self.incidents.crashed = Some(self.disk.after_kill()),
             Effect::PowerLoss { seed } => self.incidents.crashed = Some(lose_power(&self.disk, seed)),
             Effect::PowerLossAtEach { seed } => {
                 self.incidents.branches.push((call.clone(), lose_power(&self.disk, seed)));
                 let effect = Effect::PowerLossAtEach { seed: seed.wrapping_add(1) };
-                self.trap = (self.incidents.branches.len() < MAX_BRANCHES).then_some(Trap { effect, ..trap });
+                let branches = trap.branches + 1;
+                self.trap = (branches < MAX_BRANCHES).then_some(Trap { effect, branches, ..trap });
             }
         }
         None
@@ -125,8 +136,11 @@ impl Outage {
 
 impl Trap {
     fn matches(&self, call: &Call) -> bool {
-        use CallKind::{Create, CreateDir, Remove, Rename, SetLen, SyncAll, SyncData, SyncDir, Write};
+        use CallKind::{
+            Create, CreateDir, List, Open, Remove, Rename, SetLen, SyncAll, SyncData, SyncDir, Write,
+        };
         let is_of_class = match call.kind {
+            kind if self.calls == Calls::Opens => matches!(kind, Create | Open | List),
             SyncData | SyncAll | SyncDir => self.calls != Calls::Reads,
             Create | CreateDir | Rename | Remove | Write | SetLen => self.calls == Calls::Changes,
             _ => self.calls == Calls::Reads,

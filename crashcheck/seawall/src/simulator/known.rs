@@ -69,6 +69,12 @@ pub const KNOWN: &[Known] = &[
         facts: &[Damaged, Backup, Restore],
     },
     Known {
+        name: "restore-reserve",
+        text: "a store that was restored with its votes has no reserve, and does not open on a full disk",
+        checks: &[NeedlessRefusal],
+        facts: &[NoReserve],
+    },
+    Known {
         name: "checkpoint",
         text: "damage that an open survives fails a checkpoint",
         checks: &[NeedlessRefusal],
@@ -91,6 +97,24 @@ pub const KNOWN: &[Known] = &[
         text: "without a current high-water file, a newest segment that has lost its state header is dropped",
         checks: &[SilentLoss],
         facts: &[Damaged, NoStateHeader],
+    },
+    Known {
+        name: "ignored-watermark",
+        text: "a segment that was put back ends the log below a watermark in another segment",
+        checks: &[SilentLoss],
+        facts: &[PutBack, BelowWatermark],
+    },
+    Known {
+        name: "reused-epoch",
+        text: "an open repeats the number and the epoch of a lost segment, whose frames then pass their checksums",
+        checks: &[WrongBytes],
+        facts: &[Damaged, ReusedEpoch],
+    },
+    Known {
+        name: "cached-role",
+        text: "an open trusts a role record whose fsync failed, so a power loss leaves two members that ran alone",
+        checks: &[FalseAlarm],
+        facts: &[BothAlone],
     },
     Known {
         name: "role-record",
@@ -123,16 +147,16 @@ pub const KNOWN: &[Known] = &[
         facts: &[Damaged, Salvage],
     },
     Known {
-        name: "cut-frame",
-        text: "a file that ends within a frame costs the intact entries of that frame too",
-        checks: &[NeedlessLoss],
-        facts: &[Damaged, LostInFooter],
-    },
-    Known {
         name: "early-cut",
         text: "a catch-up discards intact entries before any peer has answered",
         checks: &[LastCopyDestroyed],
         facts: &[CatchUp],
+    },
+    Known {
+        name: "cut-frame",
+        text: "a file that ends within a frame costs the intact entries of that frame too, even on the other member",
+        checks: &[NeedlessLoss, LastCopyDestroyed],
+        facts: &[Damaged, LostInFooter],
     },
 ];
 

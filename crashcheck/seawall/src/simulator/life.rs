@@ -32,11 +32,8 @@ impl FromStr for Life {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let life: Self = ron::from_str(text).map_err(|e| {
-            format!(
-                "{e}\ngive an existing file, or a life such as '(config:[Guard],steps:[CreateGroup,Kill])'"
-            )
-        })?;
+        let life: Self = ron::from_str(text)
+            .map_err(|e| format!("{e}\nwrite a life such as '(config:[Guard],steps:[CreateGroup,Kill])'"))?;
         if life.steps.len() > MAX_STEPS {
             return Err(format!("a life has at most {MAX_STEPS} steps; remove some"));
         }

@@ -7,6 +7,7 @@ use super::generate;
 use super::life::Life;
 
 pub(crate) mod backup;
+mod crashes;
 mod degraded;
 pub(crate) mod mirror;
 mod scenarios;
@@ -23,6 +24,8 @@ pub enum Preset {
     /// Every setting, fault, remedy and slip
     #[default]
     All,
+    /// Crashes and failed calls among batches in flight, and then one bad sector
+    Crashes,
     /// Every crash state, failing call, corrupt sector and wrong member of a mirror, in rounds of 127 lives
     Mirror,
     /// Damage on one member of a mirror while the other is out of service
@@ -41,6 +44,7 @@ impl Preset {
     pub fn life(self, seed: u64) -> Life {
         match self {
             Self::All => generate::life(seed),
+            Self::Crashes => crashes::life(seed),
             Self::Degraded => degraded::life(seed),
             Self::Scenarios => scenarios::life(seed),
             Self::Transfer => transfer::life(seed),

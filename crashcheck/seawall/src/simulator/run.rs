@@ -6,6 +6,7 @@ use crashcheck_core::subject::Violation;
 use seawall::vfs::Mirrored;
 
 use super::coverage::Coverage;
+use super::known::class_of;
 use super::life::Life;
 use super::machine::Volume;
 use super::world::{Layout, World};
@@ -21,12 +22,25 @@ const HANG: Duration = Duration::from_secs(600);
 pub struct Lived {
     /// The failure that ended it, or else the last known failure that it survived.
     pub finding: Option<Finding>,
+    /// One of each other class of known failure that it survived.
+    pub earlier: Vec<Finding>,
     /// What it reached.
     pub coverage: Coverage,
     /// A hash of the engine's system calls, and of the disk's contents at each stop. It is stable within one build.
     pub digest: u64,
     /// What happened, line by line, if the life was [narrated](narrate).
     pub story: Vec<String>,
+}
+
+impl Lived {
+    /// Returns the failure that fails the same check as `other`, and is known or new like it.
+    #[must_use]
+    pub fn failure_like(&self, other: &Finding) -> Option<&Finding> {
+        self.finding
+            .iter()
+            .chain(&self.earlier)
+            .find(|it| it.check == other.check && class_of(it) == class_of(other))
+    }
 }
 
 /// Runs a life, with this thread's injected bug.
@@ -83,8 +97,11 @@ fn live<L: Layout>(life: &Life, is_narrated: bool) -> Lived {
         std::mem::forget(world.engine.take());
         Some(Check::Panic.found(panic))
     });
+    let finding = finding.map(|finding| world.with_circumstances(finding)).or_else(|| world.survived.pop());
+    world.survived.retain(|earlier| class_of(earlier) != finding.as_ref().and_then(class_of));
     Lived {
-        finding: finding.map(|finding| world.with_circumstances(finding)).or(world.survived),
+        finding,
+        earlier: world.survived,
         digest: world.machine.digest(),
         coverage: world.coverage,
         story: world.story.unwrap_or_default(),

@@ -53,6 +53,8 @@ pub struct Failure {
 pub struct Summary {
     /// The lives that ran.
     pub lives: u64,
+    /// Those with a failure, whether new or known.
+    pub failed_lives: u64,
     /// The time that they took.
     pub seconds: f64,
     /// A hash of the disk operations of all of them.
@@ -72,7 +74,11 @@ impl Summary {
         self.lives += 1;
         self.digest = number_of(&(self.digest, lived.digest));
         self.coverage.add(lived.coverage);
-        let Some(finding) = lived.finding else { return };
+        self.failed_lives += u64::from(lived.finding.is_some());
+        lived.earlier.into_iter().chain(lived.finding).for_each(|finding| self.add_failure(seed, finding));
+    }
+
+    fn add_failure(&mut self, seed: u64, finding: Finding) {
         let known = class_of(&finding).map(|known| known.name);
         let is_alike = |other: &Finding| other.check == finding.check && other.facts == finding.facts;
         match self

@@ -3,7 +3,6 @@
 use crashcheck_core::minimise::ddmin;
 
 use super::config::Config;
-use super::known::class_of;
 use super::life::Life;
 use super::run::run;
 use super::step::Step;
@@ -12,8 +11,7 @@ use crate::oracle::{Check, Finding};
 /// Returns a shorter life that fails the same check, and is known or new like the original. Once `is_stopped` returns
 /// `true`, it returns the shortest so far.
 pub fn shrink(life: &Life, finding: &Finding, is_stopped: impl Fn() -> bool) -> Life {
-    let is_same = |other: Finding| other.check == finding.check && class_of(&other) == class_of(finding);
-    let fails = |life: Life| !is_stopped() && run(&life).finding.is_some_and(is_same);
+    let fails = |life: Life| !is_stopped() && run(&life).failure_like(finding).is_some();
     let mut life = life.clone();
     // A life that hangs does not report how far it got.
     let Some(reached) = Some(run(&life).coverage.steps).filter(|steps| *steps > 0) else { return life };

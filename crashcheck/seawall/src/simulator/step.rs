@@ -20,12 +20,19 @@ pub mod probe;
 #[rustfmt::skip]
 pub enum Step {
     Append { group: u8, entries: u8, size: Size },
+    /// Up to 32 batches of 2 KiB of text. `Compression` needs a quarter of a segment, or 64 KiB, in one run to take effect.
+    Burst { group: u8, batches: u8 },
+    /// Tries operations at the edges of the log. Those that the model refuses must be rejected, and change nothing.
+    Invalid { group: u8 },
     /// Votes for a new leader, which replaces some uncommitted entries with its own.
     Elect { group: u8, same_term: bool, replaced: u8, entries: u8 },
     /// Commits all entries but the last `lag`.
     Commit { group: u8, lag: u8 },
     /// One batch that appends to every group and raises its commit index.
     Batch,
+    /// Submits up to 32 steps of work without waiting. The seed draws them and the order of their writes and fsyncs. With
+    /// `close`, the store is closed while the last batches may still be queued.
+    Pipeline { steps: u8, seed: u8, close: bool },
     /// Takes a snapshot at the commit index.
     Snapshot { group: u8, external: bool, size: Size },
     /// Compacts up to the snapshot, but keeps some of the entries that it covers.
@@ -34,6 +41,7 @@ pub enum Step {
     Install { group: u8, fit: Fit, transfer: bool },
     /// Sets an application record, sometimes in one batch with an entry. With 1 it is empty, and with 0 it is deleted.
     Record { group: u8, key: u8, bytes: u8 },
+    /// Does nothing if there are five groups.
     CreateGroup,
     RemoveGroup { group: u8 },
     Seal,
@@ -49,12 +57,13 @@ pub enum Step {
     /// Calls `Engine::maintain`.
     Maintain,
 
+    /// Kills the node if it is running, and opens the store.
     Start,
     Close,
     Kill,
     /// The seed decides which unsynced writes are lost, torn or kept.
     PowerLoss { seed: u8 },
-    /// Lets `skipped` of the next step's matching system calls pass, and hits the one after them.
+    /// Lets `skipped` of the following steps' matching system calls pass, and hits the one after them. The next `Interrupt` replaces it.
     Interrupt { calls: Calls, file: Option<FileKind>, skipped: u8, effect: Effect },
     /// Leaves this many sectors of 4 KiB free.
     FillDisk { free: u8 },
@@ -117,9 +126,9 @@ choices! {
     /// A directory.
     Place { First, Second, Checkpoint, Guard }
     FileKind { Segment, Identity, HighWater, AuditLog, Role, Snapshot, Other }
-    /// A class of system calls. `Changes` includes the syncs.
-    Calls { Changes, Syncs, Reads }
-    /// How one system call fails. The first three are ways in which an fsync loses data; other calls get `EIO`.
+    /// A class of system calls. `Changes` includes the syncs, and `Opens` are the calls that need a descriptor.
+    Calls { Changes, Syncs, Reads, Opens }
+    /// How one system call fails. The first three are ways in which an fsync loses data. A call that cannot fail that way gets `EIO`.
     Failure { KeptClean, Reverted, Partial, NoSpace, NoDescriptors, Short }
     /// How a disk keeps failing.
     Outage { Dead, Full, LosesWrites }
@@ -128,6 +137,7 @@ choices! {
 
 /// What happens at a system call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub enum Effect {
     PowerLoss {
         seed: u8,
@@ -153,6 +163,7 @@ pub enum Spot {
 
 /// What a media fault does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, IntoStaticStr)]
+#[serde(deny_unknown_fields)]
 pub enum Harm {
     /// The number selects one of the bytes that are not zero, and a bit of it.
     FlipBit(u16),
@@ -174,10 +185,10 @@ pub enum Harm {
 impl Step {
     /// Whether it does nothing without a suitable file, copy or entry.
     pub(super) fn needs_target(self) -> bool {
-        use Kind::{CatchUp, Commit, Compact, Corrupt, PutBackDirectory, PutBackFile, Snapshot};
+        use Kind::*;
         matches!(
             self.into(),
-            CatchUp | Commit | Compact | Corrupt | PutBackDirectory | PutBackFile | Snapshot
+            CatchUp | Commit | Compact | Corrupt | CreateGroup | PutBackDirectory | PutBackFile | Snapshot
         )
     }
 }

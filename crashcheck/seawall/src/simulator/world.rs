@@ -16,8 +16,8 @@ use super::coverage::Coverage;
 use super::hook::{Trap, lose_power};
 use super::known::class_of;
 use super::machine::Machine;
-use super::step::{Effect, FileKind, Job, Step};
-use crate::oracle::{Census, Check, Damage, Excuse, Fact, Finding, Ledger, SegmentCache, properties};
+use super::step::{Effect, Job, Step};
+use crate::oracle::{Damage, Fact, Finding, Ledger, SegmentCache, properties};
 
 /// Adds a line to the story, if one is being told.
 macro_rules! note {
@@ -31,10 +31,13 @@ macro_rules! note {
 
 mod background;
 mod backups;
+mod calls;
+mod copies;
 mod each_file;
 mod ending;
 mod media;
 mod new_store;
+mod pipeline;
 mod probes;
 mod repair;
 mod slips;
@@ -98,8 +101,8 @@ pub(super) struct World<L: Layout> {
     first_tokens: BTreeSet<GroupId>,
     /// The last error that was excused.
     last_error: String,
-    /// The last known failure after which the life went on.
-    pub survived: Option<Finding>,
+    /// The known failures after which the life went on: the last one of each class, in order.
+    pub survived: Vec<Finding>,
     pub coverage: Coverage,
     pub story: Option<Vec<String>>,
 }
@@ -128,7 +131,7 @@ impl<L: Layout> World<L> {
 
             first_tokens: BTreeSet::new(),
             last_error: String::new(),
-            survived: None,
+            survived: Vec::new(),
             coverage: Coverage { features: settings.map(|name| (name, 1)).collect(), ..Coverage::default() },
             story: is_narrated.then(Vec::new),
         }
@@ -152,6 +155,10 @@ impl<L: Layout> World<L> {
     pub(super) fn live(&mut self, steps: &[Step]) -> Result<(), Finding> {
         self.set_up()?;
         for (number, step) in steps.iter().enumerate() {
+            if self.ledger.is_full() {
+                note!(self, "the history has grown too large, so the remaining steps are skipped");
+                break;
+            }
             if let Some(story) = &mut self.story {
                 story.push(format!("{:3}. {step}", number + 1));
             }
@@ -163,26 +170,37 @@ impl<L: Layout> World<L> {
             self.coverage.steps += 1;
             let lines = self.story.as_ref().map(Vec::len);
             self.probe(steps, number)?;
+            let failure = self.trap.filter(|trap| matches!(trap.effect, Effect::Fail(_)));
             completed(self.step(*step))?;
-            if self
-                .machine
-                .hook()
-                .trap
-                .take()
-                .is_some_and(|trap| !matches!(trap.effect, Effect::PowerLossAtEach { .. }))
-            {
-                note!(self, "no call was interrupted");
-            } else if step.needs_target() && lines == self.story.as_ref().map(Vec::len) {
+            self.keep_trap();
+            if failure.is_some() && self.trap.is_none() {
+                // The page cache would hide an error that the engine has ignored.
+                self.suppose_power_loss(0)?;
+            }
+            if step.needs_target() && lines == self.story.as_ref().map(Vec::len) {
                 note!(self, "there is nothing for this step to act on");
             }
         }
         self.recover()
     }
 
+    /// Leaves a trap that no call has hit to the next step.
+    fn keep_trap(&mut self) {
+        let unused = self.machine.hook().trap.take();
+        self.trap = self.trap.or(unused);
+    }
+
+    fn cancel_trap(&mut self) {
+        if self.trap.take().is_some_and(|trap| trap.branches == 0) {
+            note!(self, "the previous Interrupt has hit no call");
+        }
+    }
+
     fn step(&mut self, step: Step) -> Flow {
         match step {
             Step::Interrupt { calls, file, skipped, effect } => {
-                self.trap = Some(Trap { calls, file, skipped, effect })
+                self.cancel_trap();
+                self.trap = Some(Trap { calls, file, skipped, effect, branches: 0 })
             }
             Step::Overlap(job) => self.overlap = Some(job),
             Step::Kill => self.crash("Kill", self.machine.disk.after_kill()),
@@ -215,6 +233,11 @@ impl<L: Layout> World<L> {
             Step::NewDisk => self.new_disk()?,
             Step::Repeat(command) => self.repeat(command)?,
             Step::Close => self.running(Self::close)?,
+            Step::Pipeline { steps, seed, close } => {
+                self.running(|world| world.pipeline(steps, seed, close))?
+            }
+            Step::Burst { group, batches } => self.running(|world| world.burst(group, batches))?,
+            Step::Invalid { group } => self.running(|world| world.try_invalid(group))?,
             Step::Read => self.running(Self::read_all)?,
             Step::Run(job) => self.running(|world| world.run_job(job))?,
             Step::Seal => self.running(|world| world.attempt("the seal", Engine::seal_now).map(drop))?,
@@ -265,6 +288,7 @@ impl<L: Layout> World<L> {
             return Err(self.excuse_error("the engine", &Error::Poisoned { cause }));
         }
         properties::unchanged(&mut self.ledger, &*engine)?;
+        properties::losses_are_live(&self.ledger, &engine.lost())?;
         let Some(mirror) = status.mirror else { return Ok(()) };
         let out = mirror.out.map(|out| out.side);
         let store = &mut self.ledger.store;
@@ -283,91 +307,6 @@ impl<L: Layout> World<L> {
 
     fn dir(&self, side: Side) -> &str {
         if side == Side::First { &self.dirs[0] } else { &self.dirs[self.dirs.len() - 1] }
-    }
-
-    /// Makes a call of the engine with the faults in effect.
-    fn call<T>(&mut self, call: impl FnOnce() -> T) -> Flow<T> {
-        let (result, incidents) = self.machine.run(call);
-        if self.machine.is_full() || incidents.lacked_space {
-            // A mirror member without space gives up its previous state during a resync.
-            self.ledger.store.may_lack_rollback = true;
-        }
-        self.has_failed |= incidents.has_failed;
-        for (call, disk) in incidents.branches {
-            self.coverage.fault("PowerLossInCall");
-            let what = || format!("suppose that the power fails before {:?} of {}", call.kind, call.path);
-            self.suppose(disk, what, Self::check_restart)?;
-        }
-        match (incidents.hit, incidents.crashed) {
-            (Some((Effect::Fail(failure), call)), _) => {
-                note!(self, "{:?} of {} fails ({failure:?})", call.kind, call.path);
-                self.coverage.fault(failure.into());
-            }
-            (Some((effect, call)), Some(disk)) => {
-                note!(self, "the node crashes before {:?} of {}", call.kind, call.path);
-                self.crash(if effect == Effect::Kill { "KillInCall" } else { "PowerLossInCall" }, disk);
-                return Err(Stop::Interrupted);
-            }
-            (Some((_, call)), None) => {
-                note!(self, "each power loss from {:?} of {} on is recovered", call.kind, call.path)
-            }
-            (None, _) => {}
-        }
-        Ok(result)
-    }
-
-    /// Runs a check in a [branch](Self::branch). Its story is told only if it fails.
-    fn suppose(
-        &mut self,
-        disk: Disk,
-        what: impl Fn() -> String,
-        check: impl FnOnce(&mut Self) -> Flow,
-    ) -> Result<(), Finding> {
-        let mut branch = self.branch(disk);
-        let result = completed(check(&mut branch)).map_err(|finding| branch.with_circumstances(finding));
-        self.coverage.add(Coverage {
-            outcomes: branch.coverage.outcomes,
-            excuses: branch.coverage.excuses,
-            ..Coverage::default()
-        });
-        if result.is_err() || branch.survived.is_some() {
-            self.survived = branch.survived.or(self.survived.take());
-            note!(self, "{}", what());
-            self.story.iter_mut().zip(branch.story).for_each(|(story, rest)| story.extend(rest));
-        }
-        result.map(drop)
-    }
-
-    /// Makes a call that may fail only because of a fault.
-    fn attempt<T>(&mut self, what: &str, call: impl FnOnce(&Engine<L>) -> seawall::Result<T>) -> Flow<T> {
-        let engine = self.engine();
-        self.call(|| call(&engine))?.map_err(|e| self.excuse_error(what, &e))
-    }
-
-    /// Decides whether a fault explains the error of a running engine. The application exits if that is poisoned.
-    fn excuse_error(&mut self, what: &str, error: &Error) -> Stop {
-        let is_rejected = seawall_testkit::operations::refusal(error).is_some()
-            || matches!(error, Error::Recovering { .. });
-        let is_alarm = matches!(error, Error::Damaged { .. } | Error::Blocked { .. } | Error::Corrupt { .. });
-        let excuse = match error {
-            _ if is_rejected => None,
-            _ if self.calls_fail() && !is_alarm => Some(Excuse::FailedCall),
-            Error::Mirror { side, .. } if self.ledger.store.diverged[*side] => Some(Excuse::MemberInDoubt),
-            _ => self.is_damaged().then_some(Excuse::ReportedDamage),
-        };
-        self.last_error = format!("{what} fails: {error}");
-        let Some(excuse) = excuse else { return Check::FalseAlarm.found(&self.last_error).into() };
-        note!(self, "{}", self.last_error);
-        self.excuse(excuse);
-        if self.engine.as_ref().is_some_and(|engine| engine.status().poison.is_some()) {
-            self.kill();
-        }
-        Stop::Interrupted
-    }
-
-    fn excuse(&mut self, excuse: Excuse) {
-        note!(self, "(excused: {excuse})");
-        *self.coverage.excuses.entry(excuse).or_default() += 1;
     }
 
     fn calls_fail(&self) -> bool {
@@ -403,50 +342,18 @@ impl<L: Layout> World<L> {
         self.engine = None;
     }
 
-    /// The copies that the engine can use. The page cache of a member that is out of service may hold writes that failed.
-    fn census(&mut self) -> Census {
-        let cached = self.census_of(self.machine.disk.image());
-        let Some(out) =
-            Side::BOTH.into_iter().find(|side| cached.is_alone(side.other())).filter(|_| self.is_damaged())
-        else {
-            return cached;
-        };
-        let mut image = self.machine.disk.image();
-        let prefix = format!("{}/", self.dir(out));
-        for (path, durable) in self.machine.disk.durable_image().files {
-            if path.starts_with(&prefix) && FileKind::of(&path) != FileKind::Role {
-                image.files.entry(path).and_modify(|content| *content = durable);
-            }
-        }
-        self.census_of(image)
-    }
-
-    /// The copies that a power loss would leave. Without damage there is no need, because any loss is then a failure.
-    fn durable_census(&mut self) -> Option<Census> {
-        let mut image = self.is_damaged().then(|| self.machine.disk.durable_image())?;
-        // A file whose deletion is not durable yet was given up before this step.
-        image.files.retain(|path, _| self.machine.disk.open(path).is_ok());
-        Some(self.census_of(image))
-    }
-
-    fn census_of(&mut self, mut image: Image) -> Census {
-        let directories = self.dirs.iter().map(|dir| self.machine.take_directory(&mut image, dir)).collect();
-        Census::of(directories, &self.ledger.store, &mut self.segments)
-    }
-
-    fn check_last_copies(&mut self, before: Option<Census>) -> Result<(), Finding> {
-        let Some(before) = before else { return Ok(()) };
-        let after = self.census_of(self.machine.disk.image());
-        properties::last_copies(&self.ledger, &before, &after).or_else(|finding| self.survive(finding))
-    }
-
     /// Goes on after a known failure that leaves the ledger right, so that it does not hide what would follow it.
     fn survive(&mut self, finding: Finding) -> Result<(), Finding> {
         let finding = self.with_circumstances(finding);
         let Some(known) = class_of(&finding) else { return Err(finding) };
         note!(self, "(known failure: {})", known.name);
-        self.survived = Some(finding);
+        self.add_survived(finding);
         Ok(())
+    }
+
+    fn add_survived(&mut self, finding: Finding) {
+        self.survived.retain(|earlier| class_of(earlier) != class_of(&finding));
+        self.survived.push(finding);
     }
 
     /// Adds the facts that hold for the whole life.

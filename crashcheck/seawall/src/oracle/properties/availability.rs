@@ -1,6 +1,6 @@
 //! Checks that the engine gives up only what has no intact copy, and never destroys the last one.
 
-use seawall::{Error, Lost, SnapshotFault, SnapshotOwner};
+use seawall::{Error, Lost, Side, SnapshotFault, SnapshotOwner};
 
 use crate::oracle::census::Census;
 use crate::oracle::excuse::Excuse;
@@ -37,6 +37,7 @@ pub fn refusal(ledger: &Ledger, census: &Census, error: &Error) -> Result<Excuse
         check
             .found(format!("refused, although all that is needed has an intact copy: {error}"))
             .with_if(is_by_guard, Fact::Guard)
+            .with_if(Side::BOTH.into_iter().all(|side| census.is_alone(side)), Fact::BothAlone)
             .with_if(
                 matches!(
                     error,
@@ -71,18 +72,32 @@ pub fn loss(ledger: &Ledger, census: &Census, lost: &Lost) -> Result<Excuse, Fin
     finding.map_or(Ok(Excuse::NoLocalCopy), Err)
 }
 
+/// Checks that a group is not blocked by entries that it has discarded (P44).
+pub fn losses_are_live(ledger: &Ledger, losses: &[Lost]) -> Result<(), Finding> {
+    let is_live =
+        |group, index| ledger.acked().groups.get(group).is_some_and(|it| it.entries.contains_key(index));
+    for lost in losses {
+        if let Lost::Entries { group, from, to, .. } = lost {
+            Check::NeedlessLoss.ensure(is_live(group, from) && is_live(group, to), || {
+                format!("the store waits for {lost}, but has discarded some of them")
+            })?;
+        }
+    }
+    Ok(())
+}
+
 /// Checks that whatever may be needed after an automatic step, and had an intact copy before it, still has one (P45).
 pub fn last_copies(ledger: &Ledger, before: &Census, after: &Census) -> Result<(), Finding> {
     let destroyed =
         |what: String| Check::LastCopyDestroyed.found(format!("the last intact copy of {what} is gone"));
-    if before.has_identity() && !after.has_identity() {
+    if before.has_identity() && !after.has_identity_anywhere() {
         return Err(destroyed("the identity".into()));
     }
     // Otherwise the next census would take the engine's own work for a fault, and excuse a refusal.
     if let Some(name) = after.mixed_segment().filter(|_| before.mixed_segment().is_none()) {
-        return Err(
-            Check::WrongBytes.found(format!("the engine has put a frame of another past into {name}"))
-        );
+        return Err(Check::WrongBytes
+            .found(format!("the engine has put a frame of another past into {name}"))
+            .with_if(after.directories().count() == 1, Fact::ReusedEpoch));
     }
     for (&id, live) in &ledger.live().groups {
         // A group that is catching up may have acknowledged entries that no peer has.
@@ -94,6 +109,10 @@ pub fn last_copies(ledger: &Ledger, before: &Census, after: &Census) -> Result<(
                 let what = format!("entry {} of group {id}", entry.id);
                 return Err(destroyed(what)
                     .with_if(index > live.last.index, Fact::CatchUp)
+                    .with_if(
+                        ledger.store.has_cut_segment && after.is_among_lost(id, entry),
+                        Fact::LostInFooter,
+                    )
                     .with_if(before.was_moved(&ledger.store, id, entry), Fact::Moved));
             }
         }

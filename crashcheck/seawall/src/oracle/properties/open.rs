@@ -91,6 +91,8 @@ fn find_version(ledger: &Ledger, open: &Opened<'_>, cut: &BTreeSet<GroupId>) -> 
         let is_catch_up = open.recovering.iter().any(|id| !ledger.is_recovering(*id)) && cut.is_empty();
         if is_catch_up {
             Check::NeedlessLoss.found(text).with(Fact::CatchUp)
+        } else if ledger.store.has_other_past {
+            Check::AbandonedPast.found(text)
         } else {
             Check::WrongState.found(text)
         }
@@ -120,8 +122,13 @@ fn excuse_for(
     }
     let is_damaged = store.damage > Damage::None;
     if let Some(side) = open.chosen {
+        // Two pasts can lead to the same state, so `version` need not be the one that this member reached.
+        let follows = |held, other| {
+            outline_of(ledger.state(other)).admits(&open.outline)
+                && ledger.ancestors(other).any(|it| it == held)
+        };
         let has_its_share = store.held[side]
-            .is_none_or(|held| held <= version || outline_of(ledger.state(held)).admits(&open.outline));
+            .is_none_or(|held| held <= version || ledger.all().any(|other| follows(held, other)));
         if is_damaged || has_its_share {
             return Ok(Some(Excuse::AcceptedLoss));
         }
@@ -140,12 +147,17 @@ fn excuse_for(
         return Ok(Some(Excuse::UnguardedRollback));
     }
     let check = if is_abandoned { Check::AbandonedPast } else { Check::SilentLoss };
-    Err(check.found(format!(
+    let text = format!(
         "{}; frames are intact up to position {} and a watermark proves {}, but the open reports {report}",
         changes(ledger, open),
         census.intact_end(),
         census.watermark()
-    )).with_if(census.has_footer_without_header(), Fact::FooterWithoutHeader).with_if(census.obstacle(ledger) == Some(Excuse::StateLost), Fact::NoStateHeader))
+    );
+    Err(check
+        .found(text)
+        .with_if(report.position < census.watermark(), Fact::BelowWatermark)
+        .with_if(census.has_footer_without_header(), Fact::FooterWithoutHeader)
+        .with_if(census.obstacle(ledger) == Some(Excuse::StateLost), Fact::NoStateHeader))
 }
 
 /// Checks that a store that can vote is not older than its guard file.

@@ -12,7 +12,13 @@ pub(super) fn life(seed: u64) -> Life {
     let mut random = Random::new(seed);
     let log = Step::Append { group: 0, entries: random.byte() % 4, size: Size::Small };
     let mut steps = vec![Step::CreateGroup, log, Step::Probe(Probe::Transfer { chunks: random.byte() })];
-    steps.extend((0..EVENTS).map(|_| Step::Probe(Probe::InTransfer(event(&mut random)))));
+    let mut previous = TransferEvent::Publish { chunks: 0 };
+    for _ in 0..EVENTS {
+        // A leader usually offers a snapshot as soon as it has one.
+        let is_offered = matches!(previous, TransferEvent::Publish { .. }) && random.below(4) > 0;
+        previous = if is_offered { TransferEvent::Offer { age: 0 } } else { event(&mut random) };
+        steps.push(Step::Probe(Probe::InTransfer(previous)));
+    }
     Life { config: config(0, &[]), steps }
 }
 
@@ -29,7 +35,7 @@ fn event(random: &mut Random) -> TransferEvent {
         _ => Delivery::Intact,
     };
     match random.below(32) {
-        0..=1 => TransferEvent::Publish { chunks: number },
+        0..=1 | 15..=16 => TransferEvent::Publish { chunks: number },
         2 => TransferEvent::PublishOther { chunks: number },
         3 => TransferEvent::RestartSender { power_loss: flag },
         4..=5 => TransferEvent::RestartReceiver { power_loss: flag },

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{FileKind, Member, Outage, Size};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub enum Probe {
     Mirror(MirrorProbe),
     Backup(BackupProbe),
@@ -18,7 +19,8 @@ pub enum Probe {
     },
     /// Does nothing without an earlier `Transfer`.
     InTransfer(TransferEvent),
-    /// Runs the following steps and actions on the selected group, each within a budget of bytes. Needs the setting `Budgets`.
+    /// Runs the following steps and actions on the selected group, each within a budget of bytes. Needs the settings
+    /// `Budgets`, `SmallUnit` and `SmallChunks`, and none that changes the bytes written, such as `Compression`.
     Scenario,
     /// Does nothing without an earlier `Scenario`.
     InScenario(Action),
@@ -26,6 +28,7 @@ pub enum Probe {
 
 /// Selects among the numbered cases of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Sample {
     pub first: u16,
     pub stride: u16,
@@ -49,6 +52,7 @@ impl Sample {
 
 /// A check of a mirror (P32 to P34).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 #[rustfmt::skip]
 pub enum MirrorProbe {
     /// Recovers every crash state of the following work, with both members and with each alone.
@@ -110,6 +114,7 @@ pub const MAX_MIXES: u32 = 5_000;
 
 /// A check of the backups of a store in one directory (P41, P42).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub enum BackupProbe {
     /// Takes a backup and writes it after the following work, with a power loss at every call.
     Crashes(Target),
@@ -167,6 +172,7 @@ impl From<Purpose> for Target {
 
 /// What happens during a transfer. `chunks` is the seed of a snapshot's content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 #[rustfmt::skip]
 pub enum TransferEvent {
     /// The sender gets a newer snapshot.
@@ -186,6 +192,7 @@ pub enum TransferEvent {
 
 /// What the network does to a chunk. A `Forged` one has other bytes and valid checksums.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub enum Delivery {
     Intact,
     Dropped,
@@ -198,6 +205,7 @@ pub enum Delivery {
 
 /// What a scenario does in addition to the ordinary steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 #[rustfmt::skip]
 pub enum Action {
     /// Selects one of three groups. Any step creates the selected group if it is missing.

@@ -17,7 +17,7 @@ impl<L: Layout> World<L> {
         self.fix_disks();
         // Damage stays in a pinned segment until it is archived.
         self.config.0.retain(|setting| !matches!(setting, Setting::PinAll | Setting::PinTwo));
-        self.trap = None;
+        self.cancel_trap();
         self.overlap = None;
         for _ in 0..ROUNDS {
             if completed(self.recover_once())?.is_some() {

@@ -100,6 +100,7 @@ impl<L: Layout> World<L> {
         let side = if place == Place::Second { Side::Second } else { Side::First };
         let add_to = |store: &mut StoreRecord| {
             store.add_fault(side, &victim.name, &victim.content, damage);
+            store.has_cut_segment |= harm == Harm::Truncate && kind == FileKind::Segment;
             store.outdated.extend(outdated.clone());
         };
         self.ledger.is_guard_damaged |= place == Place::Guard;

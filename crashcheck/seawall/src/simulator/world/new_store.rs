@@ -153,7 +153,10 @@ impl<L: Layout> World<L> {
     }
 
     pub(super) fn salvage(&mut self, from: Place, new_cluster: bool) -> Flow {
-        let (from, origin) = self.salvageable(from).ok_or(Stop::Interrupted)?;
+        let Some((from, origin)) = self.salvageable(from) else {
+            note!(self, "there is no directory that is known to be fit for a salvage");
+            return Err(Stop::Interrupted);
+        };
         let (source, census) = self.source(&from, origin.clone());
         self.require_known_past(&census, &origin)?;
         let volume = self.machine.volume(&from);

@@ -20,7 +20,10 @@ impl<L: Layout> World<L> {
     pub(super) fn probe(&mut self, steps: &[Step], number: usize) -> Result<(), Finding> {
         let Step::Probe(probe) = steps[number] else { return Ok(()) };
         if !self.can_be_probed() {
-            note!(self, "a probe needs a healthy store with FixedSegments, which is not a replacement");
+            note!(
+                self,
+                "a probe needs a healthy store with FixedSegments, which is neither a replacement nor of an old format"
+            );
             return Ok(());
         }
         let origin =
@@ -30,7 +33,16 @@ impl<L: Layout> World<L> {
             Probe::Mirror(probe) if is_mirrored => mirror::run(&origin, probe),
             Probe::Backup(probe) if !is_mirrored => backup::run(&origin, probe),
             Probe::Transfer { chunks } if !is_mirrored => transfer::run(&origin, chunks),
-            Probe::Scenario => scenario::run(&origin),
+            Probe::Scenario if scenario::supports(&self.config) => scenario::run(&origin),
+            Probe::Scenario => {
+                note!(
+                    self,
+                    "the probe needs Budgets, SmallUnit and SmallChunks, and no setting that changes the bytes written"
+                );
+                Ok(0)
+            }
+            // These belong to an earlier probe.
+            Probe::InScenario(_) | Probe::InTransfer(_) => return Ok(()),
             _ => {
                 note!(
                     self,
@@ -40,6 +52,9 @@ impl<L: Layout> World<L> {
                 Ok(0)
             }
         };
+        if states.is_err() {
+            origin.future.iter().for_each(|step| note!(self, "followed by {step}"));
+        }
         let states = states.map_err(|wrong| Check::Probe(wrong.property).found(wrong.text))?;
         note!(self, "states checked: {states}");
         self.coverage.states += states;

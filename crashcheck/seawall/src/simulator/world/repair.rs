@@ -1,9 +1,10 @@
 //! The remedies that keep the store: scrub, resync, repair and catch-up. The ledger plays the peers.
 
-use seawall::{Engine, Entry, GroupId, Lost, SnapshotOwner};
+use seawall::{Engine, Entry, Error, GroupId, Lost, SnapshotOwner};
+use seawall_testkit::observe::View;
 
 use super::{Flow, Layout, Stop, World, completed};
-use crate::oracle::{Check, Directory, Fact, Group, Snapshot, What, properties};
+use crate::oracle::{Check, Damage, Directory, Fact, Group, Snapshot, What, properties};
 use crate::simulator::application::{acts, elected_by};
 use crate::simulator::step::Size;
 
@@ -13,7 +14,30 @@ impl<L: Layout> World<L> {
         Check::FalseAlarm
             .ensure(lost.is_empty() || self.is_damaged(), || format!("a scrub reports {lost:?}"))?;
         self.coverage.remedy("Scrub");
-        Ok(())
+        self.check_losses_are_remembered()
+    }
+
+    /// Checks that the next open would report the corrupt entries that this run knows of (P13, P43). A second fault could
+    /// destroy the record of the first.
+    pub(super) fn check_losses_are_remembered(&mut self) -> Flow {
+        let Some(Lost::Entries { group, from, .. }) = self.engine().lost().pop() else { return Ok(()) };
+        if self.ledger.store.damage > Damage::OneSector || self.dirs.len() == 2 || self.calls_fail() {
+            return Ok(());
+        }
+        let check = |world: &mut Self| {
+            let Ok((engine, report)) = world.call_open()? else { return Ok(()) };
+            let is_reported = report.lost.iter().any(|lost| lost.group() == Some(group));
+            let is_corrupt =
+                matches!(View::read(&engine, group, from..from.next()), Err(Error::Damaged { .. }));
+            Ok(Check::ReadersDisagree.ensure(is_reported || !is_corrupt, || {
+                format!("the open has forgotten that entry {from} of group {group} is corrupt: {report}")
+            })?)
+        };
+        Ok(self.suppose(
+            self.machine.disk.after_kill(),
+            || "suppose that the node restarts now".into(),
+            check,
+        )?)
     }
 
     pub(super) fn resync(&mut self) -> Flow {
@@ -51,8 +75,11 @@ impl<L: Layout> World<L> {
 
     /// Tries every local remedy, and then asks a peer for what is still lost.
     pub(super) fn repair(&mut self) -> Flow {
+        let before = self.durable_census();
         // A peer can help even if the other member cannot.
         completed(self.resync())?;
+        // What the peer supplies would hide a copy that the resync has destroyed.
+        self.check_last_copies(before)?;
         if self.engine.is_none() {
             return Err(Stop::Interrupted);
         }

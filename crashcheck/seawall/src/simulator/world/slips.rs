@@ -32,20 +32,16 @@ impl<L: Layout> World<L> {
 
     pub(super) fn put_back_file(&mut self, copy: u8, side: Side, kind: FileKind, nth: u8) {
         let now = self.machine.read(self.dir(side)).files;
-        let differing_in = |copy: &SavedCopy| {
+        let candidates = self.copies.iter().filter_map(|copy| {
             let files = copy.members[side].files.iter().rev();
             let differing =
                 files.filter(|(name, content)| FileKind::of(name) == kind && now.get(*name) != Some(content));
-            differing
-                .cycle()
-                .nth(nth.into())
-                .map(|(name, content)| (copy.step, name.clone(), content.clone()))
-        };
-        let Some((step, name, content)) =
-            self.copies.iter().filter_map(differing_in).cycle().nth(copy.into())
-        else {
-            return;
-        };
+            differing.cycle().nth(nth.into()).map(|(name, content)| (copy, name.clone(), content.clone()))
+        });
+        let Some((copy, name, content)) = candidates.cycle().nth(copy.into()) else { return };
+        let step = copy.step;
+        let is_abandoned = self.ledger.past().all(|version| version != copy.store.acked);
+        self.ledger.store.has_other_past |= is_abandoned && copy.store.id == self.ledger.store.id;
         self.slip("PutBackFile");
         note!(self, "{}/{name} is put back as it was at step {step}", self.dir(side));
         self.machine.put_file(self.dir(side), &name, Some(&content));
@@ -148,6 +144,7 @@ impl<L: Layout> World<L> {
         Check::UnsafeCommand.ensure(self.machine.footprint(&target) == before, || {
             format!("a refused command has changed {target}")
         })?;
+        note!(self, "the command is refused");
         self.check_engine()
     }
 }

@@ -10,7 +10,7 @@ use seawall::{Builder, Engine, Error, Lost, RecoveryReport, Side, Store, Tail};
 use super::{Flow, Stop, World, completed};
 use crate::difference::difference;
 use crate::oracle::properties::{self, Opened};
-use crate::oracle::{Census, Check, Excuse, Finding};
+use crate::oracle::{Census, Check, Excuse, Fact, Finding};
 use crate::simulator::config::Setting;
 use crate::simulator::machine::{Machine, Volume};
 use crate::simulator::step::Place;
@@ -43,6 +43,9 @@ impl<L: Layout> World<L> {
             |world| {
                 let may_help = world.calls_fail();
                 world.fix_disks();
+                if may_help {
+                    note!(world, "the operator frees space and fixes any failing disk");
+                }
                 may_help.then_some(()).ok_or(Stop::Interrupted)
             },
             |world| world.ledger.is_guard_damaged.then(|| world.delete_guard()).ok_or(Stop::Interrupted),
@@ -125,6 +128,7 @@ impl<L: Layout> World<L> {
         self.forget_replaced_files();
         self.check_engine()?;
         self.check_last_copies(copies)?;
+        self.check_losses_are_remembered()?;
         self.check_cannot_vote()?;
         if self.config.has(Setting::LazyReads) {
             return Ok(());
@@ -153,6 +157,15 @@ impl<L: Layout> World<L> {
         error: &Error,
     ) -> Result<Excuse, Finding> {
         let is_short_of_space = self.machine.is_full() && !self.has_reserve();
+        let is_intact = self.dirs.len() == 1 && !self.is_damaged();
+        Check::FalseAlarm.ensure(!(is_intact && matches!(error, Error::Corrupt { .. })), || {
+            format!("an intact store is refused: {error}")
+        })?;
+        if is_short_of_space && is_intact && !self.has_failed && matches!(error, Error::NoSpace { .. }) {
+            return Err(Check::NeedlessRefusal
+                .found(format!("a full disk fails the open: {error}"))
+                .with(Fact::NoReserve));
+        }
         if self.has_failed || is_short_of_space {
             return Ok(Excuse::FailedCall);
         }

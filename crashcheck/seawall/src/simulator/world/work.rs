@@ -8,9 +8,11 @@ use super::background::run_job;
 use super::{Flow, Layout, Stop, World};
 use crate::list;
 use crate::oracle::{Act, Check, Excuse, Fact, What, properties};
-use crate::simulator::application::acts;
+use crate::simulator::application::{acts, invalid_batches};
 use crate::simulator::machine::{Machine, Volume};
-use crate::simulator::step::{Job, Step};
+use crate::simulator::step::{Job, Size, Step};
+
+const MAX_BURST: u8 = 32;
 
 impl<L: Layout> World<L> {
     pub(super) fn work(&mut self, step: Step) -> Flow {
@@ -35,6 +37,23 @@ impl<L: Layout> World<L> {
                 }
                 _ => self.write(&batch)?,
             }
+        }
+        Ok(())
+    }
+
+    pub(super) fn burst(&mut self, group: u8, batches: u8) -> Flow {
+        (0..batches.min(MAX_BURST))
+            .try_for_each(|_| self.work(Step::Append { group, entries: 2, size: Size::Text }))
+    }
+
+    pub(super) fn try_invalid(&mut self, rank: u8) -> Flow {
+        let engine = self.engine();
+        let batches = invalid_batches(self.ledger.live(), rank);
+        note!(self, "{} invalid batches are tried", batches.len());
+        for batch in batches {
+            let is_rejected = self.call(|| engine.write(write_batch(&batch)).is_err())?;
+            Check::UnsafeCommand
+                .ensure(is_rejected, || format!("an invalid batch is accepted: {}", describe(&batch)))?;
         }
         Ok(())
     }
@@ -161,7 +180,7 @@ fn write_durably<L: Layout>(engine: &Engine<L>, batch: &[Act], overlap: Option<J
     }
 }
 
-fn describe(acts: &[Act]) -> String {
+pub(super) fn describe(acts: &[Act]) -> String {
     let are_entries =
         |one: &Act, next: &Act| matches!((&one.what, &next.what), (What::Append(_), What::Append(_)));
     let of_run = |run: &[Act]| match (&run[0].what, &run[run.len() - 1].what) {

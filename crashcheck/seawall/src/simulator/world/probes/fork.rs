@@ -45,7 +45,7 @@ impl Origin<'_> {
         world.set_up()?;
         for step in self.past {
             completed(world.step(*step))?;
-            world.machine.hook().trap = None;
+            world.keep_trap();
         }
         world.trap = None;
         world.overlap = None;
@@ -139,9 +139,14 @@ impl<L: Layout> Fork<L> {
 
     /// Enters a batch into the ledger that the probe has made durable with its own calls.
     pub(super) fn acknowledge(&mut self, batch: &[Act]) -> Judged {
+        self.acknowledge_unchecked(batch);
+        self.strictly(World::check_engine)
+    }
+
+    /// The same, for an engine that an injected error may have poisoned since.
+    pub(super) fn acknowledge_unchecked(&mut self, batch: &[Act]) {
         self.world.ledger.submit(batch).expect("the probe has checked the batch");
         self.world.ledger.acknowledge(self.engine().status().durable);
-        self.strictly(World::check_engine)
     }
 
     /// Drops the engine without a close, and opens the store.

@@ -15,7 +15,7 @@ use crate::difference::difference;
 use crate::observe::observe_each;
 use crate::oracle::{Act, State, What};
 use crate::simulator::application::acts;
-use crate::simulator::config::Setting;
+use crate::simulator::config::{Config, Setting};
 use crate::simulator::machine::Volume;
 use crate::simulator::step::probe::{Action, Probe};
 use crate::simulator::step::{Job, Size, Step};
@@ -58,14 +58,16 @@ struct Running<'a, V: Layout> {
     offered: BTreeMap<GroupId, Vec<u8>>,
 }
 
+/// Whether the budgets apply to a store with this configuration.
+pub(super) fn supports(config: &Config) -> bool {
+    use Setting::*;
+    let has = |setting: &Setting| config.has(*setting);
+    let others = [CatchUp, Compression, CompressedChunks, GrowingSegments, OneLeaderPerTerm, PinAll, PinTwo];
+    [Budgets, SmallUnit, SmallChunks].iter().all(has) && !others.iter().any(has)
+}
+
 /// Returns the number of states checked.
 pub(super) fn run(origin: &Origin<'_>) -> Judged<u64> {
-    use Setting::*;
-    let has = |setting: &Setting| origin.config.has(*setting);
-    let others = [CatchUp, Compression, CompressedChunks, GrowingSegments, OneLeaderPerTerm, PinAll, PinTwo];
-    if ![Budgets, SmallUnit, SmallChunks].iter().all(has) || others.iter().any(has) {
-        return Ok(0);
-    }
     if origin.config.mirror().is_some() {
         Scenario::<Mirrored<Volume>>::run(origin)
     } else {

@@ -236,7 +236,7 @@ impl Transfer {
         })));
         self.missing = None;
         if version.send_to(self.receiver.engine()).is_ok() {
-            self.receiver.fork.acknowledge(&[version.act()])?;
+            self.receiver.fork.acknowledge_unchecked(&[version.act()]);
         }
         disk.set_faults(None);
         self.receiver.fork.reopen()?;

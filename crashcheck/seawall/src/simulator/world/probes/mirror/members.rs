@@ -131,7 +131,9 @@ pub(super) fn corruption(origin: &Origin<'_>, side: Side, when: Condition, sampl
         let disk = fork.disk();
         let paths = fork.paths();
         let mut engine = fork.take_engine();
-        let harm = || harm(&disk, &paths.at(side, path), *sector);
+        let path = paths.at(side, path);
+        // A member that lags may have deleted the file by then.
+        let harm = || if disk.open(&path).is_ok() { harm(&disk, &path, *sector) } else { Ok(()) };
         match when {
             Condition::Open => harm()?,
             Condition::Degraded => {

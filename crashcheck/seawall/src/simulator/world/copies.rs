@@ -1,0 +1,47 @@
+//! Takes the census of the node's directories, from the page cache or from what is durable.
+
+use crashcheck_core::image::Image;
+use seawall::Side;
+
+use super::{Layout, World};
+use crate::oracle::{Census, Finding, properties};
+use crate::simulator::step::FileKind;
+
+impl<L: Layout> World<L> {
+    /// The copies that the engine can use. The page cache of a member that is out of service may hold writes that failed.
+    pub(super) fn census(&mut self) -> Census {
+        let cached = self.census_of(self.machine.disk.image());
+        let Some(out) =
+            Side::BOTH.into_iter().find(|side| cached.is_alone(side.other())).filter(|_| self.is_damaged())
+        else {
+            return cached;
+        };
+        let mut image = self.machine.disk.image();
+        let prefix = format!("{}/", self.dir(out));
+        for (path, durable) in self.machine.disk.durable_image().files {
+            if path.starts_with(&prefix) && FileKind::of(&path) != FileKind::Role {
+                image.files.entry(path).and_modify(|content| *content = durable);
+            }
+        }
+        self.census_of(image)
+    }
+
+    /// The copies that a power loss would leave. Without damage there is no need, because any loss is then a failure.
+    pub(super) fn durable_census(&mut self) -> Option<Census> {
+        let mut image = self.is_damaged().then(|| self.machine.disk.durable_image())?;
+        // A file whose deletion is not durable yet was given up before this step.
+        image.files.retain(|path, _| self.machine.disk.open(path).is_ok());
+        Some(self.census_of(image))
+    }
+
+    pub(super) fn census_of(&mut self, mut image: Image) -> Census {
+        let directories = self.dirs.iter().map(|dir| self.machine.take_directory(&mut image, dir)).collect();
+        Census::of(directories, &self.ledger.store, &mut self.segments)
+    }
+
+    pub(super) fn check_last_copies(&mut self, before: Option<Census>) -> Result<(), Finding> {
+        let Some(before) = before else { return Ok(()) };
+        let after = self.census_of(self.machine.disk.image());
+        properties::last_copies(&self.ledger, &before, &after).or_else(|finding| self.survive(finding))
+    }
+}
