@@ -27,6 +27,7 @@ mod preview;
 mod repair;
 mod resync;
 mod rollback;
+mod tail;
 pub(crate) mod types;
 pub(crate) mod vfs;
 

@@ -75,6 +75,8 @@ this matters only after a second fault: an earlier failed sync of the file
     log/preallocate.rs sync_length set_len; mirror/resync.rs begin set_len; the error of mirror/resync.rs begin sync_all
 this matters only after two faults: a kill before the member file is synced, and a power loss
     mirror/claim.rs claim sync_data
+this needs a kill and then a power loss in mode Either, which the kept lives named trailing-member cover for the log
+    mirror/tail.rs sync_tail sync_data; mirror/tail.rs sync_tail sync_dir
 this matters only after three faults: a kill before the log is synced, corruption that needs a catch-up, and a power loss
     recovery/apply.rs apply sync_data
 the first frame's sync makes the length durable, and this one only makes that sync faster

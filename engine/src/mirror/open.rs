@@ -14,6 +14,7 @@ use super::choose::{Freshness, Health, by_badges, by_looks};
 use super::claim::{Claimed, bind, claim, is_set_aside, tree};
 use super::preview::Preview;
 use super::repair::{RepairedFile, repair_closed, repair_preview};
+use super::tail::sync_tail;
 use super::{Places, refused};
 use crate::metadata::identity;
 use crate::mirror::types::{Mirror, Side, SideFault, SideOut};
@@ -71,6 +72,8 @@ pub(crate) fn open<V: Vfs>(places: Places<V>, mirror: &Mirror, options: &Options
     let claims = claim_both(&members, options)?;
     let chooser = Chooser::new(&members, &claims, mirror.go_on_with, options)?;
     let mut is_rehearsed = chooser.roll_back(&members)?;
+    let mut sync_errors = Side::BOTH
+        .map(|member| if chooser.is_trailing(member) { sync_tail(&members[member]).err() } else { None });
     let mut healed = Vec::new();
     let (shape, out) = chooser.choose(&members, &mut |member, shape, in_step| {
         if !std::mem::replace(&mut is_rehearsed, true) {
@@ -79,6 +82,10 @@ pub(crate) fn open<V: Vfs>(places: Places<V>, mirror: &Mirror, options: &Options
         healed.extend(repair_closed(&members, member, shape, in_step));
         Ok(())
     })?;
+    // An error matters only on the member that continues.
+    if let Some(e) = out.as_ref().and_then(|out| sync_errors[out.side.other()].take()) {
+        return Err(Error::io("sync", "the log of a mirror member")(e));
+    }
 
     let ours = Side::BOTH.into_iter().filter(|member| chooser.is_ours(*member));
     let newest = ours
@@ -127,6 +134,11 @@ impl<'a> Chooser<'a> {
         } else {
             Err(refused(out.side, out.fault))
         }
+    }
+
+    /// Whether both members were in service, and writes did not wait for this one.
+    fn is_trailing(&self, member: Side) -> bool {
+        self.named.is_none() && self.badges[member].as_ref().is_ok_and(|badge| badge.role == Role::Trailing)
     }
 
     fn is_ours(&self, member: Side) -> bool {
