@@ -49,7 +49,9 @@ pub(crate) fn read_small_or_fill<V: Vfs>(
     offset: u64,
 ) -> io::Result<()> {
     let Err(e) = read_or_fill(file, buf, offset) else { return Ok(()) };
-    let is_online = |identity: V::File| has_readable_neighbour(&identity, 0);
+    // Either copy of the identity may be bad or cut off.
+    let is_online =
+        |identity: V::File| [0, SECTOR].into_iter().any(|at| has_readable_neighbour(&identity, at));
     let is_bad = is_media_error(&e)
         && vfs.open(seawall_format::identity::NAME, Access::Again).is_ok_and(is_online)
         && read_exact_at(file, buf, offset).is_err_and(|e| is_media_error(&e));
