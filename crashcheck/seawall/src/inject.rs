@@ -310,7 +310,10 @@ impl<F: File> FaultyFile<F> {
     /// Reads the file with the checksums of `what` recomputed, so that they always match.
     fn read_believed(&self, what: Unchecked, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         let mut bytes = vec![0; usize::try_from(self.file.len()?).expect("stores under test are small")];
-        read_exact_at(&*self.file, &mut bytes, 0)?;
+        if read_exact_at(&*self.file, &mut bytes, 0).is_err() {
+            // A bad sector elsewhere in the file must not fail this read, or it would count as a catch of the bug.
+            return self.file.read_at(buf, offset);
+        }
         what.mend(&mut bytes);
         let rest = usize::try_from(offset).ok().and_then(|offset| bytes.get(offset..)).unwrap_or_default();
         let len = rest.len().min(buf.len());

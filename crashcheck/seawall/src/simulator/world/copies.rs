@@ -1,6 +1,6 @@
 //! Takes the census of the node's directories, from the page cache or from what is durable.
 
-use crashcheck_core::image::Image;
+use crashcheck_core::image::{Content, Image, PAGE, bytes_of};
 use seawall::Side;
 
 use super::{Layout, World};
@@ -29,9 +29,18 @@ impl<L: Layout> World<L> {
     /// The copies that a power loss would leave. Without damage there is no need, because any loss is then a failure.
     pub(super) fn durable_census(&mut self) -> Option<Census> {
         let mut image = self.is_damaged().then(|| self.machine.disk.durable_image())?;
-        // A file whose deletion is not durable yet was given up before this step.
-        image.files.retain(|path, _| self.machine.disk.open(path).is_ok());
+        // A file whose deletion or replacement is not durable yet was given up before this step.
+        image.files.retain(|path, durable| self.is_still_named(path, durable));
         Some(self.census_of(image))
+    }
+
+    /// A rewrite renames a segment with another header over its source.
+    fn is_still_named(&self, path: &str, durable: &Content) -> bool {
+        let Ok(file) = self.machine.disk.open(path) else { return false };
+        let mut header = [0; PAGE];
+        FileKind::of(path) != FileKind::Segment
+            || file.read_at(&mut header, 0).is_err()
+            || header == *bytes_of(durable.pages.get(0).and_then(Option::as_ref))
     }
 
     pub(super) fn census_of(&mut self, mut image: Image) -> Census {

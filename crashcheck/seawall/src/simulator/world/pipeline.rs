@@ -95,6 +95,11 @@ impl<L: Layout> World<L> {
                     pipeline.frames += 1;
                     note!(self, "frame {} is written", pipeline.frames);
                     pipeline.written.push((pipeline.frames, flush));
+                } else if !pipeline.has_frames() {
+                    Check::Panic
+                        .ensure(pipeline.tickets.iter().all(|ticket| ticket.outcome().is_some()), || {
+                            "nothing is left to flush, but a ticket has no outcome".into()
+                        })?;
                 }
             }
             8..10 if !pipeline.written.is_empty() => {

@@ -38,6 +38,8 @@ impl Layout for Mirrored<Volume> {
 impl<L: Layout> World<L> {
     /// Starts the node if it is stopped. Each remedy is tried only after the oracle has excused the previous refusal.
     pub(super) fn bring_up(&mut self) -> Result<(), Finding> {
+        // These opens are not the step that an `Interrupt` is meant for.
+        self.keep_trap();
         let remedies: [fn(&mut Self) -> Flow; 7] = [
             |_| Ok(()),
             |world| {
@@ -169,8 +171,11 @@ impl<L: Layout> World<L> {
         if self.has_failed || is_short_of_space {
             return Ok(Excuse::FailedCall);
         }
-        let is_unchanged = !matches!(error, Error::Corrupt { .. })
-            || self.dirs.iter().all(|dir| before.footprint(dir) == self.machine.footprint(dir));
+        // Evicting the page cache keeps the footprint, and syncing it keeps what a read returns.
+        let is_same = |dir: &String| {
+            before.footprint(dir) == self.machine.footprint(dir) || before.read(dir) == self.machine.read(dir)
+        };
+        let is_unchanged = !matches!(error, Error::Corrupt { .. }) || self.dirs.iter().all(is_same);
         Check::UnsafeCommand
             .ensure(is_unchanged, || "an open that refused the store has changed it".into())?;
         let Some(side) = self.ledger.store.chosen.take() else {
