@@ -7,6 +7,8 @@ use crate::simulator::presets::backup::{self, GROWN, STEPS};
 use crate::simulator::step::probe::BackupProbe;
 use crate::simulator::{Life, check};
 
+pub mod live;
+
 /// One round runs one case in this many from each long series.
 pub const STRIDE: usize = backup::ROUNDS as usize;
 
@@ -89,19 +91,5 @@ impl Case {
             Self::Full => (3, PinsOnFullDisk),
         };
         backup::life(0, at, probe)
-    }
-}
-
-/// The copies that [`BackupProbe::MixedCopies`] checks, one at a time.
-pub mod live {
-    use super::{Case, STEPS, Violation};
-    pub use crate::simulator::Span;
-
-    /// Returns the longest span from each step that has at most `most` mixes, sampled between operations and before each call.
-    pub fn spans(most: u64) -> Result<Vec<Span>, Violation> {
-        let life = &Case::AtOnce.life();
-        let from_each_step =
-            |each_call| (1..=STEPS).map(move |at| Span::in_life(life, at.into(), each_call, most));
-        from_each_step(false).chain(from_each_step(true)).collect()
     }
 }
