@@ -80,7 +80,7 @@ pub enum Fact {
     Mirror,
     /// The store has had a media fault or a file was put back.
     Damaged,
-    /// A file or a mirror member was put back from an earlier copy.
+    /// A file or a directory was put back from an earlier copy.
     PutBack,
     /// The failure is in a checkpoint or a restore.
     Backup,
@@ -94,7 +94,7 @@ pub enum Fact {
     Guard,
     /// The engine refused a file that it shares with a checkpoint.
     HardLink,
-    /// The wrong entry has the term of the right one.
+    /// The wrong entry has the term of the right one, or two leaders of one term have written the last entry.
     SameTerm,
     /// An earlier release wrote the entry.
     OldFormat,
@@ -118,6 +118,8 @@ pub enum Fact {
     BelowWatermark,
     /// An open has started a segment under the number and the epoch of a lost one, whose frames remain in the file.
     ReusedEpoch,
+    /// The store is healthy in the page cache, but not on the disk.
+    OnlyInCache,
     /// A file of the store has an unreadable sector.
     BadSector,
 }

@@ -153,6 +153,18 @@ pub const KNOWN: &[Known] = &[
         facts: &[CatchUp],
     },
     Known {
+        name: "unreported-cut",
+        text: "a salvage does not report the entries that an interrupted open cut for a catch-up",
+        checks: &[SilentLoss],
+        facts: &[CatchUp, Salvage],
+    },
+    Known {
+        name: "cached-repair",
+        text: "a repair whose directory sync failed is trusted by later opens, and never becomes durable",
+        checks: &[NotRepaired],
+        facts: &[Damaged, OnlyInCache],
+    },
+    Known {
         name: "cut-frame",
         text: "a file that ends within a frame costs the intact entries of that frame too, even on the other member",
         checks: &[NeedlessLoss, LastCopyDestroyed],

@@ -131,9 +131,18 @@ pub(super) fn wrong_entry(ledger: &Ledger, group: GroupId, index: Index, seen: O
     } else {
         (Check::WrongBytes, "was never written")
     };
-    let is_same_term = right.is_some_and(|right| right.id == seen.id);
+    let is_same_term = right.is_some_and(|right| right.id == seen.id) || was_last_id_reused(ledger, group);
     check
         .found(format!("entry {} of group {group} {origin}", seen.id))
         .with_if(is_same_term, Fact::SameTerm)
         .with_if(is_inherited, Fact::OldFormat)
+}
+
+/// Whether another leader once had an entry with the id of the group's last one.
+fn was_last_id_reused(ledger: &Ledger, group: GroupId) -> bool {
+    let Some((index, last)) = ledger.past_of(group).find_map(|form| form.entries.last_key_value()) else {
+        return false;
+    };
+    let mut earlier = ledger.past_of(group).filter_map(|form| form.entries.get(index));
+    earlier.any(|entry| entry.id == last.id && entry.leader != last.leader)
 }

@@ -89,8 +89,15 @@ fn find_version(ledger: &Ledger, open: &Opened<'_>, cut: &BTreeSet<GroupId>) -> 
     found.ok_or_else(|| {
         let text = format!("{}; the open reports {}", changes(ledger, open), open.report);
         let is_catch_up = open.recovering.iter().any(|id| !ledger.is_recovering(*id)) && cut.is_empty();
+        let may_vote_again = open
+            .outline
+            .groups
+            .iter()
+            .any(|(id, group)| group.vote.is_none() && !open.recovering.contains(id));
         if is_catch_up {
             Check::NeedlessLoss.found(text).with(Fact::CatchUp)
+        } else if ledger.store.may_catch_up && may_vote_again {
+            Check::SecondVote.found(text).with(Fact::CatchUp)
         } else if ledger.store.has_other_past {
             Check::AbandonedPast.found(text)
         } else {
@@ -170,7 +177,10 @@ fn check_guard(ledger: &Ledger, open: &Opened<'_>, version: VersionId) -> Result
     let is_older = ledger.ancestors(guarded).any(|past| past == version);
     let check = if is_older { Check::SilentLoss } else { Check::AbandonedPast };
     let finding = check.found("the guard file accepts a store that lacks what it has recorded");
-    Err(finding.with(Fact::Guard).with_if(!open.recovering.is_empty(), Fact::CatchUp))
+    Err(finding
+        .with(Fact::Guard)
+        .with_if(ledger.store.is_rolled_back, Fact::PutBack)
+        .with_if(!open.recovering.is_empty(), Fact::CatchUp))
 }
 
 /// Adds the version in which the recovering groups hold only committed entries.

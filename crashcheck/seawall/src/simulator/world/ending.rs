@@ -1,8 +1,10 @@
 //! The end of a life: the faults stop, and the usual remedies must make the store healthy.
 
+use seawall::{Side, Store};
+
 use super::{Flow, Layout, Stop, World, completed};
 use crate::list;
-use crate::oracle::{Check, Finding, properties};
+use crate::oracle::{Check, Fact, Finding, properties};
 use crate::simulator::config::Setting;
 use crate::simulator::step::Step;
 
@@ -25,8 +27,15 @@ impl<L: Layout> World<L> {
             }
             self.kill();
         }
+        let is_healthy_in_cache = |dir: &String| {
+            let verified =
+                Store::open_read_only_in(self.machine.volume(dir)).and_then(|(store, _)| store.verify());
+            verified.is_ok_and(|report| report.damage.is_empty())
+                && self.machine.footprint(dir).1 != self.machine.read(dir)
+        };
         Err(Check::NotRepaired
-            .found(format!("after {ROUNDS} rounds of restarts and repairs, {}", self.last_error)))
+            .found(format!("after {ROUNDS} rounds of restarts and repairs, {}", self.last_error))
+            .with_if(self.dirs.iter().all(is_healthy_in_cache), Fact::OnlyInCache))
     }
 
     fn recover_once(&mut self) -> Flow {
@@ -71,7 +80,16 @@ impl<L: Layout> World<L> {
             }
             Err(e) => return Ok(Some(format!("verify fails: {e}"))),
         }
-        properties::unchanged(&mut self.ledger, &store)?;
+        if let Err(finding) = properties::unchanged(&mut self.ledger, &store) {
+            // Latent damage can take a member out of service as late as the close.
+            let census = self.census();
+            let is_out = |side: Side| self.dir(side) == dir && census.is_alone(side.other());
+            return if Side::BOTH.into_iter().any(is_out) {
+                Ok(Some("it is out of service".into()))
+            } else {
+                Err(finding)
+            };
+        }
         match properties::contents(&self.ledger, &store)?.first() {
             Some((lost, e)) => {
                 Err(Check::ReadersDisagree.found(format!("verify passes, but {lost} cannot be read: {e}")))

@@ -96,6 +96,7 @@ impl<L: Layout> World<L> {
             id: store.identity().store,
             unit: store.sizes().0,
             is_replacement: origin.is_replacement,
+            lacks_reserve: origin.lacks_reserve,
             damage: origin.damage,
             is_mixed: origin.is_mixed && origin.damage > Damage::None,
             inherited: if store.identity().store == origin.id { origin.inherited } else { Position(0) },
@@ -192,14 +193,24 @@ impl<L: Layout> World<L> {
         let state = read_all(&store)?;
         let excuse = properties::salvaged(&source, &census, &report, &state, !new_cluster);
         excuse
-            .map_err(|finding| finding.with(Fact::Salvage).with_store(&source.store))?
+            .map_err(|finding| {
+                finding
+                    .with(Fact::Salvage)
+                    .with_if(source.store.may_catch_up, Fact::CatchUp)
+                    .with_store(&source.store)
+            })?
             .inspect(|excuse| self.excuse(*excuse));
         self.coverage.remedy("Salvage");
         self.adopt(
             dir,
             &store,
             state,
-            StoreRecord { is_replacement: !new_cluster, damage: Damage::None, ..origin },
+            StoreRecord {
+                is_replacement: !new_cluster,
+                lacks_reserve: false,
+                damage: Damage::None,
+                ..origin
+            },
         );
         Ok(())
     }
