@@ -101,6 +101,21 @@ fn the_crashes_preset_catches_bugs_that_need_batches_in_flight_or_a_failed_call(
 }
 
 #[test]
+fn a_mirror_member_that_cannot_sync_its_log_does_not_run_alone() {
+    // The first failure drops the unsynced frame, so the other member is ahead. The second is a plain `EIO` that keeps it, so
+    // the open is refused, and the operator starts the node again.
+    for (failure, refusals) in [("KeptClean", None), ("NoSpace", Some(&1))] {
+        let fault = format!("Interrupt(calls:Syncs,file:Some(Segment),skipped:0,effect:Fail({failure}))");
+        let life = format!(
+            "(config:[MirrorEither],steps:[CreateGroup,Resync,Batch,Batch,Batch,{fault},Start,Start])"
+        );
+        let lived = run(&life.parse().unwrap());
+        assert_eq!(lived.finding, None, "{life}");
+        assert_eq!(lived.coverage.outcomes.get("refused"), refusals, "{life}");
+    }
+}
+
+#[test]
 fn a_burst_makes_the_store_compress() {
     let writes_identity = |config: &str| {
         let steps = "CreateGroup,Interrupt(calls:Syncs,file:Some(Other),skipped:0,effect:Kill),Burst(group:0,batches:4)";
