@@ -58,6 +58,8 @@ class Gap:
     offsets: range
     positions: range
     watermark: int
+    # The items that identify its records, each after its first position.
+    items: list[tuple[int, Item]] = field(default_factory=list)
     identified: list[Record] = field(default_factory=list)
     unidentified: list[range] = field(default_factory=list)
     # Entries in the unidentified ranges that follow from their neighbours.
@@ -176,6 +178,7 @@ def _identify(gap: Gap, ahead: list[Frame], recent: Recent | None) -> None:
         if position > wanted:
             gap.unidentified.append(range(wanted, position))
         wanted = position + _count(item)
+        gap.items.append((position, item))
         into = gap.unapplied if item.kind in (VOTE, SNAPSHOT, INSTALL) else gap.identified
         into += [(position + n, item._replace(index=item.index + n, count=1)) for n in range(_count(item))]
     if wanted < gap.positions.stop:

@@ -10,11 +10,15 @@ import envelopes
 import evidence
 import files
 import gaps
+import lineage
+import log_manifest
 import segments
 import snapshots
+import stale
 from entries import Entry, Index, Name
 from facts import Refused, Segment, segment_number, spare, stray
 from frames import payload_verifies
+from lineage import Standing
 from records import MEMBERSHIP, OWNED, TRUNCATE, apply, copied, follows
 from segments import CLOSED, OURS, RECOVERED, RECYCLED
 
@@ -26,7 +30,7 @@ SEALED, WHOLE_TAIL, TORN = "sealed", "whole", "torn"
 # What redundancy made good.
 FOOTER, HEADER, CHECKPOINT, PART = "footer", "header", "checkpoint", "part"
 BATCH, PADDING, SLOTS = "batch", "padding", "slots"
-BIT, RECORD_HEADERS = "bit", "headers"
+BIT, RECORD_HEADERS, START = "bit", "headers", "start"
 
 # An entry whose name is known and whose bytes do not hold.
 Rotten = namedtuple("Rotten", "segment group index name")
@@ -75,6 +79,7 @@ class Look:
         self.sealed_state = None
         self.index, self.rotten, self.above, self.tables = Index(), [], [], {}
         self.high = files.highwater(directory.get("HIGHWATER", b""), self.shape.store)
+        self.high_stamp = log_manifest.high_water_stamp(directory.get("HIGHWATER", b""), self.shape.store)
         self._read_evidence()
         self._gather()
         self.epoch = max([head.epoch for s in self.segments if (head := s.known_header())], default=0)
@@ -112,17 +117,15 @@ class Look:
             if after.kind == OURS and head.previous == segment.id and head.recovered_to != MERGED and segment.footer is None:
                 found = segment.walk()
                 if found is not None and found.position < head.cut:
-                    floor = max(found.floor, head.cut)
-                    self.segments[at] = Segment(segment.id, segment.data, self.shape, floor, segment.suspect, segment.recent)
+                    self.segments[at] = segment.rescanned(head.cut)
 
     def _segment(self, number, data):
         floor = self.high[2] if self.high is not None and self.high[1] == number else 0
         suspect = self._is_suspect("%016x.seg" % number)
-        high = self.files["HIGHWATER"] if self.high is not None and self.high[1] == number else b""
-        key = (number, floor, suspect, data, high)
+        key = (number, floor, suspect, data)
         kept = self.keep.get(key)
         if kept is None or kept.shape != self.shape:
-            kept = Segment(number, data, self.shape, floor, suspect, gaps.recent_headers(high, self.shape.store))
+            kept = Segment(number, data, self.shape, floor, suspect)
             if len(self.keep) < 64:
                 self.keep[key] = kept
         return kept
@@ -143,22 +146,36 @@ class Look:
             self.lost.append(("file", "every segment"))
             raise Refused("corrupt", self)
         self._check_dictionary()
-        self._take_older()
-        self._take_newest()
+        self._identify_tail()
+        self.manifest = self.segments[self.newest].manifest()
+        standings = {segment: lineage.standing(segment, self.manifest) for segment in self.segments[: self.newest]}
+        missing = self._take_log([s for s, it in standings.items() if it is Standing.LISTED])
+        # The sources of a rewritten segment can stand in for it.
+        if missing and Standing.UNLISTED in standings.values():
+            missing = self._take_log([s for s, it in standings.items() if it is Standing.LISTED or (it is Standing.UNLISTED and s.footer)])
         self._must_reach()
+        self._check_pasts(bool(missing))
         self._look_at_evidence()
-        self.index.settle(self.groups)
+        self.lost += missing
         self._finish()
+
+    def _identify_tail(self):
+        """Rescans the high-water file's segment with that file's record headers, unless they are of another timeline."""
+        for at, segment in enumerate(self.segments):
+            found = segment.scan() if self.high is not None and self.high[1] == segment.id else None
+            is_needed = found is not None and any(gap.unidentified for gap in found.gaps)
+            if is_needed and not log_manifest.differ(segment.stamp().timeline, self.high_stamp.timeline):
+                self.segments[at] = segment.rescanned(recent=gaps.recent_headers(self.files["HIGHWATER"], self.shape.store))
 
     def _footer_state(self, at):
         """A candidate whose state is not to be had counts as one without a good footer."""
         segment = self.segments[at]
         if segment.footer is None:
             return
+        segment = self.segments[at] = segment.with_manifest()
         if segments.parts(segment.data, segment.footer[0])[2]:
             self.sealed_state = segment.state()
         else:
-            segment = segment.up_to_trailer()
             self.sealed_state = _state_at(segment, segment.footer[0].position)
         if self.sealed_state is None:
             self.segments[at] = segment.without_footer()
@@ -170,8 +187,8 @@ class Look:
         found = segment.walk()
         if found is not None and found.is_complete():
             return "newest"
-        before = self.segments[at - 1].footer if at else None
-        named = before is not None and before[0].seal == RECOVERED and before[0].next == segment.id
+        before = self.segments[at - 1].trailer if at else None
+        named = before is not None and before.seal == RECOVERED and before.next == segment.id
         misplaced = segment.kind == RECYCLED and segment.header > segment.id
         exposed = (
             named or misplaced or segment.bad_footer is not None
@@ -188,18 +205,27 @@ class Look:
 
     # Entries and state.
 
-    def _take_older(self):
-        for at in range(self.newest):
-            segment = self.segments[at]
+    def _take_log(self, older):
+        """Indexes these segments and the newest from scratch. Returns the live entries that are missing or stale."""
+        self.index, self.rotten, self.lost, self.repaired = Index(), [], [], []
+        self._take_older(older)
+        lineage.drop_replaced(self.index.groups, self.manifest)
+        self._take_newest()
+        self.index.settle(self.groups)
+        self.groups = self.after
+        lowest = self._lowest_above()
+        return [("entries", *hole, None) for hole in self.index.holes(self.groups, lowest)] + self._lost_stale(lowest)
+
+    def _take_older(self, older):
+        for at, segment in enumerate(older):
             if segment.footer is not None:
                 self._take_footer(segment)
                 continue
             found = segment.walk()
             if found is None or segment.known_header() is None:
                 continue
-            later = (self.segments[n].known_header() for n in range(at + 1, self.newest + 1))
-            successor = next((head for head in later if head is not None), None)
-            taken = self._take_frames(segment, found, found.position if successor is None else successor.cut)
+            later = [*older[at + 1 :], self.segments[self.newest]]
+            taken = self._take_frames(segment, found, lineage.cut(segment, later, self.manifest))
             self._note_rot(segment, found, taken)
 
     def _take_footer(self, segment):
@@ -209,7 +235,7 @@ class Look:
             name = Name(run.kind, run.incarnation, run.term, run.leader)
             for n in range(run.count):
                 self.index.put(run.group, run.index + n, Entry(name, segment.id, table[run.start + n]))
-                if (found.lost or segment.suspect) and not _holds(segment, run.group, run.index + n, name, table[run.start + n]):
+                if (found.lost or segment.suspect or segment.kind != OURS) and not _holds(segment, run.group, run.index + n, name, table[run.start + n]):
                     self.rotten.append(Rotten(segment.id, run.group, run.index + n, name))
 
     def _take_frames(self, segment, found, cut):
@@ -278,8 +304,8 @@ class Look:
         if self.high is None:
             self.repaired.append(("HIGHWATER", SLOTS))
             self.maybe = self.maybe or (self.position, self.position)
-            return
-        _, segment, position, _ = self.high
+        _, segment, position, _ = self.high or (0, 0, 0, 0)
+        position = max([position] + [found.mark() for s in self.segments[self.newest + 1 :] if (found := s.scan())])
         if newest.id < segment:
             self._lose_file(segment)
         if newest.id < self.stray:
@@ -287,6 +313,12 @@ class Look:
         reached = max(self.position, self.mark)
         if reached < position and not self.lost:
             self.lost.append(("unnamed", reached + 1, position))
+
+    def _check_pasts(self, lacks_entries):
+        for number in lineage.foreign_segments(self.segments[: self.newest], self.manifest, lacks_entries):
+            self._lose_file(number)
+        if self.high and lineage.is_high_water_foreign(*self.high[:2], self.high_stamp.timeline, self.segments[self.newest]):
+            self.lost.append(("file", "HIGHWATER"))
 
     def _check_dictionary(self) -> None:
         own = self.shape.dictionary and max(1, int.from_bytes(self.shape.dictionary[0][:2], "little"))
@@ -314,46 +346,31 @@ class Look:
         if gone not in self.lost:
             self.lost.append(gone)
 
-    def _finish(self):
+    def _lowest_above(self):
         lowest = {}
         for item in (item for frame in self.above for item in frame.items if item.kind <= MEMBERSHIP):
             key = (item.group, item.incarnation)
             lowest[key] = min(item.index, lowest.get(key, item.index))
-        self.groups = self.after
-        self.lost += [("entries", *hole, None) for hole in self.index.holes(self.groups, lowest)]
-        self.lost += self._lost_stale(lowest)
+        return lowest
+
+    def _finish(self):
         self._note_repairs()
-        self.lost += self._lost_rot(lowest)
+        self.lost += self._lost_rot(self._lowest_above())
         for frame in self.above:
             self._index_frame(self.segments[self.newest], frame)
         self.index.settle(self.groups)
         self._check_snapshots()
 
-    def _known(self, at):
-        """(group, incarnation, index, term) of entries that were in the log while a segment was written."""
-        segment, state, known = self.segments[at], {}, []
-        if segment.footer is not None:
-            state = self.sealed_state if at == self.newest else {}
-            runs = (run for run in segment.footer[1] if 0 < run.step <= run.term + 1)
-            known = [(run.group, run.incarnation, run.index - 1, run.term + 1 - run.step) for run in runs]
-        elif (found := segment.walk()) is not None and found.checkpoint is not None:
-            state = found.checkpoint[2]
-            items = (item for frame in found.frames for _, item, *_ in frame.applied() if item.kind == TRUNCATE)
-            known = [(item.group, item.incarnation, item.index - 1, item.term) for item in items]
-        return known + [(id_, group.incarnation, *group.last) for id_, group in state.items()]
-
     def _lost_stale(self, lowest):
-        """The entries of each group up to the last that a later segment knows under another term."""
-        stale = {}
-        for at in range(self.newest + 1):
-            for id_, incarnation, index, term in self._known(at):
-                there, group = self.index.get(id_, index), self.groups.get(id_)
-                if there is None or group is None or there.name.term == term or there.segment >= self.segments[at].id:
-                    continue
-                kept = group.purged[0] < index <= group.last[0] and index < lowest.get((id_, incarnation), index + 1)
-                if kept and there.name.incarnation == incarnation == group.incarnation:
-                    stale[id_] = max(index, stale.get(id_, 0))
-        return [("entries", id_, self.groups[id_].purged[0] + 1, stale[id_], None) for id_ in sorted(stale)]
+        """The entries of each group up to the last live one that is stale."""
+        last = {}
+        for id_, index in sorted(stale.find(self.segments, self.segments[self.newest], self.sealed_state, self.index)):
+            group = self.groups.get(id_)
+            if group is None or self.index.incarnation(id_) != group.incarnation:
+                continue
+            if group.purged[0] < index <= group.last[0] and index < lowest.get((id_, group.incarnation), index + 1):
+                last[id_] = index
+        return [("entries", id_, self.groups[id_].purged[0] + 1, index, None) for id_, index in last.items()]
 
     def _lost_rot(self, lowest):
         """Rotten entries that the state still has, as runs of one group and term."""
@@ -379,6 +396,8 @@ class Look:
             rotated = head and after and head.epoch == after.epoch and len(segment.data) in segment.whole
             if segment.kind == OURS and segment.footer is None and (rotated or after and head.recovered_to == MERGED):
                 self.repaired.append((segment.id, FOOTER))
+            if segment.kind != OURS and segment.footer is not None:
+                self.repaired.append((segment.id, START))
             found = segment.walk() if segment.footer is None and at <= self.newest else None
             if found is None:
                 continue

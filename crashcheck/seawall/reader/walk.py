@@ -8,6 +8,7 @@ from operator import xor
 
 import frames
 import gaps
+import log_manifest
 from coding import Bad, Cursor, u64, up
 from frames import BATCH, CHECKPOINT, HOLLOW, MAGIC, WHOLE, Place
 from records import state
@@ -32,6 +33,7 @@ class Walk:
         self.gaps, self.corrected, self.stopped = [], [], {}
         # (PREVIOUS, RECOVERED_TO, groups) of the checkpoint.
         self.checkpoint = None
+        self.manifest = None
         # The batches that count, each as the copy that was read.
         self.frames = []
         # Which of them are hollow.
@@ -68,6 +70,8 @@ class Walk:
         """Walks to the end."""
         while self._step():
             pass
+        if self.gaps and (gap := self.gaps[-1]).positions.stop > self.position:
+            self.later = [f for f in self._surveyed() if f.header.at in gap.offsets and f.header.first > self.position]
         self.later += [frame for frame in self._surveyed() if frame.header.at >= self.offset]
         gaps.finish(self)
 
@@ -108,7 +112,6 @@ class Walk:
         self.gaps.append(gap)
         self.offset, self.position, self.broken = gap.offsets.stop, gap.positions.stop - 1, None
         if after is None:
-            self.later = [frame for frame in ahead if frame.header.at < self.offset and frame.header.first > mark]
             return False
         self.chain = after.chain
         return True
@@ -153,6 +156,7 @@ class Walk:
                 if coded is None:
                     return None
             self.checkpoint = (previous, recovered_to, state(coded))
+            self.manifest = log_manifest.of_state(coded)
         except Bad:
             raise Unparsed from None
         if not self.is_good:

@@ -375,6 +375,7 @@ fn made_good(what: &'static str) -> &'static str {
     match what {
         "the footer, from the segment's frames" => "footer",
         "the header, from the state header" => "header",
+        "the header, from the footer" => "start",
         "the state header, from its duplicate" => "checkpoint",
         "a part of the state header, from parity" => "part",
         "a batch, from its duplicate" => "batch",

@@ -1,0 +1,78 @@
+"""Compares a store's files and entries with the newest segment's log manifest, as in "Reading a store" in format.md."""
+
+from enum import Enum, auto
+from typing import Any
+
+from gaps import REWRITTEN
+from log_manifest import LogManifest, differ
+
+# A facts.Segment, which has no type annotations.
+Segment = Any
+
+
+class Standing(Enum):
+    """How a segment before the newest relates to the lineage."""
+
+    LISTED = auto()
+    UNLISTED = auto()
+    FOREIGN = auto()
+
+
+def standing(segment: Segment, manifest: LogManifest | None) -> Standing:
+    """Classifies a segment before the newest."""
+    if manifest is None:
+        return Standing.LISTED
+    lineage = manifest.lineage
+    scan = segment.scan()
+    header = scan.header if scan else segment.known_header()
+    if header is not None:
+        # A recovery leaves frames beyond the end of a timeline, so only a footer or the header proves a position.
+        position = segment.trailer.position if segment.footer else header.cut
+        has_other_epoch = lineage.epoch_of(segment.id) not in (None, header.epoch)
+        if has_other_epoch or lineage.has_abandoned(header.epoch, segment.stamp().timeline, position):
+            return Standing.FOREIGN
+    return Standing.UNLISTED if lineage.excludes(segment.id) else Standing.LISTED
+
+
+def cut(segment: Segment, later: list[Segment], manifest: LogManifest | None) -> int:
+    """Returns the last position that counts in a scanned segment. `later` has those in use after it, up to the newest."""
+    scan = segment.scan()
+    headers = (head for other in later if (head := other.known_header()))
+    timeline = manifest.lineage.timelines.get(scan.header.epoch) if manifest else None
+    if timeline is None:
+        return int(next(headers).cut)
+    # The CUT of a placeholder segment is only an estimate.
+    return min(timeline.end, next((int(head.cut) for head in headers if head.recovered_to != REWRITTEN), timeline.end))
+
+
+def drop_replaced(groups: dict[int, dict[int, Any]], manifest: LogManifest | None) -> None:
+    """Drops each indexed entry for which the manifest has another leader, and the rest of its run."""
+    if manifest is None:
+        return
+    for group, entries in groups.items():
+        dropped = None
+        for index, entry in list(entries.items()):
+            recorded = manifest.entry(group, index)
+            continues_run = dropped == (index - 1, entry.segment, entry.name)
+            if continues_run or (recorded and not recorded.has_leader_of(entry.name)):
+                dropped = (index, entry.segment, entry.name)
+                del entries[index]
+
+
+def foreign_segments(older: list[Segment], manifest: LogManifest | None, lacks_entries: bool) -> list[int]:
+    """Returns the foreign segments to report. One with an excluded number is garbage, unless entries are missing."""
+    if manifest is None:
+        return []
+    foreign = (segment.id for segment in older if standing(segment, manifest) is Standing.FOREIGN)
+    return [number for number in foreign if lacks_entries or not manifest.lineage.excludes(number)]
+
+
+def is_high_water_foreign(epoch: int, segment: int, timeline: int, newest: Segment) -> bool:
+    """Whether a high-water slot with these fields and the newest segment belong to different pasts."""
+    if segment > newest.id:
+        return False
+    if segment == newest.id or epoch >= newest.known_header().epoch:
+        return differ(timeline, newest.stamp().timeline)
+    manifest = newest.manifest()
+    listed = manifest.lineage.timelines.get(epoch) if manifest else None
+    return listed is not None and differ(listed.id, timeline)
