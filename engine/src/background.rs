@@ -207,7 +207,8 @@ impl<V: Vfs> Background<V> {
     /// Removes the files of the snapshots that durable records have replaced.
     pub(crate) fn remove_retired_snapshots(&self) -> Result<()> {
         let durable = self.queue.read(|state| state.frames.durable);
-        while let Some(digest) = self.next_retired(durable) {
+        while let Some((record, digest)) = self.next_retired(durable) {
+            self.segments.cover(record, durable)?;
             collect::retire(&self.segments.vfs, &self.snapshots, digest)
                 .map_err(Error::io("drop", snapshot::DIR))?;
             self.note_snapshot_sizes();
@@ -215,11 +216,11 @@ impl<V: Vfs> Background<V> {
         Ok(())
     }
 
-    fn next_retired(&self, durable: Position) -> Option<Digest> {
+    fn next_retired(&self, durable: Position) -> Option<(Position, Digest)> {
         let mut catalog = Some(self.segments.catalog()).filter(|catalog| !catalog.pins.holds_snapshots())?;
         let is_due = catalog.retired.first()?.0 <= durable;
         failpoint!(OldSnapshotDroppedEarly, let is_due = true);
-        is_due.then(|| catalog.retired.remove(0).1)
+        is_due.then(|| catalog.retired.remove(0))
     }
 
     /// Updates the headroom after a snapshot was added or removed.

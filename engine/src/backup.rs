@@ -6,6 +6,7 @@
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -15,6 +16,7 @@ use seawall_format::legacy::Checksums;
 use seawall_format::record::{Item, put_items};
 use seawall_format::segment::{Seal, file_name, parse_name};
 use seawall_format::snapshot::ChunkRef;
+use seawall_format::timeline::Stamp;
 use seawall_format::types::{Digest, Identity, Position, SegmentId, Shape};
 
 use crate::inspect::identify;
@@ -23,6 +25,7 @@ use crate::metadata::highwater::{self, HighWater};
 use crate::metadata::identity;
 use crate::metadata::identity::IdentityFile;
 use crate::recovery::facts::{Facts, SegmentFact, gather};
+use crate::recovery::scan::Scan;
 use crate::recovery::{self, View, owned};
 use crate::sync::{Mutex, lock};
 use crate::types::error::{Error, Observer, Result};
@@ -32,6 +35,7 @@ use crate::vfs::os::OsVfs;
 
 mod check;
 pub(crate) mod copy;
+pub(crate) mod directory;
 pub(crate) mod entries;
 pub(crate) mod files;
 pub(crate) mod member;
@@ -174,9 +178,10 @@ impl Backup {
         let is_exact = (is_backup || facts.is_backup)
             && (segments.last(), fact.len) == (Some(&end.segment), end.len)
             && facts.high.is_some_and(|high| (high.segment, high.position) == (end.segment, end.position));
-        let recent = fact.recent.clone();
+        let mut recent = History::default();
+        fact.recent.iter().for_each(|(last, items)| recent.push(0, *last, &encoded(items)));
         let (source, known) = (Source::of(vfs), is_exact.then_some(found));
-        Ok(Self { durable, ..Self::assemble(&source, segments.into_iter(), end, recent.as_ref(), known)? })
+        Ok(Self { durable, ..Self::assemble(&source, segments.into_iter(), end, &recent, known)? })
     }
 
     /// Reconstructs a backup from its [files](Backup::files), and validates them as an open would.
@@ -192,22 +197,28 @@ impl Backup {
         source: &Source,
         segments: impl Iterator<Item = SegmentId>,
         end: LogEnd,
-        recent: Option<&(Position, Vec<Item>)>,
+        recent: &History,
         known: Option<RecoveryPreview>,
     ) -> Result<Self> {
         let mut files = Files::default();
         files.insert(identity::NAME, source.copy(identity::NAME, identity::FILE_LEN as u64)?);
-        files.insert(audit_log::NAME, source.copy(audit_log::NAME, audit_log::FILE_LEN)?);
+        match source.copy(audit_log::NAME, audit_log::FILE_LEN) {
+            Err(Error::Io { source, .. }) if source.kind() == ErrorKind::NotFound => {}
+            copy => files.insert(audit_log::NAME, copy?),
+        }
         for path in segments.filter(|id| *id < end.segment).map(file_name) {
-            files.insert(&path, source.file(&path)?);
+            match source.file(&path) {
+                // The scan below shows whether the log needs it.
+                Err(Error::Io { source, .. }) if source.kind() == ErrorKind::NotFound => {}
+                file => files.insert(&path, file?),
+            }
         }
         let last = file_name(end.segment);
         files.insert(&last, source.file(&last)?.cut_at(end.len));
         let identified = identify(&files)?;
         let shape = identified.shape;
         let mut high = HighWater { segment: end.segment, position: end.position, ..HighWater::default() };
-        let high_water = |high: &HighWater| high_water(high, recent, &shape);
-        files.insert(highwater::NAME, high_water(&high));
+        files.insert(highwater::NAME, high_water(&high, recent, Stamp::default(), &shape));
         let RecoveryPreview { facts, mut view, .. } = known
             .map_or_else(|| look(&files, &shape, identified.checksums()), Ok)?
             .ending_at(end.position)?;
@@ -223,7 +234,13 @@ impl Backup {
             }
         }
         high.epoch = facts.epoch;
-        files.insert(highwater::NAME, high_water(&high));
+        let newest = &facts.segments[view.newest];
+        // No later frame repeats the record headers of the last ones.
+        let scanned = newest.scan.as_ref().filter(|_| newest.recent.is_none()).map(last_headers);
+        files.insert(
+            highwater::NAME,
+            high_water(&high, scanned.as_ref().unwrap_or(recent), newest.stamp(), &shape),
+        );
         for fact in &facts.segments {
             files.settle(fact, &shape);
         }
@@ -307,8 +324,12 @@ impl Backup {
     fn needs(&self, path: &str) -> bool {
         // A segment without a footer needs its successor's header, which records where it ends.
         let follows_unsealed = |id| self.view.tables.range(..id).next().is_some();
-        parse_name(path)
-            .is_none_or(|id| id == self.newest().id || self.view.index.is_live(id) || follows_unsealed(id))
+        parse_name(path).is_none_or(|id| {
+            id == self.newest().id
+                || self.view.index.is_live(id)
+                || self.view.retained.holds(id)
+                || follows_unsealed(id)
+        })
     }
 
     /// Whether a store never writes to this file again.
@@ -350,14 +371,26 @@ fn lacks(report: &RecoveryReport) -> Error {
     Error::Corrupt { report: Box::new(report.clone()) }
 }
 
-fn high_water(high: &HighWater, recent: Option<&(Position, Vec<Item>)>, shape: &Shape) -> BackupFile {
-    let (mut bytes, mut slot) = (Vec::new(), high.encode(&shape.identity.store).to_vec());
-    if let Some((last, items)) = recent {
-        let (mut headers, mut history) = (Vec::new(), History::default());
-        put_items(&mut headers, items, true);
-        history.push(0, *last, &headers);
-        history.append_to_slot(&mut slot);
+fn encoded(items: &[Item]) -> Vec<u8> {
+    let mut headers = Vec::new();
+    put_items(&mut headers, items, true);
+    headers
+}
+
+/// The record headers of the last consecutive frames of a scan.
+fn last_headers(scan: &Scan) -> History {
+    let mut history = History::default();
+    let consecutive =
+        scan.frames.chunk_by(|frame, next| frame.header.last().next() == next.header.first).next_back();
+    for frame in consecutive.unwrap_or_default() {
+        history.push(frame.header.offset, frame.header.last(), &encoded(&frame.items));
     }
+    history
+}
+
+fn high_water(high: &HighWater, recent: &History, stamp: Stamp, shape: &Shape) -> BackupFile {
+    let (mut bytes, mut slot) = (Vec::new(), high.encode(&shape.identity.store).to_vec());
+    recent.append_with_stamp(&mut slot, stamp);
     for end in [SECOND_SLOT, FILE_LEN] {
         bytes.extend(&slot);
         bytes.resize(usize::try_from(end).expect("small"), 0);

@@ -10,16 +10,14 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize};
 use seawall_format::space::Space;
 use seawall_format::types::{Epoch, Identity, Shape};
 
-use crate::admission::{self, Losses};
-use crate::log::preallocate::{self, SHARED_BLOCKS};
+use crate::admission::Losses;
 use crate::metadata::identity;
 use crate::mirror::MirrorControl;
-use crate::recovery::facts::gather;
-use crate::recovery::{self, CatchUp, Recovered};
+use crate::recovery::{self, Conditions, Opened, Recovered};
 use crate::sync::Mutex;
 use crate::types::error::{Error, Result};
 use crate::types::options::{CreateOptions, Options};
-use crate::types::report::{Misread, RecoveryReport};
+use crate::types::report::RecoveryReport;
 use crate::vfs::Vfs;
 use crate::vfs::os::OsVfs;
 
@@ -40,6 +38,7 @@ mod records;
 mod repair;
 mod replacement;
 pub(crate) mod restore;
+mod resync;
 mod scrub;
 mod shared;
 #[cfg(feature = "mem")]
@@ -101,7 +100,7 @@ impl Engine<OsVfs> {
     pub fn open(dir: impl AsRef<Path>, options: Options) -> Result<(Self, RecoveryReport)> {
         match options.mirror.as_ref().map(|mirror| mirror.dir.clone()) {
             None => Self::open_in(OsVfs::at(dir), options),
-            Some(second) => Self::open_both([dir.as_ref(), &second], options),
+            Some(second) => Self::open_both([dir.as_ref(), &second], Conditions::of(&options)),
         }
     }
 }
@@ -117,14 +116,14 @@ impl<V: Vfs> Engine<V> {
 
     /// Like [`Engine::open`], on any file system.
     pub fn open_in(vfs: V, options: Options) -> Result<(Self, RecoveryReport)> {
-        Self::open_plain(vfs, options, false)
+        Self::open_plain(vfs, Conditions::of(&options))
     }
 
-    fn open_plain(vfs: V, options: Options, may_catch_up: bool) -> Result<(Self, RecoveryReport)> {
-        options.check()?;
+    fn open_plain(vfs: V, conditions: Conditions<'_>) -> Result<(Self, RecoveryReport)> {
+        conditions.options.check()?;
         let _span = tracing::info_span!("open").entered();
         let (lock, found) = identity::lock(&vfs)?;
-        let (engine, report) = Self::recover(vfs, lock, &found, options, may_catch_up)?;
+        let (engine, report) = Self::open_locked(vfs, lock, &found, conditions)?;
         engine.restore_records_feature()?;
         Ok((engine, report))
     }
@@ -134,58 +133,15 @@ impl<V: Vfs> Engine<V> {
         vfs: V,
         lock: V::File,
         found: &identity::IdentityFile,
-        options: Options,
+        conditions: Conditions<'_>,
     ) -> Result<(Self, RecoveryReport)> {
-        Self::recover(vfs, lock, found, options, false)
-    }
-
-    fn recover(
-        vfs: V,
-        lock: V::File,
-        found: &identity::IdentityFile,
-        options: Options,
-        may_catch_up: bool,
-    ) -> Result<(Self, RecoveryReport)> {
-        let shape = found.shape;
-        options.check_expected(&shape.identity)?;
+        let (shape, options) = (found.shape, conditions.options.clone());
         let space = Space::of(&shape, shape.longest(), u64::from(options.max_batch_bytes));
-        let has_records = found.features & identity::Feature::ApplicationRecords.bit() != 0;
-        let catch_up =
-            CatchUp { is_allowed: may_catch_up, has_records, is_replacement: found.is_replacement };
-        let (recovered, suspects, marked) = recovery::again_if_vanished(|| {
-            let look = gather(&vfs, &shape, found.checksums())?;
-            if look.facts.is_mirror_member {
-                return Err(Error::OneSide);
-            }
-            if look.facts.is_backup {
-                return Err(Error::IsBackup);
-            }
-            let mut verdict = recovery::decide(&look.facts, &shape)?;
-            found.check_dictionary(look.facts.dictionary_tags())?;
-            let state = verdict.state_size_bound();
-            let misread = &mut verdict.report.misread;
-            misread.extend(Misread::all(identity::NAME, &found.misread));
-            let has_snapshots = look.facts.has_snapshots;
-            let mut snapshots =
-                recovery::check_snapshots(&vfs, &shape, &verdict.after, has_snapshots, misread)?;
-            let suspects =
-                recovery::check_suspects(&vfs, &look.facts, &shape, &verdict.after, &mut snapshots)?;
-            let plan = recovery::accept(verdict, &look.facts, snapshots, (&options, catch_up))?;
-            admission::check_state_size(state, &space)?;
-            let is_unshared =
-                preallocate::unshare(&vfs, look.facts.preallocated.iter().map(|(name, _)| name.clone()));
-            let marked = plan
-                .begins_catch_up
-                .then(|| identity::mark_as_replacement(&vfs, &lock, found))
-                .transpose()?;
-            let identity = marked.as_ref().map_or((&lock, found), |(lock, found)| (lock, found));
-            let mut recovered = recovery::apply(&vfs, identity, &look, plan, &options)?;
-            recovered.report.warn((!is_unshared).then_some(SHARED_BLOCKS));
-            Ok((recovered, suspects, marked))
-        })?;
+        let Opened { recovered, suspect_chunks: suspects, marked } =
+            recovery::recover(&vfs, &lock, found, conditions)?;
         let Recovered { log, mut report, blocking, damaged, usage } = recovered;
         let is_replacement = found.is_replacement || marked.is_some();
-        let lock = marked.map_or(lock, |(lock, _)| lock);
+        let lock = marked.unwrap_or(lock);
         metrics::gauge!("commit_index_monotonic").set(1.0);
         metrics::counter!("seawall_invariant_violations").absolute(0);
         tracing::info!(epoch = report.epoch.0, position = report.position.0, "opened");

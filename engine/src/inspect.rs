@@ -184,6 +184,8 @@ impl<V: Vfs> Store<V> {
         // A concurrent writer may have stored the dictionary, and then compressed entries, since the identity was read.
         let current = identify(vfs)?;
         current.check_dictionary(facts.dictionary_tags())?;
+        let mut identified = identified.clone();
+        identified.is_replacement |= verdict.is_replacement;
         let mut view = recovery::view(&facts, verdict);
         let misread = &mut view.report.misread;
         let mut lost = recovery::check_snapshots(vfs, shape, &view.groups, facts.has_snapshots, misread)?;
@@ -205,7 +207,7 @@ impl<V: Vfs> Store<V> {
         let report = view.report;
         let store = Self {
             vfs: vfs.clone(),
-            identified: identified.clone(),
+            identified,
             codec: codec_of(current),
             groups,
             index,

@@ -83,6 +83,7 @@ mod mirror;
 mod recovery;
 mod renamed;
 pub mod replica;
+mod restore;
 mod snapshot;
 mod state;
 mod sync;
@@ -97,10 +98,10 @@ pub use inspect::{Damage, DumpRecord, Membership, MembershipSource, Proof, Store
 pub use log::compression::Compression;
 pub use metadata::identity::{Feature, Release};
 pub use mirror::types::{Mirror, MirrorMode, MirrorStatus, Side, SideFault, SideOut};
-pub use recovery::salvage::Salvage;
 #[expect(deprecated, reason = "a released name")]
 pub use renamed::Witness;
-pub use replica::founding::{Comparison, Founding};
+pub use restore::founding::{Comparison, Founding};
+pub use restore::salvage::Salvage;
 #[doc(inline)]
 pub use seawall_format::{
     evidence::{Act, Event, Evidence, Noted},

@@ -14,6 +14,7 @@ use seawall_format::control::{self, Group};
 use seawall_format::frame::{self, Draft, Encoded, FrameKind, Room};
 use seawall_format::history::History;
 use seawall_format::layout::Field;
+use seawall_format::log_manifest::LogManifest;
 use seawall_format::record::{Kind, Record};
 use seawall_format::segment::{self, Ending, EntryRef, Footer, Header, Seal, Trailer, TrailerBytes};
 use seawall_format::space::{FooterBound, Space};
@@ -34,6 +35,7 @@ pub(crate) mod pins;
 pub(crate) mod preallocate;
 pub(crate) mod reader;
 pub(crate) mod repair;
+pub(crate) mod retained;
 pub(crate) mod rewrite;
 mod segments;
 mod start;
@@ -44,7 +46,7 @@ pub(crate) use reader::SegmentReader;
 pub(crate) use segments::{
     ABANDONED, Catalog, Lull, Priority, Segments, TRICKLE_RECORDS, Urgency, len_for_overwrites,
 };
-pub(crate) use start::start_segment;
+pub(crate) use start::{InitialState, start_segment};
 
 use file_cache::FileCache;
 use preallocate::{NextSegment, SegmentHandles, sync_handle};
@@ -53,6 +55,8 @@ use segments::Filled;
 /// The segment that is being appended to.
 pub(crate) struct Active<V: Vfs> {
     pub header: Header,
+    /// What the store consisted of when the segment was started.
+    manifest: LogManifest,
     /// Where the next frame starts.
     pub offset: u32,
     /// Where the state header ends, and the number of frames after it.
@@ -63,7 +67,7 @@ pub(crate) struct Active<V: Vfs> {
     /// The last frame's record index, which the next frame repeats.
     pub echo: Vec<u8>,
     /// The record headers of the last frames, which the next frame repeats as far as its padding allows.
-    history: History,
+    pub history: History,
     /// The file handle for rotation and sealing.
     pub file: Arc<V::File>,
     /// Reads the segment through the same handle.
@@ -140,7 +144,8 @@ impl<V: Vfs> Log<V> {
         audit_log: AuditLog<V>,
     ) -> Result<Self> {
         let Header { segment, cut, .. } = active.header;
-        let segments = Segments::new(cache, shape, segment, active.reader.clone(), sync_handles)?;
+        let high = Arc::new(high);
+        let segments = Segments::new(cache, shape, &active, high.clone(), sync_handles)?;
         Ok(Self {
             segments: segments.into(),
             shape,
@@ -149,7 +154,7 @@ impl<V: Vfs> Log<V> {
             newest: segment,
             in_doubt: false,
             active,
-            high: high.into(),
+            high,
             audit_log: audit_log.into(),
             room: Room::default(),
         })
@@ -267,6 +272,22 @@ impl<V: Vfs> Log<V> {
         Ok(segments.catalog().take_spare().expect("only the writer takes segments"))
     }
 
+    /// Takes a spare that nobody has deleted or hard-linked since it was opened. Any other is replaced when it is opened again.
+    fn take_own_spare(&self, control: bool) -> Result<NextSegment<V>> {
+        let (_, open) = self.segments.catalog().prepared();
+        for _ in 0..open {
+            let next = self.take_spare(control)?;
+            let file = &next.opened.file;
+            let is_own = file.is_named(&next.name).and_then(|is_named| Ok(is_named && !file.is_shared()?));
+            if matches!(is_own, Ok(true)) {
+                return Ok(next);
+            }
+            self.segments.catalog().return_spare(next.name.clone(), next.len);
+            is_own.map_err(Error::io("stat", &next.name))?;
+        }
+        self.take_spare(control)
+    }
+
     /// Lets the pool's policy know that entries have sealed the active segment, and continue in one of `next` bytes.
     fn note_filled(&self, next: u64) {
         let Active { header: Header { size: len, .. }, frames, start, .. } = self.active;
@@ -282,7 +303,7 @@ impl<V: Vfs> Log<V> {
     pub(crate) fn rotate(&mut self, control: bool, slots: Slots) -> Result<()> {
         let _span = tracing::debug_span!("rotate", from = self.active.header.segment.0).entered();
         let NextSegment { name: spare, len: size, opened: SegmentHandles { file, free } } =
-            self.take_spare(control)?;
+            self.take_own_spare(control)?;
         if !control {
             self.note_filled(size);
         }
@@ -303,8 +324,7 @@ impl<V: Vfs> Log<V> {
             ..self.active.header
         };
         failpoint!(SegmentIdReused, let header = Header { previous: SegmentId(next.0 - 1), ..header });
-        let segments = &self.segments;
-        self.active = start_segment(&segments.cache, file, header, self.coded_state(), self.groups.len())?;
+        self.active = start_segment(&self.segments.cache, file, header, self.next_state(size))?;
         let reader = self.active.reader.clone();
         self.active.file.sync_data().map_err(Error::io("sync", &reader.path))?;
         self.write_high_water(self.high_water(self.active.header.epoch, next), slots)?;
@@ -353,6 +373,28 @@ impl<V: Vfs> Log<V> {
         Ok(())
     }
 
+    /// The state with which a successor of `size` bytes starts, once the active segment is sealed.
+    fn next_state(&self, size: u64) -> InitialState {
+        let encoded = self.coded_state();
+        let catalog = self.segments.catalog();
+        let stamp = self.active.manifest.stamp;
+        let manifest = LogManifest::new(
+            stamp,
+            catalog.lineage.clone(),
+            catalog.index.leaders(),
+            catalog.retained.items(),
+        );
+        // Admission leaves room for a state of this size in every segment.
+        let room = Space::of(&self.shape, catalog.policy.min_segment_len.min(size), u64::MAX).largest_state();
+        InitialState { encoded, groups: self.groups.len(), manifest, room }
+    }
+
+    /// The state for the footer of a close, which repeats the manifest.
+    fn final_state(&self) -> Vec<u8> {
+        let Active { manifest, largest_state, footer, .. } = &self.active;
+        manifest.add_to(self.coded_state(), (footer.state as u64).min(*largest_state))
+    }
+
     fn coded_state(&self) -> Vec<u8> {
         let coded = control::encode_each(self.groups.ascending());
         assert!(
@@ -375,7 +417,7 @@ impl<V: Vfs> Log<V> {
         let (file, reader) = (self.active.file.clone(), self.active.reader.clone());
         let id = self.active.header.segment;
         let (entries, runs) = self.segments.catalog().index.tables();
-        let state = if seal == Seal::Closed { self.coded_state() } else { Vec::new() };
+        let state = if seal == Seal::Closed { self.final_state() } else { Vec::new() };
         let footer = Footer { entries, runs, state };
         assert!(footer.adds_up(), "the encoded bytes pass the decoder's checks");
         let (position, chain, cut) = (self.position, self.active.chain, self.active.offset);
@@ -419,6 +461,8 @@ impl<V: Vfs> Log<V> {
         assert_eq!(catalog.active, id, "readers know which segment is sealed");
         catalog.index.seal(id, &footer.runs);
         catalog.index.note_size(&trailer);
+        catalog.lineage.set_timeline(place.epoch, self.active.manifest.stamp.timeline, position);
+        catalog.lineage.add_segment(id, place.epoch);
         failpoint!(SegmentIdReused, catalog.sealed.remove(&id));
         let before = catalog.sealed.insert(id, Arc::new(sealed));
         assert!(before.is_none(), "a segment is sealed once");
@@ -454,6 +498,9 @@ fn take_control<V: Vfs>(
     }
     if matches!(name.kind, Kind::Truncate | Kind::Compact | Kind::Install | Kind::RemoveGroup) {
         catalog.dropped = position;
+    }
+    if name.is_vote() || name.kind == Kind::RemoveGroup {
+        catalog.release_retained(name.group, position);
     }
     let index = &mut catalog.index;
     match name.kind {

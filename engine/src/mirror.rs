@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use seawall_format::types::Shape;
+use seawall_format::types::{SegmentId, Shape};
 
 use crate::metadata::audit_log::Event;
 use crate::mirror::types::{MirrorStatus, Side, SideFault};
@@ -21,17 +21,20 @@ use crate::vfs::Vfs;
 
 mod choose;
 mod claim;
+mod member;
 mod open;
 mod patches;
 mod preview;
 mod repair;
 mod resync;
 mod rollback;
+mod supply;
 mod tail;
 pub(crate) mod types;
 pub(crate) mod vfs;
 
 pub(crate) use open::{OpenMirror, open};
+pub(crate) use patches::Take;
 pub(crate) use repair::read_repaired;
 
 /// Resolves a member's directory again by its path, because another volume may have been mounted there.
@@ -40,23 +43,15 @@ pub(crate) type Places<V> = Box<dyn Fn(Side) -> V + Send + Sync>;
 /// Durably records an event in the audit log.
 pub(crate) type Note = Box<dyn Fn(Event) -> Result<()> + Send + Sync>;
 
-/// How one member's copy of a file relates to the other's.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CopyAge {
-    /// The same version of the file.
-    Current,
-    /// The active segment, which can only lack the newest frames.
-    Prefix,
-    /// It may be an older version of the file.
-    Older,
-    /// Like `Older`, but an interrupted open may have written other frames to it under the same header.
-    MaybeDiverged,
-    /// The store no longer needs the file.
-    Unneeded,
-}
+/// What a resync asks of the open store before it overwrites a member.
+pub(crate) trait OpenStore: Send + Sync {
+    /// What that member's copy of a file can supply. `None` if the store no longer needs the file.
+    fn usable_part(&self, path: &str, bytes: &[u8]) -> Option<Take>;
 
-/// Determines the age of a degraded member's copy from its path and contents.
-pub(crate) type AgeOf = Box<dyn Fn(&str, &[u8]) -> CopyAge + Send + Sync>;
+    /// Repairs the store's corrupt entries that are intact in this segment of that member, in whichever segment the store
+    /// has them. Returns `false` if the bytes may still be the last copy of one.
+    fn take_entries(&self, id: SegmentId, bytes: &[u8]) -> Result<bool>;
+}
 
 /// The initial and maximum delays between failed resyncs.
 const PAUSES: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(60)];
@@ -79,11 +74,7 @@ pub(crate) struct MirrorWorker<V: Vfs> {
     places: Places<V>,
     shape: Shape,
     note: Note,
-    age_of: AgeOf,
-    /// The newest role record's generation before this open. A member with a later one has been written since.
-    opened_at: u64,
-    /// The member that has not been in service since this open, if any. The open may not have seen its role record.
-    never_served: Mutex<Option<Side>>,
+    store: Box<dyn OpenStore>,
     /// Held for each step.
     turn: Mutex<()>,
     healed: AtomicU64,
@@ -93,24 +84,11 @@ pub(crate) struct MirrorWorker<V: Vfs> {
 }
 
 impl<V: Vfs> MirrorWorker<V> {
-    pub(crate) fn new(opened: OpenMirror<V>, note: Note, age_of: AgeOf) -> Arc<Self> {
-        let OpenMirror { stream, places, shape, out, healed, generation: opened_at, .. } = opened;
+    pub(crate) fn new(opened: OpenMirror<V>, note: Note, store: Box<dyn OpenStore>) -> Arc<Self> {
+        let OpenMirror { stream, places, shape, healed, .. } = opened;
         let (turn, is_closed, was_tried) = Default::default();
         let healed = AtomicU64::new(healed.len() as u64);
-        let never_served = Mutex::new(out.map(|out| out.side));
-        Arc::new(Self {
-            stream,
-            places,
-            shape,
-            note,
-            age_of,
-            opened_at,
-            never_served,
-            turn,
-            healed,
-            is_closed,
-            was_tried,
-        })
+        Arc::new(Self { stream, places, shape, note, store, turn, healed, is_closed, was_tried })
     }
 
     /// Starts the maintenance thread. It is never joined, because it reads disks that may hang.
@@ -180,7 +158,7 @@ impl<V: Vfs> MirrorControl for MirrorWorker<V> {
             Err(_) if self.is_full() => self.bring_back(is_new),
             done => done,
         };
-        done.map_err(|e| match self.status().out {
+        done.and_then(|()| self.stream.restore_roles()).map_err(|e| match self.status().out {
             Some(out) => refused(out.side, out.fault),
             None => Error::io("compare", "the sides")(e),
         })

@@ -17,37 +17,99 @@ mod apply;
 mod catch_up;
 mod damage;
 mod decide;
+mod examine;
 pub(crate) mod facts;
 mod leftover;
+pub(crate) mod lineage;
 mod lost;
+mod missing;
+pub(crate) mod remnants;
 mod repairs;
-pub(crate) mod salvage;
 pub(crate) mod scan;
 mod snapshots;
 pub(crate) mod stale;
 mod verdict;
 mod view;
 
-pub(crate) use accept::accept;
-pub(crate) use apply::{Recovered, apply};
-pub(crate) use catch_up::{CatchUp, HISTORY_KEY};
+pub(crate) use accept::{Conditions, accept};
+pub(crate) use apply::Recovered;
+use apply::{add_placeholders, apply};
+pub(crate) use catch_up::{HISTORY_KEY, survives_replacement};
 pub(crate) use damage::SegmentDamage;
-pub(crate) use decide::decide;
+pub(crate) use decide::{decide, still_retained};
+pub(crate) use examine::{Examined, examine, read};
 pub(crate) use repairs::{Repairable, proven, repairable_ranges};
 pub(crate) use snapshots::{check_chunks, check_snapshots, check_suspects, owned, unknown_format};
 pub(crate) use verdict::Verdict;
 pub(crate) use view::{View, view};
 
+use std::collections::BTreeSet;
+
+use seawall_format::types::Digest;
+
+use crate::log::preallocate::{self, SHARED_BLOCKS};
+use crate::metadata::identity::{self, IdentityFile};
 use crate::types::error::{Error, Result};
+use crate::types::report::Repair;
+use crate::vfs::Vfs;
 use scan::RecordEvicted;
 
-/// Retries recovery once if a record vanished from the page cache between the scan and the rewrite. The retry
-/// sees what a crash at that step would have left.
-pub(crate) fn again_if_vanished<T>(recover: impl Fn() -> Result<T>) -> Result<T> {
-    match recover() {
+/// A store after recovery.
+pub(crate) struct Opened<V: Vfs> {
+    pub recovered: Recovered<V>,
+    pub suspect_chunks: BTreeSet<Digest>,
+    /// The new identity file, locked, if the store was marked as a replacement.
+    pub marked: Option<V::File>,
+}
+
+/// Recovers a store whose identity file is locked. Retries once if a record vanished from the page cache between the scan
+/// and the rewrite. The retry sees what a crash at that step would have left.
+pub(crate) fn recover<V: Vfs>(
+    vfs: &V,
+    lock: &V::File,
+    identity: &IdentityFile,
+    conditions: Conditions<'_>,
+) -> Result<Opened<V>> {
+    match attempt(vfs, lock, identity, conditions) {
         Err(Error::Io { source, .. }) if source.get_ref().is_some_and(|e| e.is::<RecordEvicted>()) => {
-            recover()
+            attempt(vfs, lock, identity, conditions)
         }
         done => done,
     }
+}
+
+fn attempt<V: Vfs>(
+    vfs: &V,
+    lock: &V::File,
+    found: &IdentityFile,
+    conditions: Conditions<'_>,
+) -> Result<Opened<V>> {
+    let look = read(vfs, found, conditions)?;
+    if look.facts.is_mirror_member {
+        return Err(Error::OneSide);
+    }
+    let Examined { mut verdict, lost_snapshots, suspect_chunks } = examine(&look, found)?;
+    if verdict.is_replacement && !found.is_replacement {
+        let what = "the mark of a replacement, from the log";
+        verdict.report.repaired.push(Repair { file: identity::NAME.into(), what });
+    }
+    let plan = accept(verdict, &look.facts, lost_snapshots, found, conditions)?;
+    if plan.needs_placeholders() {
+        let mut first = add_placeholders(&look, plan, &found.shape)?;
+        drop(look);
+        let mut opened = attempt(vfs, lock, found, Conditions { may_add_placeholders: false, ..conditions })?;
+        let report = &mut opened.recovered.report;
+        first.repaired.retain(|repair| !report.repaired.contains(repair));
+        first.quarantined.retain(|copy| !report.quarantined.contains(copy));
+        report.repaired.extend(first.repaired);
+        report.quarantined.extend(first.quarantined);
+        return Ok(opened);
+    }
+    let is_unshared = preallocate::unshare(vfs, look.facts.preallocated.iter().map(|(name, _)| name.clone()));
+    let marked =
+        plan.needs_mark(found).then(|| identity::mark_as_replacement(vfs, lock, found)).transpose()?;
+    let identity = marked.as_ref().map_or((lock, found), |(lock, found)| (lock, found));
+    let mut recovered = apply(vfs, identity, &look, plan, conditions.options)?;
+    recovered.report.warn((!is_unshared).then_some(SHARED_BLOCKS));
+    Ok(Opened { recovered, suspect_chunks, marked: marked.map(|(lock, _)| lock) })
 }

@@ -5,7 +5,6 @@
 //! [`Replica::review`]. Nothing here sends a message or starts Raft. Methods that return a `Result` may block on the disk.
 
 mod chunks;
-pub(crate) mod founding;
 pub(crate) mod history;
 mod summary;
 

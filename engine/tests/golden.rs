@@ -103,9 +103,9 @@ fn records_dir() -> PathBuf {
     golden_dir().with_file_name("golden-records")
 }
 
-/// The same store as it is written today, with more repeated record headers.
-fn with_history(dir: &Path) -> PathBuf {
-    PathBuf::from(format!("{}-history", dir.display()))
+/// One store as each writer has written it: with more repeated record headers, and then with a log manifest.
+fn versions(dir: &Path) -> [PathBuf; 3] {
+    ["", "-history", "-manifest"].map(|suffix| format!("{}{suffix}", dir.display()).into())
 }
 
 fn format_md() -> PathBuf {
@@ -125,8 +125,8 @@ fn files(vfs: &MemVfs) -> BTreeMap<String, Vec<u8>> {
 
 #[test]
 fn the_golden_store_is_written_byte_for_byte() {
-    check_written(&golden_store(), &with_history(&golden_dir()));
-    check_written(&golden_store_with_records(), &with_history(&records_dir()));
+    check_written(&golden_store(), &versions(&golden_dir())[2]);
+    check_written(&golden_store_with_records(), &versions(&records_dir())[2]);
 }
 
 fn check_written(store: &MemVfs, dir: &Path) {
@@ -161,7 +161,7 @@ fn open_golden(dir: &Path) -> Store<MemVfs> {
 
 #[test]
 fn the_golden_records_read_back() {
-    [records_dir(), with_history(&records_dir())].iter().map(|dir| open_golden(dir)).for_each(check_records);
+    versions(&records_dir()).iter().map(|dir| open_golden(dir)).for_each(check_records);
 }
 
 fn check_records(store: Store<MemVfs>) {
@@ -206,7 +206,7 @@ fn an_identity_from_before_the_dictionary_is_detected_with_and_without_tags() {
 
 #[test]
 fn the_golden_store_reads_back() {
-    [golden_dir(), with_history(&golden_dir())].iter().map(|dir| open_golden(dir)).for_each(check_store);
+    versions(&golden_dir()).iter().map(|dir| open_golden(dir)).for_each(check_store);
 }
 
 fn check_store(store: Store<MemVfs>) {

@@ -234,6 +234,16 @@ fn files_created_by_root_belong_to_the_owner_of_the_directory() {
     }
 }
 
+#[test]
+fn on_a_volume_of_root_they_belong_to_the_owner_of_the_identity_file() {
+    let Some(home) = home_of_nobody() else { return };
+    let dir = home.path().join("own");
+    with_entries(&dir, 1, 100);
+    std::os::unix::fs::chown(&dir, Some(0), None).unwrap();
+    LOG.append(&open_intact_dir(&dir, without_threads()), 101..=300);
+    assert!(fs::read_dir(&dir).unwrap().all(|entry| entry.unwrap().metadata().unwrap().uid() == 65_534));
+}
+
 /// The environment variable that passes the directory of [`as_nobody`] to the unprivileged child.
 const NOBODY: &str = "SEAWALL_TEST_OF_NOBODY";
 

@@ -33,8 +33,8 @@ const LAYERS: &[(&str, &str)] = &[
         "sync vfs snapshot types state metadata log recovery mirror inspect backup admission commit background",
     ),
     // These write through an engine.
-    ("recovery/salvage", "sync vfs snapshot types state metadata log recovery inspect backup engine"),
-    ("replica", "sync vfs snapshot types state metadata recovery backup engine recovery/salvage"),
+    ("replica", "sync vfs snapshot types state metadata recovery backup engine"),
+    ("restore", "sync vfs snapshot types state metadata log recovery inspect backup engine replica"),
     ("internals renamed", "backup sync vfs snapshot types metadata log recovery inspect engine"),
 ];
 
@@ -66,8 +66,9 @@ const RULES: &[Rule] = &[
             "engine/src/vfs",
             "engine/src/engine/create",
             "engine/src/backup/copy",
+            "engine/src/backup/directory",
             "engine/src/log",
-            "engine/src/recovery/apply.rs",
+            "engine/src/recovery/apply",
             "engine/src/metadata",
             "engine/src/mirror",
             "engine/src/snapshot",

@@ -11,6 +11,7 @@ pub(crate) mod doctor;
 pub(crate) mod dump;
 pub(crate) mod history;
 pub(crate) mod metrics;
+mod owner;
 pub(crate) mod read;
 pub(crate) mod salvage;
 pub(crate) mod snapshot;

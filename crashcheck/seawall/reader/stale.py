@@ -53,8 +53,8 @@ def _runs(segment: Segment) -> list[Run]:
 
 def junctions(segments: list[Segment]) -> Iterator[Junction]:
     """Yields the junctions of a store without a log manifest."""
-    # Each group's last run so far, with the number of records that were gone by then.
-    last_runs: dict[tuple[int, int], tuple[Run, int]] = {}
+    # Each group's runs that are not wholly truncated, with the number of records that were gone by then.
+    logs: dict[tuple[int, int], list[tuple[Run, int]]] = {}
     gone = end = 0
     for segment in segments:
         header = segment.known_header()
@@ -62,9 +62,11 @@ def junctions(segments: list[Segment]) -> Iterator[Junction]:
             continue
         gone += max(0, header.cut - end)
         for run in _runs(segment):
-            key = (run.span.group, run.span.incarnation)
-            before, gone_before = last_runs.get(key, (run, gone))
-            last_runs[key] = (run, gone)
+            log = logs.setdefault((run.span.group, run.span.incarnation), [])
+            while log and log[-1][0].span.first >= run.span.first:
+                log.pop()
+            before, gone_before = log[-1] if log else (run, gone)
+            log.append((run, gone))
             continues = before.span.first < run.span.first <= before.span.end
             if gone - gone_before >= RECORDS_TO_REPLACE and continues and not before.span.has_leader_of(run.span):
                 yield Junction(before, run)

@@ -47,7 +47,7 @@ const TRIED: usize = 48;
 /// "the absence of" limit an entry to ignoring the error, or to omitting the call.
 pub const EXPLAINED: &str = "\
 creating the file, which comes next, fails if the old one still exists
-    metadata/audit_log.rs recreate remove; log/repair.rs replace remove; metadata/identity.rs replace_with remove; log/preallocate.rs prepare remove
+    metadata/audit_log.rs recreate remove; log/repair.rs remove_leftover remove; metadata/identity.rs replace_with remove; log/preallocate.rs prepare remove
     snapshot/writer.rs write_file remove
 the same directory is synced for the new segment before anything that an event describes is changed
     metadata/audit_log.rs recreate sync_dir
@@ -64,11 +64,11 @@ a repair reads its segment again, and rebuilds it with the peer's copy if the en
 a trailer that overstates the corruption only makes the next open scan the segment
     log/repair.rs write_copy write_at 2
 a preallocated segment is renamed, and the directory synced, before it is written
-    log/preallocate.rs prepare sync_dir; recovery/apply.rs clear_unfinished sync_dir
+    log/preallocate.rs prepare sync_dir; recovery/apply/old_segments.rs clear_unfinished sync_dir
 the directory is synced before the segment is reused, and recovery does not need a recycled segment
     log/segments.rs recycle_some sync_dir
 opening the segment by its new name, which comes next, fails
-    log/segments.rs retire rename; recovery/apply.rs create_segment_file rename
+    log/segments.rs retire rename; recovery/apply/new_segment.rs create_segment_file rename
 the next open recycles what is left
     log/segments.rs retire remove; log/segments/reserve.rs delete remove
 this matters only after a second fault: an earlier failed sync of the file
@@ -83,7 +83,7 @@ the first frame's sync makes the length durable, and this one only makes that sy
     log/preallocate.rs sync_length sync_all
 this only keeps concurrent syncs short, and the whole file is synced at the end
     log/preallocate.rs write_zeros sync_data; the absence of mirror/resync.rs copy sync_data
-    the absence of log/rewrite/write.rs put sync_data; log/repair.rs copy sync_data
+    the absence of log/rewrite/output.rs put sync_data; log/repair.rs copy sync_data
     mirror/vfs/dir.rs keep_by_copy sync_data
 on the modelled file systems, changes to one name become durable in order
     mirror/vfs/dir.rs vacate sync_dir
@@ -96,11 +96,11 @@ on the modelled file systems, syncing a directory also makes its own name durabl
 this matters only after an open that could neither sync nor remove the copy
     metadata/quarantine.rs is_copy write_at; the error of metadata/quarantine.rs is_copy sync_all
 the next open removes what is left
-    recovery/apply.rs continue_in_new_segment remove; recovery/apply.rs remove_sparse remove; log/rewrite/write.rs replace_sources remove
+    recovery/apply.rs continue_in_new_segment remove; recovery/apply/old_segments.rs remove_sparse remove; log/rewrite/write.rs replace_sources remove
 only a torn sector shows this, which the injected bug TrailerWithTables covers
-    recovery/apply.rs reseal sync_data
+    recovery/apply/old_segments.rs reseal sync_data
 the next open writes the footer again, from the frames
-    recovery/apply.rs reseal sync_all
+    recovery/apply/old_segments.rs reseal sync_all
 the next open sweeps what is left
     snapshot/collect.rs remove remove";
 
@@ -118,14 +118,22 @@ const RENAMED: &[(&str, &str)] = &[
     ("metadata/identity.rs replace_with", "identity.rs replace"),
     ("log/rewrite/write.rs replace_sources", "log/rewrite/write.rs merge"),
     ("log/rewrite/write.rs replace_sources", "log/merge/write.rs merge"),
+    ("log/repair.rs remove_leftover", "log/repair.rs replace"),
+    ("log/repair.rs remove_leftover", "log/repair.rs exchange"),
+    ("log/rewrite/output.rs put", "log/rewrite/write.rs put"),
+    ("log/rewrite/output.rs put", "log/merge/write.rs put"),
+    ("log/rewrite/output.rs finish", "log/rewrite/write.rs write"),
+    ("log/rewrite/output.rs finish", "log/merge/write.rs write"),
+    ("recovery/apply/new_segment.rs", "recovery/apply.rs"),
+    ("recovery/apply/old_segments.rs", "recovery/apply.rs"),
     ("log/rewrite/", "log/merge/"),
     ("log.rs rotate sync_data", "log.rs sync sync_data"),
     ("recovery/apply.rs replace sync_data", "log.rs sync sync_data"),
     ("mirror/vfs/", "vfs/mirrored/"),
     ("mirror/repair.rs", "mirror/heal.rs"),
     ("recovery/apply.rs continue_in_new_segment", "recovery/apply.rs carry"),
-    ("recovery/apply.rs create_segment_file sync_dir", "highwater.rs open_or_create sync_dir"),
-    ("recovery/apply.rs create_segment_file", "recovery/apply.rs place_fresh"),
+    ("recovery/apply/new_segment.rs create_segment_file sync_dir", "highwater.rs open_or_create sync_dir"),
+    ("recovery/apply/new_segment.rs create_segment_file", "recovery/apply.rs place_fresh"),
 ];
 
 fn is_selected(name: &str, part: &str) -> bool {

@@ -38,14 +38,13 @@ fn lives_that_once_failed_pass() {
 
 #[test]
 fn each_known_failure_has_a_life_that_still_fails() {
-    let mut shown = BTreeSet::new();
-    for (name, life) in kept("known") {
+    for name in KNOWN.iter().map(|known| known.name) {
+        let (_, life) = kept("known").into_iter().find(|(file, _)| file == name).expect("it has a life");
         let finding =
             run(&life).finding.unwrap_or_else(|| panic!("{name} passes: move it to tests/lives/fixed"));
-        assert_eq!(class_of(&finding).map(|known| known.name), Some(&*name), "{finding}");
-        shown.insert(name);
+        assert_eq!(class_of(&finding).map(|known| known.name), Some(name), "{finding}");
     }
-    assert_eq!(shown, KNOWN.iter().map(|known| known.name.to_owned()).collect());
+    assert_eq!(Path::new("tests/lives/known").exists(), !KNOWN.is_empty());
 }
 
 #[test]
@@ -102,16 +101,15 @@ fn the_crashes_preset_catches_bugs_that_need_batches_in_flight_or_a_failed_call(
 
 #[test]
 fn a_mirror_member_that_cannot_sync_its_log_does_not_run_alone() {
-    // The first failure drops the unsynced frame, so the other member is ahead. The second is a plain `EIO` that keeps it, so
-    // the open is refused, and the operator starts the node again.
-    for (failure, refusals) in [("KeptClean", None), ("NoSpace", Some(&1))] {
+    // The first failure drops the unsynced frame, and the second keeps it in the page cache.
+    for failure in ["KeptClean", "NoSpace"] {
         let fault = format!("Interrupt(calls:Syncs,file:Some(Segment),skipped:0,effect:Fail({failure}))");
         let life = format!(
             "(config:[MirrorEither],steps:[CreateGroup,Resync,Batch,Batch,Batch,{fault},Start,Start])"
         );
-        let lived = run(&life.parse().unwrap());
+        let lived = narrate(&life.parse().unwrap());
         assert_eq!(lived.finding, None, "{life}");
-        assert_eq!(lived.coverage.outcomes.get("refused"), refusals, "{life}");
+        assert!(lived.story.iter().any(|line| line.contains("the first member is")), "{:#?}", lived.story);
     }
 }
 
@@ -124,20 +122,6 @@ fn a_burst_makes_the_store_compress() {
     };
     assert!(writes_identity("Compression"));
     assert!(!writes_identity(""));
-}
-
-#[test]
-fn a_life_reports_each_known_failure_that_it_survives() {
-    let steps = |text: &str| text.parse::<Life>().unwrap().steps;
-    let steps = [
-        steps(include_str!("lives/known/restore.ron")),
-        steps(include_str!("lives/known/restore-reserve.ron")),
-    ]
-    .concat();
-    let lived = run(&Life { steps, ..Life::default() });
-    let names: Vec<_> =
-        lived.earlier.iter().chain(&lived.finding).map(|it| class_of(it).unwrap().name).collect();
-    assert_eq!(names, ["restore", "restore-reserve"]);
 }
 
 #[test]
@@ -177,10 +161,9 @@ fn a_seed_gives_the_same_disk_operations_in_each_process() {
 }
 
 #[test]
-fn a_replay_of_a_failure_fails_and_tells_its_story() {
-    let (name, life) = kept("known").swap_remove(0);
-    let result = json(simulate(&["--replay", &life.to_string(), "--json"]).output().unwrap(), 1);
-    assert_eq!(result["known"], name);
+fn a_replay_tells_its_story() {
+    let (_, life) = kept("fixed").swap_remove(0);
+    let result = json(simulate(&["--replay", &life.to_string(), "--json"]).output().unwrap(), 0);
     assert!(result["story"].as_array().unwrap().len() > life.steps.len());
 }
 
@@ -215,10 +198,10 @@ fn a_life_that_was_saved_on_windows_replays() {
 }
 
 #[test]
-fn a_closed_pipe_does_not_hide_a_failure() {
+fn a_closed_pipe_does_not_change_the_exit_code() {
     let (_, closed) = std::io::pipe().unwrap();
-    let status = simulate(&["--replay", "tests/lives/known/salvage.ron"]).stdout(closed).status().unwrap();
-    assert_eq!(status.code(), Some(1));
+    let status = simulate(&["--replay", "(steps:[])"]).stdout(closed).status().unwrap();
+    assert_eq!(status.code(), Some(4));
 }
 
 #[test]

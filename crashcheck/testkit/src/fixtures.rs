@@ -334,3 +334,14 @@ fn expand(seed: &[u8], len: usize) -> Vec<u8> {
     blake3::Hasher::new().update(seed).finalize_xof().fill(&mut bytes);
     bytes
 }
+
+/// Repairs exactly the entries that the store reports as lost, from a peer's log.
+pub fn repair_lost(engine: &Engine<impl Vfs>, peer: &[Entry]) {
+    for lost in engine.lost() {
+        let Lost::Entries { group, from, to, .. } = lost else { panic!("{lost} is lost") };
+        for entry in peer.iter().filter(|entry| (from..=to).contains(&entry.id.index)) {
+            engine.repair(group, entry).unwrap();
+        }
+    }
+    assert_eq!(engine.lost(), []);
+}

@@ -26,7 +26,8 @@ use crate::{Archive, Error, Result};
 /// How often a prune starts again because a push finished first.
 const ATTEMPTS: usize = 8;
 
-/// Which points [`Archive::prune`] keeps. It always keeps the newest one.
+/// Which points [`Archive::prune`] keeps. It always keeps the newest one, and all since the last that was pushed without
+/// corruption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Retention {
@@ -187,6 +188,11 @@ impl Archive {
         let recent =
             stored.iter().find(|(number, point)| numbers.contains(*number) && retention.is_recent(point));
         let recent = recent.map_or(u64::MAX, |(number, _)| *number);
+        let recent = if newest.has_loss {
+            recent.min(self.last_without_loss(numbers.iter().copied())?)
+        } else {
+            recent
+        };
 
         let (mut pruned, mut first, mut lists) = (Pruned::default(), newest.number, ListCache::new());
         let mut needed = self.blocks_of(&newest, &mut lists)?;
@@ -230,6 +236,18 @@ impl Archive {
         let needs_tombstone =
             first > 1 && stored.get(&1).is_none_or(|point| point.size != tombstone().len() as u64);
         Ok(Plan { pruned, fence, points: points.collect(), blocks, needs_tombstone })
+    }
+
+    /// The number of the newest point that was pushed without corruption, or `u64::MAX` if there is none.
+    fn last_without_loss(&self, numbers: impl DoubleEndedIterator<Item = u64>) -> Result<u64> {
+        for number in numbers.rev() {
+            match self.objects.record(number) {
+                Ok(record) if record.repeats.is_none() && !record.has_loss => return Ok(number),
+                Ok(_) | Err(Error::Damaged { .. }) => {}
+                Err(e) => return Err(e),
+            }
+        }
+        Ok(u64::MAX)
     }
 
     /// The blocks of a point's files and of its list.

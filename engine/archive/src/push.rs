@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use seawall::backup::{Backup, BackupFile, Continuity};
 use seawall::vfs::{Vfs, read_exact_at};
-use seawall::{Digest, Engine, Identity};
+use seawall::{Digest, Engine, Identity, Lost};
 use serde::Serialize;
 
 use crate::blocks::{BLOCKS, usual_len};
@@ -133,7 +133,7 @@ impl Archive {
             };
             let files = self.upload(backup, &mut known, &sender);
             sender.finish()?;
-            let (files, bytes) = (files?, backup.files().values().map(BackupFile::bytes).sum());
+            let ((files, has_loss), bytes) = (files?, backup.files().values().map(BackupFile::bytes).sum());
             let (list, owner, number, repeats) = (sender.put_list(&files)?, owner.clone(), newest + 1, None);
             let is_plain =
                 generation == 0 && list.is_plain() && files.values().all(|file| file.blocks.is_plain());
@@ -150,6 +150,7 @@ impl Archive {
                     first,
                     generation,
                     repeats,
+                    has_loss,
                 },
                 is_plain,
             ))
@@ -200,7 +201,8 @@ impl Archive {
     }
 
     /// Uploads the files that are not in `known`, and adds them to it.
-    fn upload(&self, backup: &Backup, known: &mut List, sender: &Sender) -> Result<List> {
+    /// Also returns whether a restore of them would report a loss.
+    fn upload(&self, backup: &Backup, known: &mut List, sender: &Sender) -> Result<(List, bool)> {
         let tag = |file: &BackupFile| file.tag().map(|tag| tag.to_string());
         let is_known = |path: &str, file: &BackupFile| {
             known
@@ -212,13 +214,18 @@ impl Archive {
         let report = self.progress.clone();
         let progress: Arc<dyn Fn(u64) + Send + Sync> =
             Arc::new(move |bytes| report(done.fetch_add(bytes, Ordering::Relaxed) + bytes, total));
+        let mut has_corrupt_file = false;
         for (path, file) in new {
             let previous = known.get(path).map(|old| &old.blocks);
             let (blocks, is_intact) = sender.send_file(backup, path, previous, &progress)?;
+            has_corrupt_file |= !is_intact;
             // A repair may not change the tag. Without one, each push reads the file again until it is intact.
             known.insert(path.clone(), Listed { tag: tag(file).filter(|_| is_intact), blocks });
         }
-        Ok(backup.files().keys().map(|path| (path.clone(), known[path].clone())).collect())
+        // An earlier push may have uploaded a segment while it was intact. A missing snapshot file is not listed at all.
+        let has_loss =
+            backup.lost().iter().any(|lost| has_corrupt_file || !matches!(lost, Lost::Entries { .. }));
+        Ok((backup.files().keys().map(|path| (path.clone(), known[path].clone())).collect(), has_loss))
     }
 }
 

@@ -23,6 +23,8 @@ pub struct Verified {
     pub damage: BTreeMap<String, &'static str>,
     /// The numbers of the points that a concurrent prune removed.
     pub pruned: Vec<u64>,
+    /// The numbers of the points that were pushed with corrupt entries or snapshots. A restore blocks those groups.
+    pub corrupt: Vec<u64>,
 }
 
 impl Verified {
@@ -47,6 +49,7 @@ impl Archive {
         let mut found = self.retry_if_pruned(|| verifier.check_points(), |found| found.damage.is_empty())?;
         let oldest = self.objects.oldest()?;
         found.whole.retain(|number| *number >= oldest);
+        found.corrupt.retain(|number| *number >= oldest);
         found.pruned = verifier.points.range(..oldest).copied().collect();
         found.bytes = verifier.intact.iter().map(|block| block.len as u64).sum();
         Ok((found, verifier.sent))
@@ -84,7 +87,8 @@ impl Verifier<'_> {
                 is_whole &= found.note(self.check_block(path, offset, block))?.is_some();
                 (archive.progress)(done * count + nth, points * count);
             }
-            found.whole.extend(is_whole.then_some(record.number));
+            found.whole.extend((is_whole && !record.has_loss).then_some(record.number));
+            found.corrupt.extend(record.has_loss.then_some(record.number));
         }
         Ok(found)
     }

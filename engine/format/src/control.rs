@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
 
 use crate::application::{Change, Records, put_bytes, take_bytes};
+use crate::log_manifest::LogManifest;
 use crate::parts::Parts;
 use crate::record::{put_varint, take_varint};
 use crate::state;
@@ -107,6 +108,8 @@ pub struct StateHeader {
     pub recovered_to: Position,
     /// The state of every group at the cut.
     pub groups: Groups,
+    /// What the store consisted of at the cut. Releases up to 8781872 wrote none.
+    pub manifest: Option<LogManifest>,
 }
 
 impl StateHeader {
@@ -118,7 +121,7 @@ impl StateHeader {
         let recovered_to = Position(state::take_bounded(&mut bytes)?);
         let parts = Parts::decode(bytes);
         let groups = if parts.is_some() { Groups::new() } else { decode(bytes)? };
-        Some((Self { previous, recovered_to, groups }, parts))
+        Some((Self { previous, recovered_to, groups, manifest: LogManifest::of_state(bytes) }, parts))
     }
 }
 

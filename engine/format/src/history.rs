@@ -9,6 +9,7 @@ use crate::checksum::{holds, seal};
 use crate::highwater::{SECOND_SLOT, SlotBytes};
 use crate::layout::Field;
 use crate::record::{Item, take_items};
+use crate::timeline::Stamp;
 use crate::types::{END, Position};
 
 /// A frame is forgotten once a later one starts this far behind it. That covers 16 adjacent sectors of 4 KiB.
@@ -69,8 +70,20 @@ impl History {
 
     /// Appends the headers to `slot`, an encoded slot of the high-water file. Adds nothing if there are none.
     pub fn append_to_slot(&self, slot: &mut Vec<u8>) {
+        self.append_newest(slot, CAPACITY);
+    }
+
+    /// Like [`History::append_to_slot`], and appends the stamp after the headers.
+    pub fn append_with_stamp(&self, slot: &mut Vec<u8>, stamp: Stamp) {
+        self.append_newest(slot, CAPACITY - Stamp::LEN);
+        if stamp != Stamp::default() {
+            slot.extend(stamp.encode(seed_of(slot)));
+        }
+    }
+
+    fn append_newest(&self, slot: &mut Vec<u8>, most: usize) {
         assert_eq!(slot.len(), SlotBytes::LEN, "the headers follow one slot");
-        let headers = self.newest(CAPACITY);
+        let headers = self.newest(most);
         if !headers.is_empty() {
             let seed = seed_of(slot);
             self.last.append(slot);
@@ -85,6 +98,16 @@ impl History {
 /// The slot's own checksum seeds that of the headers, so headers that an earlier update left behind are invalid.
 fn seed_of(slot: &[u8]) -> u32 {
     u32::from_le_bytes(*slot[..SlotBytes::LEN].last_chunk().expect("a slot ends with its checksum"))
+}
+
+/// Decodes the stamp that follows the slot at the start of `raw`, or its headers.
+#[must_use]
+pub fn stamp_after_slot(raw: &[u8]) -> Option<Stamp> {
+    let body = raw.get(SlotBytes::LEN..)?;
+    Stamp::decode(body, seed_of(raw)).or_else(|| {
+        let len = u32::take(&mut body.get(Position::LEN..)?)? as usize;
+        Stamp::decode(body.get(len + 16..)?, seed_of(raw))
+    })
 }
 
 /// Decodes the headers after the slot at the start of `raw`. Returns them with the position of their last record.

@@ -18,6 +18,7 @@ pub mod identity;
 pub mod layout;
 pub mod legacy;
 pub mod lengths;
+pub mod log_manifest;
 pub mod mend;
 pub mod merged;
 pub mod mirror;
@@ -27,6 +28,7 @@ pub mod segment;
 pub mod snapshot;
 pub mod space;
 pub mod state;
+pub mod timeline;
 pub mod types;
 
 /// The newest version of the store's format that this program reads and writes.

@@ -429,6 +429,12 @@ impl Trailer {
         raw
     }
 
+    /// The epoch in an unverified trailer. Confirm it with [`Trailer::decode`].
+    #[must_use]
+    pub fn claimed_epoch(raw: &[u8; TrailerBytes::LEN]) -> Option<Epoch> {
+        TrailerBytes::take(&mut &raw[..]).map(|bytes| bytes.trailer.epoch).filter(|epoch| epoch.0 < END)
+    }
+
     /// The format version of a trailer that passes this segment's checksum, unless it is the current one.
     #[must_use]
     pub fn unknown_version(raw: &[u8; TrailerBytes::LEN], place: &Place) -> Option<u32> {

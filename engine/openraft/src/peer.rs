@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use tokio::task::spawn_blocking;
 
 use crate::entries::Types;
-use crate::group::{Group, io_error};
+use crate::group::{Group, Id, io_error};
 use crate::shipment::Purpose;
 use crate::transfer::if_any;
 use crate::transport::{Pull, Scope, Transport, pack, unpack};
@@ -69,6 +69,7 @@ impl<V: Vfs> Group<V> {
         let token = || self.engine.rejoin_token(self.id).map_err(io_error);
         while let Some(current) = token()? {
             let (index, _): (u64, _) = self.ask(&mut peer, Pull::Commit(current.clone())).await?;
+            self.check_last_entry::<T>(&mut peer).await?;
             let skipped = self.fetch_committed::<T>(&mut peer, index.saturating_add(1)).await?;
             // A snapshot may have covered the token, which is then committed again.
             if !skipped && token()? == Some(current) {
@@ -77,6 +78,25 @@ impl<V: Vfs> Group<V> {
                 );
                 return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
             }
+        }
+        Ok(())
+    }
+
+    /// Fails if the peer has committed another entry at this log's last index, so that its log does not continue this one.
+    async fn check_last_entry<T: Types>(&self, peer: &mut impl Transport) -> io::Result<()> {
+        let status = self.status()?;
+        let last = status.last.index;
+        if last < status.first {
+            return Ok(());
+        }
+        let theirs = self.fetch::<T>(peer, (last.0 - 1, last.0), Purpose::Rejoin).await?.unwrap_or_default();
+        let own = self.id_at(last)?;
+        if self.encode::<T>(&theirs)?.iter().any(|entry| entry.id.index == last && Id::of(entry) != own) {
+            let message = format!(
+                "the peer has committed another entry {}: move this store aside, and start an empty replacement",
+                last.0 - 1
+            );
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         }
         Ok(())
     }

@@ -11,7 +11,7 @@ use super::Background;
 use crate::commit::CommitQueue;
 use crate::log::preallocate::SHARED_BLOCKS;
 use crate::log::rewrite::{RebuildPlanner, RewritePacer};
-use crate::log::{Lull, TRICKLE_RECORDS};
+use crate::log::{Lull, Segments, TRICKLE_RECORDS};
 use crate::sync::unwound;
 use crate::types::error::{Error, Result};
 use crate::types::options::MergePolicy;
@@ -26,6 +26,7 @@ const IDLE_SHARE: u64 = 8;
 /// Keeps a rewrite to its rate, and stops it when the store closes. Without threads it never sleeps or depends on time.
 struct RateLimiter<'a, V: Vfs> {
     queue: &'a CommitQueue<V>,
+    segments: &'a Segments<V>,
     has_threads: bool,
     bytes_per_second: u64,
     /// When the current piece of work began.
@@ -52,7 +53,10 @@ impl<V: Vfs> RewritePacer for RateLimiter<'_, V> {
     }
 
     fn is_durable(&mut self, position: Position) -> Result<bool> {
-        self.queue.wait_until_durable(position)
+        if !self.queue.wait_until_durable(position)? {
+            return Ok(false);
+        }
+        self.segments.cover(position, self.queue.read(|state| state.frames.durable)).map(|()| true)
     }
 }
 
@@ -61,7 +65,13 @@ impl<V: Vfs> Background<V> {
     pub(crate) fn rewrite(&self, policy: &MergePolicy) -> Result<bool> {
         let (queue, has_threads, bytes_per_second) =
             (&*self.queue, self.has_threads, policy.bytes_per_second);
-        let mut pace = RateLimiter { queue, has_threads, bytes_per_second, since: Instant::now() };
+        let mut pace = RateLimiter {
+            queue,
+            segments: &self.segments,
+            has_threads,
+            bytes_per_second,
+            since: Instant::now(),
+        };
         pace.spent(0)?;
         let since_rotation = pace.since_rotation();
         let is_quiet = self.segments.catalog().policy.is_quiet(since_rotation, policy.age);
@@ -82,6 +92,7 @@ impl<V: Vfs> Background<V> {
     pub(crate) fn rebuild(&self, id: SegmentId, plan: RebuildPlanner<'_, V>) -> Result<bool> {
         let mut pace = RateLimiter {
             queue: &self.queue,
+            segments: &self.segments,
             has_threads: false,
             bytes_per_second: u64::MAX,
             since: Instant::now(),

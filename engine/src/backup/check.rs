@@ -228,13 +228,15 @@ pub(super) fn is_corruption(fault: &SnapshotFault) -> bool {
 
 /// Reads the original again, past the page cache, and compares it with its copy.
 fn are_equal(original: &BackupFile, copy: &BackupFile) -> std::io::Result<bool> {
+    // A hard link also has the unused bytes, which the backup hides.
+    let copy = copy.blanked_like(original);
     original.forget(0, original.bytes());
     for at in (0..original.bytes()).step_by(small(PIECE)) {
         let read = |file: &BackupFile| {
             let mut piece = vec![0; small(PIECE.min(original.bytes() - at))];
             read_exact_at(file, &mut piece, at).map(|()| piece)
         };
-        if read(original)? != read(copy)? {
+        if read(original)? != read(&copy)? {
             return Ok(false);
         }
     }

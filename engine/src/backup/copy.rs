@@ -7,19 +7,25 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use seawall_format::control::Group;
 use seawall_format::layout::Field;
 use seawall_format::legacy::Checksums;
-use seawall_format::segment::{Trailer, TrailerBytes, file_name, parse_name};
+use seawall_format::segment::{Trailer, TrailerBytes, file_name, parse_name, spare_name};
+use seawall_format::space::Space;
 use seawall_format::types::{Digest, Position, Shape};
 
+use super::directory::{add_snapshot_dir, claim, clear};
 use super::entries::{CorruptEntry, entry_table};
 use super::files::{Source, small};
 use super::{Backup, BackupFile, Purpose, look};
-use crate::metadata::identity::{self, NAME, NEW_NAME};
-use crate::recovery::facts::{self, BACKUP, LOST_AND_FOUND, SegmentFact};
+use crate::log::len_for_overwrites;
+use crate::log::preallocate::zero_fill;
+use crate::metadata::identity::{NAME, NEW_NAME};
+use crate::recovery::facts::{self, BACKUP, SegmentFact};
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::state::index::Location;
 use crate::types::error::{Error, Result};
+use crate::types::options::RESERVED_SEGMENTS;
 use crate::vfs::{Access, File, Vfs, read_exact_at, write_all_at};
 
 const DOING: &str = "writing a backup";
@@ -43,11 +49,11 @@ pub(crate) struct Target<'a, V: Vfs> {
 impl<V: Vfs> Target<'_, V> {
     /// Writes the backup. It is durable on return.
     pub(crate) fn write(&self, backup: &Backup) -> Result<Position> {
-        let lock = self.claim()?;
+        let lock = claim(self.vfs, DOING)?;
         let write = || -> Result<Position> {
             fill::<V>(&lock, NEW_NAME, &backup.files[NAME], &|_| ())?;
             sync_names(self.vfs, "")?;
-            self.vfs.create_dir(SNAPSHOTS).map_err(Error::space(DOING, SNAPSHOTS))?;
+            add_snapshot_dir(self.vfs, DOING)?;
             if self.purpose == Purpose::Checkpoint {
                 create(self.vfs, BACKUP, &BackupFile::holding(NOTE.into()), &|_| ())?;
             }
@@ -58,8 +64,14 @@ impl<V: Vfs> Target<'_, V> {
                 if !std::ptr::eq(newest, backup) {
                     fill::<V>(&lock, NEW_NAME, &newest.files[NAME], &|_| ())?;
                 }
+                if self.purpose == Purpose::Checkpoint && !there.has_corruption {
+                    self.close(newest)?;
+                }
                 Ok::<_, Error>(position)
             })?;
+            if self.purpose == Purpose::Original {
+                self.preallocate_reserve(backup)?;
+            }
             sync_names(self.vfs, SNAPSHOTS)?;
             sync_names(self.vfs, "")?;
             Ok(position)
@@ -68,21 +80,23 @@ impl<V: Vfs> Target<'_, V> {
         finish(self.vfs).map(|()| position)
     }
 
-    /// Locks the target directory, which must be missing or empty.
-    fn claim(&self) -> Result<V::File> {
-        self.vfs.create_root().map_err(Error::io("create", "the directory"))?;
-        let names = self.vfs.list("").map_err(Error::io("list", "the directory"))?;
-        if names.iter().any(|name| name == NEW_NAME) && !names.iter().any(|name| name == NAME) {
-            return Err(identity::unfinished(self.vfs));
-        }
-        if let Some(found) = names.into_iter().find(|name| name != LOST_AND_FOUND) {
-            return Err(Error::NotEmpty { found });
-        }
-        let file = match self.vfs.create(NEW_NAME) {
-            Err(e) if e.kind() == io::ErrorKind::AlreadyExists => return Err(Error::Locked),
-            file => file.map_err(Error::space(DOING, NEW_NAME))?,
-        };
-        identity::lock_new::<V>(&file).map(|()| file)
+    /// Creates the segments that let the store open and vote on a full disk.
+    fn preallocate_reserve(&self, backup: &Backup) -> Result<()> {
+        let (shape, groups) = (&backup.shape, backup.view.groups.values());
+        let state = groups.clone().map(Group::weight).sum();
+        let len = shape
+            .shortest(|len| Space::of(shape, len, u64::MAX).state() >= state)
+            .max(len_for_overwrites(shape, groups));
+        (1..=RESERVED_SEGMENTS as u64).try_for_each(|n| zero_fill(self.vfs, &spare_name(n), len))
+    }
+
+    /// Gives the newest segment the footer of a clean close, which is a second copy of the state and of the entries' names.
+    fn close(&self, backup: &Backup) -> Result<()> {
+        let Some((at, footer)) = backup.view.closing_footer(&backup.facts) else { return Ok(()) };
+        let path = file_name(backup.newest().id);
+        let file = self.vfs.open(&path, Access::ReadWrite).map_err(Error::io("open", &path))?;
+        write_all_at::<V>(&file, &footer, at).map_err(Error::space(DOING, &path))?;
+        sync(&file, &path)
     }
 
     /// Copies the files that earlier attempts have not.
@@ -224,19 +238,4 @@ pub(crate) fn sync_names<V: Vfs>(vfs: &V, dir: &str) -> Result<()> {
 pub(crate) fn finish<V: Vfs>(vfs: &V) -> Result<()> {
     vfs.rename(NEW_NAME, NAME).map_err(Error::io("rename", NEW_NAME))?;
     sync_names(vfs, "")
-}
-
-/// Frees the space of an unfinished directory, but keeps the file that marks it as unfinished.
-pub(crate) fn clear<V: Vfs>(vfs: &V) {
-    let Ok(names) = vfs.list("") else { return };
-    // Another process finished a store here between our check and our lock.
-    if names.iter().any(|name| name == NAME) {
-        return;
-    }
-    let inner = vfs.list(SNAPSHOTS).unwrap_or_default().into_iter().map(|name| format!("{SNAPSHOTS}/{name}"));
-    for path in
-        inner.chain(names).filter(|path| ![NEW_NAME, SNAPSHOTS, LOST_AND_FOUND].contains(&path.as_str()))
-    {
-        drop(vfs.remove(&path));
-    }
 }

@@ -19,10 +19,11 @@ use crate::log::footer;
 use crate::log::window::Window;
 use crate::recovery::View;
 use crate::recovery::facts::{FooterFact, SegmentFact};
+use crate::recovery::remnants::remnants;
 use crate::recovery::scan::{holds, places};
 use crate::state::index::{Index as EntryIndex, Location};
 use crate::types::error::{Error, Result};
-use crate::vfs::{Access, Vfs, read_checked};
+use crate::vfs::{Access, File, Vfs, read_checked};
 
 /// An entry whose payload fails its checksum in the backup.
 ///
@@ -86,6 +87,7 @@ impl<V: Vfs> StoredLog<'_, V> {
             let end = fact.footer.as_ref().map_or(u64::MAX, |footer| footer.trailer.cut.into());
             let window = Window::up_to(&file, end).map_err(Error::io("read", &path))?;
             let mut window = window.accepting(fact.checksums);
+            let mut copies = None;
             // The next entry of each group in this segment, by offset.
             let mut next = BTreeMap::new();
             loop {
@@ -101,7 +103,10 @@ impl<V: Vfs> StoredLog<'_, V> {
                     next.insert((at.offset, name.group), (name, at, *wanted.1.end()));
                 }
                 let Some((_, (name, at, last))) = next.pop_first() else { break };
-                if visit(&mut window, &StoredEntry { segment: id, salt, name, at })? {
+                let mut stored = StoredEntry { segment: id, salt, name, at };
+                use_intact_copy(&mut window, &mut stored, &mut copies, self.shape)
+                    .map_err(Error::io("read", &path))?;
+                if visit(&mut window, &stored)? {
                     advanced.push((name.group, name.id.index.next()..=last));
                 }
             }
@@ -163,6 +168,35 @@ impl Backup {
         }
         Ok(corrupt)
     }
+}
+
+/// The intact entries of a segment, by group and index.
+type Copies = BTreeMap<(GroupId, Index), (Name, EntryRef)>;
+
+/// If an entry is corrupt, looks for a copy elsewhere in its segment, such as in a duplicate frame. `copies` is filled once.
+fn use_intact_copy<F: File>(
+    window: &mut Window<'_, F>,
+    stored: &mut StoredEntry,
+    copies: &mut Option<Copies>,
+    shape: &Shape,
+) -> std::io::Result<()> {
+    let StoredEntry { segment, salt, name, at } = *stored;
+    if holds(window, &name, at, salt)? {
+        return Ok(());
+    }
+    if copies.is_none() {
+        let checksums = window.checksums;
+        let found = remnants(window.get(0, shape.longest() as usize)?, segment, shape, checksums);
+        *copies =
+            Some(found.iter().map(|it| ((it.name.group, it.name.id.index), (it.name, it.at))).collect());
+    }
+    let copy = copies.as_ref().and_then(|copies| copies.get(&(name.group, name.id.index)));
+    if let Some((_, copy)) =
+        copy.filter(|(found, copy)| *found == name && (at.len == 0 || copy.crc == at.crc))
+    {
+        stored.at = *copy;
+    }
+    Ok(())
 }
 
 fn damaged(segment: SegmentId, offset: u32, what: &'static str) -> Error {

@@ -13,6 +13,7 @@ use crate::recovery::facts::SegmentFact;
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::sync::{Mutex, lock};
 use crate::types::error::{Error, Result};
+use crate::vfs::bad_sectors::read_small_or_fill;
 use crate::vfs::{Access, File, Vfs, read_or_fill, refused};
 
 type Read = dyn Fn(&mut [u8], u64) -> io::Result<()> + Send + Sync;
@@ -58,6 +59,10 @@ impl BackupFile {
 
     pub(super) fn tagged(self, tag: Digest) -> Self {
         Self { tag: Some(tag), ..self }
+    }
+
+    pub(super) fn blanked_like(&self, other: &Self) -> Self {
+        Self { blank: other.blank.clone(), ..self.clone() }
     }
 
     pub(super) fn cut_at(self, len: u64) -> Self {
@@ -135,7 +140,7 @@ impl Source {
                 Some(open) => open,
                 None => match substitute(path) {
                     Some(bytes) => (path.to_owned(), Arc::new(BackupFile::holding(bytes)) as Arc<dyn File>),
-                    None => (path.to_owned(), Arc::new(vfs.open(path, Access::Read)?) as Arc<dyn File>),
+                    None => (path.to_owned(), open(&vfs, path)?),
                 },
             };
             Ok(last.insert(open).1.clone())
@@ -154,6 +159,18 @@ impl Source {
     pub(super) fn copy(&self, path: &str, most: u64) -> Result<BackupFile> {
         self.file(path)?.cut_at(most).to_vec().map(BackupFile::holding).map_err(Error::io("read", path))
     }
+}
+
+/// Opens a store's file. A snapshot file may have only one sector, which then reads as corrupt if it is bad.
+fn open<V: Vfs>(vfs: &V, path: &str) -> io::Result<Arc<dyn File>> {
+    let file = Arc::new(vfs.open(path, Access::Read)?);
+    if !path.starts_with(SNAPSHOTS) {
+        return Ok(file);
+    }
+    let (vfs, own) = (vfs.clone(), file.clone());
+    let filled = BackupFile::new(file.len()?, move |out, at| read_small_or_fill(&vfs, &own, out, at));
+    let cached = Source(Arc::new(move |_| Ok(file.clone())));
+    Ok(Arc::new(BackupFile { cached: Some((cached, path.to_owned())), ..filled }))
 }
 
 /// Files by their paths.

@@ -72,10 +72,13 @@ impl<V: Vfs> Engine<V> {
         self.await_position(submitted)?;
         let everything = segments.without_recycling(|| segments.catalog().pins.hold(SegmentId(u64::MAX)))?;
         let _snapshots = segments.catalog().pins.hold_snapshots();
-        let end = shared.queue.read_log(|log| LogEnd {
-            segment: log.active.header.segment,
-            len: log.active.offset.into(),
-            position: log.position,
+        let (end, recent) = shared.queue.read_log(|log| {
+            let end = LogEnd {
+                segment: log.active.header.segment,
+                len: log.active.offset.into(),
+                position: log.position,
+            };
+            (end, log.active.history.clone())
         })?;
         let pin = segments.catalog().pins.hold(end.segment);
         drop(everything);
@@ -83,7 +86,7 @@ impl<V: Vfs> Engine<V> {
         let sealed: Vec<_> = segments.catalog().sealed.keys().copied().collect();
         let (observer, vfs) = (shared.corruption_observer(), segments.vfs.clone());
         let of = move |source: &Source| {
-            let mut backup = Backup::assemble(source, sealed.iter().copied(), end, None, None)?;
+            let mut backup = Backup::assemble(source, sealed.iter().copied(), end, &recent, None)?;
             backup.observer = Some(observer.clone());
             Ok(backup)
         };

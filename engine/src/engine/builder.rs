@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use seawall_format::types::Identity;
 
 use super::Engine;
-use super::guard::check_before_open;
 use crate::log::compression::Compression;
 use crate::metadata::guard::Guard;
 use crate::metadata::identity::{self, Feature, Release};
 use crate::mirror::types::Side;
+use crate::recovery::Conditions;
 use crate::types::error::{Error, Result};
 use crate::types::options::{CreateOptions, Options};
 use crate::types::report::RecoveryReport;
@@ -122,7 +122,8 @@ impl Builder {
     ///
     /// The store becomes a [replacement](CreateOptions::replacement), for good. Each affected group keeps its snapshot and
     /// the entries that it knows to be committed, and is [recovering](crate::GroupStatus::recovering) until it has
-    /// [caught up](Engine::rejoin_token). The report lists the loss. Use this only if the other nodes can form a quorum,
+    /// [caught up](Engine::rejoin_token). Its other entries stay on disk until then, and a [salvage](crate::Salvage) can use
+    /// them. The report lists the loss. Use this only if the other nodes can form a quorum,
     /// if the application checks for recovering groups after every open, and if it never reuses the id of a removed group.
     ///
     /// The open still fails for a mirror, under [`RecoveryPolicy::Refuse`](crate::RecoveryPolicy::Refuse), and if a file,
@@ -166,7 +167,7 @@ impl Builder {
         if let Some(guard) = self.guard()?.filter(|_| !options.replacement)
             && vfs.open(identity::NAME, Access::Read).is_err()
         {
-            guard.check_unused((options.cluster, options.node))?;
+            guard.records.check_unused((options.cluster, options.node))?;
         }
         crate::engine::create::create(vfs, options, self.needed_feature_bits())
     }
@@ -174,8 +175,9 @@ impl Builder {
     /// Opens a store for writing, like [`Engine::open`].
     pub fn open(&self, dir: impl AsRef<Path>) -> Result<(Engine, RecoveryReport)> {
         let Some(mirror) = &self.options.mirror else { return self.open_in(OsVfs::at(dir)) };
-        let members = [dir.as_ref(), &mirror.dir].map(OsVfs::at);
-        self.open_checked(self.guard()?, members, || Engine::open(dir, self.options.clone()))
+        self.open_checked(self.guard()?, |conditions| {
+            Engine::open_both([dir.as_ref(), &mirror.dir], conditions)
+        })
     }
 
     /// Like [`Builder::open`], on any file system.
@@ -188,8 +190,8 @@ impl Builder {
         guard: Option<Guard<impl Vfs>>,
         vfs: V,
     ) -> Result<(Engine<V>, RecoveryReport)> {
-        self.open_checked(guard, [vfs.clone()], || {
-            Engine::open_plain(vfs, self.options.clone(), self.catch_up_after_loss)
+        self.open_checked(guard, |conditions| {
+            Engine::open_plain(vfs, Conditions { may_catch_up: self.catch_up_after_loss, ..conditions })
         })
     }
 
@@ -206,25 +208,22 @@ impl Builder {
         guard: Option<Guard<impl Vfs>>,
         members: impl Fn(Side) -> V + Send + Sync + 'static,
     ) -> Result<(Engine<Mirrored<V>>, RecoveryReport)> {
-        let both = [Side::First, Side::Second].into_iter().filter(|_| guard.is_some());
-        let both: Vec<_> = both.map(&members).collect();
-        self.open_checked(guard, both, || Engine::open_mirrored_in(members, self.options.clone()))
+        self.open_checked(guard, |conditions| Engine::open_over(Box::new(members), |both| both, conditions))
     }
 
     fn guard(&self) -> Result<Option<Guard>> {
         self.guard_file.as_deref().map(Guard::at).transpose()
     }
 
-    fn open_checked<M: Vfs, V: Vfs>(
+    fn open_checked<V: Vfs>(
         &self,
         guard: Option<Guard<impl Vfs>>,
-        members: impl IntoIterator<Item = M>,
-        open: impl FnOnce() -> Result<(Engine<V>, RecoveryReport)>,
+        open: impl FnOnce(Conditions<'_>) -> Result<(Engine<V>, RecoveryReport)>,
     ) -> Result<(Engine<V>, RecoveryReport)> {
         self.check()?;
-        guard.as_ref().map_or(Ok(()), |guard| check_before_open(guard, members))?;
-        let (mut engine, report) = open()?;
-        guard.map_or(Ok(()), |guard| engine.start_guard(guard, &report))?;
+        let records = guard.as_ref().map(|guard| &guard.records);
+        let (mut engine, report) = open(Conditions { guard: records, ..Conditions::of(&self.options) })?;
+        guard.map_or(Ok(()), |guard| engine.start_guard(guard))?;
         self.configure((engine, report))
     }
 

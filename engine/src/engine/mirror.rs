@@ -4,15 +4,12 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-
-use seawall_format::segment::parse_name;
 
 use super::Engine;
-use crate::metadata::identity;
+use super::resync::StoreForResync;
 use crate::mirror::types::{Side, SideFault};
-use crate::mirror::{self, AgeOf, CopyAge, MirrorControl, MirrorWorker, Places};
-use crate::sync::lock;
+use crate::mirror::{self, MirrorControl, MirrorWorker, Places};
+use crate::recovery::Conditions;
 use crate::types::error::{Error, Result};
 use crate::types::options::{Driver, Options};
 use crate::types::report::{RecoveryReport, Repair};
@@ -22,7 +19,7 @@ use crate::vfs::{Mirrored, Vfs};
 const NOT_SET: Error = Error::InvalidOption { option: "mirror", why: "must be set for this call" };
 
 impl Engine<OsVfs> {
-    pub(super) fn open_both(dirs: [&Path; 2], options: Options) -> Result<(Self, RecoveryReport)> {
+    pub(super) fn open_both(dirs: [&Path; 2], conditions: Conditions<'_>) -> Result<(Self, RecoveryReport)> {
         let dirs = dirs.map(|dir| OsDir::at(dir).root().to_owned());
         let first = dirs[Side::First].clone();
         let second = dirs[Side::Second].canonicalize().ok();
@@ -35,7 +32,7 @@ impl Engine<OsVfs> {
         Self::open_over(
             Box::new(move |member| OsDir::at(&dirs[member])),
             |both| OsVfs::mirrored(&first, both),
-            options,
+            conditions,
         )
     }
 }
@@ -47,21 +44,23 @@ impl<V: Vfs> Engine<Mirrored<V>> {
         places: impl Fn(Side) -> V + Send + Sync + 'static,
         options: Options,
     ) -> Result<(Self, RecoveryReport)> {
-        Self::open_over(Box::new(places), |both| both, options)
+        Self::open_over(Box::new(places), |both| both, Conditions::of(&options))
     }
 }
 
 impl<V: Vfs> Engine<V> {
-    fn open_over<S: Vfs>(
+    pub(super) fn open_over<S: Vfs>(
         places: Places<S>,
         as_one: impl FnOnce(Mirrored<S>) -> V,
-        mut options: Options,
+        conditions: Conditions<'_>,
     ) -> Result<(Self, RecoveryReport)> {
+        let mut options = conditions.options.clone();
         let chosen = options.mirror.take().ok_or(NOT_SET)?;
         options.check()?;
-        let opened = mirror::open(places, &chosen, &options)?;
+        let conditions = Conditions { options: &options, ..conditions };
+        let opened = mirror::open(places, &chosen, conditions)?;
         let recovered =
-            Self::open_in(as_one(Mirrored::new(opened.stream.clone(), opened.has_links)), options);
+            Self::open_plain(as_one(Mirrored::new(opened.stream.clone(), opened.has_links)), conditions);
         let (mut engine, mut report) = recovered.inspect_err(|_| opened.stream.end(false))?;
         report.side_out = opened.out.clone().or_else(|| opened.stream.status(0).out);
         if let Some(out) = opened.out.as_ref().filter(|out| out.fault == SideFault::Damaged) {
@@ -72,7 +71,7 @@ impl<V: Vfs> Engine<V> {
         for healed in &opened.healed {
             let what = "corrupt bytes, restored from the other member";
             report.repaired.push(Repair { file: healed.file.clone(), what });
-            report.quarantined.push(healed.copy.clone());
+            report.quarantined.extend(healed.copy.clone());
             events.push(healed.event.clone());
         }
         let shared = Arc::downgrade(&engine.shared);
@@ -80,7 +79,7 @@ impl<V: Vfs> Engine<V> {
             let shared = shared.upgrade().ok_or(Error::Closed)?;
             shared.audit_log.note(event).inspect_err(|e| shared.poison_on(e))
         };
-        let worker = MirrorWorker::new(opened, Box::new(note), engine.age_of_copies());
+        let worker = MirrorWorker::new(opened, Box::new(note), Box::new(StoreForResync::of(&engine)));
         engine.mirror = Some(worker.clone());
         worker.discard_kept_files();
         events.into_iter().try_for_each(|event| engine.shared.audit_log.note(event))?;
@@ -88,37 +87,6 @@ impl<V: Vfs> Engine<V> {
             worker.start().map_err(Error::io("start", "the mirror's thread"))?;
         }
         Ok((engine, report))
-    }
-
-    /// Compares a degraded member's files with the open store, to decide what that member can still supply.
-    fn age_of_copies(&self) -> AgeOf {
-        let (shared, features) = (Arc::downgrade(&self.shared), self.features.clone());
-        let (shape, is_replacement) = (self.shape, self.replacement.is_some());
-        Box::new(move |path, bytes| {
-            let Some(shared) = shared.upgrade() else { return CopyAge::Unneeded };
-            let is_current = if let Some(id) = parse_name(path) {
-                let catalog = shared.segments.catalog();
-                let is_active = id == catalog.active;
-                let Some(reader) = catalog.sealed.get(&id).or(is_active.then_some(&catalog.reader)) else {
-                    return CopyAge::Unneeded;
-                };
-                if is_active && reader.trailer.is_none() {
-                    return CopyAge::Prefix;
-                }
-                reader.trailer.is_some_and(|trailer| bytes.ends_with(&trailer.encode(reader.salt)))
-            } else if let Some(name) = crate::snapshot::parse_path(path) {
-                // A snapshot file is named after its contents.
-                let is_live = lock(&shared.snapshots).is_live(name);
-                return if is_live { CopyAge::Current } else { CopyAge::Unneeded };
-            } else {
-                let has_dictionary = shared.compressor.codec().is_some();
-                let expected = (shape, is_replacement, features.load(Ordering::Acquire), has_dictionary);
-                identity::from_bytes(bytes).is_ok_and(|it| {
-                    (it.shape, it.is_replacement, it.features, it.dictionary.is_some()) == expected
-                })
-            };
-            if is_current { CopyAge::Current } else { CopyAge::Older }
-        })
     }
 
     fn tended(&self) -> Result<&dyn MirrorControl> {

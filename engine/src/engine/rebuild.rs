@@ -43,6 +43,7 @@ pub(super) struct Rebuilt {
 impl<V: Vfs> Shared<V> {
     /// Rebuilds a sealed segment if that repairs an entry, or leaves no damage. Reads the whole segment.
     pub(super) fn rebuild(&self, id: SegmentId, offers: &Offers<'_>) -> Result<Rebuilt> {
+        self.segments.restore_name(id).inspect_err(|e| self.poison_on(e))?;
         let (mut rebuilt, mut has_written) = (Rebuilt::default(), false);
         let mut plan = |reader: &SegmentReader<V>, trailer: &Trailer, runs: &[Run]| {
             let damage = self.find_damage(reader, trailer)?;
@@ -123,12 +124,15 @@ impl<V: Vfs> Shared<V> {
         for (name, row) in runs.iter().flat_map(|run| (0..run.count).map(|n| (run.name.at(n), run.start + n)))
         {
             let key = (name.group, name.id.index);
-            if if_intact(reader.read(&Location::Sealed(name, id, row)))?
-                .is_some_and(|entry| self.decodes(&entry))
-            {
+            let location = Location::Sealed(name, id, row);
+            // An offer also replaces an entry that only the other member of a mirror has intact.
+            let read =
+                if offers.contains_key(&key) { reader.read_own(&location) } else { reader.read(&location) };
+            if if_intact(read)?.is_some_and(|entry| self.decodes(&entry)) {
                 continue;
             }
             let listed = damage.table.as_ref().map(|table| table[row as usize].crc);
+            let listed = listed.filter(|crc| *crc != name.unknown_checksum(reader.salt));
             let in_frame = places
                 .get(&key)
                 .filter(|(found, at)| *found == name && listed.is_none_or(|crc| crc == at.crc));
@@ -190,7 +194,10 @@ impl<V: Vfs> Shared<V> {
     ) -> Result<Vec<String>> {
         let span =
             ranges.iter().cloned().reduce(|a, b| a.start.min(b.start)..a.end.max(b.end)).unwrap_or(0..0);
-        if ranges.len() > MAX_COPIES {
+        if reader.trailer.is_some_and(|trailer| self.segments.catalog().retained.holds(trailer.segment)) {
+            // The new segment has only live entries, and the retained ones may have no other copy.
+            ranges = Vec::from_iter(Some(0..u64::MAX));
+        } else if ranges.len() > MAX_COPIES {
             ranges = vec![span.clone()];
         }
         let keep = |bytes| quarantine::keep(&self.segments.vfs, &reader.path, &*reader.file()?, bytes);

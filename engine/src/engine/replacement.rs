@@ -11,6 +11,7 @@ use std::time::Duration;
 use seawall_format::types::{Entry, GroupId, Identity, Vote, VoteKey};
 
 use super::Engine;
+use super::rebuild::Offers;
 use crate::state::submit::{Op, SubmittedGroups, WriteBatch};
 use crate::sync::{Mutex, lock};
 use crate::types::error::{Error, Result};
@@ -136,7 +137,12 @@ impl<V: Vfs> Engine<V> {
         for entry in earlier {
             drop(self.write_timeout(batch_of(entry), Duration::MAX)?);
         }
+        let retained = self.shared.segments.catalog().retained.segments_only_for(group);
         self.await_durable(&self.write_timeout(end, Duration::MAX)?)?;
+        // A rebuild would have dropped the retained entries, so any damage around them is still there.
+        for segment in retained.into_iter().filter(|_| proof.is_some()) {
+            self.shared.try_rebuild(segment, &Offers::new())?;
+        }
         if find(&first).is_some() {
             lock(attempt).seen.insert(first);
         }

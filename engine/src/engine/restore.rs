@@ -19,13 +19,15 @@ use seawall_format::types::{
 
 use super::Engine;
 use crate::admission::MissingSpace;
-use crate::backup::copy::{Target, clear, create, finish, revert_placeholders, sync_names};
+use crate::backup::copy::{Target, create, finish, revert_placeholders, sync_names};
+use crate::backup::directory::clear;
 use crate::backup::entries::CorruptEntry;
 use crate::backup::{Backup, BackupFile, Purpose, target};
 use crate::inspect::identify;
 use crate::log::Priority;
 use crate::metadata::audit_log::{Act, Event};
 use crate::metadata::identity;
+use crate::recovery::{Conditions, survives_replacement};
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::state::submit::{EncodedChange, Op, WriteBatch};
 use crate::types::error::{Error, Result};
@@ -181,7 +183,7 @@ impl NewStore {
         let fill = || {
             self.copy_features::<V>(&lock)?;
             let found = identity::read::<V>(&lock)?;
-            let (mut new, _) = Engine::open_locked(vfs.clone(), lock, &found, options)?;
+            let (mut new, _) = Engine::open_locked(vfs.clone(), lock, &found, Conditions::of(&options))?;
             // The loader must never replace the identity file, whose name marks the store as complete.
             new.durable_features = u32::MAX.into();
             if let Some(dictionary) = &found.dictionary {
@@ -217,9 +219,6 @@ impl NewStore {
 const MAX_QUEUED_BYTES: u64 = 1 << 20;
 /// About what admission counts for a record besides its payload.
 const RECORD_BYTES: u64 = 256;
-/// The prefixes of the only application records that a replacement keeps: the history of its entries, and what they cannot be
-/// decoded without. Any other record may describe a vote, an uncommitted entry or a state machine that the new node lacks.
-const KEPT_RECORDS: [&[u8]; 2] = [crate::recovery::HISTORY_KEY, b"seawall/openraft/"];
 
 /// Fills a [`NewStore`]: first its groups and snapshots, then the entries.
 pub(crate) struct Loader<'a, V: Vfs> {
@@ -248,11 +247,11 @@ impl<V: Vfs> Loader<'_, V> {
         self.new.shared.background.serve(request, Priority::Urgent)
     }
 
-    /// Creates a group with the vote and the application records of `old`. A replacement gets only [`KEPT_RECORDS`].
+    /// Creates a group with the vote and the application records of `old`. A replacement gets no vote, and only the adapters' records.
     pub(crate) fn create_group(&self, id: GroupId, old: &Group) -> Result<()> {
         let is_replacement = self.new.replacement.is_some();
         self.submit(id, Op::Create, 0)?;
-        let is_kept = |key: &[u8]| !is_replacement || KEPT_RECORDS.iter().any(|kept| key.starts_with(kept));
+        let is_kept = |key: &[u8]| !is_replacement || survives_replacement(key);
         for (key, value) in old.records.with_prefix(b"").filter(|(key, _)| is_kept(key)) {
             self.submit(id, Op::Record(EncodedChange::new(key, Some(value))), value.len() as u64)?;
         }

@@ -162,7 +162,8 @@ impl<V: Vfs> SegmentVerifier<'_, V> {
             None => fact.scan.clone(),
         };
         let Some(scan) = scan else {
-            found.extend(self.verdict.is_none().then(|| (0..fact.len, NO_DATA.into())));
+            found
+                .extend((self.verdict.is_none() || trailer.is_some()).then(|| (0..fact.len, NO_DATA.into())));
             return Ok(found);
         };
         // Destroyed headers are reported below, as gaps.

@@ -158,6 +158,11 @@ impl<V: Vfs> CachedFile<V> {
         self.mapping.get()?.as_deref()
     }
 
+    /// Drops the handle, because the name now refers to a copy of the file.
+    pub(crate) fn close(&self) {
+        lock(&self.file).take();
+    }
+
     /// See [`Mapping::unpin`].
     pub(crate) fn unpin_pages(&self) {
         self.mapping.get().and_then(Option::as_ref).inspect(|mapping| mapping.unpin());

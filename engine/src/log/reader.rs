@@ -101,10 +101,15 @@ impl<V: Vfs> SegmentReader<V> {
     /// Reads the entry at a location in this segment. If it fails its checksum, re-reads it past the page
     /// cache.
     pub(crate) fn read(&self, location: &Location) -> Result<Entry> {
-        match self.place(location).and_then(|(name, at)| self.entry(name, at)) {
+        match self.read_own(location) {
             Err(Error::Damaged { .. }) => self.read_anywhere(location),
             read => read,
         }
+    }
+
+    /// Reads the entry once, and from no other mirror member.
+    pub(crate) fn read_own(&self, location: &Location) -> Result<Entry> {
+        self.place(location).and_then(|(name, at)| self.entry(name, at))
     }
 
     /// Re-reads the entry, and then tries each mirror member.
@@ -112,7 +117,7 @@ impl<V: Vfs> SegmentReader<V> {
     fn read_anywhere(&self, location: &Location) -> Result<Entry> {
         let in_copy = |cached| {
             let copy = Self { entries: self.entries.clone(), ..Self::new(cached, self.salt, self.trailer) };
-            copy.place(location).and_then(|(name, at)| copy.entry(name, at)).ok()
+            copy.read_own(location).ok()
         };
         self.read_again(location).or_else(|e| self.cached.copies().find_map(in_copy).ok_or(e))
     }

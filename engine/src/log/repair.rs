@@ -6,6 +6,7 @@
 //! leaves the old file or the new one. Copying holds no lock that an append takes.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -26,7 +27,7 @@ use crate::metadata::quarantine;
 use crate::state::index::Location;
 use crate::sync::AbortableGuard;
 use crate::types::error::{Error, Result};
-use crate::vfs::{File, Vfs, read_checked, tell_misread, write_all_at};
+use crate::vfs::{Access, File, Vfs, read_checked, tell_misread, write_all_at};
 
 /// The temporary name of the repaired copy.
 pub(crate) const NEW_NAME: &str = "repair.new";
@@ -191,12 +192,7 @@ impl<V: Vfs> Segments<V> {
         patches: &[Patch<'_>],
     ) -> Result<bool> {
         let (path, vfs) = (segment::file_name(segment), &self.vfs);
-        match vfs.remove(NEW_NAME) {
-            Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
-                return Err(Error::io("remove", NEW_NAME)(e));
-            }
-            _ => {}
-        }
+        remove_leftover(vfs, NEW_NAME)?;
         let repaired = u32::try_from(patches.len()).expect("a segment has 32-bit offsets");
         let trailer = reader.trailer.map(|t| Trailer { lost: t.lost.saturating_sub(repaired), ..t });
         let written = write_copy(vfs, reader, patches, trailer);
@@ -220,6 +216,46 @@ impl<V: Vfs> Segments<V> {
         drop(before);
         Ok(true)
     }
+
+    /// Gives a sealed segment a file again if it was deleted from outside: a copy if it is still open, or else an empty one.
+    pub(crate) fn restore_name(&self, segment: SegmentId) -> Result<()> {
+        let _no_merge = self.exclude_merges()?;
+        let no_recycling = alone(&self.spares_lock)?;
+        let Some(reader) = self.catalog().sealed.get(&segment).cloned() else { return Ok(()) };
+        let path = &reader.path;
+        if !self.vfs.open(path, Access::Again).is_err_and(|e| e.kind() == ErrorKind::NotFound) {
+            return Ok(());
+        }
+        if reader.file().is_err() {
+            return self.vfs.create(path).map(drop).map_err(Error::space(DOING, path));
+        }
+        drop(no_recycling);
+        self.replace(&reader, segment, &[]).map(drop)
+    }
+}
+
+/// Removes the temporary file of an interrupted attempt, if there is one.
+pub(crate) fn remove_leftover<V: Vfs>(vfs: &V, name: &str) -> Result<()> {
+    match vfs.remove(name) {
+        Err(e) if e.kind() != ErrorKind::NotFound => Err(Error::io("remove", name)(e)),
+        _ => Ok(()),
+    }
+}
+
+/// Replaces a file that no writer has open with a copy of itself. The copy has a durable name, and no other hard link.
+/// After `NoSpace` the file is unchanged.
+pub(crate) fn replace_with_copy<V: Vfs>(vfs: &V, path: &str) -> Result<()> {
+    let dir = path.rsplit_once('/').map_or("", |(dir, _)| dir);
+    let new_name = if dir.is_empty() { NEW_NAME.to_owned() } else { format!("{path}.part") };
+    let old = vfs.open(path, Access::Again).map_err(Error::io("open", path))?;
+    remove_leftover(vfs, &new_name)?;
+    let new = vfs.create(&new_name).map_err(Error::space(DOING, &new_name))?;
+    if let Err(e) = copy::<V>(path, &old, &new).and_then(|()| new.sync_all()) {
+        drop(remove_leftover(vfs, &new_name));
+        return Err(Error::space(DOING, path)(e));
+    }
+    vfs.rename(&new_name, path).map_err(Error::io("rename to", path))?;
+    vfs.sync_dir(dir).map_err(Error::io("sync the directory for", path))
 }
 
 fn write_copy<V: Vfs>(

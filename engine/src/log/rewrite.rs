@@ -24,6 +24,7 @@ use crate::vfs::Vfs;
 
 mod choose;
 mod live_bytes;
+pub(crate) mod output;
 mod rebuild;
 mod sources;
 mod write;
@@ -40,7 +41,7 @@ pub(crate) trait RewritePacer {
     fn quarter(&self) -> u64;
     /// Accounts for bytes read or written.
     fn spent(&mut self, bytes: u64) -> Result<()>;
-    /// Whether the log is durable up to `position`, which has been written.
+    /// Whether the log is durable up to `position`, which has been written. If so, the stored watermark covers it too.
     fn is_durable(&mut self, position: Position) -> Result<bool>;
 }
 
@@ -180,16 +181,20 @@ impl<V: Vfs> Merger<V> {
             Choice::Merge(_) => among(self.segments.vfs.available_space().unwrap_or(u64::MAX)),
             other => other,
         };
+        let is_held_by_pins = |at: usize| self.segments.catalog().pins.holds(all[at].trailer.segment);
         let held = match choice {
             Choice::Nothing | Choice::Merge(_) => None,
             Choice::OutOfSpace(needed) => {
                 Some(format!("the disk is full: free {needed} bytes so that a rewrite can reclaim more"))
             }
             // Pins must not block writes, so a full disk releases them.
-            Choice::Held(at) if all[at].is_pinned && self.is_full() => {
+            Choice::Held(at) if is_held_by_pins(at) && self.is_full() => {
                 let catalog = &mut *self.segments.catalog();
                 catalog.pins.give_up(catalog.active);
                 return Ok(true);
+            }
+            Choice::Held(at) if self.segments.catalog().retained.holds(all[at].trailer.segment) => {
+                Some(format!("{} waits for a group to catch up", all[at].reader.path))
             }
             Choice::Held(at) if all[at].is_pinned => {
                 Some(format!("{} waits for a backup or the archive", all[at].reader.path))

@@ -12,12 +12,16 @@ use std::time::Instant;
 use seawall_format::envelope::DictionaryTag;
 use seawall_format::history::History;
 use seawall_format::segment::{self, Seal};
-use seawall_format::types::{Digest, GroupId, Index as EntryIndex, Position, SegmentId, Shape};
+use seawall_format::timeline::Lineage;
+use seawall_format::types::{Digest, Epoch, GroupId, Index as EntryIndex, Position, SegmentId, Shape};
 
+use super::Active;
 use super::file_cache::FileCache;
 use super::pins::{Pins, tell_missed};
 use super::preallocate::{NextSegment, Preallocated, SegmentHandles, free_name, sync_length};
 use super::reader::SegmentReader;
+use super::retained::Retained;
+use crate::metadata::highwater::{self, HighWater, HighWaterFile, Slots};
 use crate::state::index::{Index, Location};
 use crate::sync::{AbortableGuard, AbortableLock, Mutex, MutexGuard, lock};
 use crate::types::error::{Error, Result};
@@ -72,6 +76,9 @@ pub(crate) struct Catalog<V: Vfs> {
     /// Snapshots whose files await deletion, each with the position of the record that replaced or removed it.
     pub retired: Vec<(Position, Digest)>,
     pub pins: Pins,
+    pub retained: Retained,
+    /// The sealed segments that have not been recycled, and their timelines.
+    pub lineage: Lineage,
     /// A copy of the active segment's newest record headers, for the high-water file.
     pub history: History,
 }
@@ -109,16 +116,24 @@ impl<V: Vfs> Catalog<V> {
         Some((reader, location))
     }
 
-    /// Whether a segment must be kept until it is archived, or for a running backup. An unpinned segment cannot
+    /// Whether a segment must be kept for the archive, a running backup or a recovering group. An unpinned segment cannot
     /// become pinned while the caller holds the `spares_lock` lock.
     #[must_use]
     pub(crate) fn is_pinned(&self, id: SegmentId) -> bool {
-        self.pins.holds(id)
+        self.pins.holds(id) || self.retained.holds(id)
+    }
+
+    /// Drops a group's retained entries, as of the record at `position`.
+    pub(super) fn release_retained(&mut self, group: GroupId, position: Position) {
+        for id in self.retained.release(group) {
+            self.dead.entry(id).and_modify(|emptied_at| *emptied_at = position);
+            self.dropped = position;
+        }
     }
 
     /// For a full disk: if a pin prevents recycling a dead segment, releases all pins and returns `true`.
     fn unpin_dead(&mut self) -> bool {
-        let is_kept = |id: &SegmentId| *id < self.active && self.is_pinned(*id);
+        let is_kept = |id: &SegmentId| *id < self.active && self.pins.holds(*id);
         failpoint!(BackupPinsOnFullDisk, return false);
         let any = self.dead.keys().any(is_kept);
         if any {
@@ -206,6 +221,12 @@ impl<V: Vfs> Catalog<V> {
         Some(NextSegment { name, len, opened: opened? })
     }
 
+    /// Takes back a spare that a rotation has not used, as one that is not open.
+    pub(crate) fn return_spare(&mut self, name: String, len: u64) {
+        self.taken = None;
+        self.add(Preallocated::found(name, len));
+    }
+
     /// Adds a spare whose name is durable.
     pub(crate) fn add(&mut self, spare: Preallocated<V>) {
         self.release_name(&spare.name);
@@ -238,6 +259,8 @@ pub(crate) struct Segments<V: Vfs> {
     pub headroom: Headroom,
     /// Set once the compression dictionary is known to be durable.
     dictionary_tag: OnceLock<DictionaryTag>,
+    high_water: Arc<HighWaterFile<V>>,
+    epoch: Epoch,
     /// How many file handles to open for each segment, so that concurrent fsyncs each have their own.
     sync_handles: u32,
     catalog: Mutex<Catalog<V>>,
@@ -255,14 +278,17 @@ impl<V: Vfs> Segments<V> {
     pub(crate) fn new(
         cache: Arc<FileCache<V>>,
         shape: Shape,
-        active: SegmentId,
-        reader: Arc<SegmentReader<V>>,
+        active: &Active<V>,
+        high_water: Arc<HighWaterFile<V>>,
         sync_handles: u32,
     ) -> Result<Self> {
+        let reader = active.reader.clone();
+        let mut lineage = active.manifest.lineage.clone();
+        lineage.set_timeline(active.header.epoch, active.manifest.stamp.timeline, active.header.cut);
         let SegmentHandles { free, .. } = SegmentHandles::of(&cache, &reader.path, sync_handles)?;
         let catalog = Catalog {
             index: Index::default(),
-            active,
+            active: active.header.segment,
             reader,
             free,
             sealed: BTreeMap::new(),
@@ -275,6 +301,8 @@ impl<V: Vfs> Segments<V> {
             dropped: Position(0),
             retired: Vec::new(),
             pins: Pins::default(),
+            retained: Retained::default(),
+            lineage,
             history: History::default(),
         };
         let (vfs, catalog) = (cache.vfs.clone(), Mutex::new(catalog));
@@ -286,6 +314,8 @@ impl<V: Vfs> Segments<V> {
             shape,
             headroom,
             dictionary_tag: OnceLock::new(),
+            high_water,
+            epoch: active.header.epoch,
             sync_handles,
             catalog,
             spares_lock,
@@ -309,6 +339,19 @@ impl<V: Vfs> Segments<V> {
     /// Locks the catalog. Never hold the guard during I/O.
     pub(crate) fn catalog(&self) -> MutexGuard<'_, Catalog<V>> {
         lock(&self.catalog)
+    }
+
+    /// Stores `durable` as the watermark, unless the stored one covers `record`. Call it before freeing what that record has
+    /// made obsolete. Otherwise recovery would take damage to the record for a torn write, and need the freed data again.
+    pub(crate) fn cover(&self, record: Position, durable: Position) -> Result<()> {
+        if record <= self.high_water.position() {
+            return Ok(());
+        }
+        let catalog = self.catalog();
+        let high = HighWater { epoch: self.epoch, segment: catalog.active, position: durable, evidence: 0 };
+        let history = catalog.history.clone();
+        drop(catalog);
+        self.high_water.raise(&high, &history, Slots::One).map_err(Error::io("write", highwater::NAME))
     }
 
     /// Runs `call` while no segment can be recycled or replaced.
@@ -432,6 +475,8 @@ impl<V: Vfs> Segments<V> {
     /// Like [`Segments::recycle`], but stops after the first removal, which can be slow, so that a waiting
     /// writer can proceed. Returns whether segments may remain to be recycled.
     pub(super) fn recycle_some(&self, _keeping: &AbortableGuard<'_>, durable: Position) -> Result<bool> {
+        let emptied_at = self.catalog().due(durable).take(ROUND).map(|(_, at)| at).max();
+        emptied_at.map_or(Ok(()), |record| self.cover(record, durable))?;
         let dead = self.catalog().take_dead(durable);
         let (mut renamed, is_full_round) = (Vec::new(), dead.len() == ROUND);
         let (mut result, mut removed) = (Ok(()), None);
@@ -451,6 +496,7 @@ impl<V: Vfs> Segments<V> {
                 catalog.sealed.insert(id, sealed);
                 break;
             }
+            self.catalog().lineage.remove_segment(id);
             self.note_gone(id, false);
             metrics::counter!("seawall_segments_recycled").increment(1);
             if removed.is_some() {

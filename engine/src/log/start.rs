@@ -5,7 +5,9 @@
 
 use std::sync::Arc;
 
+use seawall_format::control::{self, Groups};
 use seawall_format::frame::{self, Draft, Encoded, FrameKind};
+use seawall_format::log_manifest::LogManifest;
 use seawall_format::parts::Parts;
 use seawall_format::segment::{self, Header, HeaderFact};
 use seawall_format::space::{self, FooterBound, Space};
@@ -16,28 +18,46 @@ use super::{Active, SegmentReader};
 use crate::types::error::{Error, Result};
 use crate::vfs::{Vfs, write_all_at};
 
-/// Writes the header and state header of a segment whose name is durable, without syncing. `state` is the
-/// encoded state, and `groups` the number of groups in it.
+/// The contents of a state header.
+pub(crate) struct InitialState {
+    /// The state of all groups.
+    pub encoded: Vec<u8>,
+    pub groups: usize,
+    pub manifest: LogManifest,
+    /// The most bytes that the state and the manifest may take together.
+    pub room: u64,
+}
+
+impl InitialState {
+    /// The state of a segment of this timeline that has no groups.
+    pub(crate) fn empty(timeline: u64) -> Self {
+        let mut manifest = LogManifest::default();
+        manifest.stamp.timeline = timeline;
+        Self { encoded: control::encode(&Groups::new()), groups: 0, manifest, room: 0 }
+    }
+}
+
+/// Writes the header and state header of a segment whose name is durable, without syncing.
 pub(crate) fn start_segment<V: Vfs>(
     cache: &Arc<FileCache<V>>,
     file: Arc<V::File>,
     header: Header,
-    state: Vec<u8>,
-    groups: usize,
+    InitialState { encoded: state, groups, manifest, room }: InitialState,
 ) -> Result<Active<V>> {
     assert_eq!(space::fault(header.size, header.unit), None, "the segment size is valid");
     assert!(header.cut <= header.recovered_to, "rewritten records follow the cut");
     assert!(header.previous < header.segment, "a segment has a higher number than the one before");
     failpoint!(CarryForgetsVote | CarryForgetsCommit | CarryForgetsSnapshot | CarryForgetsRecords, let state = {
-        let mut groups = seawall_format::control::decode(&state).expect("an encoded state");
+        let mut groups = control::decode(&state).expect("an encoded state");
         for group in groups.values_mut() {
             failpoint!(CarryForgetsVote, group.vote = None);
             failpoint!(CarryForgetsCommit, group.commit = group.purged.index);
             failpoint!(CarryForgetsSnapshot, group.snapshot = None);
             failpoint!(CarryForgetsRecords, *group = group.raft.clone().into());
         }
-        seawall_format::control::encode(&groups)
+        control::encode(&groups)
     });
+    let state = manifest.add_to(state, room);
     let (path, place) = (segment::file_name(header.segment), header.place());
     let fail = |e| Error::Io { doing: "write the start of", path: path.clone(), source: e };
     let parts = Parts::of(state.len(), header.unit);
@@ -45,7 +65,7 @@ pub(crate) fn start_segment<V: Vfs>(
     let payload = Checkpoint::around(header.previous, header.recovered_to, named.as_ref().unwrap_or(&state));
     let state_len = payload.len().max(state.len());
     let mut first = state_header_frame(&header, &payload, header.unit, true);
-    let mut start = header.encode();
+    let mut start = manifest.stamp.after_header(&header);
     let read = Header::decode(&start, header.segment, &header.identity);
     assert_eq!(read, HeaderFact::Ours(header), "the encoded bytes pass the decoder's checks");
     start.extend_from_slice(&first.bytes);
@@ -68,6 +88,7 @@ pub(crate) fn start_segment<V: Vfs>(
     }
     Ok(Active {
         header,
+        manifest,
         offset,
         start: offset,
         frames: 0,

@@ -10,15 +10,20 @@
 use std::io;
 use std::path::Path;
 
-use seawall_format::types::Identity;
+use seawall_format::checksum::crc;
+use seawall_format::timeline::{Lineage, UNKNOWN};
+use seawall_format::types::{Epoch, FULL, Identity, Position};
 use serde::{Deserialize, Serialize};
 
 use crate::types::error::{Error, Result};
 use crate::vfs::os::OsVfs;
-use crate::vfs::{Access, File, Vfs, read_or_fill, write_all_at};
+use crate::vfs::{Access, File, Vfs, is_full, read_or_fill, write_all_at};
 
 const SECTOR: usize = 512;
+/// The length without the records of more than one other owner.
 const FILE_LEN: usize = 3 * SECTOR;
+/// The most other owners that the file remembers.
+const MAX_OWNERS: usize = 1000;
 
 /// How far a store has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,11 +38,14 @@ pub(crate) struct Progress {
     /// The position of the last durable record.
     #[serde(default)]
     pub position: u64,
+    /// The id of the timeline of `epoch`. Only the slots have it.
+    #[serde(skip)]
+    pub timeline: u64,
 }
 
 impl Progress {
     pub(crate) fn new(Identity { cluster, node, store }: Identity, epoch: u64, position: u64) -> Self {
-        Self { store, epoch, commit: 0, owner: Some((cluster, node)), position }
+        Self { store, epoch, commit: 0, owner: Some((cluster, node)), position, timeline: UNKNOWN }
     }
 
     fn text(&self) -> String {
@@ -47,13 +55,28 @@ impl Progress {
     /// The record and its checksum. The last byte of the sector is left for the punctuation that follows.
     fn slot(&self) -> String {
         let text = self.text();
-        format!("{:1$}", format!("[{text},{}]", crc32fast::hash(text.as_bytes())), SECTOR - 2)
+        let checksum = crc32fast::hash(text.as_bytes());
+        let timeline =
+            format!(",\"timeline\":[{},{}]}}", self.timeline, crc(checksum, &self.timeline.to_le_bytes()));
+        format!("{:1$}", format!("[{},{checksum}]", text.replace('}', &timeline)), SECTOR - 2)
     }
 
     fn of_slot(sector: &[u8]) -> Option<Self> {
-        let (progress, checksum): (Self, u32) = serde_json::from_slice(sector.get(..SECTOR - 2)?).ok()?;
+        let text = sector.get(..SECTOR - 2)?;
+        let (mut progress, checksum): (Self, u32) = serde_json::from_slice(text).ok()?;
+        let (TimelineField { timeline: (id, sum) }, _): (_, u32) =
+            serde_json::from_slice(text).unwrap_or_default();
+        if crc(checksum, &id.to_le_bytes()) == sum {
+            progress.timeline = id;
+        }
         (crc32fast::hash(progress.text().as_bytes()) == checksum).then_some(progress)
     }
+}
+
+/// A timeline id with a checksum of its own. Release 8781872 ignores it, and so cannot include it in the record's.
+#[derive(Default, Deserialize)]
+struct TimelineField {
+    timeline: (u64, u32),
 }
 
 /// The part of the header that the slots do not repeat.
@@ -62,55 +85,47 @@ struct Header {
     earlier: Option<Progress>,
 }
 
-/// The guard file of one store.
-pub(crate) struct Guard<V: Vfs = OsVfs> {
-    vfs: V,
-    name: String,
+/// The part of the file after the slots.
+#[derive(Deserialize)]
+struct Appendix {
+    others: Vec<Progress>,
+}
+
+/// The groups of a store that may vote without a catch-up.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Voters {
+    None,
+    /// Some groups are recovering, and the others have never voted.
+    OnlyNew,
+    Some,
+}
+
+/// A store that is about to be opened.
+pub(crate) struct GuardedStore {
+    pub progress: Progress,
+    pub lineage: Lineage,
+    pub voters: Voters,
+}
+
+/// The contents of a guard file.
+pub(crate) struct GuardRecords {
     /// The path, for messages.
     path: String,
     /// The newest record, and its slot if it is in one.
     newest: Option<(Progress, Option<usize>)>,
-    /// The last record of the previous owner, which a start with a wrong id must not erase.
-    earlier: Option<Progress>,
+    /// The last records of other owners, newest first. A start with a wrong id must not erase them.
+    earlier: Vec<Progress>,
     is_unreadable: bool,
 }
 
-impl Guard {
-    pub(crate) fn at(path: &Path) -> Result<Self> {
-        let shown = path.display().to_string();
-        let path = std::path::absolute(path).map_err(Error::io("find", &shown))?;
-        let Some((dir, name)) = path.parent().zip(path.file_name().and_then(|name| name.to_str())) else {
-            return Err(Error::InvalidOption { option: "guard_file", why: "must end in a UTF-8 file name" });
-        };
-        Self::read(OsVfs::at(dir), name, shown)
-    }
+/// The guard file of one store.
+pub(crate) struct Guard<V: Vfs = OsVfs> {
+    vfs: V,
+    name: String,
+    pub records: GuardRecords,
 }
 
-impl<V: Vfs> Guard<V> {
-    pub(crate) fn read(vfs: V, name: &str, path: String) -> Result<Self> {
-        let read = |file: V::File| {
-            let mut bytes = vec![0; file.len()?.min(FILE_LEN as u64) as usize];
-            read_or_fill(&file, &mut bytes, 0).map(|_| bytes)
-        };
-        let bytes = match vfs.open(name, Access::Read).and_then(read) {
-            Err(e) if e.kind() == io::ErrorKind::NotFound => None,
-            bytes => Some(bytes.map_err(Error::io("read", &path))?),
-        };
-        let newest = bytes.as_ref().and_then(|bytes| {
-            if bytes.len() < FILE_LEN {
-                return serde_json::from_slice(bytes).ok().map(|progress| (progress, None));
-            }
-            let slots = bytes.chunks(SECTOR).enumerate().skip(1);
-            let valid = slots.filter_map(|(slot, sector)| Some((Progress::of_slot(sector)?, Some(slot))));
-            valid.max_by_key(|(progress, _)| (progress.epoch, progress.position))
-        });
-        let is_unreadable = bytes.is_some() && newest.is_none();
-        let header =
-            bytes.and_then(|bytes| serde_json::from_slice(&[bytes.get(..SECTOR)?, b"]}"].concat()).ok());
-        let earlier = header.and_then(|Header { earlier }| earlier);
-        Ok(Self { vfs, name: name.to_owned(), path, newest, earlier, is_unreadable })
-    }
-
+impl GuardRecords {
     fn refuse(&self, why: &'static str) -> Result<()> {
         Err(Error::Guard { file: self.path.clone(), why })
     }
@@ -122,7 +137,8 @@ impl<V: Vfs> Guard<V> {
                 "is unreadable; delete it if the store is certainly the current one, or else create a replacement",
             )?;
         }
-        let mut records = self.newest.map(|(recorded, _)| recorded).into_iter().chain(self.earlier);
+        let mut records =
+            self.newest.map(|(recorded, _)| recorded).into_iter().chain(self.earlier.iter().copied());
         Ok(records.find(|recorded| recorded.owner.is_none() || recorded.owner == owner))
     }
 
@@ -140,15 +156,38 @@ impl<V: Vfs> Guard<V> {
         })
     }
 
-    /// Like [`Guard::check`], for a replacement that cannot vote before it has caught up. It may be a new store, and may lack
-    /// records.
-    pub(crate) fn check_recovering(&self, found: Progress) -> Result<()> {
-        let is_same = self.newest.is_some_and(|(recorded, _)| recorded.store == found.store);
-        if is_same { self.check(Progress { position: u64::MAX, commit: u64::MAX, ..found }) } else { Ok(()) }
+    /// The epoch and the durable position that the file records for this store.
+    pub(crate) fn watermark(&self, store: &Identity) -> Option<(Epoch, Position)> {
+        let recorded = self.of_owner(Some((store.cluster, store.node))).ok()??;
+        (recorded.store == store.store && recorded.position < FULL)
+            .then_some((Epoch(recorded.epoch), Position(recorded.position)))
     }
 
-    /// Fails if a store that has come this far is not the node's current one.
-    pub(crate) fn check(&self, found: Progress) -> Result<()> {
+    /// Fails if the store is not the node's current one, unless none of its groups can act on what it lacks.
+    pub(crate) fn check(
+        &self,
+        GuardedStore { progress: found, lineage, voters }: &GuardedStore,
+    ) -> Result<()> {
+        let is_same = self.newest.is_some_and(|(recorded, _)| recorded.store == found.store);
+        match voters {
+            // This is the first start of a replacement.
+            Voters::None | Voters::OnlyNew if !is_same => return Ok(()),
+            Voters::None => {
+                return self.check_progress(Progress { position: u64::MAX, commit: u64::MAX, ..*found });
+            }
+            Voters::OnlyNew | Voters::Some => self.check_progress(*found)?,
+        }
+        let is_abandoned = |it: Progress| {
+            it.timeline != UNKNOWN
+                && lineage.has_abandoned(Epoch(it.epoch), it.timeline, Position(it.position))
+        };
+        if self.of_owner(found.owner)?.is_some_and(is_abandoned) {
+            return self.refuse("shows that the node has run on another copy of this store; use that copy, or move this one aside and create a replacement");
+        }
+        Ok(())
+    }
+
+    fn check_progress(&self, found: Progress) -> Result<()> {
         let Some(recorded) = self.of_owner(found.owner)? else { return Ok(()) };
         if recorded.store != found.store {
             return self.refuse(
@@ -166,19 +205,77 @@ impl<V: Vfs> Guard<V> {
             None => Ok(()),
         }
     }
+}
+
+impl Guard {
+    pub(crate) fn at(path: &Path) -> Result<Self> {
+        let shown = path.display().to_string();
+        let path = std::path::absolute(path).map_err(Error::io("find", &shown))?;
+        let Some((dir, name)) = path.parent().zip(path.file_name().and_then(|name| name.to_str())) else {
+            return Err(Error::InvalidOption { option: "guard_file", why: "must end in a UTF-8 file name" });
+        };
+        Self::read(OsVfs::at(dir), name, shown)
+    }
+}
+
+impl<V: Vfs> Guard<V> {
+    pub(crate) fn read(vfs: V, name: &str, path: String) -> Result<Self> {
+        let read = |file: V::File| {
+            let mut bytes = vec![0; file.len()?.min((FILE_LEN + MAX_OWNERS * SECTOR) as u64) as usize];
+            read_or_fill(&file, &mut bytes, 0).map(|_| bytes)
+        };
+        let bytes = match vfs.open(name, Access::Read).and_then(read) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => None,
+            bytes => Some(bytes.map_err(Error::io("read", &path))?),
+        };
+        let newest = bytes.as_ref().and_then(|bytes| {
+            if bytes.len() < FILE_LEN {
+                return serde_json::from_slice(bytes).ok().map(|progress| (progress, None));
+            }
+            let slots = bytes[..FILE_LEN].chunks(SECTOR).enumerate().skip(1);
+            let valid = slots.filter_map(|(slot, sector)| Some((Progress::of_slot(sector)?, Some(slot))));
+            valid.max_by_key(|(progress, _)| (progress.epoch, progress.position))
+        });
+        let is_unreadable = bytes.is_some() && newest.is_none();
+        let bytes = bytes.unwrap_or_default();
+        let header =
+            bytes.get(..SECTOR).and_then(|start| serde_json::from_slice(&[start, b"]}"].concat()).ok());
+        let appendix =
+            bytes.get(FILE_LEN..).and_then(|end| serde_json::from_slice(&[b"{", end].concat()).ok());
+        let mut earlier = Vec::from_iter(header.and_then(|Header { earlier }| earlier));
+        earlier.extend(appendix.into_iter().flat_map(|Appendix { others }| others));
+        Ok(Self {
+            vfs,
+            name: name.to_owned(),
+            records: GuardRecords { path, newest, earlier, is_unreadable },
+        })
+    }
 
     /// Records the store's progress. Durable on return.
     pub(crate) fn record(&mut self, now: Progress) -> Result<()> {
-        let displaced =
-            self.newest.map(|(old, _)| old).filter(|old| old.owner.is_some() && old.owner != now.owner);
-        self.earlier = displaced.or(self.earlier);
+        let GuardRecords { newest, earlier, .. } = &mut self.records;
+        let newest = *newest;
+        if let Some((displaced, _)) = newest.filter(|(old, _)| old.owner.is_some() && old.owner != now.owner)
+        {
+            earlier.retain(|it| it.owner != displaced.owner);
+            earlier.insert(0, displaced);
+            earlier.truncate(MAX_OWNERS);
+        }
         let continues = |old: &Progress| old.store == now.store && old.epoch <= now.epoch;
-        let slot = match self.newest {
+        let slot = match newest {
             Some((old, _)) if old == now => return Ok(()),
             Some((old, Some(slot))) if continues(&old) => self.overwrite(3 - slot, now).map(|()| 3 - slot),
+            // The node's new store must be recorded even on a full disk, or its next open would be refused.
+            Some((old, Some(slot))) if old.owner == now.owner => match self.replace(now) {
+                Err(e) if is_full(&e) => {
+                    self.overwrite(3 - slot, now).and_then(|()| self.overwrite(slot, now)).map(|()| slot)
+                }
+                replaced => replaced.map(|()| 1),
+            },
             _ => self.replace(now).map(|()| 1),
         };
-        self.newest = Some((now, Some(slot.map_err(Error::space("writing the guard file", &self.path))?)));
+        let slot = slot.map_err(Error::space("writing the guard file", &self.records.path))?;
+        self.records.newest = Some((now, Some(slot)));
         Ok(())
     }
 
@@ -192,10 +289,14 @@ impl<V: Vfs> Guard<V> {
     }
 
     fn replace(&self, now: Progress) -> io::Result<()> {
-        let earlier = self.earlier.map_or("null".into(), |earlier| earlier.text());
+        let earlier = self.records.earlier.first().map_or("null".into(), Progress::text);
+        let others: Vec<_> = self.records.earlier.iter().skip(1).map(Progress::text).collect();
+        let appendix =
+            if others.is_empty() { String::new() } else { format!(",\"others\":[{}]", others.join(",")) };
         let rest = format!(",\"earlier\":{earlier},\"slots\":[");
         let header = Progress { position: 0, ..now }.text().replace('}', &rest);
-        let (text, new) = (format!("{header:SECTOR$}{0},\n{0}]}}", now.slot()), format!("{}.new", self.name));
+        let (text, new) =
+            (format!("{header:SECTOR$}{0},\n{0}]{appendix}}}", now.slot()), format!("{}.new", self.name));
         drop(self.vfs.remove(&new));
         let file = self.vfs.create(&new)?;
         write_all_at::<V>(&file, text.as_bytes(), 0)?;
@@ -232,8 +333,23 @@ mod tests {
             let byte = vfs.read("guard").unwrap()[offset];
             vfs.open("guard", Access::ReadWrite).unwrap().write_at(&[byte ^ 1], offset as u64).unwrap();
             let guard = reopen(&vfs);
-            assert!(guard.check(at(30)).is_ok(), "byte {offset}");
-            assert!(matches!(guard.check(at(19)), Err(Error::RolledBack { .. })), "byte {offset}");
+            assert!(guard.records.check_progress(at(30)).is_ok(), "byte {offset}");
+            assert!(
+                matches!(guard.records.check_progress(at(19)), Err(Error::RolledBack { .. })),
+                "byte {offset}"
+            );
+        }
+    }
+
+    #[test]
+    fn starts_with_wrong_ids_erase_no_record() {
+        let vfs = written(&[10]);
+        for node in 1..=5 {
+            reopen(&vfs)
+                .record(Progress::new(Identity { cluster: 1, node, store: [node as u8; 16] }, 2, 0))
+                .unwrap();
+            assert!(reopen(&vfs).records.check_progress(at(9)).is_err(), "after {node} wrong ids");
+            serde_json::from_slice::<Progress>(&vfs.read("guard").unwrap()).unwrap();
         }
     }
 
@@ -245,7 +361,7 @@ mod tests {
         for position in [10, 20, 30] {
             reopen(&vfs).record(at(position)).unwrap();
             let after = reopen(&MemVfs::from_image(vfs.durable_image()));
-            assert_eq!(after.newest.map(|(newest, _)| newest), Some(at(position)));
+            assert_eq!(after.records.newest.map(|(newest, _)| newest), Some(at(position)));
         }
     }
 
@@ -254,7 +370,7 @@ mod tests {
         let vfs = written(&[10]);
         vfs.set_capacity(Some(0));
         reopen(&vfs).record(at(u64::MAX)).unwrap();
-        assert!(reopen(&vfs).check(at(u64::MAX - 1)).is_err());
+        assert!(reopen(&vfs).records.check_progress(at(u64::MAX - 1)).is_err());
         assert_eq!(serde_json::from_slice::<Progress>(&vfs.read("guard").unwrap()).unwrap(), at(0));
     }
 }

@@ -15,6 +15,7 @@ pub(crate) use seawall_format::highwater::{HighWater, NAME};
 use seawall_format::history::{self, History};
 use seawall_format::layout::Field;
 use seawall_format::record::Item;
+use seawall_format::timeline::Stamp;
 use seawall_format::types::Position;
 
 use crate::sync::{Mutex, lock};
@@ -46,18 +47,23 @@ pub(crate) fn look<V: Vfs>(vfs: &V, store: &[u8; 16], misread: &mut Vec<u64>) ->
     Ok(slot(0)?.max(slot(SECOND_SLOT)?))
 }
 
-/// The record headers that were stored with `high`, and the position of the last one. They identify the last frames of
-/// the log, which no later frame repeats.
-pub(crate) fn recent_headers<V: Vfs>(
-    vfs: &V,
-    store: &[u8; 16],
-    high: &HighWater,
-) -> Result<Option<(Position, Vec<Item>)>> {
+/// What is stored after the slot in use.
+#[derive(Default)]
+pub(crate) struct Extras {
+    /// The record headers of the log's last frames, which no later frame repeats, and the position of the last one.
+    pub recent: Option<(Position, Vec<Item>)>,
+    pub stamp: Stamp,
+}
+
+/// Reads what was stored with `high`.
+pub(crate) fn extras<V: Vfs>(vfs: &V, store: &[u8; 16], high: &HighWater) -> Result<Extras> {
     let file = vfs.open(NAME, Access::Read).map_err(Error::io("open", NAME))?;
     let mut raw = vec![0; file.len().map_err(Error::io("stat", NAME))?.min(FILE_LEN) as usize];
     read_or_fill(&file, &mut raw, 0).map_err(Error::io("read", NAME))?;
     let slot = high.encode(store);
-    Ok(raw.chunks(SECOND_SLOT as usize).filter(|raw| raw.starts_with(&slot)).find_map(history::after_slot))
+    let copies = || raw.chunks(SECOND_SLOT as usize).filter(|raw| raw.starts_with(&slot));
+    let stamp = copies().find_map(history::stamp_after_slot).unwrap_or_default();
+    Ok(Extras { recent: copies().find_map(history::after_slot), stamp })
 }
 
 /// The open file. Any thread may raise it, in any order, and it never moves back.
@@ -65,6 +71,7 @@ pub(crate) struct HighWaterFile<V: Vfs> {
     /// `None` if there was no space to create it.
     file: Option<V::File>,
     store: [u8; 16],
+    stamp: Stamp,
     /// What this handle has synced to each slot.
     reached: Mutex<[HighWater; 2]>,
 }
@@ -80,14 +87,19 @@ pub(crate) enum Slots {
 impl<V: Vfs> HighWaterFile<V> {
     /// Creates and syncs the file. The caller syncs the directory.
     pub(crate) fn create(vfs: &V, store: &[u8; 16], high: &HighWater) -> io::Result<Self> {
-        let file = Self { file: Some(Self::create_blank(vfs)?), store: *store, reached: Mutex::default() };
+        let file = Self {
+            file: Some(Self::create_blank(vfs)?),
+            store: *store,
+            stamp: Stamp::default(),
+            reached: Mutex::default(),
+        };
         file.raise(high, &History::default(), Slots::Both)?;
         if file.is_incomplete() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(file) }
     }
 
     /// Opens the file for writing. The next raise always writes. A missing file is created without a valid slot, because
     /// what recovery has read may be only in the page cache. The caller syncs the directory.
-    pub(crate) fn open_or_create(vfs: &V, store: &[u8; 16]) -> io::Result<Self> {
+    pub(crate) fn open_or_create(vfs: &V, store: &[u8; 16], stamp: Stamp) -> io::Result<Self> {
         let file = match vfs.open(NAME, Access::ReadWrite) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => match Self::create_blank(vfs) {
                 Err(e) if is_full(&e) => None,
@@ -95,7 +107,7 @@ impl<V: Vfs> HighWaterFile<V> {
             },
             file => Some(file.and_then(|file| remap::<V>(&file, 0..FILE_LEN).map(|()| file))?),
         };
-        Ok(Self { file, store: *store, reached: Mutex::default() })
+        Ok(Self { file, store: *store, stamp, reached: Mutex::default() })
     }
 
     fn create_blank(vfs: &V) -> io::Result<V::File> {
@@ -106,6 +118,12 @@ impl<V: Vfs> HighWaterFile<V> {
     /// Whether no raise has written both slots yet. After a raise, that means the disk was full.
     pub(crate) fn is_incomplete(&self) -> bool {
         lock(&self.reached).contains(&HighWater::default())
+    }
+
+    /// The highest position that this handle has made durable.
+    pub(crate) fn position(&self) -> Position {
+        let reached = lock(&self.reached);
+        reached[0].max(reached[1]).position
     }
 
     /// Writes the slot that a raise of [`Slots::One`] has left behind, if any.
@@ -134,7 +152,7 @@ impl<V: Vfs> HighWaterFile<V> {
             "the encoded bytes pass the decoder's checks"
         );
         let mut raw = raw.to_vec();
-        history.append_to_slot(&mut raw);
+        history.append_with_stamp(&mut raw, self.stamp);
         let Some(file) = &self.file else { return Ok(()) };
         for slot in if reached[1] < reached[0] { [1, 0] } else { [0, 1] } {
             if reached[slot] == high {

@@ -3,6 +3,8 @@
 //! The badges decide first. If they say that both members were in service, the members' contents decide. A
 //! member is used alone only if something proves that it has every acknowledged write.
 
+use std::cmp::Reverse;
+
 use seawall_format::mirror::{Badge, Role};
 use seawall_format::types::{Epoch, Position};
 
@@ -57,48 +59,38 @@ pub(super) fn outdates(new: &Badge, old: &Badge) -> bool {
     }
 }
 
-/// How damaged a member is. Greater is better.
+/// How far a member's contents reach, once it has taken what it lacks from the other. Greater is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Health {
-    /// An open of it would be refused.
-    Refused,
-    /// It has lost an entry or a snapshot.
-    Incomplete,
-    /// Recovery would have to repair something.
-    Repairable,
-    /// Only one copy within its identity file is corrupt.
-    IdentityRepairable,
-    Sound,
-}
-
-/// How far a member's contents reach. Greater is better.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Freshness {
+pub(super) struct Reach {
     pub position: Position,
     pub epoch: Epoch,
     /// The bits of the format features. Enabling one is acknowledged without a record in the log.
     pub features: u32,
     /// Storing the compression dictionary writes no record either.
     pub has_dictionary: bool,
-    pub health: Health,
+    pub losses: Reverse<usize>,
+    /// The number of things that recovery would repair.
+    pub repairs: Reverse<usize>,
     pub evidence: u64,
 }
 
-/// The member to leave out when both were in service. An `Err` means that a member's reach is unknown.
-pub(super) fn by_looks(looks: &[Result<Freshness, SideFault>; 2], roles: [Role; 2]) -> Option<SideOut> {
-    let reach = |member: Side| looks[member].as_ref().ok();
-    let health = |member| reach(member).map_or(Health::Refused, |reach| reach.health);
-    let has_all = |member: Side| roles[member] != Role::Trailing;
+impl Reach {
+    pub(super) fn is_intact(&self) -> bool {
+        self.losses.0 + self.repairs.0 == 0
+    }
+}
+
+/// The member to leave out when both were in service. An `Err` means that a member cannot be opened. Damage never counts
+/// against the member that is ahead, because a resync would erase what only that one has.
+pub(super) fn by_reach(reaches: &[Result<Reach, SideFault>; 2], roles: [Role; 2]) -> Option<SideOut> {
+    let reach = |member: Side| reaches[member].as_ref().ok();
     let ahead = if reach(Side::Second) > reach(Side::First) { Side::Second } else { Side::First };
     let behind = ahead.other();
-    match &looks[behind] {
-        Err(fault) if has_all(ahead) => spared(behind, fault.clone()),
-        Err(fault) => missed(behind, fault.clone()),
-        Ok(_) if health(behind) > health(ahead).max(Health::Repairable) && has_all(behind) => {
-            spared(ahead, SideFault::Damaged)
-        }
-        Ok(_) if health(behind) != Health::Sound => spared(behind, SideFault::Damaged),
-        Ok(_) if roles == [Role::Closed; 2] && looks[ahead] == looks[behind] => None,
+    match &reaches[behind] {
+        Err(fault) if roles[ahead] == Role::Trailing => missed(behind, fault.clone()),
+        Err(fault) => spared(behind, fault.clone()),
+        Ok(reach) if !reach.is_intact() => spared(behind, SideFault::Damaged),
+        Ok(_) if roles == [Role::Closed; 2] && reaches[ahead] == reaches[behind] => None,
         Ok(_) => spared(behind, SideFault::Behind),
     }
 }
@@ -122,21 +114,27 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_is_behind_is_chosen_only_if_its_log_is_intact_and_it_is_less_damaged() {
-        use Health::{IdentityRepairable, Incomplete, Repairable, Sound};
-        let look = |position, health| {
-            let (position, epoch) = (Position(position), Epoch(1));
-            Ok(Freshness { position, epoch, features: 0, has_dictionary: false, health, evidence: 0 })
+    fn the_member_that_is_ahead_is_chosen_however_damaged_it_is() {
+        let reach = |position, faults| {
+            let (position, epoch, faults) = (Position(position), Epoch(1), Reverse(faults));
+            Ok(Reach {
+                position,
+                epoch,
+                features: 0,
+                has_dictionary: false,
+                losses: faults,
+                repairs: faults,
+                evidence: 0,
+            })
         };
-        for (ahead, behind, excluded) in [
-            (Repairable, IdentityRepairable, Side::First),
-            (IdentityRepairable, Sound, Side::First),
-            (IdentityRepairable, IdentityRepairable, Side::Second),
-            (Incomplete, Repairable, Side::Second),
-        ] {
-            let out = by_looks(&[look(2, ahead), look(1, behind)], [Role::Closed; 2]);
-            assert_eq!(out, spared(excluded, SideFault::Damaged), "{ahead:?}, {behind:?}");
-        }
+        assert_eq!(
+            by_reach(&[reach(1, 0), reach(2, 9)], [Role::Closed; 2]),
+            spared(Side::First, SideFault::Behind)
+        );
+        assert_eq!(
+            by_reach(&[reach(2, 0), reach(2, 1)], [Role::Closed; 2]),
+            spared(Side::Second, SideFault::Damaged)
+        );
     }
 
     /// Checks every pair of member files.

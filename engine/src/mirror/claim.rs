@@ -18,7 +18,7 @@ use crate::mirror::types::SideFault;
 use crate::mirror::vfs::{journal, role_file};
 use crate::recovery::facts::{BACKUP, LOST_AND_FOUND};
 use crate::snapshot;
-use crate::vfs::{Access, File, Vfs};
+use crate::vfs::{Access, File, PAGE, Vfs};
 
 /// The socket that `seawall-monitor` creates in the first directory, also while that is an empty mount point.
 const MONITOR_SOCKET: &str = "monitor.sock";
@@ -41,9 +41,11 @@ pub(super) fn claim<V: Vfs>(vfs: &V) -> Claimed<V> {
     if names.iter().any(|name| name == NAME) {
         let file = vfs.open(NAME, Access::ReadWrite).map_err(fault)?;
         lock::<V>(&file)?;
+        // The last writer may have died before syncing it. If this fails, later calls will fail too.
+        drop(file.sync_data());
+        // A failed sync can leave a badge in the page cache that the disk does not have.
+        file.forget(0, file.len().map_err(fault)?.next_multiple_of(PAGE));
         if let Some(badge) = role_file::read(&file).map_err(fault)? {
-            // The last writer may have died before syncing it. If this fails, later calls will fail too.
-            drop(file.sync_data());
             return Ok((badge, file));
         }
     }

@@ -1,23 +1,34 @@
 //! Decides which bytes of one member's file may overwrite the other's. Does no I/O.
 //!
-//! Only bytes with a valid checksum are copied, and only over bytes without one. A copy that may be older
-//! only fills gaps, because its tail may be data that a recovery has since cut off. A copy that may have
-//! diverged supplies only the frames that the chain values confirm.
+//! Only bytes with a valid checksum are copied, and only over bytes without one. Two copies of a
+//! segment with the same timeline were given the same frames. Any other copy supplies only the frames that the chain values
+//! confirm.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 
 use seawall_format::checksum::{crc, seed};
-use seawall_format::frame::{self, HEADER_LEN, Probe};
+use seawall_format::frame::{self, FrameKind, HEADER_LEN, Probe};
 use seawall_format::layout::Field;
 use seawall_format::legacy::Checksums;
 use seawall_format::segment::{Header, HeaderFact, Trailer, TrailerBytes, parse_name};
 use seawall_format::snapshot::{ChunkBytes, ChunkHeader, FileName, Manifest};
+use seawall_format::timeline::{Stamp, UNKNOWN, differ};
 use seawall_format::types::{SegmentId, Shape};
 
-use super::CopyAge;
 use crate::metadata::identity;
 use crate::snapshot::parse_path;
+
+/// How much of the other member's copy a file may take.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Take {
+    /// Every part and the length, because it is known to be the same version of the file.
+    All,
+    /// Every frame, because the log ends in this segment.
+    Frames,
+    /// Only frames between its own. Those after them may have been cut off by a recovery.
+    Gaps,
+}
 
 /// The ranges that a corrupt copy takes from the other.
 #[derive(Default)]
@@ -27,19 +38,15 @@ pub(super) struct Patches {
     pub length: bool,
 }
 
-/// What `damaged` takes from `other`. `age` is that of `other`.
-pub(super) fn patches(path: &str, shape: &Shape, damaged: &[u8], other: &[u8], age: CopyAge) -> Patches {
+/// What `damaged` takes from `other`.
+pub(super) fn patches(path: &str, shape: &Shape, damaged: &[u8], other: &[u8], take: Take) -> Patches {
     let whole = || Patches { parts: std::iter::once(0..other.len()).collect(), length: true };
     let is_identity = |bytes| identity::from_bytes(bytes).is_ok();
     match (parse_name(path), parse_path(path)) {
         _ if damaged == other => Patches::default(),
-        (Some(id), _) => of_segment(id, shape, damaged, other, age).unwrap_or_default(),
+        (Some(id), _) => of_segment(id, shape, damaged, other, take).unwrap_or_default(),
         (_, Some(name)) if holds(name, shape, other) && !holds(name, shape, damaged) => whole(),
-        _ if age == CopyAge::Current
-            && path == identity::NAME
-            && is_identity(other)
-            && !is_identity(damaged) =>
-        {
+        _ if take == Take::All && path == identity::NAME && is_identity(other) && !is_identity(damaged) => {
             whole()
         }
         _ => Patches::default(),
@@ -63,8 +70,8 @@ fn header_of(id: SegmentId, shape: &Shape, bytes: &[u8]) -> Option<Header> {
     }
 }
 
-fn of_segment(id: SegmentId, shape: &Shape, damaged: &[u8], other: &[u8], age: CopyAge) -> Option<Patches> {
-    let is_current = age == CopyAge::Current;
+fn of_segment(id: SegmentId, shape: &Shape, damaged: &[u8], other: &[u8], take: Take) -> Option<Patches> {
+    let is_current = take == Take::All;
     let headers = [damaged, other].map(|bytes| header_of(id, shape, bytes));
     let header = match headers {
         [Some(one), Some(two)] if one != two => return None,
@@ -72,24 +79,44 @@ fn of_segment(id: SegmentId, shape: &Shape, damaged: &[u8], other: &[u8], age: C
     };
     let (sound, trailer) = vouched(&header, headers[0].is_some(), damaged);
     let (mut parts, other_trailer) = vouched(&header, headers[1].is_some(), other);
-    // An older copy with this name may predate a segment rewrite.
-    let is_shared = |part: &Range<usize>| damaged.get(part.clone()) == other.get(part.clone());
-    if !is_current && !sound.iter().any(is_shared) {
+    // A copy with this name may predate a segment rewrite.
+    let is_shared = |part: &&Range<usize>| damaged.get((*part).clone()) == other.get((*part).clone());
+    let frames_end = |trailer: Option<Trailer>| trailer.map_or(usize::MAX, |trailer| trailer.cut as usize);
+    let conflicts = |part: &Range<usize>| {
+        let overlapping = parts
+            .get(parts.partition_point(|other| other.end <= part.start))
+            .filter(|other| other.start < part.end);
+        overlapping.is_some_and(|other| part.start > 0 && other.end <= frames_end(other_trailer))
+            && part.end <= frames_end(trailer)
+            && !is_shared(&part)
+    };
+    let timelines = [damaged, other].map(|bytes| Stamp::of_segment(bytes, &header).timeline);
+    if differ(timelines[0], timelines[1])
+        || sound.iter().any(conflicts)
+        || (!is_current && !sound.iter().any(|part| is_shared(&part)))
+    {
         return None;
     }
-    parts.extend(intact_parts_of_corrupt_frames(&header, &parts, [damaged, other]));
-    let end = match trailer {
-        Some(_) if trailer == other_trailer => None,
-        Some(trailer) => Some(trailer.cut as usize),
-        None if is_current || age == CopyAge::Prefix => None,
-        None => Some(sound.last()?.start),
+    // An interrupted open can repeat the header of a segment that has no stamp, but it accepts no batch.
+    let is_batch = |part: &Range<usize>| {
+        frame_header(&header, damaged, part.start).is_some_and(|it| it.kind == FrameKind::Batch)
     };
-    let end = end.map_or(usize::MAX, |end| match age {
-        CopyAge::Current | CopyAge::Prefix | CopyAge::Older => end,
-        CopyAge::MaybeDiverged | CopyAge::Unneeded => {
+    let has_same_writer = !header.is_merged()
+        && (!timelines.contains(&UNKNOWN) || sound.iter().filter(is_shared).any(is_batch));
+    parts.extend(intact_parts_of_corrupt_frames(&header, &parts, [damaged, other]));
+    let end = match (trailer, take) {
+        (Some(_), _) if trailer == other_trailer => None,
+        (Some(_), _) => Some(frames_end(trailer)),
+        (None, Take::All) => None,
+        (None, Take::Frames) => Some(frames_end(other_trailer)),
+        (None, Take::Gaps) => Some(sound.last()?.start),
+    };
+    let end = match end {
+        Some(end) if !is_current && !has_same_writer => {
             end.min(confirmed_end(&header, trailer, [damaged, other]))
         }
-    });
+        _ => end.unwrap_or(usize::MAX),
+    };
     parts.retain(|part| {
         let next = sound.get(sound.partition_point(|sound| sound.end <= part.start));
         let is_other = damaged.get(part.clone()) != other.get(part.clone());
@@ -229,7 +256,7 @@ mod tests {
         let ending = Ending { seal, next, position, chain: 0, cut: 512, lost: 0 };
         let (footer, _) = Footer::default().encode(&header.place(), &ending, 512);
         let (damaged, older) = ([vec![0xff; 512], footer].concat(), [header.encode(), vec![0; 512]].concat());
-        let healed = |age| patches(&file_name(header.segment), &shape, &damaged, &older, age).parts.len();
-        assert_eq!([CopyAge::Current, CopyAge::Prefix, CopyAge::Older].map(healed), [1, 0, 0]);
+        let healed = |take| patches(&file_name(header.segment), &shape, &damaged, &older, take).parts.len();
+        assert_eq!([Take::All, Take::Frames, Take::Gaps].map(healed), [1, 0, 0]);
     }
 }

@@ -30,7 +30,8 @@ pub(super) struct Preview<V> {
 }
 
 pub(super) struct PreviewFile<F> {
-    own: F,
+    /// `None` if the whole file comes from the other member.
+    own: Option<F>,
     /// The other member's copy, and the ranges that are read from it.
     other: Option<(F, Vec<Range<u64>>)>,
     own_len: u64,
@@ -40,6 +41,16 @@ pub(super) struct PreviewFile<F> {
 impl<V: Vfs> Preview<V> {
     pub(super) fn new(own: V, other: V, rollback: Arc<Rollback>) -> Self {
         Self { own, other, rollback, repairs: Arc::default() }
+    }
+
+    /// Opens a file as the rollback leaves it, and returns its length.
+    fn open_own(&self, path: &str, access: Access) -> io::Result<(Option<V::File>, u64)> {
+        let (own, most) = match self.rollback.files.get(path) {
+            _ if self.rollback.added.contains(path) => return Err(ErrorKind::NotFound.into()),
+            Some((now, recorded)) => (self.own.open(now, Access::Again)?, *recorded),
+            None => (self.own.open(path, access)?, u64::MAX),
+        };
+        own.len().map(|len| (Some(own), len.min(most)))
     }
 
     pub(super) fn repair(&self, path: &str, overlay: Overlay) {
@@ -61,24 +72,24 @@ impl<V: Vfs> Vfs for Preview<V> {
     fn list(&self, dir: &str) -> io::Result<Vec<String>> {
         let mut names = BTreeSet::from_iter(self.own.list(dir)?);
         names.retain(|name| !self.rollback.added.contains(&join(dir, name)));
-        let restored = self.rollback.files.keys().map(|path| path.rsplit_once('/').unwrap_or(("", path)));
+        let repairs = lock(&self.repairs);
+        let restored = self
+            .rollback
+            .files
+            .keys()
+            .chain(repairs.keys())
+            .map(|path| path.rsplit_once('/').unwrap_or(("", path)));
         names.extend(restored.filter(|(parent, _)| *parent == dir).map(|(_, name)| name.to_owned()));
         Ok(names.into_iter().collect())
     }
 
     fn open(&self, path: &str, access: Access) -> io::Result<Self::File> {
-        if self.rollback.added.contains(path) {
-            return Err(ErrorKind::NotFound.into());
-        }
-        let (own, own_len) = match self.rollback.files.get(path) {
-            Some((now, recorded)) => {
-                let own = self.own.open(now, Access::Again)?;
-                let len = own.len()?.min(*recorded);
-                (own, len)
-            }
-            None => self.own.open(path, access).and_then(|own| own.len().map(|len| (own, len)))?,
+        let overlay = lock(&self.repairs).get(path).cloned();
+        let (own, own_len) = match self.open_own(path, access) {
+            Err(e) if e.kind() == ErrorKind::NotFound && overlay.is_some() => (None, 0),
+            opened => opened?,
         };
-        let Some(Overlay { parts, len }) = lock(&self.repairs).get(path).cloned() else {
+        let Some(Overlay { parts, len }) = overlay else {
             return Ok(PreviewFile { own, other: None, own_len, len: own_len });
         };
         let len = parts.iter().map(|part| part.end).fold(len.unwrap_or(own_len), u64::max);
@@ -111,10 +122,10 @@ impl<F: File> File for PreviewFile<F> {
         let end = place(self.len);
         let (stored, beyond) = buf[..end].split_at_mut(place(self.own_len).min(end));
         // A repair may cover a bad sector. Without one, the reader has to see the error.
-        if self.other.is_some() {
-            read_or_fill(&self.own, stored, offset)?;
-        } else {
-            read_exact_at(&self.own, stored, offset)?;
+        match &self.own {
+            Some(own) if self.other.is_some() => read_or_fill(own, stored, offset)?,
+            Some(own) => read_exact_at(own, stored, offset)?,
+            None => {}
         }
         beyond.fill(0);
         if let Some((other, parts)) = &self.other {
@@ -126,11 +137,11 @@ impl<F: File> File for PreviewFile<F> {
     }
 
     fn forget(&self, offset: u64, len: u64) {
-        self.own.forget(offset, len);
+        self.own.iter().for_each(|own| own.forget(offset, len));
     }
 
     fn has_hole(&self) -> io::Result<bool> {
-        self.own.has_hole()
+        self.own.as_ref().map_or(Ok(false), File::has_hole)
     }
 
     /// Always succeeds: the open already holds the lock on the member's `MIRROR` file.

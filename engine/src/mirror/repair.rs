@@ -15,8 +15,8 @@ use seawall_format::types::Shape;
 
 use super::claim::{is_set_aside, tree};
 use super::patches::patches;
-use super::preview::{Overlay, Preview};
-use super::{CopyAge, MirrorWorker};
+use super::preview::Overlay;
+use super::{MirrorWorker, Take};
 use crate::metadata::audit_log::{Act, Event};
 use crate::metadata::{identity, quarantine};
 use crate::mirror::types::Side;
@@ -34,27 +34,19 @@ const CHUNK_FILE_BYTES: u64 = 65 << 20;
 pub(crate) struct RepairedFile {
     pub file: String,
     pub event: Event,
-    /// The path of its quarantined bytes.
-    pub copy: String,
-}
-
-/// The state of the member that supplies a repair.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Donor {
-    InService,
-    LeftSinceOpen,
-    LeftBeforeOpen,
+    /// The path of its quarantined bytes, if it had any.
+    pub copy: Option<String>,
 }
 
 /// A planned repair of one member's file.
-struct PlannedRepair {
+pub(super) struct PlannedRepair {
     member: Side,
-    path: String,
+    pub path: String,
     /// The offset, current bytes and correct bytes of each range.
     parts: Vec<(u64, Vec<u8>, Vec<u8>)>,
     len: Option<u64>,
     /// From the first damaged byte to the last.
-    span: Range<u64>,
+    pub span: Range<u64>,
 }
 
 /// Up to `len` bytes; fewer at the end of the file. Bad sectors are filled in.
@@ -76,7 +68,12 @@ pub(super) fn read_up_to(file: &impl File, offset: u64, len: usize) -> io::Resul
 }
 
 /// Opens and reads a file. Returns no bytes unless it is a segment, a snapshot file or the identity.
-fn read<V: Vfs>(vfs: &V, path: &str, shape: &Shape, past_the_cache: bool) -> io::Result<(V::File, Vec<u8>)> {
+pub(super) fn read<V: Vfs>(
+    vfs: &V,
+    path: &str,
+    shape: &Shape,
+    past_the_cache: bool,
+) -> io::Result<(V::File, Vec<u8>)> {
     let most = match (parse_name(path), parse_path(path)) {
         (Some(_), _) => shape.longest() + 1,
         (_, Some(_)) => CHUNK_FILE_BYTES.max(MAX_MANIFEST_BYTES),
@@ -93,16 +90,16 @@ fn read<V: Vfs>(vfs: &V, path: &str, shape: &Shape, past_the_cache: bool) -> io:
 }
 
 impl PlannedRepair {
-    fn of(
+    pub(super) fn of(
         member: Side,
         path: &str,
         shape: &Shape,
         [damaged, other]: [&[u8]; 2],
-        age: CopyAge,
+        take: Take,
     ) -> Option<Self> {
         // An entry or a chunk may span one bad sector on each member.
         let other = &*completed_from(other, damaged);
-        let found = patches(path, shape, damaged, other, age);
+        let found = patches(path, shape, damaged, other, take);
         let ends = [damaged.len(), other.len()].into_iter().filter(|_| found.length);
         let ends = found.parts.iter().flat_map(|part| [part.start, part.end]).chain(ends);
         let span = ends.clone().min()? as u64..ends.max()? as u64;
@@ -115,7 +112,26 @@ impl PlannedRepair {
         Some(Self { member, path: path.to_owned(), parts: parts.collect(), len, span })
     }
 
-    fn event(&self) -> Event {
+    /// The repair that replaces a small file as a whole.
+    pub(super) fn whole(member: Side, path: &str, bytes: Vec<u8>) -> Self {
+        let len = bytes.len() as u64;
+        Self {
+            member,
+            path: path.to_owned(),
+            parts: vec![(0, Vec::new(), bytes)],
+            len: Some(len),
+            span: 0..len,
+        }
+    }
+
+    pub(super) fn overlay(&self) -> Overlay {
+        Overlay {
+            parts: self.parts.iter().map(|(at, _, good)| *at..*at + good.len() as u64).collect(),
+            len: self.len,
+        }
+    }
+
+    pub(super) fn event(&self) -> Event {
         let text = format!("{}: from the {} side", self.path, self.member.other());
         Event::new(Act::Mended, text, self.span.clone())
     }
@@ -131,16 +147,21 @@ impl PlannedRepair {
         !is_unfinished && dir.vfs.open(&self.path, Access::Again).is_ok_and(is_as_read)
     }
 
-    /// Applies the repair durably. Returns the path of the quarantined bytes.
-    fn apply<V: Vfs>(&self, vfs: &V) -> io::Result<String> {
-        let file = vfs.open(&self.path, Access::ReadWrite)?;
+    /// Applies the repair durably. With `keeps_copy`, returns the path of the quarantined bytes if the file had any.
+    pub(super) fn apply<V: Vfs>(&self, vfs: &V, keeps_copy: bool) -> io::Result<Option<String>> {
+        let file = match vfs.open(&self.path, Access::ReadWrite) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => vfs.create(&self.path)?,
+            file => file?,
+        };
         let old_len = file.len()?;
         if old_len == 0 {
             // It may just have been created.
             vfs.sync_dir(parent(&self.path))?;
         }
         let name = format!("{}/{}", self.member, self.path);
-        let copy = quarantine::keep(vfs, &name, &file, self.span.clone()).map_err(io::Error::other)?;
+        let copy =
+            (keeps_copy && old_len > 0).then(|| quarantine::keep(vfs, &name, &file, self.span.clone()));
+        let copy = copy.transpose().map_err(io::Error::other)?;
         remap::<V>(&file, self.span.clone())?;
         self.len.map_or(Ok(()), |len| file.set_len(len))?;
         self.parts.iter().try_for_each(|(at, _, good)| write_all_at::<V>(&file, good, *at))?;
@@ -158,7 +179,7 @@ impl PlannedRepair {
 pub(crate) fn read_repaired<V: Vfs>(vfs: &V, members: &[V], path: &str, shape: &Shape) -> Option<Vec<u8>> {
     let (mut bytes, mut is_repaired) = (read(vfs, path, shape, false).ok()?.1, false);
     for (_, other) in members.iter().filter_map(|member| read(member, path, shape, false).ok()) {
-        let found = patches(path, shape, &bytes, &other, CopyAge::Older);
+        let found = patches(path, shape, &bytes, &other, Take::Gaps);
         for part in found.parts {
             bytes.resize(if found.length { other.len() } else { bytes.len().max(part.end) }, 0);
             bytes[part.clone()].copy_from_slice(&other[part]);
@@ -166,49 +187,6 @@ pub(crate) fn read_repaired<V: Vfs>(vfs: &V, members: &[V], path: &str, shape: &
         }
     }
     is_repaired.then_some(bytes)
-}
-
-/// The repairs that the other member can supply before the store is opened, one file at a time. They exclude the identity,
-/// because a member that lagged may lack a feature.
-fn planned_repairs<V: Vfs>(
-    members: &[V; 2],
-    member: Side,
-    shape: &Shape,
-    in_step: bool,
-) -> impl Iterator<Item = PlannedRepair> {
-    let files = tree(&members[member]).unwrap_or_default().files;
-    let age = if in_step { CopyAge::Current } else { CopyAge::MaybeDiverged };
-    files.into_iter().filter(|file| file != identity::NAME).filter_map(move |file| {
-        let [damaged, other] =
-            [member, member.other()].map(|member| read(&members[member], &file, shape, false).ok());
-        PlannedRepair::of(member, &file, shape, [&damaged?.1, &other?.1], age)
-    })
-}
-
-/// Repairs a member before the store is opened. A failed repair is ignored, and the next scan reports the
-/// damage.
-pub(super) fn repair_closed<V: Vfs>(
-    members: &[V; 2],
-    member: Side,
-    shape: &Shape,
-    in_step: bool,
-) -> Vec<RepairedFile> {
-    let heal = |repair: PlannedRepair| {
-        Some(RepairedFile {
-            copy: repair.apply(&members[member]).ok()?,
-            event: repair.event(),
-            file: repair.path,
-        })
-    };
-    planned_repairs(members, member, shape, in_step).filter_map(heal).collect()
-}
-
-/// Like [`repair_closed`], but changes only the preview.
-pub(super) fn repair_preview<V: Vfs>(members: &[Preview<V>; 2], member: Side, shape: &Shape, in_step: bool) {
-    for repair in planned_repairs(members, member, shape, in_step) {
-        let parts = repair.parts.iter().map(|(at, _, good)| *at..*at + good.len() as u64).collect();
-        members[member].repair(&repair.path, Overlay { parts, len: repair.len });
-    }
 }
 
 impl<V: Vfs> MirrorWorker<V> {
@@ -224,10 +202,7 @@ impl<V: Vfs> MirrorWorker<V> {
     /// Repairs each copy of a file from the other, if both members are in service.
     pub(super) fn compare(&self, path: &str) -> io::Result<()> {
         for member in Side::BOTH {
-            if is_set_aside(path)
-                || self.stream.absent().is_some()
-                || self.heal(member, path, Donor::InService)?
-            {
+            if is_set_aside(path) || self.stream.absent().is_some() || self.heal(member, path, true)? {
                 break;
             }
         }
@@ -235,9 +210,9 @@ impl<V: Vfs> MirrorWorker<V> {
     }
 
     /// Repairs a member's copy of a file, and returns whether the copies were already equal. A member that
-    /// cannot read the file is taken out of service, so that a resync replaces it.
-    pub(super) fn heal(&self, member: Side, path: &str, donor: Donor) -> io::Result<bool> {
-        let in_step = donor == Donor::InService;
+    /// cannot read the file is taken out of service, so that a resync replaces it. `in_step` says whether the other member is
+    /// in service too.
+    pub(super) fn heal(&self, member: Side, path: &str, in_step: bool) -> io::Result<bool> {
         let read = |member| read(&self.stream.dir(member).vfs, path, &self.shape, in_step);
         let caught_up = |member| self.stream.ask(member, |_| Ok(()));
         // The order matters: this member has then applied every write seen in `other`, and the other member
@@ -246,11 +221,11 @@ impl<V: Vfs> MirrorWorker<V> {
         caught_up(member)?;
         let damaged = read(member);
         caught_up(member.other())?;
-        let age = if in_step { CopyAge::Current } else { (self.age_of)(path, &other) };
-        let may_differ = donor == Donor::LeftBeforeOpen && matches!(age, CopyAge::Prefix | CopyAge::Older);
-        let age = if may_differ { CopyAge::MaybeDiverged } else { age };
-        let is_last_copy = !in_step && age == CopyAge::Current;
-        let plan = |own: &[u8]| PlannedRepair::of(member, path, &self.shape, [own, &other], age);
+        let take = if in_step { Some(Take::All) } else { self.store.usable_part(path, &other) };
+        let is_last_copy = !in_step && take == Some(Take::All);
+        let plan = |own: &[u8]| {
+            PlannedRepair::of(member, path, &self.shape, [own, &other], take.unwrap_or(Take::Gaps))
+        };
         let damaged = match damaged {
             _ if !named.is_named(path)? => return Ok(false),
             Err(e) if OutOfDescriptors::carried(&e).is_some() => return Err(e),
@@ -276,9 +251,9 @@ impl<V: Vfs> MirrorWorker<V> {
         let asked = repair.clone();
         if self.stream.ask(member, move |dir| Ok(asked.is_due(dir)))? {
             (self.note)(repair.event()).map_err(io::Error::other)?;
-            let done = self
-                .stream
-                .ask(member, move |dir| repair.is_due(dir).then(|| repair.apply(&dir.vfs)).transpose())?;
+            let done = self.stream.ask(member, move |dir| {
+                repair.is_due(dir).then(|| repair.apply(&dir.vfs, true)).transpose()
+            })?;
             self.healed.fetch_add(u64::from(done.is_some()), Ordering::Relaxed);
         }
         Ok(false)

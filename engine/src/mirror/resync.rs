@@ -13,20 +13,20 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use seawall_format::mirror::{Badge, Role};
-use seawall_format::segment::parse_name;
+use seawall_format::segment::{file_name, parse_name};
+use seawall_format::types::SegmentId;
 
+use super::MirrorWorker;
 use super::choose::outdates;
 use super::claim::{Tree, bind, claim, has_store_files, is_set_aside, tree};
-use super::patches::patches;
-use super::repair::{Donor, read_up_to};
-use super::{CopyAge, MirrorWorker};
+use super::repair::read_up_to;
 use crate::metadata::{identity, quarantine};
 use crate::mirror::types::{Side, SideFault};
 use crate::mirror::vfs::dir::{Dir, WritableFiles};
 use crate::mirror::vfs::queues::Kind;
 use crate::mirror::vfs::unless;
 use crate::sync::lock;
-use crate::vfs::{Access, File, Unusual, Vfs, write_all_at};
+use crate::vfs::{Access, File, OutOfDescriptors, Unusual, Vfs, write_all_at};
 
 /// Bytes that are compared, written and synced at once.
 const PIECE: usize = 1 << 20;
@@ -54,15 +54,13 @@ impl<V: Vfs> MirrorWorker<V> {
         // Repair the other member from this one before it is overwritten.
         let files = stream.ask(member, |dir| tree(&dir.vfs))?.files;
         failpoint!(MirrorCopiesRot, let files = std::collections::BTreeSet::<String>::new());
-        let has_served = *lock(&self.never_served) != Some(member)
-            && found.generation > self.opened_at
-            && found.role != Role::Copy;
-        let donor = if has_served { Donor::LeftSinceOpen } else { Donor::LeftBeforeOpen };
+        let mut differing = Vec::new();
         for path in files {
-            if !self.heal(member.other(), &path, donor)? && parse_name(&path).is_some() {
-                self.quarantine_last_copy(member, path)?;
+            if !self.heal(member.other(), &path, false)? {
+                differing.extend(parse_name(&path));
             }
         }
+        differing.into_iter().try_for_each(|id| self.save_last_copies(member, id))?;
         if identity::from_bytes(&self.read_copy(member.other(), identity::NAME)?).is_err() {
             let why =
                 "neither member has a current IDENTITY, so the store will not open again: replace the node";
@@ -96,12 +94,17 @@ impl<V: Vfs> MirrorWorker<V> {
         }
     }
 
-    /// Keeps a member's copy of a segment if it has valid bytes that the other lacks, and that were not safe to repair it with.
-    fn quarantine_last_copy(&self, member: Side, path: String) -> io::Result<()> {
-        let (older, newer) =
-            (self.read_copy(member, &path).unwrap_or_default(), self.read_copy(member.other(), &path)?);
-        let has_more = !patches(&path, &self.shape, &newer, &older, CopyAge::Current).parts.is_empty();
-        if has_more && (self.age_of)(&path, &older) != CopyAge::Unneeded {
+    /// Gives the store the entries that only this member's segment has intact. If that is not safe, keeps the segment.
+    fn save_last_copies(&self, member: Side, id: SegmentId) -> io::Result<()> {
+        let path = file_name(id);
+        let bytes = match self.read_copy(member, &path) {
+            // A file that can never be read must not keep the member out of service.
+            Err(e) if OutOfDescriptors::carried(&e).is_none() => {
+                self.read_copy(member, &path).unwrap_or_default()
+            }
+            read => read?,
+        };
+        if !self.store.take_entries(id, &bytes).map_err(io::Error::other)? {
             let copy = self.stream.ask(member, move |dir| {
                 let (file, name) = (dir.vfs.open(&path, Access::Again)?, format!("{member}/{path}"));
                 quarantine::keep(&dir.vfs, &name, &file, 0..u64::MAX).map_err(io::Error::other)
@@ -125,7 +128,6 @@ impl<V: Vfs> MirrorWorker<V> {
                 tree(&dir.vfs)?.dirs.iter().try_for_each(|name| dir.vfs.sync_dir(name))
             })?;
             self.stream.join(member, || self.discard_kept(member))?;
-            *lock(&self.never_served) = None;
             self.was_tried.store(false, Ordering::Relaxed);
             return Ok(());
         }

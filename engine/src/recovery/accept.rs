@@ -2,11 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use seawall_format::space::Space;
 use seawall_format::types::{FULL, GroupId, Index as EntryNumber};
 
 use super::catch_up::CatchUp;
 use super::facts::Facts;
-use super::{Verdict, lost};
+use super::{Verdict, lineage, lost};
+use crate::metadata::guard::{GuardRecords, GuardedStore, Progress, Voters};
+use crate::metadata::identity::{Feature, IdentityFile};
 use crate::types::error::{Error, Result};
 use crate::types::options::{Options, RecoveryPolicy, RollbackGuard};
 use crate::types::report::Lost;
@@ -16,19 +19,63 @@ pub(crate) struct Plan {
     pub(super) verdict: Verdict,
     /// Losses that block a single group until a peer supplies the data.
     pub(super) blocking: Vec<Lost>,
-    /// Whether groups have lost their votes. The store must be marked as a replacement before the plan is applied.
-    pub begins_catch_up: bool,
+    /// Whether groups have lost their votes.
+    pub(super) begins_catch_up: bool,
 }
 
-/// Decides whether a writable open may continue. It fails on a loss that neither a repair nor `catch_up` makes up for (on
-/// any loss under `RecoveryPolicy::Refuse`), on an exhausted counter, and on a rollback. `snapshots` lists the lost
-/// snapshots.
+impl Plan {
+    /// Whether entries need placeholders. The plan is then good only for writing those, after which recovery starts again.
+    pub(crate) fn needs_placeholders(&self) -> bool {
+        !self.verdict.placeholders.is_empty()
+    }
+
+    /// Whether the identity file must be marked as that of a replacement before the plan is applied.
+    pub(crate) fn needs_mark(&self, identity: &IdentityFile) -> bool {
+        self.begins_catch_up || (self.verdict.is_replacement && !identity.is_replacement)
+    }
+}
+
+/// What the application demands of a store, and allows its open to do.
+#[derive(Clone, Copy)]
+pub(crate) struct Conditions<'a> {
+    pub options: &'a Options,
+    pub guard: Option<&'a GuardRecords>,
+    pub may_catch_up: bool,
+    pub may_add_placeholders: bool,
+}
+
+impl<'a> Conditions<'a> {
+    pub(crate) fn of(options: &'a Options) -> Self {
+        Self { options, guard: None, may_catch_up: false, may_add_placeholders: true }
+    }
+}
+
+/// Decides whether a writable open may continue. It fails on a loss that neither a repair nor a catch-up makes up for (on
+/// any loss under `RecoveryPolicy::Refuse`), on an exhausted counter or a state that is too large, and on a rollback.
+/// `snapshots` lists the lost snapshots.
 pub(crate) fn accept(
     mut verdict: Verdict,
     facts: &Facts,
     snapshots: Vec<Lost>,
-    (options, catch_up): (&Options, CatchUp),
+    identity: &IdentityFile,
+    conditions: Conditions<'_>,
 ) -> Result<Plan> {
+    let options = conditions.options;
+    verdict.is_replacement |= identity.is_replacement;
+    let catch_up = CatchUp {
+        is_allowed: conditions.may_catch_up,
+        has_records: identity.features & Feature::ApplicationRecords.bit() != 0,
+        is_replacement: verdict.is_replacement,
+    };
+    if !conditions.may_add_placeholders {
+        verdict.placeholders.clear();
+    }
+    let has_placeholders = !verdict.placeholders.is_empty();
+    let mut blocking: Vec<_> = verdict
+        .report
+        .lost
+        .extract_if(.., |lost| has_placeholders && matches!(lost, Lost::Entries { .. }))
+        .collect();
     let (files, snapshots): (Vec<Lost>, _) = snapshots.into_iter().partition(|l| l.group().is_none());
     verdict.report.lost.extend(files);
     let begins_catch_up = !verdict.report.lost.is_empty();
@@ -39,10 +86,10 @@ pub(crate) fn accept(
             .filter(|_| snapshots.is_empty() && options.recovery == RecoveryPolicy::Block),
         false => Some(BTreeSet::new()),
     };
-    if let Some(groups) = recovering.as_ref().filter(|_| begins_catch_up) {
-        catch_up.begin(groups, &mut verdict);
+    if let Some(groups) = recovering.as_ref().filter(|_| begins_catch_up && !has_placeholders) {
+        catch_up.begin(groups, facts, &mut verdict);
     }
-    let mut blocking = lost::repairable(&verdict.corrupt_payloads);
+    blocking.extend(lost::repairable(&verdict.corrupt_payloads));
     blocking.extend(snapshots);
     verdict.report.lost.extend(blocking.iter().cloned());
     let Some(recovering) =
@@ -54,7 +101,47 @@ pub(crate) fn accept(
     if let Some(witness) = &options.witness {
         check_witness(facts, &verdict, witness, &recovering)?;
     }
+    if let Some(guard) = conditions.guard {
+        guard.check(&guarded_store(facts, &verdict, identity, begins_catch_up.then_some(&recovering)))?;
+    }
+    let size = verdict.state_size_bound();
+    let limit = Space::of(&identity.shape, identity.shape.longest(), options.max_batch_bytes.into()).state();
+    if size > limit {
+        return Err(Error::StateFull { size, limit });
+    }
     Ok(Plan { verdict, blocking, begins_catch_up })
+}
+
+/// The store as the guard file judges it. `catch_up` has the groups that this open makes recovering.
+fn guarded_store(
+    facts: &Facts,
+    verdict: &Verdict,
+    identity: &IdentityFile,
+    catch_up: Option<&BTreeSet<GroupId>>,
+) -> GuardedStore {
+    let is_replacement = verdict.is_replacement || catch_up.is_some();
+    let kept = verdict.after.iter().filter(|(id, _)| catch_up.is_none_or(|groups| !groups.contains(id)));
+    let terms: Vec<_> =
+        kept.filter_map(|(_, group)| group.vote.as_ref()).map(|(_, vote)| vote.key.term.0).collect();
+    let voters = if is_replacement && terms.is_empty() {
+        Voters::None
+    } else if is_replacement && terms.len() < verdict.after.len() && terms.iter().all(|term| *term == 0) {
+        Voters::OnlyNew
+    } else {
+        Voters::Some
+    };
+    let progress = Progress::new(identity.shape.identity, facts.epoch.0, verdict.report.position.0);
+    let first = verdict.after.get(&GroupId(1));
+    let commit =
+        first.map_or(
+            0,
+            |group| if is_replacement && group.vote.is_none() { u64::MAX } else { group.last.index.0 },
+        );
+    GuardedStore {
+        progress: Progress { commit, ..progress },
+        lineage: lineage::recovered(facts, verdict),
+        voters,
+    }
 }
 
 /// Fails if a counter is so close to overflow that the new handle could exhaust it.

@@ -1,18 +1,25 @@
 //! Turns the groups that may have lost a vote or an acknowledgement into recovering groups. Does no I/O.
 //!
 //! Such a group is in the position of a replacement: it may have promised anything. It loses its vote, which makes it
-//! reject votes and entries until it has caught up. A catch-up appends committed entries to the log, so the group keeps
-//! only the entries that it knows to be committed.
+//! reject votes and entries until it has caught up. A catch-up appends committed entries to the log, so the log ends with
+//! the entries that the group knows to be committed. The others are retained outside the log until it has caught up.
 
 use std::collections::BTreeSet;
 
 use seawall_format::types::{GroupId, Vote};
 
+use super::facts::Facts;
 use super::{Verdict, lost};
 use crate::types::report::Lost;
 
 /// The record that holds a group's history id. Any peer can supply it again.
 pub(crate) const HISTORY_KEY: &[u8] = b"seawall/history";
+
+/// Whether a replacement keeps an application record: the history of its entries, and what they cannot be decoded without.
+/// Any other record may describe a vote, an uncommitted entry or a state machine that the replacement lacks.
+pub(crate) fn survives_replacement(key: &[u8]) -> bool {
+    key.starts_with(HISTORY_KEY) || key.starts_with(b"seawall/openraft/")
+}
 
 /// What a catch-up can make up for in a store.
 #[derive(Clone, Copy, Debug, Default)]
@@ -33,13 +40,13 @@ impl CatchUp {
             return None;
         }
         let (mut groups, mut is_any) = (BTreeSet::new(), false);
-        // If the history id explains the feature, the application finds no records, as in any replacement.
+        // If the adapters' records explain the feature, the application finds none of its own, as in any replacement.
         let mut keys = verdict.after.values().flat_map(|group| group.records.with_prefix(b"")).peekable();
-        let has_only_history = keys.peek().is_some() && keys.all(|(key, _)| key == HISTORY_KEY);
+        let has_only_kept_records = keys.peek().is_some() && keys.all(|(key, _)| survives_replacement(key));
         for lost in &verdict.report.lost {
             match lost {
                 Lost::Vote { group } => drop(groups.insert(*group)),
-                Lost::Unnamed { .. } if !self.has_records || has_only_history => is_any = true,
+                Lost::Unnamed { .. } if !self.has_records || has_only_kept_records => is_any = true,
                 _ => return None,
             }
         }
@@ -47,8 +54,9 @@ impl CatchUp {
     }
 
     /// Changes the recovered state so that `groups` are recovering once the store is marked as a replacement.
-    pub(super) fn begin(self, groups: &BTreeSet<GroupId>, verdict: &mut Verdict) {
+    pub(super) fn begin(self, groups: &BTreeSet<GroupId>, facts: &Facts, verdict: &mut Verdict) {
         assert!(verdict.above.is_empty(), "no record is copied on top of the changed state");
+        let mut uncommitted = Vec::new();
         for (id, group) in &mut verdict.after {
             // In a replacement, every group without a vote is recovering. An interrupted open may have made it one.
             if !groups.contains(id) && (group.vote.is_some() || !self.is_replacement) {
@@ -63,10 +71,13 @@ impl CatchUp {
             failpoint!(CatchUpKeepsSuffix, let index = group.last.index);
             if index < group.last.index {
                 group.last = stored(index).unwrap_or(group.purged);
+                uncommitted.extend(verdict.index.leaders_from(*id, group.last.index.next()));
             }
             failpoint!(CatchUpKeepsVote, continue);
             group.vote = None;
         }
+        verdict.retain(uncommitted, facts);
+        verdict.is_replacement = true;
         verdict.groups = verdict.after.clone();
         verdict.index.settle(&verdict.after);
         lost::keep_live(verdict);

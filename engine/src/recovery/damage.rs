@@ -37,8 +37,9 @@ impl SegmentDamage {
         let mut fact = facts::scan_with::<V>(file, segment, shape, position, false, checksums)?;
         let scan = fact.scan.take().map_or_else(|| fact.walk::<V>(file, shape), |scan| Ok(Some(scan)))?;
         let (place, [part, _, state]) = (Place { store, segment, epoch, unit: shape.unit }, trailer.parts());
+        let is_cut_off = fact.len < part.end;
         let table = read_checked(file, part, &mut Vec::new(), Option::is_some, || {
-            footer::read_table(file, trailer, &place)
+            if is_cut_off { Ok(None) } else { footer::read_table(file, trailer, &place) }
         });
         let table = table.map_err(Error::io("read", file_name(segment)))?;
         let has_state = state.is_empty()
@@ -47,7 +48,7 @@ impl SegmentDamage {
         let mut ranges =
             scan.as_ref().map_or(Vec::from_iter(Some(0..fact.len)), |scan| of_frames(&fact, scan, trailer));
         if table.is_none() || !has_state || fact.footer.is_none() {
-            ranges.push(trailer.footer.into()..fact.len);
+            ranges.push(fact.len.min(trailer.footer.into())..fact.len);
         }
         Ok(Self { ranges, table, scan, trailer: *trailer })
     }

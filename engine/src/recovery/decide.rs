@@ -2,6 +2,8 @@
 //!
 //! This module does no I/O. A segment is "in service" once it may receive batches, which is after its headers are synced.
 
+use std::collections::BTreeSet;
+
 use seawall_format::control::Groups;
 use seawall_format::frame::Frame;
 use seawall_format::record::{Item, Kind};
@@ -9,15 +11,20 @@ use seawall_format::segment::{Ending, EntryRef, HeaderFact, Seal, file_name};
 use seawall_format::types::{Position, SegmentId, Shape};
 
 use super::facts::{Facts, SegmentFact};
+use super::lineage::{Standing, end_of, is_high_water_foreign, standing};
 use super::lost;
+use super::missing::{Placeholders, missing, placeholders, with_returned};
 use super::repairs::{self, Repairable};
 use super::scan::{Scan, Stopped, items, replay, start_of};
-use super::verdict::{Unsealed, Verdict, entries_above};
+use super::verdict::{Unsealed, Verdict};
+use crate::log::retained::Retained;
 use crate::metadata::audit_log;
 use crate::metadata::highwater;
 use crate::state::index::Index;
 use crate::types::error::{Error, Result};
-use crate::types::report::{Lost, MaybeAcked, RecoveryReport, Repair, Tail};
+use crate::types::report::{EVERY_SEGMENT, Lost, MaybeAcked, RecoveryReport, Repair, Tail};
+
+const MIXED_PASTS: &str = "the directory mixes files from before and after a restore or rollback; take out those that were copied into it";
 
 /// What is known about a segment that may be the newest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,37 +105,33 @@ pub(crate) fn decide(facts: &Facts, shape: &Shape) -> Result<Verdict> {
         }
     }
     let Some(newest) = found else {
-        report.lost.push(Lost::File { name: "every segment".into() });
+        report.lost.push(Lost::File { name: EVERY_SEGMENT.into() });
         return refuse(report);
     };
-    let mut verdict = Verdict {
-        groups: facts.segments[newest].state.clone().unwrap_or_default(),
-        after: Groups::new(),
-        index: Index::default(),
-        newest,
-        watermark: Position(0),
-        chain: 0,
-        above: Vec::new(),
-        unsealed: Vec::new(),
-        corrupt_payloads: Vec::new(),
-        unfinished,
-        damaged: Vec::new(),
-        report,
+    let lineage = facts.segments[newest].manifest().map(|manifest| &manifest.lineage);
+    let standings: Vec<_> = facts.segments[..newest].iter().map(|fact| standing(fact, lineage)).collect();
+    let recover = |is_used: &dyn Fn(usize) -> bool| {
+        let ignored = (0..newest).filter(|at| !is_used(*at)).collect();
+        let verdict = recover_log(facts, newest, ignored, unfinished.clone(), report.clone());
+        let missing = missing(facts, &verdict);
+        (verdict, missing)
     };
-    older_segments(facts, &mut verdict);
-    newest_segment(facts, &mut verdict);
+    let (mut verdict, mut missing) = recover(&|at| standings[at] == Standing::Listed);
+    // The sources of a rewritten segment can stand in for it, as in a restore to a point in time.
+    if !missing.is_empty() && standings.contains(&Standing::Unlisted) {
+        (verdict, missing) = recover(&|at| match standings[at] {
+            Standing::Unlisted => facts.segments[at].footer.is_some(),
+            other => other == Standing::Listed,
+        });
+    }
     check_successor(facts, &mut verdict);
     check_high_water(facts, &mut verdict);
+    check_pasts(facts, &standings, !missing.is_empty(), &mut verdict);
     if let Some(what) = facts.evidence.fault(facts.audit_log_reached()) {
         verdict.report.repaired.push(Repair { file: audit_log::NAME.into(), what });
     }
-    // Look for gaps in the final state: segments that its last records freed may already be recycled.
-    let holes = verdict.index.holes(&verdict.after, &entries_above(&verdict.above));
-    failpoint!(HolesUnseen, let holes = Vec::new());
-    verdict.report.lost.extend(holes);
-    let stale = super::stale::stale(facts, &verdict);
-    failpoint!(BackupResurrects, let stale = Vec::new());
-    verdict.report.lost.extend(stale);
+    let placed = placeholders(facts, &verdict, &missing, shape);
+    verdict.report.lost.extend(missing);
     verdict.report.repaired.extend(repairs::repairs(facts, verdict.newest));
     let is_damaged = |fact: &&SegmentFact| {
         let name = file_name(fact.id);
@@ -138,8 +141,60 @@ pub(crate) fn decide(facts: &Facts, shape: &Shape) -> Result<Verdict> {
     };
     verdict.damaged = facts.segments.iter().filter(is_damaged).map(|fact| fact.id).collect();
     lost::keep_live(&mut verdict);
+    verdict.placeholders = placed.map(|placed| with_returned(facts, &verdict, placed)).unwrap_or_default();
     assert!(verdict.watermark <= verdict.report.position, "a log ends at its watermark or above");
     Ok(verdict)
+}
+
+/// Indexes the segments up to the newest, and computes the state at their end.
+fn recover_log(
+    facts: &Facts,
+    newest: usize,
+    ignored: BTreeSet<usize>,
+    unfinished: Vec<usize>,
+    report: RecoveryReport,
+) -> Verdict {
+    let fact = &facts.segments[newest];
+    let mut verdict = Verdict {
+        groups: fact.state.clone().unwrap_or_default(),
+        after: Groups::new(),
+        index: Index::default(),
+        newest,
+        watermark: Position(0),
+        chain: 0,
+        above: Vec::new(),
+        unsealed: Vec::new(),
+        corrupt_payloads: Vec::new(),
+        unfinished,
+        ignored,
+        placeholders: Placeholders::new(),
+        retained: Retained::default(),
+        is_replacement: fact.stamp().is_replacement || facts.high_stamp.is_replacement,
+        damaged: Vec::new(),
+        report,
+    };
+    older_segments(facts, &mut verdict);
+    let recorded = fact.manifest().map_or(&[][..], |manifest| &manifest.entries);
+    failpoint!(BackupResurrects, let recorded = &[]);
+    verdict.index.drop_replaced(recorded);
+    newest_segment(facts, &mut verdict);
+    verdict.retain(still_retained(fact, &verdict.after), facts);
+    verdict
+}
+
+/// The retained entries in a segment's manifest whose groups have not caught up since.
+pub(crate) fn still_retained(fact: &SegmentFact, groups: &Groups) -> Vec<Item> {
+    let is_recovering = |item: &&Item| {
+        groups
+            .get(&item.name.group)
+            .is_some_and(|group| group.incarnation == item.name.incarnation && group.vote.is_none())
+    };
+    fact.manifest()
+        .into_iter()
+        .flat_map(|manifest| &manifest.retained)
+        .filter(is_recovering)
+        .cloned()
+        .collect()
 }
 
 fn refuse(report: RecoveryReport) -> Result<Verdict> {
@@ -172,8 +227,12 @@ fn candidate(facts: &Facts, at: usize, shape: &Shape) -> Candidate {
 /// Indexes all segments before the newest. One without a footer is read up to the cut in its successor's
 /// header.
 fn older_segments(facts: &Facts, verdict: &mut Verdict) {
+    let lineage = facts.segments[verdict.newest].manifest().map(|manifest| &manifest.lineage);
     for at in 0..verdict.newest {
         let fact = &facts.segments[at];
+        if verdict.ignored.contains(&at) && fact.known_header().is_some() {
+            continue;
+        }
         if let Some(footer) = &fact.footer {
             verdict.index.add_sealed(fact.id, &footer.runs);
             verdict.corrupt_payloads.extend(lost::of_table(fact));
@@ -184,8 +243,14 @@ fn older_segments(facts: &Facts, verdict: &mut Verdict) {
             verdict.unfinished.push(at);
             continue;
         };
-        let successor = facts.segments[at + 1..=verdict.newest].iter().find_map(SegmentFact::known_header);
-        let cut = successor.map_or(scan.position, |h| h.cut);
+        let later = (at + 1..=verdict.newest).filter(|at| !verdict.ignored.contains(at));
+        let mut later = later.filter_map(|at| facts.segments[at].known_header());
+        let successor = later.clone().next();
+        let cut = match end_of(fact, lineage) {
+            // The cut of a segment with placeholders is only an estimate.
+            Some(end) => later.find(|h| !h.is_merged()).map_or(end, |h| h.cut.min(end)),
+            None => successor.map_or(scan.position, |h| h.cut),
+        };
         let next = successor.map_or(SegmentId(0), |h| h.segment);
         let (offset, chain, taken) = take_frames(scan, cut, &mut verdict.index);
         let (entries, runs) = verdict.index.tables();
@@ -312,29 +377,44 @@ fn check_successor(facts: &Facts, verdict: &mut Verdict) {
     }
 }
 
-/// Reports a log that ends before the segment or position that the high-water file records as durable.
+/// Reports a log that ends before a segment or position that the high-water file or another segment records as durable.
 fn check_high_water(facts: &Facts, verdict: &mut Verdict) {
     let report = &mut verdict.report;
-    let Some(high) = facts.high else {
+    if facts.high.is_none() {
         // Without the high-water file, nothing proves that this is the end of the log.
         report.repaired.push(Repair { file: highwater::NAME.into(), what: "both slots, from the log" });
         let ends = MaybeAcked { above: report.position, observed: report.position };
         report.maybe_acked.get_or_insert(ends);
-        return;
-    };
+    }
     failpoint!(MissingLastUnseen | DamagedStartForgiven, return);
-    let gone = Lost::File { name: file_name(high.segment) };
-    if facts.segments[verdict.newest].id < high.segment && !report.lost.contains(&gone) {
-        report.lost.push(gone);
-    }
+    let high = facts.high.unwrap_or_default();
     // `stray` is the highest segment whose header was found in another file. It existed, so the log cannot end below it.
-    let stray = Lost::File { name: file_name(facts.stray) };
-    if facts.segments[verdict.newest].id < facts.stray && !report.lost.contains(&stray) {
-        report.lost.push(stray);
+    for segment in [high.segment, facts.stray] {
+        let gone = Lost::File { name: file_name(segment) };
+        if facts.segments[verdict.newest].id < segment && !report.lost.contains(&gone) {
+            report.lost.push(gone);
+        }
     }
+    let unfinished = facts.segments[verdict.newest + 1..].iter().filter_map(|fact| fact.scan.as_ref());
+    let watermark = unfinished.map(Scan::mark).fold(high.position, Position::max);
     let reached = report.position.max(verdict.watermark);
-    if reached < high.position && report.lost.is_empty() {
-        report.lost.push(Lost::Unnamed { from: reached.next(), to: high.position });
+    if reached < watermark && report.lost.is_empty() {
+        report.lost.push(Lost::Unnamed { from: reached.next(), to: watermark });
+    }
+}
+
+/// Reports the files of another past that are in the place of this one's. Nothing shows which past the operator wants, so an
+/// open must not continue either. A file whose number is unlisted is only garbage, unless entries are missing.
+fn check_pasts(facts: &Facts, standings: &[Standing], lacks_entries: bool, verdict: &mut Verdict) {
+    let newest = &facts.segments[verdict.newest];
+    let is_in_the_way =
+        |id: &SegmentId| lacks_entries || newest.manifest().is_some_and(|it| !it.lineage.excludes(*id));
+    let foreign =
+        facts.segments.iter().zip(standings).filter(|(_, standing)| **standing == Standing::Foreign);
+    let segments = foreign.map(|(fact, _)| fact.id).filter(is_in_the_way).map(file_name);
+    for name in segments.chain(is_high_water_foreign(facts, newest).then(|| highwater::NAME.into())) {
+        verdict.report.lost.push(Lost::File { name });
+        verdict.report.warn(Some(MIXED_PASTS));
     }
 }
 

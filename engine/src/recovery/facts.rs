@@ -8,23 +8,18 @@
 use std::io;
 use std::sync::Arc;
 
-use seawall_format::FORMAT_VERSION;
-use seawall_format::checksum::{crc, seed};
-use seawall_format::control::{self, Groups};
+use seawall_format::control::{self};
 use seawall_format::envelope::DictionaryTag;
-use seawall_format::layout::Field;
 use seawall_format::legacy::Checksums;
-use seawall_format::record::{Item, Name};
-use seawall_format::segment::{
-    EntryRef, Header, HeaderFact, Run, Trailer, TrailerBytes, file_name, is_spare, parse_name,
-};
+use seawall_format::log_manifest::LogManifest;
+use seawall_format::record::Item;
+use seawall_format::segment::{HeaderFact, file_name, is_spare, parse_name};
+use seawall_format::timeline::{Stamp, differ};
 use seawall_format::types::{Epoch, Position, SegmentId, Shape};
 
-use super::scan::{Scan, corrupt_payloads, scan};
+use super::scan::{Hints, Scan};
 use crate::log::file_cache::{CachedFile, FileCache};
-use crate::log::footer;
 use crate::log::repair;
-use crate::log::window::{Visitor, Window};
 use crate::metadata::audit_log::{self, Evidence, Findings};
 use crate::metadata::highwater::{self, HighWater};
 use crate::metadata::identity;
@@ -32,153 +27,13 @@ use crate::metadata::quarantine;
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::types::error::{Error, Result};
 use crate::types::report::Misread;
-use crate::vfs::{Access, File, Vfs, read_checked, read_or_fill};
+use crate::vfs::{Access, File, Vfs, read_checked};
 
-/// A footer whose trailer and run table are valid.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FooterFact {
-    /// The trailer.
-    pub trailer: Trailer,
-    /// The run table.
-    pub runs: Vec<Run>,
-    /// The highest dictionary tag of its rows.
-    pub dictionary_tag: DictionaryTag,
-}
+pub(crate) mod junctions;
+mod segment;
 
-impl FooterFact {
-    /// The entries with their rows of `table`, in file order. In the table's order, each group would read the whole segment.
-    pub(crate) fn entries(&self, table: &[EntryRef]) -> impl Iterator<Item = (Name, EntryRef)> {
-        let place_of = |(run, n): &(&Run, u32)| table[(run.start + n) as usize];
-        let mut rows: Vec<_> =
-            self.runs.iter().flat_map(|run| (0..run.count).map(move |n| (run, n))).collect();
-        rows.sort_unstable_by_key(|row| place_of(row).offset);
-        rows.into_iter().map(move |row| (row.0.name.at(row.1), place_of(&row)))
-    }
-}
-
-/// What was found in a segment's file.
-pub struct SegmentFact {
-    /// The number in its file name.
-    pub id: SegmentId,
-    /// The file's length.
-    pub len: u64,
-    /// A position that the high-water file, the successor or the trailer proves durable; 0 if none.
-    pub known_durable: Position,
-    /// The result of decoding its header.
-    pub header: HeaderFact,
-    /// Its footer, if it is sealed and the run table is valid.
-    pub footer: Option<FooterFact>,
-    /// The trailer of a damaged footer.
-    pub bad_footer: Option<Trailer>,
-    /// The state at its end. Read only for a sealed segment that may be the newest.
-    pub state: Option<Groups>,
-    /// The corrupt entries of a sealed segment that is known to have some.
-    pub corrupt_payloads: Vec<Name>,
-    /// Its frames, if it has no valid footer.
-    pub scan: Option<Scan>,
-    /// Offsets outside the frames at which a first read returned wrong bytes.
-    pub misread: Vec<u64>,
-    /// The payload checksums that it may contain.
-    pub checksums: Checksums,
-    /// The record headers in the high-water file, and the last one's position. Read only to identify a gap.
-    pub recent: Option<(Position, Vec<Item>)>,
-}
-
-impl SegmentFact {
-    /// The header, as stored or as rebuilt from the state header. Without one, the segment's place in the log
-    /// is unknown.
-    #[must_use]
-    pub fn known_header(&self) -> Option<&Header> {
-        match (&self.header, &self.scan) {
-            (HeaderFact::Ours(h), _) => Some(h),
-            (_, Some(scan)) if scan.state_header.is_some() => Some(&scan.header),
-            _ => None,
-        }
-    }
-
-    /// The file's maximum valid length.
-    #[must_use]
-    pub(crate) fn most(&self, shape: &Shape) -> u64 {
-        if let HeaderFact::Ours(header) = &self.header {
-            header.size.max(shape.size)
-        } else {
-            shape.longest()
-        }
-    }
-
-    /// Whether the file is too long. One extra byte is allowed, which an open adds while it resets the
-    /// length.
-    #[must_use]
-    pub(crate) fn is_overlong(&self, shape: &Shape) -> bool {
-        self.len > self.most(shape) + 1
-    }
-
-    /// Whether `len` is the full length of this segment.
-    #[must_use]
-    pub(crate) fn is_whole_at(&self, len: u64, shape: &Shape) -> bool {
-        if let HeaderFact::Ours(header) = &self.header { header.size == len } else { shape.has_length(len) }
-    }
-
-    /// The trailer, even if the tables before it are corrupt.
-    #[must_use]
-    pub fn trailer(&self) -> Option<&Trailer> {
-        self.footer.as_ref().map(|footer| &footer.trailer).or(self.bad_footer.as_ref())
-    }
-
-    /// Reads the state that a clean close wrote to the footer.
-    pub fn sealed_state<F: File>(&self, file: &F) -> Result<Option<Groups>> {
-        let (Some(footer), HeaderFact::Ours(header)) = (&self.footer, &self.header) else { return Ok(None) };
-        let [_, _, part] = footer.trailer.parts();
-        let raw = read_part(file, self.id, part)?;
-        let holds = crc(seed(header.place().salt()), &raw) == footer.trailer.state_crc;
-        Ok(holds.then(|| control::decode(&raw)).flatten())
-    }
-
-    /// Verifies the footer's entry table and state, and describes the first that is corrupt.
-    pub fn footer_fault<F: File>(&self, file: &F) -> Result<Option<&'static str>> {
-        let (Some(footer), HeaderFact::Ours(header)) = (&self.footer, &self.header) else { return Ok(None) };
-        let table = footer::read_table(file, &footer.trailer, &header.place());
-        if table.map_err(Error::io("read", file_name(self.id)))?.is_none() {
-            return Ok(Some("the entry table is damaged"));
-        }
-        Ok((footer.trailer.state_len > 0 && self.sealed_state(file)?.is_none())
-            .then_some("the state is damaged"))
-    }
-
-    /// Scans the segment's frames, ignoring its footer.
-    pub fn walk<V: Vfs>(&self, file: &V::File, shape: &Shape) -> Result<Option<Scan>> {
-        self.walk_to::<V>(file, shape, Position(0))
-    }
-
-    /// Like [`SegmentFact::walk`], when the segment is also known to be durable up to `durable`.
-    pub(crate) fn walk_to<V: Vfs>(
-        &self,
-        file: &V::File,
-        shape: &Shape,
-        durable: Position,
-    ) -> Result<Option<Scan>> {
-        self.visit::<V>(file, shape, durable, None)
-    }
-
-    /// Like [`SegmentFact::walk_to`], with a visitor of the entries.
-    pub(crate) fn visit<'a, V: Vfs>(
-        &'a self,
-        file: &'a V::File,
-        shape: &Shape,
-        durable: Position,
-        visitor: Option<Visitor<'a>>,
-    ) -> Result<Option<Scan>> {
-        let size = shape.at_least(self.len.saturating_sub(1));
-        let template = Header { segment: self.id, size, ..Header::first(shape) };
-        let mut window =
-            Window::up_to(file, self.most(shape)).map_err(Error::io("read", file_name(self.id)))?;
-        (window.visitor, window.recent) = (visitor, self.recent.as_ref());
-        let known_durable = self.known_durable.max(durable);
-        let walked = scan::<V>(&mut window.accepting(self.checksums), &self.header, &template, known_durable);
-        failpoint!(ReadErrorIsEnd if walked.is_err(), return Ok(None));
-        walked.map_err(Error::io("read", file_name(self.id)))
-    }
-}
+pub(crate) use segment::{FooterFact, read_header, scan_with};
+pub use segment::{SegmentFact, look};
 
 /// What was found in a store's directory.
 #[derive(Default)]
@@ -205,6 +60,8 @@ pub(crate) struct Facts {
     pub epoch: Epoch,
     /// The contents of the high-water file; `None` if it is missing or corrupt.
     pub high: Option<HighWater>,
+    /// The stamp of the open that wrote that.
+    pub high_stamp: Stamp,
     /// The audit log.
     pub evidence: Evidence,
     /// Transient misreads of the high-water file and the audit log.
@@ -269,15 +126,51 @@ impl<V: Vfs> StoreScan<V> {
     }
 
     /// Rescans the segment that the high-water file refers to with the record headers in that file, if a gap needs them.
-    fn identify_tail(&mut self, vfs: &V, shape: &Shape) -> Result<()> {
+    fn identify_tail(&mut self, recent: Option<(Position, Vec<Item>)>, shape: &Shape) -> Result<()> {
         let Some(high) = self.facts.high else { return Ok(()) };
         let has_unidentified = |scan: &Scan| scan.gaps.iter().any(|gap| !gap.unidentified.is_empty());
         let is_needy =
             |fact: &SegmentFact| fact.id == high.segment && fact.scan.as_ref().is_some_and(has_unidentified);
         let Some(at) = self.facts.segments.iter().position(is_needy) else { return Ok(()) };
         let (file, fact) = (self.file(at)?, &mut self.facts.segments[at]);
-        fact.recent = highwater::recent_headers(vfs, &shape.identity.store, &high)?;
+        fact.recent = recent.filter(|_| !differ(fact.stamp().timeline, self.facts.high_stamp.timeline));
         fact.scan = fact.walk::<V>(&file, shape)?;
+        Ok(())
+    }
+
+    /// Rescans the last segment of an epoch with a durable watermark from outside the store. The result is used only if it
+    /// identifies all records up to there. Otherwise the store may as well be an old copy.
+    pub(crate) fn raise_watermark(&mut self, epoch: Epoch, watermark: Position, shape: &Shape) -> Result<()> {
+        let is_complete =
+            |fact: &SegmentFact| fact.state.is_some() || fact.scan.as_ref().is_some_and(Scan::is_complete);
+        let Some(at) = self.facts.segments.iter().rposition(is_complete) else { return Ok(()) };
+        let (file, fact) = (self.file(at)?, &mut self.facts.segments[at]);
+        let Some(end) =
+            fact.scan.as_ref().filter(|scan| scan.header.epoch == epoch).map(|scan| scan.position)
+        else {
+            return Ok(());
+        };
+        if end >= watermark {
+            return Ok(());
+        }
+        let is_identified = |scan: &Scan| {
+            let mut unidentified = scan.gaps.iter().flat_map(|gap| &gap.unidentified);
+            scan.position >= watermark && unidentified.all(|range| range.end <= end.next())
+        };
+        if let Some(scan) = fact.walk_to::<V>(&file, shape, watermark)?.filter(is_identified) {
+            fact.known_durable = watermark;
+            fact.scan = Some(scan);
+        }
+        Ok(())
+    }
+
+    /// In a store without a log manifest, scans the sealed segments whose footers leave open whether entries were replaced.
+    fn read_hints(&mut self, shape: &Shape) -> Result<()> {
+        for at in junctions::segments_to_scan(&self.facts.segments) {
+            let (file, fact) = (self.file(at)?, &mut self.facts.segments[at]);
+            let scan = fact.walk_to::<V>(&file, shape, fact.end().unwrap_or_default())?;
+            fact.hints = scan.map(|scan| Hints::of(&scan).into());
+        }
         Ok(())
     }
 
@@ -296,10 +189,15 @@ impl<V: Vfs> StoreScan<V> {
                     fact.walk::<V>(&file, shape)?.and_then(|scan| {
                         let state = scan.state_at(trailer.position);
                         failpoint!(SealedStateNotReplayed, let state = scan.state_at(scan.header.cut));
+                        fact.manifest = scan.state_header.and_then(|header| header.manifest).map(Box::new);
                         state.inspect(|_| misread.extend(scan.misread))
                     })
                 } else {
-                    read_checked(&*file, part, &mut misread, Option::is_some, || fact.sealed_state(&*file))?
+                    let raw = read_checked(&*file, part, &mut misread, Option::is_some, || {
+                        fact.encoded_state(&*file)
+                    })?;
+                    fact.manifest = raw.as_deref().and_then(LogManifest::of_state).map(Box::new);
+                    raw.as_deref().and_then(control::decode)
                 };
                 fact.misread = misread;
                 if fact.state.is_none() {
@@ -343,6 +241,9 @@ pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape, checksums: Checksums) -> Re
         evidence: audit_log::look(vfs, &shape.identity.store, &mut in_audit_log)?,
         ..Facts::default()
     };
+    let extras = facts.high.map(|high| highwater::extras(vfs, &shape.identity.store, &high));
+    let extras = extras.transpose()?.unwrap_or_default();
+    facts.high_stamp = extras.stamp;
     facts.misread.extend(Misread::all(highwater::NAME, &in_high));
     facts.misread.extend(Misread::all(audit_log::NAME, &in_audit_log));
     let findings = facts.findings();
@@ -387,7 +288,8 @@ pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape, checksums: Checksums) -> Re
     let mut look = StoreScan { cache, files, facts };
     look.walk_to_cuts(shape)?;
     look.read_states(shape)?;
-    look.identify_tail(vfs, shape)?;
+    look.identify_tail(extras.recent, shape)?;
+    look.read_hints(shape)?;
     Ok(look)
 }
 
@@ -422,165 +324,4 @@ fn scan_spare<V: Vfs>(vfs: &V, name: String, shape: &Shape, facts: &mut Facts) -
         (false, _) => facts.stunted.push(name),
     }
     Ok(())
-}
-
-/// Reads the facts of one segment file. `known_durable` is a position in it that is known to be durable. If `suspect`
-/// is set, every entry of a sealed segment is verified.
-pub fn look<V: Vfs>(
-    file: &V::File,
-    id: SegmentId,
-    shape: &Shape,
-    known_durable: Position,
-    suspect: bool,
-) -> Result<SegmentFact> {
-    scan_with::<V>(file, id, shape, known_durable, suspect, Checksums::Current)
-}
-
-/// Like [`look`], in a store that may contain these payload checksums.
-pub(crate) fn scan_with<V: Vfs>(
-    file: &V::File,
-    id: SegmentId,
-    shape: &Shape,
-    known_durable: Position,
-    suspect: bool,
-    checksums: Checksums,
-) -> Result<SegmentFact> {
-    let name = file_name(id);
-    let len = file.len().map_err(Error::io("stat", &name))?;
-    let mut misread = Vec::new();
-    let is_ours = |header: &HeaderFact| matches!(header, HeaderFact::Ours(_));
-    let unit = 0..u64::from(shape.unit);
-    let header =
-        read_checked(file, unit, &mut misread, is_ours, || read_header(file, &name, len, id, shape))?;
-    match header {
-        HeaderFact::Newer(found) => {
-            return Err(Error::UnsupportedVersion { file: name, found, supported: FORMAT_VERSION });
-        }
-        HeaderFact::Foreign(found) => {
-            let expected = (shape.identity.cluster, shape.identity.node);
-            return Err(Error::WrongIdentity { expected, found });
-        }
-        _ => {}
-    }
-    let mut fact = SegmentFact {
-        id,
-        len,
-        known_durable,
-        header,
-        footer: None,
-        bad_footer: None,
-        state: None,
-        corrupt_payloads: Vec::new(),
-        scan: None,
-        misread,
-        checksums,
-        recent: None,
-    };
-    let mut without_table = None;
-    if let HeaderFact::Ours(header) = header
-        && !fact.is_overlong(shape)
-    {
-        without_table = read_footer(&mut fact, file, &header, suspect).map_err(|e| {
-            match footer::unknown_version(&e) {
-                Some(found) => {
-                    Error::UnsupportedVersion { file: name.clone(), found, supported: FORMAT_VERSION }
-                }
-                None => Error::io("read", &name)(e),
-            }
-        })?;
-    }
-    if fact.footer.is_none() {
-        fact.scan = fact.walk::<V>(file, shape)?;
-    }
-    // If the frames cannot replace the entry table, the run table still names every entry.
-    if let (Some(footer), Some(scan)) = (without_table, &fact.scan)
-        && !(scan.state_header.is_some()
-            && scan.has_all_records()
-            && scan.position >= footer.trailer.position)
-    {
-        let salt = scan.header.place().salt();
-        let [part, ..] = footer.trailer.parts();
-        let mut table: Vec<_> =
-            read_part(file, id, part)?.as_chunks().0.iter().map(EntryRef::decode).collect();
-        // Intact rows do not overlap, which bounds what corrupt ones can make this read.
-        let mut budget = 2 * len;
-        for row in &mut table {
-            match budget.checked_sub(row.len.into()).filter(|_| row.end() <= len) {
-                Some(left) => budget = left,
-                None => row.len = 0,
-            }
-        }
-        verify_entries(&mut fact, file, &footer, &table, salt).map_err(Error::io("read", &name))?;
-        (fact.footer, fact.bad_footer, fact.scan) = (Some(footer), None, None);
-    }
-    Ok(fact)
-}
-
-pub(crate) fn read_header<F: File>(
-    file: &F,
-    name: &str,
-    len: u64,
-    id: SegmentId,
-    shape: &Shape,
-) -> Result<HeaderFact> {
-    let mut raw = vec![0; usize::try_from(len.min(u64::from(shape.unit))).expect("a unit is small")];
-    read_or_fill(file, &mut raw, 0).map_err(Error::io("read", name))?;
-    Ok(match Header::decode(&raw, id, &shape.identity) {
-        // The identity file fixes the store's geometry, so a header that disagrees with it is invalid.
-        HeaderFact::Ours(h) if h.unit != shape.unit || !shape.has_length(h.size) => HeaderFact::Damaged,
-        fact => fact,
-    })
-}
-
-/// Reads the trailer and the run table. If the segment is known to have corrupt entries, verifies every
-/// entry. Returns the footer instead of accepting it if its entry table then turns out to be corrupt.
-fn read_footer<F: File>(
-    fact: &mut SegmentFact,
-    file: &F,
-    header: &Header,
-    suspect: bool,
-) -> io::Result<Option<FooterFact>> {
-    let (place, misread) = (header.place(), &mut fact.misread);
-    let end = fact.len.saturating_sub(TrailerBytes::LEN as u64)..fact.len;
-    let trailer = read_checked(file, end, misread, Option::is_some, || footer::read_trailer(file, &place))?;
-    let Some(trailer) = trailer else { return Ok(None) };
-    fact.bad_footer = Some(trailer);
-    let [table, runs, _] = trailer.parts();
-    let runs = read_checked(file, runs, misread, Option::is_some, || {
-        footer::read_tagged_runs(file, &trailer, &place)
-    })?;
-    let Some((runs, dictionary_tag)) = runs else { return Ok(None) };
-    let found = FooterFact { trailer, runs, dictionary_tag };
-    if trailer.lost > 0 || suspect {
-        let table = read_checked(file, table, misread, Option::is_some, || {
-            footer::read_table(file, &trailer, &place)
-        })?;
-        let Some(table) = table else { return Ok(Some(found)) };
-        verify_entries(fact, file, &found, &table, place.salt())?;
-    }
-    fact.bad_footer = None;
-    fact.footer = Some(found);
-    Ok(None)
-}
-
-fn verify_entries<F: File>(
-    fact: &mut SegmentFact,
-    file: &F,
-    footer: &FooterFact,
-    table: &[EntryRef],
-    salt: u64,
-) -> io::Result<()> {
-    let mut window = Window::new(file)?.accepting(fact.checksums);
-    let corrupt_payloads = corrupt_payloads(&mut window, footer.entries(table), salt)?;
-    fact.corrupt_payloads = corrupt_payloads.into_iter().map(|(name, _)| name).collect();
-    fact.corrupt_payloads.sort_unstable_by_key(|name| (name.group, name.id.index));
-    fact.misread.append(&mut window.misread);
-    Ok(())
-}
-
-fn read_part<F: File>(file: &F, id: SegmentId, part: std::ops::Range<u64>) -> Result<Vec<u8>> {
-    // The trailer is valid, so its parts lie within the file, and the file is no longer than a segment.
-    let mut raw = vec![0; usize::try_from(part.end - part.start).expect("within a segment")];
-    read_or_fill(file, &mut raw, part.start).map_err(Error::io("read", file_name(id)))?;
-    Ok(raw)
 }

@@ -26,6 +26,7 @@ pub(super) fn leftovers(facts: &Facts, verdict: &Verdict) -> Vec<usize> {
         let fact = &facts.segments[*at];
         (is_superseded(fact) || was_never_used(fact))
             && !verdict.index.is_live(fact.id)
+            && !verdict.retained.holds(fact.id)
             && !verdict.unfinished.contains(at)
             && !is_source_of_rewrite(fact)
     };

@@ -17,6 +17,7 @@ use crate::types::report::Repair;
 pub(crate) enum Repairable {
     Footer,
     Header,
+    Start,
     StateHeader,
     StatePart,
     Batch,
@@ -30,6 +31,7 @@ impl Repairable {
         match self {
             Self::Footer => "the footer, from the segment's frames",
             Self::Header => "the header, from the state header",
+            Self::Start => "the header, from the footer",
             Self::StateHeader => "the state header, from its duplicate",
             Self::StatePart => "a part of the state header, from parity",
             Self::Batch => "a batch, from its duplicate",
@@ -52,6 +54,8 @@ pub(super) fn repairs(facts: &Facts, newest: usize) -> impl Iterator<Item = Repa
 pub(super) fn corrupt_parts(facts: &Facts, at: usize, newest: usize) -> Vec<Repairable> {
     let ranges = facts.segments[at].scan.iter().flat_map(|scan| repairable_ranges(facts, at, newest, scan));
     let mut parts: Vec<_> = ranges.map(|(_, part)| part).collect();
+    let fact = &facts.segments[at];
+    parts.extend((fact.footer.is_some() && fact.header_from_trailer.is_some()).then_some(Repairable::Start));
     parts.dedup();
     parts
 }

@@ -11,27 +11,31 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
-use std::sync::Arc;
 
 use seawall_format::envelope::DictionaryTag;
 
 use seawall_format::control::{self, Groups, StateHeader};
 use seawall_format::frame::{self, BadFrame, Frame, FrameKind, Place, Probe};
+use seawall_format::log_manifest::LogManifest;
 use seawall_format::parts::Parts;
-use seawall_format::record::{Item, Name, Record};
+use seawall_format::record::{Item, Name};
 use seawall_format::segment::{EntryRef, Header, HeaderFact};
-use seawall_format::types::{Epoch, GroupId, Position};
+use seawall_format::types::{Epoch, Position};
 
 use crate::log::window::Window;
-use crate::state::transition;
 use crate::vfs::bad_sectors::SECTOR;
-use crate::vfs::{File, Vfs, forget_around};
+use crate::vfs::{File, Vfs};
 
 mod gaps;
+mod hints;
 mod neighbours;
+mod records;
 
 pub(crate) use gaps::{Gap, identify, is_stand_in};
+pub(crate) use hints::Hints;
 pub(crate) use neighbours::Stopped;
+use records::control_len;
+pub(crate) use records::{corrupt_payloads, holds, items, places, replay, start_of, whole_records};
 
 /// A record that was valid can no longer be read, as the payload of an [`io::Error`]. After a failed fsync, a
 /// frame may exist only in the page cache, which can drop it at any time.
@@ -358,6 +362,7 @@ impl<V: Vfs> Walk<'_, '_, V> {
             if let Some(parts) = parts {
                 let Some(coded) = self.join(parts, &mut end)? else { return Ok(false) };
                 checkpoint.groups = control::decode(&coded).ok_or_else(unparsed)?;
+                checkpoint.manifest = LogManifest::of_state(&coded);
             }
             if !self.anchored {
                 self.anchored = true;
@@ -496,117 +501,4 @@ impl<V: Vfs> Walk<'_, '_, V> {
         neighbours::infer(&mut self.scan);
         Ok(self.scan)
     }
-}
-
-/// Reads and verifies a frame's records in order to rewrite them. The rewrite computes new checksums, which
-/// would hide a misread.
-pub(crate) fn whole_records<F: File>(
-    window: &mut Window<'_, F>,
-    frame: &Frame,
-    salt: u64,
-) -> io::Result<Vec<Record>> {
-    let read = |(name, at): (Name, EntryRef)| {
-        if !holds(window, &name, at, salt)? {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, RecordEvicted));
-        }
-        Ok(Record { name, data: window.get(u64::from(at.offset), at.len as usize)?.into() })
-    };
-    places(frame).map(read).collect()
-}
-
-/// Whether a record passes its checksum, re-reading it if necessary. On success its bytes are in the buffer.
-pub(crate) fn holds<F: File>(
-    window: &mut Window<'_, F>,
-    name: &Name,
-    at: EntryRef,
-    salt: u64,
-) -> io::Result<bool> {
-    let (offset, len, checksums) = (u64::from(at.offset), at.len as usize, window.checksums);
-    loop {
-        let data = window.get(offset, len)?;
-        if data.len() == len && checksums.verify(name, salt, data, at.crc) {
-            return Ok(true);
-        }
-        forget_around(window.file, offset..at.end());
-        if !window.was_misread(offset, len)? {
-            return Ok(false);
-        }
-    }
-}
-
-/// Applies the frames' records to the state. Returns the first record that is not valid in the state before
-/// it. `controls` starts at the first frame's control payloads. Of a run of entries, only the last name is
-/// applied.
-pub(crate) fn replay(
-    frames: &[Frame],
-    controls: &mut &[u8],
-    groups: &mut Groups,
-    stopped: &Stopped,
-) -> Option<(Position, GroupId)> {
-    let mut unsound = None;
-    for frame in frames {
-        let mut first = frame.header.first;
-        for item in &frame.items {
-            let Item { name, count, .. } = item;
-            let data = control_len(item).map_or_else(Arc::default, |len| {
-                let (bytes, rest) = controls.split_at(len as usize);
-                *controls = rest;
-                bytes.into()
-            });
-            let mut record = Record { name: *name, data };
-            let (group, last) = (name.group, Position(first.0 + u64::from(count - 1)));
-            if !stopped.ignores(name, first) {
-                if unsound.is_none() && !transition::follows(groups.get(&group), first, &record) {
-                    unsound = Some((first, group));
-                }
-                record.name = name.at(count - 1);
-                transition::apply(groups, last, &record);
-            }
-            first = last.next();
-        }
-        assert_eq!(first, frame.header.last().next(), "the record index lists each record");
-    }
-    unsound
-}
-
-/// The offset of a frame's first copy.
-pub(crate) fn start_of(header: &frame::Header) -> u32 {
-    header.offset - if header.is_twin { header.twin } else { 0 }
-}
-
-/// The payload length of a control record; `None` for entries.
-fn control_len(item: &Item) -> Option<u32> {
-    (!item.name.kind.is_entry()).then(|| item.sizes.iter().map(|(len, _)| len).sum())
-}
-
-/// Returns the entries that fail their checksum.
-pub(crate) fn corrupt_payloads<F: File>(
-    window: &mut Window<'_, F>,
-    entries: impl Iterator<Item = (Name, EntryRef)>,
-    salt: u64,
-) -> io::Result<Vec<(Name, EntryRef)>> {
-    let mut corrupt_payloads = Vec::new();
-    for (name, at) in entries {
-        if !holds(window, &name, at, salt)? {
-            corrupt_payloads.push((name, at));
-        }
-    }
-    Ok(corrupt_payloads)
-}
-
-/// The items of a frame, each with the offset of its payload.
-pub(crate) fn items(frame: &Frame) -> impl Iterator<Item = (&Item, u32)> {
-    frame.items.iter().scan(frame.payload_offset, |next, item| {
-        let begin = *next;
-        *next += item.sizes.iter().map(|(len, _)| len).sum::<u32>();
-        Some((item, begin))
-    })
-}
-
-/// The records of a frame, each with the location of its payload.
-pub(crate) fn places(frame: &Frame) -> impl Iterator<Item = (Name, EntryRef)> {
-    items(frame).flat_map(|(item, begin)| {
-        let names = (0..item.count).map(|n| item.name.at(n));
-        names.zip(EntryRef::following(&item.sizes, begin))
-    })
 }

@@ -1,57 +1,58 @@
-//! Detects truncated entries that reappear because the segment that overwrote them is missing.
+//! Detects truncated entries that reappear because their replacements are missing, where no log manifest names the entries.
 //!
-//! A missing segment leaves no gap if an older one lists the same indexes. Later segments record the term
-//! that they continue from, so a mismatch reveals the loss. This relies on Raft's Log Matching property
-//! (Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm", section 5.3). Reads no file.
+//! A missing segment leaves no gap if an older one lists the same indexes. Later segments record the term that they
+//! continue from, so a mismatch reveals the loss. Between two leaders of one term nothing does, and the doubt counts as a
+//! loss. This relies on Raft's Log Matching property (Ongaro and Ousterhout, "In Search of an Understandable Consensus
+//! Algorithm", section 5.3). Reads no file.
 
-use std::collections::BTreeMap;
+use std::borrow::Cow;
+use std::collections::BTreeSet;
 
-use seawall_format::record::{Kind, Name};
-use seawall_format::types::{GroupId, Incarnation, Index, LogId, Term};
+use seawall_format::segment::Run;
+use seawall_format::types::{GroupId, Incarnation, Index, LogId};
 
-use super::facts::{Facts, SegmentFact};
-use super::verdict::{Verdict, entries_above};
-use crate::state::index::Location;
-use crate::types::report::Lost;
+use super::facts::SegmentFact;
+use super::facts::junctions::{self, Junction};
+use super::scan::Hints;
+use crate::state::index::{Index as EntryIndex, Location};
 
-/// For each group, the entries up to the last index at which a later segment records a different term.
-pub(super) fn stale(facts: &Facts, verdict: &Verdict) -> Vec<Lost> {
-    let (above, mut stale) = (entries_above(&verdict.above), BTreeMap::new());
-    for fact in &facts.segments[..=verdict.newest] {
-        for (id, incarnation, LogId { index, term }) in known(fact) {
-            let Some(Location::Sealed(found, segment, _)) = verdict.index.locate(id, index) else { continue };
-            if found.id.term == term || segment >= fact.id || found.incarnation != incarnation {
-                continue;
-            }
-            let is_overwritten = above.get(&(id, incarnation.0)).is_some_and(|low| *low <= index);
-            let group =
-                verdict.after.get(&id).filter(|group| group.incarnation == incarnation && !is_overwritten);
-            if let Some(group) = group.filter(|group| (group.first()..=group.last.index).contains(&index)) {
-                let (_, last) = stale.entry(id).or_insert((group.first(), index));
-                *last = index.max(*last);
+/// The indexed entries that were replaced, or may have been. So may any entry before one of them.
+pub(crate) fn stale(segments: &[SegmentFact], index: &EntryIndex) -> BTreeSet<(GroupId, Index)> {
+    let mut stale = BTreeSet::new();
+    for fact in segments {
+        for (group, incarnation, id) in known(fact) {
+            let Some(Location::Sealed(found, segment, _)) = index.locate(group, id.index) else { continue };
+            if found.incarnation == incarnation && found.id != id && segment < fact.id {
+                stale.insert((group, id.index));
             }
         }
     }
-    stale.into_iter().map(|(group, (from, to))| Lost::Entries { group, from, to, term: None }).collect()
+    for Junction { before: (at, run), after: (_, next) } in
+        junctions::find(segments).into_iter().filter(Junction::is_within_term)
+    {
+        let (group, last) = (run.name.group, Index(next.name.id.index.0 - 1));
+        let commit = hints(&segments[at]).commits.get(&(group, run.name.incarnation)).copied();
+        let is_indexed = matches!(index.locate(group, last), Some(Location::Sealed(_, segment, _)) if segment == segments[at].id);
+        if is_indexed && commit < Some(last) {
+            stale.insert((group, last));
+        }
+    }
+    stale
+}
+
+fn hints(fact: &SegmentFact) -> Cow<'_, Hints> {
+    fact.hints
+        .as_deref()
+        .map_or_else(|| Cow::Owned(fact.scan.as_ref().map(Hints::of).unwrap_or_default()), Cow::Borrowed)
 }
 
 /// Entry IDs that were in the log while this segment was being written.
-pub(crate) fn known(fact: &SegmentFact) -> impl Iterator<Item = (GroupId, Incarnation, LogId)> {
-    let before = |name: &Name, term: Term| {
-        Some((name.group, name.incarnation, LogId { index: Index(name.id.index.0.checked_sub(1)?), term }))
+fn known(fact: &SegmentFact) -> impl Iterator<Item = (GroupId, Incarnation, LogId)> {
+    let before = |run: &Run| {
+        let id = LogId { index: Index(run.name.id.index.0.checked_sub(1)?), term: run.term_before()? };
+        Some((run.name.group, run.name.incarnation, id))
     };
-    let runs = fact.footer.iter().flat_map(|footer| &footer.runs);
-    let walked =
-        fact.scan.iter().filter_map(|scan| Some((&scan.state_header.as_ref()?.groups, &scan.frames)));
-    let names =
-        walked.clone().flat_map(|(_, frames)| frames).flat_map(|frame| &frame.items).map(|item| &item.name);
-    let states = fact.state.iter().chain(walked.map(|(groups, _)| groups)).flatten();
-    states
-        .map(|(id, group)| (*id, group.incarnation, group.last))
-        .chain(runs.filter_map(move |run| before(&run.name, run.term_before()?)))
-        .chain(
-            names
-                .filter(|name| name.kind == Kind::Truncate)
-                .filter_map(move |name| before(name, name.id.term)),
-        )
+    let of_runs = fact.footer.iter().flat_map(|footer| &footer.runs).filter_map(before);
+    let of_state = fact.state.iter().flatten().map(|(id, group)| (*id, group.incarnation, group.last));
+    of_runs.chain(of_state).chain(hints(fact).into_owned().entries)
 }

@@ -1,13 +1,16 @@
 //! The result of recovery's decision step, which `accept` approves and `apply` writes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use seawall_format::control::{Group, Groups};
 use seawall_format::frame::Frame;
-use seawall_format::record::Name;
+use seawall_format::record::{Item, Name};
 use seawall_format::segment::{Ending, EntryRef, Run};
 use seawall_format::types::{GroupId, Index as EntryNumber, Position, SegmentId};
 
+use super::facts::Facts;
+use super::missing::Placeholders;
+use crate::log::retained::Retained;
 use crate::state::index::Index;
 use crate::types::report::RecoveryReport;
 
@@ -50,6 +53,14 @@ pub(crate) struct Verdict {
     pub(super) corrupt_payloads: Vec<CorruptPayload>,
     /// Segments that a crash left unfinished, as indexes into `Facts::segments`.
     pub(super) unfinished: Vec<usize>,
+    /// Segments before the newest that the log manifest rules out, as indexes into `Facts::segments`.
+    pub ignored: BTreeSet<usize>,
+    /// Where the missing entries can get placeholders. Empty unless all of them can.
+    pub placeholders: Placeholders,
+    /// The uncommitted entries of recovering groups.
+    pub retained: Retained,
+    /// Whether the log records that the store is a replacement.
+    pub is_replacement: bool,
     /// The segments in which corruption was seen, whether or not anything is lost.
     pub damaged: Vec<SegmentId>,
     pub report: RecoveryReport,
@@ -59,6 +70,16 @@ impl Verdict {
     /// Whether any acknowledged entry has a corrupt payload.
     pub(crate) fn has_corrupt_entries(&self) -> bool {
         !self.corrupt_payloads.is_empty()
+    }
+
+    /// Keeps these entries, although they are not in their groups' logs.
+    pub(super) fn retain(&mut self, items: Vec<Item>, facts: &Facts) {
+        if !items.is_empty() {
+            self.retained.add(items);
+            for at in (0..=self.newest).filter(|at| !self.ignored.contains(at)) {
+                self.retained.note_segment(facts.segments[at].id, facts.segments[at].runs());
+            }
+        }
     }
 
     /// An upper bound on the encoded size of all groups' state, both at the watermark and after the last frame.

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use seawall_format::control::Groups;
-use seawall_format::segment::EntryRef;
+use seawall_format::control::{self, Groups};
+use seawall_format::segment::{Ending, EntryRef, Footer, Run, Seal};
 use seawall_format::types::SegmentId;
 
 use super::facts::Facts;
+use super::scan::Scan;
 use super::{Verdict, decide, lost};
+use crate::log::retained::Retained;
 use crate::state::index::Index;
 use crate::types::report::RecoveryReport;
 
@@ -21,16 +23,58 @@ pub(crate) struct View {
     pub newest: usize,
     /// The entry tables of segments that have none on disk.
     pub tables: BTreeMap<SegmentId, Vec<EntryRef>>,
+    pub retained: Retained,
     pub report: RecoveryReport,
+    /// The runs and the end of the newest segment, if it is unsealed, intact and durable.
+    ending: Option<(Vec<Run>, Ending)>,
+}
+
+impl View {
+    /// The footer that a clean close would give the newest segment, and its offset.
+    pub(crate) fn closing_footer(&self, facts: &Facts) -> Option<(u64, Vec<u8>)> {
+        let ((runs, ending), fact) = (self.ending.clone()?, &facts.segments[self.newest]);
+        let (header, tag) = (fact.known_header()?, facts.dictionary_tags().next().unwrap_or_default());
+        let mut state = control::encode(&self.groups);
+        if let Some(manifest) = fact.manifest() {
+            state = manifest.add_to(state, u64::MAX);
+        }
+        let footer = Footer { entries: self.tables[&fact.id].clone(), runs, state };
+        let (bytes, _) =
+            footer.encode_tagged(&header.place(), &Ending { seal: Seal::Closed, ..ending }, ending.cut, tag);
+        let at = u64::from(ending.cut);
+        (at + bytes.len() as u64 <= header.size).then_some((at, bytes))
+    }
 }
 
 /// Builds the read-only view of a verdict. Does no I/O.
 pub(crate) fn view(facts: &Facts, verdict: Verdict) -> View {
-    let Verdict { after: groups, mut index, newest, above, unsealed, corrupt_payloads, mut report, .. } =
-        verdict;
+    let Verdict {
+        after: groups,
+        mut index,
+        newest,
+        above,
+        unsealed,
+        corrupt_payloads,
+        retained,
+        damaged,
+        mut report,
+        ..
+    } = verdict;
     report.lost.extend(lost::repairable(&corrupt_payloads));
     above.iter().for_each(|frame| decide::take_entries(frame, &Default::default(), &mut index));
     index.settle(&groups);
+    let fact = &facts.segments[newest];
+    let has_no_stand_in = |scan: &Scan| {
+        scan.from_twin.is_empty()
+            && scan.rebuilt.is_empty()
+            && scan.frames.iter().all(|frame| !frame.header.is_twin)
+    };
+    let is_intact =
+        above.is_empty() && !damaged.contains(&fact.id) && fact.scan.as_ref().is_some_and(has_no_stand_in);
+    let ending = unsealed
+        .last()
+        .filter(|last| last.at == newest && is_intact)
+        .map(|last| (last.runs.clone(), last.ending));
     let tables = unsealed.into_iter().map(|u| (facts.segments[u.at].id, u.entries)).collect();
-    View { groups, index, newest, tables, report }
+    View { groups, index, newest, tables, retained, report, ending }
 }

@@ -15,6 +15,7 @@ use smallvec::SmallVec;
 use crate::state::group_map::ByGroup;
 use crate::types::report::Lost;
 
+mod leaders;
 mod live;
 
 use live::LiveEntries;
@@ -40,6 +41,8 @@ fn entries(runs: &[Run]) -> u64 {
 #[derive(Clone, Debug, Default)]
 struct GroupIndex {
     sealed: Vec<SealedRun>,
+    /// The first index of each sealed run that does not continue the previous one under the same leader.
+    leader_changes: Vec<EntryIndex>,
     /// Runs in the active segment, which index into `places`. Stored inline, because most groups have one.
     active: SmallVec<[Run; 1]>,
     places: Vec<EntryRef>,
@@ -77,6 +80,7 @@ impl GroupIndex {
         if self.first().is_some_and(|first| first.incarnation != name.incarnation) {
             self.active.clear();
             self.places.clear();
+            self.leader_changes.clear();
             self.sealed.drain(..).for_each(|run| dropped(&run));
         }
     }
@@ -86,6 +90,12 @@ impl GroupIndex {
         let incarnation = self.first().map_or(run.name.incarnation, |first| first.incarnation);
         assert_eq!(run.name.incarnation, incarnation, "entries of other incarnations were dropped");
         assert!(self.sealed.last().is_none_or(|last| last.run.last() < run.name.id.index), "runs ascend");
+        let continues = |last: &SealedRun| {
+            last.run.name.has_leader_of(&run.name) && last.run.last().next() == run.name.id.index
+        };
+        if !self.sealed.last().is_none_or(continues) {
+            self.leader_changes.push(run.name.id.index);
+        }
         self.sealed.push(SealedRun { segment, run });
         self.check();
     }
@@ -110,6 +120,7 @@ impl GroupIndex {
             }
             self.sealed.pop();
         }
+        self.leader_changes.truncate(self.leader_changes.partition_point(|index| *index < from));
         assert!(self.last().is_none_or(|last| last < from), "nothing is left at the index or above");
         self.check();
     }
@@ -128,6 +139,7 @@ impl GroupIndex {
             dropped(&first.part(first.run.below(upto.next())));
             first.run.skip_to(upto.next());
         }
+        self.leader_changes.drain(..self.leader_changes.partition_point(|index| *index <= upto));
         assert!(self.first().is_none_or(|first| first.id.index > upto), "nothing is left up to the index");
         self.check();
     }
@@ -233,6 +245,16 @@ impl Index {
             runs.extend(g.active.iter().filter(|_| is_active));
         }
         runs
+    }
+
+    /// A group's runs in sealed segments, in ascending order.
+    pub(crate) fn sealed_runs(&self, group: GroupId) -> &[SealedRun] {
+        self.groups.get(group).map_or(&[], |of| &of.sealed)
+    }
+
+    /// Appends a run to its group, from any sealed segment. Afterwards the index is good only for lookups.
+    pub(crate) fn extend(&mut self, SealedRun { segment, run }: SealedRun) {
+        self.groups.get_or_default(run.name.group).take(segment, run);
     }
 
     /// Whether a sealed segment holds a live entry.

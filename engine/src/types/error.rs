@@ -100,7 +100,7 @@ pub enum Error {
     #[error("locked by another writer, in this process or another; open it read-only, or close that writer")]
     Locked,
     /// The store belongs to another cluster or node than [`Options::expect`](crate::Options::expect) specifies.
-    #[error("the store belongs to cluster {} node {}, not to cluster {} node {}; check which volume is mounted", found.cluster, found.node, expected.0, expected.1)]
+    #[error("{}", wrong_identity(*expected, found))]
     WrongIdentity {
         /// The expected cluster and node.
         expected: (u64, u64),
@@ -568,6 +568,18 @@ impl From<SnapshotFault> for Error {
             fault => Self::Snapshot { fault },
         }
     }
+}
+
+fn wrong_identity((cluster, node): (u64, u64), found: &Identity) -> String {
+    if (cluster, node) == (found.cluster, found.node) {
+        return format!(
+            "the directory has files of two stores of cluster {cluster} node {node}; take out those that were copied into it"
+        );
+    }
+    format!(
+        "the store belongs to cluster {} node {}, not to cluster {cluster} node {node}; check which volume is mounted",
+        found.cluster, found.node
+    )
 }
 
 impl Error {

@@ -208,7 +208,7 @@ pub struct Options {
     pub max_syncs_in_flight: u32,
     /// Persists the durable watermark after this much idle time, so that a later crash leaves no entries in
     /// [`maybe_acked`](crate::RecoveryReport::maybe_acked). This costs two small writes and fsyncs, which do not block
-    /// appends. The default is `None`. It needs [`Driver::Threads`]; otherwise call `maintain`.
+    /// appends. The default is 500 ms. It needs [`Driver::Threads`]; otherwise call `maintain`.
     pub mark_when_idle: Option<Duration>,
     /// How many of the newest sealed segments stay pinned, even across restarts, until they are
     /// [archived](crate::Engine::archived). The default is 0, for a store without an archive. Older segments, and all of
@@ -247,7 +247,7 @@ impl Default for Options {
             max_in_flight_bytes: 64 << 20,
             max_in_flight_entries: 65_536,
             max_syncs_in_flight: 2,
-            mark_when_idle: None,
+            mark_when_idle: Some(Duration::from_millis(500)),
             unarchived_segments: 0,
             driver: Driver::Threads,
             merge: Some(MergePolicy::default()),

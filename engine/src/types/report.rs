@@ -7,6 +7,9 @@ use serde::Serialize;
 
 use crate::mirror::types::SideOut;
 
+/// The name in [`Lost::File`] if a store has no usable segment.
+pub(crate) const EVERY_SEGMENT: &str = "every segment";
+
 /// The records above the durable watermark. They may have been acknowledged, but nothing on disk proves it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct MaybeAcked {
@@ -151,6 +154,7 @@ impl fmt::Display for Lost {
                 write!(f, "the records from position {position} on (an invalid record of group {group})")
             }
             Self::State { segment } => write!(f, "the state header of segment {segment}"),
+            Self::File { name } if name == EVERY_SEGMENT => f.write_str(name),
             Self::File { name } => write!(f, "the file {name}"),
         }
     }

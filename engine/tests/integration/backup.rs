@@ -12,7 +12,7 @@ use seawall::vfs::mem::{CallKind, Image, MemVfs};
 use seawall::{CreateOptions, Engine, Entry, Error, Index, Lost, Mirror, MirrorMode, Options, Store, Vote};
 use seawall_testkit::faults::{EIO, Inject};
 use seawall_testkit::fixtures::{
-    G, Log, corrupt_dir, dir_with_group, edit, locate, new_store, newest_segment, open_intact_dir, refusal,
+    G, Log, corrupt_dir, dir_with_group, edit, locate, new_store, newest_segment, open_intact_dir,
     segments_of, staged, with_group, without_threads, written_from,
 };
 
@@ -92,11 +92,9 @@ fn a_linked_segment_is_not_repaired_in_place() {
     drop(engine);
     let linked = fs::File::options().write(true).open(&files(&copy).1[0]).unwrap();
     linked.write_all_at(b"bad", linked.metadata().unwrap().len() - 20).unwrap();
-    let before = files(&copy);
-    assert!(matches!(Engine::open(&dir, Options::default()), Err(Error::Unusual { .. })));
-    assert!(files(&copy) == before);
-    fs::remove_dir_all(copy).unwrap();
+    let (before, _) = files(&copy);
     drop(Engine::open(&dir, Options::default()).unwrap());
+    assert!(files(&copy).0 == before);
     assert_eq!(whole(&dir), 30);
 }
 
@@ -200,9 +198,13 @@ fn a_truncated_entry_does_not_stand_in_for_one_of_a_missing_segment() {
             drop(engine)
         }
         Vfs::remove(&vfs, &missing).unwrap();
-        let lost = refusal(Engine::open_in(vfs, without_threads()));
+        let lost = Engine::open_in(vfs, without_threads()).unwrap().1.lost;
         let to = Index(if goes_on { 2 } else { 3 });
-        assert_eq!(lost, [Lost::Entries { group: G, from: Index(1), to, term: None }], "{ending}");
+        assert_eq!(
+            lost,
+            [Lost::Entries { group: G, from: Index(2), to, term: Some(seawall::Term(2)) }],
+            "{ending}"
+        );
     }
 }
 

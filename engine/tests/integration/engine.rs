@@ -578,7 +578,7 @@ fn a_missing_middle_segment_is_reported_as_lost_entries() {
     LOG.append(&engine, 1..=100);
     drop(engine);
     vfs.remove(&names_ending(&vfs.image(), ".seg")[1]).unwrap();
-    let lost = refusal(Engine::open_in(vfs, small_chunks()));
+    let lost = Engine::open_in(vfs, small_chunks()).unwrap().1.lost;
     let [Lost::Entries { group: G, from, to, .. }] = lost[..] else { panic!("{lost:?}") };
     assert!(Index(1) < from && from < to && to < Index(100), "{lost:?}");
 }

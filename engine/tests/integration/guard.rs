@@ -45,9 +45,10 @@ fn a_node_that_has_run_gets_only_a_replacement_which_rules_out_the_old_store() {
     assert!(matches!(builder.create_in(&old, &create), Err(Error::NotEmpty { .. })));
     started(&builder, &CreateOptions { replacement: true, seed: Some([9; 16]), ..create.clone() }).unwrap();
     // Starts with a wrong id change nothing about that.
-    for (replacement, seed) in [(false, Some([1; 16])), (true, Some([2; 16]))] {
+    for (nth, (node, replacement)) in (1..).zip([(2, false), (2, true), (3, false), (4, false), (5, false)]) {
+        let seed = Some([nth; 16]);
         assert!(matches!(builder.open_in(old.clone()), Err(Error::Guard { .. })));
-        started(&builder, &CreateOptions { node: 2, replacement, seed, ..create.clone() }).unwrap();
+        started(&builder, &CreateOptions { node, replacement, seed, ..create.clone() }).unwrap();
         assert!(matches!(started(&builder, &create), Err(Error::Guard { .. })));
     }
 }

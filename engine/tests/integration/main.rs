@@ -7,6 +7,7 @@ mod builder;
 mod damage;
 mod engine;
 mod errors;
+mod everyday;
 mod forged;
 mod full_disk_open;
 mod growth;

@@ -94,9 +94,11 @@ fn entries_removed_at_any_step_of_a_rewrite_stay_removed() {
             let (disk, engine) = scattered(Driver::Caller, 18);
             let (engine, calls) = (Arc::new(engine), Arc::new(AtomicU64::new(0)));
             let (weak, seen, is_written) = (Arc::downgrade(&engine), calls.clone(), AtomicBool::new(false));
-            // Only until the new file's final fsync. After that, recycling would block on the rewrite.
+            // Only until the new file's final fsync. After that, recycling would block on the rewrite. Nor while this
+            // thread holds the high-water file, which the change writes too.
             disk.watch(move |call| {
-                if !is_written.fetch_or(call.kind == CallKind::SyncAll, SeqCst)
+                if call.path != "HIGHWATER"
+                    && !is_written.fetch_or(call.kind == CallKind::SyncAll, SeqCst)
                     && seen.fetch_add(1, SeqCst) == nth
                 {
                     change(&weak.upgrade().unwrap());

@@ -3,7 +3,7 @@
 use seawall::vfs::Vfs;
 use seawall::vfs::mem::MemVfs;
 use seawall::{Engine, Entry, Error, Index, MergePolicy, Vote};
-use seawall_testkit::fixtures::{G, new_store, segments_of, without_threads};
+use seawall_testkit::fixtures::{G, new_store, repair_lost, segments_of, stored, without_threads};
 
 fn open(disk: &MemVfs) -> seawall::Result<Engine<MemVfs>> {
     Engine::open_in(disk.clone(), without_threads()).map(|(engine, _)| engine)
@@ -50,10 +50,12 @@ fn overwritten_entries_do_not_reappear_when_a_segment_is_missing() {
         for name in image.files.keys().filter(|name| name.ends_with(".seg")) {
             let lacking = MemVfs::from_image(image.clone());
             lacking.remove(name).unwrap();
-            match open(&lacking).and_then(|engine| engine.read_present(G, Index(1)..Index::LAST, u64::MAX)) {
-                Err(Error::Corrupt { .. }) => {}
-                found => assert_eq!(found.unwrap(), entries, "{}, without {name}", after.escape_ascii()),
-            }
+            let engine = match open(&lacking) {
+                Err(Error::Corrupt { .. }) => continue,
+                opened => opened.unwrap(),
+            };
+            repair_lost(&engine, &entries);
+            assert_eq!(stored(&engine, G), entries, "{}, without {name}", after.escape_ascii());
         }
     }
 }

@@ -201,7 +201,7 @@ fn each_fault_costs_only_what_follows_it_in_its_group() {
             [whole[0], (0, 12, 10, Some(SnapshotLost))],
             1,
         ),
-        ("the truncation's segment", |image| remove(image, 1), [(6, 11, 10, Some(Missing)), whole[1]], 0),
+        ("the truncation's segment", |image| remove(image, 1), [(4, 11, 10, Some(Missing)), whole[1]], 0),
         ("a segment", |image| remove(image, 2), [(7, 11, 10, Some(Missing)), (6, 12, 10, Some(Missing))], 0),
         ("the newest segment", |image| remove(image, 3), [(10, 0, 0, None), (9, 0, 0, None)], 2),
     ];
@@ -218,10 +218,8 @@ fn each_fault_costs_only_what_follows_it_in_its_group() {
 }
 
 #[test]
-fn a_truncated_entry_is_dropped_or_reported_if_its_truncation_is_lost() {
-    for (rewritten_to, kept, unconfirmed, cause) in
-        [(4, 2, None, LossCause::Superseded), (5, 4, Some(3), LossCause::Missing)]
-    {
+fn a_truncated_entry_is_dropped_if_its_truncation_is_lost() {
+    for rewritten_to in [4, 5] {
         let (vfs, engine) = with_group(&small(), small_chunks());
         append(&engine, G, 1..=4, 1);
         engine.commit(G, Index(2)).and_then(|()| engine.seal_now()).unwrap();
@@ -234,10 +232,10 @@ fn a_truncated_entry_is_dropped_or_reported_if_its_truncation_is_lost() {
         let mut image = vfs.image();
         image.files.remove(&missing);
         let (report, to) = salvage(&image, Some(NEW_CLUSTER));
-        assert_eq!(summary(&report), [(kept, 7, 7, Some(cause))]);
-        assert_eq!(report.groups[0].unconfirmed, unconfirmed.map(|from| Index(from)..=Index(kept)));
-        assert_eq!(store(&to).group(G).unwrap().commit, Index(2));
-        assert_eq!(salvage(&image, None).0.groups[0].kept, Some(Index(1)..=Index(2)));
+        assert_eq!(summary(&report), [(3, 7, 7, Some(LossCause::Missing))]);
+        assert_eq!(report.groups[0].unconfirmed, None);
+        assert_eq!(store(&to).group(G).unwrap().commit, Index(3));
+        assert_eq!(salvage(&image, None).0.groups[0].kept, Some(Index(1)..=Index(3)));
     }
 }
 
@@ -348,8 +346,8 @@ fn a_loss_must_be_accepted_and_is_recorded() {
     let events = seawall::internals::read_evidence(&new, &store(&new).identity().store).unwrap().events;
     let has =
         |act, text| events.iter().any(|noted| noted.event.act == act && noted.event.text.ends_with(text));
-    assert!(has(Act::Created, "losses accepted: 2"), "{events:?}");
-    assert!(has(Act::Cut, "entries 7 to 11 of group 1, committed up to 10"), "{events:?}");
+    assert!(has(Act::Created, "losses accepted: 1"), "{events:?}");
+    assert!(has(Act::Cut, "entries 5 to 11 of group 1, committed up to 10"), "{events:?}");
 }
 
 #[test]

@@ -430,8 +430,9 @@ fn stalled_recycling_does_not_block_votes() {
         engine.record_external_snapshot(G, LogId::new(150, 1), Digest([1; 32])).unwrap();
     };
     let compact = |engine: &Engine<_>| engine.compact_prefix(G, Index(150)).unwrap();
-    let stalled = check(Driver::Caller, snapshot, compact, |what| what == "the directory");
-    assert!(stalled.len() >= 2 && stalled[1..].iter().all(|what| what == "the directory"), "{stalled:?}");
+    let stalled =
+        check(Driver::Caller, snapshot, compact, |what| ["HIGHWATER", "the directory"].contains(&what));
+    assert!(stalled.len() >= 3 && stalled[2..].iter().all(|what| what == "the directory"), "{stalled:?}");
 }
 
 #[test]

@@ -125,8 +125,12 @@ impl Args {
 }
 
 fn is_missing_or_empty(dir: &Path) -> bool {
+    /// What a new volume has, and what a failed creation leaves.
+    const WITHOUT_DATA: [&str; 3] = ["lost+found", "IDENTITY.new", "snapshots"];
     match std::fs::read_dir(dir) {
-        Ok(mut entries) => entries.next().is_none(),
+        Ok(mut entries) => {
+            entries.all(|entry| entry.is_ok_and(|it| WITHOUT_DATA.iter().any(|name| it.file_name() == *name)))
+        }
         Err(e) => e.kind() == io::ErrorKind::NotFound,
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crashcheck_console::count;
 use seawall::backup::Purpose;
 use seawall::{Lost, Position};
-use seawall_archive::{Archive, Error, Format, Point, Pruned, Pushed, Retention};
+use seawall_archive::{Archive, Error, Format, Point, Pruned, Pushed, Retention, Verified};
 
 use super::backup::{self, OUTSIDE, Target, progress, source, written};
 use crate::exit::{Exit, Failure};
@@ -146,23 +146,7 @@ impl Args {
                 let found = Archive::open(archive)
                     .and_then(|found| shown(found).verify())
                     .map_err(failure(archive, archive))?;
-                let mut lines: Vec<_> = found
-                    .damage
-                    .iter()
-                    .take(MAX_LINES)
-                    .map(|(object, what)| format!("{object} {what}"))
-                    .collect();
-                lines.extend(more(found.damage.len() - lines.len()));
-                let (word, exit) =
-                    if lines.is_empty() { ("ok", Exit::Ok) } else { ("DAMAGED", Exit::Damage) };
-                lines.extend(found.pruned.iter().map(|point| format!("point {point} was pruned meanwhile")));
-                lines.push(format!(
-                    "{word}: {}, {} bytes read",
-                    count(found.whole.len(), "intact point"),
-                    found.bytes
-                ));
-                lines.extend((exit != Exit::Ok).then(|| format!("next: {AFTER_DAMAGE}")));
-                self.say(out, &found, &lines.join("\n")).map(|_| exit)
+                self.report_verified(out, &found)
             }
             What::Prune { archive, keep, dry_run } => {
                 let prune = if *dry_run { Archive::prune_dry_run } else { Archive::prune };
@@ -178,6 +162,26 @@ impl Args {
                 written(out, &target.to, &target.to, position, purpose, self.json)
             }
         }
+    }
+
+    fn report_verified(&self, out: &mut impl Write, found: &Verified) -> Result<Exit, Failure> {
+        let objects = found.damage.iter().map(|(object, what)| format!("{object} {what}"));
+        let points = found
+            .corrupt
+            .iter()
+            .map(|point| format!("point {point} was pushed with corrupt entries or snapshots"));
+        let mut lines: Vec<_> = objects.chain(points).take(MAX_LINES).collect();
+        lines.extend(more(found.damage.len() + found.corrupt.len() - lines.len()));
+        let (word, exit) = if lines.is_empty() { ("ok", Exit::Ok) } else { ("DAMAGED", Exit::Damage) };
+        lines.extend(found.pruned.iter().map(|point| format!("point {point} was pruned meanwhile")));
+        lines.push(format!(
+            "{word}: {}, {} bytes read",
+            count(found.whole.len(), "intact point"),
+            found.bytes
+        ));
+        let next = if found.damage.is_empty() { AFTER_CORRUPT_PUSH } else { AFTER_DAMAGE };
+        lines.extend((exit != Exit::Ok).then(|| format!("next: {next}")));
+        self.say(out, found, &lines.join("\n")).map(|_| exit)
     }
 
     fn report_push(
@@ -208,6 +212,8 @@ impl Args {
 }
 
 const AFTER_DAMAGE: &str = "`seawall archive verify --json` lists the intact points; `push --repair` restores the blocks that the store still has";
+const AFTER_CORRUPT_PUSH: &str =
+    "repair the node from a peer and push again; `prune` can then remove these points";
 const AFTER_REPAIR: &str = "the new point is intact; `seawall archive verify --json` lists the others that are, and `prune` removes old ones";
 
 fn summary(Pruned { removed, kept, blocks, bytes, .. }: &Pruned, dry_run: bool) -> String {

@@ -129,6 +129,9 @@ pub(super) fn written(
     json: bool,
 ) -> Result<Exit, Failure> {
     let (store, report) = Store::open_read_only(to).map_err(|e| Failure::store(to, e))?;
+    if purpose != Purpose::Checkpoint {
+        super::owner::warn_if_locked_out(from, to);
+    }
     // A replacement's log ends before an entry that no peer could repair in it. Only its audit log records that.
     let events =
         Store::evidence(to).map_err(|e| Failure::store(to, e))?.events.into_iter().map(|noted| noted.event);

@@ -55,6 +55,7 @@ impl Args {
             Err(Error::LossNotAccepted { report }) => (*report, None),
             Err(e) => return Err(self.failure(e)),
         };
+        written.inspect(|target| super::owner::warn_if_locked_out(&self.source, target));
         let (replacement, loss) = (self.new_cluster.is_none(), report.has_loss());
         if self.output.json {
             json(out, &View { written: written.is_some(), replacement, loss, report: &report })?;
@@ -85,9 +86,7 @@ impl Args {
         let dir = self.target.as_ref().filter(|_| is_of_target && !self.dry_run).unwrap_or(&self.source);
         let (exit, next) = match error {
             Error::Damaged { .. } => (Exit::Damage, "restore a backup with `seawall restore`"),
-            Error::NoSpace { .. } => {
-                (Exit::Io, "remove the unfinished target, free some space, and run it again")
-            }
+            Error::NoSpace { .. } => (Exit::Io, "free some space, and run it again"),
             Error::Locked => (Exit::Refused, "stop the process that `lslocks` lists, and run it again"),
             _ => return backup::failure(dir, error),
         };

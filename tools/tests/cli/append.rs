@@ -82,3 +82,10 @@ fn an_entry_does_not_wait_for_a_full_batch() {
     assert!(child.wait().unwrap().success());
     assert_eq!(bench.run("read", &[], b"").expect_code(0).out(), "a\na line\na line\na line\n");
 }
+
+#[test]
+fn creates_a_store_on_a_new_volume() {
+    let bench = Bench::new();
+    std::fs::create_dir_all(bench.store().join("lost+found")).unwrap();
+    bench.check(&[("append --create @/store", 0, "durable through index 1")]);
+}

@@ -161,3 +161,15 @@ fn a_member_of_a_mirror_is_backed_up_unless_it_is_being_resynced() {
         ]);
     }
 }
+
+#[test]
+fn root_is_told_how_to_give_a_new_store_to_the_owner_of_its_source() {
+    let bench = Bench::with_lines("first\n");
+    if std::os::unix::fs::chown(bench.store(), Some(4711), Some(4712)).is_err() {
+        return println!("SKIPPED 1 test: giving files away needs root");
+    }
+    bench.check(&[
+        ("restore @/store @/restored", 0, "chown -R 4711:4712"),
+        ("salvage @/store @/salvaged --new-cluster 2", 0, "chown -R 4711:4712"),
+    ]);
+}

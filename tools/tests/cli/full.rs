@@ -91,3 +91,12 @@ fn reserved_space_stays_usable_after_a_reflink_copy() {
         }
     }
 }
+
+#[test]
+fn a_file_system_without_inodes_has_no_space() {
+    let Some(disk) = Mounted::new(&["-t", "tmpfs", "-o", "nr_inodes=4", "tmpfs"]) else { return };
+    let vfs = OsVfs::at(disk.0.path());
+    assert!(vfs.available_space().unwrap() > 0);
+    assert!((0..4).any(|n| vfs.create(&n.to_string()).is_err()));
+    assert_eq!(vfs.available_space().unwrap(), 0);
+}

@@ -54,7 +54,7 @@ pub(super) fn omits(bug: Bug, site: Site, name: &str) -> bool {
             Bug::HeaderNotSynced => site.is("log.rs", "rotate", "sync_data"),
             Bug::SealedBeforeData => site.ordinal("log.rs", "seal", "sync_data") == Some(1),
             Bug::CutNotSynced => site.is("recovery/apply.rs", "replace", "sync_data"),
-            Bug::TrailerWithTables => site.is("recovery/apply.rs", "reseal", "sync_data"),
+            Bug::TrailerWithTables => site.is("recovery/apply/old_segments.rs", "reseal", "sync_data"),
             Bug::EvidenceNotSynced => at("metadata/audit_log.rs", "sync_data"),
             Bug::DictionaryNameNotSynced => at("metadata/identity.rs", "sync_dir") && history.has_dictionary,
             Bug::CreateNamesNotSynced => at("engine/create.rs", "sync_dir") && previous == "rename",
@@ -98,7 +98,9 @@ pub(super) fn write_at(
     let Some(bug) = bug else { return file.write_at(buf, at) };
     let before = HISTORY.with_borrow_mut(|history| history.note_write(name, buf));
     let is_dropped = match bug {
-        Bug::TrailerWithTables if site.ordinal("recovery/apply.rs", "reseal", "write_at") == Some(2) => {
+        Bug::TrailerWithTables
+            if site.ordinal("recovery/apply/old_segments.rs", "reseal", "write_at") == Some(2) =>
+        {
             HISTORY.with_borrow_mut(|history| history.tables = Some((at, buf.to_vec())));
             true
         }

@@ -29,7 +29,7 @@ pub(super) fn order(bug: Bug, site: Site) -> Order {
     let has_postponed = || POSTPONED.with_borrow(|calls| !calls.is_empty());
     let commits = site.is("recovery/apply.rs", "replace", "sync_data");
     IS_RECOVERING.set(IS_RECOVERING.get() && !commits);
-    let reseals = || site.is("recovery/apply.rs", "reseal", site.call);
+    let reseals = || site.is("recovery/apply/old_segments.rs", "reseal", site.call);
     let is_high_water = site.is_in("metadata/highwater.rs");
     match bug {
         HighWaterTooEarly if site.is("log.rs", "rotate", "sync_data") => Order::Postponed,

@@ -3,11 +3,12 @@
 use std::panic::Location;
 
 /// The files in which a bug needs to tell one function from another.
-const SOURCES: [(&str, &str); 4] = [
+const SOURCES: [(&str, &str); 5] = [
     ("log.rs", include_str!("../../../../engine/src/log.rs")),
     ("metadata/audit_log.rs", include_str!("../../../../engine/src/metadata/audit_log.rs")),
     ("mirror/resync.rs", include_str!("../../../../engine/src/mirror/resync.rs")),
     ("recovery/apply.rs", include_str!("../../../../engine/src/recovery/apply.rs")),
+    ("recovery/apply/old_segments.rs", include_str!("../../../../engine/src/recovery/apply/old_segments.rs")),
 ];
 
 /// A place in the engine's source that calls the file system.

@@ -110,8 +110,6 @@ pub enum Fact {
     Moved,
     /// A mirror member has no intact role record.
     NoRoleRecord,
-    /// The store was restored with its votes, which copies no preallocated segments.
-    NoReserve,
     /// Each member of the mirror has recorded that it runs alone.
     BothAlone,
     /// The open ends below a watermark that has survived.

@@ -73,8 +73,6 @@ pub struct StoreRecord {
     pub has_cut_segment: bool,
     /// Whether a file was ever put back from a past that it had abandoned.
     pub has_other_past: bool,
-    /// Whether it was restored with its votes, which copies no preallocated segments.
-    pub lacks_reserve: bool,
     /// Whether the whole store was put back since it was last opened.
     pub is_rolled_back: bool,
     /// Whether an open that did not finish had a reason to start a catch-up.

@@ -214,9 +214,13 @@ fn corruption_in_the_store_is_archived_and_reported_until_it_is_repaired() {
             engine.lost().len() == 1 && backup.lost() == engine.lost() && restored_loss() == engine.lost()
         );
     }
+    let (verified, newest) = (archive.verify().unwrap(), seawall_archive::Retention::keep_last(1));
+    assert_eq!((verified.whole, verified.corrupt), (vec![1], vec![2, 3]));
+    assert_eq!(archive.prune(&newest).unwrap().kept, 3);
     assert!(engine.repair(GroupId(1), &entry).unwrap());
     archive.push(&engine).unwrap();
     assert_eq!(restored_loss(), []);
+    assert_eq!(archive.prune(&newest).unwrap().removed, [1, 2, 3]);
 }
 
 #[test]

@@ -171,6 +171,17 @@ async fn a_replacement_gets_equal_entries_or_none() {
 }
 
 #[tokio::test]
+async fn a_replacement_does_not_continue_an_entry_of_another_leader() {
+    let (peer, store) = (Store::filled(OURS, None, 0).await, Store::replacement(None));
+    let id = LogIdOf::<Types>::new(LeaderId { term: 1, node_id: 1 }, 0);
+    let stale = [Entry::new_normal(id, Command { text: "deposed".into(), hidden: 0 })];
+    store.log.catch_up(&stale).unwrap();
+    let error = store.log.rejoin(|request| peer.serve(request)).await.unwrap_err();
+    assert!(error.to_string().contains("another entry 0"), "{error}");
+    assert_eq!(store.entries().await, stale);
+}
+
+#[tokio::test]
 async fn a_repair_restores_what_serde_skips_and_also_works_with_version_1() {
     let codec = Some(Deterministic(1));
     for (convert, hidden) in [std::convert::identity, without_scope].into_iter().zip([7, 0]) {

@@ -191,9 +191,28 @@ impl<V: Vfs> Session<'_, V> {
             let entries: Vec<_> =
                 consecutive.map_while(|(it, index)| (it.index == index).then_some(it)).collect();
             if !entries.is_empty() {
+                self.check_last_entry(peer, next - 1)?;
                 return self.supervisor.group.catch_up(None, &entries).map(|()| true);
             }
         }
         Ok(false)
+    }
+
+    /// Fails if the peer has committed another entry at this log's last index, so that its log does not continue this one.
+    fn check_last_entry(&mut self, peer: u64, index: u64) -> Result<()> {
+        if index < self.supervisor.group.status()?.first.0 {
+            return Ok(());
+        }
+        let theirs = self.fetch(peer, &Request::Term { index }).and_then(|term| number(&term));
+        let Some((term, _)) = theirs.zip(self.supervisor.term(index)).filter(|(theirs, own)| theirs != own)
+        else {
+            return Ok(());
+        };
+        let why = "this store has another entry there; move it aside, and start an empty replacement";
+        Err(failed(Error::RepairMismatch {
+            group: self.supervisor.group.id,
+            offered: LogId::new(index, term),
+            why,
+        }))
     }
 }

@@ -19,6 +19,7 @@ use crate::types::error::{Error, Result};
 use crate::vfs::Vfs;
 
 /// What a rewrite stores for an entry that it cannot read.
+#[derive(Clone)]
 pub(crate) enum Substitute {
     /// An intact copy, in its stored form.
     Copy(Record),
@@ -83,8 +84,11 @@ impl<V: Vfs> Merger<V> {
 
     /// The size of a rebuilt segment, and the size at which its frames are cut. The source may be full. If no longer
     /// segment is allowed, one frame takes the least space.
-    pub(super) fn rebuilt_sizes(&self, source: &Trailer) -> (u64, u64) {
-        let ample = 2 * (u64::from(source.cut) + self.len(source) - u64::from(source.footer));
+    pub(super) fn rebuilt_sizes(&self, source: &Trailer, substitutes: &Substitutes) -> (u64, u64) {
+        let len =
+            |it: &Substitute| if let Substitute::Copy(record) = it { record.data.len() as u64 } else { 0 };
+        let added: u64 = substitutes.values().map(len).sum();
+        let ample = 2 * (added + u64::from(source.cut) + self.len(source) - u64::from(source.footer));
         let size = self.shape.at_least(ample.max(self.shape.size));
         (size, if size < ample { u64::MAX } else { self.merged().frame() })
     }

@@ -8,79 +8,24 @@
 
 use std::sync::Arc;
 
-use seawall_format::control::{self, Groups};
-use seawall_format::envelope::DictionaryTag;
-use seawall_format::frame::{self, Draft, FrameKind};
-use seawall_format::merged::{ENTRY_WEIGHT, NEW_NAME, RECOVERED_TO};
+use seawall_format::merged::{NEW_NAME, RECOVERED_TO};
 use seawall_format::record::Record;
-use seawall_format::segment::{Ending, EntryRef, Footer, Header, Run, Trailer};
+use seawall_format::segment::{Header, Run, Trailer};
+use seawall_format::timeline::UNKNOWN;
 use seawall_format::types::{GroupId, Position, SegmentId};
 
+use super::output::{DOING, Output};
 use super::{Attempt, Interruption, Merger, RewritePacer, SourceSegment, Substitute, Substitutes};
 use crate::log::reader::{ReadBuffers, SegmentReader};
 use crate::log::segments::alone;
-use crate::log::{Active, start_segment};
-use crate::state::index::{Index, Location};
+use crate::state::index::Location;
 use crate::sync::AbortableGuard;
 use crate::types::error::{Error, Result};
-use crate::vfs::{File, Vfs, write_all_at};
-
-const DOING: &str = "rewriting segments";
+use crate::vfs::Vfs;
 
 /// Sorts runs by group and index, so that adjacent runs from different sources coalesce.
 fn order(run: &Run) -> (GroupId, u64) {
     (run.name.group, run.name.id.index.0)
-}
-
-/// The output's tables. Each run keeps the step of the source's run that it starts with.
-fn linked_tables<S>(index: &Index, sources: &[(S, Run)]) -> (Vec<EntryRef>, Vec<Run>) {
-    let (entries, mut runs) = index.tables();
-    for run in &mut runs {
-        let from = sources.binary_search_by_key(&order(run), |(_, from)| order(from));
-        // A substitute of another kind splits its run.
-        run.step = from.map_or(0, |from| sources[from].1.step);
-    }
-    (entries, runs)
-}
-
-/// The output segment while it is being written.
-struct Output<V: Vfs> {
-    segment: Active<V>,
-    position: Position,
-    index: Index,
-}
-
-impl<V: Vfs> Output<V> {
-    /// Writes and syncs one frame, so that a concurrent append's fsync waits for at most one. Returns its
-    /// length. `lost` has the number and checksum of each record whose payload is lost.
-    fn put(&mut self, records: &[Record], lost: &[(usize, u32)], tag: DictionaryTag) -> Result<u64> {
-        let Active { header, offset, chain, echo, file, .. } = &mut self.segment;
-        let draft = Draft {
-            kind: FrameKind::Batch,
-            records,
-            echo,
-            state: &[],
-            first: self.position.next(),
-            mark: self.position,
-            chain: *chain,
-            offset: *offset,
-            twin: false,
-            apart: usize::MAX,
-        };
-        let mut encoded = frame::encode(&draft, &header.place());
-        if !lost.is_empty() {
-            encoded.replace_checksums(lost, header.place().salt());
-        }
-        encoded.set_dictionary_tag(tag, header.place().salt());
-        assert!(encoded.header.adds_up(header.unit), "the encoded bytes pass the decoder's checks");
-        write_all_at::<V>(file, &encoded.bytes, u64::from(*offset)).map_err(Error::space(DOING, NEW_NAME))?;
-        file.sync_data().map_err(Error::space(DOING, NEW_NAME))?;
-        let places = EntryRef::following(&encoded.directory.sizes, encoded.payload_offset());
-        records.iter().zip(places).for_each(|(record, at)| self.index.push(&record.name, [at]));
-        (*offset, *chain) = (*offset + encoded.header.span(), encoded.header.chain_after());
-        (self.position, *echo) = (encoded.header.last(), encoded.directory.echo);
-        Ok(encoded.bytes.len() as u64)
-    }
 }
 
 impl<V: Vfs> Merger<V> {
@@ -151,8 +96,9 @@ impl<V: Vfs> Merger<V> {
         };
         let count = runs.iter().map(|(_, run)| u64::from(run.count)).sum();
         let cut = Position(position.0.checked_sub(count).filter(|_| segment.0 > 0).ok_or_else(impossible)?);
-        let (size, frame) = substitutes
-            .map_or((self.shape.size, self.merged().frame()), |_| self.rebuilt_sizes(&last.trailer));
+        let (size, frame) = substitutes.map_or((self.shape.size, self.merged().frame()), |substitutes| {
+            self.rebuilt_sizes(&last.trailer, substitutes)
+        });
         let header = Header {
             segment,
             epoch,
@@ -162,53 +108,31 @@ impl<V: Vfs> Merger<V> {
             size,
             ..Header::first(&self.shape)
         };
-        let started =
-            start_segment(&self.segments.cache, file.into(), header, control::encode(&Groups::new()), 0);
-        let started = started.map_err(|e| match e {
-            Error::Io { source, .. } => Error::space(DOING, NEW_NAME)(source),
-            other => other,
-        });
-        let mut output = Output { segment: started?, position: cut, index: Index::default() };
-        let (mut records, mut lost, mut weight, mut ahead) =
-            (Vec::new(), Vec::new(), 0, ReadBuffers::default());
+        let timeline =
+            self.segments.catalog().lineage.timeline(epoch).map_or(UNKNOWN, |timeline| timeline.id);
+        let mut output =
+            Output::start(&self.segments.cache, file, header, timeline, self.segments.dictionary_tag())?;
+        let mut ahead = ReadBuffers::default();
         let mut entries =
             runs.iter().flat_map(|(source, run)| (0..run.count).map(move |n| (source, run, n))).peekable();
         while let Some((source, run, n)) = entries.next() {
             let name = run.name.at(n);
-            let record = match substitutes.and_then(|all| all.get(&(name.group, name.id.index))) {
-                None => source.record(run, n, &mut ahead).map_err(source.unreadable())?,
-                Some(Substitute::Copy(record)) => record.clone(),
-                Some(Substitute::Lost(checksum)) => {
-                    lost.push((records.len(), *checksum));
-                    Record { name, data: [].into() }
-                }
+            let entry = match substitutes.and_then(|all| all.get(&(name.group, name.id.index))) {
+                None => Substitute::Copy(source.record(run, n, &mut ahead).map_err(source.unreadable())?),
+                Some(substitute) => substitute.clone(),
             };
-            weight += record.data.len() as u64 + ENTRY_WEIGHT;
-            records.push(record);
-            if u64::from(output.segment.offset) + weight > size {
+            if !output.push(name, entry) {
                 return Err(impossible());
-            } else if weight >= frame || entries.peek().is_none() {
-                pace.spent(output.put(&records, &lost, self.segments.dictionary_tag())?)?;
-                (records, lost, weight) = (Vec::new(), Vec::new(), 0);
+            } else if output.weight >= frame || entries.peek().is_none() {
+                pace.spent(output.put()?)?;
             }
         }
-        assert_eq!(output.position, position, "each entry is written once");
-        let Active { offset, chain, file, .. } = output.segment;
-        let (entries, linked) = linked_tables(&output.index, runs);
-        assert_eq!(entries.len() as u64, count, "no entry took the place of another");
-        let footer = Footer { entries, runs: linked, state: Vec::new() };
-        let lost =
-            substitutes.into_iter().flatten().filter(|(_, it)| matches!(it, Substitute::Lost(_))).count()
-                as u32;
-        let ending = Ending { seal, next, position, chain, cut: offset, lost };
-        let (bytes, trailer) =
-            footer.encode_tagged(&header.place(), &ending, offset, self.segments.dictionary_tag());
-        if u64::from(offset) + bytes.len() as u64 > size {
-            return Err(impossible());
-        }
-        write_all_at::<V>(&file, &bytes, offset.into()).map_err(Error::space(DOING, NEW_NAME))?;
-        file.sync_all().map_err(Error::space(DOING, NEW_NAME))?;
-        Ok((trailer, footer.runs))
+        // Each run keeps the step of the source's run that it starts with. A substitute of another kind splits its run.
+        let step_of = |run: &Run| {
+            runs.binary_search_by_key(&order(run), |(_, from)| order(from))
+                .map_or(0, |from| runs[from].1.step)
+        };
+        output.finish(seal, next, step_of)?.ok_or_else(impossible)
     }
 
     /// Replaces the sources with the output. Returns `false` if the highest source has been recycled or

@@ -5,6 +5,8 @@
 //! an idle store shrinks. Before a spare is replaced, its longer replacement is created, and opened if the old one was
 //! open, so an admitted batch never loses its space. A rotation takes the longest spare.
 
+use std::io::ErrorKind;
+
 use seawall_format::control::Group;
 use seawall_format::space::{Content, Space};
 use seawall_format::types::{Position, Shape};
@@ -70,7 +72,15 @@ impl<V: Vfs> Segments<V> {
 
     /// Opens a spare's handles, and prepares the page cache for the frames that it is likely to get.
     pub(super) fn open_spare(&self, name: &str, len: u64, is_recycled: bool) -> Result<SegmentHandles<V>> {
-        let opened = SegmentHandles::of(&self.cache, name, self.sync_handles)?;
+        let open = || SegmentHandles::of(&self.cache, name, self.sync_handles);
+        let replace =
+            || prepare(&self.vfs, name, len, &self.zeros(len, Urgency::AtOnce)).and_then(|()| open());
+        let opened = match open() {
+            // It was deleted or hard-linked from outside, and held no data.
+            Err(Error::Io { source, .. }) if source.kind() == ErrorKind::NotFound => replace(),
+            Err(Error::Unusual { .. }) => replace(),
+            opened => opened,
+        }?;
         if !is_recycled && self.catalog().traffic.is_small() {
             drop_zeros(&*opened.file, len, self.shape.unit);
         }
@@ -215,6 +225,9 @@ impl<V: Vfs> Segments<V> {
     }
 
     fn delete(&self, spare: &Preallocated<V>) -> Result<()> {
-        self.vfs.remove(&spare.name).map_err(Error::io("remove", &spare.name))
+        match self.vfs.remove(&spare.name) {
+            Err(e) if e.kind() == ErrorKind::NotFound => Ok(()),
+            removed => removed.map_err(Error::io("remove", &spare.name)),
+        }
     }
 }

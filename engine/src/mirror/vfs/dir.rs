@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::sync::{Arc, Weak};
 
-use seawall_format::mirror::{Badge, Role, Side};
+use seawall_format::mirror::{Badge, NAME, Role, Side};
 
 use super::handle::Handle;
 use super::journal::{kept_name, parent, publish};
@@ -54,12 +54,30 @@ impl<V: Vfs> Dir<V> {
     /// Writes its badge. Durable on return.
     pub(crate) fn write_role(&self, badge: &Badge) -> io::Result<()> {
         assert_eq!(badge.side, self.member, "the badge belongs to another member");
-        let file = lock(&self.lock).clone().expect("a member is locked before it is written");
-        role_file::write::<V>(&file, badge)?;
+        role_file::write::<V>(&*self.role_file()?, badge)?;
         if badge.role != Role::Copy {
             *lock(&self.recorded) = JournalState::default();
         }
         Ok(())
+    }
+
+    /// Whether the disk has both copies of its badge.
+    pub(super) fn has_role(&self) -> io::Result<bool> {
+        role_file::is_intact(&*self.role_file()?)
+    }
+
+    /// Its locked `MIRROR` file, which is created again if it was deleted from outside.
+    fn role_file(&self) -> io::Result<Arc<V::File>> {
+        let file = lock(&self.lock).clone().expect("a member is locked before it is written");
+        if file.is_named(NAME)? {
+            return Ok(file);
+        }
+        let file = Arc::new(self.vfs.create(NAME)?);
+        file.try_lock()?.then_some(()).ok_or(ErrorKind::ResourceBusy)?;
+        self.vfs.sync_dir("")?;
+        let deleted = lock(&self.lock).replace(file.clone());
+        drop(deleted);
+        Ok(file)
     }
 
     pub(crate) fn create(&self, path: &str) -> io::Result<V::File> {

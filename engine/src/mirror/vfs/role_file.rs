@@ -28,6 +28,12 @@ pub(crate) fn read(file: &impl File) -> io::Result<Option<Badge>> {
     Ok(slots(file)?.into_iter().flatten().max_by_key(|badge| badge.generation))
 }
 
+/// Whether both slots are valid and equal, past the page cache.
+pub(super) fn is_intact(file: &impl File) -> io::Result<bool> {
+    file.forget(0, file.len()?);
+    Ok(matches!(slots(file)?, [Some(first), Some(second)] if first == second))
+}
+
 /// Writes both slots. Durable on return.
 pub(crate) fn write<V: Vfs>(file: &V::File, badge: &Badge) -> io::Result<()> {
     let [first, second] = slots(file)?.map(|slot| slot.map(|badge| badge.generation));

@@ -344,6 +344,16 @@ impl<V: Vfs> Stream<V> {
         Ok(())
     }
 
+    /// Writes both role records again if either is missing or damaged on the disk. Both members must be in service.
+    pub(crate) fn restore_roles(&self) -> io::Result<()> {
+        for member in Side::BOTH {
+            if !self.ask(member, Dir::has_role)? {
+                self.pair(member)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Writes a badge of the next generation to each member in turn, unless one is out of service by then.
     fn say(&self, first: Side, role: fn(&MemberQueues<V>, Side) -> Role) -> io::Result<()> {
         [first, first.other()].into_iter().try_for_each(|member| {

@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 
 use seawall_format::control::StateHeader;
-use seawall_format::segment::{Header, Trailer};
+use seawall_format::record::Name;
+use seawall_format::segment::{Header, Run, Trailer};
 use seawall_format::state::Checkpoint;
-use seawall_format::types::{Epoch, Identity};
+use seawall_format::types::{Epoch, GroupId, Identity, Incarnation, LeaderTag, LogId};
 
 use super::*;
 use crate::metadata::highwater::HighWater;
 use crate::recovery::facts::FooterFact;
+use crate::recovery::stale::stale;
 
 const SHAPE: Shape = Shape {
     identity: Identity { cluster: 1, node: 1, store: [7; 16] },
@@ -40,7 +42,7 @@ fn segment(id: u64, found: Found) -> SegmentFact {
     let header = Header {
         segment: SegmentId(id),
         previous: SegmentId(id - 1),
-        cut: Position(10 * (id - 1)),
+        cut: Position(if found == Found::Begun { 0 } else { 10 * (id - 1) }),
         ..Header::first(&SHAPE)
     };
     let trailer = Trailer {
@@ -92,6 +94,10 @@ fn segment(id: u64, found: Found) -> SegmentFact {
         known_durable: Position(0),
         header: HeaderFact::Ours(header),
         footer: sealed.then(|| FooterFact { dictionary_tag: Default::default(), trailer, runs: Vec::new() }),
+        stamp: Default::default(),
+        header_from_trailer: None,
+        manifest: None,
+        hints: None,
         bad_footer: (found == Found::Damaged).then_some(trailer),
         state: sealed.then(Groups::new),
         corrupt_payloads: Vec::new(),
@@ -205,5 +211,27 @@ fn a_preallocated_file_with_a_later_segment_id_reveals_a_lost_segment() {
         let lost = decide(&facts, &SHAPE).unwrap().report.lost;
         let expected = is_lost.then(|| Lost::File { name: file_name(facts.stray) });
         assert_eq!(lost, Vec::from_iter(expected), "{stray}");
+    }
+}
+
+#[test]
+fn without_a_manifest_a_change_of_leader_across_missing_records_is_in_doubt() {
+    let run = |index, leader: &[u8]| {
+        let (id, leader) = (LogId::new(index, 1), LeaderTag::new(leader).unwrap());
+        let name = Name { kind: Kind::Command, group: GroupId(1), incarnation: Incarnation(1), id, leader };
+        Run { name, count: 2, start: 0, step: 1 }
+    };
+    let in_doubt = |next_segment, next_run| {
+        let mut segments = [1, next_segment].map(|id| segment(id, Found::Rotated));
+        let mut index = Index::default();
+        for (fact, runs) in segments.iter_mut().zip([vec![run(1, b"a"), run(3, b"a")], vec![next_run]]) {
+            index.add_sealed(fact.id, &runs);
+            fact.footer.as_mut().unwrap().runs = runs;
+        }
+        Vec::from_iter(stale(&segments, &index).into_iter().map(|(_, index)| index.0))
+    };
+    for first in 2..=5 {
+        assert_eq!(in_doubt(3, run(first, b"b")), [first - 1]);
+        assert!(in_doubt(3, run(first, b"a")).is_empty() && in_doubt(2, run(first, b"b")).is_empty());
     }
 }

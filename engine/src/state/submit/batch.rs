@@ -212,6 +212,7 @@ impl WriteBatch {
     /// Appends the operations of another batch.
     pub fn join(&mut self, later: Self) -> &mut Self {
         self.weight.is_urgent |= later.weight.is_urgent;
+        self.weight.is_divisible |= later.weight.is_divisible;
         for (group, op) in later.ops {
             self.push(group, op);
         }
@@ -311,5 +312,17 @@ impl BatchSize {
             }
             _ => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_joined_batch_stays_divisible() {
+        let mut later = WriteBatch::new();
+        later.divisible();
+        assert!(WriteBatch::new().join(later).weight.is_divisible);
     }
 }

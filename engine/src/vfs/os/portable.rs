@@ -201,7 +201,7 @@ impl Vfs for PortableVfs {
     fn create_dir(&self, path: &str) -> io::Result<()> {
         let path = self.root.own(path)?;
         private_directory().create(&path)?;
-        system::inherit_owner(&path, &self.root.opened()?.handle)
+        system::inherit_owner(&path, &self.root.directory("")?)
     }
 
     fn list(&self, dir: &str) -> io::Result<Vec<String>> {
@@ -221,7 +221,7 @@ impl Vfs for PortableVfs {
             return Err(ErrorKind::AlreadyExists.into());
         }
         let file = retried(|| system::private_file().read(true).write(true).create_new(true).open(&path))?;
-        system::inherit_owner(&path, &self.root.opened()?.handle)?;
+        system::inherit_owner(&path, &self.root.directory("")?)?;
         Ok(self.file(file, Access::ReadWrite))
     }
 

@@ -24,7 +24,7 @@ fn a_member_that_left_during_this_open_repairs_the_newest_frame() {
 }
 
 #[test]
-fn a_frame_that_no_later_one_confirms_is_repaired_or_quarantined() {
+fn a_frame_that_no_later_one_confirms_is_repaired() {
     for is_restarted in [false, true] {
         let (disks, mut engine) = paired(driven(MirrorMode::Both));
         append(&engine, 2);
@@ -41,7 +41,7 @@ fn a_frame_that_no_later_one_confirms_is_repaired_or_quarantined() {
         disks[1].set_faults(None);
         engine.resync().unwrap();
         let (found, _) = locate(&disks[1].durable_image(), &LOG.entry(2).data);
-        assert_eq!(found.starts_with("quarantine"), is_restarted, "{found}");
+        assert!(found.ends_with(".seg"), "{found}");
     }
 }
 
@@ -52,6 +52,8 @@ fn a_member_that_ran_ahead_does_not_supply_its_own_frames() {
         engine.close().unwrap();
         // Of the next open, only the role record reaches the first member. The second gets entry 1 of another term.
         let ahead = disks.each_ref().map(durable);
+        // Each new simulated disk has the same entropy, and the two opens need different timelines.
+        ahead.iter().for_each(|disk| _ = disk.entropy().unwrap());
         let other = Entry { id: LogId::new(1, 2), ..LOG.entry(1) };
         open(&ahead, driven(MirrorMode::Both)).unwrap().append(GROUP, &[other]).unwrap();
         let role = Vfs::open(&disks[0], "MIRROR", Access::ReadWrite).unwrap();

@@ -2,6 +2,7 @@
 
 use seawall::backup::Purpose;
 use seawall::vfs::{Access, File, write_all_at};
+use seawall::{GroupStatus, Lost};
 use seawall_testkit::fixtures::{names_ending, newest_segment, verified};
 
 use super::*;
@@ -99,29 +100,14 @@ fn an_outdated_identity_is_neither_used_nor_overwritten_with_a_destroyed_one() {
 }
 
 #[test]
-fn an_outdated_copy_of_a_lost_segment_is_quarantined() {
-    for (what, harm) in LOSSES {
+fn an_outdated_copy_of_a_lost_segment_supplies_its_entries() {
+    for (_, harm) in LOSSES {
         let (disks, engine) = filled();
         let path = newest_segment(&disks[0].image());
         degrade(&disks, &engine, Side::Second);
         engine.seal_now().unwrap();
         harm(&disks[0], &path);
-        let older = disks[1].read(&path).unwrap();
-        engine.resync().unwrap();
-        let kept = disks[1].durable_image().read(&format!("quarantine/second-{path}-00000000-0.bytes"));
-        assert!(kept.as_ref() == Some(&older), "{what}");
-
-        // Under its original name, the copy lets a salvage keep the entries in it.
-        drop(engine);
-        let last_salvaged = |image| {
-            let (salvage, to) = (seawall::Salvage::of_vfs(MemVfs::from_image(image)).unwrap(), MemVfs::new());
-            salvage.new_cluster(9).accept_loss().write_in(&to, &|_, _| ()).unwrap();
-            verified(to).group(GROUP).unwrap().last.index
-        };
-        let mut image = disks[1].image();
-        assert!(last_salvaged(image.clone()) < Index(LAST), "{what}");
-        image.put(&path, &older);
-        assert_eq!(last_salvaged(image), Index(LAST), "{what}");
+        assert_resyncs(&disks, engine);
     }
 }
 
@@ -150,7 +136,7 @@ fn an_open_prefers_the_member_that_has_lost_less() {
 
 /// The manual's procedure. It excludes the newest segment, because after a crash nothing may show that its copy is outdated.
 #[test]
-fn a_segment_that_is_copied_by_hand_restores_everything_unless_the_open_is_refused() {
+fn an_open_takes_what_a_degraded_member_has_of_a_lost_segment() {
     for ((what, harm), is_outdated) in LOSSES.into_iter().flat_map(|loss| [(loss, false), (loss, true)]) {
         let (disks, engine) = filled();
         let path = if is_outdated { newest_segment(&disks[0].image()) } else { files(&disks[0])[0].clone() };
@@ -158,12 +144,17 @@ fn a_segment_that_is_copied_by_hand_restores_everything_unless_the_open_is_refus
         let last = append(&engine, LAST);
         drop(engine);
         harm(&disks[0], &path);
-        assert!(reopen(&disks, None).is_err(), "{what}");
-        drop(Vfs::remove(&disks[0], &path));
-        let copy = Vfs::create(&disks[0], &path).unwrap();
-        write_all_at::<MemVfs>(&copy, &disks[1].read(&path).unwrap(), 0).unwrap();
-        let state = reopen(&disks, None).ok().map(|it| (append(&it, 0), it.group(GROUP).unwrap().vote));
-        assert_eq!(state, (!is_outdated).then_some((last, Some(vote()))), "{what}");
+        let engine = reopen(&disks, None).unwrap();
+        let GroupStatus { last: found, vote: voted, lost, .. } = engine.group(GROUP).unwrap();
+        assert_eq!(
+            (found.index, voted, lost.is_empty()),
+            (Index(last), Some(vote()), !is_outdated),
+            "{what}"
+        );
+        assert!(
+            lost.iter().all(|it| matches!(it, Lost::Entries { from, .. } if from.0 > LAST)),
+            "{what}: {lost:?}"
+        );
     }
 }
 

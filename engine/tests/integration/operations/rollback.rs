@@ -3,7 +3,7 @@
 use seawall::backup::{Backup, Purpose};
 use seawall::vfs::mem::Image;
 use seawall::{Compression, Feature, Index, MergePolicy, Proof, Store, Vote, WriteBatch};
-use seawall_testkit::fixtures::{G, stored, written_from};
+use seawall_testkit::fixtures::{G, repair_lost, stored, written_from};
 
 use super::*;
 
@@ -59,7 +59,7 @@ fn check_complete(engine: &Engine<MemVfs>, case: &str) {
 }
 
 #[test]
-fn every_earlier_version_of_every_file_is_refused_or_harmless() {
+fn every_earlier_version_of_every_file_is_reported_or_harmless() {
     for versions in ENDINGS.map(versions) {
         let newest = versions.last().unwrap();
         for name in newest.files.keys() {
@@ -78,7 +78,10 @@ fn every_earlier_version_of_every_file_is_refused_or_harmless() {
                     });
                 }
                 match Engine::open_in(vfs, options()) {
-                    Ok((engine, _)) => check_complete(&engine, &format!("{name} {n}")),
+                    Ok((engine, _)) => {
+                        repair_lost(&engine, &Vec::from_iter((1..=LAST).map(text)));
+                        check_complete(&engine, &format!("{name} {n}"));
+                    }
                     Err(e) => assert_eq!(e.kind(), seawall::ErrorKind::Corruption, "{name} {n}: {e}"),
                 }
             }

@@ -79,7 +79,7 @@ impl<L: Layout> World<L> {
             properties::restored(&source, &census, &properties::outline(&store)?).map_err(in_backup)?
         };
         let is_replacement = origin.is_replacement || !keep_votes;
-        self.adopt(dir, &store, state, StoreRecord { is_replacement, lacks_reserve: keep_votes, ..origin });
+        self.adopt(dir, &store, state, StoreRecord { is_replacement, ..origin });
         self.coverage.remedy(if keep_votes { "RestoreWithVotes" } else { "Restore" });
         Ok(holds(self.ledger.clone(), &store).map_err(in_backup)?)
     }

@@ -96,7 +96,6 @@ impl<L: Layout> World<L> {
             id: store.identity().store,
             unit: store.sizes().0,
             is_replacement: origin.is_replacement,
-            lacks_reserve: origin.lacks_reserve,
             damage: origin.damage,
             is_mixed: origin.is_mixed && origin.damage > Damage::None,
             inherited: if store.identity().store == origin.id { origin.inherited } else { Position(0) },
@@ -205,12 +204,7 @@ impl<L: Layout> World<L> {
             dir,
             &store,
             state,
-            StoreRecord {
-                is_replacement: !new_cluster,
-                lacks_reserve: false,
-                damage: Damage::None,
-                ..origin
-            },
+            StoreRecord { is_replacement: !new_cluster, damage: Damage::None, ..origin },
         );
         Ok(())
     }

@@ -10,7 +10,7 @@ use seawall::{Builder, Engine, Error, Lost, RecoveryReport, Side, Store, Tail};
 use super::{Flow, Stop, World, completed};
 use crate::difference::difference;
 use crate::oracle::properties::{self, Opened};
-use crate::oracle::{Census, Check, Excuse, Fact, Finding};
+use crate::oracle::{Census, Check, Excuse, Finding};
 use crate::simulator::config::Setting;
 use crate::simulator::machine::{Machine, Volume};
 use crate::simulator::step::Place;
@@ -163,11 +163,6 @@ impl<L: Layout> World<L> {
         Check::FalseAlarm.ensure(!(is_intact && matches!(error, Error::Corrupt { .. })), || {
             format!("an intact store is refused: {error}")
         })?;
-        if is_short_of_space && is_intact && !self.has_failed && matches!(error, Error::NoSpace { .. }) {
-            return Err(Check::NeedlessRefusal
-                .found(format!("a full disk fails the open: {error}"))
-                .with(Fact::NoReserve));
-        }
         if self.has_failed || is_short_of_space {
             return Ok(Excuse::FailedCall);
         }
@@ -193,7 +188,7 @@ impl<L: Layout> World<L> {
 
     /// Whether opens and votes must succeed on a full disk (P17).
     pub(super) fn has_reserve(&self) -> bool {
-        self.dirs.len() == 1 && !self.is_damaged() && !self.has_failed && !self.ledger.store.lacks_reserve
+        self.dirs.len() == 1 && !self.is_damaged() && !self.has_failed
     }
 
     /// Checks that a read-only open of the disk from before an open sees what that open returned (P27).

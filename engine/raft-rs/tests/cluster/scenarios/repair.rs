@@ -1,11 +1,12 @@
 //! One test for each remedy and each fault of the supervisor.
 
 use raft::eraftpb::ConfChangeType::{AddNode, RemoveNode};
+use raft::eraftpb::Entry;
 use seawall::replica::Fault;
 use seawall::{Index, Lost};
-use seawall_raft::{Action, Running, Wait};
+use seawall_raft::{Action, Running, Supervisor, Wait};
 
-use super::{MODES, Mode, Remains, Sim, commands};
+use super::{MODES, Member, Mode, Remains, Sim, commands};
 
 /// A cluster that has written the commands 0 to 3.
 fn cluster(mode: Mode, size: u64) -> Sim {
@@ -229,4 +230,20 @@ fn a_malformed_request_gets_no_reply() {
     let peer = &sim.members[&2].supervisor;
     assert!(!peer.serve(&request).is_empty());
     assert!((0..request.len()).all(|len| peer.serve(&request[..len]).is_empty()));
+}
+
+#[test]
+fn a_replacement_does_not_continue_an_entry_that_the_peers_do_not_have() {
+    let mut sim = Sim::new(Mode::StoredSnapshots, 3);
+    let leader = sim.elect();
+    let last = sim.raw(leader).raft.raft_log.last_index();
+    sim.raw(leader).propose(Vec::new(), commands([1])).unwrap();
+    sim.run(5);
+    let member = Member::open(3, Remains::empty(1, 3, true), Mode::StoredSnapshots);
+    let stale: Vec<_> = (1..=last).map(|index| Entry { index, term: 0, ..Entry::default() }).collect();
+    member.group.catch_up(None, &stale).unwrap();
+    let supervisor = Supervisor::new(&member.group, 3).with_seeds([1, 2]);
+    let action = supervisor.step(None, |node, request| Some(sim.members[&node].supervisor.serve(request)));
+    assert!(format!("{action:?}").contains("another entry"), "{action:?}");
+    assert_eq!(member.status().last.index.0, last);
 }

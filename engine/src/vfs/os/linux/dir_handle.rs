@@ -12,6 +12,7 @@ use std::path::Path;
 
 use rustix::fs::{self, AtFlags, FileType, Mode, OFlags};
 use rustix::io::Errno;
+use seawall_format::identity;
 
 use crate::vfs::os::{SHARED, a_directory, check_links, not_a_directory};
 use crate::vfs::{Access, OutOfDescriptors, Unusual};
@@ -97,10 +98,17 @@ impl DirHandle {
         self.give_away(&self.directory(path)?)
     }
 
-    /// When running as root, gives a new file to the directory's owner, who could not open it otherwise.
+    /// When running as root, gives a new file to the store's owner, who could not open it otherwise. On a volume that
+    /// belongs to root, that is the owner of the identity file.
     fn give_away(&self, made: impl AsFd) -> io::Result<()> {
-        let owner = fs::fstat(&self.0)?;
-        if rustix::process::geteuid().is_root() && owner.st_uid != 0 {
+        if !rustix::process::geteuid().is_root() {
+            return Ok(());
+        }
+        let mut owner = fs::fstat(&self.0)?;
+        if owner.st_uid == 0 {
+            owner = fs::statat(&self.0, identity::NAME, AtFlags::SYMLINK_NOFOLLOW).unwrap_or(owner);
+        }
+        if owner.st_uid != 0 {
             let owner = (fs::Uid::from_raw(owner.st_uid), fs::Gid::from_raw(owner.st_gid));
             fs::fchown(made, Some(owner.0), Some(owner.1))?;
         }
@@ -142,10 +150,12 @@ impl DirHandle {
         Ok(fs::fstat(&self.0)?.st_nlink == 0)
     }
 
-    /// The free bytes available to an unprivileged user.
+    /// The free bytes available to an unprivileged user, or 0 if no file can be created.
     pub(super) fn available_space(&self) -> io::Result<u64> {
         let stat = fs::fstatvfs(&self.0)?;
-        Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+        // A file system without a fixed number of inodes reports a total of 0.
+        let has_inodes = stat.f_files == 0 || stat.f_favail > 0;
+        Ok(if has_inodes { stat.f_bavail.saturating_mul(stat.f_frsize) } else { 0 })
     }
 
     pub(super) fn as_fd(&self) -> BorrowedFd<'_> {

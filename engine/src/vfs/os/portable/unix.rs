@@ -22,9 +22,12 @@ pub(super) fn private_file() -> OpenOptions {
     options
 }
 
-/// Gives a file that root created to the owner of the store's directory, who could not open it otherwise.
-pub(super) fn inherit_owner(path: &Path, store: &File) -> io::Result<()> {
-    let store = store.metadata()?;
+/// Gives a file that root created to the owner of the store's directory or identity file, who could not open it otherwise.
+pub(super) fn inherit_owner(path: &Path, dir: &Path) -> io::Result<()> {
+    let mut store = dir.metadata()?;
+    if store.uid() == 0 {
+        store = dir.join(seawall_format::identity::NAME).symlink_metadata().unwrap_or(store);
+    }
     if store.uid() != 0 && fs::symlink_metadata(path)?.uid() == 0 {
         lchown(path, Some(store.uid()), Some(store.gid()))?;
     }

@@ -45,7 +45,7 @@ pub(super) fn private_file() -> OpenOptions {
 }
 
 /// The inherited access control list already admits the directory's owner.
-pub(super) fn inherit_owner(_path: &Path, _store: &File) -> io::Result<()> {
+pub(super) fn inherit_owner(_path: &Path, _store: &Path) -> io::Result<()> {
     Ok(())
 }
 

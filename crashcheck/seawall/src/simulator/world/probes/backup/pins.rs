@@ -121,7 +121,7 @@ pub(super) fn bounded(origin: &Origin<'_>) -> Judged<u64> {
 pub(super) fn full(origin: &Origin<'_>) -> Judged<u64> {
     const VOTE: Step = Step::Elect { group: 0, same_term: false, replaced: 0, entries: 0 };
     let mut fork = origin.with(Setting::PinAll).fork::<Volume>()?;
-    if fork.state().groups.is_empty() || fork.world.ledger.store.lacks_reserve {
+    if fork.state().groups.is_empty() {
         return Ok(0);
     }
     let _held = fork.backup()?;

@@ -1,23 +1,24 @@
 //! Decides how far a group's log can be trusted, from the entries' headers alone.
 //!
 //! Records that are lost may have truncated the entries before them and appended others. The entries before such a gap are
-//! still right if the log continues in the same term, because a leader never replaces its own entries, or if they had been
-//! committed before the gap.
+//! still right if the log continues under the same leader, which never replaces its own entries, if they had been
+//! committed before the gap, or if a log manifest after the gap names them.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry::Vacant;
 use std::ops::Bound::{Excluded, Included};
 
-use seawall_format::control::{Group, Groups};
+use seawall_format::control::Group;
 use seawall_format::record::Name;
 use seawall_format::segment::file_name;
-use seawall_format::types::{Digest, GroupId, Index, LogId, SegmentId, SnapshotOwner, SnapshotPointer};
+use seawall_format::types::{
+    Digest, GroupId, Index, LeaderTag, LogId, SegmentId, SnapshotOwner, SnapshotPointer,
+};
 
 use super::replay::{Place, Remains};
 use super::source::Source;
-use crate::state::index::Location;
+use crate::state::index::{Location, SealedRun};
 use crate::types::error::{Error, Result};
-use crate::types::report::Lost;
 use crate::types::salvage_report::LossCause;
 use crate::vfs::{Access, Vfs};
 
@@ -71,46 +72,58 @@ impl Remains {
         start: LogId,
         commits: &mut Commits,
     ) -> Result<Prefix> {
-        let (mut last, mut certain) = (start, Index::LAST);
-        while let Some((first, _)) =
-            self.locate(id, last.index.next()).filter(|(first, _)| first.id.term >= last.term)
+        let log_end = self.log_ends.get(&id).copied().unwrap_or(Index::LAST);
+        let mut prefix = Prefix { end: start.index, cause: LossCause::Missing, certain: log_end };
+        let mut term = start.term;
+        let runs = self.index.sealed_runs(id);
+        // The runs after a missing entry are not kept. But one that confirms an earlier entry must be right itself.
+        for (n, SealedRun { segment, run }) in
+            runs.iter().enumerate().filter(|(_, it)| it.run.last() > start.index)
         {
-            let end = self.index.end_of_run(id, first.id.index).expect("every run is sealed");
-            last = LogId { index: end, term: first.id.term };
+            let last = run.name.at(run.count - 1);
+            let end = last.id.index;
+            if run.name.id.index <= prefix.end.next() && last.id.term >= term {
+                (prefix.end, term) = (end, last.id.term);
+            }
+            if end > log_end {
+                continue;
+            }
             let (_, place) = self.locate(id, end).expect("a run has a last entry");
-            let (next, next_place) = self.next_known(id, group, end);
-            let is_adjacent = next.index <= end.next();
-            let is_contradicted = next.term < last.term || (next.index == end && next != last);
-            let stale = self.stale.range((id, first.id.index)..=(id, end)).next().map(|(_, index)| *index);
+            let recorded = self.recorded_in(&last).filter(|base| base > segment);
+            let place = recorded.map_or(place, |base| (base, 0));
+            let next = runs.get(n + 1).and_then(|next| self.locate(id, next.run.name.id.index));
+            let (next_id, next_place) = next.map_or((group.last, END), |(name, at)| (name.id, at));
+            let is_contradicted = next_id.term < last.id.term || (next_id.index == end && next_id != last.id);
+            let stale = self.stale.range((id, run.name.id.index)..=(id, end)).next().map(|(_, index)| *index);
             if let Some(stale) = stale.or(is_contradicted.then_some(end)) {
                 let committed = self.committed_before(source, id, place.0, commits)?;
                 let end = committed.min(Index(stale.0 - 1)).max(start.index);
-                return Ok(Prefix { end, cause: LossCause::Superseded, certain });
+                return Ok(if end < prefix.end {
+                    Prefix { end, cause: LossCause::Superseded, ..prefix }
+                } else {
+                    prefix
+                });
             }
             let has_gap = place < next_place
                 && self.gaps.range((Excluded(place), Included(next_place))).next().is_some();
-            // After the last entry, only the state gives a term, and a replay takes that from the entry itself.
-            let is_confirmed = next.term == last.term && next.index > end;
-            if (has_gap || !is_adjacent) && !is_confirmed {
-                certain = certain.min(self.committed_before(source, id, place.0, commits)?);
+            let lacks_next =
+                recorded.is_none() && next_id.index > if next.is_some() { end.next() } else { end };
+            // The state has only the term of the last entry, and a replay takes that from the entry itself.
+            let is_confirmed = match next {
+                Some((name, _)) => name.has_leader_of(&last),
+                None => next_id.term == last.id.term && next_id.index > end && last.leader == LeaderTag::NONE,
+            };
+            if (has_gap || lacks_next) && !is_confirmed {
+                prefix.certain = prefix.certain.min(self.committed_before(source, id, place.0, commits)?);
             }
         }
-        Ok(Prefix { end: last.index, cause: LossCause::Missing, certain })
+        Ok(prefix)
     }
 
-    /// The first entry after `index` that a segment holds, or else the last entry according to the state.
-    fn next_known(&self, id: GroupId, group: &Group, index: Index) -> (LogId, Place) {
-        let after_hole = || {
-            let mut rest = Group::from(group.raft.clone());
-            rest.purged.index = index;
-            match self.index.holes(&Groups::from([(id, rest)]), &BTreeMap::new()).first()? {
-                Lost::Entries { to, .. } => self.locate(id, to.next()),
-                _ => None,
-            }
-        };
-        self.locate(id, index.next())
-            .or_else(after_hole)
-            .map_or((group.last, END), |(name, at)| (name.id, at))
+    /// The segment whose log manifest names this entry, which was therefore live when that segment was started.
+    fn recorded_in(&self, name: &Name) -> Option<SegmentId> {
+        let base = &self.segments[self.base?];
+        base.manifest()?.entry(name.group, name.id.index)?.name.has_leader_of(name).then_some(base.id)
     }
 
     /// A commit index that a group had reached before any gap in or after a segment.

@@ -10,10 +10,10 @@ use std::sync::Arc;
 
 use seawall_format::types::{GroupId, Index};
 
+use super::salvage::Salvage;
 use crate::backup::Backup;
 use crate::engine::Engine;
 use crate::metadata::audit_log::{Act, Event};
-use crate::recovery::salvage::{Salvage, snapshot_group};
 use crate::replica::history::History;
 use crate::types::error::{Error, Result};
 use crate::types::salvage_report::{SalvageReport, SalvagedGroup};
@@ -96,7 +96,7 @@ impl Founding<OsVfs> {
 impl<V: Vfs> Founding<V> {
     /// Like [`Founding::of`], on any file system.
     pub fn of_vfs(vfs: V, cluster: u64) -> Result<Self> {
-        Ok(Self(Salvage::of_vfs(vfs)?.for_founding(cluster)))
+        Ok(Self(Salvage::of_vfs(vfs)?.for_founding(cluster, snapshot_group)))
     }
 
     /// Allows a source that is damaged so that the new store lacks some of its data. The audit log records the loss.
@@ -154,4 +154,10 @@ impl SalvageReport {
         let log_of = |id: GroupId| GroupId(id.0 & !snapshot_group(GroupId(0)).0);
         self.groups.iter().filter(move |it| log_of(it.group) == it.group || !exists(log_of(it.group)))
     }
+}
+
+/// The group in which the openraft adapter keeps the snapshots of a log. It stores each under an index that is one higher than
+/// that of its last entry.
+fn snapshot_group(log: GroupId) -> GroupId {
+    GroupId(log.0 | 1 << 63)
 }

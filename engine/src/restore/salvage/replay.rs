@@ -20,11 +20,13 @@ use super::source::Source;
 use crate::inspect::contents::{Part, parts};
 use crate::log::window::Window;
 use crate::recovery::facts::{Facts, SegmentFact};
+use crate::recovery::lineage::{Standing, end_of, standing};
 use crate::recovery::scan::{Scan, holds, places};
-use crate::recovery::{self, stale};
+use crate::recovery::stale::stale;
+use crate::recovery::{self, still_retained};
 use crate::snapshot::reader::SnapshotReader;
 use crate::snapshot::{DIR as SNAPSHOTS, SnapshotFault};
-use crate::state::index::Index as EntryIndex;
+use crate::state::index::{Index as EntryIndex, SealedRun};
 use crate::state::transition;
 use crate::types::error::{Error, Result};
 use crate::types::report::Lost;
@@ -37,14 +39,18 @@ pub(super) type Place = (SegmentId, u32);
 #[derive(Default)]
 pub(super) struct Remains {
     pub segments: Vec<SegmentFact>,
+    /// The index of the segment whose state the replay starts with.
+    pub base: Option<usize>,
     pub groups: Groups,
+    /// For each recovering group with retained entries, the last index before them.
+    pub log_ends: BTreeMap<GroupId, Index>,
     /// Every entry in it is in a sealed run.
     pub index: EntryIndex,
     /// The entry tables of the segments that have no footer.
     pub tables: BTreeMap<SegmentId, Vec<EntryRef>>,
     /// Where the log continues after records that cannot be identified.
     pub gaps: BTreeSet<Place>,
-    /// The entries for which a later segment records another term.
+    /// The entries that lost records have replaced, or may have.
     pub stale: BTreeSet<(GroupId, Index)>,
     /// The records other than entries that the state lacks.
     pub lost: BTreeSet<Lost>,
@@ -60,18 +66,32 @@ impl Remains {
     pub(super) fn of<V: Vfs>(source: &Source<V>, mut facts: Facts) -> Result<Self> {
         let (count, reported) = segments_in_service::<V>(source, &facts)?;
         facts.segments.truncate(count);
+        remove_other_pasts(&mut facts.segments);
         let base = facts.segments.iter().rposition(|fact| state_of(fact).is_some());
+        let manifest = base.and_then(|at| facts.segments[at].manifest());
+        let mut listed = Vec::new();
         let (start, groups) = base.and_then(|at| state_of(&facts.segments[at])).unzip();
         let (start, groups) = (start.unwrap_or_default(), groups.cloned().unwrap_or_default());
         let mut remains = Self { groups, position: start, ..Self::default() };
         let mut durable = facts.high.map_or(start, |high| high.position);
         for (at, fact) in facts.segments.iter().enumerate() {
-            match &fact.footer {
-                Some(footer) => remains.index.add_sealed(fact.id, &footer.runs),
+            if let Some(manifest) = manifest.filter(|_| Some(at) == base) {
+                remains.index.drop_replaced(&manifest.entries);
+            }
+            let runs = match &fact.footer {
+                Some(footer) => {
+                    remains.index.add_sealed(fact.id, &footer.runs);
+                    footer.runs.clone()
+                }
                 None => {
                     let next = facts.segments.get(at + 1);
-                    durable = durable.max(remains.add_frames(source, fact, next, Some(at) >= base)?);
+                    let end = end_of(fact, manifest.filter(|_| Some(at) < base).map(|it| &it.lineage));
+                    durable = durable.max(remains.add_frames(source, fact, next, end, Some(at) >= base)?);
+                    remains.index.runs_in(fact.id, false)
                 }
+            };
+            if manifest.is_some_and(|it| !it.retained.is_empty()) {
+                listed.extend(runs.into_iter().map(|run| SealedRun { segment: fact.id, run }));
             }
         }
         remains.note_lost_tail(durable, reported);
@@ -80,17 +100,49 @@ impl Remains {
             group.last = if group.purged.index > group.last.index { group.purged } else { group.last };
         }
         remains.index.settle(&remains.groups);
-        for fact in &facts.segments {
-            for (group, incarnation, id) in stale::known(fact) {
-                let is_stale = |(name, (segment, _)): (Name, Place)| {
-                    name.incarnation == incarnation && name.id != id && segment < fact.id
-                };
-                if remains.locate(group, id.index).is_some_and(is_stale) {
-                    remains.stale.insert((group, id.index));
-                }
+        remains.stale = stale(&facts.segments, &remains.index);
+        if let Some(fact) = base.map(|at| &facts.segments[at]) {
+            remains
+                .stale
+                .retain(|(group, index)| fact.manifest().and_then(|it| it.entry(*group, *index)).is_none());
+            remains.add_retained(still_retained(fact, &remains.groups), &listed);
+        }
+        Ok(Self { segments: facts.segments, base, ..remains })
+    }
+
+    /// Extends the logs of recovering groups with their uncommitted entries, unless a peer's log has replaced those.
+    fn add_retained(&mut self, items: Vec<Item>, listed: &[SealedRun]) {
+        for item in &items {
+            let id = item.name.group;
+            let group = self.groups.get_mut(&id).expect("the group is recovering");
+            let last = group.last.index;
+            let is_kept = |earlier: &Item| match self.index.locate(id, last) {
+                Some(found) => found.name().has_leader_of(&earlier.name),
+                None => group.last.term == earlier.name.id.term,
+            };
+            let mut earlier = items
+                .iter()
+                .filter(|it| it.name.group == id && (it.name.id.index..it.end()).contains(&last))
+                .peekable();
+            let is_replaced = earlier.peek().is_some() && !earlier.any(is_kept);
+            if is_replaced || !(item.name.id.index..item.end()).contains(&last.next()) {
+                continue;
+            }
+            self.lost.insert(Lost::Vote { group: id });
+            self.log_ends.entry(id).or_insert(last);
+            group.last = item.name.at(item.count - 1).id;
+            let mut next = last.next();
+            let has = |it: &SealedRun, index| {
+                it.run.name.has_leader_of(&item.name) && it.run.number(index).is_some()
+            };
+            while let Some(mut found) = listed.iter().rfind(|it| next < item.end() && has(it, next)).copied()
+            {
+                found.run.skip_to(next);
+                found.run.count = found.run.below(item.end());
+                next = found.run.last().next();
+                self.index.extend(found);
             }
         }
-        Ok(Self { segments: facts.segments, ..remains })
     }
 
     /// Whether the state reflects every acknowledged record that any group may have had.
@@ -105,6 +157,7 @@ impl Remains {
         source: &Source<V>,
         fact: &SegmentFact,
         next: Option<&SegmentFact>,
+        end: Option<Position>,
         replays: bool,
     ) -> Result<Position> {
         let (Some(scan), path) = (fact.scan.clone(), file_name(fact.id)) else { return Ok(Position(0)) };
@@ -132,7 +185,7 @@ impl Remains {
                 }
                 Part::Gap(_) => continue,
             };
-            if cut.is_some_and(|cut| first > cut) {
+            if cut.into_iter().chain(end).any(|last| first > last) {
                 break;
             }
             self.skip(position, Position(first.0 - 1), (fact.id, offset), replays);
@@ -260,6 +313,13 @@ fn segments_in_service<V: Vfs>(source: &Source<V>, facts: &Facts) -> Result<(usi
     let missing = facts.high.map(|high| high.segment).filter(|newest| *newest > fact.id).or(next);
     lost.extend(missing.map(|id| Lost::File { name: file_name(id) }));
     Ok((at + 1, lost))
+}
+
+/// Removes the segments that do not lead to the newest state.
+fn remove_other_pasts(segments: &mut Vec<SegmentFact>) {
+    let Some(base) = segments.iter().rfind(|fact| state_of(fact).is_some()) else { return };
+    let (id, lineage) = (base.id, base.manifest().map(|manifest| manifest.lineage.clone()));
+    segments.retain(|fact| fact.id >= id || standing(fact, lineage.as_ref()) != Standing::Foreign);
 }
 
 /// The parts of a segment in log order, with the destroyed records that the scan has no stand-ins for.

@@ -11,9 +11,9 @@ use seawall_format::segment::file_name;
 use seawall_format::snapshot::{ChunkBytes, Manifest};
 use seawall_format::types::{Digest, GroupId, Index, LogId, SnapshotOwner, SnapshotPointer, Vote};
 
+use super::Salvage;
 use super::prefix::{Commits, Prefix};
 use super::replay::{Remains, intact};
-use super::{Salvage, snapshot_group};
 use crate::backup::BackupFile;
 use crate::backup::entries::StoredLog;
 use crate::engine::restore::Loader;
@@ -66,18 +66,18 @@ impl<V: Vfs> Salvage<V> {
             |group: &Group| if self.new_cluster.is_some() { group.weight() } else { group.raft.weight() };
         pass.write(|loader| loader.reserve(groups.values().map(weight).sum()))?;
         let (mut kept, mut order) = (BTreeMap::new(), Vec::from_iter(groups));
-        if self.is_founding {
+        if self.founding.is_some() {
             // A snapshot group then comes before its log.
             order.reverse();
         }
         for (id, group) in order {
-            let snapshots = kept.get(&snapshot_group(*id));
+            let snapshots = self.founding.and_then(|snapshot_group| kept.get(&snapshot_group(*id)));
             let started = pass.start_group(*id, group, snapshots)?;
             kept.insert(*id, started);
         }
         pass.write(Loader::begin_entries)?;
         pass.copy_entries(&mut kept)?;
-        for (id, Kept { commit, log, .. }) in kept.iter().filter(|_| !self.is_founding) {
+        for (id, Kept { commit, log, .. }) in kept.iter().filter(|_| self.founding.is_none()) {
             pass.write(|loader| loader.commit(*id, log.certain.min(*commit)))?;
         }
         let (lost, groups) =

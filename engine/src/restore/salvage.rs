@@ -16,11 +16,11 @@ use std::path::Path;
 
 use seawall_format::types::GroupId;
 
+use crate::backup::directory::check_unused;
 use crate::backup::target;
 use crate::engine::restore::{AUDITED_LOSSES, Loader, NewStore, options_like};
 use crate::metadata::audit_log::{Act, Event};
 use crate::metadata::identity::Feature;
-use crate::recovery::facts::LOST_AND_FOUND;
 use crate::types::error::{Error, Result};
 use crate::types::options::CreateOptions;
 use crate::types::salvage_report::SalvageReport;
@@ -54,14 +54,9 @@ pub struct Salvage<V: Vfs = OsVfs> {
     remains: Remains,
     new_cluster: Option<u64>,
     accepts_loss: bool,
-    /// Set for a [`Founding`](crate::Founding), which commits the entries itself.
-    is_founding: bool,
-}
-
-/// The group in which the openraft adapter keeps the snapshots of a log. It stores each under an index that is one higher than
-/// that of its last entry.
-pub(crate) fn snapshot_group(log: GroupId) -> GroupId {
-    GroupId(log.0 | 1 << 63)
+    /// Set for a [`Founding`](crate::Founding), which commits the entries itself. It returns the higher group that may hold a
+    /// log's snapshots.
+    founding: Option<fn(GroupId) -> GroupId>,
 }
 
 impl Salvage<OsVfs> {
@@ -80,7 +75,7 @@ impl<V: Vfs> Salvage<V> {
     pub fn of_vfs(vfs: V) -> Result<Self> {
         let (source, facts) = Source::open(vfs)?;
         let remains = Remains::of(&source, facts)?;
-        Ok(Self { source, remains, new_cluster: None, accepts_loss: false, is_founding: false })
+        Ok(Self { source, remains, new_cluster: None, accepts_loss: false, founding: None })
     }
 
     /// Makes a store that is writable at once, and also keeps votes, application records and uncommitted entries. It gets
@@ -91,8 +86,8 @@ impl<V: Vfs> Salvage<V> {
         Self { new_cluster: Some(cluster), ..self }
     }
 
-    pub(crate) fn for_founding(self, cluster: u64) -> Self {
-        Self { is_founding: true, ..self.new_cluster(cluster) }
+    pub(crate) fn for_founding(self, cluster: u64, snapshot_group: fn(GroupId) -> GroupId) -> Self {
+        Self { founding: Some(snapshot_group), ..self.new_cluster(cluster) }
     }
 
     /// Allows a new store that lacks data. The loss is recorded in its audit log.
@@ -136,7 +131,7 @@ impl<V: Vfs> Salvage<V> {
         target::refuse_within(vfs, &self.source.vfs)?;
         target::refuse_inside(vfs, &self.source.shape.identity)?;
         // A directory that is not empty is refused below, without reading the source first.
-        let is_empty = vfs.list("").unwrap_or_default().iter().all(|name| name == LOST_AND_FOUND);
+        let is_empty = matches!(check_unused(vfs), Ok(_) | Err(Error::Io { .. }));
         if !self.accepts_loss && is_empty {
             self.check_loss(self.dry_run(progress)?)?;
         }
@@ -177,11 +172,11 @@ impl<V: Vfs> Salvage<V> {
         }
         let has_records = self.remains.groups.values().any(|group| group.records.weight() > 0);
         let mut features = self.source.features;
-        if has_records || self.is_founding {
+        if has_records || self.founding.is_some() {
             features |= Feature::ApplicationRecords.bit();
         }
         // A loader cannot enable a feature, and the membership that an adapter encodes may need this one.
-        if self.is_founding {
+        if self.founding.is_some() {
             features |= Feature::ExactPayloads.bit();
         }
         NewStore { options, old_id: shape.identity.store, features, dictionary: dictionary.clone() }

@@ -1,0 +1,62 @@
+//! The uncommitted entries of recovering groups. Does no I/O.
+//!
+//! Such a group's log ends at its commit index, but the entries after that may have been acknowledged, and may have no
+//! other copy. Their segments are neither recycled nor rewritten until the group has caught up, not even on a full disk.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use seawall_format::record::Item;
+use seawall_format::segment::Run;
+use seawall_format::types::{GroupId, SegmentId};
+
+/// The retained entries, and the segments that hold them.
+#[derive(Clone, Default)]
+pub(crate) struct Retained {
+    entries: BTreeMap<GroupId, Vec<Item>>,
+    segments: BTreeMap<SegmentId, BTreeSet<GroupId>>,
+}
+
+/// Whether a run holds any entry of an item.
+pub(crate) fn overlaps(run: &Run, item: &Item) -> bool {
+    run.name.has_leader_of(&item.name) && item.name.id.index <= run.last() && run.name.id.index < item.end()
+}
+
+impl Retained {
+    pub(crate) fn add(&mut self, items: impl IntoIterator<Item = Item>) {
+        items.into_iter().for_each(|item| self.entries.entry(item.name.group).or_default().push(item));
+    }
+
+    /// Keeps a segment if its runs hold a retained entry.
+    pub(crate) fn note_segment(&mut self, id: SegmentId, runs: impl Iterator<Item = Run>) {
+        for run in runs {
+            if self.of(run.name.group).iter().any(|item| overlaps(&run, item)) {
+                self.segments.entry(id).or_default().insert(run.name.group);
+            }
+        }
+    }
+
+    pub(crate) fn of(&self, group: GroupId) -> &[Item] {
+        self.entries.get(&group).map_or(&[], Vec::as_slice)
+    }
+
+    pub(crate) fn items(&self) -> Vec<Item> {
+        self.entries.values().flatten().cloned().collect()
+    }
+
+    pub(crate) fn holds(&self, id: SegmentId) -> bool {
+        self.segments.contains_key(&id)
+    }
+
+    /// The segments that are kept for this group and no other.
+    pub(crate) fn segments_only_for(&self, group: GroupId) -> Vec<SegmentId> {
+        self.segments.iter().filter(|(_, groups)| groups.iter().eq([&group])).map(|(id, _)| *id).collect()
+    }
+
+    /// Forgets a group's entries. Returns the segments that were kept only for them.
+    pub(super) fn release(&mut self, group: GroupId) -> Vec<SegmentId> {
+        let released = self.segments_only_for(group);
+        self.entries.remove(&group);
+        self.segments.retain(|_, groups| !(groups.remove(&group) && groups.is_empty()));
+        released
+    }
+}

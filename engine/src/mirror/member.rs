@@ -1,0 +1,121 @@
+//! Inspects one mirror member, with every check that an unmirrored open makes before it writes.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use seawall_format::mirror::Badge;
+use seawall_format::types::{Position, Shape};
+
+use super::choose::Reach;
+use super::claim::{is_set_aside, tree};
+use super::refused;
+use crate::metadata::identity::{self, IdentityFile};
+use crate::mirror::types::SideFault;
+use crate::recovery::facts::{Facts, SegmentFact};
+use crate::recovery::{self, Conditions, Examined};
+use crate::types::error::{Error, Result};
+use crate::types::report::Lost;
+use crate::vfs::Vfs;
+
+/// One member, as an unmirrored open would find it.
+pub(super) struct InspectedMember {
+    pub shape: Shape,
+    pub facts: Facts,
+    pub files: BTreeSet<String>,
+    /// The index of the segment in which its log ends, if that is known.
+    newest: Option<usize>,
+    /// `None` if it has lost more than entries and snapshots.
+    reach: Option<Reach>,
+    /// Whether records are missing, and not only corrupt.
+    pub lacks_records: bool,
+    pub lacks_snapshots: bool,
+    pub accepted: Result<()>,
+}
+
+impl InspectedMember {
+    pub(super) fn of<V: Vfs>(vfs: &V, badge: &Badge, conditions: Conditions<'_>) -> Result<Self> {
+        let (_, found) = identity::lock(vfs)?;
+        if found.shape.identity.store != badge.store {
+            return Err(refused(badge.side, SideFault::Foreign));
+        }
+        Self::of_locked(vfs, &found, conditions)
+    }
+
+    pub(super) fn of_locked<V: Vfs>(
+        vfs: &V,
+        found: &IdentityFile,
+        conditions: Conditions<'_>,
+    ) -> Result<Self> {
+        let look = recovery::read(vfs, found, conditions)?;
+        let examined = recovery::examine(&look, found);
+        let mut files = tree(vfs).map_err(Error::io("list", "."))?.files;
+        files.retain(|path| !is_set_aside(path));
+        let mut member = Self {
+            shape: found.shape,
+            facts: look.facts,
+            files,
+            newest: None,
+            reach: None,
+            lacks_records: true,
+            lacks_snapshots: false,
+            accepted: Ok(()),
+        };
+        match examined {
+            Err(e @ Error::Corrupt { .. }) => member.accepted = Err(e),
+            examined => member.judge(examined?, found, conditions),
+        }
+        Ok(member)
+    }
+
+    fn judge(
+        &mut self,
+        Examined { verdict, lost_snapshots, .. }: Examined,
+        found: &IdentityFile,
+        conditions: Conditions<'_>,
+    ) {
+        let (facts, report) = (&self.facts, &verdict.report);
+        let position = report.position;
+        failpoint!(MirrorFirstPreferred, let position = Position(0));
+        let reach = Reach {
+            position,
+            epoch: facts.epoch,
+            features: found.features,
+            has_dictionary: found.dictionary.is_some(),
+            losses: Reverse(
+                report.lost.len() + lost_snapshots.len() + usize::from(verdict.has_corrupt_entries()),
+            ),
+            repairs: Reverse(report.repaired.len() + usize::from(found.mend.is_some())),
+            evidence: facts.evidence.newest(),
+        };
+        let has_gaps =
+            facts.segments.iter().filter_map(|fact| fact.scan.as_ref()).any(|scan| !scan.gaps.is_empty());
+        self.newest = Some(verdict.newest);
+        self.reach = report.lost.iter().all(|lost| matches!(lost, Lost::Entries { .. })).then_some(reach);
+        self.lacks_records = has_gaps || !report.lost.is_empty();
+        self.lacks_snapshots = !lost_snapshots.is_empty();
+        self.accepted = recovery::accept(verdict, facts, lost_snapshots, found, conditions).map(drop);
+    }
+
+    pub(super) fn newest(&self) -> Option<&SegmentFact> {
+        self.newest.map(|at| &self.facts.segments[at])
+    }
+
+    /// The last position of its log, if that is known.
+    pub(super) fn position(&self) -> Option<Position> {
+        self.newest()?.end()
+    }
+
+    /// Whether it has the same files and usable spares. Even after a clean close, a power loss may undo a removal.
+    pub(super) fn is_like(&self, other: &Self) -> bool {
+        self.files == other.files && self.facts.preallocated == other.facts.preallocated
+    }
+}
+
+/// How far a member reaches, or why that is unknown.
+pub(super) fn reach(look: &Result<InspectedMember>) -> std::result::Result<Reach, SideFault> {
+    match look {
+        Ok(look) => look.reach.ok_or(SideFault::Damaged),
+        Err(Error::Corrupt { .. } | Error::Damaged { .. }) => Err(SideFault::Damaged),
+        Err(e) => Err(SideFault::Failed { cause: e.to_string() }),
+    }
+}

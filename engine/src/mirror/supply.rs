@@ -1,0 +1,122 @@
+//! Decides what a mirror member takes from the other before recovery, so that it holds all that either has of its past.
+//!
+//! The other member may be far behind, or hold an abandoned past. Its segments count only if the member's log manifest or
+//! their timeline vouches for them. A missing newest segment is never taken from a copy that may lack its end.
+
+use std::io::ErrorKind;
+
+use seawall_format::legacy::Checksums;
+use seawall_format::mirror::Role;
+use seawall_format::segment::{file_name, parse_name};
+use seawall_format::timeline::differ;
+use seawall_format::types::{Position, SegmentId};
+
+use super::Take;
+use super::claim::tree;
+use super::member::InspectedMember;
+use super::repair::{PlannedRepair, read, read_up_to};
+use crate::metadata::{highwater, identity};
+use crate::mirror::types::Side;
+use crate::recovery::facts::scan_with;
+use crate::recovery::lineage::{Standing, standing};
+use crate::snapshot::parse_path;
+use crate::vfs::{Access, Vfs};
+
+/// A member, and the other one as a source for it. A file that cannot be read supplies nothing.
+pub(super) struct Supply<'a, V> {
+    pub members: &'a [V; 2],
+    pub member: Side,
+    pub roles: [Role; 2],
+}
+
+impl<V: Vfs> Supply<'_, V> {
+    fn other(&self) -> &V {
+        &self.members[self.member.other()]
+    }
+
+    fn plan(&self, look: &InspectedMember, path: &str, take: Take) -> Option<PlannedRepair> {
+        let other = read(self.other(), path, &look.shape, false).ok()?.1;
+        let own = match read(&self.members[self.member], path, &look.shape, false) {
+            Err(e) if e.kind() == ErrorKind::NotFound => Vec::new(),
+            own => own.ok()?.1,
+        };
+        PlannedRepair::of(self.member, path, &look.shape, [&own, &other], take)
+    }
+
+    fn small_file(&self, name: &str) -> Option<Vec<u8>> {
+        read_up_to(&self.other().open(name, Access::Again).ok()?, 0, identity::FILE_LEN).ok()
+    }
+
+    /// The other member's identity. The log reveals one that lacks the dictionary or the mark of a replacement.
+    pub(super) fn identity(&self) -> Option<PlannedRepair> {
+        let bytes = self.small_file(identity::NAME).filter(|bytes| identity::from_bytes(bytes).is_ok())?;
+        Some(PlannedRepair::whole(self.member, identity::NAME, bytes))
+    }
+
+    /// The repairs of corrupt bytes, one file at a time.
+    pub(super) fn corrupt_parts(&self, look: &InspectedMember) -> impl Iterator<Item = PlannedRepair> {
+        let take = if self.roles == [Role::Closed; 2] { Take::All } else { Take::Gaps };
+        look.files
+            .iter()
+            .filter(|path| *path != identity::NAME)
+            .filter_map(move |path| self.plan(look, path, take))
+    }
+
+    /// The files and the ends of files that the member lacks, one at a time.
+    pub(super) fn missing_parts(&self, look: &InspectedMember) -> impl Iterator<Item = PlannedRepair> {
+        tree(self.other()).unwrap_or_default().files.into_iter().filter_map(move |path| {
+            let take = match parse_name(&path) {
+                Some(id) if look.lacks_records => self.usable_part(look, id)?,
+                _ => (look.lacks_snapshots && parse_path(&path).is_some()).then_some(Take::All)?,
+            };
+            self.plan(look, &path, take)
+        })
+    }
+
+    fn usable_part(&self, look: &InspectedMember, id: SegmentId) -> Option<Take> {
+        let file = self.other().open(&file_name(id), Access::Again).ok()?;
+        let copy =
+            scan_with::<V>(&file, id, &look.shape, Position(0), false, Checksums::CurrentOrLegacy).ok()?;
+        let own = look.facts.segments.iter().find(|fact| fact.id == id);
+        if let Some(newest) = look.newest().filter(|newest| id < newest.id) {
+            let lineage = newest.manifest().map(|manifest| &manifest.lineage);
+            return Some(if standing(&copy, lineage) == Standing::Foreign {
+                Take::Frames
+            } else {
+                Take::All
+            });
+        }
+        let were_in_service = self.roles.iter().all(|role| !matches!(role, Role::Alone | Role::Copy));
+        let has_its_end =
+            copy.footer.is_some() || (were_in_service && self.roles[self.member.other()] != Role::Trailing);
+        let is_expected =
+            were_in_service || own.is_some() || look.facts.high.is_some_and(|high| id <= high.segment);
+        // Without a newest segment there is no manifest yet, and the segments before the last one wait for it.
+        let is_last = look.newest().is_some() || look.facts.segments.last().is_none_or(|last| last.id <= id);
+        Some(if has_its_end && is_expected && is_last { Take::All } else { Take::Frames })
+    }
+
+    /// The frames that continue the member's log. Their loss looks like a torn write, so only the other member reveals it.
+    pub(super) fn tail(&self, look: &InspectedMember) -> Option<PlannedRepair> {
+        let scan = look.newest()?.scan.as_ref()?;
+        let repair = self.plan(look, &file_name(scan.header.segment), Take::Frames)?;
+        (repair.span.end > scan.offset.into()).then_some(repair)
+    }
+
+    /// The other member's high-water file, if it proves that this member's log was longer.
+    pub(super) fn watermark(&self, look: &InspectedMember) -> Option<PlannedRepair> {
+        let store = &look.shape.identity.store;
+        let high = highwater::read(self.other(), store)
+            .ok()?
+            .filter(|high| Some(high.position) > look.position())?;
+        let timeline = highwater::extras(self.other(), store, &high).ok()?.stamp.timeline;
+        let newest = look.newest()?;
+        let is_of_same_open =
+            high.epoch == newest.known_header()?.epoch && !differ(timeline, newest.stamp().timeline);
+        let is_only_record = look.facts.high.is_none() && high.epoch > look.facts.epoch;
+        let bytes = self
+            .small_file(highwater::NAME)
+            .filter(|_| Some(high) > look.facts.high && (is_of_same_open || is_only_record))?;
+        Some(PlannedRepair::whole(self.member, highwater::NAME, bytes))
+    }
+}

@@ -1,0 +1,187 @@
+//! Provides the file, the timeline and the first contents of the segment in which an open continues the log.
+
+use std::hash::{BuildHasher, RandomState};
+use std::io;
+
+use seawall_format::checksum::mix;
+use seawall_format::control;
+use seawall_format::frame::FrameKind;
+use seawall_format::log_manifest::LogManifest;
+use seawall_format::segment::{file_name, spare_name};
+use seawall_format::space::Space;
+use seawall_format::timeline::Stamp;
+use seawall_format::types::{Epoch, SegmentId, Shape};
+
+use crate::log::preallocate::{Zeros, fill_holes, prepare, sync_length, zero_fill};
+use crate::log::window::Window;
+use crate::log::{InitialState, Log, len_for_overwrites};
+use crate::recovery::facts::{Facts, SegmentFact, StoreScan};
+use crate::recovery::leftover::leftovers;
+use crate::recovery::lineage;
+use crate::recovery::scan::whole_records;
+use crate::recovery::verdict::Verdict;
+use crate::types::error::{Error, Result};
+use crate::types::options::RESERVED_SEGMENTS;
+use crate::types::report::Misread;
+use crate::vfs::bad_sectors::remap;
+use crate::vfs::{Access, File, Vfs};
+
+/// Draws the epoch and the timeline id of this open.
+pub(super) fn new_timeline<V: Vfs>(vfs: &V, facts: &Facts) -> Result<(Epoch, u64)> {
+    /// Between one and two times this many epochs are skipped if the last one is unknown.
+    const STRIDE: u64 = 1000;
+    let random = match vfs.entropy().map(u128::from_le_bytes) {
+        Ok(random) => mix(random as u64, (random >> 64) as u64),
+        // A sandbox may have no random device. The standard library has other sources.
+        Err(e) if matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied) => {
+            RandomState::new().hash_one(())
+        }
+        Err(e) => return Err(Error::io("read", "entropy")(e)),
+    };
+    let timeline = mix(random, facts.epoch.0) | 1;
+    // Without the high-water file there may have been later opens, whose frames must not verify in a recycled file.
+    let skipped = if facts.high.is_some() { 0 } else { STRIDE + timeline % STRIDE };
+    Ok((Epoch(facts.epoch.0 + 1 + skipped), timeline))
+}
+
+/// The minimum length of a spare. It holds the state and, if the reserve is that long already, an overwrite of all records.
+pub(super) fn min_spare_len(facts: &Facts, verdict: &Verdict, shape: &Shape) -> u64 {
+    let weight = verdict.state_size_bound();
+    let for_state = shape.shortest(|len| Space::of(shape, len, u64::MAX).state() >= weight);
+    // With an incomplete reserve, the newest segment must stay long enough to be reused.
+    let newest = facts.segments[verdict.newest]
+        .known_header()
+        .filter(|_| facts.preallocated.len() < RESERVED_SEGMENTS);
+    let lengths = facts.preallocated.iter().map(|(_, len)| *len).chain(newest.map(|header| header.size));
+    lengths.fold(len_for_overwrites(shape, verdict.after.values()), u64::min).max(for_state)
+}
+
+/// Marks one unneeded segment from a crashed open, of at least `least` bytes, as unfinished so that its file is reused.
+pub(super) fn reclaim_leftover<V: Vfs>(
+    look: &StoreScan<V>,
+    verdict: &mut Verdict,
+    least: u64,
+    shape: &Shape,
+) -> Result<()> {
+    for at in leftovers(&look.facts, verdict) {
+        let SegmentFact { id, len, .. } = look.facts.segments[at];
+        // A checkpoint may hold a hard link to the file.
+        let is_shared = || look.file(at)?.is_shared().map_err(Error::io("stat", file_name(id)));
+        if len >= least && is_whole(look, at, shape)? && !is_shared()? {
+            verdict.unsealed.retain(|old| old.at != at);
+            verdict.unfinished.push(at);
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Whether an unfinished segment can be reused as a preallocated one: it has a valid length and no holes.
+pub(super) fn is_whole<V: Vfs>(look: &StoreScan<V>, at: usize, shape: &Shape) -> Result<bool> {
+    let SegmentFact { id, len, .. } = look.facts.segments[at];
+    let has_hole = || look.file(at)?.has_hole().map_err(Error::io("stat", file_name(id)));
+    Ok(shape.has_length(len) && !has_hole()?)
+}
+
+/// Creates the new segment by durably renaming a file of at least `least` bytes. In order of preference, that is an
+/// unfinished segment, the shortest preallocated file, a sparse one with its holes filled, or a new zero-filled file.
+/// Returns the index of the unfinished segment, if one was used, and the file's length.
+pub(super) fn create_segment_file<V: Vfs>(
+    vfs: &V,
+    look: &StoreScan<V>,
+    unfinished: &[usize],
+    spares: &mut Vec<(String, u64)>,
+    (id, least): (SegmentId, u64),
+    shape: &Shape,
+) -> Result<(Option<usize>, u64)> {
+    let facts = &look.facts;
+    assert!(facts.segments.last().is_none_or(|last| last.id < id), "segment ids are not reused");
+    let mut whole = None;
+    for &at in unfinished {
+        if facts.segments[at].len >= least && is_whole(look, at, shape)? {
+            whole = Some(at);
+            break;
+        }
+    }
+    let spare = (0..spares.len()).rev().filter(|at| spares[*at].1 >= least).min_by_key(|at| spares[*at].1);
+    let (from, size) = match (whole, spare) {
+        (Some(at), _) => (file_name(facts.segments[at].id), facts.segments[at].len),
+        (None, Some(at)) => spares.remove(at),
+        (None, None) => match facts.sparse.iter().filter(|(_, len)| *len >= least).min_by_key(|(_, len)| len)
+        {
+            Some((path, len)) => {
+                fill_holes(vfs, path, *len)?;
+                (path.clone(), *len)
+            }
+            None => {
+                let is_free =
+                    |name: &String| facts.preallocated.iter().chain(&facts.sparse).all(|(n, _)| n != name);
+                let path = (0..).map(spare_name).find(is_free).expect("some file name is unused");
+                zero_fill(vfs, &path, least)?;
+                (path, least)
+            }
+        },
+    };
+    let open = || vfs.open(&from, Access::ReadWrite).map_err(Error::io("open", &from));
+    match open().and_then(|file| sync_length::<V>(&file, &from, size)) {
+        // Another user created this file by running a command on the store. It holds no data, so recreate it.
+        Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::PermissionDenied => {
+            prepare(vfs, &from, size, &|_| Zeros::Written)?;
+        }
+        settled => settled?,
+    }
+    let path = file_name(id);
+    vfs.rename(&from, &path).map_err(Error::io("rename to", &path))?;
+    // The name must be durable before any data is written to the file.
+    vfs.sync_dir("").map_err(Error::io("sync the directory for", &path))?;
+    Ok((whole, size))
+}
+
+/// The state header of a new segment with this space. The manifest gets the room that the copied frames leave.
+pub(super) fn initial_state(facts: &Facts, verdict: &Verdict, stamp: Stamp, space: Space) -> InitialState {
+    let lineage = lineage::recovered(facts, verdict);
+    let manifest = LogManifest::new(stamp, lineage, verdict.index.leaders(), verdict.retained.items());
+    let weight = verdict.state_size_bound();
+    let mut extra = space.state().saturating_sub(weight);
+    while extra > 0 && !space.with_state(weight + extra).holds_again(&verdict.above) {
+        extra /= 2;
+    }
+    InitialState {
+        encoded: control::encode(&verdict.groups),
+        groups: verdict.groups.len(),
+        manifest,
+        room: weight + extra,
+    }
+}
+
+/// Rewrites the frames above the durable watermark into the new segment. Records keep their positions.
+pub(super) fn rewrite<V: Vfs>(log: &mut Log<V>, look: &StoreScan<V>, verdict: &mut Verdict) -> Result<()> {
+    let Verdict { newest, above, watermark, report, .. } = verdict;
+    let fact = &look.facts.segments[*newest];
+    let (path, read) = (file_name(fact.id), look.file(*newest)?);
+    let salt = fact.known_header().expect("a segment with frames has a header").place().salt();
+    let mut window = Window::new(&*read).map_err(Error::io("read", &path))?.accepting(fact.checksums);
+    let (file, reader) = (log.active.file.clone(), log.active.reader.clone());
+    for frame in &*above {
+        let records = whole_records(&mut window, frame, salt).map_err(Error::io("read", &path))?;
+        report.rewritten += records.len() as u64;
+        let encoded = log.encode(&records, FrameKind::Rewritten, *watermark);
+        if !log.fits_active(&encoded, &records) {
+            return Err(Error::NoSpace { doing: "rewriting the records above the durable watermark" });
+        }
+        // A large frame is written in pieces that may end inside a sector.
+        let at = u64::from(encoded.header.offset);
+        let pieces = if encoded.header.frame_len as usize > V::PIECE {
+            at..at + u64::from(encoded.header.span())
+        } else {
+            0..0
+        };
+        remap::<V>(&file, pieces)
+            .and_then(|()| log.put(encoded, &records, &file))
+            .map_err(Error::io("write", &reader.path))?;
+        assert_eq!(log.position, frame.header.last(), "a record keeps its position");
+    }
+    report.misread.extend(Misread::all(&path, &window.misread));
+    assert_eq!(log.position, log.active.header.recovered_to, "all records above the watermark are copied");
+    Ok(())
+}

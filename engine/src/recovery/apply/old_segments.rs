@@ -1,0 +1,220 @@
+//! Seals, adopts or clears away the files that an open has found.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+
+use seawall_format::layout::Field;
+use seawall_format::segment::{Ending, EntryRef, Footer, HeaderFact, Seal, Trailer, TrailerBytes, file_name};
+use seawall_format::types::{Position, SegmentId};
+
+use super::audit::if_space;
+use super::new_segment::is_whole;
+use crate::log::preallocate::Preallocated;
+use crate::log::repair::replace_with_copy;
+use crate::log::{Log, SegmentReader, Segments};
+use crate::metadata::audit_log::Act;
+use crate::recovery::facts::{Facts, SegmentFact, StoreScan};
+use crate::recovery::verdict::Unsealed;
+use crate::types::error::{Error, Result};
+use crate::vfs::bad_sectors::remap;
+use crate::vfs::{Access, File, Vfs, write_all_at};
+
+/// The outcome of [`reseal`].
+pub(super) enum NewFooter {
+    /// The segment has no live entries, so it needs no footer.
+    Unneeded,
+    Written(Trailer),
+    /// The footer needs new blocks, and the disk is full. This entry table stays in memory.
+    Postponed(Vec<EntryRef>),
+}
+
+/// Keyed by index into `Facts::segments`.
+pub(super) type Resealed = BTreeMap<usize, NewFooter>;
+
+/// Writes a segment's missing footer, which indexes the frames before the offset `ending.cut`, and truncates the file after
+/// it. The tables are synced before the trailer is written, so a valid trailer never describes torn tables.
+pub(super) fn reseal<V: Vfs>(
+    log: &Log<V>,
+    look: &StoreScan<V>,
+    old: &Unsealed,
+    next: SegmentId,
+) -> Result<NewFooter> {
+    let fact = &look.facts.segments[old.at];
+    {
+        let mut catalog = log.segments.catalog();
+        if !catalog.index.is_live(fact.id) && !catalog.retained.holds(fact.id) {
+            catalog.dead.entry(fact.id).or_insert(old.ending.position);
+            return Ok(NewFooter::Unneeded);
+        }
+    }
+    assert!(fact.id < next, "a successor has a higher number");
+    assert_eq!(old.ending.seal, Seal::Recovered, "the trailer records a seal by recovery");
+    let path = file_name(fact.id);
+    let header = fact.known_header().expect("a scanned segment has a header");
+    let footer = Footer { entries: old.entries.clone(), runs: old.runs.clone(), state: Vec::new() };
+    assert!(footer.adds_up(), "the encoded bytes pass the decoder's checks");
+    let ending = Ending { next, ..old.ending };
+    // Keep the frames after `ending.cut` if there is space: a concurrent backup may miss their copies in the new segment.
+    let end = fact.scan.as_ref().map_or(ending.cut, |scan| scan.offset);
+    let encode = |at| footer.encode_tagged(&header.place(), &ending, at, log.segments.dictionary_tag());
+    let (mut bytes, mut trailer) = encode(end);
+    if u64::from(end) + bytes.len() as u64 > header.size {
+        (bytes, trailer) = encode(ending.cut);
+    }
+    let at = u64::from(trailer.footer);
+    // A checkpoint may share the file, and must not change with it.
+    if look.file(old.at)?.is_shared().map_err(Error::io("stat", &path))? {
+        if if_space(replace_with_copy(&log.segments.vfs, &path))?.is_none() {
+            return Ok(NewFooter::Postponed(footer.entries));
+        }
+        look.files[old.at].close();
+    }
+    let file = log.segments.vfs.open(&path, Access::ReadWrite).map_err(Error::io("open", &path))?;
+    let write = |file: &V::File| {
+        if !matches!(fact.header, HeaderFact::Ours(_)) {
+            remap::<V>(file, 0..1)?;
+            write_all_at::<V>(file, &fact.stamp().after_header(header), 0)?;
+        }
+        let (tables, last) = bytes.split_at(bytes.len() - TrailerBytes::LEN);
+        let len = at + bytes.len() as u64;
+        remap::<V>(file, at..len)?;
+        write_all_at::<V>(file, tables, at)?;
+        file.sync_data()?;
+        write_all_at::<V>(file, last, len - last.len() as u64)?;
+        file.set_len(len)?;
+        file.sync_all()
+    };
+    match write(&file).map_err(Error::space("sealing a segment", &path)) {
+        Err(Error::NoSpace { .. }) if at + bytes.len() as u64 > fact.len => {
+            Ok(NewFooter::Postponed(footer.entries))
+        }
+        written => written.map(|()| NewFooter::Written(trailer)),
+    }
+}
+
+/// Adds the old segments to the catalog as sealed, and marks those without live entries as dead.
+pub(super) fn adopt<V: Vfs>(
+    log: &Log<V>,
+    look: &StoreScan<V>,
+    resealed: &Resealed,
+    segments: impl IntoIterator<Item = usize>,
+    watermark: Position,
+) {
+    for at in segments {
+        let fact = &look.facts.segments[at];
+        let Some(header) = fact.known_header() else { continue };
+        let sealed = fact.footer.as_ref().map(|footer| footer.trailer);
+        let mut readable = SegmentReader::new(look.files[at].clone(), header.place().salt(), sealed);
+        match resealed.get(&at) {
+            // Use the trailer from memory: reading it back could return wrong bytes, and make the entry table unreachable.
+            Some(NewFooter::Written(trailer)) => readable.trailer = Some(*trailer),
+            Some(NewFooter::Postponed(entries)) => readable.entries.clone_from(entries),
+            Some(NewFooter::Unneeded) | None => {}
+        }
+        let mut catalog = log.segments.catalog();
+        assert!(fact.id < catalog.active, "an adopted segment is not active");
+        if !catalog.index.is_live(fact.id) {
+            catalog.dead.entry(fact.id).or_insert(watermark);
+        }
+        readable.trailer.inspect(|trailer| catalog.index.note_size(trailer));
+        catalog.sealed.insert(fact.id, Arc::new(readable));
+    }
+}
+
+/// Completes interrupted segment rewrites. If the sources still exist, the rename of the output may be only
+/// in the page cache, so it is repeated before they are recycled. Without space for that, they stay until a
+/// later open.
+pub(super) fn finish_merges<V: Vfs>(log: &Log<V>, facts: &Facts) -> Result<()> {
+    failpoint!(MergedNameBelieved, return Ok(()));
+    for header in facts.segments.iter().filter_map(SegmentFact::known_header) {
+        let sources = header.previous..header.segment;
+        if !header.is_merged() || header.previous == SegmentId(0) || sources.is_empty() {
+            continue;
+        }
+        let catalog = log.segments.catalog();
+        if !catalog.index.is_live(header.segment) || catalog.dead.range(sources.clone()).next().is_none() {
+            continue;
+        }
+        let reader = catalog.sealed[&header.segment].clone();
+        drop(catalog);
+        match log.segments.replace(&reader, header.segment, &[]) {
+            Err(Error::NoSpace { .. }) => {
+                drop(log.segments.vfs.remove(crate::log::repair::NEW_NAME));
+                log.segments.catalog().dead.retain(|id, _| !sources.contains(id));
+            }
+            exchanged => drop(exchanged?),
+        }
+    }
+    Ok(())
+}
+
+/// Replaces each file that the last run repaired with a copy. If that run's directory sync failed, only the cache has the
+/// repaired file under its name, and no later sync changes that.
+pub(super) fn repeat_renames<V: Vfs>(look: &StoreScan<V>) -> Result<()> {
+    let facts = &look.facts;
+    let last_run = facts.high.map_or(facts.epoch, |high| high.epoch);
+    let events =
+        facts.evidence.events.iter().filter(|noted| noted.epoch >= last_run).map(|noted| &noted.event);
+    let repairs =
+        events.filter(|event| matches!(event.act, Act::Restored | Act::RestoredChunk | Act::Mended));
+    for path in repairs.filter_map(|event| event.text.split(':').next()).collect::<BTreeSet<_>>() {
+        let segment = look
+            .files
+            .iter()
+            .zip(&facts.segments)
+            .find(|(file, fact)| file.path() == path && fact.footer.is_some());
+        let is_chunk = || {
+            crate::snapshot::parse_path(path).is_some() && look.cache.vfs.open(path, Access::Again).is_ok()
+        };
+        if segment.is_some() || is_chunk() {
+            if_space(replace_with_copy(&look.cache.vfs, path))?;
+            segment.inspect(|(file, _)| file.close());
+        }
+    }
+    Ok(())
+}
+
+/// Removes spares that are sparse or shorter than `min_segment_len`. This runs late, so that sparse spares are reported
+/// again if the open fails.
+pub(super) fn remove_sparse<V: Vfs>(vfs: &V, facts: &Facts, min_segment_len: u64) -> Result<()> {
+    for (name, _) in
+        facts.sparse.iter().chain(facts.preallocated.iter().filter(|(_, len)| *len < min_segment_len))
+    {
+        match vfs.remove(name) {
+            // Its holes were filled, and it is now the new segment.
+            Err(e) if e.kind() == io::ErrorKind::NotFound => {}
+            removed => removed.map_err(Error::io("remove", name))?,
+        }
+    }
+    Ok(())
+}
+
+/// Turns unfinished segments into spares, or removes them.
+pub(super) fn clear_unfinished<V: Vfs>(
+    log: &Log<V>,
+    look: &StoreScan<V>,
+    unfinished: &[usize],
+    reused: Option<usize>,
+) -> Result<()> {
+    let Segments { vfs, .. } = &*log.segments;
+    let mut renamed = Vec::new();
+    for at in unfinished.iter().filter(|at| Some(**at) != reused) {
+        let path = file_name(look.facts.segments[*at].id);
+        let len = look.facts.segments[*at].len;
+        let keep = log.segments.wants(len, &renamed);
+        if keep && is_whole(look, *at, &log.shape)? {
+            let spare = log.segments.catalog().reserve_name();
+            vfs.rename(&path, &spare).map_err(Error::io("rename", &path))?;
+            renamed.push(Preallocated::found(spare, len));
+        } else {
+            vfs.remove(&path).map_err(Error::io("remove", &path))?;
+        }
+    }
+    if !renamed.is_empty() {
+        vfs.sync_dir("").map_err(Error::io("sync", "the directory"))?;
+    }
+    let mut catalog = log.segments.catalog();
+    renamed.into_iter().for_each(|spare| catalog.add(spare));
+    Ok(())
+}

@@ -1,0 +1,149 @@
+//! Writes the segments that hold placeholders for missing entries.
+//!
+//! Each is a rewritten segment, and gets its name by a rename. An entry that is intact in what is left of any file is copied
+//! instead. A damaged file of the same name is quarantined first, so a crash at any step loses nothing.
+
+use std::collections::BTreeMap;
+
+use seawall_format::merged::{ENTRY_WEIGHT, Merged, NEW_NAME, RECOVERED_TO, RUN_WEIGHT};
+use seawall_format::record::{Item, Name, Record};
+use seawall_format::segment::{Header, Seal, file_name};
+use seawall_format::timeline::Lineage;
+use seawall_format::types::{Epoch, GroupId, Index, Position, SegmentId, Shape};
+
+use super::audit::{keep_small_files, open_audit_log};
+use crate::log::repair::remove_leftover;
+use crate::log::retained::overlaps;
+use crate::log::rewrite::Substitute;
+use crate::log::rewrite::output::Output;
+use crate::log::window::Window;
+use crate::metadata::audit_log::{Act, Event};
+use crate::metadata::quarantine;
+use crate::recovery::accept::Plan;
+use crate::recovery::facts::{SegmentFact, StoreScan};
+use crate::recovery::remnants::remnants;
+use crate::types::error::{Error, Result};
+use crate::types::report::{RecoveryReport, Repair};
+use crate::vfs::Vfs;
+
+const WHAT: &str = "the list of its entries, from the log manifest";
+
+type Copies = BTreeMap<(GroupId, Index), Record>;
+
+/// Writes the placeholders of a plan. Durable on return. Returns a report with what was repaired and quarantined.
+pub(crate) fn add_placeholders<V: Vfs>(
+    look: &StoreScan<V>,
+    plan: Plan,
+    shape: &Shape,
+) -> Result<RecoveryReport> {
+    let (vfs, facts, mut verdict) = (&look.cache.vfs, &look.facts, plan.verdict);
+    let lineage = &facts.segments[verdict.newest].manifest().expect("it has named the entries").lineage;
+    keep_small_files(vfs, &mut verdict.report)?;
+    let audit_log = open_audit_log(vfs, facts, shape, Epoch(facts.epoch.0 + 1))?;
+    // Find all copies first, because a segment may hold entries that another one gets.
+    let mut segments = Vec::new();
+    for (id, mut items) in std::mem::take(&mut verdict.placeholders) {
+        let indexed = verdict.index.runs_in(id, false).into_iter();
+        items.extend(indexed.map(|run| Item { name: run.name, sizes: Vec::new(), count: run.count }));
+        items.sort_by_key(|item| (item.name.group, item.name.id.index));
+        let copies = find_copies(look, verdict.newest, &items, lineage, shape)?;
+        segments.push((id, items, copies));
+    }
+    for (id, items, copies) in segments {
+        let path = file_name(id);
+        remove_leftover(vfs, NEW_NAME)?;
+        if !write(look, id, &items, copies, lineage, shape)? {
+            remove_leftover(vfs, NEW_NAME)?;
+            return Err(Error::Corrupt { report: Box::new(verdict.report) });
+        }
+        let mut bytes = 0..0;
+        if let Ok(at) = facts.segments.binary_search_by_key(&id, |fact| fact.id) {
+            bytes.end = facts.segments[at].len;
+            verdict.report.quarantined.push(quarantine::keep(vfs, &path, &*look.file(at)?, bytes.clone())?);
+        }
+        audit_log.note(Event::new(Act::Mended, format!("{path}: {WHAT}"), bytes))?;
+        vfs.rename(NEW_NAME, &path).map_err(Error::io("rename to", &path))?;
+        vfs.sync_dir("").map_err(Error::io("sync the directory for", &path))?;
+        verdict.report.repaired.retain(|repair| repair.file != path);
+        verdict.report.repaired.push(Repair { file: path, what: WHAT });
+    }
+    Ok(verdict.report)
+}
+
+/// The intact copies of these sorted entries in the segments before the newest.
+fn find_copies<V: Vfs>(
+    look: &StoreScan<V>,
+    newest: usize,
+    items: &[Item],
+    lineage: &Lineage,
+    shape: &Shape,
+) -> Result<Copies> {
+    let from = |name: &Name| {
+        &items[items.partition_point(|item| (item.name.group, item.end()) <= (name.group, name.id.index))..]
+    };
+    let is_wanted = |name: &Name| {
+        from(name)
+            .first()
+            .is_some_and(|item| item.name.has_leader_of(name) && item.name.id.index <= name.id.index)
+    };
+    let may_hold = |fact: &SegmentFact| {
+        fact.footer.is_none()
+            || fact.runs().any(|run| {
+                from(&run.name)
+                    .iter()
+                    .take_while(|item| item.name.group == run.name.group)
+                    .any(|item| overlaps(&run, item))
+            })
+    };
+    let mut copies = Copies::new();
+    for (at, fact) in look.facts.segments[..newest].iter().enumerate().filter(|(_, fact)| may_hold(fact)) {
+        let (file, failed) = (look.file(at)?, |e| Error::io("read", file_name(fact.id))(e));
+        let mut window = Window::up_to(&*file, fact.most(shape)).map_err(failed)?;
+        for found in remnants(window.get(0, usize::MAX).map_err(failed)?, fact.id, shape, fact.checksums) {
+            if is_wanted(&found.name) && found.belongs_to(lineage) {
+                let record = Record { name: found.name, data: found.stored.into() };
+                copies.insert((found.name.group, found.name.id.index), record);
+            }
+        }
+    }
+    Ok(copies)
+}
+
+/// Writes and syncs segment `id` under its temporary name. Returns `false` if the entries cannot be those of one segment.
+fn write<V: Vfs>(
+    look: &StoreScan<V>,
+    id: SegmentId,
+    items: &[Item],
+    mut copies: Copies,
+    lineage: &Lineage,
+    shape: &Shape,
+) -> Result<bool> {
+    let epoch = lineage.epoch_of(id).expect("placeholders go into listed segments");
+    let timeline = lineage.timeline(epoch).expect("a listed segment has a timeline");
+    let next = look.facts.segments.iter().filter(|fact| fact.id > id).find_map(SegmentFact::known_header);
+    let next = next.expect("the newest segment has a header");
+    let count: u64 = items.iter().map(|item| u64::from(item.count)).sum();
+    let Some(cut) = next.cut.min(timeline.end).0.checked_sub(count).map(Position) else { return Ok(false) };
+    let merged = Merged { size: shape.size, unit: shape.unit.into() };
+    let payloads: u64 = copies.values().map(|record| record.data.len() as u64).sum();
+    let bound = merged.bound(payloads + ENTRY_WEIGHT * count + RUN_WEIGHT * items.len() as u64);
+    let size = shape.at_least(bound.max(shape.size));
+    // If no longer segment is allowed, one frame takes the least space.
+    let frame = if size < bound { u64::MAX } else { merged.frame() };
+    let header = Header { segment: id, epoch, cut, recovered_to: RECOVERED_TO, size, ..Header::first(shape) };
+    let file = look.cache.vfs.create(NEW_NAME).map_err(Error::space("replacing a lost segment", NEW_NAME))?;
+    let tag = look.facts.dictionary_tags().next().unwrap_or_default();
+    let mut output = Output::start(&look.cache, file, header, timeline.id, tag)?;
+    let mut names = items.iter().flat_map(|item| (0..item.count).map(|n| item.name.at(n))).peekable();
+    while let Some(name) = names.next() {
+        let placeholder = Substitute::Lost(name.unknown_checksum(header.place().salt()));
+        if !output
+            .push(name, copies.remove(&(name.group, name.id.index)).map_or(placeholder, Substitute::Copy))
+        {
+            return Ok(false);
+        } else if output.weight >= frame || names.peek().is_none() {
+            output.put()?;
+        }
+    }
+    Ok(output.finish(Seal::Recovered, next.segment, |_| 0)?.is_some())
+}

@@ -1,0 +1,76 @@
+//! Compares the files with the lineage in the log manifest, and derives the lineage of the next segment. Does no I/O.
+
+use seawall_format::timeline::{Lineage, UNKNOWN, differ};
+use seawall_format::types::Position;
+
+use super::facts::{Facts, SegmentFact};
+use super::verdict::Verdict;
+
+/// How a segment before the newest relates to the lineage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Standing {
+    /// The store has this segment, or nothing says otherwise.
+    Listed,
+    /// The store had recycled it or never finished it.
+    Unlisted,
+    /// An abandoned past wrote it.
+    Foreign,
+}
+
+pub(crate) fn standing(fact: &SegmentFact, lineage: Option<&Lineage>) -> Standing {
+    let Some(lineage) = lineage else { return Standing::Listed };
+    let header = fact.known_header().or(fact.scan.as_ref().map(|scan| &scan.header));
+    let is_foreign = header.is_some_and(|header| {
+        // Frames beyond the end of a timeline are normal, because a recovery leaves them there. A footer would list them.
+        let end = fact.footer.as_ref().map_or(header.cut, |footer| footer.trailer.position);
+        lineage.epoch_of(fact.id).is_some_and(|epoch| epoch != header.epoch)
+            || lineage.has_abandoned(header.epoch, fact.stamp().timeline, end)
+    });
+    match (is_foreign, lineage.excludes(fact.id)) {
+        (true, _) => Standing::Foreign,
+        (false, true) => Standing::Unlisted,
+        (false, false) => Standing::Listed,
+    }
+}
+
+/// The last position of a segment's timeline that counts.
+pub(crate) fn end_of(fact: &SegmentFact, lineage: Option<&Lineage>) -> Option<Position> {
+    let epoch = fact.scan.as_ref()?.header.epoch;
+    lineage?.timeline(epoch).map(|timeline| timeline.end)
+}
+
+/// Whether the high-water file and the newest segment belong to different pasts.
+pub(super) fn is_high_water_foreign(facts: &Facts, newest: &SegmentFact) -> bool {
+    let Some((high, header)) = facts.high.zip(newest.known_header()) else { return false };
+    let timeline = facts.high_stamp.timeline;
+    if high.segment > newest.id {
+        false
+    } else if high.segment == newest.id || high.epoch >= header.epoch {
+        differ(timeline, newest.stamp().timeline)
+    } else {
+        let listed = newest.manifest().and_then(|manifest| manifest.lineage.timeline(high.epoch));
+        listed.is_some_and(|listed| differ(listed.id, timeline))
+    }
+}
+
+/// The lineage of the recovered log. Timelines that no manifest has listed are taken from their segments.
+pub(super) fn recovered(facts: &Facts, verdict: &Verdict) -> Lineage {
+    let newest = &facts.segments[verdict.newest];
+    let epoch = newest.known_header().expect("the newest segment has a header").epoch;
+    let mut lineage = newest.manifest().map_or(Lineage::since(epoch), |it| it.lineage.without_segments());
+    lineage.set_timeline(epoch, newest.stamp().timeline, verdict.report.position);
+    let used = (0..=verdict.newest).filter(|at| !verdict.ignored.contains(at)).map(|at| &facts.segments[at]);
+    let used = used.filter_map(|fact| Some((fact, fact.known_header()?.epoch)));
+    for (fact, epoch) in used.clone().rev() {
+        let id = fact.stamp().timeline;
+        let (id, end) = match lineage.timeline(epoch) {
+            None => (id, fact.end().unwrap_or_default().max(fact.known_durable)),
+            // The next open must not call a segment foreign that this one has used.
+            Some(listed) => (if differ(listed.id, id) { UNKNOWN } else { listed.id }, listed.end),
+        };
+        lineage.set_timeline(epoch, id, fact.footer.as_ref().map_or(end, |it| it.trailer.position.max(end)));
+    }
+    used.for_each(|(fact, epoch)| lineage.add_segment(fact.id, epoch));
+    lineage.trim(usize::MAX);
+    lineage
+}

@@ -1,0 +1,140 @@
+//! Determines which live entries no segment holds, and where placeholders for them can go. Does no I/O.
+//!
+//! A placeholder has the name that the log manifest records for its entry. It blocks only its group, and a peer can repair
+//! it like an entry whose frame was destroyed.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use seawall_format::log_manifest::LogManifest;
+use seawall_format::merged::{ENTRY_WEIGHT, Merged, RUN_WEIGHT};
+use seawall_format::record::Item;
+use seawall_format::segment::{Header, Run};
+use seawall_format::types::{GroupId, Index, SegmentId, Shape};
+
+use super::facts::{Facts, SegmentFact};
+use super::scan::Scan;
+use super::stale::stale;
+use super::verdict::{CorruptPayload, Verdict, entries_above};
+use crate::state::index::Location;
+use crate::types::report::Lost;
+
+/// The most segments that one range of missing entries is spread over.
+const MAX_SEGMENTS: usize = 1024;
+
+/// The missing entries that each segment gets.
+pub(crate) type Placeholders = BTreeMap<SegmentId, Vec<Item>>;
+
+/// The entries of the final state that are missing. Segments that its last records freed may already be recycled.
+pub(super) fn missing(facts: &Facts, verdict: &Verdict) -> Vec<Lost> {
+    let above = entries_above(&verdict.above);
+    let holes = verdict.index.holes(&verdict.after, &above);
+    failpoint!(HolesUnseen, let holes = Vec::new());
+    failpoint!(BackupResurrects, return holes);
+    let manifest = facts.segments[verdict.newest].manifest();
+    let mut replaced = BTreeMap::new();
+    for (id, index) in stale(&facts.segments[..=verdict.newest], &verdict.index) {
+        let Some((group, found)) = verdict.after.get(&id).zip(verdict.index.locate(id, index)) else {
+            continue;
+        };
+        let is_live = found.name().incarnation == group.incarnation
+            && (group.first()..=group.last.index).contains(&index)
+            && above.get(&(id, group.incarnation.0)).is_none_or(|low| index < *low);
+        if is_live && manifest.and_then(|it| it.entry(id, index)).is_none() {
+            replaced.insert(id, Lost::Entries { group: id, from: group.first(), to: index, term: None });
+        }
+    }
+    holes.into_iter().chain(replaced.into_values()).collect()
+}
+
+/// Assigns each missing entry to a segment. `None` if the manifest does not name one, or no segment can take it.
+pub(super) fn placeholders(
+    facts: &Facts,
+    verdict: &Verdict,
+    missing: &[Lost],
+    shape: &Shape,
+) -> Option<Placeholders> {
+    let manifest = facts.segments[verdict.newest].manifest()?;
+    let mut placed = Placeholders::new();
+    for lost in missing {
+        let &Lost::Entries { group, from, to, .. } = lost else { return None };
+        let homes = homes(facts, verdict, manifest, group, from..=to);
+        if homes.is_empty() {
+            return None;
+        }
+        // Their sizes are unknown, so each segment gets an equal share.
+        let share = (to.0 - from.0 + 1).div_ceil(homes.len() as u64);
+        let mut next = from;
+        for home in homes {
+            let end = Index(next.0 + share).min(to.next());
+            while next < end {
+                let item = manifest
+                    .entry(group, next)
+                    .filter(|item| item.name.incarnation == verdict.after[&group].incarnation)?;
+                let name = item.name.at((next.0 - item.name.id.index.0) as u32);
+                next = item.end().min(end);
+                let count = (next.0 - name.id.index.0) as u32;
+                placed.entry(home).or_default().push(Item { name, sizes: Vec::new(), count });
+            }
+        }
+    }
+    let merged = Merged { size: shape.size, unit: shape.unit.into() };
+    let weight = |item: &Item| RUN_WEIGHT + ENTRY_WEIGHT * u64::from(item.count);
+    let fits = |items: &Vec<Item>| merged.bound(items.iter().map(weight).sum()) <= shape.longest();
+    placed.values().all(fits).then_some(placed)
+}
+
+/// Adds the rewritten segments that lack an entry which an unlisted segment holds. That is a lost file which has come back
+/// after its entries got placeholders elsewhere, and the open is about to recycle it.
+pub(super) fn with_returned(facts: &Facts, verdict: &Verdict, mut placed: Placeholders) -> Placeholders {
+    let unlisted: Vec<_> = verdict.ignored.iter().flat_map(|at| facts.segments[*at].runs()).collect();
+    let is_rewritten = |id: SegmentId| {
+        let at = facts.segments.binary_search_by_key(&id, |fact| fact.id);
+        at.is_ok_and(|at| facts.segments[at].known_header().is_some_and(Header::is_merged))
+            && facts.segments[verdict.newest].manifest().is_some_and(|it| it.lineage.epoch_of(id).is_some())
+    };
+    for CorruptPayload { segment, name } in &verdict.corrupt_payloads {
+        let holds = |run: &Run| run.name.has_leader_of(name) && run.number(name.id.index).is_some();
+        if !placed.contains_key(segment) && is_rewritten(*segment) && unlisted.iter().any(holds) {
+            placed.insert(*segment, Vec::new());
+        }
+    }
+    placed
+}
+
+/// The segments that may have held a range of missing entries, or else one neighbour.
+fn homes(
+    facts: &Facts,
+    verdict: &Verdict,
+    manifest: &LogManifest,
+    group: GroupId,
+    range: RangeInclusive<Index>,
+) -> Vec<SegmentId> {
+    let (older, newest) = (&facts.segments[..verdict.newest], &facts.segments[verdict.newest]);
+    let last = match verdict.index.locate(group, range.end().next()) {
+        Some(Location::Sealed(_, segment, _)) => segment,
+        _ => newest.id,
+    };
+    // A higher segment overrides a lower one, so the placeholders must not come before truncated entries.
+    let lists_earlier = |fact: &&SegmentFact| {
+        fact.id <= last && fact.runs().any(|run| run.name.group == group && run.name.id.index <= *range.end())
+    };
+    let used = older.iter().enumerate().filter(|(at, _)| !verdict.ignored.contains(at)).map(|(_, fact)| fact);
+    let first = used.rev().find(lists_earlier).map_or(SegmentId(0), |fact| fact.id);
+    let fact_of = |id: &SegmentId| older.binary_search_by_key(id, |fact| fact.id).ok().map(|at| &older[at]);
+    // A segment loses its state when it is rewritten, so a later state must be durable.
+    let has_state = |fact: &SegmentFact| fact.known_header().is_some_and(|header| !header.is_merged());
+    let is_durable =
+        |fact: &SegmentFact| fact.trailer().is_some() || fact.scan.as_ref().is_some_and(Scan::was_live);
+    let last_durable =
+        facts.segments[..=verdict.newest].iter().rfind(|fact| has_state(fact) && is_durable(fact));
+    let superseded =
+        facts.high.map_or(newest.id, |high| last_durable.map_or(high.segment, |it| it.id.max(high.segment)));
+    let can_write =
+        |id: &SegmentId| *id < newest.id && (*id < superseded || !fact_of(id).is_some_and(has_state));
+    let listed =
+        || manifest.lineage.segments(first..=last).take(older.len() + MAX_SEGMENTS).filter(can_write);
+    let damaged: Vec<_> =
+        listed().filter(|id| fact_of(id).is_none_or(|fact| fact.footer.is_none())).collect();
+    if damaged.is_empty() { listed().last().into_iter().collect() } else { damaged }
+}
