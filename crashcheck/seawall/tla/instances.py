@@ -100,6 +100,12 @@ def gap(name, records, **changed):
     return Instance(name, "SeawallGap", GAP_INVARIANTS, {**constants, **changed})
 
 
+def manifest(name: str, bug: str = "none") -> Instance:
+    """An instance of recovery with the log manifest."""
+    constants = {"MaxSegments": "3", "MaxIndex": "3", "MaxLeader": "3", "Bug": f'"{bug}"'}
+    return Instance(name, "SeawallManifest", "P3Manifest P44Manifest", constants)
+
+
 # What the gate goes through completely.
 GATE = [
     log("log, votes, a crash in recovery", "MenuCrash", 3, MaxCrashes="2"),
@@ -118,7 +124,7 @@ GATE = [
     gap("gaps, scattered", 4, Scattered="TRUE"),
 ]
 # Checked whatever --every is, because a sample of GATE would leave out the module.
-ALWAYS = [gap("gaps, one run", 5)]
+ALWAYS = [gap("gaps, one run", 5), manifest("manifest, missing and foreign segments")]
 # What a release goes through besides.
 FULL = [
     log("log, merges and a crash in recovery", "MenuMerges", 3, Slots="1", MaxCrashes="2", Merges="TRUE"),
@@ -165,6 +171,11 @@ def gap_bug(name, caught_by, text, records=3):
     """An injected bug of recovery past destroyed frames."""
     instance = dataclasses.replace(gap(name, records, Bug=f'"{name}"'), invariants=caught_by)
     return Bug(name, caught_by.split("Gap")[0], text, caught_by, instance)
+
+
+def manifest_bug(name: str, text: str) -> Bug:
+    """An injected bug of recovery with the log manifest."""
+    return Bug(name, "P3", text, "P3Manifest", manifest(name, name))
 
 
 BUGS = [
@@ -260,4 +271,6 @@ BUGS = [
     gap_bug("LostEntryUnreported", "P13Gap", "an entry in a destroyed frame is not reported as lost"),
     gap_bug("UncommittedNeighbour", "P31Gap", "an entry after a gap vouches for an uncommitted one of another term", 5),
     gap_bug("ReplacedVoteIsLost", "P44Gap", "a destroyed vote fails the open although a later vote survives"),
+    manifest_bug("LeadersComparedByTerm", "the manifest records terms instead of leaders"),
+    manifest_bug("TimelineIgnored", "a segment of an abandoned past is accepted"),
 ]

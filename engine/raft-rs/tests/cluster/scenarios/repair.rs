@@ -237,12 +237,23 @@ fn a_replacement_does_not_continue_an_entry_that_the_peers_do_not_have() {
     let mut sim = Sim::new(Mode::StoredSnapshots, 3);
     let leader = sim.elect();
     let last = sim.raw(leader).raft.raft_log.last_index();
-    sim.raw(leader).propose(Vec::new(), commands([1])).unwrap();
-    sim.run(5);
+    // Summaries reveal a conflict in the last 16 terms.
+    for _ in 0..17 {
+        let leader = sim.elect();
+        sim.raw(leader).transfer_leader(leader % 3 + 1);
+        sim.run(5);
+    }
     let member = Member::open(3, Remains::empty(1, 3, true), Mode::StoredSnapshots);
+    let supervisor = Supervisor::new(&member.group, 3).with_seeds([1, 2]);
+    // One reply gives the empty store its cluster's history.
+    let mut replies = 0..1;
+    drop(
+        supervisor
+            .step(None, |node, request| replies.next().map(|_| sim.members[&node].supervisor.serve(request)))
+            .unwrap(),
+    );
     let stale: Vec<_> = (1..=last).map(|index| Entry { index, term: 0, ..Entry::default() }).collect();
     member.group.catch_up(None, &stale).unwrap();
-    let supervisor = Supervisor::new(&member.group, 3).with_seeds([1, 2]);
     let action = supervisor.step(None, |node, request| Some(sim.members[&node].supervisor.serve(request)));
     assert!(format!("{action:?}").contains("another entry"), "{action:?}");
     assert_eq!(member.status().last.index.0, last);
