@@ -224,8 +224,11 @@ impl Backup {
             .ending_at(end.position)?;
         identified.check_dictionary(facts.dictionary_tags())?;
         // A crash may have left only the duplicate of a late frame. Below the watermark, that would count as
-        // corruption.
-        if let Some(scan) = &facts.segments[view.newest].scan {
+        // corruption. But only the watermark keeps a corrupt frame from looking torn.
+        let is_intact = |scan: &&Scan| {
+            scan.gaps.is_empty() && scan.corrupt_frames.is_empty() && scan.corrected.is_empty()
+        };
+        if let Some(scan) = facts.segments[view.newest].scan.as_ref().filter(is_intact) {
             let twins = scan.frames.iter().filter(|f| f.header.is_twin);
             high.position = twins.fold(high.position, |low, f| low.min(f.header.mark));
             // The same goes for a state header that was torn during a recovery, once the segment is sealed.

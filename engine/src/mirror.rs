@@ -125,6 +125,8 @@ impl<V: Vfs> MirrorWorker<V> {
     fn bring_back(&self, is_new: bool) -> io::Result<()> {
         self.finish_resync(is_new)?;
         self.step(false)?;
+        // A member that calls do not wait for may yet fail that comparison.
+        self.stream.barrier()?;
         self.finish_resync(false)
     }
 
@@ -152,7 +154,8 @@ impl<V: Vfs> MirrorControl for MirrorWorker<V> {
 
     fn resync(&self, is_new: bool) -> Result<()> {
         let _turn = lock(&self.turn);
-        let compared = self.stream.barrier().and_then(|()| self.compare_all());
+        let compared =
+            self.stream.barrier().and_then(|()| self.compare_all()).and_then(|()| self.stream.barrier());
         let done = match self.stream.absent().map_or(compared, |_| self.bring_back(is_new)) {
             // The second attempt may make room by giving up the member's previous state.
             Err(_) if self.is_full() => self.bring_back(is_new),

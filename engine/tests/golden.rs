@@ -15,7 +15,7 @@ use seawall::{
 };
 use seawall_format::layout::{Field, Fields};
 use seawall_format::{evidence, frame, highwater, identity, segment, snapshot};
-use seawall_testkit::fixtures::{G, durably, new_store, read_tree, small_chunks, staged};
+use seawall_testkit::fixtures::{G, durably, new_store, read_tree, refusal, small_chunks, staged};
 
 fn options() -> Options {
     Options { zstd_level: None, ..small_chunks() }
@@ -207,6 +207,15 @@ fn an_identity_from_before_the_dictionary_is_detected_with_and_without_tags() {
 #[test]
 fn the_golden_store_reads_back() {
     versions(&golden_dir()).iter().map(|dir| open_golden(dir)).for_each(check_store);
+}
+
+#[test]
+fn a_segment_that_an_earlier_release_wrote_in_another_past_is_refused() {
+    let ([_, earlier, current], name) = (versions(&golden_dir()), "0000000000000003.seg");
+    let mut image = golden_image(&current);
+    image.put(name, &read_tree(&earlier)[name]);
+    let lost = refusal(Engine::open_in(MemVfs::from_image(image), options()));
+    assert!(lost.contains(&seawall::Lost::File { name: name.into() }), "{lost:?}");
 }
 
 fn check_store(store: Store<MemVfs>) {

@@ -18,6 +18,20 @@ class Standing(Enum):
     FOREIGN = auto()
 
 
+def _has_other_writer(segment: Segment, manifest: LogManifest) -> bool:
+    """Whether the state header of a segment without a stamp shows that its epoch's timeline did not write it."""
+    header = segment.known_header()
+    if header is None or header.recovered_to == REWRITTEN or segment.stamp().timeline:
+        return False
+    listed = manifest.lineage.timelines.get(header.epoch)
+    if listed is None or not listed.id:
+        return False
+    scan = segment.walk()
+    if not scan or not scan.checkpoint or not scan.checkpoint[2]:
+        return False
+    return scan.manifest is None or differ(scan.manifest.stamp.timeline, listed.id)
+
+
 def standing(segment: Segment, manifest: LogManifest | None) -> Standing:
     """Classifies a segment before the newest."""
     if manifest is None:
@@ -29,7 +43,9 @@ def standing(segment: Segment, manifest: LogManifest | None) -> Standing:
         # A recovery leaves frames beyond the end of a timeline, so only a footer or the header proves a position.
         position = segment.trailer.position if segment.footer else header.cut
         has_other_epoch = lineage.epoch_of(segment.id) not in (None, header.epoch)
-        if has_other_epoch or lineage.has_abandoned(header.epoch, segment.stamp().timeline, position):
+        if has_other_epoch or _has_other_writer(segment, manifest):
+            return Standing.FOREIGN
+        if lineage.has_abandoned(header.epoch, segment.stamp().timeline, position):
             return Standing.FOREIGN
     return Standing.UNLISTED if lineage.excludes(segment.id) else Standing.LISTED
 

@@ -107,8 +107,12 @@ def with_high_water_stamp(store, timeline):
     return {**store, "HIGHWATER": patched(data, end + (headers and headers + 16), stamp(timeline, u32(data, end - 4)))}
 
 
-def with_manifest(store=None, **parts):
-    return with_footer(store or golden(), 5, final_state=state_with(body(**parts)))
+def with_manifest(store=None, **fields):
+    """Also stamps the older segments that have no stamp yet."""
+    store = store or golden()
+    for number in (2, 3):
+        store = store if segment(store, number).stamp().timeline else with_stamp(store, number, OLD)
+    return with_footer(store, 5, final_state=state_with(body(**fields)))
 
 
 def without(store, *names):
@@ -170,7 +174,7 @@ class Pasts(unittest.TestCase):
         only_two = [(2, 2, 2)]
         scanned = damaged(GOLDEN, 3)
         cases = {
-            "no stamp": (with_manifest(), []),
+            "an earlier release": (with_footer(golden(), 5, final_state=state_with(body())), foreign),
             "the listed timeline": (with_manifest(with_stamp(golden(), 3, OLD)), []),
             "another timeline": (with_manifest(other), foreign),
             "another timeline, no manifest": (other, []),

@@ -91,10 +91,8 @@ impl<V: Vfs> Shared<V> {
         let Some(reader) = self.segments.catalog().sealed.get(&id).cloned() else {
             return Ok(Rebuilt::default());
         };
-        if reader
-            .trailer
-            .is_none_or(|trailer| self.find_damage(&reader, &trailer).is_ok_and(|it| it.ranges.is_empty()))
-        {
+        let is_intact = |trailer| self.find_damage(&reader, &trailer).is_ok_and(|it| it.ranges.is_empty());
+        if reader.trailer.is_none_or(|trailer| is_intact(trailer) && !reader.has_lost_its_name()) {
             return Ok(Rebuilt::default());
         }
         match self.rebuild(id, offers) {

@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Weak};
 
 use seawall_format::record::Record;
-use seawall_format::segment::{file_name, parse_name};
+use seawall_format::segment::{Header, HeaderFact, file_name, parse_name};
+use seawall_format::timeline::{Stamp, differ};
 use seawall_format::types::{Entry, SegmentId};
 
 use super::{Engine, Shared};
@@ -39,6 +40,9 @@ impl<V: Vfs> OpenStore for StoreForResync<V> {
     fn usable_part(&self, path: &str, bytes: &[u8]) -> Option<Take> {
         let shared = self.shared.upgrade()?;
         let is_current = if let Some(id) = parse_name(path) {
+            if shared.is_of_other_timeline(id, bytes) {
+                return Some(Take::Nothing);
+            }
             let catalog = shared.segments.catalog();
             let Some(reader) = catalog.sealed.get(&id) else {
                 return (id == catalog.active).then_some(Take::Frames);
@@ -93,6 +97,18 @@ impl<V: Vfs> OpenStore for StoreForResync<V> {
 }
 
 impl<V: Vfs> Shared<V> {
+    /// Whether the stamp in these bytes of a segment is that of an abandoned past.
+    fn is_of_other_timeline(&self, id: SegmentId, bytes: &[u8]) -> bool {
+        let shape = &self.segments.shape;
+        let HeaderFact::Ours(header) =
+            Header::decode(&bytes[..bytes.len().min(shape.unit as usize)], id, &shape.identity)
+        else {
+            return false;
+        };
+        let own = self.segments.catalog().lineage.timeline(header.epoch);
+        own.is_some_and(|own| differ(own.id, Stamp::of_segment(bytes, &header).timeline))
+    }
+
     /// Those of the copies whose entry is live and corrupt on the member in service, by its segment there.
     fn corrupt_among<'a>(
         &self,

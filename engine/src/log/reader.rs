@@ -38,6 +38,11 @@ impl<V: Vfs> SegmentReader<V> {
         Self { path: cached.path().to_owned(), salt, cached, trailer, entries: Vec::new() }
     }
 
+    /// Whether the open file has been deleted or replaced.
+    pub(crate) fn has_lost_its_name(&self) -> bool {
+        self.file().is_ok_and(|file| matches!(file.is_named(&self.path), Ok(false)))
+    }
+
     /// Opens the file. A missing file is reported as damage.
     pub(crate) fn file(&self) -> Result<Arc<V::File>> {
         self.cached.open().map_err(|e| match e.kind() {

@@ -28,6 +28,8 @@ pub(crate) enum Take {
     Frames,
     /// Only frames between its own. Those after them may have been cut off by a recovery.
     Gaps,
+    /// Nothing, because it is from another past.
+    Nothing,
 }
 
 /// The ranges that a corrupt copy takes from the other.
@@ -43,7 +45,7 @@ pub(super) fn patches(path: &str, shape: &Shape, damaged: &[u8], other: &[u8], t
     let whole = || Patches { parts: std::iter::once(0..other.len()).collect(), length: true };
     let is_identity = |bytes| identity::from_bytes(bytes).is_ok();
     match (parse_name(path), parse_path(path)) {
-        _ if damaged == other => Patches::default(),
+        _ if damaged == other || take == Take::Nothing => Patches::default(),
         (Some(id), _) => of_segment(id, shape, damaged, other, take).unwrap_or_default(),
         (_, Some(name)) if holds(name, shape, other) && !holds(name, shape, damaged) => whole(),
         _ if take == Take::All && path == identity::NAME && is_identity(other) && !is_identity(damaged) => {
@@ -109,7 +111,7 @@ fn of_segment(id: SegmentId, shape: &Shape, damaged: &[u8], other: &[u8], take: 
         (Some(_), _) => Some(frames_end(trailer)),
         (None, Take::All) => None,
         (None, Take::Frames) => Some(frames_end(other_trailer)),
-        (None, Take::Gaps) => Some(sound.last()?.start),
+        (None, Take::Gaps | Take::Nothing) => Some(sound.last()?.start),
     };
     let end = match end {
         Some(end) if !is_current && !has_same_writer => {

@@ -179,7 +179,8 @@ impl PlannedRepair {
 pub(crate) fn read_repaired<V: Vfs>(vfs: &V, members: &[V], path: &str, shape: &Shape) -> Option<Vec<u8>> {
     let (mut bytes, mut is_repaired) = (read(vfs, path, shape, false).ok()?.1, false);
     for (_, other) in members.iter().filter_map(|member| read(member, path, shape, false).ok()) {
-        let found = patches(path, shape, &bytes, &other, Take::Gaps);
+        let take = if path == identity::NAME { Take::All } else { Take::Gaps };
+        let found = patches(path, shape, &bytes, &other, take);
         for part in found.parts {
             bytes.resize(if found.length { other.len() } else { bytes.len().max(part.end) }, 0);
             bytes[part.clone()].copy_from_slice(&other[part]);

@@ -24,7 +24,7 @@ use crate::state::index::Index;
 use crate::types::error::{Error, Result};
 use crate::types::report::{EVERY_SEGMENT, Lost, MaybeAcked, RecoveryReport, Repair, Tail};
 
-const MIXED_PASTS: &str = "the directory mixes files from before and after a restore or rollback; take out those that were copied into it";
+const MIXED_PASTS: &str = "the listed files and the newest segment are from different sides of a restore or rollback; take out whichever were copied into the directory";
 
 /// What is known about a segment that may be the newest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,7 +14,7 @@ use seawall_format::legacy::Checksums;
 use seawall_format::log_manifest::LogManifest;
 use seawall_format::record::Item;
 use seawall_format::segment::{HeaderFact, file_name, is_spare, parse_name};
-use seawall_format::timeline::{Stamp, differ};
+use seawall_format::timeline::{Stamp, UNKNOWN, differ};
 use seawall_format::types::{Epoch, Position, SegmentId, Shape};
 
 use super::scan::{Hints, Scan};
@@ -141,8 +141,6 @@ impl<V: Vfs> StoreScan<V> {
     /// Rescans the last segment of an epoch with a durable watermark from outside the store. The result is used only if it
     /// identifies all records up to there. Otherwise the store may as well be an old copy.
     pub(crate) fn raise_watermark(&mut self, epoch: Epoch, watermark: Position, shape: &Shape) -> Result<()> {
-        let is_complete =
-            |fact: &SegmentFact| fact.state.is_some() || fact.scan.as_ref().is_some_and(Scan::is_complete);
         let Some(at) = self.facts.segments.iter().rposition(is_complete) else { return Ok(()) };
         let (file, fact) = (self.file(at)?, &mut self.facts.segments[at]);
         let Some(end) =
@@ -170,6 +168,33 @@ impl<V: Vfs> StoreScan<V> {
             let (file, fact) = (self.file(at)?, &mut self.facts.segments[at]);
             let scan = fact.walk_to::<V>(&file, shape, fact.end().unwrap_or_default())?;
             fact.hints = scan.map(|scan| Hints::of(&scan).into());
+        }
+        Ok(())
+    }
+
+    /// Reads the state header of each segment that lacks the stamp of its timeline. It has a second copy, unless an earlier
+    /// release wrote the segment in another past.
+    fn read_missing_stamps(&mut self, shape: &Shape) -> Result<()> {
+        let Some(newest) = self.facts.segments.iter().rposition(is_complete) else { return Ok(()) };
+        let Some(lineage) = self.facts.segments[newest].manifest().map(|it| it.lineage.without_segments())
+        else {
+            return Ok(());
+        };
+        for at in 0..newest {
+            let fact = &self.facts.segments[at];
+            let header =
+                fact.known_header().filter(|header| !header.is_merged() && fact.stamp().timeline == UNKNOWN);
+            if header
+                .and_then(|header| lineage.timeline(header.epoch))
+                .is_none_or(|listed| listed.id == UNKNOWN)
+            {
+                continue;
+            }
+            let state = fact.walk::<V>(&*self.file(at)?, shape)?.and_then(|scan| scan.state_header);
+            if let Some(state) = state.filter(|state| !state.groups.is_empty()) {
+                self.facts.segments[at].stamp =
+                    state.manifest.map_or(Stamp::new(EARLIER_RELEASE, false), |it| it.stamp);
+            }
         }
         Ok(())
     }
@@ -206,14 +231,21 @@ impl<V: Vfs> StoreScan<V> {
                     fact.scan = fact.walk::<V>(&file, shape)?;
                 }
             }
-            let fact = &self.facts.segments[at];
-            if fact.state.is_some() || fact.scan.as_ref().is_some_and(Scan::is_complete) {
+            if is_complete(&self.facts.segments[at]) {
                 break;
             }
         }
         Ok(())
     }
 }
+
+/// Whether the log can end in a segment.
+fn is_complete(fact: &SegmentFact) -> bool {
+    fact.state.is_some() || fact.scan.as_ref().is_some_and(Scan::is_complete)
+}
+
+/// Stands for any timeline of a release without stamps. It differs from each real id, because those are odd.
+const EARLIER_RELEASE: u64 = 2;
 
 /// The store's other file names.
 const OTHERS: [&str; 6] = [
@@ -290,6 +322,7 @@ pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape, checksums: Checksums) -> Re
     look.read_states(shape)?;
     look.identify_tail(extras.recent, shape)?;
     look.read_hints(shape)?;
+    look.read_missing_stamps(shape)?;
     Ok(look)
 }
 

@@ -9,13 +9,14 @@ use std::ops::RangeInclusive;
 use seawall_format::log_manifest::LogManifest;
 use seawall_format::merged::{ENTRY_WEIGHT, Merged, RUN_WEIGHT};
 use seawall_format::record::Item;
-use seawall_format::segment::{Header, Run};
-use seawall_format::types::{GroupId, Index, SegmentId, Shape};
+use seawall_format::segment::Header;
+use seawall_format::timeline::Lineage;
+use seawall_format::types::{GroupId, Index, Position, SegmentId, Shape};
 
 use super::facts::{Facts, SegmentFact};
 use super::scan::Scan;
 use super::stale::stale;
-use super::verdict::{CorruptPayload, Verdict, entries_above};
+use super::verdict::{Verdict, entries_above};
 use crate::state::index::Location;
 use crate::types::report::Lost;
 
@@ -55,18 +56,28 @@ pub(super) fn placeholders(
     shape: &Shape,
 ) -> Option<Placeholders> {
     let manifest = facts.segments[verdict.newest].manifest()?;
-    let mut placed = Placeholders::new();
-    for lost in missing {
-        let &Lost::Entries { group, from, to, .. } = lost else { return None };
-        let homes = homes(facts, verdict, manifest, group, from..=to);
-        if homes.is_empty() {
-            return None;
+    let with_homes = |lost: &Lost| match *lost {
+        Lost::Entries { group, from, to, .. } => {
+            Some((group, from, to, homes(facts, verdict, manifest, group, from..=to)))
         }
-        // Their sizes are unknown, so each segment gets an equal share.
-        let share = (to.0 - from.0 + 1).div_ceil(homes.len() as u64);
+        _ => None,
+    };
+    let mut ranges = missing.iter().map(with_homes).collect::<Option<Vec<_>>>()?;
+    // The ranges with the least choice come first.
+    ranges.sort_by_key(|(.., homes)| homes.last().copied());
+    let (mut placed, mut rooms) = (Placeholders::new(), BTreeMap::new());
+    for (group, from, to, homes) in ranges {
         let mut next = from;
-        for home in homes {
-            let end = Index(next.0 + share).min(to.next());
+        for (nth, &home) in homes.iter().enumerate() {
+            // A segment cannot have more entries than the log had records by its end.
+            let room = rooms.entry(home).or_insert_with(|| {
+                let own = verdict.index.runs_in(home, false).iter().map(|run| u64::from(run.count)).sum();
+                ending_of(facts, &manifest.lineage, home).0.0.saturating_sub(own)
+            });
+            // Their sizes are unknown, so each segment gets an equal share.
+            let share = (to.next().0 - next.0).div_ceil((homes.len() - nth) as u64).min(*room);
+            *room -= share;
+            let end = Index(next.0 + share);
             while next < end {
                 let item = manifest
                     .entry(group, next)
@@ -77,6 +88,9 @@ pub(super) fn placeholders(
                 placed.entry(home).or_default().push(Item { name, sizes: Vec::new(), count });
             }
         }
+        if next <= to {
+            return None;
+        }
     }
     let merged = Merged { size: shape.size, unit: shape.unit.into() };
     let weight = |item: &Item| RUN_WEIGHT + ENTRY_WEIGHT * u64::from(item.count);
@@ -84,19 +98,42 @@ pub(super) fn placeholders(
     placed.values().all(fits).then_some(placed)
 }
 
-/// Adds the rewritten segments that lack an entry which an unlisted segment holds. That is a lost file which has come back
-/// after its entries got placeholders elsewhere, and the open is about to recycle it.
+/// The highest position at which a listed segment can have ended, and the next segment.
+pub(super) fn ending_of(facts: &Facts, lineage: &Lineage, id: SegmentId) -> (Position, SegmentId) {
+    let timeline =
+        lineage.epoch_of(id).and_then(|epoch| lineage.timeline(epoch)).expect("the segment is listed");
+    let later = &facts.segments[facts.segments.partition_point(|fact| fact.id <= id)..];
+    let mut headers = later.iter().filter_map(SegmentFact::known_header);
+    let next = headers.clone().next().expect("the newest segment has a header").segment;
+    (
+        headers
+            .find(|header| !header.is_merged())
+            .map_or(timeline.end, |header| header.cut.min(timeline.end)),
+        next,
+    )
+}
+
+/// Adds the rewritten segments that lack an entry which another segment lists. That is a lost file which has come back
+/// after its entries got placeholders elsewhere, and its copies would count as garbage.
 pub(super) fn with_returned(facts: &Facts, verdict: &Verdict, mut placed: Placeholders) -> Placeholders {
-    let unlisted: Vec<_> = verdict.ignored.iter().flat_map(|at| facts.segments[*at].runs()).collect();
+    let older = &facts.segments[..verdict.newest];
     let is_rewritten = |id: SegmentId| {
-        let at = facts.segments.binary_search_by_key(&id, |fact| fact.id);
-        at.is_ok_and(|at| facts.segments[at].known_header().is_some_and(Header::is_merged))
+        let at = older.binary_search_by_key(&id, |fact| fact.id);
+        at.is_ok_and(|at| older[at].known_header().is_some_and(Header::is_merged))
             && facts.segments[verdict.newest].manifest().is_some_and(|it| it.lineage.epoch_of(id).is_some())
     };
-    for CorruptPayload { segment, name } in &verdict.corrupt_payloads {
-        let holds = |run: &Run| run.name.has_leader_of(name) && run.number(name.id.index).is_some();
-        if !placed.contains_key(segment) && is_rewritten(*segment) && unlisted.iter().any(holds) {
-            placed.insert(*segment, Vec::new());
+    let lacking = verdict.corrupt_payloads.iter().filter(|corrupt| is_rewritten(corrupt.segment));
+    let lacking: BTreeMap<_, _> =
+        lacking.map(|corrupt| ((corrupt.name.group, corrupt.name.id.index), corrupt)).collect();
+    for fact in older.iter().filter(|_| !lacking.is_empty()) {
+        for run in fact.runs() {
+            for (_, corrupt) in
+                lacking.range((run.name.group, run.name.id.index)..=(run.name.group, run.last()))
+            {
+                if corrupt.segment != fact.id && run.name.has_leader_of(&corrupt.name) {
+                    placed.entry(corrupt.segment).or_default();
+                }
+            }
         }
     }
     placed

@@ -76,7 +76,10 @@ impl Verdict {
     pub(super) fn retain(&mut self, items: Vec<Item>, facts: &Facts) {
         if !items.is_empty() {
             self.retained.add(items);
-            for at in (0..=self.newest).filter(|at| !self.ignored.contains(at)) {
+            // An unlisted segment may be a lost one that has come back.
+            for at in (0..=self.newest)
+                .filter(|at| !self.ignored.contains(at) || facts.segments[*at].footer.is_some())
+            {
                 self.retained.note_segment(facts.segments[at].id, facts.segments[at].runs());
             }
         }

@@ -7,6 +7,8 @@ use std::borrow::Cow;
 use std::io;
 use std::ops::Range;
 
+use seawall_format::identity;
+
 use super::{Access, File, Vfs, read_exact_at, write_all_at};
 
 /// The unit in which the page cache fails a read.
@@ -53,7 +55,9 @@ pub(crate) fn read_small_or_fill<V: Vfs>(
     let is_online =
         |identity: V::File| [0, SECTOR].into_iter().any(|at| has_readable_neighbour(&identity, at));
     let is_bad = is_media_error(&e)
-        && vfs.open(seawall_format::identity::NAME, Access::Again).is_ok_and(is_online)
+        && [identity::NAME, identity::NEW_NAME]
+            .iter()
+            .any(|name| vfs.open(name, Access::Again).is_ok_and(is_online))
         && read_exact_at(file, buf, offset).is_err_and(|e| is_media_error(&e));
     is_bad.then(|| buf.fill(FILLER)).ok_or(e)
 }

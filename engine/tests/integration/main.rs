@@ -19,6 +19,7 @@ mod merge;
 mod mirror;
 mod mirror_chaos;
 mod misread;
+mod missing_segments;
 mod model;
 mod operations;
 mod overwritten;

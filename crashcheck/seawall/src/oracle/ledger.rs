@@ -61,6 +61,8 @@ pub struct StoreRecord {
     pub is_replacement: bool,
     /// What the peers have of each group that has to catch up.
     pub peers: BTreeMap<GroupId, Group>,
+    /// The groups whose logs an open has cut for a catch-up, and for which no peer has answered yet.
+    pub unanswered: Vec<GroupId>,
     /// The media faults so far.
     pub damage: Damage,
     /// For each mirror member, the segments that faults have hit, other than rewritten ones.

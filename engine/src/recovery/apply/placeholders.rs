@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use seawall_format::merged::{ENTRY_WEIGHT, Merged, NEW_NAME, RECOVERED_TO, RUN_WEIGHT};
 use seawall_format::record::{Item, Name, Record};
-use seawall_format::segment::{Header, Seal, file_name};
+use seawall_format::segment::{Header, HeaderFact, Seal, file_name};
 use seawall_format::timeline::Lineage;
 use seawall_format::types::{Epoch, GroupId, Index, Position, SegmentId, Shape};
 
@@ -21,11 +21,14 @@ use crate::metadata::audit_log::{Act, Event};
 use crate::metadata::quarantine;
 use crate::recovery::accept::Plan;
 use crate::recovery::facts::{SegmentFact, StoreScan};
+use crate::recovery::missing::ending_of;
 use crate::recovery::remnants::remnants;
 use crate::types::error::{Error, Result};
+use crate::types::options::RESERVED_SEGMENTS;
 use crate::types::report::{RecoveryReport, Repair};
 use crate::vfs::Vfs;
 
+const DOING: &str = "replacing a lost segment";
 const WHAT: &str = "the list of its entries, from the log manifest";
 
 type Copies = BTreeMap<(GroupId, Index), Record>;
@@ -43,16 +46,30 @@ pub(crate) fn add_placeholders<V: Vfs>(
     // Find all copies first, because a segment may hold entries that another one gets.
     let mut segments = Vec::new();
     for (id, mut items) in std::mem::take(&mut verdict.placeholders) {
+        let has_missing = !items.is_empty();
         let indexed = verdict.index.runs_in(id, false).into_iter();
         items.extend(indexed.map(|run| Item { name: run.name, sizes: Vec::new(), count: run.count }));
         items.sort_by_key(|item| (item.name.group, item.name.id.index));
         let copies = find_copies(look, verdict.newest, &items, lineage, shape)?;
-        segments.push((id, items, copies));
+        let mut corrupt = verdict.corrupt_payloads.iter().map(|it| (it.name.group, it.name.id.index));
+        if has_missing || corrupt.any(|key| copies.contains_key(&key)) {
+            segments.push((id, items, copies));
+        }
     }
+    // On a full disk, one spare makes room. The others let the store open and vote.
+    let mut spare = facts.preallocated.get(RESERVED_SEGMENTS - 1);
     for (id, items, copies) in segments {
         let path = file_name(id);
-        remove_leftover(vfs, NEW_NAME)?;
-        if !write(look, id, &items, copies, lineage, shape)? {
+        let fits = loop {
+            remove_leftover(vfs, NEW_NAME)?;
+            match write(look, id, &items, &copies, lineage, shape) {
+                Err(Error::NoSpace { .. }) => remove_leftover(vfs, NEW_NAME)?,
+                written => break written?,
+            }
+            let (name, _) = spare.take().ok_or(Error::NoSpace { doing: DOING })?;
+            remove_leftover(vfs, name)?;
+        };
+        if !fits {
             remove_leftover(vfs, NEW_NAME)?;
             return Err(Error::Corrupt { report: Box::new(verdict.report) });
         }
@@ -70,7 +87,7 @@ pub(crate) fn add_placeholders<V: Vfs>(
     Ok(verdict.report)
 }
 
-/// The intact copies of these sorted entries in the segments before the newest.
+/// The intact copies of these sorted entries in the segments before the newest, and in files with a wrong name.
 fn find_copies<V: Vfs>(
     look: &StoreScan<V>,
     newest: usize,
@@ -96,10 +113,13 @@ fn find_copies<V: Vfs>(
             })
     };
     let mut copies = Copies::new();
-    for (at, fact) in look.facts.segments[..newest].iter().enumerate().filter(|(_, fact)| may_hold(fact)) {
+    for (at, fact) in look.facts.segments.iter().enumerate().filter(|(_, fact)| may_hold(fact)) {
+        let former = if let HeaderFact::Recycled(former) = fact.header { Some(former) } else { None };
         let (file, failed) = (look.file(at)?, |e| Error::io("read", file_name(fact.id))(e));
         let mut window = Window::up_to(&*file, fact.most(shape)).map_err(failed)?;
-        for found in remnants(window.get(0, usize::MAX).map_err(failed)?, fact.id, shape, fact.checksums) {
+        let bytes = window.get(0, usize::MAX).map_err(failed)?;
+        let ids = former.into_iter().chain((at < newest).then_some(fact.id));
+        for found in ids.flat_map(|id| remnants(bytes, id, shape, fact.checksums)) {
             if is_wanted(&found.name) && found.belongs_to(lineage) {
                 let record = Record { name: found.name, data: found.stored.into() };
                 copies.insert((found.name.group, found.name.id.index), record);
@@ -114,16 +134,15 @@ fn write<V: Vfs>(
     look: &StoreScan<V>,
     id: SegmentId,
     items: &[Item],
-    mut copies: Copies,
+    copies: &Copies,
     lineage: &Lineage,
     shape: &Shape,
 ) -> Result<bool> {
     let epoch = lineage.epoch_of(id).expect("placeholders go into listed segments");
     let timeline = lineage.timeline(epoch).expect("a listed segment has a timeline");
-    let next = look.facts.segments.iter().filter(|fact| fact.id > id).find_map(SegmentFact::known_header);
-    let next = next.expect("the newest segment has a header");
+    let (position, next) = ending_of(&look.facts, lineage, id);
     let count: u64 = items.iter().map(|item| u64::from(item.count)).sum();
-    let Some(cut) = next.cut.min(timeline.end).0.checked_sub(count).map(Position) else { return Ok(false) };
+    let Some(cut) = position.0.checked_sub(count).map(Position) else { return Ok(false) };
     let merged = Merged { size: shape.size, unit: shape.unit.into() };
     let payloads: u64 = copies.values().map(|record| record.data.len() as u64).sum();
     let bound = merged.bound(payloads + ENTRY_WEIGHT * count + RUN_WEIGHT * items.len() as u64);
@@ -131,19 +150,20 @@ fn write<V: Vfs>(
     // If no longer segment is allowed, one frame takes the least space.
     let frame = if size < bound { u64::MAX } else { merged.frame() };
     let header = Header { segment: id, epoch, cut, recovered_to: RECOVERED_TO, size, ..Header::first(shape) };
-    let file = look.cache.vfs.create(NEW_NAME).map_err(Error::space("replacing a lost segment", NEW_NAME))?;
+    let file = look.cache.vfs.create(NEW_NAME).map_err(Error::space(DOING, NEW_NAME))?;
     let tag = look.facts.dictionary_tags().next().unwrap_or_default();
     let mut output = Output::start(&look.cache, file, header, timeline.id, tag)?;
     let mut names = items.iter().flat_map(|item| (0..item.count).map(|n| item.name.at(n))).peekable();
     while let Some(name) = names.next() {
         let placeholder = Substitute::Lost(name.unknown_checksum(header.place().salt()));
-        if !output
-            .push(name, copies.remove(&(name.group, name.id.index)).map_or(placeholder, Substitute::Copy))
-        {
+        if !output.push(
+            name,
+            copies.get(&(name.group, name.id.index)).cloned().map_or(placeholder, Substitute::Copy),
+        ) {
             return Ok(false);
         } else if output.weight >= frame || names.peek().is_none() {
             output.put()?;
         }
     }
-    Ok(output.finish(Seal::Recovered, next.segment, |_| 0)?.is_some())
+    Ok(output.finish(Seal::Recovered, next, |_| 0)?.is_some())
 }

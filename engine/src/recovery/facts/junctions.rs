@@ -7,8 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use seawall_format::segment::Run;
 
-use super::SegmentFact;
-use crate::recovery::scan::Scan;
+use super::{SegmentFact, is_complete};
 
 /// Replacing an entry takes a truncation and another entry.
 const RECORDS_TO_REPLACE: u64 = 2;
@@ -28,9 +27,7 @@ impl Junction {
 
 /// The junctions of a store, or none if its newest state has a log manifest.
 pub(crate) fn find(segments: &[SegmentFact]) -> Vec<Junction> {
-    let newest = segments
-        .iter()
-        .rfind(|fact| fact.state.is_some() || fact.scan.as_ref().is_some_and(Scan::is_complete));
+    let newest = segments.iter().rfind(|fact| is_complete(fact));
     if newest.is_none_or(|fact| fact.manifest().is_some()) {
         return Vec::new();
     }

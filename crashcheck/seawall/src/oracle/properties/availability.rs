@@ -101,7 +101,11 @@ pub fn last_copies(ledger: &Ledger, before: &Census, after: &Census) -> Result<(
     }
     for (&id, live) in &ledger.live().groups {
         // A group that is catching up may have acknowledged entries that no peer has.
-        let cut = ledger.store.peers.get(&id).filter(|_| ledger.is_recovering(id));
+        let cut = ledger
+            .store
+            .peers
+            .get(&id)
+            .filter(|_| ledger.is_recovering(id) && ledger.store.unanswered.contains(&id));
         let cut = cut.into_iter().flat_map(|group| group.entries.range(live.last.index.next()..));
         for (&index, entry) in live.entries.iter().chain(cut) {
             let is_gone = |stored| after.entry(id, entry).is_none() && !after.holds_anywhere(stored);

@@ -39,7 +39,7 @@ pub fn opened(ledger: &mut Ledger, census: &Census, open: &Opened<'_>) -> Result
 
     let is_catch_up = ledger.store.may_catch_up && open.is_replacement;
     let cut = if is_catch_up { open.recovering.clone() } else { BTreeSet::new() };
-    let version = find_version(ledger, open, &cut)?;
+    let version = find_version(ledger, census, open, &cut)?;
     let mut excuses = Vec::from_iter(excuse_for(ledger, census, open, version)?);
     check_guard(ledger, open, version)?;
     excuses.extend(std::mem::take(&mut ledger.store.is_rolled_back).then_some(Excuse::UnguardedRollback));
@@ -64,7 +64,12 @@ pub fn opened(ledger: &mut Ledger, census: &Census, open: &Opened<'_>) -> Result
 }
 
 /// Returns the newest version with the store's outline, apart from the groups that were cut for a catch-up.
-fn find_version(ledger: &Ledger, open: &Opened<'_>, cut: &BTreeSet<GroupId>) -> Result<VersionId, Finding> {
+fn find_version(
+    ledger: &Ledger,
+    census: &Census,
+    open: &Opened<'_>,
+    cut: &BTreeSet<GroupId>,
+) -> Result<VersionId, Finding> {
     let without_cut = |mut state: State| {
         state.groups.retain(|id, _| !cut.contains(id));
         // A catch-up gives an empty vote to each group that has lost nothing and has never voted.
@@ -81,8 +86,9 @@ fn find_version(ledger: &Ledger, open: &Opened<'_>, cut: &BTreeSet<GroupId>) -> 
         unmoved.into_iter().chain(ledger.past()).chain(ledger.all()).filter(matches).peekable();
     let is_expected =
         open.chosen.is_none() && ledger.allowed().any(|allowed| candidates.peek() == Some(&allowed));
-    let found = match open.serving.as_ref().filter(|_| !is_expected) {
-        // Two pasts can have the same outline, but not the same entries.
+    let is_earlier = open.report.position < ledger.store.position && cut.is_empty();
+    let found = match open.serving.as_ref().filter(|_| !is_expected).or(is_earlier.then_some(census)) {
+        // Two versions can have the same outline, but not the same entries.
         Some(census) => candidates.min_by_key(|version| census.missing_entries(ledger.state(*version))),
         None => candidates.next(),
     };
@@ -194,6 +200,7 @@ fn begin_catch_up(ledger: &mut Ledger, open: &Opened<'_>, version: VersionId) ->
             committed_part(ledger, *id, &open.outline.groups[id]).map_err(|it| it.with(Fact::CatchUp))?;
         if let Some(whole) = state.groups.insert(*id, kept).filter(|_| !ledger.is_recovering(*id)) {
             ledger.store.peers.insert(*id, whole);
+            ledger.store.unanswered.push(*id);
         }
     }
     ledger.store.is_replacement = true;

@@ -158,6 +158,7 @@ impl<L: Layout> World<L> {
 
     /// Returns the peers' entries after the group's last. If they have compacted those, installs their snapshot first.
     fn fetch(&mut self, id: GroupId) -> Flow<Vec<Entry>> {
+        self.ledger.store.unanswered.retain(|group| *group != id);
         let Some(peer) = self.ledger.store.peers.get(&id).cloned() else { return Ok(Vec::new()) };
         let is_behind = self.ledger.live().groups[&id].last.index < peer.purged.index;
         if let Some(snapshot) = peer.snapshot.clone().filter(|_| is_behind) {
