@@ -107,7 +107,9 @@ pub(super) const MERGES: Table = &[
     &[Scatter { segments: 2 }, MergeDuringTruncation],
     &[Scatter { segments: 4 }, MergeDuringRead],
     &[Scatter { segments: 2 }, CORRUPT_OLD_ENTRY, Merge, Reopen],
+    &[Scatter { segments: 2 }, FailMergeSync { call: 3, failure: KeptClean }],
     &[Scatter { segments: 2 }, FailMergeSync { call: 2, failure: KeptClean }],
+    &[Scatter { segments: 2 }, FailMergeSync { call: 1, failure: KeptClean }],
     &[Scatter { segments: 2 }, FailMergeSync { call: 0, failure: KeptClean }],
     &[Scatter { segments: 2 }, FailMergeSync { call: 0, failure: Reverted }],
 ];

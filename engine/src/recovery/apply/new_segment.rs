@@ -140,7 +140,10 @@ pub(super) fn create_segment_file<V: Vfs>(
 /// The state header of a new segment with this space. The manifest gets the room that the copied frames leave.
 pub(super) fn initial_state(facts: &Facts, verdict: &Verdict, stamp: Stamp, space: Space) -> InitialState {
     let lineage = lineage::recovered(facts, verdict);
-    let manifest = LogManifest::new(stamp, lineage, verdict.index.leaders(), verdict.retained.items());
+    let leaders = verdict.index.leaders();
+    // That bug matters only if the manifest has no room for them.
+    failpoint!(TailHeadersOverwritten, let leaders = Vec::new());
+    let manifest = LogManifest::new(stamp, lineage, leaders, verdict.retained.items());
     let weight = verdict.state_size_bound();
     let mut extra = space.state().saturating_sub(weight);
     while extra > 0 && !space.with_state(weight + extra).holds_again(&verdict.above) {
