@@ -19,7 +19,7 @@ use crate::metadata::quarantine;
 use crate::recovery::SegmentDamage;
 use crate::state::index::Location;
 use crate::types::error::{Error, Result};
-use crate::vfs::Vfs;
+use crate::vfs::{Access, Vfs};
 
 /// A peer's copies of entries, by group and index.
 pub(super) type Offers<'a> = BTreeMap<(GroupId, Index), &'a Entry>;
@@ -92,7 +92,12 @@ impl<V: Vfs> Shared<V> {
             return Ok(Rebuilt::default());
         };
         let is_intact = |trailer| self.find_damage(&reader, &trailer).is_ok_and(|it| it.ranges.is_empty());
-        if reader.trailer.is_none_or(|trailer| is_intact(trailer) && !reader.has_lost_its_name()) {
+        // A rewrite replaces intact files too, so those count only if they are deleted.
+        let is_displaced = |trailer: Trailer| {
+            reader.has_lost_its_name()
+                && (trailer.lost > 0 || self.segments.vfs.open(&reader.path, Access::Again).is_err())
+        };
+        if reader.trailer.is_none_or(|trailer| is_intact(trailer) && !is_displaced(trailer)) {
             return Ok(Rebuilt::default());
         }
         match self.rebuild(id, offers) {
