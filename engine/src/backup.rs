@@ -392,7 +392,8 @@ fn last_headers(scan: &Scan) -> History {
 }
 
 fn high_water(high: &HighWater, recent: &History, stamp: Stamp, shape: &Shape) -> BackupFile {
-    let (mut bytes, mut slot) = (Vec::new(), high.encode(&shape.identity.store).to_vec());
+    let mut bytes = Vec::new();
+    let mut slot = high.encode(&shape.identity.store).to_vec();
     recent.append_with_stamp(&mut slot, stamp);
     for end in [SECOND_SLOT, FILE_LEN] {
         bytes.extend(&slot);

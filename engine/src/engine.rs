@@ -135,7 +135,8 @@ impl<V: Vfs> Engine<V> {
         found: &identity::IdentityFile,
         conditions: Conditions<'_>,
     ) -> Result<(Self, RecoveryReport)> {
-        let (shape, options) = (found.shape, conditions.options.clone());
+        let shape = found.shape;
+        let options = conditions.options.clone();
         let space = Space::of(&shape, shape.longest(), u64::from(options.max_batch_bytes));
         let Opened { recovered, suspect_chunks: suspects, marked } =
             recovery::recover(&vfs, &lock, found, conditions)?;

@@ -82,7 +82,8 @@ impl<V: Vfs> Target<'_, V> {
 
     /// Creates the segments that let the store open and vote on a full disk.
     fn preallocate_reserve(&self, backup: &Backup) -> Result<()> {
-        let (shape, groups) = (&backup.shape, backup.view.groups.values());
+        let shape = &backup.shape;
+        let groups = backup.view.groups.values();
         let state = groups.clone().map(Group::weight).sum();
         let len = shape
             .shortest(|len| Space::of(shape, len, u64::MAX).state() >= state)

@@ -167,7 +167,8 @@ fn open<V: Vfs>(vfs: &V, path: &str) -> io::Result<Arc<dyn File>> {
     if !path.starts_with(SNAPSHOTS) {
         return Ok(file);
     }
-    let (vfs, own) = (vfs.clone(), file.clone());
+    let vfs = vfs.clone();
+    let own = file.clone();
     let filled = BackupFile::new(file.len()?, move |out, at| read_small_or_fill(&vfs, &own, out, at));
     let cached = Source(Arc::new(move |_| Ok(file.clone())));
     Ok(Arc::new(BackupFile { cached: Some((cached, path.to_owned())), ..filled }))

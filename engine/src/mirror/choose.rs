@@ -116,7 +116,9 @@ mod tests {
     #[test]
     fn the_member_that_is_ahead_is_chosen_however_damaged_it_is() {
         let reach = |position, faults| {
-            let (position, epoch, faults) = (Position(position), Epoch(1), Reverse(faults));
+            let position = Position(position);
+            let epoch = Epoch(1);
+            let faults = Reverse(faults);
             Ok(Reach {
                 position,
                 epoch,

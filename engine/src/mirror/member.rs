@@ -73,7 +73,8 @@ impl InspectedMember {
         found: &IdentityFile,
         conditions: Conditions<'_>,
     ) {
-        let (facts, report) = (&self.facts, &verdict.report);
+        let facts = &self.facts;
+        let report = &verdict.report;
         let position = report.position;
         failpoint!(MirrorFirstPreferred, let position = Position(0));
         let reach = Reach {

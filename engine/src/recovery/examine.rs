@@ -39,7 +39,9 @@ pub(crate) fn read<V: Vfs>(
 
 /// Derives the verdict, and checks the snapshots that it refers to.
 pub(crate) fn examine<V: Vfs>(look: &StoreScan<V>, identity: &IdentityFile) -> Result<Examined> {
-    let (vfs, facts, shape) = (&look.cache.vfs, &look.facts, &identity.shape);
+    let vfs = &look.cache.vfs;
+    let facts = &look.facts;
+    let shape = &identity.shape;
     let mut verdict = decide(facts, shape)?;
     identity.check_dictionary(facts.dictionary_tags())?;
     let misread = &mut verdict.report.misread;

@@ -132,7 +132,8 @@ impl<V: Vfs> StoreScan<V> {
         let is_needy =
             |fact: &SegmentFact| fact.id == high.segment && fact.scan.as_ref().is_some_and(has_unidentified);
         let Some(at) = self.facts.segments.iter().position(is_needy) else { return Ok(()) };
-        let (file, fact) = (self.file(at)?, &mut self.facts.segments[at]);
+        let file = self.file(at)?;
+        let fact = &mut self.facts.segments[at];
         fact.recent = recent.filter(|_| !differ(fact.stamp().timeline, self.facts.high_stamp.timeline));
         fact.scan = fact.walk::<V>(&file, shape)?;
         Ok(())
@@ -142,7 +143,8 @@ impl<V: Vfs> StoreScan<V> {
     /// identifies all records up to there. Otherwise the store may as well be an old copy.
     pub(crate) fn raise_watermark(&mut self, epoch: Epoch, watermark: Position, shape: &Shape) -> Result<()> {
         let Some(at) = self.facts.segments.iter().rposition(is_complete) else { return Ok(()) };
-        let (file, fact) = (self.file(at)?, &mut self.facts.segments[at]);
+        let file = self.file(at)?;
+        let fact = &mut self.facts.segments[at];
         let Some(end) =
             fact.scan.as_ref().filter(|scan| scan.header.epoch == epoch).map(|scan| scan.position)
         else {
@@ -165,7 +167,8 @@ impl<V: Vfs> StoreScan<V> {
     /// In a store without a log manifest, scans the sealed segments whose footers leave open whether entries were replaced.
     fn read_hints(&mut self, shape: &Shape) -> Result<()> {
         for at in junctions::segments_to_scan(&self.facts.segments) {
-            let (file, fact) = (self.file(at)?, &mut self.facts.segments[at]);
+            let file = self.file(at)?;
+            let fact = &mut self.facts.segments[at];
             let scan = fact.walk_to::<V>(&file, shape, fact.end().unwrap_or_default())?;
             fact.hints = scan.map(|scan| Hints::of(&scan).into());
         }

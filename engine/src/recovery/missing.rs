@@ -65,7 +65,8 @@ pub(super) fn placeholders(
     let mut ranges = missing.iter().map(with_homes).collect::<Option<Vec<_>>>()?;
     // The ranges with the least choice come first.
     ranges.sort_by_key(|(.., homes)| homes.last().copied());
-    let (mut placed, mut rooms) = (Placeholders::new(), BTreeMap::new());
+    let mut placed = Placeholders::new();
+    let mut rooms = BTreeMap::new();
     for (group, from, to, homes) in ranges {
         let mut next = from;
         for (nth, &home) in homes.iter().enumerate() {
@@ -147,7 +148,8 @@ fn homes(
     group: GroupId,
     range: RangeInclusive<Index>,
 ) -> Vec<SegmentId> {
-    let (older, newest) = (&facts.segments[..verdict.newest], &facts.segments[verdict.newest]);
+    let older = &facts.segments[..verdict.newest];
+    let newest = &facts.segments[verdict.newest];
     let last = match verdict.index.locate(group, range.end().next()) {
         Some(Location::Sealed(_, segment, _)) => segment,
         _ => newest.id,

@@ -30,7 +30,8 @@ pub(crate) fn stale(segments: &[SegmentFact], index: &EntryIndex) -> BTreeSet<(G
     for Junction { before: (at, run), after: (_, next) } in
         junctions::find(segments).into_iter().filter(Junction::is_within_term)
     {
-        let (group, last) = (run.name.group, Index(next.name.id.index.0 - 1));
+        let group = run.name.group;
+        let last = Index(next.name.id.index.0 - 1);
         let commit = hints(&segments[at]).commits.get(&(group, run.name.incarnation)).copied();
         let is_indexed = matches!(index.locate(group, last), Some(Location::Sealed(_, segment, _)) if segment == segments[at].id);
         if is_indexed && commit < Some(last) {

@@ -33,7 +33,8 @@ impl View {
     /// The footer that a clean close would give the newest segment, and its offset.
     pub(crate) fn closing_footer(&self, facts: &Facts) -> Option<(u64, Vec<u8>)> {
         let ((runs, ending), fact) = (self.ending.clone()?, &facts.segments[self.newest]);
-        let (header, tag) = (fact.known_header()?, facts.dictionary_tags().next().unwrap_or_default());
+        let header = fact.known_header()?;
+        let tag = facts.dictionary_tags().next().unwrap_or_default();
         let mut state = control::encode(&self.groups);
         if let Some(manifest) = fact.manifest() {
             state = manifest.add_to(state, u64::MAX);

@@ -70,7 +70,9 @@ pub(super) fn open_audit_log<V: Vfs>(
     shape: &Shape,
     epoch: Epoch,
 ) -> Result<AuditLog<V>> {
-    let (name, found, reached) = (audit_log::NAME, &facts.evidence, facts.audit_log_reached());
+    let name = audit_log::NAME;
+    let found = &facts.evidence;
+    let reached = facts.audit_log_reached();
     if !found.missing && found.newest() != reached {
         // A failed open may have recreated the file, and left its length only in the page cache.
         let file = vfs.open(name, Access::ReadWrite).map_err(Error::io("open", name))?;
@@ -147,7 +149,8 @@ fn audit_gaps<V: Vfs>(
     };
     let is_cut = report.lost.iter().any(|lost| matches!(lost, Lost::Unnamed { .. } | Lost::Vote { .. }));
     let end = if is_cut { scan.offset } else { scan.gaps.last().unwrap_or(first).bytes.end };
-    let (path, bytes) = (file_name(fact.id), first.bytes.start.into()..end.into());
+    let path = file_name(fact.id);
+    let bytes = first.bytes.start.into()..end.into();
     if is_cut || first.unidentified.is_empty() {
         keep_copy(vfs, &path, &*look.file(old.at)?, bytes.clone(), report)?;
     }

@@ -161,10 +161,12 @@ pub(super) fn initial_state(facts: &Facts, verdict: &Verdict, stamp: Stamp, spac
 pub(super) fn rewrite<V: Vfs>(log: &mut Log<V>, look: &StoreScan<V>, verdict: &mut Verdict) -> Result<()> {
     let Verdict { newest, above, watermark, report, .. } = verdict;
     let fact = &look.facts.segments[*newest];
-    let (path, read) = (file_name(fact.id), look.file(*newest)?);
+    let path = file_name(fact.id);
+    let read = look.file(*newest)?;
     let salt = fact.known_header().expect("a segment with frames has a header").place().salt();
     let mut window = Window::new(&*read).map_err(Error::io("read", &path))?.accepting(fact.checksums);
-    let (file, reader) = (log.active.file.clone(), log.active.reader.clone());
+    let file = log.active.file.clone();
+    let reader = log.active.reader.clone();
     for frame in &*above {
         let records = whole_records(&mut window, frame, salt).map_err(Error::io("read", &path))?;
         report.rewritten += records.len() as u64;

@@ -39,7 +39,9 @@ pub(crate) fn add_placeholders<V: Vfs>(
     plan: Plan,
     shape: &Shape,
 ) -> Result<RecoveryReport> {
-    let (vfs, facts, mut verdict) = (&look.cache.vfs, &look.facts, plan.verdict);
+    let vfs = &look.cache.vfs;
+    let facts = &look.facts;
+    let mut verdict = plan.verdict;
     let lineage = &facts.segments[verdict.newest].manifest().expect("it has named the entries").lineage;
     keep_small_files(vfs, &mut verdict.report)?;
     let audit_log = open_audit_log(vfs, facts, shape, Epoch(facts.epoch.0 + 1))?;

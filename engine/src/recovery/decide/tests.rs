@@ -217,7 +217,8 @@ fn a_preallocated_file_with_a_later_segment_id_reveals_a_lost_segment() {
 #[test]
 fn without_a_manifest_a_change_of_leader_across_missing_records_is_in_doubt() {
     let run = |index, leader: &[u8]| {
-        let (id, leader) = (LogId::new(index, 1), LeaderTag::new(leader).unwrap());
+        let id = LogId::new(index, 1);
+        let leader = LeaderTag::new(leader).unwrap();
         let name = Name { kind: Kind::Command, group: GroupId(1), incarnation: Incarnation(1), id, leader };
         Run { name, count: 2, start: 0, step: 1 }
     };

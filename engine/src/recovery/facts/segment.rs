@@ -355,7 +355,8 @@ fn read_footer<F: File>(
     header: &Header,
     suspect: bool,
 ) -> io::Result<Option<FooterFact>> {
-    let (place, misread) = (header.place(), &mut fact.misread);
+    let place = header.place();
+    let misread = &mut fact.misread;
     let end = fact.len.saturating_sub(TrailerBytes::LEN as u64)..fact.len;
     let trailer = read_checked(file, end, misread, Option::is_some, || footer::read_trailer(file, &place))?;
     let Some(trailer) = trailer else { return Ok(None) };

@@ -37,7 +37,9 @@ pub(crate) fn holds<F: File>(
     at: EntryRef,
     salt: u64,
 ) -> io::Result<bool> {
-    let (offset, len, checksums) = (u64::from(at.offset), at.len as usize, window.checksums);
+    let offset = u64::from(at.offset);
+    let len = at.len as usize;
+    let checksums = window.checksums;
     loop {
         let data = window.get(offset, len)?;
         if data.len() == len && checksums.verify(name, salt, data, at.crc) {
@@ -70,7 +72,8 @@ pub(crate) fn replay(
                 bytes.into()
             });
             let mut record = Record { name: *name, data };
-            let (group, last) = (name.group, Position(first.0 + u64::from(count - 1)));
+            let group = name.group;
+            let last = Position(first.0 + u64::from(count - 1));
             if !stopped.ignores(name, first) {
                 if unsound.is_none() && !transition::follows(groups.get(&group), first, &record) {
                     unsound = Some((first, group));
