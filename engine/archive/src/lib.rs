@@ -23,7 +23,9 @@
 
 mod blocks;
 mod error;
+mod loss;
 mod objects;
+mod owner;
 mod place;
 mod point;
 mod prune;

@@ -66,13 +66,18 @@ impl Storage {
             let conflict =
                 match self.0.put_opts(&name.into(), bytes.to_vec().into(), mode.clone().into()).await {
                     Err(conflict @ object_store::Error::AlreadyExists { .. }) => conflict,
-                    put => return Ok(put.map(|_| true)?),
+                    Err(e) => return Err(e.into()),
+                    Ok(_) => break,
                 };
             match self.has(name, bytes).await? {
                 Some(is_ours) if is_ours || mode == PutMode::Create => return Ok(is_ours),
                 _ => std::thread::sleep(pauses.next().ok_or(conflict)?),
             }
         }
+        if let Some(dir) = &self.1 {
+            crate::owner::inherit(dir, name)?;
+        }
+        Ok(true)
     }
 }
 

@@ -39,11 +39,13 @@ impl Archive {
         if url(place.as_ref()).is_none() {
             seawall::backup::refuse_inside_store(&place)?;
             OsVfs::at(&place).create_root()?;
-            let below = [BLOCKS, POINTS].map(|name| place.as_ref().join(name));
-            below
-                .iter()
-                .filter(|dir| dir.symlink_metadata().is_err())
-                .try_for_each(|dir| OsVfs::at(dir).create_root())?;
+            for name in [BLOCKS, POINTS] {
+                let dir = place.as_ref().join(name);
+                if dir.symlink_metadata().is_err() {
+                    OsVfs::at(dir).create_root()?;
+                    crate::owner::inherit(place.as_ref(), name)?;
+                }
+            }
         }
         Self::open(place)
     }

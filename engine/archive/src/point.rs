@@ -62,9 +62,9 @@ pub(crate) struct Record {
     /// In the fence of a prune, the number of the point that it is a copy of. A fence is not shown as a point.
     #[serde(default, skip_serializing_if = "is_default")]
     pub repeats: Option<u64>,
-    /// Whether entries or snapshots were corrupt in the store already.
+    /// Whether entries or snapshots were corrupt in the store already. Releases up to 8781872 do not record that.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub has_loss: bool,
+    pub has_loss: Option<bool>,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {

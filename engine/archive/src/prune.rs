@@ -188,10 +188,9 @@ impl Archive {
         let recent =
             stored.iter().find(|(number, point)| numbers.contains(*number) && retention.is_recent(point));
         let recent = recent.map_or(u64::MAX, |(number, _)| *number);
-        let recent = if newest.has_loss {
-            recent.min(self.last_without_loss(numbers.iter().copied())?)
-        } else {
-            recent
+        let recent = match newest.has_loss {
+            Some(false) => recent,
+            _ => self.last_without_loss()?.map_or(recent, |intact| intact.min(recent)),
         };
 
         let (mut pruned, mut first, mut lists) = (Pruned::default(), newest.number, ListCache::new());
@@ -236,18 +235,6 @@ impl Archive {
         let needs_tombstone =
             first > 1 && stored.get(&1).is_none_or(|point| point.size != tombstone().len() as u64);
         Ok(Plan { pruned, fence, points: points.collect(), blocks, needs_tombstone })
-    }
-
-    /// The number of the newest point that was pushed without corruption, or `u64::MAX` if there is none.
-    fn last_without_loss(&self, numbers: impl DoubleEndedIterator<Item = u64>) -> Result<u64> {
-        for number in numbers.rev() {
-            match self.objects.record(number) {
-                Ok(record) if record.repeats.is_none() && !record.has_loss => return Ok(number),
-                Ok(_) | Err(Error::Damaged { .. }) => {}
-                Err(e) => return Err(e),
-            }
-        }
-        Ok(u64::MAX)
     }
 
     /// The blocks of a point's files and of its list.

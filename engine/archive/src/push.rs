@@ -150,7 +150,7 @@ impl Archive {
                     first,
                     generation,
                     repeats,
-                    has_loss,
+                    has_loss: Some(has_loss),
                 },
                 is_plain,
             ))
@@ -222,9 +222,11 @@ impl Archive {
             // A repair may not change the tag. Without one, each push reads the file again until it is intact.
             known.insert(path.clone(), Listed { tag: tag(file).filter(|_| is_intact), blocks });
         }
-        // An earlier push may have uploaded a segment while it was intact. A missing snapshot file is not listed at all.
-        let has_loss =
-            backup.lost().iter().any(|lost| has_corrupt_file || !matches!(lost, Lost::Entries { .. }));
+        // An earlier push may have uploaded a segment while it was intact. A missing file is not listed at all.
+        let has_loss = backup
+            .lost()
+            .iter()
+            .any(|lost| has_corrupt_file || !matches!(lost, Lost::Entries { term: Some(_), .. }));
         Ok((backup.files().keys().map(|path| (path.clone(), known[path].clone())).collect(), has_loss))
     }
 }

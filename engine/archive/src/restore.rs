@@ -52,22 +52,32 @@ impl Archive {
         position: Option<Position>,
         call: impl FnOnce(&Backup) -> Result<T>,
     ) -> Result<T> {
+        let (record, earlier) = self.retry_if_pruned(|| self.around(position), |_| true)?;
+        self.read_point(&record, position.zip(earlier.as_ref()), call)
+    }
+
+    /// Calls `call` with the backup in a point. `rewound` is an earlier position, and the point before it.
+    pub(crate) fn read_point<T>(
+        &self,
+        record: &Record,
+        rewound: Option<(Position, &Record)>,
+        call: impl FnOnce(&Backup) -> Result<T>,
+    ) -> Result<T> {
         let fetcher = Arc::new(Fetcher {
             objects: self.objects.clone(),
             failed: Mutex::default(),
             passed_on: Mutex::default(),
         });
-        let (record, earlier) = self.retry_if_pruned(|| self.around(position), |_| true)?;
-        let oldest_needed = earlier.as_ref().unwrap_or(&record).number;
+        let oldest_needed = rewound.map_or(record, |(_, earlier)| earlier).number;
         let read = || -> Result<T> {
-            let backup = Backup::from_files(self.files(&record, &fetcher)?)?;
+            let backup = Backup::from_files(self.files(record, &fetcher)?)?;
             if backup.position().0 != record.position {
                 let (file, what) = (crate::point::name(record.number), "its log ends at another position");
                 return Err(seawall::Error::Damaged { file, offset: 0, what }.into());
             }
-            match position.zip(earlier) {
+            match rewound {
                 Some((position, earlier)) => {
-                    call(&backup.rewind(position, &earlier.bookmark, &self.files(&earlier, &fetcher)?)?)
+                    call(&backup.rewind(position, &earlier.bookmark, &self.files(earlier, &fetcher)?)?)
                 }
                 None => call(&backup),
             }

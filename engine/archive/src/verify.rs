@@ -8,7 +8,8 @@ use seawall::vfs::read_exact_at;
 use serde::Serialize;
 
 use crate::blocks::Block;
-use crate::point::{LATEST, ListCache, OWNER};
+use crate::loss::has_suspect_file;
+use crate::point::{LATEST, ListCache, OWNER, Record};
 use crate::{Archive, Error, Result};
 
 /// The result of [`Archive::verify`].
@@ -75,6 +76,8 @@ impl Verifier<'_> {
         )?;
         // `LATEST` may be missing if the first push, or a prune on a full disk, was interrupted.
         found.note(archive.objects.text(LATEST))?;
+        let is_unmarked = |record: &Result<Record>| record.as_ref().is_ok_and(|it| it.has_loss.is_none());
+        let last_intact = if records.iter().any(is_unmarked) { archive.last_without_loss()? } else { None };
         let points = records.len() as u64;
         for (done, record) in (0..).zip(records) {
             let Some(record) = found.note(record)? else { continue };
@@ -87,8 +90,15 @@ impl Verifier<'_> {
                 is_whole &= found.note(self.check_block(path, offset, block))?.is_some();
                 (archive.progress)(done * count + nth, points * count);
             }
-            found.whole.extend((is_whole && !record.has_loss).then_some(record.number));
-            found.corrupt.extend(record.has_loss.then_some(record.number));
+            // To open every unmarked point would read the segments that they share again and again.
+            let is_suspect = is_whole && (Some(record.number) > last_intact || has_suspect_file(&list));
+            let has_loss =
+                if is_suspect { archive.has_loss(&record) } else { Ok(record.has_loss == Some(true)) };
+            match found.note(has_loss)? {
+                Some(true) => found.corrupt.push(record.number),
+                Some(false) if is_whole => found.whole.push(record.number),
+                _ => {}
+            }
         }
         Ok(found)
     }

@@ -387,3 +387,19 @@ fn a_repair_fixes_each_block_that_the_store_still_has_and_reports_the_others() {
         assert!(reported > 0, "the store does not have the file lists of older points");
     }
 }
+
+#[test]
+fn what_root_adds_belongs_to_the_owner_of_the_archive() {
+    let home = tempfile::tempdir().unwrap();
+    if std::os::unix::fs::chown(&home, Some(4711), Some(4712)).is_err() {
+        return println!("SKIPPED 1 test: giving files away needs root");
+    }
+    let archive = Archive::create(&home).unwrap();
+    push_at(&archive, &node(1, 99).0, &[3, 25]);
+    archive.prune(&seawall_archive::Retention::keep_last(1)).unwrap();
+    for entry in ["", "blocks", "points"].iter().flat_map(|dir| fs::read_dir(home.path().join(dir)).unwrap())
+    {
+        let entry = entry.unwrap();
+        assert_eq!(entry.metadata().unwrap().uid(), 4711, "{entry:?}");
+    }
+}

@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use seawall::vfs::mem::MemVfs;
-use seawall::{Engine, GroupId, Position};
+use seawall::{Digest, Engine, GroupId, Position};
 use seawall_archive::object_store::memory::InMemory;
 use seawall_archive::{Archive, Error, Format, Retention};
-use seawall_testkit::fixtures::Log;
+use seawall_testkit::fixtures::{Log, corrupt, segments_of, with_group, without_threads};
 
 use crate::storage::Fate;
 use crate::transfer::{large_node, objects_in};
@@ -308,4 +308,29 @@ fn the_blocks_of_failed_pushes_are_pruned_unless_a_push_is_running() {
     assert_eq!(archive.prune(&rule).unwrap().blocks, 1);
     push_at(&archive, &engine, &[41]);
     assert_eq!(whole(&archive), [3, 25, 41]);
+}
+
+#[test]
+fn corrupt_points_that_an_earlier_release_left_unmarked_do_not_displace_an_intact_one() {
+    const LOG: Log = Log::text(100);
+    for is_sealed in [false, true] {
+        let (vfs, engine) = with_group(&segments_of(64 << 10), without_threads());
+        let home = tempfile::tempdir().unwrap();
+        let archive = Archive::create(&home).unwrap();
+        archive.push(&engine).unwrap();
+        LOG.append(&engine, 1..=2);
+        if is_sealed {
+            engine.seal_now().unwrap();
+        }
+        corrupt(&vfs, &LOG.entry(1).data);
+        archive.push(&engine).unwrap();
+        for point in fs::read_dir(home.path().join("points")).unwrap().map(|entry| entry.unwrap().path()) {
+            let stored = fs::read_to_string(&point).unwrap();
+            let text = stored.split_once('\n').unwrap().1.replace("has_loss", "ignored");
+            fs::write(point, format!("{}\n{text}", Digest::of(text.as_bytes()))).unwrap();
+        }
+        assert_eq!(archive.prune(&Retention::keep_last(1)).unwrap().kept, 2);
+        let verified = archive.verify().unwrap();
+        assert_eq!((verified.whole, verified.corrupt), (vec![1], vec![2]));
+    }
 }
