@@ -105,7 +105,7 @@ pub(crate) struct LogEnd {
 pub(crate) struct RecoveryPreview {
     facts: Facts,
     view: View,
-    /// Whether more than entry payloads is lost, so that a writable open would fail.
+    /// Whether more is lost than a peer can repair, so that a writable open would fail.
     is_broken: bool,
 }
 
@@ -128,15 +128,20 @@ impl Backup {
     fn of_directory<V: Vfs>(vfs: V, accepts_member: bool) -> Result<Self> {
         let caveat = if accepts_member { member::caveat(&vfs)? } else { None };
         let identified = identify(&vfs)?;
-        let (mut before, mut lost, mut attempts) = (String::new(), Vec::new(), 1..ATTEMPTS);
+        let mut before = String::new();
+        let mut previous = None;
+        let mut attempts = 1..ATTEMPTS;
+        // A writer that rewrites segments can hide the same entries twice, so holes count only in a log that stands still.
+        let losses =
+            |it: &Self| Some((it.view.report.lost.clone(), it.view.has_holes().then(|| it.position())));
         loop {
             match Self::scan_unlocked(&vfs, &identified, false, accepts_member) {
-                Ok(found) if found.view.report.lost.is_empty() || found.view.report.lost == lost => {
+                Ok(found) if found.view.report.lost.is_empty() || losses(&found) == previous => {
                     let again = move || Self::of_directory(vfs.clone(), accepts_member);
                     return Ok(Self { again: Some(Box::new(again)), caveat, ..found });
                 }
                 // A writer may just have replaced that snapshot. A loss counts when two attempts in a row agree on it.
-                Ok(found) if attempts.next().is_some() => lost = found.view.report.lost,
+                Ok(found) if attempts.next().is_some() => previous = losses(&found),
                 Ok(found) => return Err(lacks(&found.view.report)),
                 // A spare's name can disappear twice in a row, so always retry an I/O error.
                 Err(Error::Io { .. }) if attempts.next().is_some() => {}
@@ -242,7 +247,7 @@ impl Backup {
         let scanned = newest.scan.as_ref().filter(|_| newest.recent.is_none()).map(last_headers);
         files.insert(
             highwater::NAME,
-            high_water(&high, scanned.as_ref().unwrap_or(recent), newest.stamp(), &shape),
+            high_water(&high, scanned.as_ref().unwrap_or(recent), newest.stamp().for_backup(), &shape),
         );
         for fact in &facts.segments {
             files.settle(fact, &shape);
@@ -264,6 +269,11 @@ impl Backup {
             has_alternative: false,
             found: Arc::default(),
         })
+    }
+
+    /// Fails if entries are in no segment. This is for a backup that may lack a file although its store does not.
+    pub(crate) fn without_holes(self) -> Result<Self> {
+        if self.view.has_holes() { Err(lacks(&self.view.report)) } else { Ok(self) }
     }
 
     /// The identity of the store that was backed up.
@@ -332,6 +342,8 @@ impl Backup {
                 || self.view.index.is_live(id)
                 || self.view.retained.holds(id)
                 || follows_unsealed(id)
+ // An open searches every file for the missing entries.
+ || self.view.has_holes()
         })
     }
 
@@ -366,7 +378,7 @@ impl RecoveryPreview {
 fn look<V: Vfs>(vfs: &V, shape: &Shape, checksums: Checksums) -> Result<RecoveryPreview> {
     let facts = gather(vfs, shape, checksums)?.facts;
     let verdict = recovery::decide(&facts, shape)?;
-    let is_broken = !verdict.report.lost.is_empty();
+    let is_broken = !verdict.is_repairable();
     Ok(RecoveryPreview { view: recovery::view(&facts, verdict), facts, is_broken })
 }
 

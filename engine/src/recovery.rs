@@ -97,7 +97,8 @@ fn attempt<V: Vfs>(
     if plan.needs_placeholders() {
         let mut first = add_placeholders(&look, plan, &found.shape)?;
         drop(look);
-        let mut opened = attempt(vfs, lock, found, Conditions { may_add_placeholders: false, ..conditions })?;
+        let placeholder_rounds = conditions.placeholder_rounds + 1;
+        let mut opened = attempt(vfs, lock, found, Conditions { placeholder_rounds, ..conditions })?;
         let report = &mut opened.recovered.report;
         first.repaired.retain(|repair| !report.repaired.contains(repair));
         first.quarantined.retain(|copy| !report.quarantined.contains(copy));

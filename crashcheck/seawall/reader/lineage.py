@@ -4,7 +4,7 @@ from enum import Enum, auto
 from typing import Any
 
 from gaps import REWRITTEN
-from log_manifest import LogManifest, differ
+from log_manifest import LogManifest, Stamp, differ
 
 # A facts.Segment, which has no type annotations.
 Segment = Any
@@ -92,3 +92,8 @@ def is_high_water_foreign(epoch: int, segment: int, timeline: int, newest: Segme
     manifest = newest.manifest()
     listed = manifest.lineage.timelines.get(epoch) if manifest else None
     return listed is not None and differ(listed.id, timeline)
+
+
+def is_from_checkpoint(newest: Stamp, high_water: Stamp) -> bool:
+    """Whether a backup closed the newest segment, although the store itself wrote the high-water file."""
+    return newest.is_of_backup and not high_water.is_of_backup and newest.timeline == high_water.timeline

@@ -27,6 +27,7 @@ class Stamp(NamedTuple):
 
     timeline: int = UNKNOWN
     is_replacement: bool = False
+    is_of_backup: bool = False
 
 
 class Timeline(NamedTuple):
@@ -118,7 +119,7 @@ def stamp_at(data: bytes, at: int, seed: int) -> Stamp | None:
     raw = data[at : at + STAMP_LEN]
     if len(raw) < STAMP_LEN or crc32(raw[:-4], seed & LOW) != _integer(raw[-4:]):
         return None
-    return Stamp(_integer(raw[:8]), bool(raw[8] & 1))
+    return Stamp(_integer(raw[:8]), bool(raw[8] & 1), bool(raw[8] & 2))
 
 
 def high_water_stamp(data: bytes, store: bytes) -> Stamp:

@@ -178,7 +178,7 @@ class Look:
         else:
             self.sealed_state = _state_at(segment, segment.footer[0].position)
         if self.sealed_state is None:
-            self.segments[at] = segment.without_footer()
+            self.segments[at] = segment.up_to_trailer().without_footer()
 
     def _standing(self, at):
         segment = self.segments[at]
@@ -311,6 +311,8 @@ class Look:
         if newest.id < self.stray:
             self._lose_file(self.stray)
         reached = max(self.position, self.mark)
+        if lineage.is_from_checkpoint(newest.stamp(), self.high_stamp):
+            position = max(position, reached + 1)
         if reached < position and not self.lost:
             self.lost.append(("unnamed", reached + 1, position))
 

@@ -33,6 +33,8 @@ pub struct Stamp {
     pub timeline: u64,
     /// Whether each group without a vote is recovering, whatever the identity file says.
     pub is_replacement: bool,
+    /// Whether a backup wrote it. The store may have written more than that backup has.
+    pub is_of_backup: bool,
 }
 
 impl Stamp {
@@ -42,20 +44,30 @@ impl Stamp {
     /// A stamp with these fields.
     #[must_use]
     pub fn new(timeline: u64, is_replacement: bool) -> Self {
-        Self { timeline, is_replacement }
+        Self { timeline, is_replacement, is_of_backup: false }
+    }
+
+    /// The stamp for the high-water file and the closing footer of a backup.
+    #[must_use]
+    pub fn for_backup(self) -> Self {
+        Self { is_of_backup: self.timeline != UNKNOWN, ..self }
     }
 
     pub(crate) fn encode(self, seed: u32) -> [u8; Self::LEN] {
         let mut raw = [0; Self::LEN];
         raw[..8].copy_from_slice(&self.timeline.to_le_bytes());
-        raw[8] = self.is_replacement.into();
+        raw[8] = u8::from(self.is_replacement) | u8::from(self.is_of_backup) << 1;
         seal(&mut raw, seed);
         raw
     }
 
     pub(crate) fn decode(raw: &[u8], seed: u32) -> Option<Self> {
         let mut raw = raw.get(..Self::LEN).filter(|raw| holds(raw, seed))?;
-        Some(Self { timeline: u64::take(&mut raw)?, is_replacement: raw[0] & 1 != 0 })
+        Some(Self {
+            timeline: u64::take(&mut raw)?,
+            is_replacement: raw[0] & 1 != 0,
+            is_of_backup: raw[0] & 2 != 0,
+        })
     }
 
     /// The stamp of the segment that starts with `raw` and has this header.

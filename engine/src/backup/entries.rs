@@ -134,7 +134,7 @@ impl<V: Vfs> StoredLog<'_, V> {
 impl Backup {
     /// Calls `visit` with each wanted entry, or with a placeholder for a corrupt one. Returns the corrupt ones.
     ///
-    /// A group's entries end before a corrupt one whose checksum is unknown, because no peer could repair a placeholder for it.
+    /// A group's entries end before one that is missing or has lost its checksum, because a placeholder needs that checksum.
     pub(crate) fn visit_entries(
         &self,
         wanted: impl Iterator<Item = Wanted>,
@@ -143,7 +143,13 @@ impl Backup {
         let (View { index, tables, newest, .. }, vfs, shape) = (&self.view, &self.files, &self.shape);
         let log = StoredLog { vfs, shape, segments: &self.facts.segments[..=*newest], index, tables };
         let (mut corrupt, mut corrupt_segments) = (Vec::new(), BTreeSet::new());
-        log.visit(wanted, |window, stored| {
+        let has_holes = self.view.has_holes();
+        let before_hole = |(group, range): Wanted| {
+            let mut indexes = (range.start().0..=range.end().0).take_while(|_| has_holes);
+            let hole = indexes.find(|at| index.locate(group, Index(*at)).is_none());
+            (group, *range.start()..=hole.map_or(*range.end(), |hole| Index(hole - 1)))
+        };
+        log.visit(wanted.map(before_hole), |window, stored| {
             let StoredEntry { segment, salt, name, at } = *stored;
             let failed = |e| Error::io("read", file_name(segment))(e);
             let is_intact = holds(window, &name, at, salt).map_err(failed)?;

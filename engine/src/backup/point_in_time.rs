@@ -123,7 +123,8 @@ impl Backup {
         let files = older.chain(newer).map(|(path, file)| (path.clone(), file.clone()));
         let files = Files::from(files.collect::<BTreeMap<_, _>>());
         let segments = files.keys().filter_map(|path| parse_name(path));
-        let found = Self::assemble(&Source::of(&files), segments, end, &Default::default(), None)?;
+        let found =
+            Self::assemble(&Source::of(&files), segments, end, &Default::default(), None)?.without_holes()?;
         if found.snapshots().any(|digest| !files.contains_key(&FileName::Manifest(digest).path())) {
             return Err(absent("a snapshot from that time was replaced before a backup copied it"));
         }

@@ -11,9 +11,11 @@ use seawall_format::snapshot::FileName;
 use seawall_format::types::{Outcome, Position, SegmentId, Shape};
 
 use super::Engine;
+use super::rebuild::Offers;
 use crate::backup::copy::Target;
 use crate::backup::files::Source;
 use crate::backup::{Backup, Bookmark, LogEnd, Purpose, target};
+use crate::log::Segments;
 use crate::metadata::identity;
 use crate::mirror::read_repaired;
 use crate::snapshot::reader::SnapshotReader;
@@ -67,6 +69,18 @@ impl<V: Vfs> Engine<V> {
     /// Waits until everything submitted is durable, and returns a consistent view of the store. Its files are pinned until
     /// the backup or the engine is dropped, or the disk fills up. Writing the backup may fail after that: take a new one.
     pub fn backup(&self) -> Result<Backup> {
+        let backup = self.pin_backup()?;
+        if !backup.view.has_holes() {
+            return Ok(backup);
+        }
+        // The store may still have a deleted segment open, or know where the entries of a damaged one are.
+        drop(backup);
+        let sealed: Vec<_> = self.shared.segments.catalog().sealed.keys().copied().collect();
+        sealed.into_iter().try_for_each(|id| self.shared.try_rebuild(id, &Offers::new()).map(drop))?;
+        self.pin_backup()
+    }
+
+    fn pin_backup(&self) -> Result<Backup> {
         let (shared, segments) = (&self.shared, &self.shared.segments);
         let submitted = shared.queue.read(|state| state.frames.submitted);
         self.await_position(submitted)?;
@@ -85,8 +99,14 @@ impl<V: Vfs> Engine<V> {
         self.await_position(end.position)?;
         let sealed: Vec<_> = segments.catalog().sealed.keys().copied().collect();
         let (observer, vfs) = (shared.corruption_observer(), segments.vfs.clone());
+        let store = Arc::downgrade(segments);
         let of = move |source: &Source| {
             let mut backup = Backup::assemble(source, sealed.iter().copied(), end, &recent, None)?;
+            // A full disk releases the pins. Entries may then be missing from the backup only.
+            let has_all = |it: Arc<Segments<V>>| sealed.iter().all(|id| it.catalog().sealed.contains_key(id));
+            if !store.upgrade().is_some_and(has_all) {
+                backup = backup.without_holes()?;
+            }
             backup.observer = Some(observer.clone());
             Ok(backup)
         };
@@ -166,16 +186,20 @@ fn of_mirror<V: Vfs>(
     let members = move |vfs: &V, of: &dyn Fn(&Source) -> Result<Backup>| -> Vec<_> {
         vfs.copies(identity::NAME).iter().map(|member| of(&Source::of(member))).filter_map(intact).collect()
     };
-    let combined = move |vfs: &V| {
-        let (both, members) = (vfs.clone(), vfs.copies(identity::NAME));
-        Source::with_substitutes(vfs, move |path| read_repaired(&both, &members, path, &shape))
+    let combined = move |vfs: &V, of: &dyn Fn(&Source) -> Result<Backup>| {
+        let both = vfs.clone();
+        let members = vfs.copies(identity::NAME);
+        let source = Source::with_substitutes(vfs, move |path| read_repaired(&both, &members, path, &shape));
+        // The parts of two copies may not fit together.
+        of(&source)
+            .or_else(|e| vfs.copies(identity::NAME).iter().find_map(|it| of(&Source::of(it)).ok()).ok_or(e))
     };
     let first = intact(of(&Source::of(&vfs))).or_else(|| members(&vfs, &of).pop());
-    let Some(mut backup) = first else { return of(&combined(&vfs)) };
+    let Some(mut backup) = first else { return combined(&vfs, &of) };
     // Once the pins are released, the store may delete a snapshot, manifest first. The backup must then fail, not omit it.
     let manifests: Vec<_> = backup.snapshots().map(|digest| FileName::Manifest(digest).path()).collect();
     backup.members = Some(Box::new(move || {
-        let last = of(&combined(&vfs))
+        let last = combined(&vfs, &of)
             .ok()
             .filter(|_| manifests.iter().all(|it| vfs.open(it, Access::Read).is_ok()));
         members(&vfs, &of).into_iter().chain(last).collect()

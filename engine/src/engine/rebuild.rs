@@ -8,15 +8,17 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use seawall_format::record::{Kind, Name, Record};
-use seawall_format::segment::{Run, Trailer};
+use seawall_format::segment::{EntryRef, Run, Trailer};
 use seawall_format::types::{Entry, GroupId, Index, SegmentId};
 
 use super::Shared;
 use crate::log::SegmentReader;
 use crate::log::rewrite::{Substitute, Substitutes};
+use crate::log::window::Window;
 use crate::metadata::audit_log::{Act, Event};
 use crate::metadata::quarantine;
 use crate::recovery::SegmentDamage;
+use crate::recovery::remnants::remnants;
 use crate::state::index::Location;
 use crate::types::error::{Error, Result};
 use crate::vfs::{Access, Vfs};
@@ -40,6 +42,14 @@ pub(super) struct Rebuilt {
     pub refusal: Option<Error>,
 }
 
+/// The entries in the frames of a damaged segment.
+#[derive(Default)]
+struct LocalCopies {
+    places: BTreeMap<(GroupId, Index), (Name, EntryRef)>,
+    /// Whether the file is a lost one that has come back, and another segment has placeholders for some of its entries.
+    are_needed_elsewhere: bool,
+}
+
 impl<V: Vfs> Shared<V> {
     /// Rebuilds a sealed segment if that repairs an entry, or leaves no damage. Reads the whole segment.
     pub(super) fn rebuild(&self, id: SegmentId, offers: &Offers<'_>) -> Result<Rebuilt> {
@@ -50,7 +60,15 @@ impl<V: Vfs> Shared<V> {
             if damage.ranges.is_empty() {
                 return Ok(None);
             }
-            let substitutes = self.substitutes(reader, runs, &damage, offers, &mut rebuilt)?;
+            let local = self.local_copies(reader, trailer, &damage)?;
+            if local.are_needed_elsewhere && offers.is_empty() {
+                tracing::warn!(
+                    segment = id.0,
+                    "a lost segment is back; restart the node to use all of its entries"
+                );
+                return Ok(None);
+            }
+            let substitutes = self.substitutes(reader, runs, &damage, &local, offers, &mut rebuilt)?;
             // A mirror repairs the file from an intact member. A backup or the archive needs the segment's history more
             // than `verify` needs to pass.
             let is_intact = |cached| {
@@ -67,6 +85,7 @@ impl<V: Vfs> Shared<V> {
             rebuilt.quarantined = self.record_rebuild(
                 reader,
                 damage.ranges,
+                local.are_needed_elsewhere,
                 rebuilt.entries.iter().filter(|key| offers.contains_key(key)),
             )?;
             Ok(Some(substitutes))
@@ -113,16 +132,51 @@ impl<V: Vfs> Shared<V> {
         SegmentDamage::find::<V>(&*reader.file()?, trailer, &self.segments.shape, reader.cached.checksums())
     }
 
+    /// Finds the entries in a damaged segment's frames, also beyond the reach of a scan.
+    fn local_copies(
+        &self,
+        reader: &SegmentReader<V>,
+        trailer: &Trailer,
+        damage: &SegmentDamage,
+    ) -> Result<LocalCopies> {
+        let shape = &self.segments.shape;
+        let file = reader.file()?;
+        let mut window = Window::up_to(&*file, shape.longest()).map_err(Error::io("read", &reader.path))?;
+        let bytes = window.get(0, usize::MAX).map_err(Error::io("read", &reader.path))?;
+        if self.is_of_other_timeline(trailer.segment, bytes) {
+            return Ok(LocalCopies::default());
+        }
+        let lineage = self.segments.catalog().lineage.clone();
+        let mut local = LocalCopies { places: damage.places(), are_needed_elsewhere: false };
+        for copy in remnants(bytes, trailer.segment, shape, reader.cached.checksums()) {
+            let Name { group, id, .. } = copy.name;
+            let live = self.segments.catalog().locate(group, id.index);
+            let Some((home, _)) =
+                live.filter(|(_, at)| at.name().has_leader_of(&copy.name) && copy.belongs_to(&lineage))
+            else {
+                continue;
+            };
+            if home.path == reader.path {
+                local.places.insert((group, id.index), (copy.name, copy.at));
+            } else {
+                local.are_needed_elsewhere |=
+                    damage.is_other_file && home.trailer.is_some_and(|it| it.lost > 0);
+            }
+        }
+        Ok(local)
+    }
+
     /// Finds a substitute for each live entry that cannot be read: a local copy first, then an offer.
     fn substitutes(
         &self,
         reader: &SegmentReader<V>,
         runs: &[Run],
         damage: &SegmentDamage,
+        local: &LocalCopies,
         offers: &Offers<'_>,
         rebuilt: &mut Rebuilt,
     ) -> Result<Substitutes> {
-        let (places, mut substitutes) = (damage.places(), Substitutes::new());
+        let mut substitutes = Substitutes::new();
         let id = reader.trailer.expect("the segment is sealed").segment;
         for (name, row) in runs.iter().flat_map(|run| (0..run.count).map(|n| (run.name.at(n), run.start + n)))
         {
@@ -136,15 +190,20 @@ impl<V: Vfs> Shared<V> {
             }
             let listed = damage.table.as_ref().map(|table| table[row as usize].crc);
             let listed = listed.filter(|crc| *crc != name.unknown_checksum(reader.salt));
-            let in_frame = places
+            // The kind of a placeholder is a guess, so the copy's own name counts.
+            let in_frame = local
+                .places
                 .get(&key)
-                .filter(|(found, at)| *found == name && listed.is_none_or(|crc| crc == at.crc));
-            let local =
-                in_frame.map_or(Ok(None), |(_, at)| if_intact(reader.read(&Location::Active(name, *at))))?;
-            let checksum =
-                listed.or(in_frame.map(|(_, at)| at.crc)).unwrap_or(name.unknown_checksum(reader.salt));
+                .filter(|(found, at)| found.has_leader_of(&name) && listed.is_none_or(|crc| crc == at.crc));
+            let local = in_frame
+                .map_or(Ok(None), |(found, at)| if_intact(reader.read(&Location::Active(*found, *at))))?;
+            let checksum = listed
+                .or(in_frame.filter(|(found, _)| *found == name).map(|(_, at)| at.crc))
+                .unwrap_or(name.unknown_checksum(reader.salt));
             let copy = match (local.filter(|entry| self.decodes(entry)), offers.get(&key)) {
-                (Some(entry), _) => Some(Record { name, data: entry.data }),
+                (Some(entry), _) => {
+                    Some(Record { name: Name { kind: Kind::of_entry(entry.kind), ..name }, data: entry.data })
+                }
                 (None, Some(offer)) => self
                     .verify_offer(reader, name, checksum, offer)
                     .map_err(|e| rebuilt.refusal.get_or_insert(e))
@@ -193,12 +252,15 @@ impl<V: Vfs> Shared<V> {
         &self,
         reader: &SegmentReader<V>,
         mut ranges: Vec<Range<u64>>,
+        has_other_entries: bool,
         from_peer: impl Iterator<Item = &'a (GroupId, Index)>,
     ) -> Result<Vec<String>> {
         let span =
             ranges.iter().cloned().reduce(|a, b| a.start.min(b.start)..a.end.max(b.end)).unwrap_or(0..0);
-        if reader.trailer.is_some_and(|trailer| self.segments.catalog().retained.holds(trailer.segment)) {
-            // The new segment has only live entries, and the retained ones may have no other copy.
+        if has_other_entries
+            || reader.trailer.is_some_and(|trailer| self.segments.catalog().retained.holds(trailer.segment))
+        {
+            // The new segment has only its own live entries, and the others may have no second copy.
             ranges = Vec::from_iter(Some(0..u64::MAX));
         } else if ranges.len() > MAX_COPIES {
             ranges = vec![span.clone()];

@@ -98,7 +98,7 @@ impl<V: Vfs> OpenStore for StoreForResync<V> {
 
 impl<V: Vfs> Shared<V> {
     /// Whether the stamp in these bytes of a segment is that of an abandoned past.
-    fn is_of_other_timeline(&self, id: SegmentId, bytes: &[u8]) -> bool {
+    pub(super) fn is_of_other_timeline(&self, id: SegmentId, bytes: &[u8]) -> bool {
         let shape = &self.segments.shape;
         let HeaderFact::Ours(header) =
             Header::decode(&bytes[..bytes.len().min(shape.unit as usize)], id, &shape.identity)

@@ -62,11 +62,21 @@ pub(super) fn verify_in<V: Vfs>(vfs: &V, shape: &Shape, groups: &Groups) -> Resu
         .verify_all(&mut out)?;
     // A missing or outdated file has no corrupt bytes.
     if let Some(lost) = lost.filter(|_| out.damage.is_empty()) {
+        let homes = decided.iter().flat_map(|verdict| verdict.placeholders.keys());
+        let mut absent =
+            homes.filter(|id| look.facts.segments.binary_search_by_key(*id, |fact| fact.id).is_err());
+        let cause = match (absent.next().map(|id| file_name(*id)), absent.next_back()) {
+            (Some(first), Some(last)) => {
+                format!("; segments from {first} to {} are missing", file_name(*last))
+            }
+            (Some(only), None) => format!("; {only} is missing"),
+            (None, _) => String::new(),
+        };
         out.damage.push(Damage {
             file: ".".into(),
             from: 0,
             to: 0,
-            what: format!("the store has lost {lost}"),
+            what: format!("the store has lost {lost}{cause}"),
         });
     }
     let alarm = |damage: &Damage, at| ((damage.file.clone(), damage.from, damage.what.clone()), at);

@@ -140,7 +140,10 @@ impl<V: Vfs> Segments<V> {
         let table = read_checked(&*file, part, &mut misread, Option::is_some, || {
             footer::read_table(&*file, trailer, &place)
         });
-        let table = table.map_err(Error::io("read", &reader.path))?;
+        let table = match table {
+            Err(e) if e.kind() == ErrorKind::UnexpectedEof => None,
+            table => table.map_err(Error::io("read", &reader.path))?,
+        };
         tell_misread(&reader.path, &misread);
         Ok(tables.0.entry(segment).or_insert(table).as_ref().map(|table| table[*n as usize]))
     }

@@ -348,7 +348,7 @@ pub(crate) fn replace<V: Vfs>(
     feature: Feature,
     dictionary: Option<&Dictionary>,
 ) -> Result<V::File> {
-    replace_with(vfs, old, |whole| extended(whole, feature.bit(), dictionary))
+    replace_with(vfs, old, "enabling a format feature", |whole| extended(whole, feature.bit(), dictionary))
 }
 
 /// Durably marks the store as a replacement, so that its groups without a vote are recovering. Returns the new file with
@@ -359,7 +359,7 @@ pub(crate) fn mark_as_replacement<V: Vfs>(
     found: &IdentityFile,
 ) -> Result<(V::File, IdentityFile)> {
     upgrade::<V>(old, found)?;
-    let file = replace_with(vfs, old, |whole| Ok(as_replacement(whole)))?;
+    let file = replace_with(vfs, old, "starting a catch-up", |whole| Ok(as_replacement(whole)))?;
     sync_name(vfs)?;
     read::<V>(&file).map(|found| (file, found))
 }
@@ -367,9 +367,9 @@ pub(crate) fn mark_as_replacement<V: Vfs>(
 fn replace_with<V: Vfs>(
     vfs: &V,
     old: &V::File,
+    doing: &'static str,
     change: impl FnOnce(&[u8]) -> Result<Vec<u8>>,
 ) -> Result<V::File> {
-    const DOING: &str = "enabling a format feature";
     let mut raw = vec![0; FILE_LEN];
     read_or_fill(old, &mut raw, 0).map_err(Error::io("read", NAME))?;
     let whole = identify(&raw, FILE_LEN)?.mend.unwrap_or(raw);
@@ -378,10 +378,10 @@ fn replace_with<V: Vfs>(
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(Error::io("remove", NEW_NAME)(e)),
         _ => {}
     }
-    let file = vfs.create(NEW_NAME).map_err(Error::space(DOING, NEW_NAME))?;
+    let file = vfs.create(NEW_NAME).map_err(Error::space(doing, NEW_NAME))?;
     lock_new::<V>(&file)?;
-    write_all_at::<V>(&file, &whole, 0).map_err(Error::space(DOING, NEW_NAME))?;
-    file.sync_all().map_err(Error::space(DOING, NEW_NAME))?;
+    write_all_at::<V>(&file, &whole, 0).map_err(Error::space(doing, NEW_NAME))?;
+    file.sync_all().map_err(Error::space(doing, NEW_NAME))?;
     vfs.rename(NEW_NAME, NAME).map_err(Error::io("rename to", NAME))?;
     Ok(file)
 }

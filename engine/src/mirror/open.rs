@@ -213,13 +213,21 @@ impl<'a> Chooser<'a> {
                 }
             }
         }
+        if self.conditions.guard.is_some() && self.is_trailing(member) {
+            look = InspectedMember::of(&members[member], self.badge(member), self.conditions)?;
+        }
         look.accepted?;
         Ok((look.shape, out.map(|out| self.allow(out)).transpose()?))
     }
 
     fn inspect<V: Vfs>(&self, members: &[V; 2], member: Side) -> Result<InspectedMember> {
-        let badge = self.badges[member].as_ref().expect("a candidate has a badge");
-        InspectedMember::of(&members[member], badge, self.conditions)
+        // The guard's watermark may be that of the other member, and would make a torn write on this one look corrupt.
+        let guard = self.conditions.guard.filter(|_| !self.is_trailing(member));
+        InspectedMember::of(&members[member], self.badge(member), Conditions { guard, ..self.conditions })
+    }
+
+    fn badge(&self, member: Side) -> &Badge {
+        self.badges[member].as_ref().expect("a candidate has a badge")
     }
 
     /// Gives a damaged member what the other has: the identity, the corrupt parts of its files, and the missing ones.
@@ -230,9 +238,12 @@ impl<'a> Chooser<'a> {
         heal: Heal<'_>,
     ) -> Result<()> {
         let Supply { members, member, .. } = *supply;
-        if matches!(look, Err(Error::Damaged { file, .. }) if file == identity::NAME)
-            && let Some(repair) = supply.identity()
-        {
+        let lacks_identity = match &*look {
+            Err(Error::Damaged { file, .. }) => file == identity::NAME,
+            // A member has been a complete store, so its `IDENTITY.new` is that of a new feature.
+            other => matches!(other, Err(Error::CreationIncomplete)),
+        };
+        if lacks_identity && let Some(repair) = supply.identity() {
             heal(member, repair, Cause::Damage)?;
             *look = self.inspect(members, member);
         }

@@ -17,6 +17,7 @@ use super::claim::{is_set_aside, tree};
 use super::patches::patches;
 use super::preview::Overlay;
 use super::{MirrorWorker, Take};
+use crate::log::repair::remove_leftover;
 use crate::metadata::audit_log::{Act, Event};
 use crate::metadata::{identity, quarantine};
 use crate::mirror::types::Side;
@@ -24,7 +25,7 @@ use crate::mirror::vfs::dir::Dir;
 use crate::mirror::vfs::journal::parent;
 use crate::mirror::vfs::queues::Kind;
 use crate::snapshot::parse_path;
-use crate::vfs::bad_sectors::{completed_from, remap};
+use crate::vfs::bad_sectors::{completed_from, read_small_or_fill, remap};
 use crate::vfs::{Access, File, OutOfDescriptors, Vfs, read_or_fill, write_all_at};
 
 /// An upper bound on the length of a chunk file.
@@ -85,8 +86,18 @@ pub(super) fn read<V: Vfs>(
     if past_the_cache {
         file.forget(0, len);
     }
-    let bytes = read_up_to(&file, 0, usize::try_from(len).expect("64-bit"))?;
-    Ok((file, bytes))
+    match read_up_to(&file, 0, usize::try_from(len).expect("64-bit")) {
+        Err(_) if is_unreadable(vfs, path) => Ok((file, Vec::new())),
+        bytes => Ok((file, bytes?)),
+    }
+}
+
+/// Whether no sector of a snapshot file can be read, although the disk is online. Such a file counts as empty.
+fn is_unreadable<V: Vfs>(vfs: &V, path: &str) -> bool {
+    let is_bad = |file: V::File| {
+        read_or_fill(&file, &mut [0], 0).is_err() && read_small_or_fill(vfs, &file, &mut [0], 0).is_ok()
+    };
+    parse_path(path).is_some() && vfs.open(path, Access::Again).is_ok_and(is_bad)
 }
 
 impl PlannedRepair {
@@ -144,11 +155,16 @@ impl PlannedRepair {
                 .all(|(at, bad, good)| read_up_to(&file, *at, good.len()).is_ok_and(|now| now == *bad))
         };
         let is_unfinished = parse_path(&self.path).is_some() && dir.is_written(&self.path);
-        !is_unfinished && dir.vfs.open(&self.path, Access::Again).is_ok_and(is_as_read)
+        !is_unfinished
+            && (dir.vfs.open(&self.path, Access::Again).is_ok_and(is_as_read)
+                || is_unreadable(&dir.vfs, &self.path))
     }
 
     /// Applies the repair durably. With `keeps_copy`, returns the path of the quarantined bytes if the file had any.
     pub(super) fn apply<V: Vfs>(&self, vfs: &V, keeps_copy: bool) -> io::Result<Option<String>> {
+        if is_unreadable(vfs, &self.path) {
+            remove_leftover(vfs, &self.path).map_err(io::Error::other)?;
+        }
         let file = match vfs.open(&self.path, Access::ReadWrite) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => vfs.create(&self.path)?,
             file => file?,
@@ -177,7 +193,13 @@ impl PlannedRepair {
 
 /// The contents of a file after repairs from `members`, without writing to them. `None` if they repair nothing.
 pub(crate) fn read_repaired<V: Vfs>(vfs: &V, members: &[V], path: &str, shape: &Shape) -> Option<Vec<u8>> {
-    let (mut bytes, mut is_repaired) = (read(vfs, path, shape, false).ok()?.1, false);
+    let mut bytes = read(vfs, path, shape, false).map(|(_, bytes)| bytes).unwrap_or_default();
+    if bytes.is_empty() && parse_name(path).is_some() {
+        // The caller checks a segment against the log manifest.
+        let mut copies = members.iter().filter_map(|member| Some(read(member, path, shape, false).ok()?.1));
+        return copies.find(|copy| !copy.is_empty());
+    }
+    let mut is_repaired = false;
     for (_, other) in members.iter().filter_map(|member| read(member, path, shape, false).ok()) {
         let take = if path == identity::NAME { Take::All } else { Take::Gaps };
         let found = patches(path, shape, &bytes, &other, take);

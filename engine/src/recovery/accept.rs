@@ -14,6 +14,9 @@ use crate::types::error::{Error, Result};
 use crate::types::options::{Options, RecoveryPolicy, RollbackGuard};
 use crate::types::report::Lost;
 
+/// A segment with placeholders no longer proves how far its predecessor was durable, so that one may need them next.
+const MAX_PLACEHOLDER_ROUNDS: u8 = 16;
+
 /// A verdict that is safe to apply. Only [`accept`] creates one.
 pub(crate) struct Plan {
     pub(super) verdict: Verdict,
@@ -41,12 +44,13 @@ pub(crate) struct Conditions<'a> {
     pub options: &'a Options,
     pub guard: Option<&'a GuardRecords>,
     pub may_catch_up: bool,
-    pub may_add_placeholders: bool,
+    /// How often this open has written placeholders.
+    pub placeholder_rounds: u8,
 }
 
 impl<'a> Conditions<'a> {
     pub(crate) fn of(options: &'a Options) -> Self {
-        Self { options, guard: None, may_catch_up: false, may_add_placeholders: true }
+        Self { options, guard: None, may_catch_up: false, placeholder_rounds: 0 }
     }
 }
 
@@ -67,7 +71,8 @@ pub(crate) fn accept(
         has_records: identity.features & Feature::ApplicationRecords.bit() != 0,
         is_replacement: verdict.is_replacement,
     };
-    if !conditions.may_add_placeholders {
+    let has_holes = verdict.report.lost.iter().any(|lost| matches!(lost, Lost::Entries { .. }));
+    if conditions.placeholder_rounds >= if has_holes { MAX_PLACEHOLDER_ROUNDS } else { 1 } {
         verdict.placeholders.clear();
     }
     let has_placeholders = !verdict.placeholders.is_empty();

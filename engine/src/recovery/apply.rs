@@ -146,7 +146,7 @@ fn continue_in_new_segment<V: Vfs>(
     let old = &facts.segments[verdict.newest];
     verdict.report.warn((!facts.sparse.is_empty()).then_some(SPARSE));
     failpoint!(SyncedNotRewritten, drop(look.file(verdict.newest)?.sync_data()));
-    let (epoch, timeline) = new_timeline(vfs, facts)?;
+    let (epoch, timeline) = new_timeline(vfs, facts);
     let stamp = Stamp::new(timeline, verdict.is_replacement);
     failpoint!(EpochNotRaised, let epoch = facts.epoch);
     // These files are incomplete or unusable, and hold nothing that the log needs.

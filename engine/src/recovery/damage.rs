@@ -21,6 +21,8 @@ pub(crate) struct SegmentDamage {
     pub ranges: Vec<Range<u64>>,
     /// The entry table, if it is intact.
     pub table: Option<Vec<EntryRef>>,
+    /// Whether the file has another valid trailer, so that it was replaced from outside.
+    pub is_other_file: bool,
     scan: Option<Scan>,
     trailer: Trailer,
 }
@@ -50,7 +52,8 @@ impl SegmentDamage {
         if table.is_none() || !has_state || fact.footer.is_none() {
             ranges.push(fact.len.min(trailer.footer.into())..fact.len);
         }
-        Ok(Self { ranges, table, scan, trailer: *trailer })
+        let is_other_file = fact.trailer().is_some_and(|found| found != trailer);
+        Ok(Self { ranges, table, is_other_file, scan, trailer: *trailer })
     }
 
     /// Where the frames have each entry, as of the seal. That may be a duplicate frame, which the entry table lacks.

@@ -11,7 +11,7 @@ use seawall_format::segment::{Ending, EntryRef, HeaderFact, Seal, file_name};
 use seawall_format::types::{Position, SegmentId, Shape};
 
 use super::facts::{Facts, SegmentFact};
-use super::lineage::{Standing, end_of, is_high_water_foreign, standing};
+use super::lineage::{Standing, end_of, is_from_checkpoint, is_high_water_foreign, standing};
 use super::lost;
 use super::missing::{Placeholders, missing, placeholders, with_returned};
 use super::repairs::{self, Repairable};
@@ -22,9 +22,10 @@ use crate::metadata::audit_log;
 use crate::metadata::highwater;
 use crate::state::index::Index;
 use crate::types::error::{Error, Result};
-use crate::types::report::{EVERY_SEGMENT, Lost, MaybeAcked, RecoveryReport, Repair, Tail};
+use crate::types::report::{EVERY_SEGMENT, Lost, MIXED_PASTS, MaybeAcked, RecoveryReport, Repair, Tail};
 
-const MIXED_PASTS: &str = "the listed files and the newest segment are from different sides of a restore or rollback; take out whichever were copied into the directory";
+const FROM_CHECKPOINT: &str =
+    "the newest segment was copied from a checkpoint, and lacks whatever the store wrote after that";
 
 /// What is known about a segment that may be the newest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -396,8 +397,12 @@ fn check_high_water(facts: &Facts, verdict: &mut Verdict) {
         }
     }
     let unfinished = facts.segments[verdict.newest + 1..].iter().filter_map(|fact| fact.scan.as_ref());
-    let watermark = unfinished.map(Scan::mark).fold(high.position, Position::max);
+    let mut watermark = unfinished.map(Scan::mark).fold(high.position, Position::max);
     let reached = report.position.max(verdict.watermark);
+    if is_from_checkpoint(facts, &facts.segments[verdict.newest]) {
+        watermark = watermark.max(reached.next());
+        report.warn(Some(FROM_CHECKPOINT));
+    }
     if reached < watermark && report.lost.is_empty() {
         report.lost.push(Lost::Unnamed { from: reached.next(), to: watermark });
     }

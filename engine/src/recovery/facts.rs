@@ -211,9 +211,9 @@ impl<V: Vfs> StoreScan<V> {
                 let (file, [_, _, part]) = (self.file(at)?, trailer.parts());
                 let fact = &mut self.facts.segments[at];
                 let mut misread = std::mem::take(&mut fact.misread);
+                // All its frames were synced before the trailer.
+                fact.known_durable = fact.known_durable.max(trailer.position);
                 fact.state = if part.is_empty() {
-                    // All its frames were synced before the trailer.
-                    fact.known_durable = fact.known_durable.max(trailer.position);
                     fact.walk::<V>(&file, shape)?.and_then(|scan| {
                         let state = scan.state_at(trailer.position);
                         failpoint!(SealedStateNotReplayed, let state = scan.state_at(scan.header.cut));

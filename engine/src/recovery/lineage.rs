@@ -40,7 +40,7 @@ pub(crate) fn end_of(fact: &SegmentFact, lineage: Option<&Lineage>) -> Option<Po
 }
 
 /// Whether the high-water file and the newest segment belong to different pasts.
-pub(super) fn is_high_water_foreign(facts: &Facts, newest: &SegmentFact) -> bool {
+pub(crate) fn is_high_water_foreign(facts: &Facts, newest: &SegmentFact) -> bool {
     let Some((high, header)) = facts.high.zip(newest.known_header()) else { return false };
     let timeline = facts.high_stamp.timeline;
     if high.segment > newest.id {
@@ -51,6 +51,12 @@ pub(super) fn is_high_water_foreign(facts: &Facts, newest: &SegmentFact) -> bool
         let listed = newest.manifest().and_then(|manifest| manifest.lineage.timeline(high.epoch));
         listed.is_some_and(|listed| differ(listed.id, timeline))
     }
+}
+
+/// Whether a checkpoint's newest segment has replaced the store's own, which may have been longer.
+pub(super) fn is_from_checkpoint(facts: &Facts, newest: &SegmentFact) -> bool {
+    let stamp = newest.stamp();
+    stamp.is_of_backup && !facts.high_stamp.is_of_backup && facts.high_stamp.timeline == stamp.timeline
 }
 
 /// The lineage of the recovered log. Timelines that no manifest has listed are taken from their segments.

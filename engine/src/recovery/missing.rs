@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 
 use seawall_format::log_manifest::LogManifest;
 use seawall_format::merged::{ENTRY_WEIGHT, Merged, RUN_WEIGHT};
-use seawall_format::record::Item;
+use seawall_format::record::{Item, Kind, Name};
 use seawall_format::segment::Header;
 use seawall_format::timeline::Lineage;
 use seawall_format::types::{GroupId, Index, Position, SegmentId, Shape};
@@ -154,9 +154,15 @@ fn homes(
         Some(Location::Sealed(_, segment, _)) => segment,
         _ => newest.id,
     };
-    // A higher segment overrides a lower one, so the placeholders must not come before truncated entries.
+    // A higher segment overrides a lower one, so the placeholders must not come before truncated entries or their truncation.
+    let overrides = |name: Name| {
+        name.group == group
+            && (name.id.index <= *range.end() || name.incarnation != verdict.after[&group].incarnation)
+    };
     let lists_earlier = |fact: &&SegmentFact| {
-        fact.id <= last && fact.runs().any(|run| run.name.group == group && run.name.id.index <= *range.end())
+        let records = fact.scan.iter().flat_map(|scan| &scan.frames).flat_map(|frame| &frame.items);
+        let truncations = records.map(|item| item.name).filter(|name| name.kind == Kind::Truncate);
+        fact.id <= last && fact.runs().map(|run| run.name).chain(truncations).any(overrides)
     };
     let used = older.iter().enumerate().filter(|(at, _)| !verdict.ignored.contains(at)).map(|(_, fact)| fact);
     let first = used.rev().find(lists_earlier).map_or(SegmentId(0), |fact| fact.id);

@@ -12,7 +12,7 @@ use super::facts::Facts;
 use super::missing::Placeholders;
 use crate::log::retained::Retained;
 use crate::state::index::Index;
-use crate::types::report::RecoveryReport;
+use crate::types::report::{Lost, RecoveryReport};
 
 /// An entry with an intact record header and a corrupt payload.
 pub(super) struct CorruptPayload {
@@ -70,6 +70,13 @@ impl Verdict {
     /// Whether any acknowledged entry has a corrupt payload.
     pub(crate) fn has_corrupt_entries(&self) -> bool {
         !self.corrupt_payloads.is_empty()
+    }
+
+    /// Whether nothing is lost but entries that a peer can supply.
+    pub(crate) fn is_repairable(&self) -> bool {
+        let has_placeholder =
+            |lost: &Lost| matches!(lost, Lost::Entries { .. }) && !self.placeholders.is_empty();
+        self.report.lost.iter().all(has_placeholder)
     }
 
     /// Keeps these entries, although they are not in their groups' logs.

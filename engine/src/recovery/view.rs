@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use seawall_format::control::{self, Groups};
+use seawall_format::log_manifest::LogManifest;
 use seawall_format::segment::{Ending, EntryRef, Footer, Run, Seal};
+use seawall_format::timeline::Lineage;
 use seawall_format::types::SegmentId;
 
 use super::facts::Facts;
@@ -11,7 +13,7 @@ use super::scan::Scan;
 use super::{Verdict, decide, lost};
 use crate::log::retained::Retained;
 use crate::state::index::Index;
-use crate::types::report::RecoveryReport;
+use crate::types::report::{Lost, RecoveryReport};
 
 /// The result of a read-only open. It includes the records above the durable watermark.
 pub(crate) struct View {
@@ -30,13 +32,25 @@ pub(crate) struct View {
 }
 
 impl View {
+    /// Whether some live entries are in no segment.
+    pub(crate) fn has_holes(&self) -> bool {
+        self.report.lost.iter().any(|lost| matches!(lost, Lost::Entries { term: None, .. }))
+    }
+
     /// The footer that a clean close would give the newest segment, and its offset.
     pub(crate) fn closing_footer(&self, facts: &Facts) -> Option<(u64, Vec<u8>)> {
         let ((runs, ending), fact) = (self.ending.clone()?, &facts.segments[self.newest]);
         let header = fact.known_header()?;
         let tag = facts.dictionary_tags().next().unwrap_or_default();
         let mut state = control::encode(&self.groups);
-        if let Some(manifest) = fact.manifest() {
+        let stamp = fact.stamp().for_backup();
+        if stamp.is_of_backup {
+            // A footer without that stamp could pass for the store's own. Only a state with groups can have a manifest.
+            let started_empty = fact.scan.as_ref()?.state_header.as_ref()?.groups.is_empty();
+            let empty = || LogManifest::new(stamp, Lineage::since(header.epoch), Vec::new(), Vec::new());
+            let manifest = fact.manifest().cloned().or_else(|| started_empty.then(empty));
+            let mut manifest = manifest.filter(|_| !self.groups.is_empty())?;
+            manifest.stamp = stamp;
             state = manifest.add_to(state, u64::MAX);
         }
         let footer = Footer { entries: self.tables[&fact.id].clone(), runs, state };

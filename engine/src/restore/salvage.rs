@@ -64,7 +64,8 @@ impl Salvage<OsVfs> {
     ///
     /// # Errors
     /// [`Error::Locked`] if the store is running, [`Error::NotAStore`], [`Error::MixedStores`], and [`Error::Damaged`] if the
-    /// identity file and all segment headers are destroyed.
+    /// identity file and all segment headers are destroyed. [`Error::Corrupt`] if the newest segment and the high-water file are
+    /// from different pasts.
     pub fn of(dir: impl AsRef<Path>) -> Result<Self> {
         Self::of_vfs(OsVfs::at(dir))
     }

@@ -53,6 +53,23 @@ fn in_group(group: Option<GroupId>) -> String {
     group.map_or_else(String::new, |id| format!(" in group {id}"))
 }
 
+fn catch_up_hint(report: &RecoveryReport) -> &'static str {
+    if report.lost.iter().any(|lost| matches!(lost, Lost::Vote { .. } | Lost::Unnamed { .. })) {
+        "; with `Builder::catch_up_after_loss`, the node may be able to keep this store"
+    } else {
+        ""
+    }
+}
+
+fn remedy_for(file: &str) -> &'static str {
+    match file {
+        seawall_format::identity::NAME => {
+            "take the file from a recent backup of this store, or create a replacement"
+        }
+        _ => "repair entries from a peer, or restore other data from a backup",
+    }
+}
+
 /// The values of [`Error::TooLarge`]'s `what` for the fixed limits on application records.
 pub(crate) const RECORD_KEY: &str = "record key";
 pub(crate) const RECORD_VALUE: &str = "record value";
@@ -168,7 +185,8 @@ pub enum Error {
     },
     /// Recovery found that acknowledged data is corrupt or missing, and refused to open the store. Nothing was changed.
     #[error(
-        "the store is corrupt: {report}; nothing was changed; move it aside and create a replacement or, if no peer has the data, run `seawall salvage DIR --dry-run`"
+        "the store is corrupt: {report}; nothing was changed; move it aside and create a replacement or, if no peer has the data, run `seawall salvage DIR --dry-run`{}",
+        catch_up_hint(report)
     )]
     Corrupt {
         /// The report that lists what is lost.
@@ -197,9 +215,7 @@ pub enum Error {
         found: u64,
     },
     /// A read found corrupt data.
-    #[error(
-        "{file} is damaged at byte {offset}: {what}; repair entries from a peer, or restore other data from a backup"
-    )]
+    #[error("{file} is damaged at byte {offset}: {what}; {}", remedy_for(file))]
     Damaged {
         /// The file.
         file: String,

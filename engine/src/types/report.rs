@@ -10,6 +10,10 @@ use crate::mirror::types::SideOut;
 /// The name in [`Lost::File`] if a store has no usable segment.
 pub(crate) const EVERY_SEGMENT: &str = "every segment";
 
+/// The caveat of a directory with files of two pasts. [`Lost::File`] lists those that contradict the newest segment.
+pub(crate) const MIXED_PASTS: &str = "the listed files are present, but they and the newest segment are from different \
+    sides of a restore or rollback; first take out whichever were copied into the directory";
+
 /// The records above the durable watermark. They may have been acknowledged, but nothing on disk proves it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct MaybeAcked {

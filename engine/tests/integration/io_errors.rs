@@ -153,3 +153,44 @@ fn empty_entries_count_in_a_read_with_a_limit() {
     let read = engine.read(G, Index(LAST + 1)..Index(LAST + 101), 10 * Entry::OVERHEAD).unwrap();
     assert_eq!(read.len(), 10);
 }
+
+#[test]
+fn an_open_needs_no_entropy_from_the_file_system() {
+    let vfs = MemVfs::new();
+    reopened(&vfs, Driver::Caller).close().unwrap();
+    let (engine, _) = Engine::open_in(WithoutEntropy(vfs), options(Driver::Caller)).unwrap();
+    assert_eq!(engine.group(G).unwrap().last.index, Index(LAST));
+}
+
+#[derive(Clone)]
+struct WithoutEntropy(MemVfs);
+
+macro_rules! forward {
+    ($($name:ident($($arg:ident: $type:ty),*) -> $result:ty;)*) => {$(
+        fn $name(&self, $($arg: $type),*) -> io::Result<$result> {
+            Vfs::$name(&self.0, $($arg),*)
+        }
+    )*};
+}
+
+impl Vfs for WithoutEntropy {
+    type File = <MemVfs as Vfs>::File;
+    const PIECE: usize = MemVfs::PIECE;
+    const OPEN_FILES: usize = MemVfs::OPEN_FILES;
+
+    forward! {
+        create_root() -> ();
+        create_dir(path: &str) -> ();
+        create(path: &str) -> Self::File;
+        open(path: &str, access: seawall::vfs::Access) -> Self::File;
+        list(dir: &str) -> Vec<String>;
+        rename(from: &str, to: &str) -> ();
+        remove(path: &str) -> ();
+        sync_dir(dir: &str) -> ();
+        available_space() -> u64;
+    }
+
+    fn entropy(&self) -> io::Result<[u8; 16]> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+}

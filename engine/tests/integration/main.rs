@@ -22,6 +22,7 @@ mod misread;
 mod missing_segments;
 mod model;
 mod operations;
+mod other_pasts;
 mod overwritten;
 mod pool;
 mod reads;

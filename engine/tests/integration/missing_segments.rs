@@ -1,11 +1,12 @@
 //! Sealed segments go missing, and come back in the ways that an operator would try.
 
+use seawall::backup::Purpose;
 use seawall::vfs::Vfs;
 use seawall::vfs::mem::{Image, MemVfs};
-use seawall::{Engine, GroupId, LogId, Vote};
+use seawall::{Engine, GroupId, Index, LogId, Store, Vote, WriteBatch};
 use seawall_testkit::fixtures::{
-    G, Log, OTHER, compact_to, locate, names_ending, repair_lost, segments_of, stored, with_group,
-    without_threads,
+    G, Log, OTHER, compact_to, durably, locate, names_ending, repair_lost, segments_of, stored, with_group,
+    without_threads, written_from,
 };
 
 const LOG: Log = Log::text(100);
@@ -19,6 +20,7 @@ fn filled() -> (Image, Vec<String>) {
         engine.append(group, &LOG.of(group).entries(indexes)).and_then(|()| engine.seal_now()).unwrap();
     }
     compact_to(&engine, COMPACTED, LogId::new(20, 1));
+    durably(&engine, WriteBatch::new().commit(G, Index(40)).commit(OTHER, Index(30)));
     engine.close().unwrap();
     let mut sealed = names_ending(&vfs.image(), ".seg");
     assert!(sealed.pop().is_some() && sealed.len() == 4, "{sealed:?}");
@@ -72,7 +74,7 @@ fn a_scrub_finds_a_segment_that_was_moved_back_and_restores_an_open_one_that_was
     engine.scrub(u64::MAX).unwrap();
     assert_whole(&engine);
 
-    engine.read(G, seawall::Index(1)..seawall::Index(2), 0).unwrap();
+    engine.read(G, Index(1)..Index(2), 0).unwrap();
     Vfs::remove(&vfs, &locate(&vfs.image(), &LOG.entry(1).data).0).unwrap();
     engine.scrub(u64::MAX).unwrap();
     drop(engine);
@@ -92,4 +94,22 @@ fn the_other_groups_vote_on_a_full_disk() {
     vfs.set_capacity(None);
     repair_lost(&engine, &LOG.entries(1..=40));
     assert_whole(&engine);
+}
+
+#[test]
+fn a_checkpoint_that_lacks_a_segment_is_restored_with_that_loss_only() {
+    let (image, sealed) = filled();
+    let mut checkpoint = written_from(&image, Purpose::Checkpoint).image();
+    checkpoint.files.remove(&sealed[3]);
+    let (store, _) = Store::open_read_only_in(MemVfs::from_image(checkpoint.clone())).unwrap();
+    assert!(store.verify().unwrap().damage[0].what.contains(&sealed[3]));
+
+    let replacement = open(&written_from(&checkpoint, Purpose::Replacement));
+    assert!(stored(&replacement, G) == LOG.entries(1..=25));
+    assert!(stored(&replacement, OTHER) == LOG.of(OTHER).entries(1..=30));
+
+    let original = open(&written_from(&checkpoint, Purpose::Original));
+    assert_ne!(original.lost(), []);
+    repair_lost(&original, &LOG.entries(1..=40));
+    assert_whole(&original);
 }

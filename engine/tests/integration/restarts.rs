@@ -156,7 +156,9 @@ fn an_open_may_fail_at_any_call() {
     assert_eq!((first.repaired.len(), first.quarantined.len()), (1, 1), "{first}");
     for failing in 0..calls {
         let (vfs, report, _) = opened(failing);
-        if let Ok(report) = report {
+        if let Ok(mut report) = report {
+            // Without the high-water file the epoch is random, and the call for entropy may be the one that failed.
+            report.epoch = first.epoch;
             assert_eq!((&report, vfs.list("").unwrap()), (&first, names.clone()), "call {failing}");
         }
         let (engine, next) = Engine::open_in(vfs, without_threads()).unwrap();

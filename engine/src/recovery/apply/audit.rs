@@ -114,6 +114,13 @@ pub(super) fn audit_and_quarantine<V: Vfs>(
         let fact = &segments[*at];
         let event = Event::new(Act::Cut, file_name(fact.id), u64::from(ending.cut)..fact.len);
         audit_log.note(Event { position: report.position, ..event })?;
+        // These frames may have been acknowledged, and no log keeps their intact entries.
+        let later = fact.scan.iter().flat_map(|scan| &scan.later).map(|frame| frame.header);
+        let end = later.map(|header| u64::from(header.offset) + u64::from(header.frame_len)).max();
+        let tail = ending.cut.into()..end.unwrap_or(0).min(fact.len);
+        if begins_catch_up(report) && !tail.is_empty() {
+            keep_copy(vfs, &file_name(fact.id), &*look.file(*at)?, tail, report)?;
+        }
     }
     for old in unsealed {
         audit_gaps(vfs, audit_log, look, old, report)?;
@@ -134,6 +141,10 @@ pub(super) fn audit_and_quarantine<V: Vfs>(
     Ok(())
 }
 
+fn begins_catch_up(report: &RecoveryReport) -> bool {
+    report.lost.iter().any(|lost| matches!(lost, Lost::Unnamed { .. } | Lost::Vote { .. }))
+}
+
 /// Quarantines the gaps of a segment, and records those that lost more than entries. Records after such a gap may be
 /// discarded, so they are kept too.
 fn audit_gaps<V: Vfs>(
@@ -147,7 +158,7 @@ fn audit_gaps<V: Vfs>(
     let Some((scan, first)) = fact.scan.as_ref().and_then(|scan| Some((scan, scan.gaps.first()?))) else {
         return Ok(());
     };
-    let is_cut = report.lost.iter().any(|lost| matches!(lost, Lost::Unnamed { .. } | Lost::Vote { .. }));
+    let is_cut = begins_catch_up(report);
     let end = if is_cut { scan.offset } else { scan.gaps.last().unwrap_or(first).bytes.end };
     let path = file_name(fact.id);
     let bytes = first.bytes.start.into()..end.into();

@@ -27,21 +27,18 @@ use crate::vfs::bad_sectors::remap;
 use crate::vfs::{Access, File, Vfs};
 
 /// Draws the epoch and the timeline id of this open.
-pub(super) fn new_timeline<V: Vfs>(vfs: &V, facts: &Facts) -> Result<(Epoch, u64)> {
+pub(super) fn new_timeline<V: Vfs>(vfs: &V, facts: &Facts) -> (Epoch, u64) {
     /// Between one and two times this many epochs are skipped if the last one is unknown.
     const STRIDE: u64 = 1000;
     let random = match vfs.entropy().map(u128::from_le_bytes) {
         Ok(random) => mix(random as u64, (random >> 64) as u64),
-        // A sandbox may have no random device. The standard library has other sources.
-        Err(e) if matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied) => {
-            RandomState::new().hash_one(())
-        }
-        Err(e) => return Err(Error::io("read", "entropy")(e)),
+        // A sandbox may have no random device, and a `Vfs` that never creates a store needs none.
+        Err(_) => RandomState::new().hash_one(()),
     };
     let timeline = mix(random, facts.epoch.0) | 1;
     // Without the high-water file there may have been later opens, whose frames must not verify in a recycled file.
     let skipped = if facts.high.is_some() { 0 } else { STRIDE + timeline % STRIDE };
-    Ok((Epoch(facts.epoch.0 + 1 + skipped), timeline))
+    (Epoch(facts.epoch.0 + 1 + skipped), timeline)
 }
 
 /// The minimum length of a spare. It holds the state and, if the reserve is that long already, an overwrite of all records.

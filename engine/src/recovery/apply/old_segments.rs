@@ -18,7 +18,7 @@ use crate::recovery::facts::{Facts, SegmentFact, StoreScan};
 use crate::recovery::verdict::Unsealed;
 use crate::types::error::{Error, Result};
 use crate::vfs::bad_sectors::remap;
-use crate::vfs::{Access, File, Vfs, write_all_at};
+use crate::vfs::{Access, File, Vfs, read_or_fill, write_all_at};
 
 /// The outcome of [`reseal`].
 pub(super) enum NewFooter {
@@ -164,8 +164,10 @@ pub(super) fn repeat_renames<V: Vfs>(look: &StoreScan<V>) -> Result<()> {
             .iter()
             .zip(&facts.segments)
             .find(|(file, fact)| file.path() == path && fact.footer.is_some());
+        let is_readable = |file: V::File| read_or_fill(&file, &mut [0], 0).is_ok();
         let is_chunk = || {
-            crate::snapshot::parse_path(path).is_some() && look.cache.vfs.open(path, Access::Again).is_ok()
+            crate::snapshot::parse_path(path).is_some()
+                && look.cache.vfs.open(path, Access::Again).is_ok_and(is_readable)
         };
         if segment.is_some() || is_chunk() {
             if_space(replace_with_copy(&look.cache.vfs, path))?;

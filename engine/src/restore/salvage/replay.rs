@@ -20,7 +20,7 @@ use super::source::Source;
 use crate::inspect::contents::{Part, parts};
 use crate::log::window::Window;
 use crate::recovery::facts::{Facts, SegmentFact};
-use crate::recovery::lineage::{Standing, end_of, standing};
+use crate::recovery::lineage::{Standing, end_of, is_high_water_foreign, standing};
 use crate::recovery::scan::{Scan, holds, places};
 use crate::recovery::stale::stale;
 use crate::recovery::{self, still_retained};
@@ -232,7 +232,22 @@ impl Remains {
                 // No manifest has this digest, but the group's own may still be found.
                 let pointer =
                     SnapshotPointer { id: name.id, owner: SnapshotOwner::Owned, digest: Digest([0; 32]) };
-                let keeps_suffix = self.index.locate(id, index).is_some_and(|at| at.name().id == name.id);
+                let group = &self.groups[&id];
+                let covered = self
+                    .index
+                    .locate(id, index)
+                    .map(|at| at.name().id)
+                    .or((group.purged.index == index).then_some(group.purged));
+                // Without that entry, nothing shows whether the install kept those after it.
+                if covered.is_none() && name.kind == Kind::Install && index < group.last.index {
+                    self.lost.insert(Lost::Entries {
+                        group: id,
+                        from: index.next(),
+                        to: group.last.index,
+                        term: None,
+                    });
+                }
+                let keeps_suffix = covered == Some(name.id);
                 Record::pointer_data(&pointer, keeps_suffix)
             }
             (None, _) => {
@@ -296,6 +311,10 @@ impl Remains {
 /// The number of segments, without the last ones whose start a crash interrupted, and the losses that recovery reports.
 fn segments_in_service<V: Vfs>(source: &Source<V>, facts: &Facts) -> Result<(usize, Vec<Lost>)> {
     let mut lost = match recovery::decide(facts, &source.shape) {
+        // Only the operator knows which past is the cluster's, and the other one's entries must not pass as committed.
+        Ok(verdict) if is_high_water_foreign(facts, &facts.segments[verdict.newest]) => {
+            return Err(Error::Corrupt { report: verdict.report.into() });
+        }
         Ok(verdict) => return Ok((verdict.newest + 1, verdict.report.lost)),
         Err(Error::Corrupt { report }) => report.lost,
         Err(e) => return Err(e),

@@ -97,5 +97,8 @@ fn verify_fails_if_a_segment_is_missing() {
     let vfs = &stores()[2];
     vfs.remove(&locate(&vfs.image(), &Log::random(100).entry(3).data).0).unwrap();
     let damage = Store::open_read_only_in(vfs.clone()).unwrap().0.verify().unwrap().damage;
-    assert_eq!(damage[0].what, "the store has lost entries 1 to 6 of group 1");
+    assert_eq!(
+        damage[0].what,
+        "the store has lost entries 1 to 6 of group 1; 0000000000000003.seg is missing"
+    );
 }

@@ -1,0 +1,71 @@
+//! Files are copied into a store from a checkpoint, or from a past that the store has abandoned.
+
+use seawall::backup::Purpose;
+use seawall::vfs::Vfs;
+use seawall::vfs::mem::{Image, MemVfs};
+use seawall::{Engine, Lost, Salvage};
+use seawall_testkit::fixtures::{
+    G, Log, locate, newest_segment, open_intact, refusal, repair_lost, segments_of, stored, with_group,
+    without_threads, written,
+};
+
+const LOG: Log = Log::text(100);
+const ABANDONED: Log = Log::text(90);
+
+/// Two continuations of one store, whose entries 1 to 10 have the same ids and segment numbers.
+fn two_pasts() -> [Image; 2] {
+    let (vfs, engine) = with_group(&segments_of(64 << 10), without_threads());
+    engine.close().unwrap();
+    [(LOG, 1), (ABANDONED, 2)].map(|(log, draws)| {
+        let vfs = MemVfs::from_image(vfs.image());
+        // The simulated entropy is a counter.
+        (0..draws).for_each(|_| drop(vfs.entropy()));
+        let engine = open_intact(&vfs, without_threads());
+        log.append(&engine, 1..=5);
+        engine.seal_now().unwrap();
+        log.append(&engine, 6..=10);
+        engine.close().unwrap();
+        vfs.image()
+    })
+}
+
+fn with_file(mut store: Image, from: &Image, name: &str) -> MemVfs {
+    store.files.insert(name.into(), from.files[name].clone());
+    MemVfs::from_image(store)
+}
+
+#[test]
+fn a_peer_repairs_the_store_once_the_foreign_segment_is_taken_out() {
+    let [current, abandoned] = two_pasts();
+    let (name, _) = locate(&current, &LOG.entry(1).data);
+    let vfs = with_file(current, &abandoned, &name);
+    assert!(
+        refusal(Engine::open_in(vfs.clone(), without_threads())).contains(&Lost::File { name: name.clone() })
+    );
+    Vfs::remove(&vfs, &name).unwrap();
+    let (engine, _) = Engine::open_in(vfs, without_threads()).unwrap();
+    repair_lost(&engine, &LOG.entries(1..=10));
+    assert!(stored(&engine, G) == LOG.entries(1..=10));
+}
+
+#[test]
+fn a_salvage_does_not_choose_between_two_ends_of_the_log() {
+    let [current, abandoned] = two_pasts();
+    let name = newest_segment(&current);
+    let vfs = with_file(current, &abandoned, &name);
+    assert!(refusal(Salvage::of_vfs(vfs.clone())).contains(&Lost::File { name: "HIGHWATER".into() }));
+    Vfs::remove(&vfs, &name).unwrap();
+    let new = MemVfs::new();
+    Salvage::of_vfs(vfs).unwrap().new_cluster(99).accept_loss().write_in(&new, &|_, _| ()).unwrap();
+    assert!(stored(&open_intact(&new, without_threads()), G) == LOG.entries(1..=5));
+}
+
+#[test]
+fn the_newest_segment_of_a_checkpoint_does_not_pass_for_the_end_of_the_log() {
+    let (vfs, engine) = with_group(&segments_of(64 << 10), without_threads());
+    LOG.append(&engine, 1..=3);
+    let checkpoint = written(&engine.backup().unwrap(), Purpose::Checkpoint).image();
+    LOG.append(&engine, 4..=4);
+    let mixed = with_file(vfs.image(), &checkpoint, &newest_segment(&checkpoint));
+    assert!(matches!(refusal(Engine::open_in(mixed, without_threads()))[..], [Lost::Unnamed { .. }]));
+}
