@@ -10,17 +10,17 @@ use seawall::vfs::mem::Content;
 use seawall::{Digest, Entry, GroupId, Position, Side};
 use seawall_format::checksum::crc;
 use seawall_format::highwater::{self, HighWater};
-use seawall_format::identity;
 use seawall_format::layout::Field;
 use seawall_format::mirror::{self, Badge, Role};
 use seawall_format::segment::{file_name, is_spare, parse_name};
 use seawall_format::snapshot::{ChunkBytes, ChunkHeader, FileName, Manifest};
 use seawall_format::types::SegmentId;
+use seawall_format::{envelope, identity};
 use seawall_testkit::model::State;
 
 use super::excuse::Excuse;
 use super::ledger::{Ledger, StoreRecord};
-use super::segment::Remains;
+use super::segment::{Remains, header_of};
 
 const BAD_SECTOR: usize = 4096;
 
@@ -92,6 +92,8 @@ struct Member {
     /// The bits that a writer must know, if a copy of the identity is intact.
     identity: Option<u32>,
     role: Option<Role>,
+    /// The generation of its role record, which is 0 until the mirror has been opened.
+    generation: u64,
     /// Whether the engine may rely on it. A member in a resync or from another past holds copies that nothing vouches for.
     counts: bool,
 }
@@ -117,10 +119,21 @@ impl Member {
         let badges = directory.slots(mirror::NAME).map(|slot| Badge::decode(&slot));
         let badge = badges.into_iter().flatten().max_by_key(|badge| badge.generation);
         let role = badge.filter(|badge| badge.store == store.id).map(|badge| badge.role);
+        let generation = badge.map_or(0, |badge| badge.generation);
         let counts = !is_diverged && role != Some(Role::Copy);
         let successors = segments.values().filter_map(|segment| Some(segment.trailer?.next));
-        let newest = segments.keys().copied().chain(successors).chain(high_water.map(|it| it.segment)).max();
-        Self { directory, segments, newest, high_water, identity, role, counts }
+        let spares = directory.files.keys().filter(|name| is_spare(name));
+        let recycled = spares
+            .filter_map(|name| header_of(&directory.slots::<512>(name)[0], store.id))
+            .map(|header| header.segment);
+        let newest = segments
+            .keys()
+            .copied()
+            .chain(successors)
+            .chain(recycled)
+            .chain(high_water.map(|it| it.segment))
+            .max();
+        Self { directory, segments, newest, high_water, identity, role, generation, counts }
     }
 
     /// The last position that counts in a segment. Recovery leaves stale frames after it.
@@ -171,7 +184,12 @@ impl Census {
         let members = directories.into_iter().zip(diverged);
         let members =
             members.map(|(directory, is_diverged)| Member::of(directory, is_diverged, store, cache));
-        Self { members: members.collect(), store: store.id }
+        let mut members: Vec<_> = members.collect();
+        // Only its role record shows that a directory which is out of service is a member at all.
+        if members.iter().any(|member| member.role == Some(Role::Alone)) {
+            members.iter_mut().for_each(|member| member.counts &= member.role.is_some());
+        }
+        Self { members, store: store.id }
     }
 
     fn counted(&self) -> impl Iterator<Item = &Member> + Clone {
@@ -211,9 +229,8 @@ impl Census {
     pub fn entry(&self, group: GroupId, entry: &Entry) -> Option<&[u8]> {
         self.counted().find_map(|member| {
             let stored = member.home_of(group, entry)?.record_of(group, entry)?.1.payload.as_deref()?;
-            // Another past may have an entry with the same id. Only a compressed entry starts with other bytes.
-            let is_compressed =
-                (1..entry.data.len()).contains(&stored.len()) && stored.first() != entry.data.first();
+            // Another past may have an entry with the same id.
+            let is_compressed = envelope::unwrap(stored).is_some() && envelope::matches(stored, &entry.data);
             (is_compressed || *stored == *entry.data).then_some(stored)
         })
     }
@@ -224,25 +241,6 @@ impl Census {
         let entries =
             state.groups.iter().flat_map(|(id, group)| group.entries.values().map(|entry| (*id, entry)));
         entries.filter(|(id, entry)| self.entry(*id, entry).is_none()).count()
-    }
-
-    /// Whether the members of a mirror keep an entry in different files. That is so if the file with its intact copy has not
-    /// been harmed on the other member, or no longer counts there.
-    #[must_use]
-    pub fn was_moved(&self, store: &StoreRecord, group: GroupId, entry: &Entry) -> bool {
-        let Ok(members) = <&[Member; 2]>::try_from(&self.members[..]) else { return false };
-        let intact_on = |side: Side| {
-            let home = members[side].home_of(group, entry)?;
-            let (position, _) =
-                home.record_of(group, entry).filter(|(_, record)| record.payload.is_some())?;
-            Some((side.other(), home.id, position))
-        };
-        let Some((other, id, position)) = Side::BOTH.into_iter().find_map(intact_on) else { return false };
-        let end = members[other].end_of(id).unwrap_or(Position(u64::MAX));
-        let sealed = members[other].segments.get(&id).filter(|segment| segment.runs.is_some());
-        !store.harmed[other].contains(&id)
-            || position > end.0
-            || sealed.is_some_and(|it| !it.lists(group, entry, end))
     }
 
     /// The contents of a snapshot's files, if each has an intact copy.
@@ -287,24 +285,24 @@ impl Census {
         self.intact_end().max(self.watermark()) < store.position
     }
 
+    /// Whether the newest segment was put back, and no high-water file contradicts it. That is a rollback of the whole store.
+    #[must_use]
+    pub fn is_end_put_back(&self, store: &StoreRecord) -> bool {
+        let is_outdated = |name: &str| store.outdated.iter().any(|(outdated, _)| outdated == name);
+        self.members.iter().any(|member| {
+            let mut ends = member.segments.values().rev();
+            let with_state = ends.clone().find(|it| it.start.is_some() || it.has_final_state);
+            let is_unopposed =
+                member.high_water.is_none() || store.is_rolled_back || is_outdated(highwater::NAME);
+            is_unopposed
+                && [ends.next(), with_state].into_iter().flatten().any(|it| is_outdated(&file_name(it.id)))
+        })
+    }
+
     /// Whether any file has an unreadable sector.
     #[must_use]
     pub fn has_bad_sector(&self) -> bool {
         self.directories().any(|directory| !directory.bad_sectors.is_empty())
-    }
-
-    /// Whether a segment has an intact footer but no header.
-    #[must_use]
-    pub fn has_footer_without_header(&self) -> bool {
-        self.counted().flat_map(|it| it.segments.values()).any(|it| it.runs.is_some() && it.header.is_none())
-    }
-
-    /// Whether an entry is in a segment whose footer counts some entries as lost.
-    #[must_use]
-    pub fn is_among_lost(&self, group: GroupId, entry: &Entry) -> bool {
-        self.counted()
-            .filter_map(|member| member.home_of(group, entry))
-            .all(|home| home.trailer.is_some_and(|it| it.lost > 0))
     }
 
     /// The name of a segment that has frames of two pasts. A member in a resync is exempt, because its files are half copied.
@@ -360,7 +358,9 @@ impl Census {
         let sets = match (first.role, second.role) {
             // The first open makes a mirror of a plain store.
             (None, None | Some(Copy))
-                if second.segments.is_empty() && !first.directory.files.contains_key(mirror::NAME) =>
+                if second.generation == 0
+                    && second.segments.is_empty()
+                    && !first.directory.files.contains_key(mirror::NAME) =>
             {
                 vec![vec![first]]
             }

@@ -92,30 +92,14 @@ pub enum Fact {
     CatchUp,
     /// The guard file refused the store.
     Guard,
-    /// The engine refused a file that it shares with a checkpoint.
-    HardLink,
     /// The wrong entry has the term of the right one, or two leaders of one term have written the last entry.
     SameTerm,
     /// An earlier release wrote the entry.
     OldFormat,
-    /// A segment has lost its header, but has an intact footer.
-    FooterWithoutHeader,
-    /// The newest segment has no intact state header.
-    NoStateHeader,
-    /// The footer that a recovery wrote counts entries as lost.
-    LostInFooter,
-    /// The engine reported an I/O error, and not corruption.
-    IoError,
-    /// A recovery or a rewrite had moved the entry, so the members of a mirror held it in different files.
-    Moved,
     /// A mirror member has no intact role record.
     NoRoleRecord,
-    /// Each member of the mirror has recorded that it runs alone.
-    BothAlone,
     /// The open ends below a watermark that has survived.
     BelowWatermark,
-    /// An open has started a segment under the number and the epoch of a lost one, whose frames remain in the file.
-    ReusedEpoch,
     /// The store is healthy in the page cache, but not on the disk.
     OnlyInCache,
     /// A file of the store has an unreadable sector.

@@ -3,16 +3,12 @@
 //! The versions form a tree. A crash that drops unacknowledged batches, a rollback and a restore each start a branch, and
 //! the versions that do not lead to the current one are abandoned.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use seawall::vfs::mem::Content;
 use seawall::{Entry, GroupId, Index, Position, Side};
-use seawall_format::segment::parse_name;
-use seawall_format::types::SegmentId;
 use seawall_testkit::model::{Act, Group, Refusal, State};
-
-use super::segment::Remains;
 
 /// About 250 MB. A generated life needs a small part of that.
 const MAX_SIZE: usize = 2_000_000;
@@ -55,6 +51,8 @@ pub struct StoreRecord {
     pub position: Position,
     /// The position up to which a released build wrote it. The ledger has no version from before that.
     pub inherited: Position,
+    /// The position up to which a restore or a salvage wrote it. The ledger has only the last of those states.
+    pub loaded: Position,
     /// The versions after it whose outcome is unknown, oldest first.
     pub pending: Vec<VersionId>,
     /// Whether its groups without a vote have to catch up.
@@ -65,14 +63,10 @@ pub struct StoreRecord {
     pub unanswered: Vec<GroupId>,
     /// The media faults so far.
     pub damage: Damage,
-    /// For each mirror member, the segments that faults have hit, other than rewritten ones.
-    pub harmed: [BTreeSet<SegmentId>; 2],
     /// The names and contents of the files that were put back and may still be there.
     pub outdated: Vec<(String, Content)>,
     /// Whether a file or a mirror member was ever put back.
     pub is_mixed: bool,
-    /// Whether a fault has cut a segment short.
-    pub has_cut_segment: bool,
     /// Whether a file was ever put back from a past that it had abandoned.
     pub has_other_past: bool,
     /// Whether the whole store was put back since it was last opened.
@@ -90,12 +84,9 @@ pub struct StoreRecord {
 }
 
 impl StoreRecord {
-    /// Records a media fault in a file that had these contents.
-    pub fn add_fault(&mut self, side: Side, name: &str, content: &Content, damage: Damage) {
+    /// Records a media fault.
+    pub fn add_fault(&mut self, damage: Damage) {
         self.damage = if self.damage == Damage::None { damage } else { Damage::More };
-        let header = |id| Remains::of(&content.to_bytes(), id, self.id, self.unit).header;
-        self.harmed[side]
-            .extend(parse_name(name).and_then(header).filter(|it| !it.is_merged()).map(|it| it.segment));
     }
 }
 

@@ -51,9 +51,7 @@ pub(super) struct Remains {
 
 impl Remains {
     pub(super) fn of(bytes: &[u8], segment: SegmentId, store: [u8; 16], unit: u32) -> Self {
-        let header = bytes.get(HEADER_FIELDS..).and_then(|mut raw| Header::take(&mut raw)).filter(|header| {
-            mend::segment_header_holds(bytes) && header.segment == segment && header.place().store == store
-        });
+        let header = header_of(bytes, store).filter(|header| header.segment == segment);
         let offsets = mend::frames(bytes, unit);
         let place_of_frame = |at: &usize| {
             let place = Place { store, segment, epoch: frame::claimed_epoch(&bytes[*at..])?, unit };
@@ -141,6 +139,12 @@ impl Remains {
         let record = &self.records[&position];
         is_by_leader_of(&record.name, group, entry).then_some((position, record))
     }
+}
+
+/// The segment header at the start of a file, if it is intact and of this store.
+pub(super) fn header_of(bytes: &[u8], store: [u8; 16]) -> Option<Header> {
+    let header = Header::take(&mut bytes.get(HEADER_FIELDS..)?)?;
+    (mend::segment_header_holds(bytes) && header.place().store == store).then_some(header)
 }
 
 fn is_by_leader_of(name: &Name, group: GroupId, entry: &Entry) -> bool {

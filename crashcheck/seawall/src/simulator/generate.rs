@@ -72,7 +72,7 @@ pub fn weight(kind: Kind) -> usize {
         Pipeline | Close | Kill | PowerLoss | Start | Overlap | Repair | Outage | SaveCopy | Checkpoint => 3,
         Install | CreateGroup | Read | Maintain | Scrub | PutBackFile | OnEachFile => 2,
         Burst | Invalid | RemoveGroup | Shrink | FillDisk | NewDisk | GoOnWith | Restore | Salvage
-        | PutBackDirectory | Repeat => 1,
+        | PutBackDirectory | CopyFromCheckpoint | Mislay | Repeat => 1,
     }
 }
 
@@ -101,7 +101,7 @@ impl Generator {
         let applies = |kind: &&Kind| match kind {
             Kind::Outage | Kind::Resync | Kind::NewDisk | Kind::GoOnWith => mirror > 0,
             Kind::Record => config.has(Setting::Records),
-            Kind::Probe => weight(Kind::Probe) > 0,
+            Kind::Probe | Kind::CopyFromCheckpoint | Kind::Mislay => weight(**kind) > 0,
             _ => true,
         };
         let kinds: Vec<_> =
@@ -224,6 +224,12 @@ impl Generator {
             Kind::PutBackDirectory => {
                 Step::PutBackDirectory { copy: self.small(2), member: self.flag().then(|| self.any()) }
             }
+            Kind::CopyFromCheckpoint => Step::CopyFromCheckpoint { nth: self.small(2) },
+            Kind::Mislay => Step::Mislay {
+                segments: self.random.byte(),
+                comeback: self.any(),
+                disk_full: self.random.below(4) == 0,
+            },
             Kind::Repeat => Step::Repeat(self.any()),
         }
     }

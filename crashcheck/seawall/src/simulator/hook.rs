@@ -54,6 +54,8 @@ pub(super) struct Hook {
     pub outage: Option<(String, Outage)>,
     /// The directory in which a failed sync may lose names that stay visible. The fault model excludes that for mirrors.
     pub loses_names: Option<String>,
+    /// Whether such a sync has failed.
+    pub has_lost_names: bool,
     pub incidents: Incidents,
     /// Covers every call so far.
     pub digest: DefaultHasher,
@@ -67,6 +69,7 @@ impl Hook {
         (call.kind, &call.path, call.offset, call.bytes).hash(&mut self.digest);
         let fault = self.spring_trap(call).or_else(|| self.outage_fault(call));
         self.incidents.has_failed |= matches!(fault, Some(Fault::Errno(_) | Fault::FailSync(_)));
+        self.has_lost_names |= call.kind == CallKind::SyncDir && matches!(fault, Some(Fault::FailSync(_)));
         self.incidents.lacked_space |= fault == Some(Fault::Errno(ENOSPC));
         self.incidents.lacked_descriptor |= fault == Some(Fault::Errno(EMFILE));
         fault

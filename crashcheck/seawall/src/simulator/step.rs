@@ -98,6 +98,10 @@ pub enum Step {
     PutBackFile { copy: u8, member: Member, file: FileKind, nth: u8 },
     /// Puts back one mirror member, or the whole store.
     PutBackDirectory { copy: u8, member: Option<Member> },
+    /// Copies one of the checkpoint's segments into the store. `nth` counts from the newest.
+    CopyFromCheckpoint { nth: u8 },
+    /// On a copy of the machine, starts an intact store without some of its older segments, one for each bit.
+    Mislay { segments: u8, comeback: Comeback, disk_full: bool },
     /// Runs a command again although its target is in use.
     Repeat(Command),
 
@@ -132,6 +136,8 @@ choices! {
     Failure { KeptClean, Reverted, Partial, NoSpace, NoDescriptors, Short }
     /// How a disk keeps failing.
     Outage { Dead, Full, LosesWrites }
+    /// How mislaid segments return. `Misnamed` never leaves, but has an unused number.
+    Comeback { Stopped, Running, Misnamed }
     Command { Create, Open, Checkpoint, Restore, Salvage }
 }
 
@@ -188,7 +194,15 @@ impl Step {
         use Kind::*;
         matches!(
             self.into(),
-            CatchUp | Commit | Compact | Corrupt | CreateGroup | PutBackDirectory | PutBackFile | Snapshot
+            CatchUp
+                | Commit
+                | Compact
+                | CopyFromCheckpoint
+                | Corrupt
+                | CreateGroup
+                | PutBackDirectory
+                | PutBackFile
+                | Snapshot
         )
     }
 }

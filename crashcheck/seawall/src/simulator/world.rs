@@ -36,6 +36,7 @@ mod copies;
 mod each_file;
 mod ending;
 mod media;
+mod mislaid;
 mod new_store;
 mod pipeline;
 mod probes;
@@ -82,6 +83,7 @@ pub(super) struct World<L: Layout> {
     dirs: Vec<String>,
     guard_dir: Option<String>,
     cluster: u64,
+    node: u64,
     /// `None` while the node is stopped.
     pub engine: Option<Arc<Engine<L>>>,
     application: Application,
@@ -117,6 +119,7 @@ impl<L: Layout> World<L> {
             dirs: Vec::new(),
             guard_dir: None,
             cluster: 1,
+            node: 1,
             engine: None,
             application: Application::new(config),
             ledger: Ledger::new(Default::default(), Default::default()),
@@ -144,6 +147,7 @@ impl<L: Layout> World<L> {
             dirs: self.dirs.clone(),
             guard_dir: self.guard_dir.clone(),
             cluster: self.cluster,
+            node: self.node,
             ledger: self.ledger.clone(),
             segments: self.segments.clone(),
             coverage: Coverage::default(),
@@ -226,6 +230,8 @@ impl<L: Layout> World<L> {
                 self.put_back_file(copy, member.into(), file, nth)
             }
             Step::PutBackDirectory { copy, member } => self.put_back_directory(copy, member.map(Side::from)),
+            Step::CopyFromCheckpoint { nth } => self.copy_from_checkpoint(nth)?,
+            Step::Mislay { segments, comeback, disk_full } => self.mislay(segments, comeback, disk_full)?,
             Step::Start => self.stopped(Self::open)?,
             Step::GoOnWith(member) => self.stopped(|world| world.go_on_with(member.into()))?,
             Step::Restore { keep_votes } => self.stopped(|world| world.restore(keep_votes))?,

@@ -1,6 +1,6 @@
 //! Checks that the engine gives up only what has no intact copy, and never destroys the last one.
 
-use seawall::{Error, Lost, Side, SnapshotFault, SnapshotOwner};
+use seawall::{Error, Lost, SideFault, SnapshotOwner};
 
 use crate::oracle::census::Census;
 use crate::oracle::excuse::Excuse;
@@ -18,6 +18,10 @@ pub fn refusal(ledger: &Ledger, census: &Census, error: &Error) -> Result<Excuse
         }
         _ if store.is_rolled_back && is_by_guard => Some(Excuse::OutdatedFile),
         _ if !store.outdated.is_empty() => Some(Excuse::OutdatedFile),
+        // A role record that was put back stays behind, even once its member has run alone.
+        _ if store.is_mixed && matches!(error, Error::Mirror { fault: SideFault::Stale, .. }) => {
+            Some(Excuse::OutdatedFile)
+        }
         // The operator's choice of a member can leave two that each ran alone.
         _ if store.diverged.contains(&true) && matches!(error, Error::Mirror { .. }) => {
             Some(Excuse::MemberInDoubt)
@@ -37,16 +41,6 @@ pub fn refusal(ledger: &Ledger, census: &Census, error: &Error) -> Result<Excuse
         check
             .found(format!("refused, although all that is needed has an intact copy: {error}"))
             .with_if(is_by_guard, Fact::Guard)
-            .with_if(Side::BOTH.into_iter().all(|side| census.is_alone(side)), Fact::BothAlone)
-            .with_if(
-                matches!(
-                    error,
-                    Error::Io { .. } | Error::Snapshot { fault: SnapshotFault::Unreadable { .. } }
-                ),
-                Fact::IoError,
-            )
-            .with_if(matches!(error, Error::Unusual { .. }), Fact::HardLink)
-            .with_if(census.has_footer_without_header(), Fact::FooterWithoutHeader)
     })
 }
 
@@ -59,8 +53,7 @@ pub fn loss(ledger: &Ledger, census: &Census, lost: &Lost) -> Result<Excuse, Fin
         (Lost::Entries { group, from, to, .. }, Some(model)) => {
             let intact =
                 model.entries.range(from..=to).find(|(_, entry)| census.entry(*group, entry).is_some());
-            intact
-                .map(|(_, entry)| needless().with_if(census.is_among_lost(*group, entry), Fact::LostInFooter))
+            intact.map(|_| needless())
         }
         (Lost::SnapshotPointer { .. }, Some(model)) => {
             model.snapshot.as_ref().and_then(|snapshot| census.snapshot(snapshot.digest?)).map(|_| needless())
@@ -95,9 +88,9 @@ pub fn last_copies(ledger: &Ledger, before: &Census, after: &Census) -> Result<(
     }
     // Otherwise the next census would take the engine's own work for a fault, and excuse a refusal.
     if let Some(name) = after.mixed_segment().filter(|_| before.mixed_segment().is_none()) {
-        return Err(Check::WrongBytes
-            .found(format!("the engine has put a frame of another past into {name}"))
-            .with_if(after.directories().count() == 1, Fact::ReusedEpoch));
+        return Err(
+            Check::WrongBytes.found(format!("the engine has put a frame of another past into {name}"))
+        );
     }
     for (&id, live) in &ledger.live().groups {
         // A group that is catching up may have acknowledged entries that no peer has.
@@ -111,13 +104,7 @@ pub fn last_copies(ledger: &Ledger, before: &Census, after: &Census) -> Result<(
             let is_gone = |stored| after.entry(id, entry).is_none() && !after.holds_anywhere(stored);
             if before.entry(id, entry).is_some_and(is_gone) {
                 let what = format!("entry {} of group {id}", entry.id);
-                return Err(destroyed(what)
-                    .with_if(index > live.last.index, Fact::CatchUp)
-                    .with_if(
-                        ledger.store.has_cut_segment && after.is_among_lost(id, entry),
-                        Fact::LostInFooter,
-                    )
-                    .with_if(before.was_moved(&ledger.store, id, entry), Fact::Moved));
+                return Err(destroyed(what).with_if(index > live.last.index, Fact::CatchUp));
             }
         }
         let snapshot = live.snapshot.as_ref().filter(|snapshot| snapshot.owner == SnapshotOwner::Owned);

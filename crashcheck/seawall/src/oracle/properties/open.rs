@@ -37,7 +37,8 @@ pub fn opened(ledger: &mut Ledger, census: &Census, open: &Opened<'_>) -> Result
     let is_intact = ledger.store.damage == Damage::None && open.chosen.is_none() && !open.had_failure;
     Check::FalseAlarm.ensure(!(is_intact && report.is_alarm()), || format!("the open reports {report}"))?;
 
-    let is_catch_up = ledger.store.may_catch_up && open.is_replacement;
+    let is_catch_up =
+        ledger.store.may_catch_up && open.is_replacement && !is_explained_by_put_back(ledger, census, open);
     let cut = if is_catch_up { open.recovering.clone() } else { BTreeSet::new() };
     let version = find_version(ledger, census, open, &cut)?;
     let mut excuses = Vec::from_iter(excuse_for(ledger, census, open, version)?);
@@ -63,6 +64,16 @@ pub fn opened(ledger: &mut Ledger, census: &Census, open: &Opened<'_>) -> Result
     Ok(excuses)
 }
 
+/// Whether the store has lost nothing, and only a file that was put back has made its groups recovering.
+fn is_explained_by_put_back(ledger: &Ledger, census: &Census, open: &Opened<'_>) -> bool {
+    let has_outline = |version| outline_of(ledger.state(version)).admits(&open.outline);
+    let store = &ledger.store;
+    open.report.lost.is_empty()
+        && !store.outdated.is_empty()
+        && (ledger.allowed().any(has_outline)
+            || (census.is_end_put_back(store) && ledger.all().any(has_outline)))
+}
+
 /// Returns the newest version with the store's outline, apart from the groups that were cut for a catch-up.
 fn find_version(
     ledger: &Ledger,
@@ -84,8 +95,9 @@ fn find_version(
     let unmoved = Some(ledger.store.acked).filter(|_| open.report.position == ledger.store.position);
     let mut candidates =
         unmoved.into_iter().chain(ledger.past()).chain(ledger.all()).filter(matches).peekable();
-    let is_expected =
-        open.chosen.is_none() && ledger.allowed().any(|allowed| candidates.peek() == Some(&allowed));
+    let is_expected = open.chosen.is_none()
+        && !census.is_end_put_back(&ledger.store)
+        && ledger.allowed().any(|allowed| candidates.peek() == Some(&allowed));
     let is_earlier = open.report.position < ledger.store.position && cut.is_empty();
     let found = match open.serving.as_ref().filter(|_| !is_expected).or(is_earlier.then_some(census)) {
         // Two versions can have the same outline, but not the same entries.
@@ -156,7 +168,8 @@ fn excuse_for(
         return Ok(Some(Excuse::AboveWatermark));
     }
     // Putting back the newest files of another past can amount to putting back all of it. Reads detect a mixture.
-    if !store.outdated.is_empty() && has_all_that_is_left {
+    if (!store.outdated.is_empty() && has_all_that_is_left) || (is_abandoned && census.is_end_put_back(store))
+    {
         return Ok(Some(Excuse::UnguardedRollback));
     }
     let check = if is_abandoned { Check::AbandonedPast } else { Check::SilentLoss };
@@ -166,11 +179,7 @@ fn excuse_for(
         census.intact_end(),
         census.watermark()
     );
-    Err(check
-        .found(text)
-        .with_if(report.position < census.watermark(), Fact::BelowWatermark)
-        .with_if(census.has_footer_without_header(), Fact::FooterWithoutHeader)
-        .with_if(census.obstacle(ledger) == Some(Excuse::StateLost), Fact::NoStateHeader))
+    Err(check.found(text).with_if(report.position < census.watermark(), Fact::BelowWatermark))
 }
 
 /// Checks that a store that can vote is not older than its guard file.

@@ -1,6 +1,6 @@
 //! Checks the stores that a restore or a salvage makes from another one.
 
-use seawall::{GroupId, Index, LossCause, Lost, SalvageReport, SalvagedGroup};
+use seawall::{GroupId, Index, LossCause, SalvageReport, SalvagedGroup};
 use seawall_testkit::model::{Group, Snapshot, State};
 
 use super::contents::wrong_entry;
@@ -70,10 +70,8 @@ pub fn salvaged(
             let other = source.of_copy(StoreRecord { acked, pending: Vec::new(), ..source.store.clone() });
             salvaged_from(&other, census, report, seen, is_replacement).is_ok()
         };
-        // The report shows that the newest segment is from another past, in which nothing truncated the entry.
-        let is_other_past = report.lost.contains(&Lost::File { name: "HIGHWATER".into() });
         let is_explained = source.store.is_mixed
-            && (finding.check != Check::TruncatedEntry || is_other_past)
+            && (finding.check != Check::TruncatedEntry || census.is_end_put_back(&source.store))
             && abandoned.any(explains);
         if is_explained { Ok(Some(Excuse::UnguardedRollback)) } else { Err(finding) }
     })

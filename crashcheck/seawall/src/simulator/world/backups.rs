@@ -1,10 +1,11 @@
 //! Takes checkpoints, and restores the newest one.
 
-use seawall::Store;
 use seawall::backup::{Backup, Purpose};
 use seawall::internals::simulation;
+use seawall::{Driver, Engine, Error, Options, Store};
+use seawall_format::segment::parse_name;
 
-use super::{Flow, Layout, World};
+use super::{Flow, Layout, Stop, World};
 use crate::oracle::{Check, Damage, Excuse, Fact, Finding, Ledger, State, StoreRecord, properties};
 use crate::simulator::machine::Volume;
 
@@ -26,6 +27,16 @@ impl<L: Layout> World<L> {
         })?;
         if let Err(e) = taken {
             let census = self.census();
+            // The files may no longer show that there was a later segment, but the running store knows.
+            if let Error::Io { path, .. } = &e
+                && self.is_damaged()
+                && census
+                    .directories()
+                    .all(|it| it.files.keys().filter_map(|name| parse_name(name)).max() < parse_name(path))
+            {
+                self.excuse(Excuse::StateLost);
+                return Err(Stop::Interrupted);
+            }
             return Err(self.excuse_command(&self.ledger.clone(), &census, &e, &[Fact::Backup]));
         }
         note!(self, "the checkpoint is in {dir}");
@@ -37,6 +48,13 @@ impl<L: Layout> World<L> {
         self.checkpoint = Some(Checkpoint { dir, store });
         self.coverage.remedy(if linked { "LinkedCheckpoint" } else { "Checkpoint" });
         Ok(())
+    }
+
+    /// Whether a checkpoint could be opened for writing if it were not marked as one.
+    fn opens_as_store(&self, dir: &str) -> bool {
+        let machine = self.machine.branch(self.machine.disk.after_kill());
+        machine.put_file(dir, "BACKUP", None);
+        Engine::open_in(machine.volume(dir), Options { driver: Driver::Caller, ..Options::default() }).is_ok()
     }
 
     pub(super) fn discard_checkpoint(&mut self) {
@@ -57,6 +75,11 @@ impl<L: Layout> World<L> {
         note!(self, "the operator restores {from} into {dir}");
         let written =
             self.write_directory(&dir, |to| Backup::of_vfs(volume)?.write_in(to, purpose, &|_, _| ()))?;
+        if let Some(error) = written.as_ref().err().filter(|_| !self.calls_fail()) {
+            Check::NeedlessRefusal.ensure(!self.opens_as_store(&from), || {
+                format!("a closed store with these files opens, but the restore fails: {error}")
+            })?;
+        }
         written.map_err(|e| self.excuse_command(&source, &census, &e, &[Fact::Backup, Fact::Restore]))?;
         if origin.damage > Damage::None && census.is_tail_gone(&origin) {
             self.excuse(Excuse::AboveWatermark);

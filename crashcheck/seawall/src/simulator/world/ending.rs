@@ -6,7 +6,8 @@ use super::{Flow, Layout, Stop, World, completed};
 use crate::list;
 use crate::oracle::{Check, Fact, Finding, properties};
 use crate::simulator::config::Setting;
-use crate::simulator::step::Step;
+use crate::simulator::hook::lose_power;
+use crate::simulator::step::{FileKind, Step};
 
 /// One remedy can uncover the need for another, as a restart does for a missing file.
 const ROUNDS: usize = 6;
@@ -26,6 +27,10 @@ impl<L: Layout> World<L> {
                 return Ok(());
             }
             self.kill();
+            if self.shows_lost_name() {
+                note!(self, "the machine is restarted");
+                self.reboot(lose_power(&self.machine.disk, 0));
+            }
         }
         let is_healthy_in_cache = |dir: &String| {
             let verified =
@@ -36,6 +41,17 @@ impl<L: Layout> World<L> {
         Err(Check::NotRepaired
             .found(format!("after {ROUNDS} rounds of restarts and repairs, {}", self.last_error))
             .with_if(self.dirs.iter().all(is_healthy_in_cache), Fact::OnlyInCache))
+    }
+
+    /// Whether a failed directory sync has left a recreated high-water file or audit log only in the cache. No call reveals
+    /// that, and the first open after a reboot creates the file again.
+    fn shows_lost_name(&self) -> bool {
+        let (cached, durable) = self.machine.footprint(&self.dirs[0]);
+        let is_recreated =
+            |name: &&String| matches!(FileKind::of(name), FileKind::HighWater | FileKind::AuditLog);
+        self.is_damaged()
+            && self.machine.hook().has_lost_names
+            && cached.iter().filter(is_recreated).any(|name| !durable.files.contains_key(name))
     }
 
     fn recover_once(&mut self) -> Flow {

@@ -95,13 +95,14 @@ impl<L: Layout> World<L> {
         self.coverage.fault(harm.into());
         let is_outdated = matches!(harm, Harm::LostWrite | Harm::MisdirectedWrite)
             && matches!(kind, FileKind::Identity | FileKind::Role);
-        let outdated =
-            self.machine.read(&victim.dir).files.remove_entry(&victim.name).filter(|_| is_outdated);
-        let side = if place == Place::Second { Side::Second } else { Side::First };
+        let harmed = self.machine.read(&victim.dir).files.remove_entry(&victim.name);
         let add_to = |store: &mut StoreRecord| {
-            store.add_fault(side, &victim.name, &victim.content, damage);
-            store.has_cut_segment |= harm == Harm::Truncate && kind == FileKind::Segment;
-            store.outdated.extend(outdated.clone());
+            store.add_fault(damage);
+            let was_outdated = store
+                .outdated
+                .iter()
+                .any(|(name, content)| *name == victim.name && *content == victim.content);
+            store.outdated.extend(harmed.clone().filter(|_| is_outdated || was_outdated));
         };
         self.ledger.is_guard_damaged |= place == Place::Guard;
         if is_linked || matches!(place, Place::First | Place::Second) {

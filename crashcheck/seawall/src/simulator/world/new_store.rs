@@ -13,8 +13,6 @@ use crate::simulator::hook::lose_power;
 use crate::simulator::machine::Volume;
 use crate::simulator::step::Place;
 
-pub(super) const NODE: u64 = 1;
-
 impl<L: Layout> World<L> {
     pub(super) fn set_up(&mut self) -> Result<(), Finding> {
         self.guard_dir = self.config.has(Setting::Guard).then(|| self.machine.new_directory("guard"));
@@ -33,10 +31,12 @@ impl<L: Layout> World<L> {
         Ok(())
     }
 
-    /// Gives a store up if all that is left of its state is from before the life began, which the oracle cannot judge.
+    /// Gives a store up if all that is left of its state is from before the ledger knew it, which the oracle cannot judge.
     pub(super) fn require_known_past(&mut self, census: &Census, store: &StoreRecord) -> Flow {
-        if store.damage > Damage::None && census.intact_end() < store.inherited {
-            note!(self, "only a state from before this life is left");
+        let end = census.intact_end();
+        let is_half_loaded = end.max(census.watermark()) < store.loaded;
+        if store.damage > Damage::None && (end < store.inherited || is_half_loaded) {
+            note!(self, "only a state that the ledger does not have is left");
             self.coverage.outcome("not judged");
             return Err(Stop::Interrupted);
         }
@@ -45,7 +45,7 @@ impl<L: Layout> World<L> {
 
     pub(super) fn create_store(&mut self, replacement: bool) -> Result<(), Finding> {
         let dir = self.machine.new_directory("store");
-        let options = CreateOptions { replacement, ..self.config.create_options(self.cluster, NODE) };
+        let options = CreateOptions { replacement, ..self.config.create_options(self.cluster, self.node) };
         Engine::create_in(&self.machine.volume(&dir), &options)
             .map_err(|e| Check::FalseAlarm.found(format!("the creation fails: {e}")))?;
         if replacement {
@@ -89,6 +89,7 @@ impl<L: Layout> World<L> {
             self.discard_checkpoint();
             self.ledger.guarded = None;
         }
+        self.node = store.identity().node;
         let mut peers = self.ledger.state(origin.acked).groups.clone();
         peers.extend(origin.peers);
         let version = self.ledger.add(origin.acked, state);
@@ -99,6 +100,7 @@ impl<L: Layout> World<L> {
             damage: origin.damage,
             is_mixed: origin.is_mixed && origin.damage > Damage::None,
             inherited: if store.identity().store == origin.id { origin.inherited } else { Position(0) },
+            loaded: if store.identity().store == origin.id { origin.loaded } else { store.report().position },
             peers,
             ..StoreRecord::default()
         };

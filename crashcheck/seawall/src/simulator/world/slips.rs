@@ -1,11 +1,11 @@
 //! An operator's mistakes: files and directories come back from an earlier copy, and commands are repeated.
 
+use crashcheck_core::image::Content;
 use seawall::backup::{Backup, Purpose};
 use seawall::internals::simulation;
 use seawall::{Engine, Salvage, Side};
 
-use super::new_store::NODE;
-use super::{Flow, Layout, World};
+use super::{Flow, Layout, Stop, World};
 use crate::oracle::{Check, Damage, Directory, StoreRecord};
 use crate::simulator::step::{Command, FileKind, Place};
 
@@ -39,15 +39,58 @@ impl<L: Layout> World<L> {
             differing.cycle().nth(nth.into()).map(|(name, content)| (copy, name.clone(), content.clone()))
         });
         let Some((copy, name, content)) = candidates.cycle().nth(copy.into()) else { return };
+        let origin = copy.store.clone();
         let step = copy.step;
-        let is_abandoned = self.ledger.past().all(|version| version != copy.store.acked);
-        self.ledger.store.has_other_past |= is_abandoned && copy.store.id == self.ledger.store.id;
         self.slip("PutBackFile");
         note!(self, "{}/{name} is put back as it was at step {step}", self.dir(side));
+        self.put_outdated(side, name, content, &origin);
+    }
+
+    /// A checkpoint's newest segment has a closing footer, which must not make the store look cleanly closed there.
+    pub(super) fn copy_from_checkpoint(&mut self, nth: u8) -> Flow {
+        let Some(checkpoint) = &self.checkpoint else { return Ok(()) };
+        let origin = checkpoint.store.clone();
+        let mut files = self.machine.read(&checkpoint.dir).files;
+        files.retain(|name, _| FileKind::of(name) == FileKind::Segment);
+        let Some((name, content)) = files.iter().rev().cycle().nth(nth.into()) else { return Ok(()) };
+        let was_intact = self.dirs.len() == 1 && !self.is_damaged();
+        self.slip("CopyFromCheckpoint");
+        note!(self, "{}/{name} is copied from the checkpoint", self.dirs[0]);
+        self.put_outdated(Side::First, name.clone(), content.clone(), &origin);
+        let Some(store) = self.open_durable(&self.dirs[0]).ok().filter(|_| was_intact) else { return Ok(()) };
+        let report = store.report();
+        let is_honest = report.position >= self.ledger.store.position || !report.clean || report.is_alarm();
+        Ok(Check::SilentLoss
+            .ensure(is_honest, || format!("the store seems to have been closed at {report}"))?)
+    }
+
+    fn put_outdated(&mut self, side: Side, name: String, content: Content, origin: &StoreRecord) {
+        let is_abandoned = self.ledger.past().all(|version| version != origin.acked);
+        self.ledger.store.has_other_past |= is_abandoned && origin.id == self.ledger.store.id;
         self.machine.put_file(self.dir(side), &name, Some(&content));
         self.ledger.store.damage = Damage::More;
         self.ledger.store.is_mixed = true;
+        // An entry that had been lost before the catch-up began may come back, and the saved copy still has it.
+        if FileKind::of(&name) == FileKind::Segment {
+            self.ledger.store.unanswered.clear();
+        }
         self.ledger.store.outdated.push((name, content));
+    }
+
+    /// Removes the segments that were put back into a store without a mirror, as a refused open advises.
+    pub(super) fn take_out_segments(&mut self) -> Flow {
+        self.forget_replaced_files();
+        let outdated = self.ledger.store.outdated.iter().map(|(name, _)| name.clone());
+        let names: Vec<_> = outdated.filter(|name| FileKind::of(name) == FileKind::Segment).collect();
+        if names.is_empty() || self.dirs.len() == 2 {
+            return Err(Stop::Interrupted);
+        }
+        for name in names {
+            note!(self, "the operator takes out {name}");
+            self.machine.put_file(&self.dirs[0], &name, None);
+        }
+        self.coverage.remedy("TakeOut");
+        Ok(())
     }
 
     pub(super) fn put_back_directory(&mut self, copy: u8, member: Option<Side>) {
@@ -122,9 +165,13 @@ impl<L: Layout> World<L> {
             .filter(|_| command == Command::Checkpoint)
             .unwrap_or_else(|| self.dirs[0].clone());
         let before = self.machine.footprint(&target);
+        // The new disk of a mirror member is not in use until its resync has begun.
+        if before.0.is_empty() {
+            return Ok(());
+        }
         let is_accepted = match (command, checkpoint.map(|dir| self.machine.volume(&dir))) {
             (Command::Create, _) => {
-                Engine::create_in(&store, &self.config.create_options(self.cluster, NODE)).is_ok()
+                Engine::create_in(&store, &self.config.create_options(self.cluster, self.node)).is_ok()
             }
             (Command::Open, _) => self.call_open()?.is_ok(),
             (Command::Checkpoint, Some(to)) => {

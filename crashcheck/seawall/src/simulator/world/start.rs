@@ -40,7 +40,7 @@ impl<L: Layout> World<L> {
     pub(super) fn bring_up(&mut self) -> Result<(), Finding> {
         // These opens are not the step that an `Interrupt` is meant for.
         self.keep_trap();
-        let remedies: [fn(&mut Self) -> Flow; 7] = [
+        let remedies: [fn(&mut Self) -> Flow; 8] = [
             |_| Ok(()),
             |world| {
                 let may_help = world.calls_fail();
@@ -51,6 +51,7 @@ impl<L: Layout> World<L> {
                 may_help.then_some(()).ok_or(Stop::Interrupted)
             },
             |world| world.ledger.is_guard_damaged.then(|| world.delete_guard()).ok_or(Stop::Interrupted),
+            Self::take_out_segments,
             |world| world.go_on_with(Side::First),
             |world| world.go_on_with(Side::Second),
             // A store that has been a replacement stays one, so the next is founded anew.
@@ -98,6 +99,13 @@ impl<L: Layout> World<L> {
         let before = self.machine.branch(self.machine.disk.after_kill());
         let (engine, report) = self.call_open()?.map_err(|e| self.refused(&before, &census, &e))?;
         note!(self, "the node starts: {report}");
+        let is_guarded = self.ledger.guarded.is_some() && !self.ledger.is_guard_damaged;
+        if engine.identity().store != self.ledger.store.id && self.ledger.store.is_mixed && !is_guarded {
+            note!(self, "only files of an earlier store were left, and the operator stops the node");
+            self.excuse(Excuse::UnguardedRollback);
+            self.reboot(self.machine.disk.after_kill());
+            return Err(Stop::Interrupted);
+        }
         if !self.config.has(Setting::NoThreads) {
             simulation::defer_maintenance(&engine);
         }
@@ -200,6 +208,10 @@ impl<L: Layout> World<L> {
         if report.position > open.report.position {
             return Ok(());
         }
+        // Only the writable open has the guard's watermark, which lets it repair the last frame.
+        if report.position < open.report.position && self.guard_dir.is_some() && self.is_damaged() {
+            return Ok(());
+        }
         if properties::outline(&store)? != open.outline {
             return Err(disagree(format!("sees another state: {report}")));
         }
@@ -236,6 +248,8 @@ impl<L: Layout> World<L> {
     pub(super) fn delete_guard(&mut self) {
         let Some(dir) = &self.guard_dir else { return };
         self.machine.put_file(dir, GUARD_FILE, None);
+        // A lost write to the next guard file cannot bring this one back.
+        self.recent.iter_mut().for_each(|image| drop(image.files.remove(&format!("{dir}/{GUARD_FILE}"))));
         note!(self, "the operator deletes the guard file");
         self.ledger.guarded = None;
         self.ledger.is_guard_damaged = false;

@@ -10,7 +10,7 @@ use seawall::{Engine, Error, Side, SideFault};
 use super::{Origin, Pair, Paths, harm, live_chunk, outage, paired, side_out};
 use crate::simulator::step::probe::{Condition, MemberFault, Sample};
 use crate::simulator::world::Layout;
-use crate::simulator::world::new_store::NODE;
+
 use crate::violation::{Judged, ensure, holds, must, sum_cases};
 
 impl Paths<Pair> {
@@ -81,7 +81,7 @@ pub(super) fn fault(origin: &Origin<'_>, side: Side, fault: MemberFault) -> Judg
             paths.ends_alike(must("open", paths.open(&disk, Some(other)))?.0, &disk, fork.state())
         }
         MemberFault::Foreign => {
-            let foreign = origin.stranger::<Pair>(fork.world.cluster, NODE)?;
+            let foreign = origin.stranger::<Pair>(fork.world.cluster, fork.world.node)?;
             must("resync", foreign.engine().resync())?;
             let disk = paths.replaced(&early, side, &foreign.paths().extract(&foreign.disk().image(), side));
             paths.refuses(&disk, None, &SideFault::Foreign)?;
