@@ -288,14 +288,16 @@ impl Census {
     /// Whether the newest segment was put back, and no high-water file contradicts it. That is a rollback of the whole store.
     #[must_use]
     pub fn is_end_put_back(&self, store: &StoreRecord) -> bool {
-        let is_outdated = |name: &str| store.outdated.iter().any(|(outdated, _)| outdated == name);
         self.members.iter().any(|member| {
             let mut ends = member.segments.values().rev();
             let with_state = ends.clone().find(|it| it.start.is_some() || it.has_final_state);
             let is_unopposed =
-                member.high_water.is_none() || store.is_rolled_back || is_outdated(highwater::NAME);
+                member.high_water.is_none() || store.is_rolled_back || store.is_outdated(highwater::NAME);
             is_unopposed
-                && [ends.next(), with_state].into_iter().flatten().any(|it| is_outdated(&file_name(it.id)))
+                && [ends.next(), with_state]
+                    .into_iter()
+                    .flatten()
+                    .any(|it| store.is_outdated(&file_name(it.id)))
         })
     }
 

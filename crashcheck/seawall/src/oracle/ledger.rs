@@ -23,7 +23,8 @@ pub struct VersionId(usize);
 struct Version {
     parent: Option<VersionId>,
     state: Arc<State>,
-    was_acked: bool,
+    /// The log position at which it was last acknowledged, if it was.
+    acked_at: Option<Position>,
 }
 
 /// How much a store's files have suffered since it was created.
@@ -84,6 +85,12 @@ pub struct StoreRecord {
 }
 
 impl StoreRecord {
+    /// Whether a file of this name was put back, and may still be there.
+    #[must_use]
+    pub fn is_outdated(&self, name: &str) -> bool {
+        self.outdated.iter().any(|(outdated, _)| outdated == name)
+    }
+
     /// Records a media fault.
     pub fn add_fault(&mut self, damage: Damage) {
         self.damage = if self.damage == Damage::None { damage } else { Damage::More };
@@ -108,7 +115,7 @@ impl Ledger {
     /// The ledger of a store that holds `state`.
     #[must_use]
     pub fn new(state: State, store: StoreRecord) -> Self {
-        let first = Version { parent: None, state: state.into(), was_acked: true };
+        let first = Version { parent: None, state: state.into(), acked_at: Some(store.position) };
         Self { versions: vec![first], size: 0, store, guarded: None, is_guard_damaged: false }
     }
 
@@ -178,10 +185,10 @@ impl Ledger {
         VersionId(1.min(self.versions.len() - 1))
     }
 
-    /// Whether a version was acknowledged in any past.
+    /// The position at which a version was acknowledged, if it was in any past.
     #[must_use]
-    pub fn was_acked(&self, id: VersionId) -> bool {
-        self.versions[id.0].was_acked
+    pub fn acked_at(&self, id: VersionId) -> Option<Position> {
+        self.versions[id.0].acked_at
     }
 
     /// The forms that a group has had on the way to the live state, newest first.
@@ -218,7 +225,7 @@ impl Ledger {
     /// Adds a version.
     pub fn add(&mut self, parent: VersionId, state: State) -> VersionId {
         self.size += state.groups.values().map(|group| GROUP_SIZE + group.entries.len()).sum::<usize>();
-        self.versions.push(Version { parent: Some(parent), state: state.into(), was_acked: false });
+        self.versions.push(Version { parent: Some(parent), state: state.into(), acked_at: None });
         VersionId(self.versions.len() - 1)
     }
 
@@ -236,7 +243,7 @@ impl Ledger {
 
     /// Makes a version the acknowledged one, and abandons those after it.
     pub fn continue_from(&mut self, id: VersionId, position: Position) {
-        self.versions[id.0].was_acked = true;
+        self.versions[id.0].acked_at = Some(position);
         self.store.acked = id;
         self.store.position = position;
         self.store.pending.clear();

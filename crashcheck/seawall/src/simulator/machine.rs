@@ -144,6 +144,15 @@ impl Machine {
         self.take_directory(&mut self.disk.image(), dir)
     }
 
+    /// The files as they would be read after all clean pages were dropped from the cache.
+    pub(super) fn image_after_eviction(&self) -> Image {
+        let disk = self.disk.after_kill();
+        for (path, content) in disk.image().files {
+            disk.open(&path).expect("it is in the image").forget(0..content.len);
+        }
+        disk.image()
+    }
+
     /// The names in a directory, and the durable contents of its files. Unlike the page cache, no read changes these.
     pub(super) fn footprint(&self, dir: &str) -> (Vec<String>, Directory) {
         (self.read(dir).files.into_keys().collect(), self.take_directory(&mut self.disk.durable_image(), dir))

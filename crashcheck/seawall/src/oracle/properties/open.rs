@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use seawall::{GroupId, RecoveryReport, Side, Vote};
+use seawall_format::mirror::NAME as ROLE;
 use seawall_testkit::model::State;
 
 use super::contents::outline_of;
@@ -29,6 +30,12 @@ pub struct Opened<'a> {
     pub chosen: Option<Side>,
     /// Whether a system call failed during the open.
     pub had_failure: bool,
+}
+
+impl Opened<'_> {
+    fn in_service(&self) -> Side {
+        self.report.side_out.as_ref().map_or(Side::First, |out| out.side.other())
+    }
 }
 
 /// Checks an open against the census from before it, and continues the ledger from the version that it returned.
@@ -97,11 +104,15 @@ fn find_version(
         unmoved.into_iter().chain(ledger.past()).chain(ledger.all()).filter(matches).peekable();
     let is_expected = open.chosen.is_none()
         && !census.is_end_put_back(&ledger.store)
+        && !(ledger.store.is_outdated(ROLE) && ledger.store.diverged[open.in_service()])
         && ledger.allowed().any(|allowed| candidates.peek() == Some(&allowed));
     let is_earlier = open.report.position < ledger.store.position && cut.is_empty();
     let found = match open.serving.as_ref().filter(|_| !is_expected).or(is_earlier.then_some(census)) {
-        // Two versions can have the same outline, but not the same entries.
-        Some(census) => candidates.min_by_key(|version| census.missing_entries(ledger.state(*version))),
+        // Two versions can have the same outline, but not the same position and entries.
+        Some(census) => candidates.min_by_key(|version| {
+            let is_elsewhere = ledger.acked_at(*version).is_some_and(|at| at != open.report.position);
+            (is_elsewhere, census.missing_entries(ledger.state(*version)))
+        }),
         None => candidates.next(),
     };
     found.ok_or_else(|| {
@@ -159,10 +170,12 @@ fn excuse_for(
         }
     }
     let serving = report.side_out.as_ref().map(|out| out.side.other()).filter(|side| store.diverged[*side]);
-    if serving.is_some_and(|side| census.is_alone(side) && (open.had_failure || !census.has_roles())) {
+    if serving.is_some_and(|side| {
+        census.is_alone(side) && (open.had_failure || !census.has_roles() || store.is_outdated(ROLE))
+    }) {
         return Ok(Some(Excuse::SplitMirror));
     }
-    let is_abandoned = ledger.was_acked(version) && ledger.past().all(|past| past != version);
+    let is_abandoned = ledger.acked_at(version).is_some() && ledger.past().all(|past| past != version);
     let has_all_that_is_left = report.position >= census.intact_end().max(census.watermark());
     if is_damaged && has_all_that_is_left && !is_abandoned {
         return Ok(Some(Excuse::AboveWatermark));

@@ -8,15 +8,28 @@ use crate::oracle::{Census, Finding, properties};
 use crate::simulator::step::FileKind;
 
 impl<L: Layout> World<L> {
-    /// The copies that the engine can use. The page cache of a member that is out of service may hold writes that failed.
+    /// The copies that the engine can use.
     pub(super) fn census(&mut self) -> Census {
-        let cached = self.census_of(self.machine.disk.image());
+        self.census_with_cache(self.machine.disk.image())
+    }
+
+    /// The copies that a scan can use. It drops the page cache wherever it finds damage, and with it the writes that failed.
+    pub(super) fn census_for_scan(&mut self) -> Census {
+        self.census_with_cache(self.image_for_scan())
+    }
+
+    pub(super) fn image_for_scan(&self) -> Image {
+        if self.is_damaged() { self.machine.image_after_eviction() } else { self.machine.disk.image() }
+    }
+
+    /// The page cache of a member that is out of service may hold writes that failed.
+    fn census_with_cache(&mut self, mut image: Image) -> Census {
+        let cached = self.census_of(image.clone());
         let Some(out) =
             Side::BOTH.into_iter().find(|side| cached.is_alone(side.other())).filter(|_| self.is_damaged())
         else {
             return cached;
         };
-        let mut image = self.machine.disk.image();
         let prefix = format!("{}/", self.dir(out));
         for (path, durable) in self.machine.disk.durable_image().files {
             if path.starts_with(&prefix) && FileKind::of(&path) != FileKind::Role {

@@ -127,7 +127,11 @@ impl<L: Layout> World<L> {
 
     /// The ledger and the census of one directory by itself.
     pub(super) fn source(&mut self, dir: &str, store: StoreRecord) -> (Ledger, Census) {
-        let census = Census::of(vec![self.machine.read(dir)], &store, &mut self.segments);
+        let census = Census::of(
+            vec![self.machine.take_directory(&mut self.image_for_scan(), dir)],
+            &store,
+            &mut self.segments,
+        );
         (self.ledger.of_copy(store), census)
     }
 

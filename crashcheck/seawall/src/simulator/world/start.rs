@@ -89,7 +89,7 @@ impl<L: Layout> World<L> {
         self.has_failed = false;
         self.first_tokens.clear();
         let chosen = self.ledger.store.chosen;
-        let census = self.census();
+        let census = self.census_for_scan();
         self.require_known_past(&census, &self.ledger.store.clone())?;
         let copies = self.durable_census().filter(|_| chosen.is_none());
         let has_reason = || census.obstacle(&self.ledger).is_some() || !self.ledger.store.outdated.is_empty();
