@@ -27,7 +27,7 @@ use crate::{Archive, Error, Result};
 const ATTEMPTS: usize = 8;
 
 /// Which points [`Archive::prune`] keeps. It always keeps the newest one, and all since the last that was pushed without
-/// corruption.
+/// corruption. If there is no such point, it keeps all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Retention {
@@ -190,7 +190,8 @@ impl Archive {
         let recent = recent.map_or(u64::MAX, |(number, _)| *number);
         let recent = match newest.has_loss {
             Some(false) => recent,
-            _ => self.last_without_loss()?.map_or(recent, |intact| intact.min(recent)),
+            // If no point is intact, each may have what the others lack.
+            _ => self.last_without_loss()?.map_or(0, |intact| intact.min(recent)),
         };
 
         let (mut pruned, mut first, mut lists) = (Pruned::default(), newest.number, ListCache::new());

@@ -120,7 +120,8 @@ impl Archive {
                     if (last.bookmark, last.position, last.incremental)
                         == (bookmark, position, incremental)
                         && is_whole
-                        && has_identity_file(&known, backup)
+// A missing file may have been put back, which writes no record.
+&& last.has_loss != Some(true) && has_identity_file(&known, backup)
                         && has_intact_files(&known, backup) =>
                 {
                     return Ok((last.clone(), false));

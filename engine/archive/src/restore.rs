@@ -91,13 +91,15 @@ impl Archive {
     /// The point at a position, or else the one after it and the one before.
     fn around(&self, position: Option<Position>) -> Result<(Record, Option<Record>)> {
         let mut records = self.records()?.rev();
-        let Some(position) = position else { return Ok((records.next().ok_or(Error::Empty)??, None)) };
+        let Some(position) = position else {
+            return Ok((best_of(records.next().ok_or(Error::Empty)??, records), None));
+        };
         let absent = |nearest: &Record| Error::NotArchived { position, nearest: nearest.point().position };
         // Damage counts only in a point that is needed.
         let mut later: Option<Result<Record>> = None;
-        for record in records {
+        while let Some(record) = records.next() {
             match record {
-                Ok(record) if record.position == position.0 => return Ok((record, None)),
+                Ok(record) if record.position == position.0 => return Ok((best_of(record, records), None)),
                 Ok(record) if record.position < position.0 => {
                     let later = later.ok_or_else(|| absent(&record))??;
                     return if later.unbroken { Ok((later, Some(record))) } else { Err(absent(&later)) };
@@ -120,6 +122,15 @@ impl Archive {
         }
         Ok(files)
     }
+}
+
+/// A blocked group writes nothing, so a corrupt point often has the position of an intact one. `earlier` is newest first.
+fn best_of(record: Record, earlier: impl Iterator<Item = Result<Record>>) -> Record {
+    if record.has_loss != Some(true) {
+        return record;
+    }
+    let mut alike = earlier.map_while(Result::ok).take_while(|other| other.position == record.position);
+    alike.find(|other| other.has_loss != Some(true)).unwrap_or(record)
 }
 
 /// Fetches the blocks of one restore. It remembers their errors, which are more specific than those of the engine.

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
+use seawall::backup::{Backup, Purpose};
 use seawall::vfs::mem::MemVfs;
-use seawall::{Digest, Engine, GroupId, Position};
+use seawall::{Digest, Engine, GroupId, Position, Store};
 use seawall_archive::object_store::memory::InMemory;
 use seawall_archive::{Archive, Error, Format, Retention};
-use seawall_testkit::fixtures::{Log, corrupt, segments_of, with_group, without_threads};
+use seawall_testkit::fixtures::{Log, corrupt, locate, segments_of, with_group, without_threads};
 
 use crate::storage::Fate;
 use crate::transfer::{large_node, objects_in};
@@ -333,4 +334,28 @@ fn corrupt_points_that_an_earlier_release_left_unmarked_do_not_displace_an_intac
         let verified = archive.verify().unwrap();
         assert_eq!((verified.whole, verified.corrupt), (vec![1], vec![2]));
     }
+}
+
+#[test]
+fn a_segment_that_is_missing_for_a_while_stays_restorable() {
+    const LOG: Log = Log::text(100);
+    let (vfs, engine) = with_group(&segments_of(64 << 10), without_threads());
+    LOG.append(&engine, 1..=2);
+    engine.seal_now().and_then(|_| engine.close()).unwrap();
+    let mut image = vfs.image();
+    image.files.remove(&locate(&image, &LOG.entry(1).data).0);
+    let partial = MemVfs::from_image(image);
+    let (archive, _) = empty();
+    let restores_all_after_push = |store: &MemVfs| {
+        archive.push_backup(&Backup::of_vfs(store.clone()).unwrap()).unwrap();
+        let restored = MemVfs::new();
+        archive.restore_in(None, &restored, Purpose::Original).unwrap();
+        Store::open_read_only_in(restored).unwrap().1.lost.is_empty()
+    };
+    assert!(!restores_all_after_push(&partial) && !restores_all_after_push(&partial));
+    assert_eq!(archive.prune(&Retention::keep_last(1)).unwrap().kept, 2);
+    assert!(restores_all_after_push(&vfs));
+    drop(Engine::open_in(partial.clone(), without_threads()).unwrap());
+    assert!(restores_all_after_push(&partial));
+    assert_eq!(archive.verify().unwrap().corrupt, [1, 2, 4]);
 }
