@@ -276,6 +276,11 @@ impl Backup {
         if self.view.has_holes() { Err(lacks(&self.view.report)) } else { Ok(self) }
     }
 
+    /// Whether no frame of its newest segment is destroyed.
+    pub(crate) fn has_all_frames(&self) -> bool {
+        self.newest().scan.as_ref().is_none_or(|scan| scan.gaps.is_empty())
+    }
+
     /// The identity of the store that was backed up.
     #[must_use]
     pub fn identity(&self) -> Identity {

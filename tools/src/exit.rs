@@ -134,6 +134,12 @@ fn advice(dir: &Path, error: &Error) -> (Exit, String) {
         Error::MixedStores { .. } => {
             (Exit::Refused, "copy the files of one store into a new directory, and salvage that")
         }
+        Error::WrongIdentity { expected, found } if *expected == (found.cluster, found.node) => {
+            return (
+                Exit::Refused,
+                format!("`seawall salvage {} --dry-run` names one of those files", shell([dir])),
+            );
+        }
         Error::Unusual { .. } => (Exit::Damage, "check the file types and link counts with `ls -lR`"),
         Error::Locked => (
             Exit::Refused,

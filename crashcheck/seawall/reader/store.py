@@ -420,15 +420,12 @@ class Look:
     # Snapshots, and reads of entries.
 
     def _check_snapshots(self):
-        if not self.has_snapshots:
-            self.lost.append(("file", "snapshots"))
-            return
         corrupt = []
         for id_ in sorted(self.groups):
             pointer = self.groups[id_].snapshot
             if pointer is None or pointer[3] != OWNED:
                 continue
-            found = self.snapshots.manifest(pointer[4])
+            found = self.snapshots.manifest(pointer[4]) if self.has_snapshots else "missing"
             if found == files.NEWER:
                 raise Refused(found)
             if isinstance(found, str) or found.incarnation != self.groups[id_].incarnation:

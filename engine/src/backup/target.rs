@@ -5,6 +5,7 @@
 use std::any::Any;
 use std::path::{Component, Path, PathBuf};
 
+use seawall_format::segment::parse_name;
 use seawall_format::types::Identity;
 
 use crate::inspect::identify;
@@ -39,6 +40,8 @@ pub(crate) fn refuse_within<T: Vfs, V: Vfs>(target: &T, source: &V) -> Result<()
 fn refuse<'a>(mut dirs: impl Iterator<Item = &'a Path>, is_source: impl Fn(&Identity) -> bool) -> Result<()> {
     let store = dirs.find(|dir| {
         dir.join(identity::NAME).is_file()
+// An operator may have saved a copy of that file here.
+&& OsVfs::at(dir).list("").is_ok_and(|names| names.iter().any(|name| parse_name(name).is_some()))
             && identify(&OsVfs::at(dir)).is_ok_and(|found| is_source(&found.shape.identity))
     });
     store.map_or(Ok(()), |store| Err(Error::InsideStore { store: store.to_owned() }))

@@ -16,6 +16,7 @@ use crate::backup::copy::Target;
 use crate::backup::files::Source;
 use crate::backup::{Backup, Bookmark, LogEnd, Purpose, target};
 use crate::log::Segments;
+use crate::log::repair::remove_leftover;
 use crate::metadata::identity;
 use crate::mirror::read_repaired;
 use crate::snapshot::reader::SnapshotReader;
@@ -55,7 +56,8 @@ impl<V: Vfs> Engine<V> {
         let shares = OnceCell::new();
         let link = |path: &str| {
             if shares.get().is_none() {
-                let agreed = share().map_err(Error::io("sync the directory for", SHARED));
+                let agreed =
+                    self.mark_as_shared(&share)?.map_err(Error::io("sync the directory for", SHARED));
                 let agreed = agreed.inspect_err(|e| self.shared.poison_on(e))?;
                 shares.get_or_init(|| agreed);
             }
@@ -64,6 +66,21 @@ impl<V: Vfs> Engine<V> {
         };
         Target { vfs: to, purpose: Purpose::Checkpoint, link: &link, progress: &|_, _| () }
             .write(&self.backup()?)
+    }
+
+    /// Calls `share`. If that fails to sync a new marker, removes it, because the next checkpoint would rely on its name.
+    fn mark_as_shared(&self, share: impl Fn() -> io::Result<bool>) -> Result<io::Result<bool>> {
+        let segments = &self.shared.segments;
+        // The lock keeps a concurrent checkpoint from linking a file in between.
+        segments.without_recycling(|| {
+            let is_new =
+                segments.vfs.open(SHARED, Access::Read).is_err_and(|e| e.kind() == io::ErrorKind::NotFound);
+            let shared = share();
+            if shared.is_err() && is_new {
+                drop(remove_leftover(&segments.vfs, SHARED));
+            }
+            shared
+        })
     }
 
     /// Waits until everything submitted is durable, and returns a consistent view of the store. Its files are pinned until
@@ -184,15 +201,21 @@ fn of_mirror<V: Vfs>(
         Some(backup)
     };
     let members = move |vfs: &V, of: &dyn Fn(&Source) -> Result<Backup>| -> Vec<_> {
-        vfs.copies(identity::NAME).iter().map(|member| of(&Source::of(member))).filter_map(intact).collect()
+        let each = vfs.copies(identity::NAME).into_iter().map(|member| of(&Source::of(&member)));
+        // The last frames of a member that lags look destroyed.
+        each.filter_map(intact).filter(Backup::has_all_frames).collect()
     };
     let combined = move |vfs: &V, of: &dyn Fn(&Source) -> Result<Backup>| {
         let both = vfs.clone();
         let members = vfs.copies(identity::NAME);
         let source = Source::with_substitutes(vfs, move |path| read_repaired(&both, &members, path, &shape));
         // The parts of two copies may not fit together.
-        of(&source)
-            .or_else(|e| vfs.copies(identity::NAME).iter().find_map(|it| of(&Source::of(it)).ok()).ok_or(e))
+        match of(&source) {
+            Err(e @ Error::Corrupt { .. }) => {
+                vfs.copies(identity::NAME).iter().find_map(|it| of(&Source::of(it)).ok()).ok_or(e)
+            }
+            other => other,
+        }
     };
     let first = intact(of(&Source::of(&vfs))).or_else(|| members(&vfs, &of).pop());
     let Some(mut backup) = first else { return combined(&vfs, &of) };

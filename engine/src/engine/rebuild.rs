@@ -82,6 +82,7 @@ impl<V: Vfs> Shared<V> {
                 return Ok(None);
             }
             has_written = true;
+            self.keep_returned_copies(reader, trailer)?;
             rebuilt.quarantined = self.record_rebuild(
                 reader,
                 damage.ranges,
@@ -245,6 +246,20 @@ impl<V: Vfs> Shared<V> {
             .codec()
             .map_or(offer.data.clone(), |codec| codec.encode(&offer.data, may_compress));
         Ok(Record { name: offered, data })
+    }
+
+    /// Quarantines a lost segment that was moved back into a mirror member which reads do not use.
+    fn keep_returned_copies(&self, reader: &SegmentReader<V>, trailer: &Trailer) -> Result<()> {
+        if trailer.lost == 0 {
+            return Ok(());
+        }
+        for cached in reader.cached.copies() {
+            let copy = SegmentReader::new(cached, reader.salt, Some(*trailer));
+            if self.find_damage(&copy, trailer).is_ok_and(|damage| damage.is_other_file) {
+                quarantine::keep(&self.segments.vfs, &reader.path, &*copy.file()?, 0..u64::MAX)?;
+            }
+        }
+        Ok(())
     }
 
     /// Quarantines the ranges and writes the audit events. Returns the quarantine files.

@@ -133,7 +133,7 @@ pub struct IdentityFile {
 
 /// What is reported for an identity file that predates the store's dictionary.
 pub(crate) const LACKS_DICTIONARY: &str = "the file lacks the dictionary that the log's entries were compressed with, so \
-    it is older than the log. Take IDENTITY from a later copy of this store, or replace the node";
+    it is older than the log";
 
 impl IdentityFile {
     /// Checks that the file has the dictionary that the segments refer to.
@@ -317,7 +317,8 @@ pub(crate) fn lock_new<V: Vfs>(file: &V::File) -> Result<()> {
 
 pub(crate) fn mend<V: Vfs>(file: &V::File, whole: &[u8]) -> Result<()> {
     write_all_at::<V>(file, whole, 0).map_err(Error::space("repairing the identity file", NAME))?;
-    file.sync_all().map_err(Error::io("sync", NAME))
+    // A repair that is only in the page cache would hide the damage from the next open.
+    file.sync_all().inspect_err(|_| file.forget(0, FILE_LEN as u64)).map_err(Error::io("sync", NAME))
 }
 
 /// Sets [`Feature::LegacyChecksums`] in a store of release 948f855, before anything is written that this release would

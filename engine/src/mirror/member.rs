@@ -108,7 +108,9 @@ impl InspectedMember {
 
     /// Whether it has the same files and usable spares. Even after a clean close, a power loss may undo a removal.
     pub(super) fn is_like(&self, other: &Self) -> bool {
-        self.files == other.files && self.facts.preallocated == other.facts.preallocated
+        self.files == other.files
+            && self.facts.has_snapshots == other.facts.has_snapshots
+            && self.facts.preallocated == other.facts.preallocated
     }
 }
 

@@ -17,6 +17,7 @@ use seawall_format::timeline::{Stamp, UNKNOWN, differ};
 use seawall_format::types::{SegmentId, Shape};
 
 use crate::metadata::identity;
+use crate::recovery::remnants::footer_rows;
 use crate::snapshot::parse_path;
 
 /// How much of the other member's copy a file may take.
@@ -105,7 +106,9 @@ fn of_segment(id: SegmentId, shape: &Shape, damaged: &[u8], other: &[u8], take: 
     };
     let has_same_writer = !header.is_merged()
         && (!timelines.contains(&UNKNOWN) || sound.iter().filter(is_shared).any(is_batch));
+    let listed = entries_without_frame(&header, &parts, [damaged, other]);
     parts.extend(intact_parts_of_corrupt_frames(&header, &parts, [damaged, other]));
+    parts.extend(listed);
     let end = match (trailer, take) {
         (Some(_), _) if trailer == other_trailer => None,
         (Some(_), _) => Some(frames_end(trailer)),
@@ -197,6 +200,26 @@ fn intact_parts_of_corrupt_frames(
         parts.extend(frame::is_zero(&other[next..end]).then_some(next..end));
     }
     parts
+}
+
+/// The payloads outside the `valid` ranges of `other` that the footer of either copy verifies there.
+fn entries_without_frame(
+    header: &Header,
+    valid: &[Range<usize>],
+    [damaged, other]: [&[u8]; 2],
+) -> Vec<Range<usize>> {
+    let place = header.place();
+    let footer = footer_rows(damaged, &place).or_else(|| footer_rows(other, &place));
+    let rows = footer.into_iter().flat_map(|(_, rows)| rows);
+    rows.filter_map(|(name, at)| {
+        let payload = at.offset as usize..at.end() as usize;
+        let next = valid.get(valid.partition_point(|part| part.end <= payload.start));
+        let is_outside = next.is_none_or(|next| payload.end <= next.start);
+        (is_outside
+            && Checksums::CurrentOrLegacy.verify(&name, place.salt(), other.get(payload.clone())?, at.crc))
+        .then_some(payload)
+    })
+    .collect()
 }
 
 /// The valid ranges of a segment in ascending order, and its trailer.

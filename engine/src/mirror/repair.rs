@@ -193,7 +193,10 @@ impl PlannedRepair {
 
 /// The contents of a file after repairs from `members`, without writing to them. `None` if they repair nothing.
 pub(crate) fn read_repaired<V: Vfs>(vfs: &V, members: &[V], path: &str, shape: &Shape) -> Option<Vec<u8>> {
-    let mut bytes = read(vfs, path, shape, false).map(|(_, bytes)| bytes).unwrap_or_default();
+    let mut bytes = match read(vfs, path, shape, false) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Vec::new(),
+        own => own.ok()?.1,
+    };
     if bytes.is_empty() && parse_name(path).is_some() {
         // The caller checks a segment against the log manifest.
         let mut copies = members.iter().filter_map(|member| Some(read(member, path, shape, false).ok()?.1));

@@ -81,8 +81,6 @@ pub(crate) fn accept(
         .lost
         .extract_if(.., |lost| has_placeholders && matches!(lost, Lost::Entries { .. }))
         .collect();
-    let (files, snapshots): (Vec<Lost>, _) = snapshots.into_iter().partition(|l| l.group().is_none());
-    verdict.report.lost.extend(files);
     let begins_catch_up = !verdict.report.lost.is_empty();
     // A snapshot may look lost because the pointer to its successor is. The open would then delete the successor.
     let recovering = match begins_catch_up {

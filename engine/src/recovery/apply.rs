@@ -45,7 +45,8 @@ use new_segment::{
     create_segment_file, initial_state, min_spare_len, new_timeline, reclaim_leftover, rewrite,
 };
 use old_segments::{
-    NewFooter, Resealed, adopt, clear_unfinished, finish_merges, remove_sparse, repeat_renames, reseal,
+    NewFooter, Resealed, adopt, clear_unfinished, finish_merges, last_repairs, remove_sparse, repeat_renames,
+    reseal,
 };
 pub(crate) use placeholders::add_placeholders;
 
@@ -100,6 +101,9 @@ pub(crate) fn apply<V: Vfs>(
         if if_space(identity::mend::<V>(lock, whole))?.is_none() {
             postpone(identity::NAME, &mut report);
         }
+    } else if !report.clean && last_repairs(&look.facts).contains(identity::NAME) {
+        // The last open may have been killed before it synced its repair.
+        lock.sync_all().map_err(Error::io("sync", identity::NAME))?;
     }
     let live: Vec<Digest> = owned(log.groups.ascending()).map(|(_, digest, _)| digest).collect();
     let mut usage = collect::load(vfs, &shape.identity, &live);
@@ -152,6 +156,10 @@ fn continue_in_new_segment<V: Vfs>(
     // These files are incomplete or unusable, and hold nothing that the log needs.
     for name in &facts.stunted {
         vfs.remove(name).map_err(Error::io("remove", name))?;
+    }
+    // Some copy tools skip an empty directory. Its name becomes durable with that of the new segment.
+    if !facts.has_snapshots {
+        vfs.create_dir(SNAPSHOTS).map_err(Error::space("opening", SNAPSHOTS))?;
     }
     if !verdict.report.clean {
         repeat_renames(look)?;

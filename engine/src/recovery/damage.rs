@@ -4,16 +4,17 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use seawall_format::frame::Place;
+use seawall_format::layout::Field;
 use seawall_format::legacy::Checksums;
 use seawall_format::record::Name;
-use seawall_format::segment::{EntryRef, HeaderFact, Trailer, file_name};
+use seawall_format::segment::{EntryRef, HeaderFact, Trailer, TrailerBytes, file_name};
 use seawall_format::types::{GroupId, Index, Shape};
 
 use super::facts::{self, SegmentFact};
 use super::scan::{Scan, is_stand_in, places, start_of};
 use crate::log::footer;
 use crate::types::error::{Error, Result};
-use crate::vfs::{Vfs, read_checked};
+use crate::vfs::{PAGE, Vfs, read_checked};
 
 /// The condition of a sealed segment.
 pub(crate) struct SegmentDamage {
@@ -21,7 +22,7 @@ pub(crate) struct SegmentDamage {
     pub ranges: Vec<Range<u64>>,
     /// The entry table, if it is intact.
     pub table: Option<Vec<EntryRef>>,
-    /// Whether the file has another valid trailer, so that it was replaced from outside.
+    /// Whether the file has grown or has another valid trailer, so that it was replaced from outside.
     pub is_other_file: bool,
     scan: Option<Scan>,
     trailer: Trailer,
@@ -39,6 +40,7 @@ impl SegmentDamage {
         let mut fact = facts::scan_with::<V>(file, segment, shape, position, false, checksums)?;
         let scan = fact.scan.take().map_or_else(|| fact.walk::<V>(file, shape), |scan| Ok(Some(scan)))?;
         let (place, [part, _, state]) = (Place { store, segment, epoch, unit: shape.unit }, trailer.parts());
+        let is_longer = fact.len > (state.end + TrailerBytes::LEN as u64).next_multiple_of(PAGE);
         let is_cut_off = fact.len < part.end;
         let table = read_checked(file, part, &mut Vec::new(), Option::is_some, || {
             if is_cut_off { Ok(None) } else { footer::read_table(file, trailer, &place) }
@@ -49,10 +51,12 @@ impl SegmentDamage {
                 .is_some();
         let mut ranges =
             scan.as_ref().map_or(Vec::from_iter(Some(0..fact.len)), |scan| of_frames(&fact, scan, trailer));
-        if table.is_none() || !has_state || fact.footer.is_none() {
+        // A mirror may have restored a destroyed frame, whose entries the table still lists without a payload.
+        let has_empty_row = trailer.lost > 0 && table.iter().flatten().any(|row| row.len == 0);
+        if (has_empty_row && ranges.is_empty()) || table.is_none() || !has_state || fact.footer.is_none() {
             ranges.push(fact.len.min(trailer.footer.into())..fact.len);
         }
-        let is_other_file = fact.trailer().is_some_and(|found| found != trailer);
+        let is_other_file = fact.trailer().map_or(is_longer, |found| found != trailer);
         Ok(Self { ranges, table, is_other_file, scan, trailer: *trailer })
     }
 

@@ -34,6 +34,7 @@ pub(crate) fn read<V: Vfs>(
     if let Some((epoch, position)) = conditions.guard.and_then(|guard| guard.watermark(&shape.identity)) {
         look.raise_watermark(epoch, position, shape)?;
     }
+    look.verify_duplicated(shape)?;
     Ok(look)
 }
 

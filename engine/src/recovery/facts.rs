@@ -29,6 +29,7 @@ use crate::types::error::{Error, Result};
 use crate::types::report::Misread;
 use crate::vfs::{Access, File, Vfs, read_checked};
 
+mod duplicates;
 pub(crate) mod junctions;
 mod segment;
 

@@ -114,24 +114,29 @@ pub(super) fn ending_of(facts: &Facts, lineage: &Lineage, id: SegmentId) -> (Pos
     )
 }
 
-/// Adds the rewritten segments that lack an entry which another segment lists. That is a lost file which has come back
-/// after its entries got placeholders elsewhere, and its copies would count as garbage.
+/// Adds the segments that lack an entry which a returned file lists. That file was lost or recycled, and its copies would
+/// count as garbage.
 pub(super) fn with_returned(facts: &Facts, verdict: &Verdict, mut placed: Placeholders) -> Placeholders {
     let older = &facts.segments[..verdict.newest];
+    let Some(manifest) = facts.segments[verdict.newest].manifest() else { return placed };
     let is_rewritten = |id: SegmentId| {
         let at = older.binary_search_by_key(&id, |fact| fact.id);
         at.is_ok_and(|at| older[at].known_header().is_some_and(Header::is_merged))
-            && facts.segments[verdict.newest].manifest().is_some_and(|it| it.lineage.epoch_of(id).is_some())
     };
-    let lacking = verdict.corrupt_payloads.iter().filter(|corrupt| is_rewritten(corrupt.segment));
+    let can_write = replaceable(facts, verdict);
+    let lacking = verdict
+        .corrupt_payloads
+        .iter()
+        .filter(|it| manifest.lineage.epoch_of(it.segment).is_some() && can_write(&it.segment));
     let lacking: BTreeMap<_, _> =
         lacking.map(|corrupt| ((corrupt.name.group, corrupt.name.id.index), corrupt)).collect();
-    for fact in older.iter().filter(|_| !lacking.is_empty()) {
+    for (at, fact) in older.iter().enumerate().filter(|_| !lacking.is_empty()) {
         for run in fact.runs() {
             for (_, corrupt) in
                 lacking.range((run.name.group, run.name.id.index)..=(run.name.group, run.last()))
             {
-                if corrupt.segment != fact.id && run.name.has_leader_of(&corrupt.name) {
+                let is_returned = verdict.ignored.contains(&at) || is_rewritten(corrupt.segment);
+                if is_returned && corrupt.segment != fact.id && run.name.has_leader_of(&corrupt.name) {
                     placed.entry(corrupt.segment).or_default();
                 }
             }
@@ -167,6 +172,24 @@ fn homes(
     let used = older.iter().enumerate().filter(|(at, _)| !verdict.ignored.contains(at)).map(|(_, fact)| fact);
     let first = used.rev().find(lists_earlier).map_or(SegmentId(0), |fact| fact.id);
     let fact_of = |id: &SegmentId| older.binary_search_by_key(id, |fact| fact.id).ok().map(|at| &older[at]);
+    let can_write = replaceable(facts, verdict);
+    let listed =
+        || manifest.lineage.segments(first..=last).take(older.len() + MAX_SEGMENTS).filter(&can_write);
+    // A checkpoint's copy of a segment has a footer, but may end before the original did.
+    let is_short = |fact: &SegmentFact| {
+        let next = facts.segments.get(facts.segments.partition_point(|other| other.id <= fact.id));
+        let next = next.and_then(SegmentFact::known_header).filter(|next| !next.is_merged());
+        next.is_some_and(|next| next.previous == fact.id && fact.end() < Some(next.cut))
+    };
+    let damaged: Vec<_> = listed()
+        .filter(|id| fact_of(id).is_none_or(|fact| fact.footer.is_none() || is_short(fact)))
+        .collect();
+    if damaged.is_empty() { listed().last().into_iter().collect() } else { damaged }
+}
+
+/// Returns a test of whether a rewritten segment may take a number.
+fn replaceable<'a>(facts: &'a Facts, verdict: &Verdict) -> impl Fn(&SegmentId) -> bool + use<'a> {
+    let newest = &facts.segments[verdict.newest];
     // A segment loses its state when it is rewritten, so a later state must be durable.
     let has_state = |fact: &SegmentFact| fact.known_header().is_some_and(|header| !header.is_merged());
     let is_durable =
@@ -175,11 +198,8 @@ fn homes(
         facts.segments[..=verdict.newest].iter().rfind(|fact| has_state(fact) && is_durable(fact));
     let superseded =
         facts.high.map_or(newest.id, |high| last_durable.map_or(high.segment, |it| it.id.max(high.segment)));
-    let can_write =
-        |id: &SegmentId| *id < newest.id && (*id < superseded || !fact_of(id).is_some_and(has_state));
-    let listed =
-        || manifest.lineage.segments(first..=last).take(older.len() + MAX_SEGMENTS).filter(can_write);
-    let damaged: Vec<_> =
-        listed().filter(|id| fact_of(id).is_none_or(|fact| fact.footer.is_none())).collect();
-    if damaged.is_empty() { listed().last().into_iter().collect() } else { damaged }
+    move |id| {
+        let at = facts.segments.binary_search_by_key(id, |fact| fact.id);
+        *id < newest.id && (*id < superseded || !at.is_ok_and(|at| has_state(&facts.segments[at])))
+    }
 }

@@ -2,12 +2,15 @@
 //!
 //! Nothing here says that an entry is live. The caller knows the names that it needs from the log manifest or the index.
 
+use std::collections::BTreeSet;
+
+use seawall_format::checksum::{crc, seed};
 use seawall_format::control::StateHeader;
 use seawall_format::frame::{self, Frame, HEADER_LEN, Place, Probe};
 use seawall_format::legacy::Checksums;
 use seawall_format::log_manifest::LogManifest;
 use seawall_format::record::Name;
-use seawall_format::segment::{EntryRef, Header, HeaderFact};
+use seawall_format::segment::{EntryRef, Header, HeaderFact, Run, Trailer};
 use seawall_format::timeline::{Lineage, Stamp, UNKNOWN};
 use seawall_format::types::{Epoch, Position, SegmentId, Shape};
 
@@ -21,7 +24,7 @@ pub(crate) struct Remnant<'a> {
     pub at: EntryRef,
     epoch: Epoch,
     timeline: u64,
-    /// The position of the first record of its frame.
+    /// The position of the first record of its frame or, without that, the last of its segment.
     position: Position,
 }
 
@@ -33,7 +36,7 @@ impl Remnant<'_> {
     }
 }
 
-/// The intact entries of segment `id`, in file order. An entry of a duplicated frame may be listed twice.
+/// The intact entries of segment `id`. An entry of a duplicated frame may be listed twice.
 pub(crate) fn remnants<'a>(
     bytes: &'a [u8],
     id: SegmentId,
@@ -80,7 +83,46 @@ pub(crate) fn remnants<'a>(
             }));
         }
     }
+    let epoch = bytes.last_chunk().and_then(Trailer::claimed_epoch);
+    let place =
+        epoch.map(|epoch| Place { store: shape.identity.store, segment: id, epoch, unit: shape.unit });
+    let Some((place, (trailer, rows))) = place.and_then(|place| Some((place, footer_rows(bytes, &place)?)))
+    else {
+        return found;
+    };
+    // The footer also reaches the entries of a frame whose header is destroyed.
+    let in_frames: BTreeSet<_> = found.iter().map(|it| (it.at.offset, it.at.crc)).collect();
+    for (name, at) in rows.into_iter().filter(|(_, at)| !in_frames.contains(&(at.offset, at.crc))) {
+        let stored = &bytes[at.offset as usize..at.end() as usize];
+        if checksums.verify(&name, place.salt(), stored, at.crc) {
+            found.push(Remnant {
+                name,
+                stored,
+                at,
+                epoch: place.epoch,
+                timeline,
+                position: trailer.position,
+            });
+        }
+    }
     found
+}
+
+/// The trailer of a segment with an intact footer, and its entries. They lie within `bytes`, and are not verified.
+pub(crate) fn footer_rows(bytes: &[u8], place: &Place) -> Option<(Trailer, Vec<(Name, EntryRef)>)> {
+    let trailer = Trailer::decode(bytes.last_chunk()?, place, bytes.len() as u64)?;
+    let [table, runs, _] = trailer.parts().map(|part| &bytes[part.start as usize..part.end as usize]);
+    if [table, runs].map(|part| crc(seed(place.salt()), part)) != [trailer.table_crc, trailer.runs_crc] {
+        return None;
+    }
+    let table: Vec<_> = table.as_chunks().0.iter().map(EntryRef::decode).collect();
+    let runs = runs.as_chunks().0.iter().filter_map(|row| Run::decode(row, trailer.entries));
+    let rows = runs.flat_map(|run| (0..run.count).map(move |n| (run.name.at(n), run.start + n)));
+    let rows: Vec<_> = rows.take(table.len()).map(|(name, row)| (name, table[row as usize])).collect();
+    // Real entries do not overlap, which bounds the work of verifying them.
+    let total: u64 = rows.iter().map(|(_, at)| u64::from(at.len)).sum();
+    let end = rows.iter().map(|(_, at)| at.end()).fold(total, u64::max);
+    (end <= bytes.len() as u64).then_some((trailer, rows))
 }
 
 fn manifest_in(state_header: &[u8]) -> Option<LogManifest> {

@@ -27,7 +27,8 @@ pub(crate) fn check_snapshots<V: Vfs>(
     misread: &mut Vec<Misread>,
 ) -> Result<Vec<Lost>> {
     if !has_directory {
-        return Ok(vec![Lost::File { name: SNAPSHOTS.into() }]);
+        let all = owned(groups.iter().map(|(id, g)| (*id, g)));
+        return Ok(all.map(|(group, _, index)| Lost::SnapshotPointer { group, index }).collect());
     }
     let mut names = None;
     let mut lost = Vec::new();

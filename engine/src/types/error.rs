@@ -64,7 +64,7 @@ fn catch_up_hint(report: &RecoveryReport) -> &'static str {
 fn remedy_for(file: &str) -> &'static str {
     match file {
         seawall_format::identity::NAME => {
-            "take the file from a recent backup of this store, or create a replacement"
+            "take the file from the latest copy of this store, or replace the node"
         }
         _ => "repair entries from a peer, or restore other data from a backup",
     }

@@ -446,7 +446,8 @@ fn memberships_are_readable_from_a_store_that_fails_to_open() {
     image.dirs.remove("snapshots");
     image.files.retain(|name, _| !name.starts_with("snapshots/"));
     let vfs = MemVfs::from_image(image);
-    assert!(matches!(Engine::open_in(vfs.clone(), small_chunks()), Err(Error::Corrupt { .. })));
+    let strict = Options { recovery: seawall::RecoveryPolicy::Refuse, ..small_chunks() };
+    assert!(matches!(Engine::open_in(vfs.clone(), strict), Err(Error::Corrupt { .. })));
     assert_eq!(told(&vfs), all[1..]);
 }
 

@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use seawall::backup::Purpose;
 use seawall::vfs::mem::MemVfs;
-use seawall::{Engine, Error, Index, Lost, Options, Store};
+use seawall::{Engine, Error, Index, LogId, Lost, Options, Store};
 use seawall_testkit::fixtures::{
-    G, Log, corrupt_image, dir_with_group, edit, newest_segment, open_intact_dir, segments_of, stored,
-    verified, with_group, without_threads, written, written_from,
+    G, Log, corrupt_image, dir_with_group, edit, newest_segment, open_intact, open_intact_dir, segments_of,
+    snapshot_content, staged, stored, verified, with_group, without_threads, written, written_from,
 };
 
 const LOG: Log = Log::text(4000);
@@ -84,4 +84,25 @@ fn an_idle_store_makes_damage_to_its_last_batch_detectable_by_default() {
         std::thread::sleep(Duration::from_millis(50));
     }
     assert!(matches!(lost_after_damage()[..], [Lost::Entries { from: Index(3), to: Index(3), .. }]));
+}
+
+#[test]
+fn a_copy_without_empty_directories_opens() {
+    let (vfs, engine) = with_group(&segments_of(64 << 10), without_threads());
+    engine.close().unwrap();
+    let mut image = vfs.image();
+    assert!(image.dirs.remove("snapshots"));
+    let vfs = MemVfs::from_image(image);
+    vfs.track();
+    staged(&open_intact(&vfs, without_threads()), G, LogId::new(5, 1), b"", b"state").install().unwrap();
+    let engine = open_intact(&MemVfs::from_image(vfs.durable_image()), without_threads());
+    assert_eq!(snapshot_content(&engine, G), b"state");
+}
+
+#[test]
+fn a_saved_identity_file_does_not_make_its_directory_a_store() {
+    let home = tempfile::tempdir().unwrap();
+    let engine = dir_with_group(home.path().join("store"), &segments_of(64 << 10), without_threads());
+    std::fs::copy(home.path().join("store/IDENTITY"), home.path().join("IDENTITY")).unwrap();
+    engine.checkpoint(home.path().join("checkpoint")).unwrap();
 }

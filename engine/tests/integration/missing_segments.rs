@@ -3,10 +3,10 @@
 use seawall::backup::Purpose;
 use seawall::vfs::Vfs;
 use seawall::vfs::mem::{Image, MemVfs};
-use seawall::{Engine, GroupId, Index, LogId, Store, Vote, WriteBatch};
+use seawall::{Engine, GroupId, Index, LogId, Mirror, MirrorMode, Options, Store, Vote, WriteBatch};
 use seawall_testkit::fixtures::{
-    G, Log, OTHER, compact_to, durably, locate, names_ending, repair_lost, segments_of, stored, with_group,
-    without_threads, written_from,
+    G, Log, OTHER, compact_to, corrupt, durably, locate, names_ending, repair_lost, segments_of, stored,
+    with_group, without_threads, written_from,
 };
 
 const LOG: Log = Log::text(100);
@@ -112,4 +112,38 @@ fn a_checkpoint_that_lacks_a_segment_is_restored_with_that_loss_only() {
     assert_ne!(original.lost(), []);
     repair_lost(&original, &LOG.entries(1..=40));
     assert_whole(&original);
+}
+
+#[test]
+fn a_repair_does_not_destroy_a_segment_that_was_moved_back_into_one_mirror_member() {
+    let (mut image, sealed) = filled();
+    let lost = image.files.remove(&sealed[3]).unwrap().to_bytes();
+    let members = [MemVfs::from_image(image), MemVfs::new()];
+    let options = Options { mirror: Some(Mirror::new("", MirrorMode::Both)), ..without_threads() };
+    let places = members.clone();
+    let (engine, _) = Engine::open_mirrored_in(move |side| places[side].clone(), options).unwrap();
+    engine.resync().unwrap();
+    seawall::vfs::write_all_at::<MemVfs>(&Vfs::create(&members[1], "back").unwrap(), &lost, 0).unwrap();
+    Vfs::rename(&members[1], "back", &sealed[3]).unwrap();
+    engine.repair(G, &LOG.entry(26)).unwrap();
+    let wanted = LOG.entry(27).data;
+    assert!(
+        members[1]
+            .image()
+            .files
+            .values()
+            .any(|file| file.to_bytes().windows(wanted.len()).any(|it| *it == *wanted))
+    );
+}
+
+#[test]
+fn a_segment_from_before_a_rewrite_supplies_an_entry_whose_corruption_is_not_known_yet() {
+    let (image, sealed) = filled();
+    let vfs = MemVfs::from_image(image.clone());
+    let engine = open(&vfs);
+    engine.merge(&seawall::MergePolicy::EAGER).and_then(|_| engine.close()).unwrap();
+    corrupt(&vfs, &LOG.entry(3).data);
+    let mut mixed = vfs.image();
+    assert!(mixed.files.insert(sealed[0].clone(), image.files[&sealed[0]].clone()).is_none());
+    assert_whole(&open(&MemVfs::from_image(mixed)));
 }

@@ -69,3 +69,22 @@ fn the_newest_segment_of_a_checkpoint_does_not_pass_for_the_end_of_the_log() {
     let mixed = with_file(vfs.image(), &checkpoint, &newest_segment(&checkpoint));
     assert!(matches!(refusal(Engine::open_in(mixed, without_threads()))[..], [Lost::Unnamed { .. }]));
 }
+
+#[test]
+fn a_full_segment_that_was_replaced_by_its_beginning_is_repaired() {
+    const LARGE: Log = Log::text(3500);
+    let (vfs, engine) = with_group(&segments_of(64 << 10), without_threads());
+    LARGE.append(&engine, 1..=1);
+    let checkpoint = written(&engine.backup().unwrap(), Purpose::Checkpoint).image();
+    LARGE.append(&engine, 2..=50);
+    engine.close().unwrap();
+    let name = newest_segment(&checkpoint);
+    let mixed = with_file(vfs.image(), &checkpoint, &name);
+    let (engine, _) = Engine::open_in(mixed.clone(), without_threads()).unwrap();
+    let with_original = with_file(mixed.image(), &vfs.image(), &name);
+    assert_ne!(engine.lost(), []);
+    repair_lost(&engine, &LARGE.entries(1..=50));
+    for engine in [engine, Engine::open_in(with_original, without_threads()).unwrap().0] {
+        assert!(stored(&engine, G) == LARGE.entries(1..=50));
+    }
+}

@@ -91,7 +91,12 @@ impl<V: Vfs> Merger<V> {
         let previous = others.first().map_or(SegmentId(0), |first| first.trailer.segment);
         let Trailer { seal, segment, epoch, next, position, footer, .. } = last.trailer;
         let impossible = || {
-            let what = "the tables of this segment and its predecessors are inconsistent";
+            let what = match substitutes {
+                None => "the tables of this segment and its predecessors are inconsistent",
+                Some(_) => {
+                    "the repaired entries do not fit into a segment of this store, so install a snapshot instead"
+                }
+            };
             last.unreadable()(Error::Damaged { file: last.reader.path.clone(), offset: footer.into(), what })
         };
         let count = runs.iter().map(|(_, run)| u64::from(run.count)).sum();

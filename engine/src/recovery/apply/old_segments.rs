@@ -149,16 +149,21 @@ pub(super) fn finish_merges<V: Vfs>(log: &Log<V>, facts: &Facts) -> Result<()> {
     Ok(())
 }
 
-/// Replaces each file that the last run repaired with a copy. If that run's directory sync failed, only the cache has the
-/// repaired file under its name, and no later sync changes that.
-pub(super) fn repeat_renames<V: Vfs>(look: &StoreScan<V>) -> Result<()> {
-    let facts = &look.facts;
+/// The files that the last run has repaired, by its audit events.
+pub(super) fn last_repairs(facts: &Facts) -> BTreeSet<&str> {
     let last_run = facts.high.map_or(facts.epoch, |high| high.epoch);
     let events =
         facts.evidence.events.iter().filter(|noted| noted.epoch >= last_run).map(|noted| &noted.event);
     let repairs =
         events.filter(|event| matches!(event.act, Act::Restored | Act::RestoredChunk | Act::Mended));
-    for path in repairs.filter_map(|event| event.text.split(':').next()).collect::<BTreeSet<_>>() {
+    repairs.filter_map(|event| event.text.split(':').next()).collect()
+}
+
+/// Replaces each file that the last run repaired with a copy. If that run's directory sync failed, only the cache has the
+/// repaired file under its name, and no later sync changes that.
+pub(super) fn repeat_renames<V: Vfs>(look: &StoreScan<V>) -> Result<()> {
+    let facts = &look.facts;
+    for path in last_repairs(facts) {
         let segment = look
             .files
             .iter()
