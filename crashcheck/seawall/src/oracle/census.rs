@@ -136,6 +136,14 @@ impl Member {
         Self { directory, segments, newest, high_water, identity, role, generation, counts }
     }
 
+    /// The segments from the last with a state header on. That one's cut overrides what recovery has left in earlier ones.
+    fn last_segments(&self) -> impl Iterator<Item = &Arc<Remains>> {
+        let has_state =
+            |it: &&Arc<Remains>| it.start.is_some() && it.header.is_some_and(|header| !header.is_merged());
+        let first = self.segments.values().rfind(has_state).map_or(SegmentId(0), |it| it.id);
+        self.segments.range(first..).map(|(_, segment)| segment)
+    }
+
     /// The last position that counts in a segment. Recovery leaves stale frames after it.
     fn end_of(&self, id: SegmentId) -> Option<Position> {
         if Some(id) == self.newest {
@@ -196,6 +204,11 @@ impl Census {
         self.members.iter().filter(|member| member.counts)
     }
 
+    /// Stops counting the copies on a mirror member that cannot be read.
+    pub fn exclude(&mut self, side: Side) {
+        self.members[usize::from(side == Side::Second)].counts = false;
+    }
+
     /// The directories.
     pub fn directories(&self) -> impl Iterator<Item = &Directory> {
         self.members.iter().map(|member| &member.directory)
@@ -204,7 +217,7 @@ impl Census {
     /// The highest durable watermark that survives.
     #[must_use]
     pub fn watermark(&self) -> Position {
-        let of_segments = self.counted().flat_map(|member| member.segments.values()).map(|it| it.watermark);
+        let of_segments = self.counted().flat_map(Member::last_segments).map(|it| it.watermark);
         let of_files = self.counted().filter_map(|member| member.high_water).map(|it| it.position);
         of_segments.chain(of_files).max().unwrap_or_default()
     }
@@ -228,7 +241,9 @@ impl Census {
     #[must_use]
     pub fn entry(&self, group: GroupId, entry: &Entry) -> Option<&[u8]> {
         self.counted().find_map(|member| {
-            let stored = member.home_of(group, entry)?.record_of(group, entry)?.1.payload.as_deref()?;
+            let home = member.home_of(group, entry)?;
+            let in_frame = || home.record_of(group, entry)?.1.payload.as_ref();
+            let stored = home.frameless.get(&(group, entry.id.index)).or_else(in_frame)?.as_slice();
             // Another past may have an entry with the same id.
             let is_compressed = envelope::unwrap(stored).is_some() && envelope::matches(stored, &entry.data);
             (is_compressed || *stored == *entry.data).then_some(stored)
@@ -259,6 +274,21 @@ impl Census {
         let mut files = self.directories().flat_map(|it| &it.files).filter(|(name, _)| !is_spare(name));
         bytes.is_empty()
             || files.any(|(_, content)| content.to_bytes().windows(bytes.len()).any(|it| it == bytes))
+    }
+
+    /// Whether any frame has an intact copy of the entry, which may be compressed.
+    #[must_use]
+    pub fn has_frame_with(&self, group: GroupId, entry: &Entry) -> bool {
+        let mut records =
+            self.counted().flat_map(|it| it.segments.values()).filter_map(|it| it.record_of(group, entry));
+        records
+            .any(|(_, record)| record.payload.as_ref().is_some_and(|it| envelope::matches(it, &entry.data)))
+    }
+
+    /// Whether a slot of the high-water file is intact.
+    #[must_use]
+    pub fn has_high_water(&self) -> bool {
+        self.counted().any(|member| member.high_water.is_some())
     }
 
     /// Whether a copy of the identity is intact.

@@ -14,6 +14,7 @@ use seawall_format::types::SegmentId;
 
 /// The offset of the fields of a segment header, after its magic number, version and length.
 const HEADER_FIELDS: usize = 16;
+const CHECKSUMS: Checksums = Checksums::CurrentOrLegacy;
 
 /// A record whose header survives.
 #[derive(Debug)]
@@ -43,6 +44,8 @@ pub(super) struct Remains {
     pub trailer: Option<Trailer>,
     /// The run table, if it and the trailer are intact.
     pub runs: Option<Vec<Run>>,
+    /// The intact payloads that only an intact entry table locates.
+    pub frameless: BTreeMap<(GroupId, Index), Vec<u8>>,
     /// Whether the footer holds the state, intact.
     pub has_final_state: bool,
     /// The highest position that the file proves to have been durable.
@@ -68,15 +71,14 @@ impl Remains {
         for frame in offsets.iter().filter_map(|at| mend::believed(bytes, *at, &place)) {
             remains.add_frame(bytes, &frame, place.salt());
         }
-        remains.add_footer(bytes, &place);
         let entries = remains.records.iter().filter(|(_, record)| record.name.kind.is_entry());
         remains.entries =
             entries.map(|(at, record)| ((record.name.group, record.name.id.index), *at)).collect();
+        remains.add_footer(bytes, &place);
         remains
     }
 
     fn add_frame(&mut self, bytes: &[u8], header: &frame::Header, salt: u64) {
-        const CHECKSUMS: Checksums = Checksums::CurrentOrLegacy;
         self.watermark = self.watermark.max(header.mark);
         let frame = match frame::open_with(&bytes[header.offset as usize..], header, salt, CHECKSUMS) {
             Ok(_) if header.kind == FrameKind::Checkpoint => {
@@ -115,12 +117,27 @@ impl Remains {
     fn add_footer(&mut self, bytes: &[u8], place: &Place) {
         self.trailer = bytes.last_chunk().and_then(|raw| Trailer::decode(raw, place, bytes.len() as u64));
         let Some(trailer) = self.trailer else { return };
-        let [_, runs, state] = trailer.parts().map(|part| &bytes[part.start as usize..part.end as usize]);
+        let [table, runs, state] = trailer.parts().map(|part| &bytes[part.start as usize..part.end as usize]);
         let holds = |part, sum| crc(seed(place.salt()), part) == sum;
         if holds(runs, trailer.runs_crc) {
             self.watermark = self.watermark.max(trailer.position);
             self.runs = runs.as_chunks().0.iter().map(|row| Run::decode(row, trailer.entries)).collect();
             self.has_final_state = !state.is_empty() && holds(state, trailer.state_crc);
+        }
+        let runs = self.runs.iter().flatten().filter(|_| holds(table, trailer.table_crc));
+        for (name, row) in runs.flat_map(|run| (0..run.count).map(|n| (run.name.at(n), run.start + n))) {
+            let key = (name.group, name.id.index);
+            if self
+                .entries
+                .get(&key)
+                .is_some_and(|at| self.records[at].name == name && self.records[at].payload.is_some())
+            {
+                continue;
+            }
+            let at = EntryRef::decode(&table.as_chunks().0[row as usize]);
+            let payload = bytes.get(at.offset as usize..at.end() as usize);
+            let intact = payload.filter(|payload| CHECKSUMS.verify(&name, place.salt(), payload, at.crc));
+            self.frameless.extend(intact.map(|payload| (key, payload.to_vec())));
         }
     }
 

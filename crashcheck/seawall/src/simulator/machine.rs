@@ -14,6 +14,7 @@ use crashcheck_core::image::{Content, Image, PAGE};
 
 use super::dir::Dir;
 use super::hook::{Hook, Incidents};
+use super::step::Outage;
 use crate::inject::FaultyVfs;
 use crate::oracle::Directory;
 
@@ -87,6 +88,11 @@ impl Machine {
 
     pub(super) fn is_full(&self) -> bool {
         self.capacity.is_some()
+    }
+
+    /// Whether every call in this directory fails.
+    pub(super) fn is_dead(&self, dir: &str) -> bool {
+        self.hook().outage.as_ref().is_some_and(|(failing, outage)| failing == dir && *outage == Outage::Dead)
     }
 
     /// Leaves this many bytes free, or as many as anyone needs.

@@ -11,6 +11,9 @@ use crate::oracle::ledger::{Damage, Ledger};
 pub fn refusal(ledger: &Ledger, census: &Census, error: &Error) -> Result<Excuse, Finding> {
     let store = &ledger.store;
     let is_by_guard = matches!(error, Error::RolledBack { .. } | Error::Guard { .. });
+    let lacks_start =
+        matches!(error, Error::Corrupt { report } if matches!(report.lost[..], [Lost::State { .. }]));
+    let is_epoch_behind = matches!(error, Error::RolledBack { what: "epoch", .. });
     let obstacle = census.obstacle(ledger);
     let excuse = match store.damage {
         _ if ledger.is_guard_damaged && matches!(error, Error::Guard { .. } | Error::Io { .. }) => {
@@ -29,6 +32,10 @@ pub fn refusal(ledger: &Ledger, census: &Census, error: &Error) -> Result<Excuse
         Damage::None => None,
         // The guard file is a watermark that identifies no record, and a crash can leave one valid role record.
         Damage::OneSector => obstacle.filter(|it| is_by_guard || *it == Excuse::MemberInDoubt),
+        // The frames that a recovery copied are a part of the segment's start, and no watermark may be left to identify them.
+        Damage::More if lacks_start && census.is_tail_gone(store) => Some(Excuse::StateLost),
+        // Without a high-water file, only the guard may show that the newest segment is gone.
+        Damage::More if is_epoch_behind && !census.has_high_water() => Some(Excuse::StateLost),
         Damage::More => obstacle,
     };
     excuse.ok_or_else(|| {
@@ -101,7 +108,11 @@ pub fn last_copies(ledger: &Ledger, before: &Census, after: &Census) -> Result<(
             .filter(|_| ledger.is_recovering(id) && ledger.store.unanswered.contains(&id));
         let cut = cut.into_iter().flat_map(|group| group.entries.range(live.last.index.next()..));
         for (&index, entry) in live.entries.iter().chain(cut) {
-            let is_gone = |stored| after.entry(id, entry).is_none() && !after.holds_anywhere(stored);
+            let is_gone = |stored| {
+                after.entry(id, entry).is_none()
+                    && !after.has_frame_with(id, entry)
+                    && !after.holds_anywhere(stored)
+            };
             if before.entry(id, entry).is_some_and(is_gone) {
                 let what = format!("entry {} of group {id}", entry.id);
                 return Err(destroyed(what).with_if(index > live.last.index, Fact::CatchUp));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use seawall::{GroupId, RecoveryReport, Side, Vote};
+use seawall::{GroupId, Lost, RecoveryReport, Side, Vote};
 use seawall_format::mirror::NAME as ROLE;
 use seawall_testkit::model::State;
 
@@ -71,11 +71,11 @@ pub fn opened(ledger: &mut Ledger, census: &Census, open: &Opened<'_>) -> Result
     Ok(excuses)
 }
 
-/// Whether the store has lost nothing, and only a file that was put back has made its groups recovering.
+/// Whether the store has lost no vote, and only a file that was put back has made its groups recovering.
 fn is_explained_by_put_back(ledger: &Ledger, census: &Census, open: &Opened<'_>) -> bool {
     let has_outline = |version| outline_of(ledger.state(version)).admits(&open.outline);
     let store = &ledger.store;
-    open.report.lost.is_empty()
+    open.report.lost.iter().all(|lost| matches!(lost, Lost::Entries { .. } | Lost::SnapshotPointer { .. }))
         && !store.outdated.is_empty()
         && (ledger.allowed().any(has_outline)
             || (census.is_end_put_back(store) && ledger.all().any(has_outline)))

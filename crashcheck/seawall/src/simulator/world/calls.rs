@@ -7,7 +7,7 @@ use super::{Flow, Layout, Stop, World, completed};
 use crate::oracle::{Check, Excuse, Finding};
 use crate::simulator::coverage::Coverage;
 use crate::simulator::hook::lose_power;
-use crate::simulator::step::Effect;
+use crate::simulator::step::{Effect, Failure};
 
 impl<L: Layout> World<L> {
     /// Makes a call of the engine with the faults in effect.
@@ -19,7 +19,9 @@ impl<L: Layout> World<L> {
         }
         let must_survive =
             incidents.lacked_descriptor && self.dirs.len() == 1 && !self.calls_fail() && !self.is_damaged();
-        self.has_failed |= incidents.has_failed;
+        // A short write can end inside a bad sector, which the disk then cannot complete.
+        let is_short = matches!(incidents.hit, Some((Effect::Fail(Failure::Short), _)));
+        self.has_failed |= incidents.has_failed || (is_short && !self.machine.disk.bad_sectors().is_empty());
         for (call, disk) in incidents.branches {
             self.coverage.fault("PowerLossInCall");
             let what = || format!("suppose that the power fails before {:?} of {}", call.kind, call.path);

@@ -89,7 +89,7 @@ impl<L: Layout> World<L> {
         self.has_failed = false;
         self.first_tokens.clear();
         let chosen = self.ledger.store.chosen;
-        let census = self.census_for_scan();
+        let mut census = self.census_for_scan();
         self.require_known_past(&census, &self.ledger.store.clone())?;
         let copies = self.durable_census().filter(|_| chosen.is_none());
         let has_reason = || census.obstacle(&self.ledger).is_some() || !self.ledger.store.outdated.is_empty();
@@ -108,6 +108,9 @@ impl<L: Layout> World<L> {
         }
         if !self.config.has(Setting::NoThreads) {
             simulation::defer_maintenance(&engine);
+        }
+        if let Some(out) = report.side_out.as_ref().filter(|out| self.machine.is_dead(self.dir(out.side))) {
+            census.exclude(out.side);
         }
         let groups = engine.status().groups.into_iter();
         let store = self.ledger.store.clone();
@@ -182,7 +185,10 @@ impl<L: Layout> World<L> {
         Check::UnsafeCommand
             .ensure(is_unchanged, || "an open that refused the store has changed it".into())?;
         let Some(side) = self.ledger.store.chosen.take() else {
-            return properties::refusal(&self.ledger, census, error);
+            // What only the page cache has can reveal a loss too.
+            let cached = self.census_of(before.disk.image());
+            return properties::refusal(&self.ledger, census, error)
+                .or_else(|_| properties::refusal(&self.ledger, &cached, error));
         };
         let store = &self.ledger.store;
         let is_complete = store.held[side].is_some()
