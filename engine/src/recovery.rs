@@ -33,7 +33,7 @@ mod view;
 
 pub(crate) use accept::{Conditions, accept};
 pub(crate) use apply::Recovered;
-use apply::{add_placeholders, apply};
+use apply::{add_placeholders, apply, trim_spares};
 pub(crate) use catch_up::{HISTORY_KEY, survives_replacement};
 pub(crate) use damage::SegmentDamage;
 pub(crate) use decide::{decide, still_retained};
@@ -84,7 +84,7 @@ fn attempt<V: Vfs>(
     found: &IdentityFile,
     conditions: Conditions<'_>,
 ) -> Result<Opened<V>> {
-    let look = read(vfs, found, conditions)?;
+    let mut look = read(vfs, found, conditions)?;
     if look.facts.is_mirror_member {
         return Err(Error::OneSide);
     }
@@ -106,6 +106,7 @@ fn attempt<V: Vfs>(
         report.quarantined.extend(first.quarantined);
         return Ok(opened);
     }
+    trim_spares(vfs, &mut look.facts, &found.shape)?;
     let is_unshared = preallocate::unshare(vfs, look.facts.preallocated.iter().map(|(name, _)| name.clone()));
     let marked =
         plan.needs_mark(found).then(|| identity::mark_as_replacement(vfs, lock, found)).transpose()?;

@@ -41,6 +41,7 @@ mod old_segments;
 mod placeholders;
 
 use audit::{audit_and_quarantine, if_space, keep_copy, keep_small_files, open_audit_log, postpone};
+pub(crate) use new_segment::trim_spares;
 use new_segment::{
     create_segment_file, initial_state, min_spare_len, new_timeline, reclaim_leftover, rewrite,
 };

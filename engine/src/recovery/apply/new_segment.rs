@@ -7,7 +7,7 @@ use seawall_format::checksum::mix;
 use seawall_format::control;
 use seawall_format::frame::FrameKind;
 use seawall_format::log_manifest::LogManifest;
-use seawall_format::segment::{file_name, spare_name};
+use seawall_format::segment::{file_name, is_spare, spare_name};
 use seawall_format::space::Space;
 use seawall_format::timeline::Stamp;
 use seawall_format::types::{Epoch, SegmentId, Shape};
@@ -39,6 +39,24 @@ pub(super) fn new_timeline<V: Vfs>(vfs: &V, facts: &Facts) -> (Epoch, u64) {
     // Without the high-water file there may have been later opens, whose frames must not verify in a recycled file.
     let skipped = if facts.high.is_some() { 0 } else { STRIDE + timeline % STRIDE };
     (Epoch(facts.epoch.0 + 1 + skipped), timeline)
+}
+
+/// Returns to the reserve each spare that an interrupted [`sync_length`] has left one byte too long. If it were deleted, its
+/// space might be taken before another one is prepared.
+pub(crate) fn trim_spares<V: Vfs>(vfs: &V, facts: &mut Facts, shape: &Shape) -> Result<()> {
+    for name in facts.stunted.clone().into_iter().filter(|name| is_spare(name)) {
+        let Ok(file) = vfs.open(&name, Access::ReadWrite) else { continue };
+        let len = file.len().map_err(Error::io("stat", &name))?.saturating_sub(1);
+        if !shape.has_length(len) {
+            continue;
+        }
+        sync_length::<V>(&file, &name, len)?;
+        if !file.has_hole().map_err(Error::io("stat", &name))? {
+            facts.stunted.retain(|other| *other != name);
+            facts.preallocated.push((name, len));
+        }
+    }
+    Ok(())
 }
 
 /// The minimum length of a spare. It holds the state and, if the reserve is that long already, an overwrite of all records.
