@@ -79,6 +79,8 @@ this needs a kill and then a power loss in mode Either, which the kept lives nam
     mirror/tail.rs sync_tail sync_data; mirror/tail.rs sync_tail sync_dir
 this matters only after three faults: a kill before the log is synced, corruption that needs a catch-up, and a power loss
     recovery/apply.rs apply sync_data
+this needs a kill during a repair and a later power loss, which the kept life identity-repair-not-synced covers
+    recovery/apply.rs apply sync_all
 the first frame's sync makes the length durable, and this one only makes that sync faster
     log/preallocate.rs sync_length sync_all
 this only keeps concurrent syncs short, and the whole file is synced at the end

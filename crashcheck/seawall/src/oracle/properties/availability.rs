@@ -11,8 +11,7 @@ use crate::oracle::ledger::{Damage, Ledger};
 pub fn refusal(ledger: &Ledger, census: &Census, error: &Error) -> Result<Excuse, Finding> {
     let store = &ledger.store;
     let is_by_guard = matches!(error, Error::RolledBack { .. } | Error::Guard { .. });
-    let lacks_start =
-        matches!(error, Error::Corrupt { report } if matches!(report.lost[..], [Lost::State { .. }]));
+    let lacks_start = matches!(error, Error::Corrupt { report } if matches!(report.lost[..], [Lost::State { .. } | Lost::File { .. }]));
     let is_epoch_behind = matches!(error, Error::RolledBack { what: "epoch", .. });
     let obstacle = census.obstacle(ledger);
     let excuse = match store.damage {

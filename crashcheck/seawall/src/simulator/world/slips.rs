@@ -158,6 +158,12 @@ impl<L: Layout> World<L> {
         if command == Command::Open && self.is_damaged() {
             return Ok(());
         }
+        // Nor can a lock on a dead disk keep the other half of a split mirror from running alone.
+        let is_split =
+            |side: Side| self.ledger.store.diverged[side] && self.machine.is_dead(self.dir(side.other()));
+        if command == Command::Open && Side::BOTH.into_iter().any(is_split) {
+            return Ok(());
+        }
         let store = self.machine.volume(&self.dirs[0]);
         let checkpoint = self.dir_at(Place::Checkpoint);
         let target = checkpoint
