@@ -455,12 +455,15 @@ impl<V: Vfs> Log<V> {
         } else {
             file.sync_data().map_err(Error::io("sync", &reader.path))?;
         }
-        let cached = self.segments.cache.hold(reader.path.clone());
+        let is_displaced = !file.is_named(&reader.path).map_err(Error::io("stat", &reader.path))?;
+        let cached =
+            if is_displaced { reader.cached.clone() } else { self.segments.cache.hold(reader.path.clone()) };
         let sealed = SegmentReader::new(cached, reader.salt, Some(trailer));
         let mut catalog = self.segments.catalog();
         assert_eq!(catalog.active, id, "readers know which segment is sealed");
         catalog.index.seal(id, &footer.runs);
         catalog.index.note_size(&trailer);
+        catalog.displaced.extend(is_displaced.then_some(id));
         catalog.lineage.set_timeline(place.epoch, self.active.manifest.stamp.timeline, position);
         catalog.lineage.add_segment(id, place.epoch);
         failpoint!(SegmentIdReused, catalog.sealed.remove(&id));

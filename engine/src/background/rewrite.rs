@@ -124,6 +124,9 @@ impl<V: Vfs> Background<V> {
                 if has_dead {
                     self.queue.request_maintenance();
                 }
+                if let Err(e) = self.seal_if_displaced().and_then(|()| self.restore_displaced()) {
+                    self.queue.poison_on(&e);
+                }
                 // A busy store does not need this, because it soon overwrites its reserve.
                 let is_unshared = self.segments.unshare();
                 if std::mem::replace(&mut was_unshared, is_unshared) && !is_unshared {

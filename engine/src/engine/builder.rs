@@ -19,6 +19,9 @@ use crate::types::report::RecoveryReport;
 use crate::vfs::os::OsVfs;
 use crate::vfs::{Access, Mirrored, Vfs};
 
+const GUARD_INSIDE: &str =
+    "the guard file is inside the store and would be rolled back with it; move it elsewhere";
+
 /// Creates and opens stores with settings that [`CreateOptions`] and [`Options`] do not have.
 ///
 /// Without any settings, its methods behave like those of [`Engine`] with the same names.
@@ -174,10 +177,20 @@ impl Builder {
 
     /// Opens a store for writing, like [`Engine::open`].
     pub fn open(&self, dir: impl AsRef<Path>) -> Result<(Engine, RecoveryReport)> {
-        let Some(mirror) = &self.options.mirror else { return self.open_in(OsVfs::at(dir)) };
-        self.open_checked(self.guard()?, |conditions| {
-            Engine::open_both([dir.as_ref(), &mirror.dir], conditions)
-        })
+        let dir = dir.as_ref();
+        let (engine, mut report) = match &self.options.mirror {
+            None => self.open_in(OsVfs::at(dir))?,
+            Some(mirror) => self.open_checked(self.guard()?, |conditions| {
+                Engine::open_both([dir, &mirror.dir], conditions)
+            })?,
+        };
+        report.warn(self.has_guard_in(dir).then_some(GUARD_INSIDE));
+        Ok((engine, report))
+    }
+
+    fn has_guard_in(&self, dir: &Path) -> bool {
+        let guard = self.guard_file.as_ref().and_then(|path| path.canonicalize().ok());
+        guard.zip(dir.canonicalize().ok()).is_some_and(|(guard, dir)| guard.starts_with(dir))
     }
 
     /// Like [`Builder::open`], on any file system.

@@ -57,8 +57,9 @@ impl<V: Vfs> Shared<V> {
         let (segments, audit_log) = (log.segments.clone(), log.audit_log.clone());
         let (snapshots, store_lock) = (Arc::new(Mutex::new(snapshots)), Arc::new(StoreLock::new(locked)));
         let queue = Arc::new(CommitQueue::new(log, space, losses, options.clone(), store_lock.clone()));
-        let background =
-            queue.read_log(|log| Background::new(queue.clone(), log, snapshots.clone(), &options))?;
+        let background = queue.read_log(|log| {
+            Background::new(queue.clone(), log, snapshots.clone(), store_lock.clone(), &options)
+        })?;
         let shared = Self {
             queue,
             background: Arc::new(background),

@@ -220,6 +220,22 @@ impl<V: Vfs> Segments<V> {
         Ok(true)
     }
 
+    /// Copies a sealed segment from its open handle to its name. Another file with that name is quarantined first.
+    pub(crate) fn write_back(&self, segment: SegmentId, audit_log: &AuditLog<V>) -> Result<()> {
+        let _no_merge = self.exclude_merges()?;
+        let reader = self.catalog().sealed.get(&segment).cloned();
+        let Some(reader) = reader.filter(|reader| reader.has_lost_its_name()) else { return Ok(()) };
+        let path = &reader.path;
+        match self.vfs.open(path, Access::Again) {
+            Ok(other) => drop(quarantine::keep(&self.vfs, path, &other, 0..u64::MAX)?),
+            Err(e) if e.kind() == ErrorKind::NotFound => {}
+            Err(e) => return Err(Error::io("open", path)(e)),
+        }
+        audit_log.note(Event::new(Act::Mended, format!("{path}: from the open file"), 0..0))?;
+        tracing::warn!(path, "another program deleted or replaced the active segment, so it is written back");
+        self.replace(&reader, segment, &[]).map(drop)
+    }
+
     /// Gives a sealed segment a file again if it was deleted from outside: a copy if it is still open, or else an empty one.
     pub(crate) fn restore_name(&self, segment: SegmentId) -> Result<()> {
         let _no_merge = self.exclude_merges()?;

@@ -75,6 +75,8 @@ pub(crate) struct Catalog<V: Vfs> {
     pub dropped: Position,
     /// Snapshots whose files await deletion, each with the position of the record that replaced or removed it.
     pub retired: Vec<(Position, Digest)>,
+    /// Sealed segments that only their open handle reaches, because another program deleted or replaced the file.
+    pub displaced: Vec<SegmentId>,
     pub pins: Pins,
     pub retained: Retained,
     /// The sealed segments that have not been recycled, and their timelines.
@@ -300,6 +302,7 @@ impl<V: Vfs> Segments<V> {
             dead: BTreeMap::new(),
             dropped: Position(0),
             retired: Vec::new(),
+            displaced: Vec::new(),
             pins: Pins::default(),
             retained: Retained::default(),
             lineage,

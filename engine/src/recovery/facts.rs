@@ -218,7 +218,7 @@ impl<V: Vfs> StoreScan<V> {
                     fact.walk::<V>(&file, shape)?.and_then(|scan| {
                         let state = scan.state_at(trailer.position);
                         failpoint!(SealedStateNotReplayed, let state = scan.state_at(scan.header.cut));
-                        fact.manifest = scan.state_header.and_then(|header| header.manifest).map(Box::new);
+                        fact.manifest = scan.state_header.and_then(|header| header.manifest);
                         state.inspect(|_| misread.extend(scan.misread))
                     })
                 } else {

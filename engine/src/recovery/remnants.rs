@@ -125,7 +125,7 @@ pub(crate) fn footer_rows(bytes: &[u8], place: &Place) -> Option<(Trailer, Vec<(
     (end <= bytes.len() as u64).then_some((trailer, rows))
 }
 
-fn manifest_in(state_header: &[u8]) -> Option<LogManifest> {
+fn manifest_in(state_header: &[u8]) -> Option<Box<LogManifest>> {
     StateHeader::decode(state_header)?.0.manifest
 }
 

@@ -86,3 +86,14 @@ fn two_old_members_are_refused_and_one_is_left_for_the_mirror_to_judge() {
     assert!(matches!(one_old, Err(Error::Mirror { side: Side::First, .. })));
     open(members).unwrap();
 }
+
+#[test]
+fn a_guard_file_inside_the_store_gets_a_warning() {
+    for (guard, is_inside) in [("store/guard", true), ("store.guard", false)] {
+        let dir = tempfile::tempdir().unwrap();
+        let builder = Engine::builder().guard_file(dir.path().join(guard));
+        builder.create(dir.path().join("store"), &segments_of(65_536)).unwrap();
+        let (_, report) = builder.open(dir.path().join("store")).unwrap();
+        assert_eq!(report.caveat.is_some_and(|text| text.contains("guard file is inside")), is_inside);
+    }
+}

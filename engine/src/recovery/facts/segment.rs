@@ -56,7 +56,7 @@ pub struct SegmentFact {
     /// The stamp after the header.
     pub(crate) stamp: Stamp,
     /// A substitute for a lost header, if only the footer describes the segment.
-    pub(crate) header_from_trailer: Option<Header>,
+    pub(crate) header_from_trailer: Option<Box<Header>>,
     /// Its footer, if it is sealed and the run table is valid.
     pub footer: Option<FooterFact>,
     /// The trailer of a damaged footer.
@@ -87,13 +87,13 @@ impl SegmentFact {
         match (&self.header, &self.scan) {
             (HeaderFact::Ours(h), _) => Some(h),
             (_, Some(scan)) if scan.state_header.is_some() => Some(&scan.header),
-            _ => self.header_from_trailer.as_ref().filter(|_| self.footer.is_some()),
+            _ => self.header_from_trailer.as_deref().filter(|_| self.footer.is_some()),
         }
     }
 
     /// Its log manifest, if its state has been read and has one.
     pub(crate) fn manifest(&self) -> Option<&LogManifest> {
-        self.manifest.as_deref().or_else(|| self.scan.as_ref()?.state_header.as_ref()?.manifest.as_ref())
+        self.manifest.as_deref().or_else(|| self.scan.as_ref()?.state_header.as_ref()?.manifest.as_deref())
     }
 
     /// The stamp of the open that wrote it, from either copy.
@@ -262,8 +262,8 @@ pub(crate) fn scan_with<V: Vfs>(
         _ if fact.is_overlong(shape) => None,
         HeaderFact::Ours(header) => Some(header),
         _ => {
-            fact.header_from_trailer = header_from_trailer(&fact, file, shape)?;
-            fact.header_from_trailer
+            fact.header_from_trailer = header_from_trailer(&fact, file, shape)?.map(Box::new);
+            fact.header_from_trailer.as_deref().copied()
         }
     };
     let incomplete = header.map_or(Ok(None), |header| read_footer(&mut fact, file, &header, suspect));
