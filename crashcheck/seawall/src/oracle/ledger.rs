@@ -207,6 +207,16 @@ impl Ledger {
         })
     }
 
+    /// If a live entry was dropped and then written again, a position between the two.
+    #[must_use]
+    pub fn dropped_at(&self, group: GroupId, entry: &Entry) -> Option<Position> {
+        let has_it = |id: VersionId| {
+            self.state(id).groups.get(&group).and_then(|it| it.entries.get(&entry.id.index)) == Some(entry)
+        };
+        let without = self.past().find(|id| !has_it(*id))?;
+        self.acked_at(without).filter(|_| has_it(self.newest()) && self.ancestors(without).any(has_it))
+    }
+
     /// Whether a group has to catch up before it may vote.
     #[must_use]
     pub fn is_recovering(&self, group: GroupId) -> bool {

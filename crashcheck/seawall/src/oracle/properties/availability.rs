@@ -112,7 +112,14 @@ pub fn last_copies(ledger: &Ledger, before: &Census, after: &Census) -> Result<(
                     && !after.has_frame_with(id, entry)
                     && !after.holds_anywhere(stored)
             };
-            if before.entry(id, entry).is_some_and(is_gone) {
+            // A copy is garbage once the entry is durable again, and the engine does not read the new one back.
+            let is_superseded = || {
+                before
+                    .position_of(id, entry)
+                    .zip(ledger.dropped_at(id, entry))
+                    .is_some_and(|(copy, dropped)| copy <= dropped)
+            };
+            if before.entry(id, entry).is_some_and(is_gone) && !is_superseded() {
                 let what = format!("entry {} of group {id}", entry.id);
                 return Err(destroyed(what).with_if(index > live.last.index, Fact::CatchUp));
             }

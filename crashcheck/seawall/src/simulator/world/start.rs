@@ -245,8 +245,14 @@ impl<L: Layout> World<L> {
         let side = *self.ledger.store.chosen.get_or_insert(side);
         note!(self, "the operator goes on with the {side} member");
         self.delete_guard();
-        self.ledger.store.diverged[side.other()] = true;
-        self.open()?;
+        let had_diverged = std::mem::replace(&mut self.ledger.store.diverged[side.other()], true);
+        if completed(self.open())?.is_none() {
+            // A refused choice abandons nothing.
+            if self.ledger.store.chosen.is_none() && !self.census().is_alone(side) {
+                self.ledger.store.diverged[side.other()] = had_diverged;
+            }
+            return Err(Stop::Interrupted);
+        }
         self.coverage.remedy("GoOnWith");
         Ok(())
     }
