@@ -164,9 +164,10 @@ impl<V: Vfs> Background<V> {
     fn keep_newest_entries(&self) -> Result<()> {
         // The caller may be the thread that holds a flush.
         if self.queue.read(|state| state.frames.is_idle()) {
-            self.seal_if_displaced()?;
+            self.restore_active()
+        } else {
+            self.restore_sealed()
         }
-        self.restore_displaced()
     }
 
     fn preallocate(&self, total: usize, pace: Urgency) -> Result<()> {

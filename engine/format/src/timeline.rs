@@ -35,6 +35,8 @@ pub struct Stamp {
     pub is_replacement: bool,
     /// Whether a backup wrote it. The store may have written more than that backup has.
     pub is_of_backup: bool,
+    /// Whether the open kept a guard file up to date.
+    pub is_guarded: bool,
 }
 
 impl Stamp {
@@ -44,7 +46,7 @@ impl Stamp {
     /// A stamp with these fields.
     #[must_use]
     pub fn new(timeline: u64, is_replacement: bool) -> Self {
-        Self { timeline, is_replacement, is_of_backup: false }
+        Self { timeline, is_replacement, ..Self::default() }
     }
 
     /// The stamp for the high-water file and the closing footer of a backup.
@@ -56,7 +58,8 @@ impl Stamp {
     pub(crate) fn encode(self, seed: u32) -> [u8; Self::LEN] {
         let mut raw = [0; Self::LEN];
         raw[..8].copy_from_slice(&self.timeline.to_le_bytes());
-        raw[8] = u8::from(self.is_replacement) | u8::from(self.is_of_backup) << 1;
+        raw[8] =
+            u8::from(self.is_replacement) | u8::from(self.is_of_backup) << 1 | u8::from(self.is_guarded) << 2;
         seal(&mut raw, seed);
         raw
     }
@@ -67,6 +70,7 @@ impl Stamp {
             timeline: u64::take(&mut raw)?,
             is_replacement: raw[0] & 1 != 0,
             is_of_backup: raw[0] & 2 != 0,
+            is_guarded: raw[0] & 4 != 0,
         })
     }
 
@@ -147,6 +151,13 @@ impl Lineage {
         let is_covered = epoch >= self.first_epoch;
         // The end of an older timeline may have been taken from whichever of its segments were left.
         self.timeline(epoch).map_or(is_covered, |it| differ(it.id, id) || (is_covered && position > it.end))
+    }
+
+    /// Whether an epoch is too old to be listed, and the opens that are listed have written records.
+    #[must_use]
+    pub fn has_outgrown(&self, epoch: Epoch) -> bool {
+        let ends = self.timelines.range(self.first_epoch..).map(|(_, timeline)| timeline.end);
+        epoch < self.first_epoch && ends.clone().count() >= RECENT && ends.clone().min() < ends.max()
     }
 
     fn extent_of(&self, id: SegmentId) -> Option<(SegmentId, Extent)> {

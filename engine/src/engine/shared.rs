@@ -17,7 +17,7 @@ use crate::log::{Log, Priority, Segments};
 use crate::metadata::audit_log::AuditLog;
 use crate::metadata::store_lock::StoreLock;
 use crate::snapshot::usage::ChunkUse;
-use crate::sync::{Mutex, Process};
+use crate::sync::{Mutex, Process, unwound};
 use crate::types::error::{Error, Result};
 use crate::types::options::Options;
 use crate::types::report::Lost;
@@ -93,6 +93,9 @@ impl<V: Vfs> Shared<V> {
             return;
         }
         self.background.join();
+        if let Ok(Err(e)) = unwound(|| self.background.restore_at_shutdown()) {
+            tracing::error!(%e, "a deleted or replaced segment was not written back");
+        }
         self.queue.end_delivery();
         drop(self.store_lock.guard_metadata());
         self.store_lock.release();

@@ -485,13 +485,17 @@ impl<V: Vfs> Segments<V> {
         let (mut result, mut removed) = (Ok(()), None);
         let mut dead = dead.into_iter();
         for (id, at, sealed) in dead.by_ref() {
-            result = sealed.file().and_then(|file| {
-                match self.retire(id, &sealed, &file, &renamed)? {
-                    Some(spare) => renamed.push(spare),
-                    None => removed = Some(file),
-                }
-                Ok(())
-            });
+            result = match sealed.file() {
+                // Another program has deleted it.
+                Err(Error::Damaged { .. }) => Ok(()),
+                file => file.and_then(|file| {
+                    match self.retire(id, &sealed, &file, &renamed)? {
+                        Some(spare) => renamed.push(spare),
+                        None => removed = Some(file),
+                    }
+                    Ok(())
+                }),
+            };
             self.note_progress();
             if result.is_err() {
                 let mut catalog = self.catalog();
@@ -540,11 +544,14 @@ impl<V: Vfs> Segments<V> {
         let path = segment::file_name(id);
         let len = file.len().map_err(Error::io("stat", &path))?;
         let keep = self.wants(len, coming);
-        // Never reuse a hard-linked file: new writes would show through the other link.
-        let whole = file.is_shared().and_then(|shared| Ok(!shared && !file.has_hole()?));
+        // Never reuse a hard-linked file: new writes would show through the other link. Nor one that is deleted or replaced.
+        let whole =
+            file.is_shared().and_then(|shared| Ok(!shared && !file.has_hole()? && file.is_named(&path)?));
         if !whole.map_err(Error::io("stat", &path))? || !keep || self.vfs.unshare_blocks(&path).is_err() {
-            self.vfs.remove(&path).map_err(Error::io("remove", &path))?;
-            return Ok(None);
+            return match self.vfs.remove(&path) {
+                Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(Error::io("remove", &path)(e)),
+                _ => Ok(None),
+            };
         }
         let spare = self.catalog().reserve_name();
         self.vfs.rename(&path, &spare).map_err(Error::io("rename", &path))?;

@@ -31,6 +31,12 @@ fn open(vfs: &MemVfs) -> Engine<MemVfs> {
     Engine::open_in(vfs.clone(), without_threads()).unwrap().0
 }
 
+fn fill(vfs: &MemVfs) {
+    vfs.set_capacity(Some(1 << 20));
+    let free_blocks = vfs.available_space().unwrap() / seawall::vfs::mem::PAGE as u64;
+    vfs.set_capacity(Some((1 << 20) - free_blocks));
+}
+
 fn assert_whole(engine: &Engine<MemVfs>) {
     assert_eq!(engine.lost(), []);
     assert!(
@@ -86,9 +92,7 @@ fn the_other_groups_vote_on_a_full_disk() {
     let (mut image, sealed) = filled();
     image.files.remove(&sealed[3]);
     let vfs = MemVfs::from_image(image);
-    vfs.set_capacity(Some(1 << 20));
-    let free_blocks = vfs.available_space().unwrap() / seawall::vfs::mem::PAGE as u64;
-    vfs.set_capacity(Some((1 << 20) - free_blocks));
+    fill(&vfs);
     let engine = open(&vfs);
     engine.save_vote(OTHER, Vote::new(2, 0, [])).unwrap();
     vfs.set_capacity(None);
@@ -167,10 +171,13 @@ fn displace_active(vfs: &MemVfs, engine: &Engine<MemVfs>, is_replaced: bool) -> 
 
 #[test]
 fn an_active_segment_that_is_deleted_or_replaced_is_written_back() {
-    let endings: [fn(Engine<MemVfs>) -> seawall::Result<()>; 4] = [
+    let endings: [fn(Engine<MemVfs>) -> seawall::Result<()>; 6] = [
         Engine::close,
-        |engine| engine.maintain(),
-        |engine| engine.seal_now().and_then(|_| engine.maintain()),
+        |_dropped| Ok(()),
+        // An abandoned engine writes nothing when it is dropped.
+        |engine| engine.maintain().map(|()| engine.abandon()),
+        |engine| engine.backup().map(|_| engine.abandon()),
+        |engine| engine.seal_now().and_then(|_| engine.maintain()).map(|()| engine.abandon()),
         |engine| engine.seal_now().and_then(|_| engine.close()),
     ];
     for (end, is_replaced) in endings.into_iter().flat_map(|end| [(end, false), (end, true)]) {
@@ -229,4 +236,48 @@ fn a_salvage_uses_a_segment_from_before_the_rewrite_whose_output_was_lost() {
     salvage.accept_loss().write_in(&salvaged, &|_, _| ()).unwrap();
     let kept = stored(&open(&salvaged), G);
     assert!(kept == LOG.entries(1..=20), "{} entries", kept.len());
+}
+
+#[test]
+fn a_displaced_segment_on_a_full_disk_stops_writes_and_is_written_back_at_shutdown() {
+    for is_replaced in [false, true] {
+        let (vfs, engine) = with_group(&segments_of(64 << 10), without_threads());
+        displace_active(&vfs, &engine, is_replaced);
+        fill(&vfs);
+        engine.maintain().unwrap_err();
+        assert!(
+            engine.save_vote(G, Vote::new(2, 0, [])).unwrap_err().to_string().contains("deleted or replaced")
+        );
+        drop(engine);
+        assert!(stored(&open(&vfs), G) == LOG.entries(1..=10));
+    }
+}
+
+#[test]
+fn a_deleted_segment_does_not_stop_the_store_when_it_is_compacted() {
+    for is_open in [false, true] {
+        let (vfs, engine) = with_group(&segments_of(64 << 10), without_threads());
+        engine.append(G, &LOG.entries(1..=5)).and_then(|()| engine.seal_now()).unwrap();
+        if is_open {
+            stored(&engine, G);
+        }
+        Vfs::remove(&vfs, &locate(&vfs.image(), &LOG.entry(1).data).0).unwrap();
+        compact_to(&engine, G, LogId::new(5, 1));
+        engine.maintain().unwrap();
+        assert_eq!(engine.status().segments, 1);
+    }
+}
+
+#[test]
+fn readers_use_a_returned_segment_whose_placeholders_took_two_files() {
+    let (vfs, engine) = with_group(&segments_of(64 << 10), without_threads());
+    engine.append(G, &LOG.entries(1..=40)).and_then(|()| engine.close()).unwrap();
+    (0..2).for_each(|_| open(&vfs).close().unwrap());
+    let (name, _) = locate(&vfs.image(), &LOG.entry(1).data);
+    Vfs::rename(&vfs, &name, "away").unwrap();
+    assert_eq!(Engine::open_in(vfs.clone(), without_threads()).unwrap().1.repaired.len(), 2);
+    Vfs::rename(&vfs, "away", &name).unwrap();
+    let (store, report) = Store::open_read_only_in(vfs.clone()).unwrap();
+    assert_eq!((report.lost, store.verify().unwrap().damage), (vec![], vec![]));
+    assert!(stored(&open(&written_from(&vfs.image(), Purpose::Original)), G) == LOG.entries(1..=40));
 }

@@ -214,7 +214,9 @@ impl Ledger {
             self.state(id).groups.get(&group).and_then(|it| it.entries.get(&entry.id.index)) == Some(entry)
         };
         let without = self.past().find(|id| !has_it(*id))?;
-        self.acked_at(without).filter(|_| has_it(self.newest()) && self.ancestors(without).any(has_it))
+        self.ancestors(without)
+            .find_map(|id| self.acked_at(id))
+            .filter(|_| has_it(self.newest()) && self.ancestors(without).any(has_it))
     }
 
     /// Whether a group has to catch up before it may vote.

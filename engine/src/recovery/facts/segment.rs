@@ -101,6 +101,12 @@ impl SegmentFact {
         self.manifest().map_or(self.stamp, |manifest| manifest.stamp)
     }
 
+    /// Whether it stands in for a lost segment, and none of its entries is repaired yet.
+    pub(crate) fn has_only_placeholders(&self) -> bool {
+        self.footer.as_ref().is_some_and(|it| it.trailer.lost > 0 && it.trailer.lost == it.trailer.entries)
+            && self.known_header().is_some_and(Header::is_merged)
+    }
+
     /// The last position that it is known to hold.
     pub(crate) fn end(&self) -> Option<Position> {
         self.trailer().map(|trailer| trailer.position).max(self.scan.as_ref().map(|scan| scan.position))

@@ -181,7 +181,10 @@ impl<L: Layout> World<L> {
         let is_same = |dir: &String| {
             before.footprint(dir) == self.machine.footprint(dir) || before.read(dir) == self.machine.read(dir)
         };
-        let is_unchanged = !matches!(error, Error::Corrupt { .. }) || self.dirs.iter().all(is_same);
+        // A frame whose fsync failed may leave the page cache after the open has accepted the store, and begun to write.
+        let was_evicted = || before.disk.image().files != before.image_after_eviction().files;
+        let is_unchanged =
+            !matches!(error, Error::Corrupt { .. }) || self.dirs.iter().all(is_same) || was_evicted();
         Check::UnsafeCommand
             .ensure(is_unchanged, || "an open that refused the store has changed it".into())?;
         let Some(side) = self.ledger.store.chosen.take() else {
