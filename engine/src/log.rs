@@ -202,7 +202,7 @@ impl<V: Vfs> Log<V> {
         assert_eq!(header.kind == FrameKind::Rewritten, again, "only recovery rewrites records");
         assert_eq!(encoded.directory.sizes.len(), records.len(), "the record index lists each record");
         let (at, salt) = (u64::from(header.offset), self.active.header.place().salt());
-        encoded.set_dictionary_tag(self.segments.dictionary_tag(), salt);
+        encoded.set_tags(self.segments.dictionary_tag(), self.active.manifest.stamp.timeline, salt);
         write_parts_at::<V>(file, encoded.parts(records, V::PIECE), at)?;
         if header.twin > 0 {
             encoded.make_twin(salt);

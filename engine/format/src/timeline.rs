@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use crate::checksum::{holds, seal, seed};
+use crate::frame::{self, Probe};
 use crate::layout::Field;
 use crate::record::{put_varint, take_varint};
 use crate::segment::{Header, HeaderBytes};
@@ -19,10 +20,27 @@ pub const UNKNOWN: u64 = 0;
 /// A lineage keeps this many of the newest timelines even if they have no segment left.
 const RECENT: usize = 32;
 
-/// Whether two ids prove that their timelines differ.
+/// Whether two ids prove that their timelines differ. Only their low halves count, because a frame has no more.
 #[must_use]
 pub fn differ(one: u64, other: u64) -> bool {
-    one != other && one != UNKNOWN && other != UNKNOWN
+    one as u32 != other as u32 && one != UNKNOWN && other != UNKNOWN
+}
+
+/// The timeline of a segment's bytes: that of its stamp, or else the first tag in a valid frame header.
+#[must_use]
+pub fn id_of_segment(bytes: &[u8], header: &Header) -> u64 {
+    let is_frame = |at: &usize| {
+        u32::try_from(*at).is_ok_and(|offset| {
+            matches!(frame::probe(&bytes[*at..], &header.place(), offset), Probe::Frame(_))
+        })
+    };
+    let frames = (0..bytes.len()).step_by(header.unit as usize).filter(is_frame);
+    let tags = frames.map(|at| frame::timeline_tag(&bytes[at..]).into());
+    [Stamp::of_segment(bytes, header).timeline]
+        .into_iter()
+        .chain(tags)
+        .find(|id| *id != UNKNOWN)
+        .unwrap_or(UNKNOWN)
 }
 
 /// What an open records about itself in its segments and in the high-water file. The default stands for a missing stamp.

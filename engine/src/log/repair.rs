@@ -221,7 +221,7 @@ impl<V: Vfs> Segments<V> {
     }
 
     /// Gives a sealed segment a file again if it was deleted from outside: a copy if it is still open, or else an empty one.
-    pub(crate) fn restore_name(&self, segment: SegmentId) -> Result<()> {
+    pub(crate) fn restore_name(&self, segment: SegmentId, audit_log: &AuditLog<V>) -> Result<()> {
         let _no_merge = self.exclude_merges()?;
         let no_recycling = alone(&self.spares_lock)?;
         let Some(reader) = self.catalog().sealed.get(&segment).cloned() else { return Ok(()) };
@@ -237,6 +237,8 @@ impl<V: Vfs> Segments<V> {
             return self.vfs.create(path).map(drop).map_err(Error::space(DOING, path));
         }
         drop(no_recycling);
+        // The event also makes the next open repeat the rename, in case its sync fails.
+        audit_log.note(Event::new(Act::Mended, format!("{path}: from the open file"), 0..0))?;
         self.replace(&reader, segment, &[]).map(drop)
     }
 }

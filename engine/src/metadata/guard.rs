@@ -110,6 +110,8 @@ pub(crate) struct GuardedStore {
     pub voters: Voters,
     /// Whether its last open had a guard file.
     pub was_guarded: bool,
+    /// The epoch of its newest segment, and the position by which all earlier epochs had ended. A store without groups records no lineage.
+    pub newest: (Epoch, Position),
 }
 
 /// The contents of a guard file.
@@ -171,7 +173,7 @@ impl GuardRecords {
     /// Fails if the store is not the node's current one, unless none of its groups can act on what it lacks.
     pub(crate) fn check(
         &self,
-        GuardedStore { progress: found, lineage, voters, was_guarded }: &GuardedStore,
+        GuardedStore { progress: found, lineage, voters, was_guarded, newest: (epoch, start) }: &GuardedStore,
     ) -> Result<()> {
         let is_same = self.newest.is_some_and(|(recorded, _)| recorded.store == found.store);
         match voters {
@@ -183,8 +185,9 @@ impl GuardRecords {
             Voters::OnlyNew | Voters::Some => self.check_progress(*found)?,
         }
         let is_abandoned = |it: Progress| {
+            let is_cut_off = it.epoch < epoch.0 && it.position > start.0;
             it.timeline != UNKNOWN
-                && lineage.has_abandoned(Epoch(it.epoch), it.timeline, Position(it.position))
+                && (is_cut_off || lineage.has_abandoned(Epoch(it.epoch), it.timeline, Position(it.position)))
         };
         if self.of_owner(found.owner)?.is_some_and(is_abandoned) {
             return self.refuse("shows that the node has run on another copy of this store; use that copy, or move this one aside and create a replacement");

@@ -36,6 +36,9 @@ impl<V: Vfs> Supply<'_, V> {
 
     fn plan(&self, look: &InspectedMember, path: &str, take: Take) -> Option<PlannedRepair> {
         let other = read(self.other(), path, &look.shape, false).ok()?.1;
+        if parse_name(path).is_some_and(|id| look.has_other_timeline(id, &other)) {
+            return None;
+        }
         let own = match read(&self.members[self.member], path, &look.shape, false) {
             Err(e) if e.kind() == ErrorKind::NotFound => Vec::new(),
             own => own.ok()?.1,

@@ -57,6 +57,9 @@ pub(crate) fn remnants<'a>(
         };
         let len = header.frame_len as usize;
         let mut padded = bytes[at..bytes.len().min(at + len)].to_vec();
+        if timeline == UNKNOWN {
+            timeline = frame::timeline_tag(&padded).into();
+        }
         // The file may end within the frame.
         padded.resize(len, 0);
         at += len;

@@ -408,7 +408,7 @@ impl Census {
             // The first open makes a mirror of a plain store.
             (None, None | Some(Copy))
                 if second.generation == 0
-                    && second.segments.is_empty()
+                    && second.directory.files.keys().all(|name| name.starts_with(mirror::NAME))
                     && !first.directory.files.contains_key(mirror::NAME) =>
             {
                 vec![vec![first]]

@@ -12,7 +12,7 @@ use seawall_format::log_manifest::LogManifest;
 use seawall_format::merged::RECOVERED_TO;
 use seawall_format::record::{Item, Name};
 use seawall_format::segment::{EntryRef, Header, HeaderFact, Run, Trailer, TrailerBytes, file_name};
-use seawall_format::timeline::Stamp;
+use seawall_format::timeline::{Stamp, id_of_segment};
 use seawall_format::types::{Position, SegmentId, Shape};
 
 use crate::log::footer;
@@ -20,6 +20,9 @@ use crate::log::window::{Visitor, Window};
 use crate::recovery::scan::{Hints, Scan, corrupt_payloads, scan};
 use crate::types::error::{Error, Result};
 use crate::vfs::{File, Vfs, read_checked, read_or_fill};
+
+/// Stands for any timeline of a release without stamps. It differs from each real id, because those are odd.
+const EARLIER_RELEASE: u64 = 2;
 
 /// A footer whose trailer and run table are valid.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -99,6 +102,16 @@ impl SegmentFact {
     /// The stamp of the open that wrote it, from either copy.
     pub(crate) fn stamp(&self) -> Stamp {
         self.manifest().map_or(self.stamp, |manifest| manifest.stamp)
+    }
+
+    /// Reads the stamp from the state header or, if that is destroyed, the timeline from a frame.
+    pub(super) fn find_stamp<V: Vfs>(&self, file: &V::File, header: &Header, shape: &Shape) -> Result<Stamp> {
+        let state = self.walk::<V>(file, shape)?.and_then(|scan| scan.state_header);
+        if let Some(state) = state.filter(|state| !state.groups.is_empty()) {
+            return Ok(state.manifest.map_or(Stamp::new(EARLIER_RELEASE, false), |it| it.stamp));
+        }
+        let bytes = read_part(file, self.id, 0..self.len.min(self.most(shape)))?;
+        Ok(Stamp::new(id_of_segment(&bytes, header), false))
     }
 
     /// Whether it stands in for a lost segment, and none of its entries is repaired yet.

@@ -75,10 +75,11 @@ pub fn opened(ledger: &mut Ledger, census: &Census, open: &Opened<'_>) -> Result
 fn is_explained_by_put_back(ledger: &Ledger, census: &Census, open: &Opened<'_>) -> bool {
     let has_outline = |version| outline_of(ledger.state(version)).admits(&open.outline);
     let store = &ledger.store;
+    let may_be_other_version =
+        || census.is_end_put_back(store) || (store.has_other_past && !ledger.past().any(has_outline));
     open.report.lost.iter().all(|lost| matches!(lost, Lost::Entries { .. } | Lost::SnapshotPointer { .. }))
         && !store.outdated.is_empty()
-        && (ledger.allowed().any(has_outline)
-            || (census.is_end_put_back(store) && ledger.all().any(has_outline)))
+        && (ledger.allowed().any(has_outline) || (may_be_other_version() && ledger.all().any(has_outline)))
 }
 
 /// Returns the newest version with the store's outline, apart from the groups that were cut for a catch-up.
@@ -173,6 +174,11 @@ fn excuse_for(
     if serving.is_some_and(|side| {
         census.is_alone(side) && (open.had_failure || !census.has_roles() || store.is_outdated(ROLE))
     }) {
+        return Ok(Some(Excuse::SplitMirror));
+    }
+    // An old role record says that this member is the only one in service, and the other cannot contradict it.
+    let is_unopposed = open.had_failure || !census.has_roles();
+    if is_unopposed && store.is_outdated(ROLE) && census.is_alone(open.in_service()) {
         return Ok(Some(Excuse::SplitMirror));
     }
     let is_abandoned = ledger.acked_at(version).is_some() && ledger.past().all(|past| past != version);
