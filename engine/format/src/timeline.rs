@@ -171,6 +171,13 @@ impl Lineage {
         self.timeline(epoch).map_or(is_covered, |it| differ(it.id, id) || (is_covered && position > it.end))
     }
 
+    /// If an epoch is too old to be listed, a position by which its timeline had ended.
+    #[must_use]
+    pub fn bound_of_forgotten(&self, epoch: Epoch) -> Option<Position> {
+        let (_, oldest) = self.timelines.range(self.first_epoch..).next()?;
+        (epoch < self.first_epoch).then_some(oldest.end)
+    }
+
     /// Whether an epoch is too old to be listed, and the opens that are listed have written records.
     #[must_use]
     pub fn has_outgrown(&self, epoch: Epoch) -> bool {

@@ -110,8 +110,6 @@ pub(crate) struct GuardedStore {
     pub voters: Voters,
     /// Whether its last open had a guard file.
     pub was_guarded: bool,
-    /// The epoch of its newest segment, and the position by which all earlier epochs had ended. A store without groups records no lineage.
-    pub newest: (Epoch, Position),
 }
 
 /// The contents of a guard file.
@@ -173,7 +171,7 @@ impl GuardRecords {
     /// Fails if the store is not the node's current one, unless none of its groups can act on what it lacks.
     pub(crate) fn check(
         &self,
-        GuardedStore { progress: found, lineage, voters, was_guarded, newest: (epoch, start) }: &GuardedStore,
+        GuardedStore { progress: found, lineage, voters, was_guarded }: &GuardedStore,
     ) -> Result<()> {
         let is_same = self.newest.is_some_and(|(recorded, _)| recorded.store == found.store);
         match voters {
@@ -185,7 +183,8 @@ impl GuardRecords {
             Voters::OnlyNew | Voters::Some => self.check_progress(*found)?,
         }
         let is_abandoned = |it: Progress| {
-            let is_cut_off = it.epoch < epoch.0 && it.position > start.0;
+            let is_cut_off =
+                lineage.bound_of_forgotten(Epoch(it.epoch)).is_some_and(|end| it.position > end.0);
             it.timeline != UNKNOWN
                 && (is_cut_off || lineage.has_abandoned(Epoch(it.epoch), it.timeline, Position(it.position)))
         };

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use seawall_format::mirror::{Badge, JOURNAL, Journal, Role};
+use seawall_format::segment::parse_name;
 use seawall_format::types::Shape;
 
 use super::choose::{by_badges, by_reach};
@@ -291,6 +292,8 @@ fn claim_both<V: Vfs>(members: &[V; 2], conditions: Conditions<'_>) -> Result<[C
                 // badge.
                 Err(fault) if names.iter().any(|name| name == seawall_format::mirror::NAME) => Err(fault),
                 Ok(badge) if badge.store != store => Err(SideFault::Foreign),
+                // A member gets its first segment only after a later badge, so this one was put back.
+                Ok(_) if has_segments(&members[Side::Second])? => Err(SideFault::Stale),
                 // A badge that is there is written again, because its sync may have failed.
                 Ok(_) | Err(SideFault::Missing) => Ok(()),
                 Err(fault) => Err(fault),
@@ -302,6 +305,10 @@ fn claim_both<V: Vfs>(members: &[V; 2], conditions: Conditions<'_>) -> Result<[C
         }
         claims => Ok(claims),
     }
+}
+
+fn has_segments<V: Vfs>(vfs: &V) -> Result<bool> {
+    Ok(vfs.list("").map_err(Error::io("list", "."))?.iter().any(|name| parse_name(name).is_some()))
 }
 
 /// Whether an error on one member fails the whole open, because it is not damage that the other can cover.

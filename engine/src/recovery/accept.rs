@@ -145,14 +145,12 @@ fn guarded_store(
             0,
             |group| if is_replacement && group.vote.is_none() { u64::MAX } else { group.last.index.0 },
         );
-    let newest = &facts.segments[verdict.newest];
-    let header = newest.known_header().expect("the newest segment has a header");
+
     GuardedStore {
         progress: Progress { commit, ..progress },
         lineage: lineage::recovered(facts, verdict),
         voters,
-        was_guarded: newest.stamp().is_guarded,
-        newest: (header.epoch, header.recovered_to),
+        was_guarded: facts.segments[verdict.newest].stamp().is_guarded,
     }
 }
 

@@ -53,7 +53,8 @@ impl Directory {
 
     fn has_unreadable_file(&self) -> bool {
         // For a snapshot file, the identity file can show that the disk is online.
-        let is_identity_bad = self.bad_sectors.contains_key(identity::NAME);
+        let is_identity_bad = self.bad_sectors.contains_key(identity::NAME)
+            || self.files.get(identity::NAME).is_none_or(|it| it.len == 0);
         self.bad_sectors.iter().any(|(name, count)| {
             (!name.contains('/') || is_identity_bad) && count * BAD_SECTOR as u64 >= self.files[name].len
         })

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use seawall::{GroupId, Lost, RecoveryReport, Side, Vote};
+use seawall_format::highwater;
 use seawall_format::mirror::NAME as ROLE;
 use seawall_testkit::model::State;
 
@@ -107,7 +108,8 @@ fn find_version(
         && !census.is_end_put_back(&ledger.store)
         && !(ledger.store.is_outdated(ROLE) && ledger.store.diverged[open.in_service()])
         && ledger.allowed().any(|allowed| candidates.peek() == Some(&allowed));
-    let is_earlier = open.report.position < ledger.store.position && cut.is_empty();
+    let is_earlier =
+        open.report.position < ledger.store.position && cut.iter().all(|id| ledger.is_recovering(*id));
     let found = match open.serving.as_ref().filter(|_| !is_expected).or(is_earlier.then_some(census)) {
         // Two versions can have the same outline, but not the same position and entries.
         Some(census) => candidates.min_by_key(|version| {
@@ -188,6 +190,15 @@ fn excuse_for(
     }
     // Putting back the newest files of another past can amount to putting back all of it. Reads detect a mixture.
     if (!store.outdated.is_empty() && has_all_that_is_left) || (is_abandoned && census.is_end_put_back(store))
+    {
+        return Ok(Some(Excuse::UnguardedRollback));
+    }
+    // The only member in service was rolled back. What the other has beyond that could be of an abandoned past.
+    let is_end_of = |own: &Census| report.position >= own.intact_end().max(own.watermark());
+    if store.is_outdated(highwater::NAME)
+        && census.is_alone(open.in_service())
+        && report.clean
+        && open.serving.as_ref().is_some_and(is_end_of)
     {
         return Ok(Some(Excuse::UnguardedRollback));
     }

@@ -90,6 +90,10 @@ impl<L: Layout> World<L> {
         self.first_tokens.clear();
         let chosen = self.ledger.store.chosen;
         let mut census = self.census_for_scan();
+        // An interrupted open may have ended the log before a file that has been put back since.
+        if !self.ledger.store.outdated.is_empty() {
+            census = std::cmp::min_by_key(census, self.census(), |it| (it.intact_end(), it.watermark()));
+        }
         self.require_known_past(&census, &self.ledger.store.clone())?;
         let copies = self.durable_census().filter(|_| chosen.is_none());
         let has_reason = || census.obstacle(&self.ledger).is_some() || !self.ledger.store.outdated.is_empty();
@@ -99,7 +103,9 @@ impl<L: Layout> World<L> {
         let before = self.machine.branch(self.machine.disk.after_kill());
         let (engine, report) = self.call_open()?.map_err(|e| self.refused(&before, &census, &e))?;
         note!(self, "the node starts: {report}");
-        let is_guarded = self.ledger.guarded.is_some() && !self.ledger.is_guard_damaged;
+        let is_guarded = self.ledger.guarded.is_some()
+            && !self.ledger.is_guard_damaged
+            && self.ledger.guarded_store != engine.identity().store;
         if engine.identity().store != self.ledger.store.id && self.ledger.store.is_mixed && !is_guarded {
             note!(self, "only files of an earlier store were left, and the operator stops the node");
             self.excuse(Excuse::UnguardedRollback);
@@ -274,6 +280,7 @@ impl<L: Layout> World<L> {
     pub(super) fn note_guarded(&mut self) {
         if self.guard_dir.is_some() && !self.calls_fail() {
             self.ledger.guarded = Some(self.ledger.store.acked);
+            self.ledger.guarded_store = self.ledger.store.id;
         }
     }
 
