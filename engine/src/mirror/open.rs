@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use seawall_format::highwater;
 use seawall_format::mirror::{Badge, JOURNAL, Journal, Role};
 use seawall_format::segment::parse_name;
 use seawall_format::types::Shape;
@@ -26,6 +27,7 @@ use crate::mirror::vfs::stream::Stream;
 use crate::recovery::Conditions;
 use crate::types::error::{Error, Result};
 use crate::types::options::Driver;
+use crate::vfs::bad_sectors::remap;
 use crate::vfs::os::SHARED;
 use crate::vfs::{Access, File, Vfs};
 
@@ -96,6 +98,14 @@ pub(crate) fn open<V: Vfs>(
     // An error matters only on the member that continues.
     if let Some(e) = out.as_ref().and_then(|out| sync_errors[out.side.other()].take()) {
         return Err(Error::io("sync", "the log of a mirror member")(e));
+    }
+
+    // Reads through the mirror hide a bad sector of one member, and the next write to it would fail.
+    for vfs in members.iter().filter(|_| out.is_none()) {
+        drop(
+            vfs.open(highwater::NAME, Access::ReadWrite)
+                .and_then(|file| remap::<V>(&file, 0..highwater::FILE_LEN)),
+        );
     }
 
     let ours = Side::BOTH.into_iter().filter(|member| chooser.is_ours(*member));

@@ -116,6 +116,10 @@ fn find_version(
             let is_elsewhere = ledger.acked_at(*version).is_some_and(|at| at != open.report.position);
             (is_elsewhere, census.missing_entries(ledger.state(*version)))
         }),
+        // The groups that were not cut may have lost their last batches.
+        None if open.report.position < ledger.store.position && !seen.groups.is_empty() => {
+            candidates.min_by_key(|version| ledger.acked_at(*version) != Some(open.report.position))
+        }
         None => candidates.next(),
     };
     found.ok_or_else(|| {

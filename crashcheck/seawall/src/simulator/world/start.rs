@@ -9,6 +9,7 @@ use seawall::{Builder, Engine, Error, Lost, RecoveryReport, Side, Store, Tail};
 
 use super::{Flow, Stop, World, completed};
 use crate::difference::difference;
+use crate::list;
 use crate::oracle::properties::{self, Opened};
 use crate::oracle::{Census, Check, Excuse, Finding};
 use crate::simulator::config::Setting;
@@ -191,8 +192,15 @@ impl<L: Layout> World<L> {
         let was_evicted = || before.disk.image().files != before.image_after_eviction().files;
         let is_unchanged =
             !matches!(error, Error::Corrupt { .. }) || self.dirs.iter().all(is_same) || was_evicted();
-        Check::UnsafeCommand
-            .ensure(is_unchanged, || "an open that refused the store has changed it".into())?;
+        Check::UnsafeCommand.ensure(is_unchanged, || {
+            let old = before.disk.image().files;
+            let changed =
+                self.machine.disk.image().files.into_iter().filter(|(path, now)| old.get(path) != Some(now));
+            format!(
+                "an open that refused the store has changed it: {}",
+                list(changed, ", ", |(path, _)| path)
+            )
+        })?;
         let Some(side) = self.ledger.store.chosen.take() else {
             // What only the page cache has can reveal a loss too.
             let cached = self.census_of(before.disk.image());
