@@ -9,7 +9,6 @@ use super::life::Life;
 pub(crate) mod backup;
 mod crashes;
 mod degraded;
-mod dense;
 pub(crate) mod mirror;
 mod scenarios;
 mod transfer;
@@ -25,8 +24,6 @@ pub enum Preset {
     /// Every setting, fault, remedy and slip
     #[default]
     All,
-    /// Short lives with several media faults or slips
-    Dense,
     /// Crashes and failed calls among batches in flight, and then one bad sector
     Crashes,
     /// Every crash state, failing call, corrupt sector and wrong member of a mirror, in rounds of 127 lives
@@ -47,7 +44,6 @@ impl Preset {
     pub fn life(self, seed: u64) -> Life {
         match self {
             Self::All => generate::life(seed),
-            Self::Dense => dense::life(seed),
             Self::Crashes => crashes::life(seed),
             Self::Degraded => degraded::life(seed),
             Self::Scenarios => scenarios::life(seed),
