@@ -16,6 +16,7 @@ use crate::log::rewrite::Merger;
 use crate::log::{ABANDONED, Log, Priority, Segments, Urgency};
 use crate::metadata::audit_log::AuditLog;
 use crate::metadata::highwater::{self, HighWater, HighWaterFile, Slots};
+use crate::metadata::store_lock::StoreLock;
 use crate::snapshot::usage::ChunkUse;
 use crate::snapshot::{self, collect, footprint};
 use crate::sync::{Mutex, Worker, lock, mpsc, unwound};
@@ -24,6 +25,7 @@ use crate::types::options::{Driver, MergePolicy, Options, RESERVED_SEGMENTS};
 use crate::types::status::MergeStatus;
 use crate::vfs::Vfs;
 
+mod displaced;
 mod rewrite;
 mod scrub;
 mod shrink;
@@ -37,6 +39,7 @@ pub(crate) struct Background<V: Vfs> {
     snapshots: Arc<Mutex<ChunkUse>>,
     audit_log: Arc<AuditLog<V>>,
     high_water: Arc<HighWaterFile<V>>,
+    store_lock: Arc<StoreLock<V>>,
     epoch: Epoch,
     has_threads: bool,
     merge_policy: Option<MergePolicy>,
@@ -52,6 +55,7 @@ impl<V: Vfs> Background<V> {
         queue: Arc<CommitQueue<V>>,
         log: &Log<V>,
         snapshots: Arc<Mutex<ChunkUse>>,
+        store_lock: Arc<StoreLock<V>>,
         options: &Options,
     ) -> Self {
         Self {
@@ -60,6 +64,7 @@ impl<V: Vfs> Background<V> {
             snapshots,
             audit_log: log.audit_log.clone(),
             high_water: log.high.clone(),
+            store_lock,
             epoch: log.active.header.epoch,
             has_threads: options.driver == Driver::Threads,
             merge_policy: options.merge,
@@ -145,13 +150,24 @@ impl<V: Vfs> Background<V> {
         let reclaimed =
             completed.and_then(|()| self.recycle()).and_then(|()| self.remove_retired_snapshots());
         // The watermark is stored before preallocation, which fails on a full disk.
-        let result =
-            reclaimed.and_then(|()| self.store_watermark()).and_then(|()| self.preallocate(total, pace));
+        let result = reclaimed
+            .and_then(|()| self.store_watermark())
+            .and_then(|()| self.keep_newest_entries())
+            .and_then(|()| self.preallocate(total, pace));
         // With a merge policy, each rewrite round updates these statistics.
         if self.merge_policy.is_none() {
             self.merger.measure();
         }
         result.inspect_err(|e| self.queue.poison_on(e))
+    }
+
+    fn keep_newest_entries(&self) -> Result<()> {
+        // The caller may be the thread that holds a flush.
+        if self.queue.read(|state| state.frames.is_idle()) {
+            self.restore_active()
+        } else {
+            self.restore_sealed()
+        }
     }
 
     fn preallocate(&self, total: usize, pace: Urgency) -> Result<()> {

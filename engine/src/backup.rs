@@ -342,14 +342,14 @@ impl Backup {
     fn needs(&self, path: &str) -> bool {
         // A segment without a footer needs its successor's header, which records where it ends.
         let follows_unsealed = |id| self.view.tables.range(..id).next().is_some();
-        parse_name(path).is_none_or(|id| {
-            id == self.newest().id
-                || self.view.index.is_live(id)
-                || self.view.retained.holds(id)
-                || follows_unsealed(id)
- // An open searches every file for the missing entries.
- || self.view.has_holes()
-        })
+        // An open searches every file for missing entries.
+        self.view.has_holes()
+            || parse_name(path).is_none_or(|id| {
+                id == self.newest().id
+                    || self.view.index.is_live(id)
+                    || self.view.retained.holds(id)
+                    || follows_unsealed(id)
+            })
     }
 
     /// Whether a store never writes to this file again.

@@ -197,6 +197,7 @@ impl<V: Vfs> Engine<V> {
         drained?;
         background.remove_retired_snapshots()?;
         queue.seal_closed()?;
+        background.restore_at_shutdown()?;
         queue.trim_segments()?;
         self.update_guard();
         self.mirror.as_deref().inspect(|mirror| mirror.closed());

@@ -202,7 +202,7 @@ impl<V: Vfs> Log<V> {
         assert_eq!(header.kind == FrameKind::Rewritten, again, "only recovery rewrites records");
         assert_eq!(encoded.directory.sizes.len(), records.len(), "the record index lists each record");
         let (at, salt) = (u64::from(header.offset), self.active.header.place().salt());
-        encoded.set_dictionary_tag(self.segments.dictionary_tag(), salt);
+        encoded.set_tags(self.segments.dictionary_tag(), self.active.manifest.stamp.timeline, salt);
         write_parts_at::<V>(file, encoded.parts(records, V::PIECE), at)?;
         if header.twin > 0 {
             encoded.make_twin(salt);
@@ -455,12 +455,15 @@ impl<V: Vfs> Log<V> {
         } else {
             file.sync_data().map_err(Error::io("sync", &reader.path))?;
         }
-        let cached = self.segments.cache.hold(reader.path.clone());
+        let is_displaced = !file.is_named(&reader.path).map_err(Error::io("stat", &reader.path))?;
+        let cached =
+            if is_displaced { reader.cached.clone() } else { self.segments.cache.hold(reader.path.clone()) };
         let sealed = SegmentReader::new(cached, reader.salt, Some(trailer));
         let mut catalog = self.segments.catalog();
         assert_eq!(catalog.active, id, "readers know which segment is sealed");
         catalog.index.seal(id, &footer.runs);
         catalog.index.note_size(&trailer);
+        catalog.displaced.extend(is_displaced.then_some(id));
         catalog.lineage.set_timeline(place.epoch, self.active.manifest.stamp.timeline, position);
         catalog.lineage.add_segment(id, place.epoch);
         failpoint!(SegmentIdReused, catalog.sealed.remove(&id));

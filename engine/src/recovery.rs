@@ -95,10 +95,14 @@ fn attempt<V: Vfs>(
     }
     let plan = accept(verdict, &look.facts, lost_snapshots, found, conditions)?;
     if plan.needs_placeholders() {
+        let next = Conditions {
+            placeholder_rounds: conditions.placeholder_rounds + 1,
+            has_used_returned: !plan.has_holes,
+            ..conditions
+        };
         let mut first = add_placeholders(&look, plan, &found.shape)?;
         drop(look);
-        let placeholder_rounds = conditions.placeholder_rounds + 1;
-        let mut opened = attempt(vfs, lock, found, Conditions { placeholder_rounds, ..conditions })?;
+        let mut opened = attempt(vfs, lock, found, next)?;
         let report = &mut opened.recovered.report;
         first.repaired.retain(|repair| !report.repaired.contains(repair));
         first.quarantined.retain(|copy| !report.quarantined.contains(copy));
@@ -111,7 +115,7 @@ fn attempt<V: Vfs>(
     let marked =
         plan.needs_mark(found).then(|| identity::mark_as_replacement(vfs, lock, found)).transpose()?;
     let identity = marked.as_ref().map_or((lock, found), |(lock, found)| (lock, found));
-    let mut recovered = apply(vfs, identity, &look, plan, conditions.options)?;
+    let mut recovered = apply(vfs, identity, &look, plan, conditions)?;
     recovered.report.warn((!is_unshared).then_some(SHARED_BLOCKS));
     Ok(Opened { recovered, suspect_chunks, marked: marked.map(|(lock, _)| lock) })
 }

@@ -103,9 +103,9 @@ fn records_dir() -> PathBuf {
     golden_dir().with_file_name("golden-records")
 }
 
-/// One store as each writer has written it: with more repeated record headers, and then with a log manifest.
-fn versions(dir: &Path) -> [PathBuf; 3] {
-    ["", "-history", "-manifest"].map(|suffix| format!("{}{suffix}", dir.display()).into())
+/// One store as each writer has written it: with more repeated record headers, a log manifest, and timeline tags.
+fn versions(dir: &Path) -> [PathBuf; 4] {
+    ["", "-history", "-manifest", "-manifest-tags"].map(|suffix| format!("{}{suffix}", dir.display()).into())
 }
 
 fn format_md() -> PathBuf {
@@ -125,8 +125,8 @@ fn files(vfs: &MemVfs) -> BTreeMap<String, Vec<u8>> {
 
 #[test]
 fn the_golden_store_is_written_byte_for_byte() {
-    check_written(&golden_store(), &versions(&golden_dir())[2]);
-    check_written(&golden_store_with_records(), &versions(&records_dir())[2]);
+    check_written(&golden_store(), &versions(&golden_dir())[3]);
+    check_written(&golden_store_with_records(), &versions(&records_dir())[3]);
 }
 
 fn check_written(store: &MemVfs, dir: &Path) {
@@ -211,7 +211,7 @@ fn the_golden_store_reads_back() {
 
 #[test]
 fn a_segment_that_an_earlier_release_wrote_in_another_past_is_refused() {
-    let ([_, earlier, current], name) = (versions(&golden_dir()), "0000000000000003.seg");
+    let ([_, earlier, .., current], name) = (versions(&golden_dir()), "0000000000000003.seg");
     let mut image = golden_image(&current);
     image.put(name, &read_tree(&earlier)[name]);
     let lost = refusal(Engine::open_in(MemVfs::from_image(image), options()));

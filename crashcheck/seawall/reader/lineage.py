@@ -3,8 +3,10 @@
 from enum import Enum, auto
 from typing import Any
 
+import frames
+import segments
 from gaps import REWRITTEN
-from log_manifest import LogManifest, Stamp, differ
+from log_manifest import LogManifest, Stamp, differ, stamp_at
 
 # A facts.Segment, which has no type annotations.
 Segment = Any
@@ -18,17 +20,26 @@ class Standing(Enum):
     FOREIGN = auto()
 
 
-def _has_other_writer(segment: Segment, manifest: LogManifest) -> bool:
-    """Whether the state header of a segment without a stamp shows that its epoch's timeline did not write it."""
-    header = segment.known_header()
-    if header is None or header.recovered_to == REWRITTEN or segment.stamp().timeline:
-        return False
-    listed = manifest.lineage.timelines.get(header.epoch)
-    if listed is None or not listed.id:
+def _timeline_in_frames(segment: Segment, epoch: int) -> int:
+    """Returns the ID in the stamp, whatever became of the header, or else the first timeline tag of a valid frame header."""
+    shape = segment.shape
+    place = frames.Place(shape.store, segment.id, epoch, shape.unit, shape.legacy)
+    data = segment.data[: segment.most]
+    stamp = stamp_at(data, segments.HEADER.size, place.salt) or Stamp()
+    starts = (at for at in range(0, len(data), shape.unit) if frames.header(data, at, place))
+    tags = (int.from_bytes(data[at + 12 : at + 16], "little") for at in starts)
+    return stamp.timeline or next(filter(None, tags), 0)
+
+
+def _has_other_writer(segment: Segment, epoch: int, manifest: LogManifest) -> bool:
+    """Whether the rest of a segment without a stamp shows that its epoch's timeline did not write it."""
+    is_rewritten = segment.kind == segments.OURS and segment.header.recovered_to == REWRITTEN
+    listed = manifest.lineage.timelines.get(epoch)
+    if is_rewritten or segment.stamp().timeline or listed is None or not listed.id:
         return False
     scan = segment.walk()
     if not scan or not scan.checkpoint or not scan.checkpoint[2]:
-        return False
+        return differ(_timeline_in_frames(segment, epoch), listed.id)
     return scan.manifest is None or differ(scan.manifest.stamp.timeline, listed.id)
 
 
@@ -43,7 +54,7 @@ def standing(segment: Segment, manifest: LogManifest | None) -> Standing:
         # A recovery leaves frames beyond the end of a timeline, so only a footer or the header proves a position.
         position = segment.trailer.position if segment.footer else header.cut
         has_other_epoch = lineage.epoch_of(segment.id) not in (None, header.epoch)
-        if has_other_epoch or _has_other_writer(segment, manifest):
+        if has_other_epoch or _has_other_writer(segment, header.epoch, manifest):
             return Standing.FOREIGN
         if lineage.has_abandoned(header.epoch, segment.stamp().timeline, position):
             return Standing.FOREIGN

@@ -67,7 +67,7 @@ class Span(NamedTuple):
 
 def differ(one: int, other: int) -> bool:
     """Whether two IDs prove that their timelines differ."""
-    return one != other and UNKNOWN not in (one, other)
+    return bool((one ^ other) & LOW) and UNKNOWN not in (one, other)
 
 
 @dataclass

@@ -36,6 +36,11 @@ BIT, RECORD_HEADERS, START = "bit", "headers", "start"
 Rotten = namedtuple("Rotten", "segment group index name")
 
 
+def _has_only_placeholders(segment: Segment) -> bool:
+    trailer = segment.footer[0]
+    return 0 < trailer.lost == trailer.entries and segment.known_header().recovered_to == MERGED
+
+
 class Snapshots:
     """The files of owned snapshots."""
 
@@ -149,7 +154,11 @@ class Look:
         self._identify_tail()
         self.manifest = self.segments[self.newest].manifest()
         standings = {segment: lineage.standing(segment, self.manifest) for segment in self.segments[: self.newest]}
-        missing = self._take_log([s for s, it in standings.items() if it is Standing.LISTED])
+        listed = [s for s, it in standings.items() if it is Standing.LISTED]
+        filled = [s for s in listed if not (self.manifest and s.footer and _has_only_placeholders(s))]
+        missing = self._take_log(filled)
+        if missing and filled != listed:
+            missing = self._take_log(listed)
         # The sources of a rewritten segment can stand in for it.
         if missing and Standing.UNLISTED in standings.values():
             missing = self._take_log([s for s, it in standings.items() if it is Standing.LISTED or (it is Standing.UNLISTED and s.footer)])

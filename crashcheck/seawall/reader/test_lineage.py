@@ -156,7 +156,7 @@ class Decoding(unittest.TestCase):
             self.assertEqual(Look(with_high_water_stamp(store, NEW)).high_stamp, Stamp(NEW))
 
     def test_the_golden_stores_with_a_manifest(self):
-        roots = sorted(GOLDEN.parent.glob("golden*-manifest"))
+        roots = sorted(GOLDEN.parent.glob("golden*-manifest*"))
         if not roots:
             self.skipTest("there is no such store")
         for root in roots:

@@ -106,7 +106,7 @@ the next open writes the footer again, from the frames
 a checkpoint is complete without its closing footer, which matters only after corruption
     backup/copy.rs close write_at
 the copy has the same bytes, so this matters only after an earlier failed directory sync or for a linked checkpoint
-    the error of log/repair.rs replace_with_copy sync_all; log/repair.rs replace_with_copy rename; log/repair.rs replace_with_copy sync_dir
+    the error of log/repair.rs replace_with_copy_of sync_all; log/repair.rs replace_with_copy_of rename; log/repair.rs replace_with_copy_of sync_dir
 this matters only after two faults: a deleted role record, and a power loss before the next directory sync
     mirror/vfs/dir.rs role_file sync_dir
 the same directory is synced for the new segment, and after an earlier crash the next open writes the placeholders again

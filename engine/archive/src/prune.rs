@@ -73,6 +73,9 @@ pub struct Pruned {
     pub blocks: u64,
     /// The bytes of those blocks.
     pub bytes: u64,
+    /// Whether all points are kept because each was pushed with corruption.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub all_corrupt: bool,
 }
 
 struct Plan {
@@ -188,13 +191,13 @@ impl Archive {
         let recent =
             stored.iter().find(|(number, point)| numbers.contains(*number) && retention.is_recent(point));
         let recent = recent.map_or(u64::MAX, |(number, _)| *number);
-        let recent = match newest.has_loss {
-            Some(false) => recent,
-            // If no point is intact, each may have what the others lack.
-            _ => self.last_without_loss()?.map_or(0, |intact| intact.min(recent)),
-        };
+        let intact = if newest.has_loss == Some(false) { Some(u64::MAX) } else { self.last_without_loss()? };
+        // If no point is intact, each may have what the others lack.
+        let recent = intact.map_or(0, |intact| intact.min(recent));
 
-        let (mut pruned, mut first, mut lists) = (Pruned::default(), newest.number, ListCache::new());
+        let mut pruned = Pruned { all_corrupt: intact.is_none(), ..Pruned::default() };
+        let mut first = newest.number;
+        let mut lists = ListCache::new();
         let mut needed = self.blocks_of(&newest, &mut lists)?;
         let there = self.objects.list(BLOCKS)?;
         let is_there =

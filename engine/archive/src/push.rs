@@ -115,17 +115,16 @@ impl Archive {
         let sender = Sender::new(&self.objects, (incremental, generation), &previous, present);
         let mut attempt = |backup: &Backup| -> Result<(Record, bool)> {
             let (bookmark, position) = (backup.bookmark()?, backup.position().0);
+            // A point with a loss is never current, because putting a missing file back writes no record.
+            let is_current = |last: &Record| {
+                (last.bookmark, last.position, last.incremental) == (bookmark, position, incremental)
+                    && is_whole
+                    && last.has_loss != Some(true)
+                    && has_identity_file(&known, backup)
+                    && has_intact_files(&known, backup)
+            };
             let unbroken = match &last {
-                Some(last)
-                    if (last.bookmark, last.position, last.incremental)
-                        == (bookmark, position, incremental)
-                        && is_whole
-// A missing file may have been put back, which writes no record.
-&& last.has_loss != Some(true) && has_identity_file(&known, backup)
-                        && has_intact_files(&known, backup) =>
-                {
-                    return Ok((last.clone(), false));
-                }
+                Some(last) if is_current(last) => return Ok((last.clone(), false)),
                 Some(last) => match backup.since(&last.bookmark)? {
                     Continuity::Diverged => return Err(Error::Diverged { archived: last.point().position }),
                     continuity => continuity == Continuity::Unbroken && last.number == newest,

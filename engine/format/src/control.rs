@@ -109,7 +109,7 @@ pub struct StateHeader {
     /// The state of every group at the cut.
     pub groups: Groups,
     /// What the store consisted of at the cut. Releases up to 8781872 wrote none.
-    pub manifest: Option<LogManifest>,
+    pub manifest: Option<Box<LogManifest>>,
 }
 
 impl StateHeader {
@@ -121,7 +121,10 @@ impl StateHeader {
         let recovered_to = Position(state::take_bounded(&mut bytes)?);
         let parts = Parts::decode(bytes);
         let groups = if parts.is_some() { Groups::new() } else { decode(bytes)? };
-        Some((Self { previous, recovered_to, groups, manifest: LogManifest::of_state(bytes) }, parts))
+        Some((
+            Self { previous, recovered_to, groups, manifest: LogManifest::of_state(bytes).map(Box::new) },
+            parts,
+        ))
     }
 }
 

@@ -74,7 +74,7 @@ layout! {
         pub kind: FrameKind,
         /// Whether this is the duplicate.
         pub is_twin: bool,
-        /// On disk, the [`dictionary_tag`] and four zero bytes.
+        /// On disk, the [`dictionary_tag`] and the [`timeline_tag`].
         pub reserved: Zeros<6>,
         /// The frame's length, including padding.
         pub frame_len: u32,
@@ -127,6 +127,15 @@ const CHECKED: usize = HEADER_LEN - Header::LEN;
 
 /// The offset of the dictionary tag, which takes the first two reserved bytes.
 const TAG: usize = CHECKED + 2;
+
+/// The offset of the timeline tag, which takes the other four.
+const TIMELINE: usize = TAG + 2;
+
+/// The low half of the timeline id in the frame header at the start of `raw`, or 0. Verify the header with [`probe`] first.
+#[must_use]
+pub fn timeline_tag(raw: &[u8]) -> u32 {
+    raw.get(TIMELINE..).and_then(<[u8]>::first_chunk).map_or(0, |bytes| u32::from_le_bytes(*bytes))
+}
 
 /// The dictionary tag of the frame header at the start of `raw`. Verify the header with [`probe`] first.
 #[must_use]
@@ -392,6 +401,13 @@ impl Encoded {
         }
     }
 
+    /// Like [`Encoded::set_dictionary_tag`], and also records the timeline, which then outlasts the start of the segment.
+    #[inline]
+    pub fn set_tags(&mut self, tag: DictionaryTag, timeline: u64, salt: u64) {
+        self.bytes[TIMELINE..][..4].copy_from_slice(&timeline.to_le_bytes()[..4]);
+        put_header(&mut self.bytes, &self.header, tag, salt);
+    }
+
     /// Turns the bytes into those of the duplicate.
     ///
     /// # Panics
@@ -411,11 +427,13 @@ impl Encoded {
     }
 }
 
-/// Writes a header over the first bytes of a frame, with its checksum.
+/// Writes a header over the first bytes of a frame, with its checksum. The timeline tag stays.
 fn put_header(bytes: &mut [u8], header: &Header, tag: DictionaryTag, salt: u64) {
     let (raw, _) = bytes.split_at_mut(HEADER_LEN);
+    let timeline = timeline_tag(raw);
     HeaderBytes { magic: MAGIC, header_crc: 0, header: *header }.put(&mut &mut raw[..]);
     raw[TAG..TAG + 2].copy_from_slice(&tag.0.to_le_bytes());
+    raw[TIMELINE..][..4].copy_from_slice(&timeline.to_le_bytes());
     let sum = crc(seed(salt), &raw[CHECKED..]);
     raw[MAGIC.len()..CHECKED].copy_from_slice(&sum.to_le_bytes());
 }

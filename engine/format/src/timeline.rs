@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use crate::checksum::{holds, seal, seed};
+use crate::frame::{self, Probe};
 use crate::layout::Field;
 use crate::record::{put_varint, take_varint};
 use crate::segment::{Header, HeaderBytes};
@@ -19,10 +20,27 @@ pub const UNKNOWN: u64 = 0;
 /// A lineage keeps this many of the newest timelines even if they have no segment left.
 const RECENT: usize = 32;
 
-/// Whether two ids prove that their timelines differ.
+/// Whether two ids prove that their timelines differ. Only their low halves count, because a frame has no more.
 #[must_use]
 pub fn differ(one: u64, other: u64) -> bool {
-    one != other && one != UNKNOWN && other != UNKNOWN
+    one as u32 != other as u32 && one != UNKNOWN && other != UNKNOWN
+}
+
+/// The timeline of a segment's bytes: that of its stamp, or else the first tag in a valid frame header.
+#[must_use]
+pub fn id_of_segment(bytes: &[u8], header: &Header) -> u64 {
+    let is_frame = |at: &usize| {
+        u32::try_from(*at).is_ok_and(|offset| {
+            matches!(frame::probe(&bytes[*at..], &header.place(), offset), Probe::Frame(_))
+        })
+    };
+    let frames = (0..bytes.len()).step_by(header.unit as usize).filter(is_frame);
+    let tags = frames.map(|at| frame::timeline_tag(&bytes[at..]).into());
+    [Stamp::of_segment(bytes, header).timeline]
+        .into_iter()
+        .chain(tags)
+        .find(|id| *id != UNKNOWN)
+        .unwrap_or(UNKNOWN)
 }
 
 /// What an open records about itself in its segments and in the high-water file. The default stands for a missing stamp.
@@ -35,6 +53,8 @@ pub struct Stamp {
     pub is_replacement: bool,
     /// Whether a backup wrote it. The store may have written more than that backup has.
     pub is_of_backup: bool,
+    /// Whether the open kept a guard file up to date.
+    pub is_guarded: bool,
 }
 
 impl Stamp {
@@ -44,7 +64,7 @@ impl Stamp {
     /// A stamp with these fields.
     #[must_use]
     pub fn new(timeline: u64, is_replacement: bool) -> Self {
-        Self { timeline, is_replacement, is_of_backup: false }
+        Self { timeline, is_replacement, ..Self::default() }
     }
 
     /// The stamp for the high-water file and the closing footer of a backup.
@@ -56,7 +76,8 @@ impl Stamp {
     pub(crate) fn encode(self, seed: u32) -> [u8; Self::LEN] {
         let mut raw = [0; Self::LEN];
         raw[..8].copy_from_slice(&self.timeline.to_le_bytes());
-        raw[8] = u8::from(self.is_replacement) | u8::from(self.is_of_backup) << 1;
+        raw[8] =
+            u8::from(self.is_replacement) | u8::from(self.is_of_backup) << 1 | u8::from(self.is_guarded) << 2;
         seal(&mut raw, seed);
         raw
     }
@@ -67,6 +88,7 @@ impl Stamp {
             timeline: u64::take(&mut raw)?,
             is_replacement: raw[0] & 1 != 0,
             is_of_backup: raw[0] & 2 != 0,
+            is_guarded: raw[0] & 4 != 0,
         })
     }
 
@@ -147,6 +169,20 @@ impl Lineage {
         let is_covered = epoch >= self.first_epoch;
         // The end of an older timeline may have been taken from whichever of its segments were left.
         self.timeline(epoch).map_or(is_covered, |it| differ(it.id, id) || (is_covered && position > it.end))
+    }
+
+    /// If an epoch is too old to be listed, a position by which its timeline had ended.
+    #[must_use]
+    pub fn bound_of_forgotten(&self, epoch: Epoch) -> Option<Position> {
+        let (_, oldest) = self.timelines.range(self.first_epoch..).next()?;
+        (epoch < self.first_epoch).then_some(oldest.end)
+    }
+
+    /// Whether an epoch is too old to be listed, and the opens that are listed have written records.
+    #[must_use]
+    pub fn has_outgrown(&self, epoch: Epoch) -> bool {
+        let ends = self.timelines.range(self.first_epoch..).map(|(_, timeline)| timeline.end);
+        epoch < self.first_epoch && ends.clone().count() >= RECENT && ends.clone().min() < ends.max()
     }
 
     fn extent_of(&self, id: SegmentId) -> Option<(SegmentId, Extent)> {

@@ -91,12 +91,11 @@ pub(crate) fn open<T: Types, V: Vfs>(
         group.node_ids.check_own()?;
     }
     // An id does not reveal a wrong key. Corruption is left for openraft's reads to report.
-    let last = node.engine.group(group.id)?.last.index;
     if let Some(id) = codec_id
-        && let Ok([entry]) = node.engine.read_present(group.id, last..last.next(), u64::MAX).as_deref()
-        && let Err(e) = group.decode::<T>(entry)
+        && let Some(entry) = group.last_intact_entry()?
+        && let Err(e) = group.decode::<T>(&entry)
     {
-        let offered = format!("a codec of that id that cannot decode the last entry ({e})");
+        let offered = format!("a codec of that id that cannot decode the last intact entry ({e})");
         return Err(Error::WrongEncoding { group: group.id, stored: format!("codec \"{id}\""), offered });
     }
     Ok(Arc::new(group))

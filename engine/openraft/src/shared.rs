@@ -41,7 +41,7 @@ macro_rules! define_log {
             /// Like [`Log::open`], with the application's own codec. A log keeps the codec that it was created with.
             ///
             /// # Errors
-            /// As [`Log::open`]. The codec is also wrong if it cannot decode the last entry.
+            /// As [`Log::open`]. The codec is also wrong if it cannot decode the last intact entry.
             pub fn open_with(
                 node: &Node<V>,
                 group: u64,

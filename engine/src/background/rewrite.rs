@@ -124,6 +124,9 @@ impl<V: Vfs> Background<V> {
                 if has_dead {
                     self.queue.request_maintenance();
                 }
+                if let Err(e) = self.restore_active() {
+                    tracing::error!(%e, "a deleted or replaced segment is not written back yet");
+                }
                 // A busy store does not need this, because it soon overwrites its reserve.
                 let is_unshared = self.segments.unshare();
                 if std::mem::replace(&mut was_unshared, is_unshared) && !is_unshared {

@@ -74,7 +74,7 @@ impl<V: Vfs> Background<V> {
     }
 
     /// Returns the last sealed position, or `None` if batches are waiting for the segment that the rotation would take.
-    fn rotate(&self, when: Rotation) -> Result<Option<Position>> {
+    pub(super) fn rotate(&self, when: Rotation) -> Result<Option<Position>> {
         let (durable, mut needed) =
             (self.queue.read(|state| state.frames.durable), (RESERVED_SEGMENTS + 1, 1));
         loop {

@@ -101,6 +101,9 @@ impl<V: Vfs> Engine<V> {
         let (shared, segments) = (&self.shared, &self.shared.segments);
         let submitted = shared.queue.read(|state| state.frames.submitted);
         self.await_position(submitted)?;
+        shared.background.restore_active()?;
+        // A lost snapshot file may have been put back.
+        shared.try_recheck_snapshots();
         let everything = segments.without_recycling(|| segments.catalog().pins.hold(SegmentId(u64::MAX)))?;
         let _snapshots = segments.catalog().pins.hold_snapshots();
         let (end, recent) = shared.queue.read_log(|log| {

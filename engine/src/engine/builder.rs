@@ -19,6 +19,9 @@ use crate::types::report::RecoveryReport;
 use crate::vfs::os::OsVfs;
 use crate::vfs::{Access, Mirrored, Vfs};
 
+const GUARD_INSIDE: &str =
+    "the guard file is inside the store and would be rolled back with it; move it elsewhere";
+
 /// Creates and opens stores with settings that [`CreateOptions`] and [`Options`] do not have.
 ///
 /// Without any settings, its methods behave like those of [`Engine`] with the same names.
@@ -146,6 +149,8 @@ impl Builder {
     /// An open then fails with [`Error::RolledBack`] for an old copy, and with [`Error::Guard`] for a store that has been
     /// replaced. Creating a store fails too if the node has had one, unless the new one is a replacement. The file is updated
     /// once a second, or by [`Engine::maintain`], so a younger copy may pass. An update needs no disk space.
+    ///
+    /// The file is not used for a directory named `*.migrating`, in which `seawall-migrate` builds its copy.
     pub fn guard_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.guard_file = Some(path.into());
         self
@@ -157,7 +162,7 @@ impl Builder {
         if !options.allow_any_file_system {
             crate::engine::create::refuse_network(dir)?;
         }
-        self.create_in(&OsVfs::at(dir), options)
+        self.for_directory(dir).create_in(&OsVfs::at(dir), options)
     }
 
     /// Like [`Builder::create`], on any file system.
@@ -174,10 +179,31 @@ impl Builder {
 
     /// Opens a store for writing, like [`Engine::open`].
     pub fn open(&self, dir: impl AsRef<Path>) -> Result<(Engine, RecoveryReport)> {
-        let Some(mirror) = &self.options.mirror else { return self.open_in(OsVfs::at(dir)) };
-        self.open_checked(self.guard()?, |conditions| {
-            Engine::open_both([dir.as_ref(), &mirror.dir], conditions)
-        })
+        let dir = dir.as_ref();
+        let this = self.for_directory(dir);
+        let (engine, mut report) = match &this.options.mirror {
+            None => this.open_in(OsVfs::at(dir))?,
+            Some(mirror) => this.open_checked(this.guard()?, |conditions| {
+                Engine::open_both([dir, &mirror.dir], conditions)
+            })?,
+        };
+        if this.has_guard_in(dir) || this.options.mirror.as_ref().is_some_and(|it| this.has_guard_in(&it.dir))
+        {
+            tracing::warn!("{GUARD_INSIDE}");
+            report.warn(Some(GUARD_INSIDE));
+        }
+        Ok((engine, report))
+    }
+
+    /// A migration's copy is not the node's store yet, and may be discarded, so the guard file must not record it.
+    fn for_directory(&self, dir: &Path) -> Self {
+        let is_staged = dir.extension().is_some_and(|extension| extension == "migrating");
+        Self { guard_file: self.guard_file.clone().filter(|_| !is_staged), ..self.clone() }
+    }
+
+    fn has_guard_in(&self, dir: &Path) -> bool {
+        let guard = self.guard_file.as_ref().and_then(|path| path.canonicalize().ok());
+        guard.zip(dir.canonicalize().ok()).is_some_and(|(guard, dir)| guard.starts_with(dir))
     }
 
     /// Like [`Builder::open`], on any file system.

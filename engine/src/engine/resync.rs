@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 
 use seawall_format::record::Record;
 use seawall_format::segment::{Header, HeaderFact, file_name, parse_name};
-use seawall_format::timeline::{Stamp, differ};
+use seawall_format::timeline::{differ, id_of_segment};
 use seawall_format::types::{Entry, SegmentId};
 
 use super::{Engine, Shared};
@@ -106,7 +106,7 @@ impl<V: Vfs> Shared<V> {
             return false;
         };
         let own = self.segments.catalog().lineage.timeline(header.epoch);
-        own.is_some_and(|own| differ(own.id, Stamp::of_segment(bytes, &header).timeline))
+        own.is_some_and(|own| differ(own.id, id_of_segment(bytes, &header)))
     }
 
     /// Those of the copies whose entry is live and corrupt on the member in service, by its segment there.

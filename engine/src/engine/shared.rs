@@ -17,7 +17,7 @@ use crate::log::{Log, Priority, Segments};
 use crate::metadata::audit_log::AuditLog;
 use crate::metadata::store_lock::StoreLock;
 use crate::snapshot::usage::ChunkUse;
-use crate::sync::{Mutex, Process};
+use crate::sync::{Mutex, Process, unwound};
 use crate::types::error::{Error, Result};
 use crate::types::options::Options;
 use crate::types::report::Lost;
@@ -57,8 +57,9 @@ impl<V: Vfs> Shared<V> {
         let (segments, audit_log) = (log.segments.clone(), log.audit_log.clone());
         let (snapshots, store_lock) = (Arc::new(Mutex::new(snapshots)), Arc::new(StoreLock::new(locked)));
         let queue = Arc::new(CommitQueue::new(log, space, losses, options.clone(), store_lock.clone()));
-        let background =
-            queue.read_log(|log| Background::new(queue.clone(), log, snapshots.clone(), &options))?;
+        let background = queue.read_log(|log| {
+            Background::new(queue.clone(), log, snapshots.clone(), store_lock.clone(), &options)
+        })?;
         let shared = Self {
             queue,
             background: Arc::new(background),
@@ -92,6 +93,9 @@ impl<V: Vfs> Shared<V> {
             return;
         }
         self.background.join();
+        if let Ok(Err(e)) = unwound(|| self.background.restore_at_shutdown()) {
+            tracing::error!(%e, "a deleted or replaced segment was not written back");
+        }
         self.queue.end_delivery();
         drop(self.store_lock.guard_metadata());
         self.store_lock.release();

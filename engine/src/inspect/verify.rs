@@ -142,6 +142,11 @@ impl<V: Vfs> SegmentVerifier<'_, V> {
         let segments = &self.look.facts.segments;
         let count = self.verdict.map_or(segments.len(), |verdict| verdict.newest + 1);
         for (at, fact) in segments.iter().enumerate().take(count) {
+            if fact.has_only_placeholders()
+                && self.verdict.is_some_and(|verdict| verdict.ignored.contains(&at))
+            {
+                continue;
+            }
             for (bytes, what) in self.verify(at, count - 1, out)? {
                 out.damage.push(Damage { file: file_name(fact.id), from: bytes.start, to: bytes.end, what });
             }

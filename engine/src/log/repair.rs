@@ -221,7 +221,7 @@ impl<V: Vfs> Segments<V> {
     }
 
     /// Gives a sealed segment a file again if it was deleted from outside: a copy if it is still open, or else an empty one.
-    pub(crate) fn restore_name(&self, segment: SegmentId) -> Result<()> {
+    pub(crate) fn restore_name(&self, segment: SegmentId, audit_log: &AuditLog<V>) -> Result<()> {
         let _no_merge = self.exclude_merges()?;
         let no_recycling = alone(&self.spares_lock)?;
         let Some(reader) = self.catalog().sealed.get(&segment).cloned() else { return Ok(()) };
@@ -237,6 +237,8 @@ impl<V: Vfs> Segments<V> {
             return self.vfs.create(path).map(drop).map_err(Error::space(DOING, path));
         }
         drop(no_recycling);
+        // The event also makes the next open repeat the rename, in case its sync fails.
+        audit_log.note(Event::new(Act::Mended, format!("{path}: from the open file"), 0..0))?;
         self.replace(&reader, segment, &[]).map(drop)
     }
 }
@@ -252,12 +254,16 @@ pub(crate) fn remove_leftover<V: Vfs>(vfs: &V, name: &str) -> Result<()> {
 /// Replaces a file that no writer has open with a copy of itself. The copy has a durable name, and no other hard link.
 /// After `NoSpace` the file is unchanged.
 pub(crate) fn replace_with_copy<V: Vfs>(vfs: &V, path: &str) -> Result<()> {
+    replace_with_copy_of(vfs, path, &vfs.open(path, Access::Again).map_err(Error::io("open", path))?)
+}
+
+/// Like [`replace_with_copy`], from an open file that need not have that name.
+pub(crate) fn replace_with_copy_of<V: Vfs>(vfs: &V, path: &str, old: &V::File) -> Result<()> {
     let dir = path.rsplit_once('/').map_or("", |(dir, _)| dir);
     let new_name = if dir.is_empty() { NEW_NAME.to_owned() } else { format!("{path}.part") };
-    let old = vfs.open(path, Access::Again).map_err(Error::io("open", path))?;
     remove_leftover(vfs, &new_name)?;
     let new = vfs.create(&new_name).map_err(Error::space(DOING, &new_name))?;
-    if let Err(e) = copy::<V>(path, &old, &new).and_then(|()| new.sync_all()) {
+    if let Err(e) = copy::<V>(path, old, &new).and_then(|()| new.sync_all()) {
         drop(remove_leftover(vfs, &new_name));
         return Err(Error::space(DOING, path)(e));
     }

@@ -75,6 +75,8 @@ pub(crate) struct Catalog<V: Vfs> {
     pub dropped: Position,
     /// Snapshots whose files await deletion, each with the position of the record that replaced or removed it.
     pub retired: Vec<(Position, Digest)>,
+    /// Sealed segments that only their open handle reaches, because another program deleted or replaced the file.
+    pub displaced: Vec<SegmentId>,
     pub pins: Pins,
     pub retained: Retained,
     /// The sealed segments that have not been recycled, and their timelines.
@@ -300,6 +302,7 @@ impl<V: Vfs> Segments<V> {
             dead: BTreeMap::new(),
             dropped: Position(0),
             retired: Vec::new(),
+            displaced: Vec::new(),
             pins: Pins::default(),
             retained: Retained::default(),
             lineage,
@@ -482,13 +485,17 @@ impl<V: Vfs> Segments<V> {
         let (mut result, mut removed) = (Ok(()), None);
         let mut dead = dead.into_iter();
         for (id, at, sealed) in dead.by_ref() {
-            result = sealed.file().and_then(|file| {
-                match self.retire(id, &sealed, &file, &renamed)? {
-                    Some(spare) => renamed.push(spare),
-                    None => removed = Some(file),
-                }
-                Ok(())
-            });
+            result = match sealed.file() {
+                // Another program has deleted it.
+                Err(Error::Damaged { .. }) => Ok(()),
+                file => file.and_then(|file| {
+                    match self.retire(id, &sealed, &file, &renamed)? {
+                        Some(spare) => renamed.push(spare),
+                        None => removed = Some(file),
+                    }
+                    Ok(())
+                }),
+            };
             self.note_progress();
             if result.is_err() {
                 let mut catalog = self.catalog();
@@ -537,11 +544,14 @@ impl<V: Vfs> Segments<V> {
         let path = segment::file_name(id);
         let len = file.len().map_err(Error::io("stat", &path))?;
         let keep = self.wants(len, coming);
-        // Never reuse a hard-linked file: new writes would show through the other link.
-        let whole = file.is_shared().and_then(|shared| Ok(!shared && !file.has_hole()?));
+        // Never reuse a hard-linked file: new writes would show through the other link. Nor one that is deleted or replaced.
+        let whole =
+            file.is_shared().and_then(|shared| Ok(!shared && !file.has_hole()? && file.is_named(&path)?));
         if !whole.map_err(Error::io("stat", &path))? || !keep || self.vfs.unshare_blocks(&path).is_err() {
-            self.vfs.remove(&path).map_err(Error::io("remove", &path))?;
-            return Ok(None);
+            return match self.vfs.remove(&path) {
+                Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(Error::io("remove", &path)(e)),
+                _ => Ok(None),
+            };
         }
         let spare = self.catalog().reserve_name();
         self.vfs.rename(&path, &spare).map_err(Error::io("rename", &path))?;

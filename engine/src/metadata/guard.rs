@@ -100,11 +100,16 @@ pub(crate) enum Voters {
     Some,
 }
 
+const OUTGROWN: &str = "has recorded none of this store's recent starts, so the node may have run on another copy; use that copy, \
+                        or delete the file if this store is certainly the current one";
+
 /// A store that is about to be opened.
 pub(crate) struct GuardedStore {
     pub progress: Progress,
     pub lineage: Lineage,
     pub voters: Voters,
+    /// Whether its last open had a guard file.
+    pub was_guarded: bool,
 }
 
 /// The contents of a guard file.
@@ -166,7 +171,7 @@ impl GuardRecords {
     /// Fails if the store is not the node's current one, unless none of its groups can act on what it lacks.
     pub(crate) fn check(
         &self,
-        GuardedStore { progress: found, lineage, voters }: &GuardedStore,
+        GuardedStore { progress: found, lineage, voters, was_guarded }: &GuardedStore,
     ) -> Result<()> {
         let is_same = self.newest.is_some_and(|(recorded, _)| recorded.store == found.store);
         match voters {
@@ -178,11 +183,18 @@ impl GuardRecords {
             Voters::OnlyNew | Voters::Some => self.check_progress(*found)?,
         }
         let is_abandoned = |it: Progress| {
+            let is_cut_off =
+                lineage.bound_of_forgotten(Epoch(it.epoch)).is_some_and(|end| it.position > end.0);
             it.timeline != UNKNOWN
-                && lineage.has_abandoned(Epoch(it.epoch), it.timeline, Position(it.position))
+                && (is_cut_off || lineage.has_abandoned(Epoch(it.epoch), it.timeline, Position(it.position)))
         };
         if self.of_owner(found.owner)?.is_some_and(is_abandoned) {
             return self.refuse("shows that the node has run on another copy of this store; use that copy, or move this one aside and create a replacement");
+        }
+        // The store cannot confirm so old a record, and its own opens would have replaced it.
+        let is_outgrown = |it: Progress| it.timeline != UNKNOWN && lineage.has_outgrown(Epoch(it.epoch));
+        if *was_guarded && self.of_owner(found.owner)?.is_some_and(is_outgrown) {
+            return self.refuse(OUTGROWN);
         }
         Ok(())
     }
@@ -192,7 +204,7 @@ impl GuardRecords {
         if recorded.store != found.store {
             return self.refuse(
                 "shows that this store has been replaced since; move it aside and create a replacement, or delete the file if \
-                 the store has just been founded",
+                 the store has just been founded or migrated",
             );
         }
         let measures = [

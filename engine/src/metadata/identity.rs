@@ -316,9 +316,14 @@ pub(crate) fn lock_new<V: Vfs>(file: &V::File) -> Result<()> {
 }
 
 pub(crate) fn mend<V: Vfs>(file: &V::File, whole: &[u8]) -> Result<()> {
+    let old_len = file.len().map_err(Error::io("stat", NAME))?;
     write_all_at::<V>(file, whole, 0).map_err(Error::space("repairing the identity file", NAME))?;
     // A repair that is only in the page cache would hide the damage from the next open.
-    file.sync_all().inspect_err(|_| file.forget(0, FILE_LEN as u64)).map_err(Error::io("sync", NAME))
+    file.sync_all().map_err(|e| {
+        file.forget(0, FILE_LEN as u64);
+        drop(file.set_len(old_len));
+        Error::io("sync", NAME)(e)
+    })
 }
 
 /// Sets [`Feature::LegacyChecksums`] in a store of release 948f855, before anything is written that this release would

@@ -4,10 +4,12 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use seawall_format::mirror::Badge;
-use seawall_format::types::{Position, Shape};
+use seawall_format::timeline::{UNKNOWN, differ, id_of_segment};
+use seawall_format::types::{Position, SegmentId, Shape};
 
 use super::choose::Reach;
 use super::claim::{is_set_aside, tree};
+use super::patches::header_of;
 use super::refused;
 use crate::metadata::identity::{self, IdentityFile};
 use crate::mirror::types::SideFault;
@@ -99,6 +101,22 @@ impl InspectedMember {
 
     pub(super) fn newest(&self) -> Option<&SegmentFact> {
         self.newest.map(|at| &self.facts.segments[at])
+    }
+
+    /// Whether it has recorded another timeline for the epoch of this copy of a segment. Its own copy may have lost its stamp.
+    pub(super) fn has_other_timeline(&self, id: SegmentId, copy: &[u8]) -> bool {
+        let Some(header) = header_of(id, &self.shape, copy) else { return false };
+        let listed = self.newest().and_then(|newest| newest.manifest()?.lineage.timeline(header.epoch));
+        let own = self
+            .facts
+            .segments
+            .iter()
+            .rev()
+            .filter(|fact| fact.known_header().is_some_and(|it| it.epoch == header.epoch));
+        let high = self.facts.high.filter(|high| high.epoch == header.epoch).map(|_| self.facts.high_stamp);
+        let stamps = high.into_iter().chain(own.map(SegmentFact::stamp)).map(|stamp| stamp.timeline);
+        let recorded = listed.map(|timeline| timeline.id).into_iter().chain(stamps).find(|id| *id != UNKNOWN);
+        recorded.is_some_and(|recorded| differ(recorded, id_of_segment(copy, &header)))
     }
 
     /// The last position of its log, if that is known.

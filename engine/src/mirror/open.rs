@@ -5,7 +5,9 @@
 
 use std::sync::Arc;
 
+use seawall_format::highwater;
 use seawall_format::mirror::{Badge, JOURNAL, Journal, Role};
+use seawall_format::segment::parse_name;
 use seawall_format::types::Shape;
 
 use super::choose::{by_badges, by_reach};
@@ -25,6 +27,7 @@ use crate::mirror::vfs::stream::Stream;
 use crate::recovery::Conditions;
 use crate::types::error::{Error, Result};
 use crate::types::options::Driver;
+use crate::vfs::bad_sectors::remap;
 use crate::vfs::os::SHARED;
 use crate::vfs::{Access, File, Vfs};
 
@@ -95,6 +98,14 @@ pub(crate) fn open<V: Vfs>(
     // An error matters only on the member that continues.
     if let Some(e) = out.as_ref().and_then(|out| sync_errors[out.side.other()].take()) {
         return Err(Error::io("sync", "the log of a mirror member")(e));
+    }
+
+    // Reads through the mirror hide a bad sector of one member, and the next write to it would fail.
+    for vfs in members.iter().filter(|_| out.is_none()) {
+        drop(
+            vfs.open(highwater::NAME, Access::ReadWrite)
+                .and_then(|file| remap::<V>(&file, 0..highwater::FILE_LEN)),
+        );
     }
 
     let ours = Side::BOTH.into_iter().filter(|member| chooser.is_ours(*member));
@@ -291,6 +302,8 @@ fn claim_both<V: Vfs>(members: &[V; 2], conditions: Conditions<'_>) -> Result<[C
                 // badge.
                 Err(fault) if names.iter().any(|name| name == seawall_format::mirror::NAME) => Err(fault),
                 Ok(badge) if badge.store != store => Err(SideFault::Foreign),
+                // A member gets its first segment only after a later badge, so this one was put back.
+                Ok(_) if has_segments(&members[Side::Second])? => Err(SideFault::Stale),
                 // A badge that is there is written again, because its sync may have failed.
                 Ok(_) | Err(SideFault::Missing) => Ok(()),
                 Err(fault) => Err(fault),
@@ -302,6 +315,10 @@ fn claim_both<V: Vfs>(members: &[V; 2], conditions: Conditions<'_>) -> Result<[C
         }
         claims => Ok(claims),
     }
+}
+
+fn has_segments<V: Vfs>(vfs: &V) -> Result<bool> {
+    Ok(vfs.list("").map_err(Error::io("list", "."))?.iter().any(|name| parse_name(name).is_some()))
 }
 
 /// Whether an error on one member fails the whole open, because it is not damage that the other can cover.

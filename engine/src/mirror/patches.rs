@@ -13,7 +13,7 @@ use seawall_format::layout::Field;
 use seawall_format::legacy::Checksums;
 use seawall_format::segment::{Header, HeaderFact, Trailer, TrailerBytes, parse_name};
 use seawall_format::snapshot::{ChunkBytes, ChunkHeader, FileName, Manifest};
-use seawall_format::timeline::{Stamp, UNKNOWN, differ};
+use seawall_format::timeline::{UNKNOWN, differ, id_of_segment};
 use seawall_format::types::{SegmentId, Shape};
 
 use crate::metadata::identity;
@@ -66,7 +66,7 @@ fn holds(name: FileName, shape: &Shape, bytes: &[u8]) -> bool {
     }
 }
 
-fn header_of(id: SegmentId, shape: &Shape, bytes: &[u8]) -> Option<Header> {
+pub(super) fn header_of(id: SegmentId, shape: &Shape, bytes: &[u8]) -> Option<Header> {
     match Header::decode(bytes.get(..shape.unit as usize)?, id, &shape.identity) {
         HeaderFact::Ours(header) if header.unit == shape.unit => Some(header),
         _ => None,
@@ -93,7 +93,7 @@ fn of_segment(id: SegmentId, shape: &Shape, damaged: &[u8], other: &[u8], take: 
             && part.end <= frames_end(trailer)
             && !is_shared(&part)
     };
-    let timelines = [damaged, other].map(|bytes| Stamp::of_segment(bytes, &header).timeline);
+    let timelines = [damaged, other].map(|bytes| id_of_segment(bytes, &header));
     if differ(timelines[0], timelines[1])
         || sound.iter().any(conflicts)
         || (!is_current && !sound.iter().any(|part| is_shared(&part)))

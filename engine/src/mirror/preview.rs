@@ -10,7 +10,8 @@ use std::sync::Arc;
 
 use crate::mirror::vfs::journal::{Rollback, join};
 use crate::sync::{Mutex, lock};
-use crate::vfs::{Access, File, Vfs, read_exact_at, read_or_fill, refused};
+use crate::vfs::bad_sectors::{SECTOR, read_noting_bad};
+use crate::vfs::{Access, File, Vfs, read_exact_at, refused};
 
 /// What a repair changes of one file.
 #[derive(Clone, Default)]
@@ -111,6 +112,15 @@ impl<V: Vfs> Vfs for Preview<V> {
     }
 }
 
+impl<F> PreviewFile<F> {
+    /// Whether a sector is between the first and the last byte that the repairs change.
+    fn is_repaired(&self, sector: u64) -> bool {
+        let parts = || self.other.iter().flat_map(|(_, parts)| parts);
+        parts().any(|part| part.start < sector + SECTOR)
+            && (self.len != self.own_len || parts().any(|part| sector < part.end))
+    }
+}
+
 impl<F: File> File for PreviewFile<F> {
     fn len(&self) -> io::Result<u64> {
         Ok(self.len)
@@ -121,11 +131,15 @@ impl<F: File> File for PreviewFile<F> {
         let place = |at: u64| usize::try_from(at.saturating_sub(offset)).map_or(most, |at| at.min(most));
         let end = place(self.len);
         let (stored, beyond) = buf[..end].split_at_mut(place(self.own_len).min(end));
-        // A repair may cover a bad sector. Without one, the reader has to see the error.
-        match &self.own {
-            Some(own) if self.other.is_some() => read_or_fill(own, stored, offset)?,
-            Some(own) => read_exact_at(own, stored, offset)?,
-            None => {}
+        if let Some(own) = &self.own {
+            // The reader has to see the error of a bad sector, unless a repair overwrites it.
+            let mut stays_bad = self.other.is_none();
+            if !stays_bad {
+                read_noting_bad(own, stored, offset, &mut |sector| stays_bad |= !self.is_repaired(sector))?;
+            }
+            if stays_bad {
+                read_exact_at(own, stored, offset)?;
+            }
         }
         beyond.fill(0);
         if let Some((other, parts)) = &self.other {

@@ -250,7 +250,11 @@ impl<F: File> FileCopy<F> {
         let (from, to) = self.files();
         let len = from.len()?;
         let left = usize::try_from(len.saturating_sub(offset)).expect("64-bit");
-        let bytes = read_up_to(from, offset, left.min(PIECE))?;
+        let bytes = match read_up_to(from, offset, left.min(PIECE)) {
+            // Nothing repairs a quarantined file, so it would fail every resync.
+            Err(_) if self.from.get().is_some_and(|(path, _)| is_set_aside(path)) => return Ok(false),
+            read => read?,
+        };
         // After a failed sync, the cache may differ from the disk.
         to.forget(offset, bytes.len() as u64);
         if !(is_solid && read_up_to(to, offset, bytes.len()).is_ok_and(|there| there == bytes)) {

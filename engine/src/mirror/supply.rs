@@ -34,8 +34,15 @@ impl<V: Vfs> Supply<'_, V> {
         &self.members[self.member.other()]
     }
 
+    fn were_in_service(&self) -> bool {
+        self.roles.iter().all(|role| !matches!(role, Role::Alone | Role::Copy))
+    }
+
     fn plan(&self, look: &InspectedMember, path: &str, take: Take) -> Option<PlannedRepair> {
         let other = read(self.other(), path, &look.shape, false).ok()?.1;
+        if parse_name(path).is_some_and(|id| look.has_other_timeline(id, &other)) {
+            return None;
+        }
         let own = match read(&self.members[self.member], path, &look.shape, false) {
             Err(e) if e.kind() == ErrorKind::NotFound => Vec::new(),
             own => own.ok()?.1,
@@ -86,7 +93,7 @@ impl<V: Vfs> Supply<'_, V> {
                 Take::All
             });
         }
-        let were_in_service = self.roles.iter().all(|role| !matches!(role, Role::Alone | Role::Copy));
+        let were_in_service = self.were_in_service();
         let has_its_end =
             copy.footer.is_some() || (were_in_service && self.roles[self.member.other()] != Role::Trailing);
         let is_expected =
@@ -106,17 +113,20 @@ impl<V: Vfs> Supply<'_, V> {
     /// The other member's high-water file, if it proves that this member's log was longer.
     pub(super) fn watermark(&self, look: &InspectedMember) -> Option<PlannedRepair> {
         let store = &look.shape.identity.store;
-        let high = highwater::read(self.other(), store)
-            .ok()?
-            .filter(|high| Some(high.position) > look.position())?;
+        let high = highwater::read(self.other(), store).ok()??;
+        // Every open has waited for this member, unless a role record was put back.
+        let has_missed_open = high.epoch > look.facts.epoch
+            && self.were_in_service()
+            && self.roles[self.member] != Role::Trailing;
         let timeline = highwater::extras(self.other(), store, &high).ok()?.stamp.timeline;
         let newest = look.newest()?;
         let is_of_same_open =
             high.epoch == newest.known_header()?.epoch && !differ(timeline, newest.stamp().timeline);
         let is_only_record = look.facts.high.is_none() && high.epoch > look.facts.epoch;
+        let is_longer = Some(high.position) > look.position() && (is_of_same_open || is_only_record);
         let bytes = self
             .small_file(highwater::NAME)
-            .filter(|_| Some(high) > look.facts.high && (is_of_same_open || is_only_record))?;
+            .filter(|_| Some(high) > look.facts.high && (is_longer || has_missed_open))?;
         Some(PlannedRepair::whole(self.member, highwater::NAME, bytes))
     }
 }

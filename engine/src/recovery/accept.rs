@@ -24,6 +24,8 @@ pub(crate) struct Plan {
     pub(super) blocking: Vec<Lost>,
     /// Whether groups have lost their votes.
     pub(super) begins_catch_up: bool,
+    /// Whether live entries are in no segment.
+    pub(super) has_holes: bool,
 }
 
 impl Plan {
@@ -46,11 +48,13 @@ pub(crate) struct Conditions<'a> {
     pub may_catch_up: bool,
     /// How often this open has written placeholders.
     pub placeholder_rounds: u8,
+    /// Whether the last of those rounds had nothing to do but copy entries from returned files.
+    pub has_used_returned: bool,
 }
 
 impl<'a> Conditions<'a> {
     pub(crate) fn of(options: &'a Options) -> Self {
-        Self { options, guard: None, may_catch_up: false, placeholder_rounds: 0 }
+        Self { options, guard: None, may_catch_up: false, placeholder_rounds: 0, has_used_returned: false }
     }
 }
 
@@ -72,7 +76,8 @@ pub(crate) fn accept(
         is_replacement: verdict.is_replacement,
     };
     let has_holes = verdict.report.lost.iter().any(|lost| matches!(lost, Lost::Entries { .. }));
-    if conditions.placeholder_rounds >= if has_holes { MAX_PLACEHOLDER_ROUNDS } else { 1 } {
+    if conditions.placeholder_rounds >= MAX_PLACEHOLDER_ROUNDS || (!has_holes && conditions.has_used_returned)
+    {
         verdict.placeholders.clear();
     }
     let has_placeholders = !verdict.placeholders.is_empty();
@@ -112,7 +117,7 @@ pub(crate) fn accept(
     if size > limit {
         return Err(Error::StateFull { size, limit });
     }
-    Ok(Plan { verdict, blocking, begins_catch_up })
+    Ok(Plan { verdict, blocking, begins_catch_up, has_holes })
 }
 
 /// The store as the guard file judges it. `catch_up` has the groups that this open makes recovering.
@@ -140,10 +145,12 @@ fn guarded_store(
             0,
             |group| if is_replacement && group.vote.is_none() { u64::MAX } else { group.last.index.0 },
         );
+
     GuardedStore {
         progress: Progress { commit, ..progress },
         lineage: lineage::recovered(facts, verdict),
         voters,
+        was_guarded: facts.segments[verdict.newest].stamp().is_guarded,
     }
 }
 

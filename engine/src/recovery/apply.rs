@@ -17,7 +17,7 @@ use seawall_format::state::STATE_OVERHEAD;
 use seawall_format::timeline::Stamp;
 use seawall_format::types::{Digest, SegmentId, Shape};
 
-use super::accept::Plan;
+use super::accept::{Conditions, Plan};
 use super::facts::StoreScan;
 use super::owned;
 use super::verdict::{Unsealed, Verdict};
@@ -30,7 +30,6 @@ use crate::metadata::identity::{self, IdentityFile};
 use crate::snapshot::usage::ChunkUse;
 use crate::snapshot::{DIR as SNAPSHOTS, SnapshotFault, SnapshotSpec, collect, incoming};
 use crate::types::error::{Error, Result};
-use crate::types::options::Options;
 use crate::types::report::{Lost, Misread, RecoveryReport, Repair};
 use crate::vfs::bad_sectors::{fails_on_bad_sector, remap};
 use crate::vfs::{Access, File, Vfs, tell_misread};
@@ -73,9 +72,9 @@ pub(crate) fn apply<V: Vfs>(
     (lock, identified): (&V::File, &IdentityFile),
     look: &StoreScan<V>,
     plan: Plan,
-    options: &Options,
+    conditions: Conditions<'_>,
 ) -> Result<Recovered<V>> {
-    let Plan { mut verdict, blocking, begins_catch_up } = plan;
+    let Plan { mut verdict, blocking, begins_catch_up, .. } = plan;
     let damaged = std::mem::take(&mut verdict.damaged);
     if begins_catch_up {
         // No record is copied, so the entries above the watermark stay where they are.
@@ -91,7 +90,8 @@ pub(crate) fn apply<V: Vfs>(
         keep_copy(vfs, identity::NAME, lock, IDENTITY, &mut verdict.report)?;
     }
     identity::upgrade::<V>(lock, identified)?;
-    let (log, mut report) = continue_in_new_segment(vfs, look, verdict, blocking.is_empty(), shape, options)?;
+    let (log, mut report) =
+        continue_in_new_segment(vfs, look, verdict, blocking.is_empty(), shape, conditions)?;
     if let Some(whole) = &identified.mend {
         let what = "a copy of the identity, from the other";
         if !is_upgraded {
@@ -145,14 +145,15 @@ fn continue_in_new_segment<V: Vfs>(
     mut verdict: Verdict,
     is_healthy: bool,
     shape: &Shape,
-    options: &Options,
+    Conditions { options, guard, .. }: Conditions<'_>,
 ) -> Result<(Log<V>, RecoveryReport)> {
     let facts = &look.facts;
     let old = &facts.segments[verdict.newest];
     verdict.report.warn((!facts.sparse.is_empty()).then_some(SPARSE));
     failpoint!(SyncedNotRewritten, drop(look.file(verdict.newest)?.sync_data()));
     let (epoch, timeline) = new_timeline(vfs, facts);
-    let stamp = Stamp::new(timeline, verdict.is_replacement);
+    let mut stamp = Stamp::new(timeline, verdict.is_replacement);
+    stamp.is_guarded = guard.is_some();
     failpoint!(EpochNotRaised, let epoch = facts.epoch);
     // These files are incomplete or unusable, and hold nothing that the log needs.
     for name in &facts.stunted {

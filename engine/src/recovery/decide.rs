@@ -117,7 +117,12 @@ pub(crate) fn decide(facts: &Facts, shape: &Shape) -> Result<Verdict> {
         let missing = missing(facts, &verdict);
         (verdict, missing)
     };
-    let (mut verdict, mut missing) = recover(&|at| standings[at] == Standing::Listed);
+    // A lost segment that has come back makes placeholders unnecessary, also those under another number.
+    let is_unfilled = |at: usize| lineage.is_some() && facts.segments[at].has_only_placeholders();
+    let (mut verdict, mut missing) = recover(&|at| standings[at] == Standing::Listed && !is_unfilled(at));
+    if !missing.is_empty() && (0..newest).any(is_unfilled) {
+        (verdict, missing) = recover(&|at| standings[at] == Standing::Listed);
+    }
     // The sources of a rewritten segment can stand in for it, as in a restore to a point in time.
     if !missing.is_empty() && standings.contains(&Standing::Unlisted) {
         (verdict, missing) = recover(&|at| match standings[at] {

@@ -13,7 +13,7 @@ use seawall_format::envelope::DictionaryTag;
 use seawall_format::legacy::Checksums;
 use seawall_format::log_manifest::LogManifest;
 use seawall_format::record::Item;
-use seawall_format::segment::{HeaderFact, file_name, is_spare, parse_name};
+use seawall_format::segment::{Header, HeaderFact, file_name, is_spare, parse_name};
 use seawall_format::timeline::{Stamp, UNKNOWN, differ};
 use seawall_format::types::{Epoch, Position, SegmentId, Shape};
 
@@ -176,8 +176,7 @@ impl<V: Vfs> StoreScan<V> {
         Ok(())
     }
 
-    /// Reads the state header of each segment that lacks the stamp of its timeline. It has a second copy, unless an earlier
-    /// release wrote the segment in another past.
+    /// Searches each segment that lacks the stamp of its timeline for a copy.
     fn read_missing_stamps(&mut self, shape: &Shape) -> Result<()> {
         let Some(newest) = self.facts.segments.iter().rposition(is_complete) else { return Ok(()) };
         let Some(lineage) = self.facts.segments[newest].manifest().map(|it| it.lineage.without_segments())
@@ -186,18 +185,16 @@ impl<V: Vfs> StoreScan<V> {
         };
         for at in 0..newest {
             let fact = &self.facts.segments[at];
-            let header =
-                fact.known_header().filter(|header| !header.is_merged() && fact.stamp().timeline == UNKNOWN);
-            if header
-                .and_then(|header| lineage.timeline(header.epoch))
-                .is_none_or(|listed| listed.id == UNKNOWN)
+            let header = fact.known_header().or(fact.scan.as_ref().map(|scan| &scan.header)).copied();
+            let should_have_stamp =
+                |header: &Header| lineage.timeline(header.epoch).is_some_and(|it| it.id != UNKNOWN);
+            // An earlier release may have rewritten it.
+            let is_rewritten = matches!(fact.header, HeaderFact::Ours(header) if header.is_merged());
+            if let Some(header) = header.filter(should_have_stamp)
+                && fact.stamp().timeline == UNKNOWN
+                && !is_rewritten
             {
-                continue;
-            }
-            let state = fact.walk::<V>(&*self.file(at)?, shape)?.and_then(|scan| scan.state_header);
-            if let Some(state) = state.filter(|state| !state.groups.is_empty()) {
-                self.facts.segments[at].stamp =
-                    state.manifest.map_or(Stamp::new(EARLIER_RELEASE, false), |it| it.stamp);
+                self.facts.segments[at].stamp = fact.find_stamp::<V>(&*self.file(at)?, &header, shape)?;
             }
         }
         Ok(())
@@ -218,7 +215,7 @@ impl<V: Vfs> StoreScan<V> {
                     fact.walk::<V>(&file, shape)?.and_then(|scan| {
                         let state = scan.state_at(trailer.position);
                         failpoint!(SealedStateNotReplayed, let state = scan.state_at(scan.header.cut));
-                        fact.manifest = scan.state_header.and_then(|header| header.manifest).map(Box::new);
+                        fact.manifest = scan.state_header.and_then(|header| header.manifest);
                         state.inspect(|_| misread.extend(scan.misread))
                     })
                 } else {
@@ -247,9 +244,6 @@ impl<V: Vfs> StoreScan<V> {
 fn is_complete(fact: &SegmentFact) -> bool {
     fact.state.is_some() || fact.scan.as_ref().is_some_and(Scan::is_complete)
 }
-
-/// Stands for any timeline of a release without stamps. It differs from each real id, because those are odd.
-const EARLIER_RELEASE: u64 = 2;
 
 /// The store's other file names.
 const OTHERS: [&str; 6] = [

@@ -1,10 +1,14 @@
 //! Compares the files with the lineage in the log manifest, and derives the lineage of the next segment. Does no I/O.
 
+use seawall_format::segment::Header;
 use seawall_format::timeline::{Lineage, UNKNOWN, differ};
-use seawall_format::types::Position;
+use seawall_format::types::{Epoch, Position};
 
 use super::facts::{Facts, SegmentFact};
 use super::verdict::Verdict;
+
+/// The creation has epoch 1.
+const FIRST_OPEN: Epoch = Epoch(2);
 
 /// How a segment before the newest relates to the lineage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,8 +66,18 @@ pub(super) fn is_from_checkpoint(facts: &Facts, newest: &SegmentFact) -> bool {
 /// The lineage of the recovered log. Timelines that no manifest has listed are taken from their segments.
 pub(super) fn recovered(facts: &Facts, verdict: &Verdict) -> Lineage {
     let newest = &facts.segments[verdict.newest];
-    let epoch = newest.known_header().expect("the newest segment has a header").epoch;
+    let Header { epoch, recovered_to, .. } = *newest.known_header().expect("the newest segment has a header");
     let mut lineage = newest.manifest().map_or(Lineage::since(epoch), |it| it.lineage.without_segments());
+    // A state without groups has no manifest. Of the opens since the first, only their end is known then.
+    if newest.manifest().is_none()
+        && newest.stamp().timeline != UNKNOWN
+        && epoch > FIRST_OPEN
+        && recovered_to <= verdict.report.position
+    {
+        let previous = Epoch(epoch.0 - 1);
+        lineage = Lineage::since(previous);
+        lineage.set_timeline(previous, UNKNOWN, recovered_to);
+    }
     lineage.set_timeline(epoch, newest.stamp().timeline, verdict.report.position);
     let used = (0..=verdict.newest).filter(|at| !verdict.ignored.contains(at)).map(|at| &facts.segments[at]);
     let used = used.filter_map(|fact| Some((fact, fact.known_header()?.epoch)));

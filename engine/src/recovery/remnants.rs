@@ -57,6 +57,9 @@ pub(crate) fn remnants<'a>(
         };
         let len = header.frame_len as usize;
         let mut padded = bytes[at..bytes.len().min(at + len)].to_vec();
+        if timeline == UNKNOWN {
+            timeline = frame::timeline_tag(&padded).into();
+        }
         // The file may end within the frame.
         padded.resize(len, 0);
         at += len;
@@ -125,7 +128,7 @@ pub(crate) fn footer_rows(bytes: &[u8], place: &Place) -> Option<(Trailer, Vec<(
     (end <= bytes.len() as u64).then_some((trailer, rows))
 }
 
-fn manifest_in(state_header: &[u8]) -> Option<LogManifest> {
+fn manifest_in(state_header: &[u8]) -> Option<Box<LogManifest>> {
     StateHeader::decode(state_header)?.0.manifest
 }
 

@@ -362,7 +362,7 @@ impl<V: Vfs> Walk<'_, '_, V> {
             if let Some(parts) = parts {
                 let Some(coded) = self.join(parts, &mut end)? else { return Ok(false) };
                 checkpoint.groups = control::decode(&coded).ok_or_else(unparsed)?;
-                checkpoint.manifest = LogManifest::of_state(&coded);
+                checkpoint.manifest = LogManifest::of_state(&coded).map(Box::new);
             }
             if !self.anchored {
                 self.anchored = true;

@@ -8,6 +8,7 @@
 //! - The target is a replacement or belongs to another cluster, so it cannot vote as if it had lost nothing.
 
 mod copy;
+mod other_copies;
 mod prefix;
 mod replay;
 mod source;

@@ -86,3 +86,35 @@ fn two_old_members_are_refused_and_one_is_left_for_the_mirror_to_judge() {
     assert!(matches!(one_old, Err(Error::Mirror { side: Side::First, .. })));
     open(members).unwrap();
 }
+
+#[test]
+fn a_guard_file_inside_the_store_gets_a_warning() {
+    for (guard, is_inside) in [("store/guard", true), ("store.guard", false)] {
+        let dir = tempfile::tempdir().unwrap();
+        let builder = Engine::builder().guard_file(dir.path().join(guard));
+        builder.create(dir.path().join("store"), &segments_of(65_536)).unwrap();
+        let (_, report) = builder.open(dir.path().join("store")).unwrap();
+        assert_eq!(report.caveat.is_some_and(|text| text.contains("guard file is inside")), is_inside);
+    }
+}
+
+#[test]
+fn a_store_with_more_starts_than_it_remembers_is_refused_only_if_they_had_a_guard() {
+    for is_abandoned in [false, true] {
+        let (dir, builder) = guarded();
+        let (vfs, engine) = started(&builder, &segments_of(65_536)).unwrap();
+        engine.close().unwrap();
+        let backup = MemVfs::from_image(vfs.image());
+        let later = if is_abandoned { builder.clone() } else { Engine::builder() };
+        for term in 1..40 {
+            later.open_in(vfs.clone()).unwrap().0.save_vote(G, Vote::new(term, 0, [])).unwrap();
+        }
+        if is_abandoned {
+            std::fs::remove_file(dir.path().join("guard")).unwrap();
+            builder.open_in(backup).unwrap().0.close().unwrap();
+            assert!(matches!(builder.open_in(vfs), Err(Error::Guard { .. })));
+        } else {
+            builder.open_in(vfs).unwrap();
+        }
+    }
+}

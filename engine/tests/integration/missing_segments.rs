@@ -1,8 +1,8 @@
 //! Sealed segments go missing, and come back in the ways that an operator would try.
 
 use seawall::backup::Purpose;
-use seawall::vfs::Vfs;
 use seawall::vfs::mem::{Image, MemVfs};
+use seawall::vfs::{File, Vfs};
 use seawall::{Engine, GroupId, Index, LogId, Mirror, MirrorMode, Options, Store, Vote, WriteBatch};
 use seawall_testkit::fixtures::{
     G, Log, OTHER, compact_to, corrupt, durably, locate, names_ending, repair_lost, segments_of, stored,
@@ -29,6 +29,12 @@ fn filled() -> (Image, Vec<String>) {
 
 fn open(vfs: &MemVfs) -> Engine<MemVfs> {
     Engine::open_in(vfs.clone(), without_threads()).unwrap().0
+}
+
+fn fill(vfs: &MemVfs) {
+    vfs.set_capacity(Some(1 << 20));
+    let free_blocks = vfs.available_space().unwrap() / seawall::vfs::mem::PAGE as u64;
+    vfs.set_capacity(Some((1 << 20) - free_blocks));
 }
 
 fn assert_whole(engine: &Engine<MemVfs>) {
@@ -86,9 +92,7 @@ fn the_other_groups_vote_on_a_full_disk() {
     let (mut image, sealed) = filled();
     image.files.remove(&sealed[3]);
     let vfs = MemVfs::from_image(image);
-    vfs.set_capacity(Some(1 << 20));
-    let free_blocks = vfs.available_space().unwrap() / seawall::vfs::mem::PAGE as u64;
-    vfs.set_capacity(Some((1 << 20) - free_blocks));
+    fill(&vfs);
     let engine = open(&vfs);
     engine.save_vote(OTHER, Vote::new(2, 0, [])).unwrap();
     vfs.set_capacity(None);
@@ -146,4 +150,134 @@ fn a_segment_from_before_a_rewrite_supplies_an_entry_whose_corruption_is_not_kno
     let mut mixed = vfs.image();
     assert!(mixed.files.insert(sealed[0].clone(), image.files[&sealed[0]].clone()).is_none());
     assert_whole(&open(&MemVfs::from_image(mixed)));
+}
+
+/// Deletes the active segment or replaces it with an earlier copy, between two appends. Returns its name.
+fn displace_active(vfs: &MemVfs, engine: &Engine<MemVfs>, is_replaced: bool) -> String {
+    vfs.track();
+    engine.append(G, &LOG.entries(1..=5)).unwrap();
+    let (name, _) = locate(&vfs.image(), &LOG.entry(1).data);
+    let copy = vfs.read(&name).unwrap();
+    if is_replaced {
+        let file = Vfs::create(vfs, "copy").unwrap();
+        file.write_at(&copy, 0).and_then(|_| file.sync_all()).unwrap();
+        Vfs::rename(vfs, "copy", &name).unwrap();
+    } else {
+        Vfs::remove(vfs, &name).unwrap();
+    }
+    engine.append(G, &LOG.entries(6..=10)).unwrap();
+    name
+}
+
+#[test]
+fn an_active_segment_that_is_deleted_or_replaced_is_written_back() {
+    let endings: [fn(Engine<MemVfs>) -> seawall::Result<()>; 6] = [
+        Engine::close,
+        |_dropped| Ok(()),
+        // An abandoned engine writes nothing when it is dropped.
+        |engine| engine.maintain().map(|()| engine.abandon()),
+        |engine| engine.backup().map(|_| engine.abandon()),
+        |engine| engine.seal_now().and_then(|_| engine.maintain()).map(|()| engine.abandon()),
+        |engine| engine.seal_now().and_then(|_| engine.close()),
+    ];
+    for (end, is_replaced) in endings.into_iter().flat_map(|end| [(end, false), (end, true)]) {
+        let (vfs, engine) = with_group(&segments_of(64 << 10), without_threads());
+        displace_active(&vfs, &engine, is_replaced);
+        end(engine).unwrap();
+        let image = vfs.durable_image();
+        assert_eq!(image.files.keys().any(|name| name.starts_with("quarantine/")), is_replaced);
+        assert!(stored(&open(&MemVfs::from_image(image)), G) == LOG.entries(1..=10));
+    }
+}
+
+#[test]
+fn a_store_that_is_never_idle_writes_its_active_segment_back() {
+    let (vfs, engine) = with_group(&segments_of(16 << 20), Options::default());
+    let name = displace_active(&vfs, &engine, false);
+    let is_back = (2..300).any(|term| {
+        engine.save_vote(G, Vote::new(term, 0, [])).unwrap();
+        std::thread::sleep(std::time::Duration::from_millis(100));
+        vfs.durable_image().files.contains_key(&name)
+    });
+    drop(engine);
+    assert!(is_back && stored(&open(&vfs), G) == LOG.entries(1..=10));
+}
+
+#[test]
+fn a_snapshot_repairs_missing_entries_that_do_not_fit_their_share_of_the_segments() {
+    let (vfs, engine) = with_group(&segments_of(64 << 10), without_threads());
+    let entries = [Log::text(4000).entries(1..=24), LOG.entries(25..=200)].concat();
+    entries.chunks(4).for_each(|batch| engine.append(G, batch).unwrap());
+    engine.seal_now().and_then(|_| engine.close()).unwrap();
+    names_ending(&vfs.image(), ".seg").iter().rev().skip(1).for_each(|name| Vfs::remove(&vfs, name).unwrap());
+    let engine = open(&vfs);
+    let error = engine.repair_range(G, &entries).unwrap_err();
+    assert!(error.to_string().contains("install a snapshot"), "{error}");
+    compact_to(&engine, G, LogId::new(200, 1));
+    engine.append(G, &LOG.entries(201..=201)).and_then(|()| engine.close()).unwrap();
+    assert_eq!(open(&vfs).lost(), []);
+}
+
+#[test]
+fn a_salvage_uses_a_segment_from_before_the_rewrite_whose_output_was_lost() {
+    let (image, sealed) = filled();
+    let vfs = MemVfs::from_image(image.clone());
+    let engine = open(&vfs);
+    engine.merge(&seawall::MergePolicy::EAGER).and_then(|_| engine.close()).unwrap();
+    let (rewritten, _) = locate(&vfs.image(), &LOG.entry(1).data);
+    assert_ne!(rewritten, sealed[0]);
+    Vfs::remove(&vfs, &rewritten).unwrap();
+    open(&vfs).close().unwrap();
+    let mut damaged = vfs.image();
+    damaged.files.insert(sealed[0].clone(), image.files[&sealed[0]].clone());
+
+    let salvaged = MemVfs::new();
+    let salvage = seawall::Salvage::of_vfs(MemVfs::from_image(damaged)).unwrap();
+    salvage.accept_loss().write_in(&salvaged, &|_, _| ()).unwrap();
+    let kept = stored(&open(&salvaged), G);
+    assert!(kept == LOG.entries(1..=20), "{} entries", kept.len());
+}
+
+#[test]
+fn a_displaced_segment_on_a_full_disk_stops_writes_and_is_written_back_at_shutdown() {
+    for is_replaced in [false, true] {
+        let (vfs, engine) = with_group(&segments_of(64 << 10), without_threads());
+        displace_active(&vfs, &engine, is_replaced);
+        fill(&vfs);
+        engine.maintain().unwrap_err();
+        assert!(
+            engine.save_vote(G, Vote::new(2, 0, [])).unwrap_err().to_string().contains("deleted or replaced")
+        );
+        drop(engine);
+        assert!(stored(&open(&vfs), G) == LOG.entries(1..=10));
+    }
+}
+
+#[test]
+fn a_deleted_segment_does_not_stop_the_store_when_it_is_compacted() {
+    for is_open in [false, true] {
+        let (vfs, engine) = with_group(&segments_of(64 << 10), without_threads());
+        engine.append(G, &LOG.entries(1..=5)).and_then(|()| engine.seal_now()).unwrap();
+        if is_open {
+            stored(&engine, G);
+        }
+        Vfs::remove(&vfs, &locate(&vfs.image(), &LOG.entry(1).data).0).unwrap();
+        compact_to(&engine, G, LogId::new(5, 1));
+        engine.maintain().unwrap();
+        assert_eq!(engine.status().segments, 1);
+    }
+}
+
+#[test]
+fn readers_use_a_returned_segment_whose_placeholders_took_two_files() {
+    let (vfs, engine) = with_group(&segments_of(64 << 10), without_threads());
+    engine.append(G, &LOG.entries(1..=40)).and_then(|()| engine.close()).unwrap();
+    (0..2).for_each(|_| open(&vfs).close().unwrap());
+    let (name, _) = locate(&vfs.image(), &LOG.entry(1).data);
+    Vfs::rename(&vfs, &name, "away").unwrap();
+    assert_eq!(Engine::open_in(vfs.clone(), without_threads()).unwrap().1.repaired.len(), 2);
+    Vfs::rename(&vfs, "away", &name).unwrap();
+    let (store, report) = Store::open_read_only_in(vfs.clone()).unwrap();
+    assert_eq!((report.lost, store.verify().unwrap().damage), (vec![], vec![]));
+    assert!(stored(&open(&written_from(&vfs.image(), Purpose::Original)), G) == LOG.entries(1..=40));
 }

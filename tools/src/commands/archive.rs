@@ -216,12 +216,17 @@ const AFTER_CORRUPT_PUSH: &str =
     "repair the node from a peer and push again; `prune` can then remove these points";
 const AFTER_REPAIR: &str = "the new point is intact; `seawall archive verify --json` lists the others that are, and `prune` removes old ones";
 
-fn summary(Pruned { removed, kept, blocks, bytes, .. }: &Pruned, dry_run: bool) -> String {
+fn summary(Pruned { removed, kept, blocks, bytes, all_corrupt, .. }: &Pruned, dry_run: bool) -> String {
     let (remove, keep) = if dry_run { ("would remove", "would keep") } else { ("removed", "kept") };
     let range = removed.first().zip(removed.last()).map(|(from, to)| format!(" ({from} to {to})"));
     let points = count(removed.len(), "point") + &range.unwrap_or_default();
+    let reason = if *all_corrupt {
+        format!(", because none is intact\nnext: {AFTER_CORRUPT_PUSH}")
+    } else {
+        String::new()
+    };
     format!(
-        "{remove} {points} and {} of {bytes} bytes; {keep} {}",
+        "{remove} {points} and {} of {bytes} bytes; {keep} {}{reason}",
         count(blocks, "block"),
         count(kept, "point")
     )

@@ -183,7 +183,10 @@ pub(super) fn list_lost(out: &mut impl Write, lost: &[Lost], store: &Path) -> st
     };
     abridged(out, MAX_LINES, lost.iter().map(line))?;
     if !lost.is_empty() {
-        writeln!(out, "the backup is corrupt there; in a restored store, only those groups are blocked")?;
+        writeln!(
+            out,
+            "the source is corrupt there; in a store restored from it, only those groups are blocked"
+        )?;
         writeln!(out, "next: {}", repair_or_salvage(store))?;
     }
     Ok(())

@@ -53,7 +53,8 @@ impl Directory {
 
     fn has_unreadable_file(&self) -> bool {
         // For a snapshot file, the identity file can show that the disk is online.
-        let is_identity_bad = self.bad_sectors.contains_key(identity::NAME);
+        let is_identity_bad = self.bad_sectors.contains_key(identity::NAME)
+            || self.files.get(identity::NAME).is_none_or(|it| it.len == 0);
         self.bad_sectors.iter().any(|(name, count)| {
             (!name.contains('/') || is_identity_bad) && count * BAD_SECTOR as u64 >= self.files[name].len
         })
@@ -91,6 +92,7 @@ struct Member {
     high_water: Option<HighWater>,
     /// The bits that a writer must know, if a copy of the identity is intact.
     identity: Option<u32>,
+    has_dictionary: bool,
     role: Option<Role>,
     /// The generation of its role record, which is 0 until the mirror has been opened.
     generation: u64,
@@ -110,12 +112,14 @@ impl Member {
             .max();
         let identity = directory.slots::<{ identity::SECOND_COPY }>(identity::NAME).iter().find_map(|slot| {
             match identity::decode(slot) {
-                identity::Copy::Good { shape, read_only, .. } if shape.identity.store == store.id => {
-                    Some(read_only)
+                identity::Copy::Good { shape, read_only, file } if shape.identity.store == store.id => {
+                    Some((read_only, identity::dictionary(&file).is_some()))
                 }
                 _ => None,
             }
         });
+        let has_dictionary = identity.is_some_and(|(_, has_dictionary)| has_dictionary);
+        let identity = identity.map(|(read_only, _)| read_only);
         let badges = directory.slots(mirror::NAME).map(|slot| Badge::decode(&slot));
         let badge = badges.into_iter().flatten().max_by_key(|badge| badge.generation);
         let role = badge.filter(|badge| badge.store == store.id).map(|badge| badge.role);
@@ -133,7 +137,7 @@ impl Member {
             .chain(recycled)
             .chain(high_water.map(|it| it.segment))
             .max();
-        Self { directory, segments, newest, high_water, identity, role, generation, counts }
+        Self { directory, segments, newest, high_water, identity, has_dictionary, role, generation, counts }
     }
 
     /// The segments from the last with a state header on. That one's cut overrides what recovery has left in earlier ones.
@@ -250,6 +254,13 @@ impl Census {
         })
     }
 
+    /// The highest position at which a frame lists an entry.
+    #[must_use]
+    pub fn position_of(&self, group: GroupId, entry: &Entry) -> Option<Position> {
+        let homes = self.counted().filter_map(|member| member.home_of(group, entry));
+        homes.filter_map(|home| Some(Position(home.record_of(group, entry)?.0))).max()
+    }
+
     /// The number of a state's entries that have no intact copy.
     #[must_use]
     pub fn missing_entries(&self, state: &State) -> usize {
@@ -301,6 +312,13 @@ impl Census {
     #[must_use]
     pub fn has_identity_anywhere(&self) -> bool {
         self.members.iter().any(|member| member.identity.is_some())
+    }
+
+    /// Whether the log refers to a compression dictionary, and only identities from before its training are left.
+    fn lacks_dictionary(&self) -> bool {
+        let is_needed =
+            self.counted().flat_map(|member| member.segments.values()).any(|it| it.needs_dictionary);
+        is_needed && !self.counted().any(|member| member.has_dictionary)
     }
 
     /// Whether the identity marks the store as a replacement.
@@ -366,7 +384,7 @@ impl Census {
     #[must_use]
     pub fn obstacle(&self, ledger: &Ledger) -> Option<Excuse> {
         let Some(witnesses) = self.witnesses() else { return Some(Excuse::MemberInDoubt) };
-        if !self.has_identity() {
+        if !self.has_identity() || self.lacks_dictionary() {
             return Some(Excuse::IdentityLost);
         }
         if witnesses.iter().any(|set| set.iter().all(|member| member.directory.has_unreadable_file())) {
@@ -391,7 +409,7 @@ impl Census {
             // The first open makes a mirror of a plain store.
             (None, None | Some(Copy))
                 if second.generation == 0
-                    && second.segments.is_empty()
+                    && second.directory.files.keys().all(|name| name.starts_with(mirror::NAME))
                     && !first.directory.files.contains_key(mirror::NAME) =>
             {
                 vec![vec![first]]

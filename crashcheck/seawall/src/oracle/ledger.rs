@@ -107,6 +107,8 @@ pub struct Ledger {
     pub store: StoreRecord,
     /// The newest version that the guard file is known to have recorded.
     pub guarded: Option<VersionId>,
+    /// The id of the store that had that version.
+    pub guarded_store: [u8; 16],
     /// Whether the guard file has had a media fault.
     pub is_guard_damaged: bool,
 }
@@ -116,7 +118,14 @@ impl Ledger {
     #[must_use]
     pub fn new(state: State, store: StoreRecord) -> Self {
         let first = Version { parent: None, state: state.into(), acked_at: Some(store.position) };
-        Self { versions: vec![first], size: 0, store, guarded: None, is_guard_damaged: false }
+        Self {
+            versions: vec![first],
+            size: 0,
+            store,
+            guarded: None,
+            guarded_store: [0; 16],
+            is_guard_damaged: false,
+        }
     }
 
     /// The same history, for a copy of the store that has no guard file.
@@ -127,6 +136,7 @@ impl Ledger {
             size: self.size,
             store,
             guarded: None,
+            guarded_store: [0; 16],
             is_guard_damaged: false,
         }
     }
@@ -205,6 +215,18 @@ impl Ledger {
             was_compacted = index <= form.purged.index;
             form.entries.get(&index).filter(|_| is_committed)
         })
+    }
+
+    /// If a live entry was dropped and then written again, a position between the two.
+    #[must_use]
+    pub fn dropped_at(&self, group: GroupId, entry: &Entry) -> Option<Position> {
+        let has_it = |id: VersionId| {
+            self.state(id).groups.get(&group).and_then(|it| it.entries.get(&entry.id.index)) == Some(entry)
+        };
+        let without = self.past().find(|id| !has_it(*id))?;
+        self.ancestors(without)
+            .find_map(|id| self.acked_at(id))
+            .filter(|_| has_it(self.newest()) && self.ancestors(without).any(has_it))
     }
 
     /// Whether a group has to catch up before it may vote.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use seawall::{Entry, GroupId, Index, Position};
 use seawall_format::checksum::{crc, seed};
+use seawall_format::envelope::DictionaryTag;
 use seawall_format::frame::{self, FrameKind, Place};
 use seawall_format::layout::Field;
 use seawall_format::legacy::Checksums;
@@ -37,6 +38,8 @@ pub(super) struct Remains {
     chains: BTreeMap<u64, u64>,
     /// Whether two adjacent frames disagree on the chain value between them, and so belong to different pasts.
     pub is_mixed: bool,
+    /// Whether a frame refers to a compression dictionary.
+    pub needs_dictionary: bool,
     /// By position.
     pub records: BTreeMap<u64, Record>,
     /// The position of the last record of each entry.
@@ -80,6 +83,8 @@ impl Remains {
 
     fn add_frame(&mut self, bytes: &[u8], header: &frame::Header, salt: u64) {
         self.watermark = self.watermark.max(header.mark);
+        self.needs_dictionary |=
+            frame::dictionary_tag(&bytes[header.offset as usize..]) != DictionaryTag::NONE;
         let frame = match frame::open_with(&bytes[header.offset as usize..], header, salt, CHECKSUMS) {
             Ok(_) if header.kind == FrameKind::Checkpoint => {
                 self.start = Some(header.mark);

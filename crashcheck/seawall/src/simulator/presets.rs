@@ -9,6 +9,7 @@ use super::life::Life;
 pub(crate) mod backup;
 mod crashes;
 mod degraded;
+mod dense;
 pub(crate) mod mirror;
 mod scenarios;
 mod transfer;
@@ -24,6 +25,8 @@ pub enum Preset {
     /// Every setting, fault, remedy and slip
     #[default]
     All,
+    /// Short lives with several media faults or slips
+    Dense,
     /// Crashes and failed calls among batches in flight, and then one bad sector
     Crashes,
     /// Every crash state, failing call, corrupt sector and wrong member of a mirror, in rounds of 127 lives
@@ -44,6 +47,7 @@ impl Preset {
     pub fn life(self, seed: u64) -> Life {
         match self {
             Self::All => generate::life(seed),
+            Self::Dense => dense::life(seed),
             Self::Crashes => crashes::life(seed),
             Self::Degraded => degraded::life(seed),
             Self::Scenarios => scenarios::life(seed),

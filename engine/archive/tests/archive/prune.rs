@@ -359,3 +359,19 @@ fn a_segment_that_is_missing_for_a_while_stays_restorable() {
     assert!(restores_all_after_push(&partial));
     assert_eq!(archive.verify().unwrap().corrupt, [1, 2, 4]);
 }
+
+#[test]
+fn a_prune_reports_that_no_point_is_intact() {
+    const LOG: Log = Log::text(100);
+    let (vfs, engine) = with_group(&segments_of(64 << 10), without_threads());
+    let (archive, _) = empty();
+    LOG.append(&engine, 1..=2);
+    corrupt(&vfs, &LOG.entry(1).data);
+    let push_and_prune = || {
+        let pruned = archive.push(&engine).and_then(|_| archive.prune(&Retention::keep_last(1))).unwrap();
+        (pruned.kept, pruned.all_corrupt)
+    };
+    assert_eq!([push_and_prune(), push_and_prune()], [(1, true), (2, true)]);
+    engine.repair(GroupId(1), &LOG.entry(1)).unwrap();
+    assert_eq!(push_and_prune(), (1, false));
+}

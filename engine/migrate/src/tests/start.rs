@@ -236,3 +236,25 @@ async fn one_member_of_a_mirror_is_not_retired_without_the_other() {
     assert_fails(run(&first).await, "one member of a mirror");
     assert_eq!(run(&old).await.unwrap(), MIGRATED);
 }
+
+#[tokio::test]
+async fn groups_move_one_by_one_into_a_store_with_a_guard_file() {
+    let (dir, [new, guard]) = temporary(["new", "guard"]);
+    let builder = seawall::Engine::builder().guard_file(guard);
+    let start = |path: &Path, is_new| {
+        let intent = if is_new { Intent::NewCluster } else { Intent::Restart };
+        Node::start_from(&builder, path, intent, 1, &1_u64, |_, _| ()).map(|(node, _)| node)
+    };
+    for group in [1, 2] {
+        let old = dir.path().join(format!("old{group}"));
+        filled(&old, &[group]).await;
+        let outcome = migrate(
+            Migration::new(&old, &new, 1),
+            async |path| Ok(Source::of_node(Log::<Types>::open(&open(path, false), group.into())?, 1)),
+            async |path, is_new| Ok(Log::open(&start(path, is_new)?, group.into())?),
+        );
+        assert_eq!(outcome.await.unwrap(), MIGRATED);
+        start(&new, false).unwrap();
+    }
+    assert_holds(&new, &[1, 2]).await;
+}

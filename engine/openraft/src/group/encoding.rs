@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use seawall::vfs::Vfs;
-use seawall::{Error, Index, Result, WriteBatch};
+use seawall::{Entry, Error, Index, Result, WriteBatch};
 
 use super::Group;
 use super::vote::real_vote;
@@ -20,6 +20,22 @@ fn describe(codec: Option<&str>, u64_ids: bool) -> String {
 }
 
 impl<V: Vfs> Group<V> {
+    /// The entry with which to try a codec's key. A repair under a wrong key would leave a log that no key can read.
+    pub(crate) fn last_intact_entry(&self) -> Result<Option<Entry>> {
+        let status = self.engine.group(self.id)?;
+        let mut index = status.last.index;
+        while index >= status.first {
+            match self.engine.read_present(self.id, index..index.next(), u64::MAX) {
+                Err(Error::Damaged { .. }) => {}
+                read => return Ok(read.unwrap_or_default().pop()),
+            }
+            // These ranges have openraft's indexes, which are one lower than the engine's.
+            let lost = self.lost_entries().into_iter().find(|range| range.contains(&(index.0 - 1)));
+            index = Index(lost.map_or(index.0 - 1, |range| range.start));
+        }
+        Ok(None)
+    }
+
     /// Fails, without a write, if the log has another encoding. Stores the encoding of a log that is still empty.
     pub(crate) fn check_encoding(&self, codec: Option<&str>) -> Result<()> {
         if codec.is_some_and(|id| !(1..=MAX_CODEC_ID_BYTES).contains(&id.len())) {

@@ -154,6 +154,19 @@ async fn another_codec_key_or_kind_of_id_is_refused_without_a_write() {
 }
 
 #[tokio::test]
+async fn another_key_is_refused_although_the_last_entry_is_corrupt() {
+    let store = Store::<Numbered>::filled(Encoding::Random).await;
+    let engine = store.node.engine();
+    let last = engine.read(GroupId(1), Index(10)..Index(11), u64::MAX).unwrap().remove(0);
+    engine.seal_now().unwrap();
+    let node = start(&corrupted(&store.vfs, &last.data), Intent::Restart, &1_u64);
+    let mut other_key = Cipher::RANDOM;
+    other_key.key = [2; 32];
+    assert!(matches!(Log::<Numbered, _>::open_with(&node, 1, other_key), Err(Error::WrongEncoding { .. })));
+    Encoding::Random.open::<Numbered>(&node).unwrap();
+}
+
+#[tokio::test]
 async fn an_encrypting_codec_leaves_no_command_on_disk() {
     for (encoding, is_visible) in [(Encoding::Postcard, true), (Encoding::Random, false)] {
         let image = Store::<Named>::filled(encoding).await.vfs.durable_image();

@@ -70,7 +70,7 @@ impl<V: Vfs> Output<V> {
         let records = &std::mem::take(&mut self.records);
         let lost = &std::mem::take(&mut self.lost);
         self.weight = 0;
-        let Active { header, offset, chain, echo, file, .. } = &mut self.segment;
+        let Active { header, offset, chain, echo, file, manifest, .. } = &mut self.segment;
         let draft = Draft {
             kind: FrameKind::Batch,
             records,
@@ -87,7 +87,7 @@ impl<V: Vfs> Output<V> {
         if !lost.is_empty() {
             encoded.replace_checksums(lost, header.place().salt());
         }
-        encoded.set_dictionary_tag(self.tag, header.place().salt());
+        encoded.set_tags(self.tag, manifest.stamp.timeline, header.place().salt());
         assert!(encoded.header.adds_up(header.unit), "the encoded bytes pass the decoder's checks");
         write_all_at::<V>(file, &encoded.bytes, u64::from(*offset)).map_err(Error::space(DOING, NEW_NAME))?;
         file.sync_data().map_err(Error::space(DOING, NEW_NAME))?;

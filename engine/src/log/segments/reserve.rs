@@ -224,6 +224,14 @@ impl<V: Vfs> Segments<V> {
         Ok(())
     }
 
+    /// Deletes the longest spare of a closed store. Returns `false` if only the one for the next open is left.
+    pub(crate) fn give_up_spare(&self) -> Result<bool> {
+        let _alone = alone(&self.spares_lock)?;
+        let _opening = alone(&self.opening)?;
+        let gone = Some(self.catalog()).filter(|it| it.spares.len() > 1).and_then(|mut it| it.spares.pop());
+        gone.map_or(Ok(false), |spare| self.delete(&spare).map(|()| true))
+    }
+
     fn delete(&self, spare: &Preallocated<V>) -> Result<()> {
         match self.vfs.remove(&spare.name) {
             Err(e) if e.kind() == ErrorKind::NotFound => Ok(()),

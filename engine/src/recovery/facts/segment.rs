@@ -12,7 +12,7 @@ use seawall_format::log_manifest::LogManifest;
 use seawall_format::merged::RECOVERED_TO;
 use seawall_format::record::{Item, Name};
 use seawall_format::segment::{EntryRef, Header, HeaderFact, Run, Trailer, TrailerBytes, file_name};
-use seawall_format::timeline::Stamp;
+use seawall_format::timeline::{Stamp, id_of_segment};
 use seawall_format::types::{Position, SegmentId, Shape};
 
 use crate::log::footer;
@@ -20,6 +20,9 @@ use crate::log::window::{Visitor, Window};
 use crate::recovery::scan::{Hints, Scan, corrupt_payloads, scan};
 use crate::types::error::{Error, Result};
 use crate::vfs::{File, Vfs, read_checked, read_or_fill};
+
+/// Stands for any timeline of a release without stamps. It differs from each real id, because those are odd.
+const EARLIER_RELEASE: u64 = 2;
 
 /// A footer whose trailer and run table are valid.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,7 +59,7 @@ pub struct SegmentFact {
     /// The stamp after the header.
     pub(crate) stamp: Stamp,
     /// A substitute for a lost header, if only the footer describes the segment.
-    pub(crate) header_from_trailer: Option<Header>,
+    pub(crate) header_from_trailer: Option<Box<Header>>,
     /// Its footer, if it is sealed and the run table is valid.
     pub footer: Option<FooterFact>,
     /// The trailer of a damaged footer.
@@ -87,18 +90,34 @@ impl SegmentFact {
         match (&self.header, &self.scan) {
             (HeaderFact::Ours(h), _) => Some(h),
             (_, Some(scan)) if scan.state_header.is_some() => Some(&scan.header),
-            _ => self.header_from_trailer.as_ref().filter(|_| self.footer.is_some()),
+            _ => self.header_from_trailer.as_deref().filter(|_| self.footer.is_some()),
         }
     }
 
     /// Its log manifest, if its state has been read and has one.
     pub(crate) fn manifest(&self) -> Option<&LogManifest> {
-        self.manifest.as_deref().or_else(|| self.scan.as_ref()?.state_header.as_ref()?.manifest.as_ref())
+        self.manifest.as_deref().or_else(|| self.scan.as_ref()?.state_header.as_ref()?.manifest.as_deref())
     }
 
     /// The stamp of the open that wrote it, from either copy.
     pub(crate) fn stamp(&self) -> Stamp {
         self.manifest().map_or(self.stamp, |manifest| manifest.stamp)
+    }
+
+    /// Reads the stamp from the state header or, if that is destroyed, the timeline from a frame.
+    pub(super) fn find_stamp<V: Vfs>(&self, file: &V::File, header: &Header, shape: &Shape) -> Result<Stamp> {
+        let state = self.walk::<V>(file, shape)?.and_then(|scan| scan.state_header);
+        if let Some(state) = state.filter(|state| !state.groups.is_empty()) {
+            return Ok(state.manifest.map_or(Stamp::new(EARLIER_RELEASE, false), |it| it.stamp));
+        }
+        let bytes = read_part(file, self.id, 0..self.len.min(self.most(shape)))?;
+        Ok(Stamp::new(id_of_segment(&bytes, header), false))
+    }
+
+    /// Whether it stands in for a lost segment, and none of its entries is repaired yet.
+    pub(crate) fn has_only_placeholders(&self) -> bool {
+        self.footer.as_ref().is_some_and(|it| it.trailer.lost > 0 && it.trailer.lost == it.trailer.entries)
+            && self.known_header().is_some_and(Header::is_merged)
     }
 
     /// The last position that it is known to hold.
@@ -262,8 +281,8 @@ pub(crate) fn scan_with<V: Vfs>(
         _ if fact.is_overlong(shape) => None,
         HeaderFact::Ours(header) => Some(header),
         _ => {
-            fact.header_from_trailer = header_from_trailer(&fact, file, shape)?;
-            fact.header_from_trailer
+            fact.header_from_trailer = header_from_trailer(&fact, file, shape)?.map(Box::new);
+            fact.header_from_trailer.as_deref().copied()
         }
     };
     let incomplete = header.map_or(Ok(None), |header| read_footer(&mut fact, file, &header, suspect));

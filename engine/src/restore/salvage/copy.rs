@@ -12,6 +12,7 @@ use seawall_format::snapshot::{ChunkBytes, Manifest};
 use seawall_format::types::{Digest, GroupId, Index, LogId, SnapshotOwner, SnapshotPointer, Vote};
 
 use super::Salvage;
+use super::other_copies::OtherCopies;
 use super::prefix::{Commits, Prefix};
 use super::replay::{Remains, intact};
 use crate::backup::BackupFile;
@@ -181,19 +182,23 @@ impl<V: Vfs, T: Vfs> Pass<'_, V, T> {
 
     /// Copies each group's entries, and ends its log before the first that cannot be used.
     fn copy_entries(&mut self, kept: &mut BTreeMap<GroupId, Kept>) -> Result<()> {
-        let Salvage { source, remains: Remains { segments, index, tables, .. }, .. } = self.salvage;
+        let Salvage { source, remains, .. } = self.salvage;
+        let Remains { segments, index, tables, .. } = remains;
+        let mut others = OtherCopies::default();
         let wanted: Vec<_> = kept.iter().map(|(id, kept)| (*id, kept.first()..=kept.log.end)).collect();
         let log = StoredLog { vfs: &source.vfs, shape: &source.shape, segments, index, tables };
         log.visit(wanted.into_iter(), |window, stored| {
             let (name, at, failed) =
                 (&stored.name, stored.at, |e| Error::io("read", file_name(stored.segment))(e));
-            let is_intact = holds(window, name, at, stored.salt).map_err(failed)?;
-            let payload = window.get(at.offset.into(), at.len as usize).map_err(failed)?;
-            if is_intact && !source.is_undecodable(payload) {
+            let entry = if holds(window, name, at, stored.salt).map_err(failed)? {
+                Some(stored.with(window.get(at.offset.into(), at.len as usize).map_err(failed)?.into()))
+            } else {
+                others.find(source, remains, name, stored.segment)?
+            };
+            let is_intact = entry.is_some();
+            if let Some(entry) = entry.filter(|entry| !source.is_undecodable(&entry.data)) {
                 (self.step)();
-                return self
-                    .write(|loader| loader.append(name.group, stored.with(payload.into())))
-                    .map(|()| true);
+                return self.write(|loader| loader.append(name.group, entry)).map(|()| true);
             }
             let log = &mut kept.get_mut(&name.group).expect("the entry was wanted").log;
             log.end = Index(name.id.index.0 - 1);

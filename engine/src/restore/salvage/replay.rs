@@ -78,6 +78,9 @@ impl Remains {
             if let Some(manifest) = manifest.filter(|_| Some(at) == base) {
                 remains.index.drop_replaced(&manifest.entries);
             }
+            // A trailer proves records that the replay may not reach.
+            durable =
+                fact.trailer().filter(|_| Some(at) > base).map_or(durable, |it| it.position.max(durable));
             let runs = match &fact.footer {
                 Some(footer) => {
                     remains.index.add_sealed(fact.id, &footer.runs);

@@ -1,6 +1,6 @@
 //! Checks that the engine gives up only what has no intact copy, and never destroys the last one.
 
-use seawall::{Error, Lost, SideFault, SnapshotOwner};
+use seawall::{Entry, Error, GroupId, Lost, SideFault, SnapshotOwner};
 
 use crate::oracle::census::Census;
 use crate::oracle::excuse::Excuse;
@@ -57,8 +57,9 @@ pub fn loss(ledger: &Ledger, census: &Census, lost: &Lost) -> Result<Excuse, Fin
     let needless = || Check::NeedlessLoss.found(format!("the store gives up {lost}, but has an intact copy"));
     let finding = match (lost, model) {
         (Lost::Entries { group, from, to, .. }, Some(model)) => {
-            let intact =
-                model.entries.range(from..=to).find(|(_, entry)| census.entry(*group, entry).is_some());
+            let intact = model.entries.range(from..=to).find(|(_, entry)| {
+                census.entry(*group, entry).is_some() && !is_superseded(ledger, census, *group, entry)
+            });
             intact.map(|_| needless())
         }
         (Lost::SnapshotPointer { .. }, Some(model)) => {
@@ -69,6 +70,14 @@ pub fn loss(ledger: &Ledger, census: &Census, lost: &Lost) -> Result<Excuse, Fin
         }
     };
     finding.map_or(Ok(Excuse::NoLocalCopy), Err)
+}
+
+/// Whether the copy of an entry is garbage, because the entry was dropped and has been durably written again.
+fn is_superseded(ledger: &Ledger, census: &Census, group: GroupId, entry: &Entry) -> bool {
+    census
+        .position_of(group, entry)
+        .zip(ledger.dropped_at(group, entry))
+        .is_some_and(|(copy, dropped)| copy <= dropped)
 }
 
 /// Checks that a group is not blocked by entries that it has discarded (P44).
@@ -112,7 +121,7 @@ pub fn last_copies(ledger: &Ledger, before: &Census, after: &Census) -> Result<(
                     && !after.has_frame_with(id, entry)
                     && !after.holds_anywhere(stored)
             };
-            if before.entry(id, entry).is_some_and(is_gone) {
+            if before.entry(id, entry).is_some_and(is_gone) && !is_superseded(ledger, before, id, entry) {
                 let what = format!("entry {} of group {id}", entry.id);
                 return Err(destroyed(what).with_if(index > live.last.index, Fact::CatchUp));
             }

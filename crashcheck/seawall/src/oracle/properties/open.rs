@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use seawall::{GroupId, Lost, RecoveryReport, Side, Vote};
+use seawall_format::highwater;
 use seawall_format::mirror::NAME as ROLE;
 use seawall_testkit::model::State;
 
@@ -75,10 +76,11 @@ pub fn opened(ledger: &mut Ledger, census: &Census, open: &Opened<'_>) -> Result
 fn is_explained_by_put_back(ledger: &Ledger, census: &Census, open: &Opened<'_>) -> bool {
     let has_outline = |version| outline_of(ledger.state(version)).admits(&open.outline);
     let store = &ledger.store;
+    let may_be_other_version =
+        || census.is_end_put_back(store) || (store.has_other_past && !ledger.past().any(has_outline));
     open.report.lost.iter().all(|lost| matches!(lost, Lost::Entries { .. } | Lost::SnapshotPointer { .. }))
         && !store.outdated.is_empty()
-        && (ledger.allowed().any(has_outline)
-            || (census.is_end_put_back(store) && ledger.all().any(has_outline)))
+        && (ledger.allowed().any(has_outline) || (may_be_other_version() && ledger.all().any(has_outline)))
 }
 
 /// Returns the newest version with the store's outline, apart from the groups that were cut for a catch-up.
@@ -106,13 +108,18 @@ fn find_version(
         && !census.is_end_put_back(&ledger.store)
         && !(ledger.store.is_outdated(ROLE) && ledger.store.diverged[open.in_service()])
         && ledger.allowed().any(|allowed| candidates.peek() == Some(&allowed));
-    let is_earlier = open.report.position < ledger.store.position && cut.is_empty();
+    let is_earlier =
+        open.report.position < ledger.store.position && cut.iter().all(|id| ledger.is_recovering(*id));
     let found = match open.serving.as_ref().filter(|_| !is_expected).or(is_earlier.then_some(census)) {
         // Two versions can have the same outline, but not the same position and entries.
         Some(census) => candidates.min_by_key(|version| {
             let is_elsewhere = ledger.acked_at(*version).is_some_and(|at| at != open.report.position);
             (is_elsewhere, census.missing_entries(ledger.state(*version)))
         }),
+        // The groups that were not cut may have lost their last batches.
+        None if open.report.position < ledger.store.position && !seen.groups.is_empty() => {
+            candidates.min_by_key(|version| ledger.acked_at(*version) != Some(open.report.position))
+        }
         None => candidates.next(),
     };
     found.ok_or_else(|| {
@@ -175,6 +182,11 @@ fn excuse_for(
     }) {
         return Ok(Some(Excuse::SplitMirror));
     }
+    // An old role record says that this member is the only one in service, and the other cannot contradict it.
+    let is_unopposed = open.had_failure || !census.has_roles();
+    if is_unopposed && store.is_outdated(ROLE) && census.is_alone(open.in_service()) {
+        return Ok(Some(Excuse::SplitMirror));
+    }
     let is_abandoned = ledger.acked_at(version).is_some() && ledger.past().all(|past| past != version);
     let has_all_that_is_left = report.position >= census.intact_end().max(census.watermark());
     if is_damaged && has_all_that_is_left && !is_abandoned {
@@ -182,6 +194,15 @@ fn excuse_for(
     }
     // Putting back the newest files of another past can amount to putting back all of it. Reads detect a mixture.
     if (!store.outdated.is_empty() && has_all_that_is_left) || (is_abandoned && census.is_end_put_back(store))
+    {
+        return Ok(Some(Excuse::UnguardedRollback));
+    }
+    // The only member in service was rolled back. What the other has beyond that could be of an abandoned past.
+    let is_end_of = |own: &Census| report.position >= own.intact_end().max(own.watermark());
+    if store.is_outdated(highwater::NAME)
+        && census.is_alone(open.in_service())
+        && report.clean
+        && open.serving.as_ref().is_some_and(is_end_of)
     {
         return Ok(Some(Excuse::UnguardedRollback));
     }

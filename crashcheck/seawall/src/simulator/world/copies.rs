@@ -44,6 +44,11 @@ impl<L: Layout> World<L> {
         let mut image = self.is_damaged().then(|| self.machine.disk.durable_image())?;
         // A file whose deletion or replacement is not durable yet was given up before this step.
         image.files.retain(|path, durable| self.is_still_named(path, durable));
+        // After a failed directory sync, the durable name may refer to a file that no call can reach.
+        if self.machine.hook().has_lost_names {
+            let cached = self.machine.disk.image();
+            image.files.retain(|path, durable| cached.files.get(path) == Some(durable));
+        }
         Some(self.census_of(image))
     }
 

@@ -43,15 +43,21 @@ impl<L: Layout> World<L> {
             .with_if(self.dirs.iter().all(is_healthy_in_cache), Fact::OnlyInCache))
     }
 
-    /// Whether a failed directory sync has left a recreated high-water file or audit log only in the cache. No call reveals
-    /// that, and the first open after a reboot creates the file again.
+    /// Whether a failed directory sync has left a recreated high-water file or audit log only in the cache, or a recycled
+    /// segment only on the disk. No call reveals that, and the first open after a reboot does that step again.
     fn shows_lost_name(&self) -> bool {
-        let (cached, durable) = self.machine.footprint(&self.dirs[0]);
+        let (names, durable) = self.machine.footprint(&self.dirs[0]);
+        let cached = self.machine.read(&self.dirs[0]);
         let is_recreated =
             |name: &&String| matches!(FileKind::of(name), FileKind::HighWater | FileKind::AuditLog);
+        let is_recycled = |name: &String| FileKind::of(name) == FileKind::Segment && !names.contains(name);
         self.is_damaged()
             && self.machine.hook().has_lost_names
-            && cached.iter().filter(is_recreated).any(|name| !durable.files.contains_key(name))
+            && (names
+                .iter()
+                .filter(is_recreated)
+                .any(|name| durable.files.get(name) != cached.files.get(name))
+                || durable.files.keys().any(is_recycled))
     }
 
     fn recover_once(&mut self) -> Flow {

@@ -9,6 +9,7 @@ use seawall::{Builder, Engine, Error, Lost, RecoveryReport, Side, Store, Tail};
 
 use super::{Flow, Stop, World, completed};
 use crate::difference::difference;
+use crate::list;
 use crate::oracle::properties::{self, Opened};
 use crate::oracle::{Census, Check, Excuse, Finding};
 use crate::simulator::config::Setting;
@@ -90,6 +91,10 @@ impl<L: Layout> World<L> {
         self.first_tokens.clear();
         let chosen = self.ledger.store.chosen;
         let mut census = self.census_for_scan();
+        // An interrupted open may have ended the log before a file that has been put back since.
+        if !self.ledger.store.outdated.is_empty() {
+            census = std::cmp::min_by_key(census, self.census(), |it| (it.intact_end(), it.watermark()));
+        }
         self.require_known_past(&census, &self.ledger.store.clone())?;
         let copies = self.durable_census().filter(|_| chosen.is_none());
         let has_reason = || census.obstacle(&self.ledger).is_some() || !self.ledger.store.outdated.is_empty();
@@ -99,7 +104,9 @@ impl<L: Layout> World<L> {
         let before = self.machine.branch(self.machine.disk.after_kill());
         let (engine, report) = self.call_open()?.map_err(|e| self.refused(&before, &census, &e))?;
         note!(self, "the node starts: {report}");
-        let is_guarded = self.ledger.guarded.is_some() && !self.ledger.is_guard_damaged;
+        let is_guarded = self.ledger.guarded.is_some()
+            && !self.ledger.is_guard_damaged
+            && self.ledger.guarded_store != engine.identity().store;
         if engine.identity().store != self.ledger.store.id && self.ledger.store.is_mixed && !is_guarded {
             note!(self, "only files of an earlier store were left, and the operator stops the node");
             self.excuse(Excuse::UnguardedRollback);
@@ -181,9 +188,19 @@ impl<L: Layout> World<L> {
         let is_same = |dir: &String| {
             before.footprint(dir) == self.machine.footprint(dir) || before.read(dir) == self.machine.read(dir)
         };
-        let is_unchanged = !matches!(error, Error::Corrupt { .. }) || self.dirs.iter().all(is_same);
-        Check::UnsafeCommand
-            .ensure(is_unchanged, || "an open that refused the store has changed it".into())?;
+        // A frame whose fsync failed may leave the page cache after the open has accepted the store, and begun to write.
+        let was_evicted = || before.disk.image().files != before.image_after_eviction().files;
+        let is_unchanged =
+            !matches!(error, Error::Corrupt { .. }) || self.dirs.iter().all(is_same) || was_evicted();
+        Check::UnsafeCommand.ensure(is_unchanged, || {
+            let old = before.disk.image().files;
+            let changed =
+                self.machine.disk.image().files.into_iter().filter(|(path, now)| old.get(path) != Some(now));
+            format!(
+                "an open that refused the store has changed it: {}",
+                list(changed, ", ", |(path, _)| path)
+            )
+        })?;
         let Some(side) = self.ledger.store.chosen.take() else {
             // What only the page cache has can reveal a loss too.
             let cached = self.census_of(before.disk.image());
@@ -245,8 +262,14 @@ impl<L: Layout> World<L> {
         let side = *self.ledger.store.chosen.get_or_insert(side);
         note!(self, "the operator goes on with the {side} member");
         self.delete_guard();
-        self.ledger.store.diverged[side.other()] = true;
-        self.open()?;
+        let had_diverged = std::mem::replace(&mut self.ledger.store.diverged[side.other()], true);
+        if completed(self.open())?.is_none() {
+            // A refused choice abandons nothing.
+            if self.ledger.store.chosen.is_none() && !self.census().is_alone(side) {
+                self.ledger.store.diverged[side.other()] = had_diverged;
+            }
+            return Err(Stop::Interrupted);
+        }
         self.coverage.remedy("GoOnWith");
         Ok(())
     }
@@ -265,6 +288,7 @@ impl<L: Layout> World<L> {
     pub(super) fn note_guarded(&mut self) {
         if self.guard_dir.is_some() && !self.calls_fail() {
             self.ledger.guarded = Some(self.ledger.store.acked);
+            self.ledger.guarded_store = self.ledger.store.id;
         }
     }
 
