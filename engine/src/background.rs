@@ -161,7 +161,8 @@ impl<V: Vfs> Background<V> {
         result.inspect_err(|e| self.queue.poison_on(e))
     }
 
-    fn keep_newest_entries(&self) -> Result<()> {
+    /// Writes back the segments that only the writer's handles reach.
+    pub(crate) fn keep_newest_entries(&self) -> Result<()> {
         // The caller may be the thread that holds a flush.
         if self.queue.read(|state| state.frames.is_idle()) {
             self.restore_active()

@@ -45,6 +45,7 @@ mod shared;
 pub mod simulation;
 mod snapshots;
 mod space;
+pub(crate) mod staging;
 mod status;
 mod submitted;
 mod supervision;

@@ -7,6 +7,7 @@ pub mod hostile;
 
 #[cfg(feature = "mem")]
 pub use crate::engine::simulation;
+pub use crate::engine::staging::Staging;
 #[cfg(feature = "failpoints")]
 pub use crate::failpoints::enable_failpoints;
 pub use crate::log::footer::{read_runs, read_table, read_trailer};

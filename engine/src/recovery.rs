@@ -97,7 +97,7 @@ fn attempt<V: Vfs>(
     if plan.needs_placeholders() {
         let next = Conditions {
             placeholder_rounds: conditions.placeholder_rounds + 1,
-            has_used_returned: !plan.has_holes,
+            last_round_had_no_holes: !plan.has_holes,
             ..conditions
         };
         let mut first = add_placeholders(&look, plan, &found.shape)?;

@@ -23,10 +23,10 @@ class Standing(Enum):
 def _timeline_in_frames(segment: Segment, epoch: int) -> int:
     """Returns the ID in the stamp, whatever became of the header, or else the first timeline tag of a valid frame header."""
     shape = segment.shape
-    place = frames.Place(shape.store, segment.id, epoch, shape.unit, shape.legacy)
+    place = frames.Place(shape.store, segment.id, epoch, shape.unit, shape.legacy)  # type: ignore[no-untyped-call]
     data = segment.data[: segment.most]
     stamp = stamp_at(data, segments.HEADER.size, place.salt) or Stamp()
-    starts = (at for at in range(0, len(data), shape.unit) if frames.header(data, at, place))
+    starts = (at for at in range(0, len(data), shape.unit) if frames.header(data, at, place))  # type: ignore[no-untyped-call]
     tags = (int.from_bytes(data[at + 12 : at + 16], "little") for at in starts)
     return stamp.timeline or next(filter(None, tags), 0)
 
@@ -107,4 +107,4 @@ def is_high_water_foreign(epoch: int, segment: int, timeline: int, newest: Segme
 
 def is_from_checkpoint(newest: Stamp, high_water: Stamp) -> bool:
     """Whether a backup closed the newest segment, although the store itself wrote the high-water file."""
-    return newest.is_of_backup and not high_water.is_of_backup and newest.timeline == high_water.timeline
+    return newest.is_of_backup and not high_water.is_of_backup and high_water.timeline != 0

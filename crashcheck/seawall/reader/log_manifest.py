@@ -89,11 +89,13 @@ class Lineage:
 
     def has_abandoned(self, epoch: int, timeline: int, position: int) -> bool:
         """Whether the record that an open wrote at `position` provably does not lead to the present."""
-        is_covered = epoch >= self.first_epoch
         listed = self.timelines.get(epoch)
-        if listed is None:
-            return is_covered
-        return differ(listed.id, timeline) or (is_covered and position > listed.end)
+        if epoch >= self.first_epoch:
+            return listed is None or differ(listed.id, timeline) or position > listed.end
+        if listed is not None and differ(listed.id, timeline):
+            return True
+        covered = [later for later in self.timelines if later >= self.first_epoch]
+        return bool(covered) and position > self.timelines[min(covered)].end
 
 
 @dataclass

@@ -435,6 +435,13 @@ impl Trailer {
         TrailerBytes::take(&mut &raw[..]).map(|bytes| bytes.trailer.epoch).filter(|epoch| epoch.0 < END)
     }
 
+    /// Whether `raw` is a valid trailer of the same segment with other runs, from before or after a rewrite.
+    #[must_use]
+    pub fn has_other_runs_than(&self, raw: &[u8; TrailerBytes::LEN], salt: u64) -> bool {
+        holds(raw, seed(salt))
+            && TrailerBytes::take(&mut &raw[..]).is_some_and(|it| it.trailer.runs_crc != self.runs_crc)
+    }
+
     /// The format version of a trailer that passes this segment's checksum, unless it is the current one.
     #[must_use]
     pub fn unknown_version(raw: &[u8; TrailerBytes::LEN], place: &Place) -> Option<u32> {

@@ -166,21 +166,18 @@ impl Lineage {
     /// Whether the record that an open wrote at `position` provably does not lead to the present.
     #[must_use]
     pub fn has_abandoned(&self, epoch: Epoch, id: u64, position: Position) -> bool {
-        let is_covered = epoch >= self.first_epoch;
-        // The end of an older timeline may have been taken from whichever of its segments were left.
-        self.timeline(epoch).map_or(is_covered, |it| differ(it.id, id) || (is_covered && position > it.end))
-    }
-
-    /// If an epoch is too old to be listed, a position by which its timeline had ended.
-    #[must_use]
-    pub fn bound_of_forgotten(&self, epoch: Epoch) -> Option<Position> {
-        let (_, oldest) = self.timelines.range(self.first_epoch..).next()?;
-        (epoch < self.first_epoch).then_some(oldest.end)
+        let listed = self.timeline(epoch);
+        if epoch >= self.first_epoch {
+            return listed.is_none_or(|it| differ(it.id, id) || position > it.end);
+        }
+        // The end of an older timeline is not recorded, or was taken from whichever of its segments were left. The next end bounds it.
+        let next = self.timelines.range(self.first_epoch..).next();
+        listed.is_some_and(|it| differ(it.id, id)) || next.is_some_and(|(_, next)| position > next.end)
     }
 
     /// Whether an epoch is too old to be listed, and the opens that are listed have written records.
     #[must_use]
-    pub fn has_outgrown(&self, epoch: Epoch) -> bool {
+    pub fn has_forgotten(&self, epoch: Epoch) -> bool {
         let ends = self.timelines.range(self.first_epoch..).map(|(_, timeline)| timeline.end);
         epoch < self.first_epoch && ends.clone().count() >= RECENT && ends.clone().min() < ends.max()
     }

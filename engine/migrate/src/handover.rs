@@ -9,6 +9,8 @@ mod tests;
 
 use std::path::{Path, PathBuf};
 
+use seawall::internals::Staging;
+
 use crate::inventory::{is_seawall, owner, splits_a_mirror};
 use crate::{Error, Result};
 use files::Lock;
@@ -49,6 +51,7 @@ pub struct Handover {
     target_locks: Option<Vec<Lock>>,
     /// Whether the source is known to be current, so that the copy may be deleted.
     owns_staging: bool,
+    _unguarded: Staging,
     _locks: Vec<Lock>,
 }
 
@@ -181,6 +184,7 @@ impl Handover {
         Ok(Self {
             source,
             target,
+            _unguarded: Staging::new(&staging),
             staging,
             retired,
             displaced,

@@ -5,16 +5,11 @@
 //!
 //! Nothing is written if the identity file is gone too: the store is being removed, or another process may have locked it.
 
-use std::io::ErrorKind;
-
 use super::Background;
 use crate::commit::Rotation;
 use crate::log::SegmentReader;
-use crate::log::repair::replace_with_copy_of;
-use crate::metadata::audit_log::{Act, Event};
-use crate::metadata::quarantine;
 use crate::types::error::{Error, Result};
-use crate::vfs::{Access, File, Vfs};
+use crate::vfs::Vfs;
 
 impl<V: Vfs> Background<V> {
     /// Seals the active segment if it has lost its name, and writes it back. That waits for the frames in flight.
@@ -47,7 +42,7 @@ impl<V: Vfs> Background<V> {
             let _no_merge = self.segments.exclude_merges()?;
             self.segments.without_recycling(|| {
                 let reader = self.segments.catalog().sealed.get(&id).cloned();
-                reader.map_or(Ok(()), |reader| self.write_back(&reader))
+                reader.map_or(Ok(()), |reader| self.restore_if_displaced(&reader))
             })??;
             self.segments.catalog().displaced.retain(|other| *other != id);
         }
@@ -58,7 +53,7 @@ impl<V: Vfs> Background<V> {
     pub(crate) fn restore_at_shutdown(&self) -> Result<()> {
         let active = self.segments.catalog().reader.clone();
         loop {
-            match self.restore_sealed().and_then(|()| self.write_back(&active)) {
+            match self.restore_sealed().and_then(|()| self.restore_if_displaced(&active)) {
                 Err(Error::NoSpace { .. }) if self.segments.give_up_spare()? => {}
                 restored => return restored,
             }
@@ -69,30 +64,7 @@ impl<V: Vfs> Background<V> {
         segment.has_lost_its_name() && self.store_lock.is_in_place()
     }
 
-    /// Copies a displaced segment to its name. Another file there is quarantined if it fits. Durable on return.
-    fn write_back(&self, segment: &SegmentReader<V>) -> Result<()> {
-        if !self.is_displaced(segment) {
-            return Ok(());
-        }
-        let vfs = &self.segments.vfs;
-        let path = &segment.path;
-        let file = segment.file()?;
-        let len = file.len().map_err(Error::io("stat", path))?;
-        let free = vfs.available_space().unwrap_or(u64::MAX);
-        if free < len {
-            return Err(Error::NoSpace { doing: "writing back a deleted segment" });
-        }
-        match vfs.open(path, Access::Again) {
-            Ok(other) if other.len().is_ok_and(|other| other < (free - len) / 2) => {
-                quarantine::keep(vfs, path, &other, 0..u64::MAX)?;
-            }
-            Err(e) if e.kind() != ErrorKind::NotFound => return Err(Error::io("open", path)(e)),
-            _ => {}
-        }
-        tracing::warn!(path, "another program deleted or replaced the active segment, so it is written back");
-        self.audit_log.note(Event::new(Act::Mended, format!("{path}: from the open file"), 0..len))?;
-        replace_with_copy_of(vfs, path, &file)?;
-        segment.cached.close();
-        Ok(())
+    fn restore_if_displaced(&self, segment: &SegmentReader<V>) -> Result<()> {
+        if self.is_displaced(segment) { self.segments.write_back(segment, &self.audit_log) } else { Ok(()) }
     }
 }

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use seawall_format::types::Identity;
 
 use super::Engine;
+use super::staging::Staging;
 use crate::log::compression::Compression;
 use crate::metadata::guard::Guard;
 use crate::metadata::identity::{self, Feature, Release};
@@ -150,7 +151,7 @@ impl Builder {
     /// replaced. Creating a store fails too if the node has had one, unless the new one is a replacement. The file is updated
     /// once a second, or by [`Engine::maintain`], so a younger copy may pass. An update needs no disk space.
     ///
-    /// The file is not used for a directory named `*.migrating`, in which `seawall-migrate` builds its copy.
+    /// The file is not used for a copy that `seawall-migrate` is still building.
     pub fn guard_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.guard_file = Some(path.into());
         self
@@ -195,10 +196,8 @@ impl Builder {
         Ok((engine, report))
     }
 
-    /// A migration's copy is not the node's store yet, and may be discarded, so the guard file must not record it.
     fn for_directory(&self, dir: &Path) -> Self {
-        let is_staged = dir.extension().is_some_and(|extension| extension == "migrating");
-        Self { guard_file: self.guard_file.clone().filter(|_| !is_staged), ..self.clone() }
+        Self { guard_file: self.guard_file.clone().filter(|_| !Staging::contains(dir)), ..self.clone() }
     }
 
     fn has_guard_in(&self, dir: &Path) -> bool {

@@ -53,6 +53,8 @@ struct LocalCopies {
 impl<V: Vfs> Shared<V> {
     /// Rebuilds a sealed segment if that repairs an entry, or leaves no damage. Reads the whole segment.
     pub(super) fn rebuild(&self, id: SegmentId, offers: &Offers<'_>) -> Result<Rebuilt> {
+        // A rebuild drops stale frames, which may be the only copies of those entries that a crash would leave.
+        self.background.keep_newest_entries()?;
         self.segments.restore_name(id, &self.audit_log).inspect_err(|e| self.poison_on(e))?;
         let (mut rebuilt, mut has_written) = (Rebuilt::default(), false);
         let mut plan = |reader: &SegmentReader<V>, trailer: &Trailer, runs: &[Run]| {

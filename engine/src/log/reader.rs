@@ -7,8 +7,9 @@
 use std::io;
 use std::sync::Arc;
 
+use seawall_format::layout::Field;
 use seawall_format::record::Name;
-use seawall_format::segment::{self, EntryRef, Trailer};
+use seawall_format::segment::{self, EntryRef, Trailer, TrailerBytes};
 use seawall_format::types::{Entry, EntryKind};
 
 use super::file_cache::{CachedFile, FileCache};
@@ -122,7 +123,7 @@ impl<V: Vfs> SegmentReader<V> {
     fn read_anywhere(&self, location: &Location) -> Result<Entry> {
         let in_copy = |cached| {
             let copy = Self { entries: self.entries.clone(), ..Self::new(cached, self.salt, self.trailer) };
-            copy.read_own(location).ok()
+            copy.check_version().and_then(|()| copy.read_own(location)).ok()
         };
         self.read_again(location).or_else(|e| self.cached.copies().find_map(in_copy).ok_or(e))
     }
@@ -165,7 +166,8 @@ impl<V: Vfs> SegmentReader<V> {
         n: u32,
         ahead: &'a mut ReadBuffers,
     ) -> Result<(EntryKind, &'a [u8])> {
-        let mapping = self.trailer.as_ref().and_then(|_| self.cached.mapping());
+        let mapping =
+            self.trailer.as_ref().filter(|trailer| trailer.lost == 0).and_then(|_| self.cached.mapping());
         let mut row = [0; segment::ENTRY_LEN];
         let at = match mapping {
             Some(mapping) if mapping.copy_to(&mut row, self.row(n)) => EntryRef::decode(&row),
@@ -184,7 +186,7 @@ impl<V: Vfs> SegmentReader<V> {
     /// Like [`SegmentReader::table`], for sequential readers.
     #[inline]
     pub(super) fn table_ahead(&self, n: u32, ahead: &mut ReadBuffers) -> Result<EntryRef> {
-        if self.trailer.is_none() {
+        if self.trailer.as_ref().is_none_or(|trailer| trailer.lost > 0) {
             return self.table(n);
         }
         let raw = ahead.table.get(self, self.row(n), segment::ENTRY_LEN)?;
@@ -205,11 +207,31 @@ impl<V: Vfs> SegmentReader<V> {
         }
         let mut raw = [0; segment::ENTRY_LEN];
         self.fill(&*self.file()?, self.row(n), &mut raw)?;
+        // An operator may move a lost segment back over its placeholders at any time.
+        if self.trailer.as_ref().is_some_and(|trailer| trailer.lost > 0) {
+            self.check_version()?;
+        }
         let at = EntryRef::decode(&raw);
         if self.trailer.is_some_and(|trailer| at.end() > trailer.cut.into()) {
             return Err(self.damaged(self.row(n), "the entry table is corrupt"));
         }
         Ok(at)
+    }
+
+    /// Fails if the file is another version of the segment. A checksum does not cover the leader, so a row of that file could
+    /// locate the entry of a deposed leader of the same term.
+    #[cold]
+    fn check_version(&self) -> Result<()> {
+        let Some(trailer) = &self.trailer else { return Ok(()) };
+        let file = self.file()?;
+        let offset =
+            file.len().map_err(Error::io("stat", &self.path))?.saturating_sub(TrailerBytes::LEN as u64);
+        let mut raw = [0; TrailerBytes::LEN];
+        self.fill(&file, offset, &mut raw)?;
+        if trailer.has_other_runs_than(&raw, self.salt) {
+            return Err(self.damaged(offset, "the file was replaced by another version of the segment"));
+        }
+        Ok(())
     }
 
     /// Reads between `needed` and `asked` bytes into the start of `out`, and returns how many.

@@ -223,7 +223,7 @@ impl<V: Vfs> Segments<V> {
     /// Gives a sealed segment a file again if it was deleted from outside: a copy if it is still open, or else an empty one.
     pub(crate) fn restore_name(&self, segment: SegmentId, audit_log: &AuditLog<V>) -> Result<()> {
         let _no_merge = self.exclude_merges()?;
-        let no_recycling = alone(&self.spares_lock)?;
+        let _no_recycling = alone(&self.spares_lock)?;
         let Some(reader) = self.catalog().sealed.get(&segment).cloned() else { return Ok(()) };
         let path = &reader.path;
         if !self.vfs.open(path, Access::Again).is_err_and(|e| e.kind() == ErrorKind::NotFound) {
@@ -236,10 +236,32 @@ impl<V: Vfs> Segments<V> {
         if reader.file().is_err() {
             return self.vfs.create(path).map(drop).map_err(Error::space(DOING, path));
         }
-        drop(no_recycling);
+        self.write_back(&reader, audit_log)
+    }
+
+    /// Copies a segment from its open handle to its name. Another file there is quarantined if it fits. Durable on return.
+    pub(crate) fn write_back(&self, segment: &SegmentReader<V>, audit_log: &AuditLog<V>) -> Result<()> {
+        let vfs = &self.vfs;
+        let path = &segment.path;
+        let file = segment.file()?;
+        let len = file.len().map_err(Error::io("stat", path))?;
+        let free = vfs.available_space().unwrap_or(u64::MAX);
+        if free < len {
+            return Err(Error::NoSpace { doing: "writing back a deleted segment" });
+        }
+        match vfs.open(path, Access::Again) {
+            Ok(other) if other.len().is_ok_and(|other| other < (free - len) / 2) => {
+                quarantine::keep(vfs, path, &other, 0..u64::MAX)?;
+            }
+            Err(e) if e.kind() != ErrorKind::NotFound => return Err(Error::io("open", path)(e)),
+            _ => {}
+        }
+        tracing::warn!(path, "another program deleted or replaced an open segment, so it is written back");
         // The event also makes the next open repeat the rename, in case its sync fails.
-        audit_log.note(Event::new(Act::Mended, format!("{path}: from the open file"), 0..0))?;
-        self.replace(&reader, segment, &[]).map(drop)
+        audit_log.note(Event::new(Act::Mended, format!("{path}: from the open file"), 0..len))?;
+        replace_with_copy_of(vfs, path, &file)?;
+        segment.cached.close();
+        Ok(())
     }
 }
 
@@ -258,7 +280,7 @@ pub(crate) fn replace_with_copy<V: Vfs>(vfs: &V, path: &str) -> Result<()> {
 }
 
 /// Like [`replace_with_copy`], from an open file that need not have that name.
-pub(crate) fn replace_with_copy_of<V: Vfs>(vfs: &V, path: &str, old: &V::File) -> Result<()> {
+fn replace_with_copy_of<V: Vfs>(vfs: &V, path: &str, old: &V::File) -> Result<()> {
     let dir = path.rsplit_once('/').map_or("", |(dir, _)| dir);
     let new_name = if dir.is_empty() { NEW_NAME.to_owned() } else { format!("{path}.part") };
     remove_leftover(vfs, &new_name)?;

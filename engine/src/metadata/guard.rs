@@ -100,7 +100,7 @@ pub(crate) enum Voters {
     Some,
 }
 
-const OUTGROWN: &str = "has recorded none of this store's recent starts, so the node may have run on another copy; use that copy, \
+const RECORD_TOO_OLD: &str = "has recorded none of this store's recent starts, so the node may have run on another copy; use that copy, \
                         or delete the file if this store is certainly the current one";
 
 /// A store that is about to be opened.
@@ -182,19 +182,16 @@ impl GuardRecords {
             }
             Voters::OnlyNew | Voters::Some => self.check_progress(*found)?,
         }
-        let is_abandoned = |it: Progress| {
-            let is_cut_off =
-                lineage.bound_of_forgotten(Epoch(it.epoch)).is_some_and(|end| it.position > end.0);
-            it.timeline != UNKNOWN
-                && (is_cut_off || lineage.has_abandoned(Epoch(it.epoch), it.timeline, Position(it.position)))
+        let Some(recorded) = self.of_owner(found.owner)?.filter(|it| it.timeline != UNKNOWN) else {
+            return Ok(());
         };
-        if self.of_owner(found.owner)?.is_some_and(is_abandoned) {
+        let epoch = Epoch(recorded.epoch);
+        if lineage.has_abandoned(epoch, recorded.timeline, Position(recorded.position)) {
             return self.refuse("shows that the node has run on another copy of this store; use that copy, or move this one aside and create a replacement");
         }
         // The store cannot confirm so old a record, and its own opens would have replaced it.
-        let is_outgrown = |it: Progress| it.timeline != UNKNOWN && lineage.has_outgrown(Epoch(it.epoch));
-        if *was_guarded && self.of_owner(found.owner)?.is_some_and(is_outgrown) {
-            return self.refuse(OUTGROWN);
+        if *was_guarded && lineage.has_forgotten(epoch) {
+            return self.refuse(RECORD_TOO_OLD);
         }
         Ok(())
     }

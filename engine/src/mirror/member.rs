@@ -124,6 +124,12 @@ impl InspectedMember {
         self.newest()?.end()
     }
 
+    /// The highest position that its last segment proves to have been durable.
+    pub(super) fn watermark(&self) -> Option<Position> {
+        let last = self.newest().or(self.facts.segments.last())?;
+        last.trailer().map(|trailer| trailer.position).or(last.scan.as_ref().map(|scan| scan.mark()))
+    }
+
     /// Whether it has the same files and usable spares. Even after a clean close, a power loss may undo a removal.
     pub(super) fn is_like(&self, other: &Self) -> bool {
         self.files == other.files

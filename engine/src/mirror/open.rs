@@ -209,7 +209,7 @@ impl<'a> Chooser<'a> {
                 self.repair(&Supply { members, member, roles }, look, heal)?;
             }
         }
-        let out = match &looks {
+        let mut out = match &looks {
             [Some(first), Some(second)] => of_two([first, second], roles),
             _ => self.named.clone(),
         };
@@ -226,6 +226,10 @@ impl<'a> Chooser<'a> {
         }
         if self.conditions.guard.is_some() && self.is_trailing(member) {
             look = InspectedMember::of(&members[member], self.badge(member), self.conditions)?;
+        }
+        // The roles say that writes waited for this member, but they may have been put back.
+        if let (Some(out), Some(Ok(other))) = (&mut out, &looks[member.other()]) {
+            out.maybe_ahead |= other.watermark() > look.position();
         }
         look.accepted?;
         Ok((look.shape, out.map(|out| self.allow(out)).transpose()?))

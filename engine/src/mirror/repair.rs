@@ -93,7 +93,7 @@ pub(super) fn read<V: Vfs>(
 }
 
 /// Whether no sector of a snapshot file can be read, although the disk is online. Such a file counts as empty.
-fn is_unreadable<V: Vfs>(vfs: &V, path: &str) -> bool {
+pub(super) fn is_unreadable<V: Vfs>(vfs: &V, path: &str) -> bool {
     let is_bad = |file: V::File| {
         read_or_fill(&file, &mut [0], 0).is_err() && read_small_or_fill(vfs, &file, &mut [0], 0).is_ok()
     };

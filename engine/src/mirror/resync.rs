@@ -19,7 +19,7 @@ use seawall_format::types::SegmentId;
 use super::MirrorWorker;
 use super::choose::outdates;
 use super::claim::{Tree, bind, claim, has_store_files, is_set_aside, tree};
-use super::repair::read_up_to;
+use super::repair::{is_unreadable, read_up_to};
 use crate::metadata::{identity, quarantine};
 use crate::mirror::types::{Side, SideFault};
 use crate::mirror::vfs::dir::{Dir, WritableFiles};
@@ -131,11 +131,13 @@ impl<V: Vfs> MirrorWorker<V> {
             self.was_tried.store(false, Ordering::Relaxed);
             return Ok(());
         }
+        let source = self.stream.dir(member.other()).vfs.clone();
         let files = copied.clone();
         let is_solid = self.stream.ask(member, move |_| files.begin())?;
         for offset in (0..).step_by(PIECE) {
             let files = copied.clone();
-            if !self.stream.ask(member, move |dir| files.copy(dir, offset, is_solid))? {
+            let source = source.clone();
+            if !self.stream.ask(member, move |dir| files.copy(&source, dir, offset, is_solid))? {
                 break;
             }
         }
@@ -241,7 +243,13 @@ impl<F: File> FileCopy<F> {
     }
 
     /// Copies a piece, durably; `false` after the last.
-    fn copy<V: Vfs<File = F>>(&self, dir: &Dir<V>, offset: u64, is_solid: bool) -> io::Result<bool> {
+    fn copy<V: Vfs<File = F>>(
+        &self,
+        source: &V,
+        dir: &Dir<V>,
+        offset: u64,
+        is_solid: bool,
+    ) -> io::Result<bool> {
         // The file was removed on both members meanwhile, and this descriptor now refers to what a rollback needs.
         if self.recorded_name().is_some_and(|path| dir.was_moved(path)) {
             return Ok(false);
@@ -251,8 +259,15 @@ impl<F: File> FileCopy<F> {
         let len = from.len()?;
         let left = usize::try_from(len.saturating_sub(offset)).expect("64-bit");
         let bytes = match read_up_to(from, offset, left.min(PIECE)) {
-            // Nothing repairs a quarantined file, so it would fail every resync.
-            Err(_) if self.from.get().is_some_and(|(path, _)| is_set_aside(path)) => return Ok(false),
+            // Nothing repairs a quarantined file or the chunk of an abandoned transfer, so it would fail every resync.
+            Err(_)
+                if self
+                    .from
+                    .get()
+                    .is_some_and(|(path, _)| is_set_aside(path) || is_unreadable(source, path)) =>
+            {
+                return Ok(false);
+            }
             read => read?,
         };
         // After a failed sync, the cache may differ from the disk.

@@ -9,6 +9,9 @@ use std::sync::{Arc, Weak};
 
 use seawall_format::mirror::{NAME, Side};
 
+use seawall_format::segment::parse_name;
+
+use crate::mirror::types::SideFault;
 use crate::sync::{Mutex, lock};
 use crate::vfs::{Access, File, Vfs, write_all_at};
 
@@ -247,6 +250,23 @@ impl<V: Vfs> MirroredFile<V> {
     }
 }
 
+impl<V: Vfs> MirroredFile<V> {
+    /// Takes a member out of service if only its file was deleted or replaced, because no open would find its later writes.
+    fn put_out_displaced(&self, path: &str) {
+        let stream = &self.vfs.stream;
+        let (one, Some(other)) = stream.readable() else { return };
+        let handle = self.handle.clone();
+        let name = path.to_owned();
+        let is_named: ReadCall<V, bool> = Arc::new(move |dir| handle.on(dir)?.is_named(&name));
+        let member = match [&one, &other].map(|dir| stream.read_or_give_up(dir.clone(), is_named.clone())) {
+            [Some(false), Some(true)] => one.member,
+            [Some(true), Some(false)] => other.member,
+            _ => return,
+        };
+        stream.put_out(member, SideFault::Failed { cause: format!("{path} was deleted or replaced") });
+    }
+}
+
 impl<V: Vfs> File for MirroredFile<V> {
     fn len(&self) -> io::Result<u64> {
         self.look(File::len)
@@ -331,6 +351,9 @@ impl<V: Vfs> File for MirroredFile<V> {
 
     /// Whether the file has this name on at least one member.
     fn is_named(&self, path: &str) -> io::Result<bool> {
+        if self.handle.access == Access::ReadWrite && parse_name(path).is_some() {
+            self.put_out_displaced(path);
+        }
         let (handle, name) = (self.handle.clone(), path.to_owned());
         let named = move |dir: &Dir<V>| {
             handle.on(dir)?.is_named(&name)?.then_some(true).ok_or(ErrorKind::NotFound.into())

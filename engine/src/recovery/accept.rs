@@ -49,12 +49,18 @@ pub(crate) struct Conditions<'a> {
     /// How often this open has written placeholders.
     pub placeholder_rounds: u8,
     /// Whether the last of those rounds had nothing to do but copy entries from returned files.
-    pub has_used_returned: bool,
+    pub last_round_had_no_holes: bool,
 }
 
 impl<'a> Conditions<'a> {
     pub(crate) fn of(options: &'a Options) -> Self {
-        Self { options, guard: None, may_catch_up: false, placeholder_rounds: 0, has_used_returned: false }
+        Self {
+            options,
+            guard: None,
+            may_catch_up: false,
+            placeholder_rounds: 0,
+            last_round_had_no_holes: false,
+        }
     }
 }
 
@@ -76,7 +82,8 @@ pub(crate) fn accept(
         is_replacement: verdict.is_replacement,
     };
     let has_holes = verdict.report.lost.iter().any(|lost| matches!(lost, Lost::Entries { .. }));
-    if conditions.placeholder_rounds >= MAX_PLACEHOLDER_ROUNDS || (!has_holes && conditions.has_used_returned)
+    if conditions.placeholder_rounds >= MAX_PLACEHOLDER_ROUNDS
+        || (!has_holes && conditions.last_round_had_no_holes)
     {
         verdict.placeholders.clear();
     }

@@ -59,8 +59,7 @@ pub(crate) fn is_high_water_foreign(facts: &Facts, newest: &SegmentFact) -> bool
 
 /// Whether a checkpoint's newest segment has replaced the store's own, which may have been longer.
 pub(super) fn is_from_checkpoint(facts: &Facts, newest: &SegmentFact) -> bool {
-    let stamp = newest.stamp();
-    stamp.is_of_backup && !facts.high_stamp.is_of_backup && facts.high_stamp.timeline == stamp.timeline
+    newest.stamp().is_of_backup && !facts.high_stamp.is_of_backup && facts.high_stamp.timeline != UNKNOWN
 }
 
 /// The lineage of the recovered log. Timelines that no manifest has listed are taken from their segments.

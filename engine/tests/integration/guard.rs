@@ -112,9 +112,21 @@ fn a_store_with_more_starts_than_it_remembers_is_refused_only_if_they_had_a_guar
         if is_abandoned {
             std::fs::remove_file(dir.path().join("guard")).unwrap();
             builder.open_in(backup).unwrap().0.close().unwrap();
-            assert!(matches!(builder.open_in(vfs), Err(Error::Guard { .. })));
-        } else {
-            builder.open_in(vfs).unwrap();
+            assert!(matches!(builder.open_in(vfs.clone()), Err(Error::Guard { .. })));
+            // The error advises this if the store is the current one after all.
+            std::fs::remove_file(dir.path().join("guard")).unwrap();
         }
+        let (engine, _) = builder.open_in(vfs).unwrap();
+        assert_eq!(engine.group(G).unwrap().vote, Some(Vote::new(39, 0, [])));
     }
+}
+
+#[test]
+fn a_store_is_guarded_even_if_it_is_named_like_the_copy_of_a_migration() {
+    let (dir, builder) = guarded();
+    let store = dir.path().join("store.migrating");
+    builder.create(&store, &segments_of(65_536)).unwrap();
+    builder.open(&store).unwrap().0.close().unwrap();
+    std::fs::remove_dir_all(&store).unwrap();
+    assert!(matches!(builder.create(&store, &segments_of(65_536)), Err(Error::Guard { .. })));
 }

@@ -142,8 +142,7 @@ impl Member {
 
     /// The segments from the last with a state header on. That one's cut overrides what recovery has left in earlier ones.
     fn last_segments(&self) -> impl Iterator<Item = &Arc<Remains>> {
-        let has_state =
-            |it: &&Arc<Remains>| it.start.is_some() && it.header.is_some_and(|header| !header.is_merged());
+        let has_state = |it: &&Arc<Remains>| it.start.is_some() && !it.is_rewritten();
         let first = self.segments.values().rfind(has_state).map_or(SegmentId(0), |it| it.id);
         self.segments.range(first..).map(|(_, segment)| segment)
     }
@@ -165,7 +164,15 @@ impl Member {
                     |start: Position| (start.0 + 1..=end.0).all(|at| segment.records.contains_key(&at));
                 segment.start.is_some_and(|start| end.0 == u64::MAX || all_named(start))
             };
-            (segment.lists(group, entry, end) && (segment.runs.is_some() || is_scannable()))
+            // A checkpoint's footer may list records that a recovery has since moved to the next segment.
+            let is_moved = || {
+                !segment.is_rewritten()
+                    && self
+                        .end_of(*id)
+                        .zip(segment.record_of(group, entry))
+                        .is_some_and(|(end, (at, _))| at > end.0)
+            };
+            (segment.lists(group, entry, end) && !is_moved() && (segment.runs.is_some() || is_scannable()))
                 .then_some(&**segment)
         })
     }
@@ -230,8 +237,7 @@ impl Census {
     #[must_use]
     pub fn intact_end(&self) -> Position {
         let segments = || self.counted().flat_map(|member| &member.segments);
-        let written =
-            segments().filter(|(_, segment)| segment.header.is_none_or(|header| !header.is_merged()));
+        let written = segments().filter(|(_, segment)| !segment.is_rewritten());
         let newest = written.filter_map(|(id, segment)| Some((*id, segment.start?))).max();
         let Some((newest, mut end)) = newest else { return Position(0) };
         let copies = || segments().filter(|(id, _)| **id == newest);
@@ -331,6 +337,28 @@ impl Census {
     #[must_use]
     pub fn is_tail_gone(&self, store: &StoreRecord) -> bool {
         self.intact_end().max(self.watermark()) < store.position
+    }
+
+    /// Whether frames that a recovery copied into the newest segment are destroyed, with every watermark that covered them.
+    #[must_use]
+    pub fn is_start_incomplete(&self) -> bool {
+        let end = self.intact_end().max(self.watermark());
+        self.counted().filter_map(|member| member.last_segments().next()).any(|it| it.recovered_to > end)
+    }
+
+    /// Whether the newest state that survives is in a segment that was put back.
+    #[must_use]
+    pub fn is_state_put_back(&self, store: &StoreRecord) -> bool {
+        self.members
+            .iter()
+            .filter_map(|member| member.last_segments().next())
+            .any(|it| store.is_outdated(&file_name(it.id)))
+    }
+
+    /// Whether the other member of a mirror has a later segment, to which nothing on this one refers.
+    #[must_use]
+    pub fn lacks_later_segment(&self, side: Side) -> bool {
+        self.members.iter().any(|other| other.newest > self.members[usize::from(side == Side::Second)].newest)
     }
 
     /// Whether the newest segment was put back, and no high-water file contradicts it. That is a rollback of the whole store.
@@ -434,7 +462,7 @@ fn state_obstacle(members: &[&Member], end: Position) -> Option<Excuse> {
         return Some(Excuse::StateLost);
     };
     // A rewritten segment holds only entries.
-    let has_state = |segment: &&Arc<Remains>| segment.header.is_none_or(|header| !header.is_merged());
+    let has_state = |segment: &&Arc<Remains>| !segment.is_rewritten();
     let copies = || members.iter().filter_map(|member| member.segments.get(&newest)).filter(has_state);
     if copies().any(|segment| segment.has_final_state && segment.watermark >= end) {
         return None;

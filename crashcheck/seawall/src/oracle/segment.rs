@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 
 use seawall::{Entry, GroupId, Index, Position};
 use seawall_format::checksum::{crc, seed};
+use seawall_format::control::StateHeader;
 use seawall_format::envelope::DictionaryTag;
 use seawall_format::frame::{self, FrameKind, Place};
 use seawall_format::layout::Field;
 use seawall_format::legacy::Checksums;
 use seawall_format::mend;
+use seawall_format::merged::RECOVERED_TO;
 use seawall_format::record::{Item, Name};
 use seawall_format::segment::{EntryRef, Header, Run, Trailer};
 use seawall_format::types::SegmentId;
@@ -32,6 +34,8 @@ pub(super) struct Remains {
     pub header: Option<Header>,
     /// The position before the first record, if a copy of the state header is intact.
     pub start: Option<Position>,
+    /// The last position that a recovery copied into it, according to that state header.
+    pub recovered_to: Position,
     /// The first and last position of each frame that has an entirely intact copy.
     pub frames: BTreeMap<u64, u64>,
     /// The chain value before each position at which a frame starts or ends.
@@ -86,7 +90,12 @@ impl Remains {
         self.needs_dictionary |=
             frame::dictionary_tag(&bytes[header.offset as usize..]) != DictionaryTag::NONE;
         let frame = match frame::open_with(&bytes[header.offset as usize..], header, salt, CHECKSUMS) {
-            Ok(_) if header.kind == FrameKind::Checkpoint => {
+            Ok(frame) if header.kind == FrameKind::Checkpoint => {
+                let payload = &bytes[frame.payload_offset as usize..][..header.payload_len as usize];
+                // The parts of a large state follow in frames of the same kind.
+                if let Some((state, _)) = StateHeader::decode(payload).filter(|_| self.start.is_none()) {
+                    self.recovered_to = state.recovered_to;
+                }
                 self.start = Some(header.mark);
                 return;
             }
@@ -144,6 +153,11 @@ impl Remains {
             let intact = payload.filter(|payload| CHECKSUMS.verify(&name, place.salt(), payload, at.crc));
             self.frameless.extend(intact.map(|payload| (key, payload.to_vec())));
         }
+    }
+
+    /// Whether a segment rewrite made it, so that it has only entries.
+    pub(super) fn is_rewritten(&self) -> bool {
+        self.header.map_or(self.recovered_to == RECOVERED_TO, |header| header.is_merged())
     }
 
     /// Whether the footer or, without one, a record up to `end` identifies the entry.

@@ -47,6 +47,7 @@ impl Machine {
     pub(super) fn branch(&self, disk: Disk) -> Self {
         let entropy = Arc::new(self.entropy.load(Ordering::Relaxed).into());
         let mut machine = Self { disk: Disk::default(), hook: Arc::default(), entropy, ..*self };
+        machine.hook().has_lost_names = self.hook().has_lost_names;
         machine.boot(disk);
         machine
     }

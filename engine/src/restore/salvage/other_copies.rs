@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 
 use seawall_format::record::{Name, Record};
 use seawall_format::segment::file_name;
+use seawall_format::timeline::Lineage;
 use seawall_format::types::{Entry, GroupId, Index, SegmentId};
 
 use super::replay::Remains;
 use super::source::Source;
 use crate::log::window::Window;
+use crate::recovery::facts::SegmentFact;
 use crate::recovery::remnants::remnants;
 use crate::types::error::{Error, Result};
 use crate::vfs::{Access, Vfs};
@@ -46,7 +48,7 @@ impl OtherCopies {
         remains: &Remains,
         name: &Name,
     ) -> Result<()> {
-        let Some(manifest) = remains.base.and_then(|at| remains.segments[at].manifest()) else {
+        let Some(lineage) = remains.base.and_then(|at| lineage_through(&remains.segments[at])) else {
             return Ok(());
         };
         for fact in remains.segments.iter().filter(|fact| fact.id != self.home) {
@@ -66,7 +68,7 @@ impl OtherCopies {
                 let is_live = remains
                     .locate(group, id.index)
                     .is_some_and(|(live, (home, _))| home == self.home && live.has_leader_of(&copy.name));
-                if is_live && copy.belongs_to(&manifest.lineage) {
+                if is_live && copy.belongs_to(&lineage) {
                     self.records
                         .insert((group, id.index), Record { name: copy.name, data: copy.stored.into() });
                 }
@@ -74,4 +76,12 @@ impl OtherCopies {
         }
         Ok(())
     }
+}
+
+/// The timelines that lead to the end of a segment, including its own.
+fn lineage_through(fact: &SegmentFact) -> Option<Lineage> {
+    let epoch = fact.known_header()?.epoch;
+    let mut lineage = fact.manifest().map_or(Lineage::since(epoch), |it| it.lineage.without_segments());
+    lineage.set_timeline(epoch, fact.stamp().timeline, fact.end()?);
+    Some(lineage)
 }

@@ -204,3 +204,20 @@ fn a_backup_combines_the_intact_files_of_both_members() {
         verified(copy);
     }
 }
+
+#[test]
+fn a_member_whose_active_segment_is_deleted_or_replaced_gets_it_back() {
+    for (side, is_replaced) in Side::BOTH.into_iter().flat_map(|side| [(side, false), (side, true)]) {
+        let (disks, engine) = paired(driven(MirrorMode::Both));
+        append(&engine, 2);
+        let (name, _) = locate(&disks[side].image(), &LOG.entry(2).data);
+        Vfs::remove(&disks[side], &name).unwrap();
+        if is_replaced {
+            Vfs::create(&disks[side], &name).unwrap();
+        }
+        (0..2).for_each(|_| engine.maintain().unwrap());
+        assert_eq!(out(&engine), None);
+        let last = append(&engine, 2);
+        assert_holds(durable(&disks[side]), last);
+    }
+}

@@ -11,7 +11,6 @@ use crate::oracle::ledger::{Damage, Ledger};
 pub fn refusal(ledger: &Ledger, census: &Census, error: &Error) -> Result<Excuse, Finding> {
     let store = &ledger.store;
     let is_by_guard = matches!(error, Error::RolledBack { .. } | Error::Guard { .. });
-    let lacks_start = matches!(error, Error::Corrupt { report } if matches!(report.lost[..], [Lost::State { .. } | Lost::File { .. }]));
     let is_epoch_behind = matches!(error, Error::RolledBack { what: "epoch", .. });
     let obstacle = census.obstacle(ledger);
     let excuse = match store.damage {
@@ -32,7 +31,7 @@ pub fn refusal(ledger: &Ledger, census: &Census, error: &Error) -> Result<Excuse
         // The guard file is a watermark that identifies no record, and a crash can leave one valid role record.
         Damage::OneSector => obstacle.filter(|it| is_by_guard || *it == Excuse::MemberInDoubt),
         // The frames that a recovery copied are a part of the segment's start, and no watermark may be left to identify them.
-        Damage::More if lacks_start && census.is_tail_gone(store) => Some(Excuse::StateLost),
+        Damage::More if census.is_start_incomplete() => Some(Excuse::StateLost),
         // Without a high-water file, only the guard may show that the newest segment is gone.
         Damage::More if is_epoch_behind && !census.has_high_water() => Some(Excuse::StateLost),
         Damage::More => obstacle,

@@ -201,7 +201,7 @@ fn excuse_for(
     let is_end_of = |own: &Census| report.position >= own.intact_end().max(own.watermark());
     if store.is_outdated(highwater::NAME)
         && census.is_alone(open.in_service())
-        && report.clean
+        && (report.clean || census.lacks_later_segment(open.in_service()))
         && open.serving.as_ref().is_some_and(is_end_of)
     {
         return Ok(Some(Excuse::UnguardedRollback));

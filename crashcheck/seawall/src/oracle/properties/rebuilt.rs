@@ -70,8 +70,10 @@ pub fn salvaged(
             let other = source.of_copy(StoreRecord { acked, pending: Vec::new(), ..source.store.clone() });
             salvaged_from(&other, census, report, seen, is_replacement).is_ok()
         };
+        let is_last_state = census.is_end_put_back(&source.store)
+            || (census.is_state_put_back(&source.store) && !report.lost.is_empty());
         let is_explained = source.store.is_mixed
-            && (finding.check != Check::TruncatedEntry || census.is_end_put_back(&source.store))
+            && (finding.check != Check::TruncatedEntry || is_last_state)
             && abandoned.any(explains);
         if is_explained { Ok(Some(Excuse::UnguardedRollback)) } else { Err(finding) }
     })

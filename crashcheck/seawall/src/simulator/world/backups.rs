@@ -26,6 +26,10 @@ impl<L: Layout> World<L> {
             simulation::checkpoint(&engine, to, share, |path| own.link(path, &to.0))
         })?;
         if let Err(e) = taken {
+            // A write to the store itself may have hit a bad sector.
+            if engine.status().poison.is_some() {
+                return Err(self.excuse_error("the checkpoint", &e));
+            }
             let census = self.census();
             // The files may no longer show that there was a later segment, but the running store knows.
             if let Error::Io { path, .. } = &e

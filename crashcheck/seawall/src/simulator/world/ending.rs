@@ -1,6 +1,7 @@
 //! The end of a life: the faults stop, and the usual remedies must make the store healthy.
 
-use seawall::{Side, Store};
+use seawall::internals::read_evidence;
+use seawall::{Act, Side, Store};
 
 use super::{Flow, Layout, Stop, World, completed};
 use crate::list;
@@ -44,20 +45,34 @@ impl<L: Layout> World<L> {
     }
 
     /// Whether a failed directory sync has left a recreated high-water file or audit log only in the cache, or a recycled
-    /// segment only on the disk. No call reveals that, and the first open after a reboot does that step again.
+    /// segment or the source of a garbage collection only on the disk. No call reveals that, and a reboot repeats that step.
     fn shows_lost_name(&self) -> bool {
         let (names, durable) = self.machine.footprint(&self.dirs[0]);
         let cached = self.machine.read(&self.dirs[0]);
         let is_recreated =
             |name: &&String| matches!(FileKind::of(name), FileKind::HighWater | FileKind::AuditLog);
-        let is_recycled = |name: &String| FileKind::of(name) == FileKind::Segment && !names.contains(name);
+        // An open must repeat the rename of a repair, which the audit log records.
+        let events = read_evidence(&self.machine.volume(&self.dirs[0]), &self.ledger.store.id)
+            .unwrap_or_default()
+            .events;
+        let is_repaired = |name: &String| {
+            names.contains(name)
+                && events.iter().any(|it| {
+                    matches!(it.event.act, Act::Mended | Act::Restored) && it.event.text.starts_with(name)
+                })
+        };
+        let is_collected = |name: &String| {
+            FileKind::of(name) == FileKind::Segment
+                && durable.files.get(name) != cached.files.get(name)
+                && !is_repaired(name)
+        };
         self.is_damaged()
             && self.machine.hook().has_lost_names
             && (names
                 .iter()
                 .filter(is_recreated)
                 .any(|name| durable.files.get(name) != cached.files.get(name))
-                || durable.files.keys().any(is_recycled))
+                || durable.files.keys().any(is_collected))
     }
 
     fn recover_once(&mut self) -> Flow {

@@ -1,6 +1,6 @@
 //! The remedies that keep the store: scrub, resync, repair and catch-up. The ledger plays the peers.
 
-use seawall::{Engine, Entry, Error, GroupId, Lost, SnapshotOwner};
+use seawall::{Engine, Entry, Error, GroupId, Lost, SideFault, SnapshotOwner};
 use seawall_testkit::observe::View;
 
 use super::{Flow, Layout, Stop, World, completed};
@@ -90,7 +90,17 @@ impl<L: Layout> World<L> {
         for id in self.engine().lost().iter().filter(|lost| is_covered(lost)).filter_map(Lost::group) {
             self.write(&acts(id, [What::Compact(state.groups[&id].floor())]))?;
         }
-        let census = self.census();
+        let mut census = self.census();
+        // Without its role record, nothing vouches for a member that is out of service.
+        if let Some(out) = self
+            .engine()
+            .status()
+            .mirror
+            .and_then(|mirror| mirror.out)
+            .filter(|out| out.fault == SideFault::Foreign && !census.has_roles())
+        {
+            census.exclude(out.side);
+        }
         for lost in self.attempt("the local repair", Engine::repair_locally)? {
             if !self.calls_fail() {
                 self.excuse(properties::loss(&self.ledger, &census, &lost)?);

@@ -119,7 +119,7 @@ impl<L: Layout> World<L> {
                 .files
                 .clone()
                 .into_iter()
-                .filter(|(name, _)| FileKind::of(name) == FileKind::Role),
+                .filter(|(name, _)| matches!(FileKind::of(name), FileKind::Role | FileKind::HighWater)),
         );
     }
 

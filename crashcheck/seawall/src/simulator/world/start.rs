@@ -14,7 +14,7 @@ use crate::oracle::properties::{self, Opened};
 use crate::oracle::{Census, Check, Excuse, Finding};
 use crate::simulator::config::Setting;
 use crate::simulator::machine::{Machine, Volume};
-use crate::simulator::step::Place;
+use crate::simulator::step::{FileKind, Place};
 
 type Members = Box<dyn Fn(Side) -> Volume + Send + Sync>;
 type OpenResult<L> = seawall::Result<(Engine<L>, RecoveryReport)>;
@@ -189,7 +189,15 @@ impl<L: Layout> World<L> {
             before.footprint(dir) == self.machine.footprint(dir) || before.read(dir) == self.machine.read(dir)
         };
         // A frame whose fsync failed may leave the page cache after the open has accepted the store, and begun to write.
-        let was_evicted = || before.disk.image().files != before.image_after_eviction().files;
+        let was_evicted = || {
+            let cached = before.disk.image().files;
+            let now = self.machine.disk.image().files;
+            before.image_after_eviction().files.iter().any(|(path, evicted)| {
+                FileKind::of(path) == FileKind::Segment
+                    && cached[path] != *evicted
+                    && now.get(path) == Some(evicted)
+            })
+        };
         let is_unchanged =
             !matches!(error, Error::Corrupt { .. }) || self.dirs.iter().all(is_same) || was_evicted();
         Check::UnsafeCommand.ensure(is_unchanged, || {
