@@ -308,7 +308,7 @@ class Look:
 
     def _must_reach(self):
         newest = self.segments[self.newest]
-        if newest.footer is not None and self.segments[-1].id < newest.footer[0].next:
+        if newest.footer is not None and (self.segments[-1].id < newest.footer[0].next or newest.footer[0].seal == RECOVERED):
             self._lose_file(newest.footer[0].next)
         if self.high is None:
             self.repaired.append(("HIGHWATER", SLOTS))

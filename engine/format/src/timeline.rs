@@ -175,11 +175,12 @@ impl Lineage {
         listed.is_some_and(|it| differ(it.id, id)) || next.is_some_and(|(_, next)| position > next.end)
     }
 
-    /// Whether an epoch is too old to be listed, and the opens that are listed have written records.
+    /// Whether an epoch is too old to be listed or has no id, and later opens have written records.
     #[must_use]
     pub fn has_forgotten(&self, epoch: Epoch) -> bool {
-        let ends = self.timelines.range(self.first_epoch..).map(|(_, timeline)| timeline.end);
-        epoch < self.first_epoch && ends.clone().count() >= RECENT && ends.clone().min() < ends.max()
+        let is_unknown = epoch < self.first_epoch || self.timeline(epoch).is_some_and(|it| it.id == UNKNOWN);
+let ends = self.timelines.range(self.first_epoch.max(epoch)..).map(|(_, timeline)| timeline.end);
+        is_unknown && ends.clone().min() < ends.max()
     }
 
     fn extent_of(&self, id: SegmentId) -> Option<(SegmentId, Extent)> {

@@ -14,6 +14,7 @@ use super::refused;
 use crate::metadata::identity::{self, IdentityFile};
 use crate::mirror::types::SideFault;
 use crate::recovery::facts::{Facts, SegmentFact};
+use crate::recovery::scan::Scan;
 use crate::recovery::{self, Conditions, Examined};
 use crate::types::error::{Error, Result};
 use crate::types::report::Lost;
@@ -124,10 +125,15 @@ impl InspectedMember {
         self.newest()?.end()
     }
 
-    /// The highest position that its last segment proves to have been durable.
-    pub(super) fn watermark(&self) -> Option<Position> {
-        let last = self.newest().or(self.facts.segments.last())?;
-        last.trailer().map(|trailer| trailer.position).or(last.scan.as_ref().map(|scan| scan.mark()))
+    /// Whether it shows that a record or a segment which the other lacks has been durable.
+    pub(super) fn proves_more_than(&self, other: &Self) -> bool {
+        let Some(last) = self.newest().or(self.facts.segments.last()) else { return false };
+        let scan = last.scan.as_ref();
+        let watermark = last.trailer().map(|trailer| trailer.position).or(scan.map(Scan::mark));
+        let is_later = other.newest().is_some_and(|newest| newest.id < last.id);
+        // A segment's name is durable before its header is written, and its start before its first batch.
+let lacks_name = last.known_header().is_some() && other.facts.segments.iter().all(|fact| fact.id < last.id);
+watermark > other.position() || lacks_name || (is_later && scan.is_some_and(Scan::was_live))
     }
 
     /// Whether it has the same files and usable spares. Even after a clean close, a power loss may undo a removal.

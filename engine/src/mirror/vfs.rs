@@ -5,6 +5,7 @@
 //! a mirror and resyncing a member are in `crate::mirror`.
 
 use std::io::{self, ErrorKind, IoSlice};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use seawall_format::mirror::{NAME, Side};
@@ -220,10 +221,11 @@ impl<V: Vfs> Vfs for Mirrored<V> {
 impl<V: Vfs> MirroredFile<V> {
     fn look<T: Send + 'static>(
         &self,
-        ask: impl Fn(&V::File) -> io::Result<T> + Copy + Send + Sync + 'static,
+        ask: impl Fn(&V::File) -> io::Result<T> + Clone + Send + Sync + 'static,
     ) -> io::Result<T> {
         let handle = self.handle.clone();
-        match self.vfs.look(&self.handle.path, move |dir| ask(&*handle.on(dir)?)) {
+        let ask_member = ask.clone();
+        match self.vfs.look(&self.handle.path, move |dir| ask_member(&*handle.on(dir)?)) {
             // The file was renamed or removed before it was opened on that member. Use an existing handle.
             Err(e) if e.kind() == ErrorKind::NotFound => ask(&*self.handle.anywhere().ok_or(e)?),
             answer => answer,
@@ -277,10 +279,18 @@ impl<V: Vfs> File for MirroredFile<V> {
         if self.read_cached(buf, offset) {
             return Ok(len);
         }
+        let has_failed = Arc::new(AtomicBool::new(false));
         // A read that is abandoned may still return later, so it cannot use the caller's buffer.
         let (bytes, len) = self.look(move |file| {
             let mut bytes = vec![0; len];
-            file.read_at(&mut bytes, offset).map(|len| (bytes, len))
+            match file
+                .read_at(&mut bytes, offset)
+                .inspect_err(|_| has_failed.store(true, Ordering::Relaxed))?
+            {
+                // A copy that is cut short must not hide the bad sector of the other.
+                0 if has_failed.load(Ordering::Relaxed) => Err(ErrorKind::UnexpectedEof.into()),
+                len => Ok((bytes, len)),
+            }
         })?;
         buf[..len].copy_from_slice(&bytes[..len]);
         Ok(len)

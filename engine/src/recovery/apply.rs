@@ -45,8 +45,7 @@ use new_segment::{
     create_segment_file, initial_state, min_spare_len, new_timeline, reclaim_leftover, rewrite,
 };
 use old_segments::{
-    NewFooter, Resealed, adopt, clear_unfinished, finish_merges, last_repairs, remove_sparse, repeat_renames,
-    reseal,
+    NewFooter, Resealed, adopt, clear_unfinished, finish_merges, remove_sparse, repeat_renames, reseal,
 };
 pub(crate) use placeholders::add_placeholders;
 
@@ -102,8 +101,8 @@ pub(crate) fn apply<V: Vfs>(
         if if_space(identity::mend::<V>(lock, whole))?.is_none() {
             postpone(identity::NAME, &mut report);
         }
-    } else if !report.clean && last_repairs(&look.facts).contains(identity::NAME) {
-        // The last open may have been killed before it synced its repair.
+    } else if !report.clean {
+        // The last open may have been killed before it synced a repair.
         lock.sync_all().map_err(Error::io("sync", identity::NAME))?;
     }
     let live: Vec<Digest> = owned(log.groups.ascending()).map(|(_, digest, _)| digest).collect();

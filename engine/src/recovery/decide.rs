@@ -378,7 +378,8 @@ fn check_successor(facts: &Facts, verdict: &mut Verdict) {
     let next = footer.trailer.next;
     let highest = facts.segments.last().expect("there is at least one segment").id;
     failpoint!(MissingLastUnseen, return);
-    if highest < next {
+    // An unfinished segment may have been renamed to a higher number, but a recovery refers only to a complete one.
+    if highest < next || footer.trailer.seal == Seal::Recovered {
         verdict.report.lost.push(Lost::File { name: file_name(next) });
     }
 }

@@ -340,8 +340,7 @@ impl Census {
     }
 
     /// Whether frames that a recovery copied into the newest segment are destroyed, with every watermark that covered them.
-    #[must_use]
-    pub fn is_start_incomplete(&self) -> bool {
+    fn is_start_incomplete(&self) -> bool {
         let end = self.intact_end().max(self.watermark());
         self.counted().filter_map(|member| member.last_segments().next()).any(|it| it.recovered_to > end)
     }
@@ -412,11 +411,21 @@ impl Census {
     #[must_use]
     pub fn obstacle(&self, ledger: &Ledger) -> Option<Excuse> {
         let Some(witnesses) = self.witnesses() else { return Some(Excuse::MemberInDoubt) };
+        // Without any role record, what a resync has created looks like another program's directory.
+        if ledger.store.held != [None; 2]
+            && self.members.len() == 2
+            && self.members.iter().all(|it| it.role.is_none())
+        {
+            return Some(Excuse::MemberInDoubt);
+        }
         if !self.has_identity() || self.lacks_dictionary() {
             return Some(Excuse::IdentityLost);
         }
         if witnesses.iter().any(|set| set.iter().all(|member| member.directory.has_unreadable_file())) {
             return Some(Excuse::UnreadableFile);
+        }
+        if self.is_start_incomplete() && self.is_tail_gone(&ledger.store) {
+            return Some(Excuse::StateLost);
         }
         let end = ledger.store.position.max(self.watermark());
         let of_state = witnesses.iter().find_map(|members| state_obstacle(members, end));

@@ -150,7 +150,7 @@ pub(super) fn finish_merges<V: Vfs>(log: &Log<V>, facts: &Facts) -> Result<()> {
 }
 
 /// The files that the last run has repaired, by its audit events.
-pub(super) fn last_repairs(facts: &Facts) -> BTreeSet<&str> {
+fn last_repairs(facts: &Facts) -> BTreeSet<&str> {
     let last_run = facts.high.map_or(facts.epoch, |high| high.epoch);
     let events =
         facts.evidence.events.iter().filter(|noted| noted.epoch >= last_run).map(|noted| &noted.event);

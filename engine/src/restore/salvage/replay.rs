@@ -19,6 +19,7 @@ use seawall_format::types::{
 use super::source::Source;
 use crate::inspect::contents::{Part, parts};
 use crate::log::window::Window;
+use crate::metadata::highwater;
 use crate::recovery::facts::{Facts, SegmentFact};
 use crate::recovery::lineage::{Standing, end_of, is_high_water_foreign, standing};
 use crate::recovery::scan::{Scan, holds, places};
@@ -29,7 +30,7 @@ use crate::snapshot::{DIR as SNAPSHOTS, SnapshotFault};
 use crate::state::index::{Index as EntryIndex, SealedRun};
 use crate::state::transition;
 use crate::types::error::{Error, Result};
-use crate::types::report::Lost;
+use crate::types::report::{Lost, MIXED_PASTS};
 use crate::vfs::{Access, File, Vfs};
 
 /// A segment, and an offset in it.
@@ -88,7 +89,8 @@ impl Remains {
                 }
                 None => {
                     let next = facts.segments.get(at + 1);
-                    let end = end_of(fact, manifest.filter(|_| Some(at) < base).map(|it| &it.lineage));
+                    let end = end_of(fact, manifest.filter(|_| Some(at) < base).map(|it| &it.lineage))
+                        .or_else(|| end_before(fact, next?));
                     durable = durable.max(remains.add_frames(source, fact, next, end, Some(at) >= base)?);
                     remains.index.runs_in(fact.id, false)
                 }
@@ -319,6 +321,11 @@ fn segments_in_service<V: Vfs>(source: &Source<V>, facts: &Facts) -> Result<(usi
             return Err(Error::Corrupt { report: verdict.report.into() });
         }
         Ok(verdict) => return Ok((verdict.newest + 1, verdict.report.lost)),
+        Err(Error::Corrupt { mut report }) if ends_in_unknown_open(facts) => {
+            report.lost.push(Lost::File { name: highwater::NAME.into() });
+            report.warn(Some(MIXED_PASTS));
+            return Err(Error::Corrupt { report });
+        }
         Err(Error::Corrupt { report }) => report.lost,
         Err(e) => return Err(e),
     };
@@ -337,11 +344,27 @@ fn segments_in_service<V: Vfs>(source: &Source<V>, facts: &Facts) -> Result<(usi
     Ok((at + 1, lost))
 }
 
+/// Whether the last segment has batches of an open that the high-water file never saw, and no lineage to connect the two.
+fn ends_in_unknown_open(facts: &Facts) -> bool {
+    let last = facts.segments.last().and_then(|fact| fact.scan.as_ref());
+    last.zip(facts.high).is_some_and(|(scan, high)| {
+        scan.state_header.is_none() && scan.was_live() && scan.header.epoch > high.epoch
+    })
+}
+
 /// Removes the segments that do not lead to the newest state.
 fn remove_other_pasts(segments: &mut Vec<SegmentFact>) {
     let Some(base) = segments.iter().rfind(|fact| state_of(fact).is_some()) else { return };
     let (id, lineage) = (base.id, base.manifest().map(|manifest| manifest.lineage.clone()));
     segments.retain(|fact| fact.id >= id || standing(fact, lineage.as_ref()) != Standing::Foreign);
+}
+
+/// The position before the first frame of a later open whose header is lost. Frames beyond it are copies, or were abandoned.
+fn end_before(fact: &SegmentFact, next: &SegmentFact) -> Option<Position> {
+    let epoch = fact.scan.as_ref()?.header.epoch;
+    let scan =
+        next.scan.as_ref().filter(|scan| next.known_header().is_none() && scan.header.epoch > epoch)?;
+    scan.later.iter().find(|frame| frame.whole)?.header.first.0.checked_sub(1).map(Position)
 }
 
 /// The parts of a segment in log order, with the destroyed records that the scan has no stand-ins for.

@@ -30,8 +30,6 @@ pub fn refusal(ledger: &Ledger, census: &Census, error: &Error) -> Result<Excuse
         Damage::None => None,
         // The guard file is a watermark that identifies no record, and a crash can leave one valid role record.
         Damage::OneSector => obstacle.filter(|it| is_by_guard || *it == Excuse::MemberInDoubt),
-        // The frames that a recovery copied are a part of the segment's start, and no watermark may be left to identify them.
-        Damage::More if census.is_start_incomplete() => Some(Excuse::StateLost),
         // Without a high-water file, only the guard may show that the newest segment is gone.
         Damage::More if is_epoch_behind && !census.has_high_water() => Some(Excuse::StateLost),
         Damage::More => obstacle,
@@ -72,7 +70,7 @@ pub fn loss(ledger: &Ledger, census: &Census, lost: &Lost) -> Result<Excuse, Fin
 }
 
 /// Whether the copy of an entry is garbage, because the entry was dropped and has been durably written again.
-fn is_superseded(ledger: &Ledger, census: &Census, group: GroupId, entry: &Entry) -> bool {
+pub(super) fn is_superseded(ledger: &Ledger, census: &Census, group: GroupId, entry: &Entry) -> bool {
     census
         .position_of(group, entry)
         .zip(ledger.dropped_at(group, entry))

@@ -104,7 +104,9 @@ impl<L: Layout> World<L> {
         let before = self.machine.branch(self.machine.disk.after_kill());
         let (engine, report) = self.call_open()?.map_err(|e| self.refused(&before, &census, &e))?;
         note!(self, "the node starts: {report}");
+        // A guard lets any store start in which no group has a vote, because that is how a replacement begins.
         let is_guarded = self.ledger.guarded.is_some()
+            && engine.status().groups.iter().any(|(_, group)| group.vote.is_some())
             && !self.ledger.is_guard_damaged
             && self.ledger.guarded_store != engine.identity().store;
         if engine.identity().store != self.ledger.store.id && self.ledger.store.is_mixed && !is_guarded {
