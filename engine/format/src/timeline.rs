@@ -179,7 +179,7 @@ impl Lineage {
     #[must_use]
     pub fn has_forgotten(&self, epoch: Epoch) -> bool {
         let is_unknown = epoch < self.first_epoch || self.timeline(epoch).is_some_and(|it| it.id == UNKNOWN);
-let ends = self.timelines.range(self.first_epoch.max(epoch)..).map(|(_, timeline)| timeline.end);
+        let ends = self.timelines.range(self.first_epoch.max(epoch)..).map(|(_, timeline)| timeline.end);
         is_unknown && ends.clone().min() < ends.max()
     }
 

@@ -50,12 +50,14 @@ impl<V: Vfs> Shared<V> {
         options: Options,
         space: Space,
         losses: Losses,
-        (snapshots, suspect_chunks): (ChunkUse, BTreeSet<Digest>),
+        (mut snapshots, suspect_chunks): (ChunkUse, BTreeSet<Digest>),
         locked: V::File,
         dictionary: Option<Dictionary>,
     ) -> Result<Arc<Self>> {
         let (segments, audit_log) = (log.segments.clone(), log.audit_log.clone());
-        let (snapshots, store_lock) = (Arc::new(Mutex::new(snapshots)), Arc::new(StoreLock::new(locked)));
+        snapshots.audit = Some(Arc::new(Arc::downgrade(&audit_log)));
+        let snapshots = Arc::new(Mutex::new(snapshots));
+        let store_lock = Arc::new(StoreLock::new(locked));
         let queue = Arc::new(CommitQueue::new(log, space, losses, options.clone(), store_lock.clone()));
         let background = queue.read_log(|log| {
             Background::new(queue.clone(), log, snapshots.clone(), store_lock.clone(), &options)

@@ -4,14 +4,16 @@
 //! the next open if the handle is poisoned. `crate::snapshot` implements the files themselves.
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 
 use seawall_format::types::{Digest, GroupId, Incarnation, LogId, Outcome, SnapshotOwner, SnapshotPointer};
 
+use crate::metadata::audit_log::{Act, AuditLog, Event};
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::snapshot::builder::SnapshotBuilder;
 use crate::snapshot::reader::SnapshotReader;
+use crate::snapshot::usage::RepairAudit;
 use crate::snapshot::{SnapshotFault, SnapshotIo, SnapshotSpec, collect};
 use crate::state::submit::SubmittedGroup;
 use crate::state::submit::{Op, WriteBatch};
@@ -103,6 +105,13 @@ impl<V: Vfs> SnapshotWriter<'_, V> {
                 false => Error::io("write", SNAPSHOTS)(e),
             })?;
         engine.point_to((group, incarnation), id, sealed.digest, op).inspect(|_| engine.end_stale_offers())
+    }
+}
+
+impl<V: Vfs> RepairAudit for Weak<AuditLog<V>> {
+    fn before_repair(&self, path: &str) -> io::Result<()> {
+        let event = Event::new(Act::Mended, format!("{path}: from a new snapshot"), 0..0);
+        self.upgrade().ok_or(Error::Closed).and_then(|log| log.note(event)).map_err(io::Error::other)
     }
 }
 

@@ -89,6 +89,10 @@ pub(super) fn by_reach(reaches: &[Result<Reach, SideFault>; 2], roles: [Role; 2]
     match &reaches[behind] {
         Err(fault) if roles[ahead] == Role::Trailing => missed(behind, fault.clone()),
         Err(fault) => spared(behind, fault.clone()),
+        // The other member cannot repair a loss that both have.
+        Ok(reach) if !reach.is_intact() && reaches[ahead] == reaches[behind] => {
+            spared(behind, SideFault::Behind)
+        }
         Ok(reach) if !reach.is_intact() => spared(behind, SideFault::Damaged),
         Ok(_) if roles == [Role::Closed; 2] && reaches[ahead] == reaches[behind] => None,
         Ok(_) => spared(behind, SideFault::Behind),

@@ -132,8 +132,9 @@ impl InspectedMember {
         let watermark = last.trailer().map(|trailer| trailer.position).or(scan.map(Scan::mark));
         let is_later = other.newest().is_some_and(|newest| newest.id < last.id);
         // A segment's name is durable before its header is written, and its start before its first batch.
-let lacks_name = last.known_header().is_some() && other.facts.segments.iter().all(|fact| fact.id < last.id);
-watermark > other.position() || lacks_name || (is_later && scan.is_some_and(Scan::was_live))
+        let lacks_name =
+            last.known_header().is_some() && other.facts.segments.iter().all(|fact| fact.id < last.id);
+        watermark > other.position() || lacks_name || (is_later && scan.is_some_and(Scan::was_live))
     }
 
     /// Whether it has the same files and usable spares. Even after a clean close, a power loss may undo a removal.

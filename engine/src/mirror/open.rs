@@ -229,7 +229,7 @@ impl<'a> Chooser<'a> {
         }
         // The roles say that writes waited for this member, but they may have been put back.
         if let (Some(out), Some(Ok(other))) = (&mut out, &looks[member.other()]) {
-            out.maybe_ahead |= other.proves_more_than(&look);
+            out.maybe_ahead |= !self.is_trailing(member) && other.proves_more_than(&look);
         }
         look.accepted?;
         Ok((look.shape, out.map(|out| self.allow(out)).transpose()?))

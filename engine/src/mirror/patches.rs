@@ -8,16 +8,18 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use seawall_format::checksum::{crc, seed};
+use seawall_format::control::StateHeader;
 use seawall_format::frame::{self, FrameKind, HEADER_LEN, Probe};
 use seawall_format::layout::Field;
 use seawall_format::legacy::Checksums;
+use seawall_format::merged::RECOVERED_TO;
 use seawall_format::segment::{Header, HeaderFact, Trailer, TrailerBytes, parse_name};
 use seawall_format::snapshot::{ChunkBytes, ChunkHeader, FileName, Manifest};
 use seawall_format::timeline::{UNKNOWN, differ, id_of_segment};
 use seawall_format::types::{SegmentId, Shape};
 
 use crate::metadata::identity;
-use crate::recovery::remnants::footer_rows;
+use crate::recovery::remnants::{footer_rows, header_at};
 use crate::snapshot::parse_path;
 
 /// How much of the other member's copy a file may take.
@@ -73,12 +75,30 @@ pub(super) fn header_of(id: SegmentId, shape: &Shape, bytes: &[u8]) -> Option<He
     }
 }
 
+/// A substitute for a lost header. Unless a state header shows otherwise, the segment counts as rewritten, which allows less.
+fn header_from_frames(id: SegmentId, shape: &Shape, bytes: &[u8]) -> Option<Header> {
+    let mut offsets = (0..bytes.len()).step_by(shape.unit as usize);
+    let (first, place) = offsets.find_map(|at| header_at(bytes, at, id, shape))?;
+    let state =
+        frame::open_with(&bytes[first.offset as usize..], &first, place.salt(), Checksums::CurrentOrLegacy)
+            .ok()
+            .filter(|_| first.kind == FrameKind::Checkpoint)
+            .and_then(|frame| {
+                StateHeader::decode(&bytes[frame.payload_offset as usize..][..first.payload_len as usize])
+            });
+    let recovered_to = state.map_or(RECOVERED_TO, |(state, _)| state.recovered_to);
+    Some(Header { segment: id, epoch: place.epoch, recovered_to, ..Header::first(shape) })
+}
+
 fn of_segment(id: SegmentId, shape: &Shape, damaged: &[u8], other: &[u8], take: Take) -> Option<Patches> {
     let is_current = take == Take::All;
     let headers = [damaged, other].map(|bytes| header_of(id, shape, bytes));
     let header = match headers {
         [Some(one), Some(two)] if one != two => return None,
-        [one, two] => one.or(two)?,
+        [Some(header), _] | [_, Some(header)] => header,
+        [None, None] => {
+            header_from_frames(id, shape, damaged).or_else(|| header_from_frames(id, shape, other))?
+        }
     };
     let (sound, trailer) = vouched(&header, headers[0].is_some(), damaged);
     let (mut parts, other_trailer) = vouched(&header, headers[1].is_some(), other);
@@ -100,12 +120,14 @@ fn of_segment(id: SegmentId, shape: &Shape, damaged: &[u8], other: &[u8], take: 
     {
         return None;
     }
-    // An interrupted open can repeat the header of a segment that has no stamp, but it accepts no batch.
-    let is_batch = |part: &Range<usize>| {
-        frame_header(&header, damaged, part.start).is_some_and(|it| it.kind == FrameKind::Batch)
+    // An interrupted open can repeat the header of a segment that has no stamp, but it accepts no batch. A state header
+    // repeats the stamp.
+    let shows_writer = |part: &Range<usize>| {
+        frame_header(&header, damaged, part.start)
+            .is_some_and(|it| it.kind == FrameKind::Batch || timelines != [UNKNOWN; 2])
     };
     let has_same_writer = !header.is_merged()
-        && (!timelines.contains(&UNKNOWN) || sound.iter().filter(is_shared).any(is_batch));
+        && (!timelines.contains(&UNKNOWN) || sound.iter().filter(is_shared).any(shows_writer));
     let listed = entries_without_frame(&header, &parts, [damaged, other]);
     parts.extend(intact_parts_of_corrupt_frames(&header, &parts, [damaged, other]));
     parts.extend(listed);

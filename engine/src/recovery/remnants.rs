@@ -132,7 +132,12 @@ fn manifest_in(state_header: &[u8]) -> Option<Box<LogManifest>> {
     StateHeader::decode(state_header)?.0.manifest
 }
 
-fn header_at(bytes: &[u8], at: usize, segment: SegmentId, shape: &Shape) -> Option<(frame::Header, Place)> {
+pub(crate) fn header_at(
+    bytes: &[u8],
+    at: usize,
+    segment: SegmentId,
+    shape: &Shape,
+) -> Option<(frame::Header, Place)> {
     let epoch = frame::claimed_epoch(&bytes[at..])?;
     let place = Place { store: shape.identity.store, segment, epoch, unit: shape.unit };
     match frame::probe(&bytes[at..], &place, u32::try_from(at).ok()?) {

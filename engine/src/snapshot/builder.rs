@@ -128,6 +128,7 @@ impl<V: Vfs> SnapshotBuilder<V> {
     /// # Errors
     /// If a write, sync or rename fails.
     pub(crate) fn restore(mut self, raw: &[u8]) -> io::Result<()> {
+        Arc::get_mut(&mut self.writer).expect("a new builder has no threads").is_repair = true;
         self.buffer.extend_from_slice(raw);
         self.cut(self.buffered())?;
         self.writer.sync_names()

@@ -8,9 +8,9 @@
 //! - At most one builder writes a given file at a time. The others wait for it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::{fmt, io};
 
 use seawall_format::layout::Field;
 use seawall_format::snapshot::{ChunkBytes, FileName, Manifest};
@@ -89,6 +89,19 @@ pub struct ChunkUse {
     pub(super) resumed: Vec<(Digest, Manifest)>,
     /// The engine is closed, so these counts no longer describe the files.
     pub(crate) closed: Arc<AtomicBool>,
+    pub(crate) audit: Option<Arc<dyn RepairAudit>>,
+}
+
+/// Records the repairs that writing a snapshot makes in passing.
+pub(crate) trait RepairAudit: Send + Sync {
+    /// Called before a damaged file of a live snapshot is replaced.
+    fn before_repair(&self, path: &str) -> io::Result<()>;
+}
+
+impl fmt::Debug for dyn RepairAudit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("RepairAudit")
+    }
 }
 
 /// What a builder must do after it claims a name.

@@ -31,6 +31,8 @@ pub(super) struct Writer<V: Vfs> {
     store: [u8; 16],
     known: Arc<Mutex<ChunkUse>>,
     placed: Mutex<HeldNames>,
+    /// Whether the caller repairs a chunk, and so writes the audit event and syncs the directory itself.
+    pub is_repair: bool,
 }
 
 /// The names that a writer holds.
@@ -44,7 +46,7 @@ struct HeldNames {
 
 impl<V: Vfs> Writer<V> {
     pub(super) fn new(vfs: V, store: [u8; 16], known: Arc<Mutex<ChunkUse>>) -> Self {
-        Self { vfs, store, known, placed: Mutex::default() }
+        Self { vfs, store, known, placed: Mutex::default(), is_repair: false }
     }
 
     /// Runs `call` with a new [`SyncBatch`], then syncs its remaining files. An error releases them.
@@ -72,11 +74,19 @@ impl<V: Vfs> Writer<V> {
         Ok(file)
     }
 
-    /// Syncs a file and gives it its name, which is not durable yet.
+    /// Syncs a file and gives it its name. That is not durable yet, unless a live snapshot needs it.
     fn sync_file(&self, UnsyncedFile { name, path, file, repair }: &UnsyncedFile<V>) -> io::Result<()> {
         file.sync_data()?;
+        let audit = Some(lock(&self.known))
+            .filter(|known| known.is_live(*name) && !self.is_repair)
+            .and_then(|known| known.audit.clone());
+        // The event makes the next open repeat the rename, in case its sync fails.
+        audit.as_ref().map_or(Ok(()), |audit| audit.before_repair(&name.path()))?;
         if *path != name.path() {
             self.vfs.rename(path, &name.path())?;
+        }
+        if audit.is_some() {
+            self.sync_names()?;
         }
         lock(&self.known).written(*name);
         let mut placed = lock(&self.placed);

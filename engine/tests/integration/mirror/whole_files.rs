@@ -221,3 +221,17 @@ fn a_member_whose_active_segment_is_deleted_or_replaced_gets_it_back() {
         assert_holds(durable(&disks[side]), last);
     }
 }
+
+#[test]
+fn a_segment_that_both_members_lack_is_not_reported_as_repaired_at_each_open() {
+    let (disks, engine) = paired(driven(MirrorMode::Both));
+    append(&engine, 20);
+    engine.close().unwrap();
+    let (name, _) = locate(&disks[0].image(), &LOG.entry(2).data);
+    disks.iter().for_each(|disk| Vfs::remove(disk, &name).unwrap());
+    let engine = reopen(&disks, None).unwrap();
+    engine.resync().and_then(|()| engine.close()).unwrap();
+    let (_, report) =
+        Engine::open_mirrored_in(move |side| disks[side].clone(), driven(MirrorMode::Both)).unwrap();
+    assert!(!report.lost.is_empty() && report.repaired.is_empty(), "{report}");
+}

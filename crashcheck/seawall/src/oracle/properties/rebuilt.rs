@@ -98,7 +98,9 @@ fn salvaged_from(
         let first_lost =
             reported.lost.as_ref().filter(|_| reported.cause == Some(LossCause::Corrupt) && !is_tail_gone);
         let first_lost = first_lost.and_then(|lost| source.live().groups.get(&id)?.entries.get(lost.start()));
-        if let Some(entry) = first_lost.filter(|entry| census.entry(id, entry).is_some() && !is_superseded(source, census, id, entry)) {
+        if let Some(entry) = first_lost
+            .filter(|entry| census.entry(id, entry).is_some() && !is_superseded(source, census, id, entry))
+        {
             return Err(Check::NeedlessLoss
                 .found(format!("entry {} of group {id} is intact, but is not kept", entry.id)));
         }
