@@ -64,6 +64,8 @@ pub struct StoreRecord {
     pub unanswered: Vec<GroupId>,
     /// The media faults so far.
     pub damage: Damage,
+    /// Their number, without those of a store that this one was restored from.
+    pub faults: u32,
     /// The names and contents of the files that were put back and may still be there.
     pub outdated: Vec<(String, Content)>,
     /// Whether a file or a mirror member was ever put back.
@@ -93,6 +95,7 @@ impl StoreRecord {
 
     /// Records a media fault.
     pub fn add_fault(&mut self, damage: Damage) {
+        self.faults += 1;
         self.damage = if self.damage == Damage::None { damage } else { Damage::More };
     }
 }

@@ -105,7 +105,7 @@ impl SegmentFact {
     }
 
     /// Reads the stamp from the state header or, if that is destroyed, the timeline from a frame.
-    pub(super) fn find_stamp<V: Vfs>(&self, file: &V::File, header: &Header, shape: &Shape) -> Result<Stamp> {
+    pub(crate) fn find_stamp<V: Vfs>(&self, file: &V::File, header: &Header, shape: &Shape) -> Result<Stamp> {
         let state = self.walk::<V>(file, shape)?.and_then(|scan| scan.state_header);
         if let Some(state) = state.filter(|state| !state.groups.is_empty()) {
             return Ok(state.manifest.map_or(Stamp::new(EARLIER_RELEASE, false), |it| it.stamp));

@@ -12,6 +12,7 @@ use seawall_format::control::{Group, Groups};
 use seawall_format::record::{Item, Kind, Name, Record};
 use seawall_format::segment::{EntryRef, file_name};
 use seawall_format::snapshot::FileName;
+use seawall_format::timeline::differ;
 use seawall_format::types::{
     Digest, GroupId, Incarnation, Index, Position, SegmentId, SnapshotOwner, SnapshotPointer,
 };
@@ -321,7 +322,7 @@ fn segments_in_service<V: Vfs>(source: &Source<V>, facts: &Facts) -> Result<(usi
             return Err(Error::Corrupt { report: verdict.report.into() });
         }
         Ok(verdict) => return Ok((verdict.newest + 1, verdict.report.lost)),
-        Err(Error::Corrupt { mut report }) if ends_in_unknown_open(facts) => {
+        Err(Error::Corrupt { mut report }) if ends_in_unknown_open(source, facts)? => {
             report.lost.push(Lost::File { name: highwater::NAME.into() });
             report.warn(Some(MIXED_PASTS));
             return Err(Error::Corrupt { report });
@@ -345,11 +346,15 @@ fn segments_in_service<V: Vfs>(source: &Source<V>, facts: &Facts) -> Result<(usi
 }
 
 /// Whether the last segment has batches of an open that the high-water file never saw, and no lineage to connect the two.
-fn ends_in_unknown_open(facts: &Facts) -> bool {
-    let last = facts.segments.last().and_then(|fact| fact.scan.as_ref());
-    last.zip(facts.high).is_some_and(|(scan, high)| {
-        scan.state_header.is_none() && scan.was_live() && scan.header.epoch > high.epoch
-    })
+fn ends_in_unknown_open<V: Vfs>(source: &Source<V>, facts: &Facts) -> Result<bool> {
+    let Some((last, high)) = facts.segments.last().zip(facts.high) else { return Ok(false) };
+    let Some(scan) = last.scan.as_ref().filter(|scan| scan.state_header.is_none() && scan.was_live()) else {
+        return Ok(false);
+    };
+    let path = file_name(last.id);
+    let file = source.vfs.open(&path, Access::Read).map_err(Error::io("open", &path))?;
+    let timeline = last.find_stamp::<V>(&file, &scan.header, &source.shape)?.timeline;
+    Ok(high.segment <= last.id && differ(timeline, facts.high_stamp.timeline))
 }
 
 /// Removes the segments that do not lead to the newest state.

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use seawall::{GroupId, Lost, RecoveryReport, Side, Vote};
-use seawall_format::highwater;
 use seawall_format::mirror::NAME as ROLE;
+use seawall_format::{highwater, identity};
 use seawall_testkit::model::State;
 
 use super::contents::outline_of;
@@ -76,8 +76,11 @@ pub fn opened(ledger: &mut Ledger, census: &Census, open: &Opened<'_>) -> Result
 fn is_explained_by_put_back(ledger: &Ledger, census: &Census, open: &Opened<'_>) -> bool {
     let has_outline = |version| outline_of(ledger.state(version)).admits(&open.outline);
     let store = &ledger.store;
-    let may_be_other_version =
-        || census.is_end_put_back(store) || (store.has_other_past && !ledger.past().any(has_outline));
+    let may_be_other_version = || {
+        census.is_end_put_back(store)
+            || (store.is_outdated(identity::NAME) && census.is_state_put_back(store))
+            || (store.has_other_past && !ledger.past().any(has_outline))
+    };
     open.report.lost.iter().all(|lost| matches!(lost, Lost::Entries { .. } | Lost::SnapshotPointer { .. }))
         && !store.outdated.is_empty()
         && (ledger.allowed().any(has_outline) || (may_be_other_version() && ledger.all().any(has_outline)))

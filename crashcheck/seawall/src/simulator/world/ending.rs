@@ -1,7 +1,7 @@
 //! The end of a life: the faults stop, and the usual remedies must make the store healthy.
 
 use seawall::internals::read_evidence;
-use seawall::{Act, Side, Store};
+use seawall::{Act, Event, Side, Store};
 
 use super::{Flow, Layout, Stop, World, completed};
 use crate::list;
@@ -44,35 +44,25 @@ impl<L: Layout> World<L> {
             .with_if(self.dirs.iter().all(is_healthy_in_cache), Fact::OnlyInCache))
     }
 
-    /// Whether a failed directory sync has left a recreated high-water file or audit log only in the cache, or a recycled
-    /// segment or the source of a garbage collection only on the disk. No call reveals that, and a reboot repeats that step.
+    /// Whether a failed directory sync may have left damage on the disk that the cache hides. No call reveals that before a
+    /// reboot. But an open must repeat the rename that repaired a single fault, because the audit log records it.
     fn shows_lost_name(&self) -> bool {
+        let is_about_damage = |event: &Event| {
+            let kind = FileKind::of(event.text.split(':').next().unwrap_or_default());
+            matches!(event.act, Act::Mended | Act::Restored | Act::RestoredChunk | Act::Found)
+                && matches!(kind, FileKind::Segment | FileKind::Snapshot)
+        };
+        if !self.is_damaged() || !self.machine.hook().has_lost_names {
+            return false;
+        }
+        let store = &self.ledger.store;
+        let log = read_evidence(&self.machine.volume(&self.dirs[0]), &store.id).unwrap_or_default();
+        let is_recorded = store.faults == 1
+            && !store.is_mixed
+            && log.events.iter().any(|noted| is_about_damage(&noted.event));
         let (names, durable) = self.machine.footprint(&self.dirs[0]);
-        let cached = self.machine.read(&self.dirs[0]);
-        let is_recreated =
-            |name: &&String| matches!(FileKind::of(name), FileKind::HighWater | FileKind::AuditLog);
-        // An open must repeat the rename of a repair, which the audit log records.
-        let events = read_evidence(&self.machine.volume(&self.dirs[0]), &self.ledger.store.id)
-            .unwrap_or_default()
-            .events;
-        let is_repaired = |name: &String| {
-            names.contains(name)
-                && events.iter().any(|it| {
-                    matches!(it.event.act, Act::Mended | Act::Restored) && it.event.text.starts_with(name)
-                })
-        };
-        let is_collected = |name: &String| {
-            FileKind::of(name) == FileKind::Segment
-                && durable.files.get(name) != cached.files.get(name)
-                && !is_repaired(name)
-        };
-        self.is_damaged()
-            && self.machine.hook().has_lost_names
-            && (names
-                .iter()
-                .filter(is_recreated)
-                .any(|name| durable.files.get(name) != cached.files.get(name))
-                || durable.files.keys().any(is_collected))
+        let is_recycled = |name: &String| FileKind::of(name) == FileKind::Segment && !names.contains(name);
+        !is_recorded || durable.files.keys().any(is_recycled)
     }
 
     fn recover_once(&mut self) -> Flow {
