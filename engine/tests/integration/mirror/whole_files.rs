@@ -215,8 +215,9 @@ fn a_member_whose_active_segment_is_deleted_or_replaced_gets_it_back() {
         if is_replaced {
             Vfs::create(&disks[side], &name).unwrap();
         }
-        (0..2).for_each(|_| engine.maintain().unwrap());
-        assert_eq!(out(&engine), None);
+        engine.maintain().unwrap();
+        assert_eq!(out(&engine).map(|(member, _)| member), Some(side));
+        engine.resync().unwrap();
         let last = append(&engine, 2);
         assert_holds(durable(&disks[side]), last);
     }
@@ -226,7 +227,7 @@ fn a_member_whose_active_segment_is_deleted_or_replaced_gets_it_back() {
 fn a_segment_that_both_members_lack_is_not_reported_as_repaired_at_each_open() {
     let (disks, engine) = paired(driven(MirrorMode::Both));
     append(&engine, 20);
-    engine.close().unwrap();
+    engine.seal_now().and_then(|_| engine.close()).unwrap();
     let (name, _) = locate(&disks[0].image(), &LOG.entry(2).data);
     disks.iter().for_each(|disk| Vfs::remove(disk, &name).unwrap());
     let engine = reopen(&disks, None).unwrap();

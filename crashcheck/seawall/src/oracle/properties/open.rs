@@ -41,6 +41,27 @@ impl Opened<'_> {
 
 /// Checks an open against the census from before it, and continues the ledger from the version that it returned.
 pub fn opened(ledger: &mut Ledger, census: &Census, open: &Opened<'_>) -> Result<Vec<Excuse>, Finding> {
+    let store = &ledger.store;
+    // A catch-up starts from the newest state that is left, and that may have been put back from another past.
+    let before =
+        (store.may_catch_up && store.has_other_past && census.is_end_put_back(store)).then(|| ledger.clone());
+    continue_ledger(ledger, census, open).or_else(|finding| {
+        let Some(before) = before.filter(|_| !open.recovering.is_empty()) else { return Err(finding) };
+        for acked in before.all().filter(|version| before.past().all(|past| past != *version)) {
+            let Some(position) = before.acked_at(acked) else { continue };
+            let mut other = before.clone();
+            other.continue_from(acked, position);
+            other.store.is_rolled_back = true;
+            if let Ok(excuses) = continue_ledger(&mut other, census, open) {
+                *ledger = other;
+                return Ok(excuses);
+            }
+        }
+        Err(finding)
+    })
+}
+
+fn continue_ledger(ledger: &mut Ledger, census: &Census, open: &Opened<'_>) -> Result<Vec<Excuse>, Finding> {
     let report = open.report;
     let is_intact = ledger.store.damage == Damage::None && open.chosen.is_none() && !open.had_failure;
     Check::FalseAlarm.ensure(!(is_intact && report.is_alarm()), || format!("the open reports {report}"))?;
