@@ -85,7 +85,9 @@ pub(super) fn reseal<V: Vfs>(
         file.set_len(len)?;
         file.sync_all()
     };
-    match write(&file).map_err(Error::space("sealing a segment", &path)) {
+    // A repaired header that is only in the page cache would hide the damage from the next open.
+    let written = write(&file).inspect_err(|_| file.forget(0, header.unit.into()));
+    match written.map_err(Error::space("sealing a segment", &path)) {
         Err(Error::NoSpace { .. }) if at + bytes.len() as u64 > fact.len => {
             Ok(NewFooter::Postponed(footer.entries))
         }

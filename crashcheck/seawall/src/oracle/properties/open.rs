@@ -43,8 +43,12 @@ impl Opened<'_> {
 pub fn opened(ledger: &mut Ledger, census: &Census, open: &Opened<'_>) -> Result<Vec<Excuse>, Finding> {
     let store = &ledger.store;
     // A catch-up starts from the newest state that is left, and that may have been put back from another past.
-    let before =
-        (store.may_catch_up && store.has_other_past && census.is_end_put_back(store)).then(|| ledger.clone());
+    let is_put_back = census.is_state_put_back(store) || store.is_outdated(highwater::NAME);
+    let has_all_that_is_left = open.report.position >= census.intact_end().max(census.watermark());
+    let before = (store.may_catch_up
+        && store.has_other_past
+        && (census.is_end_put_back(store) || (is_put_back && has_all_that_is_left)))
+        .then(|| ledger.clone());
     continue_ledger(ledger, census, open).or_else(|finding| {
         let Some(before) = before.filter(|_| !open.recovering.is_empty()) else { return Err(finding) };
         for acked in before.all().filter(|version| before.past().all(|past| past != *version)) {
