@@ -126,6 +126,22 @@ impl<V: Vfs> StoreScan<V> {
         Ok(())
     }
 
+    /// Rescans, past the page cache, each segment that has lost both its footer and its successor. Nothing then shows where a
+    /// recovery cut it, and a new footer must not cover a frame whose fsync had failed.
+    fn rescan_without_cut(&mut self, shape: &Shape) -> Result<()> {
+        let newest = self.facts.segments.iter().rposition(is_complete).unwrap_or(0);
+        for at in 0..newest {
+            let fact = &self.facts.segments[at];
+            let next = self.facts.segments[at + 1].known_header();
+            if fact.scan.is_some() && next.is_none_or(|next| next.previous != fact.id || next.is_merged()) {
+                let file = self.file(at)?;
+                file.forget(0, fact.len);
+                self.facts.segments[at].scan = fact.walk::<V>(&file, shape)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Rescans the segment that the high-water file refers to with the record headers in that file, if a gap needs them.
     fn identify_tail(&mut self, recent: Option<(Position, Vec<Item>)>, shape: &Shape) -> Result<()> {
         let Some(high) = self.facts.high else { return Ok(()) };
@@ -318,6 +334,7 @@ pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape, checksums: Checksums) -> Re
     let mut look = StoreScan { cache, files, facts };
     look.walk_to_cuts(shape)?;
     look.read_states(shape)?;
+    look.rescan_without_cut(shape)?;
     look.identify_tail(extras.recent, shape)?;
     look.read_hints(shape)?;
     look.read_missing_stamps(shape)?;
