@@ -77,7 +77,12 @@ pub(super) fn recovered(facts: &Facts, verdict: &Verdict) -> Lineage {
         lineage = Lineage::since(previous);
         lineage.set_timeline(previous, UNKNOWN, recovered_to);
     }
-    lineage.set_timeline(epoch, newest.stamp().timeline, verdict.report.position);
+    let id = match newest.stamp().timeline {
+        // Without a manifest, the stamp is lost with the header.
+        UNKNOWN if facts.high.is_some_and(|high| high.epoch == epoch) => facts.high_stamp.timeline,
+        id => id,
+    };
+    lineage.set_timeline(epoch, id, verdict.report.position);
     let used = (0..=verdict.newest).filter(|at| !verdict.ignored.contains(at)).map(|at| &facts.segments[at]);
     let used = used.filter_map(|fact| Some((fact, fact.known_header()?.epoch)));
     for (fact, epoch) in used.clone().rev() {

@@ -114,12 +114,12 @@ pub(super) fn audit_and_quarantine<V: Vfs>(
         let fact = &segments[*at];
         let event = Event::new(Act::Cut, file_name(fact.id), u64::from(ending.cut)..fact.len);
         audit_log.note(Event { position: report.position, ..event })?;
-        // These frames may have been acknowledged, and no log keeps their intact entries.
+        // These frames may have been acknowledged, and no log keeps their intact entries. So a full disk fails the open.
         let later = fact.scan.iter().flat_map(|scan| &scan.later).map(|frame| frame.header);
         let end = later.map(|header| u64::from(header.offset) + u64::from(header.frame_len)).max();
         let tail = ending.cut.into()..end.unwrap_or(0).min(fact.len);
         if begins_catch_up(report) && !tail.is_empty() {
-            keep_copy(vfs, &file_name(fact.id), &*look.file(*at)?, tail, report)?;
+            report.quarantined.push(quarantine::keep(vfs, &file_name(fact.id), &*look.file(*at)?, tail)?);
         }
     }
     for old in unsealed {
@@ -162,7 +162,10 @@ fn audit_gaps<V: Vfs>(
     let end = if is_cut { scan.offset } else { scan.gaps.last().unwrap_or(first).bytes.end };
     let path = file_name(fact.id);
     let bytes = first.bytes.start.into()..end.into();
-    if is_cut || first.unidentified.is_empty() {
+    if is_cut && first.bytes.end < scan.offset && scan.gaps.iter().any(|gap| !gap.unidentified.is_empty()) {
+        // The entries after the gap may have no other copy, so a full disk fails the open.
+        report.quarantined.push(quarantine::keep(vfs, &path, &*look.file(old.at)?, bytes.clone())?);
+    } else if is_cut || first.unidentified.is_empty() {
         keep_copy(vfs, &path, &*look.file(old.at)?, bytes.clone(), report)?;
     }
     if is_cut {
