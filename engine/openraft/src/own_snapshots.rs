@@ -89,7 +89,7 @@ impl<V: Vfs> Group<V> {
         let Some(hook) = self.own_snapshots.get() else {
             return self.replica.manifest().map_err(|e| match e {
                 Error::UnknownGroup { .. } => io::Error::other(
-                    "the peer has purged the entries, and keeps its snapshots elsewhere: call `Log::with_own_snapshots`",
+                    "the peer has neither the entries nor a snapshot in its store; if it keeps its snapshots elsewhere, call `Log::with_own_snapshots`",
                 ),
                 e => io_error(e),
             });

@@ -31,6 +31,12 @@ use crate::vfs::bad_sectors::remap;
 use crate::vfs::os::SHARED;
 use crate::vfs::{Access, File, Vfs};
 
+/// The caveat of a corrupt member that is ahead of the other.
+const ONLY_COPY: [&str; 2] = [
+    "this is the first member of the mirror, and it has acknowledged writes that the second lacks",
+    "this is the second member of the mirror, and it has acknowledged writes that the first lacks",
+];
+
 /// A mirror that is ready for recovery.
 pub(crate) struct OpenMirror<V: Vfs> {
     pub stream: Arc<Stream<V>>,
@@ -228,8 +234,17 @@ impl<'a> Chooser<'a> {
             look = InspectedMember::of(&members[member], self.badge(member), self.conditions)?;
         }
         // The roles say that writes waited for this member, but they may have been put back.
-        if let (Some(out), Some(Ok(other))) = (&mut out, &looks[member.other()]) {
-            out.maybe_ahead |= !self.is_trailing(member) && other.proves_more_than(&look);
+        if let (Some(out), Some(Ok(other))) = (&mut out, looks[member.other()].take())
+            && !self.is_trailing(member)
+            && other.proves_more_than(&look)
+        {
+            out.maybe_ahead = true;
+            if let Err(Error::Corrupt { mut report }) = other.accepted
+                && self.go_on_with != Some(member)
+            {
+                report.warn(Some(ONLY_COPY[out.side]));
+                return Err(Error::Corrupt { report });
+            }
         }
         look.accepted?;
         Ok((look.shape, out.map(|out| self.allow(out)).transpose()?))

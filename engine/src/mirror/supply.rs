@@ -17,7 +17,7 @@ use super::member::InspectedMember;
 use super::repair::{PlannedRepair, read, read_up_to};
 use crate::metadata::{highwater, identity};
 use crate::mirror::types::Side;
-use crate::recovery::facts::scan_with;
+use crate::recovery::facts::{SegmentFact, scan_with};
 use crate::recovery::lineage::{Standing, standing};
 use crate::snapshot::parse_path;
 use crate::vfs::{Access, Vfs};
@@ -80,10 +80,13 @@ impl<V: Vfs> Supply<'_, V> {
         })
     }
 
-    fn usable_part(&self, look: &InspectedMember, id: SegmentId) -> Option<Take> {
+    fn segment(&self, look: &InspectedMember, id: SegmentId) -> Option<SegmentFact> {
         let file = self.other().open(&file_name(id), Access::Again).ok()?;
-        let copy =
-            scan_with::<V>(&file, id, &look.shape, Position(0), false, Checksums::CurrentOrLegacy).ok()?;
+        scan_with::<V>(&file, id, &look.shape, Position(0), false, Checksums::CurrentOrLegacy).ok()
+    }
+
+    fn usable_part(&self, look: &InspectedMember, id: SegmentId) -> Option<Take> {
+        let copy = self.segment(look, id)?;
         let own = look.facts.segments.iter().find(|fact| fact.id == id);
         if let Some(newest) = look.newest().filter(|newest| id < newest.id) {
             let lineage = newest.manifest().map(|manifest| &manifest.lineage);
@@ -123,7 +126,14 @@ impl<V: Vfs> Supply<'_, V> {
         let is_of_same_open =
             high.epoch == newest.known_header()?.epoch && !differ(timeline, newest.stamp().timeline);
         let is_only_record = look.facts.high.is_none() && high.epoch > look.facts.epoch;
-        let is_longer = Some(high.position) > look.position() && (is_of_same_open || is_only_record);
+        // The member may have gone on alone in that segment, unless the segment belongs to a past that it has abandoned.
+        let has_later_segment = || {
+            let later = self.segment(look, high.segment);
+            let lineage = later.as_ref().and_then(SegmentFact::manifest).map(|manifest| &manifest.lineage);
+            high.segment > newest.id && standing(newest, lineage) != Standing::Foreign
+        };
+        let is_longer = (Some(high.position) > look.position() && (is_of_same_open || is_only_record))
+            || (is_only_record && self.roles[self.member] != Role::Trailing && has_later_segment());
         let bytes = self
             .small_file(highwater::NAME)
             .filter(|_| Some(high) > look.facts.high && (is_longer || has_missed_open))?;

@@ -53,6 +53,15 @@ fn in_group(group: Option<GroupId>) -> String {
     group.map_or_else(String::new, |id| format!(" in group {id}"))
 }
 
+/// A salvage is refused too while the high-water file is of another past.
+fn salvage_hint(report: &RecoveryReport) -> &'static str {
+    if report.lost.contains(&Lost::File { name: seawall_format::highwater::NAME.into() }) {
+        ""
+    } else {
+        " or, if no peer has the data, run `seawall salvage DIR --dry-run`"
+    }
+}
+
 fn catch_up_hint(report: &RecoveryReport) -> &'static str {
     if report.lost.iter().any(|lost| matches!(lost, Lost::Vote { .. } | Lost::Unnamed { .. })) {
         "; with `Builder::catch_up_after_loss`, the node may be able to keep this store"
@@ -185,7 +194,8 @@ pub enum Error {
     },
     /// Recovery found that acknowledged data is corrupt or missing, and refused to open the store. Nothing was changed.
     #[error(
-        "the store is corrupt: {report}; nothing was changed; move it aside and create a replacement or, if no peer has the data, run `seawall salvage DIR --dry-run`{}",
+        "the store is corrupt: {report}; nothing was changed; move it aside and create a replacement{}{}",
+        salvage_hint(report),
         catch_up_hint(report)
     )]
     Corrupt {

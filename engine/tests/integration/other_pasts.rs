@@ -54,6 +54,8 @@ fn a_salvage_does_not_choose_between_two_ends_of_the_log() {
     let name = newest_segment(&current);
     let vfs = with_file(current, &abandoned, &name);
     assert!(refusal(Salvage::of_vfs(vfs.clone())).contains(&Lost::File { name: "HIGHWATER".into() }));
+    let advice = Salvage::of_vfs(vfs.clone()).err().unwrap().to_string();
+    assert!(advice.contains("take out") && !advice.contains("salvage"), "{advice}");
     Vfs::remove(&vfs, &name).unwrap();
     let new = MemVfs::new();
     Salvage::of_vfs(vfs).unwrap().new_cluster(99).accept_loss().write_in(&new, &|_, _| ()).unwrap();

@@ -427,6 +427,9 @@ impl Census {
         if self.is_start_incomplete() && self.is_tail_gone(&ledger.store) {
             return Some(Excuse::StateLost);
         }
+        if witnesses.iter().any(|set| set.iter().all(|member| self.has_lost_a_later_open(member))) {
+            return Some(Excuse::StateLost);
+        }
         let end = ledger.store.position.max(self.watermark());
         let of_state = witnesses.iter().find_map(|members| state_obstacle(members, end));
         of_state.or_else(|| {
@@ -436,6 +439,12 @@ impl Census {
                 groups.all(|(id, group)| group.entries.values().all(|entry| is_identified(*id, entry)));
             (!are_all).then_some(Excuse::SegmentLost)
         })
+    }
+
+    /// Whether a member has lost its high-water file, and the other's refers to a segment that it lacks.
+    fn has_lost_a_later_open(&self, member: &Member) -> bool {
+        let mut others = self.members.iter().filter_map(|other| other.high_water);
+        member.high_water.is_none() && others.any(|high| Some(high.segment) > member.newest)
     }
 
     /// The sets of members that must each show where the log ends, or `None` if the role records leave that open.

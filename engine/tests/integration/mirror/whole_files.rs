@@ -2,7 +2,7 @@
 
 use seawall::backup::Purpose;
 use seawall::vfs::{Access, File, write_all_at};
-use seawall::{GroupStatus, Lost};
+use seawall::{GroupStatus, Lost, Salvage};
 use seawall_testkit::fixtures::{names_ending, newest_segment, verified};
 
 use super::*;
@@ -235,4 +235,28 @@ fn a_segment_that_both_members_lack_is_not_reported_as_repaired_at_each_open() {
     let (_, report) =
         Engine::open_mirrored_in(move |side| disks[side].clone(), driven(MirrorMode::Both)).unwrap();
     assert!(!report.lost.is_empty() && report.repaired.is_empty(), "{report}");
+}
+
+#[test]
+fn a_refusal_leads_to_a_salvage_of_the_member_that_is_ahead() {
+    for side in Side::BOTH {
+        let (disks, engine) = filled();
+        let old_role = disks[side].image().files["MIRROR"].clone();
+        degrade(&disks, &engine, side.other());
+        let last = append(&engine, LAST);
+        engine.commit(GROUP, Index(last)).and_then(|()| engine.seal_now()).unwrap();
+        let mut images = disks.each_ref().map(|disk| disk.image());
+        let newest = newest_segment(&images[side]);
+        images[side].files.remove(&newest);
+        images[side].files.insert("MIRROR".into(), old_role);
+        let disks = images.map(MemVfs::from_image);
+
+        let Err(Error::Corrupt { report }) = reopen(&disks, None) else { panic!("not refused as corrupt") };
+        assert!(report.caveat.unwrap().contains(&format!("this is the {side} member")), "{report}");
+        let new = MemVfs::new();
+        let salvage = Salvage::of_vfs(disks[side].clone()).unwrap();
+        salvage.new_cluster(99).accept_loss().write_in(&new, &|_, _| ()).unwrap();
+        let (store, _) = Store::open_read_only_in(new).unwrap();
+        assert!(store.read(GROUP, Index(2)..Index(last + 1), u64::MAX).unwrap() == LOG.entries(2..=last));
+    }
 }
