@@ -76,8 +76,8 @@ impl Backup {
     fn lost_in(&self, path: &str, copy: &BackupFile) -> Result<Vec<Lost>> {
         if let Some(known) = parse_name(path).and_then(|id| self.fact(id)) {
             let scanned = self.scan_segment(copy, known, true)?;
-            let lost = |Name { group, id, .. }: &Name| Lost::Entries {
-                group: *group,
+            let lost = |Name { group, id, .. }| Lost::Entries {
+                group,
                 from: id.index,
                 to: id.index,
                 term: Some(id.term),
@@ -207,17 +207,13 @@ impl Backup {
     }
 
     /// The live entries that are corrupt in a copy of a segment.
-    fn corrupt_entries<'a>(&'a self, copy: &'a SegmentFact) -> impl Iterator<Item = &'a Name> {
-        let is_live = |name: &&Name| match self.view.index.locate(name.group, name.id.index) {
-            Some(Location::Sealed(found, segment, _)) => (found, segment) == (**name, copy.id),
-            other => other.is_some_and(|found| found.name() == *name),
+    fn corrupt_entries(&self, copy: &SegmentFact) -> impl Iterator<Item = Name> {
+        let is_live = |name: &Name| match self.view.index.locate(name.group, name.id.index) {
+            Some(Location::Sealed(found, segment, _)) => (found, segment) == (*name, copy.id),
+            other => other.is_some_and(|found| found.name() == name),
         };
-        let hollow = copy
-            .scan
-            .iter()
-            .flat_map(|scan| &scan.corrupt_frames)
-            .flat_map(|hollow| &hollow.corrupt_payloads);
-        hollow.map(|(name, _)| name).chain(&copy.corrupt_payloads).filter(is_live)
+        let in_frames = copy.scan.iter().flat_map(|scan| scan.corrupt_records(scan.frames.len()));
+        in_frames.map(|(name, _)| name).chain(copy.corrupt_payloads.iter().copied()).filter(is_live)
     }
 }
 

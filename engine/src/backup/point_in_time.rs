@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use seawall_format::segment::{file_name, parse_name};
+use seawall_format::segment::{Header, file_name, parse_name};
 use seawall_format::snapshot::FileName;
 use seawall_format::types::{Position, SegmentId};
 use serde::{Deserialize, Serialize};
@@ -13,8 +13,11 @@ use serde::{Deserialize, Serialize};
 use super::files::{Files, Source};
 use super::{Backup, BackupFile, LogEnd};
 use crate::recovery::facts::SegmentFact;
-use crate::recovery::scan::start_of;
+use crate::recovery::scan::{is_stand_in, start_of};
 use crate::types::error::{Error, Result};
+
+/// The chain value of a bookmark after a destroyed frame.
+const UNKNOWN_CHAIN: u64 = 0;
 
 /// The end of a backup, to pass to [`Backup::since`] on a later one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,23 +35,50 @@ pub struct Bookmark {
 pub enum Continuity {
     /// It holds every record since the earlier backup.
     Unbroken,
-    /// Segments were recycled or rewritten in between. The backup is complete, but lacks some history.
+    /// Segments were recycled, rewritten or corrupted in between. The backup is complete, but lacks some history.
     Gap,
     /// It lacks records that the earlier backup had, or has different ones in their place.
     Diverged,
 }
 
-/// A place between two frames, and the chain value there.
-type Boundary = (LogEnd, u64);
+/// A place between two frames, and the chain value there unless it was destroyed.
+type Boundary = (LogEnd, Option<u64>);
+
+fn chain_at(boundaries: &[Boundary], position: Position) -> Option<u64> {
+    boundaries.iter().find(|(end, _)| end.position == position)?.1
+}
+
+impl Bookmark {
+    /// Compares the bookmark with the segment that now has its number, and with the header of the segment after that.
+    fn compare(&self, fact: &SegmentFact, boundaries: &[Boundary], next: Option<&Header>) -> Continuity {
+        let position = Position(self.position);
+        let Some(header) = fact.known_header().filter(|header| !header.is_merged()) else {
+            return Continuity::Gap;
+        };
+        let before = boundaries.iter().rfind(|(end, _)| end.position <= position);
+        let after = boundaries.iter().find(|(end, _)| end.position >= position);
+        let is_destroyed =
+            [before, after].iter().any(|boundary| boundary.is_none_or(|(_, chain)| chain.is_none()));
+        match next.filter(|next| !next.is_merged() && next.cut < position) {
+            _ if header.chain != self.start => Continuity::Diverged,
+            // A recovery has rewritten the last frames into the next segment, with other chain values.
+            Some(next) if position <= next.recovered_to => Continuity::Unbroken,
+            _ if chain_at(boundaries, position) == Some(self.chain) => Continuity::Unbroken,
+            None if is_destroyed || self.chain == UNKNOWN_CHAIN => Continuity::Gap,
+            _ => Continuity::Diverged,
+        }
+    }
+}
 
 impl Backup {
     /// Returns the bookmark of this backup's last durable position.
     pub fn bookmark(&self) -> Result<Bookmark> {
         let fact = self.newest();
-        let start = fact.known_header().expect("the newest segment has a header").chain;
+        let header = fact.known_header().expect("the newest segment has a header");
         let last = self.boundaries(fact)?.into_iter().rfind(|(end, _)| end.position <= self.durable);
         let (end, chain) = last.ok_or_else(|| no_frames(fact))?;
-        Ok(Bookmark { segment: fact.id.0, start, position: end.position.0, chain })
+        let chain = chain.unwrap_or(UNKNOWN_CHAIN);
+        Ok(Bookmark { segment: fact.id.0, start: header.chain, position: end.position.0, chain })
     }
 
     /// Compares this backup with an earlier one of the same store. Reads the segments written since then.
@@ -62,20 +92,15 @@ impl Backup {
         }
         for (at, fact) in segments.iter().enumerate() {
             let boundaries = self.boundaries(fact)?;
-            let chain_at = |position| {
-                boundaries.iter().find(|(end, _)| end.position == position).map(|(_, chain)| *chain)
-            };
             let next = segments.get(at + 1).and_then(|next| next.known_header());
-            if next.is_some_and(|next| next.previous != fact.id || chain_at(next.cut) != Some(next.chain)) {
+            if next.is_some_and(|next| next.previous != fact.id) {
                 return Ok(Continuity::Gap);
             }
-            // A recovery may have rewritten the last frames into the next segment, with other chain values.
-            let was_cut =
-                next.is_some_and(|next| (next.cut.0 + 1..=next.recovered_to.0).contains(&earlier.position));
-            let is_same = fact.known_header().is_some_and(|header| header.chain == earlier.start)
-                && (was_cut || chain_at(Position(earlier.position)) == Some(earlier.chain));
-            if at == 0 && !is_same {
-                return Ok(Continuity::Diverged);
+            let ends_at_cut = next.is_none_or(|next| chain_at(&boundaries, next.cut) == Some(next.chain));
+            match (at == 0).then(|| earlier.compare(fact, &boundaries, next)) {
+                None | Some(Continuity::Unbroken) if ends_at_cut => {}
+                Some(Continuity::Diverged) => return Ok(Continuity::Diverged),
+                _ => return Ok(Continuity::Gap),
             }
         }
         Ok(Continuity::Unbroken)
@@ -145,12 +170,20 @@ impl Backup {
         let scan = fact.scan.as_ref().or(walked.as_ref()).filter(|scan| scan.state_header.is_some());
         let Some(scan) = scan else { return Ok(Vec::new()) };
         let end = |len: u32, position| LogEnd { segment: fact.id, len: len.into(), position };
-        let before = scan
-            .frames
-            .iter()
-            .map(|frame| frame.header)
-            .map(|header| (end(start_of(&header), Position(header.first.0 - 1)), header.chain));
-        Ok(before.chain([(end(scan.offset, scan.position), scan.chain)]).collect())
+        let before = scan.frames.iter().map(|frame| {
+            let header = &frame.header;
+            (
+                end(start_of(header), Position(header.first.0 - 1)),
+                (!is_stand_in(frame)).then_some(header.chain),
+            )
+        });
+        let ends_in_gap = scan.gaps.last().is_some_and(|gap| gap.positions.contains(&scan.position));
+        let last = (end(scan.offset, scan.position), (!ends_in_gap).then_some(scan.chain));
+        let gaps =
+            scan.gaps.iter().map(|gap| (end(gap.bytes.start, Position(gap.positions.start.0 - 1)), None));
+        let mut all: Vec<_> = before.chain(gaps).chain([last]).collect();
+        all.sort_by_key(|(end, _)| end.position);
+        Ok(all)
     }
 }
 

@@ -11,7 +11,7 @@ use seawall_format::segment::{EntryRef, file_name};
 use seawall_format::types::{Position, SegmentId};
 
 use super::facts::SegmentFact;
-use super::scan::{Scan, is_stand_in, places};
+use super::scan::Scan;
 use super::verdict::{CorruptPayload, Verdict, entries_above};
 use crate::state::index::Location;
 use crate::types::report::{Lost, Repair};
@@ -31,8 +31,7 @@ pub(super) fn of_frames(
 ) -> u32 {
     let before = verdict.corrupt_payloads.len();
     let hollow = scan.corrupt_frames.iter().filter(|hollow| hollow.frame < taken);
-    let stand_ins = scan.frames[..taken].iter().filter(|frame| is_stand_in(frame)).flat_map(places);
-    let corrupt = hollow.clone().flat_map(|hollow| hollow.corrupt_payloads.iter().copied()).chain(stand_ins);
+    let corrupt = scan.corrupt_records(taken);
     // An entry that was truncated may have been written again under the same name.
     let is_indexed = |(name, at): &(Name, EntryRef)| match verdict.index.locate(name.group, name.id.index) {
         Some(Location::Sealed(found, of, row)) => {

@@ -111,6 +111,13 @@ pub struct Scan {
 }
 
 impl Scan {
+    /// The records of the first `frames` frames whose payload is corrupt, or was destroyed with its frame.
+    pub(crate) fn corrupt_records(&self, frames: usize) -> impl Iterator<Item = (Name, EntryRef)> {
+        let corrupt = self.corrupt_frames.iter().filter(move |corrupt| corrupt.frame < frames);
+        let destroyed = self.frames[..frames].iter().filter(|frame| is_stand_in(frame)).flat_map(places);
+        corrupt.flat_map(|corrupt| corrupt.corrupt_payloads.iter().copied()).chain(destroyed)
+    }
+
     /// The durable watermark: the highest that any valid header, or `known_durable`, records.
     #[must_use]
     pub fn mark(&self) -> Position {

@@ -1,5 +1,6 @@
 //! Tests archives with an uploader that dies at each call, corruption of each object, and concurrent writers (P42).
 
+mod corrupt_store;
 #[path = "../../examples/round_trip/history.rs"]
 mod history;
 mod prune;
