@@ -127,6 +127,8 @@ pub(crate) struct GuardRecords {
 pub(crate) struct Guard<V: Vfs = OsVfs> {
     vfs: V,
     name: String,
+    /// Whether the file's rename is known to be durable. Until then both slots hold the same record, which tells the next open.
+    is_name_durable: bool,
     pub records: GuardRecords,
 }
 
@@ -223,6 +225,12 @@ impl Guard {
         let Some((dir, name)) = path.parent().zip(path.file_name().and_then(|name| name.to_str())) else {
             return Err(Error::InvalidOption { option: "guard_file", why: "must end in a UTF-8 file name" });
         };
+        if path.is_dir() {
+            return Err(Error::InvalidOption {
+                option: "guard_file",
+                why: "must name a file, not a directory",
+            });
+        }
         Self::read(OsVfs::at(dir), name, shown)
     }
 }
@@ -253,9 +261,12 @@ impl<V: Vfs> Guard<V> {
             bytes.get(FILE_LEN..).and_then(|end| serde_json::from_slice(&[b"{", end].concat()).ok());
         let mut earlier = Vec::from_iter(header.and_then(|Header { earlier }| earlier));
         earlier.extend(appendix.into_iter().flat_map(|Appendix { others }| others));
+        let [first, second] =
+            [1, 2].map(|slot| bytes.as_chunks::<SECTOR>().0.get(slot).and_then(|it| Progress::of_slot(it)));
         Ok(Self {
             vfs,
             name: name.to_owned(),
+            is_name_durable: first.zip(second).is_some_and(|(a, b)| a != b),
             records: GuardRecords { path, newest, earlier, is_unreadable },
         })
     }
@@ -273,12 +284,16 @@ impl<V: Vfs> Guard<V> {
         let continues = |old: &Progress| old.store == now.store && old.epoch <= now.epoch;
         let slot = match newest {
             Some((old, _)) if old == now => return Ok(()),
-            Some((old, Some(slot))) if continues(&old) => self.overwrite(3 - slot, now).map(|()| 3 - slot),
+            Some((old, Some(slot))) if continues(&old) && self.is_name_durable => {
+                self.overwrite(3 - slot, now).map(|()| 3 - slot)
+            }
             // The node's new store must be recorded even on a full disk, or its next open would be refused.
             Some((old, Some(slot))) if old.owner == now.owner => match self.replace(now) {
-                Err(e) if is_full(&e) => {
-                    self.overwrite(3 - slot, now).and_then(|()| self.overwrite(slot, now)).map(|()| slot)
-                }
+                Err(e) if is_full(&e) => self
+                    .overwrite(3 - slot, now)
+                    .and_then(|()| self.overwrite(slot, now))
+                    .and_then(|()| self.vfs.sync_dir(""))
+                    .map(|()| slot),
                 replaced => replaced.map(|()| 1),
             },
             _ => self.replace(now).map(|()| 1),
@@ -288,7 +303,7 @@ impl<V: Vfs> Guard<V> {
         Ok(())
     }
 
-    fn overwrite(&self, slot: usize, now: Progress) -> io::Result<()> {
+    fn overwrite(&mut self, slot: usize, now: Progress) -> io::Result<()> {
         let file = match self.vfs.open(&self.name, Access::ReadWrite) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => return self.replace(now),
             file => file?,
@@ -297,7 +312,7 @@ impl<V: Vfs> Guard<V> {
         file.sync_data()
     }
 
-    fn replace(&self, now: Progress) -> io::Result<()> {
+    fn replace(&mut self, now: Progress) -> io::Result<()> {
         let earlier = self.records.earlier.first().map_or("null".into(), Progress::text);
         let others: Vec<_> = self.records.earlier.iter().skip(1).map(Progress::text).collect();
         let appendix =
@@ -310,8 +325,11 @@ impl<V: Vfs> Guard<V> {
         let file = self.vfs.create(&new)?;
         write_all_at::<V>(&file, text.as_bytes(), 0)?;
         file.sync_all()?;
+        self.is_name_durable = false;
         self.vfs.rename(&new, &self.name)?;
-        self.vfs.sync_dir("")
+        self.vfs.sync_dir("")?;
+        self.is_name_durable = true;
+        Ok(())
     }
 }
 
@@ -331,7 +349,8 @@ mod tests {
     fn written(positions: &[u64]) -> MemVfs {
         let vfs = MemVfs::new();
         vfs.create_root().unwrap();
-        positions.iter().for_each(|position| reopen(&vfs).record(at(*position)).unwrap());
+        let mut guard = reopen(&vfs);
+        positions.iter().for_each(|position| guard.record(at(*position)).unwrap());
         vfs
     }
 

@@ -130,3 +130,11 @@ fn a_store_is_guarded_even_if_it_is_named_like_the_copy_of_a_migration() {
     std::fs::remove_dir_all(&store).unwrap();
     assert!(matches!(builder.create(&store, &segments_of(65_536)), Err(Error::Guard { .. })));
 }
+
+#[test]
+fn the_error_for_a_directory_does_not_advise_removing_it() {
+    let (dir, builder) = guarded();
+    std::fs::create_dir(dir.path().join("guard")).unwrap();
+    let error = started(&builder, &segments_of(65_536)).err().unwrap().to_string();
+    assert!(error.contains("must name a file") && !error.contains("remove"), "{error}");
+}
