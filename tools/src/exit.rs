@@ -113,8 +113,9 @@ pub(crate) fn list_damage(dir: &Path) -> String {
 
 /// The next step once the damage is known.
 pub(crate) fn repair_or_salvage(dir: &Path) -> String {
+    let resync = if dir.join("MIRROR").exists() { "resync the mirror; if the damage remains, " } else { "" };
     format!(
-        "repair or replace the node from a peer; without one, run `seawall salvage {} --dry-run`",
+        "{resync}repair or replace the node from a peer; without one, run `seawall salvage {} --dry-run`",
         shell([dir])
     )
 }

@@ -81,6 +81,10 @@ this matters only after three faults: a kill before the log is synced, corruptio
     recovery/apply.rs apply sync_data
 this needs a kill during a repair and a later power loss, which the kept life identity-repair-not-synced covers
     recovery/apply.rs apply sync_all
+this needs a kill during a repair, which the kept life mirror_repair_killed_before_its_sync covers
+    mirror/repair.rs sync_copy sync_all
+this matters only after three faults: a kill before the guard file's rename is synced, a full disk, and a power loss
+    metadata/guard.rs record sync_dir
 the first frame's sync makes the length durable, and this one only makes that sync faster
     log/preallocate.rs sync_length sync_all
 this only keeps concurrent syncs short, and the whole file is synced at the end

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use seawall_format::mirror::Badge;
+use seawall_format::segment::Trailer;
 use seawall_format::timeline::{UNKNOWN, differ, id_of_segment};
 use seawall_format::types::{Position, SegmentId, Shape};
 
@@ -137,9 +138,15 @@ impl InspectedMember {
         watermark > other.position() || lacks_name || (is_later && scan.is_some_and(Scan::was_live))
     }
 
+    /// They tell the versions of a rewritten segment apart.
+    fn trailers(&self) -> impl Iterator<Item = Option<&Trailer>> {
+        self.facts.segments.iter().map(|fact| fact.footer.as_ref().map(|footer| &footer.trailer))
+    }
+
     /// Whether it has the same files and usable spares. Even after a clean close, a power loss may undo a removal.
     pub(super) fn is_like(&self, other: &Self) -> bool {
         self.files == other.files
+            && self.trailers().eq(other.trailers())
             && self.facts.has_snapshots == other.facts.has_snapshots
             && self.facts.preallocated == other.facts.preallocated
     }

@@ -222,7 +222,25 @@ impl<V: Vfs> MirrorWorker<V> {
         for member in Side::BOTH.into_iter().filter(|_| self.stream.absent().is_none()) {
             files.extend(self.stream.ask(member, |dir| tree(&dir.vfs))?.files);
         }
-        files.iter().try_for_each(|path| self.compare(path))
+        for path in &files {
+            Side::BOTH.into_iter().for_each(|member| self.sync_copy(member, path));
+            self.compare(path)?;
+        }
+        Ok(())
+    }
+
+    /// An interrupted open may have left a repair in dirty pages, which no read can bypass.
+    fn sync_copy(&self, member: Side, path: &str) {
+        let dir = self.stream.dir(member);
+        if self.stream.absent().is_none()
+            && !is_set_aside(path)
+            && !dir.is_written(path)
+            && let Ok(file) = dir.vfs.open(path, Access::ReadWrite)
+            && let Err(e) = file.sync_all()
+        {
+            file.forget(0, file.len().unwrap_or(0));
+            self.stream.put_out(member, (&e).into());
+        }
     }
 
     /// Repairs each copy of a file from the other, if both members are in service.

@@ -2,7 +2,7 @@
 
 use seawall::backup::Purpose;
 use seawall::vfs::{Access, File, write_all_at};
-use seawall::{GroupStatus, Lost, Salvage};
+use seawall::{GroupStatus, Lost, MergePolicy, Salvage};
 use seawall_testkit::fixtures::{names_ending, newest_segment, verified};
 
 use super::*;
@@ -258,5 +258,25 @@ fn a_refusal_leads_to_a_salvage_of_the_member_that_is_ahead() {
         salvage.new_cluster(99).accept_loss().write_in(&new, &|_, _| ()).unwrap();
         let (store, _) = Store::open_read_only_in(new).unwrap();
         assert!(store.read(GROUP, Index(2)..Index(last + 1), u64::MAX).unwrap() == LOG.entries(2..=last));
+    }
+}
+
+#[test]
+fn members_with_two_versions_of_a_segment_are_resynced() {
+    for side in Side::BOTH {
+        let (disks, engine) = paired(driven(MirrorMode::Both));
+        append(&engine, 10);
+        engine.seal_now().unwrap();
+        let before = disks[side].image();
+        let (name, _) = locate(&before, &LOG.entry(1).data);
+        engine.truncate_suffix(GROUP, Index(2)).and_then(|()| engine.seal_now()).unwrap();
+        engine.merge(&MergePolicy { dead_bytes: 0, age: Duration::ZERO, ..MergePolicy::default() }).unwrap();
+        engine.close().unwrap();
+        let mut images = disks.each_ref().map(|disk| disk.image());
+        assert!(images[side].read(&name).is_some_and(|now| Some(now) != before.read(&name)));
+        images[side].files.insert(name.clone(), before.files[&name].clone());
+        let disks = images.map(MemVfs::from_image);
+        reopen(&disks, None).unwrap().resync().unwrap();
+        assert!(disks[0].read(&name).unwrap() == disks[1].read(&name).unwrap());
     }
 }
