@@ -108,6 +108,7 @@ fn attempt<V: Vfs>(
         first.quarantined.retain(|copy| !report.quarantined.contains(copy));
         report.repaired.extend(first.repaired);
         report.quarantined.extend(first.quarantined);
+        report.warn(first.caveat);
         return Ok(opened);
     }
     trim_spares(vfs, &mut look.facts, &found.shape)?;

@@ -114,8 +114,9 @@ impl<V: Vfs> Engine<V> {
 
     /// Repairs what needs no peer, and returns what is still [lost](Engine::lost). Durable on return.
     ///
-    /// A corrupt entry is taken from a duplicate frame, or found without a corrupt entry table. If that fails and an intact
-    /// snapshot covers the entry, **the log is compacted** up to it. Call this while the group's Raft instance is stopped.
+    /// A corrupt entry is taken from a duplicate frame or the frame that a recovery copied, or is found without a corrupt
+    /// entry table. If that fails and an intact snapshot covers the entry, **the log is compacted** up to it.
+    /// Call this while the group's Raft instance is stopped.
     pub fn repair_locally(&self) -> Result<Vec<Lost>> {
         let mut segments = BTreeSet::new();
         for lost in self.lost() {
@@ -132,7 +133,11 @@ impl<V: Vfs> Engine<V> {
         if segments.contains(&{ self.shared.segments.catalog().active }) {
             self.shared.seal()?;
         }
-        segments.iter().try_for_each(|id| self.shared.try_rebuild(*id, &Offers::new()).map(drop))?;
+        for id in &segments {
+            let originals = self.shared.originals(*id).unwrap_or_default();
+            let offers = originals.iter().map(|(group, entry)| ((*group, entry.id.index), entry));
+            self.shared.try_rebuild(*id, &offers.collect())?;
+        }
         for group in self.lost().iter().filter_map(Lost::group).collect::<BTreeSet<_>>() {
             self.compact_corrupt_entries(group)?;
         }

@@ -110,7 +110,7 @@ impl<V: Vfs> Shared<V> {
     }
 
     /// Those of the copies whose entry is live and corrupt on the member in service, by its segment there.
-    fn corrupt_among<'a>(
+    pub(super) fn corrupt_among<'a>(
         &self,
         copies: &'a [Remnant<'a>],
     ) -> Result<BTreeMap<SegmentId, Vec<&'a Remnant<'a>>>> {
@@ -141,7 +141,7 @@ impl<V: Vfs> Shared<V> {
         Ok(corrupt)
     }
 
-    fn decode(&self, copy: &Remnant<'_>) -> Option<Entry> {
+    pub(super) fn decode(&self, copy: &Remnant<'_>) -> Option<Entry> {
         let data = self
             .compressor
             .codec()

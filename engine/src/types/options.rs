@@ -206,7 +206,7 @@ pub struct Options {
     pub max_in_flight_entries: u64,
     /// The maximum number of concurrent fsyncs of the log. The default is 2.
     pub max_syncs_in_flight: u32,
-    /// Persists the durable watermark after this much idle time, so that a later crash leaves no entries in
+    /// Persists the durable watermark after an idle time of one to two such periods, so that a later crash leaves no entries in
     /// [`maybe_acked`](crate::RecoveryReport::maybe_acked). This costs two small writes and fsyncs, which do not block
     /// appends. The default is 500 ms. It needs [`Driver::Threads`]; otherwise call `maintain`.
     pub mark_when_idle: Option<Duration>,

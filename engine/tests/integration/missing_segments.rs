@@ -5,8 +5,8 @@ use seawall::vfs::mem::{Image, MemVfs};
 use seawall::vfs::{File, Vfs};
 use seawall::{Engine, GroupId, Index, LogId, Mirror, MirrorMode, Options, Store, Vote, WriteBatch};
 use seawall_testkit::fixtures::{
-    G, Log, OTHER, compact_to, corrupt, durably, locate, names_ending, repair_lost, segments_of, stored,
-    with_group, without_threads, written_from,
+    G, Log, OTHER, compact_to, corrupt, durably, edit, locate, names_ending, repair_lost, segments_of,
+    stored, with_group, without_threads, written_from,
 };
 
 const LOG: Log = Log::text(100);
@@ -89,15 +89,42 @@ fn a_scrub_finds_a_segment_that_was_moved_back_and_restores_an_open_one_that_was
 
 #[test]
 fn the_other_groups_vote_on_a_full_disk() {
-    let (mut image, sealed) = filled();
-    image.files.remove(&sealed[3]);
-    let vfs = MemVfs::from_image(image);
-    fill(&vfs);
-    let engine = open(&vfs);
-    engine.save_vote(OTHER, Vote::new(2, 0, [])).unwrap();
-    vfs.set_capacity(None);
-    repair_lost(&engine, &LOG.entries(1..=40));
-    assert_whole(&engine);
+    let harms: [fn(&mut Image, &str); 3] = [
+        |image, name| drop(image.files.remove(name)),
+        |image, name| edit(image, name, |bytes| bytes.truncate(bytes.len() / 2)),
+        |image, name| image.put(name, &[7; 64 << 10]),
+    ];
+    for harm in harms {
+        let (mut image, sealed) = filled();
+        harm(&mut image, &sealed[3]);
+        let vfs = MemVfs::from_image(image);
+        fill(&vfs);
+        let engine = open(&vfs);
+        engine.save_vote(OTHER, Vote::new(2, 0, [])).unwrap();
+        vfs.set_capacity(None);
+        repair_lost(&engine, &LOG.entries(1..=40));
+        assert_whole(&engine);
+    }
+}
+
+#[test]
+fn a_local_repair_uses_the_frame_that_a_recovery_has_copied() {
+    let (vfs, engine) = with_group(&segments_of(64 << 10), without_threads());
+    LOG.append(&engine, 1..=2);
+    let restarted = MemVfs::from_image(vfs.image());
+    open(&restarted).close().unwrap();
+    let mut image = restarted.image();
+    let newest = names_ending(&image, ".seg").pop().unwrap();
+    let payload = LOG.entry(2).data;
+    edit(&mut image, &newest, |bytes| {
+        while let Some(at) = bytes.windows(payload.len()).position(|it| *it == *payload) {
+            bytes[at] ^= 1;
+        }
+    });
+    let engine = open(&MemVfs::from_image(image));
+    engine.read(G, Index(2)..Index(3), 0).unwrap_err();
+    assert_eq!(engine.repair_locally().unwrap(), []);
+    assert!(stored(&engine, G) == LOG.entries(1..=2));
 }
 
 #[test]

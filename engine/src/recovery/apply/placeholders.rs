@@ -1,9 +1,10 @@
 //! Writes the segments that hold placeholders for missing entries.
 //!
 //! Each is a rewritten segment, and gets its name by a rename. An entry that is intact in what is left of any file is copied
-//! instead. A damaged file of the same name is quarantined first, so a crash at any step loses nothing.
+//! instead. A damaged file of the same name is quarantined first, so a crash at any step loses nothing. On a full disk
+//! that is skipped, if the new segment has all that the file can supply.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use seawall_format::merged::{ENTRY_WEIGHT, Merged, NEW_NAME, RECOVERED_TO, RUN_WEIGHT};
 use seawall_format::record::{Item, Name, Record};
@@ -11,7 +12,7 @@ use seawall_format::segment::{Header, HeaderFact, Seal, file_name};
 use seawall_format::timeline::Lineage;
 use seawall_format::types::{Epoch, GroupId, Index, Position, SegmentId, Shape};
 
-use super::audit::{keep_small_files, open_audit_log};
+use super::audit::{keep_copy, keep_small_files, open_audit_log};
 use crate::log::repair::remove_leftover;
 use crate::log::retained::overlaps;
 use crate::log::rewrite::Substitute;
@@ -42,17 +43,21 @@ pub(crate) fn add_placeholders<V: Vfs>(
     let vfs = &look.cache.vfs;
     let facts = &look.facts;
     let mut verdict = plan.verdict;
-    let lineage = &facts.segments[verdict.newest].manifest().expect("it has named the entries").lineage;
+    let manifest = facts.segments[verdict.newest].manifest().expect("it has named the entries");
+    let lineage = &manifest.lineage;
+    let retains_entries = plan.begins_catch_up || !manifest.retained.is_empty();
     keep_small_files(vfs, &mut verdict.report)?;
     let audit_log = open_audit_log(vfs, facts, shape, Epoch(facts.epoch.0 + 1))?;
     // Find all copies first, because a segment may hold entries that another one gets.
     let mut segments = Vec::new();
+    let mut needed_elsewhere = BTreeSet::new();
     for (id, mut items) in std::mem::take(&mut verdict.placeholders) {
         let has_missing = !items.is_empty();
         let indexed = verdict.index.runs_in(id, false).into_iter();
         items.extend(indexed.map(|run| Item { name: run.name, sizes: Vec::new(), count: run.count }));
         items.sort_by_key(|item| (item.name.group, item.name.id.index));
-        let copies = find_copies(look, verdict.newest, &items, lineage, shape)?;
+        let (copies, sources) = find_copies(look, verdict.newest, &items, lineage, shape)?;
+        needed_elsewhere.extend(sources.into_iter().filter(|source| *source != id));
         let mut corrupt = verdict.corrupt_payloads.iter().map(|it| (it.name.group, it.name.id.index));
         if has_missing || corrupt.any(|key| copies.contains_key(&key)) {
             segments.push((id, items, copies));
@@ -78,7 +83,12 @@ pub(crate) fn add_placeholders<V: Vfs>(
         let mut bytes = 0..0;
         if let Ok(at) = facts.segments.binary_search_by_key(&id, |fact| fact.id) {
             bytes.end = facts.segments[at].len;
-            verdict.report.quarantined.push(quarantine::keep(vfs, &path, &*look.file(at)?, bytes.clone())?);
+            let file = look.file(at)?;
+            if retains_entries || needed_elsewhere.contains(&id) || facts.segments[at].footer.is_some() {
+                verdict.report.quarantined.push(quarantine::keep(vfs, &path, &*file, bytes.clone())?);
+            } else {
+                keep_copy(vfs, &path, &*file, bytes.clone(), &mut verdict.report)?;
+            }
         }
         audit_log.note(Event::new(Act::Mended, format!("{path}: {WHAT}"), bytes))?;
         vfs.rename(NEW_NAME, &path).map_err(Error::io("rename to", &path))?;
@@ -89,14 +99,15 @@ pub(crate) fn add_placeholders<V: Vfs>(
     Ok(verdict.report)
 }
 
-/// The intact copies of these sorted entries in the segments before the newest, and in files with a wrong name.
+/// The intact copies of these sorted entries in the segments before the newest, and in files with a wrong name. Also
+/// returns the files that have any.
 fn find_copies<V: Vfs>(
     look: &StoreScan<V>,
     newest: usize,
     items: &[Item],
     lineage: &Lineage,
     shape: &Shape,
-) -> Result<Copies> {
+) -> Result<(Copies, BTreeSet<SegmentId>)> {
     let from = |name: &Name| {
         &items[items.partition_point(|item| (item.name.group, item.end()) <= (name.group, name.id.index))..]
     };
@@ -115,6 +126,7 @@ fn find_copies<V: Vfs>(
             })
     };
     let mut copies = Copies::new();
+    let mut sources = BTreeSet::new();
     for (at, fact) in look.facts.segments.iter().enumerate().filter(|(_, fact)| may_hold(fact)) {
         let former = if let HeaderFact::Recycled(former) = fact.header { Some(former) } else { None };
         let (file, failed) = (look.file(at)?, |e| Error::io("read", file_name(fact.id))(e));
@@ -125,10 +137,11 @@ fn find_copies<V: Vfs>(
             if is_wanted(&found.name) && found.belongs_to(lineage) {
                 let record = Record { name: found.name, data: found.stored.into() };
                 copies.insert((found.name.group, found.name.id.index), record);
+                sources.insert(fact.id);
             }
         }
     }
-    Ok(copies)
+    Ok((copies, sources))
 }
 
 /// Writes and syncs segment `id` under its temporary name. Returns `false` if the entries cannot be those of one segment.
