@@ -114,7 +114,11 @@ pub(crate) fn cast<A: 'static, B: 'static>(value: A) -> Option<B> {
 fn create<V: Vfs>(engine: &Engine<V>, id: GroupId, part: Part) -> Result<()> {
     // A snapshot group never votes, so in a replacement store it has nothing to catch up with.
     match if part == Part::Snapshots { engine.create_new_group(id) } else { engine.create_group(id) } {
-        Err(Error::GroupExists { .. }) if part == Part::Snapshots => engine.skip_catch_up(id),
+        Err(Error::GroupExists { .. }) if part == Part::Snapshots => match engine.skip_catch_up(id) {
+            // The catch-up of the log does this, once the snapshot is repaired.
+            Err(Error::Blocked { .. }) => Ok(()),
+            skipped => skipped,
+        },
         Err(Error::GroupExists { .. }) => Ok(()),
         other => other,
     }
@@ -222,10 +226,21 @@ impl<V: Vfs> Group<V> {
         self.snapshot_id().ok().flatten().map_or(purged, |id| id.index.0 - 1)
     }
 
+    /// Whether the application stores its snapshots here.
+    pub(crate) fn stores_snapshots(&self) -> bool {
+        self.snapshot_id().is_ok()
+    }
+
+    /// Whether the log is purged beyond the stored snapshot, as after a salvage that has lost it.
+    pub(crate) fn lacks_snapshot(&self) -> io::Result<bool> {
+        let purged = self.status()?.purged.index.0;
+        Ok(self.snapshot_id().is_ok_and(|id| id.map_or(0, |id| id.index.0 - 1) < purged))
+    }
+
     /// The size of the stored snapshot. That of the application's own is unknown, and counts as unlimited.
     pub(crate) fn snapshot_bytes(&self) -> u64 {
         let stored = || self.engine.snapshot_reader(self.snapshot_group()).map_or(0, |reader| reader.len());
-        if self.snapshot_id().is_ok() { stored() } else { u64::MAX }
+        if self.stores_snapshots() { stored() } else { u64::MAX }
     }
 
     /// Whether the adapter has purged entries on a full disk that openraft believes it still has.

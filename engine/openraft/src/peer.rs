@@ -70,7 +70,8 @@ impl<V: Vfs> Group<V> {
         while let Some(current) = token()? {
             let (index, _): (u64, _) = self.ask(&mut peer, Pull::Commit(current.clone())).await?;
             self.check_last_entry::<T>(&mut peer).await?;
-            let skipped = self.fetch_committed::<T>(&mut peer, index.saturating_add(1)).await?;
+            let mut skipped = self.restore_snapshot::<T>(&mut peer).await?;
+            skipped |= self.fetch_committed::<T>(&mut peer, index.saturating_add(1)).await?;
             // A snapshot may have covered the token, which is then committed again.
             if !skipped && token()? == Some(current) {
                 let message = format!(
@@ -80,6 +81,27 @@ impl<V: Vfs> Group<V> {
             }
         }
         Ok(())
+    }
+
+    /// Makes sure that a snapshot covers the purged entries. Returns whether it has fetched one.
+    async fn restore_snapshot<T: Types>(self: &Arc<Self>, peer: &mut impl Transport) -> io::Result<bool> {
+        if self.stores_snapshots() {
+            let group = self.clone();
+            spawn_blocking(move || group.create_snapshot_group()).await?.map_err(io_error)?;
+        }
+        if !self.lacks_snapshot()? {
+            return Ok(false);
+        }
+        let fetched = self.fetch_snapshot::<T>(peer).await;
+        if self.lacks_snapshot()? {
+            // Only a supervisor answers this.
+            drop(self.ask::<()>(peer, Pull::Snapshot).await);
+            let why = fetched.map_or_else(|e| e.to_string(), |()| "the peer's is too old".into());
+            return Err(io::Error::other(format!(
+                "no snapshot covers the purged entries ({why}): trigger a snapshot on the peer, and try again"
+            )));
+        }
+        fetched.map(|()| true)
     }
 
     /// Fails if the peer has committed another entry at this log's last index, so that its log does not continue this one.

@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
 
-use seawall_format::types::{GroupId, Index};
+use seawall_format::types::{GroupId, Index, LogId};
 
 use super::salvage::Salvage;
 use crate::backup::Backup;
@@ -70,20 +70,24 @@ impl Founding<OsVfs> {
         }
         let rank = |log: &SalvagedGroup| (log.last.term, log.last.index);
         let (mut furthest, mut histories) = (BTreeMap::new(), BTreeMap::new());
-        for log in candidates.iter().flat_map(SalvageReport::logs) {
-            let (last, commit) = furthest.entry(log.group).or_insert((rank(log), log.commit));
+        for log in candidates.iter().flat_map(SalvageReport::founded_logs) {
+            let (last, commit) = furthest.entry(log.group).or_insert((rank(&log), log.commit));
             if log.history.is_some_and(|id| *histories.entry(log.group).or_insert(id) != id) {
                 let why =
                     "come from different foundings, or one has diverged; choose among those of one history";
                 return Err(Error::InvalidOption { option: "candidates", why });
             }
-            (*last, *commit) = (rank(log).max(*last), log.commit.max(*commit));
+            (*last, *commit) = (rank(&log).max(*last), log.commit.max(*commit));
         }
         let score = |report: &SalvageReport| {
-            (report.logs().filter(|log| rank(log) == furthest[&log.group].0).count(), !report.has_loss())
+            (
+                report.founded_logs().filter(|log| rank(log) == furthest[&log.group].0).count(),
+                !report.has_loss(),
+            )
         };
         let best = (0..candidates.len()).rev().max_by_key(|at| score(&candidates[*at])).unwrap_or(0);
-        let kept: BTreeMap<_, _> = candidates[best].logs().map(|log| (log.group, log.last.index)).collect();
+        let kept: BTreeMap<_, _> =
+            candidates[best].founded_logs().map(|log| (log.group, log.last.index)).collect();
         let missing =
             |(group, (_, commit))| (group, kept.get(&group).copied().unwrap_or_default().next()..=commit);
         Ok(Comparison {
@@ -148,6 +152,21 @@ impl<V: Vfs> Founding<V> {
 }
 
 impl SalvageReport {
+    /// The logs as a founding leaves them: a snapshot that is ahead of its log replaces it.
+    fn founded_logs(&self) -> impl Iterator<Item = SalvagedGroup> {
+        self.logs().cloned().map(|mut log| {
+            let at = self.groups.binary_search_by_key(&snapshot_group(log.group), |it| it.group);
+            let Some(snapshots) = at.ok().map(|at| &self.groups[at]) else { return log };
+            let in_log = |index: Index| Index(index.0.saturating_sub(1));
+            let covered = LogId { index: in_log(snapshots.last.index), ..snapshots.last };
+            if covered.index > log.last.index || covered.term > log.last.term {
+                log.last = covered;
+            }
+            log.commit = log.commit.max(in_log(snapshots.commit));
+            log
+        })
+    }
+
     /// The groups that hold a Raft log, without those in which the openraft adapter keeps snapshots.
     pub fn logs(&self) -> impl Iterator<Item = &SalvagedGroup> {
         let exists = |id| self.groups.binary_search_by_key(&id, |it| it.group).is_ok();

@@ -8,10 +8,12 @@ use openraft::type_config::alias::{EntryOf, LogIdOf, SnapshotMetaOf};
 use openraft::vote::leader_id_adv::LeaderId;
 use openraft::{EntryPayload, LogIdOptionExt, RaftLogReader};
 use openraft_0_10 as openraft;
-use seawall::vfs::mem::MemVfs;
-use seawall::{GroupId, Index};
+use seawall::backup::Purpose;
+use seawall::vfs::mem::{Image, MemVfs};
+use seawall::{Founding, GroupId, Index, Salvage};
 use seawall_openraft::v0_10::{Log, Snapshots};
 use seawall_openraft::{Codec, Intent, Node};
+use seawall_testkit::fixtures::written_from;
 use serde::{Deserialize, Serialize};
 
 use crate::codecs::Cipher;
@@ -132,6 +134,27 @@ impl Store {
         log.save_committed(Some(id(index))).await.map(|()| index)
     }
 
+    /// Takes a snapshot and purges the log up to it.
+    async fn compacted(self, index: u64) -> Self {
+        let meta = SnapshotMetaOf::<Types> { last_log_id: Some(id(index)), ..Default::default() };
+        Snapshots::<Types, _>::open(&self.node, 1).unwrap().save(&meta, b"state").unwrap();
+        self.log.clone().purge(id(index)).await.unwrap();
+        self.commit("after the purge".into(), 0).await.unwrap();
+        self
+    }
+
+    /// Its files, without those of the snapshot.
+    fn without_snapshot(&self) -> Image {
+        let mut image = self.vfs.image();
+        image.files.retain(|path, _| !path.starts_with("snapshots/"));
+        image
+    }
+
+    fn assert_has_snapshot(&self) {
+        assert!(self.node.engine().status().groups.iter().all(|(_, group)| !group.recovering));
+        assert!(Snapshots::<Types, _>::open(&self.node, 1).unwrap().transfer().current().unwrap().is_some());
+    }
+
     async fn serve(&self, request: Vec<u8>) -> io::Result<Vec<u8>> {
         self.log.serve(request, |token| self.commit(token, 0)).await
     }
@@ -224,4 +247,42 @@ async fn nothing_is_exchanged_with_another_cluster_or_group() {
         let follower = |request| transfer.serve(request, |(), _, parcel| transfer.install(parcel));
         assert!(parcel.send::<_, ()>((), follower).await.unwrap_err().to_string().contains("belongs to"));
     }
+}
+
+#[tokio::test]
+async fn a_store_that_was_salvaged_without_its_snapshot_votes_only_once_it_has_one() {
+    let damaged = Store::filled(OURS, None, 0).await.compacted(1).await.without_snapshot();
+    let vfs = MemVfs::new();
+    Salvage::of_vfs(MemVfs::from_image(damaged)).unwrap().accept_loss().write_in(&vfs, &|_, _| ()).unwrap();
+    let store = Store::open(vfs, Intent::Restart, OURS, None);
+    let peer = Store::filled(OURS, None, 0).await.compacted(0).await;
+    let error = store.log.rejoin(|request| peer.serve(request)).await.unwrap_err();
+    assert!(error.to_string().contains("trigger a snapshot"), "{error}");
+    let peer = peer.compacted(2).await;
+    store.log.rejoin(|request| peer.serve(request)).await.unwrap();
+    store.assert_has_snapshot();
+    assert_eq!(store.entries().await, peer.entries().await);
+}
+
+#[tokio::test]
+async fn a_store_that_was_restored_without_its_snapshot_is_repaired() {
+    let peer = Store::filled(OURS, None, 0).await.compacted(1).await;
+    let restored = written_from(&peer.without_snapshot(), Purpose::Replacement);
+    let store = Store::open(restored, Intent::Restart, OURS, None);
+    store.log.repair_from(|request| peer.serve(request)).await.unwrap();
+    store.log.rejoin(|request| peer.serve(request)).await.unwrap();
+    store.assert_has_snapshot();
+    assert_eq!(store.entries().await, peer.entries().await);
+}
+
+#[tokio::test]
+async fn a_founding_prefers_a_snapshot_that_is_ahead_of_every_log() {
+    let behind = Store::filled(OURS, None, 0).await.compacted(1).await;
+    let ahead = Store::filled(OURS, None, 0).await;
+    let meta = SnapshotMetaOf::<Types> { last_log_id: Some(id(9)), ..Default::default() };
+    Snapshots::<Types, _>::open(&ahead.node, 1).unwrap().save(&meta, b"state").unwrap();
+    let dry_run = |image| Founding::of_vfs(MemVfs::from_image(image), 2).unwrap().dry_run().unwrap();
+    let compare = |other| Founding::compare(&[behind.vfs.image(), other].map(dry_run)).unwrap();
+    assert_eq!(compare(ahead.vfs.image()).best, 1);
+    assert_eq!(compare(ahead.without_snapshot()).lost[&GroupId(1)], Index(5)..=Index(10));
 }
