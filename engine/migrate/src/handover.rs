@@ -181,10 +181,11 @@ impl Handover {
         let mut parents = vec![files::parent(&source), files::parent(&target)];
         parents.dedup();
         let _locks = parents.into_iter().map(Lock::directory).collect::<Result<_>>()?;
+        let _unguarded = Staging::new(&staging, is_seawall(&target) || is_seawall(&displaced));
         Ok(Self {
             source,
             target,
-            _unguarded: Staging::new(&staging),
+            _unguarded,
             staging,
             retired,
             displaced,

@@ -151,7 +151,7 @@ impl Builder {
     /// replaced. Creating a store fails too if the node has had one, unless the new one is a replacement. The file is updated
     /// once a second, or by [`Engine::maintain`], so a younger copy may pass. An update needs no disk space.
     ///
-    /// The file is not used for a copy that `seawall-migrate` is still building.
+    /// A copy that `seawall-migrate` is still building is checked against the file, but not recorded in it.
     pub fn guard_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.guard_file = Some(path.into());
         self
@@ -163,7 +163,7 @@ impl Builder {
         if !options.allow_any_file_system {
             crate::engine::create::refuse_network(dir)?;
         }
-        self.for_directory(dir).create_in(&OsVfs::at(dir), options)
+        self.without_guard_if(Staging::extends_store(dir)).create_in(&OsVfs::at(dir), options)
     }
 
     /// Like [`Builder::create`], on any file system.
@@ -181,7 +181,12 @@ impl Builder {
     /// Opens a store for writing, like [`Engine::open`].
     pub fn open(&self, dir: impl AsRef<Path>) -> Result<(Engine, RecoveryReport)> {
         let dir = dir.as_ref();
-        let this = self.for_directory(dir);
+        if Staging::extends_store(dir)
+            && let Some(guard) = self.guard()?
+        {
+            Staging::check(dir, Conditions { guard: Some(&guard.records), ..Conditions::of(&self.options) })?;
+        }
+        let this = self.without_guard_if(Staging::contains(dir));
         let (engine, mut report) = match &this.options.mirror {
             None => this.open_in(OsVfs::at(dir))?,
             Some(mirror) => this.open_checked(this.guard()?, |conditions| {
@@ -196,8 +201,8 @@ impl Builder {
         Ok((engine, report))
     }
 
-    fn for_directory(&self, dir: &Path) -> Self {
-        Self { guard_file: self.guard_file.clone().filter(|_| !Staging::contains(dir)), ..self.clone() }
+    fn without_guard_if(&self, is_exempt: bool) -> Self {
+        Self { guard_file: self.guard_file.clone().filter(|_| !is_exempt), ..self.clone() }
     }
 
     fn has_guard_in(&self, dir: &Path) -> bool {

@@ -1,36 +1,65 @@
 //! The directories in which a migration of this process is building a copy.
 //!
 //! The application opens the copy with the node's usual settings. But it is not the node's store yet, and may be discarded, so
-//! the guard file must not record it.
+//! the guard file checks it and does not record it.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-static DIRECTORIES: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
+use seawall_format::types::Epoch;
 
-fn directories() -> MutexGuard<'static, Vec<PathBuf>> {
+use crate::metadata::identity;
+use crate::recovery::{self, Conditions, Examined};
+use crate::types::error::{Error, Result};
+use crate::vfs::os::OsVfs;
+
+/// Each with whether its migration extends an existing store.
+static DIRECTORIES: Mutex<BTreeMap<PathBuf, bool>> = Mutex::new(BTreeMap::new());
+
+fn directories() -> MutexGuard<'static, BTreeMap<PathBuf, bool>> {
     DIRECTORIES.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Exempts a directory from guard files until it is dropped.
+/// Keeps guard files from recording a directory, until it is dropped.
 #[derive(Debug)]
 pub struct Staging(PathBuf);
 
 impl Staging {
     /// Registers the path that the application will be asked to open.
     #[must_use]
-    pub fn new(dir: &Path) -> Self {
-        directories().push(dir.to_owned());
+    pub fn new(dir: &Path, extends_store: bool) -> Self {
+        directories().insert(dir.to_owned(), extends_store);
         Self(dir.to_owned())
     }
 
     pub(super) fn contains(dir: &Path) -> bool {
-        directories().iter().any(|staging| dir.starts_with(staging))
+        directories().keys().any(|staging| dir.starts_with(staging))
+    }
+
+    /// Whether a store that is created there only shows the node's id, and is then replaced by a copy of the existing one.
+    pub(super) fn extends_store(dir: &Path) -> bool {
+        directories().iter().any(|(staging, extends_store)| *extends_store && dir.starts_with(staging))
+    }
+
+    /// Fails if the guard file refuses the copy. Any other error is left to the open.
+    pub(super) fn check(dir: &Path, conditions: Conditions<'_>) -> Result<()> {
+        let vfs = OsVfs::at(dir);
+        let checked = identity::lock(&vfs).and_then(|(_lock, found)| {
+            let look = recovery::read(&vfs, &found, conditions)?;
+            if look.facts.epoch == Epoch(1) {
+                // It has just been created.
+                return Ok(());
+            }
+            let Examined { verdict, lost_snapshots, .. } = recovery::examine(&look, &found)?;
+            recovery::accept(verdict, &look.facts, lost_snapshots, &found, conditions).map(drop)
+        });
+        if matches!(checked, Err(Error::RolledBack { .. } | Error::Guard { .. })) { checked } else { Ok(()) }
     }
 }
 
 impl Drop for Staging {
     fn drop(&mut self) {
-        directories().retain(|dir| *dir != self.0);
+        directories().remove(&self.0);
     }
 }

@@ -203,7 +203,7 @@ impl GuardRecords {
         if recorded.store != found.store {
             return self.refuse(
                 "shows that this store has been replaced since; move it aside and create a replacement, or delete the file if \
-                 the store has just been founded or migrated",
+                 the store has just been founded",
             );
         }
         let measures = [

@@ -237,24 +237,45 @@ async fn one_member_of_a_mirror_is_not_retired_without_the_other() {
     assert_eq!(run(&old).await.unwrap(), MIGRATED);
 }
 
+/// Starts a node whose guard file is next to its store.
+fn guarded(path: &Path, is_new: bool) -> seawall::Result<Node> {
+    let builder = seawall::Engine::builder().guard_file(path.with_file_name("guard"));
+    let intent = if is_new { Intent::NewCluster } else { Intent::Restart };
+    Node::start_from(&builder, path, intent, 1, &1_u64, |_, _| ()).map(|(node, _)| node)
+}
+
+async fn migrate_guarded(old: &Path, new: &Path, group: u8) -> Result<Outcome> {
+    migrate(
+        Migration::new(old, new, 1),
+        async |path| Ok(Source::of_node(Log::<Types>::open(&open(path, false), group.into())?, 1)),
+        async |path, is_new| Ok(Log::open(&guarded(path, is_new)?, group.into())?),
+    )
+    .await
+}
+
 #[tokio::test]
-async fn groups_move_one_by_one_into_a_store_with_a_guard_file() {
-    let (dir, [new, guard]) = temporary(["new", "guard"]);
-    let builder = seawall::Engine::builder().guard_file(guard);
-    let start = |path: &Path, is_new| {
-        let intent = if is_new { Intent::NewCluster } else { Intent::Restart };
-        Node::start_from(&builder, path, intent, 1, &1_u64, |_, _| ()).map(|(node, _)| node)
-    };
-    for group in [1, 2] {
-        let old = dir.path().join(format!("old{group}"));
-        filled(&old, &[group]).await;
-        let outcome = migrate(
-            Migration::new(&old, &new, 1),
-            async |path| Ok(Source::of_node(Log::<Types>::open(&open(path, false), group.into())?, 1)),
-            async |path, is_new| Ok(Log::open(&start(path, is_new)?, group.into())?),
-        );
-        assert_eq!(outcome.await.unwrap(), MIGRATED);
-        start(&new, false).unwrap();
-    }
+async fn a_guard_file_lets_groups_move_only_into_the_current_store() {
+    let (_dir, [first, second, new, stale, current]) =
+        temporary(["first", "second", "new", "stale", "current"]);
+    filled(&first, &[1]).await;
+    filled(&second, &[2]).await;
+    assert_eq!(migrate_guarded(&first, &new, 1).await.unwrap(), MIGRATED);
+    assert!(std::process::Command::new("cp").arg("-R").args([&new, &stale]).status().unwrap().success());
+    guarded(&new, false).unwrap();
+
+    fs::rename(&new, &current).and_then(|()| fs::rename(&stale, &new)).unwrap();
+    assert_fails(migrate_guarded(&second, &new, 2).await, "rolled back");
+    fs::remove_dir_all(&new).and_then(|()| fs::rename(&current, &new)).unwrap();
+    assert_eq!(migrate_guarded(&second, &new, 2).await.unwrap(), MIGRATED);
+    guarded(&new, false).unwrap();
     assert_holds(&new, &[1, 2]).await;
+}
+
+#[tokio::test]
+async fn a_guard_file_refuses_a_source_that_was_restored_after_the_node_had_run() {
+    let (_dir, [old, new]) = temporary(["old", "new"]);
+    guarded(&new, true).unwrap();
+    fs::remove_dir_all(&new).unwrap();
+    filled(&old, &[1]).await;
+    assert_fails(migrate_guarded(&old, &new, 1).await, "has run before");
 }
