@@ -11,6 +11,7 @@ mod ledger;
 pub mod properties;
 mod segment;
 
+pub(crate) use census::BAD_SECTOR;
 pub use census::{Census, Directory, SegmentCache};
 pub use excuse::Excuse;
 pub use finding::{Check, Fact, Finding};

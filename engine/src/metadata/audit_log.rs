@@ -125,6 +125,7 @@ impl<V: Vfs> AuditLog<V> {
         let numbers = found.events.iter().map(|noted| noted.sequence);
         let unsettled: Vec<_> = numbers.zip(found.slots.iter().copied()).collect();
         // The high-water file is about to count these events as durable, even if no other follows.
+        // The sync also covers a repair that an interrupted open has left in the page cache.
         Self::write(&file, &unsettled[unsettled.partition_point(|(sequence, _)| *sequence <= reached)..])?;
         let whole = found.gone.is_empty() && found.newest() == newest;
         let last = unsettled.last().filter(|_| whole);
@@ -197,7 +198,7 @@ impl<V: Vfs> AuditLog<V> {
         }
         let Some(file) = file else { return Ok(false) };
         // Make the existing events durable in both rings before appending.
-        if !Self::write(file, &end.unsettled)? {
+        if !end.unsettled.is_empty() && !Self::write(file, &end.unsettled)? {
             return Ok(false);
         }
         end.unsettled = Vec::new();
@@ -241,7 +242,8 @@ impl<V: Vfs> AuditLog<V> {
             Err(e) if is_full(&e) => return Ok(false),
             written => written?,
         }
-        if slots.is_empty() { Ok(true) } else { file.sync_data().map(|()| true) }
+        // A repaired copy that is only in the page cache would hide the damage from the next open.
+        file.sync_data().inspect_err(|_| file.forget(0, FILE_LEN)).map(|()| true)
     }
 }
 

@@ -95,10 +95,12 @@ pub(crate) fn accept(
         .collect();
     let begins_catch_up = !verdict.report.lost.is_empty();
     // A snapshot may look lost because the pointer to its successor is. The open would then delete the successor.
+    let are_pointers_known =
+        snapshots.is_empty() || verdict.report.lost.iter().all(|lost| matches!(lost, Lost::Vote { .. }));
     let recovering = match begins_catch_up {
         true => catch_up
             .groups(&verdict)
-            .filter(|_| snapshots.is_empty() && options.recovery == RecoveryPolicy::Block),
+            .filter(|_| are_pointers_known && options.recovery == RecoveryPolicy::Block),
         false => Some(BTreeSet::new()),
     };
     if let Some(groups) = recovering.as_ref().filter(|_| begins_catch_up && !has_placeholders) {

@@ -67,9 +67,14 @@ pub(super) fn recovered(facts: &Facts, verdict: &Verdict) -> Lineage {
     let newest = &facts.segments[verdict.newest];
     let Header { epoch, recovered_to, .. } = *newest.known_header().expect("the newest segment has a header");
     let mut lineage = newest.manifest().map_or(Lineage::since(epoch), |it| it.lineage.without_segments());
+    let id = match newest.stamp().timeline {
+        // Without a manifest, the stamp is lost with the header.
+        UNKNOWN if facts.high.is_some_and(|high| high.epoch == epoch) => facts.high_stamp.timeline,
+        id => id,
+    };
     // A state without groups has no manifest. Of the opens since the first, only their end is known then.
     if newest.manifest().is_none()
-        && newest.stamp().timeline != UNKNOWN
+        && id != UNKNOWN
         && epoch > FIRST_OPEN
         && recovered_to <= verdict.report.position
     {
@@ -77,11 +82,6 @@ pub(super) fn recovered(facts: &Facts, verdict: &Verdict) -> Lineage {
         lineage = Lineage::since(previous);
         lineage.set_timeline(previous, UNKNOWN, recovered_to);
     }
-    let id = match newest.stamp().timeline {
-        // Without a manifest, the stamp is lost with the header.
-        UNKNOWN if facts.high.is_some_and(|high| high.epoch == epoch) => facts.high_stamp.timeline,
-        id => id,
-    };
     lineage.set_timeline(epoch, id, verdict.report.position);
     let used = (0..=verdict.newest).filter(|at| !verdict.ignored.contains(at)).map(|at| &facts.segments[at]);
     let used = used.filter_map(|fact| Some((fact, fact.known_header()?.epoch)));

@@ -214,7 +214,7 @@ impl Args {
 const AFTER_DAMAGE: &str = "`seawall archive verify --json` lists the intact points; `push --repair` restores the blocks that the store still has";
 const AFTER_CORRUPT_PUSH: &str =
     "repair the node from a peer and push again; `prune` can then remove these points";
-const AFTER_REPAIR: &str = "the new point is intact; `seawall archive verify --json` lists the others that are, and `prune` removes old ones";
+const AFTER_REPAIR: &str = "the new point needs none of them; `seawall archive verify --json` lists the intact points, and `prune` removes old ones";
 
 fn summary(Pruned { removed, kept, blocks, bytes, all_corrupt, .. }: &Pruned, dry_run: bool) -> String {
     let (remove, keep) = if dry_run { ("would remove", "would keep") } else { ("removed", "kept") };

@@ -22,7 +22,7 @@ use super::excuse::Excuse;
 use super::ledger::{Ledger, StoreRecord};
 use super::segment::{Remains, header_of};
 
-const BAD_SECTOR: usize = 4096;
+pub(crate) const BAD_SECTOR: usize = 4096;
 
 /// The files of one directory, by relative path.
 #[derive(Clone, Debug, Default, PartialEq)]

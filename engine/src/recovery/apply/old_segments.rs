@@ -78,8 +78,13 @@ pub(super) fn reseal<V: Vfs>(
         }
         let (tables, last) = bytes.split_at(bytes.len() - TrailerBytes::LEN);
         let len = at + bytes.len() as u64;
-        remap::<V>(file, at..len)?;
-        write_all_at::<V>(file, tables, at)?;
+        let mut tables = tables.to_vec();
+        // No audit event makes the next open repeat this, so the old trailer must not outlast its tables.
+        if fact.bad_footer.is_some() && !old.has_corrupt_footer {
+            tables.resize(tables.len().max(fact.len.saturating_sub(at) as usize), 0);
+        }
+        remap::<V>(file, at..len.max(at + tables.len() as u64))?;
+        write_all_at::<V>(file, &tables, at)?;
         file.sync_data()?;
         write_all_at::<V>(file, last, len - last.len() as u64)?;
         file.set_len(len)?;

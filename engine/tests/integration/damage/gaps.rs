@@ -122,6 +122,18 @@ fn a_lost_vote_costs_only_its_group_a_catch_up() {
 }
 
 #[test]
+fn a_lost_snapshot_does_not_prevent_the_catch_up_after_a_lost_vote() {
+    let (vfs, engine) = filled();
+    seawall_testkit::fixtures::staged(&engine, G, LogId::new(4, 1), b"", b"state").publish().unwrap();
+    engine.save_vote(G, Vote::new(2, 0, *b"the lost vote")).and_then(|()| engine.maintain()).unwrap();
+    let mut image = zeroed(&vfs, b"the lost vote", 2);
+    image.files.retain(|path, _| !path.ends_with(".chunk"));
+    let (engine, report) = catching_up(small_chunks()).open_in(MemVfs::from_image(image)).unwrap();
+    assert_eq!(report.lost, [Lost::Vote { group: G }, Lost::SnapshotPointer { group: G, index: Index(4) }]);
+    assert!(engine.group(G).unwrap().recovering);
+}
+
+#[test]
 fn a_snapshot_ahead_of_the_log_does_not_make_its_entries_committed() {
     let (vfs, engine) = filled();
     engine.append(G, &[LOG.entry(9)]).unwrap();

@@ -6,7 +6,7 @@ use crashcheck_core::image::{Content, PAGE};
 use seawall::Side;
 
 use super::{Layout, World};
-use crate::oracle::{Damage, StoreRecord};
+use crate::oracle::{BAD_SECTOR, Damage, StoreRecord};
 use crate::random::Random;
 use crate::simulator::step::{FileKind, Harm, Place, Spot};
 
@@ -150,6 +150,10 @@ impl<L: Layout> World<L> {
             }
             Harm::Unreadable => {
                 note!(self, "{path} becomes unreadable at byte {offset}");
+                // A write makes the sector readable before its sync, and a crash must not bring the old bytes back.
+                let start = offset / BAD_SECTOR as u64 * BAD_SECTOR as u64;
+                let len = victim.content.len.saturating_sub(start).min(BAD_SECTOR as u64);
+                self.machine.by_hand(|disk| disk.corrupt(&path, start, &vec![0; len as usize]));
                 self.machine.by_hand(|disk| disk.add_bad_sector(&path, offset));
             }
             Harm::Truncate => {
