@@ -143,6 +143,9 @@ pub(crate) fn encodings<T: Serialize + DeserializeOwned>(value: &T) -> Vec<Vec<u
 fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
     if format::is_exact(bytes) {
         de::from_slice(bytes)
+    } else if matches!(bytes, [0..0x80, _, ..]) {
+        // MessagePack would take the first byte for the number of a variant, such as a blank entry, and ignore the rest.
+        Err(Error::custom("the bytes were written with another codec"))
     } else {
         rmp_serde::from_slice(bytes).map_err(Error::custom)
     }

@@ -85,7 +85,7 @@ pub(crate) fn open<T: Types, V: Vfs>(
     let codec_id = codec.as_ref().map(|codec| codec.id().to_owned());
     let mut group = Group::open(&node.engine, group, Part::Log)?;
     group.configure::<T>(node.id.as_deref(), codec.map(|codec| Box::new(codec) as AnyCodec))?;
-    group.check_encoding(codec_id.as_deref())?;
+    group.check_encoding::<T>(codec_id.as_deref())?;
     // An integer may be the store's node number, which is enough to read a log. It is refused when Raft starts.
     if node.id.as_deref().is_some_and(|id| rmp_serde::from_slice::<u64>(id).is_err()) {
         group.node_ids.check_own()?;

@@ -7,8 +7,9 @@ use std::time::Duration;
 use seawall::vfs::Vfs;
 use seawall::{Entry, Error, Index, Result, WriteBatch};
 
-use super::Group;
 use super::vote::real_vote;
+use super::{Group, Id};
+use crate::entries::Types;
 
 const KEY: &str = "seawall/openraft/encoding";
 const MAX_CODEC_ID_BYTES: usize = 128;
@@ -36,8 +37,17 @@ impl<V: Vfs> Group<V> {
         Ok(None)
     }
 
-    /// Fails, without a write, if the log has another encoding. Stores the encoding of a log that is still empty.
-    pub(crate) fn check_encoding(&self, codec: Option<&str>) -> Result<()> {
+    /// Whether only the custom codec decodes the last entry, so that a salvage must have lost the record.
+    fn is_codec_evident<T: Types>(&self) -> Result<bool> {
+        let is_evident = |entry: Entry| {
+            self.decode::<T>(&entry).is_ok()
+                && self.decode_with::<T>(None, Id::of(&entry), &entry.data).is_err()
+        };
+        Ok(!self.node_ids.in_records && self.last_intact_entry()?.is_some_and(is_evident))
+    }
+
+    /// Fails, without a write, if the log has another encoding. Stores the encoding of a log that is empty or has lost it.
+    pub(crate) fn check_encoding<T: Types>(&self, codec: Option<&str>) -> Result<()> {
         if codec.is_some_and(|id| !(1..=MAX_CODEC_ID_BYTES).contains(&id.len())) {
             return Err(Error::InvalidOption { option: "codec", why: "must have an id of 1 to 128 bytes" });
         }
@@ -46,7 +56,7 @@ impl<V: Vfs> Group<V> {
         let is_empty = real_vote(&status).is_none() && status.last.index == Index(0);
         let stored = match self.engine.record(self.id, KEY)? {
             Some(stored) => String::from_utf8_lossy(&stored).into_owned(),
-            None if is_empty && offered != default => {
+            None if offered != default && (is_empty || self.is_codec_evident::<T>()?) => {
                 let mut batch = WriteBatch::new();
                 batch.put_record(self.id, KEY, offered);
                 // It is durable before anything that depends on it.

@@ -10,10 +10,10 @@ use openraft::{EntryPayload, LogIdOptionExt, RaftLogReader};
 use openraft_0_10 as openraft;
 use seawall::backup::Purpose;
 use seawall::vfs::mem::{Image, MemVfs};
-use seawall::{Founding, GroupId, Index, Salvage};
+use seawall::{Founding, GroupId, Index, Salvage, WriteBatch};
 use seawall_openraft::v0_10::{Log, Snapshots};
 use seawall_openraft::{Codec, Intent, Node};
-use seawall_testkit::fixtures::written_from;
+use seawall_testkit::fixtures::{durably, written_from};
 use serde::{Deserialize, Serialize};
 
 use crate::codecs::Cipher;
@@ -285,4 +285,21 @@ async fn a_founding_prefers_a_snapshot_that_is_ahead_of_every_log() {
     let compare = |other| Founding::compare(&[behind.vfs.image(), other].map(dry_run)).unwrap();
     assert_eq!(compare(ahead.vfs.image()).best, 1);
     assert_eq!(compare(ahead.without_snapshot()).lost[&GroupId(1)], Index(5)..=Index(10));
+}
+
+#[tokio::test]
+async fn a_log_that_has_lost_its_codec_id_opens_with_that_codec() {
+    let codec = Some(Random(1));
+    let store = Store::filled(OURS, codec, 7).await;
+    durably(store.node.engine(), WriteBatch::new().delete_record(GroupId(1), "seawall/openraft/encoding"));
+    let reopened = Store::open(MemVfs::from_image(store.vfs.image()), Intent::Restart, OURS, codec);
+    assert_eq!(reopened.entries().await, store.entries().await);
+}
+
+#[tokio::test]
+async fn the_default_codec_does_not_take_the_bytes_of_another_for_a_blank_entry() {
+    let store = Store::open(MemVfs::new(), Intent::NewCluster, OURS, None);
+    store.node.engine().append(GroupId(1), &[seawall::Entry::command(1, 1, *b"\0ciphertext")]).unwrap();
+    let error = store.log.clone().try_get_log_entries(..).await.unwrap_err();
+    assert!(error.to_string().contains("another codec"), "{error}");
 }
