@@ -16,7 +16,7 @@ use crate::recovery::facts::SegmentFact;
 use crate::recovery::scan::{is_stand_in, start_of};
 use crate::types::error::{Error, Result};
 
-/// The chain value of a bookmark after a destroyed frame.
+/// Stands for a chain value that was destroyed.
 const UNKNOWN_CHAIN: u64 = 0;
 
 /// The end of a backup, to pass to [`Backup::since`] on a later one.
@@ -44,6 +44,12 @@ pub enum Continuity {
 /// A place between two frames, and the chain value there unless it was destroyed.
 type Boundary = (LogEnd, Option<u64>);
 
+fn start_chain(fact: &SegmentFact) -> u64 {
+    fact.known_header()
+        .filter(|_| fact.header_from_trailer.is_none())
+        .map_or(UNKNOWN_CHAIN, |header| header.chain)
+}
+
 fn chain_at(boundaries: &[Boundary], position: Position) -> Option<u64> {
     boundaries.iter().find(|(end, _)| end.position == position)?.1
 }
@@ -52,15 +58,16 @@ impl Bookmark {
     /// Compares the bookmark with the segment that now has its number, and with the header of the segment after that.
     fn compare(&self, fact: &SegmentFact, boundaries: &[Boundary], next: Option<&Header>) -> Continuity {
         let position = Position(self.position);
-        let Some(header) = fact.known_header().filter(|header| !header.is_merged()) else {
+        if fact.known_header().is_none_or(Header::is_merged) {
             return Continuity::Gap;
-        };
+        }
+        let starts = [start_chain(fact), self.start];
         let before = boundaries.iter().rfind(|(end, _)| end.position <= position);
         let after = boundaries.iter().find(|(end, _)| end.position >= position);
         let is_destroyed =
             [before, after].iter().any(|boundary| boundary.is_none_or(|(_, chain)| chain.is_none()));
         match next.filter(|next| !next.is_merged() && next.cut < position) {
-            _ if header.chain != self.start => Continuity::Diverged,
+            _ if starts[0] != starts[1] && !starts.contains(&UNKNOWN_CHAIN) => Continuity::Diverged,
             // A recovery has rewritten the last frames into the next segment, with other chain values.
             Some(next) if position <= next.recovered_to => Continuity::Unbroken,
             _ if chain_at(boundaries, position) == Some(self.chain) => Continuity::Unbroken,
@@ -74,11 +81,15 @@ impl Backup {
     /// Returns the bookmark of this backup's last durable position.
     pub fn bookmark(&self) -> Result<Bookmark> {
         let fact = self.newest();
-        let header = fact.known_header().expect("the newest segment has a header");
+
         let last = self.boundaries(fact)?.into_iter().rfind(|(end, _)| end.position <= self.durable);
-        let (end, chain) = last.ok_or_else(|| no_frames(fact))?;
+        // A closed segment is usable without its start.
+        let at_footer =
+            fact.footer.as_ref().map(|footer| (footer.trailer.position, Some(footer.trailer.chain)));
+        let (position, chain) =
+            last.map(|(end, chain)| (end.position, chain)).or(at_footer).ok_or_else(|| no_frames(fact))?;
         let chain = chain.unwrap_or(UNKNOWN_CHAIN);
-        Ok(Bookmark { segment: fact.id.0, start: header.chain, position: end.position.0, chain })
+        Ok(Bookmark { segment: fact.id.0, start: start_chain(fact), position: position.0, chain })
     }
 
     /// Compares this backup with an earlier one of the same store. Reads the segments written since then.

@@ -603,7 +603,7 @@ fn wrong_identity((cluster, node): (u64, u64), found: &Identity) -> String {
         );
     }
     format!(
-        "the store belongs to cluster {} node {}, not to cluster {cluster} node {node}; check which volume is mounted",
+        "the store belongs to cluster {} node {}, not to cluster {cluster} node {node}; check which volume is mounted, and take out any files that were copied from another node",
         found.cluster, found.node
     )
 }

@@ -308,3 +308,15 @@ fn readers_use_a_returned_segment_whose_placeholders_took_two_files() {
     assert_eq!((report.lost, store.verify().unwrap().damage), (vec![], vec![]));
     assert!(stored(&open(&written_from(&vfs.image(), Purpose::Original)), G) == LOG.entries(1..=40));
 }
+
+#[test]
+fn a_salvage_of_swapped_segments_advises_the_open_that_restores_them() {
+    let (image, sealed) = filled();
+    let mut swapped = image.clone();
+    swapped.files.extend([0, 1].map(|nth| (sealed[nth].clone(), image.files[&sealed[1 - nth]].clone())));
+    let vfs = MemVfs::from_image(swapped);
+    let dry_run = || seawall::Salvage::of_vfs(vfs.clone()).unwrap().dry_run(&|_, _| ()).unwrap();
+    assert!(dry_run().caveat.unwrap().contains("start the node once"));
+    drop(open(&vfs));
+    assert!(!dry_run().has_loss());
+}

@@ -5,7 +5,7 @@ use seawall::vfs::mem::{Image, MemVfs};
 use seawall::{Index, Store};
 use seawall_archive::{Archive, Error, Result, Retention};
 use seawall_testkit::fixtures::{
-    G, Log, aligned_segments_of, edit, names_ending, open_intact, with_group, without_threads,
+    G, Log, aligned_segments_of, edit, names_ending, newest_segment, open_intact, with_group, without_threads,
 };
 
 use crate::empty;
@@ -110,4 +110,16 @@ fn a_bad_sector_does_not_hide_a_rollback() {
     with_each_sector_zeroed(&rolled_back.image(), |corrupt| {
         assert!(matches!(push(&archive, corrupt), Err(Error::Diverged { .. })));
     });
+}
+
+#[test]
+fn a_closed_store_is_pushed_without_the_start_of_its_last_segment() {
+    let [first, closed] = history(&[Step::Append, Step::Close]);
+    let mut corrupt = closed.clone();
+    edit(&mut corrupt, &newest_segment(&closed), |bytes| bytes[..3 * SECTOR].fill(0));
+    let (archive, _) = empty();
+    for store in [first, corrupt, closed] {
+        push(&archive, &store).unwrap();
+        assert!(restores_everything(&archive));
+    }
 }
