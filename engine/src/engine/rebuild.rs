@@ -149,6 +149,17 @@ impl<V: Vfs> Shared<V> {
         Some(needed.into_iter().filter_map(|copy| Some((copy.name.group, self.decode(copy)?))).collect())
     }
 
+    /// Whether the members of a mirror have different bytes in a segment.
+    pub(super) fn do_copies_differ(&self, id: SegmentId) -> bool {
+        let Some(reader) = self.segments.catalog().sealed.get(&id).cloned() else { return false };
+        let hash = |file: &V::File| {
+            let mut window = Window::up_to(file, self.segments.shape.longest()).ok()?;
+            window.get(0, usize::MAX).ok().map(blake3::hash)
+        };
+        let hashes: Vec<_> = reader.cached.copies().filter_map(|copy| hash(&*copy.open().ok()?)).collect();
+        matches!(hashes[..], [first, second] if first != second)
+    }
+
     fn find_damage(&self, reader: &SegmentReader<V>, trailer: &Trailer) -> Result<SegmentDamage> {
         SegmentDamage::find::<V>(&*reader.file()?, trailer, &self.segments.shape, reader.cached.checksums())
     }

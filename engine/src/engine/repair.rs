@@ -77,7 +77,7 @@ impl<V: Vfs> Engine<V> {
         loop {
             let replace_lock = shared.segments.exclude_merges()?;
             shared.check_writable()?;
-            let plan = self.plan(entries);
+            let mut plan = self.plan(entries);
             if plan.needs_seal {
                 drop(replace_lock);
                 shared.seal()?;
@@ -86,11 +86,16 @@ impl<V: Vfs> Engine<V> {
             let mut patched = BTreeMap::new();
             for (segment, patches) in plan.patches {
                 let patches: Vec<_> = patches.into_values().collect();
+                let offers: Offers<'_> =
+                    patches.iter().map(|it| ((it.group, it.entry.id.index), it.entry)).collect();
+                // A patch copies one mirror member's file over both, but a rebuild reads each entry from either.
+                if shared.do_copies_differ(segment) {
+                    plan.rebuilds.entry(segment).or_default().extend(offers);
+                    continue;
+                }
                 let replaced = shared.segments.repair(&replace_lock, &shared.audit_log, segment, &patches);
                 // Poisoned before another repair or a merge can build on the files.
                 if replaced.inspect_err(|e| shared.poison_on(e))? {
-                    let offers: Offers<'_> =
-                        patches.iter().map(|it| ((it.group, it.entry.id.index), it.entry)).collect();
                     offers.keys().for_each(|(group, index)| shared.forget_lost_entry(*group, *index));
                     repaired += patches.len() as u64;
                     patched.insert(segment, offers);

@@ -249,7 +249,10 @@ impl<V: Vfs> Segments<V> {
         if free < len {
             return Err(Error::NoSpace { doing: "writing back a deleted segment" });
         }
-        match vfs.open(path, Access::Again) {
+        // A lagging mirror member may still have the file, and its copy may be the better one.
+        let of_member =
+            |e| vfs.copies(path).iter().find_map(|member| member.open(path, Access::Again).ok()).ok_or(e);
+        match vfs.open(path, Access::Again).or_else(of_member) {
             Ok(other) if other.len().is_ok_and(|other| other < (free - len) / 2) => {
                 quarantine::keep(vfs, path, &other, 0..u64::MAX)?;
             }

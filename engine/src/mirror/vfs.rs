@@ -256,11 +256,15 @@ impl<V: Vfs> MirroredFile<V> {
     /// Takes a member out of service if only its file was deleted or replaced, because no open would find its later writes.
     fn put_out_displaced(&self, path: &str) {
         let stream = &self.vfs.stream;
-        let (one, Some(other)) = stream.readable() else { return };
+        let (one, other) = stream.readable();
         let handle = self.handle.clone();
         let name = path.to_owned();
         let is_named: ReadCall<V, bool> = Arc::new(move |dir| handle.on(dir)?.is_named(&name));
-        let member = match [&one, &other].map(|dir| stream.read_or_give_up(dir.clone(), is_named.clone())) {
+        let has_name = stream.read_or_give_up(one.clone(), is_named.clone());
+        // A lagging member is worth waiting for only if it may have the last copy.
+        let lagging = || (has_name == Some(false)).then(|| stream.caught_up(one.member.other()))?;
+        let Some(other) = other.or_else(lagging) else { return };
+        let member = match [has_name, stream.read_or_give_up(other.clone(), is_named)] {
             [Some(false), Some(true)] => one.member,
             [Some(true), Some(false)] => other.member,
             _ => return,

@@ -3,7 +3,7 @@
 use seawall::backup::Purpose;
 use seawall::vfs::{Access, File, write_all_at};
 use seawall::{GroupStatus, Lost, MergePolicy, Salvage};
-use seawall_testkit::fixtures::{names_ending, newest_segment, verified};
+use seawall_testkit::fixtures::{corrupt, names_ending, newest_segment, verified};
 
 use super::*;
 
@@ -278,5 +278,18 @@ fn members_with_two_versions_of_a_segment_are_resynced() {
         let disks = images.map(MemVfs::from_image);
         reopen(&disks, None).unwrap().resync().unwrap();
         assert!(disks[0].read(&name).unwrap() == disks[1].read(&name).unwrap());
+    }
+}
+
+#[test]
+fn a_repair_from_a_peer_keeps_what_only_one_member_has_intact() {
+    for (mode, side) in MODES.into_iter().flat_map(|mode| Side::BOTH.map(|side| (mode, side))) {
+        let (disks, engine) = paired(driven(mode));
+        engine.append(GROUP, &LOG.entries(1..=3)).unwrap();
+        engine.seal_now().and_then(|_| engine.resync()).unwrap();
+        disks.iter().for_each(|disk| corrupt(disk, &LOG.entry(1).data));
+        corrupt(&disks[side], &LOG.entry(3).data);
+        engine.repair(GROUP, &LOG.entry(1)).unwrap();
+        assert!(engine.read(GROUP, Index(1)..Index(4), u64::MAX).unwrap() == LOG.entries(1..=3));
     }
 }

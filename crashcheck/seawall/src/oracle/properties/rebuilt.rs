@@ -1,6 +1,7 @@
 //! Checks the stores that a restore or a salvage makes from another one.
 
 use seawall::{GroupId, Index, LossCause, SalvageReport, SalvagedGroup};
+use seawall_format::highwater;
 use seawall_testkit::model::{Group, Snapshot, State};
 
 use super::availability::is_superseded;
@@ -71,8 +72,10 @@ pub fn salvaged(
             let other = source.of_copy(StoreRecord { acked, pending: Vec::new(), ..source.store.clone() });
             salvaged_from(&other, census, report, seen, is_replacement).is_ok()
         };
-        let is_last_state = census.is_end_put_back(&source.store)
-            || (census.is_state_put_back(&source.store) && !report.lost.is_empty());
+        // The record headers in a high-water file continue the log too.
+        let is_put_back =
+            census.is_state_put_back(&source.store) || source.store.is_outdated(highwater::NAME);
+        let is_last_state = census.is_end_put_back(&source.store) || (is_put_back && !report.lost.is_empty());
         let is_explained = source.store.is_mixed
             && (finding.check != Check::TruncatedEntry || is_last_state)
             && abandoned.any(explains);

@@ -6,6 +6,7 @@ use seawall_testkit::observe::View;
 use super::{Flow, Layout, Stop, World, completed};
 use crate::oracle::{Check, Damage, Directory, Fact, Group, Snapshot, What, properties};
 use crate::simulator::application::{acts, elected_by};
+use crate::simulator::config::Setting;
 use crate::simulator::step::Size;
 
 impl<L: Layout> World<L> {
@@ -76,6 +77,12 @@ impl<L: Layout> World<L> {
     /// Tries every local remedy, and then asks a peer for what is still lost.
     pub(super) fn repair(&mut self) -> Flow {
         let before = self.durable_census();
+        if self.dirs.len() == 2 && self.config.has(Setting::LazyReads) {
+            // A supervisor does not wait for the mirror.
+            for lost in self.engine().lost() {
+                self.repair_entries(&lost)?;
+            }
+        }
         // A peer can help even if the other member cannot.
         completed(self.resync())?;
         // What the peer supplies would hide a copy that the resync has destroyed.
@@ -107,17 +114,20 @@ impl<L: Layout> World<L> {
             }
             note!(self, "a peer supplies {lost}");
             match lost {
-                Lost::Entries { group, from, to, .. } => {
-                    let entries: Vec<Entry> =
-                        state.groups[&group].entries.range(from..=to).map(|(_, it)| it.clone()).collect();
-                    self.attempt("the repair", |engine| engine.repair_range(group, &entries))?;
-                }
+                Lost::Entries { .. } => self.repair_entries(&lost)?,
                 Lost::SnapshotPointer { group, .. } => self.repair_snapshot(group, &state.groups[&group])?,
                 _ => continue,
             }
             self.coverage.remedy("Repair");
         }
         Ok(())
+    }
+
+    fn repair_entries(&mut self, lost: &Lost) -> Flow {
+        let Lost::Entries { group, from, to, .. } = *lost else { return Ok(()) };
+        let entries: Vec<Entry> =
+            self.ledger.live().groups[&group].entries.range(from..=to).map(|(_, it)| it.clone()).collect();
+        self.attempt("the repair", |engine| engine.repair_range(group, &entries)).map(drop)
     }
 
     /// Supplies the corrupt chunks or, without a manifest, the whole snapshot.
