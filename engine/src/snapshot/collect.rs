@@ -48,7 +48,8 @@ pub(crate) fn load<V: Vfs>(vfs: &V, identity: &Identity, live: &[Digest]) -> Chu
 }
 
 /// Removes unreferenced files at open, before any builder exists. `hold` sees the listing first and may keep
-/// files. If a live manifest is unreadable, all chunks are kept, because any of them may belong to it.
+/// files. If a live manifest is unreadable, all chunks are kept, because any of them may belong to it. So are
+/// older manifests, which a salvage can use in its place.
 ///
 /// # Errors
 /// If `hold` fails, or if listing or removing fails.
@@ -67,9 +68,10 @@ pub(crate) fn sweep<V: Vfs>(
             swept.unknown.push(entry);
             continue;
         };
-        let is_chunk = whole.is_none() && matches!(name, FileName::Chunk(_));
-        let stays = whole.is_none() && table.needs(name) || is_chunk && table.is_incomplete();
-        failpoint!(StaleChunkReused if is_chunk, let stays = true);
+
+        let may_be_needed = table.is_incomplete() && !matches!(name, FileName::Offer(_));
+        let stays = whole.is_none() && (table.needs(name) || may_be_needed);
+        failpoint!(StaleChunkReused if whole.is_none() && matches!(name, FileName::Chunk(_)), let stays = true);
         if stays {
             present.insert(name);
         } else {
