@@ -345,6 +345,14 @@ impl Census {
         self.counted().filter_map(|member| member.last_segments().next()).any(|it| it.recovered_to > end)
     }
 
+    /// Whether a torn frame proves that a destroyed record was durable, but no longer identifies it.
+    #[must_use]
+    pub fn has_torn_witness(&self) -> bool {
+        self.counted()
+            .flat_map(Member::last_segments)
+            .any(|it| Some(it.bare_watermark) > it.start && !it.records.contains_key(&it.bare_watermark.0))
+    }
+
     /// Whether the newest state that survives is in a segment that was put back.
     #[must_use]
     pub fn is_state_put_back(&self, store: &StoreRecord) -> bool {

@@ -57,6 +57,8 @@ pub(super) struct Remains {
     pub has_final_state: bool,
     /// The highest position that the file proves to have been durable.
     pub watermark: Position,
+    /// The highest watermark in a frame that has lost the record headers which it repeated.
+    pub bare_watermark: Position,
 }
 
 impl Remains {
@@ -104,7 +106,10 @@ impl Remains {
                 frame
             }
             Err(frame::BadFrame { hollow: Some(frame), .. }) => *frame,
-            Err(bad) => return self.add_names(header.first.0, &bad.items),
+            Err(bad) => {
+                self.bare_watermark = self.bare_watermark.max(header.mark);
+                return self.add_names(header.first.0, &bad.items);
+            }
         };
         for (position, chain) in [(header.first, header.chain), (header.last().next(), header.chain_after())]
         {

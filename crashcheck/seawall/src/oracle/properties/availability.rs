@@ -28,6 +28,9 @@ pub fn refusal(ledger: &Ledger, census: &Census, error: &Error) -> Result<Excuse
             Some(Excuse::MemberInDoubt)
         }
         Damage::None => None,
+        Damage::OneSector if obstacle == Some(Excuse::UnidentifiedRecords) && census.has_torn_witness() => {
+            obstacle
+        }
         // The guard file is a watermark that identifies no record, and a crash can leave one valid role record.
         Damage::OneSector => obstacle.filter(|it| is_by_guard || *it == Excuse::MemberInDoubt),
         // Without a high-water file, only the guard may show that the newest segment is gone.
