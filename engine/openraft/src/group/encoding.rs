@@ -40,8 +40,8 @@ impl<V: Vfs> Group<V> {
     /// Whether only the custom codec decodes the last entry, so that a salvage must have lost the record.
     fn is_codec_evident<T: Types>(&self) -> Result<bool> {
         let is_evident = |entry: Entry| {
-            self.decode::<T>(&entry).is_ok()
-                && self.decode_with::<T>(None, Id::of(&entry), &entry.data).is_err()
+            self.decode_with::<T>(None, Id::of(&entry), &entry.data).is_err()
+                && self.decode::<T>(&entry).is_ok()
         };
         Ok(!self.node_ids.in_records && self.last_intact_entry()?.is_some_and(is_evident))
     }
