@@ -181,7 +181,7 @@ fn regression_sequences_pass() {
         ("rot.191,large.28@0.0.15.k1", "the checker missed the sync of a recreated audit log"),
         ("vote.0@0.0.16.k2", "verify reported corruption when a crash lost a frame's first copy"),
         (
-            "vote.0@0.0.16.k3/8.k8/1.k1/8.kf",
+            "vote.0@0.0.16.k3/9.k8/2.k1/9.kf",
             "verify missed the records that a later recovery had copied forward",
         ),
     ] {

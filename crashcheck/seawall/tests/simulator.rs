@@ -105,7 +105,7 @@ fn a_mirror_member_that_cannot_sync_its_log_does_not_run_alone() {
     for failure in ["KeptClean", "NoSpace"] {
         let fault = format!("Interrupt(calls:Syncs,file:Some(Segment),skipped:0,effect:Fail({failure}))");
         let life = format!(
-            "(config:[MirrorEither],steps:[CreateGroup,Resync,Batch,Batch,Batch,{fault},Start,Start])"
+            "(config:[MirrorEither],steps:[CreateGroup,Resync,Batch,Batch,Batch,Batch,Batch,Batch,{fault},Start,Start])"
         );
         let lived = narrate(&life.parse().unwrap());
         assert_eq!(lived.finding, None, "{life}");

@@ -68,7 +68,7 @@ impl<V: Vfs> MirrorWorker<V> {
                 "neither member has a current IDENTITY, so the store will not open again: replace the node";
             return Err(io::Error::other(why));
         }
-        self.check_replaced_data(&files)?;
+        self.check_replaced_data(member, &files)?;
         self.become_copy(found, badge)?;
         let weak = Arc::downgrade(stream);
         stream.ask(member.other(), move |dir| {
@@ -88,10 +88,12 @@ impl<V: Vfs> MirrorWorker<V> {
     }
 
     /// Fails if these files of a member include data that a snapshot has replaced, and a snapshot is corrupt.
-    fn check_replaced_data(&self, files: &BTreeSet<String>) -> io::Result<()> {
+    fn check_replaced_data(&self, member: Side, files: &BTreeSet<String>) -> io::Result<()> {
+        let source = self.stream.dir(member.other());
         let is_replaced = |path: &String| {
             (parse_name(path).is_some() || parse_path(path).is_some())
                 && self.store.usable_part(path, &[]).is_none()
+                && source.vfs.open(path, Access::Again).is_err()
         };
         if files.iter().any(is_replaced) && self.store.has_corrupt_snapshot() {
             let why = "a snapshot is corrupt, and a resync would delete the older data that this member has; repair the snapshot from a peer, or salvage this member";
