@@ -8,7 +8,6 @@
 //! can be rolled back until it is in service (see `rollback`). A directory without this store's badge is
 //! written only if the application asks for that.
 
-use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -26,7 +25,6 @@ use crate::mirror::types::{Side, SideFault};
 use crate::mirror::vfs::dir::{Dir, WritableFiles};
 use crate::mirror::vfs::queues::Kind;
 use crate::mirror::vfs::unless;
-use crate::snapshot::parse_path;
 use crate::sync::lock;
 use crate::vfs::{Access, File, OutOfDescriptors, Unusual, Vfs, write_all_at};
 
@@ -55,11 +53,11 @@ impl<V: Vfs> MirrorWorker<V> {
         })?;
         // Repair the other member from this one before it is overwritten.
         let files = stream.ask(member, |dir| tree(&dir.vfs))?.files;
-        failpoint!(MirrorCopiesRot, let files = BTreeSet::<String>::new());
+        failpoint!(MirrorCopiesRot, let files = std::collections::BTreeSet::<String>::new());
         let mut differing = Vec::new();
-        for path in &files {
-            if !self.heal(member.other(), path, false)? {
-                differing.extend(parse_name(path));
+        for path in files {
+            if !self.heal(member.other(), &path, false)? {
+                differing.extend(parse_name(&path));
             }
         }
         differing.into_iter().try_for_each(|id| self.save_last_copies(member, id))?;
@@ -68,7 +66,6 @@ impl<V: Vfs> MirrorWorker<V> {
                 "neither member has a current IDENTITY, so the store will not open again: replace the node";
             return Err(io::Error::other(why));
         }
-        self.check_replaced_data(member, &files)?;
         self.become_copy(found, badge)?;
         let weak = Arc::downgrade(stream);
         stream.ask(member.other(), move |dir| {
@@ -85,21 +82,6 @@ impl<V: Vfs> MirrorWorker<V> {
             Ok(())
         })?;
         stream.ask(member, |_| Ok(()))
-    }
-
-    /// Fails if these files of a member include data that a snapshot has replaced, and a snapshot is corrupt.
-    fn check_replaced_data(&self, member: Side, files: &BTreeSet<String>) -> io::Result<()> {
-        let source = self.stream.dir(member.other());
-        let is_replaced = |path: &String| {
-            (parse_name(path).is_some() || parse_path(path).is_some())
-                && self.store.usable_part(path, &[]).is_none()
-                && source.vfs.open(path, Access::Again).is_err()
-        };
-        if files.iter().any(is_replaced) && self.store.has_corrupt_snapshot() {
-            let why = "a snapshot is corrupt, and a resync would delete the older data that this member has; repair the snapshot from a peer, or salvage this member";
-            return Err(io::Error::other(why));
-        }
-        Ok(())
     }
 
     /// A member's copy of a segment or the identity. It is empty if the file is missing.

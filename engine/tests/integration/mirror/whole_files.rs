@@ -293,21 +293,3 @@ fn a_repair_from_a_peer_keeps_what_only_one_member_has_intact() {
         assert!(engine.read(GROUP, Index(1)..Index(4), u64::MAX).unwrap() == LOG.entries(1..=3));
     }
 }
-
-#[test]
-fn a_member_keeps_its_older_log_while_the_snapshot_that_replaced_it_is_corrupt() {
-    for suffix in [".chunk", ".manifest"] {
-        let (disks, engine) = filled();
-        degrade(&disks, &engine, Side::Second);
-        let publish =
-            |engine: &Pair| staged(engine, GROUP, LogId::new(LAST, 1), b"", b"newer").publish().unwrap();
-        publish(&engine);
-        engine.compact_prefix(GROUP, Index(LAST)).and_then(|()| engine.close()).unwrap();
-        flip(&disks[0], &names_ending(&disks[0].image(), suffix)[0], 60);
-        let engine = reopen(&disks, None).unwrap();
-        assert!(engine.resync().unwrap_err().to_string().contains("repair the snapshot"));
-        assert_holds(durable(&disks[1]), LAST);
-        publish(&engine);
-        engine.resync().unwrap();
-    }
-}
