@@ -48,8 +48,7 @@ pub(crate) fn load<V: Vfs>(vfs: &V, identity: &Identity, live: &[Digest]) -> Chu
 }
 
 /// Removes unreferenced files at open, before any builder exists. `hold` sees the listing first and may keep
-/// files. If a live manifest is unreadable, all chunks are kept, because any of them may belong to it. So are
-/// older manifests, which a salvage can use in its place.
+/// files. If a live manifest is unreadable, all chunks are kept, because any of them may belong to it.
 ///
 /// # Errors
 /// If `hold` fails, or if listing or removing fails.
@@ -68,10 +67,9 @@ pub(crate) fn sweep<V: Vfs>(
             swept.unknown.push(entry);
             continue;
         };
-
-        let may_be_needed = table.is_incomplete() && !matches!(name, FileName::Offer(_));
-        let stays = whole.is_none() && (table.needs(name) || may_be_needed);
-        failpoint!(StaleChunkReused if whole.is_none() && matches!(name, FileName::Chunk(_)), let stays = true);
+        let is_chunk = whole.is_none() && matches!(name, FileName::Chunk(_));
+        let stays = whole.is_none() && table.needs(name) || is_chunk && table.is_incomplete();
+        failpoint!(StaleChunkReused if is_chunk, let stays = true);
         if stays {
             present.insert(name);
         } else {

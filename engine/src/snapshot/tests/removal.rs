@@ -172,7 +172,7 @@ fn chunks_stay_while_a_live_manifest_is_damaged() {
     assert_eq!((table.faults().len(), table.pointers(bad)), (1, 1));
     assert_eq!(
         sweep(&vfs, &mut table, |_, _| Ok(())).unwrap(),
-        SweepResult { removed: 1, ..SweepResult::default() }
+        SweepResult { removed: 2, ..SweepResult::default() }
     );
     let known = Arc::new(Mutex::new(table));
     retire(&vfs, &known, good).unwrap();
@@ -185,11 +185,7 @@ fn chunks_stay_while_a_live_manifest_is_damaged() {
     retire(&vfs, &known, bad).unwrap();
     let after = power_loss(&vfs);
     assert_eq!(read(&after, bad).unwrap(), parts(&[1, 2]));
-    assert_eq!(
-        swept(&after, &[bad]).removed,
-        2,
-        "the third chunk and the other manifest are no longer needed"
-    );
+    assert_eq!(swept(&after, &[bad]).removed, 1, "the third chunk is now unreferenced");
 }
 
 #[test]
