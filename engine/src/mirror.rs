@@ -51,6 +51,9 @@ pub(crate) trait OpenStore: Send + Sync {
     /// Repairs the store's corrupt entries that are intact in this segment of that member, in whichever segment the store
     /// has them. Returns `false` if the bytes may still be the last copy of one.
     fn take_entries(&self, id: SegmentId, bytes: &[u8]) -> Result<bool>;
+
+    /// Reads all of the store's snapshots, and returns whether one is corrupt.
+    fn has_corrupt_snapshot(&self) -> bool;
 }
 
 /// The initial and maximum delays between failed resyncs.

@@ -110,14 +110,16 @@ impl<V: Vfs> Shared<V> {
             Error::Damaged { file, .. } => {
                 parse_name(file).into_iter().for_each(|id| self.recheck_segment(id))
             }
-            Error::Snapshot { fault } => self.recheck_snapshot_files(fault.corrupt_file()),
+            Error::Snapshot { fault } => {
+                self.recheck_snapshot_files(|name| Some(name) == fault.corrupt_file());
+            }
             Error::Corrupt { report } => {
                 for lost in &report.lost {
                     if let Lost::Entries { group, from, to, .. } = lost {
                         (from.0..=to.0).for_each(|index| self.recheck_entry(*group, Index(index)));
                     }
                 }
-                self.recheck_snapshot_files(None);
+                self.recheck_snapshot_files(|_| false);
             }
             _ => {}
         }
@@ -141,14 +143,15 @@ impl<V: Vfs> Shared<V> {
         }
     }
 
-    /// Reads every manifest, and each of its chunks that is the `suspect` or is missing.
-    fn recheck_snapshot_files(&self, suspect: Option<FileName>) {
+    /// Reads every manifest, and each of its chunks that `suspects` selects or that is missing. Returns whether a current
+    /// snapshot is corrupt.
+    pub(super) fn recheck_snapshot_files(&self, suspects: impl Fn(FileName) -> bool) -> bool {
         let (vfs, identity) = (&self.segments.vfs, &self.segments.shape.identity);
         let snapshots: Vec<_> =
             self.queue.read(|state| owned(state.groups.iter().map(|(id, g)| (*id, &g.state))).collect());
-        let is_suspect =
-            |name: FileName| Some(name) == suspect || vfs.open(&name.path(), Access::Read).is_err();
-        for (group, digest, _) in snapshots {
+        let is_suspect = |name: FileName| suspects(name) || vfs.open(&name.path(), Access::Read).is_err();
+        let mut is_corrupt = false;
+        for (group, digest, index) in snapshots {
             let read = SnapshotReader::open(vfs, identity, digest).and_then(|reader| {
                 let mut chunks =
                     reader.chunks().iter().filter(|chunk| is_suspect(FileName::Chunk(chunk.hash)));
@@ -156,7 +159,11 @@ impl<V: Vfs> Shared<V> {
             });
             if let Err(fault) = read {
                 self.found_corrupt_snapshot(group, digest, &fault);
+                is_corrupt |= self
+                    .queue
+                    .read(|state| state.losses.all().contains(&Lost::SnapshotPointer { group, index }));
             }
         }
+        is_corrupt
     }
 }

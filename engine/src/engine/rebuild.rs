@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use seawall_format::record::{Kind, Name, Record};
-use seawall_format::segment::{EntryRef, Run, Seal, Trailer, parse_name};
+use seawall_format::segment::{EntryRef, Run, Trailer, parse_name};
 use seawall_format::types::{Entry, GroupId, Index, SegmentId};
 
 use super::Shared;
@@ -134,17 +134,15 @@ impl<V: Vfs> Shared<V> {
     /// The corrupt entries that a recovery copied into a segment, from the frames that it left in the one before.
     pub(super) fn originals(&self, id: SegmentId) -> Option<Vec<(GroupId, Entry)>> {
         let reader = self.segments.catalog().sealed.range(..id).next_back()?.1.clone();
-        if reader.trailer.is_some_and(|trailer| trailer.seal != Seal::Recovered) {
-            return None;
-        }
+
         let shape = &self.segments.shape;
         let file = reader.file().ok()?;
         let mut window = Window::up_to(&*file, shape.longest()).ok()?;
         let bytes = window.get(0, usize::MAX).ok()?;
         let lineage = self.segments.catalog().lineage.clone();
-        let cut = reader.trailer.map_or(0, |trailer| trailer.cut);
+        let lives_there = |name: &Name| matches!(self.segments.catalog().index.locate(name.group, name.id.index), Some(Location::Sealed(_, home, _)) if home == id);
         let mut found = remnants(bytes, parse_name(&reader.path)?, shape, reader.cached.checksums());
-        found.retain(|copy| copy.at.offset >= cut && copy.belongs_to(&lineage));
+        found.retain(|copy| lives_there(&copy.name) && copy.belongs_to(&lineage));
         let needed = self.corrupt_among(&found).ok()?.remove(&id)?;
         Some(needed.into_iter().filter_map(|copy| Some((copy.name.group, self.decode(copy)?))).collect())
     }

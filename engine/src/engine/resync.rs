@@ -66,6 +66,10 @@ impl<V: Vfs> OpenStore for StoreForResync<V> {
         Some(if is_current { Take::All } else { Take::Gaps })
     }
 
+    fn has_corrupt_snapshot(&self) -> bool {
+        self.shared.upgrade().is_some_and(|shared| shared.recheck_snapshot_files(|_| true))
+    }
+
     fn take_entries(&self, id: SegmentId, bytes: &[u8]) -> Result<bool> {
         let shared = self.shared.upgrade().ok_or(Error::Closed)?;
         let segments = &shared.segments;

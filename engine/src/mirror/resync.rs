@@ -8,6 +8,7 @@
 //! can be rolled back until it is in service (see `rollback`). A directory without this store's badge is
 //! written only if the application asks for that.
 
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -25,6 +26,7 @@ use crate::mirror::types::{Side, SideFault};
 use crate::mirror::vfs::dir::{Dir, WritableFiles};
 use crate::mirror::vfs::queues::Kind;
 use crate::mirror::vfs::unless;
+use crate::snapshot::parse_path;
 use crate::sync::lock;
 use crate::vfs::{Access, File, OutOfDescriptors, Unusual, Vfs, write_all_at};
 
@@ -53,11 +55,11 @@ impl<V: Vfs> MirrorWorker<V> {
         })?;
         // Repair the other member from this one before it is overwritten.
         let files = stream.ask(member, |dir| tree(&dir.vfs))?.files;
-        failpoint!(MirrorCopiesRot, let files = std::collections::BTreeSet::<String>::new());
+        failpoint!(MirrorCopiesRot, let files = BTreeSet::<String>::new());
         let mut differing = Vec::new();
-        for path in files {
-            if !self.heal(member.other(), &path, false)? {
-                differing.extend(parse_name(&path));
+        for path in &files {
+            if !self.heal(member.other(), path, false)? {
+                differing.extend(parse_name(path));
             }
         }
         differing.into_iter().try_for_each(|id| self.save_last_copies(member, id))?;
@@ -66,6 +68,7 @@ impl<V: Vfs> MirrorWorker<V> {
                 "neither member has a current IDENTITY, so the store will not open again: replace the node";
             return Err(io::Error::other(why));
         }
+        self.save_replaced_data(member, &files)?;
         self.become_copy(found, badge)?;
         let weak = Arc::downgrade(stream);
         stream.ask(member.other(), move |dir| {
@@ -82,6 +85,34 @@ impl<V: Vfs> MirrorWorker<V> {
             Ok(())
         })?;
         stream.ask(member, |_| Ok(()))
+    }
+
+    /// Quarantines a member's data if it has some that a snapshot has replaced, and a snapshot is corrupt. A salvage may need it.
+    fn save_replaced_data(&self, member: Side, files: &BTreeSet<String>) -> io::Result<()> {
+        let source = self.stream.dir(member.other());
+        let is_data = |path: &&String| parse_name(path).is_some() || parse_path(path).is_some();
+        let is_replaced = |path: &String| {
+            self.store.usable_part(path, &[]).is_none() && source.vfs.open(path, Access::Again).is_err()
+        };
+        if !files.iter().filter(is_data).any(is_replaced) || !self.store.has_corrupt_snapshot() {
+            return Ok(());
+        }
+        for path in files.iter().filter(|path| is_data(path) || *path == identity::NAME) {
+            self.quarantine(member, path.clone())?;
+        }
+        tracing::error!(
+            "a snapshot is corrupt; the {member} member of the mirror keeps its older files in quarantine/"
+        );
+        Ok(())
+    }
+
+    /// Copies a member's file into its own quarantine, and returns the copy's path.
+    fn quarantine(&self, member: Side, path: String) -> io::Result<String> {
+        self.stream.ask(member, move |dir| {
+            let file = dir.vfs.open(&path, Access::Again)?;
+            quarantine::keep(&dir.vfs, &format!("{member}/{path}"), &file, 0..u64::MAX)
+                .map_err(io::Error::other)
+        })
     }
 
     /// A member's copy of a segment or the identity. It is empty if the file is missing.
@@ -105,10 +136,7 @@ impl<V: Vfs> MirrorWorker<V> {
             read => read?,
         };
         if !self.store.take_entries(id, &bytes).map_err(io::Error::other)? {
-            let copy = self.stream.ask(member, move |dir| {
-                let (file, name) = (dir.vfs.open(&path, Access::Again)?, format!("{member}/{path}"));
-                quarantine::keep(&dir.vfs, &name, &file, 0..u64::MAX).map_err(io::Error::other)
-            })?;
+            let copy = self.quarantine(member, path)?;
             tracing::error!(
                 "a segment may be corrupt or lost; the {member} member of the mirror keeps an older copy as {copy}"
             );

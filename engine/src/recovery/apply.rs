@@ -36,11 +36,13 @@ use crate::vfs::bad_sectors::{fails_on_bad_sector, remap};
 use crate::vfs::{Access, File, Vfs, tell_misread};
 
 mod audit;
+mod last_copies;
 mod new_segment;
 mod old_segments;
 mod placeholders;
 
 use audit::{audit_and_quarantine, if_space, keep_copy, keep_small_files, open_audit_log, postpone};
+use last_copies::{keep_foreign_segments, keep_older_snapshots};
 pub(crate) use new_segment::trim_spares;
 use new_segment::{
     create_segment_file, initial_state, min_spare_len, new_timeline, reclaim_leftover, rewrite,
@@ -166,6 +168,8 @@ fn continue_in_new_segment<V: Vfs>(
     if !verdict.report.clean {
         repeat_renames(look)?;
     }
+    keep_foreign_segments(look, &mut verdict)?;
+    keep_older_snapshots(vfs, &shape.identity, &mut verdict.report)?;
     keep_small_files(vfs, &mut verdict.report)?;
     let audit_log = open_audit_log(vfs, facts, shape, epoch)?;
     audit_log.clear_findings_if(|| is_healthy)?;

@@ -466,3 +466,27 @@ fn the_source_is_read_about_once_and_progress_reaches_its_total() {
     let steps = steps.into_inner();
     assert!(steps.is_sorted() && steps.len() > 200 && steps.last() == Some(&(200, 200)));
 }
+
+#[test]
+fn an_open_keeps_an_older_snapshot_while_the_current_one_is_lost() {
+    let (vfs, engine) = with_group(&small(), small_chunks());
+    append(&engine, G, 1..=6, 1);
+    publish(&engine, G, LogId::new(2, 1));
+    engine.compact_prefix(G, Index(2)).unwrap();
+    let older = vfs.image().files.into_iter().filter(|(path, _)| path.starts_with("snapshots/"));
+    publish(&engine, G, LogId::new(5, 1));
+    engine.close().unwrap();
+    let mut image = vfs.image();
+    image.files.retain(|path, _| !path.starts_with("snapshots/"));
+    image.files.extend(older);
+    let vfs = MemVfs::from_image(image);
+    let (engine, report) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
+    engine.close().unwrap();
+    let mut image = vfs.image();
+    for copy in report.quarantined {
+        let name = copy.replace("quarantine/snapshots-", "snapshots/").replace("-00000000-0.bytes", "");
+        image.files.insert(name, image.files[&copy].clone());
+    }
+    let (_, to) = salvage(&image, Some(NEW_CLUSTER));
+    assert!(entries(&store(&to), G) == LOG.entries(3..=6));
+}

@@ -293,3 +293,24 @@ fn a_repair_from_a_peer_keeps_what_only_one_member_has_intact() {
         assert!(engine.read(GROUP, Index(1)..Index(4), u64::MAX).unwrap() == LOG.entries(1..=3));
     }
 }
+
+#[test]
+fn a_member_keeps_its_older_log_while_the_snapshot_that_replaced_it_is_corrupt() {
+    for suffix in [".chunk", ".manifest"] {
+        let (disks, engine) = filled();
+        degrade(&disks, &engine, Side::Second);
+        staged(&engine, GROUP, LogId::new(LAST, 1), b"", b"newer").publish().unwrap();
+        engine.compact_prefix(GROUP, Index(LAST)).and_then(|()| engine.close()).unwrap();
+        flip(&disks[0], &names_ending(&disks[0].image(), suffix)[0], 60);
+        let engine = reopen(&disks, None).unwrap();
+        let older = disks[1].image();
+        engine.resync().unwrap();
+        let kept = disks[1].durable_image().files;
+        for name in names_ending(&older, ".seg") {
+            assert!(
+                kept.get(&format!("quarantine/second-{name}-00000000-0.bytes")) == older.files.get(&name),
+                "{name}"
+            );
+        }
+    }
+}
