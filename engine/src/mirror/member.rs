@@ -105,6 +105,11 @@ impl InspectedMember {
         self.newest.map(|at| &self.facts.segments[at])
     }
 
+    /// Whether it has lost nothing but entries and snapshots.
+    pub(super) fn has_whole_state(&self) -> bool {
+        self.reach.is_some()
+    }
+
     /// Whether it has recorded another timeline for the epoch of this copy of a segment. Its own copy may have lost its stamp.
     pub(super) fn has_other_timeline(&self, id: SegmentId, copy: &[u8]) -> bool {
         let Some(header) = header_of(id, &self.shape, copy) else { return false };

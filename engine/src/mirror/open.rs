@@ -189,10 +189,9 @@ impl<'a> Chooser<'a> {
 
     /// Finds out, without writing, whether the open would be refused after a rollback and after repairs.
     fn rehearse<V: Vfs>(&self, members: &[V; 2], rollback: &Arc<Rollback>) -> Result<()> {
-        let previews = Side::BOTH.map(|member| {
-            let rollback = if self.go_on_with == Some(member) { rollback.clone() } else { Arc::default() };
-            Preview::new(members[member].clone(), members[member.other()].clone(), rollback)
-        });
+        let rollbacks = Side::BOTH
+            .map(|member| if self.go_on_with == Some(member) { rollback.clone() } else { Arc::default() });
+        let previews = Preview::of_both(members, rollbacks);
         let heal: Heal<'_> = &mut |member, repair, _| {
             previews[member].repair(&repair.path, repair.overlay());
             Ok(())
@@ -228,6 +227,10 @@ impl<'a> Chooser<'a> {
                     heal(member, repair, Cause::ShortTail)?;
                     look = self.inspect(members, member)?;
                 }
+            }
+            // Its role says that it has everything, but the end of its log may be lost together with each reference to it.
+            if self.named.is_some() && look.accepted.is_ok() && supply.has_continuation(&look) {
+                return Err(refused(member, SideFault::Stale));
             }
         }
         if self.conditions.guard.is_some() && self.is_trailing(member) {

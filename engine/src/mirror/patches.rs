@@ -13,7 +13,7 @@ use seawall_format::frame::{self, FrameKind, HEADER_LEN, Probe};
 use seawall_format::layout::Field;
 use seawall_format::legacy::Checksums;
 use seawall_format::merged::RECOVERED_TO;
-use seawall_format::segment::{Header, HeaderFact, Trailer, TrailerBytes, parse_name};
+use seawall_format::segment::{Header, HeaderFact, Seal, Trailer, TrailerBytes, parse_name};
 use seawall_format::snapshot::{ChunkBytes, ChunkHeader, FileName, Manifest};
 use seawall_format::timeline::{UNKNOWN, differ, id_of_segment};
 use seawall_format::types::{SegmentId, Shape};
@@ -91,7 +91,6 @@ fn header_from_frames(id: SegmentId, shape: &Shape, bytes: &[u8]) -> Option<Head
 }
 
 fn of_segment(id: SegmentId, shape: &Shape, damaged: &[u8], other: &[u8], take: Take) -> Option<Patches> {
-    let is_current = take == Take::All;
     let headers = [damaged, other].map(|bytes| header_of(id, shape, bytes));
     let header = match headers {
         [Some(one), Some(two)] if one != two => return None,
@@ -102,6 +101,13 @@ fn of_segment(id: SegmentId, shape: &Shape, damaged: &[u8], other: &[u8], take: 
     };
     let (sound, trailer) = vouched(&header, headers[0].is_some(), damaged);
     let (mut parts, other_trailer) = vouched(&header, headers[1].is_some(), other);
+    // A footer that ends before this copy's own frames is a checkpoint's. Only a recovery leaves frames after its cut.
+    let would_cut_frames = trailer.is_none()
+        && other_trailer.zip(sound.last()).is_some_and(|(other, last)| {
+            last.end > if other.seal == Seal::Recovered { other.footer } else { other.cut } as usize
+        });
+    let take = if take == Take::All && would_cut_frames { Take::Frames } else { take };
+    let is_current = take == Take::All;
     // A copy with this name may predate a segment rewrite.
     let is_shared = |part: &&Range<usize>| damaged.get((*part).clone()) == other.get((*part).clone());
     let frames_end = |trailer: Option<Trailer>| trailer.map_or(usize::MAX, |trailer| trailer.cut as usize);
@@ -290,7 +296,7 @@ fn vouched(header: &Header, has_header: bool, bytes: &[u8]) -> (Vec<Range<usize>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use seawall_format::segment::{Ending, Footer, Seal, file_name};
+    use seawall_format::segment::{Ending, Footer, file_name};
     use seawall_format::types::{Identity, Position};
 
     /// An empty table matches in any two files, so it does not prove that they are copies of each other.

@@ -8,13 +8,14 @@ use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::sync::Arc;
 
+use crate::mirror::types::Side;
 use crate::mirror::vfs::journal::{Rollback, join};
 use crate::sync::{Mutex, lock};
 use crate::vfs::bad_sectors::{SECTOR, read_noting_bad};
-use crate::vfs::{Access, File, Vfs, read_exact_at, refused};
+use crate::vfs::{Access, File, Vfs, read_exact_at, read_or_fill, refused};
 
 /// What a repair changes of one file.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(super) struct Overlay {
     /// The ranges that are taken from the other member.
     pub parts: Vec<Range<u64>>,
@@ -22,26 +23,39 @@ pub(super) struct Overlay {
     pub len: Option<u64>,
 }
 
+/// The repairs of one file on both members, in order. A later one may take bytes that an earlier one has supplied.
+type Repairs = Vec<(Side, Overlay)>;
+
 #[derive(Clone)]
 pub(super) struct Preview<V> {
+    member: Side,
     own: V,
     other: V,
     rollback: Arc<Rollback>,
-    repairs: Arc<Mutex<BTreeMap<String, Overlay>>>,
+    repairs: Arc<Mutex<BTreeMap<String, Repairs>>>,
 }
 
 pub(super) struct PreviewFile<F> {
+    member: Side,
     /// `None` if the whole file comes from the other member.
     own: Option<F>,
-    /// The other member's copy, and the ranges that are read from it.
-    other: Option<(F, Vec<Range<u64>>)>,
+    /// The other member's copy, if a repair needs it.
+    other: Option<F>,
+    repairs: Repairs,
     own_len: u64,
     len: u64,
 }
 
 impl<V: Vfs> Preview<V> {
-    pub(super) fn new(own: V, other: V, rollback: Arc<Rollback>) -> Self {
-        Self { own, other, rollback, repairs: Arc::default() }
+    pub(super) fn of_both(members: &[V; 2], rollbacks: [Arc<Rollback>; 2]) -> [Self; 2] {
+        let repairs = Arc::default();
+        Side::BOTH.map(|member| Self {
+            member,
+            own: members[member].clone(),
+            other: members[member.other()].clone(),
+            rollback: rollbacks[member].clone(),
+            repairs: Arc::clone(&repairs),
+        })
     }
 
     /// Opens a file as the rollback leaves it, and returns its length.
@@ -55,11 +69,12 @@ impl<V: Vfs> Preview<V> {
     }
 
     pub(super) fn repair(&self, path: &str, overlay: Overlay) {
-        let mut repairs = lock(&self.repairs);
-        let known = repairs.entry(path.to_owned()).or_default();
-        known.parts.extend(overlay.parts);
-        known.len = overlay.len.or(known.len);
+        lock(&self.repairs).entry(path.to_owned()).or_default().push((self.member, overlay));
     }
+}
+
+fn overlays(repairs: &Repairs, member: Side) -> impl Iterator<Item = &Overlay> {
+    repairs.iter().filter(move |(of, _)| *of == member).map(|(_, overlay)| overlay)
 }
 
 impl<V: Vfs> Vfs for Preview<V> {
@@ -74,27 +89,33 @@ impl<V: Vfs> Vfs for Preview<V> {
         let mut names = BTreeSet::from_iter(self.own.list(dir)?);
         names.retain(|name| !self.rollback.added.contains(&join(dir, name)));
         let repairs = lock(&self.repairs);
+        let repaired = repairs.iter().filter(|(_, repairs)| overlays(repairs, self.member).next().is_some());
         let restored = self
             .rollback
             .files
             .keys()
-            .chain(repairs.keys())
+            .chain(repaired.map(|(path, _)| path))
             .map(|path| path.rsplit_once('/').unwrap_or(("", path)));
         names.extend(restored.filter(|(parent, _)| *parent == dir).map(|(_, name)| name.to_owned()));
         Ok(names.into_iter().collect())
     }
 
     fn open(&self, path: &str, access: Access) -> io::Result<Self::File> {
-        let overlay = lock(&self.repairs).get(path).cloned();
+        let member = self.member;
+        let repairs = lock(&self.repairs).get(path).cloned().unwrap_or_default();
+        let is_repaired = overlays(&repairs, member).next().is_some();
         let (own, own_len) = match self.open_own(path, access) {
-            Err(e) if e.kind() == ErrorKind::NotFound && overlay.is_some() => (None, 0),
+            Err(e) if e.kind() == ErrorKind::NotFound && is_repaired => (None, 0),
             opened => opened?,
         };
-        let Some(Overlay { parts, len }) = overlay else {
-            return Ok(PreviewFile { own, other: None, own_len, len: own_len });
+        let other = match is_repaired.then(|| self.other.open(path, Access::Again)) {
+            Some(Err(e)) if e.kind() == ErrorKind::NotFound => None,
+            opened => opened.transpose()?,
         };
-        let len = parts.iter().map(|part| part.end).fold(len.unwrap_or(own_len), u64::max);
-        Ok(PreviewFile { own, other: Some((self.other.open(path, Access::Again)?, parts)), own_len, len })
+        let len = overlays(&repairs, member).fold(own_len, |len, overlay| {
+            overlay.parts.iter().map(|part| part.end).fold(overlay.len.unwrap_or(len), u64::max)
+        });
+        Ok(PreviewFile { member, own, other, repairs, own_len, len })
     }
 
     fn available_space(&self) -> io::Result<u64> {
@@ -112,12 +133,56 @@ impl<V: Vfs> Vfs for Preview<V> {
     }
 }
 
-impl<F> PreviewFile<F> {
+/// The index of an offset in a buffer that starts at `start`, clamped to the buffer.
+fn index_in(buf: &[u8], start: u64, offset: u64) -> usize {
+    usize::try_from(offset.saturating_sub(start)).map_or(buf.len(), |at| at.min(buf.len()))
+}
+
+impl<F: File> PreviewFile<F> {
     /// Whether a sector is between the first and the last byte that the repairs change.
     fn is_repaired(&self, sector: u64) -> bool {
-        let parts = || self.other.iter().flat_map(|(_, parts)| parts);
+        let parts = || overlays(&self.repairs, self.member).flat_map(|overlay| &overlay.parts);
         parts().any(|part| part.start < sector + SECTOR)
             && (self.len != self.own_len || parts().any(|part| sector < part.end))
+    }
+
+    /// Reads what a member has on disk, with zeros beyond its end.
+    fn read_stored(&self, member: Side, buf: &mut [u8], offset: u64) -> io::Result<()> {
+        buf.fill(0);
+        match (&self.own, &self.other) {
+            (Some(own), _) if member == self.member => {
+                let end = index_in(buf, offset, self.own_len);
+                // The reader has to see the error of a bad sector, unless a repair overwrites it.
+                let mut stays_bad = self.other.is_none();
+                if !stays_bad {
+                    read_noting_bad(own, &mut buf[..end], offset, &mut |sector| {
+                        stays_bad |= !self.is_repaired(sector)
+                    })?;
+                }
+                if stays_bad { read_exact_at(own, &mut buf[..end], offset) } else { Ok(()) }
+            }
+            (_, Some(other)) if member != self.member => {
+                let end = index_in(buf, offset, other.len()?);
+                read_or_fill(other, &mut buf[..end], offset)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Reads a member's copy as the first `count` repairs leave it.
+    fn read_after(&self, count: usize, member: Side, buf: &mut [u8], offset: u64) -> io::Result<()> {
+        self.read_stored(member, buf, offset)?;
+        for (earlier, (_, overlay)) in
+            self.repairs[..count].iter().enumerate().filter(|(_, (of, _))| *of == member)
+        {
+            for part in &overlay.parts {
+                let range = index_in(buf, offset, part.start)..index_in(buf, offset, part.end);
+                if !range.is_empty() {
+                    self.read_after(earlier, member.other(), &mut buf[range], part.start.max(offset))?;
+                }
+            }
+        }
+        Ok(())
     }
 }
 
@@ -127,27 +192,8 @@ impl<F: File> File for PreviewFile<F> {
     }
 
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
-        let most = buf.len();
-        let place = |at: u64| usize::try_from(at.saturating_sub(offset)).map_or(most, |at| at.min(most));
-        let end = place(self.len);
-        let (stored, beyond) = buf[..end].split_at_mut(place(self.own_len).min(end));
-        if let Some(own) = &self.own {
-            // The reader has to see the error of a bad sector, unless a repair overwrites it.
-            let mut stays_bad = self.other.is_none();
-            if !stays_bad {
-                read_noting_bad(own, stored, offset, &mut |sector| stays_bad |= !self.is_repaired(sector))?;
-            }
-            if stays_bad {
-                read_exact_at(own, stored, offset)?;
-            }
-        }
-        beyond.fill(0);
-        if let Some((other, parts)) = &self.other {
-            for part in parts {
-                read_exact_at(other, &mut buf[place(part.start)..place(part.end)], part.start.max(offset))?;
-            }
-        }
-        Ok(end)
+        let end = index_in(buf, offset, self.len);
+        self.read_after(self.repairs.len(), self.member, &mut buf[..end], offset).map(|()| end)
     }
 
     fn forget(&self, offset: u64, len: u64) {

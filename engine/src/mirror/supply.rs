@@ -8,7 +8,7 @@ use std::io::ErrorKind;
 use seawall_format::legacy::Checksums;
 use seawall_format::mirror::Role;
 use seawall_format::segment::{file_name, parse_name};
-use seawall_format::timeline::differ;
+use seawall_format::timeline::{UNKNOWN, differ};
 use seawall_format::types::{Position, SegmentId};
 
 use super::Take;
@@ -20,6 +20,7 @@ use crate::mirror::types::Side;
 use crate::recovery::facts::{SegmentFact, scan_with};
 use crate::recovery::lineage::{Standing, standing};
 use crate::snapshot::parse_path;
+use crate::vfs::bad_sectors::{SECTOR, is_filled_in};
 use crate::vfs::{Access, Vfs};
 
 /// A member, and the other one as a source for it. A file that cannot be read supplies nothing.
@@ -38,6 +39,10 @@ impl<V: Vfs> Supply<'_, V> {
         self.roles.iter().all(|role| !matches!(role, Role::Alone | Role::Copy))
     }
 
+    fn was_other_awaited(&self) -> bool {
+        self.were_in_service() && self.roles[self.member.other()] != Role::Trailing
+    }
+
     fn plan(&self, look: &InspectedMember, path: &str, take: Take) -> Option<PlannedRepair> {
         let other = read(self.other(), path, &look.shape, false).ok()?.1;
         if parse_name(path).is_some_and(|id| look.has_other_timeline(id, &other)) {
@@ -47,7 +52,8 @@ impl<V: Vfs> Supply<'_, V> {
             Err(e) if e.kind() == ErrorKind::NotFound => Vec::new(),
             own => own.ok()?.1,
         };
-        PlannedRepair::of(self.member, path, &look.shape, [&own, &other], take)
+        let repair = PlannedRepair::of(self.member, path, &look.shape, [&own, &other], take)?;
+        (self.was_other_awaited() || !hides_unreadable_end(look, &repair, &own)).then_some(repair)
     }
 
     fn small_file(&self, name: &str) -> Option<Vec<u8>> {
@@ -96,11 +102,13 @@ impl<V: Vfs> Supply<'_, V> {
                 Take::All
             });
         }
-        let were_in_service = self.were_in_service();
-        let has_its_end =
-            copy.footer.is_some() || (were_in_service && self.roles[self.member.other()] != Role::Trailing);
+        // A footer would make it depend on a successor that it may not be able to take.
+        if look.has_whole_state() {
+            return Some(Take::Frames);
+        }
+        let has_its_end = copy.footer.is_some() || self.was_other_awaited();
         let is_expected =
-            were_in_service || own.is_some() || look.facts.high.is_some_and(|high| id <= high.segment);
+            self.were_in_service() || own.is_some() || look.facts.high.is_some_and(|high| id <= high.segment);
         // Without a newest segment there is no manifest yet, and the segments before the last one wait for it.
         let is_last = look.newest().is_some() || look.facts.segments.last().is_none_or(|last| last.id <= id);
         Some(if has_its_end && is_expected && is_last { Take::All } else { Take::Frames })
@@ -111,6 +119,35 @@ impl<V: Vfs> Supply<'_, V> {
         let scan = look.newest()?.scan.as_ref()?;
         let repair = self.plan(look, &file_name(scan.header.segment), Take::Frames)?;
         (repair.span.end > scan.offset.into()).then_some(repair)
+    }
+
+    /// Whether the other member has records beyond this one's log, in a later segment whose timeline provably continues it.
+    pub(super) fn has_continuation(&self, look: &InspectedMember) -> bool {
+        let Some((newest, header)) = look.newest().and_then(|it| Some((it, it.known_header()?))) else {
+            return false;
+        };
+        let own = newest.stamp().timeline;
+        let high = highwater::read(self.other(), &look.shape.identity.store).ok().flatten();
+        let continues = |id: SegmentId| {
+            let fact = self.segment(look, id)?;
+            let scan = fact
+                .walk::<V>(&self.other().open(&file_name(id), Access::Again).ok()?, &look.shape)
+                .ok()??;
+            let timeline = match scan.header.epoch == header.epoch {
+                true => fact.stamp().timeline,
+                false => scan.state_header.as_ref()?.manifest.as_ref()?.lineage.timeline(header.epoch)?.id,
+            };
+            // A recovery may have copied frames that were never acknowledged, and that a power loss has taken from this member.
+            let end = if scan.was_live() || high.is_some_and(|high| high.segment >= id) {
+                scan.position
+            } else {
+                scan.header.cut
+            };
+            Some(timeline == own && Some(end) > look.position())
+        };
+        let names = self.other().list("").unwrap_or_default();
+        let mut later = names.iter().filter_map(|name| parse_name(name)).filter(|id| *id > newest.id);
+        own != UNKNOWN && later.any(|id| continues(id) == Some(true))
     }
 
     /// The other member's high-water file, if it proves that this member's log was longer.
@@ -139,4 +176,18 @@ impl<V: Vfs> Supply<'_, V> {
             .filter(|_| Some(high) > look.facts.high && (is_longer || has_missed_open))?;
         Some(PlannedRepair::whole(self.member, highwater::NAME, bytes))
     }
+}
+
+/// Whether a repair ends within an unreadable sector at the end of the log. It would make the sector readable, and so hide that
+/// acknowledged frames may have followed.
+fn hides_unreadable_end(look: &InspectedMember, repair: &PlannedRepair, own: &[u8]) -> bool {
+    let last = look.newest().or(look.facts.segments.last());
+    let scan = last.filter(|fact| file_name(fact.id) == repair.path).and_then(|fact| fact.scan.as_ref());
+    let end = repair.span.end;
+    scan.is_some_and(|scan| {
+        scan.ends_in_bad_sector
+            && is_filled_in(own, end)
+            && u64::from(scan.offset) < end + SECTOR
+            && scan.later.iter().all(|frame| u64::from(frame.header.offset) < end)
+    })
 }

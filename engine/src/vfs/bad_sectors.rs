@@ -125,6 +125,12 @@ pub(crate) fn remap<V: Vfs>(file: &V::File, bytes: Range<u64>) -> io::Result<()>
     Ok(())
 }
 
+/// Whether the sector at an offset was filled in when these contents of a file were read.
+pub(crate) fn is_filled_in(bytes: &[u8], offset: u64) -> bool {
+    let sector = bytes.chunks(SECTOR as usize).nth((offset / SECTOR) as usize);
+    offset < bytes.len() as u64 && sector.is_some_and(|sector| sector.iter().all(|byte| *byte == FILLER))
+}
+
 /// The contents of a file, with each sector that was filled in taken from a second copy.
 pub(crate) fn completed_from<'a>(bytes: &'a [u8], copy: &[u8]) -> Cow<'a, [u8]> {
     let (mut completed, len) = (Cow::Borrowed(bytes), SECTOR as usize);
