@@ -336,7 +336,13 @@ fn segments_in_service<V: Vfs>(source: &Source<V>, facts: &Facts) -> Result<(usi
     };
     // The replay can do without the state header, but only later frames or a trailer show where the segment ends.
     let (fact, highest) = (&facts.segments[at], facts.segments[facts.segments.len() - 1].id);
-    if fact.trailer().is_some() || fact.scan.as_ref().is_some_and(|scan| scan.was_live()) {
+    let has_end = fact.trailer().is_some() || fact.scan.as_ref().is_some_and(|scan| scan.was_live());
+    // An open that begins a catch-up changes the state without a record.
+    let epoch =
+        |fact: &SegmentFact| Some(fact.known_header().or(fact.scan.as_ref().map(|scan| &scan.header))?.epoch);
+    let base = facts.segments[..=at].iter().rfind(|fact| state_of(fact).is_some());
+    let may_begin_catch_up = source.is_replacement && base.and_then(epoch) != epoch(fact);
+    if has_end && !may_begin_catch_up {
         lost.clear();
     }
     let next = fact.trailer().map(|trailer| trailer.next).filter(|next| *next > highest);

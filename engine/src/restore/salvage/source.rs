@@ -30,6 +30,8 @@ pub(super) struct Source<V: Vfs> {
     pub features: u32,
     pub dictionary: Option<Dictionary>,
     pub is_identity_lost: bool,
+    /// Whether any file marks it as a replacement.
+    pub is_replacement: bool,
     pub caveat: Option<&'static str>,
     /// The tags of the dictionary that the segments refer to.
     tags: BTreeSet<DictionaryTag>,
@@ -50,17 +52,35 @@ impl<V: Vfs> Source<V> {
             Err(Error::Damaged { .. }) => Some(ROLE_LOST),
             role => role?,
         };
-        let headers = headers(&vfs, identified.as_ref().map(|file| file.shape.identity))?;
+        let (headers, longest_file) = headers(&vfs, identified.as_ref().map(|file| file.shape.identity))?;
         let (shape, features, checksums) = match &identified {
             Some(file) => (file.shape, file.features, file.checksums()),
-            None => (shape_of(&headers)?, Feature::ExactPayloads.bit(), Checksums::CurrentOrLegacy),
+            None => {
+                (shape_of(&headers, longest_file)?, Feature::ExactPayloads.bit(), Checksums::CurrentOrLegacy)
+            }
         };
         let facts = gather(&vfs, &shape, checksums)?.facts;
         let (tags, is_identity_lost) = (facts.dictionary_tags().collect(), identified.is_none());
+        let mut stamps = facts.segments.iter().map(|fact| fact.stamp()).chain([facts.high_stamp]);
+        let is_replacement = identified.as_ref().is_some_and(|file| file.is_replacement)
+            || stamps.any(|stamp| stamp.is_replacement);
         let current = identified.filter(|file| file.check_dictionary(facts.dictionary_tags()).is_ok());
         let dictionary = current.and_then(|file| file.dictionary);
         let caveat = caveat::join(role, is_identity_lost.then_some(IDENTITY_LOST));
-        Ok((Self { vfs, shape, features, dictionary, is_identity_lost, caveat, tags, _locks: locks }, facts))
+        Ok((
+            Self {
+                vfs,
+                shape,
+                features,
+                dictionary,
+                is_identity_lost,
+                is_replacement,
+                caveat,
+                tags,
+                _locks: locks,
+            },
+            facts,
+        ))
     }
 
     /// Whether a payload may be compressed with a dictionary that is lost. Release ea81978 wrote no tags, so the structure of
@@ -87,14 +107,17 @@ fn lock<V: Vfs>(vfs: &V, name: &str) -> Result<Option<V::File>> {
     if is_locked.map_err(Error::io("lock", name))? { Ok(Some(file)) } else { Err(Error::Locked) }
 }
 
-/// The valid segment headers. Fails unless they and the identity file all belong to one store.
-fn headers<V: Vfs>(vfs: &V, identified: Option<Identity>) -> Result<Vec<Header>> {
+/// The valid segment headers, and the length of the longest segment. Fails unless the headers and the identity file all belong to one store.
+fn headers<V: Vfs>(vfs: &V, identified: Option<Identity>) -> Result<(Vec<Header>, u64)> {
     let mut owner = identified.map(|identity| (identity, identity::NAME.to_owned()));
     let mut headers = Vec::new();
+    let mut longest = 0;
     for name in vfs.list("").map_err(Error::io("list", "."))? {
         let Some(id) = parse_name(&name) else { continue };
         let file = vfs.open(&name, Access::Read).map_err(Error::io("open", &name))?;
-        let mut raw = vec![0; file.len().map_err(Error::io("stat", &name))?.min(512) as usize];
+        let len = file.len().map_err(Error::io("stat", &name))?;
+        longest = len.max(longest);
+        let mut raw = vec![0; len.min(512) as usize];
         read_or_fill(&file, &mut raw, 0).map_err(Error::io("read", &name))?;
         let expected = owner.as_ref().map_or(Identity { cluster: 0, node: 0, store: [0; 16] }, |(of, _)| *of);
         let mut header = Header::decode(&raw, id, &expected);
@@ -108,15 +131,19 @@ fn headers<V: Vfs>(vfs: &V, identified: Option<Identity>) -> Result<Vec<Header>>
             headers.push(header);
         }
     }
-    Ok(headers)
+    Ok((headers, longest))
 }
 
 /// A geometry that allows the size of every header: the largest, and all its halves.
-fn shape_of(headers: &[Header]) -> Result<Shape> {
+fn shape_of(headers: &[Header], longest_file: u64) -> Result<Shape> {
     let possible = headers.iter().filter(|header| space::fault(header.size, header.unit).is_none());
-    let Some(&Header { identity, unit, size, .. }) = possible.max_by_key(|header| header.size) else {
+    let Some(&Header { identity, unit, mut size, .. }) = possible.max_by_key(|header| header.size) else {
         let what = "the identity file and all segment headers are destroyed, so nothing can be salvaged";
         return Err(Error::Damaged { file: identity::NAME.into(), offset: 0, what });
     };
+    // The longest segment may have lost its header. An interrupted open leaves one extra byte.
+    while size + 1 < longest_file && space::fault(2 * size, unit).is_none() {
+        size *= 2;
+    }
     Ok(Shape { identity, unit, size, halvings: (size / MIN_SEGMENT_BYTES).ilog2() })
 }
