@@ -151,17 +151,22 @@ impl<V: Vfs> HighWaterFile<V> {
             Some(high),
             "the encoded bytes pass the decoder's checks"
         );
-        let mut raw = raw.to_vec();
-        history.append_with_stamp(&mut raw, self.stamp);
+        let with_headers = |history: &History| {
+            let mut raw = raw.to_vec();
+            history.append_with_stamp(&mut raw, self.stamp);
+            raw
+        };
+        let whole = with_headers(history);
         let Some(file) = &self.file else { return Ok(()) };
         for slot in if reached[1] < reached[0] { [1, 0] } else { [0, 1] } {
             if reached[slot] == high {
                 continue;
             }
-            let write = |len| write_all_at::<V>(file, &raw[..len], slot as u64 * SECOND_SLOT);
+            let write = |raw: &[u8]| write_all_at::<V>(file, raw, slot as u64 * SECOND_SLOT);
             // With small blocks the record headers may need a new one, and the slot can do without them.
-            let can_shorten = |e: &io::Error| is_full(e) && raw.len() > SlotBytes::LEN;
-            match write(raw.len()).or_else(|e| if can_shorten(&e) { write(SlotBytes::LEN) } else { Err(e) }) {
+            match write(&whole)
+                .or_else(|e| if is_full(&e) { write(&with_headers(&History::default())) } else { Err(e) })
+            {
                 // A full disk is tolerated only until both slots have their blocks.
                 Err(e) if is_full(&e) && is_incomplete => continue,
                 written => written?,

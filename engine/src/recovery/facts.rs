@@ -195,8 +195,17 @@ impl<V: Vfs> StoreScan<V> {
     /// Searches each segment that lacks the stamp of its timeline for a copy.
     fn read_missing_stamps(&mut self, shape: &Shape) -> Result<()> {
         let Some(newest) = self.facts.segments.iter().rposition(is_complete) else { return Ok(()) };
-        let Some(lineage) = self.facts.segments[newest].manifest().map(|it| it.lineage.without_segments())
-        else {
+        let fact = &self.facts.segments[newest];
+        let Some(lineage) = fact.manifest().map(|it| it.lineage.without_segments()) else {
+            // A state without groups has no manifest, and so no second stamp.
+            let has_no_groups =
+                |scan: &&Scan| scan.state_header.as_ref().is_some_and(|it| it.groups.is_empty());
+            if let Some(scan) = fact.scan.as_ref().filter(has_no_groups)
+                && fact.stamp.timeline == UNKNOWN
+            {
+                self.facts.segments[newest].stamp =
+                    fact.find_stamp::<V>(&*self.file(newest)?, &scan.header, shape)?;
+            }
             return Ok(());
         };
         for at in 0..newest {
