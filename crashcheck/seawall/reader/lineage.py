@@ -94,12 +94,21 @@ def foreign_segments(older: list[Segment], manifest: LogManifest | None, lacks_e
     return [number for number in foreign if lacks_entries or not manifest.lineage.excludes(number)]
 
 
+def _timeline_of_newest(segment: Segment) -> int:
+    """A scanned segment that starts without groups has no second stamp, so its frames stand in for a lost one."""
+    stamped = int(segment.stamp().timeline)
+    scan = segment.scan()
+    if stamped or not scan or not scan.checkpoint or scan.checkpoint[2]:
+        return stamped
+    return _timeline_in_frames(segment, scan.header.epoch)
+
+
 def is_high_water_foreign(epoch: int, segment: int, timeline: int, newest: Segment) -> bool:
     """Whether a high-water slot with these fields and the newest segment belong to different pasts."""
     if segment > newest.id:
         return False
     if segment == newest.id or epoch >= newest.known_header().epoch:
-        return differ(timeline, newest.stamp().timeline)
+        return differ(timeline, _timeline_of_newest(newest))
     manifest = newest.manifest()
     listed = manifest.lineage.timelines.get(epoch) if manifest else None
     return listed is not None and differ(listed.id, timeline)

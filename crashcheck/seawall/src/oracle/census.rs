@@ -345,12 +345,20 @@ impl Census {
         self.counted().filter_map(|member| member.last_segments().next()).any(|it| it.recovered_to > end)
     }
 
-    /// Whether a torn frame proves that a destroyed record was durable, but no longer identifies it.
+    /// Whether a crash has left proof that a destroyed record was durable, but nothing that identifies or replaces it. The proof
+    /// is a torn frame, or the footer of a rotation that wrote no state header.
     #[must_use]
-    pub fn has_torn_witness(&self) -> bool {
-        self.counted()
-            .flat_map(Member::last_segments)
-            .any(|it| Some(it.bare_watermark) > it.start && !it.records.contains_key(&it.bare_watermark.0))
+    pub fn has_bare_watermark(&self) -> bool {
+        self.counted().any(|member| {
+            member.last_segments().any(|segment| {
+                let is_bare = |at: &Position| {
+                    !segment.has_final_state && member.high_water.is_none_or(|it| it.position < *at)
+                };
+                let of_footer = segment.trailer.map(|it| it.position).filter(is_bare);
+                let mut watermarks = of_footer.into_iter().chain([segment.bare_watermark]);
+                watermarks.any(|at| Some(at) > segment.start && !segment.records.contains_key(&at.0))
+            })
+        })
     }
 
     /// Whether the newest state that survives is in a segment that was put back.
@@ -449,10 +457,9 @@ impl Census {
         })
     }
 
-    /// Whether a member has lost its high-water file, and the other's refers to a segment that it lacks.
+    /// Whether a member has lost its high-water file, and the other has or refers to a segment that it lacks.
     fn has_lost_a_later_open(&self, member: &Member) -> bool {
-        let mut others = self.members.iter().filter_map(|other| other.high_water);
-        member.high_water.is_none() && others.any(|high| Some(high.segment) > member.newest)
+        member.high_water.is_none() && self.members.iter().any(|other| other.newest > member.newest)
     }
 
     /// The sets of members that must each show where the log ends, or `None` if the role records leave that open.

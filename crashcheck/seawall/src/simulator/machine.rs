@@ -154,8 +154,18 @@ impl Machine {
     /// The files as they would be read after all clean pages were dropped from the cache.
     pub(super) fn image_after_eviction(&self) -> Image {
         let disk = self.disk.after_kill();
+        let durable = disk.durable_image();
         for (path, content) in disk.image().files {
-            disk.open(&path).expect("it is in the image").forget(0..content.len);
+            let file = disk.open(&path).expect("it is in the image");
+            // Pages beyond the durable length can be evicted once a sync has extended it.
+            if durable.files.get(&path).is_some_and(|it| it.len < content.len) {
+                drop(
+                    file.set_len(content.len + 1)
+                        .and_then(|()| file.set_len(content.len))
+                        .and_then(|()| file.sync_all()),
+                );
+            }
+            file.forget(0..content.len);
         }
         disk.image()
     }

@@ -28,8 +28,8 @@ pub fn refusal(ledger: &Ledger, census: &Census, error: &Error) -> Result<Excuse
             Some(Excuse::MemberInDoubt)
         }
         Damage::None => None,
-        Damage::OneSector if obstacle == Some(Excuse::UnidentifiedRecords) && census.has_torn_witness() => {
-            obstacle
+        Damage::OneSector if obstacle.is_some() && census.has_bare_watermark() => {
+            Some(Excuse::UnidentifiedRecords)
         }
         // The guard file is a watermark that identifies no record, and a crash can leave one valid role record.
         Damage::OneSector => obstacle.filter(|it| is_by_guard || *it == Excuse::MemberInDoubt),

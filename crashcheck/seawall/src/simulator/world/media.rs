@@ -164,10 +164,16 @@ impl<L: Layout> World<L> {
             }
             Harm::Delete => {
                 note!(self, "{path} goes missing");
-                self.machine.put_file(&victim.dir, &victim.name, None);
+                self.delete_file(&victim.dir, &victim.name);
             }
         }
         Some(Damage::More)
+    }
+
+    /// Deletes a file. A lost write to the next file of that name cannot bring its contents back.
+    pub(super) fn delete_file(&mut self, dir: &str, name: &str) {
+        self.machine.put_file(dir, name, None);
+        self.recent.iter_mut().for_each(|image| drop(image.files.remove(&format!("{dir}/{name}"))));
     }
 
     fn overwrite(&mut self, path: &str, offset: u64, bytes: &[u8], what: &str) {

@@ -156,7 +156,7 @@ impl<L: Layout> World<L> {
             return Ok(());
         }
         if self.dirs.len() == 1 && report.lost.is_empty() && !self.has_failed {
-            self.check_read_only(before.volume(&self.dirs[0]), &open)?;
+            self.check_read_only(&before, &open)?;
         }
         self.read_all()?;
         self.check_engine()
@@ -233,12 +233,15 @@ impl<L: Layout> World<L> {
     }
 
     /// Checks that a read-only open of the disk from before an open sees what that open returned (P27).
-    fn check_read_only(&self, volume: Volume, open: &Opened<'_>) -> Result<(), Finding> {
+    fn check_read_only(&self, before: &Machine, open: &Opened<'_>) -> Result<(), Finding> {
+        let cached = before.disk.image();
         let disagree = |text| Check::ReadersDisagree.found(format!("a read-only open {text}"));
-        let (store, report) =
-            Store::open_read_only_in(volume).map_err(|e| disagree(format!("fails: {e}")))?;
-        // What a failed fsync left only in the page cache may be evicted between the two.
-        if report.position > open.report.position {
+        let (store, report) = Store::open_read_only_in(before.volume(&self.dirs[0]))
+            .map_err(|e| disagree(format!("fails: {e}")))?;
+        // What a failed fsync left only in the page cache may be evicted during either.
+        if report.position > open.report.position
+            || (report.position < open.report.position && before.disk.image().files != cached.files)
+        {
             return Ok(());
         }
         // Only the writable open has the guard's watermark, which lets it repair the last frame.
@@ -285,10 +288,8 @@ impl<L: Layout> World<L> {
     }
 
     pub(super) fn delete_guard(&mut self) {
-        let Some(dir) = &self.guard_dir else { return };
-        self.machine.put_file(dir, GUARD_FILE, None);
-        // A lost write to the next guard file cannot bring this one back.
-        self.recent.iter_mut().for_each(|image| drop(image.files.remove(&format!("{dir}/{GUARD_FILE}"))));
+        let Some(dir) = self.guard_dir.clone() else { return };
+        self.delete_file(&dir, GUARD_FILE);
         note!(self, "the operator deletes the guard file");
         self.ledger.guarded = None;
         self.ledger.is_guard_damaged = false;
