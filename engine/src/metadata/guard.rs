@@ -15,7 +15,7 @@ use seawall_format::timeline::{Lineage, UNKNOWN};
 use seawall_format::types::{Epoch, FULL, Identity, Position};
 use serde::{Deserialize, Serialize};
 
-use crate::types::error::{Error, Result};
+use crate::types::error::{Error, GUARD_DIRECTORY, Result};
 use crate::vfs::os::OsVfs;
 use crate::vfs::{Access, File, Vfs, is_full, read_or_fill, write_all_at};
 
@@ -233,10 +233,7 @@ impl Guard {
             return Err(Error::InvalidOption { option: "guard_file", why: "must end in a UTF-8 file name" });
         };
         if path.is_dir() {
-            return Err(Error::InvalidOption {
-                option: "guard_file",
-                why: "must name a file, not a directory",
-            });
+            return Err(Error::Unusual { file: shown, what: GUARD_DIRECTORY });
         }
         Self::read(OsVfs::at(dir), name, shown)
     }

@@ -53,6 +53,17 @@ fn in_group(group: Option<GroupId>) -> String {
     group.map_or_else(String::new, |id| format!(" in group {id}"))
 }
 
+/// What [`Error::Unusual`] says of a guard path that names a directory, which may well be the store's.
+pub(crate) const GUARD_DIRECTORY: &str = "a directory in place of the guard file";
+
+fn unusual_hint(what: &str) -> &'static str {
+    if what == GUARD_DIRECTORY {
+        "the path must name a file"
+    } else {
+        "restore the original or remove the path; for a hard link, remove the other link or replace the file with a copy"
+    }
+}
+
 /// A salvage is refused too while the high-water file is of another past.
 fn salvage_hint(report: &RecoveryReport) -> &'static str {
     if report.lost.contains(&Lost::File { name: seawall_format::highwater::NAME.into() }) {
@@ -236,9 +247,7 @@ pub enum Error {
     },
     /// A path in the store has an unexpected file type, such as a symlink, a pipe or a device, or an unexpected hard link.
     /// Nothing was read or written through it.
-    #[error(
-        "{file} is {what}, which the store does not expect; restore the original or remove the path; for a hard link, remove the other link or replace the file with a copy"
-    )]
+    #[error("{file} is {what}, which the store does not expect; {}", unusual_hint(what))]
     Unusual {
         /// The file.
         file: String,

@@ -135,6 +135,8 @@ fn a_store_is_guarded_even_if_it_is_named_like_the_copy_of_a_migration() {
 fn the_error_for_a_directory_does_not_advise_removing_it() {
     let (dir, builder) = guarded();
     std::fs::create_dir(dir.path().join("guard")).unwrap();
-    let error = started(&builder, &segments_of(65_536)).err().unwrap().to_string();
+    let error = started(&builder, &segments_of(65_536)).err().unwrap();
+    assert!(matches!(error, Error::Unusual { .. }));
+    let error = error.to_string();
     assert!(error.contains("must name a file") && !error.contains("remove"), "{error}");
 }
