@@ -1,0 +1,132 @@
+//! Decides from a census whether any engine could open the store.
+
+use std::sync::Arc;
+
+use seawall::Position;
+use seawall_format::mirror::{self, Role};
+use seawall_format::segment::file_name;
+
+use super::{Census, Directory, Member};
+use crate::oracle::excuse::Excuse;
+use crate::oracle::ledger::Ledger;
+use crate::oracle::segment::Remains;
+
+impl Census {
+    /// Returns why no engine could establish the store's state and identify its entries, if there is a reason.
+    #[must_use]
+    pub fn obstacle(&self, ledger: &Ledger) -> Option<Excuse> {
+        let Some(witnesses) = self.witnesses() else { return Some(Excuse::MemberInDoubt) };
+        // Without any role record, what a resync has created looks like another program's directory.
+        if ledger.store.held != [None; 2]
+            && self.members.len() == 2
+            && self.members.iter().all(|it| it.role.is_none())
+        {
+            return Some(Excuse::MemberInDoubt);
+        }
+        if !self.has_identity() || self.lacks_dictionary() {
+            return Some(Excuse::IdentityLost);
+        }
+        if witnesses.iter().any(|set| set.iter().all(|member| member.directory.has_unreadable_file())) {
+            return Some(Excuse::UnreadableFile);
+        }
+        if self.is_start_incomplete() && self.is_tail_gone(&ledger.store) {
+            return Some(Excuse::StateLost);
+        }
+        if witnesses.iter().any(|set| set.iter().all(|member| self.has_lost_a_later_open(member))) {
+            return Some(Excuse::StateLost);
+        }
+        let end = ledger.store.position.max(self.watermark());
+        let of_state = witnesses.iter().find_map(|members| state_obstacle(members, end));
+        of_state.or_else(|| {
+            let mut groups = ledger.allowed().flat_map(|version| &ledger.state(version).groups);
+            let is_identified = |id, entry| self.counted().any(|member| member.home_of(id, entry).is_some());
+            let are_all =
+                groups.all(|(id, group)| group.entries.values().all(|entry| is_identified(*id, entry)));
+            (!are_all).then_some(Excuse::SegmentLost)
+        })
+    }
+
+    /// Whether a crash has left proof that a destroyed record was durable, but nothing that identifies or replaces it. The proof
+    /// is a torn frame, or the footer of a rotation that wrote no state header.
+    #[must_use]
+    pub fn has_bare_watermark(&self) -> bool {
+        self.counted().any(|member| {
+            member.last_segments().any(|segment| {
+                let is_bare = |at: &Position| {
+                    !segment.has_final_state && member.high_water.is_none_or(|it| it.position < *at)
+                };
+                let of_footer = segment.trailer.map(|it| it.position).filter(is_bare);
+                let mut watermarks = of_footer.into_iter().chain([segment.bare_watermark]);
+                watermarks.any(|at| Some(at) > segment.start && !segment.records.contains_key(&at.0))
+            })
+        })
+    }
+
+    /// Whether the log refers to a compression dictionary, and only identities from before its training are left.
+    fn lacks_dictionary(&self) -> bool {
+        let is_needed =
+            self.counted().flat_map(|member| member.segments.values()).any(|it| it.needs_dictionary);
+        is_needed && !self.counted().any(|member| member.has_dictionary)
+    }
+
+    /// Whether frames that a recovery copied into the newest segment are destroyed, with every watermark that covered them.
+    fn is_start_incomplete(&self) -> bool {
+        let end = self.intact_end().max(self.watermark());
+        self.counted().filter_map(|member| member.last_segments().next()).any(|it| it.recovered_to > end)
+    }
+
+    /// Whether a member has lost its high-water file, and the other has or refers to a segment that it lacks.
+    fn has_lost_a_later_open(&self, member: &Member) -> bool {
+        member.high_water.is_none() && self.members.iter().any(|other| other.newest > member.newest)
+    }
+
+    /// The sets of members that must each show where the log ends, or `None` if the role records leave that open.
+    fn witnesses(&self) -> Option<Vec<Vec<&Member>>> {
+        use Role::{Alone, Awaited, Closed, Copy, Trailing};
+        let [first, second] = &self.members[..] else { return Some(vec![self.members.iter().collect()]) };
+        let sets = match (first.role, second.role) {
+            // The first open makes a mirror of a plain store.
+            (None, None | Some(Copy))
+                if second.generation == 0
+                    && second.directory.files.keys().all(|name| name.starts_with(mirror::NAME))
+                    && !first.directory.files.contains_key(mirror::NAME) =>
+            {
+                vec![vec![first]]
+            }
+            // Each may have writes that the other lacks.
+            (Some(Alone), Some(Alone)) => return None,
+            (Some(Alone), _) => vec![vec![first]],
+            (_, Some(Alone)) => vec![vec![second]],
+            // The member without a usable record may have continued alone.
+            (None | Some(Copy), _) | (_, None | Some(Copy)) => return None,
+            (Some(Awaited | Closed), Some(Awaited | Closed)) => vec![vec![first, second]],
+            (Some(Awaited | Closed), Some(Trailing)) => vec![vec![first]],
+            (Some(Trailing), _) => vec![vec![first], vec![second]],
+        };
+        sets.iter().flatten().all(|member| member.counts).then_some(sets)
+    }
+}
+
+/// Returns why the newest segment of these members does not give the state at `end`.
+fn state_obstacle(members: &[&Member], end: Position) -> Option<Excuse> {
+    let Some(newest) = members.iter().filter_map(|member| member.newest).max() else {
+        return Some(Excuse::StateLost);
+    };
+    // A rewritten segment holds only entries.
+    let has_state = |segment: &&Arc<Remains>| !segment.is_rewritten();
+    let copies = || members.iter().filter_map(|member| member.segments.get(&newest)).filter(has_state);
+    if copies().any(|segment| segment.has_final_state && segment.watermark >= end) {
+        return None;
+    }
+    let Some(start) = copies().find_map(|segment| segment.start) else { return Some(Excuse::StateLost) };
+    for position in start.0 + 1..=end.0 {
+        let records = || copies().filter_map(|segment| segment.records.get(&position));
+        let Some(record) = records().next() else { return Some(Excuse::UnidentifiedRecords) };
+        if record.name.kind.wants_twin() && records().all(|record| record.payload.is_none()) {
+            return Some(Excuse::ControlRecordLost);
+        }
+    }
+    let name = file_name(newest);
+    let is_readable = |it: &Directory| it.files.contains_key(&name) && !it.bad_sectors.contains_key(&name);
+    (!members.iter().any(|member| is_readable(&member.directory))).then_some(Excuse::UnreadableTail)
+}
