@@ -64,6 +64,8 @@ pub(crate) struct StoredLog<'a, V> {
     pub index: &'a EntryIndex,
     /// The entry tables of the segments that have no footer.
     pub tables: &'a BTreeMap<SegmentId, Vec<EntryRef>>,
+    /// The file that holds a segment.
+    pub path: &'a dyn Fn(SegmentId) -> String,
 }
 
 impl<V: Vfs> StoredLog<'_, V> {
@@ -78,7 +80,8 @@ impl<V: Vfs> StoredLog<'_, V> {
             waiting.entry(self.locate(&wanted)?.0).or_default().push(wanted);
         }
         while let Some((id, mut advanced)) = waiting.pop_first() {
-            let (fact, path) = (self.fact(id), file_name(id));
+            let fact = self.fact(id);
+            let path = (self.path)(id);
             let header = fact.known_header().or(fact.scan.as_ref().map(|scan| &scan.header));
             let salt = header.expect("it has entries").place().salt();
             let file = self.vfs.open(&path, Access::Read).map_err(Error::io("open", &path))?;
@@ -141,7 +144,14 @@ impl Backup {
         mut visit: impl FnMut(GroupId, Entry) -> Result<()>,
     ) -> Result<Vec<CorruptEntry>> {
         let (View { index, tables, newest, .. }, vfs, shape) = (&self.view, &self.files, &self.shape);
-        let log = StoredLog { vfs, shape, segments: &self.facts.segments[..=*newest], index, tables };
+        let log = StoredLog {
+            vfs,
+            shape,
+            segments: &self.facts.segments[..=*newest],
+            index,
+            tables,
+            path: &file_name,
+        };
         let (mut corrupt, mut corrupt_segments) = (Vec::new(), BTreeSet::new());
         let has_holes = self.view.has_holes();
         let before_hole = |(group, range): Wanted| {

@@ -12,19 +12,17 @@ mod other_copies;
 mod prefix;
 mod replay;
 mod source;
+mod unlisted;
 
 use std::path::Path;
 
-use seawall_format::types::{GroupId, Shape};
+use seawall_format::types::GroupId;
 
 use crate::backup::directory::check_unused;
 use crate::backup::target;
 use crate::engine::restore::{AUDITED_LOSSES, Loader, NewStore, options_like};
 use crate::metadata::audit_log::{Act, Event};
 use crate::metadata::identity::Feature;
-use crate::recovery;
-use crate::recovery::facts::{Facts, SegmentFact};
-use crate::types::caveat;
 use crate::types::error::{Error, Result};
 use crate::types::options::CreateOptions;
 use crate::types::salvage_report::SalvageReport;
@@ -78,9 +76,7 @@ impl Salvage<OsVfs> {
 impl<V: Vfs> Salvage<V> {
     /// Like [`Salvage::of`], on any file system.
     pub fn of_vfs(vfs: V) -> Result<Self> {
-        let (mut source, facts) = Source::open(vfs)?;
-        source.caveat =
-            caveat::join(source.caveat, open_may_find_more(&facts, &source.shape).then_some(OPEN_FIRST));
+        let (source, facts) = Source::open(vfs)?;
         let remains = Remains::of(&source, facts)?;
         Ok(Self { source, remains, new_cluster: None, accepts_loss: false, founding: None })
     }
@@ -194,17 +190,6 @@ impl<V: Vfs> std::fmt::Debug for Salvage<V> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Salvage").field("source", &self.source.shape.identity).finish_non_exhaustive()
     }
-}
-
-const OPEN_FIRST: &str = "a segment is cut short or has a wrong name, and an open may find more of its entries; start the node once, and then salvage it";
-
-/// Whether an open would search a damaged segment for entries that no scan lists.
-fn open_may_find_more(facts: &Facts, shape: &Shape) -> bool {
-    recovery::decide(facts, shape).is_ok_and(|verdict| {
-        let is_searched =
-            |fact: &SegmentFact| fact.footer.is_none() && verdict.placeholders.contains_key(&fact.id);
-        verdict.is_repairable() && facts.segments.iter().any(is_searched)
-    })
 }
 
 /// Records the salvage and its losses, as kinds of event that every release can read.

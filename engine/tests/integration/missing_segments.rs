@@ -310,13 +310,26 @@ fn readers_use_a_returned_segment_whose_placeholders_took_two_files() {
 }
 
 #[test]
-fn a_salvage_of_swapped_segments_advises_the_open_that_restores_them() {
+fn a_salvage_of_swapped_segments_loses_nothing() {
     let (image, sealed) = filled();
     let mut swapped = image.clone();
     swapped.files.extend([0, 1].map(|nth| (sealed[nth].clone(), image.files[&sealed[1 - nth]].clone())));
     let vfs = MemVfs::from_image(swapped);
-    let dry_run = || seawall::Salvage::of_vfs(vfs.clone()).unwrap().dry_run(&|_, _| ()).unwrap();
-    assert!(dry_run().caveat.unwrap().contains("start the node once"));
-    drop(open(&vfs));
-    assert!(!dry_run().has_loss());
+    let report = seawall::Salvage::of_vfs(vfs).unwrap().dry_run(&|_, _| ()).unwrap();
+    assert!(!report.has_loss(), "{report:?}");
+}
+
+#[test]
+fn a_salvage_keeps_the_entries_of_the_frame_in_which_a_segment_is_cut() {
+    let (vfs, engine) = with_group(&segments_of(64 << 10), without_threads());
+    engine.append(G, &LOG.entries(1..=40)).and_then(|()| engine.close()).unwrap();
+    open(&vfs).close().unwrap();
+    let mut image = vfs.image();
+    let (name, offset) = locate(&image, &LOG.entry(30).data);
+    image.files.get_mut(&name).unwrap().set_len(offset as u64);
+    let salvage = seawall::Salvage::of_vfs(MemVfs::from_image(image)).unwrap().new_cluster(99).accept_loss();
+    let target = MemVfs::new();
+    let report = salvage.write_in(&target, &|_, _| ()).unwrap();
+    assert_eq!(report.groups[0].lost, Some(Index(30)..=Index(40)));
+    assert!(stored(&open(&target), G) == LOG.entries(1..=29));
 }

@@ -186,7 +186,14 @@ impl<V: Vfs, T: Vfs> Pass<'_, V, T> {
         let Remains { segments, index, tables, .. } = remains;
         let mut others = OtherCopies::default();
         let wanted: Vec<_> = kept.iter().map(|(id, kept)| (*id, kept.first()..=kept.log.end)).collect();
-        let log = StoredLog { vfs: &source.vfs, shape: &source.shape, segments, index, tables };
+        let log = StoredLog {
+            vfs: &source.vfs,
+            shape: &source.shape,
+            segments,
+            index,
+            tables,
+            path: &|id| remains.path(id),
+        };
         log.visit(wanted.into_iter(), |window, stored| {
             let (name, at, failed) =
                 (&stored.name, stored.at, |e| Error::io("read", file_name(stored.segment))(e));

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use seawall_format::record::{Name, Record};
-use seawall_format::segment::file_name;
 use seawall_format::timeline::Lineage;
 use seawall_format::types::{Entry, GroupId, Index, SegmentId};
 
@@ -58,7 +57,7 @@ impl OtherCopies {
                 continue;
             }
             self.segments.push(fact.id);
-            let path = file_name(fact.id);
+            let path = remains.path(fact.id);
             let file = source.vfs.open(&path, Access::Read).map_err(Error::io("open", &path))?;
             let mut window =
                 Window::up_to(&file, fact.most(&source.shape)).map_err(Error::io("read", &path))?;

@@ -10,7 +10,6 @@ use std::ops::Bound::{Excluded, Included};
 
 use seawall_format::control::Group;
 use seawall_format::record::Name;
-use seawall_format::segment::file_name;
 use seawall_format::types::{
     Digest, GroupId, Index, LeaderTag, LogId, SegmentId, SnapshotOwner, SnapshotPointer,
 };
@@ -135,7 +134,7 @@ impl Remains {
         Commits(known): &mut Commits,
     ) -> Result<Index> {
         if let Vacant(unread) = known.entry(segment) {
-            let (fact, path) = (self.segments.iter().find(|fact| fact.id == segment), file_name(segment));
+            let (fact, path) = (self.segments.iter().find(|fact| fact.id == segment), self.path(segment));
             let fact = fact.expect("the index was built from these segments");
             let file = source.vfs.open(&path, Access::Read).map_err(Error::io("open", &path))?;
             let state = fact.walk::<V>(&file, &source.shape)?.and_then(|scan| {

@@ -9,6 +9,7 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 
 use seawall_format::control::{Group, Groups};
+use seawall_format::log_manifest::LogManifest;
 use seawall_format::record::{Item, Kind, Name, Record};
 use seawall_format::segment::{EntryRef, file_name};
 use seawall_format::snapshot::FileName;
@@ -18,6 +19,7 @@ use seawall_format::types::{
 };
 
 use super::source::Source;
+use super::unlisted::{before_truncation, misnamed};
 use crate::inspect::contents::{Part, parts};
 use crate::log::window::Window;
 use crate::metadata::highwater;
@@ -41,6 +43,8 @@ pub(super) type Place = (SegmentId, u32);
 #[derive(Default)]
 pub(super) struct Remains {
     pub segments: Vec<SegmentFact>,
+    /// The file number of each segment that has a wrong name.
+    files: BTreeMap<SegmentId, SegmentId>,
     /// The index of the segment whose state the replay starts with.
     pub base: Option<usize>,
     pub groups: Groups,
@@ -67,14 +71,14 @@ pub(super) struct Remains {
 impl Remains {
     pub(super) fn of<V: Vfs>(source: &Source<V>, mut facts: Facts) -> Result<Self> {
         let (count, reported) = segments_in_service::<V>(source, &facts)?;
-        facts.segments.truncate(count);
+        let files = select_segments(source, &mut facts.segments, count)?;
         remove_other_pasts(&mut facts.segments);
         let base = facts.segments.iter().rposition(|fact| state_of(fact).is_some());
         let manifest = base.and_then(|at| facts.segments[at].manifest());
         let mut listed = Vec::new();
         let (start, groups) = base.and_then(|at| state_of(&facts.segments[at])).unzip();
         let (start, groups) = (start.unwrap_or_default(), groups.cloned().unwrap_or_default());
-        let mut remains = Self { groups, position: start, ..Self::default() };
+        let mut remains = Self { files, groups, position: start, ..Self::default() };
         let mut durable = facts.high.map_or(start, |high| high.position);
         for (at, fact) in facts.segments.iter().enumerate() {
             if let Some(manifest) = manifest.filter(|_| Some(at) == base) {
@@ -93,6 +97,7 @@ impl Remains {
                     let end = end_of(fact, manifest.filter(|_| Some(at) < base).map(|it| &it.lineage))
                         .or_else(|| end_before(fact, next?));
                     durable = durable.max(remains.add_frames(source, fact, next, end, Some(at) >= base)?);
+                    remains.seal(source, fact, manifest.filter(|_| Some(at) < base))?;
                     remains.index.runs_in(fact.id, false)
                 }
             };
@@ -166,7 +171,8 @@ impl Remains {
         end: Option<Position>,
         replays: bool,
     ) -> Result<Position> {
-        let (Some(scan), path) = (fact.scan.clone(), file_name(fact.id)) else { return Ok(Position(0)) };
+        let Some(scan) = fact.scan.clone() else { return Ok(Position(0)) };
+        let path = self.path(fact.id);
         let file = source.vfs.open(&path, Access::Read).map_err(Error::io("open", &path))?;
         let successor = next.and_then(SegmentFact::known_header);
         let successor = successor.filter(|next| next.previous == fact.id && !next.is_merged());
@@ -213,10 +219,30 @@ impl Remains {
         } else {
             self.skip(position, durable, (fact.id, u32::MAX), false);
         }
+        Ok(durable)
+    }
+
+    /// Completes the index of a segment that has no footer. `manifest` is that of a later one.
+    fn seal<V: Vfs>(
+        &mut self,
+        source: &Source<V>,
+        fact: &SegmentFact,
+        manifest: Option<&LogManifest>,
+    ) -> Result<()> {
+        if let Some(manifest) = manifest {
+            for (name, at) in before_truncation(source, fact, &self.path(fact.id), manifest)? {
+                self.index.push(&name, [at]);
+            }
+        }
         let (table, runs) = self.index.tables();
         self.index.seal(fact.id, &runs);
         self.tables.insert(fact.id, table);
-        Ok(durable)
+        Ok(())
+    }
+
+    /// The file that holds a segment.
+    pub(super) fn path(&self, id: SegmentId) -> String {
+        file_name(self.files.get(&id).copied().unwrap_or(id))
     }
 
     /// Notes that the records after `position` and up to `to` are unknown, if there are any.
@@ -361,6 +387,27 @@ fn ends_in_unknown_open<V: Vfs>(source: &Source<V>, facts: &Facts) -> Result<boo
     let file = source.vfs.open(&path, Access::Read).map_err(Error::io("open", &path))?;
     let timeline = last.find_stamp::<V>(&file, &scan.header, &source.shape)?.timeline;
     Ok(high.segment <= last.id && differ(timeline, facts.high_stamp.timeline))
+}
+
+/// Keeps the first `count` segments, and adds those with wrong names. Returns the file numbers of these.
+fn select_segments<V: Vfs>(
+    source: &Source<V>,
+    segments: &mut Vec<SegmentFact>,
+    count: usize,
+) -> Result<BTreeMap<SegmentId, SegmentId>> {
+    let base = segments[..count].iter().rfind(|fact| state_of(fact).is_some());
+    let found =
+        base.and_then(SegmentFact::manifest).map(|manifest| misnamed(source, segments, &manifest.lineage));
+    segments.truncate(count);
+    let mut files = BTreeMap::new();
+    for (fact, file) in found.transpose()?.unwrap_or_default() {
+        files.insert(fact.id, file);
+        match segments.binary_search_by_key(&fact.id, |it| it.id) {
+            Ok(at) => segments[at] = fact,
+            Err(at) => segments.insert(at, fact),
+        }
+    }
+    Ok(files)
 }
 
 /// Removes the segments that do not lead to the newest state.

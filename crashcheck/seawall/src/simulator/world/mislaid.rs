@@ -1,11 +1,11 @@
 //! Segments of an intact store are mislaid for one start. Once they are back, nothing may be lost.
 
-use seawall::Lost;
+use seawall::{Lost, Salvage};
 use seawall_format::segment::{file_name, parse_name};
 use seawall_format::types::SegmentId;
 
 use super::{Flow, Layout, World, completed};
-use crate::oracle::{Check, Damage, properties};
+use crate::oracle::{Check, Damage, Finding, properties};
 use crate::simulator::hook::lose_power;
 use crate::simulator::step::Comeback;
 
@@ -37,6 +37,9 @@ impl<L: Layout> World<L> {
             }
         }
         self.ledger.store.damage = Damage::More;
+        if comeback == Comeback::Misnamed {
+            self.check_salvage_finds_all(&dir)?;
+        }
         self.machine.set_free_space(is_disk_full.then_some(0));
         completed(self.open())?;
         self.fix_disks();
@@ -53,6 +56,14 @@ impl<L: Layout> World<L> {
             self.kill();
         }
         self.open()
+    }
+
+    fn check_salvage_finds_all(&self, dir: &str) -> Result<(), Finding> {
+        let report = Salvage::of_vfs(self.machine.volume(dir))
+            .and_then(|it| it.new_cluster(self.cluster + 1).dry_run(&|_, _| ()));
+        let is_whole = report.as_ref().is_ok_and(|it| it.groups.iter().all(|group| group.lost.is_none()));
+        Check::NeedlessLoss
+            .ensure(is_whole, || format!("every segment is there, but a salvage gives {report:?}"))
     }
 
     fn check_nothing_is_lost(&mut self) -> Flow {
