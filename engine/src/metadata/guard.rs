@@ -20,10 +20,10 @@ use crate::vfs::os::OsVfs;
 use crate::vfs::{Access, File, Vfs, is_full, read_or_fill, write_all_at};
 
 const SECTOR: usize = 512;
-/// The length without the records of more than one other store.
+/// The length without the records of more than one other owner.
 const FILE_LEN: usize = 3 * SECTOR;
-/// The most other stores that the file remembers.
-const MAX_STORES: usize = 1000;
+/// The most other owners that the file remembers.
+const MAX_OWNERS: usize = 1000;
 
 /// How far a store has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,10 +46,6 @@ pub(crate) struct Progress {
 impl Progress {
     pub(crate) fn new(Identity { cluster, node, store }: Identity, epoch: u64, position: u64) -> Self {
         Self { store, epoch, commit: 0, owner: Some((cluster, node)), position, timeline: UNKNOWN }
-    }
-
-    fn is_of_store(&self, other: &Self) -> bool {
-        self.store == other.store && self.owner == other.owner
     }
 
     fn text(&self) -> String {
@@ -122,8 +118,7 @@ pub(crate) struct GuardRecords {
     path: String,
     /// The newest record, and its slot if it is in one.
     newest: Option<(Progress, Option<usize>)>,
-    /// The last records of other stores, newest first. A start with a wrong id must not erase them, and a store that was replaced
-    /// must not pass for a new replacement.
+    /// The last records of other owners, newest first. A start with a wrong id must not erase them.
     earlier: Vec<Progress>,
     is_unreadable: bool,
 }
@@ -181,11 +176,11 @@ impl GuardRecords {
         GuardedStore { progress: found, lineage, voters, was_guarded }: &GuardedStore,
     ) -> Result<()> {
         let is_same = self.newest.is_some_and(|(recorded, _)| recorded.store == found.store);
-        let has_run = is_same || self.earlier.iter().any(|recorded| recorded.store == found.store);
         match voters {
             // This is the first start of a replacement, or as harmless as one.
             Voters::None if !is_same => return Ok(()),
-            Voters::OnlyNew if !has_run => return Ok(()),
+            // After a guarded open, a different record means a later store, in which those groups may have voted.
+            Voters::OnlyNew if !is_same && !was_guarded => return Ok(()),
             Voters::None => {
                 return self.check_progress(Progress { position: u64::MAX, commit: u64::MAX, ..*found });
             }
@@ -242,7 +237,7 @@ impl Guard {
 impl<V: Vfs> Guard<V> {
     pub(crate) fn read(vfs: V, name: &str, path: String) -> Result<Self> {
         let read = |file: V::File| {
-            let mut bytes = vec![0; file.len()?.min((FILE_LEN + MAX_STORES * SECTOR) as u64) as usize];
+            let mut bytes = vec![0; file.len()?.min((FILE_LEN + MAX_OWNERS * SECTOR) as u64) as usize];
             read_or_fill(&file, &mut bytes, 0).map(|_| bytes)
         };
         let bytes = match vfs.open(name, Access::Read).and_then(read) {
@@ -279,11 +274,11 @@ impl<V: Vfs> Guard<V> {
     pub(crate) fn record(&mut self, now: Progress) -> Result<()> {
         let GuardRecords { newest, earlier, .. } = &mut self.records;
         let newest = *newest;
-        if let Some((displaced, _)) = newest.filter(|(old, _)| old.owner.is_some() && !old.is_of_store(&now))
+        if let Some((displaced, _)) = newest.filter(|(old, _)| old.owner.is_some() && old.owner != now.owner)
         {
-            earlier.retain(|it| !it.is_of_store(&displaced));
+            earlier.retain(|it| it.owner != displaced.owner);
             earlier.insert(0, displaced);
-            earlier.truncate(MAX_STORES);
+            earlier.truncate(MAX_OWNERS);
         }
         let continues = |old: &Progress| old.store == now.store && old.epoch <= now.epoch;
         let slot = match newest {
