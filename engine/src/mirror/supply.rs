@@ -3,6 +3,7 @@
 //! The other member may be far behind, or hold an abandoned past. Its segments count only if the member's log manifest or
 //! their timeline vouches for them. A missing newest segment is never taken from a copy that may lack its end.
 
+use std::cmp::Ordering;
 use std::io::ErrorKind;
 
 use seawall_format::legacy::Checksums;
@@ -18,7 +19,8 @@ use super::repair::{PlannedRepair, read, read_up_to};
 use crate::metadata::{highwater, identity};
 use crate::mirror::types::Side;
 use crate::recovery::facts::{SegmentFact, scan_with};
-use crate::recovery::lineage::{Standing, standing};
+use crate::recovery::lineage::{Standing, newest_timeline, standing};
+use crate::recovery::scan::Scan;
 use crate::snapshot::parse_path;
 use crate::vfs::bad_sectors::{SECTOR, is_filled_in};
 use crate::vfs::{Access, Vfs};
@@ -121,33 +123,43 @@ impl<V: Vfs> Supply<'_, V> {
         (repair.span.end > scan.offset.into()).then_some(repair)
     }
 
-    /// Whether the other member has records beyond this one's log, in a later segment whose timeline provably continues it.
+    /// Whether the other member has records beyond this one's log, in a later segment that is not of another past.
     pub(super) fn has_continuation(&self, look: &InspectedMember) -> bool {
         let Some((newest, header)) = look.newest().and_then(|it| Some((it, it.known_header()?))) else {
             return false;
         };
-        let own = newest.stamp().timeline;
+        let own = newest_timeline(&look.facts, newest);
         let high = highwater::read(self.other(), &look.shape.identity.store).ok().flatten();
-        let continues = |id: SegmentId| {
-            let fact = self.segment(look, id)?;
-            let scan = fact
-                .walk::<V>(&self.other().open(&file_name(id), Access::Again).ok()?, &look.shape)
-                .ok()??;
-            let timeline = match scan.header.epoch == header.epoch {
-                true => fact.stamp().timeline,
-                false => scan.state_header.as_ref()?.manifest.as_ref()?.lineage.timeline(header.epoch)?.id,
-            };
-            // A recovery may have copied frames that were never acknowledged, and that a power loss has taken from this member.
-            let end = if scan.was_live() || high.is_some_and(|high| high.segment >= id) {
-                scan.position
-            } else {
-                scan.header.cut
-            };
-            Some(timeline == own && Some(end) > look.position())
-        };
+        let mut is_longer =
+            high.is_some_and(|high| high.epoch > look.facts.epoch && Some(high.position) > look.position());
+        let mut is_same_past = false;
         let names = self.other().list("").unwrap_or_default();
-        let mut later = names.iter().filter_map(|name| parse_name(name)).filter(|id| *id > newest.id);
-        own != UNKNOWN && later.any(|id| continues(id) == Some(true))
+        for id in names.iter().filter_map(|name| parse_name(name)).filter(|id| *id > newest.id) {
+            let Some((scan, timeline)) = self.frames(look, id) else { continue };
+            let manifest = scan.state_header.as_ref().and_then(|state| state.manifest.as_ref());
+            // The timeline that this segment's past has had in the member's last epoch.
+            let recorded = match scan.header.epoch.cmp(&header.epoch) {
+                Ordering::Less => return false,
+                Ordering::Equal => timeline,
+                Ordering::Greater => {
+                    manifest.and_then(|it| it.lineage.timeline(header.epoch)).map_or(UNKNOWN, |it| it.id)
+                }
+            };
+            if differ(recorded, own) {
+                return false;
+            }
+            is_same_past |= recorded != UNKNOWN;
+            is_longer |= Some(scan.position) > look.position();
+        }
+        // A resync may already have deleted the segments that reveal an abandoned past.
+        own != UNKNOWN && is_longer && (is_same_past || self.roles[self.member.other()] != Role::Copy)
+    }
+
+    /// The scan and the timeline of one of the other member's segments.
+    fn frames(&self, look: &InspectedMember, id: SegmentId) -> Option<(Scan, u64)> {
+        let fact = self.segment(look, id)?;
+        let file = self.other().open(&file_name(id), Access::Again).ok()?;
+        Some((fact.walk::<V>(&file, &look.shape).ok()??, fact.stamp().timeline))
     }
 
     /// The other member's high-water file, if it proves that this member's log was longer.

@@ -62,16 +62,23 @@ pub(super) fn is_from_checkpoint(facts: &Facts, newest: &SegmentFact) -> bool {
     newest.stamp().is_of_backup && !facts.high_stamp.is_of_backup && facts.high_stamp.timeline != UNKNOWN
 }
 
+/// The id of the timeline that wrote the newest segment.
+pub(crate) fn newest_timeline(facts: &Facts, newest: &SegmentFact) -> u64 {
+    let is_of_same_open =
+        facts.high.zip(newest.known_header()).is_some_and(|(high, header)| high.epoch == header.epoch);
+    match newest.stamp().timeline {
+        // Without a manifest or a frame, the stamp is lost with the header.
+        UNKNOWN if is_of_same_open => facts.high_stamp.timeline,
+        id => id,
+    }
+}
+
 /// The lineage of the recovered log. Timelines that no manifest has listed are taken from their segments.
 pub(super) fn recovered(facts: &Facts, verdict: &Verdict) -> Lineage {
     let newest = &facts.segments[verdict.newest];
     let Header { epoch, recovered_to, .. } = *newest.known_header().expect("the newest segment has a header");
     let mut lineage = newest.manifest().map_or(Lineage::since(epoch), |it| it.lineage.without_segments());
-    let id = match newest.stamp().timeline {
-        // Without a manifest, the stamp is lost with the header.
-        UNKNOWN if facts.high.is_some_and(|high| high.epoch == epoch) => facts.high_stamp.timeline,
-        id => id,
-    };
+    let id = newest_timeline(facts, newest);
     // A state without groups has no manifest. Of the opens since the first, only their end is known then.
     if newest.manifest().is_none()
         && id != UNKNOWN

@@ -261,6 +261,13 @@ impl Census {
         })
     }
 
+    /// Whether the copy of an entry may be in a segment of another past, where nothing shows that it is the same entry.
+    #[must_use]
+    pub fn may_be_foreign(&self, group: GroupId, entry: &Entry, store: &StoreRecord) -> bool {
+        let mut homes = self.counted().filter_map(|member| member.home_of(group, entry));
+        store.has_other_past && homes.all(|home| store.is_outdated(&file_name(home.id)))
+    }
+
     /// The highest position at which a frame lists an entry.
     #[must_use]
     pub fn position_of(&self, group: GroupId, entry: &Entry) -> Option<Position> {

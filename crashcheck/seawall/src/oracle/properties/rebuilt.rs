@@ -103,6 +103,7 @@ fn salvaged_from(
         let first_lost = first_lost.and_then(|lost| source.live().groups.get(&id)?.entries.get(lost.start()));
         if let Some(entry) = first_lost
             .filter(|entry| census.entry(id, entry).is_some() && !is_superseded(source, census, id, entry))
+            .filter(|entry| !census.may_be_foreign(id, entry, &source.store))
         {
             return Err(Check::NeedlessLoss
                 .found(format!("entry {} of group {id} is intact, but is not kept", entry.id)));

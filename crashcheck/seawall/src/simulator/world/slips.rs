@@ -67,7 +67,10 @@ impl<L: Layout> World<L> {
     fn put_outdated(&mut self, side: Side, name: String, content: Content, origin: &StoreRecord) {
         let is_abandoned = self.ledger.past().all(|version| version != origin.acked);
         self.ledger.store.has_other_past |= is_abandoned && origin.id == self.ledger.store.id;
-        if is_abandoned && self.dirs.len() == 2 && self.census().is_alone(side.other()) {
+        if (is_abandoned || origin.diverged[side])
+            && self.dirs.len() == 2
+            && self.census().is_alone(side.other())
+        {
             self.ledger.store.diverged[side] |=
                 matches!(FileKind::of(&name), FileKind::Segment | FileKind::HighWater);
         }
