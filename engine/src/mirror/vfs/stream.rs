@@ -250,6 +250,17 @@ impl<V: Vfs> Stream<V> {
         queues.has_done(member, answered).then(|| queues.queues[member].dir.clone())
     }
 
+    /// Waits until each member in service has completed every call answered so far. One that stalls is taken out.
+    pub(super) fn await_lagging(&self) {
+        let mut queues = lock(&self.queues);
+        let answered = queues.answered;
+        for member in Side::BOTH.into_iter().filter(|_| self.process.is_this()) {
+            while queues.is_in(member) && !queues.has_done(member, answered) && queues.stopped.is_none() {
+                queues = self.attend(queues, member, true);
+            }
+        }
+    }
+
     /// The members that are locked and not known to be hung, however far behind they are.
     pub(crate) fn answering(&self) -> Vec<Arc<Dir<V>>> {
         let answers = |lane: &&MemberQueue<V>| {
