@@ -291,6 +291,11 @@ impl Remains {
                 return;
             }
         };
+        let group = self.groups.get_mut(&id).expect("the group exists");
+        if (name.kind.is_entry() || name.kind == Kind::Truncate) && index <= group.commit {
+            // No leader replaces a committed entry, so that commit index is from another past.
+            group.commit = Index(0);
+        }
         if name.is_vote() {
             self.lost.remove(&Lost::Vote { group: id });
         }
@@ -363,18 +368,29 @@ fn segments_in_service<V: Vfs>(source: &Source<V>, facts: &Facts) -> Result<(usi
     // The replay can do without the state header, but only later frames or a trailer show where the segment ends.
     let (fact, highest) = (&facts.segments[at], facts.segments[facts.segments.len() - 1].id);
     let has_end = fact.trailer().is_some() || fact.scan.as_ref().is_some_and(|scan| scan.was_live());
-    // An open that begins a catch-up changes the state without a record.
-    let epoch =
-        |fact: &SegmentFact| Some(fact.known_header().or(fact.scan.as_ref().map(|scan| &scan.header))?.epoch);
-    let base = facts.segments[..=at].iter().rfind(|fact| state_of(fact).is_some());
-    let may_begin_catch_up = source.is_replacement && base.and_then(epoch) != epoch(fact);
-    if has_end && !may_begin_catch_up {
+    if has_end && continues_last_state(source, facts, at) {
         lost.clear();
     }
     let next = fact.trailer().map(|trailer| trailer.next).filter(|next| *next > highest);
     let missing = facts.high.map(|high| high.segment).filter(|newest| *newest > fact.id).or(next);
     lost.extend(missing.map(|id| Lost::File { name: file_name(id) }));
     Ok((at + 1, lost))
+}
+
+/// Whether a damaged segment is known to start where the newest surviving state ends.
+fn continues_last_state<V: Vfs>(source: &Source<V>, facts: &Facts, at: usize) -> bool {
+    let epoch =
+        |fact: &SegmentFact| Some(fact.known_header().or(fact.scan.as_ref().map(|scan| &scan.header))?.epoch);
+    let Some(base) = facts.segments[..=at].iter().rfind(|fact| state_of(fact).is_some()) else {
+        return !source.is_replacement;
+    };
+    if epoch(base) == epoch(&facts.segments[at]) {
+        facts.high.is_none_or(|high| Some(high.epoch) != epoch(base))
+            || !differ(base.stamp().timeline, facts.high_stamp.timeline)
+    } else {
+        // An open seals the segment that it continues, and changes the state without a record if it begins a catch-up.
+        base.trailer().is_some() && !source.is_replacement
+    }
 }
 
 /// Whether the last segment has batches of an open that the high-water file never saw, and no lineage to connect the two.
