@@ -42,7 +42,7 @@ mod old_segments;
 mod placeholders;
 
 use audit::{audit_and_quarantine, if_space, keep_copy, keep_small_files, open_audit_log, postpone};
-use last_copies::{keep_foreign_segments, keep_older_snapshots};
+use last_copies::{keep_older_snapshots, keep_unused_segments};
 pub(crate) use new_segment::trim_spares;
 use new_segment::{
     create_segment_file, initial_state, min_spare_len, new_timeline, reclaim_leftover, rewrite,
@@ -165,13 +165,14 @@ fn continue_in_new_segment<V: Vfs>(
     if !facts.has_snapshots {
         vfs.create_dir(SNAPSHOTS).map_err(Error::space("opening", SNAPSHOTS))?;
     }
-    if !verdict.report.clean {
-        repeat_renames(look)?;
-    }
-    keep_foreign_segments(look, &mut verdict)?;
+    let postponed = repeat_renames(look, verdict.report.clean)?;
+    keep_unused_segments(look, &mut verdict, shape)?;
     keep_older_snapshots(vfs, &shape.identity, &mut verdict.report)?;
     keep_small_files(vfs, &mut verdict.report)?;
     let audit_log = open_audit_log(vfs, facts, shape, epoch)?;
+    for event in postponed {
+        audit_log.note(event)?;
+    }
     audit_log.clear_findings_if(|| is_healthy)?;
     let high = highwater::HighWaterFile::open_or_create(vfs, &shape.identity.store, stamp);
     let high = high.map_err(Error::space("opening", highwater::NAME))?;

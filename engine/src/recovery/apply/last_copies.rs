@@ -2,15 +2,17 @@
 //!
 //! The open cannot use them, but an operator can. So a full disk fails the open.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use seawall_format::record::Name;
 use seawall_format::segment::file_name;
 use seawall_format::snapshot::FileName;
-use seawall_format::types::Identity;
+use seawall_format::types::{Identity, Shape};
 
+use crate::log::window::Window;
 use crate::metadata::quarantine;
 use crate::recovery::facts::StoreScan;
-use crate::recovery::lineage::{Standing, standing};
+use crate::recovery::remnants::remnants;
 use crate::recovery::verdict::Verdict;
 use crate::snapshot::reader::SnapshotReader;
 use crate::snapshot::{DIR as SNAPSHOTS, judged};
@@ -18,21 +20,24 @@ use crate::types::error::{Error, Result};
 use crate::types::report::{Lost, RecoveryReport};
 use crate::vfs::{Access, Vfs};
 
-/// Keeps the segments of another past that list a corrupt entry. The two pasts may have that entry in common.
-pub(super) fn keep_foreign_segments<V: Vfs>(look: &StoreScan<V>, verdict: &mut Verdict) -> Result<()> {
-    let segments = &look.facts.segments;
-    let lineage = segments[verdict.newest].manifest().map(|manifest| &manifest.lineage);
-    let corrupt: BTreeSet<_> =
-        verdict.corrupt_payloads.iter().map(|it| (it.name.group, it.name.id.index)).collect();
-    for &at in &verdict.ignored {
-        let fact = &segments[at];
-        let mut listed =
-            fact.runs().map(|run| (run.name.group, run.name.id.index)..=(run.name.group, run.last()));
-        if standing(fact, lineage) == Standing::Foreign
-            && listed.any(|entries| corrupt.range(entries).next().is_some())
-        {
-            let copy = quarantine::keep(&look.cache.vfs, &file_name(fact.id), &*look.file(at)?, 0..fact.len)?;
-            verdict.report.quarantined.push(copy);
+/// Keeps the unused segments that have an intact entry with the name of a corrupt one. Even another past may have the same entry.
+pub(super) fn keep_unused_segments<V: Vfs>(
+    look: &StoreScan<V>,
+    verdict: &mut Verdict,
+    shape: &Shape,
+) -> Result<()> {
+    let corrupt: BTreeMap<_, _> =
+        verdict.corrupt_payloads.iter().map(|it| ((it.name.group, it.name.id.index), it.name)).collect();
+    let is_needed =
+        |name: &Name| corrupt.get(&(name.group, name.id.index)).is_some_and(|it| it.has_leader_of(name));
+    for &at in verdict.ignored.iter().filter(|_| !corrupt.is_empty()) {
+        let fact = &look.facts.segments[at];
+        let path = file_name(fact.id);
+        let file = look.file(at)?;
+        let mut window = Window::up_to(&*file, fact.most(shape)).map_err(Error::io("read", &path))?;
+        let bytes = window.get(0, usize::MAX).map_err(Error::io("read", &path))?;
+        if remnants(bytes, fact.id, shape, fact.checksums).iter().any(|copy| is_needed(&copy.name)) {
+            verdict.report.quarantined.push(quarantine::keep(&look.cache.vfs, &path, &*file, 0..fact.len)?);
         }
     }
     Ok(())

@@ -13,7 +13,7 @@ use super::new_segment::is_whole;
 use crate::log::preallocate::Preallocated;
 use crate::log::repair::replace_with_copy;
 use crate::log::{Log, SegmentReader, Segments};
-use crate::metadata::audit_log::Act;
+use crate::metadata::audit_log::{Act, Event};
 use crate::recovery::facts::{Facts, SegmentFact, StoreScan};
 use crate::recovery::verdict::Unsealed;
 use crate::types::error::{Error, Result};
@@ -156,21 +156,28 @@ pub(super) fn finish_merges<V: Vfs>(log: &Log<V>, facts: &Facts) -> Result<()> {
     Ok(())
 }
 
-/// The files that the last run has repaired, by its audit events.
-fn last_repairs(facts: &Facts) -> BTreeSet<&str> {
+/// The audit event of a rename that the next open must repeat.
+const RENAME_POSTPONED: &str = "its last repair is made durable once the disk has space";
+
+/// The files that the last run has repaired and may not have renamed durably, by its audit events.
+fn last_repairs(facts: &Facts, was_closed: bool) -> BTreeSet<&str> {
     let last_run = facts.high.map_or(facts.epoch, |high| high.epoch);
     let events =
         facts.evidence.events.iter().filter(|noted| noted.epoch >= last_run).map(|noted| &noted.event);
     let repairs =
         events.filter(|event| matches!(event.act, Act::Restored | Act::RestoredChunk | Act::Mended));
-    repairs.filter_map(|event| event.text.split(':').next()).collect()
+    repairs
+        .filter(|event| !was_closed || event.text.ends_with(RENAME_POSTPONED))
+        .filter_map(|event| event.text.split(':').next())
+        .collect()
 }
 
 /// Replaces each file that the last run repaired with a copy. If that run's directory sync failed, only the cache has the
-/// repaired file under its name, and no later sync changes that.
-pub(super) fn repeat_renames<V: Vfs>(look: &StoreScan<V>) -> Result<()> {
+/// repaired file under its name, and no later sync changes that. Returns an event for each copy that does not fit.
+pub(super) fn repeat_renames<V: Vfs>(look: &StoreScan<V>, was_closed: bool) -> Result<Vec<Event>> {
+    let mut postponed = Vec::new();
     let facts = &look.facts;
-    for path in last_repairs(facts) {
+    for path in last_repairs(facts, was_closed) {
         let segment = look
             .files
             .iter()
@@ -182,11 +189,13 @@ pub(super) fn repeat_renames<V: Vfs>(look: &StoreScan<V>) -> Result<()> {
                 && look.cache.vfs.open(path, Access::Again).is_ok_and(is_readable)
         };
         if segment.is_some() || is_chunk() {
-            if_space(replace_with_copy(&look.cache.vfs, path))?;
+            if if_space(replace_with_copy(&look.cache.vfs, path))?.is_none() {
+                postponed.push(Event::new(Act::Mended, format!("{path}: {RENAME_POSTPONED}"), 0..0));
+            }
             segment.inspect(|(file, _)| file.close());
         }
     }
-    Ok(())
+    Ok(postponed)
 }
 
 /// Removes spares that are sparse or shorter than `min_segment_len`. This runs late, so that sparse spares are reported

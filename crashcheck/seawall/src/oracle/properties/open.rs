@@ -271,7 +271,9 @@ fn begin_catch_up(ledger: &mut Ledger, open: &Opened<'_>, version: VersionId) ->
             committed_part(ledger, *id, &open.outline.groups[id]).map_err(|it| it.with(Fact::CatchUp))?;
         if let Some(whole) = state.groups.insert(*id, kept).filter(|_| !ledger.is_recovering(*id)) {
             ledger.store.peers.insert(*id, whole);
-            ledger.store.unanswered.push(*id);
+            // The record headers in the high-water file of another past may have truncated its uncommitted entries.
+            let may_be_truncated = ledger.store.has_other_past && ledger.store.is_outdated(highwater::NAME);
+            ledger.store.unanswered.extend((!may_be_truncated).then_some(*id));
         }
     }
     ledger.store.is_replacement = true;

@@ -91,8 +91,8 @@ impl<L: Layout> World<L> {
         self.first_tokens.clear();
         let chosen = self.ledger.store.chosen;
         let mut census = self.census_for_scan();
-        // An interrupted open may have ended the log before a file that has been put back since.
-        if !self.ledger.store.outdated.is_empty() {
+        // An interrupted open may have ended the log before bytes that have come back since.
+        if self.is_damaged() {
             census = std::cmp::min_by_key(census, self.census(), |it| (it.intact_end(), it.watermark()));
         }
         self.require_known_past(&census, &self.ledger.store.clone())?;
