@@ -209,9 +209,15 @@ fn of_mirror<V: Vfs>(
         each.filter_map(intact).filter(Backup::has_all_frames).collect()
     };
     let combined = move |vfs: &V, of: &dyn Fn(&Source) -> Result<Backup>| {
-        let both = vfs.clone();
         let members = vfs.copies(identity::NAME);
-        let source = Source::with_substitutes(vfs, move |path| read_repaired(&both, &members, path, &shape));
+        // Reads through the mirror may switch between two copies of different lengths.
+        let base = members
+            .first()
+            .filter(|it| it.open(identity::NAME, Access::Again).is_ok())
+            .unwrap_or(vfs)
+            .clone();
+        let source =
+            Source::with_substitutes(&base.clone(), move |path| read_repaired(&base, &members, path, &shape));
         // The parts of two copies may not fit together.
         match of(&source) {
             Err(e @ Error::Corrupt { .. }) => {

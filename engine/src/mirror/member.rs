@@ -133,14 +133,15 @@ impl InspectedMember {
 
     /// Whether it shows that a record or a segment which the other lacks has been durable.
     pub(super) fn proves_more_than(&self, other: &Self) -> bool {
-        let Some(last) = self.newest().or(self.facts.segments.last()) else { return false };
-        let scan = last.scan.as_ref();
-        let watermark = last.trailer().map(|trailer| trailer.position).or(scan.map(Scan::mark));
-        let is_later = other.newest().is_some_and(|newest| newest.id < last.id);
-        // A segment's name is durable before its header is written, and its start before its first batch.
-        let lacks_name =
-            last.known_header().is_some() && other.facts.segments.iter().all(|fact| fact.id < last.id);
-        watermark > other.position() || lacks_name || (is_later && scan.is_some_and(Scan::was_live))
+        self.newest().into_iter().chain(self.facts.segments.last()).any(|last| {
+            let scan = last.scan.as_ref();
+            let watermark = last.trailer().map(|trailer| trailer.position).or(scan.map(Scan::mark));
+            let is_later = other.newest().is_some_and(|newest| newest.id < last.id);
+            // A segment's name is durable before its header is written, and its start before its first batch.
+            let lacks_name =
+                last.known_header().is_some() && other.facts.segments.iter().all(|fact| fact.id < last.id);
+            watermark > other.position() || lacks_name || (is_later && scan.is_some_and(Scan::was_live))
+        })
     }
 
     /// They tell the versions of a rewritten segment apart.

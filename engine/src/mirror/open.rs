@@ -324,8 +324,8 @@ fn claim_both<V: Vfs>(members: &[V; 2], conditions: Conditions<'_>) -> Result<[C
                 // badge.
                 Err(fault) if names.iter().any(|name| name == seawall_format::mirror::NAME) => Err(fault),
                 Ok(badge) if badge.store != store => Err(SideFault::Foreign),
-                // A member gets its first segment only after a later badge, so this one was put back.
-                Ok(_) if has_segments(&members[Side::Second])? => Err(SideFault::Stale),
+                // A member gets those files only after a later badge, so this one was put back.
+                Ok(_) if has_log_files(&members[Side::Second])? => Err(SideFault::Stale),
                 // A badge that is there is written again, because its sync may have failed.
                 Ok(_) | Err(SideFault::Missing) => Ok(()),
                 Err(fault) => Err(fault),
@@ -339,8 +339,12 @@ fn claim_both<V: Vfs>(members: &[V; 2], conditions: Conditions<'_>) -> Result<[C
     }
 }
 
-fn has_segments<V: Vfs>(vfs: &V) -> Result<bool> {
-    Ok(vfs.list("").map_err(Error::io("list", "."))?.iter().any(|name| parse_name(name).is_some()))
+fn has_log_files<V: Vfs>(vfs: &V) -> Result<bool> {
+    Ok(vfs
+        .list("")
+        .map_err(Error::io("list", "."))?
+        .iter()
+        .any(|name| parse_name(name).is_some() || name == highwater::NAME))
 }
 
 /// Whether an error on one member fails the whole open, because it is not damage that the other can cover.

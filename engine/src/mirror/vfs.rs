@@ -213,10 +213,8 @@ impl<V: Vfs> Vfs for Mirrored<V> {
 
     fn copies(&self, path: &str) -> Vec<Self> {
         self.stream.suspect(path);
-        // The only intact copy may still be queued. Every backup asks for the identity, and need not wait.
-        if path != seawall_format::identity::NAME {
-            self.stream.await_lagging();
-        }
+        // The only intact copy may still be queued.
+        self.stream.await_lagging();
         let alone = |dir| Self { only: Some(dir), ..self.clone() };
         self.stream.answering().into_iter().map(alone).collect()
     }

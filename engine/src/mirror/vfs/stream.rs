@@ -261,20 +261,22 @@ impl<V: Vfs> Stream<V> {
         }
     }
 
-    /// The members that are locked and not known to be hung, however far behind they are.
+    /// The members that are locked and not known to be hung, however far behind they are. One that is current comes first.
     pub(crate) fn answering(&self) -> Vec<Arc<Dir<V>>> {
         let answers = |lane: &&MemberQueue<V>| {
             lane.phase > Phase::Out || (!lane.busy && lock(&lane.dir.lock).is_some())
         };
         let queues = lock(&self.queues);
         let hangs = |member| !queues.is_in(member) && queues.is_overdue(member);
-        queues
+        let mut dirs: Vec<_> = queues
             .queues
             .iter()
             .filter(answers)
             .map(|lane| lane.dir.clone())
             .filter(|dir| !hangs(dir.member))
-            .collect()
+            .collect();
+        dirs.sort_by_key(|dir| (!queues.is_current(dir.member), !queues.is_in(dir.member)));
+        dirs
     }
 
     /// The [`Dir::life`] of each member in service.
