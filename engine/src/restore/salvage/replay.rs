@@ -396,7 +396,9 @@ fn continues_last_state<V: Vfs>(source: &Source<V>, facts: &Facts, at: usize) ->
 /// Whether the last segment has batches of an open that the high-water file never saw, and no lineage to connect the two.
 fn ends_in_unknown_open<V: Vfs>(source: &Source<V>, facts: &Facts) -> Result<bool> {
     let Some((last, high)) = facts.segments.last().zip(facts.high) else { return Ok(false) };
-    let Some(scan) = last.scan.as_ref().filter(|scan| scan.state_header.is_none() && scan.was_live()) else {
+    let was_in_service = |scan: &Scan| scan.was_live() || high.segment == last.id;
+    let Some(scan) = last.scan.as_ref().filter(|scan| scan.state_header.is_none() && was_in_service(scan))
+    else {
         return Ok(false);
     };
     let path = file_name(last.id);

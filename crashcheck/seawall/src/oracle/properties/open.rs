@@ -103,7 +103,8 @@ fn is_explained_by_put_back(ledger: &Ledger, census: &Census, open: &Opened<'_>)
     let store = &ledger.store;
     let may_be_other_version = || {
         census.is_end_put_back(store)
-            || (store.is_outdated(identity::NAME) && census.is_state_put_back(store))
+            || (store.is_outdated(identity::NAME)
+                && (census.is_state_put_back(store) || census.is_tail_gone(store)))
             || (store.has_other_past && !ledger.past().any(has_outline))
     };
     open.report.lost.iter().all(|lost| matches!(lost, Lost::Entries { .. } | Lost::SnapshotPointer { .. }))

@@ -26,6 +26,7 @@ pub(super) fn committed_part(ledger: &Ledger, id: GroupId, outline: &Group) -> R
         let fetched = ledger.live().groups.get(&id).filter(|_| ledger.is_recovering(id));
         let entry =
             fetched.and_then(|it| it.entries.get(&index)).or_else(|| ledger.committed(id, index).next());
+        let entry = entry.filter(|entry| index < outline.last.index || entry.id == outline.last);
         let entry = entry.ok_or_else(|| wrong(format!("entry {index}, which is not committed")))?;
         group.entries.insert(index, entry.clone());
     }
