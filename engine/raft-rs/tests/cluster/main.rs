@@ -32,7 +32,7 @@ use judge::{Counts, EVENTS, Event, Judge};
 use node::{Node, SHARED};
 
 const NODES: u64 = 4;
-const DEFAULT_SEEDS: u64 = 50;
+const DEFAULT_SEEDS: u64 = 60;
 const ROUNDS_WITH_FAULTS: usize = 100;
 const ROUNDS_TO_RECOVER: usize = 400;
 /// The only node whose data gets corrupted or lost, so that a majority always has intact copies.
