@@ -334,8 +334,10 @@ impl<V: Vfs> Guard<V> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
-    use crate::vfs::mem::MemVfs;
+    use crate::vfs::mem::{CallKind, Fault, MemVfs};
 
     fn at(position: u64) -> Progress {
         Progress::new(Identity { cluster: u64::MAX, node: u64::MAX, store: [255; 16] }, 3, position)
@@ -378,6 +380,17 @@ mod tests {
             assert!(reopen(&vfs).records.check_progress(at(9)).is_err(), "after {node} wrong ids");
             serde_json::from_slice::<Progress>(&vfs.read("guard").unwrap()).unwrap();
         }
+    }
+
+    #[test]
+    fn an_update_needs_no_writable_directory() {
+        const EACCES: i32 = 13;
+        let vfs = written(&[10]);
+        vfs.set_faults(Some(Arc::new(|call| {
+            (call.kind == CallKind::Create).then_some(Fault::Errno(EACCES))
+        })));
+        reopen(&vfs).record(at(20)).unwrap();
+        assert!(reopen(&vfs).records.check_progress(at(19)).is_err());
     }
 
     #[test]

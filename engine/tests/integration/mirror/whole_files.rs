@@ -303,14 +303,21 @@ fn a_member_keeps_its_older_log_while_the_snapshot_that_replaced_it_is_corrupt()
         engine.compact_prefix(GROUP, Index(LAST)).and_then(|()| engine.close()).unwrap();
         flip(&disks[0], &names_ending(&disks[0].image(), suffix)[0], 60);
         let engine = reopen(&disks, None).unwrap();
-        let older = disks[1].image();
         engine.resync().unwrap();
-        let kept = disks[1].durable_image().files;
-        for name in names_ending(&older, ".seg") {
-            assert!(
-                kept.get(&format!("quarantine/second-{name}-00000000-0.bytes")) == older.files.get(&name),
-                "{name}"
-            );
-        }
+        let mut image = disks[1].durable_image();
+        let original = |path: &str| {
+            let name = path.strip_prefix("quarantine/second-")?.strip_suffix("-00000000-0.bytes")?;
+            Some(name.replace('-', "/"))
+        };
+        image.files =
+            image.files.into_iter().filter_map(|(path, content)| Some((original(&path)?, content))).collect();
+        let target = MemVfs::new();
+        Salvage::of_vfs(MemVfs::from_image(image))
+            .unwrap()
+            .new_cluster(99)
+            .write_in(&target, &|_, _| ())
+            .unwrap();
+        let (store, _) = Store::open_read_only_in(target).unwrap();
+        assert!(store.read(GROUP, Index(2)..Index(LAST + 1), u64::MAX).unwrap() == LOG.entries(2..=LAST));
     }
 }
