@@ -324,7 +324,7 @@ fn claim_both<V: Vfs>(members: &[V; 2], conditions: Conditions<'_>) -> Result<[C
                 // badge.
                 Err(fault) if names.iter().any(|name| name == seawall_format::mirror::NAME) => Err(fault),
                 Ok(badge) if badge.store != store => Err(SideFault::Foreign),
-                // A member gets those files only after a later badge, so this one was put back.
+                // A member gets segments and a high-water file only after a later badge, so this badge was put back.
                 Ok(_) if has_log_files(&members[Side::Second])? => Err(SideFault::Stale),
                 // A badge that is there is written again, because its sync may have failed.
                 Ok(_) | Err(SideFault::Missing) => Ok(()),

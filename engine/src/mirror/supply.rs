@@ -104,7 +104,7 @@ impl<V: Vfs> Supply<'_, V> {
                 Take::All
             });
         }
-        // A footer would make it depend on a successor that it may not be able to take.
+        // The other member's footer may refer to a next segment that cannot be copied safely.
         if look.has_whole_state() {
             return Some(Take::Frames);
         }

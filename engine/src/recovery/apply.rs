@@ -7,7 +7,7 @@
 //!
 //! Corruption must not prevent an open on a full disk. A quarantine copy that does not fit is skipped, and a
 //! repair that needs new blocks is postponed to a later open. The report's caveat says when either happened.
-//! Only a step that could discard intact entries waits for the space to quarantine them.
+//! Only a step that could discard intact entries or a usable snapshot waits for the space to quarantine them.
 
 use std::ops::Range;
 

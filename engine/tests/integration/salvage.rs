@@ -480,6 +480,9 @@ fn an_open_keeps_an_older_snapshot_while_the_current_one_is_lost() {
     image.files.retain(|path, _| !path.starts_with("snapshots/"));
     image.files.extend(older);
     let vfs = MemVfs::from_image(image);
+    vfs.set_capacity(Some(0));
+    assert!(matches!(Engine::open_in(vfs.clone(), small_chunks()), Err(Error::NoSpace { .. })));
+    vfs.set_capacity(None);
     let (engine, report) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
     engine.close().unwrap();
     let mut image = vfs.image();

@@ -134,7 +134,8 @@ impl Remains {
         Commits(known): &mut Commits,
     ) -> Result<Index> {
         if let Vacant(unread) = known.entry(segment) {
-            let (fact, path) = (self.segments.iter().find(|fact| fact.id == segment), self.path(segment));
+            let path = self.path(segment);
+            let fact = self.segments.iter().find(|fact| fact.id == segment);
             let fact = fact.expect("the index was built from these segments");
             let file = source.vfs.open(&path, Access::Read).map_err(Error::io("open", &path))?;
             let state = fact.walk::<V>(&file, &source.shape)?.and_then(|scan| {

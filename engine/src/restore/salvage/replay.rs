@@ -393,7 +393,7 @@ fn continues_last_state<V: Vfs>(source: &Source<V>, facts: &Facts, at: usize) ->
     }
 }
 
-/// Whether the last segment has batches of an open that the high-water file never saw, and no lineage to connect the two.
+/// Whether the last segment has frames of an open that the high-water file never saw, and no lineage to connect the two.
 fn ends_in_unknown_open<V: Vfs>(source: &Source<V>, facts: &Facts) -> Result<bool> {
     let Some((last, high)) = facts.segments.last().zip(facts.high) else { return Ok(false) };
     let was_in_service = |scan: &Scan| scan.was_live() || high.segment == last.id;
