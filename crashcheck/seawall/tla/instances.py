@@ -94,6 +94,19 @@ def replacement(name, **changed):
     return Instance(name, "SeawallReplacement", "P31Leader P31Kept", {**constants, **changed})
 
 
+def repair(name: str, **changed: str) -> Instance:
+    """An instance of a cluster with corrupt entries or cut writes."""
+    constants = {
+        "Nodes": "{1, 2, 3}",
+        "Candidacies": "{11, 22}",
+        "MaxEntries": "2",
+        "MaxCorruptions": "1",
+        "MaxCuts": "0",
+        "Bug": '"none"',
+    }
+    return Instance(name, "SeawallRepair", "P47Leader P47Kept P47Acked", {**constants, **changed})
+
+
 def gap(name, records, **changed):
     """An instance of recovery past destroyed frames."""
     constants = {"MaxRecords": str(records), "MaxIndex": "3", "MaxTerm": "3", "Scattered": "FALSE", "Bug": '"none"'}
@@ -122,6 +135,9 @@ GATE = [
     snapshot("snapshots, a crash in open", '{"S", "P"}', 2, 1, MaxCrashes="3"),
     snapshot("snapshots, a failed sync", '{"S", "I"}', 2, 2, MaxErrors="1"),
     gap("gaps, scattered", 4, Scattered="TRUE"),
+    repair("repair, two corrupt entries", MaxCorruptions="2"),
+    repair("repair, a cut write", Candidacies="{11, 12, 23}", MaxCorruptions="0", MaxCuts="1"),
+    repair("repair, a corrupt entry and a cut write", MaxCuts="1"),
 ]
 # Checked whatever --every is, because a sample of GATE would leave out the module.
 ALWAYS = [gap("gaps, one run", 5), manifest("manifest, missing and foreign segments")]
@@ -133,6 +149,8 @@ FULL = [
     mirror("mirror, all of it", outs=2, stops=2),
     snapshot("snapshots, all of it", '{"S", "I", "X", "E", "C", "P"}', 3, 2, MaxErrors="1", MaxCrashes="2"),
     gap("gaps, scattered in a longer log", 6, Scattered="TRUE"),
+    repair("repair, three terms", Candidacies="{11, 22, 31}", MaxEntries="3"),
+    repair("repair, four nodes", Nodes="{1, 2, 3, 4}"),
 ]
 
 
@@ -154,6 +172,12 @@ def replacement_bug(name, text, **changed):
     """A planted bug of a replacement and the least instance that shows it."""
     instance = replacement(name, Bug=f'"{name}"', **changed)
     return Bug(name, "P31", text, instance.invariants, instance)
+
+
+def repair_bug(name: str, text: str, **changed: str) -> Bug:
+    """An injected bug of a repair from peers."""
+    instance = repair(name, Bug=f'"{name}"', **changed)
+    return Bug(name, "P47", text, instance.invariants, instance)
 
 
 def mirror_bug(name, caught_by, text):
@@ -273,4 +297,15 @@ BUGS = [
     gap_bug("ReplacedVoteIsLost", "P44Gap", "a destroyed vote fails the open although a later vote survives"),
     manifest_bug("LeadersComparedByTerm", "the manifest records terms instead of leaders"),
     manifest_bug("TimelineIgnored", "a segment of an abandoned past is accepted"),
+    repair_bug("LackWithoutFence", "a peer that lacks an entry may still accept it from the old leader",
+               Nodes="{1, 2, 3, 4}", Candidacies="{11}", MaxEntries="1"),
+    repair_bug("FenceAtEntryTerm", "a later leader that this node has acknowledged is overlooked",
+               Candidacies="{11, 22, 31}", MaxEntries="3"),
+    repair_bug("DamagedIsLacking", "a peer whose copy is corrupt counts as lacking the entry", MaxCorruptions="2"),
+    repair_bug("OwnCopyLacks", "the node with the corrupt copy counts itself as lacking the entry"),
+    repair_bug("CutLogLacks", "a peer that has cut its last write counts as lacking the entry", MaxCuts="1"),
+    repair_bug("QuorumIsAsked", "a node that has cut a write asks only a quorum", MaxCorruptions="0", MaxCuts="1"),
+    repair_bug("LongerLogAdopted", "logs are compared by their length", MaxCorruptions="0", MaxCuts="1", MaxEntries="3"),
+    repair_bug("CutVoteRepeated", "a node votes again in the term of a vote that it has cut",
+               Candidacies="{11, 12}", MaxCorruptions="0", MaxCuts="1"),
 ]
