@@ -3,6 +3,7 @@
 //! An accepted write is readable at once, and durable when its ticket reports it. A rejected write changes nothing. A
 //! write passes through `admission` (limits), `submit` (validation), `commit` (group commit) and `log` (files).
 
+use std::any::Any;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize};
@@ -87,6 +88,10 @@ pub struct Engine<V: Vfs = OsVfs> {
     /// Whether a supervisor has started the stall watchdog.
     is_watched: AtomicBool,
     snapshots_without_space: AtomicUsize,
+    /// Whether the store had been closed cleanly.
+    was_closed: bool,
+    /// What the supervisors of all groups share. Its type belongs to a higher layer.
+    supervision: Mutex<Option<Arc<dyn Any + Send + Sync>>>,
 }
 
 impl Engine<OsVfs> {
@@ -172,6 +177,8 @@ impl<V: Vfs> Engine<V> {
             is_scrubbed: false.into(),
             is_watched: false.into(),
             snapshots_without_space: 0.into(),
+            was_closed: report.clean,
+            supervision: Mutex::default(),
         };
         engine.finish_repairs(&damaged, &mut report)?;
         Ok((engine, report))

@@ -1,12 +1,21 @@
 //! The parts of a self-repairing node that do not depend on its Raft library.
 //!
 //! Applications use the `Supervisor` of an adapter, which is built on this module. A [`Replica`] is one node's copy of one
-//! Raft group. Its supervisor exchanges a [`Summary`] with each peer about once a second, and passes the replies to
-//! [`Replica::review`]. Nothing here sends a message or starts Raft. Methods that return a `Result` may block on the disk.
+//! Raft group, and describes itself to its peers in a [`Summary`]. Nothing here sends a message or starts Raft. Methods that
+//! return a `Result` may block on the disk.
 
 mod chunks;
+#[doc(hidden)]
+mod configuration;
+#[doc(hidden)]
+mod core;
+mod extension;
 pub(crate) mod history;
+#[doc(hidden)]
+mod pages;
 mod summary;
+#[doc(hidden)]
+pub mod supervised;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +38,7 @@ const MAX_MISSED_ROUNDS: u32 = 15;
 /// How many of the newest terms of the committed log a summary describes.
 const SUMMARY_TERMS: usize = 16;
 
-/// Why a node must stop. Starting it again does not help until an operator has acted.
+/// Why a group must stop. The other groups of its store can go on, unless the fault [affects the store](Fault::affects_store).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Fault {
@@ -73,6 +82,20 @@ pub enum Fault {
         /// What is lost.
         lost: Vec<Lost>,
     },
+    /// A repair needs Raft to be stopped, and the application keeps its Raft instance. The next start does the repair.
+    #[error("restart this node, so that it can {}", if lost.is_empty() { "help a peer's repair".into() } else { format!("repair {}", list(lost)) })]
+    MustRestart {
+        /// What is corrupt. It is empty if a peer's repair needs this node to move to a new term.
+        lost: Vec<Lost>,
+    },
+}
+
+impl Fault {
+    /// Whether all groups of the store must stop.
+    #[must_use]
+    pub fn affects_store(&self) -> bool {
+        matches!(self, Self::Poisoned { .. } | Self::Deleted)
+    }
 }
 
 fn list(lost: &[Lost]) -> String {
@@ -130,9 +153,7 @@ impl<V: Vfs> Replica<V> {
     /// The known corruption in the log and the snapshot.
     #[must_use]
     pub fn lost(&self) -> Vec<Lost> {
-        let is_own =
-            |lost: &Lost| lost.group().is_some_and(|group| group == self.log || group == self.snapshots);
-        self.engine.lost().into_iter().filter(is_own).collect()
+        self.engine.lost_of(self.log, self.snapshots)
     }
 
     /// How many snapshots of the store have failed for lack of space since it was opened. The log may still have enough.
@@ -143,28 +164,36 @@ impl<V: Vfs> Replica<V> {
 
     /// Describes this replica to its peers. `node` is the number that stands for it in `members`.
     pub fn summary(&self, node: u64, role: Role, members: Members) -> Result<Summary> {
-        let status = self.engine.group(self.log)?;
-        let commit = status.commit.max(status.purged.index);
-        Ok(Summary {
+        self.complete(Summary {
             node,
             role,
             members,
+            is_low_on_space: self.engine.is_low_on_space(),
+            ..Summary::default()
+        })
+    }
+
+    /// Adds what the store knows to a summary.
+    fn complete(&self, outline: Summary) -> Result<Summary> {
+        let status = self.engine.group(self.log)?;
+        let commit = status.commit.max(status.purged.index).max(Index(outline.commit));
+        Ok(Summary {
             term: status.vote.map_or(0, |vote| vote.key.term.0),
             commit: commit.0,
             is_recovering: status.recovering,
-            is_low_on_space: self.engine.is_low_on_space(),
             scope: (self.engine.identity().cluster, self.log.0),
             history: self.history.id(&self.engine, self.log),
             founded_at: History::founded_at(&self.engine, self.log).map(|index| index.0),
             purged: status.purged.index.0,
             last: status.last.index.0,
-            terms: self.committed_terms(status.purged.index.max(Index(1)), commit),
+            terms: self.term_runs(status.purged.index.max(Index(1)), commit),
+            ..outline
         })
     }
 
     /// The first index, the last index and the term of the newest runs of entries with one term. A concurrent compaction
     /// ends the list early.
-    fn committed_terms(&self, first: Index, commit: Index) -> Vec<(u64, u64, u64)> {
+    fn term_runs(&self, first: Index, end: Index) -> Vec<(u64, u64, u64)> {
         let term = |index| self.engine.term(self.log, Index(index)).ok();
         let run_ending_at = |last: u64| {
             let (Term(of_run), mut low, mut high) = (term(last).filter(|_| last >= first.0)?, first.0, last);
@@ -174,7 +203,7 @@ impl<V: Vfs> Replica<V> {
             }
             Some((low, last, of_run))
         };
-        std::iter::successors(run_ending_at(commit.0), |(first, ..)| run_ending_at(first - 1))
+        std::iter::successors(run_ending_at(end.0), |(first, ..)| run_ending_at(first - 1))
             .take(SUMMARY_TERMS)
             .collect()
     }
@@ -201,22 +230,31 @@ impl<V: Vfs> Replica<V> {
         self.check()?;
         self.engine.scrub_unless_threaded();
         self.release_idle_snapshots();
-        if let Some(pin) = &mut *lock(&self.pin) {
-            let has_answered = peers.iter().any(|peer| peer.node == pin.node);
-            pin.missed_rounds = if has_answered { 0 } else { pin.missed_rounds.saturating_add(1) };
-        }
-        if own.role == Role::Leader {
-            self.history.begin(&self.engine, self.log, own);
-        }
+        self.count_missed_round(|node| peers.iter().any(|peer| peer.node == node));
+        self.settle_history((own.role == Role::Leader).then_some(own.term), own.commit);
         let (same, other): (Vec<_>, Vec<_>) = peers.iter().partition(|peer| self.admit(own, peer).is_ok());
-        if own.members.is_quorum(other.iter().map(|peer| peer.node)) {
-            // Compaction would remove the evidence, and the next start would then succeed.
+        if own.is_quorum(other.iter().map(|peer| peer.node)) {
             if other.iter().any(|peer| own.has_diverged_from(peer)) {
-                self.history.mark_diverged(&self.engine, self.log);
+                self.mark_diverged();
             }
             return Err(Fault::OtherHistory);
         }
-        if same.iter().any(|peer| peer.has_removed(own)) { Err(Fault::Removed) } else { Ok(()) }
+        if own.remover(&same).is_some() { Err(Fault::Removed) } else { Ok(()) }
+    }
+
+    fn count_missed_round(&self, has_answered: impl FnOnce(u64) -> bool) {
+        if let Some(pin) = &mut *lock(&self.pin) {
+            pin.missed_rounds = if has_answered(pin.node) { 0 } else { pin.missed_rounds.saturating_add(1) };
+        }
+    }
+
+    fn settle_history(&self, leads_in: Option<u64>, commit: u64) -> Option<u64> {
+        self.history.settle(&self.engine, self.log, leads_in, commit)
+    }
+
+    /// Compaction would remove the evidence, and the next start would then succeed.
+    fn mark_diverged(&self) {
+        self.history.mark_diverged(&self.engine, self.log);
     }
 
     /// How far the log may be compacted now, if a snapshot covers it up to `wanted`.

@@ -11,7 +11,11 @@ use crate::types::error::{Error, Result};
 use crate::types::report::Lost;
 
 /// The entries and snapshots that are corrupt or missing. No operation visits the losses of unaffected groups.
-pub(crate) struct Losses(BTreeSet<Lost>);
+pub(crate) struct Losses {
+    lost: BTreeSet<Lost>,
+    /// The groups that a supervisor keeps running while it repairs them.
+    tolerated: BTreeSet<GroupId>,
+}
 
 /// The losses that a batch changes, each with what remains of it.
 pub(crate) struct Changes(Vec<(Lost, Option<Lost>)>);
@@ -27,22 +31,30 @@ impl Losses {
             found.iter().all(|lost| matches!(lost, Lost::Entries { .. } | Lost::SnapshotPointer { .. })),
             "any other loss fails the open"
         );
-        Self(found.into_iter().collect())
+        Self { lost: found.into_iter().collect(), tolerated: BTreeSet::new() }
+    }
+
+    pub(crate) fn tolerate(&mut self, group: GroupId, is_tolerated: bool) {
+        if is_tolerated {
+            self.tolerated.insert(group);
+        } else {
+            self.tolerated.remove(&group);
+        }
     }
 
     pub(crate) fn all(&self) -> &BTreeSet<Lost> {
-        &self.0
+        &self.lost
     }
 
     pub(crate) fn of(&self, group: GroupId) -> impl Iterator<Item = &Lost> {
         let snapshot = |index| Lost::SnapshotPointer { group, index: Index(index) };
-        let entries = self.0.range(entries_from(group, Index(0))..entries_from(group, Index(u64::MAX)));
-        entries.chain(self.0.range(snapshot(0)..=snapshot(u64::MAX)))
+        let entries = self.lost.range(entries_from(group, Index(0))..entries_from(group, Index(u64::MAX)));
+        entries.chain(self.lost.range(snapshot(0)..=snapshot(u64::MAX)))
     }
 
     /// The range that holds an entry.
     fn find(&self, group: GroupId, index: Index) -> Option<Lost> {
-        self.0
+        self.lost
             .range(..entries_from(group, index.next()))
             .next_back()
             .filter(|lost| lost.holds_entry(group, index))
@@ -60,23 +72,23 @@ impl Losses {
                 self.find(*group, Index(from.0 - 1))
             && in_term == *term
         {
-            self.0.remove(&before);
+            self.lost.remove(&before);
             *from = first;
         }
-        self.0.insert(lost);
+        self.lost.insert(lost);
     }
 
     pub(crate) fn retain(&mut self, keep: impl FnMut(&Lost) -> bool) {
-        self.0.retain(keep);
+        self.lost.retain(keep);
     }
 
     /// Removes one entry, splitting its range if necessary.
     pub(crate) fn remove_entry(&mut self, group: GroupId, index: Index) {
         let Some(range @ Lost::Entries { from, to, term, .. }) = self.find(group, index) else { return };
-        self.0.remove(&range);
+        self.lost.remove(&range);
         let left =
             [(from, Index(index.0 - 1)), (index.next(), to)].into_iter().filter(|(from, to)| from <= to);
-        self.0.extend(left.map(|(from, to)| Lost::Entries { group, from, to, term }));
+        self.lost.extend(left.map(|(from, to)| Lost::Entries { group, from, to, term }));
     }
 
     /// What a batch does to the losses. Fails if it has a vote or an entry for a group that still has one afterwards.
@@ -86,7 +98,7 @@ impl Losses {
         let mut changes = Vec::new();
         for group in groups {
             let promises = |r: &Record| r.name.group == group && (r.name.kind.is_entry() || r.name.is_vote());
-            let has_promise = batch.iter().any(promises);
+            let has_promise = batch.iter().any(promises) && !self.tolerated.contains(&group);
             failpoint!(BlockedVotes, let has_promise = false);
             for lost in self.of(group) {
                 match remainder(lost, batch) {
@@ -100,8 +112,8 @@ impl Losses {
 
     pub(crate) fn apply(&mut self, changes: Changes) {
         for (before, left) in changes.0 {
-            self.0.remove(&before);
-            self.0.extend(left);
+            self.lost.remove(&before);
+            self.lost.extend(left);
         }
     }
 }

@@ -152,7 +152,7 @@ impl<V: Vfs> Engine<V> {
     }
 
     /// Compacts a group up to the last corrupt entry that its snapshot covers, if that snapshot is intact.
-    fn compact_corrupt_entries(&self, group: GroupId) -> Result<()> {
+    pub(crate) fn compact_corrupt_entries(&self, group: GroupId) -> Result<()> {
         let status = self.group(group)?;
         let Some(snapshot) = status.snapshot else { return Ok(()) };
         let covered = |lost: &Lost| match lost {

@@ -1,20 +1,116 @@
 //! What the supervisor of a group needs from the store, beyond the public methods. `crate::replica` is the only caller.
 
+use std::any::Any;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use seawall_format::types::{Digest, GroupId};
+use seawall_format::types::{Digest, GroupId, Incarnation, LogId};
 
 use super::Engine;
+use crate::commit::State;
+use crate::metadata::audit_log::{Act, CUT_CONFIRMED, Event};
+use crate::recovery::HISTORY_KEY;
 use crate::snapshot::wire;
+use crate::state::submit::WriteBatch;
+use crate::sync::lock;
 use crate::types::error::{Error, Result};
 use crate::types::options::Driver;
+use crate::types::report::Lost;
 use crate::vfs::Vfs;
 
 /// The scrub rate of a supervised store that has none of its own, in bytes per second.
 const SCRUB_RATE: u64 = 1 << 20;
 
+/// What a supervisor reads about a group in each step.
+pub(crate) struct Vitals {
+    pub incarnation: Incarnation,
+    pub term: u64,
+    pub commit: u64,
+    pub purged: u64,
+    pub last: LogId,
+    pub history: Option<u64>,
+    pub is_recovering: bool,
+    pub is_poisoned: bool,
+    pub lost: Vec<Lost>,
+}
+
+fn lost_in(state: &State, log: GroupId, snapshots: GroupId) -> Vec<Lost> {
+    if state.losses.all().is_empty() {
+        return Vec::new();
+    }
+    state.losses.of(log).chain(state.losses.of(snapshots).filter(|_| snapshots != log)).cloned().collect()
+}
+
 impl<V: Vfs> Engine<V> {
+    /// The state that the supervisors of all groups share.
+    pub(crate) fn supervision<T: Any + Send + Sync>(&self, create: impl FnOnce() -> T) -> Arc<T> {
+        let shared = lock(&self.supervision).get_or_insert_with(|| Arc::new(create())).clone();
+        shared.downcast().expect("it has one type")
+    }
+
+    pub(crate) fn vitals(&self, log: GroupId, snapshots: GroupId) -> Result<Vitals> {
+        let read = |state: &State| {
+            let group = &state.groups.get(log)?.state;
+            let history = group.records.get(HISTORY_KEY).and_then(|value| value.first_chunk());
+            Some(Vitals {
+                incarnation: group.incarnation,
+                term: group.vote.as_ref().map_or(0, |(_, vote)| vote.key.term.0),
+                commit: group.commit.0,
+                purged: group.purged.index.0,
+                last: group.last,
+                history: history.map(|bytes| u64::from_le_bytes(*bytes)),
+                is_recovering: self.replacement.is_some() && group.vote.is_none(),
+                is_poisoned: state.poison.is_some(),
+                lost: lost_in(state, log, snapshots),
+            })
+        };
+        self.shared.queue.read(read).ok_or(Error::UnknownGroup { group: log })
+    }
+
+    pub(crate) fn lost_of(&self, log: GroupId, snapshots: GroupId) -> Vec<Lost> {
+        self.shared.queue.read(|state| lost_in(state, log, snapshots))
+    }
+
+    pub(crate) fn tolerate_damage(&self, group: GroupId, is_tolerated: bool) {
+        self.shared.queue.update_losses(|losses, _, _| losses.tolerate(group, is_tolerated));
+    }
+
+    /// Waits until all that has been submitted is durable.
+    pub(crate) fn sync_submitted(&self) -> Result<()> {
+        self.await_durable(&self.write_timeout(WriteBatch::new(), Duration::MAX)?)
+    }
+
+    pub(crate) fn is_driven_by_caller(&self) -> bool {
+        self.shared.options.driver == Driver::Caller
+    }
+
+    pub(crate) fn was_closed(&self) -> bool {
+        self.was_closed
+    }
+
+    /// Whether this open or an earlier one has cut a write, and some group has not compared its log with its peers' since.
+    pub(crate) fn has_unconfirmed_cut(&self) -> bool {
+        self.shared.audit_log.has_unconfirmed_cut()
+    }
+
+    pub(crate) fn confirm_cut(&self) -> Result<()> {
+        self.audit(Event::new(Act::Mended, CUT_CONFIRMED, 0..0))
+    }
+
+    pub(crate) fn record_unconfirmed_start(&self, group: GroupId, absent: &[u64]) -> Result<()> {
+        let text = format!(
+            "group {group} went on without comparing its log with nodes {absent:?}, and other groups may follow; if the cut \
+             write was acknowledged, it may be lost"
+        );
+        self.audit(Event { group, ..Event::new(Act::Cut, text, 0..0) })
+    }
+
+    fn audit(&self, event: Event) -> Result<()> {
+        self.shared.check_writable()?;
+        self.shared.audit_log.note(event).inspect_err(|e| self.shared.poison_on(e))
+    }
+
     /// Starts the scrub and the stall watchdog. All groups share them, so only the first call has an effect.
     pub(crate) fn watch(
         &self,

@@ -28,6 +28,17 @@ mod findings;
 pub(crate) use findings::Findings;
 
 const DOING: &str = "writing the audit log";
+/// The text of the event after which no supervisor waits for its peers on account of an earlier cut.
+pub(crate) const CUT_CONFIRMED: &str = "the end of the log: compared with the peers";
+
+/// `true` for the cut of a torn tail, `false` for its confirmation, and `None` for any other event.
+fn leaves_cut_unconfirmed(event: &Event) -> Option<bool> {
+    match event.act {
+        Act::Cut if event.text.ends_with(".seg") && !event.bytes.is_empty() => Some(true),
+        Act::Mended if event.text == CUT_CONFIRMED => Some(false),
+        _ => None,
+    }
+}
 
 /// Reads the audit log. Corruption is described in the result, and is not an error.
 pub fn read<V: Vfs>(vfs: &V, store: &[u8; 16]) -> Result<Evidence> {
@@ -64,6 +75,7 @@ pub(crate) struct AuditLog<V: Vfs> {
     epoch: Epoch,
     newest: AtomicU64,
     is_incomplete: AtomicBool,
+    has_unconfirmed_cut: AtomicBool,
     /// Held while an event is written and synced. The file is `None` while there is no space to create it.
     end: Mutex<(Option<V::File>, AppendState)>,
 }
@@ -115,7 +127,12 @@ impl<V: Vfs> AuditLog<V> {
         reached: u64,
     ) -> io::Result<Self> {
         let (newest, findings) = (found.newest().max(reached), Findings::of(found, reached));
-        let with = |file, end| Self::after(vfs, file, store, epoch, newest, end);
+        let is_cut =
+            found.events.iter().rev().find_map(|noted| leaves_cut_unconfirmed(&noted.event)) == Some(true);
+        let with = |file, end| Self {
+            has_unconfirmed_cut: is_cut.into(),
+            ..Self::after(vfs, file, store, epoch, newest, end)
+        };
         if found.missing {
             return Ok(with(Self::recreate(vfs)?, AppendState { findings, ..AppendState::default() }));
         }
@@ -145,7 +162,19 @@ impl<V: Vfs> AuditLog<V> {
         end: AppendState,
     ) -> Self {
         let (is_incomplete, end) = (file.is_none().into(), Mutex::new((file, end)));
-        Self { vfs: vfs.clone(), store: *store, epoch, newest: newest.into(), is_incomplete, end }
+        Self {
+            vfs: vfs.clone(),
+            store: *store,
+            epoch,
+            newest: newest.into(),
+            is_incomplete,
+            has_unconfirmed_cut: false.into(),
+            end,
+        }
+    }
+
+    pub(crate) fn has_unconfirmed_cut(&self) -> bool {
+        self.has_unconfirmed_cut.load(Ordering::Relaxed)
     }
 
     /// Whether the file or an event could not be written because the disk was full.
@@ -163,7 +192,11 @@ impl<V: Vfs> AuditLog<V> {
     /// full disk the event is dropped, unless its action can be refused.
     pub(crate) fn note(&self, event: Event) -> Result<()> {
         let (file, end) = &mut *lock(&self.end);
-        self.note_locked(file, end, &event)
+        self.note_locked(file, end, &event)?;
+        if let Some(is_cut) = leaves_cut_unconfirmed(&event) {
+            self.has_unconfirmed_cut.store(is_cut, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     /// Whether the next open will verify this file.

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use seawall_format::types::{Digest, GroupId, Identity, Index};
 
-use super::Summary;
 use crate::engine::Engine;
 use crate::recovery::HISTORY_KEY;
 use crate::state::submit::WriteBatch;
@@ -22,7 +21,7 @@ use crate::vfs::Vfs;
 /// The first leader's first entry. Both Raft libraries use index 1 for the initial membership.
 pub(super) const FIRST_ENTRY: Index = Index(2);
 /// The id of a replica that has committed entries which its peers do not have.
-const DIVERGED: u64 = 0;
+pub(super) const DIVERGED: u64 = 0;
 
 /// The id that this handle has chosen or taken. It counts even if the disk has no room for the record yet.
 #[derive(Default)]
@@ -45,14 +44,19 @@ impl History {
     }
 
     pub(super) fn id<V: Vfs>(&self, engine: &Engine<V>, group: GroupId) -> Option<u64> {
-        { *lock(&self.0) }.or_else(|| Self::field(engine, group, 0))
+        self.in_memory().or_else(|| Self::field(engine, group, 0))
+    }
+
+    pub(super) fn in_memory(&self) -> Option<u64> {
+        *lock(&self.0)
     }
 
     pub(super) fn has_diverged<V: Vfs>(&self, engine: &Engine<V>, group: GroupId) -> bool {
         self.id(engine, group) == Some(DIVERGED)
     }
 
-    /// Takes `offered` unless the replica has an id, and returns the id. Stores it if that has not succeeded yet.
+    /// Takes `offered` unless the replica has an id, and returns the id. Submits its record if that has not succeeded yet,
+    /// which is then durable before any later entry.
     pub(super) fn adopt<V: Vfs>(
         &self,
         engine: &Engine<V>,
@@ -66,33 +70,54 @@ impl History {
             *own
         };
         if let Some(id) = id.filter(|_| id != stored)
-            && let Err(e) = Self::store(engine, group, &[id])
+            && let Err(e) = Self::submit(engine, group, id)
         {
             tracing::debug!(%e, "the history id will be stored later");
         }
         id
     }
 
-    /// Chooses the id if this leader wrote the first entry.
-    pub(super) fn begin<V: Vfs>(&self, engine: &Engine<V>, group: GroupId, own: &Summary) {
-        let is_first =
-            own.commit >= FIRST_ENTRY.0 && engine.term(group, FIRST_ENTRY).is_ok_and(|it| it.0 == own.term);
-        self.adopt(engine, group, is_first.then(|| Self::id_of(engine.identity())));
+    /// Chooses the id if this node leads in the term of the first entry, and that is committed. Returns the id.
+    pub(super) fn settle<V: Vfs>(
+        &self,
+        engine: &Engine<V>,
+        group: GroupId,
+        leads_in: Option<u64>,
+        commit: u64,
+    ) -> Option<u64> {
+        let wrote_first =
+            |term| commit >= FIRST_ENTRY.0 && engine.term(group, FIRST_ENTRY).is_ok_and(|it| it.0 == term);
+        let id = self
+            .in_memory()
+            .or_else(|| leads_in.is_some_and(wrote_first).then(|| Self::id_of(engine.identity())))?;
+        self.adopt(engine, group, Some(id))
     }
 
     pub(super) fn mark_diverged<V: Vfs>(&self, engine: &Engine<V>, group: GroupId) {
         *lock(&self.0) = Some(DIVERGED);
-        self.adopt(engine, group, None);
+        if let Err(e) = Self::store(engine, group, &[DIVERGED]) {
+            tracing::warn!(%e, "the store could not record that its history has diverged");
+        }
     }
 
     /// Writes the record. Durable on return.
     pub(crate) fn store<V: Vfs>(engine: &Engine<V>, group: GroupId, fields: &[u64]) -> Result<()> {
+        engine.await_durable(&engine.write_timeout(Self::batch(group, fields), Duration::MAX)?)
+    }
+
+    /// Does not wait if the engine has a thread that writes it, so that many groups share one fsync.
+    fn submit<V: Vfs>(engine: &Engine<V>, group: GroupId, id: u64) -> Result<()> {
+        let ticket = engine.write(Self::batch(group, &[id]))?;
+        if engine.is_driven_by_caller() { engine.await_durable(&ticket) } else { Ok(()) }
+    }
+
+    fn batch(group: GroupId, fields: &[u64]) -> WriteBatch {
         let mut batch = WriteBatch::new();
         batch.put_record(
             group,
             HISTORY_KEY,
             fields.iter().flat_map(|it| it.to_le_bytes()).collect::<Vec<_>>(),
         );
-        engine.await_durable(&engine.write_timeout(batch, Duration::MAX)?)
+        batch
     }
 }

@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::configuration::{Configuration, is_majority};
+use super::extension::Extension;
 use super::history::FIRST_ENTRY;
+use super::pages::MAX_MESSAGE_BYTES;
 
 /// What a node's Raft instance is doing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,6 +75,16 @@ pub struct Summary {
     pub(super) last: u64,
     /// The first index, the last index and the term of the newest committed runs of entries.
     pub(super) terms: Vec<(u64, u64, u64)>,
+    /// The sets of voters of a joint configuration. Empty for any other.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) joint: Vec<Vec<u64>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) extension: Option<Box<Extension>>,
+}
+
+/// The term at an index, if one of the runs of entries includes it.
+pub(super) fn term_in(runs: &[(u64, u64, u64)], index: u64) -> Option<u64> {
+    runs.iter().find(|(first, last, _)| (*first..=*last).contains(&index)).map(|(.., term)| *term)
 }
 
 impl Summary {
@@ -84,7 +97,21 @@ impl Summary {
     /// Returns `None` if the bytes are not a summary.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        serde_json::from_slice(bytes).ok()
+        serde_json::from_slice(Some(bytes).filter(|bytes| bytes.len() <= MAX_MESSAGE_BYTES)?).ok()
+    }
+
+    pub(super) fn with_configuration(self, configuration: &Configuration) -> Self {
+        let joint = if configuration.voters.len() > 1 { configuration.voters.clone() } else { Vec::new() };
+        Self { members: configuration.members(), joint, ..self }
+    }
+
+    /// Whether these nodes include a majority of each set of voters.
+    pub(super) fn is_quorum(&self, nodes: impl IntoIterator<Item = u64>) -> bool {
+        let nodes: BTreeSet<_> = nodes.into_iter().collect();
+        if self.joint.is_empty() {
+            return self.members.is_quorum(nodes);
+        }
+        self.joint.iter().all(|voters| is_majority(voters, |voter| nodes.contains(voter)))
     }
 
     /// For each range of indexes that both describe, whether they have the same term there.
@@ -125,19 +152,36 @@ impl Summary {
         !self.conflicts_with(peer) && (self.commit == 0 || self.overlaps(peer).next().is_some())
     }
 
-    /// Whether this is a current leader that has committed a membership without `other`. A node that has nothing may still
-    /// be waiting to be added.
-    pub(super) fn has_removed(&self, other: &Self) -> bool {
+    /// Whether this is a leader whose membership lacks `other`. A node that has nothing, or is catching up, may still be
+    /// waiting to be added.
+    pub(super) fn may_have_removed(&self, other: &Self) -> bool {
+        // The commit index is stored lazily, so a node that was killed early may have only its membership.
+        let is_voter = other.members.voters.contains(&other.node) && other.members.index > 0;
+        self.role == Role::Leader
+            && !self.members.contains(other.node)
+            && !other.is_recovering
+            && (other.commit > 0 || is_voter)
+    }
+
+    /// Whether it has also committed that membership, and `other` knows of no newer one.
+    fn has_removed(&self, other: &Self) -> bool {
         // A voter that the leader no longer contacts campaigns, so its term says nothing about a newer leader.
         let may_campaign = other.members.voters.contains(&other.node);
         let is_newest = if may_campaign { self.commit >= other.commit } else { self.term >= other.term };
-        let is_current = is_newest && self.members.index >= other.members.index;
-        self.role == Role::Leader
-            && is_current
+        self.may_have_removed(other)
+            && is_newest
+            && self.members.index >= other.members.index
             && (1..=self.commit).contains(&self.members.index)
-            && !self.members.contains(other.node)
-            // The commit index is stored lazily, so a node that was killed early may have only its membership.
-            && (other.commit > 0 || other.is_recovering || (may_campaign && other.members.index > 0))
+    }
+
+    /// The leader that has removed this node. It may have been deposed, so a quorum of its voters must still be in its term.
+    pub(super) fn remover<'a>(&self, peers: &[&'a Self]) -> Option<&'a Self> {
+        peers.iter().copied().find(|leader| {
+            let followers = peers.iter().filter(|peer| peer.term == leader.term).map(|peer| peer.node);
+            let adds_node =
+                |peer: &&Self| peer.members.index > leader.members.index && peer.members.contains(self.node);
+            leader.has_removed(self) && leader.is_quorum(followers) && !peers.iter().any(adds_node)
+        })
     }
 
     /// The voter to hand the leadership to, if this node leads on a nearly full disk and a quorum of the others can write.
@@ -147,15 +191,16 @@ impl Summary {
         let voters = || peers.iter().filter(can_write);
         let should = self.role == Role::Leader && self.is_low_on_space;
         let best = voters().max_by_key(|peer| peer.commit).map(|peer| peer.node);
-        best.filter(|_| should && self.members.is_quorum(voters().map(|peer| peer.node)))
+        best.filter(|_| should && self.is_quorum(voters().map(|peer| peer.node)))
     }
 
     /// Whether the group can still commit without this member: a majority of the remaining voters is running.
     #[must_use]
     pub fn can_remove(&self, member: u64, peers: &[Self]) -> bool {
-        let mut remaining = self.members.clone();
+        let mut remaining = self.clone();
+        remaining.joint.iter_mut().for_each(|voters| voters.retain(|voter| *voter != member));
         let running = peers.iter().filter(|peer| self.is_working_peer(peer)).map(|peer| peer.node);
-        !remaining.voters.remove(&member) || remaining.is_quorum(running.chain([self.node]))
+        !remaining.members.voters.remove(&member) || remaining.is_quorum(running.chain([self.node]))
     }
 
     fn is_working_peer(&self, peer: &Self) -> bool {

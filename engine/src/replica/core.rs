@@ -1,0 +1,262 @@
+//! The supervisor's decisions. Does no I/O, and has no clock: time is the number of steps that a group has taken.
+//!
+//! A store has one [`StoreCore`], and each of its groups a [`GroupCore`]. A step of a group begins with [`GroupCore::begin`].
+//! The caller then carries out what [`GroupCore::next`] returns and reports the result, until it gets a [`Directive`].
+//!
+//! | module | decides |
+//! | --- | --- |
+//! | `link`, `store` | which group may call a node, and what one call reports about all groups |
+//! | `contacts` | which peers a group probes, and whose messages it uses |
+//! | `repair` | the order of the remedies for corruption, and for a replacement |
+//! | `discard` | whether a corrupt entry can never be committed |
+//! | `tail` | when a node that may have lost its last write can vote again |
+
+mod contacts;
+mod discard;
+mod link;
+mod repair;
+mod store;
+mod tail;
+#[cfg(test)]
+mod tests;
+mod types;
+
+use std::hash::BuildHasher;
+
+use rustc_hash::FxBuildHasher;
+use seawall_format::types::GroupId;
+
+use super::Fault;
+use super::configuration::Configuration;
+use super::extension::Notice;
+use super::summary::{Role, Summary};
+use contacts::Contact;
+pub(super) use repair::Answer;
+use repair::Trouble;
+pub(super) use store::{Doubt, StoreCore};
+pub(super) use types::{Damage, Facts};
+pub use types::{Directive, Library, Obstacle, Outcome, RaftState, Remedy, Step};
+
+/// The lack of a quorum is logged once it has lasted for this many seconds.
+const QUORUM_SECONDS: u32 = 10;
+/// How long a node that has cut its last write waits for absent peers, unless the application chooses otherwise.
+const DEFAULT_TAIL_SECONDS: u32 = 30;
+
+/// The supervisor's state for one group.
+pub(super) struct GroupCore {
+    group: GroupId,
+    node: u64,
+    library: Library,
+    /// `None` while Raft is stopped.
+    raft: Option<RaftState>,
+    configuration: Configuration,
+    /// The highest index that is known to be committed. The stored commit index may be lower.
+    commit: u64,
+    /// The last index that the state machine is known to have applied, if it outlives Raft and has been loaded.
+    kept_applied: Option<u64>,
+    seconds: u32,
+    /// The store's round in which the current second began.
+    round: Option<u32>,
+    seconds_without_quorum: u32,
+    pub(super) tail_seconds: u32,
+    /// What the store's bulletins report about this group.
+    published: Notice,
+    /// The term to which this node must rise, so that a peer can discard a corrupt entry.
+    fence: u64,
+    contacts: Vec<Contact>,
+    /// The next step must hear all peers, even if the group is healthy.
+    must_inquire: bool,
+    /// Absent while the group is healthy, which keeps idle groups small.
+    trouble: Option<Box<Trouble>>,
+}
+
+impl GroupCore {
+    pub(super) fn new(group: GroupId, node: u64, library: Library) -> Self {
+        Self {
+            group,
+            node,
+            library,
+            raft: None,
+            configuration: Configuration::default(),
+            commit: 0,
+            kept_applied: None,
+            seconds: 0,
+            round: None,
+            seconds_without_quorum: 0,
+            tail_seconds: DEFAULT_TAIL_SECONDS,
+            published: Notice::GONE,
+            fence: 0,
+            contacts: Vec::new(),
+            must_inquire: false,
+            trouble: None,
+        }
+    }
+
+    /// Begins a step. Returns whether that also begins a round of the store.
+    pub(super) fn begin(
+        &mut self,
+        store: &mut StoreCore,
+        raft: Option<RaftState>,
+        is_new_second: bool,
+    ) -> bool {
+        self.observe(raft);
+        self.contacts.iter_mut().for_each(Contact::begin_step);
+        if let Some(trouble) = &mut self.trouble {
+            trouble.begin_step();
+        }
+        if !is_new_second {
+            return false;
+        }
+        self.seconds += 1;
+        self.age_contacts(store);
+        self.check_quorum(store);
+        let begins_round = store.round() == 0 || self.round == Some(store.round());
+        if begins_round {
+            store.begin_round();
+        }
+        self.round = Some(store.round());
+        begins_round
+    }
+
+    pub(super) fn observe(&mut self, raft: Option<RaftState>) {
+        if raft.is_some() != self.raft.is_some()
+            && let Some(trouble) = &mut self.trouble
+        {
+            trouble.forget_log();
+        }
+        self.raft = raft;
+        if let Some(raft) = raft {
+            self.raise_commit(raft.commit);
+            self.kept_applied = self.library.keeps_state_machine().then_some(raft.applied);
+        }
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.raft.is_some()
+    }
+
+    pub(super) fn seconds(&self) -> u32 {
+        self.seconds
+    }
+
+    pub(super) fn raise_commit(&mut self, index: u64) -> u64 {
+        self.commit = self.commit.max(index);
+        self.commit
+    }
+
+    pub(super) fn configuration(&self) -> &Configuration {
+        &self.configuration
+    }
+
+    pub(super) fn set_configuration(&mut self, configuration: Configuration) {
+        configuration.nodes().for_each(|node| self.add_contact(node));
+        self.configuration = configuration;
+    }
+
+    /// Makes the next step hear all peers.
+    pub(super) fn inquire(&mut self) {
+        self.must_inquire = true;
+    }
+
+    /// A leader's role holds only for the term in which it was observed.
+    pub(super) fn role(&self, facts: &Facts) -> Role {
+        match self.raft {
+            None => Role::Stopped,
+            Some(raft) if raft.role == Role::Leader && raft.term != facts.term => Role::Follower,
+            Some(raft) => raft.role,
+        }
+    }
+
+    /// Updates what the store's bulletins report about this group, and returns it.
+    pub(super) fn publish(&mut self, store: &mut StoreCore, facts: &Facts) -> Notice {
+        let Configuration { voters, learners, .. } = &self.configuration;
+        let state =
+            (self.role(facts) as u8, facts.term, facts.commit_term, facts.history, facts.is_recovering);
+        let hash = FxBuildHasher.hash_one((store.boot(), state, voters, learners));
+        let notice = Notice { commit: facts.commit, digest: hash.max(Notice::GONE.digest + 1) };
+        if notice != self.published {
+            if notice.digest != self.published.digest {
+                self.contacts.iter_mut().for_each(Contact::expire);
+            }
+            self.published = notice;
+            store.publish(self.group, notice);
+        }
+        notice
+    }
+
+    /// Lets the peers know that this group no longer answers.
+    pub(super) fn withdraw(&mut self, store: &mut StoreCore) {
+        if std::mem::replace(&mut self.published, Notice::GONE) != Notice::GONE {
+            store.publish(self.group, Notice::GONE);
+        }
+    }
+
+    /// What to do next in this step.
+    pub(super) fn next(&mut self, store: &mut StoreCore, facts: &Facts) -> Result<Step, Fault> {
+        self.publish(store, facts);
+        let step = if self.raft.is_some() && facts.damage.is_none() && !self.must_inquire {
+            self.trouble = None;
+            let nodes = self.due_probes(store, false);
+            if nodes.is_empty() { self.run(store, facts) } else { Step::Probe { nodes, must_wait: false } }
+        } else {
+            let mut trouble = self.trouble.take().unwrap_or_default();
+            let step = self.next_in_trouble(&mut trouble, store, facts);
+            self.trouble = Some(trouble);
+            step?
+        };
+        match step {
+            Step::Done(Directive::Stop) => self.observe(None),
+            // The application may run Raft and drop it again before the next step.
+            Step::Done(Directive::Start) if self.library.keeps_state_machine() => {
+                self.trouble.iter_mut().for_each(|trouble| trouble.forget_log());
+                self.kept_applied.get_or_insert(0);
+            }
+            _ => {}
+        }
+        Ok(step)
+    }
+
+    /// The directive for a group that runs on an intact store.
+    fn run(&self, store: &mut StoreCore, facts: &Facts) -> Step {
+        if self.fence > facts.term {
+            return Step::Done(Directive::Stop);
+        }
+        // The application may have started Raft without waiting for the directive.
+        store.confirm_tail(self.group);
+        let should_hand_over = store.is_low_on_space && self.role(facts) == Role::Leader;
+        let successor = should_hand_over.then(|| self.outline(store).successor(&self.peer_outlines(store)));
+        Step::Done(Directive::Run { successor: successor.flatten() })
+    }
+
+    /// This node, with only the fields that quorums and compaction depend on.
+    pub(super) fn outline(&self, store: &StoreCore) -> Summary {
+        let role = self.raft.map_or(Role::Stopped, |raft| raft.role);
+        let own =
+            Summary { node: self.node, role, is_low_on_space: store.is_low_on_space, ..Summary::default() };
+        own.with_configuration(&self.configuration)
+    }
+
+    /// Whether a peer leads, and can commit without this node.
+    pub(super) fn is_dispensable(&self, store: &StoreCore) -> bool {
+        let peers = self.peer_outlines(store);
+        let can_write = |peer: &&Summary| peer.role != Role::Stopped && !peer.is_low_on_space;
+        peers.iter().any(|peer| peer.role == Role::Leader)
+            && self.outline(store).is_quorum(peers.iter().filter(can_write).map(|peer| peer.node))
+    }
+
+    fn check_quorum(&mut self, store: &mut StoreCore) {
+        // Peers without a supervisor do not answer, so only Raft knows of them.
+        let has_quorum =
+            self.raft.is_none_or(|raft| raft.has_leader) || self.configuration.voters.is_empty() || {
+                let peers = self.peer_outlines(store).into_iter().filter(|peer| !peer.is_recovering);
+                self.outline(store).is_quorum(peers.map(|peer| peer.node).chain([self.node]))
+            };
+        self.seconds_without_quorum = if has_quorum { 0 } else { self.seconds_without_quorum + 1 };
+        if self.seconds_without_quorum == QUORUM_SECONDS && store.may_warn_of_quorum() {
+            tracing::warn!(
+                group = self.group.0,
+                "no majority of the voters answers; if they are lost for good, found a new cluster"
+            );
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Decides whether a corrupt entry may be truncated. `SeawallRepair.tla` models the rules.
+//!
+//! The node may have acknowledged the entry, so it must prove that no leader has counted or will count that towards a commit.
+//! A leader commits only with acknowledgements of an entry of its own term. So only the leaders up to the term of this node's
+//! last entry matter, and any of these is a proof:
+//!
+//! - A peer has committed another entry at or before that index.
+//! - A peer lacks the entry, and has one of a later term. That term's leader would have had the entry if it were committed.
+//! - Every quorum includes a peer that lacks the entry and is *fenced*: its term is too high to accept it from those leaders.
+
+use super::repair::Trouble;
+use super::{Damage, Facts, GroupCore, Library, Remedy, StoreCore};
+use crate::replica::configuration::{Configuration, is_majority};
+use crate::replica::extension::{EntryId, Possession, Question};
+use crate::replica::summary::{Summary, term_in};
+
+/// An election fences the peers without a restart, so it gets this many steps.
+const STEPS_BEFORE_FENCE: u32 = 3;
+
+impl GroupCore {
+    /// The question for this node's probes.
+    pub(crate) fn question(&self, facts: &Facts) -> Option<Question> {
+        let entry = facts.damage.as_ref()?.uncommitted.filter(|_| self.raft.is_none())?;
+        Some(Question { entry, last_term: facts.last.term, needs_fence: self.trouble.as_ref()?.needs_fence })
+    }
+
+    /// Answers a peer's question. `stored` is the entry at that index, and must have been read after the facts.
+    pub(crate) fn possession(
+        &mut self,
+        store: &StoreCore,
+        facts: &Facts,
+        question: Question,
+        stored: Option<EntryId>,
+    ) -> Possession {
+        let entry = question.entry;
+        // A log from before the application chose one leader per term still has leaders.
+        let is_same = |it: EntryId| {
+            it.term == entry.term && (it.leader == entry.leader || it.leader.min(entry.leader) == 0)
+        };
+        if entry.index <= facts.purged {
+            return Possession::Unknown;
+        } else if stored.is_some_and(is_same) {
+            let is_corrupt =
+                facts.damage.iter().flat_map(Damage::entries).any(|it| it.contains(&entry.index));
+            return if is_corrupt { Possession::Damaged } else { Possession::Have };
+        } else if facts.is_recovering || store.doubt(self.group).is_some() {
+            return Possession::Unknown;
+        } else if facts.last.term > question.last_term {
+            return Possession::Superseded;
+        }
+        let is_raft_fenced =
+            self.raft.is_none_or(|it| it.term > question.last_term && !it.has_unstored_entries);
+        if facts.term > question.last_term && is_raft_fenced {
+            return Possession::Lack;
+        }
+        if question.needs_fence {
+            self.fence = self.fence.max(question.last_term.saturating_add(1));
+        }
+        Possession::LackSoFar
+    }
+
+    /// The truncation that the peers' answers allow.
+    pub(super) fn discard(&self, trouble: &mut Trouble, facts: &Facts, damage: &Damage) -> Option<Remedy> {
+        trouble.needs_fence = false;
+        let entry = damage.uncommitted?;
+        // A leader must not rely on what it remembers of this log, so the node leaves the terms of all that may have the entry.
+        let discard = |from, witness_term| {
+            let is_leader_known = facts.term > facts.last.term && witness_term >= facts.term;
+            Some(Remedy::Discard { from, term: facts.term + u64::from(!is_leader_known) })
+        };
+        for peer in trouble.summaries() {
+            // Two logs that differ at some index also differ at each later one, so one comparison is enough.
+            let index = entry.index.min(peer.commit);
+            let terms = term_in(&peer.terms, index).zip(term_in(&damage.uncommitted_terms, index));
+            let last_term = peer.extension.as_ref().map_or(0, |it| it.last.term);
+            if let Some((theirs, _)) = terms.filter(|(theirs, own)| theirs != own) {
+                return discard(index, theirs.max(last_term));
+            } else if answer_of(peer, entry, facts) == Possession::Superseded {
+                return discard(entry.index, last_term);
+            }
+        }
+        // Earlier corruption may hide a configuration.
+        if damage.has_snapshot() || damage.first_entry() != Some(entry.index) {
+            return None;
+        }
+        let configurations = trouble.configurations.as_deref()?;
+        let suffices = |answers: &[Possession]| {
+            let peers = trouble.summaries().filter(|peer| answers.contains(&answer_of(peer, entry, facts)));
+            let lacking: Vec<_> = peers.map(|peer| peer.node).collect();
+            prevent_commit(&lacking, configurations, entry.index, self.library)
+        };
+        if suffices(&[Possession::Lack]) {
+            return discard(entry.index, 0);
+        }
+        trouble.needs_fence = trouble.fruitless_steps >= STEPS_BEFORE_FENCE
+            && suffices(&[Possession::Lack, Possession::LackSoFar]);
+        None
+    }
+}
+
+fn answer_of(peer: &Summary, entry: EntryId, facts: &Facts) -> Possession {
+    let is_current = |asked: Question| asked.entry == entry && asked.last_term == facts.last.term;
+    let extension = peer.extension.as_ref().filter(|it| it.question.is_some_and(is_current));
+    extension.and_then(|it| it.possession).unwrap_or(Possession::Unknown)
+}
+
+/// Whether no quorum is left without these nodes, in any configuration that could be the first to commit this index.
+pub(super) fn prevent_commit(
+    nodes: &[u64],
+    configurations: &[Configuration],
+    index: u64,
+    library: Library,
+) -> bool {
+    let is_blocked = |voters: &Vec<u64>| !is_majority(voters, |voter| !nodes.contains(voter));
+    let mut earlier = configurations.iter().rev().filter(|it| it.index < index);
+    let Some(last) = earlier.next().filter(|it| !it.voters.is_empty()) else { return false };
+    match library {
+        // The leader may not have applied the last change yet.
+        Library::RaftRs => {
+            [last].into_iter().chain(earlier.next()).all(|it| it.voters.iter().any(is_blocked))
+        }
+        // The leader may have appended the next change, which keeps one set of voters.
+        Library::Openraft => last.voters.iter().all(is_blocked),
+    }
+}

@@ -1,0 +1,384 @@
+//! The steps of a group that is stopped, corrupt or in doubt about its membership. The cheapest remedy comes first:
+//!
+//! 1. What the store itself has: a duplicate frame, or a snapshot that covers the corrupt entries.
+//! 2. A peer's copy of an entry or a chunk. The id or the hash identifies it, so no quorum is needed.
+//! 3. A snapshot of the node's own state machine. Raft is stopped only after this, because that may drop the state machine.
+//! 4. Truncation, if the corrupt entry can never be committed: see `discard`.
+//! 5. A peer's snapshot.
+//!
+//! A step tries each remedy at most once.
+
+use std::cmp::Reverse;
+
+use super::store::Batch;
+use super::tail::Comparison;
+use super::{
+    Damage, Directive, Doubt, Facts, GroupCore, Library, Obstacle, Outcome, Remedy, Step, StoreCore,
+};
+use crate::replica::Fault;
+use crate::replica::configuration::Configuration;
+use crate::replica::summary::{Role, Summary};
+use crate::types::report::Lost;
+
+/// A corrupt entry may be the one that added the other members, so they get this many steps to call.
+const STEPS_BEFORE_UNREPAIRABLE: u32 = 10;
+/// How long a snapshot of the state machine may take before a peer's snapshot is preferred.
+const SAVE_SECONDS: u32 = 60;
+/// A stopped group asks for that snapshot again at this interval.
+const SAVE_RETRY_SECONDS: u32 = 5;
+/// Copies wait for those of the other corrupt groups until this many rounds have begun.
+const BATCH_ROUNDS: u32 = 2;
+
+/// A peer's reply to a probe.
+#[derive(Clone, Debug)]
+pub(crate) struct Answer {
+    pub node: u64,
+    /// `None` if the peer serves its log without a supervisor.
+    pub summary: Option<Summary>,
+    /// It has the same history.
+    pub is_admitted: bool,
+    /// The peer's step count, if its summary describes Raft as of its last step.
+    pub steps: Option<u64>,
+}
+
+impl Answer {
+    pub(super) fn admitted(&self) -> Option<&Summary> {
+        self.summary.as_ref().filter(|_| self.is_admitted)
+    }
+
+    /// Whether it may mean that this node must stop.
+    pub(super) fn is_suspicious(&self, own: &Summary) -> bool {
+        !self.is_admitted || self.admitted().is_some_and(|peer| peer.may_have_removed(own))
+    }
+}
+
+/// How far a group has come with a repair that it shares with others.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Sharing {
+    #[default]
+    NotBegun,
+    /// Its copies are in the batch with this number.
+    Waiting(u32),
+    /// It repairs whatever is left by itself.
+    Over,
+}
+
+#[derive(Default)]
+pub(super) struct Trouble {
+    /// The replies in this step. The newest leader comes first, and then the highest commit index.
+    answers: Vec<Answer>,
+    /// This node as of the last of them.
+    own: Summary,
+    tried: Vec<Remedy>,
+    /// The remedy that this step has left unfinished, and that of the last step.
+    unfinished: Option<Remedy>,
+    resumed: Option<Remedy>,
+    /// The corruption that was seen last, and for how many steps it has not changed.
+    lost: Vec<Lost>,
+    pub(super) fruitless_steps: u32,
+    /// The configuration at the applied index, and those in the log after it. `None` until the log has been read.
+    pub(super) configurations: Option<Vec<Configuration>>,
+    /// The last index that the durable snapshot covers.
+    snapshot: u64,
+    sharing: Sharing,
+    /// The second in which the state machine was asked for a snapshot.
+    saved_at: Option<u32>,
+    pub(super) needs_fence: bool,
+    pub(super) comparison: Comparison,
+    /// The leader that has reported this node's removal, and its step count at that time.
+    removed_by: Option<(u64, u64)>,
+}
+
+impl Trouble {
+    pub(super) fn begin_step(&mut self) {
+        self.answers.clear();
+        self.tried.clear();
+        self.resumed = self.unfinished.take();
+        self.fruitless_steps = self.fruitless_steps.saturating_add(1);
+    }
+
+    pub(super) fn forget_log(&mut self) {
+        self.configurations = None;
+    }
+
+    pub(super) fn add_answer(&mut self, own: &Summary, answer: Answer) {
+        self.own.clone_from(own);
+        self.answers.retain(|other| other.node != answer.node);
+        self.answers.push(answer);
+        let rank = |peer: &Summary| ((peer.role == Role::Leader).then_some(peer.term), peer.commit);
+        self.answers.sort_by_key(|answer| (Reverse(answer.admitted().map(rank)), answer.node));
+    }
+
+    /// The peers that have answered in this step, and have the same history.
+    pub(super) fn peers(&self) -> impl Iterator<Item = &Answer> {
+        self.answers.iter().filter(|answer| answer.is_admitted)
+    }
+
+    pub(super) fn summaries(&self) -> impl Iterator<Item = &Summary> {
+        self.answers.iter().filter_map(Answer::admitted)
+    }
+
+    fn answered(&self) -> Vec<u64> {
+        self.peers().map(|peer| peer.node).collect()
+    }
+
+    /// The first of the remedies that this step has not tried.
+    pub(super) fn untried(&self, remedies: impl IntoIterator<Item = Remedy>) -> Option<Step> {
+        remedies.into_iter().find(|remedy| !self.tried.contains(remedy)).map(Step::Try)
+    }
+
+    fn note_damage(&mut self, facts: &Facts) {
+        let lost = facts.damage.as_ref().map_or(&[][..], |damage| &damage.lost);
+        if self.lost == lost {
+            return;
+        }
+        // A repaired entry may be a configuration, and a repaired snapshot may cover other entries.
+        if !self.lost.is_empty() {
+            self.forget_log();
+            self.tried.retain(|remedy| !matches!(remedy, Remedy::ReadLog | Remedy::RepairLocally));
+        }
+        if lost.is_empty() {
+            self.sharing = Sharing::NotBegun;
+        }
+        self.lost = lost.to_vec();
+        self.fruitless_steps = 0;
+        self.saved_at = None;
+        self.resumed = None;
+        self.unfinished.take_if(|remedy| matches!(remedy, Remedy::FetchSnapshot { .. }));
+    }
+
+    /// The remedies that only replace corrupt bytes with a peer's, and so may run concurrently with Raft.
+    fn copy(&mut self, store: &mut StoreCore, damage: &Damage) -> Option<Step> {
+        let peers = self.answered();
+        let with_entries = || peers.iter().filter(|_| damage.first_entry().is_some());
+        let entries = |is_shared| with_entries().map(move |&peer| Remedy::CopyEntries { peer, is_shared });
+        if self.sharing == Sharing::NotBegun && damage.groups > 1 && with_entries().next().is_some() {
+            if let Some(step) = self.untried(entries(true)) {
+                return Some(step);
+            }
+            if store.batch.groups == 0 {
+                store.batch.first_round = store.round();
+            }
+            store.batch.groups += 1;
+            self.sharing = Sharing::Waiting(store.batch.number);
+        }
+        if let Sharing::Waiting(number) = self.sharing {
+            let batch = store.batch;
+            if batch.number == number {
+                if batch.groups < damage.groups && store.round() < batch.first_round + BATCH_ROUNDS {
+                    return Some(wait(Obstacle::SharedRepair));
+                }
+                store.batch = Batch { number: number + 1, ..Batch::default() };
+            }
+            self.sharing = Sharing::Over;
+            return Some(Step::Try(Remedy::StoreCopies));
+        }
+        let chunks = peers.iter().filter(|_| damage.has_snapshot()).map(|&peer| Remedy::CopyChunks { peer });
+        self.untried(entries(false).chain(chunks))
+    }
+
+    /// Whether a state machine that has applied this index holds corrupt data that no intact snapshot covers.
+    fn is_held_by(&self, applied: u64, damage: &Damage) -> bool {
+        let is_only_there = |from: u64, to: u64| from.max(self.snapshot + 1) <= to.min(applied);
+        (damage.has_snapshot() && applied >= self.snapshot.max(1))
+            || damage.entries().any(|range| is_only_there(*range.start(), *range.end()))
+    }
+
+    /// The peers that have committed enough for a snapshot that repairs the first corruption.
+    fn snapshot_sources(&self, damage: &Damage) -> impl Iterator<Item = Remedy> {
+        let min_index =
+            damage.first_entry().filter(|_| !damage.has_snapshot()).unwrap_or(0).max(self.snapshot);
+        let ahead = self.peers().filter(move |peer| peer.admitted().is_none_or(|it| it.commit >= min_index));
+        ahead.map(move |peer| Remedy::FetchSnapshot { peer: peer.node, min_index })
+    }
+}
+
+pub(super) fn wait(obstacle: Obstacle) -> Step {
+    Step::Done(Directive::Wait(obstacle))
+}
+
+impl GroupCore {
+    pub(crate) fn on_outcome(&mut self, remedy: Remedy, outcome: Outcome) {
+        let trouble = self.trouble.get_or_insert_default();
+        trouble.tried.push(remedy);
+        if let (Remedy::Discard { from, .. }, Outcome::Finished) = (remedy, outcome) {
+            tracing::info!(group = self.group.0, from, "truncated corrupt entries that were never committed");
+        }
+        match (remedy, outcome) {
+            (_, Outcome::Unfinished) => trouble.unfinished = Some(remedy),
+            (Remedy::AdoptLog { peer, .. }, Outcome::Finished) => {
+                trouble.comparison.finish(peer);
+                trouble.forget_log();
+                trouble.tried.retain(|remedy| *remedy != Remedy::ReadLog);
+            }
+            _ => {}
+        }
+    }
+
+    /// Takes the result of [`Remedy::ReadLog`].
+    pub(crate) fn on_log_read(&mut self, configurations: Vec<Configuration>) {
+        let in_effect = |it: &&Configuration| self.library == Library::Openraft || it.index <= self.commit;
+        let current = configurations.iter().rfind(in_effect).filter(|it| !it.voters.is_empty());
+        if let Some(current) = current.filter(|_| self.raft.is_none()) {
+            let index = if self.library == Library::RaftRs { self.commit } else { current.index };
+            self.set_configuration(Configuration { index, ..current.clone() });
+        }
+        let in_use = configurations.iter().rposition(|it| it.index <= self.commit).unwrap_or(0);
+        configurations[in_use..]
+            .iter()
+            .flat_map(Configuration::nodes)
+            .for_each(|node| self.add_contact(node));
+        self.trouble.get_or_insert_default().configurations = Some(configurations);
+    }
+
+    /// Takes the result of [`Remedy::RepairLocally`].
+    pub(crate) fn on_snapshot_read(&mut self, index: u64) {
+        self.trouble.get_or_insert_default().snapshot = index;
+    }
+
+    /// The summary that an admitted peer has sent in this step.
+    pub(crate) fn summary_of(&self, node: u64) -> Option<&Summary> {
+        self.trouble.as_ref()?.summaries().find(|peer| peer.node == node)
+    }
+
+    /// Whether a peer that this step has refused began with the same history.
+    pub(crate) fn has_diverged(&self) -> bool {
+        self.trouble.as_ref().is_some_and(|trouble| {
+            trouble.answers.iter().flat_map(|it| &it.summary).any(|peer| trouble.own.has_diverged_from(peer))
+        })
+    }
+
+    pub(super) fn next_in_trouble(
+        &mut self,
+        trouble: &mut Trouble,
+        store: &mut StoreCore,
+        facts: &Facts,
+    ) -> Result<Step, Fault> {
+        trouble.note_damage(facts);
+        let is_damaged = facts.damage.is_some();
+        let must_read = trouble.configurations.is_none() && (is_damaged || self.raft.is_none());
+        let local = [
+            must_read.then_some(Remedy::ReadLog),
+            (is_damaged && trouble.resumed.is_none()).then_some(Remedy::RepairLocally),
+            (self.raft.is_none() && self.fence > facts.term).then_some(Remedy::RaiseTerm(self.fence)),
+        ];
+        if let Some(step) = trouble.untried(local.into_iter().flatten()) {
+            return Ok(step);
+        }
+        let nodes = self.due_probes(store, true);
+        if !nodes.is_empty() {
+            return Ok(Step::Probe { nodes, must_wait: true });
+        }
+        self.must_inquire = trouble.answers.iter().any(|answer| answer.is_suspicious(&trouble.own));
+        self.review(trouble).inspect_err(|_| self.withdraw(store))?;
+
+        // A lost write is no larger than what one step fetches, so Raft can do the rest.
+        let is_enough = matches!(trouble.unfinished, Some(Remedy::AdoptLog { .. }))
+            && store.doubt(self.group) == Some(Doubt::Crash);
+        let step = match &facts.damage {
+            _ if trouble.unfinished.is_some() && !is_enough => wait(Obstacle::InProgress),
+            Some(damage) => self.repair(trouble, store, facts, damage)?,
+            None if self.raft.is_some() => self.run(store, facts),
+            None if facts.is_recovering => {
+                store.confirm_tail(self.group);
+                self.catch_up(trouble)
+            }
+            None if self.fence > facts.term => wait(Obstacle::Failed),
+            None => self.compare_tail(trouble, store, facts).unwrap_or(Step::Done(Directive::Start)),
+        };
+        Ok(match step {
+            Step::Done(Directive::Wait(_)) if self.raft.is_some() => {
+                Step::Done(Directive::Run { successor: None })
+            }
+            step => step,
+        })
+    }
+
+    /// Fails if the peers show that this node must stop.
+    fn review(&self, trouble: &mut Trouble) -> Result<(), Fault> {
+        let own = &trouble.own;
+        if own.is_quorum(trouble.answers.iter().filter(|it| !it.is_admitted).map(|it| it.node)) {
+            return Err(Fault::OtherHistory);
+        }
+        let earlier = trouble.removed_by.take();
+        let peers: Vec<_> = trouble.summaries().collect();
+        // A node that was only bootstrapped may still be waiting to be added.
+        let is_bootstrapped = self.library == Library::RaftRs && own.commit <= 1;
+        let Some(leader) = own.remover(&peers).filter(|_| !is_bootstrapped).map(|leader| leader.node) else {
+            return Ok(());
+        };
+        let Some(steps) = trouble.peers().find(|peer| peer.node == leader).and_then(|peer| peer.steps) else {
+            return Err(Fault::Removed);
+        };
+        // The leader reports the membership of its last step, which may be from just before it added this node. Its second
+        // step from now is the first that is certain to have observed Raft after this reply.
+        let first = earlier.filter(|(node, first)| *node == leader && *first <= steps);
+        let (_, first) = *trouble.removed_by.insert(first.unwrap_or((leader, steps)));
+        if steps - first >= 2 { Err(Fault::Removed) } else { Ok(()) }
+    }
+
+    fn repair(
+        &self,
+        trouble: &mut Trouble,
+        store: &mut StoreCore,
+        facts: &Facts,
+        damage: &Damage,
+    ) -> Result<Step, Fault> {
+        if let Some(step) = trouble.untried(trouble.resumed).or_else(|| trouble.copy(store, damage)) {
+            return Ok(step);
+        }
+        if self.should_save(trouble, damage) {
+            return Ok(Step::Done(Directive::Save));
+        } else if self.raft.is_some() {
+            trouble.saved_at = None;
+            return Ok(Step::Done(Directive::Stop));
+        }
+        let discard = self.discard(trouble, facts, damage);
+        // One failed call is no reason to fetch a whole snapshot.
+        let snapshots = trouble.snapshot_sources(damage).filter(|_| trouble.fruitless_steps > 0);
+        if let Some(step) = trouble.untried(discard.into_iter().chain(snapshots)) {
+            return Ok(step);
+        }
+        let lost = damage.lost.clone();
+        let may_be_saved = self.kept_applied.is_some_and(|applied| trouble.is_held_by(applied, damage));
+        let is_final =
+            trouble.fruitless_steps > STEPS_BEFORE_UNREPAIRABLE && !store.is_low_on_space && !may_be_saved;
+        if is_final && self.is_alone() {
+            return Err(Fault::Unrepairable { lost });
+        }
+        Ok(wait(Obstacle::NoIntactCopy { lost, answered: trouble.answered() }))
+    }
+
+    fn should_save(&self, trouble: &mut Trouble, damage: &Damage) -> bool {
+        if let Some(raft) = self.raft {
+            let is_overdue = self.seconds - *trouble.saved_at.get_or_insert(self.seconds) >= SAVE_SECONDS;
+            let has_other_source = || trouble.snapshot_sources(damage).next().is_some();
+            return trouble.is_held_by(raft.applied, damage) && !(is_overdue && has_other_source());
+        }
+        let Some(applied) = self.kept_applied else { return false };
+        let is_due = match trouble.saved_at {
+            // The state machine may have applied more since it was last observed.
+            None if !damage.has_snapshot() => trouble.is_held_by(u64::MAX, damage),
+            None => trouble.is_held_by(applied, damage),
+            Some(second) => {
+                let applied = if damage.has_snapshot() { applied } else { applied.max(self.commit) };
+                self.seconds - second >= SAVE_RETRY_SECONDS && trouble.is_held_by(applied, damage)
+            }
+        };
+        if is_due {
+            trouble.saved_at = Some(self.seconds);
+        }
+        is_due
+    }
+
+    /// A peer that does not have this node as a member may be a deposed leader, and its log would look like a removal.
+    fn catch_up(&self, trouble: &Trouble) -> Step {
+        let knows_node = |peer: &&Answer| peer.admitted().is_none_or(|it| it.members.contains(self.node));
+        let sources = || trouble.peers().filter(knows_node).map(|peer| Remedy::CatchUp { peer: peer.node });
+        let has_leader = trouble.summaries().any(|peer| peer.role == Role::Leader);
+        trouble.untried(sources()).unwrap_or_else(|| match sources().next() {
+            None if has_leader => wait(Obstacle::NotAMember),
+            _ => wait(Obstacle::CatchingUp { answered: trouble.answered() }),
+        })
+    }
+}

@@ -1,0 +1,194 @@
+//! What goes into the core, and what comes out. Indexes are the engine's.
+
+use std::fmt;
+use std::ops::RangeInclusive;
+
+use crate::replica::extension::EntryId;
+use crate::replica::list;
+use crate::replica::summary::Role;
+use crate::types::report::Lost;
+
+/// The Raft library of a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Library {
+    /// The application owns the state machine, and a configuration takes effect when it is applied.
+    RaftRs,
+    /// Raft owns the state machine, and a configuration takes effect when it is appended.
+    Openraft,
+}
+
+impl Library {
+    pub(super) fn keeps_state_machine(self) -> bool {
+        self == Self::RaftRs
+    }
+}
+
+/// A running Raft instance.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RaftState {
+    pub role: Role,
+    pub term: u64,
+    /// The last index that is both committed and stored.
+    pub commit: u64,
+    pub applied: u64,
+    /// It follows a leader, or leads a quorum.
+    pub has_leader: bool,
+    /// It has accepted entries that it has not given to the store yet.
+    pub has_unstored_entries: bool,
+}
+
+/// A group's state in the store.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Facts {
+    pub term: u64,
+    pub commit: u64,
+    pub commit_term: u64,
+    pub purged: u64,
+    pub last: EntryId,
+    pub history: Option<u64>,
+    pub is_recovering: bool,
+    pub damage: Option<Damage>,
+}
+
+/// The known corruption in a group.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Damage {
+    pub lost: Vec<Lost>,
+    /// The first corrupt entry that is not known to be committed.
+    pub uncommitted: Option<EntryId>,
+    /// The first index, the last index and the term of the runs of entries above the commit index.
+    pub uncommitted_terms: Vec<(u64, u64, u64)>,
+    /// How many groups of the store have corrupt entries.
+    pub groups: usize,
+}
+
+impl Damage {
+    /// The corrupt entries, in ascending order.
+    pub(crate) fn entries(&self) -> impl Iterator<Item = RangeInclusive<u64>> {
+        self.lost.iter().filter_map(|lost| match lost {
+            Lost::Entries { from, to, .. } => Some(from.0..=to.0),
+            _ => None,
+        })
+    }
+
+    pub(super) fn first_entry(&self) -> Option<u64> {
+        self.entries().next().map(|range| *range.start())
+    }
+
+    pub(super) fn has_snapshot(&self) -> bool {
+        self.lost.iter().any(|lost| matches!(lost, Lost::SnapshotPointer { .. }))
+    }
+}
+
+/// What the adapter must do next in a step.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Exchange summaries with these nodes. Unless it `must_wait`, the step may go on before they have answered.
+    Probe { nodes: Vec<u64>, must_wait: bool },
+    /// Try a remedy, and report its outcome.
+    Try(Remedy),
+    /// The step is over.
+    Done(Directive),
+}
+
+/// An operation on the store. Those up to `CopyChunks` may also be asked for while Raft runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Remedy {
+    /// Read all entries that Raft would apply, so that corruption is found, and report the configurations among them.
+    ReadLog,
+    /// Use what the store itself has, and report the index of the durable snapshot.
+    RepairLocally,
+    /// Fetch copies of the corrupt entries. Those that are `shared` are kept for `StoreCopies`, and others are stored.
+    CopyEntries { peer: u64, is_shared: bool },
+    /// Store the copies that all groups have fetched, with one rewrite of each segment.
+    StoreCopies,
+    /// Fetch and store copies of the corrupt chunks of the snapshot.
+    CopyChunks { peer: u64 },
+    /// Store this term, unless the stored one is as high.
+    RaiseTerm(u64),
+    /// Raise the term, and then truncate the log from this index.
+    Discard { from: u64, term: u64 },
+    /// Install the peer's snapshot if it reaches the index, and otherwise ask the peer to save one.
+    FetchSnapshot { peer: u64, min_index: u64 },
+    /// Fetch a replacement's committed entries, and have its token proposed if the peer leads.
+    CatchUp { peer: u64 },
+    /// Copy the peer's log up to `last`. If it `is_newer`, it also replaces entries that conflict with it.
+    AdoptLog { peer: u64, last: u64, is_newer: bool },
+}
+
+/// The result of a remedy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// It has done what it could, which may be nothing.
+    Finished,
+    /// It has made progress, and must be continued in the next step.
+    Unfinished,
+    Failed,
+}
+
+/// What must become of Raft after a step.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Directive {
+    Start,
+    Wait(Obstacle),
+    /// Keep it running, and hand the leadership to the successor if there is one.
+    Run {
+        successor: Option<u64>,
+    },
+    /// Save a snapshot, because the state machine may be the last intact copy of corrupt data.
+    Save,
+    Stop,
+}
+
+/// Why a group cannot start yet. It displays as a message for the operator.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    /// The next step may follow at once.
+    InProgress,
+    SharedRepair,
+    NoIntactCopy {
+        lost: Vec<Lost>,
+        answered: Vec<u64>,
+    },
+    CatchingUp {
+        answered: Vec<u64>,
+    },
+    NotAMember,
+    CutWrite {
+        absent: Vec<u64>,
+    },
+    /// A remedy that the start depends on has failed.
+    Failed,
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::InProgress => write!(f, "fetching data from peers"),
+            Self::SharedRepair => write!(f, "waiting to be repaired together with the store's other groups"),
+            Self::NoIntactCopy { lost, answered } => write!(
+                f,
+                "{} must be repaired, and no intact copy has been found yet; nodes {answered:?} answered. Start the \
+                 other members, or one from a backup that has a copy; if none is left, found a new cluster",
+                list(lost)
+            ),
+            Self::CatchingUp { answered } => write!(
+                f,
+                "the store must catch up, which needs a quorum of the other members; nodes {answered:?} answered. If a \
+                 majority is lost for good, found a new cluster, whose other members start as new nodes and not as \
+                 replacements"
+            ),
+            Self::NotAMember => write!(
+                f,
+                "the store must catch up, but no peer that answers has this node as a member: it was removed from the \
+                 cluster, or has not been added yet"
+            ),
+            Self::CutWrite { absent } => write!(
+                f,
+                "recovery has cut a damaged write that may have been acknowledged; waiting to compare the log with \
+                 nodes {absent:?}. Start them"
+            ),
+            Self::Failed => write!(f, "will try again after an error"),
+        }
+    }
+}

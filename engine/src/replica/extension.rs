@@ -1,0 +1,87 @@
+//! The part of a summary that release 8781872 neither sends nor reads.
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Extension {
+    /// The group's current [`Notice::digest`].
+    pub digest: u64,
+    pub last: EntryId,
+    /// In a request: the sender wants the notices that have changed since then.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub since: Option<Version>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bulletin: Option<Bulletin>,
+    /// A reply repeats the request's question.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub question: Option<Question>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub possession: Option<Possession>,
+}
+
+/// Identifies an entry in any replica's log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EntryId {
+    pub index: u64,
+    pub term: u64,
+    /// Distinguishes the leaders of one term. It is 0 if a term has only one, or the entry is compacted.
+    pub leader: u64,
+}
+
+/// A point in the sequence of a store's notices.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Version {
+    /// Differs for each store and each open.
+    pub boot: u64,
+    pub number: u64,
+}
+
+/// What a bulletin reports about one group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Notice {
+    pub commit: u64,
+    /// Changes whenever the group's peers should fetch its summary again.
+    pub digest: u64,
+}
+
+impl Notice {
+    /// The group is no longer supervised.
+    pub(crate) const GONE: Self = Self { commit: 0, digest: 0 };
+}
+
+/// The notices of a store that have changed between two versions.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Bulletin {
+    /// 0 if the receiver must forget the notices that it has.
+    pub after: u64,
+    pub upto: Version,
+    /// The group, its commit index and its digest.
+    pub notices: Vec<(u64, u64, u64)>,
+}
+
+/// Asks a peer whether it has an entry that is corrupt on the sender.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Question {
+    pub entry: EntryId,
+    /// The term of the sender's last entry.
+    pub last_term: u64,
+    /// A peer that lacks the entry must raise its term above `last_term`.
+    pub needs_fence: bool,
+}
+
+/// The answer to a [`Question`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Possession {
+    Have,
+    Damaged,
+    /// It lacks the entry, but could still accept it from a leader that the sender has acknowledged.
+    LackSoFar,
+    Lack,
+    /// It lacks the entry, and so did a leader after the sender's last term.
+    Superseded,
+    /// It has compacted that index, or may have lost entries itself.
+    #[serde(other)]
+    Unknown,
+}

@@ -1,0 +1,264 @@
+//! [`Supervised`]: connects one group to the supervisor's core. It reads the core's facts from the engine, and carries out what
+//! does not depend on the Raft library.
+//!
+//! This is the adapters' interface to the core, and may change in any release. A method touches the disk only if it says so.
+//! The group's lock is taken before the store's, and neither is held during I/O.
+
+mod adoption;
+mod exchange;
+mod facts;
+mod remedies;
+
+use std::any::Any;
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use seawall_format::types::{Incarnation, Index};
+
+pub use super::configuration::Configuration;
+pub use super::core::{Directive, Library, Obstacle, Outcome, RaftState, Remedy, Step};
+use super::core::{Doubt, GroupCore, StoreCore};
+use super::history::History;
+use super::pages::Pages;
+pub use super::pages::{Assembled, Assembly, ENTRY_BUDGET_BYTES, Envelope, MAX_MESSAGE_BYTES};
+use super::{Fault, Replica, Role, Summary};
+use crate::engine::Engine;
+use crate::sync::{Mutex, lock};
+use crate::vfs::Vfs;
+pub use adoption::{Adoption, Continuation};
+use facts::Cache;
+use remedies::SharedRepair;
+
+/// A step stops fetching after this many bytes, so that it returns to the application's loop.
+pub const STEP_BYTES: usize = 16 << 20;
+
+/// The part of the supervisor that all groups of a store share.
+struct Store {
+    core: Mutex<StoreCore>,
+    repair: SharedRepair,
+    pages: Mutex<Pages>,
+    is_deleted: AtomicBool,
+    has_logged_bad_request: AtomicBool,
+    /// Set once the audit log shows that a group has stopped waiting for its peers.
+    has_recorded_going_on: Mutex<bool>,
+    adapter: OnceLock<Arc<dyn Any + Send + Sync>>,
+}
+
+impl Store {
+    fn of<V: Vfs>(engine: &Engine<V>) -> Arc<Self> {
+        engine.supervision(|| {
+            let doubt = engine.has_unconfirmed_cut().then_some(Doubt::Cut);
+            let doubt = doubt.or((!engine.was_closed()).then_some(Doubt::Crash));
+            // A node stores a term before it acknowledges anything.
+            let has_term = |id: &_| engine.vitals(*id, *id).is_ok_and(|it| it.term > 0);
+            let groups: BTreeSet<_> = doubt.iter().flat_map(|_| engine.groups()).filter(has_term).collect();
+            let boot = History::id_of(engine.identity()).wrapping_add(engine.epoch().0);
+            Self {
+                core: Mutex::new(StoreCore::new(boot, doubt, groups)),
+                repair: SharedRepair::default(),
+                pages: Mutex::default(),
+                is_deleted: false.into(),
+                has_logged_bad_request: false.into(),
+                has_recorded_going_on: Mutex::default(),
+                adapter: OnceLock::new(),
+            }
+        })
+    }
+}
+
+/// The one value of an adapter's own that all groups of a store share.
+pub fn adapter_state<T: Default + Any + Send + Sync, V: Vfs>(engine: &Engine<V>) -> Arc<T> {
+    let state = Store::of(engine).adapter.get_or_init(|| Arc::new(T::default())).clone();
+    state.downcast().unwrap_or_default()
+}
+
+/// Whether the store has no threads, so that an adapter should start none either.
+pub fn is_driven_by_caller<V: Vfs>(engine: &Engine<V>) -> bool {
+    engine.is_driven_by_caller()
+}
+
+struct State {
+    core: GroupCore,
+    cache: Cache,
+}
+
+/// One group under the store's supervisor.
+pub struct Supervised<V: Vfs> {
+    state: Mutex<State>,
+    store: Arc<Store>,
+    replica: Arc<Replica<V>>,
+    incarnation: Incarnation,
+    node: u64,
+}
+
+impl<V: Vfs> Supervised<V> {
+    /// `node` is the number that stands for this node in configurations.
+    pub fn new(replica: Arc<Replica<V>>, incarnation: Incarnation, node: u64, library: Library) -> Self {
+        let state = State { core: GroupCore::new(replica.log, node, library), cache: Cache::default() };
+        Self { state: Mutex::new(state), store: Store::of(&replica.engine), replica, incarnation, node }
+    }
+
+    pub fn replica(&self) -> &Replica<V> {
+        &self.replica
+    }
+
+    fn with<T>(&self, act: impl FnOnce(&mut GroupCore, &mut StoreCore) -> T) -> T {
+        let mut state = lock(&self.state);
+        act(&mut state.core, &mut lock(&self.store.core))
+    }
+
+    /// Sets how long the group waits for absent peers after a cut write.
+    pub fn set_peer_wait(&self, limit: Option<Duration>) {
+        let seconds = limit.and_then(|limit| u32::try_from(limit.as_secs()).ok());
+        lock(&self.state).core.tail_seconds = seconds.unwrap_or(u32::MAX);
+    }
+
+    /// Adds nodes that may be members.
+    pub fn add_seeds(&self, nodes: impl IntoIterator<Item = u64>) {
+        let core = &mut lock(&self.state).core;
+        nodes.into_iter().for_each(|node| core.add_contact(node));
+    }
+
+    /// Begins a step. If this returns `true`, call [`Self::begin_round`] next.
+    #[must_use]
+    pub fn begin(&self, raft: Option<RaftState>, is_new_second: bool) -> bool {
+        if is_new_second {
+            self.replica.release_idle_snapshots();
+            self.replica.count_missed_round(|node| self.peers().iter().any(|peer| peer.node == node));
+        }
+        self.with(|core, store| core.begin(store, raft, is_new_second))
+    }
+
+    /// Does what the whole store needs once a second. Touches the disk.
+    pub fn begin_round(&self) {
+        let engine = &self.replica.engine;
+        if engine.is_deleted() {
+            self.store.is_deleted.store(true, Ordering::SeqCst);
+            // Whatever is written from now on is lost with the process.
+            return engine.abandon();
+        }
+        engine.scrub_unless_threaded();
+        let is_low_on_space = engine.is_low_on_space();
+        lock(&self.store.core).is_low_on_space = is_low_on_space;
+        lock(&self.store.pages).expire();
+    }
+
+    /// Reports Raft's state between two steps. Only a step reports that it has started.
+    pub fn observe(&self, raft: Option<RaftState>) {
+        let core = &mut lock(&self.state).core;
+        if core.is_running() {
+            core.observe(raft);
+        }
+    }
+
+    /// Reports the running Raft's configuration.
+    pub fn observe_configuration(&self, configuration: Configuration) {
+        lock(&self.state).core.set_configuration(configuration);
+    }
+
+    pub fn configuration(&self) -> Configuration {
+        lock(&self.state).core.configuration().clone()
+    }
+
+    /// What to do next in this step. Touches the disk only to record that the history has diverged.
+    pub fn next(&self) -> Result<Step, Fault> {
+        let mut state = lock(&self.state);
+        let Some(mut facts) = self.facts(&mut state)? else {
+            // The group has been removed from the store.
+            let directive =
+                if state.core.is_running() { Directive::Stop } else { Directive::Wait(Obstacle::Failed) };
+            lock(&self.store.core).confirm_tail(self.replica.log);
+            return Ok(Step::Done(directive));
+        };
+        if facts.history.is_none() {
+            let leads = state.core.role(&facts) == Role::Leader;
+            drop(state);
+            facts.history = self.replica.settle_history(leads.then_some(facts.term), facts.commit);
+            state = lock(&self.state);
+        }
+        let step = state.core.next(&mut lock(&self.store.core), &facts);
+        let has_diverged = step == Err(Fault::OtherHistory) && state.core.has_diverged();
+        drop(state);
+        if has_diverged {
+            self.replica.mark_diverged();
+        }
+        step
+    }
+
+    pub fn report(&self, remedy: Remedy, outcome: Outcome) {
+        lock(&self.state).core.on_outcome(remedy, outcome);
+    }
+
+    /// Fails if the group or the store must stop.
+    pub fn check(&self) -> Result<(), Fault> {
+        if self.store.is_deleted.load(Ordering::SeqCst) { Err(Fault::Deleted) } else { self.replica.check() }
+    }
+
+    /// Makes the next step hear all peers.
+    pub fn inquire(&self) {
+        lock(&self.state).core.inquire();
+    }
+
+    /// Lets the peers know that this group no longer answers.
+    pub fn withdraw(&self) {
+        self.with(GroupCore::withdraw);
+    }
+
+    /// The number of seconds for which the group has been stepped.
+    pub fn seconds(&self) -> u64 {
+        lock(&self.state).core.seconds().into()
+    }
+
+    /// Whether the disk was nearly full when this round began.
+    pub fn is_low_on_space(&self) -> bool {
+        lock(&self.store.core).is_low_on_space
+    }
+
+    /// For how many seconds no peer has called any group of the store.
+    pub fn seconds_since_call(&self) -> u32 {
+        lock(&self.store.core).rounds_since_call()
+    }
+
+    /// Notes a Raft message, and returns whether it may be used.
+    pub fn admits(&self, from: u64, allows_unsupervised: bool) -> bool {
+        lock(&self.state).core.admits(from, allows_unsupervised)
+    }
+
+    /// The peers that are known to be up. Their memberships and terms are not filled in.
+    pub fn peers(&self) -> Vec<Summary> {
+        self.with(|core, store| core.peer_outlines(store))
+    }
+
+    /// Whether a peer leads, and can commit without this node.
+    pub fn is_dispensable(&self) -> bool {
+        self.with(|core, store| core.is_dispensable(store))
+    }
+
+    /// Whether the configuration has a running quorum without this member. Raft knows `running` to be up.
+    pub fn can_remove(&self, member: u64, configuration: &Configuration, running: &[u64]) -> bool {
+        let mut peers = self.peers();
+        peers.extend(running.iter().map(|&node| Summary {
+            node,
+            role: Role::Follower,
+            ..Summary::default()
+        }));
+        Summary { node: self.node, ..Summary::default() }
+            .with_configuration(configuration)
+            .can_remove(member, &peers)
+    }
+
+    /// As [`Replica::compaction_limit`].
+    pub fn compaction_limit(&self, wanted: u64) -> u64 {
+        let own = self.with(|core, store| core.outline(store));
+        let own = Summary { is_low_on_space: self.replica.engine.is_low_on_space(), ..own };
+        self.replica.compaction_limit(Index(wanted), &own, &self.peers()).0
+    }
+}
+
+impl<V: Vfs> Drop for Supervised<V> {
+    fn drop(&mut self) {
+        self.withdraw();
+    }
+}

@@ -1,0 +1,163 @@
+//! Builds the summaries that a group sends, and passes those that it receives to the core.
+
+use std::fmt::{Debug, Display};
+use std::io;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::{Envelope, Supervised};
+use crate::replica::core::{Answer, Facts};
+use crate::replica::extension::{Extension, Possession, Question};
+use crate::replica::{Fault, Summary};
+use crate::sync::lock;
+use crate::vfs::Vfs;
+
+impl<V: Vfs> Supervised<V> {
+    fn current_facts(&self) -> io::Result<Facts> {
+        let facts = self.facts(&mut lock(&self.state)).map_err(io::Error::other)?;
+        facts.ok_or_else(|| io::Error::other("the group has been removed from the store"))
+    }
+
+    /// Describes this replica.
+    pub fn summary(&self) -> io::Result<Summary> {
+        self.summary_with(|_, _| ())
+    }
+
+    fn summary_with(&self, extend: impl FnOnce(&Facts, &mut Extension)) -> io::Result<Summary> {
+        let facts = self.current_facts()?;
+        let mut extension = Extension { last: self.with_leader(facts.last), ..Extension::default() };
+        let outline = self.with(|core, store| {
+            extension.digest = core.publish(store, &facts).digest;
+            Summary { role: core.role(&facts), commit: facts.commit, ..core.outline(store) }
+        });
+        extend(&facts, &mut extension);
+        let summary = self.replica.complete(outline).map_err(io::Error::other)?;
+        Ok(Summary { extension: Some(Box::new(extension)), ..summary })
+    }
+
+    /// The summary for a probe of this node.
+    pub fn probe(&self, node: u64) -> io::Result<Summary> {
+        self.summary_with(|facts, extension| {
+            self.with(|core, store| {
+                extension.since = store.link(node).since(self.replica.log);
+                extension.question = core.question(facts);
+            });
+        })
+    }
+
+    /// Takes the reply to a probe, and returns whether the peer has the same history. A peer without a supervisor has no
+    /// summary. `steps` is its step count, if the summary describes its Raft as of its last step.
+    pub fn on_reply(
+        &self,
+        node: u64,
+        name: &dyn Debug,
+        summary: Option<Summary>,
+        steps: Option<u64>,
+    ) -> bool {
+        let Ok(own) = self.summary() else { return false };
+        let is_admitted = summary.as_ref().is_none_or(|peer| self.replica.admit(&own, peer).is_ok());
+
+        if self.with(|core, store| core.on_answer(store, &own, Answer { node, summary, is_admitted, steps }))
+        {
+            self.log_refusal(name);
+        }
+        is_admitted
+    }
+
+    /// Reports that a probe has failed.
+    pub fn on_failure(&self, node: u64, name: &dyn Debug, cause: &dyn Display) {
+        self.with(|core, store| core.on_failure(store, node));
+        self.log_failure(node, name, cause);
+    }
+
+    /// Reports that a probe was not sent, because the group has no address for the node.
+    pub fn on_unknown_address(&self, node: u64) {
+        self.with(|core, store| core.on_unknown_address(store, node));
+    }
+
+    /// Logs why a call has failed, unless the last one to that node failed for the same reason.
+    pub fn log_failure(&self, node: u64, name: &dyn Debug, cause: &dyn Display) {
+        let cause = cause.to_string();
+        if lock(&self.store.core).link(node).is_new_cause(&cause) {
+            tracing::warn!(peer = ?name, group = self.replica.log.0, "a call to a peer's supervisor failed: {cause}");
+        }
+    }
+
+    fn log_refusal(&self, name: &dyn Debug) {
+        tracing::warn!(peer = ?name, group = self.replica.log.0, "refusing a peer: {}", Fault::OtherHistory);
+    }
+
+    /// Logs the store's first malformed request. Its sender cannot be identified, but logs the failure with this node's name.
+    pub fn log_bad_request(&self, cause: &io::Error) {
+        if cause.kind() == io::ErrorKind::InvalidData
+            && !self.store.has_logged_bad_request.swap(true, Ordering::Relaxed)
+        {
+            tracing::warn!(group = self.replica.log.0, "refusing a request to the supervisor: {cause}");
+        }
+    }
+
+    pub fn record_latency(&self, node: u64, latency: Duration) {
+        lock(&self.store.core).link(node).record_latency(latency);
+    }
+
+    /// How long a step should wait for this node's reply.
+    pub fn timeout(&self, node: u64) -> Duration {
+        lock(&self.store.core).link(node).timeout()
+    }
+
+    /// The summary that an admitted peer has sent in this step.
+    pub fn summary_of(&self, node: u64) -> Option<Summary> {
+        lock(&self.state).core.summary_of(node).cloned()
+    }
+
+    /// Whether a peer that has answered in this step can reply in pages.
+    pub fn sends_pages(&self, node: u64) -> bool {
+        lock(&self.state).core.summary_of(node).is_some_and(|peer| peer.extension.is_some())
+    }
+
+    /// Whether [`Self::on_request`] touches the disk for this summary.
+    #[must_use]
+    pub fn has_question(peer: &Summary) -> bool {
+        peer.extension.as_ref().is_some_and(|extension| extension.question.is_some())
+    }
+
+    /// Takes the summary in a peer's request. Returns the one for the reply, and whether the peer has the same history.
+    pub fn on_request(&self, peer: &Summary) -> io::Result<(Summary, bool)> {
+        let is_admitted = peer.node != self.node && self.replica.admit(&self.summary()?, peer).is_ok();
+        lock(&self.store.core).on_call(peer.node, self.replica.log);
+        if lock(&self.state).core.on_request(peer, is_admitted) {
+            self.log_refusal(&peer.node);
+        }
+        let asked = peer.extension.as_deref();
+        let question = asked.and_then(|asked| asked.question).filter(|_| is_admitted);
+        let possession = question.map(|question| self.possession(question).unwrap_or(Possession::Unknown));
+        let summary = self.summary_with(|_, extension| {
+            extension.bulletin =
+                asked.and_then(|it| it.since).map(|since| lock(&self.store.core).bulletin(since));
+            extension.question = question;
+            extension.possession = possession;
+        })?;
+        Ok((summary, is_admitted))
+    }
+
+    fn possession(&self, question: Question) -> Option<Possession> {
+        let facts = self.current_facts().ok()?;
+        let stored = self.entry_id(question.entry.index).ok()?;
+        let possession = self.with(|core, store| core.possession(store, &facts, question, stored));
+        // The term is a promise, which must survive a crash.
+        if possession == Possession::Lack {
+            self.replica.engine.sync_submitted().ok()?;
+        }
+        Some(possession)
+    }
+
+    /// Removes a request's envelope, or answers a request for a page.
+    pub fn open<'a>(&self, request: &'a [u8]) -> io::Result<Envelope<'a>> {
+        lock(&self.store.pages).open(request)
+    }
+
+    /// The reply itself, or its first page.
+    pub fn split(&self, reply: Vec<u8>) -> io::Result<Vec<u8>> {
+        lock(&self.store.pages).split(reply)
+    }
+}

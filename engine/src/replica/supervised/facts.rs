@@ -1,0 +1,81 @@
+//! Reads a group's [`Facts`] from the engine's memory.
+
+use std::collections::BTreeSet;
+
+use seawall_format::types::Index;
+
+use super::{State, Supervised};
+use crate::replica::Fault;
+use crate::replica::core::{Damage, Facts};
+use crate::replica::extension::EntryId;
+use crate::replica::history::DIVERGED;
+use crate::types::error::{Error, Result};
+use crate::types::report::Lost;
+use crate::vfs::Vfs;
+
+/// The term of the last committed entry, which an idle group need not look up again.
+#[derive(Default)]
+pub(super) struct Cache {
+    commit: u64,
+    term: u64,
+}
+
+impl<V: Vfs> Supervised<V> {
+    /// `None` if the group has been removed. The last entry's leader is filled in only while Raft is stopped.
+    pub(super) fn facts(&self, state: &mut State) -> std::result::Result<Option<Facts>, Fault> {
+        let replica = &*self.replica;
+        let vitals = replica.engine.vitals(replica.log, replica.snapshots).ok();
+        let Some(vitals) = vitals.filter(|vitals| vitals.incarnation == self.incarnation) else {
+            return self.check().map(|()| None);
+        };
+        if vitals.is_poisoned || replica.history.in_memory().or(vitals.history) == Some(DIVERGED) {
+            self.check()?;
+        }
+        let commit = state.core.raise_commit(vitals.commit.max(vitals.purged)).min(vitals.last.index.0);
+        if commit != state.cache.commit
+            && let Ok(term) = replica.engine.term(replica.log, Index(commit))
+        {
+            state.cache = Cache { commit, term: term.0 };
+        }
+        let last = EntryId { index: vitals.last.index.0, term: vitals.last.term.0, leader: 0 };
+        Ok(Some(Facts {
+            term: vitals.term,
+            commit,
+            commit_term: state.cache.term,
+            purged: vitals.purged,
+            last: if state.core.is_running() { last } else { self.with_leader(last) },
+            history: vitals.history,
+            is_recovering: vitals.is_recovering,
+            damage: (!vitals.lost.is_empty()).then(|| self.damage(vitals.lost, commit)),
+        }))
+    }
+
+    fn damage(&self, lost: Vec<Lost>, commit: u64) -> Damage {
+        let of_entries =
+            self.replica.engine.lost().into_iter().filter(|lost| matches!(lost, Lost::Entries { .. }));
+        let groups = of_entries.filter_map(|lost| lost.group()).collect::<BTreeSet<_>>().len();
+        let mut damage = Damage { lost, groups, ..Damage::default() };
+        let uncommitted = damage.entries().find(|range| *range.end() > commit);
+        if let Some(index) = uncommitted.map(|range| (commit + 1).max(*range.start())) {
+            damage.uncommitted = self.entry_id(index).ok().flatten();
+            damage.uncommitted_terms = self.replica.term_runs(Index(commit + 1), Index(index));
+        }
+        damage
+    }
+
+    pub(super) fn with_leader(&self, id: EntryId) -> EntryId {
+        self.entry_id(id.index).ok().flatten().unwrap_or(id)
+    }
+
+    /// `None` if the log ends before this index.
+    pub(super) fn entry_id(&self, index: u64) -> Result<Option<EntryId>> {
+        match self.replica.engine.entry_id(self.replica.log, Index(index)) {
+            Ok((id, leader)) => {
+                let leader = leader.as_bytes().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
+                Ok(Some(EntryId { index, term: id.term.0, leader }))
+            }
+            Err(Error::PastEnd { .. }) => Ok(None),
+            Err(e) => Err(e),
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! The parts of the remedies that are the same for each Raft library.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use seawall_format::types::{Entry, GroupId, Index};
+
+use super::{Configuration, Supervised};
+use crate::state::submit::WriteBatch;
+use crate::sync::{Mutex, lock};
+use crate::types::error::{Error, Result};
+use crate::types::report::Lost;
+use crate::vfs::Vfs;
+
+/// Copies are stored at once when this many bytes of them are waiting.
+const MAX_COPY_BYTES: usize = 64 << 20;
+
+/// Lets the groups that share a corrupt segment repair it together.
+#[derive(Default)]
+pub(super) struct SharedRepair {
+    copies: Mutex<BTreeMap<(GroupId, Index), Entry>>,
+    /// What the last local repair of the store has left. It is held during any repair of several groups.
+    left: Mutex<BTreeSet<Lost>>,
+}
+
+impl<V: Vfs> Supervised<V> {
+    /// Reports the result of `Remedy::ReadLog`, and an index that is known to be committed.
+    pub fn on_log_read(&self, configurations: Vec<Configuration>, applied: u64) {
+        let core = &mut lock(&self.state).core;
+        core.raise_commit(applied);
+        core.on_log_read(configurations);
+    }
+
+    /// Reports the last index that the durable snapshot covers, as a part of `Remedy::RepairLocally`.
+    pub fn on_snapshot_read(&self, index: u64) {
+        lock(&self.state).core.on_snapshot_read(index);
+    }
+
+    /// Repairs what needs no peer. The segments are examined once for all groups. Touches the disk.
+    pub fn repair_locally(&self) -> Result<()> {
+        let engine = &self.replica.engine;
+        let mut left = lock(&self.store.repair.left);
+        let lost = self.replica.lost();
+        let is_new = |lost: &Lost| !left.contains(lost);
+        let repaired = if lost.iter().any(is_new) {
+            engine.repair_locally().map(|still_lost| {
+                *left = still_lost.into_iter().filter(|_| !engine.is_low_on_space()).collect();
+            })
+        } else if lost.iter().all(|lost| matches!(lost, Lost::Entries { .. })) {
+            engine.compact_corrupt_entries(self.replica.log)
+        } else {
+            Ok(())
+        };
+        if matches!(repaired, Err(Error::NoSpace { .. })) { Ok(()) } else { repaired }
+    }
+
+    /// The corrupt entries of which no copy is waiting to be stored.
+    pub fn wanted_copies(&self) -> Vec<RangeInclusive<u64>> {
+        let lost = self.replica.lost();
+        let copies = lock(&self.store.repair.copies);
+        let wanted = |lost: &Lost| {
+            let Lost::Entries { group, from, to, .. } = *lost else { return None };
+            let first = (from.0..=to.0).find(|index| !copies.contains_key(&(group, Index(*index))))?;
+            Some(first..=to.0)
+        };
+        lost.iter().filter_map(wanted).collect()
+    }
+
+    /// Whether the log has an entry with the id of this copy.
+    pub fn is_copy(&self, copy: &Entry) -> bool {
+        let stored = self.replica.engine.entry_id(self.replica.log, copy.id.index);
+        stored.is_ok_and(|(id, leader)| id == copy.id && leader == copy.leader)
+    }
+
+    /// Keeps a peer's copies for [`Self::store_copies`]. May touch the disk.
+    pub fn keep_copies(&self, entries: impl IntoIterator<Item = Entry>) -> Result<()> {
+        let mut copies = lock(&self.store.repair.copies);
+        copies.extend(entries.into_iter().map(|entry| ((self.replica.log, entry.id.index), entry)));
+        let is_full = copies.values().map(|entry| entry.data.len()).sum::<usize>() >= MAX_COPY_BYTES;
+        drop(copies);
+        if is_full { self.store_copies() } else { Ok(()) }
+    }
+
+    /// Stores the copies of all groups. A group whose copy is refused is left to repair itself. Touches the disk.
+    pub fn store_copies(&self) -> Result<()> {
+        let engine = &self.replica.engine;
+        let _excludes_other_repairs = lock(&self.store.repair.left);
+        let mut copies = std::mem::take(&mut *lock(&self.store.repair.copies));
+        copies.retain(|(group, index), entry| {
+            engine.entry_id(*group, *index).is_ok_and(|(id, _)| id == entry.id)
+        });
+        while !copies.is_empty() {
+            match engine.repair_all(copies.iter().map(|((group, _), entry)| (*group, entry))) {
+                Err(
+                    Error::RepairMismatch { group: refused, .. } | Error::Conflict { group: refused, .. },
+                ) if copies.keys().any(|(group, _)| *group == refused) => {
+                    copies.retain(|(group, _), _| *group != refused);
+                }
+                repaired => return repaired.map(drop),
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets the group store votes and entries although it is corrupt. That is safe for Raft, which needs only the ids of the
+    /// corrupt entries, provided that a read of one does not end it.
+    pub fn tolerate_damage(&self, is_tolerated: bool) {
+        self.replica.engine.tolerate_damage(self.replica.log, is_tolerated);
+    }
+
+    /// Stores what the peers have shown to be committed, and records in the audit log what has become of a cut write. Call it
+    /// before Raft starts. Touches the disk.
+    pub fn record_start(&self) -> Result<()> {
+        let engine = &self.replica.engine;
+        let status = engine.group(self.replica.log)?;
+        let commit = Index(lock(&self.state).core.raise_commit(0)).min(status.last.index);
+        if commit > status.commit.max(status.purged.index) {
+            let mut batch = WriteBatch::new();
+            batch.commit(self.replica.log, commit);
+            engine.write_timeout(batch, Duration::MAX)?.defer();
+        }
+        let mut has_recorded = lock(&self.store.has_recorded_going_on);
+        let went_on = lock(&self.store.core).went_on.clone();
+        if let Some((group, absent)) = went_on.filter(|_| !*has_recorded) {
+            engine.record_unconfirmed_start(group, &absent)?;
+            *has_recorded = true;
+        }
+        let has_confirmed_all = lock(&self.store.core).has_confirmed_all();
+        if has_confirmed_all && engine.has_unconfirmed_cut() { engine.confirm_cut() } else { Ok(()) }
+    }
+}
