@@ -39,6 +39,16 @@ pub(crate) fn changes(stored: &[u8]) -> Option<Vec<(ConfChangeType, u64)>> {
     Some(changes)
 }
 
+/// Whether a stored change enters a joint configuration.
+pub(crate) fn enters_joint(stored: &[u8]) -> bool {
+    let entry = found_at(LogId::default(), stored)
+        .ok()
+        .filter(|it| it.get_entry_type() == EntryType::EntryConfChangeV2);
+    let message = entry.as_ref().and_then(|entry| fields(&entry.data)).unwrap_or_default();
+    let has_transition = message.iter().any(|(number, value, _)| *number == 1 && *value != 0);
+    has_transition || message.iter().filter(|(number, ..)| *number == 2).count() > 1
+}
+
 /// In both messages, the node id is the field after the type.
 fn single(message: &[Field<'_>], type_field: u64) -> Option<(ConfChangeType, u64)> {
     let value = |wanted| message.iter().rfind(|(number, ..)| *number == wanted).map_or(0, |field| field.1);

@@ -1,26 +1,26 @@
-//! [`Supervisor`]: decides whether a group's Raft instance may run, and repairs the group while it may not.
+//! [`Supervisor`]: one group's handle of the store's supervisor. The decisions are made in `seawall::replica`, and this
+//! module translates them for raft-rs.
 //!
-//! `serve` answers peers, `session` calls them, `repair` and `download` use their answers, and `members` finds them.
-//! The log and the snapshot are changed only in a step for which the application has reported that Raft is stopped.
+//! `serve` answers peers, `session` calls them, `remedies` and `download` use their answers, and `members` finds them.
 //! No lock that `serve` needs is held during a call to a peer, so two nodes can call each other at the same time.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use seawall::replica::{Fault, Members, Replica, Role, Summary};
+use seawall::GroupStatus;
+use seawall::replica::supervised::{Directive, Library, Outcome, Step, Supervised};
+use seawall::replica::{Fault, Replica, Role};
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
-use seawall::{GroupStatus, Index, Lost, Vote, WriteBatch};
 
 use crate::error::failed;
 use crate::group::Group;
-use crate::writer::check_durable;
 
 mod action;
 mod download;
 mod members;
-mod repair;
+mod remedies;
 mod serve;
 mod session;
 mod wire;
@@ -31,15 +31,12 @@ use serve::Outgoing;
 use session::{Rpc, Session};
 
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// A peer's messages are used for this many steps after its history was last checked.
-const ADMISSION_STEPS: u64 = 10;
-/// A corrupt entry may be the one that added the other members, so they get this many steps to call.
-const STEPS_BEFORE_UNREPAIRABLE: u64 = 10;
+const STEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Keeps one group of one node healthy: repairs it, lets a replacement catch up, and watches the disk and the peers.
 ///
 /// The application provides one RPC, answers it with [`serve`](Self::serve), and calls [`step`](Self::step) about once a
-/// second. All methods may be called from any thread. The peers are trusted, as they are in Raft.
+/// second. The supervisors of one store share their work and their calls. All methods may be called from any thread. The peers are trusted, as they are in Raft.
 ///
 /// ```
 /// # use std::sync::Arc;
@@ -72,30 +69,18 @@ const STEPS_BEFORE_UNREPAIRABLE: u64 = 10;
 /// # Ok(()) }
 /// ```
 pub struct Supervisor<V: Vfs = OsVfs> {
-    /// Held for a whole step. It is locked before `view`.
+    /// Held for a whole step. It is locked before `requests`.
     progress: Mutex<Progress>,
-    view: Mutex<View>,
-    replica: Replica<V>,
+    requests: Mutex<Requests>,
+    core: Supervised<V>,
     group: Group<V>,
     node: u64,
-    seeds: BTreeSet<u64>,
+    seeds: Vec<u64>,
 }
 
-/// What the steps and the answers to peers share.
+/// What peers have asked for.
 #[derive(Default)]
-struct View {
-    /// The number of steps so far, which serves as the clock.
-    steps: u64,
-    role: Role,
-    /// The term in which the role was observed.
-    term: u64,
-    members: Members,
-    /// The highest stored index that Raft has reported as committed. Storing the commit index is optional.
-    commit: u64,
-    /// The step in which each peer was last found to have the same history.
-    admitted: BTreeMap<u64, u64>,
-    /// The admitted peers that answered in the last step.
-    peers: Vec<Summary>,
+struct Requests {
     /// The token that each replacement has asked this leader to propose.
     tokens: BTreeMap<u64, Vec<u8>>,
     outgoing: Vec<Outgoing>,
@@ -104,21 +89,17 @@ struct View {
 /// What one step leaves for the next.
 #[derive(Default)]
 struct Progress {
-    /// The nodes that the stored log mentions. It is read once each time that Raft stops, and again after a repair.
-    stored_peers: Option<BTreeSet<u64>>,
-    /// What was left after the last local repair. It is not tried again until that changes.
-    left_by_local_repair: Vec<Lost>,
-    /// The number of consecutive steps that have repaired nothing.
-    fruitless_steps: u64,
-    download: Option<Download>,
+    /// The applied index as of which the core has Raft's configuration.
+    applied: Option<u64>,
+    download: Option<Box<Download>>,
     /// The term of the peer whose snapshot was installed.
     snapshot_term: u64,
-    /// The leader that has reported this node's removal, and its step count at that time.
-    removed_by: Option<(u64, u64)>,
-    /// The last member of the group has been asked to replace its corrupt data with a snapshot.
-    has_asked_for_snapshot: bool,
     /// The last step has started Raft or left it running.
     was_running: bool,
+    /// The last step has allowed the next one to follow at once.
+    is_hurried: bool,
+    /// The application does not create another `RawNode`.
+    keeps_raft: bool,
 }
 
 impl<V: Vfs> Supervisor<V> {
@@ -126,15 +107,30 @@ impl<V: Vfs> Supervisor<V> {
     /// them. `node` is this node's Raft id.
     #[must_use]
     pub fn new(group: &Group<V>, node: u64) -> Self {
-        let (progress, view, seeds) = Default::default();
-        let replica = Replica::new(&group.engine, group.id, group.id);
-        Self { progress, view, replica, group: group.clone(), node, seeds }
+        let replica = Arc::new(Replica::new(&group.engine, group.id, group.id));
+        Self {
+            progress: Mutex::default(),
+            requests: Mutex::default(),
+            core: Supervised::new(replica, group.incarnation, node, Library::RaftRs),
+            group: group.clone(),
+            node,
+            seeds: Vec::new(),
+        }
     }
 
     /// Adds nodes to call besides the stored members. Without them, an empty replacement waits until a member calls it.
     #[must_use]
     pub fn with_seeds(mut self, seeds: impl IntoIterator<Item = u64>) -> Self {
-        self.seeds.extend(seeds);
+        self.seeds.extend(seeds.into_iter().filter(|node| *node != raft::INVALID_ID));
+        self
+    }
+
+    /// Sets how long the group waits for absent voters after recovery has cut a damaged write, instead of 30 s. A step counts
+    /// as a second. If it then starts, it may lose an acknowledged entry that only they have, which the audit log records.
+    /// `None` waits without limit.
+    #[must_use]
+    pub fn with_peer_wait(self, limit: Option<Duration>) -> Self {
+        self.core.set_peer_wait(limit);
         self
     }
 
@@ -148,7 +144,58 @@ impl<V: Vfs> Supervisor<V> {
         stall_timeout: Duration,
         on_stall: impl FnOnce(Duration) + Send + 'static,
     ) -> seawall::Result<()> {
-        self.replica.watch(stall_timeout, on_stall)
+        self.core.replica().watch(stall_timeout, on_stall)
+    }
+
+    /// For an application that creates each `RawNode` only once: repairs these groups and lets them catch up, and returns when
+    /// all can start. It blocks for as long as that takes, and logs what it waits for. Answer peers meanwhile.
+    ///
+    /// `call` is that of [`step`](Self::step), with the group's id as its first argument. Keep stepping afterwards. A step
+    /// then fails with [`Fault::MustRestart`] where it would return [`Action::Stop`].
+    ///
+    /// # Errors
+    /// As [`step`](Self::step).
+    pub fn prepare<'a>(
+        supervisors: impl IntoIterator<Item = &'a Self>,
+        mut call: impl FnMut(u64, u64, &[u8]) -> Option<Vec<u8>>,
+    ) -> Result<(), Fault> {
+        let mut pending: Vec<_> = supervisors.into_iter().map(|it| (it, String::new())).collect();
+        loop {
+            for (supervisor, logged) in std::mem::take(&mut pending) {
+                let group = supervisor.group.id.0;
+                let Some(reason) = supervisor.try_prepare(&mut |node, request| call(group, node, request))?
+                else {
+                    continue;
+                };
+                if reason != logged {
+                    tracing::warn!(group, "Raft cannot start yet: {reason}");
+                }
+                pending.push((supervisor, reason));
+            }
+            if pending.is_empty() {
+                return Ok(());
+            }
+            std::thread::sleep(STEP_INTERVAL);
+        }
+    }
+
+    /// Returns what the group is waiting for, if anything.
+    fn try_prepare(&self, call: Rpc<'_>) -> Result<Option<String>, Fault> {
+        loop {
+            match self.step(None, &mut *call)? {
+                Action::Wait(Wait::InProgress) => {}
+                Action::Wait(reason) => return Ok(Some(reason.to_string())),
+                // The application could not go on after corruption in the snapshot that it is about to load.
+                Action::Start => match self.core.replica().damaged_chunks() {
+                    Err(error) => return Ok(Some(error.to_string())),
+                    Ok(_) if self.group.lost().is_empty() => break,
+                    Ok(_) => {}
+                },
+                _ => {}
+            }
+        }
+        self.progress().keeps_raft = true;
+        Ok(None)
     }
 
     /// Does one round of work, and returns what the application must do next. Call it before creating the first `RawNode`,
@@ -159,208 +206,174 @@ impl<V: Vfs> Supervisor<V> {
     /// `None` after a failure or a timeout. Peers are called in turn, so if that can take long, step on a thread of its own.
     ///
     /// # Errors
-    /// The node must stop, and needs an operator. Temporary errors are returned as [`Wait::Failed`].
+    /// The group must stop, and so must the others if the fault [affects the store](Fault::affects_store). Temporary errors are returned as [`Wait::Failed`].
     pub fn step(
         &self,
         raft: Option<Running>,
         mut call: impl FnMut(u64, &[u8]) -> Option<Vec<u8>>,
     ) -> Result<Action, Fault> {
-        let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
-        self.replica.check()?;
-        self.begin_step(raft.as_ref());
+        let progress = &mut *self.progress();
+        self.begin_step(raft.as_ref(), progress);
         let action = match &raft {
-            Some(raft) => self.step_running(raft, &mut progress, &mut call)?,
             // On a full disk, a `RawNode` may never last until the next step.
-            None if progress.was_running && self.would_snapshot_free_space(None) => Action::Snapshot,
-            None => self.step_stopped(&mut progress, &mut call)?,
+            None if progress.was_running && self.would_snapshot_free_space(None) => {
+                self.core.check().map(|()| Action::Snapshot)?
+            }
+            raft => self.follow_core(raft.as_ref(), progress, &mut call)?,
         };
+        progress.is_hurried = matches!(action, Action::Wait(Wait::InProgress));
         progress.was_running =
             if raft.is_some() { !matches!(action, Action::Stop) } else { matches!(action, Action::Start) };
-        if matches!(action, Action::Stop) {
-            self.view().role = Role::Stopped;
+        match action {
+            Action::Stop if progress.keeps_raft => Err(Fault::MustRestart { lost: self.group.lost() }),
+            action => Ok(action),
         }
-        self.replica.check().map(|()| action)
     }
 
     /// Whether Raft messages from this node may be passed to `RawNode::step`. Drop them otherwise: the node belongs to
-    /// another cluster or history, or has not been checked yet. This does not touch the disk.
+    /// another cluster or history, or has not been checked yet. Call it for each message. It does not touch the disk.
+    ///
+    /// A node that sends messages but answers no call is taken to have no supervisor yet, and is admitted after three steps.
     #[must_use]
     pub fn admits(&self, from: u64) -> bool {
-        self.view().admitted.contains_key(&from)
+        self.core.admits(from, self.group.founded_at == 0)
     }
 
-    /// Whether the group can still commit without this member, judging by the peers that answered in the last step.
-    /// Check this before proposing to remove or demote it.
+    /// Whether the group can still commit without this member, judging by the newest configuration in the log and the peers
+    /// that answered in the last step. Check this before proposing to remove or demote it. It may read the log.
     #[must_use]
     pub fn can_remove(&self, member: u64) -> bool {
-        self.summary().is_ok_and(|own| own.can_remove(member, &self.view().peers))
+        let known = self.core.configuration();
+        // The changes since the last step may already be compacted.
+        let all = if self.group.status().is_ok_and(|status| status.purged.index.0 > known.index) {
+            members::stored(&self.group)
+        } else {
+            members::with_later(&self.group, known)
+        };
+        all.is_ok_and(|all| all.last().is_some_and(|newest| self.core.can_remove(member, newest, &[])))
     }
 
     /// The index to pass to [`Group::compact`] if a snapshot covers the log up to `wanted`. It is lower while a member is
     /// catching up, within the bounds of [`Replica::compaction_limit`].
     #[must_use]
     pub fn compaction_limit(&self, wanted: u64) -> u64 {
-        let Ok(own) = self.summary() else { return wanted };
-        let peers = self.view().peers.clone();
-        let limit = self.replica.compaction_limit(Index(wanted), &own, &peers);
-        limit.max(self.replica.must_compact_to().unwrap_or_default()).0.min(wanted)
+        self.core.compaction_limit(wanted).max(self.must_compact_to().unwrap_or(0)).min(wanted)
     }
 
-    fn view(&self) -> MutexGuard<'_, View> {
-        self.view.lock().unwrap_or_else(PoisonError::into_inner)
+    fn must_compact_to(&self) -> Option<u64> {
+        (self.group.founded_at > 0).then(|| self.core.replica().must_compact_to())?.map(|index| index.0)
     }
 
-    fn summary(&self) -> raft::Result<Summary> {
-        let (role, term, members, commit) = {
-            let view = self.view();
-            (view.role, view.term, view.members.clone(), view.commit)
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn requests(&self) -> MutexGuard<'_, Requests> {
+        self.requests.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn begin_step(&self, raft: Option<&Running>, progress: &mut Progress) {
+        if let Some(Running { state, conf }) = raft {
+            progress.download = None;
+            if progress.applied.replace(state.applied) != Some(state.applied) {
+                self.core.observe_configuration(members::of(state.applied, conf));
+            }
+        }
+        if raft.is_none_or(|raft| raft.conf.voters.is_empty()) {
+            self.core.add_seeds(self.seeds.iter().copied());
+        }
+        if self.core.begin(raft.map(|raft| raft.state), !progress.is_hurried) {
+            let on_stall =
+                |stalled| tracing::error!(?stalled, "the disk has stalled, and the store is abandoned");
+            if let Err(error) = self.watch(STALL_TIMEOUT, on_stall) {
+                tracing::warn!(%error, "the scrub or the stall watchdog did not start");
+            }
+            self.core.begin_round();
+        }
+        let mut requests = self.requests();
+        requests.outgoing.retain(|snapshot| !snapshot.is_idle(self.core.seconds()));
+        if raft.is_none_or(|raft| raft.state.role != Role::Leader) {
+            requests.tokens.clear();
+        }
+    }
+
+    fn follow_core(
+        &self,
+        raft: Option<&Running>,
+        progress: &mut Progress,
+        call: Rpc<'_>,
+    ) -> Result<Action, Fault> {
+        if raft.is_none()
+            && let Err(error) = self.group.status()
+        {
+            return self.core.check().map(|()| Action::Wait(Wait::Failed(error)));
+        }
+        let mut session = Session::new(self, call);
+        let mut error = None;
+        let directive = loop {
+            match self.core.next()? {
+                Step::Probe { nodes, .. } => nodes.into_iter().for_each(|node| session.probe(node)),
+                Step::Try(remedy) => {
+                    let outcome = session.apply(remedy, progress).map_err(|e| error = Some(e));
+                    self.core.report(remedy, outcome.unwrap_or(Outcome::Failed));
+                }
+                Step::Done(directive) => break directive,
+            }
         };
-        self.group.status()?;
-        let mut summary = self.replica.summary(self.node, role, members).map_err(failed)?;
-        summary.commit = summary.commit.max(commit);
-        if role == Role::Leader && summary.term != term {
-            summary.role = Role::Follower;
-        }
-        Ok(summary)
+        Ok(match directive {
+            Directive::Start => match self.before_start(progress) {
+                Ok(()) => Action::Start,
+                Err(error) => self.core.check().map(|()| Action::Wait(Wait::Failed(error)))?,
+            },
+            Directive::Wait(obstacle) => Action::Wait(Wait::of(obstacle, error)),
+            Directive::Run { successor } => {
+                self.next_task(raft.map_or(0, |raft| raft.state.applied), successor)
+            }
+            Directive::Save => Action::Snapshot,
+            Directive::Stop => Action::Stop,
+        })
     }
 
-    /// Checks a peer's history, and remembers the result for [`Supervisor::admits`].
-    fn admit(&self, own: &Summary, peer: &Summary) -> bool {
-        let is_admitted = self.replica.admit(own, peer).is_ok();
-        let mut view = self.view();
-        let steps = view.steps;
-        if is_admitted {
-            view.admitted.insert(peer.node, steps);
-        } else if view.admitted.remove(&peer.node).is_some() || steps % 60 == 1 {
-            tracing::warn!(peer = peer.node, "refusing a node of another cluster, group or history");
+    fn before_start(&self, progress: &Progress) -> raft::Result<()> {
+        // A snapshot that has repaired the group may be newer than its term. Raft would then acknowledge the snapshot's index
+        // to a deposed leader, which would commit its own entries up to there.
+        let term = progress.snapshot_term.max(self.group.status()?.last.term.0);
+        // A group that was only bootstrapped has an entry of term 1 and no vote.
+        if term > 1 {
+            self.raise_term(term)?;
         }
-        is_admitted
-    }
-
-    fn begin_step(&self, raft: Option<&Running>) {
-        let on_stall =
-            |stalled| tracing::error!(?stalled, "the disk has stalled, and the store is abandoned");
-        if let Err(error) = self.watch(STALL_TIMEOUT, on_stall) {
-            tracing::warn!(%error, "the scrub or the stall watchdog did not start");
-        }
-        let mut view = self.view();
-        view.steps += 1;
-        let steps = view.steps;
-        view.admitted.retain(|_, checked| steps - *checked <= ADMISSION_STEPS);
-        view.outgoing.retain(|snapshot| !snapshot.is_idle(steps));
-        view.role = raft.map_or(Role::Stopped, |raft| raft.role);
-        if let Some(raft) = raft {
-            (view.term, view.members) = (raft.term, raft.members.clone());
-            view.commit = view.commit.max(raft.commit);
-        }
-        if view.role != Role::Leader {
-            view.tokens.clear();
-        }
-    }
-
-    fn step_running(&self, raft: &Running, progress: &mut Progress, call: Rpc<'_>) -> Result<Action, Fault> {
-        (progress.stored_peers, progress.download, progress.fruitless_steps) = (None, None, 0);
-        progress.left_by_local_repair.clear();
-        let Ok(own) = self.summary() else { return Ok(Action::Stop) };
-        let session = Session::open(self, own, progress, call)?;
-        if self.replica.lost().is_empty() {
-            progress.has_asked_for_snapshot = false;
-        } else if session.is_alone() && !std::mem::replace(&mut progress.has_asked_for_snapshot, true) {
-            // The running state machine may be the last copy of the corrupt data.
-            return Ok(Action::Snapshot);
-        } else {
-            return Ok(Action::Stop);
-        }
-        if let Err(error) = self.group.forget_founding() {
-            tracing::debug!(%error, "the founding's record will be deleted later");
-        }
-        Ok(self.next_task(raft, &session.own, &session.peers))
+        self.core.record_start().map_err(failed)
     }
 
     /// Without the applied index, this goes by the stored commit index.
     fn would_snapshot_free_space(&self, applied: Option<u64>) -> bool {
         let is_useful = |it: GroupStatus| it.lost.is_empty() && it.first.0 <= applied.unwrap_or(it.commit.0);
-        self.group.engine.is_low_on_space() && self.group.status().is_ok_and(is_useful)
+        let is_low =
+            if applied.is_some() { self.core.is_low_on_space() } else { self.group.engine.is_low_on_space() };
+        is_low && self.group.status().is_ok_and(is_useful)
     }
 
     /// The tasks that are due take turns, so that one which keeps failing does not hold up the others.
-    fn next_task(&self, raft: &Running, own: &Summary, peers: &[Summary]) -> Action {
-        let applied = raft.members.index;
-        let wanted = [self.group.snapshot_wanted(), self.replica.must_compact_to().map(|index| index.0)];
+    fn next_task(&self, applied: u64, successor: Option<u64>) -> Action {
+        if self.group.founded_at > 0
+            && let Err(error) = self.group.forget_founding()
+        {
+            tracing::debug!(%error, "the founding's record will be deleted later");
+        }
+        let wanted = [self.group.snapshot_wanted(), self.must_compact_to()];
         let frees_space = self.would_snapshot_free_space(Some(applied));
         let needs_snapshot = frees_space || wanted.into_iter().flatten().any(|index| index <= applied);
-        let mut view = self.view();
+        let mut requests = self.requests();
         let tasks = (needs_snapshot.then_some(Action::Snapshot).into_iter())
-            .chain(own.successor(peers).map(Action::TransferLeader))
-            .chain(view.tokens.values().cloned().map(Action::Propose));
+            .chain(successor.map(Action::TransferLeader))
+            .chain(requests.tokens.values().cloned().map(Action::Propose));
         let mut tasks: Vec<_> = tasks.collect();
-        let Some(turn) = (view.steps as usize).checked_rem(tasks.len()) else { return Action::Continue };
-        let task = tasks.swap_remove(turn);
-        view.tokens.retain(|_, token| !matches!(&task, Action::Propose(chosen) if chosen == token));
+        if tasks.is_empty() {
+            return Action::Continue;
+        }
+        let task = tasks.swap_remove(self.core.seconds() as usize % tasks.len());
+        requests.tokens.retain(|_, token| !matches!(&task, Action::Propose(chosen) if chosen == token));
         task
-    }
-
-    fn step_stopped(&self, progress: &mut Progress, call: Rpc<'_>) -> Result<Action, Fault> {
-        let wait_for = |error: raft::Error| Action::Wait(Wait::Failed(error));
-        // A node that cannot read or write now still reports to its peers, and may get what it needs from them.
-        let local = self.read_members(progress).and(self.repair_locally(progress));
-        let mut session = match self.summary() {
-            Ok(own) => Session::open(self, own, progress, call)?,
-            Err(error) => return Ok(wait_for(error)),
-        };
-        let has_advanced = match session.repair_or_catch_up(progress) {
-            Ok(has_advanced) => has_advanced,
-            Err(error) => return Ok(wait_for(error)),
-        };
-        progress.fruitless_steps = if has_advanced { 0 } else { progress.fruitless_steps + 1 };
-        let (lost, answered) = (self.replica.lost(), session.peers.iter().map(|peer| peer.node).collect());
-        let is_recovering = self.group.status().is_ok_and(|status| status.recovering);
-        Ok(match local {
-            _ if lost.is_empty() && !is_recovering => {
-                self.raise_term(progress.snapshot_term).map_or_else(wait_for, |()| Action::Start)
-            }
-            _ if has_advanced => Action::Wait(Wait::InProgress),
-            Err(error) => wait_for(error),
-            Ok(()) if lost.is_empty() => Action::Wait(Wait::CatchingUp { answered }),
-            Ok(()) => {
-                let is_final = progress.fruitless_steps > STEPS_BEFORE_UNREPAIRABLE;
-                if is_final && session.is_alone() && !session.own.is_low_on_space {
-                    return Err(Fault::Unrepairable { lost });
-                }
-                Action::Wait(Wait::NoIntactCopy { lost, answered })
-            }
-        })
-    }
-
-    fn read_members(&self, progress: &mut Progress) -> raft::Result<()> {
-        if progress.stored_peers.is_none() {
-            let (members, peers) = members::stored(&self.group)?;
-            let mut view = self.view();
-            if members.index >= view.members.index && !members.voters.is_empty() {
-                view.members = members;
-            }
-            progress.stored_peers = Some(peers);
-        }
-        Ok(())
-    }
-
-    /// A blocked group cannot store a vote, so a snapshot that repairs it may be newer than its term. Raft would then
-    /// acknowledge the snapshot's index to a deposed leader, which would commit its own entries up to there.
-    fn raise_term(&self, snapshot_term: u64) -> raft::Result<()> {
-        let status = self.group.status()?;
-        let term = snapshot_term.max(status.last.term.0);
-        // A group that was only bootstrapped has an entry of term 1 and no vote.
-        if term <= status.vote.map_or(0, |vote| vote.key.term.0).max(1) {
-            return Ok(());
-        }
-        self.write(|batch| batch.vote(self.group.id, Vote::new(term, 0, [])))
-    }
-
-    /// Durable on return.
-    fn write(&self, fill: impl FnOnce(&mut WriteBatch) -> &mut WriteBatch) -> raft::Result<()> {
-        let mut batch = self.group.batch();
-        fill(&mut batch);
-        check_durable(self.group.submit(batch)?.wait())
     }
 }
 

@@ -2,34 +2,35 @@
 
 use std::fmt;
 
-use raft::{RawNode, StateRole, Storage};
+use raft::eraftpb::ConfState;
+use raft::{INVALID_ID, RawNode, StateRole, Storage};
 use seawall::Lost;
-use seawall::replica::{Members, Role};
-
-use super::members;
+use seawall::replica::Role;
+use seawall::replica::supervised::{Obstacle, RaftState};
 
 /// The state of a `RawNode`, for [`Supervisor::step`](super::Supervisor::step). It can be sent to another thread.
 #[derive(Clone, Debug)]
 pub struct Running {
-    pub(super) role: Role,
-    pub(super) term: u64,
-    /// The last index that is both committed and stored.
-    pub(super) commit: u64,
-    /// The membership as of the applied index.
-    pub(super) members: Members,
+    pub(super) state: RaftState,
+    /// The configuration as of the applied index.
+    pub(super) conf: ConfState,
 }
 
 impl Running {
     /// Describes a node between two readies.
     #[must_use]
     pub fn of<S: Storage>(raw: &RawNode<S>) -> Self {
-        let (raft, log) = (&raw.raft, &raw.raft.raft_log);
-        Self {
+        let raft = &raw.raft;
+        let log = &raft.raft_log;
+        let state = RaftState {
             role: if raft.state == StateRole::Leader { Role::Leader } else { Role::Follower },
             term: raft.term,
             commit: log.committed.min(log.persisted),
-            members: members::of(log.applied, &raft.prs().conf().to_conf_state()),
-        }
+            applied: log.applied,
+            has_leader: raft.leader_id != INVALID_ID,
+            has_unstored_entries: !log.unstable.entries.is_empty() || log.unstable.snapshot.is_some(),
+        };
+        Self { state, conf: raft.prs().conf().to_conf_state() }
     }
 }
 
@@ -48,8 +49,8 @@ pub enum Action {
     /// Drop the `RawNode`, so that the next step can repair the group. Keep the state machine.
     Stop,
     /// Save a snapshot at the applied index, and compact the log up to the
-    /// [limit](super::Supervisor::compaction_limit) for that index. After you have dropped a `RawNode` on a full disk, this
-    /// comes once before `Start`, so keep the state machine.
+    /// [limit](super::Supervisor::compaction_limit) for that index. It also comes after you have dropped a `RawNode` on a
+    /// full or corrupt disk, so keep the state machine: it may be the last intact copy.
     Snapshot,
     /// Pass this node id to `RawNode::transfer_leader`. The disk is nearly full, and that voter's is not.
     TransferLeader(u64),
@@ -78,25 +79,47 @@ pub enum Wait {
     },
     /// An error that has not poisoned the store, such as a full disk. The next step tries again.
     Failed(raft::Error),
+    /// Other groups of the store are corrupt too, and all are repaired together. Step those before this one again.
+    SharedRepair,
+    /// This replacement is not a member according to the peers that answer: it was removed, or has not been added yet.
+    NotAMember,
+    /// Recovery has cut a write that this node may have acknowledged, so it [waits](super::Supervisor::with_peer_wait) to
+    /// compare its log with these nodes'.
+    CutWrite {
+        /// The nodes that it has not compared its log with.
+        absent: Vec<u64>,
+    },
+}
+
+impl Wait {
+    /// `error` is that of the step's last remedy that failed.
+    pub(super) fn of(obstacle: Obstacle, error: Option<raft::Error>) -> Self {
+        match (obstacle, error) {
+            (Obstacle::InProgress, _) => Self::InProgress,
+            (_, Some(error)) => Self::Failed(error),
+            (Obstacle::SharedRepair, None) => Self::SharedRepair,
+            (Obstacle::NoIntactCopy { lost, answered }, None) => Self::NoIntactCopy { lost, answered },
+            (Obstacle::CatchingUp { answered }, None) => Self::CatchingUp { answered },
+            (Obstacle::NotAMember, None) => Self::NotAMember,
+            (Obstacle::CutWrite { absent }, None) => Self::CutWrite { absent },
+            (Obstacle::Failed, None) => Self::Failed(raft::StorageError::Unavailable.into()),
+        }
+    }
 }
 
 impl fmt::Display for Wait {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::InProgress => write!(f, "fetching data from peers"),
-            Self::NoIntactCopy { lost, answered } => write!(
-                f,
-                "waiting for an intact copy of {}; nodes {answered:?} answered. Start the other members or, if \
-                 none is left, found a new cluster",
-                lost.iter().map(Lost::to_string).collect::<Vec<_>>().join(", ")
-            ),
-            Self::CatchingUp { answered } => {
-                write!(
-                    f,
-                    "catching up, which needs a quorum of the other members; nodes {answered:?} answered"
-                )
+        let obstacle = match self {
+            Self::InProgress => Obstacle::InProgress,
+            Self::NoIntactCopy { lost, answered } => {
+                Obstacle::NoIntactCopy { lost: lost.clone(), answered: answered.clone() }
             }
-            Self::Failed(error) => write!(f, "will try again after an error: {error}"),
-        }
+            Self::CatchingUp { answered } => Obstacle::CatchingUp { answered: answered.clone() },
+            Self::SharedRepair => Obstacle::SharedRepair,
+            Self::NotAMember => Obstacle::NotAMember,
+            Self::CutWrite { absent } => Obstacle::CutWrite { absent: absent.clone() },
+            Self::Failed(error) => return write!(f, "{}: {error}", Obstacle::Failed),
+        };
+        obstacle.fmt(f)
     }
 }

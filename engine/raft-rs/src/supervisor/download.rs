@@ -7,6 +7,7 @@
 use raft::Result;
 use raft::eraftpb::Snapshot;
 use seawall::Digest;
+use seawall::replica::supervised::Outcome;
 use seawall::vfs::Vfs;
 
 use super::Progress;
@@ -14,8 +15,8 @@ use super::session::Session;
 use super::wire::{Request, digest, number};
 use crate::convert::{found_configuration, from_vec};
 
-/// A download is given up after this many steps in which its peer did not answer.
-const MAX_SILENT_STEPS: u64 = 10;
+/// A download is given up after this many attempts in a row in which its peer did not answer.
+const MAX_SILENT_ATTEMPTS: u64 = 10;
 
 pub(super) struct Download {
     peer: u64,
@@ -24,6 +25,7 @@ pub(super) struct Download {
     /// Its data is the manifest, if there is one.
     snapshot: Snapshot,
     external: Option<ExternalData>,
+    silent_attempts: u64,
 }
 
 struct ExternalData {
@@ -33,7 +35,7 @@ struct ExternalData {
 }
 
 /// How a step's part of a download has ended.
-enum Outcome {
+enum Part {
     Complete,
     Paused {
         has_advanced: bool,
@@ -59,55 +61,50 @@ impl Download {
             }
             _ => return None,
         };
-        Some(Self { peer, term, snapshot, external })
+        Some(Self { peer, term, snapshot, external, silent_attempts: 0 })
     }
 }
 
 impl<V: Vfs> Session<'_, V> {
-    /// Continues the download, or starts one of a snapshot at `min_index` or later. Returns whether it has advanced.
-    pub(super) fn fetch_snapshot(&mut self, min_index: u64, progress: &mut Progress) -> Result<bool> {
-        if let Some(download) = progress.download.take() {
-            return self.resume(download, progress);
-        }
-        for peer in self.peers_at(min_index) {
-            let offer = self.ask(peer, &Request::Snapshot { min_index });
-            let download = offer.and_then(|(summary, answer)| Download::decode(peer, summary.term, &answer));
-            let Some(download) = download else { continue };
-            let has_advanced = self.resume(download, progress)?;
-            if has_advanced || progress.download.is_some() {
-                return Ok(has_advanced);
-            }
-        }
-        Ok(false)
-    }
-
-    fn resume(&mut self, mut download: Download, progress: &mut Progress) -> Result<bool> {
-        let outcome = match &mut download.external {
+    /// Continues the download, or starts one of the peer's snapshot if that is at `min_index` or later.
+    pub(super) fn fetch_snapshot(
+        &mut self,
+        peer: u64,
+        min_index: u64,
+        progress: &mut Progress,
+    ) -> Result<Outcome> {
+        let download = progress.download.take().map(|download| *download).or_else(|| {
+            let (summary, answer) = self.ask(peer, &Request::Snapshot { min_index })?;
+            Download::decode(peer, summary.term, &answer)
+        });
+        let Some(mut download) = download else { return Ok(Outcome::Failed) };
+        let part = match &mut download.external {
             Some(data) => self.fetch_data(download.peer, data),
             None => self.fetch_chunks(download.peer, &download.snapshot)?,
         };
-        match outcome {
-            Outcome::Complete => self.install(download, progress).map(|()| true),
-            Outcome::Paused { has_advanced } => {
-                let goes_on = has_advanced || progress.fruitless_steps < MAX_SILENT_STEPS;
-                progress.download = goes_on.then_some(download);
-                Ok(has_advanced)
+        match part {
+            // The peers have moved on meanwhile, so a new step must hear them again.
+            Part::Complete => self.install(download, progress).map(|()| Outcome::Unfinished),
+            Part::Paused { has_advanced } => {
+                download.silent_attempts = if has_advanced { 0 } else { download.silent_attempts + 1 };
+                progress.download = (download.silent_attempts < MAX_SILENT_ATTEMPTS).then(|| download.into());
+                Ok(if has_advanced { Outcome::Unfinished } else { Outcome::Failed })
             }
-            Outcome::Unavailable => Ok(false),
+            Part::Unavailable => Ok(Outcome::Failed),
         }
     }
 
-    fn interrupted(&self, peer: u64, has_advanced: bool) -> Outcome {
-        if self.is_silent(peer) { Outcome::Paused { has_advanced } } else { Outcome::Unavailable }
+    fn interrupted(&self, peer: u64, has_advanced: bool) -> Part {
+        if self.is_silent(peer) { Part::Paused { has_advanced } } else { Part::Unavailable }
     }
 
-    fn fetch_chunks(&mut self, source: u64, snapshot: &Snapshot) -> Result<Outcome> {
+    fn fetch_chunks(&mut self, source: u64, snapshot: &Snapshot) -> Result<Part> {
         let (group, mut has_advanced) = (&self.supervisor.group, false);
         let mut peers = vec![source];
-        peers.extend(self.peers_at(0).into_iter().filter(|peer| *peer != source));
+        peers.extend(self.peers.iter().copied().filter(|peer| *peer != source));
         for hash in group.offer(snapshot)? {
             if has_advanced && !self.may_fetch_more() {
-                return Ok(Outcome::Paused { has_advanced });
+                return Ok(Part::Paused { has_advanced });
             }
             let Some(chunk) = peers.iter().find_map(|peer| self.fetch(*peer, &Request::Chunk { hash }))
             else {
@@ -116,14 +113,14 @@ impl<V: Vfs> Session<'_, V> {
             group.put(&chunk)?;
             has_advanced = true;
         }
-        group.finish(snapshot).map(|()| Outcome::Complete)
+        group.finish(snapshot).map(|()| Part::Complete)
     }
 
-    fn fetch_data(&mut self, peer: u64, data: &mut ExternalData) -> Outcome {
+    fn fetch_data(&mut self, peer: u64, data: &mut ExternalData) -> Part {
         let mut has_advanced = false;
         while (data.received.len() as u64) < data.len {
             if has_advanced && !self.may_fetch_more() {
-                return Outcome::Paused { has_advanced };
+                return Part::Paused { has_advanced };
             }
             let request = Request::Data { hash: data.hash, offset: data.received.len() as u64 };
             let Some(part) = self.fetch(peer, &request).filter(|part| !part.is_empty()) else {
@@ -132,16 +129,16 @@ impl<V: Vfs> Session<'_, V> {
             data.received.extend(part);
             has_advanced = true;
         }
-        if Digest::of(&data.received) == data.hash { Outcome::Complete } else { Outcome::Unavailable }
+        if Digest::of(&data.received) == data.hash { Part::Complete } else { Part::Unavailable }
     }
 
     fn install(&self, download: Download, progress: &mut Progress) -> Result<()> {
-        let Download { peer, term, mut snapshot, external } = download;
+        let Download { peer, term, mut snapshot, external, .. } = download;
         if let Some(data) = external {
             snapshot.data = from_vec(data.received);
         }
         tracing::info!(peer, index = snapshot.get_metadata().index, "installing a peer's snapshot");
-        (progress.snapshot_term, progress.stored_peers) = (term.max(progress.snapshot_term), None);
+        progress.snapshot_term = term.max(progress.snapshot_term);
         self.supervisor.group.restore(&snapshot)
     }
 }

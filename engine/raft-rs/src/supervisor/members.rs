@@ -1,48 +1,72 @@
-//! The membership of a group whose Raft instance is stopped: the stored configuration, and the changes in the log after it.
+//! The configurations of a group: Raft's current one, and those that the changes in the log lead to.
 
-use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use raft::eraftpb::{ConfChangeType, ConfState};
 use seawall::EntryKind;
-use seawall::replica::Members;
+use seawall::replica::supervised::Configuration;
 use seawall::vfs::Vfs;
 
 use crate::conf_change;
 use crate::group::Group;
 
-pub(super) fn of(index: u64, conf: &ConfState) -> Members {
-    let voters: BTreeSet<_> = conf.voters.iter().chain(&conf.voters_outgoing).copied().collect();
-    Members { index, voters, learners: conf.learners.iter().copied().collect() }
+/// The incoming voters come first.
+pub(super) fn of(index: u64, conf: &ConfState) -> Configuration {
+    let sorted = |nodes: &[u64]| {
+        let mut nodes = nodes.to_vec();
+        nodes.sort_unstable();
+        nodes
+    };
+    let mut voters = vec![sorted(&conf.voters), sorted(&conf.voters_outgoing)];
+    voters.retain(|voters| !voters.is_empty());
+    Configuration { index, voters, learners: sorted(&conf.learners) }
 }
 
-/// The committed membership as far as it can be read, and every node that is a member at some point after the applied index.
+/// The configuration at the stored applied index, and all later ones.
 ///
 /// This reads all entries that Raft would deliver, so the engine knows of the corrupt ones afterwards.
-pub(super) fn stored<V: Vfs>(group: &Group<V>) -> raft::Result<(Members, BTreeSet<u64>)> {
-    let (status, applied) = (group.status()?, group.applied()?);
-    let conf = match group.initial_configuration(&status) {
+pub(super) fn stored<V: Vfs>(group: &Group<V>) -> raft::Result<Vec<Configuration>> {
+    let conf = match group.initial_configuration(&group.status()?) {
         // The manifest is corrupt. The seeds and the nodes that call remain.
         Err(_) if !group.lost().is_empty() => ConfState::default(),
         conf => conf?,
     };
-    let mut members = of(applied.max(status.commit.0), &conf);
-    let mut nodes: BTreeSet<_> = members.voters.union(&members.learners).copied().collect();
-    group.scan_intact(applied.max(group.founded_at) + 1..=status.last.index.0, |entry| {
-        let changes = (entry.kind == EntryKind::Membership).then(|| conf_change::changes(entry.data));
-        for (change, node) in changes.flatten().unwrap_or_default() {
-            nodes.insert(node);
-            if entry.id.index <= status.commit {
-                members.voters.remove(&node);
-                members.learners.remove(&node);
-                match change {
-                    ConfChangeType::AddNode => _ = members.voters.insert(node),
-                    ConfChangeType::AddLearnerNode => _ = members.learners.insert(node),
-                    ConfChangeType::RemoveNode => {}
-                }
-            }
+    with_later(group, of(group.applied()?, &conf))
+}
+
+/// A configuration, followed by the result of each intact change that the log has after it.
+pub(super) fn with_later<V: Vfs>(group: &Group<V>, first: Configuration) -> raft::Result<Vec<Configuration>> {
+    let mut current = first.clone();
+    let mut all = vec![first];
+    group.scan_intact(current.index + 1..=u64::MAX, |entry| {
+        if entry.kind == EntryKind::Membership && entry.id.index.0 > group.founded_at {
+            current.index = entry.id.index.0;
+            apply(&mut current, entry.data);
+            all.push(current.clone());
         }
         ControlFlow::Continue(())
     })?;
-    Ok((members, nodes))
+    Ok(all)
+}
+
+fn apply(configuration: &mut Configuration, stored: &[u8]) {
+    let Some(changes) = conf_change::changes(stored) else { return };
+    let Configuration { voters, learners, .. } = configuration;
+    // Without the earlier voters, the nodes can only serve as addresses.
+    let Some(before) = voters.first().cloned() else {
+        return learners.extend(changes.iter().map(|(_, node)| node));
+    };
+    voters.truncate(1);
+    if conf_change::enters_joint(stored) {
+        voters.push(before);
+    }
+    for (change, node) in changes {
+        voters[0].retain(|voter| *voter != node);
+        learners.retain(|learner| *learner != node);
+        match change {
+            ConfChangeType::AddNode => voters[0].push(node),
+            ConfChangeType::AddLearnerNode => learners.push(node),
+            ConfChangeType::RemoveNode => {}
+        }
+    }
 }

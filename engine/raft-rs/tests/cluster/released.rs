@@ -61,6 +61,19 @@ fn entries_after_snapshot(group: &Group) -> raft::Result<Vec<Entry>> {
     group.entries(4, group.last_index()? + 1, None, GetEntriesContext::empty(false))
 }
 
+/// A message without the last field of its summary, which that release neither sends nor reads.
+fn without_extension(message: &[u8]) -> Vec<u8> {
+    let len = u32::from_le_bytes(message[1..5].try_into().unwrap());
+    let (summary, rest) = message[5..].split_at(len as usize);
+    let (known, _) = std::str::from_utf8(summary).unwrap().split_once(r#","extension":"#).unwrap();
+    [&message[..1], &(known.len() as u32 + 1).to_le_bytes(), known.as_bytes(), b"}", rest].concat()
+}
+
+/// A request without its summary.
+fn body(request: &[u8]) -> &[u8] {
+    &request[5 + u32::from_le_bytes(request[1..5].try_into().unwrap()) as usize..]
+}
+
 /// Checks that each node sends the released bytes when it receives the other's. Returns the leader's next action.
 fn replay(dir: &Path, leader: &Group, stopped: &Group) -> Action {
     let logger = slog::Logger::root(slog::Discard, slog::o!());
@@ -72,24 +85,27 @@ fn replay(dir: &Path, leader: &Group, stopped: &Group) -> Action {
     let step_leader = || callee.step(Some(Running::of(&raw)), |_, _| None).unwrap();
     assert!(matches!(step_leader(), Action::Continue));
 
+    let read = |nth, side| fs::read(dir.join(format!("{nth}.{side}"))).ok();
+    let exchanges: Vec<_> = (0..).map_while(|nth| read(nth, "request").zip(read(nth, "reply"))).collect();
+    for (nth, (request, reply)) in exchanges.iter().enumerate() {
+        assert_eq!(without_extension(&callee.serve(request)), *reply, "reply {nth}");
+    }
+
     let caller = Supervisor::new(stopped, 2).with_seeds([1]);
     let token = stopped.rejoin_token().unwrap().unwrap_or_default();
-    let mut count = 0;
+    let mut requests = Vec::new();
     let mut exchange = |sent: &[u8]| {
-        let [request, reply] =
-            ["request", "reply"].map(|side| fs::read(dir.join(format!("{count}.{side}"))).unwrap());
+        requests.push(without_extension(sent));
         // Tokens are random.
-        let compared = sent.strip_suffix(token.as_bytes()).unwrap_or(sent);
-        assert_eq!(sent.len(), request.len(), "request {count}");
-        assert_eq!(compared, &request[..compared.len()], "request {count}");
-        assert_eq!(callee.serve(&request), reply, "reply {count}");
-        count += 1;
-        reply
+        let compared = body(sent.strip_suffix(token.as_bytes()).unwrap_or(sent));
+        let released = exchanges.iter().find(|(request, _)| body(request).starts_with(compared));
+        released.unwrap_or_else(|| panic!("that release has not sent {}", sent.escape_ascii())).1.clone()
     };
     for _ in 0..2 {
         drop(caller.step(None, |node, sent| (node == 1).then(|| exchange(sent))).unwrap());
     }
-    assert!(!dir.join(format!("{count}.request")).exists(), "request {count} was not sent");
+    assert_eq!(requests[0], exchanges[0].0);
+    assert!(requests.last().unwrap().ends_with(token.as_bytes()));
     step_leader()
 }
 

@@ -70,7 +70,7 @@ fn a_corrupt_chunk_is_fetched_by_its_hash_without_a_quorum() {
 }
 
 #[test]
-fn a_corrupt_entry_is_truncated_only_after_another_is_committed() {
+fn a_corrupt_entry_is_kept_while_it_may_be_committed() {
     let mut sim = cluster(Mode::StoredSnapshots, 3);
     sim.muted.insert(1);
     sim.raw(1).propose(Vec::new(), commands([8])).unwrap();
@@ -82,8 +82,11 @@ fn a_corrupt_entry_is_truncated_only_after_another_is_committed() {
     sim.boot(1, remains);
     sim.run(20);
     assert!(matches!(sim.members[&1].wait, Some(Wait::NoIntactCopy { .. })), "node 3 might have the entry");
+    let remains = sim.kill(1);
     sim.boot(3, third);
-    sim.check_service(0..4);
+    sim.write([4]);
+    sim.boot(1, remains);
+    sim.check_service(0..5);
     assert_eq!(sim.members[&1].status().purged.index, Index(1), "no snapshot was needed");
 }
 

@@ -1,0 +1,242 @@
+//! Carries out the remedies that the core chooses, with raft-rs's entries and this adapter's requests.
+
+use std::ops::RangeInclusive;
+
+use raft::Result;
+use raft::eraftpb::Entry;
+use seawall::replica::Role;
+use seawall::replica::supervised::{Continuation, Outcome, Remedy};
+use seawall::vfs::Vfs;
+use seawall::{Error, Index, LogId, Lost, Vote, WriteBatch};
+
+use super::session::Session;
+use super::wire::{Fields, Request, number};
+use super::{Progress, Supervisor, members};
+use crate::convert::{found_at, stored};
+use crate::error::failed;
+use crate::records::APPLIED;
+use crate::writer::check_durable;
+
+fn decode_entries(answer: &Fields) -> impl Iterator<Item = Entry> {
+    let (entries, _) = answer.as_chunks();
+    entries
+        .iter()
+        .map_while(|[index, term, data]| found_at(LogId::new(number(index)?, number(term)?), data).ok())
+}
+
+impl<V: Vfs> Supervisor<V> {
+    fn read_log(&self, progress: &mut Progress) -> Result<()> {
+        progress.applied = None;
+        let applied = self.group.applied()?.min(self.group.status()?.last.index.0);
+        self.core.on_log_read(members::stored(&self.group)?, applied);
+        Ok(())
+    }
+
+    fn repair_locally(&self) -> Result<()> {
+        self.core.on_snapshot_read(self.group.status()?.snapshot.map_or(0, |pointer| pointer.id.index.0));
+        self.core.repair_locally().map_err(failed)?;
+        let Some(applied) = self.group.stored(APPLIED)?.filter(|_| self.group.external.is_some()) else {
+            return Ok(());
+        };
+        // The application's durable state covers the log up to there, whether or not it has compacted yet.
+        let needed = |lost: Lost| match lost {
+            Lost::Entries { from, to, .. } => (from.0 <= applied.index).then_some(to.0.min(applied.index)),
+            _ => Some(0),
+        };
+        self.group.lost().into_iter().filter_map(needed).max().map_or(Ok(()), |upto| self.group.compact(upto))
+    }
+
+    /// Durable on return.
+    pub(super) fn raise_term(&self, term: u64) -> Result<()> {
+        if term <= self.group.status()?.vote.map_or(0, |vote| vote.key.term.0) {
+            return Ok(());
+        }
+        self.core.tolerate_damage(true);
+        let written = self.write(|batch| batch.vote(self.group.id, Vote::new(term, 0, [])));
+        self.core.tolerate_damage(false);
+        written
+    }
+
+    fn truncate(&self, from: Index) -> Result<()> {
+        self.write(|batch| batch.truncate_suffix(self.group.id, from))
+    }
+
+    /// Durable on return.
+    fn write(&self, fill: impl FnOnce(&mut WriteBatch) -> &mut WriteBatch) -> Result<()> {
+        let mut batch = self.group.batch();
+        fill(&mut batch);
+        check_durable(self.group.submit(batch)?.wait())
+    }
+
+    /// Raft assumes that the log it starts with is durable, so whatever this has submitted is, even after an error.
+    fn append(&self, entries: &[seawall::Entry]) -> Result<()> {
+        let Some(last) = entries.last() else { return Ok(()) };
+        self.raise_term(last.id.term.0)?;
+        let submitted = entries.iter().try_for_each(|entry| {
+            let mut batch = self.group.batch();
+            batch.append(self.group.id, entry.clone());
+            self.group.submit(batch).map(drop)
+        });
+        self.group.sync().and(submitted)
+    }
+
+    fn term(&self, index: u64) -> Option<u64> {
+        self.group.engine.term(self.group.id, Index(index)).ok().map(|term| term.0)
+    }
+}
+
+impl<V: Vfs> Session<'_, V> {
+    pub(super) fn apply(&mut self, remedy: Remedy, progress: &mut Progress) -> Result<Outcome> {
+        let supervisor = self.supervisor;
+        let finished = |()| Outcome::Finished;
+        match remedy {
+            Remedy::ReadLog => supervisor.read_log(progress).map(finished),
+            Remedy::RepairLocally => supervisor.repair_locally().map(finished),
+            Remedy::CopyEntries { peer, is_shared } => self.copy_entries(peer, is_shared),
+            Remedy::StoreCopies => supervisor.core.store_copies().map(finished).map_err(failed),
+            Remedy::CopyChunks { peer } => self.copy_chunks(peer),
+            Remedy::RaiseTerm(term) => supervisor.raise_term(term).map(finished),
+            Remedy::Discard { from, term } => {
+                supervisor.raise_term(term)?;
+                supervisor.truncate(Index(from)).map(finished)
+            }
+            Remedy::FetchSnapshot { peer, min_index } => self.fetch_snapshot(peer, min_index, progress),
+            Remedy::CatchUp { peer } => self.catch_up(peer, progress),
+            Remedy::AdoptLog { peer, last, is_newer } => self.adopt_log(peer, last, is_newer),
+        }
+    }
+
+    /// The first of the peer's intact entries in a range, as they are stored.
+    fn entries(&mut self, peer: u64, range: RangeInclusive<u64>) -> Vec<seawall::Entry> {
+        let answer = self.ask(peer, &Request::Entries { from: *range.start(), to: *range.end() });
+        let entries = answer.iter().flat_map(|(_, answer)| decode_entries(answer));
+        entries.filter(|entry| range.contains(&entry.index)).map(|entry| stored(&entry)).collect()
+    }
+
+    /// Each repair rewrites a segment, so a peer's copies are stored together.
+    fn copy_entries(&mut self, peer: u64, is_shared: bool) -> Result<Outcome> {
+        let Supervisor { core, group, .. } = self.supervisor;
+        let mut copies = Vec::new();
+        for mut range in core.wanted_copies() {
+            while !range.is_empty() && (copies.is_empty() || self.may_fetch_more()) {
+                let entries = self.entries(peer, range.clone());
+                let Some(last) = entries.last() else { break };
+                range = last.id.index.0 + 1..=*range.end();
+                copies.extend(entries.into_iter().filter(|entry| core.is_copy(entry)));
+            }
+        }
+        if copies.is_empty() {
+            return Ok(Outcome::Finished);
+        }
+        let stored = if is_shared {
+            core.keep_copies(copies)
+        } else {
+            group.engine.repair_range(group.id, &copies).map(drop)
+        };
+        match stored {
+            Ok(()) if self.may_fetch_more() || is_shared => Ok(Outcome::Finished),
+            Ok(()) => Ok(Outcome::Unfinished),
+            Err(error @ Error::RepairMismatch { .. }) => {
+                core.log_failure(peer, &peer, &error);
+                Ok(Outcome::Failed)
+            }
+            Err(error) => Err(failed(error)),
+        }
+    }
+
+    fn copy_chunks(&mut self, peer: u64) -> Result<Outcome> {
+        let replica = self.supervisor.core.replica();
+        for hash in replica.damaged_chunks().map_err(failed)? {
+            let Some(chunk) = self.fetch(peer, &Request::Chunk { hash }) else { continue };
+            replica.repair_chunk(&chunk).map_err(failed)?;
+            if !self.may_fetch_more() {
+                return Ok(Outcome::Unfinished);
+            }
+        }
+        Ok(Outcome::Finished)
+    }
+
+    fn adopt_log(&mut self, peer: u64, last: u64, is_newer: bool) -> Result<Outcome> {
+        let supervisor = self.supervisor;
+        let last_term = supervisor.group.status()?.last.term;
+        let mut adoption = supervisor.core.adoption(peer, last);
+        loop {
+            let entries = match adoption.wanted() {
+                Ok(range) => self.entries(peer, range),
+                Err(outcome) => return Ok(outcome),
+            };
+            match adoption.compare(&entries) {
+                Continuation::Append(new) => supervisor.append(new)?,
+                Continuation::Conflict(new)
+                    if is_newer || new.iter().any(|entry| entry.id.term > last_term) =>
+                {
+                    // The deposed leader must not go on from entries that this log no longer has.
+                    supervisor.raise_term(last_term.0 + 1)?;
+                    supervisor.truncate(new[0].id.index)?;
+                    supervisor.append(new)?;
+                }
+                Continuation::Conflict(_) => return Ok(Outcome::Finished),
+                Continuation::End(outcome) => return Ok(outcome),
+            }
+        }
+    }
+
+    /// Appends what the peer has committed and, if it leads, asks it to commit the next token.
+    fn catch_up(&mut self, peer: u64, progress: &mut Progress) -> Result<Outcome> {
+        let Supervisor { core, group, .. } = self.supervisor;
+        let Some(summary) = core.summary_of(peer) else { return Ok(Outcome::Failed) };
+        while let Some(token) = group.rejoin_token()? {
+            let next = group.status()?.last.index.0 + 1;
+            if progress.download.is_none() && summary.commit < next {
+                if summary.role == Role::Leader {
+                    self.ask(peer, &Request::Propose { token: token.into_bytes() });
+                }
+                break;
+            }
+            // The entries may never mention the first configuration, so an empty log starts with a snapshot.
+            if progress.download.is_some()
+                || next == 1
+                || !self.append_committed(peer, next..=summary.commit)?
+            {
+                return self.fetch_snapshot(peer, next, progress);
+            } else if !self.may_fetch_more() {
+                return Ok(Outcome::Unfinished);
+            }
+        }
+        Ok(Outcome::Finished)
+    }
+
+    /// Returns whether the peer has supplied the first entry of the range.
+    fn append_committed(&mut self, peer: u64, range: RangeInclusive<u64>) -> Result<bool> {
+        let (from, to) = range.into_inner();
+        let Some((summary, answer)) = self.ask(peer, &Request::Entries { from, to }) else {
+            return Ok(false);
+        };
+        let consecutive = decode_entries(&answer).zip(from..=summary.commit);
+        let entries: Vec<_> =
+            consecutive.map_while(|(it, index)| (it.index == index).then_some(it)).collect();
+        if entries.is_empty() {
+            return Ok(false);
+        }
+        self.check_last_entry(peer, from - 1)?;
+        self.supervisor.group.catch_up(None, &entries).map(|()| true)
+    }
+
+    /// Fails if the peer has committed another entry at this log's last index, so that its log does not continue this one.
+    fn check_last_entry(&mut self, peer: u64, index: u64) -> Result<()> {
+        if index < self.supervisor.group.status()?.first.0 {
+            return Ok(());
+        }
+        let theirs = self.fetch(peer, &Request::Term { index }).and_then(|term| number(&term));
+        let Some((term, _)) = theirs.zip(self.supervisor.term(index)).filter(|(theirs, own)| theirs != own)
+        else {
+            return Ok(());
+        };
+        let why = "this store has another entry there; move it aside, and start an empty replacement";
+        Err(failed(Error::RepairMismatch {
+            group: self.supervisor.group.id,
+            offered: LogId::new(index, term),
+            why,
+        }))
+    }
+}
