@@ -10,6 +10,7 @@ mod node_ids;
 mod repair;
 mod snapshot;
 mod vote;
+mod watch;
 mod write;
 
 use std::any::Any;
@@ -29,11 +30,12 @@ use serde::{Deserialize, Serialize};
 use crate::entries::{AnyCodec, Types};
 use crate::own_snapshots::Hook;
 use crate::records::Changes;
-use crate::retry::retry;
+
 use commit::CommitIndex;
 pub use node_ids::node_number;
 pub(crate) use node_ids::{NodeIds, encode_id};
 use vote::{Ballot, Leadership};
+use watch::Watch;
 pub(crate) use write::durable;
 
 /// The most bytes of entries in one replication message.
@@ -129,7 +131,7 @@ pub(crate) struct Group<V: Vfs> {
     pub(crate) engine: Arc<Engine<V>>,
     pub(crate) id: GroupId,
     /// The group may be removed and created again while this handle exists.
-    incarnation: Incarnation,
+    pub(crate) incarnation: Incarnation,
     commit: Arc<CommitIndex<V>>,
     leadership: Leadership,
     /// The stored index up to which the adapter purged on a full disk, while openraft believes that it still has
@@ -140,7 +142,8 @@ pub(crate) struct Group<V: Vfs> {
     pub(crate) codec: Option<AnyCodec>,
     /// The application's records that go with the next write.
     pub(crate) staged: Mutex<Changes>,
-    pub(crate) replica: Replica<V>,
+    pub(crate) replica: Arc<Replica<V>>,
+    pub(crate) watch: Watch,
     /// Set if the application stores its snapshots itself, and has given access to them.
     pub(crate) own_snapshots: OnceLock<Hook>,
     /// The bytes of the entries that were appended since the supervisor last saw a new snapshot.
@@ -179,7 +182,8 @@ impl<V: Vfs> Group<V> {
             node_ids: NodeIds::default(),
             codec: None,
             staged: Mutex::default(),
-            replica: Replica::new(engine, GroupId(group), GroupId(group | SNAPSHOTS)),
+            replica: Replica::new(engine, GroupId(group), GroupId(group | SNAPSHOTS)).into(),
+            watch: Watch::default(),
             own_snapshots: OnceLock::new(),
             appended_bytes: AtomicU64::new(0),
             lacks_space: AtomicBool::new(false),
@@ -280,7 +284,7 @@ impl<V: Vfs> Group<V> {
             Bound::Excluded(n) => n.saturating_add(1),
             Bound::Unbounded => u64::MAX,
         };
-        let entries = retry(|| self.read_stored(Index(from), Index(to), u64::MAX)).await?;
+        let entries = self.read_for_raft(Index(from), Index(to), u64::MAX).await?;
         // A wrapper of the log that keeps openraft's default methods reads for replication through here.
         self.before_replicating(&entries).await.map(|()| entries)
     }
@@ -288,36 +292,32 @@ impl<V: Vfs> Group<V> {
     /// As many entries from `start` on as fit one replication message.
     pub(crate) async fn read_for_replication(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let [from, to] = [start, end].map(|index| Index(index.saturating_add(1)));
-        let entries = retry(|| self.read_message(from, to)).await?;
+        let entries = self.read_for_raft(from, to, MESSAGE_BYTES).await?;
         self.before_replicating(&entries).await.map(|()| entries)
     }
 
-    pub(crate) fn read_message(&self, from: Index, to: Index) -> io::Result<Vec<Entry>> {
-        self.read_stored(from, to, MESSAGE_BYTES)
-    }
-
-    /// Like [`Self::read_message`], but leaves out the corrupt entries.
-    pub(crate) fn read_intact(&self, from: Index, to: Index) -> io::Result<Vec<Entry>> {
+    /// Like [`Self::read_stored`], but leaves out the corrupt entries.
+    pub(crate) fn read_intact(&self, from: Index, to: Index, max_bytes: u64) -> io::Result<Vec<Entry>> {
         let is_corrupt = |e: &io::Error| e.kind() == io::ErrorKind::InvalidData;
-        match self.read_message(from, to) {
+        match self.read_stored(from, to, max_bytes) {
             Err(e) if is_corrupt(&e) => {}
             read => return read,
         }
         let (lost, to) = (self.lost_entries(), to.min(self.status()?.last.index.next()));
         let (mut entries, mut bytes) = (Vec::new(), 0);
         for index in (from.0..to.0).filter(|index| !lost.iter().any(|range| range.contains(&(index - 1)))) {
-            match self.read_message(Index(index), Index(index + 1)) {
+            match self.read_stored(Index(index), Index(index + 1), max_bytes) {
                 Err(e) if is_corrupt(&e) => continue,
-                read => entries.extend(read?.into_iter().inspect(|entry| bytes += entry.data.len() as u64)),
+                read => entries.extend(read?.into_iter().inspect(|entry| bytes += entry.cost())),
             }
-            if bytes >= MESSAGE_BYTES {
+            if bytes >= max_bytes {
                 break;
             }
         }
         Ok(entries)
     }
 
-    fn read_stored(&self, from: Index, to: Index, max_bytes: u64) -> io::Result<Vec<Entry>> {
+    pub(crate) fn read_stored(&self, from: Index, to: Index, max_bytes: u64) -> io::Result<Vec<Entry>> {
         let entries = self.engine.read_present(self.id, from..to, max_bytes).map_err(io_error)?;
         self.status()?;
         // openraft would take the later entries for the ones that it asked for.

@@ -28,6 +28,7 @@
     expect(unused, reason = "only the two modules use the rest")
 )]
 
+mod blocking;
 mod codec;
 mod entries;
 mod found;

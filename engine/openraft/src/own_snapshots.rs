@@ -73,14 +73,12 @@ impl<V: Vfs> Group<V> {
     }
 
     /// Whether the application has given access to its own snapshots, and has none yet that covers `id`.
-    #[cfg(feature = "v0_9")]
     pub(crate) async fn is_own_snapshot_before(self: &Arc<Self>, id: Id) -> io::Result<bool> {
         if self.own_snapshots.get().is_none() {
             return Ok(false);
         }
-        let group = self.clone();
-        let read = move || group.own_snapshots.get().map_or(Ok(None), |hook| (hook.current)());
-        let last = tokio::task::spawn_blocking(read).await??.and_then(|(last, ..)| last);
+        let read = move |group: &Self| group.own_snapshots.get().map_or(Ok(None), |hook| (hook.current)());
+        let last = self.blocking(read).await??.and_then(|(last, ..)| last);
         Ok(last.is_none_or(|last| last.index < id.index))
     }
 
@@ -128,15 +126,18 @@ impl<V: Vfs> Group<V> {
         if self.own_snapshots.get().is_none() || !is_stale(self) {
             return Ok(());
         }
-        let group = self.clone();
-        let remove = move || {
+        let remove = move |group: &Self| {
             if let Some(Ok(_staging)) = group.own_snapshots.get().map(|hook| hook.staging.try_lock())
-                && is_stale(&group)
+                && is_stale(group)
             {
                 drop(group.engine.remove_group(group.snapshot_group()));
             }
         };
-        Ok(tokio::task::spawn_blocking(remove).await?)
+        self.blocking(remove).await
+    }
+
+    pub(crate) fn has_staged_snapshot(&self) -> bool {
+        self.own_snapshots.get().is_some() && self.engine.group(self.snapshot_group()).is_ok()
     }
 
     /// Removes the staged snapshot if it is corrupt, or if neither this node nor a peer is fetching it. After an error, the next

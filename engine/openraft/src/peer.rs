@@ -7,20 +7,31 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use seawall::replica::supervised::ENTRY_BUDGET_BYTES;
 use seawall::vfs::Vfs;
 use seawall::{Digest, Entry, Index, SnapshotReceiver};
 use serde::de::DeserializeOwned;
-use tokio::task::spawn_blocking;
 
 use crate::entries::Types;
 use crate::group::{Group, Id, io_error};
 use crate::shipment::Purpose;
 use crate::transfer::if_any;
 use crate::transport::{Pull, Scope, Transport, pack, unpack};
+pub(crate) use repair::Encodings;
 
 /// How often, and at what interval, a peer is asked for an entry that it does not yet know to be committed.
 const POLLS: u32 = 500;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// What the sender of a request understands.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Caller {
+    /// Release ea81978.
+    Unscoped,
+    Scoped,
+    /// It takes a large reply in pages. It gets at least two entries, because it may need the first only to compare the logs.
+    Paged,
+}
 
 impl<V: Vfs> Group<V> {
     pub(crate) fn scope(&self) -> Scope {
@@ -42,7 +53,7 @@ impl<V: Vfs> Group<V> {
     }
 
     /// `None` if a snapshot is needed instead: the peer has purged `from`, or a repair cannot decode its entries.
-    async fn fetch<T: Types>(
+    pub(crate) async fn fetch<T: Types>(
         &self,
         peer: &mut impl Transport,
         (from, to): (u64, u64),
@@ -86,8 +97,7 @@ impl<V: Vfs> Group<V> {
     /// Makes sure that a snapshot covers the purged entries. Returns whether it has fetched one.
     async fn restore_snapshot<T: Types>(self: &Arc<Self>, peer: &mut impl Transport) -> io::Result<bool> {
         if self.stores_snapshots() {
-            let group = self.clone();
-            spawn_blocking(move || group.create_snapshot_group()).await?.map_err(io_error)?;
+            self.blocking(move |group| group.create_snapshot_group()).await?.map_err(io_error)?;
         }
         if !self.lacks_snapshot()? {
             return Ok(false);
@@ -136,8 +146,7 @@ impl<V: Vfs> Group<V> {
             if let Some(committed) =
                 entries.map(|entries| self.encode_committed::<T>(&entries)).transpose()?
             {
-                let group = self.clone();
-                spawn_blocking(move || group.catch_up(committed)).await??;
+                self.blocking(move |group| group.catch_up(committed)).await??;
             } else {
                 self.fetch_snapshot::<T>(peer).await?;
                 skipped = true;
@@ -156,8 +165,8 @@ impl<V: Vfs> Group<V> {
     /// Stores the peer's snapshot, unless the stored one is newer, and purges the log up to it.
     async fn fetch_snapshot<T: Types>(self: &Arc<Self>, peer: &mut impl Transport) -> io::Result<()> {
         let ((), manifest) = self.ask(peer, Pull::Manifest).await?;
-        let (group, offered) = (self.clone(), manifest.clone());
-        spawn_blocking(move || group.create_snapshot_group()).await?.map_err(io_error)?;
+        let offered = manifest.clone();
+        self.blocking(move |group| group.create_snapshot_group()).await?.map_err(io_error)?;
         if let Some(missing) = self.receive(move |receiver| receiver.offer(&offered)).await? {
             for part in missing {
                 let ((), chunk) = self.ask(peer, Pull::Chunk(part.hash.0)).await?;
@@ -177,12 +186,10 @@ impl<V: Vfs> Group<V> {
         let stored = self.engine.snapshot_sender(self.snapshot_group()).map_err(io_error)?;
         let last = T::snapshot_id(&self.node_ids, &stored.spec().membership)?;
         let Some(last) = last else { return Ok(()) };
-        let group = self.clone();
-        spawn_blocking(move || group.install_staged_snapshot(last)).await??;
+        self.blocking(move |group| group.install_staged_snapshot(last)).await??;
         self.purge(last).await?;
         self.sync().await?;
-        let group = self.clone();
-        Ok(spawn_blocking(move || group.remove_staged_snapshot()).await?)
+        self.blocking(Self::remove_staged_snapshot).await
     }
 
     /// One step of receiving a snapshot. `None` if a newer one is stored.
@@ -191,8 +198,9 @@ impl<V: Vfs> Group<V> {
         step: impl FnOnce(SnapshotReceiver<'_, V>) -> seawall::Result<R> + Send + 'static,
     ) -> io::Result<Option<R>> {
         self.status()?;
-        let group = self.clone();
-        if_any(spawn_blocking(move || step(group.engine.snapshot_receiver(group.snapshot_group()))).await?)
+        if_any(
+            self.blocking(move |group| step(group.engine.snapshot_receiver(group.snapshot_group()))).await?,
+        )
     }
 
     /// Answers a request of [`Self::rejoin`] or [`Self::repair_from`].
@@ -202,22 +210,28 @@ impl<V: Vfs> Group<V> {
         commit: impl FnOnce(String) -> F,
     ) -> io::Result<Vec<u8>> {
         let (request, probe) = self.scope().open_request(request)?;
-        self.answer::<T, E, F>(request, probe.is_some(), commit).await
+        self.answer::<T, E, F>(
+            request,
+            if probe.is_some() { Caller::Scoped } else { Caller::Unscoped },
+            commit,
+        )
+        .await
     }
 
     pub(crate) async fn answer<T: Types, E: Display, F: Future<Output = Result<u64, E>>>(
         self: &Arc<Self>,
         request: Pull,
-        is_scoped: bool,
+        caller: Caller,
         commit: impl FnOnce(String) -> F,
     ) -> io::Result<Vec<u8>> {
+        let is_scoped = caller != Caller::Unscoped;
         let reply = match request {
             Pull::Commit(token) => {
                 pack(&commit(token).await.map_err(|e| io::Error::other(e.to_string()))?, &[])
             }
             Pull::Entries { from, to, committed_only } => {
                 let purpose = if committed_only { Purpose::Rejoin } else { Purpose::Repair };
-                match (self.read_for_peer((from, to), purpose, is_scoped)?, is_scoped) {
+                match (self.read_for_peer((from, to), purpose, caller)?, is_scoped) {
                     (Some(entries), true) => {
                         self.ship::<T>(&entries).and_then(|(items, body)| pack(&Some(items), &body))
                     }
@@ -235,11 +249,10 @@ impl<V: Vfs> Group<V> {
 
     /// A chunk of the stored snapshot, or its manifest.
     async fn serve_snapshot(self: &Arc<Self>, chunk: Option<Digest>) -> io::Result<Vec<u8>> {
-        let group = self.clone();
-        let read = move || {
+        let read = move |group: &Self| {
             chunk.map_or_else(|| group.offer_snapshot(), |hash| group.replica.chunk(hash).map_err(io_error))
         };
-        pack(&(), &spawn_blocking(read).await??)
+        pack(&(), &self.blocking(read).await??)
     }
 
     /// `None` if `from` is purged. A repair gets the intact entries, unless it is of a release that expects no gaps.
@@ -247,14 +260,22 @@ impl<V: Vfs> Group<V> {
         &self,
         (from, mut to): (u64, u64),
         purpose: Purpose,
-        is_scoped: bool,
+        caller: Caller,
     ) -> io::Result<Option<Vec<Entry>>> {
         if purpose == Purpose::Rejoin {
             to = to.min(self.committed()?.map_or(0, |id| id.index.saturating_add(1)));
         }
         let [from, to] = [from, to.max(from)].map(|index| Index(index.saturating_add(1)));
-        let may_skip = is_scoped && purpose == Purpose::Repair;
-        let entries = if may_skip { self.read_intact(from, to) } else { self.read_message(from, to) };
+        let may_skip = caller != Caller::Unscoped && purpose == Purpose::Repair;
+        let read = |from, bytes| {
+            if may_skip { self.read_intact(from, to, bytes) } else { self.read_stored(from, to, bytes) }
+        };
+        let entries = read(from, ENTRY_BUDGET_BYTES as u64).and_then(|mut entries| {
+            if let ([only], Caller::Paged) = (&entries[..], caller) {
+                entries.extend(read(only.id.index.next(), 1)?);
+            }
+            Ok(entries)
+        });
         // Checked after the read, which starts later if the log is purged meanwhile, and fails if a full disk was the reason.
         (from >= self.status()?.first).then_some(entries).transpose()
     }

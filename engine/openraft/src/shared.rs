@@ -323,8 +323,13 @@ macro_rules! handle_items {
             self.runtime_config().elect(is_allowed);
         }
 
-        async fn has_panicked(&self) -> bool {
-            matches!(self.is_initialized().await, Err(Fatal::Panicked))
+        async fn ended(&self) {
+            let mut metrics = self.server_metrics();
+            while metrics.changed().await.is_ok() {}
+        }
+
+        async fn await_start(&self) {
+            drop(self.is_initialized().await);
         }
 
         async fn take_snapshot(&self) {

@@ -1,33 +1,41 @@
-//! [`Supervisor`]: keeps one Raft group running on its store, for both versions of openraft.
+//! [`Supervisor`]: one group's handle of the store's supervisor, for both versions of openraft. The decisions are made in
+//! [`seawall::replica`], and this module translates them.
 //!
-//! openraft stops at its first storage error, so the supervisor owns its life cycle. Two loops run concurrently: `lifecycle`
-//! repairs the store, starts Raft and watches it, and `peers` exchanges summaries with the other nodes. The decisions that do
-//! not depend on openraft are in [`seawall::replica`].
+//! openraft stops at its first storage error, so `lifecycle` starts it again. `running` watches it, and `space` purges its log.
+//! Both loops take a `step` about once a second, which may probe `peers` and try `remedies`.
 
 pub(crate) mod handle;
 mod lifecycle;
 mod peers;
-mod restore;
+mod remedies;
+mod running;
 mod space;
 mod state;
+mod step;
 
 use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use seawall::replica::Summary;
+use seawall::replica::Fault;
+use seawall::replica::supervised::Envelope;
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
-use tokio::time::{sleep, timeout};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::group::{Group, io_error};
+use crate::peer::Caller;
 use crate::transport::{Pull, pack};
 use crate::{Transport, node_number};
-use handle::Handle;
+use handle::{Handle, Stop};
 pub use state::SupervisorStatus;
 use state::{POLL_INTERVAL, Shared};
 
+/// How often the leader looks for the acknowledgements that show which members are running.
+const ACKNOWLEDGEMENT_POLLS: u32 = 10;
 const DEFAULT_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a peer's request waits for a commit, and a failed supervisor for Raft to shut down.
 const RAFT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,13 +45,18 @@ const RAFT_TIMEOUT: Duration = Duration::from_secs(5);
 ///
 /// | Event | What it does |
 /// | --- | --- |
-/// | Corruption | Repairs what it can locally, fetches the rest from any member that has it, and starts Raft again |
+/// | Corruption | Repairs what it can locally, fetches the rest from any member that has it, and restarts Raft if necessary |
+/// | A damaged last write | Compares the log with the other voters' before it starts Raft |
 /// | A replacement store | Catches up before it starts Raft |
 /// | Low disk space | Takes a snapshot, purges the log, and hands the leadership to a member that has space |
 /// | A member that is catching up | Keeps the log that it needs, up to 1 GiB |
-/// | A stalled or failed disk, a deleted directory, a removal from the cluster, another history | Stops with a [`Fault`](seawall::replica::Fault) |
+/// | A stalled or failed disk, a deleted directory, a removal from the cluster, another history | Stops with a [`Fault`] |
 ///
 /// It also scrubs the store. The application provides one RPC, which it answers with [`Supervisor::serve`].
+/// The supervisors of one store share their work and their calls.
+///
+/// Either let [`run`](Self::run) start and restart Raft, or call [`prepare`](Self::prepare), create Raft once, and pass it to
+/// [`watch`](Self::watch).
 pub struct Supervisor<R: Handle, V: Vfs = OsVfs>(Arc<Shared<R, V>>);
 
 impl<R: Handle, V: Vfs> Clone for Supervisor<R, V> {
@@ -60,10 +73,18 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
     /// Sets nodes to ask in addition to the stored membership. An empty replacement needs one, unless a member calls it first.
     ///
     /// If this node is listed with another address than the cluster has for it, and cannot be reached there, the supervisor
-    /// stops with [`Fault::Moved`](seawall::replica::Fault::Moved).
+    /// stops with [`Fault::Moved`].
     #[must_use]
     pub fn with_seeds(self, seeds: impl IntoIterator<Item = (R::NodeId, R::Node)>) -> Self {
         self.0.state().seeds = seeds.into_iter().collect();
+        self
+    }
+
+    /// Sets how long the group waits for absent voters after recovery has cut a damaged write, instead of 30 s. If it then
+    /// starts, it may lose an acknowledged entry that only they have, which the audit log records. `None` waits without limit.
+    #[must_use]
+    pub fn with_peer_wait(self, limit: Option<Duration>) -> Self {
+        self.0.core.set_peer_wait(limit);
         self
     }
 
@@ -88,7 +109,7 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
     /// - `call` must deliver a request to the given node's [`Supervisor::serve`], like a [`Transport`], within a timeout.
     ///
     /// # Errors
-    /// A [`Fault`](seawall::replica::Fault), as the source of the error. Also if Raft panics, or fails five times in a row for
+    /// A [`Fault`], as the source of the error. Also if Raft panics, or fails five times in a row for
     /// another reason than corruption or a lack of space.
     pub async fn run<E, S, F>(
         self,
@@ -101,26 +122,91 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
         S: Future<Output = Result<R, E>>,
         F: Future<Output = io::Result<Vec<u8>>>,
     {
-        let shared = &*self.0;
-        self.on_stall(DEFAULT_STALL_TIMEOUT, |_| ())?;
-        shared.load_roster().await?;
-        // The two loops may be waiting for a disk that has stalled.
-        let poisoned = async {
-            loop {
-                shared.check()?;
-                sleep(POLL_INTERVAL).await;
+        let ended = self.with_probes(&call, Box::pin(self.0.keep_running(config, start, &call))).await;
+        Box::pin(self.end()).await;
+        ended
+    }
+
+    /// For an application that keeps its `Raft`: repairs the store and lets a replacement catch up. Call it before you load the
+    /// state machine and call `Raft::new`, and answer the peers meanwhile. It waits for as long as that takes, and reports why as
+    /// [`run`](Self::run) does. Prepare the groups of a store concurrently.
+    ///
+    /// # Errors
+    /// A [`Fault`], as the source of the error.
+    pub async fn prepare<F: Future<Output = io::Result<Vec<u8>>>>(
+        &self,
+        call: impl Fn(R::NodeId, R::Node, Vec<u8>) -> F,
+    ) -> io::Result<()> {
+        let group = &self.0.group;
+        // The application could not go on after corruption in the snapshot that it is about to load.
+        group.damaged_chunks().await?;
+        self.with_probes(&call, self.0.restore(&call)).await?;
+        group.watch.awaits_founding.store(group.replica.must_compact_to().is_some(), Ordering::Relaxed);
+        self.0.state().status.waiting = None;
+        Ok(())
+    }
+
+    /// Watches the Raft that the application has created after [`prepare`](Self::prepare), until the application shuts it down.
+    /// It helps the peers, scrubs the store, and does the repairs that need no restart. It leaves the purging to openraft.
+    ///
+    /// # Errors
+    /// [`Fault::MustRestart`] or another fault as the source, or the error with which Raft has stopped. Raft is shut down then.
+    pub async fn watch<F: Future<Output = io::Result<Vec<u8>>>>(
+        self,
+        raft: R,
+        call: impl Fn(R::NodeId, R::Node, Vec<u8>) -> F,
+    ) -> io::Result<()> {
+        let stop = self.with_probes(&call, Box::pin(self.0.operate(raft, None, Instant::now(), &call))).await;
+        Box::pin(self.end()).await;
+        let lost = self.0.group.lost();
+        match stop.and_then(|stop| self.0.check().map(|()| stop))? {
+            Stop::Requested => Ok(()),
+            Stop::Panicked => Err(io::Error::other("Raft has panicked")),
+            Stop::Failed(why) if lost.is_empty() => {
+                Err(io::Error::other(format!("Raft has stopped ({why}): restart this node")))
             }
-        };
-        let ended = tokio::select! {
+            _ => Err(io::Error::other(Fault::MustRestart { lost })),
+        }
+    }
+
+    async fn with_probes<T, F: Future<Output = io::Result<Vec<u8>>>>(
+        &self,
+        call: &impl Fn(R::NodeId, R::Node, Vec<u8>) -> F,
+        steps: impl Future<Output = io::Result<T>>,
+    ) -> io::Result<T> {
+        self.on_stall(DEFAULT_STALL_TIMEOUT, |_| ())?;
+        self.0.state().has_ended = false;
+        tokio::select! {
             biased;
-            ended = poisoned => ended,
-            ended = shared.watch_peers(&call) => ended,
-            ended = shared.keep_running(config, start, &call) => ended,
-        };
-        if let Some(raft) = shared.take_raft() {
+            ended = steps => ended,
+            never = self.0.send_probes(call) => match never {},
+        }
+    }
+
+    async fn end(&self) {
+        let raft = self.0.take_raft();
+        self.0.core.withdraw();
+        self.0.state().has_ended = true;
+        self.0.changed.notify_waiters();
+        if let Some(raft) = raft {
             drop(timeout(RAFT_TIMEOUT, raft.stop()).await);
         }
-        ended
+    }
+
+    /// Waits until Raft is running, and returns it. Returns `None` once the supervisor has ended.
+    ///
+    /// To follow the metrics across restarts, call it again whenever their channel closes.
+    pub async fn wait_for_raft(&self) -> Option<R> {
+        // The supervisor may not have noticed yet that the last Raft has panicked.
+        tokio::task::yield_now().await;
+        loop {
+            let changed = self.0.changed.notified();
+            let raft = self.0.raft().filter(|raft| raft.view().stop.is_none());
+            if raft.is_some() || self.0.state().has_ended {
+                return raft;
+            }
+            changed.await;
+        }
     }
 
     /// The running Raft, or `None` during a start, a repair or a catch-up. Ask again for each request.
@@ -141,20 +227,40 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
     /// # Errors
     /// If the request is malformed or for another cluster or group, or if this node cannot answer it. Report it to the peer.
     pub async fn serve(&self, request: Vec<u8>) -> io::Result<Vec<u8>> {
-        let (shared, scope) = (&self.0, self.0.group.scope());
-        let running = || shared.raft().ok_or_else(|| io::Error::other("Raft is not running on the peer"));
-        let commit = |token| async move {
-            let raft = running()?;
-            timeout(RAFT_TIMEOUT, raft.commit((shared.command)(token))).await?
-        };
-        match scope.open_request(request)? {
+        let core = &self.0.core;
+        match core.open(&request).inspect_err(|e| core.log_bad_request(e))? {
+            Envelope::Page(page) => Ok(page),
+            Envelope::Request { bytes, accepts_pages: true } => {
+                core.split(self.answer(bytes.into(), Caller::Paged).await?)
+            }
+            Envelope::Request { .. } => self.answer(request, Caller::Scoped).await,
+        }
+    }
+
+    async fn answer(&self, request: Vec<u8>, caller: Caller) -> io::Result<Vec<u8>> {
+        let shared = &self.0;
+        let scope = shared.group.scope();
+        match scope.open_request(request).inspect_err(|e| shared.core.log_bad_request(e))? {
             (Pull::Snapshot, _) => {
-                running()?.take_snapshot().await;
+                self.running()?.take_snapshot().await;
+                shared.group.watch.note_activity();
                 scope.reply(&pack(&(), &[])?)
             }
-            (_, Some(probe)) if !probe.is_empty() => scope.reply(&shared.answer_probe(probe).await?),
-            (request, probe) => shared.group.answer::<R::Types, _, _>(request, probe.is_some(), commit).await,
+            (_, Some(probe)) if !probe.is_empty() => scope
+                .reply(&shared.answer_probe(probe).await.inspect_err(|e| shared.core.log_bad_request(e))?),
+            (request, probe) => {
+                let caller = if probe.is_some() { caller } else { Caller::Unscoped };
+                shared.group.answer::<R::Types, _, _>(request, caller, |token| self.commit(token)).await
+            }
         }
+    }
+
+    fn running(&self) -> io::Result<R> {
+        self.0.raft().ok_or_else(|| io::Error::other("Raft is not running on the peer"))
+    }
+
+    async fn commit(&self, token: String) -> io::Result<u64> {
+        timeout(RAFT_TIMEOUT, self.running()?.commit((self.0.command)(token))).await?
     }
 
     /// Checks that a peer has the same history. Call it on each new connection, before Raft's messages use that connection.
@@ -163,22 +269,36 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
     /// exchange messages with this one until the supervisor of one of them has heard from a majority.
     ///
     /// # Errors
-    /// [`Fault::OtherHistory`](seawall::replica::Fault::OtherHistory) as the source, or the error of the transport.
-    pub async fn check_peer(&self, mut peer: impl Transport) -> io::Result<()> {
-        let own = self.0.describe().await?;
-        let Some(other) = self.0.probe(&own, &mut peer).await? else { return Ok(()) };
-        self.0.admit(&own.summary, &other).await
+    /// [`Fault::OtherHistory`] as the source, or the error of the transport.
+    pub async fn check_peer(&self, peer: impl Transport) -> io::Result<()> {
+        self.0.check_peer(peer).await
     }
 
     /// Checks that a majority of the remaining voters is running. Call it on the leader before it removes a member.
+    /// If too few supervisors answer, it commits a command, to see which members replicate without one.
     ///
     /// # Errors
     /// [`io::ErrorKind::InvalidInput`] if the cluster would stop.
     pub async fn check_removal(&self, member: &R::NodeId) -> io::Result<()> {
-        let round = timeout(RAFT_TIMEOUT, self.0.next_round()).await?;
-        let peers: Vec<Summary> = round.peers.iter().map(state::Peer::assumed_summary).collect();
-        if round.own.can_remove(node_number(member), &peers) {
+        let shared = &self.0;
+        let (inquiry, heard) = oneshot::channel();
+        shared.state().inquiries.push(inquiry);
+        shared.group.watch.wake.notify_one();
+        _ = timeout(RAFT_TIMEOUT, heard).await?;
+        shared.refresh();
+        let can_remove = |running: &[u64]| {
+            shared.core.can_remove(node_number(member), &shared.core.configuration(), running)
+        };
+        if can_remove(&[]) {
             return Ok(());
+        }
+        if let Ok(index) = self.commit("removal-check".into()).await {
+            for _ in 0..ACKNOWLEDGEMENT_POLLS {
+                if shared.raft().is_some_and(|raft| can_remove(&raft.replicas_of(index))) {
+                    return Ok(());
+                }
+                sleep(POLL_INTERVAL).await;
+            }
         }
         let message =
             "the remaining voters have no running majority: start or remove those that are down first";

@@ -19,8 +19,9 @@ const SCOPED_VERSION: u8 = 2;
 /// A connection to one peer: a single RPC that carries opaque bytes both ways. Any closure
 /// `|request: Vec<u8>| async { ... }` is one.
 ///
-/// The peer passes the request to a `serve` method, and sends its result back. A message holds at most one snapshot chunk
-/// or manifest, or about 4 MiB of entries. Timeouts, authentication and encryption are up to the transport.
+/// The peer passes the request to a `serve` method, and sends its result back. A message between two supervisors has at
+/// most 1 MiB. Any other holds one snapshot chunk or manifest, one entry, or about 512 KiB of entries.
+/// Timeouts, authentication and encryption are up to the transport.
 pub trait Transport {
     /// Delivers a request, and returns the peer's response.
     ///
@@ -60,6 +61,11 @@ pub(crate) enum Pull {
     Chunk([u8; 32]),
     /// Asks the peer's supervisor for a new snapshot. Release ea81978 does not know it.
     Snapshot,
+}
+
+impl Pull {
+    /// A request for no entries, which every release answers.
+    pub(crate) const NOTHING: Self = Self::Entries { from: 0, to: 0, committed_only: false };
 }
 
 /// The log that a message is about.

@@ -166,6 +166,10 @@ impl<C: AnyConfig, V: Vfs> RaftLogStorage<C> for Log<C, V> {
     }
 
     async fn purge(&mut self, log_id: LogIdOf<C>) -> io::Result<()> {
-        self.group.purge(numbers::<C>(&self.group.node_ids, &log_id)?).await
+        let upto = numbers::<C>(&self.group.node_ids, &log_id)?;
+        if self.group.is_only_in_log(upto).await? {
+            return self.group.skip_purge(upto).await;
+        }
+        self.group.purge(upto).await
     }
 }

@@ -28,7 +28,7 @@ impl<V: Vfs> Group<V> {
 
     /// Fails if the log or the snapshot is corrupt. The engine does not know that the two belong together.
     pub(super) fn check_intact(&self) -> io::Result<()> {
-        let first = self.lost().into_iter().next();
+        let first = self.lost().into_iter().next().filter(|_| !self.watch.is_shielded());
         first.map_or(Ok(()), |lost| Err(io_error(Error::Blocked { group: self.id, lost })))
     }
 

@@ -110,6 +110,7 @@ impl<V: Vfs> Group<V> {
     pub(crate) async fn save_vote(&self, ballot: Ballot) -> io::Result<()> {
         let changes = self.take_staged();
         self.check_intact()?;
+        self.check_founding()?;
         let mut batch = self.vote_batch(&ballot)?;
         self.add_changes(&mut batch, &changes);
         self.write_durably(batch).await

@@ -15,6 +15,7 @@ use seawall::{
 };
 
 use super::{Group, Id, NEVER, io_error, purged};
+use crate::blocking::{self, Lane};
 use crate::records::Changes;
 use crate::retry::Backoff;
 
@@ -35,7 +36,7 @@ impl<V: Vfs> Group<V> {
         }
         let (engine, batch) = (self.engine.clone(), batch.clone());
         let write = move || engine.write_timeout(batch, TIMEOUT);
-        tokio::task::spawn_blocking(write).await.unwrap_or(Err(Error::Closed))
+        blocking::run(&self.engine, Lane::Write, write).await.unwrap_or(Err(Error::Closed))
     }
 
     /// Submits a batch without entries, and retries temporary errors.
@@ -63,6 +64,7 @@ impl<V: Vfs> Group<V> {
     pub(crate) async fn append(&self, mut entries: &[Entry]) -> io::Result<Ticket<V>> {
         let changes = self.take_staged();
         self.check_intact()?;
+        self.watch.note_activity();
         self.appended_bytes
             .fetch_add(entries.iter().map(|entry| entry.data.len() as u64).sum(), Ordering::Relaxed);
         let (mut take, mut urgent, mut merged) = (entries.len(), false, false);
@@ -150,8 +152,10 @@ impl<V: Vfs> Group<V> {
         if self.sync().await.is_ok() {
             let engine = self.engine.clone();
             drop(
-                tokio::task::spawn_blocking(move || (engine.merge(&MergePolicy::EAGER), engine.maintain()))
-                    .await,
+                blocking::run(&self.engine, Lane::Write, move || {
+                    (engine.merge(&MergePolicy::EAGER), engine.maintain())
+                })
+                .await,
             );
         }
     }
@@ -177,6 +181,32 @@ impl<V: Vfs> Group<V> {
         }
         let own = self.id_at(index)?;
         Ok(own.term != id.term || (own.node != id.node && !self.leadership.one_per_term))
+    }
+
+    /// Whether the log has a committed entry that the application's durable snapshot is known not to cover.
+    ///
+    /// openraft takes whatever `get_current_snapshot` returns at its start to be durable, although that may be the live state.
+    pub(crate) async fn is_only_in_log(self: &Arc<Self>, id: Id) -> io::Result<bool> {
+        let status = self.status()?;
+        let index = id.stored().index;
+        if index > self.commit.get(&status) || !self.id_at(index).is_ok_and(|own| own == id) {
+            return Ok(false);
+        }
+        let is_older =
+            |stored: Option<LogId>| stored.is_none_or(|stored| stored.index < id.of_snapshot().index);
+        Ok(self.snapshot_id().is_ok_and(is_older) || self.is_own_snapshot_before(id).await?)
+    }
+
+    /// Keeps the entries that openraft wanted to purge. It does not read them again, and the next purge removes them.
+    pub(crate) async fn skip_purge(&self, upto: Id) -> io::Result<()> {
+        tracing::warn!(
+            group = self.id.0,
+            upto = upto.index,
+            "not purging entries that no stored snapshot covers"
+        );
+        let mut batch = self.batch()?;
+        self.add_changes(&mut batch, &self.take_staged());
+        self.submit(batch).await.map(drop)
     }
 
     /// Removes the entries up to an id, which a snapshot of the state machine covers.

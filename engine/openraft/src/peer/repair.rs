@@ -1,25 +1,42 @@
 //! Repairs a group: from its own store, with a peer's copies of entries and chunks, or with a peer's snapshot.
 //!
-//! Only [`Group::repair_segments`] and [`Group::repair_with_copies`] may run while Raft does. The others change the log.
+//! Only the copies may be stored while Raft runs. The other repairs change the log.
 
 use std::fmt::Display;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
-use seawall::Lost;
+use seawall::replica::supervised::STEP_BYTES;
 use seawall::vfs::Vfs;
-use tokio::task::spawn_blocking;
+use seawall::{Entry, Lost};
 
 use crate::entries::Types;
 use crate::group::{Group, Id, io_error};
 use crate::shipment::Purpose;
 use crate::transport::{Pull, Transport};
 
+/// The forms in which a corrupt entry may have been stored.
+#[derive(Clone, Copy)]
+pub(crate) enum Encodings {
+    Current,
+    All,
+}
+
 impl<V: Vfs> Group<V> {
     /// Repairs whatever the group has lost, with one peer.
     pub(crate) async fn repair_from<T: Types>(self: &Arc<Self>, mut peer: impl Transport) -> io::Result<()> {
-        let copied = self.repair_with_copies::<T>(&mut peer).await;
-        self.repair_locally::<T>().await?;
+        let copied = async {
+            self.copy_entries::<T>(&mut peer).await?;
+            self.copy_chunks(&mut peer).await
+        };
+        let copied = copied.await;
+        if !self.lost().is_empty() {
+            let repair =
+                |group: &Self| group.replica.repair_locally().map(|()| group.remove_staged_snapshot());
+            self.blocking(repair).await?.map_err(io_error)?;
+            self.purge_corrupt_entries(self.snapshot_last::<T>().await?).await?;
+        }
         let Some(lost) = self.lost().into_iter().next() else {
             return self.raise_vote_to_snapshot::<T>().await;
         };
@@ -34,37 +51,14 @@ impl<V: Vfs> Group<V> {
         Err(io::Error::new(io::ErrorKind::InvalidData, remains(&"the peer's snapshot is too old")))
     }
 
-    /// The engine's index that a snapshot must cover to replace all that is lost.
-    pub(crate) fn last_lost_index(&self) -> Option<u64> {
-        let last = |lost| match lost {
-            Lost::Entries { to, .. } => to.0,
-            _ => self.snapshot_index(),
-        };
-        self.lost().into_iter().map(last).max()
-    }
-
     pub(crate) fn is_snapshot_intact(&self) -> bool {
         self.lost().iter().all(|lost| matches!(lost, Lost::Entries { .. }))
     }
 
-    /// Repairs entries of which the store has a second copy.
-    pub(crate) async fn repair_segments(self: &Arc<Self>) -> io::Result<()> {
-        let group = self.clone();
-        spawn_blocking(move || group.replica.repair_locally().map(|()| group.remove_staged_snapshot()))
-            .await?
-            .map_err(io_error)
-    }
-
-    /// Repairs what needs no peer. If an intact snapshot covers a corrupt entry, the log is purged up to that snapshot.
-    pub(crate) async fn repair_locally<T: Types>(self: &Arc<Self>) -> io::Result<()> {
-        if self.lost().is_empty() {
-            return Ok(());
-        }
-        self.repair_segments().await?;
+    /// Purges the log up to the snapshot's last entry, if the snapshot is intact and covers a corrupt entry.
+    pub(crate) async fn purge_corrupt_entries(self: &Arc<Self>, last: Option<Id>) -> io::Result<()> {
         let Some(first) = self.lost_entries().first().map(|range| range.start) else { return Ok(()) };
-        let Some(last) = self.snapshot_last::<T>().await?.filter(|last| last.index >= first) else {
-            return Ok(());
-        };
+        let Some(last) = last.filter(|last| last.index >= first) else { return Ok(()) };
         if self.damaged_chunks().await?.is_empty() && self.is_snapshot_intact() {
             self.purge(last).await?;
             self.sync().await?;
@@ -72,64 +66,71 @@ impl<V: Vfs> Group<V> {
         Ok(())
     }
 
-    async fn damaged_chunks(self: &Arc<Self>) -> io::Result<Vec<seawall::Digest>> {
-        let group = self.clone();
-        spawn_blocking(move || group.replica.damaged_chunks()).await?.map_err(io_error)
+    pub(crate) async fn damaged_chunks(self: &Arc<Self>) -> io::Result<Vec<seawall::Digest>> {
+        self.blocking(move |group| group.replica.damaged_chunks()).await?.map_err(io_error)
     }
 
-    /// Takes the peer's copies of the corrupt entries and chunks that it has intact.
-    pub(crate) async fn repair_with_copies<T: Types>(
+    /// The peer's copies of the entries in these ranges, each in these encodings. Stops after about one step's worth.
+    pub(crate) async fn fetch_copies<T: Types>(
+        &self,
+        peer: &mut impl Transport,
+        ranges: Vec<Range<u64>>,
+        encodings: Encodings,
+    ) -> io::Result<Vec<Vec<Entry>>> {
+        let encode = |entries: Vec<T::Entry>| match encodings {
+            Encodings::Current => {
+                Ok(self.encode::<T>(&entries)?.into_iter().map(|entry| vec![entry]).collect())
+            }
+            Encodings::All => self.encodings::<T>(&entries),
+        };
+        let mut all = Vec::new();
+        let mut bytes = 0;
+        for mut range in ranges {
+            while !range.is_empty() && bytes < STEP_BYTES {
+                let entries = self.fetch::<T>(peer, (range.start, range.end), Purpose::Repair).await?;
+                let Some(mut copies) = entries.and_then(|entries| encode(entries).ok()) else { break };
+                let next = copies.last().and_then(|last| Some(last.first()?.id.index.0));
+                let Some(next) = next.filter(|next| *next > range.start) else { break };
+                range.start = next;
+                let is_own = |copy: &Entry| self.id_at(copy.id.index).is_ok_and(|id| id == Id::of(copy));
+                copies.retain(|encodings| encodings.first().is_some_and(is_own));
+                bytes += copies.iter().map(|encodings| encodings[0].data.len()).sum::<usize>();
+                all.extend(copies);
+            }
+        }
+        Ok(all)
+    }
+
+    /// Takes the peer's copies of the corrupt entries that it has intact. Each repair rewrites a segment, so they are stored
+    /// together.
+    pub(crate) async fn copy_entries<T: Types>(
         self: &Arc<Self>,
         peer: &mut impl Transport,
     ) -> io::Result<()> {
-        for mut range in self.lost_entries() {
-            while !range.is_empty() {
-                let entries = self.fetch::<T>(peer, (range.start, range.end), Purpose::Repair).await?;
-                let Some(copies) = entries.and_then(|entries| self.encodings::<T>(&entries).ok()) else {
-                    break;
-                };
-                let (group, next) =
-                    (self.clone(), copies.last().and_then(|last| Some(last.first()?.id.index.0)));
-                let Some(next) = next.filter(|next| *next > range.start) else { break };
-                if spawn_blocking(move || group.repair(&copies)).await?.is_err() {
-                    break;
-                }
-                range.start = next;
+        loop {
+            let lost = self.lost_entries();
+            let copies = self.fetch_copies::<T>(peer, lost.clone(), Encodings::All).await?;
+            // A copy that does not match the stored checksum is left to a snapshot.
+            let is_stored =
+                !copies.is_empty() && self.blocking(move |group| group.repair(&copies)).await?.is_ok();
+            if !is_stored || self.lost_entries() == lost {
+                return Ok(());
             }
         }
+    }
+
+    /// Takes the peer's copies of the corrupt chunks.
+    pub(crate) async fn copy_chunks(self: &Arc<Self>, peer: &mut impl Transport) -> io::Result<()> {
         let damaged = if self.is_snapshot_intact() { Vec::new() } else { self.damaged_chunks().await? };
         for hash in damaged {
             // The peer's snapshot may be of another index, and have only some of these chunks. Go on if it still answers.
             let Ok(((), chunk)) = self.ask(peer, Pull::Chunk(hash.0)).await else {
-                self.fetch::<T>(peer, (0, 0), Purpose::Repair).await?;
+                self.call(peer, Pull::NOTHING).await?;
                 continue;
             };
-            let group = self.clone();
-            spawn_blocking(move || group.replica.repair_chunk(&chunk)).await?.map_err(io_error)?;
+            self.blocking(move |group| group.replica.repair_chunk(&chunk)).await?.map_err(io_error)?;
         }
         Ok(())
-    }
-
-    /// Truncates corrupt entries that can never be committed, because the peer has committed another entry at or before their
-    /// index. `peer_commit` is an index of the engine.
-    pub(crate) async fn truncate_superseded<T: Types>(
-        &self,
-        peer: &mut impl Transport,
-        peer_commit: u64,
-    ) -> io::Result<()> {
-        let commit = self.status()?.commit.0;
-        let first =
-            self.lost_entries().iter().find(|range| range.end > commit).map(|range| range.start.max(commit));
-        let Some(index) = first.zip(peer_commit.checked_sub(1)).map(|(first, last)| first.min(last)) else {
-            return Ok(());
-        };
-        let entries = self.fetch::<T>(peer, (index, index + 1), Purpose::Rejoin).await?;
-        let committed =
-            entries.iter().flatten().next().map(|entry| T::id(&self.node_ids, entry)).transpose()?;
-        match committed {
-            Some(id) if self.conflicts_with(id)? => self.truncate(id.index).await,
-            _ => Ok(()),
-        }
     }
 
     /// Takes the peer's snapshot in place of all that it covers.
@@ -148,9 +149,8 @@ impl<V: Vfs> Group<V> {
     }
 
     /// The last entry that the snapshot covers, if its metadata can be read.
-    async fn snapshot_last<T: Types>(self: &Arc<Self>) -> io::Result<Option<Id>> {
-        let group = self.clone();
-        let meta = spawn_blocking(move || group.snapshot_meta()).await?.ok().flatten();
+    pub(crate) async fn snapshot_last<T: Types>(self: &Arc<Self>) -> io::Result<Option<Id>> {
+        let meta = self.blocking(move |group| group.snapshot_meta()).await?.ok().flatten();
         Ok(meta.map(|meta| T::snapshot_id(&self.node_ids, &meta)).transpose()?.flatten())
     }
 }

@@ -1,14 +1,16 @@
 //! What the supervisor needs of either version of openraft. Indexes are the engine's, so 0 stands for none.
 #![expect(private_bounds, private_interfaces, reason = "only this crate can name the trait")]
 
+use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::io;
 
-use seawall::replica::Members;
+use seawall::replica::supervised::Configuration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::entries::Types;
+use crate::group::Id;
 use crate::node_number;
 
 /// The `Raft` of openraft 0.9 or 0.10.
@@ -30,12 +32,17 @@ pub trait Handle: Clone {
     fn roster_of_entry(entry: &<Self::Types as Types>::Entry) -> Option<RosterOf<Self>>;
     fn roster_of_snapshot(meta: &[u8]) -> Option<RosterOf<Self>>;
 
-    fn view(&self) -> View<Self::NodeId, Self::Node>;
+    fn view(&self) -> View;
+    fn roster(&self) -> RosterOf<Self>;
+    /// On a leader, the numbers of the nodes that have acknowledged the entry with this index of openraft.
+    fn replicas_of(&self, index: u64) -> Vec<u64>;
+    /// Returns when Raft's main task has ended.
+    fn ended(&self) -> impl Future<Output = ()>;
     fn allow_elections(&self, is_allowed: bool);
     /// Returns openraft's index of the entry.
     fn commit(&self, command: Self::Command) -> impl Future<Output = io::Result<u64>>;
-    /// A task that has panicked cannot report that in its metrics.
-    fn has_panicked(&self) -> impl Future<Output = bool>;
+    /// Returns once Raft's main task answers calls, or has ended.
+    fn await_start(&self) -> impl Future<Output = ()>;
 
     // These only queue a request. If Raft has stopped, the next view says so.
     fn take_snapshot(&self) -> impl Future<Output = ()>;
@@ -62,21 +69,29 @@ pub(crate) enum Stop {
     Requested,
     Panicked,
     Failed(String),
-    /// The supervisor stops it, for a repair.
-    Corrupt(String),
+    /// The supervisor stops it, for its own repair or a peer's.
+    Repair,
     /// The supervisor stops it, so that a node with more space is elected.
     StepDown,
 }
 
 /// Raft's metrics.
-pub(crate) struct View<I, N> {
+pub(crate) struct View {
     pub(crate) stop: Option<Stop>,
     pub(crate) leads: bool,
+    /// It follows a leader, or leads a quorum.
+    pub(crate) has_leader: bool,
+    pub(crate) term: u64,
     pub(crate) applied: u64,
+    /// This may not be durable: see `space`.
     pub(crate) snapshot: u64,
     pub(crate) purged: u64,
-    pub(crate) roster: Roster<I, N>,
+    /// The entry that its membership comes from.
+    pub(crate) membership: Option<Id>,
 }
+
+/// A leader has a quorum if one has acknowledged it within this time.
+pub(crate) const QUORUM_ACK_MILLIS: u64 = 5000;
 
 /// A membership, with the addresses of its nodes.
 #[derive(Clone, Serialize, Deserialize)]
@@ -85,13 +100,16 @@ pub(crate) struct Roster<I, N> {
     pub(crate) index: u64,
     /// Each node, and whether it votes.
     pub(crate) nodes: Vec<(I, N, bool)>,
+    /// The numbers of each set of voters. Peers find them in the summary.
+    #[serde(skip)]
+    voters: Vec<Vec<u64>>,
 }
 
 pub(crate) type RosterOf<R> = Roster<<R as Handle>::NodeId, <R as Handle>::Node>;
 
 impl<I, N> Default for Roster<I, N> {
     fn default() -> Self {
-        Self { index: 0, nodes: Vec::new() }
+        Self { index: 0, nodes: Vec::new(), voters: Vec::new() }
     }
 }
 
@@ -99,23 +117,24 @@ impl<I: Clone + Eq + Serialize, N: Clone> Roster<I, N> {
     pub(crate) fn new<'a>(
         index: u64,
         nodes: impl Iterator<Item = (&'a I, &'a N)>,
-        voters: impl Iterator<Item = I>,
+        voters: &[BTreeSet<I>],
     ) -> Self
     where
         I: 'a,
         N: 'a,
     {
-        let voters: Vec<I> = voters.collect();
+        let votes = |id| voters.iter().flatten().any(|voter| voter == id);
+        let sets = voters.iter().filter(|set| !set.is_empty());
         Self {
             index,
-            nodes: nodes.map(|(id, node)| (id.clone(), node.clone(), voters.contains(id))).collect(),
+            nodes: nodes.map(|(id, node)| (id.clone(), node.clone(), votes(id))).collect(),
+            voters: sets.map(|set| set.iter().map(node_number).collect()).collect(),
         }
     }
 
-    pub(crate) fn members(&self) -> Members {
-        let numbers =
-            |votes| self.nodes.iter().filter(|it| it.2 == votes).map(|it| node_number(&it.0)).collect();
-        Members { index: self.index, voters: numbers(true), learners: numbers(false) }
+    pub(crate) fn configuration(&self) -> Configuration {
+        let learners = self.nodes.iter().filter(|(.., votes)| !votes).map(|(id, ..)| node_number(id));
+        Configuration { index: self.index, voters: self.voters.clone(), learners: learners.collect() }
     }
 
     pub(crate) fn addresses(&self) -> impl Iterator<Item = (I, N)> {

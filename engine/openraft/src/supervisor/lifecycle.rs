@@ -1,4 +1,4 @@
-//! The loop that starts Raft, watches it, and decides whether and when to start it again.
+//! The loop that starts Raft, and decides whether and when to start it again.
 //!
 //! The cause of a stop is read from the store's state, and never from the error: openraft 0.9 keeps only its text.
 
@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use seawall::replica::Role;
 use seawall::vfs::Vfs;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::handle::{Handle, Stop};
-use super::space::{ROUNDS_UNTIL_STEP_DOWN, Requests};
-use super::state::{POLL_INTERVAL, Shared};
+use super::state::Shared;
 
 /// This many unexplained failures in a row are permanent. A run that lasts for `STABLE` ends the row.
 const MAX_FAILURES: u32 = 5;
@@ -24,8 +24,6 @@ const RESTART_DELAY: Duration = Duration::from_millis(200);
 const FULL_DISK_PAUSE: Duration = Duration::from_secs(10);
 /// How long a leader that has stepped down waits for its successor.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a start after an append that did not fit waits for its snapshot and purge.
-const COMPACTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl<R: Handle, V: Vfs> Shared<R, V> {
     /// Returns when the application has shut Raft down, or with a permanent error.
@@ -44,21 +42,19 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         // openraft would try the snapshot again at once, and stop again.
         let (replica, mut snapshot_lacked_space) = (&self.group.replica, false);
         loop {
-            self.restore(call).await?;
-            let (mut config, began, failed_snapshots) =
-                (config.clone(), Instant::now(), replica.snapshots_without_space());
-            self.state().policy =
+            Box::pin(self.restore(call)).await?;
+            let began = Instant::now();
+            let failed_snapshots = replica.snapshots_without_space();
+            let mut config = config.clone();
+            let policy =
                 R::take_over(&mut config, replica.must_compact_to().is_none(), !snapshot_lacked_space);
-            let started = match self.group.raise_vote_to_snapshot::<R::Types>().await {
-                Ok(()) => start(Arc::new(config)).await.map_err(|e| Stop::Failed(format!("{e:#}"))),
-                Err(e) => Err(Stop::Failed(e.to_string())),
-            };
+            let started = self.unless_failed(start(Arc::new(config))).await?.map_err(|e| format!("{e:#}"));
             let stop = match started {
-                Ok(raft) => self.operate(raft, paused_until, call).await,
-                Err(stop) => stop,
+                Ok(raft) => self.operate(raft, Some(policy), paused_until, call).await?,
+                Err(why) => Stop::Failed(why),
             };
             if let Some(raft) = self.take_raft() {
-                raft.stop().await;
+                self.unless_failed(raft.stop()).await?;
             }
             self.check()?;
             if began.elapsed() >= STABLE {
@@ -72,8 +68,11 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
             match stop {
                 Stop::Requested => return Ok(()),
                 Stop::Panicked => return Err(io::Error::other("Raft has panicked")),
-                Stop::Corrupt(lost) => self.report(format!("it restarts because of corruption in {lost}")),
-                Stop::StepDown => self.await_successor().await,
+                Stop::Repair => self.report(match self.group.lost().first() {
+                    Some(lost) => format!("it restarts because of corruption in {lost}"),
+                    None => "it restarts in a new term, so that a peer can discard a corrupt entry".into(),
+                }),
+                Stop::StepDown => Box::pin(self.await_successor(call)).await?,
                 Stop::Failed(why) => {
                     failures += u32::from(!is_full && self.group.lost().is_empty());
                     if failures == MAX_FAILURES {
@@ -86,75 +85,37 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
             let pause = pause.map(|more| FULL_DISK_PAUSE * (1 << more.min(5)));
             paused_until = Instant::now() + pause.unwrap_or_default();
             sleep(RESTART_DELAY).await;
-            self.await_space(paused_until).await;
+            Box::pin(self.await_space(paused_until, call)).await?;
         }
     }
 
-    /// Watches a running Raft until it stops or must be stopped. It requests no snapshot before `paused_until`.
-    async fn operate<F: Future<Output = io::Result<Vec<u8>>>>(
+    async fn await_successor<F: Future<Output = io::Result<Vec<u8>>>>(
         &self,
-        raft: R,
-        paused_until: Instant,
         call: &impl Fn(R::NodeId, R::Node, Vec<u8>) -> F,
-    ) -> Stop {
-        {
-            let mut state = self.state();
-            (state.raft, state.rounds_leading_full) = (Some((raft.clone(), false)), 0);
-            state.status.starts += 1;
-        }
-        let (mut requests, mut is_ready, began) = (Requests::default(), false, Instant::now());
-        loop {
-            let mut view = raft.view();
-            if let Some(stop) = view.stop.take() {
-                return stop;
-            } else if timeout(POLL_INTERVAL, raft.has_panicked()).await == Ok(true) {
-                return Stop::Panicked;
-            } else if let Some(lost) = self.group.lost().first() {
-                self.rescue(&raft, call).await;
-                return Stop::Corrupt(lost.to_string());
-            } else if self.state().rounds_leading_full >= ROUNDS_UNTIL_STEP_DOWN {
-                return Stop::StepDown;
-            }
-            let is_compacting =
-                self.compact_if_due(&raft, &view, &mut requests, Instant::now() >= paused_until).await;
-            // An append that waits for space blocks openraft's core, and with it the purge that would make space. So the
-            // leader's entries are kept out until that is done. The first view may predate openraft's first metrics.
-            let needs_space = self.group.lacks_space.load(Ordering::Relaxed)
-                && (is_compacting || view.applied == 0)
-                && began.elapsed() < COMPACTION_TIMEOUT;
-            match self.group.replica.must_compact_to() {
-                Some(index) if view.snapshot >= index.0 => raft.purge(view.snapshot).await,
-                Some(_) if Instant::now() >= paused_until => raft.take_snapshot().await,
-                Some(_) => {}
-                None if is_ready || needs_space => {}
-                None => {
-                    let mut state = self.state();
-                    raft.allow_elections(state.policy.elects);
-                    (state.raft, state.status.waiting, is_ready) = (Some((raft.clone(), true)), None, true);
-                }
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    fn does_a_peer_lead(&self) -> bool {
-        self.last_round.borrow().as_ref().is_some_and(|round| round.peers.iter().any(|peer| peer.leads()))
-    }
-
-    async fn await_successor(&self) {
+    ) -> io::Result<()> {
         self.report("the disk is nearly full, so another node must lead".into());
         let deadline = Instant::now() + ELECTION_TIMEOUT;
-        while !self.does_a_peer_lead() && Instant::now() < deadline {
-            sleep(POLL_INTERVAL).await;
+        while self.core.peers().iter().all(|peer| peer.role != Role::Leader) && Instant::now() < deadline {
+            sleep_until(self.next_second()).await;
+            self.step(None, call).await?;
         }
+        Ok(())
     }
 
-    /// A follower on a full disk would stop again at the leader's next entry. It starts early if its vote may be needed.
-    async fn await_space(&self, paused_until: Instant) {
-        while Instant::now() < paused_until && self.group.engine.is_low_on_space() && self.does_a_peer_lead()
+    /// A follower on a full disk would stop again at the leader's next entry. It waits only while the quorum does not need it.
+    async fn await_space<F: Future<Output = io::Result<Vec<u8>>>>(
+        &self,
+        paused_until: Instant,
+        call: &impl Fn(R::NodeId, R::Node, Vec<u8>) -> F,
+    ) -> io::Result<()> {
+        while Instant::now() < paused_until
+            && self.group.engine.is_low_on_space()
+            && self.core.is_dispensable()
         {
             self.report("the disk is full, and a snapshot has not helped: free some space".into());
-            sleep(POLL_INTERVAL).await;
+            sleep_until(self.next_second()).await;
+            self.step(None, call).await?;
         }
+        Ok(())
     }
 }

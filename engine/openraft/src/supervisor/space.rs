@@ -1,95 +1,147 @@
-//! When the supervisor takes a snapshot, purges the log, and hands over the leadership.
+//! When the supervisor takes a snapshot and purges the log, in place of openraft.
+//!
+//! No purge goes beyond the durable snapshot. openraft's own figure is not enough for that: at its start, it reports whatever
+//! `get_current_snapshot` returns, which may be the live state. So the figure comes from `Snapshots` or `OwnSnapshots`. If the
+//! application uses neither, only a snapshot that openraft has built or installed since its start counts.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-use seawall::Index;
 use seawall::vfs::Vfs;
+use tokio::time::Instant;
 
-use super::handle::{Handle, View};
-use super::state::{Round, Shared};
-use crate::node_number;
+use super::handle::{Handle, Policy, View};
+use super::state::Shared;
 
 /// openraft takes snapshots by the number of entries. One is also due once the log has grown by this many bytes, and by more
 /// than the size of the last snapshot.
 const LARGE_LOG_BYTES: u64 = 64 << 20;
 /// No snapshot fits in less free space than this, and one that fails stops Raft.
 const MIN_SNAPSHOT_SPACE: u64 = 16 << 10;
-/// A leader on a full disk transfers its leadership in the second round, so that a purge has had its chance. If it still leads
-/// in this round, it stops.
-pub(super) const ROUNDS_UNTIL_STEP_DOWN: u32 = 4;
+/// A snapshot that has not appeared is requested again after this time. openraft ignores a request while it builds one.
+const REQUEST_INTERVAL: Duration = Duration::from_secs(2);
 
-/// What one run of Raft has asked for so far.
-#[derive(Default)]
-pub(super) struct Requests {
-    /// The last applied index for which a snapshot was requested.
-    applied: u64,
-    /// The last snapshot that was seen, and its size once that is needed.
-    snapshot: u64,
-    snapshot_bytes: Option<u64>,
+/// The snapshots and purges of one run of Raft.
+pub(super) struct Compactor {
+    /// `None` if the application purges the log.
+    policy: Option<Policy>,
+    /// No snapshot is requested for space before this.
+    paused_until: Instant,
+    /// openraft's last figure, and the last index that a durable snapshot covers.
+    reported: Option<u64>,
+    pub(super) durable: u64,
+    /// The size of that snapshot, once it is needed.
+    durable_bytes: Option<u64>,
+    /// The last applied index for which a snapshot was requested, and when.
+    requested: Option<(u64, Instant)>,
+    /// The log is so large that the next purge keeps nothing behind the snapshot.
+    is_log_large: bool,
 }
 
-impl<R: Handle, V: Vfs> Shared<R, V> {
-    /// Requests the snapshot or the purge that cannot wait for a round. Returns whether either is still to come.
-    pub(super) async fn compact_if_due(
-        &self,
-        raft: &R,
-        view: &View<R::NodeId, R::Node>,
-        requests: &mut Requests,
-        may_snapshot: bool,
-    ) -> bool {
-        if view.snapshot != requests.snapshot {
-            (requests.snapshot, requests.snapshot_bytes) = (view.snapshot, None);
-            self.group.appended_bytes.store(0, Ordering::Relaxed);
-            self.hurry.notify_one();
+impl Compactor {
+    pub(super) fn new(policy: Option<Policy>, paused_until: Instant) -> Self {
+        Self {
+            policy,
+            paused_until,
+            reported: None,
+            durable: 0,
+            durable_bytes: None,
+            requested: None,
+            is_log_large: false,
         }
-        let lacks_space = self.group.lacks_space.load(Ordering::Relaxed);
-        let low = self.group.engine.space().ok().filter(|space| space.is_low || lacks_space);
-        let appended = self.group.appended_bytes.load(Ordering::Relaxed);
-        let is_large = appended > LARGE_LOG_BYTES
-            && self.state().policy.takes_snapshots
-            && appended > *requests.snapshot_bytes.get_or_insert_with(|| self.group.snapshot_bytes());
-        let deferred = self.state().policy.deferred_snapshots;
-        let is_long = deferred.is_some_and(|entries| view.applied.saturating_sub(view.snapshot) >= entries);
-        let is_due = low.map_or(is_large || is_long, |space| space.available_bytes >= MIN_SNAPSHOT_SPACE);
-        if is_due && may_snapshot && view.applied > view.snapshot.max(requests.applied) {
-            requests.applied = view.applied;
-            self.state().is_log_large |= is_large;
-            raft.take_snapshot().await;
-        }
-        let must_purge = (low.is_some() || self.group.has_released_entries()) && view.snapshot > view.purged;
-        if must_purge {
-            raft.purge(view.snapshot).await;
-        }
-        must_purge || requests.applied > view.snapshot
     }
 
-    /// The index up to which the application's policy would purge the log now.
-    pub(super) fn wanted_purge(&self) -> u64 {
-        let (view, state) = (self.raft().map(|raft| raft.view()), self.state());
-        let keep = if state.is_log_large { 0 } else { state.policy.keep };
-        view.map_or(0, |view| view.snapshot.saturating_sub(keep))
+    pub(super) fn awaits_snapshot(&self) -> bool {
+        self.requested.is_some_and(|(applied, _)| applied > self.durable)
     }
 
-    /// Purges what no member still needs, and hands over the leadership if the disk stays full.
-    pub(super) async fn manage_space(&self, round: &Round<R>, wanted_purge: u64) {
-        let Some(raft) = self.raft() else { return };
-        let summaries: Vec<_> = round.peers.iter().filter_map(|peer| peer.summary.clone()).collect();
-        let Index(limit) = self.group.replica.compaction_limit(Index(wanted_purge), &round.own, &summaries);
-        if limit > raft.view().purged {
-            raft.purge(limit).await;
-            self.state().is_log_large &= self.group.appended_bytes.load(Ordering::Relaxed) > LARGE_LOG_BYTES;
+    pub(super) fn is_paused(&self) -> bool {
+        Instant::now() < self.paused_until
+    }
+
+    /// Returns whether there is a new durable snapshot.
+    pub(super) async fn observe<R: Handle, V: Vfs>(&mut self, shared: &Shared<R, V>, view: &View) -> bool {
+        let group = &shared.group;
+        let earlier = self.reported.replace(view.snapshot);
+        if earlier == self.reported && !self.awaits_snapshot() {
+            return false;
         }
-        let successor = round.own.successor(&summaries);
-        let rounds = {
-            let mut state = self.state();
-            state.rounds_leading_full = if successor.is_some() { state.rounds_leading_full + 1 } else { 0 };
-            state.rounds_leading_full
+        let durable = if group.own_snapshots.get().is_some() {
+            let last = shared.unless_failed(group.snapshot_last::<R::Types>()).await;
+            last.flatten().ok().flatten().map_or(0, |last| last.stored().index.0)
+        } else if group.stores_snapshots() {
+            group.snapshot_index()
+        } else if earlier.is_some_and(|earlier| earlier < view.snapshot) {
+            view.snapshot
+        } else {
+            shared.state().snapshot
         };
-        if let Some(peer) =
-            round.peers.iter().find(|peer| rounds == 2 && successor == Some(node_number(&peer.id)))
+        let durable = durable.min(view.snapshot);
+        if durable <= self.durable {
+            return false;
+        }
+        self.durable = durable;
+        self.durable_bytes = None;
+        shared.state().snapshot = durable;
+        group.appended_bytes.store(0, Ordering::Relaxed);
+        true
+    }
+
+    pub(super) async fn request_snapshot(&mut self, raft: &impl Handle, view: &View) {
+        if self
+            .requested
+            .is_none_or(|(applied, at)| applied < view.applied || at.elapsed() >= REQUEST_INTERVAL)
         {
-            tracing::warn!(to = ?peer.id, "the disk is nearly full: handing over the leadership");
-            raft.hand_over(peer.id.clone()).await;
+            self.requested = Some((view.applied, Instant::now()));
+            Box::pin(raft.take_snapshot()).await;
+        }
+    }
+
+    /// Requests the snapshot or the purge that cannot wait for a step. Returns whether either is still to come.
+    pub(super) async fn compact_if_due<R: Handle, V: Vfs>(
+        &mut self,
+        shared: &Shared<R, V>,
+        raft: &R,
+        view: &View,
+    ) -> bool {
+        let Some(policy) = self.policy else { return false };
+        let group = &shared.group;
+        let lacks_space = group.lacks_space.load(Ordering::Relaxed);
+        let low = group.engine.space().ok().filter(|space| space.is_low || lacks_space);
+        let appended = group.appended_bytes.load(Ordering::Relaxed);
+        let is_large = appended > LARGE_LOG_BYTES
+            && policy.takes_snapshots
+            && appended > *self.durable_bytes.get_or_insert_with(|| group.snapshot_bytes());
+        let is_long = policy
+            .deferred_snapshots
+            .is_some_and(|entries| view.applied.saturating_sub(self.durable) >= entries);
+        let is_due = low.map_or(is_large || is_long, |space| space.available_bytes >= MIN_SNAPSHOT_SPACE);
+        let requested = self.requested.map_or(0, |(applied, _)| applied);
+        if is_due && !self.is_paused() && view.applied > self.durable.max(requested) {
+            self.is_log_large |= is_large;
+            self.request_snapshot(raft, view).await;
+        }
+        let must_purge = (low.is_some() || group.has_released_entries()) && self.durable > view.purged;
+        if must_purge {
+            Box::pin(raft.purge(self.durable)).await;
+        }
+        must_purge || self.awaits_snapshot()
+    }
+
+    /// Whether a snapshot may become due without any new entry.
+    pub(super) fn has_deferred_snapshots(&self) -> bool {
+        self.policy.is_some_and(|policy| policy.deferred_snapshots.is_some())
+    }
+
+    /// Purges what the application's policy allows, and no member still needs.
+    pub(super) async fn purge<R: Handle, V: Vfs>(&mut self, shared: &Shared<R, V>, raft: &R, view: &View) {
+        let Some(policy) = self.policy else { return };
+        let wanted = self.durable.saturating_sub(if self.is_log_large { 0 } else { policy.keep });
+        let limit = if wanted > view.purged { shared.core.compaction_limit(wanted) } else { 0 };
+        if limit > view.purged {
+            Box::pin(raft.purge(limit)).await;
+            self.is_log_large &=
+                limit < wanted || shared.group.appended_bytes.load(Ordering::Relaxed) > LARGE_LOG_BYTES;
         }
     }
 }

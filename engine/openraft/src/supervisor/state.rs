@@ -4,15 +4,18 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use seawall::replica::{Role, Summary};
+use seawall::replica::Role;
+use seawall::replica::supervised::{Library, RaftState, Supervised};
 use seawall::vfs::Vfs;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, sleep};
 
-use super::handle::{Handle, Policy, RosterOf};
-use crate::group::Group;
+use super::handle::{Handle, RosterOf, View};
+use crate::blocking::{self, Lane};
+use crate::group::{Group, Id};
 use crate::node_number;
 
-/// How often Raft's metrics and the store's state are read.
+/// How often a group that is not idle reads Raft's metrics and the store's state.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The result of [`Supervisor::status`](super::Supervisor::status).
@@ -31,97 +34,98 @@ pub struct SupervisorStatus {
     pub has_found_cluster: bool,
 }
 
-/// A peer that has answered, and has the same history.
+/// A peer that has answered a probe while this group was in trouble.
 pub(super) struct Peer<R: Handle> {
     pub(super) id: R::NodeId,
+    /// The address at which it has answered.
     pub(super) node: R::Node,
-    /// `None` if it has no supervisor, as in release ea81978.
-    pub(super) summary: Option<Summary>,
     /// The last index that its snapshot covers.
     pub(super) snapshot: u64,
 }
 
-impl<R: Handle> Peer<R> {
-    /// A peer without a supervisor is taken to be running.
-    pub(super) fn assumed_summary(&self) -> Summary {
-        self.summary.clone().unwrap_or_else(|| {
-            let mut assumed = Summary::default();
-            (assumed.node, assumed.role) = (node_number(&self.id), Role::Follower);
-            assumed
-        })
-    }
-
-    pub(super) fn leads(&self) -> bool {
-        self.summary.as_ref().is_some_and(|summary| summary.role == Role::Leader)
-    }
-}
-
-/// One exchange with all peers.
-pub(super) struct Round<R: Handle> {
-    pub(super) number: u64,
-    pub(super) own: Summary,
-    /// The leader comes first.
-    pub(super) peers: Vec<Peer<R>>,
-}
-
-impl<R: Handle> Round<R> {
-    /// Whether a majority of the voters has answered and has a store, or this node knows no voters.
-    pub(super) fn has_quorum(&self) -> bool {
-        let all = self.peers.iter().map(Peer::assumed_summary).chain([self.own.clone()]);
-        let members = &self.own.members;
-        members.voters.is_empty() || members.is_quorum(all.filter(|it| !it.is_recovering).map(|it| it.node))
-    }
+/// A probe that has not been sent yet.
+pub(super) struct Probe {
+    pub(super) node: u64,
+    /// Dropped when the probe is answered, has failed or is overdue. Only a step that waits has one.
+    pub(super) done: Option<oneshot::Sender<()>>,
 }
 
 pub(super) struct State<R: Handle> {
-    /// The running Raft, and whether the application may use it yet.
-    pub(super) raft: Option<(R, bool)>,
-    pub(super) policy: Policy,
-    /// This node's membership, and the newest one that a peer has reported.
+    pub(super) raft: Option<R>,
+    /// Whether the application may use that Raft yet.
+    pub(super) is_ready: bool,
+    pub(super) has_ended: bool,
+    /// This node's membership, the entry that Raft has taken it from, and a newer one that a peer has reported.
     pub(super) roster: RosterOf<R>,
+    pub(super) membership: Option<Id>,
     pub(super) reported: RosterOf<R>,
     pub(super) seeds: Vec<(R::NodeId, R::Node)>,
-    pub(super) rounds_begun: u64,
-    /// Rounds since a peer's supervisor last reached this node.
-    pub(super) rounds_unreached: u32,
-    /// Rounds in a row in which this node should have handed over its leadership.
-    pub(super) rounds_leading_full: u32,
-    /// The log is so large that the next purge keeps nothing behind the snapshot.
-    pub(super) is_log_large: bool,
+    pub(super) peers: Vec<Peer<R>>,
+    pub(super) probes: Vec<Probe>,
+    /// Each is dropped after the next step, which hears all peers.
+    pub(super) inquiries: Vec<oneshot::Sender<()>>,
+    pub(super) next_second: Option<Instant>,
+    /// The last index that a durable snapshot is known to cover.
+    pub(super) snapshot: u64,
+    pub(super) is_corrupt: bool,
+    /// For how many seconds the cluster has had another address for this node than the application.
+    pub(super) seconds_moved: u32,
     pub(super) status: SupervisorStatus,
 }
 
 pub(super) struct Shared<R: Handle, V: Vfs> {
+    pub(super) core: Arc<Supervised<V>>,
     pub(super) group: Arc<Group<V>>,
     pub(super) id: R::NodeId,
     pub(super) command: fn(String) -> R::Command,
     state: Mutex<State<R>>,
-    pub(super) last_round: watch::Sender<Option<Arc<Round<R>>>>,
-    /// Starts the next round early.
-    pub(super) hurry: Notify,
+    pub(super) has_probes: Notify,
+    /// Notified when a Raft becomes ready, and when the supervisor ends.
+    pub(super) changed: Notify,
+}
+
+/// Hides corruption from Raft until it is dropped.
+pub(super) struct Shield<'a, V: Vfs> {
+    core: &'a Supervised<V>,
+    group: &'a Group<V>,
+}
+
+impl<V: Vfs> Drop for Shield<'_, V> {
+    fn drop(&mut self) {
+        self.group.watch.set_shield(false);
+        self.core.tolerate_damage(false);
+    }
 }
 
 impl<R: Handle, V: Vfs> Shared<R, V> {
     pub(super) fn new(group: Arc<Group<V>>, id: R::NodeId, command: fn(String) -> R::Command) -> Self {
         let state = State {
             raft: None,
-            policy: Policy::default(),
+            is_ready: false,
+            has_ended: false,
             roster: RosterOf::<R>::default(),
+            membership: None,
             reported: RosterOf::<R>::default(),
             seeds: Vec::new(),
-            rounds_begun: 0,
-            rounds_unreached: 0,
-            rounds_leading_full: 0,
-            is_log_large: false,
+            peers: Vec::new(),
+            probes: Vec::new(),
+            inquiries: Vec::new(),
+            next_second: None,
+            snapshot: 0,
+            is_corrupt: false,
+            seconds_moved: 0,
             status: SupervisorStatus::default(),
         };
+        let core =
+            Supervised::new(group.replica.clone(), group.incarnation, node_number(&id), Library::Openraft);
         Self {
+            core: Arc::new(core),
             group,
             id,
             command,
             state: state.into(),
-            last_round: watch::Sender::new(None),
-            hurry: Notify::new(),
+            has_probes: Notify::new(),
+            changed: Notify::new(),
         }
     }
 
@@ -130,34 +134,84 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
     }
 
     pub(super) fn raft(&self) -> Option<R> {
-        self.state().raft.as_ref().filter(|(_, is_ready)| *is_ready).map(|(raft, _)| raft.clone())
+        let state = self.state();
+        state.raft.as_ref().filter(|_| state.is_ready).cloned()
     }
 
     pub(super) fn take_raft(&self) -> Option<R> {
-        self.state().raft.take().map(|(raft, _)| raft)
+        let mut state = self.state();
+        state.is_ready = false;
+        state.membership = None;
+        self.core.observe(None);
+        state.raft.take()
+    }
+
+    /// Translates Raft's metrics for the core, and reports its membership if that has changed.
+    pub(super) fn translate(&self, raft: &R, view: &View) -> RaftState {
+        let mut state = self.state();
+        if state.membership != view.membership {
+            state.membership = view.membership;
+            state.roster = raft.roster();
+            self.core.observe_configuration(state.roster.configuration());
+        }
+        let role = match view.leads {
+            _ if !state.is_ready || view.stop.is_some() => Role::Stopped,
+            true => Role::Leader,
+            false => Role::Follower,
+        };
+        RaftState {
+            role,
+            term: view.term,
+            applied: view.applied,
+            has_leader: view.has_leader,
+            ..RaftState::default()
+        }
+    }
+
+    pub(super) fn shield(&self) -> Shield<'_, V> {
+        self.core.tolerate_damage(true);
+        self.group.watch.set_shield(true);
+        Shield { core: &self.core, group: &self.group }
     }
 
     pub(super) fn check(&self) -> io::Result<()> {
-        self.group.replica.check().map_err(io::Error::other)
+        self.core.check().map_err(io::Error::other)
+    }
+
+    /// Waits for something that may be stuck on the disk, unless the store is abandoned first. The future is boxed, which keeps
+    /// the task of an idle group small.
+    pub(super) fn unless_failed<T>(
+        &self,
+        work: impl Future<Output = T>,
+    ) -> impl Future<Output = io::Result<T>> {
+        Box::pin(async move {
+            let failed = async {
+                loop {
+                    sleep(POLL_INTERVAL).await;
+                    self.check()?;
+                }
+            };
+            tokio::select! {
+                biased;
+                done = work => Ok(done),
+                failed = failed => failed,
+            }
+        })
+    }
+
+    /// Runs a method of the core that touches the disk.
+    pub(super) async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Supervised<V>) -> T + Send + 'static,
+    ) -> io::Result<T> {
+        let core = self.core.clone();
+        blocking::run(&self.group.engine, Lane::Maintenance, move || work(&core)).await
     }
 
     /// Records why Raft is not running, and logs the reason unless it is the same as before.
     pub(super) fn report(&self, why: String) {
         if self.state().status.waiting.replace(why.clone()).as_ref() != Some(&why) {
             tracing::warn!(group = self.group.id.0, "Raft is not running: {why}");
-        }
-    }
-
-    /// Waits for a round that begins after this call.
-    pub(super) async fn next_round(&self) -> Arc<Round<R>> {
-        let (begun, mut rounds) = (self.state().rounds_begun, self.last_round.subscribe());
-        self.hurry.notify_one();
-        loop {
-            let last = rounds.borrow_and_update().clone();
-            if let Some(round) = last.filter(|round| round.number > begun) {
-                return round;
-            }
-            rounds.changed().await.expect("the sender is borrowed");
         }
     }
 }

@@ -14,17 +14,17 @@ use openraft_0_10::entry::RaftEntry;
 use openraft_0_10::errors::Fatal;
 use openraft_0_10::storage::RaftStateMachine;
 use openraft_0_10::type_config::alias::{LogIdOf, StoredMembershipOf};
-use openraft_0_10::{Config, Membership, Raft, ServerState, SnapshotPolicy};
+use openraft_0_10::{Config, Instant, Membership, Raft, ServerState, SnapshotPolicy};
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
 use seawall::{Founding, SalvageReport};
 
-use super::types::{Of, log_id};
+use super::types::{Of, log_id, position};
 use super::{AnyConfig, Log, Meta, decode_meta, header};
 use crate::group::{Id, NodeIds, cast};
 use crate::own_snapshots::Hook;
-use crate::supervisor::handle::{Handle, Policy, Roster, Stop, View};
-use crate::{Node, OwnSnapshots, Supervisor, found, shared};
+use crate::supervisor::handle::{Handle, Policy, QUORUM_ACK_MILLIS, Roster, Stop, View};
+use crate::{Node, OwnSnapshots, Supervisor, found, node_number, shared};
 
 shared::define_supervised_methods!(AnyConfig);
 
@@ -59,7 +59,7 @@ fn next_index<C: AnyConfig>(id: Option<&LogIdOf<C>>) -> u64 {
 
 fn roster<C: AnyConfig>(index: u64, membership: &dyn Any) -> Option<Roster<C::NodeId, C::Node>> {
     let membership = membership.downcast_ref::<Membership<C::NodeId, C::Node>>()?;
-    Some(Roster::new(index, membership.nodes(), membership.voter_ids()))
+    Some(Roster::new(index, membership.nodes(), membership.get_joint_config()))
 }
 
 fn stored_roster<C: AnyConfig>(stored: &StoredMembershipOf<C>) -> Option<Roster<C::NodeId, C::Node>> {
@@ -77,7 +77,7 @@ impl<C: AnyConfig, SM: RaftStateMachine<C>> Handle for Raft<C, SM> {
         stored_roster::<C>(&decode_meta::<Meta<C>>(meta).ok()?.last_membership)
     }
 
-    fn view(&self) -> View<C::NodeId, C::Node> {
+    fn view(&self) -> View {
         let receiver = self.metrics();
         let metrics = receiver.borrow_watched();
         let stop = |fatal: &Fatal<C>| match fatal {
@@ -85,14 +85,34 @@ impl<C: AnyConfig, SM: RaftStateMachine<C>> Handle for Raft<C, SM> {
             Fatal::Panicked => Stop::Panicked,
             failure => Stop::Failed(failure.to_string()),
         };
+        let leads = metrics.state == ServerState::Leader;
         View {
             stop: metrics.running_state.as_ref().err().map(stop),
-            leads: metrics.state == ServerState::Leader,
+            leads,
+            has_leader: if leads {
+                metrics
+                    .last_quorum_acked
+                    .as_ref()
+                    .is_some_and(|at| at.elapsed().as_millis() < u128::from(QUORUM_ACK_MILLIS))
+            } else {
+                metrics.current_leader.is_some()
+            },
+            term: metrics.current_term,
             applied: next_index::<C>(metrics.last_applied.as_ref()),
             snapshot: next_index::<C>(metrics.snapshot.as_ref()),
             purged: next_index::<C>(metrics.purged.as_ref()),
-            roster: stored_roster::<C>(&metrics.membership_config).unwrap_or_default(),
+            membership: metrics.membership_config.log_id().as_ref().map(position::<C>),
         }
+    }
+
+    fn roster(&self) -> Roster<C::NodeId, C::Node> {
+        stored_roster::<C>(&self.metrics().borrow_watched().membership_config).unwrap_or_default()
+    }
+
+    fn replicas_of(&self, index: u64) -> Vec<u64> {
+        let replication = self.metrics().borrow_watched().replication.clone().unwrap_or_default();
+        let replicas = replication.iter().filter(|(_, matched)| next_index::<C>(matched.as_ref()) > index);
+        replicas.map(|(id, _)| node_number(id)).collect()
     }
 
     async fn commit(&self, command: C::D) -> io::Result<u64> {

@@ -16,12 +16,12 @@ use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
 use seawall::{Founding, SalvageReport};
 
-use super::ids::{Of, decode_meta, log_id};
+use super::ids::{Of, decode_meta, log_id, position};
 use super::{Log, Meta, header};
 use crate::group::{Id, NodeIds};
 use crate::own_snapshots::Hook;
-use crate::supervisor::handle::{Handle, Policy, Roster, Stop, View};
-use crate::{Node, OwnSnapshots, Supervisor, found, shared};
+use crate::supervisor::handle::{Handle, Policy, QUORUM_ACK_MILLIS, Roster, Stop, View};
+use crate::{Node, OwnSnapshots, Supervisor, found, node_number, shared};
 
 shared::define_supervised_methods!(RaftTypeConfig);
 
@@ -49,7 +49,7 @@ fn membership_entry<C: RaftTypeConfig>(
 fn stored_roster<C: RaftTypeConfig>(
     stored: &StoredMembership<C::NodeId, C::Node>,
 ) -> Roster<C::NodeId, C::Node> {
-    Roster::new(stored.log_id().next_index(), stored.nodes(), stored.voter_ids())
+    Roster::new(stored.log_id().next_index(), stored.nodes(), stored.membership().get_joint_config())
 }
 
 impl<C: RaftTypeConfig<Responder = OneshotResponder<C>>> Handle for Raft<C> {
@@ -57,14 +57,14 @@ impl<C: RaftTypeConfig<Responder = OneshotResponder<C>>> Handle for Raft<C> {
 
     fn roster_of_entry(entry: &C::Entry) -> Option<Roster<C::NodeId, C::Node>> {
         let membership = entry.get_membership()?;
-        Some(Roster::new(entry.get_log_id().index + 1, membership.nodes(), membership.voter_ids()))
+        Some(Roster::new(entry.get_log_id().index + 1, membership.nodes(), membership.get_joint_config()))
     }
 
     fn roster_of_snapshot(meta: &[u8]) -> Option<Roster<C::NodeId, C::Node>> {
         Some(stored_roster::<C>(&decode_meta(meta).ok()?.last_membership))
     }
 
-    fn view(&self) -> View<C::NodeId, C::Node> {
+    fn view(&self) -> View {
         let receiver = self.metrics();
         let metrics = receiver.borrow();
         let stop = |fatal: &Fatal<C::NodeId>| match fatal {
@@ -72,14 +72,31 @@ impl<C: RaftTypeConfig<Responder = OneshotResponder<C>>> Handle for Raft<C> {
             Fatal::Panicked => Stop::Panicked,
             failure => Stop::Failed(failure.to_string()),
         };
+        let leads = metrics.state == ServerState::Leader;
         View {
             stop: metrics.running_state.as_ref().err().map(stop),
-            leads: metrics.state == ServerState::Leader,
+            leads,
+            has_leader: if leads {
+                metrics.millis_since_quorum_ack.is_some_and(|millis| millis < QUORUM_ACK_MILLIS)
+            } else {
+                metrics.current_leader.is_some()
+            },
+            term: metrics.current_term,
             applied: metrics.last_applied.next_index(),
             snapshot: metrics.snapshot.next_index(),
             purged: metrics.purged.next_index(),
-            roster: stored_roster::<C>(&metrics.membership_config),
+            membership: metrics.membership_config.log_id().as_ref().map(position),
         }
+    }
+
+    fn roster(&self) -> Roster<C::NodeId, C::Node> {
+        stored_roster::<C>(&self.metrics().borrow().membership_config)
+    }
+
+    fn replicas_of(&self, index: u64) -> Vec<u64> {
+        let replication = self.metrics().borrow().replication.clone().unwrap_or_default();
+        let replicas = replication.iter().filter(|(_, matched)| matched.next_index() > index);
+        replicas.map(|(id, _)| node_number(id)).collect()
     }
 
     async fn commit(&self, command: C::D) -> io::Result<u64> {

@@ -175,6 +175,18 @@ impl RaftStateMachine<Types> for NoMachine {
     }
 }
 
+/// A message without the last field of its summary, which that release neither sends nor reads.
+fn without_extension(message: &[u8]) -> Vec<u8> {
+    let Some(start) = message.windows(8).position(|bytes| bytes == br#"{"node":"#) else {
+        return message.into();
+    };
+    // The summary follows its length, in MessagePack.
+    let [head @ .., 0xcd, high, low] = &message[..start] else { panic!("the summary is short") };
+    let (summary, rest) = message[start..].split_at(u16::from_be_bytes([*high, *low]).into());
+    let (known, _) = std::str::from_utf8(summary).unwrap().split_once(r#","extension":"#).unwrap();
+    [head, &rmp_serde::to_vec(&(known.len() + 1)).unwrap(), known.as_bytes(), b"}", rest].concat()
+}
+
 /// Runs a supervisor whose Raft never starts, until `done` is notified. `answer` stands in for its peers.
 async fn run_until(
     supervisor: &Supervisor<Raft<Types, NoMachine>>,
@@ -204,7 +216,7 @@ async fn a_supervisor_answers_a_released_one() {
     run_until(&supervisor, &called, answer).await;
 
     let [probe, reply] = released.exchanges("probe-stopped", 1).remove(0);
-    assert_eq!(supervisor.serve(probe).await.unwrap(), reply);
+    assert_eq!(without_extension(&supervisor.serve(probe).await.unwrap()), reply);
     // It cannot take a snapshot without Raft. A request that it could not decode would be `InvalidData`.
     let [request, _] = released.exchanges("take-snapshot", 1).remove(0);
     assert_eq!(supervisor.serve(request).await.unwrap_err().kind(), io::ErrorKind::Other);
@@ -219,12 +231,12 @@ async fn a_supervisor_with_a_corrupt_entry_asks_a_released_one_for_a_snapshot() 
     let [probe, description] = released.exchanges("probe-leader", 1).remove(0);
     let [take_snapshot, accepted] = released.exchanges("take-snapshot", 1).remove(0);
     let asked = Notify::new();
-    let answer = |request| {
+    let answer = |request: Vec<u8>| {
         if request == take_snapshot {
             asked.notify_one();
             return Some(accepted.clone());
         }
-        (request == probe).then(|| description.clone())
+        (without_extension(&request) == probe).then(|| description.clone())
     };
     run_until(&log.supervisor("birch".into(), |token| token), &asked, answer).await;
 }

@@ -69,8 +69,8 @@ impl Link {
     /// Delivers a request of the adapter.
     pub(crate) fn fetch(self, request: Vec<u8>) -> BoxFuture<'static, io::Result<Vec<u8>>> {
         let exchange = async move {
-            // The request's name follows the version and two bytes of MessagePack.
-            let is_chunk = request.get(3..8) == Some(b"Chunk");
+            // The request's name follows a few bytes of headers.
+            let is_chunk = request.windows(5).take(5).any(|name| name == b"Chunk");
             lock(&self.routes).chunk_requests += u64::from(is_chunk);
             while is_chunk && lock(&self.routes).holds_chunks {
                 sleep(Duration::from_millis(50)).await;

@@ -213,7 +213,7 @@ fn the_log_is_not_purged_before_the_application_has_stored_the_leaders_snapshot(
         let [leader, victim, _] = world.roles().await?;
         world.kill(&[victim]);
         let last = world.settle().await?;
-        world.compact(&[leader]).await;
+        world.compact(&world.others(victim)).await;
         world.until("the purge", |world| world.process(leader).stored().purged.index.0 > 0).await?;
         let (process, mut was_early) = (world.start(victim)?, false);
         let watch = async {

@@ -1,0 +1,57 @@
+//! Runs the calls that block on the disk, on a number of threads that does not grow with the groups of a store.
+//!
+//! A store with `Driver::Caller` has no threads, so its calls run in the calling task. That keeps a simulation repeatable.
+
+use std::io;
+use std::sync::Arc;
+
+use seawall::Engine;
+use seawall::replica::supervised::{adapter_state, is_driven_by_caller};
+use seawall::vfs::Vfs;
+use tokio::sync::Semaphore;
+
+use crate::group::Group;
+
+const THREADS_PER_LANE: usize = 16;
+
+/// Raft's writes do not wait for a thread behind long repairs.
+pub(crate) enum Lane {
+    Write,
+    Maintenance,
+}
+
+struct Lanes([Arc<Semaphore>; 2]);
+
+impl Default for Lanes {
+    fn default() -> Self {
+        Self([(); 2].map(|()| Arc::new(Semaphore::new(THREADS_PER_LANE))))
+    }
+}
+
+/// Fails if `work` panics, or the runtime is shutting down.
+pub(crate) async fn run<T: Send + 'static, V: Vfs>(
+    engine: &Engine<V>,
+    lane: Lane,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<T> {
+    if is_driven_by_caller(engine) {
+        return Ok(work());
+    }
+    let threads = adapter_state::<Lanes, V>(engine).0[lane as usize].clone();
+    let permit = threads.acquire_owned().await.map_err(io::Error::other)?;
+    let task = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        work()
+    });
+    Ok(task.await?)
+}
+
+impl<V: Vfs> Group<V> {
+    pub(crate) async fn blocking<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> io::Result<T> {
+        let group = self.clone();
+        run(&self.engine, Lane::Maintenance, move || work(&group)).await
+    }
+}

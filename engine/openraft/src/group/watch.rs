@@ -1,0 +1,86 @@
+//! How a group behaves while a supervisor watches its Raft.
+//!
+//! openraft stops at its first storage error and drops the state machine, which may be the last intact copy of a corrupt
+//! entry. So a *shielded* group hides corruption from it: a read of a corrupt entry waits for the supervisor, and votes and
+//! appends go on.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use seawall::vfs::Vfs;
+use seawall::{Entry, Index};
+use tokio::sync::Notify;
+
+use super::Group;
+use crate::retry::retry;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+#[derive(Default)]
+pub(crate) struct Watch {
+    /// Grows whenever the shield is raised or lowered, and is odd while it is raised.
+    shield: AtomicU64,
+    /// The supervisor sleeps until its next step, unless it is woken.
+    pub(crate) is_idle: AtomicBool,
+    pub(crate) wake: Notify,
+    /// The application starts a founder's Raft itself, so the supervisor cannot turn its elections off beforehand.
+    pub(crate) awaits_founding: AtomicBool,
+}
+
+impl Watch {
+    pub(crate) fn set_shield(&self, is_raised: bool) {
+        if self.is_shielded() != is_raised {
+            self.shield.fetch_add(1, Ordering::SeqCst);
+        }
+    }
+
+    pub(crate) fn is_shielded(&self) -> bool {
+        self.shield.load(Ordering::SeqCst) % 2 == 1
+    }
+
+    pub(crate) fn note_activity(&self) {
+        if self.is_idle.load(Ordering::Relaxed) && self.is_idle.swap(false, Ordering::Relaxed) {
+            self.wake.notify_one();
+        }
+    }
+}
+
+impl<V: Vfs> Group<V> {
+    pub(super) async fn read_for_raft(
+        &self,
+        from: Index,
+        to: Index,
+        max_bytes: u64,
+    ) -> io::Result<Vec<Entry>> {
+        let shield = self.watch.shield.load(Ordering::SeqCst);
+        let is_shielded = || shield % 2 == 1 && self.watch.shield.load(Ordering::SeqCst) == shield;
+        loop {
+            let error = match retry(|| self.read_stored(from, to, max_bytes)).await {
+                Err(e) if e.kind() == io::ErrorKind::InvalidData && is_shielded() => e,
+                read => return read,
+            };
+            self.watch.wake.notify_one();
+            let lost = self.lost_entries();
+            if lost.is_empty() {
+                return self.read_stored(from, to, max_bytes);
+            }
+            while is_shielded() && self.lost_entries() == lost {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            if !is_shielded() {
+                return Err(error);
+            }
+        }
+    }
+
+    /// A founder must compact the old cluster's log before it can lead.
+    pub(super) fn check_founding(&self) -> io::Result<()> {
+        if self.watch.awaits_founding.load(Ordering::Relaxed) && self.replica.must_compact_to().is_some() {
+            return Err(io::Error::other(
+                "a founded store cannot vote yet: call `Supervisor::watch` right after `Raft::new`",
+            ));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,220 @@
+//! Carries out the remedies that the core chooses, with openraft's entries and this adapter's requests.
+
+use std::io;
+
+use seawall::replica::Role;
+use seawall::replica::supervised::{
+    Assembled, Assembly, Continuation, Outcome, Remedy, STEP_BYTES, Supervised,
+};
+use seawall::vfs::Vfs;
+use seawall::{Entry, EntryKind, Index};
+
+use super::handle::Handle;
+use super::state::Shared;
+use crate::entries::Types;
+use crate::group::{Group, Id, encode_id, io_error};
+use crate::peer::Encodings;
+use crate::shipment::Purpose;
+use crate::transport::Pull;
+use crate::{Transport, node_number};
+
+/// The transport to one peer. Whatever its errors are, they count as temporary.
+struct Link<'a, R: Handle, C> {
+    call: &'a C,
+    id: R::NodeId,
+    node: R::Node,
+    sends_pages: bool,
+    /// The last index that the peer's snapshot covers.
+    snapshot: u64,
+}
+
+impl<R: Handle, C, F> Transport for Link<'_, R, C>
+where
+    C: Fn(R::NodeId, R::Node, Vec<u8>) -> F,
+    F: Future<Output = io::Result<Vec<u8>>>,
+{
+    async fn call(&mut self, request: Vec<u8>) -> io::Result<Vec<u8>> {
+        let mut request = if self.sends_pages { Assembly::accept(&request) } else { request };
+        let mut assembly = Assembly::default();
+        loop {
+            let response = (self.call)(self.id.clone(), self.node.clone(), request).await;
+            match response.and_then(|response| assembly.add(response)) {
+                Ok(Assembled::Reply(reply)) => return Ok(reply),
+                Ok(Assembled::Next(next)) => request = next,
+                Err(e) => return Err(io::Error::other(format!("node {:?} failed: {e}", self.id))),
+            }
+        }
+    }
+}
+
+/// The snapshot's metadata, and the intact membership entries after it.
+fn read_memberships<V: Vfs>(group: &Group<V>) -> io::Result<(Option<Vec<u8>>, Vec<Entry>)> {
+    let meta = group.snapshot_meta().ok().flatten();
+    let status = group.status()?;
+    let mut from = status.first.max(Index(group.snapshot_index() + 1));
+    let mut memberships = Vec::new();
+    loop {
+        let entries = group.read_intact(from, status.last.index.next(), STEP_BYTES as u64 / 4)?;
+        let Some(last) = entries.last() else { return Ok((meta, memberships)) };
+        from = last.id.index.next();
+        memberships.extend(entries.into_iter().filter(|entry| entry.kind == EntryKind::Membership));
+    }
+}
+
+impl<R: Handle, V: Vfs> Shared<R, V> {
+    pub(super) async fn apply<F: Future<Output = io::Result<Vec<u8>>>>(
+        &self,
+        remedy: Remedy,
+        call: &impl Fn(R::NodeId, R::Node, Vec<u8>) -> F,
+    ) -> io::Result<Outcome> {
+        let group = &self.group;
+        match remedy {
+            Remedy::ReadLog => self.read_log().await?,
+            Remedy::RepairLocally => self.repair_locally().await?,
+            Remedy::CopyEntries { peer, is_shared: true } => {
+                self.share_copies(&mut self.link(peer, call)?).await?
+            }
+            Remedy::CopyEntries { peer, .. } => {
+                group.copy_entries::<R::Types>(&mut self.link(peer, call)?).await?
+            }
+            Remedy::StoreCopies => self.blocking(Supervised::store_copies).await?.map_err(io_error)?,
+            Remedy::CopyChunks { peer } => group.copy_chunks(&mut self.link(peer, call)?).await?,
+            Remedy::RaiseTerm(term) => self.raise_term(term).await?,
+            Remedy::Discard { from, term } => {
+                self.raise_term(term).await?;
+                group.truncate(from - 1).await?;
+            }
+            Remedy::FetchSnapshot { peer, min_index } => {
+                let mut link = self.link(peer, call)?;
+                if link.snapshot >= min_index {
+                    group.repair_with_snapshot::<R::Types>(&mut link).await?;
+                } else if self.core.summary_of(peer).is_some_and(|peer| peer.role != Role::Stopped) {
+                    group.ask::<()>(&mut link, Pull::Snapshot).await?;
+                }
+            }
+            // Only a leader can commit the tokens.
+            Remedy::CatchUp { peer }
+                if self.core.summary_of(peer).is_some_and(|it| it.role != Role::Leader) => {}
+            Remedy::CatchUp { peer } => {
+                group.rejoin::<R::Types>(self.link(peer, call)?).await?;
+                tracing::info!(group = group.id.0, from = peer, "caught up");
+                self.state().status.catch_ups += 1;
+            }
+            Remedy::AdoptLog { peer, last, is_newer } => {
+                return self.adopt_log(peer, &mut self.link(peer, call)?, last, is_newer).await;
+            }
+        }
+        Ok(Outcome::Finished)
+    }
+
+    fn link<'a, C>(&self, number: u64, call: &'a C) -> io::Result<Link<'a, R, C>> {
+        let state = self.state();
+        let peer = state.peers.iter().find(|peer| node_number(&peer.id) == number);
+        let peer = peer.ok_or_else(|| io::Error::other("a peer has answered too late"))?;
+        let sends_pages = self.core.sends_pages(number);
+        Ok(Link { call, id: peer.id.clone(), node: peer.node.clone(), sends_pages, snapshot: peer.snapshot })
+    }
+
+    async fn read_log(&self) -> io::Result<()> {
+        let is_running = self.state().raft.is_some();
+        // The running state machine may be dropped only if the snapshot can replace it.
+        if is_running {
+            self.group.damaged_chunks().await?;
+        }
+        let (meta, entries) = self.group.blocking(read_memberships).await??;
+        let mut rosters = Vec::from_iter(meta.and_then(|meta| R::roster_of_snapshot(&meta)));
+        for entry in &entries {
+            let roster =
+                self.group.decode::<R::Types>(entry).ok().and_then(|entry| R::roster_of_entry(&entry));
+            let newest = rosters.last().map_or(0, |newest| newest.index);
+            rosters.extend(roster.filter(|roster| roster.index > newest));
+        }
+        self.core.on_log_read(rosters.iter().map(|roster| roster.configuration()).collect(), 0);
+        if let Some(newest) = rosters.pop().filter(|_| !is_running) {
+            self.state().roster = newest;
+        }
+        Ok(())
+    }
+
+    async fn repair_locally(&self) -> io::Result<()> {
+        let group = &self.group;
+        let repaired = self.blocking(Supervised::repair_locally).await?.map_err(io_error);
+        group.blocking(Group::remove_staged_snapshot).await?;
+        // Of an application that gives no access to its snapshots, only those that Raft has built are known.
+        let built = self.state().snapshot;
+        let last = group.snapshot_last::<R::Types>().await?.or_else(|| group.id_at(Index(built)).ok());
+        let covered = last.map_or(0, |last| last.stored().index.0).max(group.snapshot_index());
+        self.core.on_snapshot_read(covered);
+        let is_stopped = {
+            let mut state = self.state();
+            state.snapshot = covered;
+            state.raft.is_none()
+        };
+        if is_stopped {
+            group.purge_corrupt_entries(last).await?;
+        }
+        repaired
+    }
+
+    /// Keeps the copies in the encoding that the store writes today. The group repairs any older one by itself afterwards.
+    async fn share_copies(&self, link: &mut impl Transport) -> io::Result<()> {
+        let ranges = self.core.wanted_copies().iter().map(|range| range.start() - 1..*range.end()).collect();
+        let copies = self.group.fetch_copies::<R::Types>(link, ranges, Encodings::Current).await?;
+        self.blocking(move |core| core.keep_copies(copies.into_iter().flatten())).await?.map_err(io_error)
+    }
+
+    /// The node votes for itself, which promises nothing to any other.
+    async fn raise_term(&self, term: u64) -> io::Result<()> {
+        if self.group.status()?.vote.is_some_and(|vote| vote.key.term.0 >= term) {
+            return Ok(());
+        }
+        let node = self.group.node_ids.learn(encode_id(&self.id)?)?;
+        let _allows_vote = self.shield();
+        self.group.raise_vote::<R::Types>(Id { index: 0, term, node }).await
+    }
+
+    async fn adopt_log(
+        &self,
+        peer: u64,
+        link: &mut impl Transport,
+        last: u64,
+        is_newer: bool,
+    ) -> io::Result<Outcome> {
+        let group = &self.group;
+        let own_last = group.state()?.1;
+        let mut adoption = self.core.adoption(peer, last);
+        loop {
+            let (from, to) = match adoption.wanted() {
+                Ok(range) => range.into_inner(),
+                Err(outcome) => return Ok(outcome),
+            };
+            let entries = group.fetch::<R::Types>(link, (from - 1, to), Purpose::Repair).await?;
+            let entries = group.encode::<R::Types>(&entries.unwrap_or_default())?;
+            let (new, is_conflict) = match adoption.compare(&entries) {
+                Continuation::Append(new) => (new, false),
+                Continuation::Conflict(new) => (new, true),
+                Continuation::End(outcome) => return Ok(outcome),
+            };
+            let Some(newest) = new.last().map(Id::of) else { continue };
+            if let Some(own) = own_last.filter(|own| is_conflict && !self.is_later_leader(newest, *own)) {
+                if !is_newer {
+                    return Ok(Outcome::Finished);
+                }
+                // The deposed leader must not go on from entries that this log no longer has.
+                self.raise_term(own.term + 1).await?;
+            }
+            group.raise_vote::<R::Types>(newest).await?;
+            if is_conflict {
+                group.truncate(Id::of(&new[0]).index).await?;
+            }
+            // Raft assumes that the log it starts with is durable, even if only a part of these entries fits.
+            let appended = group.append(new).await.map(drop);
+            group.sync().await.and(appended)?;
+        }
+    }
+
+    fn is_later_leader(&self, a: Id, b: Id) -> bool {
+        let leader = |id: Id| self.group.node_ids.id::<<R::Types as Types>::NodeId>(id.node).ok();
+        a.term > b.term || (a.term == b.term && !R::Types::has_one_leader_per_term() && leader(a) > leader(b))
+    }
+}
