@@ -132,6 +132,7 @@ pub async fn serve<L: RaftLogStorage<Types>>(
     let telemetry = telemetry::Telemetry::install()?;
     let (client_listener, peer_listener) = settings.listen().await?;
     let store = storage::open(&settings)?;
+    let settings = Settings { quota_bytes: settings.quota_on_disk()?, ..settings };
     let (log, snapshots) = (Log::open(&store, GROUP)?, Snapshots::open(&store, GROUP)?);
     let machine = machine::Machine::new(snapshots.clone());
     let supervisor = log.supervisor(settings.id, Command::Token).with_seeds(settings.nodes());

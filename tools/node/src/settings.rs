@@ -11,6 +11,7 @@ use openraft::BasicNode;
 use seawall_openraft::Intent;
 use tokio::net::TcpListener;
 
+const DEFAULT_QUOTA_BYTES: usize = 1 << 30;
 const MIN_SECRET_BYTES: usize = 16;
 
 /// The settings of one node.
@@ -55,8 +56,8 @@ pub struct Settings {
     /// Take a snapshot after this many log entries, and keep a tenth as many behind it
     #[arg(long, default_value_t = 20_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub snapshot_entries: u64,
-    /// Refuse puts once keys and values take this many bytes
-    #[arg(long, default_value_t = 1 << 30)]
+    /// Refuse puts once keys and values take this many bytes. The default is lowered to a quarter of a small disk
+    #[arg(long, default_value_t = DEFAULT_QUOTA_BYTES)]
     pub quota_bytes: usize,
 }
 
@@ -96,6 +97,16 @@ impl Settings {
 
     pub(crate) fn guard_path(&self) -> std::io::Result<PathBuf> {
         self.guard_file.clone().map_or_else(|| guard_of(&self.dir), Ok)
+    }
+
+    /// Scattered deletions change every chunk of a snapshot. So they free space only if the disk holds two snapshots and the log.
+    pub(crate) fn quota_on_disk(&self) -> anyhow::Result<usize> {
+        let disk = nix::sys::statvfs::statvfs(&self.dir)?;
+        let bytes = usize::try_from(u128::from(disk.blocks()) * u128::from(disk.fragment_size()) / 4)
+            .unwrap_or(usize::MAX);
+        // Some file systems report no size.
+        let applies = self.quota_bytes == DEFAULT_QUOTA_BYTES && bytes > 0;
+        Ok(if applies { bytes.min(self.quota_bytes) } else { self.quota_bytes })
     }
 
     /// The shared secret, which is empty for a cluster on loopback that has none.

@@ -12,12 +12,13 @@ use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
 use crate::lock;
 
+mod names;
 #[cfg(test)]
 mod tests;
 
@@ -83,6 +84,7 @@ pub(crate) struct Peers {
     cluster: u64,
     id: u64,
     key: [u8; 32],
+    names: names::Names,
     idle: Mutex<HashMap<(u64, String), Vec<Connection>>>,
     warned: Mutex<HashMap<String, Instant>>,
 }
@@ -93,6 +95,7 @@ impl Peers {
             cluster,
             id,
             key: blake3::derive_key("seawall-node peer handshake 1", secret),
+            names: names::Names::default(),
             idle: Mutex::default(),
             warned: Mutex::default(),
         }
@@ -125,7 +128,8 @@ impl Peers {
     }
 
     async fn dial(&self, callee: u64, address: &str) -> io::Result<Connection> {
-        let mut connection = Connection::new(TcpStream::connect(address).await?)?;
+        let resolved = self.names.resolve(address, lookup_host(address.to_owned())).await?;
+        let mut connection = Connection::new(TcpStream::connect(&resolved[..]).await?)?;
         let nonces = [connection.receive().await?, nonce()?];
         let proof = self.proof("caller", callee, nonces).into();
         connection.send(&Hello { cluster: self.cluster, callee, nonce: nonces[1], proof }).await?;
