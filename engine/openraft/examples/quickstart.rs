@@ -1,5 +1,6 @@
 //! The manual's example: three nodes of openraft 0.10 with string ids write, are killed, restart and read. Then one
-//! loses a sector and another its disk. Every line that concerns storage is marked.
+//! loses a sector and another its disk. Each node creates its `Raft` once and keeps it. Every line that concerns storage is
+//! marked.
 //!
 //! `cargo run -p seawall-openraft --features v0_10 --example quickstart`
 
@@ -12,7 +13,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use futures_util::{Stream, TryStreamExt};
+use futures_util::future::try_join_all;
+use futures_util::{Stream, TryFutureExt, TryStreamExt};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::*;
@@ -30,29 +32,29 @@ type Snapshot = SnapshotOf<Types, Vec<u8>>;
 
 const NODES: [&str; 3] = ["amber", "birch", "cedar"];
 
-/// Starts a node. Its supervisor repairs the store if necessary, and then starts Raft.
-fn start(dir: &Path, id: &'static str, intent: &str, network: &Network) -> Result<Member> {
-    let (store, _report) = Node::start(dir.join(id), intent.parse()?, 1, id)?; // storage
+/// Starts a node. Its supervisor first repairs the store if necessary, for which the peers must be able to reach it.
+async fn start(dir: &Path, id: &'static str, intent: &str, network: &Network) -> Result<Member> {
+    let (store, _report) = Node::start_supervised(dir.join(id), intent.parse()?, 1, id)?; // storage
     let log = v0_10::Log::open(&store, 1)?; // storage
     let machine = Machine { snapshots: v0_10::Snapshots::open(&store, 1)?, state: Arc::default() }; // storage
     let supervisor = log.supervisor(id.to_owned(), |token| token); // storage
-    let member = Member { supervisor, log, machine };
-    network.nodes.lock().unwrap().insert(id.to_owned(), member.clone());
-    let (own, for_raft, for_calls) = (member.clone(), network.clone(), network.clone());
-    let start_raft = move |config| {
-        *own.machine.state.lock().unwrap() = Default::default();
-        Raft::new(id.to_owned(), config, for_raft.clone(), own.log.clone(), own.machine.clone())
-    };
-    let call = move |target, _, request| Network { target, ..for_calls.clone() }.call(request);
+    network.supervisors.lock().unwrap().insert(id.to_owned(), supervisor.clone()); // storage
+    let peers = network.clone(); // storage
+    let call = move |target, _, request| Network { target, ..peers.clone() }.call(request); // storage
+    supervisor.prepare(&call).await?; // storage
+
     let config = Config { election_timeout_min: 500, election_timeout_max: 1000, ..Config::default() };
-    let running = member.supervisor.clone().run(config.validate()?, start_raft, call); // storage
-    tokio::spawn(async move { running.await.inspect_err(|e| eprintln!("{id} has stopped: {e}")) });
-    Ok(member)
+    let raft =
+        Raft::new(id.to_owned(), config.validate()?.into(), network.clone(), log.clone(), machine.clone())
+            .await?;
+    network.rafts.lock().unwrap().insert(id.to_owned(), raft.clone());
+    let watching = supervisor.watch(raft.clone(), call); // storage
+    tokio::spawn(watching.inspect_err(move |e| eprintln!("{id} has stopped: {e}"))); // storage
+    Ok(Member { raft, log, machine })
 }
 
-#[derive(Clone)]
 struct Member {
-    supervisor: Supervisor<Raft>,
+    raft: Raft,
     log: v0_10::Log<Types>, // storage
     machine: Machine,
 }
@@ -64,12 +66,10 @@ async fn pause() {
 /// Commits a line through whichever node leads, and returns that node's Raft.
 async fn write(members: &[Member], line: &str) -> Result<Raft> {
     loop {
-        for Member { supervisor, log, .. } in members {
+        for Member { raft, log, .. } in members {
             log.check_command(&line.to_owned())?; // storage
-            if let Some(raft) = supervisor.raft()
-                && raft.client_write(line.to_owned()).await.is_ok()
-            {
-                return Ok(raft);
+            if raft.client_write(line.to_owned()).await.is_ok() {
+                return Ok(raft.clone());
             }
         }
         pause().await;
@@ -80,16 +80,12 @@ async fn write(members: &[Member], line: &str) -> Result<Raft> {
 async fn run(dir: &Path, intents: &[String]) -> Result<()> {
     let network = Network::default();
     let members = NODES.iter().zip(intents).map(|(id, intent)| start(dir, id, intent, &network));
-    let members = members.collect::<Result<Vec<_>>>()?;
+    let members = try_join_all(members).await?;
     if intents[0] == "new-cluster" {
-        let first = loop {
-            let Some(raft) = members[0].supervisor.raft() else {
-                pause().await;
-                continue;
-            };
-            break raft;
-        };
-        first.initialize(BTreeMap::from(NODES.map(|id| (id.to_owned(), BasicNode::default())))).await?;
+        members[0]
+            .raft
+            .initialize(BTreeMap::from(NODES.map(|id| (id.to_owned(), BasicNode::default()))))
+            .await?;
         for number in 0..u64::MAX {
             let leader = write(&members, &format!("line {number}")).await?;
             println!("line {number}");
@@ -221,7 +217,8 @@ impl RaftStateMachine<Types> for Machine {
 /// In one process, an RPC is a call on the other node's handle.
 #[derive(Clone, Default)]
 struct Network {
-    nodes: Arc<Mutex<BTreeMap<String, Member>>>,
+    rafts: Arc<Mutex<BTreeMap<String, Raft>>>,
+    supervisors: Arc<Mutex<BTreeMap<String, Supervisor<Raft>>>>, // storage
     target: String,
 }
 
@@ -230,17 +227,14 @@ fn failed(e: impl std::fmt::Display) -> NetworkError<Types> {
 }
 
 impl Network {
-    fn member(&self) -> Option<Member> {
-        self.nodes.lock().unwrap().get(&self.target).cloned()
-    }
-
     fn target(&self) -> Result<Raft, NetworkError<Types>> {
-        self.member().and_then(|member| member.supervisor.raft()).ok_or_else(|| failed("the node is down"))
+        self.rafts.lock().unwrap().get(&self.target).cloned().ok_or_else(|| failed("the node is down"))
     }
 
     /// The one RPC that the supervisors need.
     async fn call(self, request: Vec<u8>) -> io::Result<Vec<u8>> {
-        self.member().ok_or(io::ErrorKind::NotConnected)?.supervisor.serve(request).await // storage
+        let supervisor = self.supervisors.lock().unwrap().get(&self.target).cloned(); // storage
+        supervisor.ok_or(io::ErrorKind::NotConnected)?.serve(request).await // storage
     }
 }
 

@@ -20,6 +20,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use seawall::replica::Replica;
+use seawall::replica::supervised::deferred;
 use seawall::vfs::Vfs;
 use seawall::{
     Claim, Digest, Engine, Entry, EntryKind, Error, GroupId, GroupStatus, Incarnation, Index, LeaderTag,
@@ -115,7 +116,11 @@ pub(crate) fn cast<A: 'static, B: 'static>(value: A) -> Option<B> {
 /// Creates an engine group if it is missing.
 fn create<V: Vfs>(engine: &Engine<V>, id: GroupId, part: Part) -> Result<()> {
     // A snapshot group never votes, so in a replacement store it has nothing to catch up with.
-    match if part == Part::Snapshots { engine.create_new_group(id) } else { engine.create_group(id) } {
+    match if part == Part::Snapshots {
+        deferred::create_new_group(engine, id)
+    } else {
+        deferred::create_group(engine, id)
+    } {
         Err(Error::GroupExists { .. }) if part == Part::Snapshots => match engine.skip_catch_up(id) {
             // The catch-up of the log does this, once the snapshot is repaired.
             Err(Error::Blocked { .. }) => Ok(()),

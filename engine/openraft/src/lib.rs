@@ -1,7 +1,7 @@
 //! A [`seawall`] store as the log storage of openraft. Module `v0_10` is for openraft 0.10 (feature `v0_10`), and module
 //! `v0_9` for openraft 0.9 (feature `v0_9`, on by default).
 //!
-//! All Raft groups of a process share one store and its fsyncs. Call [`Node::start`] at each start. Then open a `Log` for
+//! All Raft groups of a process share one store and its fsyncs. Call [`Node::start_supervised`] at each start. Then open a `Log` for
 //! each group, and `Snapshots` for its state machine, and let the log's [`Supervisor`] start Raft. Call `Log::check_command`
 //! before each proposal. The adapter needs a tokio runtime with timers.
 //!

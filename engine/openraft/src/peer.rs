@@ -89,6 +89,8 @@ impl<V: Vfs> Group<V> {
                     "entry {index} does not contain the rejoin token: the peer's command must hold it unchanged"
                 );
                 return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
+            } else if token()?.is_none() {
+                self.sync().await?;
             }
         }
         Ok(())

@@ -109,7 +109,7 @@ macro_rules! define_log {
             /// As [`seawall::Engine::catch_up`].
             pub fn catch_up(&self, committed: &[C::Entry]) -> fallible![()] {
                 let entries = self.group.encode_committed::<Of<C>>(committed);
-                entries.and_then(|entries| self.group.catch_up(entries)).map_err(write_failed)
+                entries.and_then(|entries| self.group.catch_up_durably(entries)).map_err(write_failed)
             }
 
             /// The corruption that has been found in the group's log or snapshot. The group refuses votes and entries until

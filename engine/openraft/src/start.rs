@@ -65,6 +65,20 @@ impl Node {
         Self::start_with(dir, intent, cluster, id, |_, _| ())
     }
 
+    /// Like [`Node::start`], with [all protection](Builder::supervised) for a node whose groups have a
+    /// [`Supervisor`](crate::Supervisor).
+    ///
+    /// # Errors
+    /// As [`Node::start`], and if the guard file shows that the store is an old copy, or that a new node has had a store before.
+    pub fn start_supervised<N: Serialize + ?Sized>(
+        dir: impl AsRef<Path>,
+        intent: Intent,
+        cluster: u64,
+        id: &N,
+    ) -> Result<(Self, RecoveryReport)> {
+        Self::start_from(&Engine::builder().supervised(), dir, intent, cluster, id, |_, _| ())
+    }
+
     /// Like [`Node::start`], with options that `configure` may change. The intent and the ids take precedence.
     /// With a [mirror](Options::mirror), a store in either directory counts as an existing store.
     ///

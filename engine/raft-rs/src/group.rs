@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use raft::Result;
 use raft::eraftpb::{ConfState, Entry, Snapshot};
+use seawall::replica::supervised::deferred;
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
 use seawall::{
@@ -79,7 +80,8 @@ pub struct Group<V: Vfs = OsVfs> {
 }
 
 impl<V: Vfs> Group<V> {
-    /// Opens a group of the engine, and creates it if it does not exist.
+    /// Opens a group of the engine, and creates it if it does not exist. A new group is durable with the next write, or
+    /// within 20 ms, so that many can share an fsync.
     ///
     /// # Errors
     /// [`seawall::Error::GroupInUse`] while an earlier handle of the group is alive, [`seawall::Error::Poisoned`] after
@@ -88,7 +90,7 @@ impl<V: Vfs> Group<V> {
         let id = GroupId(id);
         let claim = Arc::new(engine.claim(id)?);
         if engine.group(id).is_err() {
-            match engine.create_group(id) {
+            match deferred::create_group(engine, id) {
                 Ok(()) | Err(Error::GroupExists { .. }) => {}
                 Err(e) => return Err(e),
             }
@@ -101,6 +103,8 @@ impl<V: Vfs> Group<V> {
                 Outcome::Durable => {}
                 outcome => return Err(Error::NotAcknowledged { outcome, cause: "the store failed".into() }),
             }
+        } else {
+            submitted.defer();
         }
         let held = Held {
             senders: BTreeMap::new(),

@@ -14,10 +14,12 @@ const REST: Duration = Duration::from_secs(1);
 
 impl<V: Vfs> Background<V> {
     /// Calls `step` with a number of bytes until the store closes. It returns the bytes read, and whether a pass ended.
+    /// `rest` returns how long to pause after a pass.
     pub(crate) fn start_scrub(
         self: &Arc<Self>,
         bytes_per_second: u64,
         step: impl Fn(u64) -> Result<(u64, bool)> + Send + 'static,
+        rest: impl Fn() -> Duration + Send + 'static,
     ) -> Result<()> {
         let run = move |this: &Self| {
             let mut next = (Instant::now(), Duration::ZERO);
@@ -31,7 +33,7 @@ impl<V: Vfs> Background<V> {
                 let (bytes, rests) =
                     stepped.inspect_err(|e| tracing::warn!(%e, "a scrub failed")).unwrap_or((0, true));
                 let due = Duration::from_secs_f64(bytes as f64 / bytes_per_second as f64);
-                next = (began, if rests { due + REST } else { due });
+                next = (began, if rests { due + rest().max(REST) } else { due });
             }
         };
         self.spawn("seawall-scrub", run).map_err(Error::io("start", "the scrub thread"))

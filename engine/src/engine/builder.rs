@@ -4,6 +4,7 @@
 //! Each new setting is therefore a method of [`Builder`], whose fields are private.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use seawall_format::types::Identity;
 
@@ -20,6 +21,7 @@ use crate::types::report::RecoveryReport;
 use crate::vfs::os::OsVfs;
 use crate::vfs::{Access, Mirrored, Vfs};
 
+const NO_GUARD: &str = "no guard file can be written next to the store, so a rollback would go unnoticed; choose a place for one";
 const GUARD_INSIDE: &str =
     "the guard file is inside the store and would be rolled back with it; move it elsewhere";
 
@@ -52,6 +54,7 @@ pub struct Builder {
     catch_up_after_loss: bool,
     scrub_rate: u64,
     guard_file: Option<PathBuf>,
+    is_supervised: bool,
 }
 
 impl Engine<OsVfs> {
@@ -157,13 +160,28 @@ impl Builder {
         self
     }
 
+    /// Turns on all protection for a member of a cluster whose groups run under an adapter's supervisor:
+    /// [`catch_up_after_loss`](Self::catch_up_after_loss), and a [guard file](Self::guard_file) next to the store's directory,
+    /// named like it with `.guard` appended. If the directory's parent is not writable, an open warns and does without the guard.
+    pub fn supervised(self) -> Self {
+        Self { is_supervised: true, ..self.catch_up_after_loss(true) }
+    }
+
+    /// The settings for a store in this directory.
+    fn with_guard_for(&self, dir: &Path) -> Self {
+        let default = || self.is_supervised.then(|| Guard::default_path(dir))?;
+        Self { guard_file: self.guard_file.clone().or_else(default), ..self.clone() }
+    }
+
     /// Creates an empty store, like [`Engine::create`]. A crash never leaves the store without its features.
     pub fn create(&self, dir: impl AsRef<Path>, options: &CreateOptions) -> Result<Identity> {
         let dir = dir.as_ref();
         if !options.allow_any_file_system {
             crate::engine::create::refuse_network(dir)?;
         }
-        self.without_guard_if(Staging::extends_store(dir)).create_in(&OsVfs::at(dir), options)
+        self.with_guard_for(dir)
+            .without_guard_if(Staging::extends_store(dir))
+            .create_in(&OsVfs::at(dir), options)
     }
 
     /// Like [`Builder::create`], on any file system.
@@ -181,12 +199,14 @@ impl Builder {
     /// Opens a store for writing, like [`Engine::open`].
     pub fn open(&self, dir: impl AsRef<Path>) -> Result<(Engine, RecoveryReport)> {
         let dir = dir.as_ref();
+        let this = self.with_guard_for(dir);
+        let lacks_guard = self.is_supervised && this.guard_file.is_none();
         if Staging::extends_store(dir)
-            && let Some(guard) = self.guard()?
+            && let Some(guard) = this.guard()?
         {
             Staging::check(dir, Conditions { guard: Some(&guard.records), ..Conditions::of(&self.options) })?;
         }
-        let this = self.without_guard_if(Staging::contains(dir));
+        let this = this.without_guard_if(Staging::contains(dir));
         let (engine, mut report) = match &this.options.mirror {
             None => this.open_in(OsVfs::at(dir))?,
             Some(mirror) => this.open_checked(this.guard()?, |conditions| {
@@ -197,6 +217,9 @@ impl Builder {
         {
             tracing::warn!("{GUARD_INSIDE}");
             report.warn(Some(GUARD_INSIDE));
+        } else if lacks_guard {
+            tracing::warn!("{NO_GUARD}");
+            report.warn(Some(NO_GUARD));
         }
         Ok((engine, report))
     }
@@ -283,7 +306,7 @@ impl Builder {
         }
         engine.set_compression(self.compression)?;
         if self.scrub_rate > 0 {
-            engine.scrub_in_background(self.scrub_rate)?;
+            engine.scrub_in_background(self.scrub_rate, Duration::ZERO)?;
         }
         Ok(opened)
     }

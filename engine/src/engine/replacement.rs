@@ -12,6 +12,7 @@ use seawall_format::types::{Entry, GroupId, Identity, Vote, VoteKey};
 
 use super::Engine;
 use super::rebuild::Offers;
+use crate::commit::Ticket;
 use crate::state::submit::{Op, SubmittedGroups, WriteBatch};
 use crate::sync::{Mutex, lock};
 use crate::types::error::{Error, Result};
@@ -108,9 +109,21 @@ impl<V: Vfs> Engine<V> {
         plain: impl Fn(usize) -> &'a [u8],
         vote: impl Fn(&Entry) -> Vote,
     ) -> Result<()> {
+        self.submit_catch_up(group, committed, plain, vote)?
+            .map_or(Ok(()), |ticket| self.await_durable(&ticket))
+    }
+
+    /// Returns the ticket of what may not be durable yet. A crash that loses it leaves the group recovering.
+    pub(crate) fn submit_catch_up<'a>(
+        &self,
+        group: GroupId,
+        committed: &[Entry],
+        plain: impl Fn(usize) -> &'a [u8],
+        vote: impl Fn(&Entry) -> Vote,
+    ) -> Result<Option<Ticket<V>>> {
         // Read this before the tokens, which prove nothing about a group that is recreated afterwards.
         let incarnation = self.group(group)?.incarnation;
-        let Some((attempt, [first, second])) = self.tokens(group)? else { return Ok(()) };
+        let Some((attempt, [first, second])) = self.tokens(group)? else { return Ok(None) };
         let find = |token: &str| {
             let holds = |at| plain(at).windows(token.len()).any(|part| part == token.as_bytes());
             failpoint!(AnyEntryRejoins if !committed.is_empty(), return Some(0));
@@ -118,7 +131,7 @@ impl<V: Vfs> Engine<V> {
         };
         let proof = find(&second);
         let Some((last, earlier)) = proof.map_or(committed, |at| &committed[..=at]).split_last() else {
-            return Ok(());
+            return Ok(None);
         };
         let batch_of = |entry: &Entry| {
             let mut batch = WriteBatch::new();
@@ -138,15 +151,16 @@ impl<V: Vfs> Engine<V> {
             drop(self.write_timeout(batch_of(entry), Duration::MAX)?);
         }
         let retained = self.shared.segments.catalog().retained.segments_only_for(group);
-        self.await_durable(&self.write_timeout(end, Duration::MAX)?)?;
+        let ticket = self.write_timeout(end, Duration::MAX)?;
         // A rebuild would have dropped the retained entries, so any damage around them is still there.
         for segment in retained.into_iter().filter(|_| proof.is_some()) {
+            self.await_durable(&ticket)?;
             self.shared.try_rebuild(segment, &Offers::new())?;
         }
         if find(&first).is_some() {
             lock(attempt).seen.insert(first);
         }
-        Ok(())
+        Ok(Some(ticket))
     }
 
     /// Creates a group of which this node has never been a member, and which therefore needs no recovery. Durable on
@@ -156,12 +170,16 @@ impl<V: Vfs> Engine<V> {
     /// # Errors
     /// [`Error::GroupExists`], even if the existing group is recovering, or any error of a write.
     pub fn create_new_group(&self, group: GroupId) -> Result<()> {
+        self.commit_batch(self.new_group_batch(group))
+    }
+
+    pub(crate) fn new_group_batch(&self, group: GroupId) -> WriteBatch {
         let mut batch = WriteBatch::new();
         batch.push(group, Op::Vouch).create_group(group);
         if self.replacement.is_some() {
             batch.vote(group, Vote::new(0, 0, []));
         }
-        self.commit_batch(batch)
+        batch
     }
 }
 

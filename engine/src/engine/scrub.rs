@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use seawall_format::types::{GroupId, Index, SegmentId};
 
@@ -58,7 +59,7 @@ impl<V: Vfs> Engine<V> {
         self.shared.scrub(max_bytes).map(|(done, _)| done)
     }
 
-    pub(super) fn scrub_in_background(&self, bytes_per_second: u64) -> Result<()> {
+    pub(super) fn scrub_in_background(&self, bytes_per_second: u64, rest_per_group: Duration) -> Result<()> {
         if self.is_scrubbed.swap(true, Ordering::Relaxed) {
             return Ok(());
         }
@@ -68,7 +69,9 @@ impl<V: Vfs> Engine<V> {
                 shared.upgrade().map_or(Ok(Default::default()), |it| it.scrub(max_bytes))?;
             Ok((done.bytes + segment_bytes, done.wrapped))
         };
-        self.shared.background.start_scrub(bytes_per_second, step)
+        let queue = self.shared.queue.clone();
+        let rest = move || rest_per_group.mul_f64(queue.read(|state| state.groups.iter().count()) as f64);
+        self.shared.background.start_scrub(bytes_per_second, step, rest)
     }
 }
 

@@ -21,6 +21,8 @@ use crate::vfs::Vfs;
 
 /// The scrub rate of a supervised store that has none of its own, in bytes per second.
 const SCRUB_RATE: u64 = 1 << 20;
+/// Its pause between passes. A pass over many small groups reads few bytes, but makes several system calls for each group.
+const SCRUB_REST_PER_GROUP: Duration = Duration::from_millis(250);
 
 /// What a supervisor reads about a group in each step.
 pub(crate) struct Vitals {
@@ -120,7 +122,7 @@ impl<V: Vfs> Engine<V> {
         if self.shared.options.driver == Driver::Caller || self.is_watched.swap(true, Ordering::Relaxed) {
             return Ok(());
         }
-        self.scrub_in_background(SCRUB_RATE)?;
+        self.scrub_in_background(SCRUB_RATE, SCRUB_REST_PER_GROUP)?;
         self.abandon_on_stall(stall_timeout, on_stall)
     }
 

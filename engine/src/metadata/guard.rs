@@ -8,7 +8,7 @@
 //! release ea81978 wrote the header alone, and can still read the file.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use seawall_format::checksum::crc;
 use seawall_format::timeline::{Lineage, UNKNOWN};
@@ -231,6 +231,21 @@ impl Guard {
             return Err(Error::Unusual { file: shown, what: GUARD_DIRECTORY });
         }
         Self::read(OsVfs::at(dir), name, shown)
+    }
+
+    /// The path next to a store's directory, unless no file is there and none may be created.
+    pub(crate) fn default_path(store: &Path) -> Option<PathBuf> {
+        let store = std::path::absolute(store).ok()?;
+        let name = format!("{}.guard", store.file_name()?.to_str()?);
+        let parent = OsVfs::at(store.parent()?);
+        let probe = format!("{name}.probe");
+        let is_forbidden = |e: io::Error| {
+            matches!(e.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem)
+        };
+        let path = store.with_file_name(name);
+        let can_create =
+            || !parent.create(&probe).map(drop).and_then(|()| parent.remove(&probe)).is_err_and(is_forbidden);
+        (path.exists() || can_create()).then_some(path)
     }
 }
 

@@ -208,7 +208,7 @@ impl GroupCore {
             Step::Done(Directive::Stop) => self.observe(None),
             // The application may run Raft and drop it again before the next step.
             Step::Done(Directive::Start) if self.library.keeps_state_machine() => {
-                self.trouble.iter_mut().for_each(|trouble| trouble.forget_log());
+                self.trouble = None;
                 self.kept_applied.get_or_insert(0);
             }
             _ => {}

@@ -5,6 +5,7 @@
 //! The group's lock is taken before the store's, and neither is held during I/O.
 
 mod adoption;
+pub mod deferred;
 mod exchange;
 mod facts;
 mod remedies;

@@ -4,10 +4,11 @@ use std::io;
 use std::ops::Range;
 use std::time::Duration;
 
+use seawall::replica::supervised::deferred;
 use seawall::vfs::Vfs;
 use seawall::{Entry, Error, Lost, WriteBatch};
 
-use super::{Ballot, Group, Id, io_error};
+use super::{Ballot, Group, Id, durable, io_error};
 use crate::entries::Committed;
 use crate::retry::retry_blocking;
 
@@ -63,7 +64,13 @@ impl<V: Vfs> Group<V> {
         }
     }
 
-    /// Gives committed entries to a recovering group. It may already have some of them, in another encoding.
+    /// Like [`Self::catch_up`], but durable on return.
+    pub(crate) fn catch_up_durably(&self, committed: Committed) -> io::Result<()> {
+        self.catch_up(committed)?;
+        durable(self.engine.write_timeout(WriteBatch::new(), Duration::MAX).map_err(io_error)?.wait())
+    }
+
+    /// Submits committed entries to a recovering group. It may already have some of them, in another encoding.
     pub(crate) fn catch_up(&self, (mut committed, plain): Committed) -> io::Result<()> {
         if !self.status()?.recovering {
             return Ok(());
@@ -90,6 +97,6 @@ impl<V: Vfs> Group<V> {
             let (term, node) = voter(Id::of(entry));
             Ballot { term, node, committed: false, step: self.first_step() }.stored(false)
         };
-        self.engine.catch_up_encoded(self.id, &committed, |at| &plain[at], vote).map_err(io_error)
+        deferred::catch_up(&self.engine, self.id, &committed, |at| &plain[at], vote).map_err(io_error)
     }
 }

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use raft::Result;
 use raft::eraftpb::Entry;
 use seawall::replica::Role;
-use seawall::replica::supervised::{Continuation, Outcome, Remedy};
+use seawall::replica::supervised::{Continuation, Outcome, Remedy, deferred};
 use seawall::vfs::Vfs;
 use seawall::{Error, Index, LogId, Lost, Vote, WriteBatch};
 
@@ -214,12 +214,20 @@ impl<V: Vfs> Session<'_, V> {
         };
         let consecutive = decode_entries(&answer).zip(from..=summary.commit);
         let entries: Vec<_> =
-            consecutive.map_while(|(it, index)| (it.index == index).then_some(it)).collect();
+            consecutive.map_while(|(it, index)| (it.index == index).then(|| stored(&it))).collect();
         if entries.is_empty() {
             return Ok(false);
         }
         self.check_last_entry(peer, from - 1)?;
-        self.supervisor.group.catch_up(None, &entries).map(|()| true)
+        let group = &self.supervisor.group;
+        let vote = |entry: &seawall::Entry| Vote::new(entry.id.term.0, 0, []);
+        deferred::catch_up(&group.engine, group.id, &entries, |at| &entries[at].data, vote)
+            .map_err(failed)?;
+        // Raft assumes that the log it starts with is durable.
+        if !group.status()?.recovering {
+            group.sync()?;
+        }
+        Ok(true)
     }
 
     /// Fails if the peer has committed another entry at this log's last index, so that its log does not continue this one.

@@ -1,0 +1,44 @@
+//! Writes that many groups make one after the other, and that need no fsync each.
+//!
+//! They are durable before any later write, and within 20 ms. A store without threads makes them durable at once.
+
+use std::time::Duration;
+
+use seawall_format::types::{Entry, GroupId, Vote};
+
+use crate::commit::Ticket;
+use crate::engine::Engine;
+use crate::state::submit::WriteBatch;
+use crate::types::error::Result;
+use crate::vfs::Vfs;
+
+fn finish<V: Vfs>(engine: &Engine<V>, ticket: Ticket<V>) -> Result<()> {
+    if engine.is_driven_by_caller() {
+        return engine.await_durable(&ticket);
+    }
+    ticket.defer();
+    Ok(())
+}
+
+/// Like [`Engine::create_group`].
+pub fn create_group<V: Vfs>(engine: &Engine<V>, group: GroupId) -> Result<()> {
+    let mut batch = WriteBatch::new();
+    batch.create_group(group);
+    finish(engine, engine.write_timeout(batch, Duration::MAX)?)
+}
+
+/// Like [`Engine::create_new_group`].
+pub fn create_new_group<V: Vfs>(engine: &Engine<V>, group: GroupId) -> Result<()> {
+    finish(engine, engine.write_timeout(engine.new_group_batch(group), Duration::MAX)?)
+}
+
+/// Like [`Engine::catch_up_encoded`].
+pub fn catch_up<'a, V: Vfs>(
+    engine: &Engine<V>,
+    group: GroupId,
+    committed: &[Entry],
+    plain: impl Fn(usize) -> &'a [u8],
+    vote: impl Fn(&Entry) -> Vote,
+) -> Result<()> {
+    engine.submit_catch_up(group, committed, plain, vote)?.map_or(Ok(()), |ticket| finish(engine, ticket))
+}
