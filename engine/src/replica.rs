@@ -85,7 +85,7 @@ pub enum Fault {
     /// A repair needs Raft to be stopped, and the application keeps its Raft instance. The next start does the repair.
     #[error("restart this node, so that it can {}", if lost.is_empty() { "help a peer's repair".into() } else { format!("repair {}", list(lost)) })]
     MustRestart {
-        /// What is corrupt. It is empty if a peer's repair needs this node to move to a new term.
+        /// What is corrupt. It is empty if a peer's repair needs the restart.
         lost: Vec<Lost>,
     },
 }

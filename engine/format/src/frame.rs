@@ -223,6 +223,19 @@ pub fn claimed_epoch(raw: &[u8]) -> Option<Epoch> {
     HeaderBytes::take(&mut &raw[..]).map(|bytes| bytes.header.epoch)
 }
 
+/// Whether bytes that are no valid header were once that of the frame with this first position and chain value. Either of two
+/// separate parts identifies it, so damage to one does not hide it.
+#[must_use]
+pub fn is_damaged_header(raw: &[u8], place: &Place, first: Position, chain: u64) -> bool {
+    const SEGMENT: usize = 48;
+    const EPOCH: usize = 56;
+    const FIRST: usize = 80;
+    const CHAIN: usize = 96;
+    let has = |offset: usize, value: u64| raw.get(offset..offset + 8) == Some(&value.to_le_bytes());
+    (has(SEGMENT, place.segment.0) && has(EPOCH, place.epoch.0) && has(FIRST, first.0))
+        || (chain != 0 && has(CHAIN, chain))
+}
+
 /// One maximal alignment unit of zeros.
 static ZEROS: [u8; 4096] = [0; 4096];
 

@@ -104,6 +104,8 @@ pub struct Scan {
     pub dictionary_tag: DictionaryTag,
     /// Whether the scan was stopped by a sector that cannot be read, which a torn write does not explain.
     pub ends_in_bad_sector: bool,
+    /// Whether it was stopped by the remains of the next frame's header.
+    pub ends_in_damaged_header: bool,
     /// Headers beyond the end.
     pub later: Vec<TrailingFrame>,
     /// Offsets at which a first read returned wrong bytes.
@@ -207,6 +209,7 @@ pub fn scan<V: Vfs>(
             rebuilt: Vec::new(),
             dictionary_tag: DictionaryTag::NONE,
             ends_in_bad_sector: false,
+            ends_in_damaged_header: false,
             later: Vec::new(),
             misread: Vec::new(),
         },
@@ -288,6 +291,7 @@ impl<V: Vfs> Walk<'_, '_, V> {
     fn step(&mut self) -> io::Result<bool> {
         let at = self.scan.offset;
         self.reason = None;
+        self.scan.ends_in_damaged_header = false;
         let mut len = self.place.unit;
         if let Some(header) = self.probe(at)?.filter(|h| !h.is_twin && self.follows(h)) {
             match self.open(&header)? {
@@ -335,6 +339,12 @@ impl<V: Vfs> Walk<'_, '_, V> {
                     self.tags[usize::from(header.is_twin)] = frame::dictionary_tag(bytes);
                 }
                 Some(*header)
+            }
+            Probe::Other if at == self.scan.offset => {
+                let Scan { position, chain, .. } = self.scan;
+                self.scan.ends_in_damaged_header =
+                    frame::is_damaged_header(bytes, &self.place, position.next(), chain);
+                None
             }
             Probe::Blank | Probe::Other => None,
         })

@@ -17,8 +17,7 @@ mod link;
 mod repair;
 mod store;
 mod tail;
-#[cfg(test)]
-mod tests;
+
 mod types;
 
 use std::hash::BuildHasher;
@@ -34,6 +33,7 @@ use contacts::Contact;
 pub(super) use repair::Answer;
 use repair::Trouble;
 pub(super) use store::{Doubt, StoreCore};
+use tail::Lag;
 pub(super) use types::{Damage, Facts};
 pub use types::{Directive, Library, Obstacle, Outcome, RaftState, Remedy, Step};
 
@@ -63,6 +63,7 @@ pub(super) struct GroupCore {
     published: Notice,
     /// The term to which this node must rise, so that a peer can discard a corrupt entry.
     fence: u64,
+    lag: Lag,
     contacts: Vec<Contact>,
     /// The next step must hear all peers, even if the group is healthy.
     must_inquire: bool,
@@ -86,6 +87,7 @@ impl GroupCore {
             tail_seconds: DEFAULT_TAIL_SECONDS,
             published: Notice::GONE,
             fence: 0,
+            lag: Lag::None,
             contacts: Vec::new(),
             must_inquire: false,
             trouble: None,
@@ -217,8 +219,8 @@ impl GroupCore {
     }
 
     /// The directive for a group that runs on an intact store.
-    fn run(&self, store: &mut StoreCore, facts: &Facts) -> Step {
-        if self.fence > facts.term {
+    fn run(&mut self, store: &mut StoreCore, facts: &Facts) -> Step {
+        if self.fence > facts.term || self.must_adopt(facts) {
             return Step::Done(Directive::Stop);
         }
         // The application may have started Raft without waiting for the directive.

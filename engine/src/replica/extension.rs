@@ -8,6 +8,10 @@ pub(crate) struct Extension {
     /// The group's current [`Notice::digest`].
     pub digest: u64,
     pub last: EntryId,
+    /// The last compacted entry.
+    pub purged: EntryId,
+    /// Its log or its snapshot is known to be corrupt.
+    pub is_corrupt: bool,
     /// In a request: the sender wants the notices that have changed since then.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since: Option<Version>,
@@ -25,7 +29,7 @@ pub(crate) struct Extension {
 pub(crate) struct EntryId {
     pub index: u64,
     pub term: u64,
-    /// Distinguishes the leaders of one term. It is 0 if a term has only one, or the entry is compacted.
+    /// Distinguishes the leaders of one term. It is 0 if a term has only one.
     pub leader: u64,
 }
 

@@ -70,7 +70,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
                 Stop::Panicked => return Err(io::Error::other("Raft has panicked")),
                 Stop::Repair => self.report(match self.group.lost().first() {
                     Some(lost) => format!("it restarts because of corruption in {lost}"),
-                    None => "it restarts in a new term, so that a peer can discard a corrupt entry".into(),
+                    None => "it restarts for the repair of a peer".into(),
                 }),
                 Stop::StepDown => Box::pin(self.await_successor(call)).await?,
                 Stop::Failed(why) => {

@@ -83,7 +83,7 @@ pub enum Wait {
     SharedRepair,
     /// This replacement is not a member according to the peers that answer: it was removed, or has not been added yet.
     NotAMember,
-    /// Recovery has cut a write that this node may have acknowledged, so it [waits](super::Supervisor::with_peer_wait) to
+    /// A crash may have cost this node a write that it had acknowledged, so it [waits](super::Supervisor::with_peer_wait) to
     /// compare its log with these nodes'.
     CutWrite {
         /// The nodes that it has not compared its log with.

@@ -14,8 +14,11 @@ use seawall::{CreateOptions, Driver, Engine, GroupId, GroupStatus, Options, Writ
 use seawall_raft::{Action, ExternalSnapshots, Group, Running, Supervisor, Wait, Writer};
 use seawall_testkit::fixtures::{durably, new_store};
 
+mod copies;
 mod ctrl;
 mod founding;
+mod many_groups;
+mod peers;
 mod repair;
 
 const GROUP: GroupId = GroupId(1);
@@ -271,6 +274,8 @@ struct Sim {
     muted: BTreeSet<u64>,
     /// Every nth call between supervisors fails, unless this is 0.
     fails_every: usize,
+    /// The nodes that answer no call, as if they had no supervisor.
+    unsupervised: BTreeSet<u64>,
     calls: usize,
     reply_bytes: usize,
 }
@@ -278,7 +283,16 @@ struct Sim {
 impl Sim {
     fn of(mode: Mode, stores: impl IntoIterator<Item = (u64, Remains)>) -> Self {
         let members = stores.into_iter().map(|(id, remains)| (id, Member::open(id, remains, mode))).collect();
-        Self { mode, members, rounds: 0, muted: BTreeSet::new(), fails_every: 0, calls: 0, reply_bytes: 0 }
+        Self {
+            mode,
+            members,
+            rounds: 0,
+            muted: BTreeSet::new(),
+            fails_every: 0,
+            unsupervised: BTreeSet::new(),
+            calls: 0,
+            reply_bytes: 0,
+        }
     }
 
     /// A new cluster 1 of the nodes 1 to `size`.
@@ -306,9 +320,11 @@ impl Sim {
         let member = &self.members[&id];
         let action = member.supervisor.step(member.raw.as_ref().map(Running::of), |to, request| {
             self.calls += 1;
-            let peer = self.members.get(&to).filter(|peer| peer.fault.is_none());
+            let has_rpc = !self.unsupervised.contains(&id) && !self.unsupervised.contains(&to);
+            let peer = self.members.get(&to).filter(|peer| has_rpc && peer.fault.is_none());
             let reply =
                 peer.filter(|_| !self.calls.is_multiple_of(self.fails_every))?.supervisor.serve(request);
+            assert!(request.len().max(reply.len()) <= 1 << 20);
             self.reply_bytes += reply.len();
             Some(reply)
         });

@@ -109,7 +109,11 @@ pub(super) fn audit_and_quarantine<V: Vfs>(
     report: &mut RecoveryReport,
 ) -> Result<()> {
     let segments = &look.facts.segments;
-    let newest = unsealed.last().filter(|_| report.tail == Tail::Torn);
+    let has_remains =
+        |old: &Unsealed| segments[old.at].scan.as_ref().is_some_and(|it| it.ends_in_damaged_header);
+    let newest = unsealed
+        .last()
+        .filter(|old| report.tail == Tail::Torn || (report.tail == Tail::Whole && has_remains(old)));
     if let Some(Unsealed { at, ending, .. }) = newest {
         let fact = &segments[*at];
         let event = Event::new(Act::Cut, file_name(fact.id), u64::from(ending.cut)..fact.len);

@@ -84,6 +84,7 @@ fn segment(id: u64, found: Found) -> SegmentFact {
         from_twin: Vec::new(),
         dictionary_tag: Default::default(),
         ends_in_bad_sector: false,
+        ends_in_damaged_header: false,
         rebuilt: Vec::new(),
         later: Vec::new(),
         misread: Vec::new(),

@@ -108,12 +108,13 @@ impl Contact {
         if self.since_probe == 0 {
             return false;
         }
-        if self.is_expired || link.needs_carrier() || !link.is_up() || !link.has_bulletins() {
+        if link.needs_carrier(group) || !link.has_bulletins() {
             return true;
         }
         match (self.standing, link.notice(group)) {
             (Some(known), Some(notice)) => {
-                known.digest != notice.digest
+                self.is_expired
+                    || known.digest != notice.digest
                     || (known.commit != notice.commit && self.since_probe >= RECHECK_SECONDS)
             }
             (None, None) => (1..UNSUPERVISED_SECONDS).contains(&self.unanswered),
@@ -209,6 +210,9 @@ impl GroupCore {
     ///
     /// A request may be old, so whatever it changes is checked with a probe.
     pub(crate) fn on_request(&mut self, peer: &Summary, is_admitted: bool) -> bool {
+        if is_admitted {
+            self.note_lag(peer);
+        }
         let Some(contact) = self.contact(peer.node) else { return false };
         let is_newly_refused = !is_admitted && !contact.is_refused;
         contact.since_mentioned = 0;

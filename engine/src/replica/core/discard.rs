@@ -105,12 +105,7 @@ fn answer_of(peer: &Summary, entry: EntryId, facts: &Facts) -> Possession {
 }
 
 /// Whether no quorum is left without these nodes, in any configuration that could be the first to commit this index.
-pub(super) fn prevent_commit(
-    nodes: &[u64],
-    configurations: &[Configuration],
-    index: u64,
-    library: Library,
-) -> bool {
+fn prevent_commit(nodes: &[u64], configurations: &[Configuration], index: u64, library: Library) -> bool {
     let is_blocked = |voters: &Vec<u64>| !is_majority(voters, |voter| !nodes.contains(voter));
     let mut earlier = configurations.iter().rev().filter(|it| it.index < index);
     let Some(last) = earlier.next().filter(|it| !it.voters.is_empty()) else { return false };
@@ -121,5 +116,34 @@ pub(super) fn prevent_commit(
         }
         // The leader may have appended the next change, which keeps one set of voters.
         Library::Openraft => last.voters.iter().all(is_blocked),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each configuration is at the index of its position, and the entry is at index 2.
+    #[track_caller]
+    fn check(configurations: &[&[&[u64]]], lacking: &[u64], in_raft_rs: bool, in_openraft: bool) {
+        let at = |(index, voters): (u64, &&[&[u64]])| Configuration {
+            index,
+            voters: voters.iter().map(|set| set.to_vec()).collect(),
+            learners: Vec::new(),
+        };
+        let configurations: Vec<_> = (0..).zip(configurations).map(at).collect();
+        let found =
+            [Library::RaftRs, Library::Openraft].map(|it| prevent_commit(lacking, &configurations, 2, it));
+        assert_eq!(found, [in_raft_rs, in_openraft]);
+    }
+
+    #[test]
+    fn each_configuration_that_could_commit_the_entry_counts() {
+        check(&[&[]], &[2, 3], false, false);
+        check(&[&[&[1, 2, 3]]], &[2, 4], false, false);
+        check(&[&[&[1, 2, 3]]], &[2, 3], true, true);
+        check(&[&[&[1, 2, 3]], &[&[1, 2, 3, 4]]], &[3, 4], false, true);
+        check(&[&[&[1, 2, 3]], &[&[1, 4, 5], &[1, 2, 3]]], &[2, 3], true, false);
+        check(&[&[&[1, 2]], &[&[1, 2]], &[&[1]]], &[2], true, true);
     }
 }

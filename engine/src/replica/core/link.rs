@@ -43,6 +43,8 @@ struct Round {
     carrier: Option<GroupId>,
     /// A group that has not had its turn wanted to call.
     has_waiter: bool,
+    /// The node has called this group, so it has the group.
+    called: Option<GroupId>,
 }
 
 impl Link {
@@ -52,6 +54,7 @@ impl Link {
         if self.is_down && !last.has_waiter {
             self.failed.clear();
         }
+        self.round.carrier = last.called.filter(|_| self.is_down);
         self.idle_rounds = if last.carrier.is_some() { 0 } else { self.idle_rounds + 1 };
         self.idle_rounds
     }
@@ -60,8 +63,12 @@ impl Link {
         !self.is_down
     }
 
-    pub(super) fn needs_carrier(&self) -> bool {
-        self.round.carrier.is_none()
+    /// A group that the node does not seem to have is the carrier only if the last round had none.
+    pub(super) fn needs_carrier(&self, group: GroupId) -> bool {
+        (self.is_down || self.round.carrier.is_none())
+            && (self.notices.contains_key(&group)
+                || self.idle_rounds > 0
+                || self.round.carrier == Some(group))
     }
 
     pub(super) fn has_bulletins(&self) -> bool {
@@ -100,7 +107,8 @@ impl Link {
     pub(super) fn on_call(&mut self, group: GroupId) {
         self.failed.remove(&group);
         if self.is_down {
-            self.round.carrier = None;
+            self.round.carrier = Some(group);
+            self.round.called = Some(group);
         }
     }
 

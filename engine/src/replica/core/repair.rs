@@ -12,9 +12,7 @@ use std::cmp::Reverse;
 
 use super::store::Batch;
 use super::tail::Comparison;
-use super::{
-    Damage, Directive, Doubt, Facts, GroupCore, Library, Obstacle, Outcome, Remedy, Step, StoreCore,
-};
+use super::{Damage, Directive, Facts, GroupCore, Library, Obstacle, Outcome, Remedy, Step, StoreCore};
 use crate::replica::Fault;
 use crate::replica::configuration::Configuration;
 use crate::replica::summary::{Role, Summary};
@@ -272,11 +270,8 @@ impl GroupCore {
         self.must_inquire = trouble.answers.iter().any(|answer| answer.is_suspicious(&trouble.own));
         self.review(trouble).inspect_err(|_| self.withdraw(store))?;
 
-        // A lost write is no larger than what one step fetches, so Raft can do the rest.
-        let is_enough = matches!(trouble.unfinished, Some(Remedy::AdoptLog { .. }))
-            && store.doubt(self.group) == Some(Doubt::Crash);
         let step = match &facts.damage {
-            _ if trouble.unfinished.is_some() && !is_enough => wait(Obstacle::InProgress),
+            _ if trouble.unfinished.is_some() => wait(Obstacle::InProgress),
             Some(damage) => self.repair(trouble, store, facts, damage)?,
             None if self.raft.is_some() => self.run(store, facts),
             None if facts.is_recovering => {

@@ -3,12 +3,41 @@
 //! Above the durable watermark, recovery cannot distinguish a torn write from an acknowledged one that was damaged later. Whoever
 //! received that acknowledgement has the entry. So the node takes the log of each peer that is more up to date than its own, as it
 //! would from that log's leader. A quorum of answers is not enough, because this node may be all that two quorums share.
+//!
+//! A node does the same for a corrupt peer that knows more to be committed, if no leader can tell it. It can then apply those
+//! entries, and supply the snapshot that the peer needs.
 
 use std::collections::BTreeSet;
 
 use super::repair::{Answer, Trouble, wait};
 use super::{Doubt, Facts, GroupCore, Obstacle, Remedy, Step, StoreCore};
-use crate::replica::summary::Role;
+use crate::replica::summary::{Role, Summary};
+
+/// Without a cut, a peer that answers but cannot supply its log yet is waited for this long.
+const CRASH_SECONDS: u32 = 5;
+/// A leader gets this long to bring a node up to a corrupt peer's commit index.
+const LAG_SECONDS: u32 = 10;
+/// After an attempt that has failed, Raft runs for this long before the next.
+const LAG_RETRY_SECONDS: u32 = 60;
+
+/// Whether a stopped, corrupt peer has committed more than this node.
+#[derive(Clone, Copy)]
+pub(super) enum Lag {
+    None,
+    /// Raft is stopped in second `due`, if the peer is still asking then, and this node has not committed anything meanwhile.
+    Noted {
+        own_commit: u64,
+        peer_purged: u64,
+        due: u32,
+        asked_at: u32,
+    },
+    /// Raft has been stopped for it.
+    Adopting,
+}
+
+fn is_corrupt(peer: &Summary) -> bool {
+    peer.extension.as_ref().is_some_and(|extension| extension.is_corrupt)
+}
 
 #[derive(Default)]
 pub(super) struct Comparison {
@@ -25,10 +54,16 @@ impl Comparison {
     pub(super) fn finish(&mut self, peer: u64) {
         self.finished.insert(peer);
     }
+
+    /// For how many seconds the log has not changed.
+    fn waited(&mut self, now: u32, facts: &Facts) -> u32 {
+        self.since.take_if(|(_, last)| *last != facts.last.index);
+        now - self.since.get_or_insert((now, facts.last.index)).0
+    }
 }
 
 /// What to take from a peer, unless its log is known to be no more up to date than this one.
-fn adoption(answer: &Answer, facts: &Facts) -> Option<Remedy> {
+fn adoption(answer: &Answer, facts: &Facts, wants_commit: bool) -> Option<Remedy> {
     let peer = answer.node;
     let Some(summary) = &answer.summary else {
         return Some(Remedy::AdoptLog { peer, last: u64::MAX, is_newer: false });
@@ -39,7 +74,8 @@ fn adoption(answer: &Answer, facts: &Facts) -> Option<Remedy> {
         (theirs.term, theirs.index) > (own.term, own.index)
             || (theirs.term == own.term && theirs.leader != own.leader)
     });
-    if !may_be_ahead || summary.last <= facts.commit {
+    let has_committed_more = wants_commit && summary.commit > facts.commit;
+    if !(may_be_ahead || has_committed_more) || summary.last <= facts.commit {
         None
     } else if summary.purged > facts.commit {
         Some(Remedy::FetchSnapshot { peer, min_index: summary.purged })
@@ -50,23 +86,58 @@ fn adoption(answer: &Answer, facts: &Facts) -> Option<Remedy> {
 }
 
 impl GroupCore {
+    pub(super) fn note_lag(&mut self, peer: &Summary) {
+        if peer.role != Role::Stopped || !is_corrupt(peer) || peer.commit <= self.commit {
+            return;
+        }
+        let due = match self.lag {
+            Lag::Adopting => return,
+            Lag::Noted { own_commit, due, .. } if own_commit == self.commit => due,
+            _ => self.seconds + LAG_SECONDS,
+        };
+        self.lag =
+            Lag::Noted { own_commit: self.commit, peer_purged: peer.purged, due, asked_at: self.seconds };
+    }
+
+    /// Whether Raft must stop, so that this node can take a corrupt peer's committed entries.
+    pub(super) fn must_adopt(&mut self, facts: &Facts) -> bool {
+        let Lag::Noted { own_commit, peer_purged, due, asked_at } = self.lag else { return false };
+        let is_due = own_commit == facts.commit && asked_at >= due && peer_purged <= facts.last.index;
+        if is_due {
+            self.lag = Lag::Adopting;
+        }
+        is_due
+    }
+
     /// Returns `None` once Raft may start.
     pub(super) fn compare_tail(
-        &self,
+        &mut self,
         trouble: &mut Trouble,
         store: &mut StoreCore,
         facts: &Facts,
     ) -> Option<Step> {
-        let doubt = store.doubt(self.group)?;
+        let is_lagging = matches!(self.lag, Lag::Adopting);
+        let doubt = store.doubt(self.group).or(is_lagging.then_some(Doubt::Crash))?;
         let pending = trouble.peers().filter(|peer| !trouble.comparison.finished.contains(&peer.node));
-        for (peer, remedy) in pending.map(|it| (it.node, adoption(it, facts))).collect::<Vec<_>>() {
+        let mut remedies = Vec::new();
+        for (peer, remedy) in pending.map(|it| (it.node, adoption(it, facts, is_lagging))).collect::<Vec<_>>()
+        {
             match remedy {
                 None => trouble.comparison.finish(peer),
-                // Nothing suggests a loss, so a node that is far behind is left to Raft.
-                Some(Remedy::FetchSnapshot { .. }) if doubt == Doubt::Crash => {}
-                Some(_) if trouble.untried(remedy).is_some() => return trouble.untried(remedy),
-                Some(_) => {}
+                Some(remedy) => remedies.push(remedy),
             }
+        }
+        remedies.sort_by_key(|remedy| matches!(remedy, Remedy::FetchSnapshot { .. }));
+        if let Some(step) = trouble.untried(remedies.iter().copied()) {
+            return Some(step);
+        }
+        if doubt == Doubt::Crash
+            && !remedies.is_empty()
+            && trouble.comparison.waited(self.seconds, facts) < CRASH_SECONDS
+        {
+            let absent =
+                trouble.peers().map(|peer| peer.node).filter(|it| !trouble.comparison.finished.contains(it));
+            return Some(wait(Obstacle::CutWrite { absent: absent.collect() }));
         }
         if doubt == Doubt::Cut {
             if trouble.comparison.next_term.is_none()
@@ -79,6 +150,11 @@ impl GroupCore {
             }
         }
         store.confirm_tail(self.group);
+        trouble.comparison = Comparison::default();
+        if is_lagging {
+            let due = self.seconds + LAG_RETRY_SECONDS;
+            self.lag = Lag::Noted { own_commit: facts.commit, peer_purged: 0, due, asked_at: self.seconds };
+        }
         None
     }
 
@@ -102,11 +178,15 @@ impl GroupCore {
         let has_leaders_log = trouble
             .summaries()
             .any(|it| it.role == Role::Leader && it.term == term && finished.contains(&it.node));
+        // Such a peer may have the only other copy. If this node went on, it would answer that it lacks the entry.
+        let awaits_repair = trouble.summaries().any(|peer| is_corrupt(peer) && absent.contains(&peer.node));
         let comparison = &mut trouble.comparison;
         comparison.highest_term = term;
-        comparison.since.take_if(|(_, last)| *last != facts.last.index);
-        let (since, _) = *comparison.since.get_or_insert((self.seconds, facts.last.index));
-        if !absent.is_empty() && self.seconds - since < self.tail_seconds {
+        if awaits_repair {
+            comparison.since = None;
+        }
+        if awaits_repair || (!absent.is_empty() && comparison.waited(self.seconds, facts) < self.tail_seconds)
+        {
             return Err(Obstacle::CutWrite { absent });
         }
         // The cut write may have been a vote in an open election, and an absent leader may remember a longer log.

@@ -185,8 +185,8 @@ impl fmt::Display for Obstacle {
             ),
             Self::CutWrite { absent } => write!(
                 f,
-                "recovery has cut a damaged write that may have been acknowledged; waiting to compare the log with \
-                 nodes {absent:?}. Start them"
+                "a crash may have cost this node a write that it had acknowledged; waiting to compare its log with \
+                 nodes {absent:?}. Start them if they are down"
             ),
             Self::Failed => write!(f, "will try again after an error"),
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::{Envelope, Supervised};
 use crate::replica::core::{Answer, Facts};
 use crate::replica::extension::{Extension, Possession, Question};
-use crate::replica::{Fault, Summary};
+use crate::replica::{Fault, Role, Summary};
 use crate::sync::lock;
 use crate::vfs::Vfs;
 
@@ -25,7 +25,12 @@ impl<V: Vfs> Supervised<V> {
 
     fn summary_with(&self, extend: impl FnOnce(&Facts, &mut Extension)) -> io::Result<Summary> {
         let facts = self.current_facts()?;
-        let mut extension = Extension { last: self.with_leader(facts.last), ..Extension::default() };
+        let mut extension = Extension {
+            last: self.with_leader(facts.last),
+            purged: self.purged_id(),
+            is_corrupt: facts.damage.is_some(),
+            ..Extension::default()
+        };
         let outline = self.with(|core, store| {
             extension.digest = core.publish(store, &facts).digest;
             Summary { role: core.role(&facts), commit: facts.commit, ..core.outline(store) }
@@ -57,11 +62,24 @@ impl<V: Vfs> Supervised<V> {
         let Ok(own) = self.summary() else { return false };
         let is_admitted = summary.as_ref().is_none_or(|peer| self.replica.admit(&own, peer).is_ok());
 
+        summary
+            .iter()
+            .filter(|_| is_admitted && own.role == Role::Stopped)
+            .for_each(|peer| self.learn_commit(peer));
         if self.with(|core, store| core.on_answer(store, &own, Answer { node, summary, is_admitted, steps }))
         {
             self.log_refusal(name);
         }
         is_admitted
+    }
+
+    /// What a peer has compacted is committed, so this log is too if it has the last of those entries.
+    fn learn_commit(&self, peer: &Summary) {
+        let Some(purged) = peer.extension.as_ref().map(|extension| extension.purged) else { return };
+        let core = &mut lock(&self.state).core;
+        if !core.is_running() && self.entry_id(purged.index).is_ok_and(|own| own == Some(purged)) {
+            core.raise_commit(purged.index);
+        }
     }
 
     /// Reports that a probe has failed.

@@ -67,6 +67,14 @@ impl<V: Vfs> Supervised<V> {
         self.entry_id(id.index).ok().flatten().unwrap_or(id)
     }
 
+    pub(super) fn purged_id(&self) -> EntryId {
+        let Ok(status) = self.replica.engine.group(self.replica.log) else { return EntryId::default() };
+        // A log whose snapshots are in another group has that entry's leader in place of a snapshot's digest.
+        let pointer = status.snapshot.filter(|_| self.replica.snapshots != self.replica.log);
+        let leader = pointer.and_then(|it| it.digest.0.first_chunk().copied()).map_or(0, u64::from_le_bytes);
+        EntryId { index: status.purged.index.0, term: status.purged.term.0, leader }
+    }
+
     /// `None` if the log ends before this index.
     pub(super) fn entry_id(&self, index: u64) -> Result<Option<EntryId>> {
         match self.replica.engine.entry_id(self.replica.log, Index(index)) {

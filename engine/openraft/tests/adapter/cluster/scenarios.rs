@@ -211,11 +211,13 @@ fn a_transfer_that_outlasts_several_snapshots_is_not_repeated() {
 fn the_log_is_not_purged_before_the_application_has_stored_the_leaders_snapshot() {
     scenarios(&[Storage::Own, Storage::OwnWithoutHook], 3, async |world| {
         let [leader, victim, _] = world.roles().await?;
-        world.kill(&[victim]);
-        let last = world.settle().await?;
+        world.routes().partitioned = Some(victim);
+        let (_, last) = world.commit(0).await?;
         world.compact(&world.others(victim)).await;
         world.until("the purge", |world| world.process(leader).stored().purged.index.0 > 0).await?;
-        let (process, mut was_early) = (world.start(victim)?, false);
+        world.routes().partitioned = None;
+        let process = world.process(victim);
+        let mut was_early = false;
         let watch = async {
             while !process.has_applied(last) {
                 was_early |= process.stored().purged.index.0 > process.context.own.covered();

@@ -1,0 +1,203 @@
+//! The supervisor keeps every copy of what may be committed, and discards only what cannot be.
+
+use seawall::Store;
+use seawall::replica::Fault;
+use seawall_raft::{Supervisor, Wait};
+
+use super::{Member, Mode, Remains, Sim, command};
+
+fn cluster(size: u64) -> Sim {
+    let mut sim = Sim::new(Mode::StoredSnapshots, size);
+    sim.write(0..3);
+    sim.run(10);
+    sim
+}
+
+fn disk_of(sim: &Sim, id: u64) -> Remains {
+    Remains { vfs: sim.members[&id].vfs.clone(), state: Default::default() }
+}
+
+/// Lets a node write its `Ready`, and delivers the messages.
+fn turn(sim: &mut Sim, id: u64) {
+    let mail = sim.members.get_mut(&id).unwrap().handle_ready().unwrap();
+    mail.into_iter().for_each(|message| sim.deliver(message));
+}
+
+/// Command 3 is committed on nodes 1 and 2. Returns the store of node 2, which has crashed just after writing it.
+fn crash_after_acknowledgement(sim: &mut Sim) -> Remains {
+    sim.muted.insert(3);
+    sim.raw(1).propose(Vec::new(), command(3)).unwrap();
+    turn(sim, 1);
+    turn(sim, 2);
+    let remains = disk_of(sim, 2).copy();
+    sim.members.remove(&2);
+    turn(sim, 1);
+    assert!(sim.members[&1].state.data.ends_with(&command(3)));
+    sim.muted.clear();
+    remains
+}
+
+fn tear(remains: Remains) -> Remains {
+    tear_at(remains, 500)
+}
+
+fn tear_at(remains: Remains, offset: u64) -> Remains {
+    for (path, sector) in remains.sectors_of(3, ".seg") {
+        remains.vfs.open(&path).unwrap().write_at(b"damage", sector + offset).unwrap();
+    }
+    remains
+}
+
+fn has_gone_on(sim: &Sim) -> bool {
+    let events = Store::evidence_in(&sim.members[&2].vfs).unwrap().events;
+    events.iter().any(|noted| noted.event.text.contains("without comparing its log with nodes [1]"))
+}
+
+#[test]
+fn a_damaged_last_write_is_restored_from_a_leader_that_returns_last() {
+    let mut sim = cluster(3);
+    let follower = tear(crash_after_acknowledgement(&mut sim));
+    let leader = sim.kill(1);
+    sim.boot(2, follower);
+    sim.run(20);
+    // The second open finds nothing to cut.
+    let follower = sim.kill(2);
+    sim.boot(2, follower);
+    sim.run(20);
+    assert!(matches!(&sim.members[&2].wait, Some(Wait::CutWrite { absent }) if *absent == [1]));
+    sim.boot(1, leader);
+    sim.check_service(0..4);
+    assert!(!has_gone_on(&sim));
+
+    sim.kill(1);
+    let follower = sim.kill(2);
+    sim.boot(2, follower);
+    sim.step(2);
+    assert!(sim.members[&2].has_started, "the cut has been confirmed");
+}
+
+#[test]
+fn a_zeroed_last_write_is_restored_from_a_running_leader() {
+    for is_compacted in [false, true] {
+        let mut sim = cluster(3);
+        let follower = crash_after_acknowledgement(&mut sim);
+        follower.zero(&follower.sectors_of(3, ".seg"));
+        if is_compacted {
+            sim.run(10);
+            sim.members.values().for_each(|member| member.snapshot(0));
+        }
+        sim.boot(2, follower);
+        sim.check_service(0..4);
+    }
+}
+
+#[test]
+fn damage_anywhere_in_the_last_frames_header_counts_as_a_cut() {
+    let follower = crash_after_acknowledgement(&mut cluster(3));
+    for offset in (0..104).step_by(4) {
+        let mut sim = Sim::of(Mode::StoredSnapshots, [(2, tear_at(follower.copy(), offset))]);
+        sim.step(2);
+        assert!(matches!(sim.members[&2].wait, Some(Wait::CutWrite { .. })), "offset {offset}");
+    }
+}
+
+#[test]
+fn a_node_that_has_cut_an_entry_does_not_let_its_other_holder_discard_it() {
+    let mut sim = cluster(3);
+    let follower = tear(crash_after_acknowledgement(&mut sim));
+    let leader = sim.kill(1);
+    leader.zero(&leader.sectors_of(3, ".seg"));
+    sim.boot(1, leader);
+    sim.boot(2, follower);
+    sim.run(100);
+    assert!(!sim.members[&1].has_started && !sim.members[&2].has_started);
+}
+
+#[test]
+fn a_peer_without_a_leader_takes_the_commit_index_that_its_snapshot_needs() {
+    let mut sim = cluster(3);
+    let follower = crash_after_acknowledgement(&mut sim);
+    sim.members[&1].snapshot(u64::MAX);
+    sim.kill(3);
+    sim.members[&1].group.compact(sim.members[&1].state.applied).unwrap();
+    let leader = sim.kill(1);
+    leader.zero(&leader.sectors_of(3, ".chunk"));
+    sim.boot(2, follower);
+    sim.run(10);
+    sim.boot(1, leader);
+    sim.check_service(0..4);
+}
+
+#[test]
+fn the_wait_for_an_absent_voter_ends_with_a_record_unless_it_is_unlimited() {
+    for is_limited in [true, false] {
+        let mut sim = cluster(3);
+        let mut follower = Member::open(2, tear(crash_after_acknowledgement(&mut sim)), sim.mode);
+        if !is_limited {
+            follower.supervisor = follower.supervisor.with_peer_wait(None);
+        }
+        sim.kill(1);
+        sim.members.insert(2, follower);
+        sim.run(30);
+        assert!(!sim.members[&2].has_started);
+        sim.run(30);
+        assert_eq!([sim.members[&2].has_started, has_gone_on(&sim)], [is_limited; 2]);
+    }
+}
+
+#[test]
+fn a_state_machine_is_saved_if_no_log_has_the_entry() {
+    for drops_raft in [false, true] {
+        let mut sim = cluster(3);
+        for id in 1..=3 {
+            let disk = disk_of(&sim, id);
+            disk.zero(&disk.sectors_of(1, ".seg"));
+            sim.members.get_mut(&id).unwrap().raw.take_if(|_| drops_raft);
+        }
+        sim.run_until("the snapshots", |sim| sim.members.values().all(|it| it.status().purged.index.0 > 3));
+        sim.check_service(0..3);
+    }
+}
+
+#[test]
+fn an_uncommitted_corrupt_entry_is_discarded_if_every_quorum_has_a_peer_that_lacks_it() {
+    for (size, running, is_discarded) in [(2, 2, true), (3, 2, false), (4, 3, true), (5, 3, false)] {
+        let mut sim = cluster(size);
+        sim.muted.insert(1);
+        sim.raw(1).propose(Vec::new(), command(9)).unwrap();
+        turn(&mut sim, 1);
+        let remains = sim.kill(1);
+        remains.zero(&remains.sectors_of(9, ".seg"));
+        sim.muted.clear();
+        sim.members.retain(|id, _| *id <= running);
+        sim.boot(1, remains);
+        if is_discarded {
+            sim.check_service(0..3);
+        } else {
+            sim.run(60);
+            assert!(matches!(sim.members[&1].wait, Some(Wait::NoIntactCopy { .. })), "{size} nodes");
+        }
+    }
+}
+
+#[test]
+fn a_prepared_group_is_repaired_and_asks_for_a_restart_when_raft_must_stop() {
+    let mut sim = cluster(2);
+    let remains = sim.kill(1);
+    remains.zero(&remains.sectors_of(1, ".seg"));
+    sim.boot(1, remains);
+    let call = |_, to, request: &[u8]| Some(sim.members[&to].supervisor.serve(request));
+    Supervisor::prepare([&sim.members[&1].supervisor], call).unwrap();
+    sim.members.get_mut(&1).unwrap().start(1).unwrap();
+    sim.check_service(0..3);
+
+    sim.muted.insert(1);
+    sim.raw(1).propose(Vec::new(), command(9)).unwrap();
+    turn(&mut sim, 1);
+    let disk = disk_of(&sim, 1);
+    disk.zero(&disk.sectors_of(9, ".seg"));
+    sim.run_until("a fault", |sim| sim.members[&1].fault.is_some());
+    assert!(
+        matches!(&sim.members[&1].fault, Some(fault @ Fault::MustRestart { .. }) if !fault.affects_store())
+    );
+}
