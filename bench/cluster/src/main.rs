@@ -1,5 +1,6 @@
 //! `seawall-bench-cluster`: compares openraft and raft-rs clusters on seawall with the same clusters on other stores.
 
+mod groups;
 mod measure;
 mod openraft;
 mod raft_rs;
@@ -49,6 +50,9 @@ struct Arguments {
     /// Measure this store once, under the first framework and number of clients, and print its figures as JSON
     #[arg(long, value_name = "STORE", conflicts_with_all = ["timeline", "rounds", "keep"])]
     once: Option<String>,
+    /// Instead, measure what supervision costs with this many groups. `--once` then takes `plain` or `supervised`
+    #[arg(long, conflicts_with_all = ["timeline", "rounds", "keep", "clients"], value_parser = clap::value_parser!(u64).range(1..))]
+    groups: Option<u64>,
 }
 
 type Run = fn(&Path, Load) -> Result<Figures>;
@@ -134,12 +138,31 @@ fn timelines(load: Load, rounds: u32, dir: &Path) -> Result<()> {
 }
 
 fn measure(arguments: Arguments) -> Result<()> {
-    let Arguments { dir, frameworks, rounds, milliseconds, bytes, clients, keep, timeline, once: store } =
-        arguments;
+    let Arguments {
+        dir,
+        frameworks,
+        rounds,
+        milliseconds,
+        bytes,
+        clients,
+        keep,
+        timeline,
+        once: store,
+        groups,
+    } = arguments;
     let (dir, mut all) = (dir.unwrap_or_else(std::env::temp_dir), Vec::new());
     let alone = Load { clients: 1, bytes, seconds: f64::from(milliseconds) / 1e3, timeline: None };
     if timeline {
         return timelines(alone, rounds, &dir);
+    }
+    if let Some(count) = groups {
+        return match store.as_deref() {
+            None => groups::compare(&frameworks, count, &dir),
+            Some(mode @ ("plain" | "supervised")) => {
+                groups::once(&frameworks[0], mode == "supervised", count, &dir)
+            }
+            Some(_) => anyhow::bail!("with --groups, --once takes plain or supervised"),
+        };
     }
     if let Some(store) = store {
         let figures = once(&frameworks[0], &store, Load { clients: clients[0], ..alone }, &dir)?;

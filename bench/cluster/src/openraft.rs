@@ -20,8 +20,8 @@ use wire::Wire;
 use crate::measure::{Load, Measurement, PATIENCE, RETAINED_ENTRIES, SNAPSHOT_INTERVAL};
 use crate::timeline::Timed;
 
-mod machine;
-mod wire;
+pub(crate) mod machine;
+pub(crate) mod wire;
 
 openraft::declare_raft_types!(
     /// Commands are strings; everything else is openraft's default.
@@ -30,7 +30,7 @@ openraft::declare_raft_types!(
         R = ()
 );
 
-type Raft = openraft::Raft<Types, Machine>;
+pub(crate) type Raft = openraft::Raft<Types, Machine>;
 
 fn config() -> Result<Arc<Config>> {
     let config = Config {
