@@ -6,8 +6,9 @@
 use std::io;
 use std::time::Duration;
 
-use seawall::vfs::OutOfDescriptors;
-use seawall::{Error, SnapshotFault};
+use seawall::replica::supervised::is_driven_by_caller;
+use seawall::vfs::{OutOfDescriptors, Vfs};
+use seawall::{Engine, Error, SnapshotFault};
 
 /// How long a call waits for a free file descriptor.
 const DESCRIPTOR_TIMEOUT: Duration = Duration::from_secs(30);
@@ -70,11 +71,18 @@ pub(crate) async fn retry<T>(mut attempt: impl FnMut() -> io::Result<T>) -> io::
 }
 
 /// Like [`retry`], for the adapter's blocking calls.
-pub(crate) fn retry_blocking<T>(mut attempt: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+pub(crate) fn retry_blocking<T, V: Vfs>(
+    engine: &Engine<V>,
+    mut attempt: impl FnMut() -> io::Result<T>,
+) -> io::Result<T> {
     let mut backoff = Backoff::default();
     loop {
         match attempt() {
             Ok(value) => return Ok(value),
+            // Such a store has no thread that could free space meanwhile.
+            Err(error) if error.kind() == io::ErrorKind::StorageFull && is_driven_by_caller(engine) => {
+                return Err(error);
+            }
             Err(error) => std::thread::sleep(backoff.next_delay(error)?),
         }
     }

@@ -147,6 +147,13 @@ macro_rules! define_log {
             }
         }
 
+        /// openraft drops its log when it stops, which an idle supervisor would otherwise notice only at its next step.
+        impl<C, V: Vfs> Drop for Log<C, V> {
+            fn drop(&mut self) {
+                self.group.watch.note_activity();
+            }
+        }
+
         impl<C, V: Vfs> Debug for Log<C, V> {
             fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                 f.debug_struct("Log").finish_non_exhaustive()
@@ -274,7 +281,7 @@ macro_rules! define_supervised_methods {
                 open: impl Fn(&Node<V>, u64) -> seawall::Result<Self>,
             ) -> seawall::Result<SalvageReport> {
                 let entry = |node_ids: &NodeIds, id| membership_entry::<C>(node_ids, id, members);
-                let open = |node: &Node<V>, group| Ok(open(node, group)?.group);
+                let open = |node: &Node<V>, group| Ok(open(node, group)?.group.clone());
                 found::found::<Of<C>, S, V>(founding, vfs, (id, members.keys()), open, entry)
             }
 
@@ -323,9 +330,10 @@ macro_rules! handle_items {
             self.runtime_config().elect(is_allowed);
         }
 
-        async fn ended(&self) {
+        fn has_ended(&self) -> bool {
             let mut metrics = self.server_metrics();
-            while metrics.changed().await.is_ok() {}
+            let changes = std::iter::from_fn(|| futures_util::FutureExt::now_or_never(metrics.changed()));
+            changes.take(2).any(|change| change.is_err())
         }
 
         async fn await_start(&self) {

@@ -197,11 +197,9 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
     ///
     /// To follow the metrics across restarts, call it again whenever their channel closes.
     pub async fn wait_for_raft(&self) -> Option<R> {
-        // The supervisor may not have noticed yet that the last Raft has panicked.
-        tokio::task::yield_now().await;
         loop {
             let changed = self.0.changed.notified();
-            let raft = self.0.raft().filter(|raft| raft.view().stop.is_none());
+            let raft = self.0.raft().filter(|raft| !raft.has_ended() && raft.view().stop.is_none());
             if raft.is_some() || self.0.state().has_ended {
                 return raft;
             }

@@ -207,7 +207,7 @@ impl<M: DeserializeOwned, V: Vfs> Transfer<M, V> {
 
     /// `None` if no snapshot is stored.
     fn open<T>(&self, open: fn(&Engine<V>, GroupId) -> seawall::Result<T>) -> io::Result<Option<T>> {
-        let opened = retry_blocking(|| if_any(open(&self.group.engine, self.group.id)))?;
+        let opened = retry_blocking(&self.group.engine, || if_any(open(&self.group.engine, self.group.id)))?;
         self.group.status().map(|_| opened)
     }
 }

@@ -80,8 +80,8 @@ pub struct Group<V: Vfs = OsVfs> {
 }
 
 impl<V: Vfs> Group<V> {
-    /// Opens a group of the engine, and creates it if it does not exist. A new group is durable with the next write, or
-    /// within 20 ms, so that many can share an fsync.
+    /// Opens a group of the engine, and creates it if it does not exist. In a store with more than 16 groups, a new one is
+    /// durable only with the next write or within 20 ms, so that many can share an fsync.
     ///
     /// # Errors
     /// [`seawall::Error::GroupInUse`] while an earlier handle of the group is alive, [`seawall::Error::Poisoned`] after

@@ -70,7 +70,7 @@ impl<V: Vfs> Engine<V> {
             Ok((done.bytes + segment_bytes, done.wrapped))
         };
         let queue = self.shared.queue.clone();
-        let rest = move || rest_per_group.mul_f64(queue.read(|state| state.groups.iter().count()) as f64);
+        let rest = move || rest_per_group.mul_f64(queue.read(|state| state.groups.len()) as f64);
         self.shared.background.start_scrub(bytes_per_second, step, rest)
     }
 }

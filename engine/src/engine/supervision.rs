@@ -87,6 +87,10 @@ impl<V: Vfs> Engine<V> {
         self.shared.options.driver == Driver::Caller
     }
 
+    pub(crate) fn group_count(&self) -> usize {
+        self.shared.queue.read(|state| state.groups.len())
+    }
+
     pub(crate) fn was_closed(&self) -> bool {
         self.was_closed
     }

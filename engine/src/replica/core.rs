@@ -41,6 +41,8 @@ pub use types::{Directive, Library, Obstacle, Outcome, RaftState, Remedy, Step};
 const QUORUM_SECONDS: u32 = 10;
 /// How long a node that has cut its last write waits for absent peers, unless the application chooses otherwise.
 const DEFAULT_TAIL_SECONDS: u32 = 30;
+const GROUPS_PER_SKIPPED_STEP: usize = 200;
+const MAX_SKIPPED_STEPS: usize = 4;
 
 /// The supervisor's state for one group.
 pub(super) struct GroupCore {
@@ -57,6 +59,8 @@ pub(super) struct GroupCore {
     seconds: u32,
     /// The store's round in which the current second began.
     round: Option<u32>,
+    /// Its last second has begun that round.
+    is_pacing: bool,
     seconds_without_quorum: u32,
     pub(super) tail_seconds: u32,
     /// What the store's bulletins report about this group.
@@ -83,6 +87,7 @@ impl GroupCore {
             kept_applied: None,
             seconds: 0,
             round: None,
+            is_pacing: false,
             seconds_without_quorum: 0,
             tail_seconds: DEFAULT_TAIL_SECONDS,
             published: Notice::GONE,
@@ -117,7 +122,21 @@ impl GroupCore {
             store.begin_round();
         }
         self.round = Some(store.round());
+        self.is_pacing = begins_round;
         begins_round
+    }
+
+    /// How many of its next steps a group that is not writing may leave out. The group that paces the rounds leaves out none.
+    pub(super) fn skippable_steps(&self, store: &StoreCore) -> u32 {
+        let is_healthy = self.trouble.is_none()
+            && !self.must_inquire
+            && !store.is_low_on_space
+            && self.raft.is_some_and(|raft| raft.has_leader);
+        if is_healthy && !self.is_pacing {
+            (store.groups() / GROUPS_PER_SKIPPED_STEP).min(MAX_SKIPPED_STEPS) as u32
+        } else {
+            0
+        }
     }
 
     pub(super) fn observe(&mut self, raft: Option<RaftState>) {

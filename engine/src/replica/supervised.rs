@@ -212,6 +212,11 @@ impl<V: Vfs> Supervised<V> {
         lock(&self.state).core.seconds().into()
     }
 
+    /// How long the group may put off its next step while it is not writing. This is zero unless the store has many groups.
+    pub fn idle_delay(&self) -> Duration {
+        Duration::from_secs(self.with(|core, store| core.skippable_steps(store)).into())
+    }
+
     /// Whether the disk was nearly full when this round began.
     pub fn is_low_on_space(&self) -> bool {
         lock(&self.store.core).is_low_on_space

@@ -51,7 +51,7 @@ impl<V: Vfs> Group<V> {
                 }
                 other => other.map(Ok).map_err(io_error),
             };
-            let (refused, error) = match retry_blocking(attempt)? {
+            let (refused, error) = match retry_blocking(&self.engine, attempt)? {
                 Ok(repaired) => return Ok(repaired > 0),
                 Err(refusal) => refusal,
             };

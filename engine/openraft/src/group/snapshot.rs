@@ -21,7 +21,7 @@ impl<V: Vfs> Group<V> {
     ) -> io::Result<bool> {
         // A snapshot of the empty state sorts below all others.
         let id = last.map_or(LogId::new(1, 0), Id::of_snapshot);
-        let mut writer = retry_blocking(|| {
+        let mut writer = retry_blocking(&self.engine, || {
             self.engine.snapshot_writer(self.snapshot_group(), id, meta).map_err(io_error)
         })?;
         self.status()?;
@@ -40,12 +40,12 @@ impl<V: Vfs> Group<V> {
         meta: &[u8],
         content: &[u8],
     ) -> io::Result<bool> {
-        retry_blocking(|| self.save_snapshot(last, meta, |out| out.write_all(content)))
+        retry_blocking(&self.engine, || self.save_snapshot(last, meta, |out| out.write_all(content)))
     }
 
     /// The metadata and the content of the stored snapshot, if there is one.
     pub(crate) fn load_snapshot(&self) -> io::Result<Option<(Vec<u8>, Vec<u8>)>> {
-        retry_blocking(|| {
+        retry_blocking(&self.engine, || {
             let mut reader = match self.engine.snapshot_reader(self.id) {
                 Err(Error::NoSnapshot { .. }) => return Ok(None),
                 other => other.map_err(io_error)?,

@@ -36,8 +36,8 @@ pub trait Handle: Clone {
     fn roster(&self) -> RosterOf<Self>;
     /// On a leader, the numbers of the nodes that have acknowledged the entry with this index of openraft.
     fn replicas_of(&self, index: u64) -> Vec<u64>;
-    /// Returns when Raft's main task has ended.
-    fn ended(&self) -> impl Future<Output = ()>;
+    /// A task that has panicked cannot report that in its metrics, but closes their channel.
+    fn has_ended(&self) -> bool;
     fn allow_elections(&self, is_allowed: bool);
     /// Returns openraft's index of the entry.
     fn commit(&self, command: Self::Command) -> impl Future<Output = io::Result<u64>>;

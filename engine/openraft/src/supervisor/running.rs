@@ -1,6 +1,6 @@
 //! Watches a running Raft until it stops or must be stopped.
 //!
-//! An idle group wakes once a second, for its step. One that is writing also checks its disk space ten times a second.
+//! An idle group wakes only for its steps. One that is writing also checks its disk space ten times a second.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -63,11 +63,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
             handover: None,
             applied: 0,
         };
-        tokio::select! {
-            biased;
-            () = raft.ended() => Ok(raft.view().stop.unwrap_or(Stop::Panicked)),
-            stop = run.watch(call) => stop,
-        }
+        run.watch(call).await
     }
 }
 
@@ -88,8 +84,9 @@ impl<R: Handle, V: Vfs> Run<'_, R, V> {
         }
         let mut must_step = true;
         loop {
+            let has_ended = self.raft.has_ended();
             let mut view = self.raft.view();
-            if let Some(stop) = view.stop.take() {
+            if let Some(stop) = view.stop.take().or(has_ended.then_some(Stop::Panicked)) {
                 return Ok(stop);
             }
             must_step |= self.compactor.observe(shared, &view).await;
@@ -118,8 +115,11 @@ impl<R: Handle, V: Vfs> Run<'_, R, V> {
                 || lacks_space
                 || self.compactor.awaits_snapshot();
             let was_woken = !watch.is_idle.swap(!must_poll, Ordering::Relaxed);
-            let due =
-                if must_poll || was_woken { Instant::now() + POLL_INTERVAL } else { shared.next_second() };
+            let due = if must_poll || was_woken {
+                Instant::now() + POLL_INTERVAL
+            } else {
+                shared.next_second() + shared.core.idle_delay()
+            };
             tokio::select! {
                 biased;
                 () = sleep_until(due) => {}

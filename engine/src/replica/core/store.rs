@@ -64,6 +64,10 @@ impl StoreCore {
         self.version.boot
     }
 
+    pub(super) fn groups(&self) -> usize {
+        self.notices.len()
+    }
+
     pub(super) fn round(&self) -> u32 {
         self.round
     }

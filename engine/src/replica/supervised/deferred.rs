@@ -1,6 +1,6 @@
 //! Writes that many groups make one after the other, and that need no fsync each.
 //!
-//! They are durable before any later write, and within 20 ms. A store without threads makes them durable at once.
+//! They are durable before any later write, and within 20 ms. A store with few groups, or without threads, makes them durable at once.
 
 use std::time::Duration;
 
@@ -12,8 +12,10 @@ use crate::state::submit::WriteBatch;
 use crate::types::error::Result;
 use crate::vfs::Vfs;
 
+const FEW_GROUPS: usize = 16;
+
 fn finish<V: Vfs>(engine: &Engine<V>, ticket: Ticket<V>) -> Result<()> {
-    if engine.is_driven_by_caller() {
+    if engine.is_driven_by_caller() || engine.group_count() <= FEW_GROUPS {
         return engine.await_durable(&ticket);
     }
     ticket.defer();
