@@ -1,0 +1,154 @@
+//! The interface between the world and a node's application. It has no type of any framework, so the world is compiled once.
+
+use std::any::Any;
+use std::sync::Arc;
+
+use seawall::replica::Fault;
+use seawall::vfs::mem::MemVfs;
+use seawall::{Builder, Engine, Founding, GroupId, GroupStatus, RecoveryReport, SalvageReport};
+
+use crate::config::{Config, Framework, Habits};
+use crate::disk::Disk;
+use crate::env::Env;
+use crate::state::{Members, Nodes};
+
+/// The key of the application record that [`Request::WriteRecord`] writes.
+pub(crate) const COUNTER_KEY: &str = "counter";
+
+/// What the parts of one process share.
+pub(crate) struct Context {
+    pub(crate) env: Arc<Env>,
+    pub(crate) cluster: u64,
+    pub(crate) node: u64,
+    pub(crate) disk: Disk,
+    pub(crate) is_supervised: bool,
+}
+
+impl Context {
+    /// Nothing that a dead process does reaches its disk, a peer or a client.
+    pub(crate) fn is_alive(&self) -> bool {
+        !self.disk.is_dead()
+    }
+
+    pub(crate) fn habits(&self) -> Habits {
+        self.env.config.habits(self.node)
+    }
+}
+
+/// One node from its start to its exit.
+#[derive(Clone)]
+pub(crate) struct Process {
+    pub(crate) context: Arc<Context>,
+    pub(crate) application: Arc<dyn Application>,
+}
+
+impl Process {
+    pub(crate) fn downcast<A: Application>(&self) -> &A {
+        (&*self.application as &dyn Any).downcast_ref().expect("all nodes run the same application")
+    }
+
+    pub(crate) fn stored(&self, group: u64) -> Option<GroupStatus> {
+        self.application.engine().group(GroupId(group)).ok()
+    }
+}
+
+/// The state of an open group.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct View {
+    pub(crate) is_running: bool,
+    /// The term in which the node considers itself the leader.
+    pub(crate) leads: Option<u64>,
+    /// The index of the state machine in memory, or 0 if there is none.
+    pub(crate) applied: u64,
+    /// Why the supervisor does not start Raft.
+    pub(crate) waiting: Option<String>,
+    /// The supervisor has given up.
+    pub(crate) end: Option<End>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum End {
+    Fault(Fault),
+    Error(String),
+}
+
+/// A request of a client or the operator. It has no reply, because the oracle watches the state machines.
+pub(crate) enum Request {
+    Write { bytes: usize },
+    Read,
+    WriteRecord,
+    Snapshot,
+    AskForSnapshot,
+    Change(Reconfiguration),
+}
+
+/// One change of membership.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Reconfiguration {
+    pub(crate) voter: Option<u64>,
+    pub(crate) learner: Option<u64>,
+    pub(crate) removed: Option<u64>,
+}
+
+impl Reconfiguration {
+    /// The node that will not vote afterwards.
+    pub(crate) fn leaving(self) -> Option<u64> {
+        self.removed.or(self.learner)
+    }
+
+    pub(crate) fn voters_after(self, members: &Members) -> Nodes {
+        members
+            .voters
+            .iter()
+            .copied()
+            .filter(|node| Some(*node) != self.leaving())
+            .chain(self.voter)
+            .collect()
+    }
+}
+
+/// An application on an open store.
+pub(crate) trait Application: Any + Send + Sync {
+    fn engine(&self) -> &Arc<Engine<MemVfs>>;
+    /// `first_voters` is empty on a node that joins an existing group.
+    fn open_group(&self, group: u64, first_voters: &Nodes) -> anyhow::Result<()>;
+    /// Tasks may hold the group's handles for a little longer.
+    fn close_group(&self, group: u64);
+    /// `None` if the group is not open.
+    fn view(&self, group: u64) -> Option<View>;
+    fn request(&self, group: u64, request: Request);
+    /// Does the work of one tick of the world, including that of the engine's commit thread.
+    fn turn(&self);
+}
+
+pub(crate) struct Opened {
+    pub(crate) application: Arc<dyn Application>,
+    pub(crate) report: RecoveryReport,
+}
+
+/// The entry points of an application.
+pub(crate) struct Program {
+    /// The node id for a new store.
+    pub(crate) store_node: fn(&Context) -> u64,
+    pub(crate) open: fn(&Arc<Context>, &Builder) -> seawall::Result<Opened>,
+    pub(crate) found: Found,
+}
+
+/// Writes the first store of a cluster in which all nodes vote.
+type Found = fn(&Arc<Context>, &Founding<MemVfs>, &MemVfs) -> seawall::Result<SalvageReport>;
+
+impl Program {
+    pub(crate) fn of(config: &Config) -> Self {
+        match config.framework {
+            Framework::RaftRs => crate::raft_rs::PROGRAM,
+            _ => crate::openraft::program(config),
+        }
+    }
+}
+
+/// Commits all queued batches. After an error the store is poisoned, which the next call reports.
+pub(crate) fn flush(engine: &Engine<MemVfs>) {
+    while let Ok(Some(frame)) = engine.begin_flush() {
+        drop(frame.sync().acknowledge());
+    }
+}

@@ -1,0 +1,231 @@
+//! Draws a plan from a seed. Each seed enables only some kinds of fault, so that those few meet often (swarm testing).
+
+use fastrand::Rng;
+
+use crate::config::{Config, Encoding, Framework, Habits, Home, Ids, ReadyStyle, SnapshotSource};
+use crate::step::{Change, Damage, Exit, MessageFaults, Plan, Step, Target, When, Who};
+
+type Draw = fn(&mut Generator) -> Step;
+
+/// The percentage of seeds that enable a kind of step, its weight in those seeds, and how it is drawn.
+const KINDS: [(u8, usize, Draw); 17] = [
+    (100, 3, Generator::write),
+    (65, 4, Generator::crash),
+    (30, 2, Generator::restart),
+    (65, 4, Generator::damage),
+    (50, 3, Generator::partition),
+    (35, 4, Generator::change),
+    (30, 1, Generator::messages),
+    (15, 2, Generator::fill_disk),
+    (15, 2, Generator::deny_descriptors),
+    (40, 2, |it| Step::Snapshot(it.who())),
+    (15, 1, |it| Step::RequestSnapshot(it.one())),
+    (15, 1, |it| Step::WriteRecord(it.who())),
+    (30, 1, |it| Step::Retire(it.one())),
+    (25, 1, |it| Step::LoseDisk(it.one())),
+    (12, 1, |_| Step::Split),
+    (10, 1, |it| Step::Found(it.one())),
+    (100, 1, |it| if it.rng.bool() { Step::Upgrade } else { Step::UseGroup(it.rng.usize(..12)) }),
+];
+
+impl Plan {
+    /// The plan of a seed.
+    #[must_use]
+    pub fn draw(framework: Framework, seed: u64) -> Self {
+        let mut rng = Rng::with_seed(seed).fork();
+        let config = draw_config(&mut rng, framework, seed);
+        let mut generator = Generator { rng, config };
+        Self { steps: generator.steps(), config: generator.config }
+    }
+
+    /// The command that draws this plan again, and prints its trace.
+    #[must_use]
+    pub fn replay_command(&self) -> String {
+        let Config { framework, seed, .. } = self.config;
+        format!("cargo run -p seawall-cluster -- --framework {framework} --seed {seed} --verbose")
+    }
+}
+
+fn pick<T, const N: usize>(rng: &mut Rng, items: [T; N]) -> T {
+    rng.choice(items).expect("the list is not empty")
+}
+
+fn draw_config(rng: &mut Rng, framework: Framework, seed: u64) -> Config {
+    use SnapshotSource::{Live, LogOnly, Own, Stored};
+    let nodes = pick(rng, [1, 2, 2, 3, 3, 3, 3, 3, 4, 4, 5]);
+    let is_upgrading = rng.u8(..7) == 0;
+    let is_large = rng.u8(..30) == 0;
+    let unit = pick(rng, [512, 512, 4096]);
+    let mut config = Config {
+        seed,
+        nodes: (0..nodes).map(|_| draw_habits(rng, is_upgrading)).collect(),
+        voters: if rng.u8(..4) == 0 { rng.u64(1..=nodes) } else { nodes },
+        groups: pick(rng, [1, 1, 1, 1, 2, 3]),
+        segment_bytes: match unit {
+            _ if is_large => 6 << 20,
+            512 => 32 << 10,
+            _ => 128 << 10,
+        },
+        unit,
+        snapshot_bytes: if is_large && rng.u8(..3) == 0 { 1200 << 10 } else { pick(rng, [100, 1200, 3000]) },
+        kept_entries: pick(rng, [0, 0, 2, 10, 1000]),
+        write_every_ms: pick(rng, [None, None, Some(500), Some(2000)]),
+        heeds_low_space: rng.bool(),
+        catches_up_after_loss: rng.u8(..4) > 0,
+        may_lose_quorum: rng.u8(..10) == 0,
+        ..Config::plain(framework, nodes)
+    };
+    if framework != Framework::RaftRs {
+        config.snapshots = pick(rng, [Stored, Stored, Stored, Live, Own, Own, LogOnly]);
+        config.ids = pick(rng, [Ids::Numbers, Ids::Numbers, Ids::OtherNumbers, Ids::Names]);
+        config.checks_peers = rng.bool();
+        if rng.u8(..3) == 0 {
+            config.encoding = pick(rng, [Encoding::Custom, Encoding::RandomNonce]);
+        }
+    }
+    config
+}
+
+fn draw_habits(rng: &mut Rng, is_upgrading: bool) -> Habits {
+    use Home::{Durable, External, ExternalLive, Records, Snapshot};
+    use ReadyStyle::{AppliesFirst, Async, SavesCommit, SkipsCommit};
+    Habits {
+        starts_unsupervised: is_upgrading && rng.u8(..8) > 0,
+        compresses: rng.u8(..4) == 0,
+        snapshot_every: pick(rng, [None, None, Some(6), Some(20)]),
+        is_migrated: rng.u8(..4) == 0,
+        home: pick(rng, [Snapshot, Snapshot, Snapshot, Durable, Records, External, ExternalLive]),
+        style: pick(rng, [SavesCommit, SkipsCommit, AppliesFirst, Async]),
+        sends_chunks: rng.bool(),
+        fetches_beyond: pick(rng, [None, None, Some(0), Some(4)]),
+        always_bootstraps: rng.bool(),
+    }
+}
+
+struct Generator {
+    rng: Rng,
+    config: Config,
+}
+
+impl Generator {
+    fn steps(&mut self) -> Vec<Step> {
+        let mut enabled = Vec::new();
+        for (percent, weight, draw) in KINDS {
+            if self.rng.u8(..100) < percent {
+                enabled.extend(std::iter::repeat_n(draw, weight));
+            }
+        }
+        let mut steps = vec![self.write(), Step::Wait(300)];
+        for _ in 0..self.rng.usize(4..24) {
+            let draw = enabled[self.rng.usize(..enabled.len())];
+            steps.push(draw(self));
+            let longest = self.pick([0, 0, 100, 100, 500, 1500, 3000, 6000]);
+            if longest > 0 {
+                steps.push(Step::Wait(self.rng.u64(longest / 4..longest)));
+            }
+        }
+        steps
+    }
+
+    fn pick<T, const N: usize>(&mut self, items: [T; N]) -> T {
+        pick(&mut self.rng, items)
+    }
+
+    fn one(&mut self) -> Who {
+        match self.rng.u8(..3) {
+            0 => Who::Leader,
+            1 => Who::Follower(self.rng.usize(..4)),
+            _ => Who::Nodes(vec![self.rng.u64(self.config.node_ids())]),
+        }
+    }
+
+    fn who(&mut self) -> Who {
+        match self.rng.u8(..12) {
+            0..2 => Who::All,
+            2..5 => Who::Same,
+            5 => Who::Others,
+            6 => Who::Nodes(self.config.node_ids().filter(|_| self.rng.bool()).collect()),
+            _ => self.one(),
+        }
+    }
+
+    fn write(&mut self) -> Step {
+        if self.config.has_large_entries() {
+            let bytes = self.pick([30, 900, 400 << 10, 1100 << 10]);
+            return Step::Write { count: if bytes > 1 << 20 { 1 } else { 3 }, bytes };
+        }
+        let bytes = self.pick([1, 30, 30, 300, 300, 900, 3000, 3000, 64 << 10]);
+        Step::Write { count: self.pick([1, 1, 2, 4, 10]), bytes }
+    }
+
+    fn down_ms(&mut self) -> u64 {
+        self.pick([50, 200, 200, 1000, 1000, 4000, 12_000, 40_000])
+    }
+
+    fn crash(&mut self) -> Step {
+        let when = match self.rng.u8(..10) {
+            0..3 => When::Now,
+            3..7 => When::Acknowledged,
+            7..9 => When::DiskCall(self.rng.u64(1..20)),
+            _ => When::Install(self.rng.u64(1..4)),
+        };
+        let exit = self.pick([Exit::Kill, Exit::PowerLoss]);
+        Step::Stop { who: self.who(), exit, when, down_ms: self.down_ms() }
+    }
+
+    fn restart(&mut self) -> Step {
+        Step::Stop { who: self.who(), exit: Exit::Clean, when: When::Now, down_ms: self.down_ms() }
+    }
+
+    fn damage(&mut self) -> Step {
+        let back = self.pick([0, 0, 0, 1, 2, 5, 12]);
+        let target = match self.rng.u8(..14) {
+            0..4 => Target::Committed(back),
+            4..8 => Target::Newest(back),
+            8..10 => Target::LastFrame,
+            10..12 => Target::Snapshot,
+            12 => Target::Unused,
+            _ => Target::Anywhere,
+        };
+        let damage = self.pick([Damage::Bit, Damage::Bit, Damage::Bit, Damage::Zeroed, Damage::Unreadable]);
+        Step::Damage(self.who(), target, damage)
+    }
+
+    fn partition(&mut self) -> Step {
+        match self.rng.u8(..6) {
+            0..3 => Step::Partition(self.who()),
+            3 => Step::CutLink(self.one(), self.rng.u64(self.config.node_ids())),
+            _ => Step::Reconnect,
+        }
+    }
+
+    fn change(&mut self) -> Step {
+        match self.rng.u8(..10) {
+            0 => Step::Change(self.one(), Change::MakeLearner),
+            1..4 => Step::Change(self.who(), Change::MakeVoter),
+            4..6 => Step::Change(self.who(), Change::Remove),
+            6..8 => Step::Change(self.one(), Change::Move),
+            _ => Step::DeleteRemoved,
+        }
+    }
+
+    fn messages(&mut self) -> Step {
+        Step::Messages(MessageFaults {
+            raft: self.pick([0, 2, 10]),
+            lost: self.pick([0, 3, 30]),
+            slow: self.pick([0, 0, 20, 100]),
+            repeated: self.pick([0, 30]),
+        })
+    }
+
+    fn fill_disk(&mut self) -> Step {
+        let free_bytes = self.pick([0, 4000, 12_000, 100_000]);
+        if self.rng.u8(..4) == 0 { Step::FreeResources } else { Step::FillDisk(self.who(), free_bytes) }
+    }
+
+    fn deny_descriptors(&mut self) -> Step {
+        // The blocking calls of the openraft adapter sleep in real time between their attempts.
+        let most = if self.config.framework == Framework::RaftRs { 60 } else { 5 };
+        Step::DenyDescriptors(self.who(), self.rng.u64(1..most))
+    }
+}

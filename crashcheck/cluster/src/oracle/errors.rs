@@ -1,0 +1,89 @@
+//! Decides whether an injected fault explains an error.
+
+use std::fmt::Display;
+
+use seawall::Error;
+use seawall::replica::Fault;
+
+use crate::application::{Context, End};
+use crate::report::{Event, Excuse, Kind};
+
+impl Context {
+    /// Fails the run, unless the process is dead.
+    pub(crate) fn fail(&self, kind: Kind, group: u64, text: impl Display) {
+        if self.is_alive() {
+            self.env.fail(kind, format_args!("node {}, group {group}: {text}", self.node));
+        }
+    }
+
+    fn judge(&self, group: u64, excuse: Option<Excuse>, text: impl Display) {
+        match excuse.filter(|_| self.is_alive()) {
+            Some(excuse) => {
+                self.env.excuse(excuse, format_args!("node {}, group {group}: {text}", self.node))
+            }
+            None => self.fail(Kind::Unexplained, group, text),
+        }
+    }
+
+    pub(crate) fn excuse_for(&self, error: &Error) -> Option<Excuse> {
+        let exposure = self.disk.exposure();
+        match error {
+            Error::NoSpace { .. } if exposure.no_space => Some(Excuse::NoResources),
+            Error::OutOfDescriptors { .. } if exposure.no_descriptors => Some(Excuse::NoResources),
+            Error::Blocked { .. } | Error::Damaged { .. } | Error::Snapshot { .. }
+                if exposure.media_fault =>
+            {
+                Some(Excuse::ReportedDamage)
+            }
+            Error::Io { .. } | Error::Poisoned { .. } | Error::NotAcknowledged { .. }
+                if exposure.bad_sector =>
+            {
+                Some(Excuse::BadSector)
+            }
+            _ => None,
+        }
+    }
+
+    /// Checks the error of a call. `cause` is the engine's error inside it.
+    pub(crate) fn check_error(&self, group: u64, cause: Option<&Error>, error: impl Display) {
+        self.judge(group, cause.and_then(|cause| self.excuse_for(cause)), error);
+    }
+
+    /// Checks a stop of openraft, which does not keep the type of its cause.
+    pub(crate) fn check_restart(&self, group: u64, why: impl Display) {
+        let exposure = self.disk.exposure();
+        let excuse = exposure.media_fault.then_some(Excuse::ReportedDamage);
+        let excuse = excuse.or(exposure.no_space.then_some(Excuse::NoResources));
+        self.judge(group, excuse, format_args!("Raft starts again: {why}"));
+    }
+
+    /// Checks why a supervisor has given up.
+    pub(crate) fn check_end(&self, group: u64, end: &End) {
+        let exposure = self.disk.exposure();
+        match end {
+            End::Fault(Fault::Removed) => {
+                if !self.env.history(group, |history| history.was_recently_absent(self.node, self.env.now()))
+                {
+                    let members = self.env.members(group);
+                    self.fail(
+                        Kind::MemberRemoved,
+                        group,
+                        format_args!("it stops as removed from {members:?}"),
+                    );
+                }
+                self.env.count(Event::RemovedNodeStopped);
+            }
+            End::Fault(fault @ Fault::Poisoned { .. }) => {
+                self.judge(group, exposure.bad_sector.then_some(Excuse::BadSector), fault);
+            }
+            // The liveness check decides whether there was a copy.
+            End::Fault(fault @ Fault::Unrepairable { .. }) => {
+                self.judge(group, exposure.media_fault.then_some(Excuse::ReportedDamage), fault);
+            }
+            End::Fault(fault) => self.fail(Kind::Unexplained, group, fault),
+            End::Error(error) => {
+                self.fail(Kind::Unexplained, group, format_args!("the supervisor ends: {error}"))
+            }
+        }
+    }
+}

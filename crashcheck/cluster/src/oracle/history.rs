@@ -1,0 +1,209 @@
+//! What each group has acknowledged, and the safety checks against that.
+//!
+//! An entry counts as acknowledged once a live node has applied it, because that node could answer a client.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::application::{COUNTER_KEY, Context, Process, Reconfiguration};
+use crate::config::{Framework, SnapshotSource};
+use crate::env::{Env, lock};
+use crate::report::{Event, Excuse, Kind};
+use crate::state::{Members, Nodes, State};
+
+/// How old a supervisor's knowledge of its peers may be, given slow calls.
+const KNOWLEDGE_AGE: Duration = Duration::from_secs(10);
+
+/// A membership, and when it was first applied.
+struct Applied {
+    index: u64,
+    at: Duration,
+    members: Members,
+}
+
+#[derive(Default)]
+pub(crate) struct History {
+    states: BTreeMap<u64, State>,
+    /// Oldest first. The first has index 0.
+    memberships: Vec<Applied>,
+    /// The voters of the changes that were proposed and not applied.
+    pub(crate) proposed: Vec<Nodes>,
+    /// Up to this index, the memberships in the log are those of an earlier cluster.
+    founded_at: u64,
+    /// The highest index that was acknowledged before a served read began.
+    pub(crate) read_index: u64,
+    /// When the newest entry was acknowledged.
+    pub(crate) committed_at: Duration,
+    /// The last acknowledged value of each node's application record.
+    pub(crate) counters: BTreeMap<u64, u64>,
+}
+
+impl History {
+    /// Begins a new group, or a founded cluster whose log ends at `founded_at`.
+    pub(crate) fn begin(&mut self, voters: Nodes, founded_at: u64) {
+        self.memberships = vec![Applied { index: 0, at: Duration::ZERO, members: Members::of(voters) }];
+        self.founded_at = founded_at;
+        self.proposed.clear();
+    }
+
+    pub(crate) fn term(&self, index: u64) -> Option<u64> {
+        self.states.get(&index).map(|state| state.term)
+    }
+
+    /// The membership at `index`, and all later ones.
+    pub(crate) fn memberships_from(&self, index: u64) -> Vec<Members> {
+        self.memberships[self.position(index)..].iter().map(|it| it.members.clone()).collect()
+    }
+
+    fn position(&self, index: u64) -> usize {
+        self.memberships.partition_point(|it| it.index <= index) - 1
+    }
+
+    /// Whether a peer's recent answer can have shown a membership without the node.
+    pub(crate) fn was_recently_absent(&self, node: u64, now: Duration) -> bool {
+        let old = self.memberships.partition_point(|it| it.at <= now.saturating_sub(KNOWLEDGE_AGE));
+        self.memberships[old - 1..].iter().any(|it| !it.members.contains(node))
+    }
+}
+
+impl Env {
+    pub(crate) fn acknowledged(&self, group: u64) -> u64 {
+        self.history(group, |history| history.states.last_key_value().map_or(0, |(index, _)| *index))
+    }
+
+    /// The newest membership that any node has applied.
+    pub(crate) fn members(&self, group: u64) -> Members {
+        self.history(group, |history| history.memberships_from(u64::MAX).remove(0))
+    }
+}
+
+impl Context {
+    pub(crate) fn check_next_index(&self, group: u64, state: State, index: u64) {
+        if index != state.applied + 1 {
+            self.fail(
+                Kind::LostWrite,
+                group,
+                format_args!("entry {index} is applied after {}", state.applied),
+            );
+        }
+    }
+
+    /// Checks a state machine that has applied an entry or loaded a snapshot against all others at that index.
+    pub(crate) fn observe(&self, group: u64, state: State, members: &Members) {
+        if !self.is_alive() || state.applied == 0 {
+            return;
+        }
+        let is_new = state.applied > self.env.acknowledged(group);
+        let first = self.env.history(group, |history| *history.states.entry(state.applied).or_insert(state));
+        if first != state {
+            self.fail(
+                Kind::LostWrite,
+                group,
+                format_args!("it has {state:?}, but {first:?} was acknowledged"),
+            );
+        }
+        if is_new {
+            self.env.count(Event::EntryCommitted);
+            self.env.history(group, |history| history.committed_at = self.env.now());
+        }
+        let Some(known) = self.other_membership(group, state.applied, members) else { return };
+        if !is_new {
+            let index = state.applied;
+            return self.fail(
+                Kind::LostWrite,
+                group,
+                format_args!("it has {members:?} at {index}, not {known:?}"),
+            );
+        }
+        self.env.trace(format_args!("group {group} has {members:?} from index {}", state.applied));
+        self.env.count(if members.outgoing.is_empty() {
+            Event::MembershipChanged
+        } else {
+            Event::JointConfiguration
+        });
+        self.env.history(group, |history| {
+            history.proposed.retain(|voters| *voters != members.voters);
+            history.memberships.push(Applied {
+                index: state.applied,
+                at: self.env.now(),
+                members: members.clone(),
+            });
+        });
+    }
+
+    /// The known membership at an index, if it differs from `members`.
+    fn other_membership(&self, group: u64, index: u64, members: &Members) -> Option<Members> {
+        self.env.history(group, |history| {
+            let known = &history.memberships[history.position(index)].members;
+            (index > history.founded_at && known != members).then(|| known.clone())
+        })
+    }
+
+    /// Checks a linearizable read that began when `acknowledged` was the newest index.
+    pub(crate) fn serve_read(&self, group: u64, acknowledged: u64, applied: u64) {
+        if applied < acknowledged {
+            self.fail(
+                Kind::StaleRead,
+                group,
+                format_args!("a read saw {applied} after {acknowledged} was acknowledged"),
+            );
+        } else if self.is_alive() {
+            self.env.count(Event::ReadServed);
+            self.env.history(group, |history| history.read_index = history.read_index.max(acknowledged));
+        }
+    }
+
+    /// Records a change that the leader is about to propose. Its supervisor, if it has one, has approved it.
+    pub(crate) fn propose_change(&self, group: u64, members: &Members, change: Reconfiguration) {
+        let after = Members::of(change.voters_after(members));
+        let down_since = lock(&self.env.network).down_since.clone();
+        let may_run = |node: &u64| down_since.get(node).is_none_or(|at| self.env.now() < *at + KNOWLEDGE_AGE);
+        let running = self.env.config.node_ids().filter(may_run).collect();
+        if self.is_supervised && after.voters.len() < members.voters.len() && !after.is_quorum(&running) {
+            let text = format!("{change:?} was approved for {members:?}, although only {running:?} run");
+            self.fail(Kind::UnsafeRemoval, group, text);
+        }
+        self.env.history(group, |history| history.proposed.push(after.voters));
+    }
+
+    pub(crate) fn counter(&self, group: u64) -> u64 {
+        self.env.history(group, |history| history.counters.get(&self.node).copied().unwrap_or(0))
+    }
+
+    pub(crate) fn acknowledge_counter(&self, group: u64, value: u64) {
+        if self.is_alive() {
+            self.env.count(Event::RecordWritten);
+            self.env.history(group, |history| history.counters.insert(self.node, value));
+        }
+    }
+}
+
+impl Process {
+    /// Checks what a store that has had no media fault holds at a start.
+    pub(crate) fn check_recovered(&self, group: u64) {
+        let Self { context, application } = self;
+        let config = &context.env.config;
+        let Some(status) = self.stored(group).filter(|_| !context.disk.exposure().media_fault) else {
+            return;
+        };
+        let record = application.engine().record(seawall::GroupId(group), COUNTER_KEY).ok().flatten();
+        let counter = record.and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_le_bytes);
+        if counter < context.counter(group) {
+            context.fail(Kind::LostWrite, group, format_args!("its application record is back at {counter}"));
+        }
+        let stored = application.engine().snapshot(config.snapshot_group(group)).ok().flatten();
+        let covered = stored.map_or(0, |it| it.id.index.0).max(context.disk.saved_index(group));
+        if status.purged.index.0 <= covered {
+            return;
+        }
+        let text =
+            format!("the log is purged up to {}, but the snapshot ends at {covered}", status.purged.index);
+        if config.framework == Framework::Openraft09 && config.snapshots == SnapshotSource::LogOnly {
+            // openraft 0.9 purges without waiting for an install, and the adapter cannot see when that is done.
+            context.env.excuse(Excuse::NoSnapshotAccess, text);
+            context.env.end();
+        } else {
+            context.fail(Kind::PurgedBeyondSnapshot, group, text);
+        }
+    }
+}

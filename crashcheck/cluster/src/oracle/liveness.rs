@@ -1,0 +1,159 @@
+//! Decides whether a group that does not serve on a healthy network is right not to.
+//!
+//! The rule: if a quorum runs and can reach a copy of everything that may be committed, the group serves.
+
+use seawall::EntryKind;
+
+use super::copies::{Holding, Holdings, Strike, recoverable_index};
+use crate::config::{Encoding, SnapshotSource};
+use crate::env::Env;
+use crate::report::{Excuse, Kind};
+use crate::state::{Members, Nodes};
+
+pub(crate) enum Verdict {
+    Excused(Excuse),
+    Failed(Kind, String),
+}
+
+/// A group that does not serve, or in which a member does not catch up.
+pub(crate) struct Outage<'a> {
+    pub(crate) env: &'a Env,
+    pub(crate) group: u64,
+    /// What the running members have.
+    pub(crate) holdings: Holdings,
+    pub(crate) strikes: &'a [Strike],
+}
+
+impl Outage<'_> {
+    fn nodes(&self, is_selected: impl Fn(&Holding) -> bool) -> Nodes {
+        self.holdings.iter().filter(|(_, holding)| is_selected(holding)).map(|(node, _)| *node).collect()
+    }
+
+    /// Judges a group that serves, but not on `node`.
+    pub(crate) fn judge_replica(&self, node: u64) -> Verdict {
+        let needs_help = self.holdings.values().any(|it| it.is_damaged() || it.is_recovering());
+        match self.obstacle().filter(|_| needs_help) {
+            Some(excuse) => Verdict::Excused(excuse),
+            None => Verdict::Failed(Kind::ReplicaStuck, format!("node {node} does not catch up")),
+        }
+    }
+
+    /// Judges a group that does not serve.
+    pub(crate) fn judge_group(&self) -> Verdict {
+        let voting = self.nodes(|it| !it.is_recovering());
+        let intact = self.nodes(|it| !it.is_recovering() && !it.is_damaged());
+        if !self.env.members(self.group).is_quorum(&voting) {
+            Verdict::Excused(Excuse::NoQuorum)
+        } else if self.env.acknowledged(self.group) == 0 && self.holdings.values().all(|it| it.log.is_empty())
+        {
+            Verdict::Excused(Excuse::NeverInitialized)
+        } else if !self.is_quorum(&voting) {
+            Verdict::Excused(Excuse::UnsettledMembership)
+        } else if self.is_quorum(&intact) {
+            Verdict::Failed(Kind::Unavailable, format!("nodes {intact:?} are intact and a quorum"))
+        } else if let Some(excuse) = self.obstacle() {
+            Verdict::Excused(excuse)
+        } else {
+            self.judge_damage()
+        }
+    }
+
+    /// Judges a group whose quorum needs a damaged node.
+    fn judge_damage(&self) -> Verdict {
+        let recoverable = recoverable_index(self.env, self.group, &self.holdings);
+        if recoverable < self.env.acknowledged(self.group) {
+            return self.judge_loss(recoverable + 1);
+        }
+        let quorum_can = |resolve: &dyn Fn(&Holding, u64) -> bool| {
+            self.is_quorum(
+                &self.nodes(|it| !it.is_recovering() && it.corrupt_entries().all(|at| resolve(it, at))),
+            )
+        };
+        let covered = self.holdings.values().map(|it| it.snapshot.max(it.machine)).max().unwrap_or(0);
+        if self.env.config.encoding == Encoding::RandomNonce && !quorum_can(&|_, index| index <= covered) {
+            Verdict::Excused(Excuse::CodecNeedsSnapshot)
+        } else if quorum_can(&|it, index| index <= covered || self.has_copy(it, index)) {
+            Verdict::Failed(
+                Kind::NotRepaired,
+                format!("the running members have everything up to {recoverable}"),
+            )
+        } else if quorum_can(&|it, index| {
+            index <= covered || self.has_copy(it, index) || self.can_discard(it, index)
+        }) {
+            Verdict::Failed(Kind::BlockedByUncommitted, "a corrupt entry was provably never committed".into())
+        } else {
+            Verdict::Excused(Excuse::MayBeCommitted)
+        }
+    }
+
+    /// Finds out when the running members last had everything: just before a fault, or just after one.
+    fn judge_loss(&self, index: u64) -> Verdict {
+        let nodes = self.nodes(|_| true);
+        for Strike { before, after } in self.strikes.iter().rev() {
+            if after.is_complete(self.env, self.group, &nodes) {
+                let then = after.holdings(self.env, self.group, &nodes);
+                let was_compacted = |(node, it): (&u64, &Holding)| {
+                    it.has_corrupt_snapshot && self.holdings[node].purged() > it.purged()
+                };
+                if then.iter().any(was_compacted) {
+                    return Verdict::Excused(Excuse::LatentSnapshotDamage);
+                }
+                then.iter().for_each(|(node, it)| self.env.trace(format_args!("node {node} had {it}")));
+                let text =
+                    format!("entry {index} has no copy, but had one after the fault at {:?}", after.at);
+                return Verdict::Failed(Kind::LastCopyDiscarded, text);
+            } else if before.is_complete(self.env, self.group, &nodes) {
+                break;
+            }
+        }
+        Verdict::Excused(Excuse::NoCopy)
+    }
+
+    /// What keeps the supervisors from using the copies that exist.
+    fn obstacle(&self) -> Option<Excuse> {
+        let mut processes = self.holdings.keys().filter_map(|node| self.env.process(*node));
+        if processes.any(|process| !process.context.is_supervised) {
+            return Some(Excuse::NoSupervisor);
+        }
+        let config = &self.env.config;
+        let lacks_entry =
+            |it: &Holding| it.purged() > 0 || it.corrupt_entries().any(|at| !self.has_copy(it, at));
+        let needs_snapshot =
+            config.encoding == Encoding::RandomNonce || self.holdings.values().any(lacks_entry);
+        (config.snapshots == SnapshotSource::LogOnly && needs_snapshot).then_some(Excuse::NoSnapshotAccess)
+    }
+
+    /// The memberships from `index` on, including those that may be in a log and are not applied yet.
+    fn memberships_from(&self, index: u64) -> Vec<Members> {
+        let is_pending = |index: u64, term| self.env.history(self.group, |it| it.term(index)) != Some(term);
+        let mut slots = self.holdings.values().flat_map(|holding| &holding.log);
+        let has_pending =
+            slots.any(|(at, slot)| slot.kind != Some(EntryKind::Command) && is_pending(*at, slot.term));
+        self.env.history(self.group, |history| {
+            let proposed = history.proposed.iter().filter(|_| has_pending).cloned().map(Members::of);
+            history.memberships_from(index).into_iter().chain(proposed).collect()
+        })
+    }
+
+    /// Whether the nodes are a quorum of each membership that one of them may follow.
+    fn is_quorum(&self, nodes: &Nodes) -> bool {
+        let oldest = nodes.iter().map(|node| self.holdings[node].commit()).min().unwrap_or(0);
+        self.memberships_from(oldest).iter().all(|members| members.is_quorum(nodes))
+    }
+
+    fn has_copy(&self, damaged: &Holding, index: u64) -> bool {
+        self.holdings.values().any(|peer| peer.has_intact(index, damaged.log[&index].term))
+    }
+
+    /// Whether the running members can prove that a corrupt entry was never committed.
+    fn can_discard(&self, damaged: &Holding, index: u64) -> bool {
+        let term = damaged.log[&index].term;
+        let lacking = self.nodes(|peer| {
+            !peer.is_recovering()
+                && peer.purged() < index
+                && peer.log.get(&index).is_none_or(|it| it.term != term)
+        });
+        lacking.iter().any(|peer| self.holdings[peer].last_term() > damaged.last_term())
+            || self.memberships_from(damaged.commit()).iter().all(|it| it.intersects_every_quorum(&lacking))
+    }
+}

@@ -1,0 +1,76 @@
+//! Follows a node that has lost durable entries above the watermark, and decides whether it could have known.
+//!
+//! A node whose open cuts a damaged frame waits 30 s for its peers. If the open saw no tear, it asks them only once.
+
+use std::time::Duration;
+
+use seawall::{GroupId, Index};
+
+use crate::application::Process;
+use crate::env::{Env, lock};
+use crate::report::{Failure, Kind};
+
+/// The wait for absent peers, less the error of a clock that counts steps.
+const PEER_WAIT: Duration = Duration::from_secs(28);
+/// A peer that is reachable for this long must have been asked.
+const CONTACT: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Debug)]
+pub(crate) struct LostTail {
+    pub(crate) node: u64,
+    pub(crate) group: u64,
+    /// The newest lost entry that was acknowledged, or else the first lost entry.
+    pub(crate) index: u64,
+    pub(crate) saw_tear: bool,
+    pub(crate) opened_at: Duration,
+    /// The last time at which no holder of the entry could be asked.
+    pub(crate) alone_at: Duration,
+    /// Whether the node may go on without the entry, once that is decided.
+    pub(crate) is_excused: Option<bool>,
+}
+
+impl LostTail {
+    pub(crate) fn excuses(&self, failure: &Failure) -> bool {
+        let is_unrelated =
+            matches!(failure.kind, Kind::Hang | Kind::PurgedBeyondSnapshot | Kind::UnsafeRemoval);
+        self.is_excused == Some(true) && !is_unrelated
+    }
+
+    fn is_held_by(&self, peer: &Process) -> bool {
+        let acknowledged = peer.context.env.history(self.group, |history| history.term(self.index));
+        let stored = peer.application.engine().term(GroupId(self.group), Index(self.index));
+        stored.is_ok_and(|term| acknowledged.is_none_or(|it| it == term.0))
+            || peer.stored(self.group).is_some_and(|status| status.purged.index.0 >= self.index)
+    }
+
+    fn update(&mut self, env: &Env) {
+        let own = env.process(self.node);
+        let mut peers = env.members(self.group).all();
+        peers.remove(&self.node);
+        let reached: Vec<_> = peers.iter().filter_map(|peer| own.as_ref()?.context.reach(*peer)).collect();
+        let answers =
+            |peer: &Process| peer.context.is_supervised && peer.application.view(self.group).is_some();
+        let has_holder = reached.iter().any(|peer| answers(peer) && self.is_held_by(peer));
+        let faults = lock(&env.network).faults;
+        let is_reliable = faults.lost == 0 && faults.slow == 0;
+        let now = env.now();
+        if own.is_some_and(|own| !own.context.is_supervised) {
+            self.is_excused = Some(true);
+        } else if has_holder && is_reliable {
+            self.is_excused = (now >= self.alone_at + CONTACT).then_some(false);
+        } else {
+            self.alone_at = now;
+            let has_nobody_to_wait_for = !has_holder && reached.len() == peers.len();
+            let may_go_on = !self.saw_tear || has_nobody_to_wait_for || now >= self.opened_at + PEER_WAIT;
+            self.is_excused = may_go_on.then_some(true);
+        }
+    }
+}
+
+/// Called at each tick.
+pub(crate) fn update(env: &Env) {
+    // A panic takes the lock, so it is not held while the nodes are called.
+    let mut tails = lock(&env.lost_tails).clone();
+    tails.iter_mut().filter(|tail| tail.is_excused.is_none()).for_each(|tail| tail.update(env));
+    *lock(&env.lost_tails) = tails;
+}

@@ -1,0 +1,148 @@
+//! The result of a run: its failure, its trace, and what happened how often.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+/// The property that a run has violated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    /// An acknowledged write is missing or changed, or two replicas differ at one index.
+    LostWrite,
+    /// A log was compacted beyond the durable snapshot.
+    PurgedBeyondSnapshot,
+    /// A linearizable read missed an acknowledged write.
+    StaleRead,
+    /// A task panicked.
+    Panic,
+    /// A member was stopped with `Fault::Removed`.
+    MemberRemoved,
+    /// A supervisor approved a removal that leaves no running majority.
+    UnsafeRemoval,
+    /// No injected fault explains an error, a supervisor's fault or a restart of Raft.
+    Unexplained,
+    /// A follower was sent a snapshot that it must discard.
+    UselessSnapshot,
+    /// The last copy of an acknowledged write disappeared between two faults.
+    LastCopyDiscarded,
+    /// A group does not serve, although a quorum of intact replicas runs.
+    Unavailable,
+    /// A group does not serve, although it can reach a copy of all its corrupt data.
+    NotRepaired,
+    /// A group does not serve because of a corrupt entry that was provably never committed.
+    BlockedByUncommitted,
+    /// A group serves, but a running member does not catch up.
+    ReplicaStuck,
+    /// The run did not end in real time.
+    Hang,
+}
+
+/// Why the oracle has tolerated a loss, an error or an outage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Excuse {
+    /// Too few voters run. A node that is catching up does not count.
+    NoQuorum,
+    /// A change of membership has not reached all nodes, and Raft cannot elect a leader under the other membership.
+    UnsettledMembership,
+    /// The node that was to initialize a new group failed first.
+    NeverInitialized,
+    /// A fault destroyed the last copy of an acknowledged write that the running members had.
+    NoCopy,
+    /// The log was compacted behind a snapshot whose corruption had not been found yet.
+    LatentSnapshotDamage,
+    /// A corrupt entry has no copy, and the running nodes cannot prove that it was not committed.
+    MayBeCommitted,
+    /// A repair or a catch-up involves a node that has no supervisor.
+    NoSupervisor,
+    /// The adapter needs a snapshot, and the application gives it only the log.
+    NoSnapshotAccess,
+    /// The codec uses a random nonce, so a peer's entry cannot match the stored checksum.
+    CodecNeedsSnapshot,
+    /// A media fault destroyed acknowledged frames above the watermark, and no holder could be asked in time. The run ends.
+    AboveWatermark,
+    /// A damaged store refused to open, and the operator replaced it.
+    RefusedStoreReplaced,
+    /// A damaged store refused to open, and stays down because it may have the last copy.
+    RefusedStoreKept,
+    /// I/O on an unreadable sector failed. The operator zeroes the sector, and starts the node again.
+    BadSector,
+    /// A call failed, or Raft stopped, on a disk that has had a media fault.
+    ReportedDamage,
+    /// A call failed, or Raft stopped, for lack of space or file descriptors.
+    NoResources,
+}
+
+/// Something that shows that a step or a habit took effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[expect(missing_docs, reason = "the names are the descriptions that the summary prints")]
+pub enum Event {
+    EntryCommitted,
+    ReadServed,
+    RecordWritten,
+    OversizedProposalRefused,
+    LowSpaceProposalRefused,
+    MembershipChanged,
+    JointConfiguration,
+    RemovalRefused,
+    RemovedNodeStopped,
+    ReplicaDeleted,
+    GroupSplit,
+    SnapshotSaved,
+    SnapshotInstalled,
+    SnapshotSentInChunks,
+    SnapshotRequested,
+    InstallInterrupted,
+    FetchDelivered,
+    LeadershipHandedOver,
+    CleanExit,
+    Kill,
+    PowerLoss,
+    Retired,
+    Upgraded,
+    DiskLost,
+    Founded,
+    BitFlipped,
+    SectorZeroed,
+    SectorUnreadable,
+    DurableTailLost,
+    Repaired,
+    CaughtUp,
+    CallLost,
+    CallSlow,
+    CallRepeated,
+    CallTooLarge,
+    GroupServed,
+}
+
+/// The first violation of a run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Failure {
+    /// The property.
+    pub kind: Kind,
+    /// The simulated time.
+    pub at: Duration,
+    /// What was observed.
+    pub text: String,
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?} at {:.3} s: {}", self.kind, self.at.as_secs_f64(), self.text)
+    }
+}
+
+/// How often each value occurred.
+pub type Counts<T> = BTreeMap<T, u64>;
+
+/// The result of a run.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Report {
+    /// `None` if the run passed.
+    pub failure: Option<Failure>,
+    /// The steps and the nodes' responses, with simulated times.
+    pub trace: Vec<String>,
+    /// What happened.
+    pub events: Counts<Event>,
+    /// What was tolerated.
+    pub excuses: Counts<Excuse>,
+}

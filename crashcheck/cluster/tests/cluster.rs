@@ -1,0 +1,86 @@
+//! Runs a few seeds and a script on each framework. The `seawall-cluster` command runs more.
+
+use clap::ValueEnum;
+use seawall_cluster::{
+    Config, Damage, Event, Excuse, Exit, Framework, Kind, Plan, Report, Step, Target, When, Who, run,
+    run_script,
+};
+
+#[track_caller]
+fn assert_passed(report: &Report, replay: &str) {
+    if let Some(failure) = &report.failure {
+        panic!("{}\n{failure}\n{replay}", report.trace.join("\n"));
+    }
+}
+
+fn check_seeds(framework: Framework, count: u64) {
+    for seed in 0..count {
+        let plan = Plan::draw(framework, seed);
+        assert_passed(&run(&plan, false), &format!("replay: {}", plan.replay_command()));
+    }
+}
+
+#[test]
+fn seeds_pass_on_raft_rs() {
+    check_seeds(Framework::RaftRs, 20);
+}
+
+#[test]
+fn seeds_pass_on_openraft_0_9() {
+    check_seeds(Framework::Openraft09, 8);
+}
+
+#[test]
+fn seeds_pass_on_openraft_0_10() {
+    check_seeds(Framework::Openraft010, 8);
+}
+
+#[test]
+fn a_seed_replays_exactly() {
+    for seed in 0..4 {
+        let plan = Plan::draw(Framework::RaftRs, seed);
+        assert_eq!(run(&plan, false), run(&plan, false), "{}", plan.replay_command());
+    }
+}
+
+/// Flips a bit in a committed entry on these nodes of three, while all are down.
+fn corrupt_while_down(framework: Framework, who: Who) -> Report {
+    let steps = vec![
+        Step::Write { count: 3, bytes: 500 },
+        Step::Wait(2000),
+        Step::Stop { who: Who::All, exit: Exit::Clean, when: When::Now, down_ms: 5000 },
+        Step::Damage(who, Target::Committed(1), Damage::Bit),
+    ];
+    let report = run(&Plan { config: Config::plain(framework, 3), steps }, false);
+    assert_passed(&report, &framework.to_string());
+    report
+}
+
+#[test]
+fn an_outage_is_excused_only_without_a_copy() {
+    for framework in Framework::value_variants() {
+        let repairable = corrupt_while_down(*framework, Who::Nodes(vec![1, 2]));
+        assert_eq!(repairable.events[&Event::BitFlipped], 2);
+        assert_eq!(repairable.events[&Event::GroupServed], 2, "before and after the fault");
+        let destroyed = corrupt_while_down(*framework, Who::All);
+        assert_eq!(destroyed.excuses.get(&Excuse::NoCopy), Some(&1), "{framework}");
+    }
+}
+
+#[test]
+fn the_oracle_reports_an_intact_quorum_that_does_not_serve() {
+    let report = run_script(Config::plain(Framework::RaftRs, 2), false, async |world| {
+        // The oracle assumes that no link is cut.
+        world.perform(Step::Partition(Who::Leader)).await;
+        world.settle().await;
+    });
+    assert_eq!(report.failure.map(|failure| failure.kind), Some(Kind::Unavailable));
+}
+
+#[test]
+fn a_failed_assertion_of_a_script_is_reported() {
+    let report = run_script(Config::plain(Framework::RaftRs, 1), false, async |world| {
+        assert_eq!(world.leader(1), None);
+    });
+    assert_eq!(report.failure.map(|failure| failure.kind), Some(Kind::Panic));
+}
