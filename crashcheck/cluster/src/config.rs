@@ -94,6 +94,15 @@ pub enum ReadyStyle {
     Async,
 }
 
+/// How disks fill up once a cluster has passed the liveness check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SpaceCheck {
+    /// The logs fill all disks. The cluster must serve again without more space.
+    OwnData,
+    /// Another program fills the leader's disk. Another node must take over.
+    FullLeader,
+}
+
 /// The settings that may differ between the nodes of a cluster.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Habits {
@@ -146,6 +155,8 @@ pub struct Config {
     pub catches_up_after_loss: bool,
     /// Whether a disk or a node may be lost even if that leaves a group without a quorum.
     pub may_lose_quorum: bool,
+    /// A further check at the end of the run.
+    pub space_check: Option<SpaceCheck>,
     /// openraft: where snapshots come from.
     pub snapshots: SnapshotSource,
     /// openraft: the type of the node ids.
@@ -174,6 +185,7 @@ impl Config {
             heeds_low_space: true,
             catches_up_after_loss: true,
             may_lose_quorum: true,
+            space_check: None,
             snapshots: SnapshotSource::Stored,
             ids: Ids::Numbers,
             encoding: Encoding::Default,

@@ -2,7 +2,7 @@
 
 use fastrand::Rng;
 
-use crate::config::{Config, Encoding, Framework, Habits, Home, Ids, ReadyStyle, SnapshotSource};
+use crate::config::{Config, Encoding, Framework, Habits, Home, Ids, ReadyStyle, SnapshotSource, SpaceCheck};
 use crate::step::{Change, Damage, Exit, MessageFaults, Plan, Step, Target, When, Who};
 
 type Draw = fn(&mut Generator) -> Step;
@@ -35,7 +35,8 @@ impl Plan {
         let mut rng = Rng::with_seed(seed).fork();
         let config = draw_config(&mut rng, framework, seed);
         let mut generator = Generator { rng, config };
-        Self { steps: generator.steps(), config: generator.config }
+        let steps = generator.steps();
+        Self { steps, config: Config { space_check: generator.space_check(), ..generator.config } }
     }
 
     /// The command that draws this plan again, and prints its trace.
@@ -129,6 +130,11 @@ impl Generator {
 
     fn pick<T, const N: usize>(&mut self, items: [T; N]) -> T {
         pick(&mut self.rng, items)
+    }
+
+    fn space_check(&mut self) -> Option<SpaceCheck> {
+        let is_due = self.rng.u8(..4) == 0 && !self.config.has_large_entries();
+        is_due.then(|| self.pick([SpaceCheck::OwnData, SpaceCheck::FullLeader]))
     }
 
     fn one(&mut self) -> Who {

@@ -31,7 +31,7 @@ mod state;
 mod step;
 mod world;
 
-pub use config::{Config, Encoding, Framework, Habits, Home, Ids, ReadyStyle, SnapshotSource};
+pub use config::{Config, Encoding, Framework, Habits, Home, Ids, ReadyStyle, SnapshotSource, SpaceCheck};
 pub use report::{Counts, Event, Excuse, Failure, Kind, Report};
 pub use runner::{run, run_script};
 pub use shrink::shrink;

@@ -33,6 +33,8 @@ pub enum Kind {
     BlockedByUncommitted,
     /// A group serves, but a running member does not catch up.
     ReplicaStuck,
+    /// A leader on a full disk is not replaced, although the others are a quorum.
+    NoHandover,
     /// The run did not end in real time.
     Hang,
 }
@@ -94,6 +96,8 @@ pub enum Event {
     InstallInterrupted,
     FetchDelivered,
     LeadershipHandedOver,
+    FilledWithOwnData,
+    FullLeaderReplaced,
     CleanExit,
     Kill,
     PowerLoss,

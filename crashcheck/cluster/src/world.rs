@@ -1,11 +1,12 @@
 //! The cluster, and the passing of time in it.
 //!
-//! `steps` performs a plan's steps, `lifecycle` starts and ends processes, `groups` places replicas on nodes, and `settle` is
-//! the last phase. The world acts as a client and an operator would, and leaves every repair to the supervisors.
+//! `steps` performs a plan's steps, `lifecycle` starts and ends processes, `groups` places replicas on nodes, and `settle` and
+//! `space` are the last phase. The world acts as a client and an operator would, and leaves every repair to the supervisors.
 
 mod groups;
 mod lifecycle;
 mod settle;
+mod space;
 mod steps;
 
 use std::collections::BTreeMap;

@@ -79,6 +79,10 @@ impl Holding {
         self.status.as_ref().map_or(0, |status| status.purged.index.0)
     }
 
+    pub(crate) fn last_index(&self) -> u64 {
+        self.status.as_ref().map_or(0, |status| status.last.index.0)
+    }
+
     pub(crate) fn last_term(&self) -> u64 {
         self.status.as_ref().map_or(0, |status| status.last.term.0)
     }

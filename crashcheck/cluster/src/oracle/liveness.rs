@@ -42,14 +42,18 @@ impl Outage<'_> {
     pub(crate) fn judge_group(&self) -> Verdict {
         let voting = self.nodes(|it| !it.is_recovering());
         let intact = self.nodes(|it| !it.is_recovering() && !it.is_damaged());
+        // The nodes that join a founded cluster are empty, and cannot lead.
+        let can_serve = |nodes: &Nodes| {
+            self.is_quorum(nodes) && nodes.iter().any(|it| self.holdings[it].last_index() > 0)
+        };
         if !self.env.members(self.group).is_quorum(&voting) {
             Verdict::Excused(Excuse::NoQuorum)
         } else if self.env.acknowledged(self.group) == 0 && self.holdings.values().all(|it| it.log.is_empty())
         {
             Verdict::Excused(Excuse::NeverInitialized)
-        } else if !self.is_quorum(&voting) {
+        } else if !can_serve(&voting) {
             Verdict::Excused(Excuse::UnsettledMembership)
-        } else if self.is_quorum(&intact) {
+        } else if can_serve(&intact) {
             Verdict::Failed(Kind::Unavailable, format!("nodes {intact:?} are intact and a quorum"))
         } else if let Some(excuse) = self.obstacle() {
             Verdict::Excused(excuse)

@@ -21,7 +21,8 @@ use crate::env::lock;
 use crate::report::{Event, Excuse};
 use crate::state::{Nodes, State};
 
-const RAFT_TICK: Duration = Duration::from_millis(250);
+/// The interval varies, or candidates would split their votes for a long time.
+const RAFT_TICK_MS: std::ops::Range<u64> = 180..300;
 const ELECTION_TICKS: u64 = 5;
 /// The key of the record that holds the state machine.
 const STATE_KEY: &str = "state";
@@ -188,7 +189,7 @@ impl Replica {
     /// Ticks with an election timeout from the seed, instead of raft's own random one.
     pub(super) fn tick(&mut self, now: Duration) {
         if let Some(raw) = self.raw.as_mut().filter(|_| now >= self.next_tick) {
-            self.next_tick = now + RAFT_TICK;
+            self.next_tick = now + self.context.env.millis(RAFT_TICK_MS);
             let timeout = self.context.env.random(ELECTION_TICKS..2 * ELECTION_TICKS);
             raw.raft.set_randomized_election_timeout(timeout as usize);
             raw.tick();

@@ -41,6 +41,8 @@ impl World {
                 self.start_soon(id);
             }
             self.settle().await;
+        } else if let Some(check) = self.env.config.space_check.filter(|_| has_served) {
+            self.check_space(check).await;
         }
     }
 
@@ -96,7 +98,7 @@ impl World {
         self.env.history(goal.group, |history| history.read_index) > goal.index
     }
 
-    fn running_members(&self, group: u64) -> Nodes {
+    pub(super) fn running_members(&self, group: u64) -> Nodes {
         self.env.members(group).all().into_iter().filter(|id| self.env.process(*id).is_some()).collect()
     }
 

@@ -1,0 +1,67 @@
+//! Checks that a healthy cluster outlasts a full disk without getting more space.
+
+use std::time::Duration;
+
+use super::World;
+use crate::config::SpaceCheck;
+use crate::report::{Event, Kind};
+use crate::state::Nodes;
+use crate::step::{MessageFaults, Step, Who};
+
+const FREE_SEGMENTS: u64 = 6;
+const WRITES_PER_SEGMENT: u64 = 8;
+const PAUSE_MS: u64 = 200;
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(120);
+
+impl World {
+    /// Does nothing unless all nodes have a supervisor and an undamaged disk.
+    pub(super) async fn check_space(&mut self, check: SpaceCheck) {
+        if self.nodes.values().any(|node| !node.is_supervised || node.disk.exposure().media_fault) {
+            return;
+        }
+        self.perform(Step::Messages(MessageFaults::default())).await;
+        match check {
+            SpaceCheck::OwnData => self.fill_with_own_data().await,
+            SpaceCheck::FullLeader => self.fill_leader().await,
+        }
+        self.settle().await;
+    }
+
+    async fn write_half_a_segment(&mut self) {
+        let bytes = (self.env.config.segment_bytes / WRITES_PER_SEGMENT) as usize;
+        (0..WRITES_PER_SEGMENT / 2).for_each(|_| self.write(self.group, bytes));
+        self.wait(Duration::from_millis(PAUSE_MS)).await;
+    }
+
+    /// Proposes twice as much as fits.
+    async fn fill_with_own_data(&mut self) {
+        self.perform(Step::FillDisk(Who::All, FREE_SEGMENTS * self.env.config.segment_bytes)).await;
+        for _ in 0..4 * FREE_SEGMENTS {
+            self.write_half_a_segment().await;
+        }
+        self.env.count(Event::FilledWithOwnData);
+    }
+
+    /// Another program takes all the space that the leader frees.
+    async fn fill_leader(&mut self) {
+        let group = self.group;
+        let Some(full) = self.leader(group) else { return };
+        if !self.env.members(group).is_quorum(&(&self.running_members(group) - &Nodes::from([full]))) {
+            return;
+        }
+        self.env.trace(format_args!("the disk of node {full} stays full"));
+        let deadline = self.env.now() + HANDOVER_TIMEOUT;
+        while self.leader(group).is_none_or(|leader| leader == full) && !self.env.has_ended() {
+            self.nodes[&full].disk.fill(0);
+            self.write_half_a_segment().await;
+            if self.env.now() > deadline {
+                self.env.fail(
+                    Kind::NoHandover,
+                    format_args!("no node takes over group {group} from node {full}"),
+                );
+            }
+        }
+        self.env.count(Event::FullLeaderReplaced);
+        self.perform(Step::FreeResources).await;
+    }
+}
