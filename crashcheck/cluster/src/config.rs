@@ -212,6 +212,11 @@ impl Config {
         }
     }
 
+    /// The last entry that a stored snapshot covers. The openraft adapter adds 1, so that it can store an empty snapshot.
+    pub(crate) fn covered_by(&self, pointer: seawall::SnapshotPointer) -> u64 {
+        pointer.id.index.0 - u64::from(self.framework != Framework::RaftRs)
+    }
+
     /// The group of the engine that holds a Raft group's snapshots.
     pub(crate) fn snapshot_group(&self, group: u64) -> seawall::GroupId {
         seawall::GroupId(if self.framework == Framework::RaftRs { group } else { group | 1 << 63 })

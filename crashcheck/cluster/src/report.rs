@@ -50,6 +50,8 @@ pub enum Excuse {
     NeverInitialized,
     /// A fault destroyed the last copy of an acknowledged write that the running members had.
     NoCopy,
+    /// The last copy was a state machine that could not be saved: its store failed, or openraft read the damage first.
+    StateMachineFailed,
     /// The log was compacted behind a snapshot whose corruption had not been found yet.
     LatentSnapshotDamage,
     /// A corrupt entry has no copy, and the running nodes cannot prove that it was not committed.

@@ -16,7 +16,7 @@ use super::link::Link;
 use super::machine::{Contents, Machine, OwnStorage};
 use super::openraft::{Config, ServerState, SnapshotPolicy};
 use super::server::{addresses, open_log};
-use super::{ELECTION_SPREAD_MS, Log, Raft, Snapshots, metrics, node_of, raft_id};
+use super::{ELECTION_SPREAD_MS, Fatal, Log, Raft, Snapshots, metrics, node_of, raft_id};
 use crate::application::{Context, End, View};
 use crate::env::lock;
 use crate::openraft::command::Command;
@@ -45,6 +45,10 @@ pub(super) struct Replica {
 
 fn stop_reason(raft: &Raft) -> Option<String> {
     metrics(raft, |metrics| metrics.running_state.as_ref().err().map(ToString::to_string))
+}
+
+fn has_failed(raft: &Raft) -> bool {
+    metrics(raft, |metrics| matches!(metrics.running_state, Err(Fatal::StorageError(_))))
 }
 
 impl Replica {
@@ -86,6 +90,7 @@ impl Replica {
             is_running: raft.is_some(),
             leads: raft.as_ref().and_then(term),
             applied: if has_machine { lock(&self.contents()).state.applied } else { 0 },
+            has_failed: lock(&self.instance).raft.as_ref().is_some_and(has_failed),
             waiting: self.supervisor.as_ref().and_then(|supervisor| supervisor.status().waiting),
             end: lock(&self.end).clone(),
         }

@@ -16,7 +16,7 @@ use std::io::Cursor;
 use openraft_0_10 as openraft;
 
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
+use openraft::errors::{Fatal, RPCError, ReplicationClosed, StreamingError};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::type_config::alias::{

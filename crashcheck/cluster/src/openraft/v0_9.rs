@@ -15,7 +15,7 @@ use std::io::Cursor;
 
 use openraft_0_9 as openraft;
 
-use openraft::error::{Infallible, InstallSnapshotError, RPCError, RaftError, Unreachable};
+use openraft::error::{Fatal, Infallible, InstallSnapshotError, RPCError, RaftError, Unreachable};
 use openraft::network::{RPCOption, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,

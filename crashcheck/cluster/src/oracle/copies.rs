@@ -16,7 +16,7 @@ use crate::state::Nodes;
 /// One node at one moment.
 struct Frozen {
     store: MemVfs,
-    /// The index of each group's running state machine.
+    /// The index of each group's running state machine, if there is a supervisor to save it.
     machines: BTreeMap<u64, u64>,
     /// The index of each group's snapshot in the application's own storage.
     own_snapshots: BTreeMap<u64, u64>,
@@ -127,7 +127,7 @@ impl Frozen {
         if let Some(pointer) = pointer.filter(|pointer| pointer.owner == SnapshotOwner::Owned) {
             let reader = store.snapshot_reader(snapshots);
             if reader.is_ok_and(|mut reader| std::io::copy(&mut reader, &mut std::io::sink()).is_ok()) {
-                holding.snapshot = holding.snapshot.max(pointer.id.index.0);
+                holding.snapshot = holding.snapshot.max(env.config.covered_by(pointer));
             } else {
                 holding.has_corrupt_snapshot = true;
             }
@@ -142,7 +142,8 @@ impl Census {
         let freeze = |node: u64, disk: &Disk| {
             // A process that has died counts until the world has noticed, and records that as a fault.
             let process = crate::env::lock(&env.network).processes.get(&node).cloned();
-            let view = |group| process.as_ref()?.application.view(group);
+            let view =
+                |group| process.as_ref().filter(|it| it.context.is_supervised)?.application.view(group);
             let has_own = env.config.has_own_snapshots(node);
             Frozen {
                 store: disk.copy_store(),

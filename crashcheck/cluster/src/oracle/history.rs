@@ -34,6 +34,8 @@ pub(crate) struct History {
     pub(crate) read_index: u64,
     /// When the newest entry was acknowledged.
     pub(crate) committed_at: Duration,
+    /// When a storage error last ended each node's state machine.
+    pub(crate) machine_failures: BTreeMap<u64, Duration>,
     /// The last acknowledged value of each node's application record.
     pub(crate) counters: BTreeMap<u64, u64>,
 }
@@ -166,6 +168,10 @@ impl Context {
         self.env.history(group, |history| history.proposed.push(after.voters));
     }
 
+    pub(crate) fn note_machine_failure(&self, group: u64) {
+        self.env.history(group, |history| history.machine_failures.insert(self.node, self.env.now()));
+    }
+
     pub(crate) fn counter(&self, group: u64) -> u64 {
         self.env.history(group, |history| history.counters.get(&self.node).copied().unwrap_or(0))
     }
@@ -192,7 +198,7 @@ impl Process {
             context.fail(Kind::LostWrite, group, format_args!("its application record is back at {counter}"));
         }
         let stored = application.engine().snapshot(config.snapshot_group(group)).ok().flatten();
-        let covered = stored.map_or(0, |it| it.id.index.0).max(context.disk.saved_index(group));
+        let covered = stored.map_or(0, |it| config.covered_by(it)).max(context.disk.saved_index(group));
         if status.purged.index.0 <= covered {
             return;
         }

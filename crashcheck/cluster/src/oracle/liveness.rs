@@ -4,7 +4,7 @@
 
 use seawall::EntryKind;
 
-use super::copies::{Holding, Holdings, Strike, recoverable_index};
+use super::copies::{Census, Holding, Holdings, Strike, recoverable_index};
 use crate::config::{Encoding, SnapshotSource};
 use crate::env::Env;
 use crate::report::{Excuse, Kind};
@@ -95,22 +95,35 @@ impl Outage<'_> {
         let nodes = self.nodes(|_| true);
         for Strike { before, after } in self.strikes.iter().rev() {
             if after.is_complete(self.env, self.group, &nodes) {
-                let then = after.holdings(self.env, self.group, &nodes);
-                let was_compacted = |(node, it): (&u64, &Holding)| {
-                    it.has_corrupt_snapshot && self.holdings[node].purged() > it.purged()
-                };
-                if then.iter().any(was_compacted) {
-                    return Verdict::Excused(Excuse::LatentSnapshotDamage);
-                }
-                then.iter().for_each(|(node, it)| self.env.trace(format_args!("node {node} had {it}")));
-                let text =
-                    format!("entry {index} has no copy, but had one after the fault at {:?}", after.at);
-                return Verdict::Failed(Kind::LastCopyDiscarded, text);
+                return self.judge_disappearance(index, after);
             } else if before.is_complete(self.env, self.group, &nodes) {
                 break;
             }
         }
         Verdict::Excused(Excuse::NoCopy)
+    }
+
+    /// Judges the loss of an entry that still had a copy in `census`, and none before the next fault.
+    fn judge_disappearance(&self, index: u64, census: &Census) -> Verdict {
+        let mut then = census.holdings(self.env, self.group, &self.nodes(|_| true));
+        if then.iter().any(|(node, it)| it.has_corrupt_snapshot && self.holdings[node].purged() > it.purged())
+        {
+            return Verdict::Excused(Excuse::LatentSnapshotDamage);
+        }
+        let failures = self.env.history(self.group, |history| history.machine_failures.clone());
+        let mut has_failed = false;
+        for (node, holding) in &mut then {
+            if failures.get(node).is_some_and(|at| *at >= census.at) {
+                holding.machine = 0;
+                has_failed = true;
+            }
+        }
+        if has_failed && recoverable_index(self.env, self.group, &then) < index {
+            return Verdict::Excused(Excuse::StateMachineFailed);
+        }
+        let copies: Vec<_> = then.iter().map(|(node, it)| format!("node {node} had {it}")).collect();
+        let text = format!("no fault destroyed entry {index}: at {:?}, {}", census.at, copies.join("; "));
+        Verdict::Failed(Kind::LastCopyDiscarded, text)
     }
 
     /// What keeps the supervisors from using the copies that exist.

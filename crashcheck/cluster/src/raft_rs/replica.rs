@@ -124,6 +124,7 @@ impl Replica {
             is_running: raft.is_some(),
             leads: raft.filter(|raft| raft.state == StateRole::Leader).map(|raft| raft.term),
             applied: if self.has_run { self.machine.state.applied } else { 0 },
+            has_failed: false,
             waiting: self.waiting.clone(),
             end: self.end.clone(),
         }

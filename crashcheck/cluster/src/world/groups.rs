@@ -45,6 +45,9 @@ impl Placement {
     /// Traces and counts what has changed since the last look.
     fn watch(&mut self, process: &Process, group: u64, view: &View) {
         let env = &process.context.env;
+        if view.has_failed {
+            process.context.note_machine_failure(group);
+        }
         let condition = match view {
             View { end: Some(end), .. } => format!("has ended: {end:?}"),
             View { leads: Some(term), .. } => format!("leads in term {term}"),

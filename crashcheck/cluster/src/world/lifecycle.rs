@@ -178,9 +178,11 @@ impl World {
         }
     }
 
+    /// Sooner or later, the operator also overwrites the unreadable sectors.
     pub(super) fn restart_after_io_error(&mut self, id: u64) {
+        self.groups.iter().for_each(|group| self.context(id).note_machine_failure(*group));
         self.crash(id, Exit::Kill, Some(RESTART_DELAY));
-        if self.nodes[&id].disk.exposure().bad_sector {
+        if self.nodes[&id].disk.exposure().bad_sector && self.env.percent(50) {
             self.strike(|world| world.node(id).disk = remap_bad_sectors(&world.nodes[&id].disk));
         }
     }
