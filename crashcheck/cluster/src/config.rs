@@ -99,7 +99,7 @@ pub enum ReadyStyle {
 pub enum SpaceCheck {
     /// The logs fill all disks. The cluster must serve again without more space.
     OwnData,
-    /// Another program fills the leader's disk. Another node must take over.
+    /// Another program fills the leader's disk. Unless it keeps writing, another node must take over.
     FullLeader,
 }
 

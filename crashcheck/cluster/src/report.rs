@@ -33,7 +33,7 @@ pub enum Kind {
     BlockedByUncommitted,
     /// A group serves, but a running member does not catch up.
     ReplicaStuck,
-    /// A leader on a full disk is not replaced, although the others are a quorum.
+    /// A leader on a full disk neither writes nor is replaced, although the others are a quorum.
     NoHandover,
     /// The run did not end in real time.
     Hang,

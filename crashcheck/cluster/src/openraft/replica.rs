@@ -165,8 +165,9 @@ impl Replica {
     async fn start_raft(&self, config: Arc<Config>) -> anyhow::Result<Raft> {
         let Instance { attempts, raft, error, .. } = std::mem::take(&mut *lock(&self.instance));
         if attempts > 0 {
+            let is_failure = raft.as_ref().is_none_or(has_failed);
             let why = error.or_else(|| stop_reason(&raft?)).unwrap_or_default();
-            self.context.check_restart(self.group, why);
+            self.context.check_restart(self.group, is_failure, why);
         }
         let started = self.new_raft(config).await;
         let mut instance = lock(&self.instance);

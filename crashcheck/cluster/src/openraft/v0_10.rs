@@ -18,7 +18,10 @@ use openraft_0_10 as openraft;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{Fatal, RPCError, ReplicationClosed, StreamingError};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
-use openraft::raft::{AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse};
+use openraft::raft::{
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
+};
 use openraft::type_config::alias::{
     EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf,
 };
@@ -81,6 +84,14 @@ impl RaftNetworkV2<Types> for Link {
 
     async fn vote(&mut self, request: VoteRequest<Types>, _: RPCOption) -> Sent<VoteResponse<Types>> {
         Ok(self.send(|peer| async move { peer.vote(request).await }).await?)
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<Types>,
+        _: RPCOption,
+    ) -> Sent<TransferLeaderResponse<Types>> {
+        Ok(self.send(|peer| async move { peer.handle_transfer_leader(request).await }).await?)
     }
 
     async fn full_snapshot(

@@ -164,8 +164,11 @@ impl Census {
 
     /// Whether these nodes together had everything that was acknowledged by then.
     pub(crate) fn is_complete(&self, env: &Env, group: u64, nodes: &Nodes) -> bool {
-        let acknowledged = self.acknowledged.get(&group).copied().unwrap_or(0);
-        recoverable_index(env, group, &self.holdings(env, group, nodes)) >= acknowledged
+        recoverable_index(env, group, &self.holdings(env, group, nodes)) >= self.acknowledged(group)
+    }
+
+    pub(crate) fn acknowledged(&self, group: u64) -> u64 {
+        self.acknowledged.get(&group).copied().unwrap_or(0)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Decides whether an injected fault explains an error.
 
 use std::fmt::Display;
+use std::sync::atomic::Ordering::Relaxed;
 
 use seawall::Error;
 use seawall::replica::Fault;
@@ -50,9 +51,11 @@ impl Context {
     }
 
     /// Checks a stop of openraft, which does not keep the type of its cause.
-    pub(crate) fn check_restart(&self, group: u64, why: impl Display) {
+    pub(crate) fn check_restart(&self, group: u64, has_failed: bool, why: impl Display) {
         let exposure = self.disk.exposure();
-        let excuse = exposure.media_fault.then_some(Excuse::ReportedDamage);
+        // A supervisor also restarts Raft for a damaged peer, so that the peer can discard an entry.
+        let is_for_peer = !has_failed && self.env.has_had_media_fault.load(Relaxed);
+        let excuse = (exposure.media_fault || is_for_peer).then_some(Excuse::ReportedDamage);
         let excuse = excuse.or(exposure.no_space.then_some(Excuse::NoResources));
         self.judge(group, excuse, format_args!("Raft starts again: {why}"));
     }

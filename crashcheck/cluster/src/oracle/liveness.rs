@@ -66,7 +66,7 @@ impl Outage<'_> {
     fn judge_damage(&self) -> Verdict {
         let recoverable = recoverable_index(self.env, self.group, &self.holdings);
         if recoverable < self.env.acknowledged(self.group) {
-            return self.judge_loss(recoverable + 1);
+            return self.judge_loss();
         }
         let quorum_can = |resolve: &dyn Fn(&Holding, u64) -> bool| {
             self.is_quorum(
@@ -91,11 +91,11 @@ impl Outage<'_> {
     }
 
     /// Finds out when the running members last had everything: just before a fault, or just after one.
-    fn judge_loss(&self, index: u64) -> Verdict {
+    fn judge_loss(&self) -> Verdict {
         let nodes = self.nodes(|_| true);
         for Strike { before, after } in self.strikes.iter().rev() {
             if after.is_complete(self.env, self.group, &nodes) {
-                return self.judge_disappearance(index, after);
+                return self.judge_disappearance(after);
             } else if before.is_complete(self.env, self.group, &nodes) {
                 break;
             }
@@ -104,7 +104,8 @@ impl Outage<'_> {
     }
 
     /// Judges the loss of an entry that still had a copy in `census`, and none before the next fault.
-    fn judge_disappearance(&self, index: u64, census: &Census) -> Verdict {
+    fn judge_disappearance(&self, census: &Census) -> Verdict {
+        let index = census.acknowledged(self.group);
         let mut then = census.holdings(self.env, self.group, &self.nodes(|_| true));
         if then.iter().any(|(node, it)| it.has_corrupt_snapshot && self.holdings[node].purged() > it.purged())
         {
@@ -122,7 +123,7 @@ impl Outage<'_> {
             return Verdict::Excused(Excuse::StateMachineFailed);
         }
         let copies: Vec<_> = then.iter().map(|(node, it)| format!("node {node} had {it}")).collect();
-        let text = format!("no fault destroyed entry {index}: at {:?}, {}", census.at, copies.join("; "));
+        let text = format!("no fault destroyed the last copy: at {:?}, {}", census.at, copies.join("; "));
         Verdict::Failed(Kind::LastCopyDiscarded, text)
     }
 

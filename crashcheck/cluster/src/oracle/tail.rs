@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use seawall::{GroupId, Index};
 
-use crate::application::Process;
+use super::copies::Census;
+use crate::application::{Context, Process};
 use crate::env::{Env, lock};
 use crate::report::{Failure, Kind};
 
@@ -43,6 +44,16 @@ impl LostTail {
             || peer.stored(self.group).is_some_and(|status| status.purged.index.0 >= self.index)
     }
 
+    /// Without a tear, a node asks only once, so it does not wait for a peer's own repair.
+    fn must_get_it_from(&self, peer: &Process) -> bool {
+        let Context { env, node, disk, .. } = &*peer.context;
+        let is_intact = || {
+            let census = Census::take(env, &[self.group], [(*node, disk)].into_iter());
+            !census.holdings(env, self.group, &[*node].into())[node].is_damaged()
+        };
+        self.is_held_by(peer) && (self.saw_tear || is_intact())
+    }
+
     fn update(&mut self, env: &Env) {
         let own = env.process(self.node);
         let mut peers = env.members(self.group).all();
@@ -50,7 +61,7 @@ impl LostTail {
         let reached: Vec<_> = peers.iter().filter_map(|peer| own.as_ref()?.context.reach(*peer)).collect();
         let answers =
             |peer: &Process| peer.context.is_supervised && peer.application.view(self.group).is_some();
-        let has_holder = reached.iter().any(|peer| answers(peer) && self.is_held_by(peer));
+        let has_holder = reached.iter().any(|peer| answers(peer) && self.must_get_it_from(peer));
         let faults = lock(&env.network).faults;
         let is_reliable = faults.lost == 0 && faults.slow == 0;
         let now = env.now();

@@ -50,11 +50,15 @@ impl World {
             return;
         }
         self.env.trace(format_args!("the disk of node {full} stays full"));
+        let enough = self.acknowledged(group) + 4 * FREE_SEGMENTS * WRITES_PER_SEGMENT;
         let deadline = self.env.now() + HANDOVER_TIMEOUT;
         while self.leader(group).is_none_or(|leader| leader == full) && !self.env.has_ended() {
             self.nodes[&full].disk.fill(0);
             self.write_half_a_segment().await;
-            if self.env.now() > deadline {
+            if self.acknowledged(group) > enough {
+                // It reuses its segments fast enough, and need not hand over.
+                return self.perform(Step::FreeResources).await;
+            } else if self.env.now() > deadline {
                 self.env.fail(
                     Kind::NoHandover,
                     format_args!("no node takes over group {group} from node {full}"),
