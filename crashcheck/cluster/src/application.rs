@@ -71,6 +71,8 @@ pub(crate) struct View {
 #[derive(Clone, Debug)]
 pub(crate) enum End {
     Fault(Fault),
+    /// The Raft that the application keeps has stopped, or did not start.
+    RaftFailed(String),
     Error(String),
 }
 

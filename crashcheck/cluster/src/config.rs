@@ -114,6 +114,8 @@ pub struct Habits {
     pub snapshot_every: Option<u64>,
     /// openraft: its store is created without the exact payload encoding.
     pub is_migrated: bool,
+    /// openraft: it keeps its `Raft`, and uses the supervisor's `prepare` and `watch`.
+    pub keeps_raft: bool,
     /// raft-rs: where its state machine is.
     pub home: Home,
     /// raft-rs: its loop.

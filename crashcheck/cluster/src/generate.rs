@@ -36,7 +36,13 @@ impl Plan {
         let config = draw_config(&mut rng, framework, seed);
         let mut generator = Generator { rng, config };
         let steps = generator.steps();
-        Self { steps, config: Config { space_check: generator.space_check(), ..generator.config } }
+        generator.config.space_check = generator.space_check();
+        let Generator { mut rng, mut config } = generator;
+        // An application that keeps its Raft must handle a full disk itself.
+        if framework != Framework::RaftRs && config.space_check.is_none() && rng.u8(..3) == 0 {
+            config.nodes.iter_mut().for_each(|habits| habits.keeps_raft = rng.u8(..4) > 0);
+        }
+        Self { config, steps }
     }
 
     /// The command that draws this plan again, and prints its trace.
@@ -95,6 +101,7 @@ fn draw_habits(rng: &mut Rng, is_upgrading: bool) -> Habits {
         compresses: rng.u8(..4) == 0,
         snapshot_every: pick(rng, [None, None, Some(6), Some(20)]),
         is_migrated: rng.u8(..4) == 0,
+        keeps_raft: false,
         home: pick(rng, [Snapshot, Snapshot, Snapshot, Durable, Records, External, ExternalLive]),
         style: pick(rng, [SavesCommit, SkipsCommit, AppliesFirst, Async]),
         sends_chunks: rng.bool(),

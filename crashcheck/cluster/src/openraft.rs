@@ -7,17 +7,11 @@
 mod command;
 mod named;
 mod numbered;
-
-use openraft_0_10::RaftTypeConfig;
-use openraft_0_10::rt::deterministic_rng::DeterministicRng;
+mod runtime;
 
 use crate::application::Program;
 use crate::config::{Config, Framework, Ids};
-
-openraft_0_10::declare_raft_types!(pub(crate) Defaults);
-
-/// The default runtime of openraft 0.10, with random numbers from a seed.
-pub(crate) type SeededRuntime = DeterministicRng<<Defaults as RaftTypeConfig>::AsyncRuntime>;
+pub(crate) use runtime::SeededRuntime;
 
 pub(crate) fn program(config: &Config) -> Program {
     match (config.framework, config.ids) {

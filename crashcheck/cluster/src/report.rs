@@ -56,6 +56,8 @@ pub enum Excuse {
     LatentSnapshotDamage,
     /// A corrupt entry has no copy, and the running nodes cannot prove that it was not committed.
     MayBeCommitted,
+    /// A node that the quorum needs has no space for the uncommitted log. Only freeing space helps.
+    FullOfUncommitted,
     /// A repair or a catch-up involves a node that has no supervisor.
     NoSupervisor,
     /// The adapter needs a snapshot, and the application gives it only the log.

@@ -37,9 +37,12 @@ fn seeds_pass_on_openraft_0_10() {
 
 #[test]
 fn a_seed_replays_exactly() {
-    for seed in 0..4 {
-        let plan = Plan::draw(Framework::RaftRs, seed);
-        assert_eq!(run(&plan, false), run(&plan, false), "{}", plan.replay_command());
+    // openraft 0.9 has a `select!` whose order cannot be seeded.
+    for framework in [Framework::RaftRs, Framework::Openraft010] {
+        for seed in 3..6 {
+            let plan = Plan::draw(framework, seed);
+            assert_eq!(run(&plan, false), run(&plan, false), "{}", plan.replay_command());
+        }
     }
 }
 

@@ -99,6 +99,16 @@ impl Machine {
         Ok(snapshots.load().map_err(io::Error::other)?.map(|(meta, content)| (meta, Cursor::new(content))))
     }
 
+    fn save(&self, snapshots: &Snapshots, meta: &Meta, bytes: &[u8]) -> io::Result<bool> {
+        // On a full disk, `save` would retry for seconds of real time.
+        let saved = if self.own.context.disk.exposure().no_space {
+            snapshots.save_with(meta, |out| out.write_all(bytes))
+        } else {
+            snapshots.save(meta, bytes)
+        };
+        saved.map_err(io::Error::other)
+    }
+
     fn restore(&self, bytes: &[u8]) {
         let contents = Contents::parse(self.own.group, bytes);
         self.own.context.observe(self.own.group, contents.state, &members_of(&contents.position.membership));
@@ -148,7 +158,7 @@ impl Application for Machine {
         let (meta, content) = self.serialize();
         let bytes = content.get_ref().as_slice();
         if let Some(snapshots) = &self.snapshots {
-            snapshots.save(&meta, bytes).map_err(io::Error::other)?;
+            self.save(snapshots, &meta, bytes)?;
         } else {
             let saved = Saved { index: meta.last_log_id.next_index(), bytes: bytes.into() };
             self.own.context.disk.save(self.own.group, saved)?;
@@ -160,7 +170,7 @@ impl Application for Machine {
     async fn install(&self, meta: &Meta, content: Self::Data) -> io::Result<()> {
         let env = &self.own.context.env;
         if let Some(snapshots) = &self.snapshots {
-            snapshots.save(meta, content.get_ref()).map_err(io::Error::other)?;
+            self.save(snapshots, meta, content.get_ref())?;
         } else {
             if env.config.snapshots == SnapshotSource::Own {
                 // The application's own disk is not in step with the store's.

@@ -72,8 +72,8 @@ impl Replica {
 
     /// The Raft that clients and peers may use.
     pub(super) fn raft(&self) -> Option<Raft> {
-        let raft =
-            self.supervisor.as_ref().map_or_else(|| lock(&self.instance).raft.clone(), Supervisor::raft);
+        let owner = self.supervisor.as_ref().filter(|_| !self.context.habits().keeps_raft);
+        let raft = owner.map_or_else(|| lock(&self.instance).raft.clone(), Supervisor::raft);
         raft.filter(|raft| stop_reason(raft).is_none())
     }
 
@@ -141,10 +141,20 @@ impl Replica {
         let Some(supervisor) = self.supervisor.clone() else { return self.run_unsupervised().await };
         let link = Link::new(&self.context, self.group);
         let call = move |id, _, request| link.to(node_of(id)).call(request);
-        let ended = supervisor.run(self.config(), |config| self.start_raft(config), call).await;
+        let keeps_raft = self.context.habits().keeps_raft;
+        let supervise = async {
+            if !keeps_raft {
+                return supervisor.run(self.config(), |config| self.start_raft(config), call).await;
+            }
+            supervisor.prepare(call.clone()).await?;
+            let raft = self.start_raft(self.config().into()).await.map_err(io::Error::other)?;
+            supervisor.watch(raft, call).await
+        };
+        let ended = supervise.await;
         *lock(&self.end) = Some(match ended.map_err(io::Error::downcast::<Fault>) {
             Ok(()) => End::Error("nobody has shut Raft down".into()),
             Err(Ok(fault)) => End::Fault(fault),
+            Err(Err(error)) if keeps_raft => End::RaftFailed(error.to_string()),
             Err(Err(error)) => End::Error(error.to_string()),
         });
     }

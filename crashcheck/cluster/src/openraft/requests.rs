@@ -48,14 +48,18 @@ impl Replica {
                 _ => return self.context.fail(Kind::Unexplained, self.group, error),
             }
         }
-        drop(raft.client_write(command.sealed()).await);
+        if let Ok(response) = raft.client_write(command.sealed()).await {
+            self.context.reply(self.group, response.log_id.index + 1);
+        }
     }
 
     async fn read(&self, raft: &Raft) {
-        let acknowledged = self.context.env.acknowledged(self.group);
+        let replied = self.context.env.history(self.group, |history| history.replied);
         let contents = self.contents();
         if confirm_leadership(raft).await {
-            self.context.serve_read(self.group, acknowledged, lock(&contents).state.applied);
+            let applied = lock(&contents).state.applied;
+            self.context.serve_read(self.group, replied, applied);
+            self.context.reply(self.group, applied);
         }
     }
 

@@ -83,6 +83,10 @@ impl Context {
             End::Fault(fault @ Fault::Unrepairable { .. }) => {
                 self.judge(group, exposure.media_fault.then_some(Excuse::ReportedDamage), fault);
             }
+            End::Fault(fault @ Fault::MustRestart { lost }) => {
+                self.check_restart(group, !lost.is_empty(), fault)
+            }
+            End::RaftFailed(error) => self.check_restart(group, true, error),
             End::Fault(fault) => self.fail(Kind::Unexplained, group, fault),
             End::Error(error) => {
                 self.fail(Kind::Unexplained, group, format_args!("the supervisor ends: {error}"))

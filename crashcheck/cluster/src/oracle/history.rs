@@ -32,6 +32,8 @@ pub(crate) struct History {
     founded_at: u64,
     /// The highest index that was acknowledged before a served read began.
     pub(crate) read_index: u64,
+    /// The highest index that a client of openraft has seen. A read need not include what only a follower has applied.
+    pub(crate) replied: u64,
     /// When the newest entry was acknowledged.
     pub(crate) committed_at: Duration,
     /// When a storage error last ended each node's state machine.
@@ -139,6 +141,12 @@ impl Context {
             let known = &history.memberships[history.position(index)].members;
             (index > history.founded_at && known != members).then(|| known.clone())
         })
+    }
+
+    pub(crate) fn reply(&self, group: u64, index: u64) {
+        if self.is_alive() {
+            self.env.history(group, |history| history.replied = history.replied.max(index));
+        }
     }
 
     /// Checks a linearizable read that began when `acknowledged` was the newest index.

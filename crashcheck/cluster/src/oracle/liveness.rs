@@ -2,7 +2,7 @@
 //!
 //! The rule: if a quorum runs and can reach a copy of everything that may be committed, the group serves.
 
-use seawall::EntryKind;
+use seawall::{EntryKind, GroupStatus};
 
 use super::copies::{Census, Holding, Holdings, Strike, recoverable_index};
 use crate::config::{Encoding, SnapshotSource};
@@ -42,18 +42,16 @@ impl Outage<'_> {
     pub(crate) fn judge_group(&self) -> Verdict {
         let voting = self.nodes(|it| !it.is_recovering());
         let intact = self.nodes(|it| !it.is_recovering() && !it.is_damaged());
-        // The nodes that join a founded cluster are empty, and cannot lead.
-        let can_serve = |nodes: &Nodes| {
-            self.is_quorum(nodes) && nodes.iter().any(|it| self.holdings[it].last_index() > 0)
-        };
         if !self.env.members(self.group).is_quorum(&voting) {
             Verdict::Excused(Excuse::NoQuorum)
         } else if self.env.acknowledged(self.group) == 0 && self.holdings.values().all(|it| it.log.is_empty())
         {
             Verdict::Excused(Excuse::NeverInitialized)
-        } else if !can_serve(&voting) {
+        } else if !self.can_serve(&voting) {
             Verdict::Excused(Excuse::UnsettledMembership)
-        } else if can_serve(&intact) {
+        } else if !self.can_serve(&voting.iter().copied().filter(|node| !self.is_full(*node)).collect()) {
+            Verdict::Excused(Excuse::FullOfUncommitted)
+        } else if self.can_serve(&intact) {
             Verdict::Failed(Kind::Unavailable, format!("nodes {intact:?} are intact and a quorum"))
         } else if let Some(excuse) = self.obstacle() {
             Verdict::Excused(excuse)
@@ -69,7 +67,7 @@ impl Outage<'_> {
             return self.judge_loss();
         }
         let quorum_can = |resolve: &dyn Fn(&Holding, u64) -> bool| {
-            self.is_quorum(
+            self.can_serve(
                 &self.nodes(|it| !it.is_recovering() && it.corrupt_entries().all(|at| resolve(it, at))),
             )
         };
@@ -157,6 +155,21 @@ impl Outage<'_> {
     fn is_quorum(&self, nodes: &Nodes) -> bool {
         let oldest = nodes.iter().map(|node| self.holdings[node].commit()).min().unwrap_or(0);
         self.memberships_from(oldest).iter().all(|members| members.is_quorum(nodes))
+    }
+
+    /// The nodes that join a founded cluster are empty, and cannot lead.
+    fn can_serve(&self, nodes: &Nodes) -> bool {
+        self.is_quorum(nodes) && nodes.iter().any(|node| self.holdings[node].last_index() > 0)
+    }
+
+    /// Whether a node's disk is full although it has compacted all that it can, so that uncommitted entries do not fit.
+    fn is_full(&self, node: u64) -> bool {
+        let Some(process) = self.env.process(node) else { return false };
+        let engine = process.application.engine();
+        let is_compacted = |status: &GroupStatus| status.purged.index >= status.commit;
+        let has_uncommitted = |status: &GroupStatus| status.last.index > status.commit;
+        let groups = engine.status().groups;
+        engine.is_low_on_space() && groups.values().all(is_compacted) && groups.values().any(has_uncommitted)
     }
 
     fn has_copy(&self, damaged: &Holding, index: u64) -> bool {
