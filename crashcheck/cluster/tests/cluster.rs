@@ -1,5 +1,7 @@
 //! Runs a few seeds and a script on each framework. The `seawall-cluster` command runs more.
 
+mod regressions;
+
 use clap::ValueEnum;
 use seawall_cluster::{
     Config, Damage, Event, Excuse, Exit, Framework, Kind, Plan, Report, Step, Target, When, Who, run,
