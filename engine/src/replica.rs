@@ -83,9 +83,9 @@ pub enum Fault {
         lost: Vec<Lost>,
     },
     /// A repair needs Raft to be stopped, and the application keeps its Raft instance. The next start does the repair.
-    #[error("restart this node, so that it can {}", if lost.is_empty() { "help a peer's repair".into() } else { format!("repair {}", list(lost)) })]
+    #[error("restart this node to complete the repair of {}", if lost.is_empty() { "its group".into() } else { list(lost) })]
     MustRestart {
-        /// What is corrupt. It is empty if a peer's repair needs the restart.
+        /// What is corrupt. It is empty if only the restart is left to do, or a peer's repair needs it.
         lost: Vec<Lost>,
     },
 }

@@ -100,6 +100,8 @@ struct Progress {
     is_hurried: bool,
     /// The application does not create another `RawNode`.
     keeps_raft: bool,
+    /// A step has seen a `RawNode`.
+    has_run: bool,
 }
 
 impl<V: Vfs> Supervisor<V> {
@@ -151,7 +153,7 @@ impl<V: Vfs> Supervisor<V> {
     /// all can start. It blocks for as long as that takes, and logs what it waits for. Answer peers meanwhile.
     ///
     /// `call` is that of [`step`](Self::step), with the group's id as its first argument. Keep stepping afterwards. A step
-    /// then fails with [`Fault::MustRestart`] where it would return [`Action::Stop`].
+    /// then fails with [`Fault::MustRestart`] where it would ask for a new `RawNode`.
     ///
     /// # Errors
     /// As [`step`](Self::step).
@@ -181,6 +183,7 @@ impl<V: Vfs> Supervisor<V> {
 
     /// Returns what the group is waiting for, if anything.
     fn try_prepare(&self, call: Rpc<'_>) -> Result<Option<String>, Fault> {
+        self.progress().has_run = false;
         loop {
             match self.step(None, &mut *call)? {
                 Action::Wait(Wait::InProgress) => {}
@@ -224,8 +227,11 @@ impl<V: Vfs> Supervisor<V> {
         progress.is_hurried = matches!(action, Action::Wait(Wait::InProgress));
         progress.was_running =
             if raft.is_some() { !matches!(action, Action::Stop) } else { matches!(action, Action::Start) };
+        progress.has_run |= raft.is_some();
         match action {
-            Action::Stop if progress.keeps_raft => Err(Fault::MustRestart { lost: self.group.lost() }),
+            Action::Stop | Action::Start if progress.keeps_raft && progress.has_run => {
+                Err(Fault::MustRestart { lost: self.group.lost() })
+            }
             action => Ok(action),
         }
     }

@@ -1,19 +1,10 @@
-//! Clusters of real openraft nodes on simulated disks, under seeded faults, for both versions of openraft.
+//! Scripted faults in clusters of real openraft nodes on simulated disks. The random ones are in the package `seawall-cluster`.
 //!
-//! Each node runs under the adapter's supervisor, and the test repairs nothing itself. A seed draws the configuration.
-//!
-//! A seed fails on a stale read, a lost or changed write, a panic in any task, a node that stops without cause or cannot
-//! restart, and a cluster that makes no progress once a fault has ended.
-//!
-//! `SEAWALL_SEEDS=N` runs N seeds, starting at `SEAWALL_FIRST_SEED`, and `SEAWALL_SEED=S` replays one.
-//! All timeouts use tokio's paused clock, so a busy
-//! machine cannot make a seed fail. A seed fixes the faults and their nodes, but not the order in which openraft polls
-//! futures that are ready at the same time, so a replay may need a few attempts.
+//! Each node runs under the adapter's supervisor, on tokio's paused clock. A script also fails on a stale read, a lost or changed
+//! write, a panic in any task, and a node that stops without cause. `SEAWALL_SEED` varies the delays.
 
-mod corruption;
 mod ctrl;
 mod disk;
-mod faults;
 mod founding;
 mod group;
 mod history;
@@ -26,17 +17,15 @@ mod uuids;
 mod world;
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::io::Write;
 use std::sync::{Once, mpsc};
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
-use history::{Event, History};
-use settings::{Settings, Version};
+use history::History;
+use settings::Settings;
 use world::World;
 
-const DEFAULT_SEEDS: u64 = 32;
 const MAX_FAILURES: usize = 5;
 /// Real time after which a seed, which normally takes about a second, is considered to hang.
 const HANG: Duration = Duration::from_secs(600);
@@ -96,54 +85,5 @@ fn scenario(settings: Settings, size: u64, script: impl AsyncFnOnce(&mut World) 
         script(&mut world).await
     };
     simulate(&history, &format!("in {:?}", std::thread::current().name()), Box::pin(run));
-    history.finish(&mut BTreeMap::new()).unwrap_or_else(|report| panic!("{report}"));
-}
-
-fn run_seeds(test: &str, version: Version) {
-    let first = variable("SEAWALL_FIRST_SEED").unwrap_or(0);
-    let seeds = match variable("SEAWALL_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => first..first + variable("SEAWALL_SEEDS").unwrap_or(DEFAULT_SEEDS),
-    };
-    let mut counts = BTreeMap::from(Event::ALL.map(|event| (event, 0)));
-    let mut failed = Vec::new();
-    for seed in seeds.clone() {
-        let replay = format!(
-            "replay: SEAWALL_SEED={seed} cargo test -p seawall-openraft --test adapter cluster::{test}"
-        );
-        let history = History::new(seed);
-        simulate(&history, &replay, Box::pin(faults::run(version, seed, history.clone())));
-        if let Err(report) = history.finish(&mut counts) {
-            println!("{report}\n{replay}\n");
-            failed.push(seed);
-            assert!(failed.len() < MAX_FAILURES, "seeds {failed:?} failed, and the rest were not run");
-        }
-    }
-    assert!(failed.is_empty(), "seeds {failed:?} failed");
-    println!("{test}, seeds {seeds:?}: {counts:?}");
-    if seeds.end - seeds.start >= DEFAULT_SEEDS {
-        counts.retain(|_, count| *count == 0);
-        assert!(counts.is_empty(), "these never happened: {:?}", counts.keys());
-    }
-}
-
-#[test]
-fn openraft_0_9() {
-    run_seeds("openraft_0_9", Version::V0_9);
-}
-
-#[test]
-fn openraft_0_10() {
-    run_seeds("openraft_0_10", Version::V0_10);
-}
-
-/// In the first seed, an append finds the disk full before the store counts as low on space. In the second, the leader's
-/// entries compete with the purge at each start.
-#[test]
-fn a_supervisor_outlasts_an_append_that_does_not_fit() {
-    for seed in [75, 233] {
-        let (history, test) = (History::new(seed), "a_supervisor_outlasts_an_append_that_does_not_fit");
-        simulate(&history, test, Box::pin(faults::run(Version::V0_9, seed, history.clone())));
-        history.finish(&mut BTreeMap::new()).unwrap_or_else(|report| panic!("{report}"));
-    }
+    history.finish().unwrap_or_else(|report| panic!("{report}"));
 }

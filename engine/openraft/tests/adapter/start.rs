@@ -114,3 +114,21 @@ fn an_integer_id_is_its_own_number_and_any_other_is_hashed() {
     let hash = u64::from_le_bytes(*blake3::hash(b"\xa5amber").as_bytes().first_chunk().unwrap());
     assert_eq!([node_number("amber"), node_number(&"amber".to_owned())], [hash; 2]);
 }
+
+#[tokio::test]
+async fn a_supervised_start_refuses_an_old_copy_and_a_second_first_start() {
+    let root = tempfile::tempdir().unwrap();
+    let [dir, old] = ["data", "old"].map(|name| root.path().join(name));
+    let start = |intent| Node::start_supervised(&dir, intent, 7, "amber").map(|(node, _)| node);
+    close(start(Intent::NewCluster).unwrap()).await;
+    assert!(std::process::Command::new("cp").arg("-r").args([&dir, &old]).status().unwrap().success());
+    let node = start(Intent::Restart).unwrap();
+    node.engine().create_group(GroupId(1)).unwrap();
+    close(node).await;
+
+    std::fs::remove_dir_all(&dir).unwrap();
+    assert!(matches!(start(Intent::NewCluster), Err(Error::Guard { .. })));
+    std::fs::rename(old, &dir).unwrap();
+    assert!(matches!(start(Intent::Restart), Err(Error::RolledBack { .. })));
+    assert!(root.path().join("data.guard").is_file());
+}

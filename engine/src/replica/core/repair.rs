@@ -202,6 +202,10 @@ impl GroupCore {
         if let (Remedy::Discard { from, .. }, Outcome::Finished) = (remedy, outcome) {
             tracing::info!(group = self.group.0, from, "truncated corrupt entries that were never committed");
         }
+        // The state machine is now older than the store, and must not be saved over the peer's snapshot.
+        if matches!(remedy, Remedy::FetchSnapshot { .. }) && outcome != Outcome::Failed {
+            self.kept_applied = None;
+        }
         match (remedy, outcome) {
             (_, Outcome::Unfinished) => trouble.unfinished = Some(remedy),
             (Remedy::AdoptLog { peer, .. }, Outcome::Finished) => {

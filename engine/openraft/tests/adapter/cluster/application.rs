@@ -12,7 +12,7 @@ use anyhow::Context as _;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use seawall::vfs::mem::MemVfs;
 use seawall::{Builder, Founding, Lost, SalvageReport};
-use seawall_openraft::{Intent, Node, OwnSnapshots, Records, Supervisor, SupervisorStatus};
+use seawall_openraft::{Intent, Node, OwnSnapshots, Supervisor, SupervisorStatus};
 use seawall_testkit::state_machine::{self, StateMachine};
 use serde::{Deserialize, Serialize};
 
@@ -23,9 +23,9 @@ use super::{Entry, Id, Log, LogId, Membership, Meta, Raft, Snapshots, Unreachabl
 use super::{confirm_leadership, meta_of, metrics, raft_id};
 use crate::cluster::disk::{OwnStore, create_options};
 use crate::cluster::group::{Build, Context, GROUP, Group, RaftCall, Source, StoreCall, View, lock};
-use crate::cluster::history::{Command, Event};
+use crate::cluster::history::Command;
 use crate::cluster::network::Link;
-use crate::cluster::settings::{Ids, Storage};
+use crate::cluster::settings::Storage;
 
 pub(crate) const BUILD: Build = Build { start, open, found };
 const NODES: std::ops::RangeInclusive<u64> = 1..=4;
@@ -154,7 +154,7 @@ impl state_machine::Application for Machine {
         }
         self.save(meta, content.get_ref())?;
         self.restore(content.get_ref());
-        self.context.history.count(Event::SnapshotInstalled);
+        self.context.history.count_install();
         Ok(())
     }
 
@@ -181,7 +181,7 @@ fn start(
     cluster: u64,
     context: &Context,
 ) -> seawall::Result<Node<MemVfs>> {
-    let id = raft_id(context.id + if context.settings.ids == Ids::OtherNumbers { 100 } else { 0 });
+    let id = raft_id(context.id);
     let started = Node::start_from_in(builder, vfs, intent, cluster, &id, |create, _| {
         *create = create_options(context.settings, &context.history, cluster, create.node);
     });
@@ -292,14 +292,6 @@ impl Group for Application {
         self.log.lost()
     }
 
-    fn records(&self) -> Records<MemVfs> {
-        self.log.records()
-    }
-
-    fn check_command(&self, command: &Command) -> io::Result<()> {
-        self.log.check_command(command)
-    }
-
     fn raft(&self, call: RaftCall) -> LocalBoxFuture<'_, anyhow::Result<()>> {
         Box::pin(async move {
             let raft = self.supervisor.raft().context("Raft is not running")?;
@@ -307,9 +299,6 @@ impl Group for Application {
                 RaftCall::Initialize(members) => raft.initialize(nodes(members)).await?,
                 RaftCall::Write(command) => drop(raft.client_write(command).await?),
                 RaftCall::ConfirmLeadership => anyhow::ensure!(confirm_leadership(&raft).await),
-                RaftCall::AddLearner(id) => {
-                    raft.add_learner(raft_id(id), BasicNode::default(), false).await?;
-                }
                 RaftCall::ChangeVoters(voters, retain) => {
                     let voters: BTreeSet<_> = nodes(voters).into_keys().collect();
                     raft.change_membership(voters, retain).await?;
@@ -328,10 +317,10 @@ impl Group for Application {
                 StoreCall::ReadLog => {
                     self.log.clone().try_get_log_entries(..).await.map(drop).map_err(io::Error::other)
                 }
-                StoreCall::LoadSnapshot => {
-                    Machine::empty(&self.context, self.snapshots.clone()).load().map(drop)
-                }
                 StoreCall::CheckRemoval(id) => self.supervisor.check_removal(&raft_id(id)).await,
+                StoreCall::WaitForRaft => {
+                    self.supervisor.wait_for_raft().await.map(drop).ok_or(io::ErrorKind::NotFound.into())
+                }
                 StoreCall::Rejoin(link) => self.log.rejoin(link).await,
                 StoreCall::RepairFrom(link) => self.log.repair_from(link).await,
             }

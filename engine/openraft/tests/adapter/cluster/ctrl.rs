@@ -123,7 +123,7 @@ fn check_cases(test: &str, damage: Damage) {
         );
         let history = base.history.fork(case);
         simulate(&history, &replay, Box::pin(base.check(case, damage, history.clone())));
-        match history.finish(&mut BTreeMap::new()) {
+        match history.finish() {
             Ok(()) if base.destroyed(case).is_empty() => recovered += 1,
             Ok(()) => waiting += 1,
             Err(report) => {

@@ -1,6 +1,5 @@
 //! A node's simulated disk, and the faults that can be injected into it.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use crashcheck_core::body::Tree;
@@ -10,11 +9,11 @@ use crashcheck_core::micro::split;
 use crashcheck_core::profile::{Profile, Unit};
 use crashcheck_core::state::View;
 use seawall::CreateOptions;
-use seawall::vfs::mem::{CallKind, Image, MemVfs, Op, PAGE, Trace};
-use seawall_testkit::faults::{EMFILE, Inject};
+use seawall::vfs::mem::{Image, MemVfs, PAGE, Trace};
+use seawall_testkit::faults::Inject;
 
 use crate::cluster::group::lock;
-use crate::cluster::history::{Event, History};
+use crate::cluster::history::History;
 use crate::cluster::settings::Settings;
 
 pub(crate) const SEGMENT_BYTES: u64 = 32 << 10;
@@ -35,11 +34,9 @@ pub(crate) enum Damage {
 /// A snapshot's content, and the number of entries that it covers.
 type Saved = (u64, Vec<u8>);
 
-/// The snapshots of an application that stores them itself, oldest first. Each save is atomic and durable, and leaves a mark
-/// in the disk's trace, so that a crash can be placed before it.
+/// The snapshots of an application that stores them itself, oldest first. Each save is atomic and durable.
 #[derive(Clone)]
 pub(crate) struct OwnStore {
-    vfs: MemVfs,
     saved: Arc<Mutex<Vec<Saved>>>,
 }
 
@@ -56,7 +53,6 @@ impl OwnStore {
         let mut saved = lock(&self.saved);
         if saved.last().is_none_or(|(newest, _)| *newest <= covered) {
             saved.push((covered, content));
-            self.vfs.mark(saved.len() as u32);
         }
     }
 }
@@ -92,8 +88,6 @@ pub(crate) fn crash_image(trace: &Trace, count: usize, loses: &mut dyn FnMut() -
 pub(crate) struct Disk {
     pub(crate) vfs: MemVfs,
     pub(crate) own: OwnStore,
-    /// The last value of the application's record that was acknowledged.
-    pub(crate) record: u64,
     /// Whole sectors were destroyed, which may have held more than entries.
     pub(crate) has_lost_sectors: bool,
     capacity: Option<u64>,
@@ -101,9 +95,8 @@ pub(crate) struct Disk {
 
 impl Disk {
     pub(crate) fn holding(vfs: MemVfs) -> Self {
-        vfs.record();
-        let own = OwnStore { vfs: vfs.clone(), saved: Arc::default() };
-        Self { vfs, own, record: 0, has_lost_sectors: false, capacity: None }
+        let own = OwnStore { saved: Arc::default() };
+        Self { vfs, own, has_lost_sectors: false, capacity: None }
     }
 
     /// A disk with this one's own snapshots, and another store.
@@ -114,8 +107,8 @@ impl Disk {
     }
 
     fn with_image(&self, image: Image) -> Self {
-        let Self { record, has_lost_sectors, capacity, .. } = *self;
-        let disk = Self { record, has_lost_sectors, capacity, ..self.with_store(MemVfs::from_image(image)) };
+        let Self { has_lost_sectors, capacity, .. } = *self;
+        let disk = Self { has_lost_sectors, capacity, ..self.with_store(MemVfs::from_image(image)) };
         disk.vfs.set_capacity(capacity);
         disk
     }
@@ -125,50 +118,10 @@ impl Disk {
         self.with_image(self.vfs.image())
     }
 
-    /// Marks the moment from which the node is cut off. A crash may be placed anywhere after it.
-    pub(crate) fn mark_isolated(&self) {
-        self.vfs.mark(0);
-    }
-
-    /// Replaces the disk with what a crash at a random call since [`Disk::mark_isolated`] leaves. A power loss also
-    /// drops a random part of what was not synced, and a kill drops nothing.
-    pub(crate) fn crash(&mut self, power_loss: bool, history: &History) {
-        let trace = self.vfs.take_trace();
-        let isolated = trace.steps.iter().position(|step| matches!(step.op, Op::Mark(0))).unwrap();
-        let count = history.random(isolated as u64..trace.steps.len() as u64) as usize + 1;
-        let mut has_lost = false;
-        *self = self.with_image(crash_image(&trace, count, &mut || {
-            let loses = power_loss && history.one_in(2);
-            has_lost |= loses;
-            loses
-        }));
-        for step in &trace.steps[count..] {
-            if let Op::Mark(saved) = step.op {
-                lock(&self.own.saved).truncate(saved as usize - 1);
-            }
-        }
-        history.count(if power_loss { Event::PowerLoss } else { Event::Kill });
-        if has_lost {
-            history.count(Event::UnsyncedDataLost);
-        }
-    }
-
     /// Leaves only `free_bytes` of free space, or removes the limit.
     pub(crate) fn limit(&mut self, free_bytes: Option<u64>) {
         self.capacity = free_bytes.map(|bytes| self.vfs.leave_free(bytes / PAGE as u64));
         self.vfs.set_capacity(self.capacity);
-    }
-
-    /// Fails the next `calls` attempts to get a file descriptor.
-    pub(crate) fn deny_descriptors(&self, calls: u64, history: &History) {
-        let (seen, history) = (AtomicU64::new(0), history.clone());
-        self.vfs.set_faults(Some(Arc::new(move |call| {
-            let opens = matches!(call.kind, CallKind::Open | CallKind::Create | CallKind::List);
-            (opens && seen.fetch_add(1, Ordering::Relaxed) < calls).then(|| {
-                history.count(Event::NoDescriptor);
-                EMFILE
-            })
-        })));
     }
 
     /// Each place in a segment at which these bytes begin.
@@ -208,18 +161,7 @@ impl Disk {
             file.sync_data().unwrap();
         }
         if damage != Damage::Bit {
-            (self.has_lost_sectors, self.record) = (true, 0);
-        }
-    }
-
-    /// Overwrites each unreadable sector with zeros.
-    pub(crate) fn remap_bad_sectors(&self) {
-        for file in self.vfs.image().files.keys().filter_map(|path| self.vfs.open(path).ok()) {
-            let len = file.len().unwrap();
-            for at in (0..len).step_by(SECTOR).filter(|at| file.read_at(&mut [0], *at).is_err()) {
-                file.write_at(&[0; SECTOR][..SECTOR.min((len - at) as usize)], at).unwrap();
-                file.sync_data().unwrap();
-            }
+            self.has_lost_sectors = true;
         }
     }
 }

@@ -10,7 +10,7 @@ use futures_util::future::{BoxFuture, LocalBoxFuture};
 use seawall::backup::Backup;
 use seawall::vfs::mem::MemVfs;
 use seawall::{Builder, Founding, Lost, SalvageReport};
-use seawall_openraft::{Intent, Node, Records, SupervisorStatus};
+use seawall_openraft::{Intent, Node, SupervisorStatus};
 
 use crate::cluster::disk::OwnStore;
 use crate::cluster::history::{Command, History};
@@ -91,7 +91,6 @@ pub(crate) enum RaftCall {
     Initialize(Vec<u64>),
     Write(Command),
     ConfirmLeadership,
-    AddLearner(u64),
     /// Sets the voters. The flag keeps the others as learners.
     ChangeVoters(Vec<u64>, bool),
     Snapshot,
@@ -103,8 +102,8 @@ pub(crate) enum RaftCall {
 /// A call of the adapter.
 pub(crate) enum StoreCall {
     ReadLog,
-    LoadSnapshot,
     CheckRemoval(u64),
+    WaitForRaft,
     Rejoin(Link),
     RepairFrom(Link),
 }
@@ -115,8 +114,6 @@ pub(crate) trait Group: Any + Send + Sync {
     fn status(&self) -> SupervisorStatus;
     fn view(&self) -> Option<View>;
     fn lost(&self) -> Vec<Lost>;
-    fn records(&self) -> Records<MemVfs>;
-    fn check_command(&self, command: &Command) -> io::Result<()>;
     fn raft(&self, call: RaftCall) -> LocalBoxFuture<'_, anyhow::Result<()>>;
     fn store(&self, call: StoreCall) -> LocalBoxFuture<'_, io::Result<()>>;
     /// Answers with `Log::serve` if `is_plain`, and otherwise with `Supervisor::serve`.

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::IpAddr;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -13,13 +12,13 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct Command {
     pub(crate) id: u64,
     marker: String,
-    payload: Payload,
+    payload: String,
 }
 
 impl Command {
     /// The command that carries a replacement's rejoin token. It changes nothing.
     pub(crate) fn token(marker: String) -> Self {
-        Self { id: u64::MAX, marker, payload: Payload::Patch(None) }
+        Self { id: u64::MAX, marker, payload: String::new() }
     }
 
     pub(crate) fn is_token(&self) -> bool {
@@ -33,96 +32,6 @@ impl fmt::Display for Command {
     }
 }
 
-/// Values that serde formats commonly change, inflate or fail to read.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) enum Payload {
-    Text(String),
-    Patch(Option<Option<()>>),
-    Bytes(Vec<u8>),
-    Wide(i128),
-    Tagged(Tagged),
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(tag = "kind")]
-pub(crate) enum Tagged {
-    Route {
-        via: IpAddr,
-        #[serde(flatten)]
-        labels: BTreeMap<String, u8>,
-    },
-}
-
-/// What a run counts. Each must happen at least once in the default seeds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Event {
-    Write,
-    Read,
-    OversizedRefused,
-    LargestCommand,
-    Kill,
-    PowerLoss,
-    UnsyncedDataLost,
-    ClusterCrash,
-    MembershipChange,
-    Purge,
-    SnapshotInstalled,
-    EntryRepaired,
-    ZeroedSectorRepaired,
-    UnreadableSectorRepaired,
-    SnapshotRepaired,
-    ChunkRepairedWithNodeDown,
-    NoDescriptor,
-    LowSpace,
-    StoppedOnFullDisk,
-    PurgedByAdapter,
-    Handover,
-    StoreReplaced,
-    Founding,
-    RecordWritten,
-    WithUuids,
-    WithCustomCodec,
-    WithOwnSnapshots,
-    WithMigratedStores,
-    WithReplacedStore,
-    WithCompression,
-}
-
-impl Event {
-    pub(crate) const ALL: [Self; 30] = [
-        Self::Write,
-        Self::Read,
-        Self::OversizedRefused,
-        Self::LargestCommand,
-        Self::Kill,
-        Self::PowerLoss,
-        Self::UnsyncedDataLost,
-        Self::ClusterCrash,
-        Self::MembershipChange,
-        Self::Purge,
-        Self::SnapshotInstalled,
-        Self::EntryRepaired,
-        Self::ZeroedSectorRepaired,
-        Self::UnreadableSectorRepaired,
-        Self::SnapshotRepaired,
-        Self::ChunkRepairedWithNodeDown,
-        Self::NoDescriptor,
-        Self::LowSpace,
-        Self::StoppedOnFullDisk,
-        Self::PurgedByAdapter,
-        Self::Handover,
-        Self::StoreReplaced,
-        Self::Founding,
-        Self::RecordWritten,
-        Self::WithUuids,
-        Self::WithCustomCodec,
-        Self::WithOwnSnapshots,
-        Self::WithMigratedStores,
-        Self::WithReplacedStore,
-        Self::WithCompression,
-    ];
-}
-
 #[derive(Clone, Default)]
 struct Inner {
     rng: fastrand::Rng,
@@ -133,7 +42,8 @@ struct Inner {
     applied: BTreeMap<u64, (u64, Option<u64>)>,
     /// Nodes may apply different entries at one index.
     may_diverge: bool,
-    events: Vec<Event>,
+    /// How many snapshots Raft has installed.
+    installs: usize,
     steps: Vec<String>,
     violations: Vec<String>,
 }
@@ -164,16 +74,12 @@ impl History {
         self.random(0..n) == 0
     }
 
-    pub(crate) fn pick<T: Clone>(&self, items: &[T]) -> T {
-        items[self.lock().rng.usize(..items.len())].clone()
+    pub(crate) fn count_install(&self) {
+        self.lock().installs += 1;
     }
 
-    pub(crate) fn count(&self, event: Event) {
-        self.lock().events.push(event);
-    }
-
-    pub(crate) fn count_of(&self, event: Event) -> usize {
-        self.lock().events.iter().filter(|other| **other == event).count()
+    pub(crate) fn installs(&self) -> usize {
+        self.lock().installs
     }
 
     /// Adds a line to the report of a failed seed.
@@ -190,7 +96,7 @@ impl History {
         !self.lock().violations.is_empty()
     }
 
-    pub(crate) fn command(&self, payload: Payload) -> Command {
+    pub(crate) fn command(&self, payload: String) -> Command {
         let mut inner = self.lock();
         let id = inner.proposed.len() as u64;
         inner.proposed.push(Command { id, marker: format!("<command {id}>"), payload });
@@ -211,23 +117,10 @@ impl History {
         let mut text = vec![0; bytes as usize];
         self.lock().rng.fill(&mut text);
         text.iter_mut().for_each(|byte| *byte = alphabet.start + *byte % (alphabet.end - alphabet.start));
-        self.command(Payload::Text(String::from_utf8(text).unwrap()))
-    }
-
-    /// Only a self-describing codec can store a tagged enum.
-    pub(crate) fn any_command(&self, may_be_tagged: bool) -> Command {
-        let labels = BTreeMap::from([("weight".to_owned(), 200)]);
-        self.command(match self.random(0..8) {
-            0 => Payload::Patch(self.pick(&[None, Some(None), Some(Some(()))])),
-            1 => Payload::Bytes(vec![0xff; self.random(0..64) as usize]),
-            2 => Payload::Wide(i128::MIN),
-            3 if may_be_tagged => Payload::Tagged(Tagged::Route { via: [10, 0, 0, 1].into(), labels }),
-            _ => Payload::Text("x".repeat(self.random(0..3000) as usize)),
-        })
+        self.command(String::from_utf8(text).unwrap())
     }
 
     pub(crate) fn acknowledged(&self, id: u64) {
-        self.count(Event::Write);
         self.lock().promised.insert(id);
     }
 
@@ -249,7 +142,6 @@ impl History {
 
     /// Checks a linearizable read against what was promised before it began.
     pub(crate) fn read(&self, node: u64, promised: &BTreeSet<u64>, found: &BTreeSet<u64>) {
-        self.count(Event::Read);
         if let Some(id) = promised.difference(found).next() {
             self.violation(format!("stale read: node {node} does not return command {id}"));
         }
@@ -270,12 +162,9 @@ impl History {
         }
     }
 
-    /// Adds this seed's events to `counts`, or returns its report if it failed.
-    pub(crate) fn finish(&self, counts: &mut BTreeMap<Event, u64>) -> Result<(), String> {
+    /// Returns the report of a run that has failed.
+    pub(crate) fn finish(&self) -> Result<(), String> {
         let inner = self.lock();
-        for event in &inner.events {
-            *counts.entry(*event).or_default() += 1;
-        }
         inner
             .violations
             .first()

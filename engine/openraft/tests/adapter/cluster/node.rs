@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use seawall_openraft::Node;
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::group::{Context, GROUP, Group, RaftCall, View, lock};
-use crate::cluster::history::{Command, Event};
+use crate::cluster::history::Command;
 
 /// How long a client or an operator waits for one node.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_millis(400);
@@ -25,8 +25,6 @@ pub(crate) struct Process {
     pub(crate) store: Node<MemVfs>,
     /// What the supervisor has returned.
     pub(crate) end: OnceLock<io::Result<()>>,
-    /// How many starts of Raft have a known cause.
-    pub(crate) explained_starts: AtomicU64,
 }
 
 impl Process {
@@ -39,7 +37,7 @@ impl Process {
     }
 
     pub(crate) fn has_restarted(&self) -> bool {
-        self.starts() > self.explained_starts.load(Ordering::Relaxed)
+        self.starts() > 1
     }
 
     pub(crate) fn is_running(&self) -> bool {
@@ -105,8 +103,6 @@ impl Process {
     /// Builds a snapshot and purges the log up to it.
     pub(crate) async fn compact(&self) {
         let Some(count) = self.snapshot().await else { return };
-        if self.trigger(RaftCall::Purge(count), |view| view.purged >= count).await.is_some() {
-            self.context.history.count(Event::Purge);
-        }
+        self.trigger(RaftCall::Purge(count), |view| view.purged >= count).await;
     }
 }

@@ -15,7 +15,6 @@ use tokio::time::sleep;
 
 use crate::cluster::disk::{Damage, Disk};
 use crate::cluster::group::{RaftCall, StoreCall};
-use crate::cluster::history::Event;
 use crate::cluster::node::Process;
 use crate::cluster::settings::{Settings, Storage, VERSIONS, Version};
 use crate::cluster::world::World;
@@ -185,7 +184,7 @@ fn a_transfer_that_outlasts_several_snapshots_is_not_repeated() {
         scenario(Settings { padding_bytes: STATE_BYTES, kept_entries: 0, ..settings }, 3, async |world| {
             let [leader, victim, _] = world.roles().await?;
             world.compact(&world.ids()).await;
-            let installs = world.history.count_of(Event::SnapshotInstalled);
+            let installs = world.history.installs();
             let (leader, process) = (world.process(leader), world.lose_store(victim)?);
             world.routes().holds_chunks = true;
             world.supervise(&process);
@@ -200,7 +199,7 @@ fn a_transfer_that_outlasts_several_snapshots_is_not_repeated() {
             world.settle().await?;
             let received = world.routes().chunk_bytes;
             assert!((STATE_BYTES..STATE_BYTES * 3 / 2).contains(&received), "{received} bytes");
-            assert_eq!(world.history.count_of(Event::SnapshotInstalled), installs, "Raft sent another one");
+            assert_eq!(world.history.installs(), installs, "Raft sent another one");
             let is_purged = |_: &World| leader.group.view().is_some_and(|view| view.purged == view.snapshot);
             world.until("the purge that was held back", is_purged).await
         });
@@ -226,7 +225,7 @@ fn the_log_is_not_purged_before_the_application_has_stored_the_leaders_snapshot(
             Ok(())
         };
         tokio::try_join!(world.settle(), watch)?;
-        assert!(world.history.count_of(Event::SnapshotInstalled) > 0);
+        assert!(world.history.installs() > 0);
         // openraft 0.9 purges first, and only the hook lets the adapter wait.
         assert_eq!(
             was_early,
@@ -333,4 +332,18 @@ fn nodes_that_are_restored_together_end_equal_or_the_odd_one_stops() {
             world.settle().await.map(drop)
         });
     }
+}
+
+#[test]
+fn raft_can_be_awaited_until_the_supervisor_ends() {
+    scenarios(&[Storage::Stored], 3, async |world| {
+        let process = world.lose_store(3)?;
+        world.supervise(&process);
+        process.group.store(StoreCall::WaitForRaft).await?;
+        assert!(process.is_running());
+        process.group.raft(RaftCall::Shutdown).await?;
+        process.group.store(StoreCall::WaitForRaft).await.unwrap_err();
+        assert!(matches!(process.end.get(), Some(Ok(()))));
+        Ok(())
+    });
 }

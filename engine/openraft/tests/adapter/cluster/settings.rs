@@ -4,7 +4,6 @@ use seawall_openraft::Codec;
 
 use crate::cluster::disk::SEGMENT_BYTES;
 use crate::cluster::group::Build;
-use crate::cluster::history::{Event, History};
 use crate::cluster::{numbered, uuids};
 use crate::codecs::Cipher;
 
@@ -19,8 +18,6 @@ pub(crate) const VERSIONS: [Version; 2] = [Version::V0_9, Version::V0_10];
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Ids {
     Numbers,
-    /// Numbers that differ from the node ids of the stores.
-    OtherNumbers,
     Uuids,
 }
 
@@ -28,8 +25,6 @@ pub(crate) enum Ids {
 pub(crate) enum Encoding {
     Default,
     Cipher,
-    /// Never encodes an entry to the same bytes twice, so a repair needs a snapshot.
-    RandomCipher,
 }
 
 /// Where the state machine keeps its snapshots.
@@ -41,25 +36,12 @@ pub(crate) enum Storage {
     OwnWithoutHook,
 }
 
-/// What the stores have been through before the first fault.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum Origin {
-    New,
-    /// They were created in the old payload encoding.
-    Migrated,
-    /// One has been replaced.
-    Replaced,
-}
-
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Settings {
     pub(crate) version: Version,
     pub(crate) ids: Ids,
     pub(crate) encoding: Encoding,
     pub(crate) storage: Storage,
-    pub(crate) origin: Origin,
-    pub(crate) compresses: bool,
-    pub(crate) has_records: bool,
     /// Whether `Supervisor::check_peer` is called on each new connection.
     pub(crate) checks_peers: bool,
     /// The size of a segment, and the unit to which its frames are padded.
@@ -79,40 +61,12 @@ impl Settings {
             ids: Ids::Numbers,
             encoding: Encoding::Default,
             storage: Storage::Stored,
-            origin: Origin::New,
-            compresses: false,
-            has_records: false,
             checks_peers: false,
             geometry: (SEGMENT_BYTES, 512),
             padding_bytes: 0,
             kept_entries: 1000,
             snapshot_entries: None,
         }
-    }
-
-    /// Draws a configuration, and counts its choices as events.
-    pub(crate) fn draw(version: Version, history: &History) -> Self {
-        use Encoding::{Cipher, Default, RandomCipher};
-        let drawn = Self {
-            ids: history.pick(&[Ids::Numbers, Ids::Numbers, Ids::OtherNumbers, Ids::Uuids, Ids::Uuids]),
-            encoding: history.pick(&[Default, Default, Default, Cipher, RandomCipher]),
-            storage: history.pick(&[Storage::Stored, Storage::Stored, Storage::Own]),
-            origin: history.pick(&[Origin::New, Origin::Migrated, Origin::Replaced]),
-            compresses: history.one_in(4),
-            has_records: history.one_in(2),
-            checks_peers: history.one_in(2),
-            ..Self::plain(version)
-        };
-        let choices = [
-            (drawn.ids == Ids::Uuids, Event::WithUuids),
-            (drawn.encoding != Default, Event::WithCustomCodec),
-            (drawn.storage == Storage::Own, Event::WithOwnSnapshots),
-            (drawn.origin == Origin::Migrated, Event::WithMigratedStores),
-            (drawn.origin == Origin::Replaced, Event::WithReplacedStore),
-            (drawn.compresses, Event::WithCompression),
-        ];
-        choices.into_iter().filter(|(is_chosen, _)| *is_chosen).for_each(|(_, event)| history.count(event));
-        drawn
     }
 
     pub(crate) fn codec<E>(self) -> Option<impl Codec<E>>
@@ -122,7 +76,6 @@ impl Settings {
         match self.encoding {
             Encoding::Default => None,
             Encoding::Cipher => Some(Cipher::DETERMINISTIC),
-            Encoding::RandomCipher => Some(Cipher::RANDOM),
         }
     }
 

@@ -9,23 +9,21 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use futures_util::future::join_all;
 use seawall::vfs::mem::MemVfs;
-use seawall::{Compression, Driver, Engine, Feature, SalvageReport};
-use seawall_openraft::{Intent, node_number};
+use seawall::{Driver, Engine, GroupId, Index, SalvageReport};
+use seawall_openraft::Intent;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::disk::{Disk, create_options};
-use crate::cluster::group::{Context, RaftCall, Source, lock};
-use crate::cluster::history::{Command, Event, History};
+use crate::cluster::disk::{Disk, Place};
+use crate::cluster::group::{Context, GROUP, RaftCall, Source, lock};
+use crate::cluster::history::{Command, History};
 use crate::cluster::network::{Link, Routes};
 use crate::cluster::node::Process;
-use crate::cluster::settings::{Ids, Origin, Settings};
-use crate::types::Uuid;
+use crate::cluster::settings::Settings;
 
 /// Simulated time in which the cluster must make progress.
 const DEADLINE: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(20);
-const RECORD_KEY: &str = "counter";
 
 type Engines = Arc<Mutex<BTreeMap<u64, Arc<Engine<MemVfs>>>>>;
 
@@ -117,24 +115,10 @@ impl World {
         leaders
     }
 
-    /// Creates and starts a new member. Half of the migrated stores stay in the old payload encoding.
+    /// Creates and starts a new member.
     pub(crate) fn add(&mut self, id: u64) -> Result<()> {
         self.disks.insert(id, Disk::holding(MemVfs::new()));
-        if self.settings.origin != Origin::Migrated {
-            return self.open(id, Intent::NewCluster).map(|process| self.supervise(&process));
-        }
-        let node = match self.settings.ids {
-            Ids::Numbers => id,
-            Ids::OtherNumbers => id + 100,
-            Ids::Uuids => node_number(&Uuid::from(id)),
-        };
-        let options = create_options(self.settings, &self.history, self.cluster, node);
-        Engine::create_in(&self.disks[&id].vfs, &options)?;
-        let process = self.start(id)?;
-        if self.history.one_in(2) {
-            process.store.engine().enable_feature(Feature::ExactPayloads)?;
-        }
-        Ok(())
+        self.open(id, Intent::NewCluster).map(|process| self.supervise(&process))
     }
 
     pub(crate) fn context(&self, id: u64) -> Arc<Context> {
@@ -147,18 +131,13 @@ impl World {
         let (disk, build) = (&self.disks[&id], self.settings.build());
         let builder = Engine::builder()
             .adjust_options(|options| options.driver = Driver::Caller)
-            .compression(if self.settings.compresses { Compression::Zstd } else { Compression::None })
             .catch_up_after_loss(disk.has_lost_sectors);
         let context = self.context(id);
         let store = (build.start)(&builder, disk.vfs.clone(), intent, self.cluster, &context)
             .with_context(|| format!("node {id} cannot open its store"))?;
         lock(&self.engines).insert(id, store.engine().clone());
         let group = (build.open)(&store, &context, self.ids())?;
-        let record = group.records().get(RECORD_KEY)?;
-        let record = record.map_or(0, |bytes| u64::from_le_bytes(bytes.try_into().unwrap()));
-        ensure!(record >= disk.record, "node {id} has record {record}, and not {}", disk.record);
-        let process =
-            Arc::new(Process { id, context, group, store, end: OnceLock::new(), explained_starts: 1.into() });
+        let process = Arc::new(Process { id, context, group, store, end: OnceLock::new() });
         let mut routes = self.routes();
         routes.checked.retain(|(from, to)| *from != id && *to != id);
         routes.processes.insert(id, process.clone());
@@ -195,10 +174,6 @@ impl World {
     /// Starts a founded node, and all other members with empty disks.
     pub(crate) fn start_founded(&mut self, id: u64, founder: Disk) -> Result<()> {
         self.cluster += 1;
-        // A founding gives the store the number of the Raft id.
-        if self.settings.ids == Ids::OtherNumbers {
-            self.settings.ids = Ids::Numbers;
-        }
         self.disks.insert(id, founder);
         let last = self.start(id)?.stored().last.index;
         self.history.forget_applied_from(last.0 - 1);
@@ -227,27 +202,6 @@ impl World {
         }
     }
 
-    /// Cuts nodes off at the same moment and lets them run on briefly. Each then crashes at some point of that time.
-    pub(crate) async fn crash(&mut self, ids: &[u64], power_loss: bool) -> Result<()> {
-        self.history.step(format!("{} {ids:?}", if power_loss { "power loss" } else { "kill" }));
-        self.check_running()?;
-        let victims = self.cut_off(ids);
-        for victim in &victims {
-            self.disks[&victim.id].mark_isolated();
-            if self.history.one_in(3) {
-                let victim = victim.clone();
-                spawn_local(async move { victim.compact().await });
-            }
-        }
-        sleep(Duration::from_millis(self.history.random(0..10))).await;
-        for victim in victims {
-            flush(victim.store.engine());
-            self.disks.get_mut(&victim.id).unwrap().crash(power_loss, &self.history);
-            self.end(victim);
-        }
-        Ok(())
-    }
-
     /// Fails if a supervisor has ended, or has restarted Raft, without cause.
     fn check_running(&self) -> Result<()> {
         for process in self.routes().processes.values() {
@@ -258,14 +212,6 @@ impl World {
             ensure!(!process.has_restarted() || self.may_restart.contains(&id), "node {id} has restarted");
         }
         Ok(())
-    }
-
-    /// Ends a fault: from now on, no Raft may be restarted.
-    pub(crate) fn forbid_restarts(&mut self) {
-        self.may_restart.clear();
-        for process in self.processes() {
-            process.explained_starts.store(process.starts().max(1), Ordering::Relaxed);
-        }
     }
 
     /// Lets time pass.
@@ -296,15 +242,14 @@ impl World {
         join_all(ids.iter().map(async |id| self.process(*id).compact().await)).await;
     }
 
-    /// Writes an application record on each node. One that is acknowledged must be there at the next start.
-    pub(crate) async fn write_records(&mut self) {
-        for process in self.processes().into_iter().filter(|process| process.is_running()) {
-            let next = self.disks[&process.id].record + 1;
-            if process.group.records().write([(RECORD_KEY, Some(next.to_le_bytes()))]).await.is_ok() {
-                self.history.count(Event::RecordWritten);
-                self.disk(process.id).record = next;
-            }
-        }
+    /// Where a running node has stored the entry with this index of the engine. Empty if it is compressed.
+    pub(crate) fn places_of(&self, id: u64, index: u64) -> Result<Vec<Place>> {
+        let process = self.process(id);
+        flush(process.store.engine());
+        let entries =
+            process.store.engine().read(GroupId(GROUP), Index(index)..Index(index + 1), u64::MAX)?;
+        let data = &entries[0].data;
+        Ok(self.disks[&id].find(&data[data.len() / 2..]))
     }
 
     /// Commits a command of about `bytes` bytes, through whichever node leads. Returns the leader and the command's id.
