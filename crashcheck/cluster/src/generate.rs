@@ -237,7 +237,7 @@ impl Generator {
     }
 
     fn deny_descriptors(&mut self) -> Step {
-        // The blocking calls of the openraft adapter sleep in real time between their attempts.
+        // A longer lack would delay openraft by whole seconds, because its adapter backs off.
         let most = if self.config.framework == Framework::RaftRs { 60 } else { 5 };
         Step::DenyDescriptors(self.who(), self.rng.u64(1..most))
     }

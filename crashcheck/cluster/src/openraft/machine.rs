@@ -100,12 +100,13 @@ impl Machine {
     }
 
     fn save(&self, snapshots: &Snapshots, meta: &Meta, bytes: &[u8]) -> io::Result<bool> {
-        // On a full disk, `save` would retry for seconds of real time.
-        let saved = if self.own.context.disk.exposure().no_space {
-            snapshots.save_with(meta, |out| out.write_all(bytes))
-        } else {
-            snapshots.save(meta, bytes)
-        };
+        // Only `save` retries a lack of file descriptors.
+        let saved =
+            if !self.own.context.disk.exposure().no_descriptors && self.own.context.node.is_multiple_of(2) {
+                snapshots.save_with(meta, |out| out.write_all(bytes))
+            } else {
+                snapshots.save(meta, bytes)
+            };
         saved.map_err(io::Error::other)
     }
 

@@ -52,6 +52,8 @@ pub(crate) struct Holding {
     pub(crate) snapshot: u64,
     pub(crate) has_corrupt_snapshot: bool,
     pub(crate) machine: u64,
+    /// It may have acknowledged an entry that it no longer has.
+    pub(crate) is_in_doubt: bool,
 }
 
 pub(crate) type Holdings = BTreeMap<u64, Holding>;

@@ -36,6 +36,8 @@ pub(crate) struct History {
     pub(crate) replied: u64,
     /// When the newest entry was acknowledged.
     pub(crate) committed_at: Duration,
+    /// The nodes whose recovery may have cut a write, and whose Raft has not run since.
+    pub(crate) in_doubt: Nodes,
     /// When a storage error last ended each node's state machine.
     pub(crate) machine_failures: BTreeMap<u64, Duration>,
     /// The last acknowledged value of each node's application record.

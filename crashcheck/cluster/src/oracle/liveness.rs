@@ -41,7 +41,7 @@ impl Outage<'_> {
     /// Judges a group that does not serve.
     pub(crate) fn judge_group(&self) -> Verdict {
         let voting = self.nodes(|it| !it.is_recovering());
-        let intact = self.nodes(|it| !it.is_recovering() && !it.is_damaged());
+        let intact = self.nodes(|it| !it.is_recovering() && !self.needed_by(it).any(Holding::is_damaged));
         if !self.env.members(self.group).is_quorum(&voting) {
             Verdict::Excused(Excuse::NoQuorum)
         } else if self.env.acknowledged(self.group) == 0 && self.holdings.values().all(|it| it.log.is_empty())
@@ -67,9 +67,8 @@ impl Outage<'_> {
             return self.judge_loss();
         }
         let quorum_can = |resolve: &dyn Fn(&Holding, u64) -> bool| {
-            self.can_serve(
-                &self.nodes(|it| !it.is_recovering() && it.corrupt_entries().all(|at| resolve(it, at))),
-            )
+            let is_resolved = |it: &Holding| it.corrupt_entries().all(|index| resolve(it, index));
+            self.can_serve(&self.nodes(|it| !it.is_recovering() && self.needed_by(it).all(is_resolved)))
         };
         let covered = self.holdings.values().map(|it| it.snapshot.max(it.machine)).max().unwrap_or(0);
         if self.env.config.encoding == Encoding::RandomNonce && !quorum_can(&|_, index| index <= covered) {
@@ -172,6 +171,12 @@ impl Outage<'_> {
         engine.is_low_on_space() && groups.values().all(is_compacted) && groups.values().any(has_uncommitted)
     }
 
+    /// The logs that must be intact before a node starts: its own and, if it is in doubt, those that are ahead of it.
+    fn needed_by<'a>(&'a self, own: &'a Holding) -> impl Iterator<Item = &'a Holding> {
+        let end = |it: &Holding| (it.last_term(), it.last_index());
+        self.holdings.values().filter(move |peer| own.is_in_doubt && end(peer) > end(own)).chain([own])
+    }
+
     fn has_copy(&self, damaged: &Holding, index: u64) -> bool {
         self.holdings.values().any(|peer| peer.has_intact(index, damaged.log[&index].term))
     }
@@ -181,6 +186,7 @@ impl Outage<'_> {
         let term = damaged.log[&index].term;
         let lacking = self.nodes(|peer| {
             !peer.is_recovering()
+                && !peer.is_in_doubt
                 && peer.purged() < index
                 && peer.log.get(&index).is_none_or(|it| it.term != term)
         });

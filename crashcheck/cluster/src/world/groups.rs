@@ -45,7 +45,9 @@ impl Placement {
     /// Traces and counts what has changed since the last look.
     fn watch(&mut self, process: &Process, group: u64, view: &View) {
         let env = &process.context.env;
-        if view.has_failed {
+        if view.is_running {
+            env.history(group, |history| history.in_doubt.remove(&process.context.node));
+        } else if view.has_failed {
             process.context.note_machine_failure(group);
         }
         let condition = match view {

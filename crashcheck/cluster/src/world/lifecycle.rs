@@ -115,6 +115,9 @@ impl World {
         for (group, durable) in std::mem::take(&mut self.node(node).durable) {
             let status = process.stored(group);
             let last = status.as_ref().map_or(0, |status| status.last.index.0);
+            if report.tail == Tail::Torn || (!report.clean && process.context.disk.exposure().media_fault) {
+                self.env.history(group, |history| history.in_doubt.insert(node));
+            }
             let is_silent = status.is_none_or(|status| !status.recovering);
             if last < durable && is_silent && !report.clean && process.context.disk.exposure().media_fault {
                 self.env.count(Event::DurableTailLost);

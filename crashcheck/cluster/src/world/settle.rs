@@ -116,6 +116,7 @@ impl World {
         let mut holdings = self.census().holdings(&self.env, group, &self.running_members(group));
         for (id, holding) in &mut holdings {
             holding.status = self.stored(*id, group);
+            holding.is_in_doubt = self.env.history(group, |history| history.in_doubt.contains(id));
             self.env.trace(format_args!("node {id}, group {group} has {holding}"));
         }
         let outage = Outage { env: &self.env, group, holdings, strikes: &self.strikes };
