@@ -64,7 +64,7 @@ impl Outage<'_> {
     fn judge_damage(&self) -> Verdict {
         let recoverable = recoverable_index(self.env, self.group, &self.holdings);
         if recoverable < self.env.acknowledged(self.group) {
-            return self.judge_loss();
+            return self.judge_loss(recoverable);
         }
         let quorum_can = |resolve: &dyn Fn(&Holding, u64) -> bool| {
             let is_resolved = |it: &Holding| it.corrupt_entries().all(|index| resolve(it, index));
@@ -88,12 +88,19 @@ impl Outage<'_> {
     }
 
     /// Finds out when the running members last had everything: just before a fault, or just after one.
-    fn judge_loss(&self) -> Verdict {
+    fn judge_loss(&self, mut recoverable: u64) -> Verdict {
         let nodes = self.nodes(|_| true);
         for Strike { before, after } in self.strikes.iter().rev() {
             if after.is_complete(self.env, self.group, &nodes) {
-                return self.judge_disappearance(after);
-            } else if before.is_complete(self.env, self.group, &nodes) {
+                if recoverable < after.acknowledged(self.group) {
+                    return self.judge_disappearance(after);
+                }
+                // The fault destroyed an entry that was acknowledged only afterwards.
+                break;
+            }
+            recoverable =
+                recoverable_index(self.env, self.group, &before.holdings(self.env, self.group, &nodes));
+            if recoverable >= before.acknowledged(self.group) {
                 break;
             }
         }
@@ -183,6 +190,9 @@ impl Outage<'_> {
 
     /// Whether the running members can prove that a corrupt entry was never committed.
     fn can_discard(&self, damaged: &Holding, index: u64) -> bool {
+        if index <= damaged.commit() {
+            return false;
+        }
         let term = damaged.log[&index].term;
         let lacking = self.nodes(|peer| {
             !peer.is_recovering()

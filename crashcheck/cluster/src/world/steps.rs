@@ -11,7 +11,9 @@ use crate::report::Event;
 use crate::state::Nodes;
 use crate::step::{Damage, Exit, Step, Target, When, Who};
 
-const MAX_GROUPS: usize = 6;
+const MAX_GROUPS: u64 = 8;
+/// The state of all groups must fit into the header of a segment.
+const SEGMENT_BYTES_PER_GROUP: u64 = 8 << 10;
 const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl World {
@@ -176,7 +178,8 @@ impl World {
     }
 
     fn split(&mut self) {
-        if self.groups.len() < MAX_GROUPS {
+        let most = MAX_GROUPS.min(self.env.config.segment_bytes / SEGMENT_BYTES_PER_GROUP);
+        if (self.groups.len() as u64) < most {
             self.env.count(Event::GroupSplit);
             self.create_group(&self.env.members(self.group).voters);
         }
