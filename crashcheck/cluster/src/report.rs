@@ -54,6 +54,8 @@ pub enum Excuse {
     StateMachineFailed,
     /// The log was compacted behind a snapshot whose corruption had not been found yet.
     LatentSnapshotDamage,
+    /// The snapshot of the only member is corrupt. Its log is whole, but only a peer or a founding can replay that.
+    LoneSnapshot,
     /// A corrupt entry has no copy, and the running nodes cannot prove that it was not committed.
     MayBeCommitted,
     /// A node that the quorum needs has no space for the uncommitted log. Only freeing space helps.

@@ -71,7 +71,14 @@ impl Outage<'_> {
             self.can_serve(&self.nodes(|it| !it.is_recovering() && self.needed_by(it).all(is_resolved)))
         };
         let covered = self.holdings.values().map(|it| it.snapshot.max(it.machine)).max().unwrap_or(0);
-        if self.env.config.encoding == Encoding::RandomNonce && !quorum_can(&|_, index| index <= covered) {
+        if self.holdings.len() == 1
+            && covered == 0
+            && self.holdings.values().all(|it| it.has_corrupt_snapshot)
+        {
+            Verdict::Excused(Excuse::LoneSnapshot)
+        } else if self.env.config.encoding == Encoding::RandomNonce
+            && !quorum_can(&|_, index| index <= covered)
+        {
             Verdict::Excused(Excuse::CodecNeedsSnapshot)
         } else if quorum_can(&|it, index| index <= covered || self.has_copy(it, index)) {
             Verdict::Failed(
