@@ -41,7 +41,7 @@ impl Outage<'_> {
     /// Judges a group that does not serve.
     pub(crate) fn judge_group(&self) -> Verdict {
         let voting = self.nodes(|it| !it.is_recovering());
-        let intact = self.nodes(|it| !it.is_recovering() && !it.is_damaged());
+        let intact = self.nodes(|it| !it.is_recovering() && !self.needed_by(it).any(Holding::is_damaged));
         if !self.env.members(self.group).is_quorum(&voting) {
             Verdict::Excused(Excuse::NoQuorum)
         } else if self.env.acknowledged(self.group) == 0 && self.holdings.values().all(|it| it.log.is_empty())
@@ -64,15 +64,21 @@ impl Outage<'_> {
     fn judge_damage(&self) -> Verdict {
         let recoverable = recoverable_index(self.env, self.group, &self.holdings);
         if recoverable < self.env.acknowledged(self.group) {
-            return self.judge_loss();
+            return self.judge_loss(recoverable);
         }
         let quorum_can = |resolve: &dyn Fn(&Holding, u64) -> bool| {
-            self.can_serve(
-                &self.nodes(|it| !it.is_recovering() && it.corrupt_entries().all(|at| resolve(it, at))),
-            )
+            let is_resolved = |it: &Holding| it.corrupt_entries().all(|index| resolve(it, index));
+            self.can_serve(&self.nodes(|it| !it.is_recovering() && self.needed_by(it).all(is_resolved)))
         };
         let covered = self.holdings.values().map(|it| it.snapshot.max(it.machine)).max().unwrap_or(0);
-        if self.env.config.encoding == Encoding::RandomNonce && !quorum_can(&|_, index| index <= covered) {
+        if self.holdings.len() == 1
+            && covered == 0
+            && self.holdings.values().all(|it| it.has_corrupt_snapshot)
+        {
+            Verdict::Excused(Excuse::LoneSnapshot)
+        } else if self.env.config.encoding == Encoding::RandomNonce
+            && !quorum_can(&|_, index| index <= covered)
+        {
             Verdict::Excused(Excuse::CodecNeedsSnapshot)
         } else if quorum_can(&|it, index| index <= covered || self.has_copy(it, index)) {
             Verdict::Failed(
@@ -89,12 +95,19 @@ impl Outage<'_> {
     }
 
     /// Finds out when the running members last had everything: just before a fault, or just after one.
-    fn judge_loss(&self) -> Verdict {
+    fn judge_loss(&self, mut recoverable: u64) -> Verdict {
         let nodes = self.nodes(|_| true);
         for Strike { before, after } in self.strikes.iter().rev() {
             if after.is_complete(self.env, self.group, &nodes) {
-                return self.judge_disappearance(after);
-            } else if before.is_complete(self.env, self.group, &nodes) {
+                if recoverable < after.acknowledged(self.group) {
+                    return self.judge_disappearance(after);
+                }
+                // The fault destroyed an entry that was acknowledged only afterwards.
+                break;
+            }
+            recoverable =
+                recoverable_index(self.env, self.group, &before.holdings(self.env, self.group, &nodes));
+            if recoverable >= before.acknowledged(self.group) {
                 break;
             }
         }
@@ -172,15 +185,25 @@ impl Outage<'_> {
         engine.is_low_on_space() && groups.values().all(is_compacted) && groups.values().any(has_uncommitted)
     }
 
+    /// The logs that must be intact before a node starts: its own and, if it is in doubt, those that are ahead of it.
+    fn needed_by<'a>(&'a self, own: &'a Holding) -> impl Iterator<Item = &'a Holding> {
+        let end = |it: &Holding| (it.last_term(), it.last_index());
+        self.holdings.values().filter(move |peer| own.is_in_doubt && end(peer) > end(own)).chain([own])
+    }
+
     fn has_copy(&self, damaged: &Holding, index: u64) -> bool {
         self.holdings.values().any(|peer| peer.has_intact(index, damaged.log[&index].term))
     }
 
     /// Whether the running members can prove that a corrupt entry was never committed.
     fn can_discard(&self, damaged: &Holding, index: u64) -> bool {
+        if index <= damaged.commit() {
+            return false;
+        }
         let term = damaged.log[&index].term;
         let lacking = self.nodes(|peer| {
             !peer.is_recovering()
+                && !peer.is_in_doubt
                 && peer.purged() < index
                 && peer.log.get(&index).is_none_or(|it| it.term != term)
         });
