@@ -54,7 +54,7 @@ pub enum Encoding {
     Default,
     /// Its own.
     Custom,
-    /// Its own, which never encodes an entry to the same bytes twice. A repair then needs a snapshot.
+    /// Its own, which never encodes an entry to the same bytes twice.
     RandomNonce,
 }
 

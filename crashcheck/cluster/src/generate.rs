@@ -38,8 +38,7 @@ impl Plan {
         let steps = generator.steps();
         generator.config.space_check = generator.space_check();
         let Generator { mut rng, mut config } = generator;
-        // An application that keeps its Raft must handle a full disk itself.
-        if framework != Framework::RaftRs && config.space_check.is_none() && rng.u8(..3) == 0 {
+        if framework != Framework::RaftRs && rng.u8(..3) == 0 {
             config.nodes.iter_mut().for_each(|habits| habits.keeps_raft = rng.u8(..4) > 0);
         }
         Self { config, steps }

@@ -64,8 +64,6 @@ pub enum Excuse {
     NoSupervisor,
     /// The adapter needs a snapshot, and the application gives it only the log.
     NoSnapshotAccess,
-    /// The codec uses a random nonce, so a peer's entry cannot match the stored checksum.
-    CodecNeedsSnapshot,
     /// A media fault destroyed acknowledged frames above the watermark, and no holder could be asked in time. The run ends.
     AboveWatermark,
     /// A damaged store refused to open, and the operator replaced it.

@@ -110,7 +110,7 @@ impl<V: Vfs> Group<V> {
 
     /// The entries in a reply of version 1, whose sender has not checked them.
     pub(crate) fn unload_v1<T: Types>(&self, body: &[u8], purpose: Purpose) -> io::Result<Vec<T::Entry>> {
-        if purpose == Purpose::Rejoin && self.custom_codec::<T>().is_some_and(|own| !own.serde_is_lossless())
+        if purpose != Purpose::Repair && self.custom_codec::<T>().is_some_and(|own| !own.serde_is_lossless())
         {
             return Err(may_change("upgrade seawall on the peer"));
         }
@@ -125,6 +125,8 @@ pub(crate) enum Purpose {
     Rejoin,
     /// Any copy will do, because it is compared with the stored checksum.
     Repair,
+    /// They may be uncommitted, and are stored without a check.
+    Adoption,
 }
 
 fn may_change(advice: &str) -> io::Error {

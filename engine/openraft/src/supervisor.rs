@@ -138,30 +138,46 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
         call: impl Fn(R::NodeId, R::Node, Vec<u8>) -> F,
     ) -> io::Result<()> {
         let group = &self.0.group;
+        self.0.core.set_keeps_raft();
         // The application could not go on after corruption in the snapshot that it is about to load.
         group.damaged_chunks().await?;
         self.with_probes(&call, self.0.restore(&call)).await?;
         group.watch.awaits_founding.store(group.replica.must_compact_to().is_some(), Ordering::Relaxed);
-        self.0.state().status.waiting = None;
+        let mut state = self.0.state();
+        state.status.waiting = None;
+        state.is_prepared = true;
         Ok(())
     }
 
     /// Watches the Raft that the application has created after [`prepare`](Self::prepare), until the application shuts it down.
-    /// It helps the peers, scrubs the store, and does the repairs that need no restart. It leaves the purging to openraft.
+    /// It helps the peers, scrubs the store, and does the repairs that need no restart. It leaves snapshots and purges to
+    /// openraft, unless the disk is nearly full.
     ///
     /// # Errors
     /// [`Fault::MustRestart`] or another fault as the source, or the error with which Raft has stopped. Raft is shut down then.
+    /// [`io::ErrorKind::InvalidInput`] if the group was not prepared.
     pub async fn watch<F: Future<Output = io::Result<Vec<u8>>>>(
         self,
         raft: R,
         call: impl Fn(R::NodeId, R::Node, Vec<u8>) -> F,
     ) -> io::Result<()> {
+        if !std::mem::take(&mut self.0.state().is_prepared) {
+            self.0.state().raft = Some(raft);
+            Box::pin(self.end()).await;
+            let message =
+                "await `Supervisor::prepare` before `Raft::new`, or the node may vote with an incomplete log";
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
+        }
         let stop = self.with_probes(&call, Box::pin(self.0.operate(raft, None, Instant::now(), &call))).await;
         Box::pin(self.end()).await;
         let lost = self.0.group.lost();
         match stop.and_then(|stop| self.0.check().map(|()| stop))? {
             Stop::Requested => Ok(()),
             Stop::Panicked => Err(io::Error::other("Raft has panicked")),
+            Stop::StepDown => Err(io::Error::new(
+                io::ErrorKind::StorageFull,
+                "the disk is nearly full, and Raft has stopped so that another node can lead: free some space, and restart this node",
+            )),
             Stop::Failed(why) if lost.is_empty() => {
                 Err(io::Error::other(format!("Raft has stopped ({why}): restart this node")))
             }

@@ -32,6 +32,8 @@ use session::{Rpc, Session};
 
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const STEP_INTERVAL: Duration = Duration::from_secs(1);
+/// For how many steps groups that can start wait for those that cannot.
+const PREPARE_STEPS: u32 = 10;
 
 /// Keeps one group of one node healthy: repairs it, lets a replacement catch up, and watches the disk and the peers.
 ///
@@ -98,8 +100,7 @@ struct Progress {
     was_running: bool,
     /// The last step has allowed the next one to follow at once.
     is_hurried: bool,
-    /// The application does not create another `RawNode`.
-    keeps_raft: bool,
+    has_verified_snapshot: bool,
     /// A step has seen a `RawNode`.
     has_run: bool,
 }
@@ -149,56 +150,69 @@ impl<V: Vfs> Supervisor<V> {
         self.core.replica().watch(stall_timeout, on_stall)
     }
 
-    /// For an application that creates each `RawNode` only once: repairs these groups and lets them catch up, and returns when
-    /// all can start. It blocks for as long as that takes, and logs what it waits for. Answer peers meanwhile.
+    /// For an application that creates each `RawNode` only once: repairs these groups and lets them catch up. It blocks until
+    /// they can start, and logs what it waits for. Answer peers meanwhile.
+    ///
+    /// One group must not keep the others down. So if some can start, and the rest make no progress for ten seconds, it returns
+    /// the ids of the rest. Create their `RawNode`s only when a step returns [`Action::Start`].
     ///
     /// `call` is that of [`step`](Self::step), with the group's id as its first argument. Keep stepping afterwards. A step
-    /// then fails with [`Fault::MustRestart`] where it would ask for a new `RawNode`.
+    /// then fails with [`Fault::MustRestart`] where it would ask for a second `RawNode`.
     ///
     /// # Errors
-    /// As [`step`](Self::step).
+    /// A fault that affects the store, or one of them if each group has one.
     pub fn prepare<'a>(
         supervisors: impl IntoIterator<Item = &'a Self>,
         mut call: impl FnMut(u64, u64, &[u8]) -> Option<Vec<u8>>,
-    ) -> Result<(), Fault> {
+    ) -> Result<Vec<u64>, Fault> {
         let mut pending: Vec<_> = supervisors.into_iter().map(|it| (it, String::new())).collect();
+        let total = pending.len();
+        let mut failed = Vec::new();
+        let mut fruitless_steps = 0;
         loop {
             for (supervisor, logged) in std::mem::take(&mut pending) {
                 let group = supervisor.group.id.0;
-                let Some(reason) = supervisor.try_prepare(&mut |node, request| call(group, node, request))?
-                else {
-                    continue;
-                };
-                if reason != logged {
-                    tracing::warn!(group, "Raft cannot start yet: {reason}");
+                match supervisor.try_prepare(&mut |node, request| call(group, node, request)) {
+                    Ok(None) => fruitless_steps = 0,
+                    Ok(Some(wait)) => {
+                        let reason = wait.to_string();
+                        if reason != logged {
+                            tracing::warn!(group, "Raft cannot start yet: {reason}");
+                        }
+                        // This wait has its own limit.
+                        if matches!(wait, Wait::CutWrite { .. }) {
+                            fruitless_steps = 0;
+                        }
+                        pending.push((supervisor, reason));
+                    }
+                    Err(fault) if fault.affects_store() || failed.len() + 1 == total => return Err(fault),
+                    Err(fault) => {
+                        tracing::warn!(group, "Raft cannot start: {fault}");
+                        failed.push(group);
+                    }
                 }
-                pending.push((supervisor, reason));
             }
-            if pending.is_empty() {
-                return Ok(());
+            let can_some_start = pending.len() + failed.len() < total;
+            if pending.is_empty() || (can_some_start && fruitless_steps >= PREPARE_STEPS) {
+                return Ok(pending.iter().map(|(it, _)| it.group.id.0).chain(failed).collect());
             }
             std::thread::sleep(STEP_INTERVAL);
+            fruitless_steps += 1;
         }
     }
 
     /// Returns what the group is waiting for, if anything.
-    fn try_prepare(&self, call: Rpc<'_>) -> Result<Option<String>, Fault> {
+    fn try_prepare(&self, call: Rpc<'_>) -> Result<Option<Wait>, Fault> {
+        self.core.set_keeps_raft();
         self.progress().has_run = false;
         loop {
             match self.step(None, &mut *call)? {
                 Action::Wait(Wait::InProgress) => {}
-                Action::Wait(reason) => return Ok(Some(reason.to_string())),
-                // The application could not go on after corruption in the snapshot that it is about to load.
-                Action::Start => match self.core.replica().damaged_chunks() {
-                    Err(error) => return Ok(Some(error.to_string())),
-                    Ok(_) if self.group.lost().is_empty() => break,
-                    Ok(_) => {}
-                },
+                Action::Wait(reason) => return Ok(Some(reason)),
+                Action::Start => return Ok(None),
                 _ => {}
             }
         }
-        self.progress().keeps_raft = true;
-        Ok(None)
     }
 
     /// Does one round of work, and returns what the application must do next. Call it before creating the first `RawNode`,
@@ -229,7 +243,7 @@ impl<V: Vfs> Supervisor<V> {
             if raft.is_some() { !matches!(action, Action::Stop) } else { matches!(action, Action::Start) };
         progress.has_run |= raft.is_some();
         match action {
-            Action::Stop | Action::Start if progress.keeps_raft && progress.has_run => {
+            Action::Stop | Action::Start if progress.has_run && self.core.keeps_raft() => {
                 Err(Fault::MustRestart { lost: self.group.lost() })
             }
             action => Ok(action),

@@ -13,6 +13,7 @@ use seawall_format::types::{Entry, GroupId, Index, SegmentId};
 
 use super::Shared;
 use crate::log::SegmentReader;
+use crate::log::repair::Proof;
 use crate::log::rewrite::{Substitute, Substitutes};
 use crate::log::window::Window;
 use crate::metadata::audit_log::{Act, Event};
@@ -52,7 +53,7 @@ struct LocalCopies {
 
 impl<V: Vfs> Shared<V> {
     /// Rebuilds a sealed segment if that repairs an entry, or leaves no damage. Reads the whole segment.
-    pub(super) fn rebuild(&self, id: SegmentId, offers: &Offers<'_>) -> Result<Rebuilt> {
+    pub(super) fn rebuild(&self, id: SegmentId, offers: &Offers<'_>, proof: Proof) -> Result<Rebuilt> {
         // A rebuild drops stale frames, which may be the only copies of those entries that a crash would leave.
         self.background.keep_newest_entries()?;
         self.segments.restore_name(id, &self.audit_log).inspect_err(|e| self.poison_on(e))?;
@@ -70,7 +71,8 @@ impl<V: Vfs> Shared<V> {
                 );
                 return Ok(None);
             }
-            let substitutes = self.substitutes(reader, runs, &damage, &local, offers, &mut rebuilt)?;
+            let substitutes =
+                self.substitutes(reader, runs, &damage, &local, (offers, proof), &mut rebuilt)?;
             // A mirror repairs the file from an intact member. A backup or the archive needs the segment's history more
             // than `verify` needs to pass.
             let is_intact = |cached| {
@@ -122,7 +124,7 @@ impl<V: Vfs> Shared<V> {
         if reader.trailer.is_none_or(|trailer| is_intact(trailer) && !is_displaced(trailer)) {
             return Ok(Rebuilt::default());
         }
-        match self.rebuild(id, offers) {
+        match self.rebuild(id, offers, Proof::Checksum) {
             Err(e) if !matches!(e, Error::Io { .. }) => {
                 tracing::warn!(%e, segment = id.0, "a damaged segment was not rebuilt");
                 Ok(Rebuilt::default())
@@ -203,7 +205,7 @@ impl<V: Vfs> Shared<V> {
         runs: &[Run],
         damage: &SegmentDamage,
         local: &LocalCopies,
-        offers: &Offers<'_>,
+        (offers, proof): (&Offers<'_>, Proof),
         rebuilt: &mut Rebuilt,
     ) -> Result<Substitutes> {
         let mut substitutes = Substitutes::new();
@@ -235,7 +237,7 @@ impl<V: Vfs> Shared<V> {
                     Some(Record { name: Name { kind: Kind::of_entry(entry.kind), ..name }, data: entry.data })
                 }
                 (None, Some(offer)) => self
-                    .verify_offer(reader, name, checksum, offer)
+                    .verify_offer(reader, name, checksum, offer, proof)
                     .map_err(|e| rebuilt.refusal.get_or_insert(e))
                     .ok(),
                 (None, None) => None,
@@ -258,9 +260,10 @@ impl<V: Vfs> Shared<V> {
         name: Name,
         checksum: u32,
         offer: &Entry,
+        proof: Proof,
     ) -> Result<Record> {
         let offered = Name { kind: Kind::of_entry(offer.kind), ..name };
-        let is_known = checksum != name.unknown_checksum(reader.salt);
+        let is_known = proof == Proof::Checksum && checksum != name.unknown_checksum(reader.salt);
         if is_known
             && !(offered == name
                 && reader.cached.checksums().verify(&name, reader.salt, &offer.data, checksum))

@@ -10,7 +10,7 @@ use seawall_format::types::{Digest, Entry, GroupId, SegmentId, SnapshotOwner};
 use super::rebuild::Offers;
 use super::submitted::EntrySource;
 use super::{Engine, Shared};
-use crate::log::repair::{Need, Patch, Tables};
+use crate::log::repair::{Need, Patch, Proof, Tables};
 use crate::metadata::audit_log::{Act, Event};
 use crate::metadata::quarantine;
 use crate::recovery;
@@ -58,8 +58,11 @@ impl<V: Vfs> Engine<V> {
     /// As [`Engine::repair`] for each entry, but copies each affected segment only once. Returns how many entries were
     /// corrupt. If an entry is refused, those before it are still repaired.
     pub fn repair_all<'a>(&self, entries: impl IntoIterator<Item = (GroupId, &'a Entry)>) -> Result<u64> {
-        let entries: Vec<_> = entries.into_iter().collect();
-        let repaired = crate::sync::unwound(|| self.repair_entries(&entries));
+        self.repair_with(&Vec::from_iter(entries), Proof::Checksum)
+    }
+
+    pub(crate) fn repair_with(&self, entries: &[(GroupId, &Entry)], proof: Proof) -> Result<u64> {
+        let repaired = crate::sync::unwound(|| self.repair_entries(entries, proof));
         let repaired = repaired.unwrap_or_else(|e| Err(Error::io("repair", "a segment")(e)));
         match &repaired {
             Ok(_) => self.shared.expire_findings(),
@@ -72,12 +75,12 @@ impl<V: Vfs> Engine<V> {
         repaired
     }
 
-    fn repair_entries(&self, entries: &[(GroupId, &Entry)]) -> Result<u64> {
+    fn repair_entries(&self, entries: &[(GroupId, &Entry)], proof: Proof) -> Result<u64> {
         let (shared, mut repaired) = (&self.shared, 0);
         loop {
             let replace_lock = shared.segments.exclude_merges()?;
             shared.check_writable()?;
-            let mut plan = self.plan(entries);
+            let mut plan = self.plan(entries, proof);
             if plan.needs_seal {
                 drop(replace_lock);
                 shared.seal()?;
@@ -104,7 +107,7 @@ impl<V: Vfs> Engine<V> {
             drop(replace_lock);
             let mut refusal = None;
             for (segment, offers) in &plan.rebuilds {
-                let rebuilt = shared.rebuild(*segment, offers)?;
+                let rebuilt = shared.rebuild(*segment, offers, proof)?;
                 repaired += rebuilt.entries.iter().filter(|key| offers.contains_key(key)).count() as u64;
                 refusal = refusal.or(rebuilt.refusal);
                 patched.remove(segment);
@@ -194,13 +197,13 @@ impl<V: Vfs> Engine<V> {
         Ok(())
     }
 
-    fn plan<'a>(&self, entries: &[(GroupId, &'a Entry)]) -> RepairPlan<'a> {
+    fn plan<'a>(&self, entries: &[(GroupId, &'a Entry)], proof: Proof) -> RepairPlan<'a> {
         let (mut plan, mut tables) = (RepairPlan::default(), Tables::default());
         let examined = entries.iter().try_for_each(|&(group, entry)| {
             let source = self.shared.source(group, entry.id.index)?;
             let EntrySource::Disk(reader, location) = source else { return Ok(()) };
             let codec = self.shared.compressor.codec();
-            let need = self.shared.segments.examine(&reader, &location, entry, codec, &mut tables)?;
+            let need = self.shared.segments.examine(&reader, &location, entry, proof, codec, &mut tables)?;
             // A segment is in the index as sealed before its rotation has ended.
             let sealed = match location {
                 Location::Sealed(_, id, _) if id < self.shared.segments.catalog().active => Some(id),

@@ -12,6 +12,7 @@ use seawall_format::types::{Entry, SegmentId};
 use super::{Engine, Shared};
 use crate::log::SegmentReader;
 use crate::log::reader::ReadBuffers;
+use crate::log::repair::Proof;
 use crate::metadata::identity;
 use crate::mirror::{OpenStore, Take};
 use crate::recovery::remnants::{Remnant, remnants};
@@ -94,6 +95,7 @@ impl<V: Vfs> OpenStore for StoreForResync<V> {
             shared.rebuild(
                 segment,
                 &entries.iter().map(|(group, entry)| ((*group, entry.id.index), entry)).collect(),
+                Proof::Checksum,
             )?;
         }
         Ok(shared.corrupt_among(&found)?.is_empty())

@@ -52,6 +52,15 @@ impl Patch<'_> {
     }
 }
 
+/// What identifies a peer's copy as the corrupt entry.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Proof {
+    /// Its id, and its checksum unless that is lost.
+    Checksum,
+    /// Its index, term and leader alone, by Raft's Log Matching property.
+    Id,
+}
+
 /// What a peer's copy of an entry is needed for.
 pub(crate) enum Need<'a> {
     /// The stored entry is intact.
@@ -77,6 +86,7 @@ impl<V: Vfs> Segments<V> {
         reader: &SegmentReader<V>,
         location: &Location,
         entry: &'a Entry,
+        proof: Proof,
         codec: Option<&Codec>,
         tables: &mut Tables,
     ) -> Result<Need<'a>> {
@@ -97,7 +107,9 @@ impl<V: Vfs> Segments<V> {
             Ok(None) | Err(Error::Damaged { .. }) => {}
             Err(e) => return Err(e),
         }
-        let Some(at) = self.place(reader, location, tables)?.filter(|at| at.len > 0) else {
+        let Some(at) =
+            self.place(reader, location, tables)?.filter(|at| at.len > 0 && proof == Proof::Checksum)
+        else {
             return Ok(Need::Rebuild);
         };
         check_kind()?;

@@ -37,6 +37,9 @@ pub(crate) use neighbours::Stopped;
 use records::control_len;
 pub(crate) use records::{corrupt_payloads, holds, items, places, replay, start_of, whole_records};
 
+/// The most that one failed sector destroys.
+const MAX_SECTOR_BYTES: u32 = 4096;
+
 /// A record that was valid can no longer be read, as the payload of an [`io::Error`]. After a failed fsync, a
 /// frame may exist only in the page cache, which can drop it at any time.
 #[derive(Debug, thiserror::Error)]
@@ -104,7 +107,7 @@ pub struct Scan {
     pub dictionary_tag: DictionaryTag,
     /// Whether the scan was stopped by a sector that cannot be read, which a torn write does not explain.
     pub ends_in_bad_sector: bool,
-    /// Whether it was stopped by the remains of the next frame's header.
+    /// Whether it was stopped by the remains of the next frame's header, or by zeros that data follows.
     pub ends_in_damaged_header: bool,
     /// Headers beyond the end.
     pub later: Vec<TrailingFrame>,
@@ -215,6 +218,7 @@ pub fn scan<V: Vfs>(
         },
         reason: None,
         tags: Default::default(),
+        is_header_zero: false,
     };
     while walk.step()? {}
     walk.finish().map(Some)
@@ -284,6 +288,8 @@ struct Walk<'a, 'b, V: Vfs> {
     reason: Option<BadFrame>,
     /// The dictionary tags of the next frame and of its duplicate, once their headers have been read.
     tags: [DictionaryTag; 2],
+    /// Whether the first sector of the next frame is all zeros.
+    is_header_zero: bool,
 }
 
 impl<V: Vfs> Walk<'_, '_, V> {
@@ -333,6 +339,12 @@ impl<V: Vfs> Walk<'_, '_, V> {
 
     fn probe(&mut self, at: u32) -> io::Result<Option<frame::Header>> {
         let bytes = self.window.get(u64::from(at), self.place.unit as usize)?;
+        if at == self.scan.offset {
+            self.is_header_zero = bytes.get(..SECTOR as usize).is_some_and(frame::is_zero);
+        }
+        // Unused space is all zeros, or holds old frames, which seldom have a sector of zeros.
+        let is_near = at.checked_sub(self.scan.offset).is_some_and(|distance| distance <= MAX_SECTOR_BYTES);
+        self.scan.ends_in_damaged_header |= self.is_header_zero && is_near && !frame::is_zero(bytes);
         Ok(match frame::probe(bytes, &self.place, at) {
             Probe::Frame(header) => {
                 if start_of(&header) == self.scan.offset {
@@ -342,7 +354,7 @@ impl<V: Vfs> Walk<'_, '_, V> {
             }
             Probe::Other if at == self.scan.offset => {
                 let Scan { position, chain, .. } = self.scan;
-                self.scan.ends_in_damaged_header =
+                self.scan.ends_in_damaged_header |=
                     frame::is_damaged_header(bytes, &self.place, position.next(), chain);
                 None
             }

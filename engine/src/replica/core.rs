@@ -63,6 +63,8 @@ pub(super) struct GroupCore {
     is_pacing: bool,
     seconds_without_quorum: u32,
     pub(super) tail_seconds: u32,
+    /// The application creates its Raft instance only once.
+    pub(super) keeps_raft: bool,
     /// What the store's bulletins report about this group.
     published: Notice,
     /// The term to which this node must rise, so that a peer can discard a corrupt entry.
@@ -90,6 +92,7 @@ impl GroupCore {
             is_pacing: false,
             seconds_without_quorum: 0,
             tail_seconds: DEFAULT_TAIL_SECONDS,
+            keeps_raft: false,
             published: Notice::GONE,
             fence: 0,
             lag: Lag::None,
@@ -239,10 +242,11 @@ impl GroupCore {
 
     /// The directive for a group that runs on an intact store.
     fn run(&mut self, store: &mut StoreCore, facts: &Facts) -> Step {
-        if self.fence > facts.term || self.must_adopt(facts) {
+        // The application may have started Raft without waiting for the directive.
+        let is_premature = store.doubt(self.group) == Some(Doubt::Cut);
+        if is_premature || self.fence > facts.term || self.must_adopt(facts) {
             return Step::Done(Directive::Stop);
         }
-        // The application may have started Raft without waiting for the directive.
         store.confirm_tail(self.group);
         let should_hand_over = store.is_low_on_space && self.role(facts) == Role::Leader;
         let successor = should_hand_over.then(|| self.outline(store).successor(&self.peer_outlines(store)));

@@ -137,6 +137,11 @@ impl Summary {
         has_followed && self.founded_at.is_some_and(|founded_at| other.purged < founded_at || is_unrelated())
     }
 
+    /// Whether the two are different groups of one cluster, which says nothing about their histories.
+    pub(super) fn is_of_sibling(&self, peer: &Self) -> bool {
+        self.scope.0 == peer.scope.0 && self.scope.1 != peer.scope.1
+    }
+
     /// Whether the two belong to different clusters, groups or histories.
     #[must_use]
     pub fn conflicts_with(&self, peer: &Self) -> bool {

@@ -116,6 +116,15 @@ impl<V: Vfs> Supervised<V> {
         lock(&self.state).core.tail_seconds = seconds.unwrap_or(u32::MAX);
     }
 
+    /// Reports that the application creates its Raft instance only once.
+    pub fn set_keeps_raft(&self) {
+        lock(&self.state).core.keeps_raft = true;
+    }
+
+    pub fn keeps_raft(&self) -> bool {
+        lock(&self.state).core.keeps_raft
+    }
+
     /// Adds nodes that may be members.
     pub fn add_seeds(&self, nodes: impl IntoIterator<Item = u64>) {
         let core = &mut lock(&self.state).core;

@@ -5,7 +5,7 @@
 use seawall::{EntryKind, GroupStatus};
 
 use super::copies::{Census, Holding, Holdings, Strike, recoverable_index};
-use crate::config::{Encoding, SnapshotSource};
+use crate::config::SnapshotSource;
 use crate::env::Env;
 use crate::report::{Excuse, Kind};
 use crate::state::{Members, Nodes};
@@ -76,10 +76,6 @@ impl Outage<'_> {
             && self.holdings.values().all(|it| it.has_corrupt_snapshot)
         {
             Verdict::Excused(Excuse::LoneSnapshot)
-        } else if self.env.config.encoding == Encoding::RandomNonce
-            && !quorum_can(&|_, index| index <= covered)
-        {
-            Verdict::Excused(Excuse::CodecNeedsSnapshot)
         } else if quorum_can(&|it, index| index <= covered || self.has_copy(it, index)) {
             Verdict::Failed(
                 Kind::NotRepaired,
@@ -147,8 +143,7 @@ impl Outage<'_> {
         let config = &self.env.config;
         let lacks_entry =
             |it: &Holding| it.purged() > 0 || it.corrupt_entries().any(|at| !self.has_copy(it, at));
-        let needs_snapshot =
-            config.encoding == Encoding::RandomNonce || self.holdings.values().any(lacks_entry);
+        let needs_snapshot = self.holdings.values().any(lacks_entry);
         (config.snapshots == SnapshotSource::LogOnly && needs_snapshot).then_some(Excuse::NoSnapshotAccess)
     }
 

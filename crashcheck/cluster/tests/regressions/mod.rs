@@ -2,8 +2,8 @@
 
 use clap::ValueEnum;
 use seawall_cluster::{
-    Change, Config, Damage, Event, Exit, Framework, MessageFaults, Plan, Report, SnapshotSource, Step,
-    Target, When, Who, run,
+    Change, Config, Damage, Encoding, Event, Exit, Framework, MessageFaults, Plan, Report, SnapshotSource,
+    SpaceCheck, Step, Target, When, Who, run,
 };
 
 use crate::assert_passed;
@@ -13,6 +13,10 @@ const PAUSE: Step = Step::Wait(4000);
 
 fn stop(who: Who, down_ms: u64) -> Step {
     Step::Stop { who, exit: Exit::Clean, when: When::Now, down_ms }
+}
+
+fn keep_raft(config: &mut Config) {
+    config.nodes.iter_mut().for_each(|habits| habits.keeps_raft = true);
 }
 
 /// Runs the steps on each framework. `effect` shows that they have reached the case.
@@ -49,6 +53,19 @@ fn an_acknowledged_last_write_survives_its_damage() {
 }
 
 #[test]
+fn copies_that_encode_differently_repair_a_cluster_without_an_intact_node() {
+    let steps = [
+        PAUSE,
+        WRITE,
+        PAUSE,
+        stop(Who::All, 1000),
+        Step::Damage(Who::Nodes(vec![1, 2]), Target::Committed(2), Damage::Bit),
+        Step::Damage(Who::Others, Target::Committed(1), Damage::Bit),
+    ];
+    check(3, |config| config.encoding = Encoding::RandomNonce, &steps, Event::BitFlipped);
+}
+
+#[test]
 fn a_leaders_state_machine_replaces_an_entry_that_no_running_peer_has() {
     let steps = [
         stop(Who::Follower(0), 60_000),
@@ -72,6 +89,7 @@ fn an_uncommitted_corrupt_entry_does_not_block_two_voters() {
         Step::Damage(Who::Same, Target::Newest(0), Damage::Bit),
     ];
     check(2, |_| (), &steps, Event::BitFlipped);
+    check(2, keep_raft, &steps, Event::BitFlipped);
 }
 
 #[test]
@@ -91,4 +109,27 @@ fn a_replacement_catches_up_over_slow_calls_of_limited_size() {
         Step::LoseDisk(Who::Follower(0)),
     ];
     check(3, |config| config.segment_bytes = 8 << 20, &steps, Event::CaughtUp);
+}
+
+#[test]
+fn no_member_takes_a_part_of_a_corrupt_founders_old_log() {
+    let steps =
+        [WRITE, PAUSE, Step::Found(Who::Leader), Step::Damage(Who::All, Target::Committed(0), Damage::Bit)];
+    for framework in Framework::value_variants() {
+        let report = run(&Plan { config: Config::plain(*framework, 3), steps: steps.to_vec() }, true);
+        assert_passed(&report, &framework.to_string());
+        assert!(
+            report.events.contains_key(&Event::Founded) && report.events.contains_key(&Event::BitFlipped)
+        );
+    }
+}
+
+#[test]
+fn an_application_that_keeps_its_raft_serves_on_full_disks() {
+    for check in [SpaceCheck::OwnData, SpaceCheck::FullLeader] {
+        let mut config = Config::plain(Framework::Openraft09, 3);
+        config.space_check = Some(check);
+        keep_raft(&mut config);
+        assert_passed(&run(&Plan { config, steps: vec![WRITE] }, true), &format!("{check:?}"));
+    }
 }

@@ -92,6 +92,14 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
                     group.ask::<()>(&mut link, Pull::Snapshot).await?;
                 }
             }
+            // The peer has a supervisor, so it checks that its entries survive the transfer.
+            Remedy::ReplaceEntries { peer } => {
+                let mut link = self.link(peer, call)?;
+                let copies = group
+                    .fetch_copies::<R::Types>(&mut link, group.lost_entries(), Encodings::Current)
+                    .await?;
+                self.blocking(move |core| core.replace_entries(&copies.concat())).await?.map_err(io_error)?;
+            }
             // Only a leader can commit the tokens.
             Remedy::CatchUp { peer }
                 if self.core.summary_of(peer).is_some_and(|it| it.role != Role::Leader) => {}
@@ -188,7 +196,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
                 Ok(range) => range.into_inner(),
                 Err(outcome) => return Ok(outcome),
             };
-            let entries = group.fetch::<R::Types>(link, (from - 1, to), Purpose::Repair).await?;
+            let entries = group.fetch::<R::Types>(link, (from - 1, to), Purpose::Adoption).await?;
             let entries = group.encode::<R::Types>(&entries.unwrap_or_default())?;
             let (new, is_conflict) = match adoption.compare(&entries) {
                 Continuation::Append(new) => (new, false),

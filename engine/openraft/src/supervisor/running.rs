@@ -19,6 +19,8 @@ use crate::node_number;
 const HANDOVER_DELAY: Duration = Duration::from_secs(1);
 /// If it still leads after this time, it stops.
 const STEP_DOWN_DELAY: Duration = Duration::from_secs(3);
+/// The same if the application keeps its Raft, and must then restart.
+const KEPT_STEP_DOWN_DELAY: Duration = Duration::from_secs(10);
 /// How long a start after an append that did not fit waits for its snapshot and purge.
 const COMPACTION_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -181,9 +183,8 @@ impl<R: Handle, V: Vfs> Run<'_, R, V> {
 
     async fn hand_over(&mut self, successor: u64) -> Option<Stop> {
         let (since, has_tried) = self.handover.get_or_insert((Instant::now(), false));
-        if since.elapsed() >= STEP_DOWN_DELAY {
-            self.handover = None;
-            return self.policy.map(|_| Stop::StepDown);
+        if since.elapsed() >= self.policy.map_or(KEPT_STEP_DOWN_DELAY, |_| STEP_DOWN_DELAY) {
+            return Some(Stop::StepDown);
         } else if since.elapsed() >= HANDOVER_DELAY && !std::mem::replace(has_tried, true) {
             let (to, _) =
                 self.shared.state().roster.addresses().find(|(id, _)| node_number(id) == successor)?;

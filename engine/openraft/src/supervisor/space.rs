@@ -23,7 +23,7 @@ const REQUEST_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The snapshots and purges of one run of Raft.
 pub(super) struct Compactor {
-    /// `None` if the application purges the log.
+    /// `None` if the application purges the log while there is space.
     policy: Option<Policy>,
     /// No snapshot is requested for space before this.
     paused_until: Instant,
@@ -104,16 +104,16 @@ impl Compactor {
         raft: &R,
         view: &View,
     ) -> bool {
-        let Some(policy) = self.policy else { return false };
         let group = &shared.group;
         let lacks_space = group.lacks_space.load(Ordering::Relaxed);
         let low = group.engine.space().ok().filter(|space| space.is_low || lacks_space);
         let appended = group.appended_bytes.load(Ordering::Relaxed);
         let is_large = appended > LARGE_LOG_BYTES
-            && policy.takes_snapshots
+            && self.policy.is_some_and(|policy| policy.takes_snapshots)
             && appended > *self.durable_bytes.get_or_insert_with(|| group.snapshot_bytes());
-        let is_long = policy
-            .deferred_snapshots
+        let is_long = self
+            .policy
+            .and_then(|policy| policy.deferred_snapshots)
             .is_some_and(|entries| view.applied.saturating_sub(self.durable) >= entries);
         let is_due = low.map_or(is_large || is_long, |space| space.available_bytes >= MIN_SNAPSHOT_SPACE);
         let requested = self.requested.map_or(0, |(applied, _)| applied);
@@ -121,7 +121,8 @@ impl Compactor {
             self.is_log_large |= is_large;
             self.request_snapshot(raft, view).await;
         }
-        let must_purge = (low.is_some() || group.has_released_entries()) && self.durable > view.purged;
+        let is_released = self.policy.is_some() && group.has_released_entries();
+        let must_purge = (low.is_some() || is_released) && self.durable > view.purged;
         if must_purge {
             Box::pin(raft.purge(self.durable)).await;
         }

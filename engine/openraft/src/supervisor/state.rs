@@ -55,6 +55,8 @@ pub(super) struct State<R: Handle> {
     /// Whether the application may use that Raft yet.
     pub(super) is_ready: bool,
     pub(super) has_ended: bool,
+    /// The application may create its Raft.
+    pub(super) is_prepared: bool,
     /// This node's membership, the entry that Raft has taken it from, and a newer one that a peer has reported.
     pub(super) roster: RosterOf<R>,
     pub(super) membership: Option<Id>,
@@ -103,6 +105,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
             raft: None,
             is_ready: false,
             has_ended: false,
+            is_prepared: false,
             roster: RosterOf::<R>::default(),
             membership: None,
             reported: RosterOf::<R>::default(),

@@ -27,6 +27,11 @@ fn decode_entries(answer: &Fields) -> impl Iterator<Item = Entry> {
 impl<V: Vfs> Supervisor<V> {
     fn read_log(&self, progress: &mut Progress) -> Result<()> {
         progress.applied = None;
+        // The application is about to load the snapshot, which the scrub has not read yet.
+        if !progress.has_verified_snapshot {
+            self.core.replica().damaged_chunks().map_err(failed)?;
+            progress.has_verified_snapshot = true;
+        }
         let applied = self.group.applied()?.min(self.group.status()?.last.index.0);
         self.core.on_log_read(members::stored(&self.group)?, applied);
         Ok(())
@@ -101,6 +106,8 @@ impl<V: Vfs> Session<'_, V> {
                 supervisor.truncate(Index(from)).map(finished)
             }
             Remedy::FetchSnapshot { peer, min_index } => self.fetch_snapshot(peer, min_index, progress),
+            // An entry has only one encoding.
+            Remedy::ReplaceEntries { .. } => Ok(Outcome::Finished),
             Remedy::CatchUp { peer } => self.catch_up(peer, progress),
             Remedy::AdoptLog { peer, last, is_newer } => self.adopt_log(peer, last, is_newer),
         }

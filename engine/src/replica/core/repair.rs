@@ -5,6 +5,7 @@
 //! 3. A snapshot of the node's own state machine. Raft is stopped only after this, because that may drop the state machine.
 //! 4. Truncation, if the corrupt entry can never be committed: see `discard`.
 //! 5. A peer's snapshot.
+//! 6. A peer's copy of an entry that does not encode to the stored checksum.
 //!
 //! A step tries each remedy at most once.
 
@@ -20,6 +21,8 @@ use crate::types::report::Lost;
 
 /// A corrupt entry may be the one that added the other members, so they get this many steps to call.
 const STEPS_BEFORE_UNREPAIRABLE: u32 = 10;
+/// A snapshot gets this many steps before a copy is taken without its checksum.
+const STEPS_BEFORE_REPLACING: u32 = 8;
 /// How long a snapshot of the state machine may take before a peer's snapshot is preferred.
 const SAVE_SECONDS: u32 = 60;
 /// A stopped group asks for that snapshot again at this interval.
@@ -282,8 +285,7 @@ impl GroupCore {
                 store.confirm_tail(self.group);
                 self.catch_up(trouble)
             }
-            None if self.fence > facts.term => wait(Obstacle::Failed),
-            None => self.compare_tail(trouble, store, facts).unwrap_or(Step::Done(Directive::Start)),
+            None => self.start(trouble, store, facts),
         };
         Ok(match step {
             Step::Done(Directive::Wait(_)) if self.raft.is_some() => {
@@ -291,6 +293,17 @@ impl GroupCore {
             }
             step => step,
         })
+    }
+
+    /// The last steps of an intact group before Raft starts.
+    fn start(&mut self, trouble: &mut Trouble, store: &mut StoreCore, facts: &Facts) -> Step {
+        if self.keeps_raft {
+            self.anticipate_requests(trouble, facts);
+        }
+        if self.fence > facts.term {
+            return trouble.untried([Remedy::RaiseTerm(self.fence)]).unwrap_or(wait(Obstacle::Failed));
+        }
+        self.compare_tail(trouble, store, facts).unwrap_or(Step::Done(Directive::Start))
     }
 
     /// Fails if the peers show that this node must stop.
@@ -335,7 +348,12 @@ impl GroupCore {
         let discard = self.discard(trouble, facts, damage);
         // One failed call is no reason to fetch a whole snapshot.
         let snapshots = trouble.snapshot_sources(damage).filter(|_| trouble.fruitless_steps > 0);
-        if let Some(step) = trouble.untried(discard.into_iter().chain(snapshots)) {
+        let may_replace = damage.first_entry().is_some() && trouble.fruitless_steps >= STEPS_BEFORE_REPLACING;
+        let replacements = trouble
+            .summaries()
+            .filter(|_| may_replace)
+            .map(|peer| Remedy::ReplaceEntries { peer: peer.node });
+        if let Some(step) = trouble.untried(discard.into_iter().chain(snapshots).chain(replacements)) {
             return Ok(step);
         }
         let lost = damage.lost.clone();

@@ -39,6 +39,16 @@ fn is_corrupt(peer: &Summary) -> bool {
     peer.extension.as_ref().is_some_and(|extension| extension.is_corrupt)
 }
 
+/// A node that had only a part of a founder's old log would follow the old membership.
+fn has_old_log(peer: &Summary) -> bool {
+    peer.founded_at.is_some_and(|founded_at| peer.purged < founded_at)
+}
+
+/// Whether a peer waits for a repair that this node may be able to help with.
+fn needs_help(peer: &Summary) -> bool {
+    peer.role == Role::Stopped && is_corrupt(peer) && !has_old_log(peer)
+}
+
 #[derive(Default)]
 pub(super) struct Comparison {
     /// The peers whose logs had nothing that this one lacks.
@@ -75,7 +85,7 @@ fn adoption(answer: &Answer, facts: &Facts, wants_commit: bool) -> Option<Remedy
             || (theirs.term == own.term && theirs.leader != own.leader)
     });
     let has_committed_more = wants_commit && summary.commit > facts.commit;
-    if !(may_be_ahead || has_committed_more) || summary.last <= facts.commit {
+    if !(may_be_ahead || has_committed_more) || summary.last <= facts.commit || has_old_log(summary) {
         None
     } else if summary.purged > facts.commit {
         Some(Remedy::FetchSnapshot { peer, min_index: summary.purged })
@@ -87,7 +97,7 @@ fn adoption(answer: &Answer, facts: &Facts, wants_commit: bool) -> Option<Remedy
 
 impl GroupCore {
     pub(super) fn note_lag(&mut self, peer: &Summary) {
-        if peer.role != Role::Stopped || !is_corrupt(peer) || peer.commit <= self.commit {
+        if !needs_help(peer) || peer.commit <= self.commit {
             return;
         }
         let due = match self.lag {
@@ -107,6 +117,22 @@ impl GroupCore {
             self.lag = Lag::Adopting;
         }
         is_due
+    }
+
+    /// An application that keeps its Raft restarts the process to help a peer, which forgets the peer's request. So its start
+    /// does whatever a corrupt peer could ask for, unless there is a leader. A higher term and a longer log are always safe.
+    pub(super) fn anticipate_requests(&mut self, trouble: &Trouble, facts: &Facts) {
+        if trouble.summaries().any(|peer| peer.role == Role::Leader) {
+            return;
+        }
+        for peer in trouble.summaries().filter(|peer| needs_help(peer)) {
+            if let Some(extension) = peer.extension.as_ref().filter(|_| peer.last > peer.commit) {
+                self.fence = self.fence.max(extension.last.term.saturating_add(1));
+            }
+            if peer.commit > facts.commit && peer.purged <= facts.last.index {
+                self.lag = Lag::Adopting;
+            }
+        }
     }
 
     /// Returns `None` once Raft may start.

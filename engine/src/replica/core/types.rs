@@ -110,6 +110,8 @@ pub enum Remedy {
     Discard { from: u64, term: u64 },
     /// Install the peer's snapshot if it reaches the index, and otherwise ask the peer to save one.
     FetchSnapshot { peer: u64, min_index: u64 },
+    /// Store the peer's copies of the corrupt entries, although they encode to other bytes than the stored ones did.
+    ReplaceEntries { peer: u64 },
     /// Fetch a replacement's committed entries, and have its token proposed if the peer leads.
     CatchUp { peer: u64 },
     /// Copy the peer's log up to `last`. If it `is_newer`, it also replaces entries that conflict with it.

@@ -60,6 +60,14 @@ impl<V: Vfs> Supervised<V> {
         steps: Option<u64>,
     ) -> bool {
         let Ok(own) = self.summary() else { return false };
+        if let Some(peer) = summary.as_ref().filter(|peer| own.is_of_sibling(peer)) {
+            self.on_failure(
+                node,
+                name,
+                &format!("its group {} has replied: check the routing", peer.scope.1),
+            );
+            return false;
+        }
         let is_admitted = summary.as_ref().is_none_or(|peer| self.replica.admit(&own, peer).is_ok());
 
         summary
@@ -141,7 +149,11 @@ impl<V: Vfs> Supervised<V> {
 
     /// Takes the summary in a peer's request. Returns the one for the reply, and whether the peer has the same history.
     pub fn on_request(&self, peer: &Summary) -> io::Result<(Summary, bool)> {
-        let is_admitted = peer.node != self.node && self.replica.admit(&self.summary()?, peer).is_ok();
+        let own = self.summary()?;
+        if own.is_of_sibling(peer) {
+            return Ok((own, false));
+        }
+        let is_admitted = peer.node != self.node && self.replica.admit(&own, peer).is_ok();
         lock(&self.store.core).on_call(peer.node, self.replica.log);
         if lock(&self.state).core.on_request(peer, is_admitted) {
             self.log_refusal(&peer.node);

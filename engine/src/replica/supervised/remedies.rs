@@ -7,6 +7,7 @@ use std::time::Duration;
 use seawall_format::types::{Entry, GroupId, Index};
 
 use super::{Configuration, Supervised};
+use crate::log::repair::Proof;
 use crate::state::submit::WriteBatch;
 use crate::sync::{Mutex, lock};
 use crate::types::error::{Error, Result};
@@ -101,6 +102,12 @@ impl<V: Vfs> Supervised<V> {
             }
         }
         Ok(())
+    }
+
+    /// Repairs entries with copies that only their ids identify. Touches the disk.
+    pub fn replace_entries(&self, copies: &[Entry]) -> Result<()> {
+        let copies: Vec<_> = copies.iter().map(|copy| (self.replica.log, copy)).collect();
+        self.replica.engine.repair_with(&copies, Proof::Id).map(drop)
     }
 
     /// Lets the group store votes and entries although it is corrupt. That is safe for Raft, which needs only the ids of the

@@ -201,3 +201,21 @@ fn a_prepared_group_is_repaired_and_asks_for_a_restart_when_raft_must_stop() {
         matches!(&sim.members[&1].fault, Some(fault @ Fault::MustRestart { .. }) if !fault.affects_store())
     );
 }
+
+#[test]
+fn a_zeroed_header_before_the_rest_of_the_last_frame_counts_as_a_cut() {
+    let follower = crash_after_acknowledgement(&mut cluster(3));
+    let (path, offset) = follower.sectors_of(3, ".seg").remove(0);
+    follower.vfs.open(&path).unwrap().write_at(&[0; 512], offset).unwrap();
+    let mut sim = Sim::of(Mode::StoredSnapshots, [(2, follower)]);
+    sim.step(2);
+    assert!(matches!(sim.members[&2].wait, Some(Wait::CutWrite { .. })));
+}
+
+#[test]
+fn raft_is_stopped_if_it_was_started_on_a_cut_log() {
+    let mut sim = Sim::of(Mode::StoredSnapshots, [(2, tear(crash_after_acknowledgement(&mut cluster(3))))]);
+    sim.members.get_mut(&2).unwrap().start(2).unwrap();
+    sim.run(10);
+    assert!(matches!(sim.members[&2], Member { raw: None, wait: Some(Wait::CutWrite { .. }), .. }));
+}

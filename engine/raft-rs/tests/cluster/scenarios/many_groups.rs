@@ -138,3 +138,20 @@ fn a_sector_of_many_groups_is_repaired_at_once() {
 fn an_entry_that_exceeds_a_message_is_fetched_in_pages() {
     assert_eq!(repair(1, &command(0).repeat(1500)).0, 1);
 }
+
+#[test]
+fn a_call_that_reaches_another_group_stops_neither() {
+    let [first, second] = [1, 2].map(|id| Node::new(id, 1..=2, b""));
+    let [caller, callee] = [&first.replicas[&1].supervisor, &second.replicas[&2].supervisor];
+    first.replicas[&2].supervisor.step(None, |_, request| Some(callee.serve(request))).unwrap();
+    caller.step(None, |_, request| Some(callee.serve(request))).unwrap();
+    assert!(!caller.admits(2) && callee.admits(1));
+}
+
+#[test]
+fn a_group_that_cannot_start_does_not_keep_the_others_from_being_prepared() {
+    let node = Node::new(1, 1..=3, b"");
+    node.engine.remove_group(seawall::GroupId(2)).unwrap();
+    let supervisors = node.replicas.values().map(|replica| &replica.supervisor);
+    assert_eq!(Supervisor::prepare(supervisors, |_, _, _| None), Ok(vec![2]));
+}
