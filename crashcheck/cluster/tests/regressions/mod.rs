@@ -133,3 +133,14 @@ fn an_application_that_keeps_its_raft_serves_on_full_disks() {
         assert_passed(&run(&Plan { config, steps: vec![WRITE] }, true), &format!("{check:?}"));
     }
 }
+
+/// A snapshot is damaged just after it was saved, twice, and a manifest cannot be opened during a repair.
+#[test]
+fn faults_in_the_middle_of_a_repair_do_not_end_it() {
+    for (framework, seed) in
+        [(Framework::Openraft010, 21569), (Framework::Openraft010, 50182), (Framework::RaftRs, 50247)]
+    {
+        let plan = Plan::draw(framework, seed);
+        assert_passed(&run(&plan, false), &plan.replay_command());
+    }
+}

@@ -80,6 +80,11 @@ impl Compactor {
         if durable <= self.durable {
             return false;
         }
+        // Raft may now be stopped for a repair, after which this snapshot must stand in for the state machine.
+        if !group.lost().is_empty() && shared.unless_failed(group.damaged_chunks()).await.flatten().is_err() {
+            return false;
+        }
+        self.requested.take_if(|(applied, _)| *applied <= durable);
         self.durable = durable;
         self.durable_bytes = None;
         shared.state().snapshot = durable;

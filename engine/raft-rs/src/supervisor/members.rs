@@ -3,9 +3,9 @@
 use std::ops::ControlFlow;
 
 use raft::eraftpb::{ConfChangeType, ConfState};
-use seawall::EntryKind;
 use seawall::replica::supervised::Configuration;
 use seawall::vfs::Vfs;
+use seawall::{EntryKind, Lost};
 
 use crate::conf_change;
 use crate::group::Group;
@@ -28,7 +28,9 @@ pub(super) fn of(index: u64, conf: &ConfState) -> Configuration {
 pub(super) fn stored<V: Vfs>(group: &Group<V>) -> raft::Result<Vec<Configuration>> {
     let conf = match group.initial_configuration(&group.status()?) {
         // The manifest is corrupt. The seeds and the nodes that call remain.
-        Err(_) if !group.lost().is_empty() => ConfState::default(),
+        Err(_) if group.lost().iter().any(|lost| !matches!(lost, Lost::Entries { .. })) => {
+            ConfState::default()
+        }
         conf => conf?,
     };
     with_later(group, of(group.applied()?, &conf))
