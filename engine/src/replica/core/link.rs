@@ -4,9 +4,9 @@
 //! only that it does not have the group. While the node seems to be down, one group per round may call it, and the groups take
 //! turns. A silent node therefore costs one timeout per round, and a missing group does not cut off the others.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use rustc_hash::{FxHashMap, FxHashSet};
 use seawall_format::types::GroupId;
 
 use crate::replica::extension::{Bulletin, Notice, Version};
@@ -22,12 +22,12 @@ pub(crate) struct Link {
     is_down: bool,
     failures: u32,
     /// The groups whose last call has failed.
-    failed: FxHashSet<GroupId>,
+    failed: BTreeSet<GroupId>,
     round: Round,
     idle_rounds: u32,
     /// How far its notices are known. `None` if it sends no bulletins, so that each group must probe it in each round.
     version: Option<Version>,
-    notices: FxHashMap<GroupId, Notice>,
+    notices: BTreeMap<GroupId, Notice>,
     pub(super) is_low_on_space: bool,
     /// The time of a recent slow call.
     latency: Duration,
@@ -157,7 +157,7 @@ impl Link {
     /// The node runs an earlier release, or no supervisor.
     pub(super) fn forget_bulletins(&mut self) {
         self.version = None;
-        self.notices = FxHashMap::default();
+        self.notices.clear();
     }
 
     pub(crate) fn record_latency(&mut self, latency: Duration) {

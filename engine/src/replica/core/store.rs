@@ -4,7 +4,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rustc_hash::FxHashMap;
 use seawall_format::types::GroupId;
 
 use super::link::Link;
@@ -38,7 +37,7 @@ pub(crate) struct StoreCore {
     round: u32,
     version: Version,
     /// Each group's notice, with the version number of its last change.
-    notices: FxHashMap<GroupId, (u64, Notice)>,
+    notices: BTreeMap<GroupId, (u64, Notice)>,
     /// The notices of groups that were gone by this version number have been dropped.
     forgotten_at: u64,
     links: BTreeMap<u64, Link>,
@@ -76,8 +75,9 @@ impl StoreCore {
         self.round += 1;
         self.links.retain(|_, link| link.begin_round() < IDLE_LINK_ROUNDS);
         if self.round.is_multiple_of(IDLE_LINK_ROUNDS) {
-            let gone = self.notices.extract_if(|_, (_, notice)| *notice == Notice::GONE);
-            self.forgotten_at = gone.map(|(_, (number, _))| number).fold(self.forgotten_at, u64::max);
+            let gone = self.notices.values().filter(|(_, notice)| *notice == Notice::GONE);
+            self.forgotten_at = gone.map(|(number, _)| *number).fold(self.forgotten_at, u64::max);
+            self.notices.retain(|_, (_, notice)| *notice != Notice::GONE);
         }
     }
 

@@ -321,6 +321,10 @@ impl Group for Application {
                 StoreCall::WaitForRaft => {
                     self.supervisor.wait_for_raft().await.map(drop).ok_or(io::ErrorKind::NotFound.into())
                 }
+                StoreCall::Watch => {
+                    let raft = self.supervisor.raft().unwrap();
+                    self.supervisor.clone().watch(raft, |_, _, _| std::future::pending()).await
+                }
                 StoreCall::Rejoin(link) => self.log.rejoin(link).await,
                 StoreCall::RepairFrom(link) => self.log.repair_from(link).await,
             }

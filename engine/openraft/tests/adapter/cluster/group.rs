@@ -104,6 +104,8 @@ pub(crate) enum StoreCall {
     ReadLog,
     CheckRemoval(u64),
     WaitForRaft,
+    /// Passes the running Raft to `Supervisor::watch`.
+    Watch,
     Rejoin(Link),
     RepairFrom(Link),
 }

@@ -347,3 +347,15 @@ fn raft_can_be_awaited_until_the_supervisor_ends() {
         Ok(())
     });
 }
+
+#[test]
+fn a_raft_that_was_not_prepared_is_refused() {
+    scenarios(&[Storage::Stored], 3, async |world| {
+        let process = world.lose_store(3)?;
+        world.supervise(&process);
+        process.group.store(StoreCall::WaitForRaft).await?;
+        let error = process.group.store(StoreCall::Watch).await.unwrap_err();
+        assert!(error.to_string().contains("Supervisor::prepare") && !process.is_running(), "{error}");
+        Ok(())
+    });
+}

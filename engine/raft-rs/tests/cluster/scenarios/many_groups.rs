@@ -143,8 +143,8 @@ fn an_entry_that_exceeds_a_message_is_fetched_in_pages() {
 fn a_call_that_reaches_another_group_stops_neither() {
     let [first, second] = [1, 2].map(|id| Node::new(id, 1..=2, b""));
     let [caller, callee] = [&first.replicas[&1].supervisor, &second.replicas[&2].supervisor];
-    first.replicas[&2].supervisor.step(None, |_, request| Some(callee.serve(request))).unwrap();
-    caller.step(None, |_, request| Some(callee.serve(request))).unwrap();
+    _ = first.replicas[&2].supervisor.step(None, |_, request| Some(callee.serve(request))).unwrap();
+    _ = caller.step(None, |_, request| Some(callee.serve(request))).unwrap();
     assert!(!caller.admits(2) && callee.admits(1));
 }
 
