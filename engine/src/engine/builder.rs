@@ -54,7 +54,7 @@ pub struct Builder {
     catch_up_after_loss: bool,
     scrub_rate: u64,
     guard_file: Option<PathBuf>,
-    is_supervised: bool,
+    supervised: bool,
 }
 
 impl Engine<OsVfs> {
@@ -164,12 +164,12 @@ impl Builder {
     /// [`catch_up_after_loss`](Self::catch_up_after_loss), and a [guard file](Self::guard_file) next to the store's directory,
     /// named like it with `.guard` appended. If the directory's parent is not writable, an open warns and does without the guard.
     pub fn supervised(self) -> Self {
-        Self { is_supervised: true, ..self.catch_up_after_loss(true) }
+        Self { supervised: true, ..self.catch_up_after_loss(true) }
     }
 
     /// The settings for a store in this directory.
     fn with_guard_for(&self, dir: &Path) -> Self {
-        let default = || self.is_supervised.then(|| Guard::default_path(dir))?;
+        let default = || self.supervised.then(|| Guard::default_path(dir))?;
         Self { guard_file: self.guard_file.clone().or_else(default), ..self.clone() }
     }
 
@@ -200,7 +200,7 @@ impl Builder {
     pub fn open(&self, dir: impl AsRef<Path>) -> Result<(Engine, RecoveryReport)> {
         let dir = dir.as_ref();
         let this = self.with_guard_for(dir);
-        let lacks_guard = self.is_supervised && this.guard_file.is_none();
+        let lacks_guard = self.supervised && this.guard_file.is_none();
         if Staging::extends_store(dir)
             && let Some(guard) = this.guard()?
         {

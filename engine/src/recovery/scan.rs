@@ -37,8 +37,8 @@ pub(crate) use neighbours::Stopped;
 use records::control_len;
 pub(crate) use records::{corrupt_payloads, holds, items, places, replay, start_of, whole_records};
 
-/// The most that one failed sector destroys.
-const MAX_SECTOR_BYTES: u32 = 4096;
+/// The least that one failed sector destroys.
+const MIN_SECTOR_BYTES: usize = 512;
 
 /// A record that was valid can no longer be read, as the payload of an [`io::Error`]. After a failed fsync, a
 /// frame may exist only in the page cache, which can drop it at any time.
@@ -340,10 +340,10 @@ impl<V: Vfs> Walk<'_, '_, V> {
     fn probe(&mut self, at: u32) -> io::Result<Option<frame::Header>> {
         let bytes = self.window.get(u64::from(at), self.place.unit as usize)?;
         if at == self.scan.offset {
-            self.is_header_zero = bytes.get(..SECTOR as usize).is_some_and(frame::is_zero);
+            self.is_header_zero = bytes.get(..MIN_SECTOR_BYTES).is_some_and(frame::is_zero);
         }
         // Unused space is all zeros, or holds old frames, which seldom have a sector of zeros.
-        let is_near = at.checked_sub(self.scan.offset).is_some_and(|distance| distance <= MAX_SECTOR_BYTES);
+        let is_near = at.checked_sub(self.scan.offset).is_some_and(|distance| u64::from(distance) <= SECTOR);
         self.scan.ends_in_damaged_header |= self.is_header_zero && is_near && !frame::is_zero(bytes);
         Ok(match frame::probe(bytes, &self.place, at) {
             Probe::Frame(header) => {

@@ -251,7 +251,9 @@ fn a_ready_that_need_not_be_synced_is_not_waited_for() {
 
 #[test]
 fn the_readies_of_many_groups_share_one_sync() {
-    let vfs = created();
+    // A rotation would add syncs of its own.
+    let vfs = new_store(&segments_of(1 << 20));
+    vfs.track();
     let engine = open(&vfs);
     let mut groups: Vec<Raw> = (1..=20).map(|group| follower(&engine, group)).collect();
     let syncs = vfs.calls(syncs_frames);
@@ -262,8 +264,7 @@ fn the_readies_of_many_groups_share_one_sync() {
         writer.ready(raw.store(), &ready).unwrap();
     }
     writer.submit().unwrap().wait().unwrap();
-    let syncs = syncs.try_iter().count();
-    assert!(syncs <= 2, "{syncs} syncs for one batch; a second may come with a new segment");
+    assert_eq!(syncs.try_iter().count(), 1);
     assert_eq!(terms(&after_power_loss(&vfs)), [(2, 3)]);
 }
 
