@@ -161,7 +161,7 @@ mod tests {
     fn transfer(reply: &[u8], tamper: impl Fn(&mut Vec<u8>)) -> io::Result<Vec<u8>> {
         let mut pages = Pages::default();
         let mut assembly = Assembly::default();
-        let mut response = pages.split(reply.to_vec())?;
+        let mut response = pages.split(reply.into())?;
         loop {
             assert!(response.len() <= MAX_MESSAGE_BYTES);
             tamper(&mut response);
