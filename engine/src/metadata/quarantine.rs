@@ -51,10 +51,16 @@ fn windows(bytes: &Range<u64>) -> impl Iterator<Item = Range<u64>> {
     (bytes.start..end).step_by(1 << 20).map(move |at| at..end.min(at + WINDOW))
 }
 
+/// Returns fewer bytes if the file has shrunk meanwhile. A resync changes the lengths of a mirror member's files.
 fn read<V: Vfs>(vfs: &V, file: &V::File, bytes: Range<u64>) -> io::Result<Vec<u8>> {
     let mut raw = vec![0; usize::try_from(bytes.end - bytes.start).expect("a window is small")];
-    read_small_or_fill(vfs, file, &mut raw, bytes.start)?;
-    Ok(raw)
+    let Err(error) = read_small_or_fill(vfs, file, &mut raw, bytes.start) else { return Ok(raw) };
+    match file.len().map(|len| len.max(bytes.start)) {
+        Ok(end) if error.kind() == io::ErrorKind::UnexpectedEof && end < bytes.end => {
+            read(vfs, file, bytes.start..end)
+        }
+        _ => Err(error),
+    }
 }
 
 fn fill<V: Vfs>(vfs: &V, into: &V::File, file: &V::File, bytes: &Range<u64>) -> io::Result<()> {
@@ -82,4 +88,21 @@ fn is_copy<V: Vfs>(vfs: &V, copy: &str, file: &V::File, bytes: &Range<u64>) -> i
     }
     kept.sync_all()?;
     Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::vfs::mem::MemVfs;
+
+    #[test]
+    fn a_file_that_has_shrunk_is_copied_up_to_its_new_end() {
+        for old_len in [6, WINDOW + 1] {
+            let vfs = MemVfs::new();
+            let [file, copy] = ["file", "copy"].map(|name| vfs.create(name).unwrap());
+            write_all_at::<MemVfs>(&file, b"bytes", 0).unwrap();
+            fill(&vfs, &copy, &file, &(0..old_len)).unwrap();
+            assert_eq!(vfs.image().read("copy").unwrap(), b"bytes");
+        }
+    }
 }
