@@ -53,6 +53,8 @@ the same directory is synced for the new segment before anything that an event d
     metadata/audit_log.rs recreate sync_dir
 either creating the file fails next, or the backup keeps a file that it does not need
     backup/copy.rs copy remove
+no sequence deletes the directory of an open store
+    snapshot/writer.rs restore_dir sync_dir
 writing the slots extends the file far enough
     metadata/highwater.rs create_blank set_len
 the previous footer also names the newest segment, so this matters only after a second fault

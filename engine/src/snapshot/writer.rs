@@ -67,11 +67,25 @@ impl<V: Vfs> Writer<V> {
                 self.vfs.remove(path)?;
                 self.vfs.create(path)?
             }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                self.restore_dir()?;
+                self.vfs.create(path)?
+            }
             created => created?,
         };
         write_all_at::<V>(&file, bytes, 0)?;
         file.begin_sync(0, bytes.len() as u64);
         Ok(file)
+    }
+
+    /// Creates the directory again after another program has deleted it. No other writer finishes a file until that is durable.
+    fn restore_dir(&self) -> io::Result<()> {
+        let mut known = lock(&self.known);
+        match self.vfs.create_dir(DIR) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(()),
+            created => created?,
+        }
+        self.vfs.sync_dir("").inspect_err(|error| known.doubt_names(error))
     }
 
     /// Syncs a file and gives it its name. That is not durable yet, unless a live snapshot needs it.

@@ -1,9 +1,13 @@
 //! Sealed segments go missing, and come back in the ways that an operator would try.
 
+use std::io::Write;
+
 use seawall::backup::Purpose;
 use seawall::vfs::mem::{Image, MemVfs};
 use seawall::vfs::{File, Vfs};
-use seawall::{Engine, GroupId, Index, LogId, Mirror, MirrorMode, Options, Store, Vote, WriteBatch};
+use seawall::{
+    CreateOptions, Engine, GroupId, Index, LogId, Mirror, MirrorMode, Options, Store, Vote, WriteBatch,
+};
 use seawall_testkit::fixtures::{
     G, Log, OTHER, compact_to, corrupt, durably, edit, locate, names_ending, repair_lost, segments_of,
     stored, with_group, without_threads, written_from,
@@ -332,4 +336,22 @@ fn a_salvage_keeps_the_entries_of_the_frame_in_which_a_segment_is_cut() {
     let report = salvage.write_in(&target, &|_, _| ()).unwrap();
     assert_eq!(report.groups[0].lost, Some(Index(30)..=Index(40)));
     assert!(stored(&open(&target), G) == LOG.entries(1..=29));
+}
+
+#[test]
+fn a_snapshot_can_be_saved_after_its_directory_was_deleted() {
+    let dir = tempfile::tempdir().unwrap();
+    let group = GroupId(1);
+    Engine::create(&dir, &CreateOptions::new(1, 1)).unwrap();
+    let open = || Engine::open(&dir, Options::default()).unwrap().0;
+    let engine = open();
+    engine.create_group(group).unwrap();
+    for index in [1, 1, 2] {
+        std::fs::remove_dir_all(dir.path().join("snapshots")).unwrap();
+        let mut writer = engine.snapshot_writer(group, LogId::new(index, 1), b"").unwrap();
+        writer.write_all(b"state").unwrap();
+        writer.install().unwrap();
+    }
+    engine.close().unwrap();
+    assert_eq!(std::io::read_to_string(open().snapshot_reader(group).unwrap()).unwrap(), "state");
 }
