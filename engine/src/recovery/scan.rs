@@ -288,7 +288,7 @@ struct Walk<'a, 'b, V: Vfs> {
     reason: Option<BadFrame>,
     /// The dictionary tags of the next frame and of its duplicate, once their headers have been read.
     tags: [DictionaryTag; 2],
-    /// Whether the first sector of the next frame is all zeros.
+    /// Whether the first sector of the next frame is all zeros, and so is all that has been probed after it.
     is_header_zero: bool,
 }
 
@@ -342,9 +342,12 @@ impl<V: Vfs> Walk<'_, '_, V> {
         if at == self.scan.offset {
             self.is_header_zero = bytes.get(..MIN_SECTOR_BYTES).is_some_and(frame::is_zero);
         }
-        // Unused space is all zeros, or holds old frames, which seldom have a sector of zeros.
+        // Unused space is all zeros, or holds old frames. Those seldom have a sector of zeros, except before a duplicate.
         let is_near = at.checked_sub(self.scan.offset).is_some_and(|distance| u64::from(distance) <= SECTOR);
-        self.scan.ends_in_damaged_header |= self.is_header_zero && is_near && !frame::is_zero(bytes);
+        if self.is_header_zero && is_near && !frame::is_zero(bytes) {
+            self.is_header_zero = false;
+            self.scan.ends_in_damaged_header |= !bytes.starts_with(&frame::MAGIC);
+        }
         Ok(match frame::probe(bytes, &self.place, at) {
             Probe::Frame(header) => {
                 if start_of(&header) == self.scan.offset {
