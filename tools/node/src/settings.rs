@@ -102,11 +102,7 @@ impl Settings {
     /// Scattered deletions change every chunk of a snapshot. So they free space only if the disk holds two snapshots and the log.
     pub(crate) fn quota_on_disk(&self) -> anyhow::Result<usize> {
         let disk = nix::sys::statvfs::statvfs(&self.dir)?;
-        let bytes = usize::try_from(u128::from(disk.blocks()) * u128::from(disk.fragment_size()) / 4)
-            .unwrap_or(usize::MAX);
-        // Some file systems report no size.
-        let applies = self.quota_bytes == DEFAULT_QUOTA_BYTES && bytes > 0;
-        Ok(if applies { bytes.min(self.quota_bytes) } else { self.quota_bytes })
+        Ok(quota(self.quota_bytes, u128::from(disk.blocks()) * u128::from(disk.fragment_size())))
     }
 
     /// The shared secret, which is empty for a cluster on loopback that has none.
@@ -158,5 +154,26 @@ impl Settings {
             allow_log_reversion: Some(true),
             ..openraft::Config::default()
         }
+    }
+}
+
+fn quota(given: usize, disk_bytes: u128) -> usize {
+    match usize::try_from(disk_bytes / 4) {
+        // Some file systems report no size.
+        Ok(share) if share > 0 && given == DEFAULT_QUOTA_BYTES => share.min(given),
+        _ => given,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_default_quota_shrinks_to_a_quarter_of_the_disk() {
+        assert_eq!(quota(DEFAULT_QUOTA_BYTES, 64 << 20), 16 << 20);
+        assert_eq!(quota(DEFAULT_QUOTA_BYTES, 1 << 40), DEFAULT_QUOTA_BYTES);
+        assert_eq!(quota(DEFAULT_QUOTA_BYTES, 0), DEFAULT_QUOTA_BYTES);
+        assert_eq!(quota(60 << 20, 64 << 20), 60 << 20);
     }
 }
