@@ -40,6 +40,7 @@ mod repair;
 mod replacement;
 pub(crate) mod restore;
 mod resync;
+mod retained;
 mod scrub;
 mod shared;
 #[cfg(feature = "mem")]

@@ -44,7 +44,7 @@ pub(crate) mod window;
 pub(crate) use crate::metadata::highwater::Slots;
 pub(crate) use reader::SegmentReader;
 pub(crate) use segments::{
-    ABANDONED, Catalog, Lull, Priority, Segments, TRICKLE_RECORDS, Urgency, len_for_overwrites,
+    ABANDONED, Catalog, Lull, Priority, Segments, TRICKLE_RECORDS, Urgency, Written, len_for_overwrites,
 };
 pub(crate) use start::{InitialState, start_segment};
 
@@ -222,6 +222,8 @@ impl<V: Vfs> Log<V> {
         self.active.history.push(header.offset, header.last(), headers);
         let mut catalog = segments.catalog();
         catalog.history.push(header.offset, header.last(), headers);
+        catalog.written =
+            Some(Written { header: self.active.header, end: self.active.offset, position: header.last() });
         for count in &encoded.directory.counts {
             let run = records.split_off(..*count as usize).expect("the record index lists these records");
             let own = sizes.split_off(..run.len()).expect("the record index lists each size");

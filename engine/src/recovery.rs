@@ -35,7 +35,7 @@ pub(crate) use accept::{Conditions, accept};
 pub(crate) use apply::Recovered;
 use apply::{add_placeholders, apply, trim_spares};
 pub(crate) use catch_up::{HISTORY_KEY, survives_replacement};
-pub(crate) use damage::SegmentDamage;
+pub(crate) use damage::{SegmentDamage, has_damaged_frames};
 pub(crate) use decide::{decide, still_retained};
 pub(crate) use examine::{Examined, examine, read};
 pub(crate) use repairs::{Repairable, proven, repairable_ranges};

@@ -53,7 +53,8 @@ pub enum Fault {
     Deleted,
     /// The leader has committed a membership without this node.
     #[error(
-        "this node was removed from the cluster; to use its machine again, add a new member with an empty directory"
+        "this node was removed from the cluster, or from this one of its groups. Once it has left all of them, its machine can \
+         be added as a new member with an empty directory"
     )]
     Removed,
     /// The node's log and its peers' do not continue the same history.

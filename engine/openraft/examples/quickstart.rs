@@ -210,7 +210,8 @@ impl RaftStateMachine<Types> for Machine {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        Ok(self.snapshots.load()?.map(|(meta, snapshot)| Snapshot { meta, snapshot })) // storage
+        let stored = self.snapshots.load_or_rebuild(self.clone().build_snapshot()).await?; // storage
+        Ok(stored.map(|(meta, snapshot)| Snapshot { meta, snapshot }))
     }
 }
 

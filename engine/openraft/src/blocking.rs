@@ -6,26 +6,16 @@ use std::io;
 use std::sync::Arc;
 
 use seawall::Engine;
-use seawall::replica::supervised::{adapter_state, is_driven_by_caller};
+use seawall::replica::supervised::is_driven_by_caller;
 use seawall::vfs::Vfs;
-use tokio::sync::Semaphore;
 
 use crate::group::Group;
-
-const THREADS_PER_LANE: usize = 16;
+use crate::store_state::StoreState;
 
 /// Raft's writes do not wait for a thread behind long repairs.
 pub(crate) enum Lane {
     Write,
     Maintenance,
-}
-
-struct Lanes([Arc<Semaphore>; 2]);
-
-impl Default for Lanes {
-    fn default() -> Self {
-        Self([(); 2].map(|()| Arc::new(Semaphore::new(THREADS_PER_LANE))))
-    }
 }
 
 /// Fails if `work` panics, or the runtime is shutting down.
@@ -37,7 +27,7 @@ pub(crate) async fn run<T: Send + 'static, V: Vfs>(
     if is_driven_by_caller(engine) {
         return Ok(work());
     }
-    let threads = adapter_state::<Lanes, V>(engine).0[lane as usize].clone();
+    let threads = StoreState::of(engine).lanes[lane as usize].clone();
     let permit = threads.acquire_owned().await.map_err(io::Error::other)?;
     let task = tokio::task::spawn_blocking(move || {
         let _permit = permit;

@@ -35,6 +35,7 @@ use crate::records::Changes;
 use commit::CommitIndex;
 pub use node_ids::node_number;
 pub(crate) use node_ids::{NodeIds, encode_id};
+pub(crate) use snapshot::MIN_SNAPSHOT_SPACE;
 use vote::{Ballot, Leadership};
 use watch::Watch;
 pub(crate) use write::durable;
@@ -226,7 +227,8 @@ impl<V: Vfs> Group<V> {
         if self.own_snapshots.get().is_some() {
             return Err(Error::UnknownGroup { group: self.snapshot_group() });
         }
-        Ok(self.engine.snapshot(self.snapshot_group())?.map(|pointer| pointer.id))
+        let pointer = self.engine.snapshot(self.snapshot_group())?;
+        Ok(pointer.filter(|pointer| pointer.owner == SnapshotOwner::Owned).map(|pointer| pointer.id))
     }
 
     /// The engine's index of the last entry that the snapshot is known to cover, or 0.
@@ -290,6 +292,9 @@ impl<V: Vfs> Group<V> {
             Bound::Unbounded => u64::MAX,
         };
         let entries = self.read_for_raft(Index(from), Index(to), u64::MAX).await?;
+        if let Some(last) = entries.last().filter(|_| self.watch.is_shielded()) {
+            self.watch.delivered.fetch_max(last.id.index.min(self.commit.in_memory()).0, Ordering::Relaxed);
+        }
         // A wrapper of the log that keeps openraft's default methods reads for replication through here.
         self.before_replicating(&entries).await.map(|()| entries)
     }

@@ -40,6 +40,7 @@ mod retry;
 mod shared;
 mod shipment;
 mod start;
+mod store_state;
 mod supervisor;
 mod transfer;
 mod transport;
@@ -152,6 +153,7 @@ impl<V: Vfs> Node<V> {
     pub async fn close(self, patience: Duration) -> Result<bool> {
         let deadline = Instant::now().checked_add(patience);
         let close = move || {
+            let _closing = store_state::StoreState::of(&self.engine).closing.clone();
             let mut shared = self.engine;
             loop {
                 shared = match Arc::try_unwrap(shared) {

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use seawall::vfs::Vfs;
 use seawall::{Error, Index};
 
+use crate::entries::Types;
 use crate::group::{Group, Id, io_error};
 
 /// Access to the snapshots of a state machine that does not use `Snapshots`. `M` is openraft's `SnapshotMeta`. Both methods
@@ -80,6 +81,21 @@ impl<V: Vfs> Group<V> {
         let read = move |group: &Self| group.own_snapshots.get().map_or(Ok(None), |hook| (hook.current)());
         let last = self.blocking(read).await??.and_then(|(last, ..)| last);
         Ok(last.is_none_or(|last| last.index < id.index))
+    }
+
+    /// The last entry of the application's own snapshot, if the log has it or continues after it. A log that has lost its end is
+    /// first purged up to the snapshot, as a start of Raft would do, so that peers can fetch it. Raft must not be running.
+    pub(crate) async fn align_with_own_snapshot<T: Types>(self: &Arc<Self>) -> io::Result<Option<Id>> {
+        if self.own_snapshots.get().is_none() {
+            return Ok(None);
+        }
+        let Some(last) = self.snapshot_last::<T>().await? else { return Ok(None) };
+        let index = last.stored().index;
+        if (Index(1)..index).contains(&self.status()?.last.index) {
+            self.purge(last).await?;
+            return self.sync().await.map(|()| Some(last));
+        }
+        Ok(self.id_at(index).ok().filter(|own| *own == last))
     }
 
     /// The manifest of the snapshot for a peer. The application's own snapshot is staged first.

@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seawall::replica::supervised::ENTRY_BUDGET_BYTES;
+use seawall::replica::supervised::{ENTRY_BUDGET_BYTES, retained_entries};
 use seawall::vfs::Vfs;
 use seawall::{Digest, Entry, Index, SnapshotReceiver};
 use serde::de::DeserializeOwned;
@@ -91,6 +91,25 @@ impl<V: Vfs> Group<V> {
                 return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
             } else if token()?.is_none() {
                 self.sync().await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fetches the committed entries below `end` that continue this log, from a peer that need not be running. Durable on return.
+    pub(crate) async fn extend_log<T: Types>(
+        self: &Arc<Self>,
+        peer: &mut impl Transport,
+        end: u64,
+    ) -> io::Result<()> {
+        self.check_last_entry::<T>(peer).await?;
+        while self.next_index()? < end && self.status()?.recovering {
+            let next = self.next_index()?;
+            let entries = self.fetch::<T>(peer, (next, end), Purpose::Rejoin).await?;
+            let committed = self.encode_committed::<T>(&entries.unwrap_or_default())?;
+            self.blocking(move |group| group.catch_up_durably(committed)).await??;
+            if self.next_index()? == next {
+                break;
             }
         }
         Ok(())
@@ -275,6 +294,9 @@ impl<V: Vfs> Group<V> {
         let entries = read(from, ENTRY_BUDGET_BYTES as u64).and_then(|mut entries| {
             if let ([only], Caller::Paged) = (&entries[..], caller) {
                 entries.extend(read(only.id.index.next(), 1)?);
+            }
+            if entries.len() < 2 && may_skip && caller == Caller::Paged {
+                entries.extend(retained_entries(&self.engine, self.id, from.0, to.0 - 1).map_err(io_error)?);
             }
             Ok(entries)
         });

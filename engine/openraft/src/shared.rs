@@ -235,6 +235,23 @@ macro_rules! define_snapshots {
                 };
                 Ok(Some((decode_meta(&meta).map_err(load_failed)?, content)))
             }
+
+            /// [`Snapshots::load`] for `get_current_snapshot`. If the snapshot is corrupt, this awaits `rebuild`, which must be the
+            /// state machine's `build_snapshot()`. An error would make openraft drop the state machine, which may be the last copy.
+            /// For the same reason, it first waits for disk space.
+            ///
+            /// # Errors
+            /// As [`Snapshots::load`], unless the snapshot could be replaced.
+            pub async fn load_or_rebuild<T, E: Display>(
+                &self,
+                rebuild: impl Future<Output = Result<T, E>>,
+            ) -> fallible![Option<Stored<C>>] {
+                if let Ok(stored) = self.load() {
+                    return Ok(stored);
+                }
+                self.group.rebuild_corrupt_snapshot(rebuild).await;
+                self.load()
+            }
         }
 
         impl<C, V: Vfs> Debug for Snapshots<C, V> {

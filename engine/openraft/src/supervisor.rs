@@ -24,13 +24,14 @@ use seawall::replica::supervised::Envelope;
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use crate::group::{Group, io_error};
 use crate::peer::Caller;
 use crate::transport::{Pull, pack};
 use crate::{Transport, node_number};
 use handle::{Handle, Stop};
+use space::Pause;
 pub use state::SupervisorStatus;
 use state::{POLL_INTERVAL, Shared};
 
@@ -81,7 +82,8 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
     }
 
     /// Sets how long the group waits for absent voters after recovery has cut a damaged write, instead of 30 s. If it then
-    /// starts, it may lose an acknowledged entry that only they have, which the audit log records. `None` waits without limit.
+    /// starts, it may lose an acknowledged entry that only they have, which the audit log records. `None` waits without limit,
+    /// and after any crash, because damage may leave no trace of the last write.
     #[must_use]
     pub fn with_peer_wait(self, limit: Option<Duration>) -> Self {
         self.0.core.set_peer_wait(limit);
@@ -102,7 +104,8 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
     }
 
     /// Runs the group until the application shuts its Raft down, or until a permanent error. It waits out all others, and
-    /// reports them in [`Supervisor::status`] and through `tracing`.
+    /// reports them in [`Supervisor::status`] and through `tracing`. If [`raft`](Self::raft) has none to shut down,
+    /// [closing the store](crate::Node::close) ends it.
     ///
     /// - `start` must load the state machine from its snapshot, and call `Raft::new` with the given config. It is called again
     ///   after each repair. The config differs from `config` in that the supervisor purges the log itself.
@@ -132,7 +135,7 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
     /// [`run`](Self::run) does. Prepare the groups of a store concurrently.
     ///
     /// # Errors
-    /// A [`Fault`], as the source of the error.
+    /// A [`Fault`] as the source of the error, or [`seawall::Error::Closed`] if the store is being closed.
     pub async fn prepare<F: Future<Output = io::Result<Vec<u8>>>>(
         &self,
         call: impl Fn(R::NodeId, R::Node, Vec<u8>) -> F,
@@ -141,7 +144,9 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
         self.0.core.set_keeps_raft();
         // The application could not go on after corruption in the snapshot that it is about to load.
         group.damaged_chunks().await?;
-        self.with_probes(&call, self.0.restore(&call)).await?;
+        if !self.with_probes(&call, self.0.restore(&call)).await? {
+            return Err(io_error(seawall::Error::Closed));
+        }
         group.watch.awaits_founding.store(group.replica.must_compact_to().is_some(), Ordering::Relaxed);
         let mut state = self.0.state();
         state.status.waiting = None;
@@ -168,7 +173,7 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
                 "await `Supervisor::prepare` before `Raft::new`, or the node may vote with an incomplete log";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         }
-        let stop = self.with_probes(&call, Box::pin(self.0.operate(raft, None, Instant::now(), &call))).await;
+        let stop = self.with_probes(&call, Box::pin(self.0.operate(raft, None, Pause::none(), &call))).await;
         Box::pin(self.end()).await;
         let lost = self.0.group.lost();
         match stop.and_then(|stop| self.0.check().map(|()| stop))? {
@@ -201,6 +206,9 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
 
     async fn end(&self) {
         let raft = self.0.take_raft();
+        if let Some(lost) = self.0.group.lost().first() {
+            tracing::error!(group = self.0.group.id.0, "the supervisor ends before {lost} is repaired");
+        }
         self.0.core.withdraw();
         self.0.state().has_ended = true;
         self.0.changed.notify_waiters();
@@ -215,7 +223,7 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
     pub async fn wait_for_raft(&self) -> Option<R> {
         loop {
             let changed = self.0.changed.notified();
-            let raft = self.0.raft().filter(|raft| !raft.has_ended() && raft.view().stop.is_none());
+            let raft = self.raft().filter(|raft| !raft.has_ended() && raft.view().stop.is_none());
             if raft.is_some() || self.0.state().has_ended {
                 return raft;
             }
@@ -226,7 +234,7 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
     /// The running Raft, or `None` during a start, a repair or a catch-up. Ask again for each request.
     #[must_use]
     pub fn raft(&self) -> Option<R> {
-        self.0.raft()
+        self.0.hand_out_raft()
     }
 
     /// What the supervisor has done, and what it is waiting for.
@@ -256,7 +264,11 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
         let scope = shared.group.scope();
         match scope.open_request(request).inspect_err(|e| shared.core.log_bad_request(e))? {
             (Pull::Snapshot, _) => {
-                self.running()?.take_snapshot().await;
+                let raft = self.running()?;
+                if shared.group.is_snapshot_too_risky() {
+                    return Err(io::Error::other("the peer's disk has no room for a snapshot"));
+                }
+                raft.take_snapshot().await;
                 shared.group.watch.note_activity();
                 scope.reply(&pack(&(), &[])?)
             }

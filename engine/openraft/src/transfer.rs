@@ -99,7 +99,7 @@ impl<M: DeserializeOwned, V: Vfs> Transfer<M, V> {
         Self { group: group.clone(), decode_meta }
     }
 
-    /// The stored snapshot, for `build_snapshot` and `get_current_snapshot`. Reads only the manifest.
+    /// The stored snapshot, for `build_snapshot`. Reads only the manifest.
     ///
     /// # Errors
     /// If the read fails or the snapshot is corrupt.
@@ -108,6 +108,23 @@ impl<M: DeserializeOwned, V: Vfs> Transfer<M, V> {
             return Ok(None);
         };
         Ok(Some(((self.decode_meta)(&sender.spec().membership)?, Parcel(Held::Stored(Arc::new(sender))))))
+    }
+
+    /// [`Transfer::current`] for `get_current_snapshot`. If the manifest is corrupt, this awaits `rebuild`, which must be the
+    /// state machine's `build_snapshot()`. An error would make openraft drop the state machine, which may be the last copy.
+    /// For the same reason, it first waits for disk space.
+    ///
+    /// # Errors
+    /// As [`Transfer::current`], unless the snapshot could be replaced.
+    pub async fn current_or_rebuild<T, E: Display>(
+        &self,
+        rebuild: impl Future<Output = Result<T, E>>,
+    ) -> io::Result<Option<(M, Parcel<V>)>> {
+        if let Ok(stored) = self.current() {
+            return Ok(stored);
+        }
+        self.group.rebuild_corrupt_snapshot(rebuild).await;
+        self.current()
     }
 
     /// The bytes of the stored snapshot, for the state machine: at its start, and after an install. Its reads block.

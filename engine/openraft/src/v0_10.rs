@@ -167,7 +167,7 @@ impl<C: AnyConfig, V: Vfs> RaftLogStorage<C> for Log<C, V> {
 
     async fn purge(&mut self, log_id: LogIdOf<C>) -> io::Result<()> {
         let upto = numbers::<C>(&self.group.node_ids, &log_id)?;
-        if self.group.is_only_in_log(upto).await? {
+        if self.group.must_keep(upto).await? {
             return self.group.skip_purge(upto).await;
         }
         self.group.purge(upto).await

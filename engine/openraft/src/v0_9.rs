@@ -175,7 +175,7 @@ impl<C: RaftTypeConfig, V: Vfs> RaftLogStorage<C> for Log<C, V> {
 
     async fn purge(&mut self, log_id: LogId<C::NodeId>) -> Result<(), Failure<C>> {
         let upto = numbers(&self.group.node_ids, &log_id).map_err(write_failed)?;
-        if self.group.is_only_in_log(upto).await.map_err(write_failed)? {
+        if self.group.must_keep(upto).await.map_err(write_failed)? {
             return self.group.skip_purge(upto).await.map_err(write_failed);
         }
         self.group.await_install(upto).await.map_err(write_failed)?;

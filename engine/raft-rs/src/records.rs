@@ -49,6 +49,11 @@ pub(crate) struct Install {
 }
 
 impl Install {
+    pub(crate) fn of(snapshot: &raft::eraftpb::SnapshotMetadata) -> Self {
+        let applied = Applied { index: snapshot.index, conf: snapshot.get_conf_state().clone() };
+        Self { term: snapshot.term, applied }
+    }
+
     pub(crate) fn encode(&self) -> Vec<u8> {
         [&self.term.to_le_bytes()[..], &self.applied.encode()].concat()
     }

@@ -130,7 +130,7 @@ impl<V: Vfs> Supervisor<V> {
 
     /// Sets how long the group waits for absent voters after recovery has cut a damaged write, instead of 30 s. A step counts
     /// as a second. If it then starts, it may lose an acknowledged entry that only they have, which the audit log records.
-    /// `None` waits without limit.
+    /// `None` waits without limit, and after any crash, because damage may leave no trace of the last write.
     #[must_use]
     pub fn with_peer_wait(self, limit: Option<Duration>) -> Self {
         self.core.set_peer_wait(limit);
@@ -230,6 +230,7 @@ impl<V: Vfs> Supervisor<V> {
         mut call: impl FnMut(u64, &[u8]) -> Option<Vec<u8>>,
     ) -> Result<Action, Fault> {
         let progress = &mut *self.progress();
+        progress.has_run |= raft.is_some();
         self.begin_step(raft.as_ref(), progress);
         let action = match &raft {
             // On a full disk, a `RawNode` may never last until the next step.
@@ -241,7 +242,7 @@ impl<V: Vfs> Supervisor<V> {
         progress.is_hurried = matches!(action, Action::Wait(Wait::InProgress));
         progress.was_running =
             if raft.is_some() { !matches!(action, Action::Stop) } else { matches!(action, Action::Start) };
-        progress.has_run |= raft.is_some();
+
         match action {
             Action::Stop | Action::Start if progress.has_run && self.core.keeps_raft() => {
                 Err(Fault::MustRestart { lost: self.group.lost() })
@@ -251,7 +252,8 @@ impl<V: Vfs> Supervisor<V> {
     }
 
     /// Whether Raft messages from this node may be passed to `RawNode::step`. Drop them otherwise: the node belongs to
-    /// another cluster or history, or has not been checked yet. Call it for each message. It does not touch the disk.
+    /// another cluster or history, or has not been checked yet, or this node must not vote yet. Call it for each message.
+    /// It does not touch the disk.
     ///
     /// A node that sends messages but answers no call is taken to have no supervisor yet, and is admitted after three steps.
     #[must_use]

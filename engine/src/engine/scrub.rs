@@ -9,6 +9,7 @@ use seawall_format::types::{GroupId, Index, SegmentId};
 use super::rebuild::Offers;
 use super::{Engine, Shared};
 use crate::commit::State;
+use crate::recovery::has_damaged_frames;
 use crate::sync::lock;
 use crate::types::error::{Error, Result};
 use crate::types::report::Lost;
@@ -94,6 +95,7 @@ impl<V: Vfs> Shared<V> {
                     continue;
                 }
                 *scrub = None;
+                segment_bytes += self.scrub_active_segment()?;
                 done.wrapped = true;
                 self.try_recheck_snapshots();
                 self.expire_findings();
@@ -122,6 +124,27 @@ impl<V: Vfs> Shared<V> {
         }
         metrics::counter!("seawall_scrubbed_bytes").increment(done.bytes);
         Ok((done, segment_bytes))
+    }
+
+    /// Seals the active segment of a supervised store if its frames are damaged. That writes the votes and the entries' ids from
+    /// memory, which a crash would lose. Returns the bytes that were read.
+    fn scrub_active_segment(&self) -> Result<u64> {
+        if !self.is_supervised.load(Ordering::Relaxed) || self.check_writable().is_err() {
+            return Ok(0);
+        }
+        let catalog = self.segments.catalog();
+        let Some(written) = catalog.written.filter(|it| it.header.segment == catalog.active) else {
+            return Ok(0);
+        };
+        let reader = catalog.reader.clone();
+        drop(catalog);
+        let is_damaged = has_damaged_frames::<V>(&*reader.file()?, written, reader.cached.checksums());
+        let is_active = self.segments.catalog().active == written.header.segment;
+        if is_active && is_damaged.map_err(Error::io("read", &reader.path))? {
+            tracing::warn!(path = reader.path, "sealing the active segment, because a frame is damaged");
+            self.seal()?;
+        }
+        Ok(written.end.into())
     }
 
     fn begin_pass(&self) -> Scrub {

@@ -39,6 +39,8 @@ pub(super) struct Shared<V: Vfs> {
     pub(super) found_by_reads: Mutex<BTreeMap<(GroupId, Index), Lost>>,
     /// Where the last scrub stopped. The lock is held for the duration of a scrub.
     pub(super) scrubbed: Mutex<Option<super::scrub::Scrub>>,
+    /// Whether a group of the store has had a supervisor.
+    pub(super) is_supervised: std::sync::atomic::AtomicBool,
     pub(super) process: Process,
     pub(super) store_lock: Arc<StoreLock<V>>,
     pub(super) compressor: Compressor,
@@ -73,6 +75,7 @@ impl<V: Vfs> Shared<V> {
             suspect_chunks: Mutex::new(suspect_chunks),
             found_by_reads: Mutex::default(),
             scrubbed: Mutex::default(),
+            is_supervised: false.into(),
             process: Process::this(),
             store_lock,
             compressor: Compressor::new(dictionary),

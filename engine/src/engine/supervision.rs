@@ -8,8 +8,8 @@ use std::time::Duration;
 use seawall_format::types::{Digest, GroupId, Incarnation, LogId};
 
 use super::Engine;
-use crate::commit::State;
-use crate::metadata::audit_log::{Act, CUT_CONFIRMED, Event};
+use crate::commit::{State, Ticket};
+use crate::metadata::audit_log::{Act, CUT_CONFIRMED, CUT_POSSIBLE, Event};
 use crate::recovery::HISTORY_KEY;
 use crate::snapshot::wire;
 use crate::state::submit::WriteBatch;
@@ -23,6 +23,10 @@ use crate::vfs::Vfs;
 const SCRUB_RATE: u64 = 1 << 20;
 /// Its pause between passes. A pass over many small groups reads few bytes, but makes several system calls for each group.
 const SCRUB_REST_PER_GROUP: Duration = Duration::from_millis(250);
+/// Up to this many groups, an fsync for each is affordable.
+const FEW_GROUPS: usize = 16;
+/// The smallest snapshot takes some blocks for its directory, its manifest and its chunks.
+const MIN_SNAPSHOT_BYTES: u64 = 32 << 10;
 
 /// What a supervisor reads about a group in each step.
 pub(crate) struct Vitals {
@@ -87,8 +91,19 @@ impl<V: Vfs> Engine<V> {
         self.shared.options.driver == Driver::Caller
     }
 
-    pub(crate) fn group_count(&self) -> usize {
-        self.shared.queue.read(|state| state.groups.len())
+    /// Waits for a write, unless it can share its fsync with the same write of many other groups.
+    pub(crate) fn await_or_defer(&self, ticket: Ticket<V>) -> Result<()> {
+        if self.is_driven_by_caller() || self.shared.queue.read(|state| state.groups.len()) <= FEW_GROUPS {
+            return self.await_durable(&ticket);
+        }
+        ticket.defer();
+        Ok(())
+    }
+
+    /// Extends the scrub to the active segment's frames, and keeps space for the snapshot that a full disk will need.
+    pub(crate) fn set_supervised(&self) {
+        self.shared.is_supervised.store(true, Ordering::Relaxed);
+        self.shared.segments.headroom.set_min_estimate(MIN_SNAPSHOT_BYTES);
     }
 
     pub(crate) fn was_closed(&self) -> bool {
@@ -98,6 +113,10 @@ impl<V: Vfs> Engine<V> {
     /// Whether this open or an earlier one has cut a write, and some group has not compared its log with its peers' since.
     pub(crate) fn has_unconfirmed_cut(&self) -> bool {
         self.shared.audit_log.has_unconfirmed_cut()
+    }
+
+    pub(crate) fn record_possible_cut(&self) -> Result<()> {
+        self.audit(Event::new(Act::Cut, CUT_POSSIBLE, 0..0))
     }
 
     pub(crate) fn confirm_cut(&self) -> Result<()> {
@@ -146,6 +165,15 @@ impl<V: Vfs> Engine<V> {
 
     pub(crate) fn snapshots_without_space(&self) -> usize {
         self.snapshots_without_space.load(Ordering::Relaxed)
+    }
+
+    /// Without its identity file, the store would not open again.
+    pub(crate) fn restore_identity(&self) -> Result<()> {
+        let store_lock = &self.shared.store_lock;
+        let _metadata = store_lock.guard_metadata();
+        let is_restored = self.shared.check_writable().is_ok()
+            && store_lock.restore_identity().inspect_err(|e| self.shared.poison_on(e))?;
+        if is_restored { self.audit(Event::new(Act::Mended, "IDENTITY: from memory", 0..0)) } else { Ok(()) }
     }
 
     pub(crate) fn is_deleted(&self) -> bool {

@@ -47,6 +47,10 @@ impl Retained {
         self.segments.contains_key(&id)
     }
 
+    pub(crate) fn segments_for(&self, group: GroupId) -> impl Iterator<Item = SegmentId> {
+        self.segments.iter().filter(move |(_, groups)| groups.contains(&group)).map(|(id, _)| *id)
+    }
+
     /// The segments that are kept for this group and no other.
     pub(crate) fn segments_only_for(&self, group: GroupId) -> Vec<SegmentId> {
         self.segments.iter().filter(|(_, groups)| groups.iter().eq([&group])).map(|(id, _)| *id).collect()

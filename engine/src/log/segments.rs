@@ -83,6 +83,15 @@ pub(crate) struct Catalog<V: Vfs> {
     pub lineage: Lineage,
     /// A copy of the active segment's newest record headers, for the high-water file.
     pub history: History,
+    pub written: Option<Written>,
+}
+
+/// How far a segment was filled by the last frame.
+#[derive(Clone, Copy)]
+pub(crate) struct Written {
+    pub header: segment::Header,
+    pub end: u32,
+    pub position: Position,
 }
 
 impl<V: Vfs> Catalog<V> {
@@ -307,6 +316,7 @@ impl<V: Vfs> Segments<V> {
             retained: Retained::default(),
             lineage,
             history: History::default(),
+            written: None,
         };
         let (vfs, catalog) = (cache.vfs.clone(), Mutex::new(catalog));
         let (headroom, spares_lock, rewrite_lock, replace_lock, opening) = Default::default();

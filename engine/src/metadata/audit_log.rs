@@ -29,12 +29,15 @@ pub(crate) use findings::Findings;
 
 const DOING: &str = "writing the audit log";
 /// The text of the event after which no supervisor waits for its peers on account of an earlier cut.
-pub(crate) const CUT_CONFIRMED: &str = "the end of the log: compared with the peers";
+pub(crate) const CUT_CONFIRMED: &str = "the end of the log: the wait for the peers is over";
+/// The text of the event with which a supervisor treats a crash like a cut.
+pub(crate) const CUT_POSSIBLE: &str = "the end of the log: waiting for the peers after a crash";
 
 /// `true` for the cut of a torn tail, `false` for its confirmation, and `None` for any other event.
 fn leaves_cut_unconfirmed(event: &Event) -> Option<bool> {
     match event.act {
         Act::Cut if event.text.ends_with(".seg") && !event.bytes.is_empty() => Some(true),
+        Act::Cut if event.text == CUT_POSSIBLE => Some(true),
         Act::Mended if event.text == CUT_CONFIRMED => Some(false),
         _ => None,
     }

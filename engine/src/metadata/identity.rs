@@ -156,13 +156,24 @@ pub fn read<V: Vfs>(file: &V::File) -> Result<IdentityFile> {
     let mut misread = Vec::new();
     let is_whole = |found: &Result<IdentityFile>| found.as_ref().is_ok_and(|found| found.mend.is_none());
     let found = read_checked(file, 0..FILE_LEN as u64, &mut misread, is_whole, || {
-        let mut raw = vec![0; FILE_LEN];
-        let len = file.len().map_err(Error::io("stat", NAME))?;
-        let len = usize::try_from(len).unwrap_or(FILE_LEN).min(FILE_LEN);
-        read_or_fill(file, &mut raw[..len], 0).map_err(Error::io("read", NAME))?;
-        Ok::<_, Error>(identify(&raw, len))
+        read_padded::<V>(file).map(|(raw, len)| identify(&raw, len))
     })?;
     found.map(|found| IdentityFile { misread, ..found })
+}
+
+/// The bytes that the file should have.
+pub(crate) fn read_whole<V: Vfs>(file: &V::File) -> Result<Vec<u8>> {
+    let (raw, len) = read_padded::<V>(file)?;
+    Ok(identify(&raw, len)?.mend.unwrap_or(raw))
+}
+
+/// The file's bytes, padded with zeros, and its length.
+fn read_padded<V: Vfs>(file: &V::File) -> Result<(Vec<u8>, usize)> {
+    let mut raw = vec![0; FILE_LEN];
+    let len = file.len().map_err(Error::io("stat", NAME))?;
+    let len = usize::try_from(len).unwrap_or(FILE_LEN).min(FILE_LEN);
+    read_or_fill(file, &mut raw[..len], 0).map_err(Error::io("read", NAME))?;
+    Ok((raw, len))
 }
 
 /// Decodes the contents of an identity file.
@@ -376,10 +387,7 @@ fn replace_with<V: Vfs>(
     doing: &'static str,
     change: impl FnOnce(&[u8]) -> Result<Vec<u8>>,
 ) -> Result<V::File> {
-    let mut raw = vec![0; FILE_LEN];
-    read_or_fill(old, &mut raw, 0).map_err(Error::io("read", NAME))?;
-    let whole = identify(&raw, FILE_LEN)?.mend.unwrap_or(raw);
-    let whole = change(&whole)?;
+    let whole = change(&read_whole::<V>(old)?)?;
     match vfs.remove(NEW_NAME) {
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(Error::io("remove", NEW_NAME)(e)),
         _ => {}

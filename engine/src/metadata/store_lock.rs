@@ -13,11 +13,13 @@ pub(crate) struct StoreLock<V: Vfs> {
     /// `None` once the lock is released.
     file: Mutex<Option<Arc<V::File>>>,
     metadata: Mutex<()>,
+    /// The content of the locked file, once [`StoreLock::restore_identity`] has read it.
+    content: Mutex<Option<Vec<u8>>>,
 }
 
 impl<V: Vfs> StoreLock<V> {
     pub(crate) fn new(file: V::File) -> Self {
-        Self { file: Mutex::new(Some(file.into())), metadata: Mutex::default() }
+        Self { file: Mutex::new(Some(file.into())), metadata: Mutex::default(), content: Mutex::default() }
     }
 
     /// Held while the identity file is replaced or a finding is written to the audit log. A snapshot reader can do the
@@ -48,7 +50,23 @@ impl<V: Vfs> StoreLock<V> {
         let old = lock(&self.file).clone().ok_or(Error::Closed)?;
         let new = identity::replace(vfs, &*old, feature, dictionary)?;
         *lock(&self.file) = Some(new.into());
+        *lock(&self.content) = None;
         identity::sync_name(vfs)
+    }
+
+    /// Writes the identity file again if both its copies have been destroyed since the last call, and returns whether it did.
+    /// An open repairs lesser damage. Hold the metadata guard.
+    pub(crate) fn restore_identity(&self) -> Result<bool> {
+        let file = lock(&self.file).clone().ok_or(Error::Closed)?;
+        let mut content = lock(&self.content);
+        match (identity::read_whole::<V>(&file), &*content) {
+            (Err(Error::Damaged { .. } | Error::NotAStore { .. }), Some(whole)) => {
+                return identity::mend::<V>(&file, whole).map(|()| true);
+            }
+            (Ok(whole), None) => *content = Some(whole),
+            _ => {}
+        }
+        Ok(false)
     }
 
     pub(crate) fn release(&self) {

@@ -1,4 +1,5 @@
 //! Finds all the damage in one sealed segment of an open store, and the places where its entries may still be intact.
+//! Of the active segment, it finds only whether the frames are damaged.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -11,8 +12,10 @@ use seawall_format::segment::{EntryRef, HeaderFact, Trailer, TrailerBytes, file_
 use seawall_format::types::{GroupId, Index, Shape};
 
 use super::facts::{self, SegmentFact};
-use super::scan::{Scan, is_stand_in, places, start_of};
+use super::scan::{Scan, is_stand_in, places, scan, start_of};
+use crate::log::Written;
 use crate::log::footer;
+use crate::log::window::Window;
 use crate::types::error::{Error, Result};
 use crate::vfs::{PAGE, Vfs, read_checked};
 
@@ -68,6 +71,24 @@ impl SegmentDamage {
         let entries = sealed.flat_map(places).filter(|(name, _)| name.kind.is_entry());
         entries.map(|(name, at)| ((name.group, name.id.index), (name, at))).collect()
     }
+}
+
+/// Whether the written part of the active segment is damaged anywhere but in the payloads of entries.
+pub(crate) fn has_damaged_frames<V: Vfs>(
+    file: &V::File,
+    written: Written,
+    checksums: Checksums,
+) -> std::io::Result<bool> {
+    let Written { header, end, position } = written;
+    let mut window = Window::up_to(file, end.into())?.accepting(checksums);
+    let is_intact = |scan: Scan| {
+        scan.position == position
+            && scan.gaps.is_empty()
+            && scan.corrected.is_empty()
+            && scan.from_twin.is_empty()
+            && scan.rebuilt.is_empty()
+    };
+    Ok(!scan::<V>(&mut window, &HeaderFact::Ours(header), &header, position)?.is_some_and(is_intact))
 }
 
 /// The corrupt ranges before the footer. Frames beyond the seal are a torn tail, or copies that recovery has made obsolete.

@@ -71,8 +71,12 @@ pub(super) struct GroupCore {
     fence: u64,
     lag: Lag,
     contacts: Vec<Contact>,
+    /// The seeds or a membership have included this node.
+    is_listed: bool,
     /// The next step must hear all peers, even if the group is healthy.
     must_inquire: bool,
+    /// The last remedy has read all that a new state machine would be loaded from.
+    has_just_verified: bool,
     /// Absent while the group is healthy, which keeps idle groups small.
     trouble: Option<Box<Trouble>>,
 }
@@ -97,7 +101,9 @@ impl GroupCore {
             fence: 0,
             lag: Lag::None,
             contacts: Vec::new(),
+            is_listed: false,
             must_inquire: false,
+            has_just_verified: false,
             trouble: None,
         }
     }
@@ -146,7 +152,7 @@ impl GroupCore {
         if raft.is_some() != self.raft.is_some()
             && let Some(trouble) = &mut self.trouble
         {
-            trouble.forget_log();
+            trouble.on_start_or_stop();
         }
         self.raft = raft;
         if let Some(raft) = raft {
@@ -161,6 +167,13 @@ impl GroupCore {
 
     pub(super) fn seconds(&self) -> u32 {
         self.seconds
+    }
+
+    pub(super) fn skip_seconds(&mut self, seconds: u32) {
+        self.seconds = self.seconds.saturating_add(seconds);
+        if let Some(trouble) = &mut self.trouble {
+            trouble.fruitless_steps = trouble.fruitless_steps.saturating_add(seconds);
+        }
     }
 
     pub(super) fn raise_commit(&mut self, index: u64) -> u64 {
@@ -228,7 +241,14 @@ impl GroupCore {
             self.trouble = Some(trouble);
             step?
         };
+        let has_verified = std::mem::take(&mut self.has_just_verified);
+        let ends_state_machine = self.keeps_raft || !self.library.keeps_state_machine();
         match step {
+            // The state machine may be the last copy of data whose corruption has not been found yet.
+            Step::Done(Directive::Stop) if ends_state_machine && !has_verified => {
+                self.has_just_verified = true;
+                return Ok(Step::Try(Remedy::ReadLog));
+            }
             Step::Done(Directive::Stop) => self.observe(None),
             // The application may run Raft and drop it again before the next step.
             Step::Done(Directive::Start) if self.library.keeps_state_machine() => {
@@ -243,7 +263,7 @@ impl GroupCore {
     /// The directive for a group that runs on an intact store.
     fn run(&mut self, store: &mut StoreCore, facts: &Facts) -> Step {
         // The application may have started Raft without waiting for the directive.
-        let is_premature = store.doubt(self.group) == Some(Doubt::Cut);
+        let is_premature = self.must_await_voters(store);
         if is_premature || self.fence > facts.term || self.must_adopt(facts) {
             return Step::Done(Directive::Stop);
         }
@@ -283,5 +303,19 @@ impl GroupCore {
                 "no majority of the voters answers; if they are lost for good, found a new cluster"
             );
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stop_that_ends_the_state_machine_follows_a_verification() {
+        let mut store = StoreCore::default();
+        let mut core = GroupCore { fence: 1, ..GroupCore::new(GroupId(1), 1, Library::Openraft) };
+        core.begin(&mut store, Some(RaftState::default()), true);
+        let steps = [(); 2].map(|()| core.next(&mut store, &Facts::default()).unwrap());
+        assert_eq!(steps, [Step::Try(Remedy::ReadLog), Step::Done(Directive::Stop)]);
     }
 }

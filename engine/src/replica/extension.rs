@@ -8,6 +8,9 @@ pub(crate) struct Extension {
     /// The group's current [`Notice::digest`].
     pub digest: u64,
     pub last: EntryId,
+    /// The last entry that it retains beyond its log while it catches up.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retained: Option<EntryId>,
     /// The last compacted entry.
     pub purged: EntryId,
     /// Its log or its snapshot is known to be corrupt.

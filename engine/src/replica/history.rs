@@ -7,6 +7,7 @@
 //! The id is an application record: eight little-endian bytes and, on a founder, eight more with the index of its first
 //! membership entry.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use seawall_format::types::{Digest, GroupId, Identity, Index};
@@ -23,11 +24,19 @@ pub(super) const FIRST_ENTRY: Index = Index(2);
 /// The id of a replica that has committed entries which its peers do not have.
 pub(super) const DIVERGED: u64 = 0;
 
-/// The id that this handle has chosen or taken. It counts even if the disk has no room for the record yet.
 #[derive(Default)]
-pub(crate) struct History(Mutex<Option<u64>>);
+pub(crate) struct History {
+    /// The id that this handle has chosen or taken. It counts even if the disk has no room for the record yet.
+    id: Mutex<Option<u64>>,
+    is_on_runtime: AtomicBool,
+}
 
 impl History {
+    /// Reports that the id may be adopted on a thread of an async runtime.
+    pub(super) fn never_block(&self) {
+        self.is_on_runtime.store(true, Ordering::Relaxed);
+    }
+
     /// The id that this store gives to a history that it begins.
     pub(crate) fn id_of(identity: Identity) -> u64 {
         let hash = Digest::of(&[&identity.store[..], &identity.node.to_le_bytes()].concat());
@@ -48,7 +57,7 @@ impl History {
     }
 
     pub(super) fn in_memory(&self) -> Option<u64> {
-        *lock(&self.0)
+        *lock(&self.id)
     }
 
     pub(super) fn has_diverged<V: Vfs>(&self, engine: &Engine<V>, group: GroupId) -> bool {
@@ -65,12 +74,12 @@ impl History {
     ) -> Option<u64> {
         let stored = Self::field(engine, group, 0);
         let id = {
-            let mut own = lock(&self.0);
+            let mut own = lock(&self.id);
             *own = own.or(stored).or(offered.filter(|id| *id != DIVERGED));
             *own
         };
         if let Some(id) = id.filter(|_| id != stored)
-            && let Err(e) = Self::submit(engine, group, id)
+            && let Err(e) = self.submit(engine, group, id)
         {
             tracing::debug!(%e, "the history id will be stored later");
         }
@@ -94,7 +103,7 @@ impl History {
     }
 
     pub(super) fn mark_diverged<V: Vfs>(&self, engine: &Engine<V>, group: GroupId) {
-        *lock(&self.0) = Some(DIVERGED);
+        *lock(&self.id) = Some(DIVERGED);
         if let Err(e) = Self::store(engine, group, &[DIVERGED]) {
             tracing::warn!(%e, "the store could not record that its history has diverged");
         }
@@ -105,10 +114,12 @@ impl History {
         engine.await_durable(&engine.write_timeout(Self::batch(group, fields), Duration::MAX)?)
     }
 
-    /// Does not wait if the engine has a thread that writes it, so that many groups share one fsync.
-    fn submit<V: Vfs>(engine: &Engine<V>, group: GroupId, id: u64) -> Result<()> {
+    fn submit<V: Vfs>(&self, engine: &Engine<V>, group: GroupId, id: u64) -> Result<()> {
         let ticket = engine.write(Self::batch(group, &[id]))?;
-        if engine.is_driven_by_caller() { engine.await_durable(&ticket) } else { Ok(()) }
+        if self.is_on_runtime.load(Ordering::Relaxed) && !engine.is_driven_by_caller() {
+            return Ok(());
+        }
+        engine.await_or_defer(ticket)
     }
 
     fn batch(group: GroupId, fields: &[u64]) -> WriteBatch {

@@ -9,6 +9,7 @@ pub mod deferred;
 mod exchange;
 mod facts;
 mod remedies;
+mod warnings;
 
 use std::any::Any;
 use std::collections::BTreeSet;
@@ -16,7 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use seawall_format::types::{Incarnation, Index};
+use seawall_format::types::{Entry, GroupId, Incarnation, Index};
 
 pub use super::configuration::Configuration;
 pub use super::core::{Directive, Library, Obstacle, Outcome, RaftState, Remedy, Step};
@@ -25,12 +26,14 @@ use super::history::History;
 use super::pages::Pages;
 pub use super::pages::{Assembled, Assembly, ENTRY_BUDGET_BYTES, Envelope, MAX_MESSAGE_BYTES};
 use super::{Fault, Replica, Role, Summary};
-use crate::engine::Engine;
+use crate::engine::{Engine, Stopwatch};
 use crate::sync::{Mutex, lock};
+use crate::types::error::Error;
 use crate::vfs::Vfs;
 pub use adoption::{Adoption, Continuation};
 use facts::Cache;
 use remedies::SharedRepair;
+use warnings::Warnings;
 
 /// A step stops fetching after this many bytes, so that it returns to the application's loop.
 pub const STEP_BYTES: usize = 16 << 20;
@@ -41,7 +44,8 @@ struct Store {
     repair: SharedRepair,
     pages: Mutex<Pages>,
     is_deleted: AtomicBool,
-    has_logged_bad_request: AtomicBool,
+    is_scrub_paused: AtomicBool,
+    warnings: Warnings,
     /// Set once the audit log shows that a group has stopped waiting for its peers.
     has_recorded_going_on: Mutex<bool>,
     adapter: OnceLock<Arc<dyn Any + Send + Sync>>,
@@ -61,7 +65,8 @@ impl Store {
                 repair: SharedRepair::default(),
                 pages: Mutex::default(),
                 is_deleted: false.into(),
-                has_logged_bad_request: false.into(),
+                is_scrub_paused: false.into(),
+                warnings: Warnings::default(),
                 has_recorded_going_on: Mutex::default(),
                 adapter: OnceLock::new(),
             }
@@ -80,9 +85,27 @@ pub fn is_driven_by_caller<V: Vfs>(engine: &Engine<V>) -> bool {
     engine.is_driven_by_caller()
 }
 
+/// For a peer's repair: the entries of a range that a recovering group retains beyond its log. Touches the disk if there are any.
+pub fn retained_entries<V: Vfs>(
+    engine: &Engine<V>,
+    group: GroupId,
+    from: u64,
+    to: u64,
+) -> Result<Vec<Entry>, Error> {
+    let from = from.max(engine.group(group)?.last.index.next().0);
+    engine.read_retained(group, from..=to, ENTRY_BUDGET_BYTES as u64)
+}
+
+/// Pauses the scrub of a store without threads. A simulation's small store then keeps damage unnoticed, as a large one does.
+pub fn pause_scrub<V: Vfs>(engine: &Engine<V>, is_paused: bool) {
+    Store::of(engine).is_scrub_paused.store(is_paused, Ordering::Relaxed);
+}
+
 struct State {
     core: GroupCore,
     cache: Cache,
+    /// The time since Raft was allowed to start, until the next step.
+    unattended: Option<Stopwatch>,
 }
 
 /// One group under the store's supervisor.
@@ -97,7 +120,15 @@ pub struct Supervised<V: Vfs> {
 impl<V: Vfs> Supervised<V> {
     /// `node` is the number that stands for this node in configurations.
     pub fn new(replica: Arc<Replica<V>>, incarnation: Incarnation, node: u64, library: Library) -> Self {
-        let state = State { core: GroupCore::new(replica.log, node, library), cache: Cache::default() };
+        let state = State {
+            core: GroupCore::new(replica.log, node, library),
+            cache: Cache::default(),
+            unattended: None,
+        };
+        replica.engine.set_supervised();
+        if library == Library::Openraft {
+            replica.history.never_block();
+        }
         Self { state: Mutex::new(state), store: Store::of(&replica.engine), replica, incarnation, node }
     }
 
@@ -138,7 +169,14 @@ impl<V: Vfs> Supervised<V> {
             self.replica.release_idle_snapshots();
             self.replica.count_missed_round(|node| self.peers().iter().any(|peer| peer.node == node));
         }
-        self.with(|core, store| core.begin(store, raft, is_new_second))
+        let mut state = lock(&self.state);
+        state.unattended = None;
+        state.core.begin(&mut lock(&self.store.core), raft, is_new_second)
+    }
+
+    /// Reports how late this step is, so that slow calls do not prolong the waits that are counted in seconds.
+    pub fn note_delay(&self, delay: Duration) {
+        lock(&self.state).core.skip_seconds(u32::try_from(delay.as_secs()).unwrap_or(0));
     }
 
     /// Does what the whole store needs once a second. Touches the disk.
@@ -149,10 +187,18 @@ impl<V: Vfs> Supervised<V> {
             // Whatever is written from now on is lost with the process.
             return engine.abandon();
         }
-        engine.scrub_unless_threaded();
+        if !self.store.is_scrub_paused.load(Ordering::Relaxed) {
+            engine.scrub_unless_threaded();
+        }
+        if let Err(error) = engine.restore_identity() {
+            tracing::warn!(%error, "the identity file is corrupt, and could not be repaired");
+        }
         let is_low_on_space = engine.is_low_on_space();
         lock(&self.store.core).is_low_on_space = is_low_on_space;
         lock(&self.store.pages).expire();
+        if let Err(error) = self.record_wait() {
+            tracing::warn!(%error, "the wait for the peers will be recorded later");
+        }
     }
 
     /// Reports Raft's state between two steps. Only a step reports that it has started.
@@ -238,7 +284,10 @@ impl<V: Vfs> Supervised<V> {
 
     /// Notes a Raft message, and returns whether it may be used.
     pub fn admits(&self, from: u64, allows_unsupervised: bool) -> bool {
-        lock(&self.state).core.admits(from, allows_unsupervised)
+        let state = &mut *lock(&self.state);
+        // An application that has not waited for the start must not vote on a log that may be incomplete.
+        let is_premature = !state.core.is_running() && state.core.must_await_voters(&lock(&self.store.core));
+        state.core.admits(from, allows_unsupervised) && !is_premature
     }
 
     /// The peers that are known to be up. Their memberships and terms are not filled in.
@@ -262,6 +311,18 @@ impl<V: Vfs> Supervised<V> {
         Summary { node: self.node, ..Summary::default() }
             .with_configuration(configuration)
             .can_remove(member, &peers)
+    }
+
+    /// Whether compaction should wait for a replacement, within the bounds of [`Replica::compaction_limit`].
+    pub fn is_log_fetched(&self) -> bool {
+        let mut peers = self.peers();
+        if peers.iter().all(|peer| !peer.is_recovering) && lock(&self.replica.pin).is_none() {
+            return false;
+        }
+        // Raft itself supplies the others.
+        peers.iter_mut().filter(|peer| !peer.is_recovering).for_each(|peer| peer.commit = u64::MAX);
+        let own = self.with(|core, store| core.outline(store));
+        self.replica.compaction_limit(Index(u64::MAX), &own, &peers).0 < u64::MAX
     }
 
     /// As [`Replica::compaction_limit`].

@@ -131,7 +131,8 @@ impl RaftStateMachine<Types> for Machine {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        Ok(self.snapshots.transfer().current()?.map(|(meta, snapshot)| Snapshot { meta, snapshot }))
+        let stored = self.snapshots.transfer().current_or_rebuild(self.build_snapshot()).await?;
+        Ok(stored.map(|(meta, snapshot)| Snapshot { meta, snapshot }))
     }
 }
 
@@ -149,6 +150,11 @@ impl RaftSnapshotBuilder<Types> for Machine {
         };
         let snapshots = self.snapshots.clone();
         spawn_blocking(move || snapshots.save_with(&meta, write)).await??;
-        self.get_current_snapshot().await?.ok_or_else(|| io::Error::other("the new snapshot is missing"))
+        let (meta, snapshot) = self
+            .snapshots
+            .transfer()
+            .current()?
+            .ok_or_else(|| io::Error::other("the new snapshot is missing"))?;
+        Ok(Snapshot { meta, snapshot })
     }
 }

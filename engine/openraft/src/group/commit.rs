@@ -32,6 +32,11 @@ struct State<V: Vfs> {
 }
 
 impl<V: Vfs> CommitIndex<V> {
+    /// The last index that openraft has reported since the group was opened.
+    pub(super) fn in_memory(&self) -> Index {
+        self.lock().index
+    }
+
     pub(super) fn new(engine: &Arc<Engine<V>>, group: GroupId, incarnation: Incarnation) -> Arc<Self> {
         let state = State { engine: Some(engine.clone()), index: Index(0), timer_pending: false };
         Arc::new(Self { group, incarnation, state: Mutex::new(state) })

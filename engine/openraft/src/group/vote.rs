@@ -160,7 +160,7 @@ impl<V: Vfs> Group<V> {
         self.node_ids.check_own().map_err(io_error)?;
         let mut ballot = self.ballot(&status)?;
         if let Some(ballot) = &mut ballot
-            && ballot.node == self.engine.identity().node
+            && (ballot.node == self.engine.identity().node || self.watch.raft_id.get() == Some(&ballot.node))
         {
             ballot.committed &= !self.leadership.resumes_term;
         }
@@ -170,7 +170,7 @@ impl<V: Vfs> Group<V> {
     /// Called before entries are returned to openraft. Once it has started, only a leader reads uncommitted ones, to send
     /// them to a follower.
     ///
-    /// If the vote names another node, the application's Raft id is not the store's node id, and [`Self::vote`] will not
+    /// If the vote names another node, the application's Raft id is not the store's node id, and [`Self::vote`] may not
     /// recognize the vote after a restart. Resuming the term is made safe instead: entries are durable before they are
     /// sent, and commit indexes before they are applied.
     pub(super) async fn before_replicating(&self, entries: &[Entry]) -> io::Result<()> {

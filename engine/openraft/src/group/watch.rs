@@ -5,6 +5,7 @@
 //! appends go on.
 
 use std::io;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -21,9 +22,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(crate) struct Watch {
     /// Grows whenever the shield is raised or lowered, and is odd while it is raised.
     shield: AtomicU64,
+    /// The number of the node's Raft id, which need not be the store's.
+    pub(crate) raft_id: OnceLock<u64>,
     /// The supervisor sleeps until its next step, unless it is woken.
     pub(crate) is_idle: AtomicBool,
     pub(crate) wake: Notify,
+    /// The last committed entry that Raft has read to apply it. A busy Raft reports its applied index late.
+    pub(crate) delivered: AtomicU64,
+    /// A member is fetching the log, which openraft does not know.
+    pub(crate) is_log_needed: AtomicBool,
+    /// The last entry that openraft believes to be purged, if the log still has it. Otherwise 0.
+    pub(crate) skipped_purge: AtomicU64,
     /// The application starts a founder's Raft itself, so the supervisor cannot turn its elections off beforehand.
     pub(crate) awaits_founding: AtomicBool,
 }
@@ -71,6 +80,13 @@ impl<V: Vfs> Group<V> {
             if !is_shielded() {
                 return Err(error);
             }
+        }
+    }
+
+    /// Delays the failure of an append on a full disk for as long as the state machine may be needed for a repair.
+    pub(super) async fn outlast_corruption(&self) {
+        while self.watch.is_shielded() && !self.lost().is_empty() && self.engine.is_low_on_space() {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

@@ -93,6 +93,7 @@ impl<V: Vfs> Group<V> {
                         merged = true;
                         self.reclaim_space().await;
                     }
+                    self.outlast_corruption().await;
                     backoff.wait(io_error(e)).await?;
                 }
                 Err(e) => backoff.wait(io_error(e)).await?,
@@ -139,7 +140,7 @@ impl<V: Vfs> Group<V> {
             return Ok(false);
         }
         let upto = self.id_at(index)?;
-        if upto.of_snapshot() != snapshot {
+        if upto.of_snapshot() != snapshot || !self.is_snapshot_intact() {
             return Ok(false);
         }
         self.released.store(index.0, Ordering::SeqCst);
@@ -183,30 +184,55 @@ impl<V: Vfs> Group<V> {
         Ok(own.term != id.term || (own.node != id.node && !self.leadership.one_per_term))
     }
 
-    /// Whether the log has a committed entry that the application's durable snapshot is known not to cover.
+    /// Whether the log has a committed entry that a member is about to fetch, or that the application's durable snapshot is known
+    /// not to cover.
     ///
     /// openraft takes whatever `get_current_snapshot` returns at its start to be durable, although that may be the live state.
-    pub(crate) async fn is_only_in_log(self: &Arc<Self>, id: Id) -> io::Result<bool> {
+    pub(crate) async fn must_keep(self: &Arc<Self>, id: Id) -> io::Result<bool> {
         let status = self.status()?;
         let index = id.stored().index;
         if index > self.commit.get(&status) || !self.id_at(index).is_ok_and(|own| own == id) {
             return Ok(false);
         }
+        if self.watch.is_log_needed.load(Ordering::Relaxed)
+            && self.watch.is_shielded()
+            && !self.engine.is_low_on_space()
+        {
+            return Ok(true);
+        }
         let is_older =
             |stored: Option<LogId>| stored.is_none_or(|stored| stored.index < id.of_snapshot().index);
-        Ok(self.snapshot_id().is_ok_and(is_older) || self.is_own_snapshot_before(id).await?)
+        let is_unusable = |stored| is_older(stored) || !self.is_snapshot_intact();
+        Ok(self.snapshot_id().is_ok_and(is_unusable) || self.is_own_snapshot_before(id).await?)
     }
 
     /// Keeps the entries that openraft wanted to purge. It does not read them again, and the next purge removes them.
     pub(crate) async fn skip_purge(&self, upto: Id) -> io::Result<()> {
-        tracing::warn!(
+        tracing::info!(
             group = self.id.0,
             upto = upto.index,
-            "not purging entries that no stored snapshot covers"
+            "delaying a purge for a member, or for an intact snapshot"
         );
+        self.watch.skipped_purge.store(upto.stored().index.0, Ordering::Relaxed);
         let mut batch = self.batch()?;
         self.add_changes(&mut batch, &self.take_staged());
         self.submit(batch).await.map(drop)
+    }
+
+    /// Does the last skipped purge, if its reason is gone.
+    pub(crate) async fn resume_purge(self: &Arc<Self>) -> io::Result<()> {
+        let skipped = &self.watch.skipped_purge;
+        let index = skipped.load(Ordering::Relaxed);
+        if index >= self.status()?.first.0 {
+            let upto = self.id_at(Index(index))?;
+            if self.must_keep(upto).await? {
+                return Ok(());
+            }
+            self.remove_staged_snapshot_before(upto).await?;
+            self.compact(upto, Changes::new()).await?;
+        }
+        _ = skipped.compare_exchange(index, 0, Ordering::Relaxed, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Removes the entries up to an id, which a snapshot of the state machine covers.

@@ -13,6 +13,7 @@ use seawall::{Entry, Lost};
 
 use crate::entries::Types;
 use crate::group::{Group, Id, io_error};
+use crate::retry::retry_blocking;
 use crate::shipment::Purpose;
 use crate::transport::{Pull, Transport};
 
@@ -67,7 +68,10 @@ impl<V: Vfs> Group<V> {
     }
 
     pub(crate) async fn damaged_chunks(self: &Arc<Self>) -> io::Result<Vec<seawall::Digest>> {
-        self.blocking(move |group| group.replica.damaged_chunks()).await?.map_err(io_error)
+        self.blocking(|group| {
+            retry_blocking(&group.engine, || group.replica.damaged_chunks().map_err(io_error))
+        })
+        .await?
     }
 
     /// The peer's copies of the entries in these ranges, each in these encodings. Stops after about one step's worth.

@@ -13,6 +13,7 @@ use seawall::vfs::Vfs;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::handle::{Handle, Stop};
+use super::space::Pause;
 use super::state::Shared;
 
 /// This many unexplained failures in a row are permanent. A run that lasts for `STABLE` ends the row.
@@ -38,11 +39,15 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         S: Future<Output = Result<R, E>>,
         F: Future<Output = io::Result<Vec<u8>>>,
     {
-        let (mut failures, mut stops_when_full, mut paused_until) = (0, 0_u32, Instant::now());
+        let mut failures = 0;
+        let mut stops_when_full = 0_u32;
+        let mut pause = Pause::none();
         // openraft would try the snapshot again at once, and stop again.
         let (replica, mut snapshot_lacked_space) = (&self.group.replica, false);
         loop {
-            Box::pin(self.restore(call)).await?;
+            if !Box::pin(self.restore(call)).await? {
+                return Ok(());
+            }
             let began = Instant::now();
             let failed_snapshots = replica.snapshots_without_space();
             let mut config = config.clone();
@@ -50,7 +55,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
                 R::take_over(&mut config, replica.must_compact_to().is_none(), !snapshot_lacked_space);
             let started = self.unless_failed(start(Arc::new(config))).await?.map_err(|e| format!("{e:#}"));
             let stop = match started {
-                Ok(raft) => self.operate(raft, Some(policy), paused_until, call).await?,
+                Ok(raft) => self.operate(raft, Some(policy), pause, call).await?,
                 Err(why) => Stop::Failed(why),
             };
             if let Some(raft) = self.take_raft() {
@@ -81,11 +86,12 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
                     self.report(why);
                 }
             }
-            let pause = stops_when_full.checked_sub(if snapshot_lacked_space { 1 } else { 2 });
-            let pause = pause.map(|more| FULL_DISK_PAUSE * (1 << more.min(5)));
-            paused_until = Instant::now() + pause.unwrap_or_default();
+            let doublings = stops_when_full.checked_sub(if snapshot_lacked_space { 1 } else { 2 });
+            pause = doublings.map_or_else(Pause::none, |more| {
+                Pause::new(FULL_DISK_PAUSE * (1 << more.min(5)), &self.group)
+            });
             sleep(RESTART_DELAY).await;
-            Box::pin(self.await_space(paused_until, call)).await?;
+            Box::pin(self.await_space(pause, call)).await?;
         }
     }
 
@@ -105,10 +111,11 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
     /// A follower on a full disk would stop again at the leader's next entry. It waits only while the quorum does not need it.
     async fn await_space<F: Future<Output = io::Result<Vec<u8>>>>(
         &self,
-        paused_until: Instant,
+        pause: Pause,
         call: &impl Fn(R::NodeId, R::Node, Vec<u8>) -> F,
     ) -> io::Result<()> {
-        while Instant::now() < paused_until
+        while pause.lasts(&self.group)
+            && !self.is_abandoned()
             && self.group.engine.is_low_on_space()
             && self.core.is_dispensable()
         {

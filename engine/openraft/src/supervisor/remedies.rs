@@ -1,11 +1,12 @@
 //! Carries out the remedies that the core chooses, with openraft's entries and this adapter's requests.
 
 use std::io;
+use std::sync::atomic::Ordering;
 
-use seawall::replica::Role;
 use seawall::replica::supervised::{
     Assembled, Assembly, Continuation, Outcome, Remedy, STEP_BYTES, Supervised,
 };
+use seawall::replica::{Role, Summary};
 use seawall::vfs::Vfs;
 use seawall::{Entry, EntryKind, Index};
 
@@ -49,14 +50,19 @@ where
 
 /// The snapshot's metadata, and the intact membership entries after it.
 fn read_memberships<V: Vfs>(group: &Group<V>) -> io::Result<(Option<Vec<u8>>, Vec<Entry>)> {
-    let meta = group.snapshot_meta().ok().flatten();
+    let meta =
+        group.snapshot_meta().or_else(|e| if group.is_snapshot_intact() { Err(e) } else { Ok(None) })?;
     let status = group.status()?;
     let mut from = status.first.max(Index(group.snapshot_index() + 1));
     let mut memberships = Vec::new();
+    let mut bytes = 0;
     loop {
         let entries = group.read_intact(from, status.last.index.next(), STEP_BYTES as u64 / 4)?;
         let Some(last) = entries.last() else { return Ok((meta, memberships)) };
         from = last.id.index.next();
+        // Those from before the open have not been counted.
+        bytes += entries.iter().map(|entry| entry.data.len() as u64).sum::<u64>();
+        group.appended_bytes.fetch_max(bytes, Ordering::Relaxed);
         memberships.extend(entries.into_iter().filter(|entry| entry.kind == EntryKind::Membership));
     }
 }
@@ -100,14 +106,26 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
                     .await?;
                 self.blocking(move |core| core.replace_entries(&copies.concat())).await?.map_err(io_error)?;
             }
-            // Only a leader can commit the tokens.
-            Remedy::CatchUp { peer }
-                if self.core.summary_of(peer).is_some_and(|it| it.role != Role::Leader) => {}
-            Remedy::CatchUp { peer } => {
-                group.rejoin::<R::Types>(self.link(peer, call)?).await?;
-                tracing::info!(group = group.id.0, from = peer, "caught up");
-                self.state().status.catch_ups += 1;
+            Remedy::DropSnapshot if group.is_snapshot_intact() => {}
+            Remedy::DropSnapshot => {
+                self.state().snapshot = 0;
+                group.drop_replayable_snapshot().await?;
             }
+            Remedy::CatchUp { peer } => match self.core.summary_of(peer) {
+                // Only a leader can commit the tokens.
+                None | Some(Summary { role: Role::Leader, .. }) => {
+                    group.rejoin::<R::Types>(self.link(peer, call)?).await?;
+                    tracing::info!(group = group.id.0, from = peer, "caught up");
+                    self.state().status.catch_ups += 1;
+                }
+                // A restored store may have the last copy of the older entries, so that a new cluster must be founded from it.
+                Some(Summary { role: Role::Stopped, commit, .. })
+                    if (1..commit).contains(&group.status()?.last.index.0) =>
+                {
+                    group.extend_log::<R::Types>(&mut self.link(peer, call)?, commit).await?
+                }
+                Some(_) => {}
+            },
             Remedy::AdoptLog { peer, last, is_newer } => {
                 return self.adopt_log(peer, &mut self.link(peer, call)?, last, is_newer).await;
             }
@@ -123,11 +141,15 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         Ok(Link { call, id: peer.id.clone(), node: peer.node.clone(), sends_pages, snapshot: peer.snapshot })
     }
 
-    async fn read_log(&self) -> io::Result<()> {
+    pub(super) async fn read_log(&self) -> io::Result<()> {
         let is_running = self.state().raft.is_some();
+        let mut committed = self.group.snapshot_in_log().map_or(0, |last| last.stored().index.0);
         // The running state machine may be dropped only if the snapshot can replace it.
         if is_running {
             self.group.damaged_chunks().await?;
+        } else if let Some(last) = self.group.align_with_own_snapshot::<R::Types>().await? {
+            committed = last.stored().index.0;
+            self.state().snapshot = committed;
         }
         let (meta, entries) = self.group.blocking(read_memberships).await??;
         let mut rosters = Vec::from_iter(meta.and_then(|meta| R::roster_of_snapshot(&meta)));
@@ -137,10 +159,12 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
             let newest = rosters.last().map_or(0, |newest| newest.index);
             rosters.extend(roster.filter(|roster| roster.index > newest));
         }
-        self.core.on_log_read(rosters.iter().map(|roster| roster.configuration()).collect(), 0);
+
+        self.core.on_log_read(rosters.iter().map(|roster| roster.configuration()).collect(), committed);
         if let Some(newest) = rosters.pop().filter(|_| !is_running) {
             self.state().roster = newest;
         }
+        self.refresh();
         Ok(())
     }
 
@@ -149,7 +173,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         let repaired = self.blocking(Supervised::repair_locally).await?.map_err(io_error);
         group.blocking(Group::remove_staged_snapshot).await?;
         // Of an application that gives no access to its snapshots, only those that Raft has built are known.
-        let built = self.state().snapshot;
+        let built = if group.stores_snapshots() { 0 } else { self.state().snapshot };
         let last = group.snapshot_last::<R::Types>().await?.or_else(|| group.id_at(Index(built)).ok());
         let covered = last.map_or(0, |last| last.stored().index.0).max(group.snapshot_index());
         self.core.on_snapshot_read(covered);

@@ -11,7 +11,7 @@ use seawall::vfs::Vfs;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::handle::{Handle, Policy, Stop, View};
-use super::space::Compactor;
+use super::space::{Compactor, Pause};
 use super::state::{POLL_INTERVAL, Shared};
 use crate::node_number;
 
@@ -38,12 +38,12 @@ struct Run<'a, R: Handle, V: Vfs> {
 }
 
 impl<R: Handle, V: Vfs> Shared<R, V> {
-    /// `policy` is `None` if the application keeps its Raft. No snapshot is requested for space before `paused_until`.
+    /// `policy` is `None` if the application keeps its Raft. No snapshot is requested for space during the pause.
     pub(super) async fn operate<F: Future<Output = io::Result<Vec<u8>>>>(
         &self,
         raft: R,
         policy: Option<Policy>,
-        paused_until: Instant,
+        pause: Pause,
         call: &impl Fn(R::NodeId, R::Node, Vec<u8>) -> F,
     ) -> io::Result<Stop> {
         let _shield = self.shield();
@@ -59,7 +59,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
             shared: self,
             raft: &raft,
             policy,
-            compactor: Compactor::new(policy, paused_until),
+            compactor: Compactor::new(policy, pause),
             began: Instant::now(),
             is_ready: false,
             handover: None,
@@ -90,6 +90,8 @@ impl<R: Handle, V: Vfs> Run<'_, R, V> {
             let mut view = self.raft.view();
             if let Some(stop) = view.stop.take().or(has_ended.then_some(Stop::Panicked)) {
                 return Ok(stop);
+            } else if self.policy.is_some() && shared.is_abandoned() {
+                return Ok(Stop::Requested);
             }
             must_step |= self.compactor.observe(shared, &view).await;
             let has_applied = std::mem::replace(&mut self.applied, view.applied) != view.applied;
@@ -143,7 +145,9 @@ impl<R: Handle, V: Vfs> Run<'_, R, V> {
         let snapshot = if is_unverifiable { view.snapshot } else { self.compactor.durable };
         match group.replica.must_compact_to() {
             Some(index) if snapshot >= index.0 => self.raft.purge(snapshot).await,
-            Some(_) if !self.compactor.is_paused() => self.compactor.request_snapshot(self.raft, view).await,
+            Some(_) if !self.compactor.pause.lasts(group) => {
+                self.compactor.request_snapshot(group, self.raft, view).await
+            }
             Some(_) => {}
             None if needs_space => {}
             None => {
@@ -169,7 +173,7 @@ impl<R: Handle, V: Vfs> Run<'_, R, V> {
         let state = self.shared.translate(self.raft, view);
         match self.shared.step(Some(state), call).await?.directive {
             Directive::Stop => return Ok(Some(Stop::Repair)),
-            Directive::Save => self.compactor.request_snapshot(self.raft, view).await,
+            Directive::Save => self.compactor.request_snapshot(&self.shared.group, self.raft, view).await,
             Directive::Run { successor: Some(successor) } => {
                 return Ok(Box::pin(self.hand_over(successor)).await);
             }
@@ -184,7 +188,9 @@ impl<R: Handle, V: Vfs> Run<'_, R, V> {
     async fn hand_over(&mut self, successor: u64) -> Option<Stop> {
         let (since, has_tried) = self.handover.get_or_insert((Instant::now(), false));
         if since.elapsed() >= self.policy.map_or(KEPT_STEP_DOWN_DELAY, |_| STEP_DOWN_DELAY) {
-            return Some(Stop::StepDown);
+            // The state machine may be the last copy of data whose corruption has not been found yet.
+            self.shared.unless_failed(self.shared.read_log()).await.flatten().ok()?;
+            return self.shared.group.lost().is_empty().then_some(Stop::StepDown);
         } else if since.elapsed() >= HANDOVER_DELAY && !std::mem::replace(has_tried, true) {
             let (to, _) =
                 self.shared.state().roster.addresses().find(|(id, _)| node_number(id) == successor)?;

@@ -12,21 +12,48 @@ use tokio::time::Instant;
 
 use super::handle::{Handle, Policy, View};
 use super::state::Shared;
+use crate::group::{Group, MIN_SNAPSHOT_SPACE};
 
 /// openraft takes snapshots by the number of entries. One is also due once the log has grown by this many bytes, and by more
 /// than the size of the last snapshot.
 const LARGE_LOG_BYTES: u64 = 64 << 20;
-/// No snapshot fits in less free space than this, and one that fails stops Raft.
-const MIN_SNAPSHOT_SPACE: u64 = 16 << 10;
 /// A snapshot that has not appeared is requested again after this time. openraft ignores a request while it builds one.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The wait after Raft has stopped on a full disk. It ends early if the free space doubles.
+#[derive(Clone, Copy)]
+pub(super) struct Pause {
+    until: Instant,
+    enough_bytes: u64,
+}
+
+impl Pause {
+    pub(super) fn none() -> Self {
+        Self { until: Instant::now(), enough_bytes: 0 }
+    }
+
+    pub(super) fn new<V: Vfs>(length: Duration, group: &Group<V>) -> Self {
+        Self {
+            until: Instant::now() + length,
+            enough_bytes: free_bytes(group).max(MIN_SNAPSHOT_SPACE).saturating_mul(2),
+        }
+    }
+
+    pub(super) fn lasts<V: Vfs>(self, group: &Group<V>) -> bool {
+        Instant::now() < self.until && free_bytes(group) < self.enough_bytes
+    }
+}
+
+fn free_bytes<V: Vfs>(group: &Group<V>) -> u64 {
+    group.engine.space().map_or(0, |space| space.available_bytes)
+}
 
 /// The snapshots and purges of one run of Raft.
 pub(super) struct Compactor {
     /// `None` if the application purges the log while there is space.
     policy: Option<Policy>,
-    /// No snapshot is requested for space before this.
-    paused_until: Instant,
+    /// No snapshot is requested for space while it lasts.
+    pub(super) pause: Pause,
     /// openraft's last figure, and the last index that a durable snapshot covers.
     reported: Option<u64>,
     pub(super) durable: u64,
@@ -39,10 +66,10 @@ pub(super) struct Compactor {
 }
 
 impl Compactor {
-    pub(super) fn new(policy: Option<Policy>, paused_until: Instant) -> Self {
+    pub(super) fn new(policy: Option<Policy>, pause: Pause) -> Self {
         Self {
             policy,
-            paused_until,
+            pause,
             reported: None,
             durable: 0,
             durable_bytes: None,
@@ -53,10 +80,6 @@ impl Compactor {
 
     pub(super) fn awaits_snapshot(&self) -> bool {
         self.requested.is_some_and(|(applied, _)| applied > self.durable)
-    }
-
-    pub(super) fn is_paused(&self) -> bool {
-        Instant::now() < self.paused_until
     }
 
     /// Returns whether there is a new durable snapshot.
@@ -92,13 +115,20 @@ impl Compactor {
         true
     }
 
-    pub(super) async fn request_snapshot(&mut self, raft: &impl Handle, view: &View) {
+    pub(super) async fn request_snapshot<V: Vfs>(
+        &mut self,
+        group: &Group<V>,
+        raft: &impl Handle,
+        view: &View,
+    ) {
         if self
             .requested
             .is_none_or(|(applied, at)| applied < view.applied || at.elapsed() >= REQUEST_INTERVAL)
         {
             self.requested = Some((view.applied, Instant::now()));
-            Box::pin(raft.take_snapshot()).await;
+            if !group.is_snapshot_too_risky() {
+                Box::pin(raft.take_snapshot()).await;
+            }
         }
     }
 
@@ -122,9 +152,11 @@ impl Compactor {
             .is_some_and(|entries| view.applied.saturating_sub(self.durable) >= entries);
         let is_due = low.map_or(is_large || is_long, |space| space.available_bytes >= MIN_SNAPSHOT_SPACE);
         let requested = self.requested.map_or(0, |(applied, _)| applied);
-        if is_due && !self.is_paused() && view.applied > self.durable.max(requested) {
+        // Release 8781872 would take the pointer of a dropped snapshot for a snapshot.
+        let is_due = is_due || (self.durable == 0 && low.is_none() && group.has_dropped_snapshot());
+        if is_due && !self.pause.lasts(group) && view.applied > self.durable.max(requested) {
             self.is_log_large |= is_large;
-            self.request_snapshot(raft, view).await;
+            self.request_snapshot(group, raft, view).await;
         }
         let is_released = self.policy.is_some() && group.has_released_entries();
         let must_purge = (low.is_some() || is_released) && self.durable > view.purged;
@@ -141,6 +173,15 @@ impl Compactor {
 
     /// Purges what the application's policy allows, and no member still needs.
     pub(super) async fn purge<R: Handle, V: Vfs>(&mut self, shared: &Shared<R, V>, raft: &R, view: &View) {
+        let group = &shared.group;
+        if self.policy.is_none() {
+            group.watch.is_log_needed.store(view.leads && shared.core.is_log_fetched(), Ordering::Relaxed);
+        }
+        if group.watch.skipped_purge.load(Ordering::Relaxed) > 0
+            && let Err(error) = shared.unless_failed(group.resume_purge()).await.flatten()
+        {
+            tracing::debug!(%error, "the log will be purged later");
+        }
         let Some(policy) = self.policy else { return };
         let wanted = self.durable.saturating_sub(if self.is_log_large { 0 } else { policy.keep });
         let limit = if wanted > view.purged { shared.core.compaction_limit(wanted) } else { 0 };

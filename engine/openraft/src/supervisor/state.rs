@@ -1,6 +1,7 @@
 //! The state that the supervisor's loops and handles share.
 
 use std::io;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use super::handle::{Handle, RosterOf, View};
 use crate::blocking::{self, Lane};
 use crate::group::{Group, Id};
 use crate::node_number;
+use crate::store_state::StoreState;
 
 /// How often a group that is not idle reads Raft's metrics and the store's state.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -54,6 +56,8 @@ pub(super) struct State<R: Handle> {
     pub(super) raft: Option<R>,
     /// Whether the application may use that Raft yet.
     pub(super) is_ready: bool,
+    /// The application has last asked for Raft when there was none.
+    was_missed: bool,
     pub(super) has_ended: bool,
     /// The application may create its Raft.
     pub(super) is_prepared: bool,
@@ -104,6 +108,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         let state = State {
             raft: None,
             is_ready: false,
+            was_missed: false,
             has_ended: false,
             is_prepared: false,
             roster: RosterOf::<R>::default(),
@@ -119,6 +124,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
             seconds_moved: 0,
             status: SupervisorStatus::default(),
         };
+        group.watch.raft_id.get_or_init(|| node_number(&id));
         let core =
             Supervised::new(group.replica.clone(), group.incarnation, node_number(&id), Library::Openraft);
         Self {
@@ -139,6 +145,18 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
     pub(super) fn raft(&self) -> Option<R> {
         let state = self.state();
         state.raft.as_ref().filter(|_| state.is_ready).cloned()
+    }
+
+    pub(super) fn hand_out_raft(&self) -> Option<R> {
+        let mut state = self.state();
+        state.was_missed = !state.is_ready;
+        state.raft.clone().filter(|_| state.is_ready)
+    }
+
+    /// Whether the application is closing the store, and has had no Raft to shut down.
+    pub(super) fn is_abandoned(&self) -> bool {
+        let state = self.state();
+        (state.was_missed || !state.is_ready) && StoreState::of(&self.group.engine).is_closing()
     }
 
     pub(super) fn take_raft(&self) -> Option<R> {
@@ -165,7 +183,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         RaftState {
             role,
             term: view.term,
-            applied: view.applied,
+            applied: view.applied.max(self.group.watch.delivered.load(Ordering::Relaxed)),
             has_leader: view.has_leader,
             ..RaftState::default()
         }

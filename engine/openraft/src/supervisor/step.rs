@@ -1,6 +1,7 @@
 //! Takes the core through its steps, and keeps its time.
 
 use std::io;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use seawall::replica::supervised::{Directive, Obstacle, Outcome, RaftState, Remedy, Step, Supervised};
@@ -11,9 +12,11 @@ use super::handle::Handle;
 use super::state::Shared;
 use crate::group::{Group, io_error};
 use crate::node_number;
+use crate::store_state::StoreState;
 
 const SECOND: Duration = Duration::from_secs(1);
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(50);
+const QUIET_TIME: Duration = Duration::from_millis(1500);
 
 /// The result of a step.
 pub(super) struct Stepped {
@@ -40,11 +43,16 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         }
         self.begin_step(raft).await?;
         let mut error = None;
+        let mut turn = None;
         loop {
             match self.core.next().map_err(io::Error::other)? {
                 Step::Probe { nodes, must_wait } => self.probe(nodes, must_wait).await,
                 Step::Try(remedy) => {
                     self.count_repairs();
+                    if matches!(remedy, Remedy::CatchUp { .. }) && turn.is_none() {
+                        turn =
+                            StoreState::of(&self.group.engine).catch_ups.clone().acquire_owned().await.ok();
+                    }
                     let outcome = match self.unless_failed(self.apply(remedy, call)).await? {
                         Err(e)
                             if e.kind() == io::ErrorKind::InvalidInput
@@ -69,6 +77,9 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
             state.peers = Vec::new();
             if raft.is_none() || state.roster.nodes.is_empty() {
                 self.core.add_seeds(state.seeds.iter().map(|(id, _)| node_number(id)));
+            }
+            if let Some(due) = state.next_second {
+                self.core.note_delay(now - due);
             }
             let is_due = state.next_second.is_none_or(|due| now >= due);
             if is_due {
@@ -100,34 +111,38 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         was_corrupt != is_corrupt
     }
 
-    /// Takes steps until Raft can start.
+    /// Takes steps until Raft can start. Returns `false` if the store is being closed instead.
     pub(super) async fn restore<F: Future<Output = io::Result<Vec<u8>>>>(
         &self,
         call: &impl Fn(R::NodeId, R::Node, Vec<u8>) -> F,
-    ) -> io::Result<()> {
+    ) -> io::Result<bool> {
+        let began = Instant::now();
         let mut delay = FIRST_RETRY_DELAY;
-        loop {
+        while !self.is_abandoned() {
             self.group.status()?;
             let Stepped { directive, mut error } = self.step(None, call).await?;
             let obstacle = match directive {
                 Directive::Wait(Obstacle::InProgress) => continue,
                 Directive::Wait(obstacle) => obstacle,
                 _ => {
-                    let Err(e) = self.unless_failed(self.before_start()).await? else { return Ok(()) };
+                    let Err(e) = self.unless_failed(self.before_start()).await? else { return Ok(true) };
                     error = Some(e);
                     Obstacle::Failed
                 }
             };
             // The first attempts may only be too early.
-            if delay == SECOND || matches!(obstacle, Obstacle::NoIntactCopy { .. }) {
+            if began.elapsed() >= QUIET_TIME || matches!(obstacle, Obstacle::NoIntactCopy { .. }) {
                 self.report(self.explain(&obstacle, error));
             }
             sleep(delay).await;
             delay = SECOND.min(2 * delay);
         }
+        Ok(false)
     }
 
     async fn before_start(&self) -> io::Result<()> {
+        // The next Raft finds those entries in the log, and relies on them.
+        self.group.watch.skipped_purge.store(0, Ordering::Relaxed);
         self.group.raise_vote_to_snapshot::<R::Types>().await?;
         self.blocking(Supervised::record_start).await?.map_err(io_error)
     }
@@ -139,7 +154,8 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
                  cluster from this store"
                     .into()
             }
-            (Obstacle::CatchingUp { .. }, Some(error)) => format!("the store must catch up, but {error}"),
+            (_, Some(error)) if error.kind() == io::ErrorKind::StorageFull => format!("the repair or catch-up needs more disk space: {error}"),
+(Obstacle::CatchingUp { .. }, Some(error)) => format!("the store must catch up, but {error}. Check that a quorum of the other members runs"),
             (_, Some(error)) => format!("{obstacle} ({error})"),
             (_, None) => obstacle.to_string(),
         }

@@ -24,7 +24,7 @@ use seawall_openraft::{Codec, Intent, Node, Supervisor};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-openraft::declare_raft_types!(Types: D = String, R = (), NodeId = String);
+openraft::declare_raft_types!(pub(crate) Types: D = String, R = (), NodeId = String);
 
 #[derive(Clone, Copy)]
 struct Release {
@@ -140,7 +140,7 @@ async fn a_snapshot_transfer_has_the_released_messages() {
 }
 
 /// The state machine of a Raft that never starts.
-enum NoMachine {}
+pub(crate) enum NoMachine {}
 
 impl RaftSnapshotBuilder<Types> for NoMachine {
     type SnapshotData = ();

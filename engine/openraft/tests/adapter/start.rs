@@ -132,3 +132,20 @@ async fn a_supervised_start_refuses_an_old_copy_and_a_second_first_start() {
     assert!(matches!(start(Intent::Restart), Err(Error::RolledBack { .. })));
     assert!(root.path().join("data.guard").is_file());
 }
+
+#[tokio::test]
+async fn closing_the_store_ends_a_supervisor_that_has_no_raft() {
+    use crate::released::{NoMachine, Types};
+    use std::future::pending;
+
+    let dir = tempfile::tempdir().unwrap();
+    let (store, _) = Node::start(&dir, Intent::Replacement, 1, "amber").unwrap();
+    let log = seawall_openraft::v0_10::Log::<Types>::open(&store, 1).unwrap();
+    let supervisor = log.supervisor::<NoMachine>("amber".into(), |token| token);
+    drop(log);
+    let running =
+        supervisor.run(Default::default(), |_| pending::<std::io::Result<_>>(), |_, _, _| pending());
+    let running = tokio::spawn(running);
+    assert!(store.close(std::time::Duration::from_secs(60)).await.unwrap());
+    running.await.unwrap().unwrap();
+}

@@ -50,7 +50,7 @@ pub trait ExternalSnapshots: Send + Sync {
     fn install(&self, snapshot: &Snapshot) -> Result<()>;
 
     /// The index of the last snapshot that [`install`](Self::install) made durable, or any later index that was applied
-    /// durably, or 0. This is called only after an install was interrupted.
+    /// durably, or 0. This is called only after an install was interrupted, or if entries are corrupt.
     ///
     /// # Errors
     /// The error is returned by [`Group::with_external_snapshots`] or [`Group::resume_at`].
@@ -118,8 +118,7 @@ impl<V: Vfs> Group<V> {
         snapshot: &Snapshot,
     ) -> Result<()> {
         let metadata = snapshot.get_metadata();
-        let applied = Applied { index: metadata.index, conf: metadata.get_conf_state().clone() };
-        let install = Install { term: metadata.term, applied };
+        let install = Install::of(metadata);
         // Whatever the engine would refuse in step 3 must be refused before the state machine is replaced.
         self.check_installable(LogId::new(metadata.index, metadata.term))?;
         // A snapshot for a repair may be older than the state machine, which must not fall behind its stored index.
@@ -147,6 +146,20 @@ impl<V: Vfs> Group<V> {
         check_durable(self.submit(batch)?.wait())
     }
 
+    /// Switches the log to a durable state of the application that covers `index`. A crash may have kept the application from
+    /// storing that state's applied index.
+    pub(crate) fn switch_to_durable_state(&self, index: u64) -> Result<()> {
+        let Some(application) = &self.external else { return Ok(()) };
+        let durable = application.installed_index()?;
+        // A log that has lost its end does not have the term of a later state.
+        if !(index..=self.status()?.last.index.0).contains(&durable) {
+            return Ok(());
+        }
+        let snapshot = self.external_snapshot(&**application, index, raft::INVALID_ID)?;
+        let metadata = snapshot.as_ref().map(Snapshot::get_metadata).filter(|it| it.index <= durable);
+        metadata.map_or(Ok(()), |metadata| self.switch_log(&Install::of(metadata)))
+    }
+
     /// Refuses a group whose log may not match its state machine.
     pub(super) fn check_not_installing(&self) -> Result<()> {
         let Some(install) = self.interrupted_install()? else { return Ok(()) };
@@ -154,7 +167,7 @@ impl<V: Vfs> Group<V> {
     }
 
     /// Moves the snapshot pointer to the stored applied index, so that the log can be compacted up to it.
-    pub(super) fn point_to_applied(&self, status: &GroupStatus) -> Result<()> {
+    pub(crate) fn point_to_applied(&self, status: &GroupStatus) -> Result<()> {
         let is_owned = status.snapshot.is_some_and(|pointer| pointer.owner == SnapshotOwner::Owned);
         let least = snapshot_index(status) + u64::from(!is_owned);
         let Some(applied) = self.stored(APPLIED)?.filter(|applied| applied.index >= least) else {

@@ -27,8 +27,9 @@ fn decode_entries(answer: &Fields) -> impl Iterator<Item = Entry> {
 impl<V: Vfs> Supervisor<V> {
     fn read_log(&self, progress: &mut Progress) -> Result<()> {
         progress.applied = None;
-        // The application is about to load the snapshot, which the scrub has not read yet.
-        if !progress.has_verified_snapshot {
+        // The scrub may not have read the snapshot that the application is about to load, now or after a fault.
+        let may_fail = self.core.keeps_raft() || self.core.configuration().nodes().eq([self.node]);
+        if !progress.has_verified_snapshot || (progress.has_run && may_fail) {
             self.core.replica().damaged_chunks().map_err(failed)?;
             progress.has_verified_snapshot = true;
         }
@@ -37,10 +38,24 @@ impl<V: Vfs> Supervisor<V> {
         Ok(())
     }
 
-    fn repair_locally(&self) -> Result<()> {
+    fn repair_locally(&self, progress: &Progress) -> Result<()> {
         self.core.on_snapshot_read(self.group.status()?.snapshot.map_or(0, |pointer| pointer.id.index.0));
         self.core.repair_locally().map_err(failed)?;
-        let Some(applied) = self.group.stored(APPLIED)?.filter(|_| self.group.external.is_some()) else {
+        if self.group.external.is_none() {
+            return Ok(());
+        }
+        self.compact_applied()?;
+        // Once Raft has run, the application is asked for a snapshot instead.
+        match self.group.lost().first() {
+            Some(Lost::Entries { from, .. }) if !progress.has_run => {
+                self.group.switch_to_durable_state(from.0)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn compact_applied(&self) -> Result<()> {
+        let Some(applied) = self.group.stored(APPLIED)? else {
             return Ok(());
         };
         // The application's durable state covers the log up to there, whether or not it has compacted yet.
@@ -48,7 +63,16 @@ impl<V: Vfs> Supervisor<V> {
             Lost::Entries { from, to, .. } => (from.0 <= applied.index).then_some(to.0.min(applied.index)),
             _ => Some(0),
         };
-        self.group.lost().into_iter().filter_map(needed).max().map_or(Ok(()), |upto| self.group.compact(upto))
+        let Some(upto) = self.group.lost().into_iter().filter_map(needed).max() else { return Ok(()) };
+        if self.group.external.is_none() {
+            // The state machine cannot do without a snapshot that is ahead of it.
+            if self.group.must_load_snapshot()? {
+                return Ok(());
+            }
+            self.group.point_to_applied(&self.group.status()?)?;
+            self.group.want_snapshot(applied.index, self.node);
+        }
+        self.group.compact(upto)
     }
 
     /// Durable on return.
@@ -96,7 +120,7 @@ impl<V: Vfs> Session<'_, V> {
         let finished = |()| Outcome::Finished;
         match remedy {
             Remedy::ReadLog => supervisor.read_log(progress).map(finished),
-            Remedy::RepairLocally => supervisor.repair_locally().map(finished),
+            Remedy::RepairLocally => supervisor.repair_locally(progress).map(finished),
             Remedy::CopyEntries { peer, is_shared } => self.copy_entries(peer, is_shared),
             Remedy::StoreCopies => supervisor.core.store_copies().map(finished).map_err(failed),
             Remedy::CopyChunks { peer } => self.copy_chunks(peer),
@@ -108,6 +132,7 @@ impl<V: Vfs> Session<'_, V> {
             Remedy::FetchSnapshot { peer, min_index } => self.fetch_snapshot(peer, min_index, progress),
             // An entry has only one encoding.
             Remedy::ReplaceEntries { .. } => Ok(Outcome::Finished),
+            Remedy::DropSnapshot => supervisor.compact_applied().map(finished),
             Remedy::CatchUp { peer } => self.catch_up(peer, progress),
             Remedy::AdoptLog { peer, last, is_newer } => self.adopt_log(peer, last, is_newer),
         }

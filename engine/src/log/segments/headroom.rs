@@ -51,6 +51,7 @@ pub(crate) struct Headroom {
     requested: AtomicU64,
     /// The application's cap on the estimate.
     limit: AtomicU64,
+    min_estimate: AtomicU64,
 }
 
 impl Default for Headroom {
@@ -61,6 +62,7 @@ impl Default for Headroom {
             shared: 0.into(),
             requested: 0.into(),
             limit: u64::MAX.into(),
+            min_estimate: 0.into(),
         }
     }
 }
@@ -78,6 +80,10 @@ struct LogSize {
 impl Headroom {
     pub(crate) fn request(&self, bytes: u64) {
         self.requested.store(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_min_estimate(&self, bytes: u64) {
+        self.min_estimate.store(bytes, Ordering::Relaxed);
     }
 
     pub(crate) fn set_limit(&self, bytes: u64) {
@@ -98,6 +104,7 @@ impl Headroom {
     fn wanted(&self, log: u64) -> u64 {
         let last = self.largest_snapshot.load(Ordering::Relaxed);
         last.saturating_add(last / SNAPSHOT_GROWTH + log / LOG_GROWTH)
+            .max(self.min_estimate.load(Ordering::Relaxed))
             .min(self.limit.load(Ordering::Relaxed))
             .max(self.requested.load(Ordering::Relaxed))
     }
@@ -114,7 +121,11 @@ impl Headroom {
         let most = if keeps_copy { most.max(copy) } else { shared / 2 };
         self.wanted(log.live)
             .min(most)
-            .min((log.live + log.active).saturating_mul(MOST_PER_LOG_BYTE))
+            .min(
+                (log.live + log.active)
+                    .saturating_mul(MOST_PER_LOG_BYTE)
+                    .max(self.min_estimate.load(Ordering::Relaxed)),
+            )
             .max(self.requested.load(Ordering::Relaxed))
     }
 }

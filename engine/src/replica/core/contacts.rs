@@ -74,6 +74,10 @@ impl Contact {
         }
     }
 
+    pub(super) fn node(&self) -> u64 {
+        self.node
+    }
+
     pub(super) fn begin_step(&mut self) {
         self.is_probed_in_step = false;
     }
@@ -136,6 +140,7 @@ impl GroupCore {
 
     /// Adds a node that may be a member.
     pub(crate) fn add_contact(&mut self, node: u64) {
+        self.is_listed |= node == self.node;
         if let Some(contact) = self.contact(node) {
             contact.since_mentioned = 0;
         }

@@ -16,6 +16,8 @@ use crate::replica::summary::{Summary, term_in};
 
 /// An election fences the peers without a restart, so it gets this many steps.
 const STEPS_BEFORE_FENCE: u32 = 3;
+/// No change of membership precedes this index.
+const FIRST_CONFIGURATION: u64 = 1;
 
 impl GroupCore {
     /// The question for this node's probes.
@@ -111,9 +113,15 @@ fn prevent_commit(nodes: &[u64], configurations: &[Configuration], index: u64, l
     let Some(last) = earlier.next().filter(|it| !it.voters.is_empty()) else { return false };
     match library {
         // The leader may not have applied the last change yet.
-        Library::RaftRs => {
-            [last].into_iter().chain(earlier.next()).all(|it| it.voters.iter().any(is_blocked))
-        }
+        Library::RaftRs => match earlier.next() {
+            Some(previous) => [last, previous].iter().all(|it| it.voters.iter().any(is_blocked)),
+            None if last.index <= FIRST_CONFIGURATION => last.voters.iter().any(is_blocked),
+            // The previous voters were the outgoing ones of a joint configuration, or differed by one node at most.
+            None => match &last.voters[..] {
+                [voters] if voters.len() > 2 => is_majority(voters, |voter| nodes.contains(voter)),
+                sets => sets.last().is_some_and(is_blocked),
+            },
+        },
         // The leader may have appended the next change, which keeps one set of voters.
         Library::Openraft => last.voters.iter().all(is_blocked),
     }
@@ -145,5 +153,12 @@ mod tests {
         check(&[&[&[1, 2, 3]], &[&[1, 2, 3, 4]]], &[3, 4], false, true);
         check(&[&[&[1, 2, 3]], &[&[1, 4, 5], &[1, 2, 3]]], &[2, 3], true, false);
         check(&[&[&[1, 2]], &[&[1, 2]], &[&[1]]], &[2], true, true);
+    }
+
+    #[test]
+    fn half_of_the_voters_is_not_enough_if_one_may_just_have_been_added() {
+        let known = [Configuration { index: 7, voters: vec![vec![1, 2, 3, 4]], learners: Vec::new() }];
+        assert!(!prevent_commit(&[3, 4], &known, 8, Library::RaftRs));
+        assert!(prevent_commit(&[2, 3, 4], &known, 8, Library::RaftRs));
     }
 }

@@ -4,12 +4,13 @@
 //! only that it does not have the group. While the node seems to be down, one group per round may call it, and the groups take
 //! turns. A silent node therefore costs one timeout per round, and a missing group does not cut off the others.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use seawall_format::types::GroupId;
 
 use crate::replica::extension::{Bulletin, Notice, Version};
+use crate::state::group_map::ByGroup;
 
 /// A node counts as down after this many failures in a row, whatever their groups.
 const MAX_FAILURES: u32 = 3;
@@ -27,7 +28,7 @@ pub(crate) struct Link {
     idle_rounds: u32,
     /// How far its notices are known. `None` if it sends no bulletins, so that each group must probe it in each round.
     version: Option<Version>,
-    notices: BTreeMap<GroupId, Notice>,
+    notices: ByGroup<Notice>,
     pub(super) is_low_on_space: bool,
     /// The time of a recent slow call.
     latency: Duration,
@@ -66,9 +67,7 @@ impl Link {
     /// A group that the node does not seem to have is the carrier only if the last round had none.
     pub(super) fn needs_carrier(&self, group: GroupId) -> bool {
         (self.is_down || self.round.carrier.is_none())
-            && (self.notices.contains_key(&group)
-                || self.idle_rounds > 0
-                || self.round.carrier == Some(group))
+            && (self.notice(group).is_some() || self.idle_rounds > 0 || self.round.carrier == Some(group))
     }
 
     pub(super) fn has_bulletins(&self) -> bool {
@@ -76,7 +75,7 @@ impl Link {
     }
 
     pub(super) fn notice(&self, group: GroupId) -> Option<Notice> {
-        self.notices.get(&group).copied()
+        self.notices.get(group).copied()
     }
 
     /// Whether a call has failed because the node does not supervise the group.
@@ -139,7 +138,7 @@ impl Link {
     /// A bulletin that does not continue the known notices has been delayed, and is ignored.
     pub(super) fn on_bulletin(&mut self, bulletin: &Bulletin) {
         if bulletin.after == 0 {
-            self.notices.clear();
+            self.notices = ByGroup::default();
         } else if self.version != Some(Version { number: bulletin.after, ..bulletin.upto }) {
             return;
         }
@@ -147,7 +146,7 @@ impl Link {
         for &(group, commit, digest) in &bulletin.notices {
             let notice = Notice { commit, digest };
             if notice == Notice::GONE {
-                self.notices.remove(&GroupId(group));
+                self.notices.remove(GroupId(group));
             } else if self.notices.len() < MAX_GROUPS {
                 self.notices.insert(GroupId(group), notice);
             }
@@ -157,15 +156,14 @@ impl Link {
     /// The node runs an earlier release, or no supervisor.
     pub(super) fn forget_bulletins(&mut self) {
         self.version = None;
-        self.notices.clear();
+        self.notices = ByGroup::default();
     }
 
     pub(crate) fn record_latency(&mut self, latency: Duration) {
         self.latency = latency.max(self.latency * 3 / 4);
     }
 
-    /// How long a step waits for the node's answer.
-    pub(crate) fn timeout(&self) -> Duration {
+    pub(super) fn timeout(&self) -> Duration {
         MIN_TIMEOUT.max(2 * self.latency)
     }
 

@@ -6,13 +6,14 @@
 //! 4. Truncation, if the corrupt entry can never be committed: see `discard`.
 //! 5. A peer's snapshot.
 //! 6. A peer's copy of an entry that does not encode to the stored checksum.
+//! 7. A whole log, or a durable state machine, in place of the snapshot.
 //!
 //! A step tries each remedy at most once.
 
 use std::cmp::Reverse;
 
 use super::store::Batch;
-use super::tail::Comparison;
+use super::tail::{Comparison, is_corrupt};
 use super::{Damage, Directive, Facts, GroupCore, Library, Obstacle, Outcome, Remedy, Step, StoreCore};
 use crate::replica::Fault;
 use crate::replica::configuration::Configuration;
@@ -21,10 +22,12 @@ use crate::types::report::Lost;
 
 /// A corrupt entry may be the one that added the other members, so they get this many steps to call.
 const STEPS_BEFORE_UNREPAIRABLE: u32 = 10;
-/// A snapshot gets this many steps before a copy is taken without its checksum.
+/// A peer's snapshot gets this many steps before the remedies after it are tried.
 const STEPS_BEFORE_REPLACING: u32 = 8;
-/// How long a snapshot of the state machine may take before a peer's snapshot is preferred.
+/// How long a snapshot of the state machine may take if an intact peer has all the corrupt data too.
 const SAVE_SECONDS: u32 = 60;
+/// The same if a leader would serve no write meanwhile: with raft-rs, or if it has yet to apply a corrupt entry.
+const BLOCKING_SAVE_SECONDS: u32 = 3;
 /// A stopped group asks for that snapshot again at this interval.
 const SAVE_RETRY_SECONDS: u32 = 5;
 /// Copies wait for those of the other corrupt groups until this many rounds have begun.
@@ -74,13 +77,14 @@ pub(super) struct Trouble {
     /// The remedy that this step has left unfinished, and that of the last step.
     unfinished: Option<Remedy>,
     resumed: Option<Remedy>,
-    /// The corruption that was seen last, and for how many steps it has not changed.
+    /// The corruption that was seen last, and for how many steps it has not changed. A slow step counts once for each second.
     lost: Vec<Lost>,
     pub(super) fruitless_steps: u32,
     /// The configuration at the applied index, and those in the log after it. `None` until the log has been read.
     pub(super) configurations: Option<Vec<Configuration>>,
     /// The last index that the durable snapshot covers.
     snapshot: u64,
+    has_fetched_snapshot: bool,
     sharing: Sharing,
     /// The second in which the state machine was asked for a snapshot.
     saved_at: Option<u32>,
@@ -98,7 +102,12 @@ impl Trouble {
         self.fruitless_steps = self.fruitless_steps.saturating_add(1);
     }
 
-    pub(super) fn forget_log(&mut self) {
+    pub(super) fn on_start_or_stop(&mut self) {
+        self.forget_log();
+        self.saved_at = None;
+    }
+
+    fn forget_log(&mut self) {
         self.configurations = None;
     }
 
@@ -205,10 +214,8 @@ impl GroupCore {
         if let (Remedy::Discard { from, .. }, Outcome::Finished) = (remedy, outcome) {
             tracing::info!(group = self.group.0, from, "truncated corrupt entries that were never committed");
         }
-        // The state machine is now older than the store, and must not be saved over the peer's snapshot.
-        if matches!(remedy, Remedy::FetchSnapshot { .. }) && outcome != Outcome::Failed {
-            self.kept_applied = None;
-        }
+        trouble.has_fetched_snapshot |=
+            matches!(remedy, Remedy::FetchSnapshot { .. }) && outcome != Outcome::Failed;
         match (remedy, outcome) {
             (_, Outcome::Unfinished) => trouble.unfinished = Some(remedy),
             (Remedy::AdoptLog { peer, .. }, Outcome::Finished) => {
@@ -260,6 +267,8 @@ impl GroupCore {
         facts: &Facts,
     ) -> Result<Step, Fault> {
         trouble.note_damage(facts);
+        // A state machine that is older than a peer's snapshot must not be saved over it.
+        self.kept_applied.take_if(|applied| trouble.has_fetched_snapshot && *applied < facts.purged);
         let is_damaged = facts.damage.is_some();
         let must_read = trouble.configurations.is_none() && (is_damaged || self.raft.is_none());
         let local = [
@@ -342,7 +351,6 @@ impl GroupCore {
         if self.should_save(trouble, damage) {
             return Ok(Step::Done(Directive::Save));
         } else if self.raft.is_some() {
-            trouble.saved_at = None;
             return Ok(Step::Done(Directive::Stop));
         }
         let discard = self.discard(trouble, facts, damage);
@@ -353,7 +361,9 @@ impl GroupCore {
             .summaries()
             .filter(|_| may_replace)
             .map(|peer| Remedy::ReplaceEntries { peer: peer.node });
-        if let Some(step) = trouble.untried(discard.into_iter().chain(snapshots).chain(replacements)) {
+        let may_drop = trouble.fruitless_steps >= STEPS_BEFORE_REPLACING;
+        let last_resorts = replacements.chain(may_drop.then_some(Remedy::DropSnapshot));
+        if let Some(step) = trouble.untried(discard.into_iter().chain(snapshots).chain(last_resorts)) {
             return Ok(step);
         }
         let lost = damage.lost.clone();
@@ -361,16 +371,24 @@ impl GroupCore {
         let is_final =
             trouble.fruitless_steps > STEPS_BEFORE_UNREPAIRABLE && !store.is_low_on_space && !may_be_saved;
         if is_final && self.is_alone() {
-            return Err(Fault::Unrepairable { lost });
+            // The fault ends a state machine that has outlived Raft, and a founding needs what only that may have.
+            return trouble
+                .untried(self.kept_applied.map(|_| Remedy::ReadLog))
+                .ok_or(Fault::Unrepairable { lost });
         }
         Ok(wait(Obstacle::NoIntactCopy { lost, answered: trouble.answered() }))
     }
 
     fn should_save(&self, trouble: &mut Trouble, damage: &Damage) -> bool {
         if let Some(raft) = self.raft {
-            let is_overdue = self.seconds - *trouble.saved_at.get_or_insert(self.seconds) >= SAVE_SECONDS;
-            let has_other_source = || trouble.snapshot_sources(damage).next().is_some();
-            return trouble.is_held_by(raft.applied, damage) && !(is_overdue && has_other_source());
+            let last_corrupt = damage.entries().last().map_or(0, |range| *range.end());
+            let held = last_corrupt.min(raft.applied).max(trouble.snapshot);
+            let has_it_too = |peer: &Summary| !is_corrupt(peer) && !peer.is_recovering && peer.commit >= held;
+            let is_blocking = self.library == Library::RaftRs || last_corrupt > raft.applied;
+            let limit = if is_blocking { BLOCKING_SAVE_SECONDS } else { SAVE_SECONDS };
+            let is_overdue = self.seconds - *trouble.saved_at.get_or_insert(self.seconds) >= limit;
+            return trouble.is_held_by(raft.applied, damage)
+                && !(is_overdue && trouble.summaries().any(has_it_too));
         }
         let Some(applied) = self.kept_applied else { return false };
         let is_due = match trouble.saved_at {

@@ -3,6 +3,7 @@
 //! A round lasts about a second. It ends when some group begins its next second.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use seawall_format::types::GroupId;
 
@@ -14,6 +15,8 @@ const MAX_NOTICES: usize = 12_000;
 /// A link is forgotten after this many rounds in which no group has used it.
 const IDLE_LINK_ROUNDS: u32 = 600;
 const WARNING_ROUNDS: u32 = 60;
+/// After a crash, a slow peer may have the only copy of the last write.
+const TIMEOUT_IN_DOUBT: Duration = Duration::from_secs(5);
 
 /// Why the end of a group's log must be compared with its peers'.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,6 +90,13 @@ impl StoreCore {
 
     pub(super) fn live_link(&self, node: u64) -> Option<&Link> {
         self.links.get(&node).filter(|link| link.is_up())
+    }
+
+    /// How long a step waits for a node's answer.
+    pub(crate) fn timeout(&mut self, node: u64) -> Duration {
+        let is_in_doubt = !self.has_confirmed_all();
+        let link = self.link(node);
+        if is_in_doubt && link.is_up() { link.timeout().max(TIMEOUT_IN_DOUBT) } else { link.timeout() }
     }
 
     pub(crate) fn on_call(&mut self, node: u64, group: GroupId) {

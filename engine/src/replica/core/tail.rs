@@ -9,6 +9,7 @@
 
 use std::collections::BTreeSet;
 
+use super::contacts::Contact;
 use super::repair::{Answer, Trouble, wait};
 use super::{Doubt, Facts, GroupCore, Obstacle, Remedy, Step, StoreCore};
 use crate::replica::summary::{Role, Summary};
@@ -35,7 +36,7 @@ pub(super) enum Lag {
     Adopting,
 }
 
-fn is_corrupt(peer: &Summary) -> bool {
+pub(super) fn is_corrupt(peer: &Summary) -> bool {
     peer.extension.as_ref().is_some_and(|extension| extension.is_corrupt)
 }
 
@@ -79,23 +80,30 @@ fn adoption(answer: &Answer, facts: &Facts, wants_commit: bool) -> Option<Remedy
         return Some(Remedy::AdoptLog { peer, last: u64::MAX, is_newer: false });
     };
     let own = facts.last;
-    let theirs = summary.extension.as_ref().map(|extension| extension.last);
+    let theirs = summary.extension.as_ref().map(|extension| extension.retained.unwrap_or(extension.last));
+    let last = theirs.map_or(0, |theirs| theirs.index).max(summary.last);
     let may_be_ahead = theirs.is_none_or(|theirs| {
         (theirs.term, theirs.index) > (own.term, own.index)
             || (theirs.term == own.term && theirs.leader != own.leader)
     });
     let has_committed_more = wants_commit && summary.commit > facts.commit;
-    if !(may_be_ahead || has_committed_more) || summary.last <= facts.commit || has_old_log(summary) {
+    if !(may_be_ahead || has_committed_more) || last <= facts.commit || has_old_log(summary) {
         None
     } else if summary.purged > facts.commit {
         Some(Remedy::FetchSnapshot { peer, min_index: summary.purged })
     } else {
         let is_newer = theirs.is_some_and(|theirs| theirs.term > own.term);
-        Some(Remedy::AdoptLog { peer, last: summary.last, is_newer })
+        Some(Remedy::AdoptLog { peer, last, is_newer })
     }
 }
 
 impl GroupCore {
+    /// Whether the group must not vote before it has heard the voters. An application that waits without limit also does that
+    /// for a write that may have been destroyed without a trace.
+    pub(crate) fn must_await_voters(&self, store: &StoreCore) -> bool {
+        store.doubt(self.group).is_some_and(|doubt| doubt == Doubt::Cut || self.tail_seconds == u32::MAX)
+    }
+
     pub(super) fn note_lag(&mut self, peer: &Summary) {
         if !needs_help(peer) || peer.commit <= self.commit {
             return;
@@ -111,12 +119,14 @@ impl GroupCore {
 
     /// Whether Raft must stop, so that this node can take a corrupt peer's committed entries.
     pub(super) fn must_adopt(&mut self, facts: &Facts) -> bool {
-        let Lag::Noted { own_commit, peer_purged, due, asked_at } = self.lag else { return false };
-        let is_due = own_commit == facts.commit && asked_at >= due && peer_purged <= facts.last.index;
-        if is_due {
+        if let Lag::Noted { own_commit, peer_purged, due, asked_at } = self.lag
+            && own_commit == facts.commit
+            && asked_at >= due
+            && peer_purged <= facts.last.index
+        {
             self.lag = Lag::Adopting;
         }
-        is_due
+        matches!(self.lag, Lag::Adopting)
     }
 
     /// An application that keeps its Raft restarts the process to help a peer, which forgets the peer's request. So its start
@@ -143,7 +153,10 @@ impl GroupCore {
         facts: &Facts,
     ) -> Option<Step> {
         let is_lagging = matches!(self.lag, Lag::Adopting);
-        let doubt = store.doubt(self.group).or(is_lagging.then_some(Doubt::Crash))?;
+        if store.doubt(self.group).is_none() && !is_lagging {
+            return None;
+        }
+        let awaits_voters = self.must_await_voters(store);
         let pending = trouble.peers().filter(|peer| !trouble.comparison.finished.contains(&peer.node));
         let mut remedies = Vec::new();
         for (peer, remedy) in pending.map(|it| (it.node, adoption(it, facts, is_lagging))).collect::<Vec<_>>()
@@ -157,7 +170,7 @@ impl GroupCore {
         if let Some(step) = trouble.untried(remedies.iter().copied()) {
             return Some(step);
         }
-        if doubt == Doubt::Crash
+        if !awaits_voters
             && !remedies.is_empty()
             && trouble.comparison.waited(self.seconds, facts) < CRASH_SECONDS
         {
@@ -165,7 +178,7 @@ impl GroupCore {
                 trouble.peers().map(|peer| peer.node).filter(|it| !trouble.comparison.finished.contains(it));
             return Some(wait(Obstacle::CutWrite { absent: absent.collect() }));
         }
-        if doubt == Doubt::Cut {
+        if awaits_voters {
             if trouble.comparison.next_term.is_none()
                 && let Err(obstacle) = self.await_voters(trouble, store, facts)
             {
@@ -193,32 +206,42 @@ impl GroupCore {
     ) -> Result<(), Obstacle> {
         let stored = trouble.configurations.as_ref().ok_or(Obstacle::Failed)?;
         let possible = stored.iter().filter(|it| it.index > facts.commit).chain([&self.configuration]);
-        let voters: BTreeSet<_> = possible.flat_map(|it| it.voters.concat()).collect();
         let finished = &trouble.comparison.finished;
-        let answered = trouble.peers().map(|peer| peer.node).collect();
-        let absent = voters.union(&answered).filter(|node| **node != self.node && !finished.contains(node));
-        let absent: Vec<_> = absent.copied().collect();
-
         let terms = trouble.summaries().map(|peer| peer.term);
         let term = terms.fold(trouble.comparison.highest_term.max(facts.term), u64::max);
         let has_leaders_log = trouble
             .summaries()
             .any(|it| it.role == Role::Leader && it.term == term && finished.contains(&it.node));
+
+        // A learner has the last copy if the voters have crashed together, and all have cut the entry.
+        let members =
+            possible.flat_map(|it| if has_leaders_log { it.voters.concat() } else { it.nodes().collect() });
+        // The membership may be in a snapshot that only the application can read.
+        let seeds = self
+            .contacts
+            .iter()
+            .map(Contact::node)
+            .filter(|_| self.configuration.voters.is_empty() && facts.purged > 0);
+        let awaited: BTreeSet<_> =
+            members.chain(seeds).chain(trouble.peers().map(|peer| peer.node)).collect();
+        let absent: Vec<_> =
+            awaited.into_iter().filter(|node| *node != self.node && !finished.contains(node)).collect();
         // Such a peer may have the only other copy. If this node went on, it would answer that it lacks the entry.
         let awaits_repair = trouble.summaries().any(|peer| is_corrupt(peer) && absent.contains(&peer.node));
+        let knows_no_member = facts.purged > 0 && self.contacts.is_empty() && !self.is_listed;
         let comparison = &mut trouble.comparison;
         comparison.highest_term = term;
         if awaits_repair {
             comparison.since = None;
         }
-        if awaits_repair || (!absent.is_empty() && comparison.waited(self.seconds, facts) < self.tail_seconds)
-        {
+        let is_incomplete = knows_no_member || !absent.is_empty();
+        if awaits_repair || (is_incomplete && comparison.waited(self.seconds, facts) < self.tail_seconds) {
             return Err(Obstacle::CutWrite { absent });
         }
         // The cut write may have been a vote in an open election, and an absent leader may remember a longer log.
-        let may_stay = facts.last.term == term && (absent.is_empty() || has_leaders_log);
+        let may_stay = facts.last.term == term && (!is_incomplete || has_leaders_log);
         comparison.next_term = Some(term.saturating_add(u64::from(!may_stay)));
-        if !absent.is_empty() {
+        if is_incomplete {
             store.went_on.get_or_insert((self.group, absent));
         }
         Ok(())

@@ -94,7 +94,7 @@ pub enum Step {
 /// An operation on the store. Those up to `CopyChunks` may also be asked for while Raft runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Remedy {
-    /// Read all entries that Raft would apply, so that corruption is found, and report the configurations among them.
+    /// Read what a start of Raft would, so that corruption is found, and report the configurations in it.
     ReadLog,
     /// Use what the store itself has, and report the index of the durable snapshot.
     RepairLocally,
@@ -112,6 +112,8 @@ pub enum Remedy {
     FetchSnapshot { peer: u64, min_index: u64 },
     /// Store the peer's copies of the corrupt entries, although they encode to other bytes than the stored ones did.
     ReplaceEntries { peer: u64 },
+    /// Do without the snapshot, if a whole log or a durable state machine then replaces corrupt data.
+    DropSnapshot,
     /// Fetch a replacement's committed entries, and have its token proposed if the peer leads.
     CatchUp { peer: u64 },
     /// Copy the peer's log up to `last`. If it `is_newer`, it also replaces entries that conflict with it.
@@ -170,8 +172,9 @@ impl fmt::Display for Obstacle {
             Self::SharedRepair => write!(f, "waiting to be repaired together with the store's other groups"),
             Self::NoIntactCopy { lost, answered } => write!(
                 f,
-                "{} must be repaired, and no intact copy has been found yet; nodes {answered:?} answered. Start the \
-                 other members, or one from a backup that has a copy; if none is left, found a new cluster",
+                "{} must be repaired, and no intact copy has been found yet; nodes {answered:?} answered. Start any \
+                 member that is down, or one from a backup that has a copy. Only if all surviving members answer and this \
+                 persists, found a new cluster",
                 list(lost)
             ),
             Self::CatchingUp { answered } => write!(
@@ -184,6 +187,11 @@ impl fmt::Display for Obstacle {
                 f,
                 "the store must catch up, but no peer that answers has this node as a member: it was removed from the \
                  cluster, or has not been added yet"
+            ),
+            Self::CutWrite { absent } if absent.is_empty() => write!(
+                f,
+                "a crash may have cost this node a write that it had acknowledged, and the store does not show who the members \
+                 are; waiting for one to call. List all members as seeds, including this node"
             ),
             Self::CutWrite { absent } => write!(
                 f,

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 
 use seawall_format::types::Entry;
 
-use super::{Outcome, STEP_BYTES, Supervised};
+use super::{ENTRY_BUDGET_BYTES, Outcome, STEP_BYTES, Supervised};
 use crate::sync::lock;
 use crate::vfs::Vfs;
 
@@ -18,6 +18,8 @@ pub struct Adoption<'a, V: Vfs> {
     peer_commit: u64,
     last: u64,
     bytes: usize,
+    /// The size of the last reply.
+    reply_bytes: usize,
 }
 
 /// What some of a peer's entries mean for this log.
@@ -35,7 +37,15 @@ impl<V: Vfs> Supervised<V> {
         let core = &mut lock(&self.state).core;
         let commit = core.raise_commit(0);
         let peer_commit = core.summary_of(peer).map_or(0, |peer| peer.commit);
-        Adoption { supervised: self, matched: commit, commit, peer_commit, last, bytes: 0 }
+        Adoption {
+            supervised: self,
+            matched: commit,
+            commit,
+            peer_commit,
+            last,
+            bytes: 0,
+            reply_bytes: ENTRY_BUDGET_BYTES,
+        }
     }
 }
 
@@ -77,7 +87,14 @@ impl<V: Vfs> Adoption<'_, V> {
             _ => {}
         }
         self.matched = last;
-        self.bytes += entries.iter().map(|entry| entry.data.len()).sum::<usize>();
+        let bytes = entries.iter().map(|entry| entry.cost() as usize).sum();
+        self.bytes += bytes;
+        // A log of unknown length may grow between any two replies. If both would have fitted into one, the first had reached its end.
+        if self.last == u64::MAX
+            && std::mem::replace(&mut self.reply_bytes, bytes) + bytes < ENTRY_BUDGET_BYTES
+        {
+            self.last = last;
+        }
         match first_new.map(|index| self.supervised.entry_id(index)) {
             None | Some(Ok(None)) => Continuation::Append(new),
             Some(Ok(Some(_))) => Continuation::Conflict(new),

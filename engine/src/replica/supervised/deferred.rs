@@ -6,32 +6,21 @@ use std::time::Duration;
 
 use seawall_format::types::{Entry, GroupId, Vote};
 
-use crate::commit::Ticket;
 use crate::engine::Engine;
 use crate::state::submit::WriteBatch;
 use crate::types::error::Result;
 use crate::vfs::Vfs;
 
-const FEW_GROUPS: usize = 16;
-
-fn finish<V: Vfs>(engine: &Engine<V>, ticket: Ticket<V>) -> Result<()> {
-    if engine.is_driven_by_caller() || engine.group_count() <= FEW_GROUPS {
-        return engine.await_durable(&ticket);
-    }
-    ticket.defer();
-    Ok(())
-}
-
 /// Like [`Engine::create_group`].
 pub fn create_group<V: Vfs>(engine: &Engine<V>, group: GroupId) -> Result<()> {
     let mut batch = WriteBatch::new();
     batch.create_group(group);
-    finish(engine, engine.write_timeout(batch, Duration::MAX)?)
+    engine.await_or_defer(engine.write_timeout(batch, Duration::MAX)?)
 }
 
 /// Like [`Engine::create_new_group`].
 pub fn create_new_group<V: Vfs>(engine: &Engine<V>, group: GroupId) -> Result<()> {
-    finish(engine, engine.write_timeout(engine.new_group_batch(group), Duration::MAX)?)
+    engine.await_or_defer(engine.write_timeout(engine.new_group_batch(group), Duration::MAX)?)
 }
 
 /// Like [`Engine::catch_up_encoded`].
@@ -42,5 +31,7 @@ pub fn catch_up<'a, V: Vfs>(
     plain: impl Fn(usize) -> &'a [u8],
     vote: impl Fn(&Entry) -> Vote,
 ) -> Result<()> {
-    engine.submit_catch_up(group, committed, plain, vote)?.map_or(Ok(()), |ticket| finish(engine, ticket))
+    engine
+        .submit_catch_up(group, committed, plain, vote)?
+        .map_or(Ok(()), |ticket| engine.await_or_defer(ticket))
 }

@@ -2,7 +2,6 @@
 
 use std::fmt::{Debug, Display};
 use std::io;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::{Envelope, Supervised};
@@ -27,6 +26,7 @@ impl<V: Vfs> Supervised<V> {
         let facts = self.current_facts()?;
         let mut extension = Extension {
             last: self.with_leader(facts.last),
+            retained: facts.is_recovering.then(|| self.retained_id()).flatten(),
             purged: self.purged_id(),
             is_corrupt: facts.damage.is_some(),
             ..Extension::default()
@@ -113,22 +113,13 @@ impl<V: Vfs> Supervised<V> {
         tracing::warn!(peer = ?name, group = self.replica.log.0, "refusing a peer: {}", Fault::OtherHistory);
     }
 
-    /// Logs the store's first malformed request. Its sender cannot be identified, but logs the failure with this node's name.
-    pub fn log_bad_request(&self, cause: &io::Error) {
-        if cause.kind() == io::ErrorKind::InvalidData
-            && !self.store.has_logged_bad_request.swap(true, Ordering::Relaxed)
-        {
-            tracing::warn!(group = self.replica.log.0, "refusing a request to the supervisor: {cause}");
-        }
-    }
-
     pub fn record_latency(&self, node: u64, latency: Duration) {
         lock(&self.store.core).link(node).record_latency(latency);
     }
 
     /// How long a step should wait for this node's reply.
     pub fn timeout(&self, node: u64) -> Duration {
-        lock(&self.store.core).link(node).timeout()
+        lock(&self.store.core).timeout(node)
     }
 
     /// The summary that an admitted peer has sent in this step.
@@ -150,7 +141,9 @@ impl<V: Vfs> Supervised<V> {
     /// Takes the summary in a peer's request. Returns the one for the reply, and whether the peer has the same history.
     pub fn on_request(&self, peer: &Summary) -> io::Result<(Summary, bool)> {
         let own = self.summary()?;
+        self.warn_if_unattended();
         if own.is_of_sibling(peer) {
+            self.warn_of_routing(peer);
             return Ok((own, false));
         }
         let is_admitted = peer.node != self.node && self.replica.admit(&own, peer).is_ok();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use seawall_format::types::Index;
+use seawall_format::types::{Index, LeaderTag, LogId};
 
 use super::{State, Supervised};
 use crate::replica::Fault;
@@ -18,6 +18,11 @@ use crate::vfs::Vfs;
 pub(super) struct Cache {
     commit: u64,
     term: u64,
+}
+
+fn id_of(id: LogId, leader: LeaderTag) -> EntryId {
+    let leader = leader.as_bytes().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
+    EntryId { index: id.index.0, term: id.term.0, leader }
 }
 
 impl<V: Vfs> Supervised<V> {
@@ -67,6 +72,10 @@ impl<V: Vfs> Supervised<V> {
         self.entry_id(id.index).ok().flatten().unwrap_or(id)
     }
 
+    pub(super) fn retained_id(&self) -> Option<EntryId> {
+        self.replica.engine.last_retained(self.replica.log).map(|name| id_of(name.id, name.leader))
+    }
+
     pub(super) fn purged_id(&self) -> EntryId {
         let Ok(status) = self.replica.engine.group(self.replica.log) else { return EntryId::default() };
         // A log whose snapshots are in another group has that entry's leader in place of a snapshot's digest.
@@ -78,10 +87,7 @@ impl<V: Vfs> Supervised<V> {
     /// `None` if the log ends before this index.
     pub(super) fn entry_id(&self, index: u64) -> Result<Option<EntryId>> {
         match self.replica.engine.entry_id(self.replica.log, Index(index)) {
-            Ok((id, leader)) => {
-                let leader = leader.as_bytes().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
-                Ok(Some(EntryId { index, term: id.term.0, leader }))
-            }
+            Ok((id, leader)) => Ok(Some(id_of(id, leader))),
             Err(Error::PastEnd { .. }) => Ok(None),
             Err(e) => Err(e),
         }

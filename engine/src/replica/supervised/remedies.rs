@@ -7,6 +7,7 @@ use std::time::Duration;
 use seawall_format::types::{Entry, GroupId, Index};
 
 use super::{Configuration, Supervised};
+use crate::engine::Stopwatch;
 use crate::log::repair::Proof;
 use crate::state::submit::WriteBatch;
 use crate::sync::{Mutex, lock};
@@ -28,6 +29,7 @@ pub(super) struct SharedRepair {
 impl<V: Vfs> Supervised<V> {
     /// Reports the result of `Remedy::ReadLog`, and an index that is known to be committed.
     pub fn on_log_read(&self, configurations: Vec<Configuration>, applied: u64) {
+        configurations.last().inspect(|newest| self.warn_of_other_id(newest));
         let core = &mut lock(&self.state).core;
         core.raise_commit(applied);
         core.on_log_read(configurations);
@@ -116,10 +118,19 @@ impl<V: Vfs> Supervised<V> {
         self.replica.engine.tolerate_damage(self.replica.log, is_tolerated);
     }
 
+    /// Makes a wait that has no cut as its cause outlast a clean restart. Touches the disk.
+    pub(super) fn record_wait(&self) -> Result<()> {
+        let engine = &self.replica.engine;
+        let _excludes_confirmation = lock(&self.store.has_recorded_going_on);
+        let is_due = !engine.has_unconfirmed_cut() && self.with(|core, store| core.must_await_voters(store));
+        if is_due { engine.record_possible_cut() } else { Ok(()) }
+    }
+
     /// Stores what the peers have shown to be committed, and records in the audit log what has become of a cut write. Call it
     /// before Raft starts. Touches the disk.
     pub fn record_start(&self) -> Result<()> {
         let engine = &self.replica.engine;
+        lock(&self.state).unattended = Some(Stopwatch::start());
         let status = engine.group(self.replica.log)?;
         let commit = Index(lock(&self.state).core.raise_commit(0)).min(status.last.index);
         if commit > status.commit.max(status.purged.index) {

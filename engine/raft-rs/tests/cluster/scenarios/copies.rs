@@ -1,8 +1,10 @@
 //! The supervisor keeps every copy of what may be committed, and discards only what cannot be.
 
+use std::sync::Arc;
+
 use seawall::Store;
 use seawall::replica::Fault;
-use seawall_raft::{Supervisor, Wait};
+use seawall_raft::{Action, Group, Running, Supervisor, Wait};
 
 use super::{Member, Mode, Remains, Sim, command};
 
@@ -218,4 +220,75 @@ fn raft_is_stopped_if_it_was_started_on_a_cut_log() {
     sim.members.get_mut(&2).unwrap().start(2).unwrap();
     sim.run(10);
     assert!(matches!(sim.members[&2], Member { raw: None, wait: Some(Wait::CutWrite { .. }), .. }));
+}
+
+#[test]
+fn no_message_is_admitted_on_a_cut_log() {
+    let mut sim = cluster(3);
+    let follower = tear(crash_after_acknowledgement(&mut sim));
+    sim.kill(1);
+    sim.boot(2, follower);
+    sim.run(5);
+    assert!(!sim.members[&2].supervisor.admits(3) && sim.members[&3].supervisor.admits(2));
+}
+
+#[test]
+fn an_unlimited_wait_restores_a_last_write_that_has_left_no_trace() {
+    let mut sim = cluster(3);
+    let mut remains = crash_after_acknowledgement(&mut sim);
+    remains.zero(&remains.sectors_of(3, ".seg"));
+    let leader = sim.kill(1);
+    for _ in 0..2 {
+        let mut follower = Member::open(2, remains, sim.mode);
+        follower.supervisor = follower.supervisor.with_peer_wait(None);
+        sim.members.insert(2, follower);
+        sim.run(40);
+        assert!(!sim.members[&2].has_started);
+        remains = disk_of(&sim, 2);
+        let engine = sim.members.remove(&2).unwrap().group.engine().clone();
+        Arc::into_inner(engine).unwrap().close().unwrap();
+    }
+    sim.boot(2, remains);
+    sim.boot(1, leader);
+    sim.check_service(0..4);
+}
+
+#[test]
+fn a_destroyed_identity_file_is_written_back() {
+    for len in [0, 8192] {
+        let mut sim = cluster(1);
+        let file = disk_of(&sim, 1).vfs.open("IDENTITY").unwrap();
+        file.set_len(0).and_then(|()| file.set_len(len)).unwrap();
+        sim.run(3);
+        let remains = sim.kill(1);
+        sim.boot(1, remains);
+        sim.check_service(0..3);
+    }
+}
+
+#[test]
+fn a_corrupt_snapshot_is_found_before_the_start() {
+    let mut sim = cluster(3);
+    sim.members[&1].snapshot(0);
+    let remains = sim.kill(1);
+    let mut sim = Sim::of(sim.mode, [(1, remains)]);
+    // Another group of the store has begun this round, and with it the scrub.
+    let other = Group::open(sim.members[&1].group.engine(), 99).unwrap();
+    drop(Supervisor::new(&other, 1).step(None, |_, _| None));
+    let disk = disk_of(&sim, 1);
+    disk.zero(&disk.sectors_of(1, ".chunk"));
+    sim.step(1);
+    assert!(matches!(sim.members[&1].wait, Some(Wait::NoIntactCopy { .. })));
+}
+
+#[test]
+fn a_corrupt_leader_that_cannot_save_makes_way_for_its_peers() {
+    let mut sim = cluster(3);
+    let disk = disk_of(&sim, 1);
+    disk.zero(&disk.sectors_of(1, ".seg"));
+    disk.vfs.set_capacity(Some(0));
+    let running = Running::of(sim.raw(1));
+    let call = |to, request: &[u8]| Some(sim.members[&to].supervisor.serve(request));
+    let actions = [(); 4].map(|()| sim.members[&1].supervisor.step(Some(running.clone()), call).unwrap());
+    assert!(matches!(actions, [Action::Snapshot, .., Action::Stop]), "{actions:?}");
 }

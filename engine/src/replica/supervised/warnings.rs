@@ -1,0 +1,72 @@
+//! Warns of the mistakes of an application or its transport. All groups tend to share one, so each is logged once for a store.
+
+use std::io;
+use std::sync::Once;
+use std::time::Duration;
+
+use super::{Configuration, Supervised};
+use crate::replica::Summary;
+use crate::sync::lock;
+use crate::vfs::Vfs;
+
+/// How long an application may take to start Raft before it is reminded of the next step.
+const START_TIME: Duration = Duration::from_secs(10);
+
+pub(super) struct Warnings {
+    bad_request: Once,
+    routing: Once,
+    unattended: Once,
+    other_id: Once,
+}
+
+impl Default for Warnings {
+    fn default() -> Self {
+        Self {
+            bad_request: Once::new(),
+            routing: Once::new(),
+            unattended: Once::new(),
+            other_id: Once::new(),
+        }
+    }
+}
+
+impl<V: Vfs> Supervised<V> {
+    fn warn(&self, once: &Once, text: std::fmt::Arguments<'_>) {
+        once.call_once(|| tracing::warn!(group = self.replica.log.0, "{text}"));
+    }
+
+    /// Logs a malformed request. Its sender cannot be identified, but logs the failure with this node's name.
+    pub fn log_bad_request(&self, cause: &io::Error) {
+        if cause.kind() == io::ErrorKind::InvalidData {
+            self.warn(
+                &self.store.warnings.bad_request,
+                format_args!("refusing a request to the supervisor: {cause}"),
+            );
+        }
+    }
+
+    pub(super) fn warn_of_routing(&self, Summary { node, scope: (_, group), .. }: &Summary) {
+        self.warn(
+            &self.store.warnings.routing,
+            format_args!("refusing a request of node {node} for group {group}: check the routing"),
+        );
+    }
+
+    pub(super) fn warn_if_unattended(&self) {
+        if lock(&self.state).unattended.is_some_and(|since| since.elapsed() > START_TIME) {
+            self.warn(&self.store.warnings.unattended, format_args!(
+                    "the supervisor has not seen Raft since it allowed the start, so it can neither repair this node nor admit a \
+                     replacement. If Raft is running, call `Supervisor::watch` (openraft) or `Supervisor::step` (raft-rs)"
+            ));
+        }
+    }
+
+    /// A store may have another id than its Raft, but hardly that of another member.
+    pub(super) fn warn_of_other_id(&self, configuration: &Configuration) {
+        let own = self.node;
+        let stored = self.replica.engine.identity().node;
+        if stored != own && configuration.nodes().any(|node| node == stored) {
+            self.warn(&self.store.warnings.other_id, format_args!("the supervisor was given id {own}, but the store belongs to member {stored}: pass it this node's Raft id"));
+        }
+    }
+}
