@@ -99,6 +99,8 @@ pub enum ReadyStyle {
 pub enum SpaceCheck {
     /// The logs fill all disks. The cluster must serve again without more space.
     OwnData,
+    /// The same, but clients pause while any node signals low space. No Raft may stop.
+    PausingClients,
     /// Another program fills the leader's disk. Unless it keeps writing, another node must take over.
     FullLeader,
 }
@@ -157,6 +159,8 @@ pub struct Config {
     pub catches_up_after_loss: bool,
     /// Whether a disk or a node may be lost even if that leaves a group without a quorum.
     pub may_lose_quorum: bool,
+    /// Whether the scrub finds nothing until some time after the faults have ended, as in a large store.
+    pub scrubs_late: bool,
     /// A further check at the end of the run.
     pub space_check: Option<SpaceCheck>,
     /// openraft: where snapshots come from.
@@ -187,6 +191,7 @@ impl Config {
             heeds_low_space: true,
             catches_up_after_loss: true,
             may_lose_quorum: true,
+            scrubs_late: false,
             space_check: None,
             snapshots: SnapshotSource::Stored,
             ids: Ids::Numbers,

@@ -41,6 +41,7 @@ impl Plan {
         if framework != Framework::RaftRs && rng.u8(..3) == 0 {
             config.nodes.iter_mut().for_each(|habits| habits.keeps_raft = rng.u8(..4) > 0);
         }
+        config.scrubs_late = rng.u8(..3) == 0;
         Self { config, steps }
     }
 
@@ -140,7 +141,7 @@ impl Generator {
 
     fn space_check(&mut self) -> Option<SpaceCheck> {
         let is_due = self.rng.u8(..4) == 0 && !self.config.has_large_entries();
-        is_due.then(|| self.pick([SpaceCheck::OwnData, SpaceCheck::FullLeader]))
+        is_due.then(|| self.pick([SpaceCheck::OwnData, SpaceCheck::PausingClients, SpaceCheck::FullLeader]))
     }
 
     fn one(&mut self) -> Who {

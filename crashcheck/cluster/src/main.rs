@@ -5,7 +5,10 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use clap::{Parser, ValueEnum};
-use seawall_cluster::{Counts, Framework, Plan, Report, run, shrink};
+use seawall_cluster::{Counts, Event, Framework, Plan, Report, run, shrink};
+
+/// The rarest event happens in about one of 400 seeds.
+const SEEDS_FOR_ALL_EVENTS: u64 = 5000;
 
 /// Simulate Raft clusters on seawall, with faults. Exits with 1 if a seed fails.
 #[derive(Parser)]
@@ -58,6 +61,12 @@ fn search(framework: Framework, arguments: &Arguments) -> bool {
     print_counts("events", &total.events);
     print_counts("excuses", &total.excuses);
     print_counts("failures", &failures);
+    let is_missing = |event: &&Event| event.is_expected_on(framework) && !total.events.contains_key(event);
+    let missing: Vec<_> = Event::value_variants().iter().filter(is_missing).collect();
+    if count >= SEEDS_FOR_ALL_EVENTS && !missing.is_empty() {
+        println!("  never happened, so a step or a habit has no effect: {missing:?}");
+        return false;
+    }
     failures.is_empty()
 }
 

@@ -20,6 +20,7 @@ use crate::application::{Application, Context, Opened, Program, Request, View};
 use crate::env::lock;
 use crate::state::Nodes;
 use replica::Replica;
+pub(crate) use replica::recorded_index;
 
 pub(crate) const PROGRAM: Program = Program { store_node: |context| context.node, open, found };
 

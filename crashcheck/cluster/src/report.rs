@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use crate::config::Framework;
+
 /// The property that a run has violated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
@@ -33,6 +35,12 @@ pub enum Kind {
     BlockedByUncommitted,
     /// A group serves, but a running member does not catch up.
     ReplicaStuck,
+    /// A group serves, but a member's corrupt data is never repaired.
+    DamageRemains,
+    /// Raft restarts more often than a full disk explains.
+    NeedlessRestart,
+    /// The disks stay nearly full, although snapshots could replace the logs.
+    SpaceNotFreed,
     /// A leader on a full disk neither writes nor is replaced, although the others are a quorum.
     NoHandover,
     /// The run did not end in real time.
@@ -50,12 +58,10 @@ pub enum Excuse {
     NeverInitialized,
     /// A fault destroyed the last copy of an acknowledged write that the running members had.
     NoCopy,
-    /// The last copy was a state machine that could not be saved: its store failed, or openraft read the damage first.
+    /// The last copy was a state machine that could not be saved: its store failed, or openraft stopped on a full disk.
     StateMachineFailed,
-    /// The log was compacted behind a snapshot whose corruption had not been found yet.
-    LatentSnapshotDamage,
-    /// The snapshot of the only member is corrupt. Its log is whole, but only a peer or a founding can replay that.
-    LoneSnapshot,
+    /// The last copy is a state on a node that cannot start, and older than a corrupt snapshot. No store goes back to such a state.
+    OlderThanCorruptSnapshot,
     /// A corrupt entry has no copy, and the running nodes cannot prove that it was not committed.
     MayBeCommitted,
     /// A node that the quorum needs has no space for the uncommitted log. Only freeing space helps.
@@ -79,7 +85,7 @@ pub enum Excuse {
 }
 
 /// Something that shows that a step or a habit took effect.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 #[expect(missing_docs, reason = "the names are the descriptions that the summary prints")]
 pub enum Event {
     EntryCommitted,
@@ -112,6 +118,7 @@ pub enum Event {
     BitFlipped,
     SectorZeroed,
     SectorUnreadable,
+    HeaderlessTailCut,
     DurableTailLost,
     Repaired,
     CaughtUp,
@@ -120,6 +127,22 @@ pub enum Event {
     CallRepeated,
     CallTooLarge,
     GroupServed,
+}
+
+impl Event {
+    /// Whether a long search on this framework must come across it.
+    #[must_use]
+    pub fn is_expected_on(self, framework: Framework) -> bool {
+        match self {
+            Self::CallTooLarge => false,
+            Self::SnapshotSentInChunks
+            | Self::SnapshotRequested
+            | Self::InstallInterrupted
+            | Self::FetchDelivered
+            | Self::LeadershipHandedOver => framework == Framework::RaftRs,
+            _ => true,
+        }
+    }
 }
 
 /// The first violation of a run.

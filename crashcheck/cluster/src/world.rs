@@ -60,6 +60,8 @@ pub struct World {
     selected: Nodes,
     strikes: Vec<Strike>,
     ticks: u64,
+    is_scrub_paused: bool,
+    is_background_client_paused: bool,
 }
 
 impl World {
@@ -86,6 +88,8 @@ impl World {
             selected: Nodes::from([1]),
             strikes: Vec::new(),
             ticks: 0,
+            is_scrub_paused: config.scrubs_late,
+            is_background_client_paused: false,
         };
         for id in config.node_ids() {
             env.trace(format_args!("node {id} has {:?}", config.habits(id)));
@@ -153,7 +157,7 @@ impl World {
     fn run_clients(&self) {
         let is_due = |every_ms| self.env.random(0..every_ms) < TICK_MS;
         let any_group = || self.groups[self.env.random(0..self.groups.len() as u64) as usize];
-        if self.env.config.write_every_ms.is_some_and(is_due) {
+        if !self.is_background_client_paused && self.env.config.write_every_ms.is_some_and(is_due) {
             self.write(any_group(), 40);
         }
         if is_due(1000) {
@@ -186,9 +190,10 @@ impl World {
     }
 
     /// Injects a fault that may destroy copies, and records which existed before and after it.
-    fn strike(&mut self, fault: impl FnOnce(&mut Self)) {
+    fn strike<T>(&mut self, fault: impl FnOnce(&mut Self) -> T) -> T {
         let before = self.census();
-        fault(self);
+        let result = fault(self);
         self.strikes.push(Strike { before, after: self.census() });
+        result
     }
 }

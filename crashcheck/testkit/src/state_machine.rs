@@ -29,6 +29,11 @@ pub trait Application: Clone + Send + Sync + 'static {
     /// Returns the stored snapshot.
     fn current(&self) -> io::Result<Option<(Self::Meta, Self::Data)>>;
 
+    /// Answers `get_current_snapshot`.
+    fn current_for_raft(&self) -> impl Future<Output = io::Result<Option<(Self::Meta, Self::Data)>>> + Send {
+        async { self.current() }
+    }
+
     /// Returns an empty snapshot for the chunked transport of openraft 0.9 to fill.
     fn empty_snapshot(&self) -> io::Result<Self::Data> {
         Err(io::Error::other("snapshots are sent by `full_snapshot`"))

@@ -191,6 +191,13 @@ impl Application for Machine {
         self.load()
     }
 
+    async fn current_for_raft(&self) -> io::Result<Option<Snapshot>> {
+        let is_stored = self.own.context.env.config.snapshots == SnapshotSource::Stored;
+        let Some(snapshots) = self.snapshots.as_ref().filter(|_| is_stored) else { return self.current() };
+        let stored = snapshots.load_or_rebuild(self.build()).await.map_err(io::Error::other)?;
+        Ok(stored.map(|(meta, content)| (meta, Cursor::new(content))))
+    }
+
     fn empty_snapshot(&self) -> io::Result<Self::Data> {
         Ok(Cursor::default())
     }

@@ -86,8 +86,10 @@ impl Replica {
         let term = |raft| metrics(raft, |it| (it.state == ServerState::Leader).then_some(it.current_term));
         // A state machine ends with its Raft. If the process has died, that is the crash's doing.
         let has_machine = raft.is_some() || !self.context.is_alive();
+        let starts = lock(&self.instance).attempts;
         View {
             is_running: raft.is_some(),
+            starts,
             leads: raft.as_ref().and_then(term),
             applied: if has_machine { lock(&self.contents()).state.applied } else { 0 },
             has_failed: lock(&self.instance).raft.as_ref().is_some_and(has_failed),

@@ -39,7 +39,7 @@ impl Replica {
             match error.kind() {
                 ErrorKind::InvalidInput if command.text.len() > self.max_entry_bytes / 2 => {
                     env.count(Event::OversizedProposalRefused);
-                    command.text.truncate(command.text.len() - env.random(1..32) as usize);
+                    command.text.pop();
                 }
                 ErrorKind::StorageFull if env.config.heeds_low_space => {
                     return env.count(Event::LowSpaceProposalRefused);

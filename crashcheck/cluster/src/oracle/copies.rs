@@ -11,6 +11,7 @@ use seawall::{EntryKind, GroupId, GroupStatus, Index, SnapshotOwner, Store};
 
 use crate::disk::Disk;
 use crate::env::Env;
+use crate::raft_rs::recorded_index;
 use crate::state::Nodes;
 
 /// One node at one moment.
@@ -43,14 +44,15 @@ pub(crate) struct Slot {
 }
 
 /// What one node has of one group.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Holding {
     /// `None` if the store would not open, or lacks the group.
     pub(crate) status: Option<GroupStatus>,
     pub(crate) log: BTreeMap<u64, Slot>,
-    /// The index of an intact snapshot.
+    /// The index of an intact snapshot, or of a state machine in a record.
     pub(crate) snapshot: u64,
-    pub(crate) has_corrupt_snapshot: bool,
+    /// The index of a corrupt one.
+    pub(crate) corrupt_snapshot: Option<u64>,
     pub(crate) machine: u64,
     /// It may have acknowledged an entry that it no longer has.
     pub(crate) is_in_doubt: bool,
@@ -68,7 +70,7 @@ impl Holding {
     }
 
     pub(crate) fn is_damaged(&self) -> bool {
-        self.has_corrupt_snapshot
+        self.corrupt_snapshot.is_some()
             || self.corrupt_entries().next().is_some()
             || self.status.as_ref().is_some_and(|status| !status.lost.is_empty())
     }
@@ -89,6 +91,11 @@ impl Holding {
         self.status.as_ref().map_or(0, |status| status.last.term.0)
     }
 
+    /// Orders logs by how up to date they are.
+    pub(crate) fn end(&self) -> (u64, u64) {
+        (self.last_term(), self.last_index())
+    }
+
     /// The last index that the node knows to be committed.
     pub(crate) fn commit(&self) -> u64 {
         self.status.as_ref().map_or(0, |status| status.commit.0).max(self.snapshot).max(self.machine)
@@ -104,7 +111,7 @@ impl fmt::Display for Holding {
         let term = vote.as_ref().map_or(0, |vote| vote.key.term.0);
         write!(f, "term {term}, log {first}..={}@{}, commit {commit}, ", last.index, last.term)?;
         write!(f, "corrupt {corrupt:?}, state machine {}, snapshot {}", self.machine, self.snapshot)?;
-        f.write_str(if self.has_corrupt_snapshot { " (corrupt)" } else { "" })?;
+        f.write_str(if self.corrupt_snapshot.is_some() { " (corrupt)" } else { "" })?;
         f.write_str(if *recovering { ", catching up" } else { "" })
     }
 }
@@ -123,6 +130,7 @@ impl Frozen {
             let entries = store.read(GroupId(group), index..index.next(), u64::MAX).unwrap_or_default();
             holding.log.insert(index.0, Slot { term, kind: entries.first().map(|entry| entry.kind) });
         }
+        holding.snapshot = holding.snapshot.max(recorded_index(&store, group));
         holding.status = Some(status);
         let snapshots = env.config.snapshot_group(group);
         let pointer = store.group(snapshots).ok().and_then(|status| status.snapshot);
@@ -131,7 +139,7 @@ impl Frozen {
             if reader.is_ok_and(|mut reader| std::io::copy(&mut reader, &mut std::io::sink()).is_ok()) {
                 holding.snapshot = holding.snapshot.max(env.config.covered_by(pointer));
             } else {
-                holding.has_corrupt_snapshot = true;
+                holding.corrupt_snapshot = Some(env.config.covered_by(pointer));
             }
         }
         holding

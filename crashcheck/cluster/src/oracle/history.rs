@@ -61,6 +61,11 @@ impl History {
         self.memberships[self.position(index)..].iter().map(|it| it.members.clone()).collect()
     }
 
+    /// An index with the membership that the one at `index` has replaced.
+    pub(crate) fn before_last_change(&self, index: u64) -> u64 {
+        self.memberships[self.position(index)].index.saturating_sub(1)
+    }
+
     fn position(&self, index: u64) -> usize {
         self.memberships.partition_point(|it| it.index <= index) - 1
     }

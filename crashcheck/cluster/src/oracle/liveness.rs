@@ -5,7 +5,7 @@
 use seawall::{EntryKind, GroupStatus};
 
 use super::copies::{Census, Holding, Holdings, Strike, recoverable_index};
-use crate::config::SnapshotSource;
+use crate::config::{Framework, SnapshotSource};
 use crate::env::Env;
 use crate::report::{Excuse, Kind};
 use crate::state::{Members, Nodes};
@@ -65,18 +65,15 @@ impl Outage<'_> {
         let recoverable = recoverable_index(self.env, self.group, &self.holdings);
         if recoverable < self.env.acknowledged(self.group) {
             return self.judge_loss(recoverable);
+        } else if self.needs_older_state() {
+            return Verdict::Excused(Excuse::OlderThanCorruptSnapshot);
         }
         let quorum_can = |resolve: &dyn Fn(&Holding, u64) -> bool| {
             let is_resolved = |it: &Holding| it.corrupt_entries().all(|index| resolve(it, index));
             self.can_serve(&self.nodes(|it| !it.is_recovering() && self.needed_by(it).all(is_resolved)))
         };
         let covered = self.holdings.values().map(|it| it.snapshot.max(it.machine)).max().unwrap_or(0);
-        if self.holdings.len() == 1
-            && covered == 0
-            && self.holdings.values().all(|it| it.has_corrupt_snapshot)
-        {
-            Verdict::Excused(Excuse::LoneSnapshot)
-        } else if quorum_can(&|it, index| index <= covered || self.has_copy(it, index)) {
+        if quorum_can(&|it, index| index <= covered || self.has_copy(it, index)) {
             Verdict::Failed(
                 Kind::NotRepaired,
                 format!("the running members have everything up to {recoverable}"),
@@ -88,6 +85,19 @@ impl Outage<'_> {
         } else {
             Verdict::Excused(Excuse::MayBeCommitted)
         }
+    }
+
+    fn needs_older_state(&self) -> bool {
+        let Some(corrupt) = self.holdings.values().filter_map(|it| it.corrupt_snapshot).max() else {
+            return false;
+        };
+        let mut usable = self.holdings.clone();
+        for holding in usable.values_mut() {
+            if (holding.is_recovering() || holding.corrupt_snapshot.is_some()) && holding.snapshot < corrupt {
+                holding.snapshot = 0;
+            }
+        }
+        recoverable_index(self.env, self.group, &usable) < self.env.acknowledged(self.group)
     }
 
     /// Finds out when the running members last had everything: just before a fault, or just after one.
@@ -114,10 +124,6 @@ impl Outage<'_> {
     fn judge_disappearance(&self, census: &Census) -> Verdict {
         let index = census.acknowledged(self.group);
         let mut then = census.holdings(self.env, self.group, &self.nodes(|_| true));
-        if then.iter().any(|(node, it)| it.has_corrupt_snapshot && self.holdings[node].purged() > it.purged())
-        {
-            return Verdict::Excused(Excuse::LatentSnapshotDamage);
-        }
         let failures = self.env.history(self.group, |history| history.machine_failures.clone());
         let mut has_failed = false;
         for (node, holding) in &mut then {
@@ -165,9 +171,23 @@ impl Outage<'_> {
         self.memberships_from(oldest).iter().all(|members| members.is_quorum(nodes))
     }
 
-    /// The nodes that join a founded cluster are empty, and cannot lead.
     fn can_serve(&self, nodes: &Nodes) -> bool {
-        self.is_quorum(nodes) && nodes.iter().any(|node| self.holdings[node].last_index() > 0)
+        // The nodes that join a founded cluster are empty, and cannot lead.
+        let can_win = |node: &u64| {
+            let end = self.holdings[node].end();
+            let supporters =
+                nodes.iter().copied().filter(|other| self.holdings[other].end() <= end).collect();
+            self.holdings[node].last_index() > 0 && self.campaigns(*node) && self.is_quorum(&supporters)
+        };
+        self.is_quorum(nodes) && nodes.iter().any(can_win)
+    }
+
+    /// With openraft 0.9, a node that has appended its own removal does not, even if no other node has that entry.
+    fn campaigns(&self, node: u64) -> bool {
+        let mut pending = self.holdings[&node].log.range(self.env.acknowledged(self.group) + 1..);
+        self.env.config.framework != Framework::Openraft09
+            || self.env.members(self.group).voters.contains(&node)
+            || pending.all(|(_, slot)| slot.kind == Some(EntryKind::Command))
     }
 
     /// Whether a node's disk is full although it has compacted all that it can, so that uncommitted entries do not fit.
@@ -182,8 +202,7 @@ impl Outage<'_> {
 
     /// The logs that must be intact before a node starts: its own and, if it is in doubt, those that are ahead of it.
     fn needed_by<'a>(&'a self, own: &'a Holding) -> impl Iterator<Item = &'a Holding> {
-        let end = |it: &Holding| (it.last_term(), it.last_index());
-        self.holdings.values().filter(move |peer| own.is_in_doubt && end(peer) > end(own)).chain([own])
+        self.holdings.values().filter(move |peer| own.is_in_doubt && peer.end() > own.end()).chain([own])
     }
 
     fn has_copy(&self, damaged: &Holding, index: u64) -> bool {
@@ -192,7 +211,8 @@ impl Outage<'_> {
 
     /// Whether the running members can prove that a corrupt entry was never committed.
     fn can_discard(&self, damaged: &Holding, index: u64) -> bool {
-        if index <= damaged.commit() {
+        // The first entry is the only record of who the first voters are.
+        if index <= damaged.commit().max(1) {
             return false;
         }
         let term = damaged.log[&index].term;
@@ -202,7 +222,16 @@ impl Outage<'_> {
                 && peer.purged() < index
                 && peer.log.get(&index).is_none_or(|it| it.term != term)
         });
+        // A leader of raft-rs may still use the previous membership, which a snapshot does not record.
+        let oldest = match self.env.config.framework {
+            Framework::RaftRs => self.env.history(self.group, |it| it.before_last_change(damaged.commit())),
+            _ => damaged.commit(),
+        };
+        let is_proof = |it: &Members| match self.env.config.framework {
+            Framework::RaftRs if it.voters.len() > 2 => it.is_quorum(&lacking),
+            _ => it.intersects_every_quorum(&lacking),
+        };
         lacking.iter().any(|peer| self.holdings[peer].last_term() > damaged.last_term())
-            || self.memberships_from(damaged.commit()).iter().all(|it| it.intersects_every_quorum(&lacking))
+            || self.memberships_from(oldest).iter().all(is_proof)
     }
 }

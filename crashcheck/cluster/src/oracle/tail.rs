@@ -10,11 +10,13 @@ use super::copies::Census;
 use crate::application::{Context, Process};
 use crate::env::{Env, lock};
 use crate::report::{Failure, Kind};
+use crate::state::Nodes;
 
 /// The wait for absent peers, less the error of a clock that counts steps.
 const PEER_WAIT: Duration = Duration::from_secs(28);
 /// A peer that is reachable for this long must have been asked.
 const CONTACT: Duration = Duration::from_secs(3);
+const SLOW_CONTACT: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Debug)]
 pub(crate) struct LostTail {
@@ -26,6 +28,8 @@ pub(crate) struct LostTail {
     pub(crate) opened_at: Duration,
     /// The last time at which no holder of the entry could be asked.
     pub(crate) alone_at: Duration,
+    /// The peers that could be asked at some time, and did not have the entry.
+    pub(crate) lacking: Nodes,
     /// Whether the node may go on without the entry, once that is decided.
     pub(crate) is_excused: Option<bool>,
 }
@@ -63,15 +67,16 @@ impl LostTail {
             |peer: &Process| peer.context.is_supervised && peer.application.view(self.group).is_some();
         let has_holder = reached.iter().any(|peer| answers(peer) && self.must_get_it_from(peer));
         let faults = lock(&env.network).faults;
-        let is_reliable = faults.lost == 0 && faults.slow == 0;
+        let contact = if faults.slow == 0 { CONTACT } else { SLOW_CONTACT };
         let now = env.now();
         if own.is_some_and(|own| !own.context.is_supervised) {
             self.is_excused = Some(true);
-        } else if has_holder && is_reliable {
-            self.is_excused = (now >= self.alone_at + CONTACT).then_some(false);
+        } else if has_holder && faults.lost == 0 {
+            self.is_excused = (now >= self.alone_at + contact).then_some(false);
         } else {
             self.alone_at = now;
-            let has_nobody_to_wait_for = !has_holder && reached.len() == peers.len();
+            self.lacking.extend(reached.iter().filter(|_| !has_holder).map(|peer| peer.context.node));
+            let has_nobody_to_wait_for = !has_holder && peers.is_subset(&self.lacking);
             let may_go_on = !self.saw_tear || has_nobody_to_wait_for || now >= self.opened_at + PEER_WAIT;
             self.is_excused = may_go_on.then_some(true);
         }

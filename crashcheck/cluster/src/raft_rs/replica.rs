@@ -9,7 +9,7 @@ use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeV2, ConfState, Entry, EntryType};
 use raft::{Config, RawNode, ReadState, StateRole, Storage, StorageError};
 use seawall::vfs::mem::MemVfs;
-use seawall::{Engine, Error, GroupId, MergePolicy, SnapshotOwner, SnapshotPointer};
+use seawall::{Engine, Error, GroupId, MergePolicy, SnapshotOwner, SnapshotPointer, Store};
 use seawall_raft::{Fetch, Fetched, Group, Supervisor, Writer, engine_error, is_recoverable, usage_error};
 
 use super::machine::{External, Machine, members_of};
@@ -43,10 +43,15 @@ pub(super) struct Replica {
     pub(super) waiting: Option<String>,
     pub(super) end: Option<End>,
     next_tick: Duration,
-    has_run: bool,
+    starts: u64,
     external: Arc<External>,
     fetches: mpsc::Receiver<Fetch<MemVfs>>,
     fetched: Vec<Fetched<MemVfs>>,
+}
+
+/// The index of the state machine in a group's record, or 0.
+pub(crate) fn recorded_index(store: &Store<MemVfs>, group: u64) -> u64 {
+    store.record(GroupId(group), STATE_KEY).ok().flatten().map_or(0, |it| Machine::decode(&it).state.applied)
 }
 
 fn bootstrap(context: &Context, group: &Group<MemVfs>, id: u64, voters: &Nodes) -> raft::Result<()> {
@@ -111,7 +116,7 @@ impl Replica {
             waiting: None,
             end: None,
             next_tick: Duration::ZERO,
-            has_run: false,
+            starts: 0,
             external,
             fetches,
             fetched: Vec::new(),
@@ -122,8 +127,9 @@ impl Replica {
         let raft = self.raw.as_ref().map(|raw| &raw.raft);
         View {
             is_running: raft.is_some(),
+            starts: self.starts,
             leads: raft.filter(|raft| raft.state == StateRole::Leader).map(|raft| raft.term),
-            applied: if self.has_run { self.machine.state.applied } else { 0 },
+            applied: if self.starts > 0 { self.machine.state.applied } else { 0 },
             has_failed: false,
             waiting: self.waiting.clone(),
             end: self.end.clone(),
@@ -162,7 +168,7 @@ impl Replica {
         }
         let applied = self.machine.state.applied;
         // If so, nothing but the store tells Raft where to start.
-        let is_stored = applied == 0 || (!self.has_run && applied == self.group.applied()?);
+        let is_stored = applied == 0 || (self.starts == 0 && applied == self.group.applied()?);
         let group = self.group.clone();
         let group = if is_stored { group } else { group.resume_at(applied, &self.machine.conf)? };
         let conf = group.initial_state()?.conf_state;
@@ -183,7 +189,7 @@ impl Replica {
             ..Config::default()
         };
         self.raw = Some(RawNode::new(&config, group, &slog::Logger::root(slog::Discard, slog::o!()))?);
-        self.has_run = true;
+        self.starts += 1;
         Ok(())
     }
 
@@ -295,7 +301,8 @@ impl Replica {
             self.snapshot_index()
         };
         let is_wanted = (saved + 1..=applied).contains(&self.external.wanted.load(Relaxed));
-        if self.has_run && (is_wanted || habits.snapshot_every.is_some_and(|every| applied >= saved + every))
+        if self.starts > 0
+            && (is_wanted || habits.snapshot_every.is_some_and(|every| applied >= saved + every))
         {
             self.check(self.snapshot(self.context.env.config.kept_entries));
         }

@@ -58,6 +58,8 @@ impl Replica {
     /// The follower must be up to date: raft-rs would also accept an older snapshot that is already on its way, and discard
     /// entries that it has acknowledged.
     fn ask_for_snapshot(&mut self) -> Option<()> {
+        // It accepts no entry until it has a snapshot of its whole log, which the others may be unable to commit without it.
+        self.raw.as_ref().filter(|raw| raw.raft.raft_log.committed == raw.raft.raft_log.last_index())?;
         self.with_peer(self.raw.as_ref()?.raft.leader_id, |leader| {
             let raft = &leader.raw.as_ref()?.raft;
             let progress = raft.prs().get(self.context.node)?;

@@ -47,7 +47,7 @@ impl Placement {
         let env = &process.context.env;
         if view.is_running {
             env.history(group, |history| history.in_doubt.remove(&process.context.node));
-        } else if view.has_failed {
+        } else if view.has_failed && process.context.disk.exposure().no_space {
             process.context.note_machine_failure(group);
         }
         let condition = match view {
@@ -121,8 +121,10 @@ impl World {
         let Process { context, application } = process;
         let Some(placement) = self.node(context.node).groups.get_mut(&group) else { return Ok(()) };
         if placement.is_deleted {
-            application.close_group(group);
-            delete(process, group)?;
+            self.strike(|_| {
+                application.close_group(group);
+                delete(process, group)
+            })?;
             self.node(context.node).groups.remove(&group);
             return Ok(());
         }

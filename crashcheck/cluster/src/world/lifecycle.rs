@@ -3,11 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use seawall::replica::supervised::pause_scrub;
 use seawall::vfs::mem::MemVfs;
 use seawall::{
     Builder, Compression, CreateOptions, Driver, Engine, Error, ErrorKind, Feature, Founding, GroupId,
     Options, RecoveryReport, Store, Tail,
 };
+
+use seawall_format::evidence::Act;
 
 use super::{Placement, World};
 use crate::application::{Context, Opened, Process, flush};
@@ -23,6 +26,17 @@ use crate::step::Exit;
 const RESTART_DELAY: Duration = Duration::from_millis(500);
 /// How long a process waits for its tasks to release the store. After that it exits without closing it.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Whether an open has found bytes that may be the rest of a frame whose header is gone.
+fn has_cut_remains(process: &Process, report: &RecoveryReport) -> bool {
+    let audit_log = Store::evidence_in(&process.context.disk.copy_store());
+    let is_cut = audit_log
+        .is_ok_and(|log| log.events.iter().any(|it| it.epoch == report.epoch && it.event.act == Act::Cut));
+    if is_cut {
+        process.context.env.count(Event::HeaderlessTailCut);
+    }
+    is_cut
+}
 
 impl World {
     fn context(&self, id: u64) -> Arc<Context> {
@@ -95,6 +109,7 @@ impl World {
             Err(_) if !context.is_alive() => return,
             Err(error) => return self.handle_refusal(&context, &error),
         };
+        pause_scrub(application.engine(), self.is_scrub_paused);
         let how = if context.is_supervised { "" } else { " without a supervisor" };
         self.env.trace(format_args!("node {id} starts{how}: tail {:?}, lost {:?}", report.tail, report.lost));
         let process = Process { context, application };
@@ -112,10 +127,11 @@ impl World {
 
     fn note_lost_tails(&mut self, process: &Process, report: &RecoveryReport) {
         let node = process.context.node;
+        let saw_tear = report.tail == Tail::Torn || has_cut_remains(process, report);
         for (group, durable) in std::mem::take(&mut self.node(node).durable) {
             let status = process.stored(group);
             let last = status.as_ref().map_or(0, |status| status.last.index.0);
-            if report.tail == Tail::Torn || (!report.clean && process.context.disk.exposure().media_fault) {
+            if saw_tear || (!report.clean && process.context.disk.exposure().media_fault) {
                 self.env.history(group, |history| history.in_doubt.insert(node));
             }
             let is_silent = status.is_none_or(|status| !status.recovering);
@@ -127,9 +143,10 @@ impl World {
                     node,
                     group,
                     index: self.env.acknowledged(group).clamp(last + 1, durable),
-                    saw_tear: report.tail == Tail::Torn,
+                    saw_tear,
                     opened_at: self.env.now(),
                     alone_at: self.env.now(),
+                    lacking: Nodes::new(),
                     is_excused: None,
                 };
                 lock(&self.env.lost_tails).push(tail);
@@ -221,9 +238,7 @@ impl World {
     }
 
     pub(super) async fn shut_down(&mut self, id: u64, downtime: Duration) {
-        let mut engine = None;
-        self.strike(|world| engine = world.disconnect(id));
-        let Some(engine) = engine else { return };
+        let Some(engine) = self.strike(|world| world.disconnect(id)) else { return };
         let context = self.context(id);
         context.disk.cancel_crash();
         let is_released = |_: &Self| {
@@ -233,7 +248,9 @@ impl World {
         if context.is_alive() {
             self.until(CLOSE_TIMEOUT, is_released).await;
         }
-        let closed = Arc::try_unwrap(engine).map(Engine::close).map_err(|engine| engine.abandon());
+        // The census does not see the duplicate of a frame once its segment is sealed.
+        let closed =
+            self.strike(|_| Arc::try_unwrap(engine).map(Engine::close).map_err(|engine| engine.abandon()));
         if let Ok(Err(error)) = &closed {
             context.check_error(self.group, Some(error), format_args!("the store does not close: {error}"));
         }

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use seawall::replica::supervised::pause_scrub;
+
 use super::World;
 use crate::env::lock;
 use crate::oracle::liveness::{Outage, Verdict};
-use crate::report::Event;
+use crate::report::{Event, Kind};
 use crate::state::Nodes;
 use crate::step::MessageFaults;
 
@@ -16,6 +18,7 @@ const JUDGEMENT_INTERVAL: Duration = Duration::from_secs(40);
 const LAST_JUDGEMENT: u32 = 4;
 /// Long enough for the supervisors to scrub a small store.
 const SCRUB_TIME: Duration = Duration::from_millis(2500);
+const LATE_SCRUB_DELAY: Duration = Duration::from_secs(20);
 
 /// A group must apply a write beyond this index on all running members, and then serve a read.
 struct Goal {
@@ -30,6 +33,12 @@ impl World {
         self.env.trace("the faults end");
         self.end_faults();
         if self.nodes.values().any(|node| node.disk.exposure().media_fault) {
+            if self.is_scrub_paused {
+                self.wait(LATE_SCRUB_DELAY).await;
+                self.env.trace("the scrub arrives");
+                self.is_scrub_paused = false;
+                self.env.processes().iter().for_each(|it| pause_scrub(it.application.engine(), false));
+            }
             self.wait(SCRUB_TIME).await;
         }
         let has_served = self.settle().await;
@@ -41,9 +50,40 @@ impl World {
                 self.start_soon(id);
             }
             self.settle().await;
-        } else if let Some(check) = self.env.config.space_check.filter(|_| has_served) {
-            self.check_space(check).await;
+        } else if has_served {
+            self.read_back().await;
+            if let Some(check) = self.env.config.space_check {
+                self.check_space(check).await;
+            }
         }
+    }
+
+    /// Requires that the supervisors of a cluster that serves find all damage, and that their repairs are on the disks.
+    async fn read_back(&mut self) {
+        if self.nodes.values().any(|node| !node.is_supervised) {
+            return;
+        }
+        let deadline = self.env.now() + JUDGEMENT_INTERVAL * LAST_JUDGEMENT;
+        while let Some(damage) = self.remaining_damage() {
+            if self.env.now() > deadline {
+                self.env.fail(Kind::DamageRemains, damage);
+            }
+            self.wait(SCRUB_TIME).await;
+            if !self.settle().await {
+                return;
+            }
+        }
+    }
+
+    fn remaining_damage(&self) -> Option<String> {
+        let census = self.census();
+        self.groups.iter().find_map(|group| {
+            let mut exposed = self.running_members(*group);
+            exposed.retain(|id| self.nodes[id].disk.exposure().media_fault);
+            let holdings = census.holdings(&self.env, *group, &exposed);
+            let (id, holding) = holdings.iter().find(|(_, holding)| holding.is_damaged())?;
+            Some(format!("node {id}, group {group} still has {holding}"))
+        })
     }
 
     fn end_faults(&mut self) {

@@ -12,6 +12,8 @@ const FREE_SEGMENTS: u64 = 6;
 const WRITES_PER_SEGMENT: u64 = 8;
 const PAUSE_MS: u64 = 200;
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(120);
+const COMPACTION_TIMEOUT: Duration = Duration::from_secs(30);
+const MAX_RESTARTS_OF_FULL_LEADER: u64 = 5;
 
 impl World {
     /// Does nothing unless all nodes have a supervisor and an undamaged disk.
@@ -22,6 +24,7 @@ impl World {
         self.perform(Step::Messages(MessageFaults::default())).await;
         match check {
             SpaceCheck::OwnData => self.fill_with_own_data().await,
+            SpaceCheck::PausingClients => self.fill_with_pauses().await,
             SpaceCheck::FullLeader => self.fill_leader().await,
         }
         self.settle().await;
@@ -42,6 +45,41 @@ impl World {
         self.env.count(Event::FilledWithOwnData);
     }
 
+    fn starts(&self, node: u64) -> u64 {
+        self.env.process(node).and_then(|it| it.application.view(self.group)).map_or(0, |view| view.starts)
+    }
+
+    /// The clients write a command at a time, and only while no member is low on space.
+    async fn fill_with_pauses(&mut self) {
+        let segment_bytes = self.env.config.segment_bytes;
+        let members = self.running_members(self.group);
+        let starts = |world: &Self| Vec::from_iter(members.iter().map(|id| world.starts(*id)));
+        let has_space = |world: &Self| {
+            members
+                .iter()
+                .filter_map(|id| world.env.process(*id))
+                .all(|it| !it.application.engine().is_low_on_space())
+        };
+        self.is_background_client_paused = true;
+        // The reserve grows with the first large entry, which is not what this checks.
+        self.write_half_a_segment().await;
+        self.settle().await;
+        let before = starts(self);
+        self.perform(Step::FillDisk(Who::All, FREE_SEGMENTS * segment_bytes)).await;
+        for _ in 0..2 * FREE_SEGMENTS * WRITES_PER_SEGMENT {
+            if !self.until(COMPACTION_TIMEOUT, has_space).await {
+                return self.env.fail(Kind::SpaceNotFreed, "a member stays low on space");
+            }
+            self.write(self.group, (segment_bytes / WRITES_PER_SEGMENT) as usize);
+            self.wait(Duration::from_millis(PAUSE_MS)).await;
+        }
+        // The store keeps room for one snapshot, and not for the first ones of several groups.
+        if starts(self) != before && self.groups.len() == 1 {
+            self.env.fail(Kind::NeedlessRestart, "Raft has stopped although the clients paused");
+        }
+        self.env.count(Event::FilledWithOwnData);
+    }
+
     /// Another program takes all the space that the leader frees.
     async fn fill_leader(&mut self) {
         let group = self.group;
@@ -52,6 +90,7 @@ impl World {
         self.env.trace(format_args!("the disk of node {full} stays full"));
         let enough = self.acknowledged(group) + 4 * FREE_SEGMENTS * WRITES_PER_SEGMENT;
         let deadline = self.env.now() + HANDOVER_TIMEOUT;
+        let most_starts = self.starts(full) + MAX_RESTARTS_OF_FULL_LEADER;
         while self.leader(group).is_none_or(|leader| leader == full) && !self.env.has_ended() {
             self.nodes[&full].disk.fill(0);
             self.write_half_a_segment().await;
@@ -64,6 +103,12 @@ impl World {
                     format_args!("no node takes over group {group} from node {full}"),
                 );
             }
+        }
+        if self.starts(full) > most_starts {
+            self.env.fail(
+                Kind::NeedlessRestart,
+                format_args!("node {full} keeps restarting, and winning elections"),
+            );
         }
         self.env.count(Event::FullLeaderReplaced);
         self.perform(Step::FreeResources).await;

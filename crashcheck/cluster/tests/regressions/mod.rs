@@ -2,17 +2,22 @@
 
 use clap::ValueEnum;
 use seawall_cluster::{
-    Change, Config, Damage, Encoding, Event, Exit, Framework, MessageFaults, Plan, Report, SnapshotSource,
-    SpaceCheck, Step, Target, When, Who, run,
+    Change, Config, Damage, Encoding, Event, Exit, Framework, Home, MessageFaults, Plan, Report,
+    SnapshotSource, SpaceCheck, Step, Target, When, Who, run,
 };
 
 use crate::assert_passed;
 
 const WRITE: Step = Step::Write { count: 3, bytes: 500 };
+const OPENRAFT: &[Framework] = &[Framework::Openraft09, Framework::Openraft010];
 const PAUSE: Step = Step::Wait(4000);
 
 fn stop(who: Who, down_ms: u64) -> Step {
     Step::Stop { who, exit: Exit::Clean, when: When::Now, down_ms }
+}
+
+fn scrub_late(config: &mut Config) {
+    config.scrubs_late = true;
 }
 
 fn keep_raft(config: &mut Config) {
@@ -21,14 +26,24 @@ fn keep_raft(config: &mut Config) {
 
 /// Runs the steps on each framework. `effect` shows that they have reached the case.
 fn check(voters: u64, configure: impl Fn(&mut Config), steps: &[Step], effect: Event) {
-    for framework in Framework::value_variants() {
+    check_on(Framework::value_variants(), voters, configure, steps, effect);
+}
+
+fn check_on(
+    frameworks: &[Framework],
+    voters: u64,
+    configure: impl Fn(&mut Config),
+    steps: &[Step],
+    effect: Event,
+) {
+    for framework in frameworks {
         let mut config = Config::plain(*framework, voters);
         configure(&mut config);
         let report = run(&Plan { config, steps: steps.into() }, true);
         assert_passed(&report, &framework.to_string());
         let Report { events, trace, .. } = report;
         let has_served =
-            events[&Event::GroupServed] == 2 && trace.iter().all(|line| !line.contains("does not serve"));
+            events[&Event::GroupServed] >= 2 && trace.iter().all(|line| !line.contains("does not serve"));
         assert!(has_served && events.contains_key(&effect), "{}\n{framework}: {events:?}", trace.join("\n"));
     }
 }
@@ -50,6 +65,15 @@ fn an_acknowledged_last_write_survives_its_damage() {
         Step::Wait(12_000),
     ];
     check(3, |_| (), &steps, Event::DurableTailLost);
+    // The store no longer has the membership.
+    let purged = [&[WRITE, PAUSE, Step::Snapshot(Who::All)][..], &steps].concat();
+    check_on(
+        OPENRAFT,
+        3,
+        |config| config.snapshots = SnapshotSource::LogOnly,
+        &purged,
+        Event::DurableTailLost,
+    );
 }
 
 #[test]
@@ -126,7 +150,7 @@ fn no_member_takes_a_part_of_a_corrupt_founders_old_log() {
 
 #[test]
 fn an_application_that_keeps_its_raft_serves_on_full_disks() {
-    for check in [SpaceCheck::OwnData, SpaceCheck::FullLeader] {
+    for check in [SpaceCheck::OwnData, SpaceCheck::PausingClients, SpaceCheck::FullLeader] {
         let mut config = Config::plain(Framework::Openraft09, 3);
         config.space_check = Some(check);
         keep_raft(&mut config);
@@ -134,13 +158,151 @@ fn an_application_that_keeps_its_raft_serves_on_full_disks() {
     }
 }
 
-/// A snapshot is damaged just after it was saved, twice, and a manifest cannot be opened during a repair.
 #[test]
-fn faults_in_the_middle_of_a_repair_do_not_end_it() {
-    for (framework, seed) in
-        [(Framework::Openraft010, 21569), (Framework::Openraft010, 50182), (Framework::RaftRs, 50247)]
-    {
-        let plan = Plan::draw(framework, seed);
-        assert_passed(&run(&plan, false), &plan.replay_command());
+fn a_whole_log_replaces_the_only_snapshot() {
+    let damage = Step::Damage(Who::All, Target::Snapshot, Damage::Bit);
+    let steps = [WRITE, PAUSE, Step::Snapshot(Who::All), PAUSE, stop(Who::All, 1000), damage];
+    check_on(OPENRAFT, 1, |config| config.kept_entries = 1000, &steps, Event::BitFlipped);
+}
+
+#[test]
+fn a_snapshot_that_raft_finds_corrupt_does_not_cost_the_state_machine() {
+    let steps = [
+        stop(Who::Follower(0), 600_000),
+        WRITE,
+        Step::Wait(20_000),
+        Step::Snapshot(Who::Leader),
+        PAUSE,
+        Step::Retire(Who::Follower(1)),
+        Step::Damage(Who::Leader, Target::Snapshot, Damage::Bit),
+    ];
+    check_on(OPENRAFT, 3, scrub_late, &steps, Event::SnapshotInstalled);
+}
+
+#[test]
+fn a_busy_state_machine_is_saved_although_its_metrics_lag() {
+    let burst = Step::Write { count: 60, bytes: 30 };
+    let steps = [burst, Step::Wait(300), Step::Damage(Who::All, Target::Committed(1), Damage::Bit)];
+    check_on(&[Framework::Openraft09], 1, |_| (), &steps, Event::SnapshotSaved);
+}
+
+#[test]
+fn a_slow_peer_restores_a_last_write_that_has_left_no_trace() {
+    let steps = [
+        PAUSE,
+        Step::Messages(MessageFaults { slow: 100, ..MessageFaults::default() }),
+        Step::Stop { who: Who::Follower(0), exit: Exit::Kill, when: When::Acknowledged, down_ms: 200 },
+        Step::Damage(Who::Same, Target::Newest(0), Damage::Zeroed),
+    ];
+    let large_sectors = |config: &mut Config| {
+        config.unit = 4096;
+        config.segment_bytes = 256 << 10;
+    };
+    check(2, large_sectors, &steps, Event::DurableTailLost);
+}
+
+#[test]
+fn a_replacement_catches_up_although_a_kept_raft_purges_faster() {
+    let busy = |config: &mut Config| {
+        keep_raft(config);
+        config.write_every_ms = Some(200);
+        config.nodes.iter_mut().for_each(|habits| habits.snapshot_every = Some(4));
+    };
+    let slow = Step::Messages(MessageFaults { slow: 100, ..MessageFaults::default() });
+    check_on(OPENRAFT, 3, busy, &[slow, Step::LoseDisk(Who::Follower(0))], Event::CaughtUp);
+}
+
+#[test]
+fn the_last_copy_waits_for_room_for_its_snapshot() {
+    let steps = [
+        WRITE,
+        PAUSE,
+        Step::FillDisk(Who::All, 0),
+        Step::Damage(Who::All, Target::Committed(1), Damage::Bit),
+        PAUSE,
+        PAUSE,
+    ];
+    check(1, |config| config.segment_bytes = 8 << 20, &steps, Event::SnapshotSaved);
+}
+
+#[test]
+fn a_learner_restores_a_last_write_that_the_voters_have_cut() {
+    let steps = [
+        Step::Change(Who::Nodes(vec![2]), Change::MakeLearner),
+        PAUSE,
+        Step::Stop { who: Who::Nodes(vec![1]), exit: Exit::Kill, when: When::Acknowledged, down_ms: 2000 },
+        Step::Damage(Who::Same, Target::Newest(0), Damage::Bit),
+        Step::Wait(200),
+        stop(Who::Others, 20_000),
+        Step::Wait(9000),
+    ];
+    check_on(&[Framework::RaftRs], 2, |config| config.voters = 1, &steps, Event::DurableTailLost);
+}
+
+#[test]
+fn a_peers_request_for_a_snapshot_does_not_end_the_last_copy_on_a_full_disk() {
+    let steps = [
+        WRITE,
+        PAUSE,
+        stop(Who::Follower(0), 4000),
+        Step::FillDisk(Who::All, 0),
+        Step::Damage(Who::All, Target::Committed(1), Damage::Bit),
+        PAUSE,
+        PAUSE,
+    ];
+    check_on(OPENRAFT, 2, |_| (), &steps, Event::SnapshotSaved);
+}
+
+#[test]
+fn a_durable_state_machine_replaces_a_corrupt_entry_or_snapshot() {
+    for target in [Target::Committed(1), Target::Snapshot] {
+        let steps = [
+            Step::Snapshot(Who::All),
+            WRITE,
+            PAUSE,
+            stop(Who::All, 1000),
+            Step::Damage(Who::All, target, Damage::Bit),
+        ];
+        check_on(
+            &[Framework::RaftRs],
+            1,
+            |config| config.nodes[0].home = Home::Records,
+            &steps,
+            Event::BitFlipped,
+        );
+    }
+}
+
+/// These depend on the timing of a whole run. Find new seeds for them when the generator changes.
+#[test]
+fn seeds_that_have_failed_pass() {
+    use Framework::{Openraft09, Openraft010, RaftRs};
+    /// The lower seeds need a prompt scrub.
+    const FIRST_WITH_LATE_SCRUB: u64 = 240_000;
+    for (framework, seed, what) in [
+        (Openraft010, 21569, "a snapshot is damaged just after it was saved"),
+        (Openraft010, 50182, "a snapshot is damaged just after it was saved"),
+        (RaftRs, 50247, "a manifest cannot be opened during a repair"),
+        (Openraft09, 202_343, "a manifest cannot be opened when the membership is read"),
+        (Openraft09, 10308, "the log leaves no room for the first snapshot"),
+        (RaftRs, 200_124, "the store fails between an external snapshot and its applied index"),
+        (Openraft09, 200_354, "the old frames of a recycled segment look like a cut write"),
+        (RaftRs, 1_101_624, "an external snapshot is beyond the end of a corrupt log"),
+        (RaftRs, 906_515, "a single node gives up before the corruption of its snapshot is found"),
+        (Openraft010, 700_208, "a leader that cannot apply waits for its snapshot, next to intact peers"),
+        (Openraft09, 700_192, "a peer has only the first of the corrupt entries that a state machine holds"),
+        (Openraft010, 600_670, "the last copy is an own snapshot beyond the end of its log"),
+        (Openraft09, 501_077, "slow calls prolong the wait after a cut"),
+        (Openraft010, 251_375, "a crashed node follows the growing log of a peer without a supervisor"),
+        (Openraft010, 251_542, "only a corrupt snapshot shows that an entry is committed"),
+        (Openraft09, 302_439, "`prepare` meets a lack of file descriptors"),
+        (Openraft010, 301_391, "a replacement follows the growing log of a peer that has started meanwhile"),
+        (RaftRs, 296_601, "a node that is catching up retains the last copy of an entry"),
+        (Openraft09, 265_590, "a full leader whose store has another id resumes its term at each restart"),
+        (RaftRs, 221_397, "both copies of a vote in the active segment are damaged"),
+    ] {
+        let mut plan = Plan::draw(framework, seed);
+        plan.config.scrubs_late &= seed >= FIRST_WITH_LATE_SCRUB;
+        assert_passed(&run(&plan, false), &format!("{framework}, seed {seed}: {what}"));
     }
 }

@@ -55,6 +55,6 @@ where
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<C, A::Data>>> {
-        Ok(self.0.current()?.map(|(meta, snapshot)| SnapshotOf::<C, _> { meta, snapshot }))
+        Ok(self.0.current_for_raft().await?.map(|(meta, snapshot)| SnapshotOf::<C, _> { meta, snapshot }))
     }
 }

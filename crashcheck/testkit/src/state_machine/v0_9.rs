@@ -61,6 +61,6 @@ where
     }
 
     async fn get_current_snapshot(&mut self) -> Stored<C, Option<Snapshot<C>>> {
-        Ok(self.0.current().map_err(failure)?.map(snapshot))
+        Ok(self.0.current_for_raft().await.map_err(failure)?.map(snapshot))
     }
 }
