@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use seawall::replica::Fault;
 use seawall::vfs::mem::MemVfs;
-use seawall::{Builder, Engine, Founding, GroupId, GroupStatus, RecoveryReport, SalvageReport};
+use seawall::{Builder, Engine, Founding, GroupId, GroupStatus, Index, RecoveryReport, SalvageReport};
 
 use crate::config::{Config, Framework, Habits};
 use crate::disk::Disk;
@@ -49,6 +49,10 @@ impl Process {
 
     pub(crate) fn stored(&self, group: u64) -> Option<GroupStatus> {
         self.application.engine().group(GroupId(group)).ok()
+    }
+
+    pub(crate) fn term(&self, group: u64, index: u64) -> Option<u64> {
+        self.application.engine().term(GroupId(group), Index(index)).ok().map(|term| term.0)
     }
 }
 

@@ -156,6 +156,12 @@ impl World {
         let mut holdings = self.census().holdings(&self.env, group, &self.running_members(group));
         for (id, holding) in &mut holdings {
             holding.status = self.stored(*id, group);
+            if let Some(process) = self.env.process(*id) {
+                // A running node remembers the terms that the damage has removed from its disk.
+                for (index, slot) in &mut holding.log {
+                    slot.term = process.term(group, *index).unwrap_or(slot.term);
+                }
+            }
             holding.is_in_doubt = self.env.history(group, |history| history.in_doubt.contains(id));
             self.env.trace(format_args!("node {id}, group {group} has {holding}"));
         }
