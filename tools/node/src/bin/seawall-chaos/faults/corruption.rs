@@ -76,7 +76,8 @@ impl Target {
         let deadline = cluster.now() + SCRUB_TIME;
         while !is_repaired() && cluster.now() < deadline && !cluster.servers[self.node].damage.is_empty() {
             if recorder.latest(self.node, Counter::SnapshotIndex) > self.snapshot {
-                return cluster.wait_at_most(Duration::from_secs(1), |_| is_repaired());
+                // The snapshot may end before the damage. A scrub must find that now, or the next fault would meet it.
+                return cluster.wait_at_most(SCRUB_TIME / 2, |_| is_repaired());
             }
             cluster.sleep(Duration::from_millis(100))?;
         }
