@@ -118,7 +118,7 @@ fn prevent_commit(nodes: &[u64], configurations: &[Configuration], index: u64, l
             None if last.index <= FIRST_CONFIGURATION => last.voters.iter().any(is_blocked),
             // The previous voters were the outgoing ones of a joint configuration, or differed by one node at most.
             None => match &last.voters[..] {
-                [voters] if voters.len() > 2 => is_majority(voters, |voter| nodes.contains(voter)),
+                [voters] => is_majority(voters, |voter| nodes.contains(voter)),
                 sets => sets.last().is_some_and(is_blocked),
             },
         },
@@ -160,5 +160,11 @@ mod tests {
         let known = [Configuration { index: 7, voters: vec![vec![1, 2, 3, 4]], learners: Vec::new() }];
         assert!(!prevent_commit(&[3, 4], &known, 8, Library::RaftRs));
         assert!(prevent_commit(&[2, 3, 4], &known, 8, Library::RaftRs));
+    }
+
+    #[test]
+    fn one_of_two_voters_is_not_enough_if_the_other_may_have_committed_alone() {
+        let known = [Configuration { index: 7, voters: vec![vec![1, 2]], learners: Vec::new() }];
+        assert!(!prevent_commit(&[2], &known, 8, Library::RaftRs));
     }
 }
