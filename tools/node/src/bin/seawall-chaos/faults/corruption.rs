@@ -69,17 +69,19 @@ impl Target {
         }
     }
 
-    /// Returns whether the node has repaired its store. It need not if a new snapshot has made the damaged data obsolete.
+    /// Returns whether the node has repaired its store. Otherwise a snapshot has made the damaged data obsolete, so that the next
+    /// fault does not meet it.
     fn await_repair(&self, cluster: &mut Cluster<'_>) -> Result<bool> {
         let recorder = cluster.recorder.clone();
         let is_repaired = || recorder.count(self.node, self.counter) > self.repairs;
-        let deadline = cluster.now() + SCRUB_TIME;
-        while !is_repaired() && cluster.now() < deadline && !cluster.servers[self.node].damage.is_empty() {
-            if recorder.latest(self.node, Counter::SnapshotIndex) > self.snapshot {
-                // The snapshot may end before the damage. A scrub must find that now, or the next fault would meet it.
-                return cluster.wait_at_most(SCRUB_TIME / 2, |_| is_repaired());
-            }
-            cluster.sleep(Duration::from_millis(100))?;
+        let is_over = |cluster: &Cluster<'_>| is_repaired() || cluster.servers[self.node].damage.is_empty();
+        let has_new_snapshot = || recorder.latest(self.node, Counter::SnapshotIndex) > self.snapshot;
+        cluster.wait_at_most(SCRUB_TIME, |cluster| is_over(cluster) || has_new_snapshot())?;
+        // A new snapshot may end before the damage.
+        if !cluster.wait_at_most(Duration::from_secs(2), |cluster| is_over(cluster))? {
+            let leader = cluster.require_leader(&cluster.all())?;
+            recorder.sample(leader);
+            cluster.require_snapshots(&cluster.all(), recorder.latest(leader, Counter::AppliedIndex))?;
         }
         Ok(is_repaired())
     }
