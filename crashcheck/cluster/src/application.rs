@@ -66,8 +66,6 @@ pub(crate) struct View {
     pub(crate) leads: Option<u64>,
     /// The index of the state machine in memory, or 0 if there is none.
     pub(crate) applied: u64,
-    /// openraft has stopped itself at a storage error, and has dropped its state machine.
-    pub(crate) has_failed: bool,
     /// Why the supervisor does not start Raft.
     pub(crate) waiting: Option<String>,
     /// The supervisor has given up.

@@ -58,8 +58,8 @@ pub enum Excuse {
     NeverInitialized,
     /// A fault destroyed the last copy of an acknowledged write that the running members had.
     NoCopy,
-    /// The last copy was a state machine that could not be saved: its store failed, or openraft stopped on a full disk.
-    StateMachineFailed,
+    /// The last copy was a state machine that could not be saved, because an I/O error had poisoned its store.
+    StorePoisoned,
     /// The last copy is a state on a node that cannot start, and older than a corrupt snapshot. No store goes back to such a state.
     OlderThanCorruptSnapshot,
     /// A corrupt entry has no copy, and the running nodes cannot prove that it was not committed.

@@ -44,6 +44,7 @@ mod store_state;
 mod supervisor;
 mod transfer;
 mod transport;
+mod unsaved;
 #[cfg(feature = "v0_10")]
 pub mod v0_10;
 #[cfg(feature = "v0_9")]

@@ -194,7 +194,7 @@ macro_rules! define_snapshots {
             /// # Errors
             /// If the write fails. A lack of file descriptors is retried first.
             pub fn save(&self, meta: &Meta<C>, content: &[u8]) -> fallible![bool] {
-                self.store(meta, |last, header| self.group.save_snapshot_bytes(last, header, content))
+                self.store(meta, |last, header| self.group.save_or_keep(last, header, content))
             }
 
             /// For snapshots that are too large for memory or for one message.
@@ -203,7 +203,8 @@ macro_rules! define_snapshots {
                 Transfer::new(&self.group, decode_meta)
             }
 
-            /// Like [`Snapshots::save`], but streams what `write` writes. The log accepts entries meanwhile.
+            /// Like [`Snapshots::save`], but streams what `write` writes. The log accepts entries meanwhile. If a supervised
+            /// store is corrupt or has less than 256 MiB free, a snapshot of up to 128 MiB is also copied to memory.
             ///
             /// # Errors
             /// If `write` or the store fails. `write` can run only once, so the caller must retry a lack of file descriptors.
@@ -212,7 +213,7 @@ macro_rules! define_snapshots {
                 meta: &Meta<C>,
                 write: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
             ) -> fallible![bool] {
-                self.store(meta, |last, header| self.group.save_snapshot(last, header, write))
+                self.store(meta, |last, header| self.group.stream_or_keep(last, header, write))
             }
 
             fn store(

@@ -7,6 +7,8 @@ use seawall::replica::supervised::adapter_state;
 use seawall::vfs::Vfs;
 use tokio::sync::Semaphore;
 
+use crate::unsaved::Slots;
+
 const THREADS_PER_LANE: usize = 16;
 /// Thousands of concurrent catch-ups would delay each other beyond their timeouts, and start again without end.
 const MAX_CATCH_UPS: usize = 512;
@@ -17,6 +19,7 @@ pub(crate) struct StoreState {
     pub(crate) catch_ups: Arc<Semaphore>,
     /// Each call of `Node::close` holds a clone while it waits.
     pub(crate) closing: Arc<()>,
+    pub(crate) unsaved: Slots,
 }
 
 impl Default for StoreState {
@@ -25,6 +28,7 @@ impl Default for StoreState {
             lanes: [(); 2].map(|()| Arc::new(Semaphore::new(THREADS_PER_LANE))),
             catch_ups: Arc::new(Semaphore::new(MAX_CATCH_UPS)),
             closing: Arc::default(),
+            unsaved: Slots::default(),
         }
     }
 }

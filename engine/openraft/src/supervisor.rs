@@ -31,7 +31,6 @@ use crate::peer::Caller;
 use crate::transport::{Pull, pack};
 use crate::{Transport, node_number};
 use handle::{Handle, Stop};
-use space::Pause;
 pub use state::SupervisorStatus;
 use state::{POLL_INTERVAL, Shared};
 
@@ -103,9 +102,9 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
         self.0.group.replica.watch(limit, callback).map_err(io_error)
     }
 
-    /// Runs the group until the application shuts its Raft down, or until a permanent error. It waits out all others, and
-    /// reports them in [`Supervisor::status`] and through `tracing`. If [`raft`](Self::raft) has none to shut down,
-    /// [closing the store](crate::Node::close) ends it.
+    /// Runs the group until it is [shut down](Self::shutdown), or until a permanent error. It waits out all others, and
+    /// reports them in [`Supervisor::status`] and through `tracing`. `Raft::shutdown` ends it too, and so does
+    /// [closing the store](crate::Node::close) if [`raft`](Self::raft) had none to shut down.
     ///
     /// - `start` must load the state machine from its snapshot, and call `Raft::new` with the given config. It is called again
     ///   after each repair. The config differs from `config` in that the supervisor purges the log itself.
@@ -125,6 +124,7 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
         S: Future<Output = Result<R, E>>,
         F: Future<Output = io::Result<Vec<u8>>>,
     {
+        let _active = self.0.activity.read().await;
         let ended = self.with_probes(&call, Box::pin(self.0.keep_running(config, start, &call))).await;
         Box::pin(self.end()).await;
         ended
@@ -135,11 +135,12 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
     /// [`run`](Self::run) does. Prepare the groups of a store concurrently.
     ///
     /// # Errors
-    /// A [`Fault`] as the source of the error, or [`seawall::Error::Closed`] if the store is being closed.
+    /// A [`Fault`] as the source of the error, or [`seawall::Error::Closed`] after a shutdown or if the store is being closed.
     pub async fn prepare<F: Future<Output = io::Result<Vec<u8>>>>(
         &self,
         call: impl Fn(R::NodeId, R::Node, Vec<u8>) -> F,
     ) -> io::Result<()> {
+        let _active = self.0.activity.read().await;
         let group = &self.0.group;
         self.0.core.set_keeps_raft();
         // The application could not go on after corruption in the snapshot that it is about to load.
@@ -166,6 +167,7 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
         raft: R,
         call: impl Fn(R::NodeId, R::Node, Vec<u8>) -> F,
     ) -> io::Result<()> {
+        let _active = self.0.activity.read().await;
         if !std::mem::take(&mut self.0.state().is_prepared) {
             self.0.state().raft = Some(raft);
             Box::pin(self.end()).await;
@@ -173,7 +175,7 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
                 "await `Supervisor::prepare` before `Raft::new`, or the node may vote with an incomplete log";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         }
-        let stop = self.with_probes(&call, Box::pin(self.0.operate(raft, None, Pause::none(), &call))).await;
+        let stop = self.with_probes(&call, Box::pin(self.0.run_once(raft, &call))).await;
         Box::pin(self.end()).await;
         let lost = self.0.group.lost();
         match stop.and_then(|stop| self.0.check().map(|()| stop))? {
@@ -190,6 +192,17 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
         }
     }
 
+    /// Shuts Raft down for good, and waits until [`run`](Self::run), [`prepare`](Self::prepare) or [`watch`](Self::watch) has
+    /// returned. Keep answering the peers meanwhile.
+    ///
+    /// Unlike `Raft::shutdown`, it first reads the snapshot and the log that the next start needs. If they are corrupt, they are
+    /// repaired or the state machine is saved. That waits for free space if the disk is full and no peer has a copy.
+    pub async fn shutdown(&self) {
+        self.0.core.shut_down();
+        self.0.group.watch.wake.notify_one();
+        drop(self.0.activity.write().await);
+    }
+
     async fn with_probes<T, F: Future<Output = io::Result<Vec<u8>>>>(
         &self,
         call: &impl Fn(R::NodeId, R::Node, Vec<u8>) -> F,
@@ -197,6 +210,7 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
     ) -> io::Result<T> {
         self.on_stall(DEFAULT_STALL_TIMEOUT, |_| ())?;
         self.0.state().has_ended = false;
+        let _slot = self.0.group.keep_unsaved_snapshots();
         tokio::select! {
             biased;
             ended = steps => ended,
@@ -240,7 +254,8 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
     /// What the supervisor has done, and what it is waiting for.
     #[must_use]
     pub fn status(&self) -> SupervisorStatus {
-        self.0.state().status.clone()
+        let unsaved_snapshot = self.0.group.unsaved_last().map(|last| last.index);
+        SupervisorStatus { unsaved_snapshot, ..self.0.state().status.clone() }
     }
 
     /// Answers a request of a peer's supervisor, or of its `Log::rejoin` or `Log::repair_from`. This also works while Raft is

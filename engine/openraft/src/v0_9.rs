@@ -29,7 +29,7 @@ use crate::entries::{self, Codec};
 use crate::group::{Group, Id, Part, durable};
 use crate::retry::retry;
 use crate::{Node, Records, Transfer, Transport, shared};
-use ids::{Of, decode_meta, encode_meta, log_id, numbers, position};
+use ids::{Of, decode_meta, encode_meta, leader, log_id, numbers, position};
 
 /// A type configuration with `u64` node ids and openraft's own entry type. The adapter works with any other too.
 pub trait Config:
@@ -70,7 +70,9 @@ fn header<C: RaftTypeConfig, V: Vfs>(
     engine: &Engine<V>,
     meta: &Meta<C>,
 ) -> io::Result<(Option<Id>, Vec<u8>)> {
-    Ok((meta.last_log_id.as_ref().map(position), encode_meta(engine, meta)?))
+    let last =
+        meta.last_log_id.as_ref().map(|id| Id { node: crate::node_number(&leader(id)), ..position(id) });
+    Ok((last, encode_meta(engine, meta)?))
 }
 
 shared::define_log!(RaftTypeConfig);

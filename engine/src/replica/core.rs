@@ -65,6 +65,8 @@ pub(super) struct GroupCore {
     pub(super) tail_seconds: u32,
     /// The application creates its Raft instance only once.
     pub(super) keeps_raft: bool,
+    /// The application is waiting for Raft to be stopped for good.
+    pub(super) is_shutting_down: bool,
     /// What the store's bulletins report about this group.
     published: Notice,
     /// The term to which this node must rise, so that a peer can discard a corrupt entry.
@@ -97,6 +99,7 @@ impl GroupCore {
             seconds_without_quorum: 0,
             tail_seconds: DEFAULT_TAIL_SECONDS,
             keeps_raft: false,
+            is_shutting_down: false,
             published: Notice::GONE,
             fence: 0,
             lag: Lag::None,
@@ -159,6 +162,15 @@ impl GroupCore {
             self.raise_commit(raft.commit);
             self.kept_applied = self.library.keeps_state_machine().then_some(raft.applied);
         }
+    }
+
+    /// Reports the index of a snapshot in memory that has outlived Raft's state machine.
+    pub(super) fn observe_unsaved(&mut self, index: Option<u64>) {
+        let is_new = std::mem::replace(&mut self.kept_applied, index) < index;
+        if let Some(trouble) = self.trouble.as_mut().filter(|_| is_new) {
+            trouble.on_start_or_stop();
+        }
+        self.raise_commit(index.unwrap_or(0));
     }
 
     pub(super) fn is_running(&self) -> bool {
@@ -264,7 +276,7 @@ impl GroupCore {
     fn run(&mut self, store: &mut StoreCore, facts: &Facts) -> Step {
         // The application may have started Raft without waiting for the directive.
         let is_premature = self.must_await_voters(store);
-        if is_premature || self.fence > facts.term || self.must_adopt(facts) {
+        if is_premature || self.is_shutting_down || self.fence > facts.term || self.must_adopt(facts) {
             return Step::Done(Directive::Stop);
         }
         store.confirm_tail(self.group);

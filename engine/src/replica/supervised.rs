@@ -156,6 +156,15 @@ impl<V: Vfs> Supervised<V> {
         lock(&self.state).core.keeps_raft
     }
 
+    /// Makes a step stop Raft as soon as its state machine is no longer needed for a repair.
+    pub fn shut_down(&self) {
+        lock(&self.state).core.is_shutting_down = true;
+    }
+
+    pub fn is_shutting_down(&self) -> bool {
+        lock(&self.state).core.is_shutting_down
+    }
+
     /// Adds nodes that may be members.
     pub fn add_seeds(&self, nodes: impl IntoIterator<Item = u64>) {
         let core = &mut lock(&self.state).core;
@@ -207,6 +216,11 @@ impl<V: Vfs> Supervised<V> {
         if core.is_running() {
             core.observe(raft);
         }
+    }
+
+    /// While openraft is stopped, reports the last index of a snapshot that is only in memory. A step may ask to save it.
+    pub fn observe_unsaved(&self, index: Option<u64>) {
+        lock(&self.state).core.observe_unsaved(index);
     }
 
     /// Reports the running Raft's configuration.

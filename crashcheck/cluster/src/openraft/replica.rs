@@ -87,13 +87,14 @@ impl Replica {
         // A state machine ends with its Raft. If the process has died, that is the crash's doing.
         let has_machine = raft.is_some() || !self.context.is_alive();
         let starts = lock(&self.instance).attempts;
+        let status = self.supervisor.as_ref().map(Supervisor::status).unwrap_or_default();
+        let unsaved = status.unsaved_snapshot.map_or(0, |index| index + 1);
         View {
             is_running: raft.is_some(),
             starts,
             leads: raft.as_ref().and_then(term),
-            applied: if has_machine { lock(&self.contents()).state.applied } else { 0 },
-            has_failed: lock(&self.instance).raft.as_ref().is_some_and(has_failed),
-            waiting: self.supervisor.as_ref().and_then(|supervisor| supervisor.status().waiting),
+            applied: if has_machine { lock(&self.contents()).state.applied } else { unsaved },
+            waiting: status.waiting,
             end: lock(&self.end).clone(),
         }
     }

@@ -5,7 +5,7 @@
 use seawall::{EntryKind, GroupStatus};
 
 use super::copies::{Census, Holding, Holdings, Strike, recoverable_index};
-use crate::config::{Framework, SnapshotSource};
+use crate::config::{Framework, Home, SnapshotSource};
 use crate::env::Env;
 use crate::report::{Excuse, Kind};
 use crate::state::{Members, Nodes};
@@ -133,7 +133,7 @@ impl Outage<'_> {
             }
         }
         if has_failed && recoverable_index(self.env, self.group, &then) < index {
-            return Verdict::Excused(Excuse::StateMachineFailed);
+            return Verdict::Excused(Excuse::StorePoisoned);
         }
         let copies: Vec<_> = then.iter().map(|(node, it)| format!("node {node} had {it}")).collect();
         let text = format!("no fault destroyed the last copy: at {:?}, {}", census.at, copies.join("; "));
@@ -227,8 +227,10 @@ impl Outage<'_> {
             Framework::RaftRs => self.env.history(self.group, |it| it.before_last_change(damaged.commit())),
             _ => damaged.commit(),
         };
+        let may_be_hidden = damaged.snapshot.max(damaged.corrupt_snapshot.unwrap_or(0)) > 1
+            || self.env.config.nodes.iter().any(|habits| habits.home != Home::Snapshot);
         let is_proof = |it: &Members| match self.env.config.framework {
-            Framework::RaftRs if it.voters.len() > 2 => it.is_quorum(&lacking),
+            Framework::RaftRs if it.voters.len() > 2 || may_be_hidden => it.is_quorum(&lacking),
             _ => it.intersects_every_quorum(&lacking),
         };
         lacking.iter().any(|peer| self.holdings[peer].last_term() > damaged.last_term())

@@ -130,7 +130,6 @@ impl Replica {
             starts: self.starts,
             leads: raft.filter(|raft| raft.state == StateRole::Leader).map(|raft| raft.term),
             applied: if self.starts > 0 { self.machine.state.applied } else { 0 },
-            has_failed: false,
             waiting: self.waiting.clone(),
             end: self.end.clone(),
         }

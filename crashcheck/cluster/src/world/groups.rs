@@ -47,8 +47,6 @@ impl Placement {
         let env = &process.context.env;
         if view.is_running {
             env.history(group, |history| history.in_doubt.remove(&process.context.node));
-        } else if view.has_failed && process.context.disk.exposure().no_space {
-            process.context.note_machine_failure(group);
         }
         let condition = match view {
             View { end: Some(end), .. } => format!("has ended: {end:?}"),

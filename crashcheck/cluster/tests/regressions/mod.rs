@@ -253,6 +253,39 @@ fn a_peers_request_for_a_snapshot_does_not_end_the_last_copy_on_a_full_disk() {
     check_on(OPENRAFT, 2, |_| (), &steps, Event::SnapshotSaved);
 }
 
+/// Raft meets a full disk while its state machine is the last copy, whether or not the scrub has found the damage.
+fn check_last_copy_on_a_full_disk(cause: &Step) {
+    let steps = [
+        WRITE,
+        PAUSE,
+        Step::FillDisk(Who::All, 0),
+        Step::Damage(Who::All, Target::Committed(1), Damage::Bit),
+        cause.clone(),
+        PAUSE,
+        PAUSE,
+    ];
+    // Node 2 streams its snapshots.
+    let streamed = [&[Step::Change(Who::Nodes(vec![1]), Change::Remove), PAUSE, PAUSE][..], &steps].concat();
+    for habit in [|_: &mut Config| (), scrub_late, keep_raft] {
+        let configure = |config: &mut Config| {
+            config.heeds_low_space = false;
+            habit(config);
+        };
+        check_on(OPENRAFT, 1, configure, &steps, Event::Repaired);
+        check_on(OPENRAFT, 2, configure, &streamed, Event::Repaired);
+    }
+}
+
+#[test]
+fn a_snapshot_that_does_not_fit_does_not_end_the_last_copy() {
+    check_last_copy_on_a_full_disk(&Step::Snapshot(Who::All));
+}
+
+#[test]
+fn an_append_that_does_not_fit_does_not_end_the_last_copy() {
+    check_last_copy_on_a_full_disk(&Step::Write { count: 60, bytes: 3000 });
+}
+
 #[test]
 fn a_durable_state_machine_replaces_a_corrupt_entry_or_snapshot() {
     for target in [Target::Committed(1), Target::Snapshot] {

@@ -13,10 +13,12 @@ use seawall::vfs::Vfs;
 use seawall::{Entry, Index};
 use tokio::sync::Notify;
 
-use super::Group;
+use super::{Group, MESSAGE_BYTES};
+use crate::blocking::{self, Lane};
 use crate::retry::retry;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Default)]
 pub(crate) struct Watch {
@@ -67,6 +69,7 @@ impl<V: Vfs> Group<V> {
         loop {
             let error = match retry(|| self.read_stored(from, to, max_bytes)).await {
                 Err(e) if e.kind() == io::ErrorKind::InvalidData && is_shielded() => e,
+                Err(_) if is_shielded() && self.must_outlast_error().await => continue,
                 read => return read,
             };
             self.watch.wake.notify_one();
@@ -83,11 +86,34 @@ impl<V: Vfs> Group<V> {
         }
     }
 
-    /// Delays the failure of an append on a full disk for as long as the state machine may be needed for a repair.
-    pub(super) async fn outlast_corruption(&self) {
-        while self.watch.is_shielded() && !self.lost().is_empty() && self.engine.is_low_on_space() {
-            tokio::time::sleep(POLL_INTERVAL).await;
+    /// Whether a failed call must be tried again, because the state machine may be needed for a repair. It first looks for corruption
+    /// that the scrub has not found yet.
+    pub(super) async fn must_outlast_error(&self) -> bool {
+        if !self.watch.is_shielded() || self.replica.check().is_err() || self.status().is_err() {
+            return false;
         }
+        if self.lost().is_empty() {
+            self.find_corruption().await;
+        } else {
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+        self.watch.is_shielded() && !self.lost().is_empty()
+    }
+
+    /// Reads what a new state machine would be loaded from, up to the first error. The engine records what is corrupt.
+    async fn find_corruption(&self) {
+        let engine = self.engine.clone();
+        let replica = self.replica.clone();
+        let group = self.id;
+        let mut next = Index(self.snapshot_index() + 1);
+        let read = move || {
+            replica.damaged_chunks()?;
+            while let Some(last) = engine.read_present(group, next..Index(u64::MAX), MESSAGE_BYTES)?.last() {
+                next = last.id.index.next();
+            }
+            seawall::Result::Ok(())
+        };
+        drop(blocking::run(&self.engine, Lane::Maintenance, read).await);
     }
 
     /// A founder must compact the old cluster's log before it can lead.

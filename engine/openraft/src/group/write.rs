@@ -50,6 +50,15 @@ impl<V: Vfs> Group<V> {
         }
     }
 
+    /// Sleeps until the next attempt of an append, or returns the error that stops Raft.
+    async fn await_retry(&self, backoff: &mut Backoff, error: Error) -> io::Result<()> {
+        let is_temporary = matches!(error, Error::NoSpace { .. } | Error::OutOfDescriptors { .. });
+        match backoff.wait(io_error(error)).await {
+            Err(_) if is_temporary && self.must_outlast_error().await => Ok(()),
+            waited => waited,
+        }
+    }
+
     pub(crate) async fn write_durably(&self, batch: WriteBatch) -> io::Result<()> {
         durable(self.submit(batch).await?.await)
     }
@@ -93,10 +102,9 @@ impl<V: Vfs> Group<V> {
                         merged = true;
                         self.reclaim_space().await;
                     }
-                    self.outlast_corruption().await;
-                    backoff.wait(io_error(e)).await?;
+                    self.await_retry(&mut backoff, e).await?;
                 }
-                Err(e) => backoff.wait(io_error(e)).await?,
+                Err(e) => self.await_retry(&mut backoff, e).await?,
             }
         }
     }

@@ -56,6 +56,11 @@ impl<V: Vfs> Group<V> {
         self.lost().iter().all(|lost| matches!(lost, Lost::Entries { .. }))
     }
 
+    /// Whether the state after this entry depends on data that is known to be corrupt.
+    pub(crate) fn is_corrupt_through(&self, last: Id) -> bool {
+        !self.is_snapshot_intact() || self.lost_entries().iter().any(|range| range.start <= last.index)
+    }
+
     /// Purges the log up to the snapshot's last entry, if the snapshot is intact and covers a corrupt entry.
     pub(crate) async fn purge_corrupt_entries(self: &Arc<Self>, last: Option<Id>) -> io::Result<()> {
         let Some(first) = self.lost_entries().first().map(|range| range.start) else { return Ok(()) };

@@ -58,10 +58,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
                 Ok(raft) => self.operate(raft, Some(policy), pause, call).await?,
                 Err(why) => Stop::Failed(why),
             };
-            if let Some(raft) = self.take_raft() {
-                self.unless_failed(raft.stop()).await?;
-            }
-            self.check()?;
+            self.stop_raft().await?;
             if began.elapsed() >= STABLE {
                 failures = 0;
             }
@@ -95,6 +92,28 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         }
     }
 
+    /// Watches a Raft that the application keeps. The process may exit afterwards, so this also outlasts a repair that needs an
+    /// unsaved snapshot.
+    pub(super) async fn run_once<F: Future<Output = io::Result<Vec<u8>>>>(
+        &self,
+        raft: R,
+        call: &impl Fn(R::NodeId, R::Node, Vec<u8>) -> F,
+    ) -> io::Result<Stop> {
+        let stop = self.operate(raft, None, Pause::none(), call).await?;
+        if matches!(stop, Stop::Failed(_)) && self.group.unsaved_last().is_some() {
+            self.stop_raft().await?;
+            Box::pin(self.restore(call)).await?;
+        }
+        Ok(stop)
+    }
+
+    async fn stop_raft(&self) -> io::Result<()> {
+        if let Some(raft) = self.take_raft() {
+            self.unless_failed(raft.stop()).await?;
+        }
+        self.check()
+    }
+
     async fn await_successor<F: Future<Output = io::Result<Vec<u8>>>>(
         &self,
         call: &impl Fn(R::NodeId, R::Node, Vec<u8>) -> F,
@@ -115,7 +134,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         call: &impl Fn(R::NodeId, R::Node, Vec<u8>) -> F,
     ) -> io::Result<()> {
         while pause.lasts(&self.group)
-            && !self.is_abandoned()
+            && !self.should_end()
             && self.group.engine.is_low_on_space()
             && self.core.is_dispensable()
         {

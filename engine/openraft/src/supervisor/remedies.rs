@@ -145,13 +145,17 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         let is_running = self.state().raft.is_some();
         let mut committed = self.group.snapshot_in_log().map_or(0, |last| last.stored().index.0);
         // The running state machine may be dropped only if the snapshot can replace it.
-        if is_running {
+        let unsaved = self.group.unsaved_last();
+        if is_running || unsaved.is_some() {
             self.group.damaged_chunks().await?;
         } else if let Some(last) = self.group.align_with_own_snapshot::<R::Types>().await? {
             committed = last.stored().index.0;
             self.state().snapshot = committed;
         }
         let (meta, entries) = self.group.blocking(read_memberships).await??;
+        if !is_running && unsaved.is_none_or(|last| !self.group.is_corrupt_through(last)) {
+            self.group.release_unsaved();
+        }
         let mut rosters = Vec::from_iter(meta.and_then(|meta| R::roster_of_snapshot(&meta)));
         for entry in &entries {
             let roster =

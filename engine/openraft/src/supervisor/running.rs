@@ -105,6 +105,7 @@ impl<R: Handle, V: Vfs> Run<'_, R, V> {
                 Box::pin(self.get_ready(&view, is_compacting)).await;
                 must_step |= self.is_ready;
             }
+            must_step |= shared.core.is_shutting_down() && shared.group.lost().is_empty();
             must_step |= shared.count_repairs() || !shared.state().inquiries.is_empty();
             if (std::mem::take(&mut must_step) || Instant::now() >= shared.next_second())
                 && let Some(stop) = self.step(&view, call).await?
@@ -172,6 +173,7 @@ impl<R: Handle, V: Vfs> Run<'_, R, V> {
     ) -> io::Result<Option<Stop>> {
         let state = self.shared.translate(self.raft, view);
         match self.shared.step(Some(state), call).await?.directive {
+            Directive::Stop if self.shared.core.is_shutting_down() => return Ok(Some(Stop::Requested)),
             Directive::Stop => return Ok(Some(Stop::Repair)),
             Directive::Save => self.compactor.request_snapshot(&self.shared.group, self.raft, view).await,
             Directive::Run { successor: Some(successor) } => {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use seawall::replica::Role;
 use seawall::replica::supervised::{Library, RaftState, Supervised};
 use seawall::vfs::Vfs;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, RwLock, oneshot};
 use tokio::time::{Instant, sleep};
 
 use super::handle::{Handle, RosterOf, View};
@@ -34,6 +34,9 @@ pub struct SupervisorStatus {
     pub waiting: Option<String>,
     /// Some peer has committed entries, so the cluster exists: do not call `Raft::initialize`.
     pub has_found_cluster: bool,
+    /// The last log index of a snapshot that could not be stored, and is kept in memory. It may be the last copy of corrupt data,
+    /// so free some space instead of restarting the node.
+    pub unsaved_snapshot: Option<u64>,
 }
 
 /// A peer that has answered a probe while this group was in trouble.
@@ -88,6 +91,8 @@ pub(super) struct Shared<R: Handle, V: Vfs> {
     pub(super) has_probes: Notify,
     /// Notified when a Raft becomes ready, and when the supervisor ends.
     pub(super) changed: Notify,
+    /// `run`, `prepare` and `watch` hold a read lock, so that a shutdown can wait for them.
+    pub(super) activity: RwLock<()>,
 }
 
 /// Hides corruption from Raft until it is dropped.
@@ -135,6 +140,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
             state: state.into(),
             has_probes: Notify::new(),
             changed: Notify::new(),
+            activity: RwLock::new(()),
         }
     }
 
@@ -157,6 +163,11 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
     pub(super) fn is_abandoned(&self) -> bool {
         let state = self.state();
         (state.was_missed || !state.is_ready) && StoreState::of(&self.group.engine).is_closing()
+    }
+
+    /// Whether the supervisor of a stopped Raft should end instead of waiting.
+    pub(super) fn should_end(&self) -> bool {
+        self.is_abandoned() || (self.core.is_shutting_down() && self.group.unsaved_last().is_none())
     }
 
     pub(super) fn take_raft(&self) -> Option<R> {

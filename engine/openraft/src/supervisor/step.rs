@@ -42,6 +42,9 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
             self.core.inquire();
         }
         self.begin_step(raft).await?;
+        if raft.is_none() {
+            self.core.observe_unsaved(self.group.unsaved_last().map(|last| last.stored().index.0));
+        }
         let mut error = None;
         let mut turn = None;
         loop {
@@ -118,12 +121,16 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
     ) -> io::Result<bool> {
         let began = Instant::now();
         let mut delay = FIRST_RETRY_DELAY;
-        while !self.is_abandoned() {
+        while !self.should_end() {
             self.group.status()?;
             let Stepped { directive, mut error } = self.step(None, call).await?;
             let obstacle = match directive {
                 Directive::Wait(Obstacle::InProgress) => continue,
                 Directive::Wait(obstacle) => obstacle,
+                Directive::Save => {
+                    self.store_unsaved().await?;
+                    continue;
+                }
                 _ => {
                     let Err(e) = self.unless_failed(self.before_start()).await? else { return Ok(true) };
                     error = Some(e);
@@ -131,13 +138,25 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
                 }
             };
             // The first attempts may only be too early.
-            if began.elapsed() >= QUIET_TIME || matches!(obstacle, Obstacle::NoIntactCopy { .. }) {
+            let is_due = began.elapsed() >= QUIET_TIME || matches!(obstacle, Obstacle::NoIntactCopy { .. });
+            // The usual advice would cost a snapshot that is only in memory.
+            if is_due && self.group.unsaved_last().is_none() {
                 self.report(self.explain(&obstacle, error));
             }
             sleep(delay).await;
             delay = SECOND.min(2 * delay);
         }
         Ok(false)
+    }
+
+    async fn store_unsaved(&self) -> io::Result<()> {
+        if let Err(error) = self.unless_failed(self.group.blocking(Group::store_unsaved)).await?? {
+            self.report(format!(
+                "a snapshot in memory may be the last copy of corrupt data, and cannot be stored ({error}): keep this node \
+                 running, and free some space"
+            ));
+        }
+        Ok(())
     }
 
     async fn before_start(&self) -> io::Result<()> {
@@ -154,8 +173,12 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
                  cluster from this store"
                     .into()
             }
-            (_, Some(error)) if error.kind() == io::ErrorKind::StorageFull => format!("the repair or catch-up needs more disk space: {error}"),
-(Obstacle::CatchingUp { .. }, Some(error)) => format!("the store must catch up, but {error}. Check that a quorum of the other members runs"),
+            (_, Some(error)) if error.kind() == io::ErrorKind::StorageFull => {
+                format!("the repair or catch-up needs more disk space: {error}")
+            }
+            (Obstacle::CatchingUp { .. }, Some(error)) => {
+                format!("the store must catch up, but {error}. Check that a quorum of the other members runs")
+            }
             (_, Some(error)) => format!("{obstacle} ({error})"),
             (_, None) => obstacle.to_string(),
         }

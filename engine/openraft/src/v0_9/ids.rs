@@ -26,7 +26,7 @@ fn is_single_term_leader() -> bool {
 }
 
 /// The node in a log id, or the default id if log ids have none.
-fn leader<N: NodeId>(id: &LogId<N>) -> N {
+pub(super) fn leader<N: NodeId>(id: &LogId<N>) -> N {
     let leader = (&id.leader_id as &dyn Any).downcast_ref::<LeaderId<N>>();
     leader.and_then(LeaderId::voted_for).unwrap_or_default()
 }

@@ -321,6 +321,10 @@ impl Group for Application {
                 StoreCall::WaitForRaft => {
                     self.supervisor.wait_for_raft().await.map(drop).ok_or(io::ErrorKind::NotFound.into())
                 }
+                StoreCall::Shutdown => {
+                    self.supervisor.shutdown().await;
+                    Ok(())
+                }
                 StoreCall::Watch => {
                     let raft = self.supervisor.raft().unwrap();
                     self.supervisor.clone().watch(raft, |_, _, _| std::future::pending()).await

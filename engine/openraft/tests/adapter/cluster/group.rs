@@ -104,6 +104,7 @@ pub(crate) enum StoreCall {
     ReadLog,
     CheckRemoval(u64),
     WaitForRaft,
+    Shutdown,
     /// Passes the running Raft to `Supervisor::watch`.
     Watch,
     Rejoin(Link),

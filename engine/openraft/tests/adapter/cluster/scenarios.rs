@@ -359,3 +359,31 @@ fn a_raft_that_was_not_prepared_is_refused() {
         Ok(())
     });
 }
+
+#[test]
+fn a_shutdown_saves_a_state_machine_that_is_the_last_copy() {
+    scenarios(&[Storage::Stored, Storage::Own], 1, async |world| {
+        let index = world.commit_findable().await?;
+        world.settle().await?;
+        let places = world.places_of(1, index)?;
+        world.disk(1).damage(&places, Damage::Bit);
+        let process = world.process(1);
+        process.group.store(StoreCall::Shutdown).await?;
+        assert!(matches!(process.end.get(), Some(Ok(()))), "{:?}", process.end);
+        world.kill(&[1]);
+        assert!(!world.start(1)?.group.lost().is_empty() || process.stored().purged.index.0 >= index);
+        world.settle().await.map(drop)
+    });
+}
+
+#[test]
+fn a_shutdown_ends_a_wait_for_peers() {
+    scenarios(&[Storage::Stored], 2, async |world| {
+        let process = world.lose_store(2)?;
+        world.supervise(&process);
+        world.until("a wait", |_| process.group.status().waiting.is_some()).await?;
+        process.group.store(StoreCall::Shutdown).await?;
+        assert!(matches!(process.end.get(), Some(Ok(()))), "{:?}", process.end);
+        Ok(())
+    });
+}
