@@ -34,7 +34,8 @@ pub struct Founding<V: Vfs = OsVfs>(Salvage<V>);
 pub struct Comparison {
     /// The position of the most advanced candidate in the list.
     pub best: usize,
-    /// The entries that some candidate knows to be committed, and that the best one does not keep.
+    /// The entries that the best candidate does not keep, and that may have been acknowledged: some candidate knows them to be
+    /// committed, or has them in a log that is ahead, even if that log is damaged.
     pub lost: BTreeMap<GroupId, RangeInclusive<Index>>,
 }
 
@@ -71,30 +72,44 @@ impl Founding<OsVfs> {
         let rank = |log: &SalvagedGroup| (log.last.term, log.last.index);
         let (mut furthest, mut histories) = (BTreeMap::new(), BTreeMap::new());
         for log in candidates.iter().flat_map(SalvageReport::founded_logs) {
-            let (last, commit) = furthest.entry(log.group).or_insert((rank(&log), log.commit));
+            let last = furthest.entry(log.group).or_insert(rank(&log));
             if log.history.is_some_and(|id| *histories.entry(log.group).or_insert(id) != id) {
                 let why =
                     "come from different foundings, or one has diverged; choose among those of one history";
                 return Err(Error::InvalidOption { option: "candidates", why });
             }
-            (*last, *commit) = (rank(&log).max(*last), log.commit.max(*commit));
+            *last = rank(&log).max(*last);
         }
         let score = |report: &SalvageReport| {
             (
-                report.founded_logs().filter(|log| rank(log) == furthest[&log.group].0).count(),
+                report.founded_logs().filter(|log| rank(log) == furthest[&log.group]).count(),
                 !report.has_loss(),
             )
         };
         let best = (0..candidates.len()).rev().max_by_key(|at| score(&candidates[*at])).unwrap_or(0);
-        let kept: BTreeMap<_, _> =
-            candidates[best].founded_logs().map(|log| (log.group, log.last.index)).collect();
-        let missing =
-            |(group, (_, commit))| (group, kept.get(&group).copied().unwrap_or_default().next()..=commit);
-        Ok(Comparison {
-            best,
-            lost: furthest.into_iter().map(missing).filter(|(_, it)| !it.is_empty()).collect(),
-        })
+        Ok(Comparison { best, lost: losses(&candidates[best], candidates) })
     }
+}
+
+fn losses(best: &SalvageReport, candidates: &[SalvageReport]) -> BTreeMap<GroupId, RangeInclusive<Index>> {
+    let rank = |id: LogId| (id.term, id.index);
+    let kept: BTreeMap<_, _> = best.founded_logs().map(|log| (log.group, log)).collect();
+    let mut lost = BTreeMap::new();
+    for other in candidates.iter().flat_map(SalvageReport::founded_logs) {
+        let own = kept.get(&other.group);
+        let last = own.map(|own| own.last).unwrap_or_default();
+        let end = std::cmp::max_by_key(other.last, other.source_last, |id| rank(*id));
+        // A later leader may have replaced the entries that are not known to be committed.
+        let is_superseded = |own: &&SalvagedGroup| end.term > last.term.max(own.source_last.term);
+        let from = own.filter(is_superseded).map_or(last.index, |own| own.commit.min(last.index)).next();
+        // The stored commit index lags behind the acknowledgements.
+        let to = if rank(end) > rank(last) { end.index.max(other.commit) } else { other.commit };
+        if from <= to {
+            let range = lost.entry(other.group).or_insert(from..=to);
+            *range = from.min(*range.start())..=to.max(*range.end());
+        }
+    }
+    lost
 }
 
 impl<V: Vfs> Founding<V> {

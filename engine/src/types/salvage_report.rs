@@ -54,6 +54,9 @@ pub struct SalvagedGroup {
     /// The source's commit index.
     #[serde(skip)]
     pub commit: Index,
+    /// The last entry of the source's log, whether or not it is kept.
+    #[serde(skip)]
+    pub(crate) source_last: LogId,
     #[serde(skip)]
     pub(crate) history: Option<[u8; 8]>,
     /// Why the first lost entry is not kept.

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use seawall::backup::Purpose;
 use seawall::vfs::mem::{CallKind, Image, MemVfs};
 use seawall::{
-    Act, Compression, CreateOptions, Engine, Entry, Error, GroupId, Index, LogId, LossCause, Lost, Options,
-    Salvage, SalvageReport, Store, Vote, WriteBatch,
+    Act, Compression, CreateOptions, Engine, Entry, Error, Founding, GroupId, Index, LogId, LossCause, Lost,
+    Options, Salvage, SalvageReport, Store, Vote, WriteBatch,
 };
 use seawall_testkit::faults::{EIO, Inject};
 use seawall_testkit::fixtures::{
@@ -492,4 +492,30 @@ fn an_open_keeps_an_older_snapshot_while_the_current_one_is_lost() {
     }
     let (_, to) = salvage(&image, Some(NEW_CLUSTER));
     assert!(entries(&store(&to), G) == LOG.entries(3..=6));
+}
+
+/// The dry run of a founding from a log with these terms. It is committed up to entry 3, and compacted up to entry 2.
+fn candidate(terms: &[u64], has_snapshot: bool) -> SalvageReport {
+    let (vfs, engine) = with_group(&small(), small_chunks());
+    (1..).zip(terms).for_each(|(index, term)| append(&engine, G, index..=index, *term));
+    publish(&engine, G, LogId::new(2, 1));
+    durably(&engine, WriteBatch::new().commit(G, Index(3)).compact_prefix(G, Index(2)));
+    engine.close().unwrap();
+    let mut image = vfs.image();
+    image.files.retain(|path, _| has_snapshot || !path.ends_with(".manifest"));
+    Founding::of_vfs(MemVfs::from_image(image), NEW_CLUSTER).unwrap().dry_run().unwrap()
+}
+
+#[test]
+fn a_comparison_reports_what_only_a_damaged_candidate_has_beyond_the_commit_index() {
+    let lost = |damaged: &[u64]| {
+        let comparison =
+            Founding::compare(&[candidate(&[1, 1, 1, 2], true), candidate(damaged, false)]).unwrap();
+        assert_eq!(comparison.best, 0);
+        comparison.lost.get(&G).cloned()
+    };
+    assert_eq!(lost(&[1, 1, 1, 2]), None);
+    assert_eq!(lost(&[1, 1, 1, 1, 1]), None);
+    assert_eq!(lost(&[1, 1, 1, 2, 2]), Some(Index(5)..=Index(5)));
+    assert_eq!(lost(&[1, 1, 1, 3]), Some(Index(4)..=Index(4)));
 }

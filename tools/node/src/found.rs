@@ -136,7 +136,7 @@ fn print_losses(best: &SalvageReport, comparison: &Comparison) {
         println!("LOST: its entries {} to {} ({cause})", lost.start(), lost.end());
     }
     for lost in comparison.lost.values() {
-        println!("LOST: entries {} to {}, which were committed", lost.start(), lost.end());
+        println!("LOST: entries {} to {}, which may have been acknowledged", lost.start(), lost.end());
     }
     best.caveat.inspect(|caveat| println!("warning: {caveat}"));
     println!(

@@ -229,6 +229,7 @@ impl Kept {
             snapshot: self.snapshot.map(|id| id.index),
             last: last_kept.map(|(name, _)| name.id).or(self.snapshot).unwrap_or_default(),
             commit: self.commit,
+            source_last: remains.groups[&group].last,
             history: remains.groups[&group]
                 .records
                 .get(HISTORY_KEY)
