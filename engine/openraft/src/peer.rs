@@ -110,6 +110,12 @@ impl<V: Vfs> Group<V> {
             self.blocking(move |group| group.catch_up_durably(committed)).await??;
             if self.next_index()? == next {
                 break;
+            } else if self.next_index()? == end {
+                tracing::info!(
+                    group = self.id.0,
+                    last = end,
+                    "fetched all committed entries of a stopped peer"
+                );
             }
         }
         Ok(())

@@ -181,6 +181,7 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
         match stop.and_then(|stop| self.0.check().map(|()| stop))? {
             Stop::Requested => Ok(()),
             Stop::Panicked => Err(io::Error::other("Raft has panicked")),
+            _ if self.0.core.is_shutting_down() => Ok(()),
             Stop::StepDown => Err(io::Error::new(
                 io::ErrorKind::StorageFull,
                 "the disk is nearly full, and Raft has stopped so that another node can lead: free some space, and restart this node",
@@ -199,6 +200,7 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
     /// repaired or the state machine is saved. That waits for free space if the disk is full and no peer has a copy.
     pub async fn shutdown(&self) {
         self.0.core.shut_down();
+        self.0.changed.notify_waiters();
         self.0.group.watch.wake.notify_one();
         drop(self.0.activity.write().await);
     }
@@ -221,7 +223,10 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
     async fn end(&self) {
         let raft = self.0.take_raft();
         if let Some(lost) = self.0.group.lost().first() {
-            tracing::error!(group = self.0.group.id.0, "the supervisor ends before {lost} is repaired");
+            tracing::warn!(
+                group = self.0.group.id.0,
+                "the supervisor ends, and leaves the repair of {lost} to the next start"
+            );
         }
         self.0.core.withdraw();
         self.0.state().has_ended = true;

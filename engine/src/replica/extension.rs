@@ -15,6 +15,9 @@ pub(crate) struct Extension {
     pub purged: EntryId,
     /// Its log or its snapshot is known to be corrupt.
     pub is_corrupt: bool,
+    /// If only entries are corrupt, the first of them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub first_corrupt: Option<u64>,
     /// In a request: the sender wants the notices that have changed since then.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since: Option<Version>,

@@ -326,6 +326,11 @@ fn seeds_that_have_failed_pass() {
         (Openraft09, 700_192, "a peer has only the first of the corrupt entries that a state machine holds"),
         (Openraft010, 600_670, "the last copy is an own snapshot beyond the end of its log"),
         (Openraft010, 1_300_187, "only the running nodes know the term of a corrupt entry"),
+        (
+            Openraft09,
+            1_323_613,
+            "a node that cannot apply waits for its snapshot, next to a peer with later damage",
+        ),
         (Openraft09, 501_077, "slow calls prolong the wait after a cut"),
         (Openraft010, 251_375, "a crashed node follows the growing log of a peer without a supervisor"),
         (Openraft010, 251_542, "only a corrupt snapshot shows that an entry is committed"),

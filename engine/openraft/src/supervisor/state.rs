@@ -89,7 +89,7 @@ pub(super) struct Shared<R: Handle, V: Vfs> {
     pub(super) command: fn(String) -> R::Command,
     state: Mutex<State<R>>,
     pub(super) has_probes: Notify,
-    /// Notified when a Raft becomes ready, and when the supervisor ends.
+    /// Notified when a Raft becomes ready, at a shutdown, and when the supervisor ends.
     pub(super) changed: Notify,
     /// `run`, `prepare` and `watch` hold a read lock, so that a shutdown can wait for them.
     pub(super) activity: RwLock<()>,

@@ -123,7 +123,11 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         let mut delay = FIRST_RETRY_DELAY;
         while !self.should_end() {
             self.group.status()?;
-            let Stepped { directive, mut error } = self.step(None, call).await?;
+            let Stepped { directive, mut error } = tokio::select! {
+                biased;
+                stepped = self.step(None, call) => stepped?,
+                () = self.await_end() => break,
+            };
             let obstacle = match directive {
                 Directive::Wait(Obstacle::InProgress) => continue,
                 Directive::Wait(obstacle) => obstacle,
@@ -147,6 +151,17 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
             delay = SECOND.min(2 * delay);
         }
         Ok(false)
+    }
+
+    /// A shutdown does not wait for a transfer, which resumes at the next start.
+    async fn await_end(&self) {
+        loop {
+            let changed = self.changed.notified();
+            if self.should_end() {
+                return;
+            }
+            changed.await;
+        }
     }
 
     async fn store_unsaved(&self) -> io::Result<()> {

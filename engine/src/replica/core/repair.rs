@@ -24,9 +24,9 @@ use crate::types::report::Lost;
 const STEPS_BEFORE_UNREPAIRABLE: u32 = 10;
 /// A peer's snapshot gets this many steps before the remedies after it are tried.
 const STEPS_BEFORE_REPLACING: u32 = 8;
-/// How long a snapshot of the state machine may take if an intact peer has all the corrupt data too.
+/// How long a snapshot of the state machine may take if a peer has all the corrupt data too.
 const SAVE_SECONDS: u32 = 60;
-/// The same if a leader would serve no write meanwhile: with raft-rs, or if it has yet to apply a corrupt entry.
+/// The same if a leader would serve no write meanwhile: with raft-rs, or if it has yet to apply a corrupt entry. Also in a shutdown.
 const BLOCKING_SAVE_SECONDS: u32 = 3;
 /// A stopped group asks for that snapshot again at this interval.
 const SAVE_RETRY_SECONDS: u32 = 5;
@@ -194,6 +194,11 @@ impl Trouble {
             || damage.entries().any(|range| is_only_there(*range.start(), *range.end()))
     }
 
+    fn replacements(&self, damage: &Damage) -> impl Iterator<Item = Remedy> {
+        let is_due = damage.first_entry().is_some() && self.fruitless_steps >= STEPS_BEFORE_REPLACING;
+        self.summaries().filter(move |_| is_due).map(|peer| Remedy::ReplaceEntries { peer: peer.node })
+    }
+
     /// The peers that have committed enough for a snapshot that repairs the first corruption.
     fn snapshot_sources(&self, damage: &Damage) -> impl Iterator<Item = Remedy> {
         let min_index =
@@ -201,6 +206,13 @@ impl Trouble {
         let ahead = self.peers().filter(move |peer| peer.admitted().is_none_or(|it| it.commit >= min_index));
         ahead.map(move |peer| Remedy::FetchSnapshot { peer: peer.node, min_index })
     }
+}
+
+/// Whether a peer's store has all that the state at this index depends on.
+fn has_intact_state(peer: &Summary, index: u64) -> bool {
+    let is_intact =
+        !is_corrupt(peer) || peer.extension.as_ref().is_some_and(|it| it.first_corrupt > Some(index));
+    is_intact && !peer.is_recovering && peer.commit >= index
 }
 
 pub(super) fn wait(obstacle: Obstacle) -> Step {
@@ -349,20 +361,17 @@ impl GroupCore {
             return Ok(step);
         }
         if self.should_save(trouble, damage) {
-            return Ok(Step::Done(Directive::Save));
+            // openraft cannot build the snapshot while it waits to read a corrupt entry.
+            let replacement = trouble.untried(trouble.replacements(damage).filter(|_| self.raft.is_some()));
+            return Ok(replacement.unwrap_or(Step::Done(Directive::Save)));
         } else if self.raft.is_some() {
             return Ok(Step::Done(Directive::Stop));
         }
         let discard = self.discard(trouble, facts, damage);
         // One failed call is no reason to fetch a whole snapshot.
         let snapshots = trouble.snapshot_sources(damage).filter(|_| trouble.fruitless_steps > 0);
-        let may_replace = damage.first_entry().is_some() && trouble.fruitless_steps >= STEPS_BEFORE_REPLACING;
-        let replacements = trouble
-            .summaries()
-            .filter(|_| may_replace)
-            .map(|peer| Remedy::ReplaceEntries { peer: peer.node });
         let may_drop = trouble.fruitless_steps >= STEPS_BEFORE_REPLACING;
-        let last_resorts = replacements.chain(may_drop.then_some(Remedy::DropSnapshot));
+        let last_resorts = trouble.replacements(damage).chain(may_drop.then_some(Remedy::DropSnapshot));
         if let Some(step) = trouble.untried(discard.into_iter().chain(snapshots).chain(last_resorts)) {
             return Ok(step);
         }
@@ -383,12 +392,12 @@ impl GroupCore {
         if let Some(raft) = self.raft {
             let last_corrupt = damage.entries().last().map_or(0, |range| *range.end());
             let held = last_corrupt.min(raft.applied).max(trouble.snapshot);
-            let has_it_too = |peer: &Summary| !is_corrupt(peer) && !peer.is_recovering && peer.commit >= held;
             let is_blocking = self.library == Library::RaftRs || last_corrupt > raft.applied;
-            let limit = if is_blocking { BLOCKING_SAVE_SECONDS } else { SAVE_SECONDS };
+            let limit =
+                if is_blocking || self.is_shutting_down { BLOCKING_SAVE_SECONDS } else { SAVE_SECONDS };
             let is_overdue = self.seconds - *trouble.saved_at.get_or_insert(self.seconds) >= limit;
             return trouble.is_held_by(raft.applied, damage)
-                && !(is_overdue && trouble.summaries().any(has_it_too));
+                && !(is_overdue && trouble.summaries().any(|peer| has_intact_state(peer, held)));
         }
         let Some(applied) = self.kept_applied else { return false };
         let is_due = match trouble.saved_at {
@@ -415,5 +424,60 @@ impl GroupCore {
             None if has_leader => wait(Obstacle::NotAMember),
             _ => wait(Obstacle::CatchingUp { answered: trouble.answered() }),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use seawall_format::types::{GroupId, Index};
+
+    use super::*;
+    use crate::replica::core::RaftState;
+    use crate::replica::extension::Extension;
+
+    /// What a running openraft group does after it has waited for a snapshot for some seconds. It has applied its corrupt entry 5.
+    fn after_waiting(seconds: u32, first_corrupt_on_peer: u64, is_shutting_down: bool) -> Vec<Step> {
+        let group = GroupId(1);
+        let raft = Some(RaftState { applied: 9, ..RaftState::default() });
+        let core =
+            GroupCore { raft, seconds, is_shutting_down, ..GroupCore::new(group, 1, Library::Openraft) };
+        let lost = vec![Lost::Entries { group, from: Index(5), to: Index(5), term: None }];
+        let damage = Damage { lost, groups: 1, ..Damage::default() };
+        let extension = Extension {
+            is_corrupt: true,
+            first_corrupt: Some(first_corrupt_on_peer),
+            ..Extension::default()
+        };
+        let summary =
+            Some(Summary { node: 2, commit: 9, extension: Some(extension.into()), ..Summary::default() });
+        let mut trouble = Trouble {
+            answers: vec![Answer { node: 2, summary, is_admitted: true, steps: None }],
+            tried: vec![Remedy::CopyEntries { peer: 2, is_shared: false }],
+            saved_at: Some(0),
+            fruitless_steps: seconds,
+            ..Trouble::default()
+        };
+        let mut steps = Vec::new();
+        loop {
+            steps.push(
+                core.repair(&mut trouble, &mut StoreCore::default(), &Facts::default(), &damage).unwrap(),
+            );
+            let Some(Step::Try(remedy)) = steps.last() else { return steps };
+            trouble.tried.push(*remedy);
+        }
+    }
+
+    #[test]
+    fn a_state_machine_that_cannot_be_saved_ends_only_if_a_peer_has_its_data() {
+        assert_eq!(after_waiting(SAVE_SECONDS, 6, false), [Step::Done(Directive::Stop)]);
+        let keeps_it = [Step::Try(Remedy::ReplaceEntries { peer: 2 }), Step::Done(Directive::Save)];
+        assert_eq!(after_waiting(SAVE_SECONDS, 5, false), keeps_it);
+        assert_eq!(after_waiting(SAVE_SECONDS, 5, true), keeps_it);
+    }
+
+    #[test]
+    fn a_shutdown_relies_on_a_peer_sooner() {
+        assert_eq!(after_waiting(BLOCKING_SAVE_SECONDS, 6, false), [Step::Done(Directive::Save)]);
+        assert_eq!(after_waiting(BLOCKING_SAVE_SECONDS, 6, true), [Step::Done(Directive::Stop)]);
     }
 }

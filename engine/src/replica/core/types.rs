@@ -71,11 +71,11 @@ impl Damage {
         })
     }
 
-    pub(super) fn first_entry(&self) -> Option<u64> {
+    pub(crate) fn first_entry(&self) -> Option<u64> {
         self.entries().next().map(|range| *range.start())
     }
 
-    pub(super) fn has_snapshot(&self) -> bool {
+    pub(crate) fn has_snapshot(&self) -> bool {
         self.lost.iter().any(|lost| matches!(lost, Lost::SnapshotPointer { .. }))
     }
 }
@@ -91,7 +91,7 @@ pub enum Step {
     Done(Directive),
 }
 
-/// An operation on the store. Those up to `CopyChunks` may also be asked for while Raft runs.
+/// An operation on the store. Those up to `CopyChunks`, and `ReplaceEntries`, may also be asked for while Raft runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Remedy {
     /// Read what a start of Raft would, so that corruption is found, and report the configurations in it.

@@ -29,6 +29,11 @@ impl<V: Vfs> Supervised<V> {
             retained: facts.is_recovering.then(|| self.retained_id()).flatten(),
             purged: self.purged_id(),
             is_corrupt: facts.damage.is_some(),
+            first_corrupt: facts
+                .damage
+                .iter()
+                .filter(|it| !it.has_snapshot())
+                .find_map(|it| it.first_entry()),
             ..Extension::default()
         };
         let outline = self.with(|core, store| {

@@ -387,3 +387,21 @@ fn a_shutdown_ends_a_wait_for_peers() {
         Ok(())
     });
 }
+
+#[test]
+fn a_shutdown_interrupts_a_transfer_and_the_next_start_finishes_it() {
+    scenarios(&[Storage::Stored], 3, async |world| {
+        let [_, victim, _] = world.roles().await?;
+        world.compact(&world.ids()).await;
+        let process = world.lose_store(victim)?;
+        world.routes().holds_chunks = true;
+        world.supervise(&process);
+        world.until("the transfer", |world| world.routes().chunk_requests > 0).await?;
+        // This is simulated time.
+        tokio::time::timeout(Duration::from_millis(100), process.group.store(StoreCall::Shutdown)).await??;
+        world.routes().holds_chunks = false;
+        world.kill(&[victim]);
+        world.start(victim)?;
+        world.settle().await.map(drop)
+    });
+}
