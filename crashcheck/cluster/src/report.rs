@@ -72,6 +72,8 @@ pub enum Excuse {
     NoSnapshotAccess,
     /// A media fault destroyed acknowledged frames above the watermark, and no holder could be asked in time. The run ends.
     AboveWatermark,
+    /// The same for the commit index of an openraft 0.9 leader that has no supervisor, and another id than its store.
+    CommitAboveWatermark,
     /// A damaged store refused to open, and the operator replaced it.
     RefusedStoreReplaced,
     /// A damaged store refused to open, and stays down because it may have the last copy.

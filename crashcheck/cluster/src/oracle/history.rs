@@ -36,8 +36,10 @@ pub(crate) struct History {
     pub(crate) replied: u64,
     /// When the newest entry was acknowledged.
     pub(crate) committed_at: Duration,
-    /// The nodes whose recovery may have cut a write, and whose Raft has not run since.
+    /// The nodes whose recovery may have cut a write, and whose log no supervisor has compared since.
     pub(crate) in_doubt: Nodes,
+    /// The nodes that resume their term, although a media fault may have destroyed the commit index in their last write.
+    pub(crate) resumed_in_doubt: Nodes,
     /// When a storage error last ended each node's state machine.
     pub(crate) machine_failures: BTreeMap<u64, Duration>,
     /// The last acknowledged value of each node's application record.
@@ -158,7 +160,10 @@ impl Context {
 
     /// Checks a linearizable read that began when `acknowledged` was the newest index.
     pub(crate) fn serve_read(&self, group: u64, acknowledged: u64, applied: u64) {
-        if applied < acknowledged {
+        if applied < acknowledged && self.env.history(group, |it| it.resumed_in_doubt.contains(&self.node)) {
+            self.env
+                .excuse(Excuse::CommitAboveWatermark, format_args!("node {} serves a stale read", self.node));
+        } else if applied < acknowledged {
             self.fail(
                 Kind::StaleRead,
                 group,

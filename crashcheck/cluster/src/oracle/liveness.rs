@@ -231,7 +231,12 @@ impl Outage<'_> {
             || self.env.config.nodes.iter().any(|habits| habits.home != Home::Snapshot);
         let is_proof = |it: &Members| match self.env.config.framework {
             Framework::RaftRs if it.voters.len() > 2 || may_be_hidden => it.is_quorum(&lacking),
-            _ => it.intersects_every_quorum(&lacking),
+            Framework::RaftRs => it.intersects_every_quorum(&lacking),
+            // A leader of openraft may have left a joint configuration for either half, with an entry that no disk has.
+            _ => [&it.voters, &it.outgoing]
+                .into_iter()
+                .filter(|voters| !voters.is_empty())
+                .all(|voters| Members::of(voters.clone()).intersects_every_quorum(&lacking)),
         };
         lacking.iter().any(|peer| self.holdings[peer].last_term() > damaged.last_term())
             || self.memberships_from(oldest).iter().all(is_proof)

@@ -45,7 +45,7 @@ impl Placement {
     /// Traces and counts what has changed since the last look.
     fn watch(&mut self, process: &Process, group: u64, view: &View) {
         let env = &process.context.env;
-        if view.is_running {
+        if view.is_running && process.context.is_supervised {
             env.history(group, |history| history.in_doubt.remove(&process.context.node));
         }
         let condition = match view {

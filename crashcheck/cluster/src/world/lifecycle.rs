@@ -14,7 +14,7 @@ use seawall_format::evidence::Act;
 
 use super::{Placement, World};
 use crate::application::{Context, Opened, Process, flush};
-use crate::config::Framework;
+use crate::config::{Framework, Ids};
 use crate::damage::remap_bad_sectors;
 use crate::disk::Disk;
 use crate::env::lock;
@@ -134,16 +134,27 @@ impl World {
             if saw_tear || (!report.clean && process.context.disk.exposure().media_fault) {
                 self.env.history(group, |history| history.in_doubt.insert(node));
             }
+            let resumes_term = self.env.config.framework == Framework::Openraft09
+                && self.env.config.ids == Ids::OtherNumbers
+                && !process.context.is_supervised;
+            self.env.history(group, |history| {
+                history.resumed_in_doubt.remove(&node);
+                if resumes_term && !report.clean && process.context.disk.exposure().media_fault {
+                    history.resumed_in_doubt.insert(node);
+                }
+            });
             let is_silent = status.is_none_or(|status| !status.recovering);
             if last < durable && is_silent && !report.clean && process.context.disk.exposure().media_fault {
                 self.env.count(Event::DurableTailLost);
                 self.env
                     .trace(format_args!("node {node}, group {group}: the log ends at {last}, not {durable}"));
+                let known = self.env.history(group, |history| history.memberships_from(last)[0].all());
                 let tail = LostTail {
                     node,
                     group,
                     index: self.env.acknowledged(group).clamp(last + 1, durable),
                     saw_tear,
+                    knows_no_peer: known == Nodes::from([node]),
                     opened_at: self.env.now(),
                     alone_at: self.env.now(),
                     lacking: Nodes::new(),
