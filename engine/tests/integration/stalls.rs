@@ -195,7 +195,9 @@ fn a_wait_for_a_hung_preallocation_is_reported_and_ended_by_abandon() {
                 let refused = (next..).find_map(|index| engine.append(group, &[LOG.entry(index)]).err());
                 done.send((group, refused)).unwrap();
             });
-            told.recv_timeout(PATIENCE).is_ok()
+            // On a busy machine, an ordinary write may be reported before the first thread has reached the preallocation.
+            let is_hung = group != G || stalled.wait();
+            is_hung && told.recv_timeout(PATIENCE).is_ok()
         });
         let since = engine.status().stalled;
         engine.abandon();
