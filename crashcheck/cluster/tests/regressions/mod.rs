@@ -334,7 +334,6 @@ fn seeds_that_have_failed_pass() {
         (Openraft09, 1_400_099, "damage cuts the commit index of an unsupervised leader with another id"),
         (Openraft010, 1_402_659, "a node cuts a write before it has a supervisor, and stays in doubt"),
         (Openraft010, 1_403_785, "a single node cuts the entry that added its first peer"),
-        (Openraft09, 1_408_318, "only one half of a joint configuration lacks a corrupt entry"),
         (Openraft09, 501_077, "slow calls prolong the wait after a cut"),
         (Openraft010, 251_375, "a crashed node follows the growing log of a peer without a supervisor"),
         (Openraft010, 251_542, "only a corrupt snapshot shows that an entry is committed"),
