@@ -7,6 +7,9 @@ use crate::step::{Change, Damage, Exit, MessageFaults, Plan, Step, Target, When,
 
 type Draw = fn(&mut Generator) -> Step;
 
+/// The seeds that end in this digit restore a backup.
+const RESTORE_DIGIT: u64 = 6;
+
 /// The percentage of seeds that enable a kind of step, its weight in those seeds, and how it is drawn.
 const KINDS: [(u8, usize, Draw); 17] = [
     (100, 3, Generator::write),
@@ -35,14 +38,18 @@ impl Plan {
         let mut rng = Rng::with_seed(seed).fork();
         let config = draw_config(&mut rng, framework, seed);
         let mut generator = Generator { rng, config };
-        let steps = generator.steps();
+        let mut steps = generator.steps();
         generator.config.space_check = generator.space_check();
         let Generator { mut rng, mut config } = generator;
         if framework != Framework::RaftRs && rng.u8(..3) == 0 {
             config.nodes.iter_mut().for_each(|habits| habits.keeps_raft = rng.u8(..4) > 0);
         }
         config.scrubs_late = rng.u8(..3) == 0;
-        Self { config, steps }
+        let mut generator = Generator { rng, config };
+        if seed % 10 == RESTORE_DIGIT {
+            generator.add_restore(&mut steps);
+        }
+        Self { config: generator.config, steps }
     }
 
     /// The command that draws this plan again, and prints its trace.
@@ -133,6 +140,26 @@ impl Generator {
             }
         }
         steps
+    }
+
+    /// Inserts a backup and a later restore. An operator often restores because the other copies are corrupt.
+    fn add_restore(&mut self, steps: &mut Vec<Step>) {
+        let backup_at = self.rng.usize(2..=steps.len());
+        let restore_at = self.rng.usize(backup_at..=steps.len());
+        let mut restore = Vec::new();
+        if self.rng.bool() {
+            restore.extend([self.write(), Step::Wait(1000), Step::Snapshot(Who::All), Step::Wait(1000)]);
+            restore.push(Step::Stop { who: Who::All, exit: Exit::Clean, when: When::Now, down_ms: 1000 });
+            let target = self.pick([Target::Snapshot, Target::Snapshot, Target::Committed(5)]);
+            restore.extend(std::iter::repeat_n(Step::Damage(Who::All, target, Damage::Bit), 4));
+        }
+        restore.extend([Step::Restore(self.one()), Step::Wait(self.pick([0, 1000, 12_000]))]);
+        steps.splice(restore_at..restore_at, restore);
+        let mut backup = vec![Step::BackUp(Who::All)];
+        if self.rng.bool() {
+            backup.splice(..0, [Step::Snapshot(Who::All), Step::Wait(1000), self.write(), Step::Wait(1000)]);
+        }
+        steps.splice(backup_at..backup_at, backup);
     }
 
     fn pick<T, const N: usize>(&mut self, items: [T; N]) -> T {

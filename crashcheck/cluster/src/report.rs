@@ -60,8 +60,8 @@ pub enum Excuse {
     NoCopy,
     /// The last copy was a state machine that could not be saved, because an I/O error had poisoned its store.
     StorePoisoned,
-    /// The last copy is a state on a node that cannot start, and older than a corrupt snapshot. No store goes back to such a state.
-    OlderThanCorruptSnapshot,
+    /// The last copy is a state machine whose log had already been switched to a newer snapshot, which is corrupt.
+    StateBeforeLog,
     /// A corrupt entry has no copy, and the running nodes cannot prove that it was not committed.
     MayBeCommitted,
     /// A node that the quorum needs has no space for the uncommitted log. Only freeing space helps.
@@ -72,8 +72,6 @@ pub enum Excuse {
     NoSnapshotAccess,
     /// A media fault destroyed acknowledged frames above the watermark, and no holder could be asked in time. The run ends.
     AboveWatermark,
-    /// The same for the commit index of an openraft 0.9 leader that has no supervisor, and another id than its store.
-    CommitAboveWatermark,
     /// A damaged store refused to open, and the operator replaced it.
     RefusedStoreReplaced,
     /// A damaged store refused to open, and stays down because it may have the last copy.
@@ -116,6 +114,7 @@ pub enum Event {
     Retired,
     Upgraded,
     DiskLost,
+    BackupRestored,
     Founded,
     BitFlipped,
     SectorZeroed,

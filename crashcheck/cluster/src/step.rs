@@ -145,6 +145,10 @@ pub enum Step {
     Upgrade,
     /// Gives nodes an empty disk, and starts them as replacements.
     LoseDisk(Who),
+    /// Takes a backup of each node's store, and of the application's own storage.
+    BackUp(Who),
+    /// Replaces the disks of nodes with their backups, and starts them as replacements.
+    Restore(Who),
     /// Damages the disks of running or stopped nodes.
     Damage(Who, Target, Damage),
     /// Leaves only this many bytes free.

@@ -35,6 +35,8 @@ const OPERATOR_TICKS: u64 = 10;
 /// What outlasts a node's processes.
 struct Node {
     disk: Disk,
+    /// The disk that a restore gives it.
+    backup: Option<Disk>,
     is_supervised: bool,
     groups: BTreeMap<u64, Placement>,
     /// When it starts, if it is down. `None` while it runs, or if it stays down.
@@ -71,6 +73,7 @@ impl World {
         env.trace(format_args!("{:?}", Config { nodes: Vec::new(), ..config.clone() }));
         let new_node = |id| Node {
             disk: Disk::holding(MemVfs::new()),
+            backup: None,
             is_supervised: !config.habits(id).starts_unsupervised,
             groups: BTreeMap::new(),
             starts_at: Some(Duration::ZERO),

@@ -242,8 +242,11 @@ impl<V: Vfs> Group<V> {
         self.snapshot_id().is_ok()
     }
 
-    /// Whether the log is purged beyond the stored snapshot, as after a salvage that has lost it.
-    pub(crate) fn lacks_snapshot(&self) -> io::Result<bool> {
+    /// Whether the log is purged beyond the snapshot, as after a salvage that has lost it, or a restore without the application's.
+    pub(crate) async fn lacks_snapshot(self: &Arc<Self>) -> io::Result<bool> {
+        if let Some(purged) = self.state()?.0.filter(|_| self.own_snapshots.get().is_some()) {
+            return self.is_own_snapshot_before(purged).await;
+        }
         let purged = self.status()?.purged.index.0;
         Ok(self.snapshot_id().is_ok_and(|id| id.map_or(0, |id| id.index.0 - 1) < purged))
     }

@@ -126,11 +126,11 @@ impl<V: Vfs> Group<V> {
         if self.stores_snapshots() {
             self.blocking(move |group| group.create_snapshot_group()).await?.map_err(io_error)?;
         }
-        if !self.lacks_snapshot()? {
+        if !self.lacks_snapshot().await? {
             return Ok(false);
         }
         let fetched = self.fetch_snapshot::<T>(peer).await;
-        if self.lacks_snapshot()? {
+        if self.lacks_snapshot().await? {
             // Only a supervisor answers this.
             drop(self.ask::<()>(peer, Pull::Snapshot).await);
             let why = fetched.map_or_else(|e| e.to_string(), |()| "the peer's is too old".into());

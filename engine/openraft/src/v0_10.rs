@@ -125,7 +125,7 @@ impl<C: AnyConfig, V: Vfs> RaftLogStorage<C> for Log<C, V> {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<C>> {
-        let (purged, last) = self.group.state()?;
+        let (purged, last) = self.group.state_at_start()?;
         Ok(LogState { last_purged_log_id: self.log_id(purged)?, last_log_id: self.log_id(last)? })
     }
 

@@ -119,7 +119,7 @@ impl<C: RaftTypeConfig, V: Vfs> RaftLogStorage<C> for Log<C, V> {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<C>, Failure<C>> {
-        let (purged, last) = self.group.state().map_err(read_failed)?;
+        let (purged, last) = self.group.state_at_start().map_err(read_failed)?;
         Ok(LogState { last_purged_log_id: self.log_id(purged)?, last_log_id: self.log_id(last)? })
     }
 

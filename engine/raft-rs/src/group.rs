@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use raft::Result;
 use raft::eraftpb::{ConfState, Entry, Snapshot};
-use seawall::replica::supervised::deferred;
+use seawall::replica::supervised::{deferred, first_members};
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
 use seawall::{
@@ -44,6 +44,8 @@ struct Held<V: Vfs> {
     /// The first read error that could not be passed to raft, until the application takes it.
     read_error: Option<raft::Error>,
     fetches: Fetches,
+    /// The supervisor lets raft apply the log, although the group is recovering.
+    is_replaying: bool,
 }
 
 impl<V: Vfs> Held<V> {
@@ -112,6 +114,7 @@ impl<V: Vfs> Group<V> {
             wanted: 0,
             read_error: None,
             fetches: Fetches::default(),
+            is_replaying: false,
         };
         Ok(Self {
             held: Arc::new(Mutex::new(held)),
@@ -171,9 +174,8 @@ impl<V: Vfs> Group<V> {
     pub fn resume_at(mut self, applied: u64, conf: &ConfState) -> Result<Self> {
         self.settle_install()?;
         let status = self.status()?;
-        if let Some(Applied { index: stored, .. }) = self.declared(&status)?
-            && stored > applied.max(owned_snapshot_index(&status))
-        {
+        let stored = self.declared(&status)?.map_or(snapshot_index(&status), |declared| declared.index);
+        if stored > applied.max(owned_snapshot_index(&status)) {
             return Err(misused(UsageError::StateMachineBehind { group: self.id.0, applied, stored }));
         }
         if applied > status.last.index.0 {
@@ -299,7 +301,12 @@ impl<V: Vfs> Group<V> {
         if self.external.is_some() {
             self.point_to_applied(&status)?;
         }
-        self.compact_log(Index(upto))
+        // With an odd number of voters, no decision depends on the record. A full disk may refuse it.
+        let is_recorded = upto > status.purged.index.0
+            && first_members::hold_at(&self.engine, self.id, upto)
+            && self.initial_configuration(&status).is_ok_and(|conf| conf.voters.len().is_multiple_of(2))
+            && first_members::compact(&self.engine, self.id, Index(upto)).is_ok();
+        if is_recorded { Ok(()) } else { self.compact_log(Index(upto)) }
     }
 
     /// The cluster id and the group id. Send them with each request and reply, for the receiver's [`Group::check_peer`].
@@ -425,6 +432,10 @@ impl<V: Vfs> Group<V> {
 
     fn held(&self) -> MutexGuard<'_, Held<V>> {
         lock(&self.held)
+    }
+
+    pub(crate) fn allow_replay(&self, is_allowed: bool) {
+        self.held().is_replaying = is_allowed;
     }
 
     fn check_unblocked(&self, status: &GroupStatus) -> Result<()> {

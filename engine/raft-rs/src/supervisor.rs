@@ -342,6 +342,9 @@ impl<V: Vfs> Supervisor<V> {
                 Step::Done(directive) => break directive,
             }
         };
+        if raft.is_none() {
+            self.group.allow_replay(self.core.is_replaying());
+        }
         Ok(match directive {
             Directive::Start => match self.before_start(progress) {
                 Ok(()) => Action::Start,
@@ -361,7 +364,7 @@ impl<V: Vfs> Supervisor<V> {
         // to a deposed leader, which would commit its own entries up to there.
         let term = progress.snapshot_term.max(self.group.status()?.last.term.0);
         // A group that was only bootstrapped has an entry of term 1 and no vote.
-        if term > 1 {
+        if term > 1 && !self.core.is_replaying() {
             self.raise_term(term)?;
         }
         self.core.record_start().map_err(failed)

@@ -1,11 +1,13 @@
 //! What the supervisor of a group needs from the store, beyond the public methods. `crate::replica` is the only caller.
 
 use std::any::Any;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use seawall_format::types::{Digest, GroupId, Incarnation, LogId};
+use seawall_format::record::Kind;
+use seawall_format::types::{Digest, GroupId, Incarnation, Index, LogId};
 
 use super::Engine;
 use crate::commit::{State, Ticket};
@@ -104,6 +106,31 @@ impl<V: Vfs> Engine<V> {
     pub(crate) fn set_supervised(&self) {
         self.shared.is_supervised.store(true, Ordering::Relaxed);
         self.shared.segments.headroom.set_min_estimate(MIN_SNAPSHOT_BYTES);
+    }
+
+    pub(crate) fn is_replacement(&self) -> bool {
+        self.replacement.is_some()
+    }
+
+    pub(crate) fn is_supervised(&self) -> bool {
+        self.shared.is_supervised.load(Ordering::Relaxed)
+    }
+
+    /// Whether the index shows that none of these entries changes the membership. The kind of a lost entry may be a guess.
+    pub(crate) fn has_only_commands(&self, group: GroupId, range: RangeInclusive<u64>) -> bool {
+        let (mut next, last) = range.into_inner();
+        let is_in_range = |lost: &Lost| matches!(lost, Lost::Entries { from, .. } if from.0 <= last);
+        if self.lost_of(group, group).iter().any(is_in_range) {
+            return false;
+        }
+        while next <= last {
+            let index = &self.shared.segments.catalog().index;
+            if index.locate(group, Index(next)).is_none_or(|found| found.name().kind != Kind::Command) {
+                return false;
+            }
+            next = index.end_of_run(group, Index(next)).map_or(next, |end| end.0) + 1;
+        }
+        true
     }
 
     pub(crate) fn was_closed(&self) -> bool {

@@ -9,12 +9,14 @@
 //! | `contacts` | which peers a group probes, and whose messages it uses |
 //! | `repair` | the order of the remedies for corruption, and for a replacement |
 //! | `discard` | whether a corrupt entry can never be committed |
+//! | `replay` | when a replacement applies its log for a corrupt peer |
 //! | `tail` | when a node that may have lost its last write can vote again |
 
 mod contacts;
 mod discard;
 mod link;
 mod repair;
+mod replay;
 mod store;
 mod tail;
 
@@ -72,6 +74,8 @@ pub(super) struct GroupCore {
     /// The term to which this node must rise, so that a peer can discard a corrupt entry.
     fence: u64,
     lag: Lag,
+    /// The index that this replacement's snapshot must reach for a corrupt peer, or 0.
+    replays_to: u64,
     contacts: Vec<Contact>,
     /// The seeds or a membership have included this node.
     is_listed: bool,
@@ -103,6 +107,7 @@ impl GroupCore {
             published: Notice::GONE,
             fence: 0,
             lag: Lag::None,
+            replays_to: 0,
             contacts: Vec::new(),
             is_listed: false,
             must_inquire: false,
@@ -211,6 +216,7 @@ impl GroupCore {
     pub(super) fn role(&self, facts: &Facts) -> Role {
         match self.raft {
             None => Role::Stopped,
+            Some(_) if self.is_replaying() => Role::Stopped,
             Some(raft) if raft.role == Role::Leader && raft.term != facts.term => Role::Follower,
             Some(raft) => raft.role,
         }
@@ -243,7 +249,8 @@ impl GroupCore {
     /// What to do next in this step.
     pub(super) fn next(&mut self, store: &mut StoreCore, facts: &Facts) -> Result<Step, Fault> {
         self.publish(store, facts);
-        let step = if self.raft.is_some() && facts.damage.is_none() && !self.must_inquire {
+        let is_healthy = self.raft.is_some() && facts.damage.is_none() && !self.is_replaying();
+        let step = if is_healthy && !self.must_inquire {
             self.trouble = None;
             let nodes = self.due_probes(store, false);
             if nodes.is_empty() { self.run(store, facts) } else { Step::Probe { nodes, must_wait: false } }
@@ -303,8 +310,9 @@ impl GroupCore {
 
     fn check_quorum(&mut self, store: &mut StoreCore) {
         // Peers without a supervisor do not answer, so only Raft knows of them.
-        let has_quorum =
-            self.raft.is_none_or(|raft| raft.has_leader) || self.configuration.voters.is_empty() || {
+        let has_quorum = self.raft.is_none_or(|raft| raft.has_leader || self.is_replaying())
+            || self.configuration.voters.is_empty()
+            || {
                 let peers = self.peer_outlines(store).into_iter().filter(|peer| !peer.is_recovering);
                 self.outline(store).is_quorum(peers.map(|peer| peer.node).chain([self.node]))
             };

@@ -18,6 +18,9 @@ pub(crate) struct Extension {
     /// If only entries are corrupt, the first of them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub first_corrupt: Option<u64>,
+    /// If its snapshot is corrupt, the last index that it covers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub corrupt_snapshot: Option<u64>,
     /// In a request: the sender wants the notices that have changed since then.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since: Option<Version>,

@@ -8,6 +8,7 @@ mod adoption;
 pub mod deferred;
 mod exchange;
 mod facts;
+pub mod first_members;
 mod remedies;
 mod warnings;
 
@@ -17,7 +18,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use seawall_format::types::{Entry, GroupId, Incarnation, Index};
+use seawall_format::types::{
+    Digest, Entry, GroupId, Incarnation, Index, LogId, SnapshotOwner, SnapshotPointer,
+};
 
 pub use super::configuration::Configuration;
 pub use super::core::{Directive, Library, Obstacle, Outcome, RaftState, Remedy, Step};
@@ -27,6 +30,7 @@ use super::pages::Pages;
 pub use super::pages::{Assembled, Assembly, ENTRY_BUDGET_BYTES, Envelope, MAX_MESSAGE_BYTES};
 use super::{Fault, Replica, Role, Summary};
 use crate::engine::{Engine, Stopwatch};
+use crate::state::submit::{Op, WriteBatch};
 use crate::sync::{Mutex, lock};
 use crate::types::error::Error;
 use crate::vfs::Vfs;
@@ -85,6 +89,11 @@ pub fn is_driven_by_caller<V: Vfs>(engine: &Engine<V>) -> bool {
     engine.is_driven_by_caller()
 }
 
+/// Whether the store has ever had to catch up.
+pub fn is_replacement<V: Vfs>(engine: &Engine<V>) -> bool {
+    engine.is_replacement()
+}
+
 /// For a peer's repair: the entries of a range that a recovering group retains beyond its log. Touches the disk if there are any.
 pub fn retained_entries<V: Vfs>(
     engine: &Engine<V>,
@@ -94,6 +103,12 @@ pub fn retained_entries<V: Vfs>(
 ) -> Result<Vec<Entry>, Error> {
     let from = from.max(engine.group(group)?.last.index.next().0);
     engine.read_retained(group, from..=to, ENTRY_BUDGET_BYTES as u64)
+}
+
+/// Like [`WriteBatch::external_snapshot`], for a state that is older than the corrupt snapshot that it replaces. The log must
+/// continue it.
+pub fn rewind_snapshot(batch: &mut WriteBatch, group: GroupId, id: LogId, digest: Digest) {
+    batch.push(group, Op::Rewind(SnapshotPointer { id, owner: SnapshotOwner::External, digest }));
 }
 
 /// Pauses the scrub of a store without threads. A simulation's small store then keeps damage unnoticed, as a large one does.
@@ -163,6 +178,11 @@ impl<V: Vfs> Supervised<V> {
 
     pub fn is_shutting_down(&self) -> bool {
         lock(&self.state).core.is_shutting_down
+    }
+
+    /// Whether Raft may run although the group is recovering. It only applies the log, for a peer's repair.
+    pub fn is_replaying(&self) -> bool {
+        lock(&self.state).core.is_replaying()
     }
 
     /// Adds nodes that may be members.
@@ -301,7 +321,7 @@ impl<V: Vfs> Supervised<V> {
         let state = &mut *lock(&self.state);
         // An application that has not waited for the start must not vote on a log that may be incomplete.
         let is_premature = !state.core.is_running() && state.core.must_await_voters(&lock(&self.store.core));
-        state.core.admits(from, allows_unsupervised) && !is_premature
+        state.core.admits(from, allows_unsupervised) && !is_premature && !state.core.is_replaying()
     }
 
     /// The peers that are known to be up. Their memberships and terms are not filled in.

@@ -271,6 +271,7 @@ impl<P: RecordLookup> BatchValidation<'_, P> {
                 Op::Create => self.create(group)?,
                 Op::Remove => self.remove(group)?,
                 Op::Snapshot(pointer) => self.snapshot(group, pointer)?,
+                Op::Rewind(pointer) => self.rewind(group, pointer)?,
                 Op::Install(pointer) => self.install(group, pointer)?,
                 Op::Expect(expected) if self.group(group)?.incarnation != expected => {
                     return Err(Error::StaleHandle { group });
@@ -536,6 +537,16 @@ impl<P: RecordLookup> BatchValidation<'_, P> {
             _ => {}
         }
         self.emit(group, Kind::Snapshot, pointer.id, Record::pointer_data(&pointer, false));
+        Ok(())
+    }
+
+    fn rewind(&mut self, group: GroupId, pointer: SnapshotPointer) -> Result<()> {
+        let g = self.group(group)?;
+        let id = pointer.id;
+        if !(g.purged.index..=g.last.index).contains(&id.index) || self.term(group, id.index)? != id.term {
+            return Err(Error::Conflict { group, id });
+        }
+        self.emit(group, Kind::Snapshot, id, Record::pointer_data(&pointer, false));
         Ok(())
     }
 

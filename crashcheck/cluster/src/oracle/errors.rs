@@ -36,6 +36,10 @@ impl Context {
             {
                 Some(Excuse::ReportedDamage)
             }
+            // A replacement that applies its log for a corrupt peer must not vote.
+            Error::Recovering { .. } if self.env.has_had_media_fault.load(Relaxed) => {
+                Some(Excuse::ReportedDamage)
+            }
             Error::Io { .. } | Error::Poisoned { .. } | Error::NotAcknowledged { .. }
                 if exposure.bad_sector =>
             {
@@ -54,7 +58,10 @@ impl Context {
     pub(crate) fn check_restart(&self, group: u64, has_failed: bool, why: impl Display) {
         let exposure = self.disk.exposure();
         // A supervisor also restarts Raft for a damaged peer, so that the peer can discard an entry.
-        let is_for_peer = !has_failed && self.env.has_had_media_fault.load(Relaxed);
+        // A replacement runs Raft only for such a peer, and fails if it is asked to vote.
+        let stored = self.env.process(self.node).and_then(|process| process.stored(group));
+        let is_recovering = stored.is_some_and(|status| status.recovering);
+        let is_for_peer = (!has_failed || is_recovering) && self.env.has_had_media_fault.load(Relaxed);
         let excuse = (exposure.media_fault || is_for_peer).then_some(Excuse::ReportedDamage);
         let excuse = excuse.or(exposure.no_space.then_some(Excuse::NoResources));
         self.judge(group, excuse, format_args!("Raft starts again: {why}"));

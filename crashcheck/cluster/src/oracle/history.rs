@@ -38,8 +38,6 @@ pub(crate) struct History {
     pub(crate) committed_at: Duration,
     /// The nodes whose recovery may have cut a write, and whose log no supervisor has compared since.
     pub(crate) in_doubt: Nodes,
-    /// The nodes that resume their term, although a media fault may have destroyed the commit index in their last write.
-    pub(crate) resumed_in_doubt: Nodes,
     /// When a storage error last ended each node's state machine.
     pub(crate) machine_failures: BTreeMap<u64, Duration>,
     /// The last acknowledged value of each node's application record.
@@ -160,10 +158,7 @@ impl Context {
 
     /// Checks a linearizable read that began when `acknowledged` was the newest index.
     pub(crate) fn serve_read(&self, group: u64, acknowledged: u64, applied: u64) {
-        if applied < acknowledged && self.env.history(group, |it| it.resumed_in_doubt.contains(&self.node)) {
-            self.env
-                .excuse(Excuse::CommitAboveWatermark, format_args!("node {} serves a stale read", self.node));
-        } else if applied < acknowledged {
+        if applied < acknowledged {
             self.fail(
                 Kind::StaleRead,
                 group,
@@ -219,7 +214,8 @@ impl Process {
         }
         let stored = application.engine().snapshot(config.snapshot_group(group)).ok().flatten();
         let covered = stored.map_or(0, |it| config.covered_by(it)).max(context.disk.saved_index(group));
-        if status.purged.index.0 <= covered {
+        // A store may have been restored without the application's own storage.
+        if status.purged.index.0 <= covered || (status.recovering && config.has_own_snapshots(context.node)) {
             return;
         }
         let text =

@@ -65,8 +65,8 @@ impl Outage<'_> {
         let recoverable = recoverable_index(self.env, self.group, &self.holdings);
         if recoverable < self.env.acknowledged(self.group) {
             return self.judge_loss(recoverable);
-        } else if self.needs_older_state() {
-            return Verdict::Excused(Excuse::OlderThanCorruptSnapshot);
+        } else if self.needs_state_before_log() {
+            return Verdict::Excused(Excuse::StateBeforeLog);
         }
         let quorum_can = |resolve: &dyn Fn(&Holding, u64) -> bool| {
             let is_resolved = |it: &Holding| it.corrupt_entries().all(|index| resolve(it, index));
@@ -87,13 +87,11 @@ impl Outage<'_> {
         }
     }
 
-    fn needs_older_state(&self) -> bool {
-        let Some(corrupt) = self.holdings.values().filter_map(|it| it.corrupt_snapshot).max() else {
-            return false;
-        };
+    /// Raft applies only the entries of its own log, and none can be put before a log's start.
+    fn needs_state_before_log(&self) -> bool {
         let mut usable = self.holdings.clone();
         for holding in usable.values_mut() {
-            if (holding.is_recovering() || holding.corrupt_snapshot.is_some()) && holding.snapshot < corrupt {
+            if holding.corrupt_snapshot.is_some() && holding.snapshot < holding.purged() {
                 holding.snapshot = 0;
             }
         }

@@ -25,8 +25,6 @@ pub(crate) struct LostTail {
     /// The newest lost entry that was acknowledged, or else the first lost entry.
     pub(crate) index: u64,
     pub(crate) saw_tear: bool,
-    /// The rest of its log has no other member, so it cannot know of one that a lost entry added.
-    pub(crate) knows_no_peer: bool,
     pub(crate) opened_at: Duration,
     /// The last time at which no holder of the entry could be asked.
     pub(crate) alone_at: Duration,
@@ -78,8 +76,7 @@ impl LostTail {
         } else {
             self.alone_at = now;
             self.lacking.extend(reached.iter().filter(|_| !has_holder).map(|peer| peer.context.node));
-            let has_nobody_to_wait_for =
-                !has_holder && (self.knows_no_peer || peers.is_subset(&self.lacking));
+            let has_nobody_to_wait_for = !has_holder && peers.is_subset(&self.lacking);
             let may_go_on = !self.saw_tear || has_nobody_to_wait_for || now >= self.opened_at + PEER_WAIT;
             self.is_excused = may_go_on.then_some(true);
         }

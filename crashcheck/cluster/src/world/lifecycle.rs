@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use seawall::backup::{Backup, Purpose};
 use seawall::replica::supervised::pause_scrub;
 use seawall::vfs::mem::MemVfs;
 use seawall::{
@@ -14,7 +15,7 @@ use seawall_format::evidence::Act;
 
 use super::{Placement, World};
 use crate::application::{Context, Opened, Process, flush};
-use crate::config::{Framework, Ids};
+use crate::config::Framework;
 use crate::damage::remap_bad_sectors;
 use crate::disk::Disk;
 use crate::env::lock;
@@ -134,27 +135,16 @@ impl World {
             if saw_tear || (!report.clean && process.context.disk.exposure().media_fault) {
                 self.env.history(group, |history| history.in_doubt.insert(node));
             }
-            let resumes_term = self.env.config.framework == Framework::Openraft09
-                && self.env.config.ids == Ids::OtherNumbers
-                && !process.context.is_supervised;
-            self.env.history(group, |history| {
-                history.resumed_in_doubt.remove(&node);
-                if resumes_term && !report.clean && process.context.disk.exposure().media_fault {
-                    history.resumed_in_doubt.insert(node);
-                }
-            });
             let is_silent = status.is_none_or(|status| !status.recovering);
             if last < durable && is_silent && !report.clean && process.context.disk.exposure().media_fault {
                 self.env.count(Event::DurableTailLost);
                 self.env
                     .trace(format_args!("node {node}, group {group}: the log ends at {last}, not {durable}"));
-                let known = self.env.history(group, |history| history.memberships_from(last)[0].all());
                 let tail = LostTail {
                     node,
                     group,
                     index: self.env.acknowledged(group).clamp(last + 1, durable),
                     saw_tear,
-                    knows_no_peer: known == Nodes::from([node]),
                     opened_at: self.env.now(),
                     alone_at: self.env.now(),
                     lacking: Nodes::new(),
@@ -281,6 +271,21 @@ impl World {
         }
     }
 
+    /// Prepares the disk that a restore of the node's present state would give, with the application's own storage.
+    pub(super) fn back_up(&mut self, id: u64) {
+        let disk = self.nodes[&id].disk.clone();
+        let target = MemVfs::new();
+        let written = Backup::of_vfs(disk.copy_store())
+            .and_then(|backup| backup.write_in(&target, Purpose::Replacement, &|_, _| ()));
+        match written {
+            Ok(_) => self.node(id).backup = Some(disk.with_store(target)),
+            Err(error) if disk.exposure().media_fault => self.env.excuse(Excuse::ReportedDamage, error),
+            Err(error) => {
+                self.env.fail(Kind::Unexplained, format_args!("the backup of node {id} fails: {error}"))
+            }
+        }
+    }
+
     /// Founds a new cluster from a node's store, if that has all acknowledged writes and is intact.
     pub(super) fn found(&mut self, id: u64) {
         self.crash(id, Exit::Kill, Some(RESTART_DELAY));
@@ -302,6 +307,7 @@ impl World {
         for node in self.all() {
             self.crash(node, Exit::Kill, Some(self.env.millis(0..1500)));
             self.create_store(node, false);
+            self.node(node).backup = None;
             self.node(node).is_supervised = true;
             self.node(node).groups = self.groups.iter().map(|group| (*group, Placement::default())).collect();
         }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::World;
 use crate::application::Request;
+use crate::config::SnapshotSource;
 use crate::damage::{inflict, locate};
 use crate::env::lock;
 use crate::report::Event;
@@ -37,6 +38,8 @@ impl World {
             Step::Start(who) => self.each(who, Self::start_soon),
             Step::Upgrade => self.upgrade().await,
             Step::LoseDisk(who) => self.each(who, Self::lose_disk),
+            Step::BackUp(who) => self.each(who, Self::back_up),
+            Step::Restore(who) => self.each(who, Self::restore),
             Step::Damage(who, target, damage) => {
                 self.strike(|world| world.each(who, |world, id| world.damage(id, target, damage)));
             }
@@ -158,6 +161,21 @@ impl World {
         if self.can_spare(id) {
             self.env.count(Event::DiskLost);
             self.replace_store(id);
+        }
+    }
+
+    fn restore(&mut self, id: u64) {
+        if self.can_spare(id)
+            && let Some(backup) = self.node(id).backup.take()
+        {
+            self.env.count(Event::BackupRestored);
+            // An adapter that has only the log can neither notice this slip nor repair it, and openraft refuses to start.
+            if self.env.percent(30) && self.env.config.snapshots != SnapshotSource::LogOnly {
+                self.env.trace("  without the application's own storage");
+                self.groups.iter().for_each(|group| backup.delete_saved(*group));
+            }
+            self.replace_store(id);
+            self.strike(|world| world.node(id).disk = backup);
         }
     }
 

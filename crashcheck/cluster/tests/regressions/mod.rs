@@ -114,6 +114,33 @@ fn an_uncommitted_corrupt_entry_does_not_block_two_voters() {
     ];
     check(2, |_| (), &steps, Event::BitFlipped);
     check(2, keep_raft, &steps, Event::BitFlipped);
+    let compaction = [WRITE, PAUSE, Step::Snapshot(Who::All)];
+    check(2, |_| (), &[&compaction[..], &compaction, &steps].concat(), Event::BitFlipped);
+}
+
+#[test]
+fn a_backup_that_is_older_than_the_corrupt_snapshots_repairs_them() {
+    let mut steps = vec![
+        WRITE,
+        PAUSE,
+        Step::Snapshot(Who::All),
+        PAUSE,
+        WRITE,
+        PAUSE,
+        WRITE,
+        PAUSE,
+        Step::BackUp(Who::All),
+    ];
+    steps.extend([WRITE, PAUSE, Step::Snapshot(Who::All), PAUSE, WRITE, PAUSE, stop(Who::All, 1000)]);
+    steps.extend(std::iter::repeat_n(Step::Damage(Who::All, Target::Snapshot, Damage::Bit), 12));
+    steps.push(Step::Restore(Who::Nodes(vec![3])));
+    for habit in [|_: &mut Config| (), keep_raft] {
+        let configure = |config: &mut Config| {
+            config.kept_entries = 7;
+            habit(config);
+        };
+        check(3, configure, &steps, Event::CaughtUp);
+    }
 }
 
 #[test]
@@ -334,6 +361,11 @@ fn seeds_that_have_failed_pass() {
         (Openraft09, 1_400_099, "damage cuts the commit index of an unsupervised leader with another id"),
         (Openraft010, 1_402_659, "a node cuts a write before it has a supervisor, and stays in doubt"),
         (Openraft010, 1_403_785, "a single node cuts the entry that added its first peer"),
+        (RaftRs, 1_408_597, "a single node's durable state machine is older than its corrupt snapshot"),
+        (RaftRs, 1_326_082, "all snapshots are corrupt, and one node has an older durable state machine"),
+        (RaftRs, 1_430_016, "a restore drops the record that holds the state machine"),
+        (RaftRs, 1_430_116, "a restore drops the configuration of an external snapshot"),
+        (Openraft010, 1_431_576, "a store is restored without the application's own snapshot"),
         (Openraft09, 501_077, "slow calls prolong the wait after a cut"),
         (Openraft010, 251_375, "a crashed node follows the growing log of a peer without a supervisor"),
         (Openraft010, 251_542, "only a corrupt snapshot shows that an entry is committed"),

@@ -7,7 +7,7 @@
 //! So to those versions, a committed vote for this node is reported as uncommitted. The stored
 //! vote does not change. No vote lies between the two forms, so the next one that openraft saves is not lower.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::{cmp, io};
 
 use seawall::vfs::Vfs;
@@ -23,6 +23,9 @@ const WON: u128 = 1 << 127;
 
 /// The lowest bit of a rank's step. The node's number and the committed flag are below it.
 const STEP_SHIFT: u32 = 65;
+
+/// The record with the number of the node's Raft id, if that is not the store's node id.
+const RAFT_ID_KEY: &str = "seawall/openraft/raft-id";
 
 /// A vote as openraft sees it.
 pub(crate) struct Ballot {
@@ -55,6 +58,8 @@ pub(super) struct Leadership {
     resumes_term: bool,
     /// The last stored index that the node may have replicated under a Raft id that is not the store's node id, or 0.
     replicated: AtomicU64,
+    /// Whether Raft has appended an entry since its start, during which a follower too reads uncommitted ones.
+    pub(super) has_appended: AtomicBool,
 }
 
 impl Leadership {
@@ -154,37 +159,71 @@ impl<V: Vfs> Group<V> {
     /// The vote that openraft starts with. Fails while the group is recovering, so that openraft does not start.
     pub(crate) fn vote(&self) -> io::Result<Option<Ballot>> {
         let status = self.status()?;
-        if status.recovering {
+        if status.recovering && !self.watch.is_replaying.load(Ordering::Relaxed) {
             return Err(io_error(Error::Recovering { group: self.id }));
         }
         self.node_ids.check_own().map_err(io_error)?;
         let mut ballot = self.ballot(&status)?;
         if let Some(ballot) = &mut ballot
-            && (ballot.node == self.engine.identity().node || self.watch.raft_id.get() == Some(&ballot.node))
+            && self.leadership.resumes_term
+            && (self.is_stored_as_own(ballot.node) || self.watch.raft_id.get() == Some(&ballot.node))
         {
-            ballot.committed &= !self.leadership.resumes_term;
+            ballot.committed = false;
         }
         Ok(ballot)
+    }
+
+    fn is_stored_as_own(&self, node: u64) -> bool {
+        node == self.engine.identity().node
+            || self
+                .engine
+                .record(self.id, RAFT_ID_KEY)
+                .ok()
+                .flatten()
+                .is_some_and(|it| it == node.to_le_bytes())
     }
 
     /// Called before entries are returned to openraft. Once it has started, only a leader reads uncommitted ones, to send
     /// them to a follower.
     ///
-    /// If the vote names another node, the application's Raft id is not the store's node id, and [`Self::vote`] may not
-    /// recognize the vote after a restart. Resuming the term is made safe instead: entries are durable before they are
-    /// sent, and commit indexes before they are applied.
+    /// If the vote names another node, the application's Raft id is not the store's node id. It is then recorded for
+    /// [`Self::vote`]. A full disk may refuse the record, so entries are also durable before they are sent, and commit
+    /// indexes before they are applied. That alone makes it safe to resume the term, unless the last write is damaged.
     pub(super) async fn before_replicating(&self, entries: &[Entry]) -> io::Result<()> {
         let Some(Entry { id: last, .. }) = entries.last().filter(|_| self.leadership.resumes_term) else {
             return Ok(());
         };
-        let (status, own) = (self.status()?, self.engine.identity().node);
-        let is_foreign = |vote: Ballot| vote.committed && vote.term == last.term.0 && vote.node != own;
-        if last.index > self.commit.get(&status) && self.ballot(&status)?.is_some_and(is_foreign) {
+        let status = self.status()?;
+        let own = self.engine.identity().node;
+        let is_foreign = |vote: &Ballot| vote.committed && vote.term == last.term.0 && vote.node != own;
+        if last.index > self.commit.get(&status)
+            && let Some(vote) = self.ballot(&status)?.filter(is_foreign)
+        {
             self.leadership.replicated.fetch_max(last.index.0, Ordering::Relaxed);
-            if status.durable_last < last.index {
+            if self.record_raft_id(vote.node) || status.durable_last < last.index {
                 return self.write_durably(WriteBatch::new()).await;
             }
         }
         Ok(())
+    }
+
+    /// Returns whether it has submitted the record.
+    fn record_raft_id(&self, node: u64) -> bool {
+        if !self.leadership.has_appended.load(Ordering::Relaxed) || self.is_stored_as_own(node) {
+            return false;
+        }
+        let mut batch = WriteBatch::new();
+        batch.expect_incarnation(self.id, self.incarnation).put_record(
+            self.id,
+            RAFT_ID_KEY,
+            node.to_le_bytes(),
+        );
+        self.engine.write(batch).is_ok()
+    }
+
+    /// The last purged entry and the last entry, which openraft reads at its start.
+    pub(crate) fn state_at_start(&self) -> io::Result<(Option<Id>, Option<Id>)> {
+        self.leadership.has_appended.store(false, Ordering::Relaxed);
+        self.state()
     }
 }

@@ -37,6 +37,8 @@ pub(crate) struct Watch {
     pub(crate) skipped_purge: AtomicU64,
     /// The application starts a founder's Raft itself, so the supervisor cannot turn its elections off beforehand.
     pub(crate) awaits_founding: AtomicBool,
+    /// The supervisor lets Raft apply the log, although the group is recovering.
+    pub(crate) is_replaying: AtomicBool,
 }
 
 impl Watch {

@@ -74,6 +74,7 @@ impl<V: Vfs> Group<V> {
         let changes = self.take_staged();
         self.check_intact()?;
         self.watch.note_activity();
+        self.leadership.has_appended.store(true, Ordering::Relaxed);
         self.appended_bytes
             .fetch_add(entries.iter().map(|entry| entry.data.len() as u64).sum(), Ordering::Relaxed);
         let (mut take, mut urgent, mut merged) = (entries.len(), false, false);

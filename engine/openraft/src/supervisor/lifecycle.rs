@@ -51,8 +51,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
             let began = Instant::now();
             let failed_snapshots = replica.snapshots_without_space();
             let mut config = config.clone();
-            let policy =
-                R::take_over(&mut config, replica.must_compact_to().is_none(), !snapshot_lacked_space);
+            let policy = R::take_over(&mut config, self.may_elect(), !snapshot_lacked_space);
             let started = self.unless_failed(start(Arc::new(config))).await?.map_err(|e| format!("{e:#}"));
             let stop = match started {
                 Ok(raft) => self.operate(raft, Some(policy), pause, call).await?,

@@ -118,7 +118,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
                     tracing::info!(group = group.id.0, from = peer, "caught up");
                     self.state().status.catch_ups += 1;
                 }
-                // A restored store may have the last copy of the older entries, so that a new cluster must be founded from it.
+                // A restored store may have the last copy of the older entries, and then needs the newer ones too.
                 Some(Summary { role: Role::Stopped, commit, .. })
                     if (1..commit).contains(&group.status()?.last.index.0) =>
                 {

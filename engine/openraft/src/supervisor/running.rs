@@ -47,7 +47,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         call: &impl Fn(R::NodeId, R::Node, Vec<u8>) -> F,
     ) -> io::Result<Stop> {
         let _shield = self.shield();
-        if self.group.replica.must_compact_to().is_some() {
+        if !self.may_elect() {
             raft.allow_elections(false);
         }
         {
@@ -101,7 +101,7 @@ impl<R: Handle, V: Vfs> Run<'_, R, V> {
                 || shared.core.is_low_on_space()
                 || self.compactor.has_deferred_snapshots();
             let is_compacting = may_be_due && self.compactor.compact_if_due(shared, self.raft, &view).await;
-            if !self.is_ready {
+            if !self.is_ready && !shared.core.is_replaying() {
                 Box::pin(self.get_ready(&view, is_compacting)).await;
                 must_step |= self.is_ready;
             }

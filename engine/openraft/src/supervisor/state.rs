@@ -170,6 +170,11 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         self.is_abandoned() || (self.core.is_shutting_down() && self.group.unsaved_last().is_none())
     }
 
+    /// Whether a Raft that starts now may campaign at once.
+    pub(super) fn may_elect(&self) -> bool {
+        self.group.replica.must_compact_to().is_none() && !self.core.is_replaying()
+    }
+
     pub(super) fn take_raft(&self) -> Option<R> {
         let mut state = self.state();
         state.is_ready = false;

@@ -128,6 +128,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
                 stepped = self.step(None, call) => stepped?,
                 () = self.await_end() => break,
             };
+            self.group.watch.is_replaying.store(self.core.is_replaying(), Ordering::Relaxed);
             let obstacle = match directive {
                 Directive::Wait(Obstacle::InProgress) => continue,
                 Directive::Wait(obstacle) => obstacle,

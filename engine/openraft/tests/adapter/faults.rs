@@ -170,13 +170,34 @@ async fn a_leader_of_0_9_with_another_id_than_its_store_syncs_before_it_applies(
             .await
             .unwrap();
         match role {
-            "wrapped leader" => log.try_get_log_entries(index..).await.unwrap(),
+            "wrapped leader" => Store::run(&store.node, log.try_get_log_entries(index..)).await.unwrap(),
             "leader" => log.limited_get_log_entries(index, index + 1).await.unwrap(),
             _ => log.try_get_log_entries(..index).await.unwrap(),
         };
         Store::run(&store.node, log.save_committed(Some(log_id))).await.unwrap();
         let durable = open(&store.after_power_loss()).read_committed().await.unwrap();
         assert_eq!(durable == Some(log_id), role != "follower", "{role}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_of_0_9_with_another_id_than_its_store_does_not_resume_its_term() {
+    use openraft_0_9::storage::{RaftLogStorage as _, RaftLogStorageExt as _};
+    use openraft_0_9::{CommittedLeaderId, Entry, EntryPayload, LogId, RaftLogReader as _, Vote};
+    let open = |store: &Store| v0_9::Log::<stable::Types, _>::open(&store.node, 2).unwrap();
+    for is_starting_follower in [false, true] {
+        let store = Store::new();
+        let mut log = open(&store);
+        let entry =
+            Entry { log_id: LogId::new(CommittedLeaderId::new(1, 7), 0), payload: EntryPayload::Blank };
+        Store::run(&store.node, log.save_vote(&Vote::new_committed(1, 7))).await.unwrap();
+        Store::run(&store.node, log.blocking_append([entry])).await.unwrap();
+        if is_starting_follower {
+            log.get_log_state().await.unwrap();
+        }
+        Store::run(&store.node, log.try_get_log_entries(..)).await.unwrap();
+        let vote = open(&store.after_power_loss()).read_vote().await.unwrap().unwrap();
+        assert_eq!(vote.committed, is_starting_follower);
     }
 }
 

@@ -12,13 +12,15 @@
 //!
 //! [`ExternalSnapshots::installed_index`] distinguishes the first two cases.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use raft::eraftpb::Snapshot;
 use raft::{Result, StorageError};
+use seawall::replica::supervised::rewind_snapshot;
 use seawall::vfs::Vfs;
-use seawall::{Digest, Error, GroupStatus, Index, LogId, SnapshotOwner, Ticket, WriteBatch};
+use seawall::{Digest, Error, GroupStatus, Index, LogId, Lost, SnapshotOwner, Ticket, WriteBatch};
 
 use super::storage::is_member;
 use super::{Group, snapshot_index};
@@ -177,6 +179,33 @@ impl<V: Vfs> Group<V> {
         let mut batch = self.batch();
         self.add_pointer(&mut batch, LogId::new(applied.index, term.0), &applied);
         self.submit(batch).map(drop)
+    }
+
+    /// Replaces a corrupt snapshot with the older state that the application has declared durable, if the log has all the entries
+    /// between them intact. Durable on return.
+    pub(crate) fn rewind_to(&self, applied: &Applied) -> Result<()> {
+        let status = self.status()?;
+        let covered = Index(snapshot_index(&status));
+        let index = Index(applied.index);
+        let is_corrupt = status.lost.iter().any(|lost| matches!(lost, Lost::SnapshotPointer { .. }));
+        if !is_corrupt || index < status.purged.index.max(Index(1)) {
+            return Ok(());
+        }
+        self.engine
+            .scan(self.id, index.next()..covered.next(), |_| ControlFlow::Continue(()))
+            .map_err(failed)?;
+        let id = LogId { index, term: self.engine.term(self.id, index).map_err(failed)? };
+        tracing::warn!(
+            group = self.id.0,
+            "dropping a corrupt snapshot, because the state machine and the log replace it"
+        );
+        let record = applied.encode();
+        let mut batch = self.batch();
+        rewind_snapshot(&mut batch, self.id, id, Digest::of(&record));
+        batch.put_record(self.id, SNAPSHOT, record).commit(self.id, covered.max(status.commit));
+        check_durable(self.submit(batch)?.wait())?;
+        self.want_snapshot(covered.0, raft::INVALID_ID);
+        Ok(())
     }
 
     fn interrupted_install(&self) -> Result<Option<Install>> {

@@ -16,12 +16,13 @@ use std::ops::{ControlFlow, Range, RangeInclusive};
 
 use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
+use seawall::replica::supervised::is_replacement;
 use seawall::vfs::Vfs;
 use seawall::{Engine, EntryKind, EntryView, GroupId, GroupStatus, Index, Lost, SnapshotSpec};
 
 use super::{Group, owned_snapshot_index, snapshot_index};
 use crate::convert::{found, found_configuration, from_vec};
-use crate::error::{failed, malformed};
+use crate::error::{UsageError, failed, malformed, misused};
 use crate::records::FOUNDED;
 
 /// Why `Storage::entries` was called.
@@ -56,7 +57,7 @@ impl<V: Vfs> Storage for Group<V> {
     fn initial_state(&self) -> Result<RaftState> {
         let status = self.status()?;
         self.check_unblocked(&status)?;
-        if status.recovering {
+        if status.recovering && !self.held().is_replaying {
             return Err(failed(seawall::Error::Recovering { group: self.id }));
         }
         self.check_not_installing()?;
@@ -69,7 +70,13 @@ impl<V: Vfs> Storage for Group<V> {
             hard.vote = u64::try_from(vote.key.rank).map_err(|_| malformed("a vote"))?;
         }
         hard.commit = self.known_commit(&status)?;
-        Ok(RaftState::new(hard, self.initial_configuration(&status)?))
+        let conf = self.initial_configuration(&status)?;
+        // A restore keeps the pointer to the application's state, but not the record that vouches for that state.
+        let stored = snapshot_index(&status);
+        if conf.voters.is_empty() && stored > owned_snapshot_index(&status) && is_replacement(&self.engine) {
+            return Err(misused(UsageError::StateMachineBehind { group: self.id.0, applied: 0, stored }));
+        }
+        Ok(RaftState::new(hard, conf))
     }
 
     fn entries(
@@ -168,7 +175,7 @@ impl<V: Vfs> Group<V> {
         }
         let declared = self.declared(status)?;
         if let Some((applied, conf)) = &self.resumed
-            && *applied > declared.as_ref().map_or(snapshot_index(status), |declared| declared.index)
+            && *applied > declared.as_ref().map_or(owned_snapshot_index(status), |declared| declared.index)
         {
             return Ok(conf.clone());
         }

@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 
 use raft::eraftpb::{ConfChangeType, ConfState};
-use seawall::replica::supervised::Configuration;
+use seawall::replica::supervised::{Configuration, first_members};
 use seawall::vfs::Vfs;
 use seawall::{EntryKind, Lost};
 
@@ -33,7 +33,12 @@ pub(super) fn stored<V: Vfs>(group: &Group<V>) -> raft::Result<Vec<Configuration
         }
         conf => conf?,
     };
-    with_later(group, of(group.applied()?, &conf))
+    let applied = group.applied()?;
+    let mut all = with_later(group, of(applied, &conf))?;
+    if conf.voters.len().is_multiple_of(2) && first_members::hold_at(&group.engine, group.id, applied) {
+        all[0].index = applied.min(first_members::INDEX);
+    }
+    Ok(all)
 }
 
 /// A configuration, followed by the result of each intact change that the log has after it.

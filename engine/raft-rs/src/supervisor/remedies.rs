@@ -65,9 +65,8 @@ impl<V: Vfs> Supervisor<V> {
         };
         let Some(upto) = self.group.lost().into_iter().filter_map(needed).max() else { return Ok(()) };
         if self.group.external.is_none() {
-            // The state machine cannot do without a snapshot that is ahead of it.
             if self.group.must_load_snapshot()? {
-                return Ok(());
+                return self.group.rewind_to(&applied);
             }
             self.group.point_to_applied(&self.group.status()?)?;
             self.group.want_snapshot(applied.index, self.node);
@@ -107,6 +106,12 @@ impl<V: Vfs> Supervisor<V> {
             self.group.submit(batch).map(drop)
         });
         self.group.sync().and(submitted)
+    }
+
+    /// Whether the state from which the log continues is known to exist. A restore drops the records that describe a state of the
+    /// application, which may not have been restored with the store.
+    fn has_first_state(&self) -> Result<bool> {
+        Ok(!self.group.initial_configuration(&self.group.status()?)?.voters.is_empty())
     }
 
     fn term(&self, index: u64) -> Option<u64> {
@@ -217,6 +222,9 @@ impl<V: Vfs> Session<'_, V> {
     fn catch_up(&mut self, peer: u64, progress: &mut Progress) -> Result<Outcome> {
         let Supervisor { core, group, .. } = self.supervisor;
         let Some(summary) = core.summary_of(peer) else { return Ok(Outcome::Failed) };
+        if !self.supervisor.has_first_state()? {
+            group.switch_to_durable_state(group.applied()?.max(1))?;
+        }
         while let Some(token) = group.rejoin_token()? {
             let next = group.status()?.last.index.0 + 1;
             if progress.download.is_none() && summary.commit < next {
@@ -228,6 +236,7 @@ impl<V: Vfs> Session<'_, V> {
             // The entries may never mention the first configuration, so an empty log starts with a snapshot.
             if progress.download.is_some()
                 || next == 1
+                || !self.supervisor.has_first_state()?
                 || !self.append_committed(peer, next..=summary.commit)?
             {
                 return self.fetch_snapshot(peer, next, progress);

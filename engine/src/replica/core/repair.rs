@@ -83,11 +83,13 @@ pub(super) struct Trouble {
     /// The configuration at the applied index, and those in the log after it. `None` until the log has been read.
     pub(super) configurations: Option<Vec<Configuration>>,
     /// The last index that the durable snapshot covers.
-    snapshot: u64,
+    pub(super) snapshot: u64,
     has_fetched_snapshot: bool,
     sharing: Sharing,
     /// The second in which the state machine was asked for a snapshot.
-    saved_at: Option<u32>,
+    pub(super) saved_at: Option<u32>,
+    /// The second in which a peer first needed this replacement to apply its log.
+    pub(super) replay_needed_at: Option<u32>,
     pub(super) needs_fence: bool,
     pub(super) comparison: Comparison,
     /// The leader that has reported this node's removal, and its step count at that time.
@@ -126,6 +128,10 @@ impl Trouble {
 
     pub(super) fn summaries(&self) -> impl Iterator<Item = &Summary> {
         self.answers.iter().filter_map(Answer::admitted)
+    }
+
+    pub(super) fn has_leader(&self) -> bool {
+        self.summaries().any(|peer| peer.role == Role::Leader)
     }
 
     fn answered(&self) -> Vec<u64> {
@@ -209,7 +215,7 @@ impl Trouble {
 }
 
 /// Whether a peer's store has all that the state at this index depends on.
-fn has_intact_state(peer: &Summary, index: u64) -> bool {
+pub(super) fn has_intact_state(peer: &Summary, index: u64) -> bool {
     let is_intact =
         !is_corrupt(peer) || peer.extension.as_ref().is_some_and(|it| it.first_corrupt > Some(index));
     is_intact && !peer.is_recovering && peer.commit >= index
@@ -260,6 +266,12 @@ impl GroupCore {
         self.trouble.get_or_insert_default().snapshot = index;
     }
 
+    /// The last index that the snapshot covers, if it is corrupt.
+    pub(crate) fn corrupt_snapshot(&self, facts: &Facts) -> Option<u64> {
+        let is_corrupt = facts.damage.as_ref().is_some_and(Damage::has_snapshot);
+        self.trouble.as_ref().filter(|_| is_corrupt).map(|trouble| trouble.snapshot)
+    }
+
     /// The summary that an admitted peer has sent in this step.
     pub(crate) fn summary_of(&self, node: u64) -> Option<&Summary> {
         self.trouble.as_ref()?.summaries().find(|peer| peer.node == node)
@@ -301,10 +313,11 @@ impl GroupCore {
         let step = match &facts.damage {
             _ if trouble.unfinished.is_some() => wait(Obstacle::InProgress),
             Some(damage) => self.repair(trouble, store, facts, damage)?,
+            None if self.is_replaying() => self.replay(trouble).unwrap_or(wait(Obstacle::InProgress)),
             None if self.raft.is_some() => self.run(store, facts),
             None if facts.is_recovering => {
                 store.confirm_tail(self.group);
-                self.catch_up(trouble)
+                self.catch_up(trouble, facts)
             }
             None => self.start(trouble, store, facts),
         };
@@ -416,14 +429,17 @@ impl GroupCore {
     }
 
     /// A peer that does not have this node as a member may be a deposed leader, and its log would look like a removal.
-    fn catch_up(&self, trouble: &Trouble) -> Step {
-        let knows_node = |peer: &&Answer| peer.admitted().is_none_or(|it| it.members.contains(self.node));
-        let sources = || trouble.peers().filter(knows_node).map(|peer| Remedy::CatchUp { peer: peer.node });
-        let has_leader = trouble.summaries().any(|peer| peer.role == Role::Leader);
-        trouble.untried(sources()).unwrap_or_else(|| match sources().next() {
-            None if has_leader => wait(Obstacle::NotAMember),
-            _ => wait(Obstacle::CatchingUp { answered: trouble.answered() }),
-        })
+    fn catch_up(&mut self, trouble: &mut Trouble, facts: &Facts) -> Step {
+        let may_know_node = |peer: &Summary| {
+            peer.members.contains(self.node) || (is_corrupt(peer) && peer.members.voters.is_empty())
+        };
+        let sources = trouble.peers().filter(|peer| peer.admitted().is_none_or(may_know_node));
+        let sources: Vec<_> = sources.map(|peer| Remedy::CatchUp { peer: peer.node }).collect();
+        if sources.is_empty() && trouble.has_leader() {
+            return wait(Obstacle::NotAMember);
+        }
+        let step = trouble.untried(sources).or_else(|| self.begin_replay(trouble, facts));
+        step.unwrap_or_else(|| wait(Obstacle::CatchingUp { answered: trouble.answered() }))
     }
 }
 

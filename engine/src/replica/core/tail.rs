@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use super::contacts::Contact;
 use super::repair::{Answer, Trouble, wait};
-use super::{Doubt, Facts, GroupCore, Obstacle, Remedy, Step, StoreCore};
+use super::{DEFAULT_TAIL_SECONDS, Doubt, Facts, GroupCore, Obstacle, Remedy, Step, StoreCore};
 use crate::replica::summary::{Role, Summary};
 
 /// Without a cut, a peer that answers but cannot supply its log yet is waited for this long.
@@ -46,7 +46,7 @@ fn has_old_log(peer: &Summary) -> bool {
 }
 
 /// Whether a peer waits for a repair that this node may be able to help with.
-fn needs_help(peer: &Summary) -> bool {
+pub(super) fn needs_help(peer: &Summary) -> bool {
     peer.role == Role::Stopped && is_corrupt(peer) && !has_old_log(peer)
 }
 
@@ -132,7 +132,7 @@ impl GroupCore {
     /// An application that keeps its Raft restarts the process to help a peer, which forgets the peer's request. So its start
     /// does whatever a corrupt peer could ask for, unless there is a leader. A higher term and a longer log are always safe.
     pub(super) fn anticipate_requests(&mut self, trouble: &Trouble, facts: &Facts) {
-        if trouble.summaries().any(|peer| peer.role == Role::Leader) {
+        if trouble.has_leader() {
             return;
         }
         for peer in trouble.summaries().filter(|peer| needs_help(peer)) {
@@ -214,16 +214,16 @@ impl GroupCore {
             .any(|it| it.role == Role::Leader && it.term == term && finished.contains(&it.node));
 
         // A learner has the last copy if the voters have crashed together, and all have cut the entry.
-        let members =
-            possible.flat_map(|it| if has_leaders_log { it.voters.concat() } else { it.nodes().collect() });
+        let members: BTreeSet<_> = possible
+            .flat_map(|it| if has_leaders_log { it.voters.concat() } else { it.nodes().collect() })
+            .collect();
         // The membership may be in a snapshot that only the application can read.
-        let seeds = self
-            .contacts
-            .iter()
-            .map(Contact::node)
-            .filter(|_| self.configuration.voters.is_empty() && facts.purged > 0);
+        let is_hidden = self.configuration.voters.is_empty() && facts.purged > 0;
+        // The cut entry of a sole voter may have added a peer, which no other voter can report.
+        let is_sole_voter = self.configuration.voters == [[self.node]];
+        let seeds = self.contacts.iter().map(Contact::node).filter(|_| is_hidden || is_sole_voter);
         let awaited: BTreeSet<_> =
-            members.chain(seeds).chain(trouble.peers().map(|peer| peer.node)).collect();
+            members.iter().copied().chain(seeds).chain(trouble.peers().map(|peer| peer.node)).collect();
         let absent: Vec<_> =
             awaited.into_iter().filter(|node| *node != self.node && !finished.contains(node)).collect();
         // Such a peer may have the only other copy. If this node went on, it would answer that it lacks the entry.
@@ -235,7 +235,11 @@ impl GroupCore {
             comparison.since = None;
         }
         let is_incomplete = knows_no_member || !absent.is_empty();
-        if awaits_repair || (is_incomplete && comparison.waited(self.seconds, facts) < self.tail_seconds) {
+        // A seed that is not a member may not exist.
+        let awaits_only_seeds = is_sole_voter && absent.iter().all(|node| !members.contains(node));
+        let limit =
+            if awaits_only_seeds { self.tail_seconds.min(DEFAULT_TAIL_SECONDS) } else { self.tail_seconds };
+        if awaits_repair || (is_incomplete && comparison.waited(self.seconds, facts) < limit) {
             return Err(Obstacle::CutWrite { absent });
         }
         // The cut write may have been a vote in an open election, and an absent leader may remember a longer log.

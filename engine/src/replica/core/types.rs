@@ -196,7 +196,7 @@ impl fmt::Display for Obstacle {
             Self::CutWrite { absent } => write!(
                 f,
                 "a crash may have cost this node a write that it had acknowledged; waiting to compare its log with \
-                 nodes {absent:?}. Start them if they are down"
+                 nodes {absent:?}. Start them if they are down, or else see their logs"
             ),
             Self::Failed => write!(f, "will try again after an error"),
         }

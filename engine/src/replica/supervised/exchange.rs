@@ -37,6 +37,7 @@ impl<V: Vfs> Supervised<V> {
             ..Extension::default()
         };
         let outline = self.with(|core, store| {
+            extension.corrupt_snapshot = core.corrupt_snapshot(&facts);
             extension.digest = core.publish(store, &facts).digest;
             Summary { role: core.role(&facts), commit: facts.commit, ..core.outline(store) }
         });

@@ -24,6 +24,8 @@ pub(crate) enum Op {
     Create,
     Remove,
     Snapshot(SnapshotPointer),
+    /// Like `Snapshot`, but may go back to any index from which the log continues.
+    Rewind(SnapshotPointer),
     Install(SnapshotPointer),
     /// Marks a batch that the engine built itself, and that a recovering group may therefore accept. Writes no record.
     Vouch,
@@ -41,7 +43,7 @@ impl Op {
             Op::Append(entry) => entry.data.len(),
             Op::Vote(vote) => vote.data.len() + 16,
             Op::Record(change) => change.payload.len(),
-            Op::Snapshot(_) | Op::Install(_) => 34,
+            Op::Snapshot(_) | Op::Rewind(_) | Op::Install(_) => 34,
             _ => 0,
         }
     }
