@@ -10,7 +10,8 @@ use seawall::vfs::OutOfDescriptors;
 #[non_exhaustive]
 pub enum UsageError {
     /// [`Writer::applied`](crate::Writer::applied) or [`Group::resume_at`](crate::Group::resume_at) was given an index
-    /// below one that the application has declared durable.
+    /// below one that the application has declared durable. A restored store reports index 0 until `resume_at` or a peer's
+    /// snapshot shows that the state exists.
     #[error(
         "group {group}: the state machine is at index {applied}, but was recorded as durable up to {stored}; if it has lost data, replace the node"
     )]

@@ -1,6 +1,8 @@
 //! Starting a group in an unusual state: migrated, poisoned, or as a replacement.
 
-use seawall_raft::{UsageError, engine_error, is_recoverable, usage_error};
+use seawall::Founding;
+use seawall::backup::Purpose;
+use seawall_raft::{UsageError, engine_error, found_in, is_recoverable, usage_error};
 
 use super::*;
 
@@ -73,5 +75,29 @@ fn a_peer_of_another_cluster_or_group_is_refused() {
         let refused = group.check_peer(peer).unwrap_err();
         assert_eq!(usage_error(&refused), Some(&UsageError::ForeignPeer { own: (1, 7), peer }));
         assert!(is_recoverable(&refused));
+    }
+}
+
+#[test]
+fn a_restored_store_does_not_start_without_the_state_that_its_log_continues() {
+    let source = Group::open(&open(&created()), 1).unwrap();
+    source.start_log_after(5, 1).unwrap();
+    let mut writer = Writer::new(source.engine());
+    writer.applied(&source, 5, &voters()).unwrap();
+    writer.submit().unwrap().wait().unwrap();
+    let restored = MemVfs::new();
+    source.engine().backup().unwrap().write_in(&restored, Purpose::Replacement, &|_, _| ()).unwrap();
+    let founded = MemVfs::new();
+    found_in(&Founding::of_vfs(restored.copy(), 2).unwrap(), &founded, 1, &voters().voters).unwrap();
+
+    let replacement = Group::open(&open(&restored), 1).unwrap();
+    for index in 6..=7 {
+        replacement.catch_up(None, &[token_entry(&replacement, index)]).unwrap();
+    }
+    let behind = |applied| UsageError::StateMachineBehind { group: 1, applied, stored: 5 };
+    for group in [replacement, Group::open(&open(&founded), 1).unwrap()] {
+        assert_eq!(usage_error(&group.initial_state().unwrap_err()), Some(&behind(0)));
+        assert_eq!(usage_error(&group.clone().resume_at(4, &voters()).err().unwrap()), Some(&behind(4)));
+        assert_eq!(group.resume_at(5, &voters()).unwrap().initial_state().unwrap().conf_state, voters());
     }
 }
