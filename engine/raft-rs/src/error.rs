@@ -13,7 +13,7 @@ pub enum UsageError {
     /// below one that the application has declared durable. A restored store reports index 0 until `resume_at` or a peer's
     /// snapshot shows that the state exists.
     #[error(
-        "group {group}: the state machine is at index {applied}, but was recorded as durable up to {stored}; if it has lost data, replace the node"
+        "group {group}: the state machine is at index {applied}, but was recorded as durable up to {stored}; if it has lost data, restore it or replace the node"
     )]
     StateMachineBehind {
         /// The id of the group.

@@ -18,10 +18,11 @@ use std::time::Duration;
 use raft::eraftpb::{ConfState, Entry, EntryType};
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
-use seawall::{Engine, Error, Founding, GroupId, Outcome, SalvageReport, Vote, WriteBatch};
+use seawall::{Engine, Error, Founding, GroupId, Outcome, SalvageReport, SnapshotOwner, Vote, WriteBatch};
 
 use crate::conf_change;
 use crate::convert::{from_vec, stored};
+use crate::error::{UsageError, misused};
 use crate::group::Group;
 use crate::records::{APPLIED, Applied, FOUNDED, INSTALLING};
 use crate::writer::check_durable;
@@ -31,8 +32,9 @@ use crate::writer::check_durable;
 /// `node` is the id of the new store and its Raft id, and `voters` are the members of each of its groups. The other voters
 /// start with empty, ordinary stores of the new cluster, and must **not** call [`Group::bootstrap`].
 ///
-/// The founder starts as after any restart. A state machine that is durable itself must be the one that belongs to the
-/// source. Raft delivers the rest of the old log, and then an `EntryConfChangeV2`, which must be passed to
+/// The founder starts as after any restart. A state machine that is durable itself is loaded from the stored snapshot. Without
+/// one, or with [`Group::resume_at`], it must be the one that belongs to the source.
+/// Raft delivers the rest of the old log, and then an `EntryConfChangeV2`, which must be passed to
 /// `apply_conf_change` as usual. The joiners receive a snapshot from after that entry.
 ///
 /// # Errors
@@ -93,6 +95,11 @@ fn set_members<V: Vfs>(
     (entry.index, entry.term) = (applied.max(status.last.index.0) + 1, old_term + 1);
     entry.data = from_vec(conf_change::add_voter(node));
     batch.vote(group, Vote::new(entry.term, 0, [])).append(group, stored(&entry));
+    // The state machine may be lost, or newer than a backup. It is loaded again if the store has all that it needs.
+    let has_snapshot = status.snapshot.is_some_and(|pointer| pointer.owner == SnapshotOwner::Owned);
+    if has_snapshot && (1..=status.last.index.0).contains(&applied) {
+        batch.delete_record(group, APPLIED);
+    }
     batch.put_record(group, FOUNDED, Applied { index: entry.index, conf: conf.clone() }.encode());
     match engine.write_timeout(batch, Duration::MAX)?.wait() {
         Outcome::Durable => Ok(()),
@@ -116,6 +123,26 @@ impl<V: Vfs> Group<V> {
             }
         }
         entries
+    }
+
+    /// Before a founder's first start, checks that the application's external state is one that the log continues. A backup does
+    /// not include that state.
+    pub(crate) fn check_founders_state(&self) -> raft::Result<()> {
+        let Some(application) = &self.external else { return Ok(()) };
+        let stored = self.applied()?;
+        if stored >= self.founded_at || self.must_load_snapshot()? {
+            return Ok(());
+        }
+        let status = self.status()?;
+        let applied = application.installed_index()?;
+        if applied > status.last.index.0 && status.last.index.0 == self.founded_at {
+            return Err(self.ahead_of_log(applied, &status));
+        }
+        // That index may count only the installs.
+        if applied < stored && self.external_snapshot(&**application, stored, raft::INVALID_ID)?.is_none() {
+            return Err(misused(UsageError::StateMachineBehind { group: self.id.0, applied, stored }));
+        }
+        Ok(())
     }
 
     /// Deletes the founding's record once the old log is compacted. A store that has records cannot always

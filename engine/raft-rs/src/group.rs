@@ -179,8 +179,7 @@ impl<V: Vfs> Group<V> {
             return Err(misused(UsageError::StateMachineBehind { group: self.id.0, applied, stored }));
         }
         if applied > status.last.index.0 {
-            let (offered, present, last) = (Index(applied), status.commit, status.last.index);
-            return Err(failed(Error::CommitOutOfRange { group: self.id, offered, present, last }));
+            return Err(self.ahead_of_log(applied, &status));
         }
         self.sync()?;
         self.resumed = Some((applied, conf.clone()));
@@ -432,6 +431,22 @@ impl<V: Vfs> Group<V> {
 
     fn held(&self) -> MutexGuard<'_, Held<V>> {
         lock(&self.held)
+    }
+
+    /// The error for a state machine that has applied entries beyond the log.
+    pub(crate) fn ahead_of_log(&self, applied: u64, status: &GroupStatus) -> raft::Error {
+        let last = status.last.index;
+        tracing::warn!(
+            group = self.id.0,
+            "the state machine is at index {applied}, but the log ends at {last}. Wait for the supervisor's `Action::Start`. \
+             If no peer has the entries, use an older state, or bootstrap a new cluster with this one"
+        );
+        failed(Error::CommitOutOfRange {
+            group: self.id,
+            offered: Index(applied),
+            present: status.commit,
+            last,
+        })
     }
 
     pub(crate) fn allow_replay(&self, is_allowed: bool) {

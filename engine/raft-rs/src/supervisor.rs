@@ -360,6 +360,7 @@ impl<V: Vfs> Supervisor<V> {
     }
 
     fn before_start(&self, progress: &Progress) -> raft::Result<()> {
+        self.group.check_founders_state()?;
         // A snapshot that has repaired the group may be newer than its term. Raft would then acknowledge the snapshot's index
         // to a deposed leader, which would commit its own entries up to there.
         let term = progress.snapshot_term.max(self.group.status()?.last.term.0);

@@ -90,3 +90,14 @@ pub(crate) fn update(env: &Env) {
     tails.iter_mut().filter(|tail| tail.is_excused.is_none()).for_each(|tail| tail.update(env));
     *lock(&env.lost_tails) = tails;
 }
+
+/// Called when a disk is lost. A node that is still waiting may no longer have a holder to ask.
+pub(crate) fn reconsider(env: &Env) {
+    let mut tails = lock(&env.lost_tails).clone();
+    for tail in tails.iter_mut().filter(|tail| tail.is_excused == Some(false)) {
+        if env.history(tail.group, |history| history.in_doubt.contains(&tail.node)) {
+            tail.is_excused = None;
+        }
+    }
+    *lock(&env.lost_tails) = tails;
+}

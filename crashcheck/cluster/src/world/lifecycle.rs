@@ -19,7 +19,7 @@ use crate::config::Framework;
 use crate::damage::remap_bad_sectors;
 use crate::disk::Disk;
 use crate::env::lock;
-use crate::oracle::tail::LostTail;
+use crate::oracle::tail::{self, LostTail};
 use crate::report::{Event, Excuse, Kind};
 use crate::state::Nodes;
 use crate::step::Exit;
@@ -262,6 +262,7 @@ impl World {
     pub(super) fn replace_store(&mut self, id: u64) {
         self.crash(id, Exit::Kill, Some(RESTART_DELAY));
         self.strike(|world| world.create_store(id, true));
+        tail::reconsider(&self.env);
         let config = &self.env.config;
         let bootstraps = config.framework == Framework::RaftRs && config.habits(id).always_bootstraps;
         let node = self.node(id);

@@ -2,7 +2,7 @@
 
 use clap::ValueEnum;
 use seawall_cluster::{
-    Change, Config, Damage, Encoding, Event, Exit, Framework, Home, MessageFaults, Plan, Report,
+    Change, Config, Damage, Encoding, Event, Excuse, Exit, Framework, Home, MessageFaults, Plan, Report,
     SnapshotSource, SpaceCheck, Step, Target, When, Who, run,
 };
 
@@ -116,6 +116,27 @@ fn an_uncommitted_corrupt_entry_does_not_block_two_voters() {
     check(2, keep_raft, &steps, Event::BitFlipped);
     let compaction = [WRITE, PAUSE, Step::Snapshot(Who::All)];
     check(2, |_| (), &[&compaction[..], &compaction, &steps].concat(), Event::BitFlipped);
+}
+
+#[test]
+fn two_voters_wait_for_a_founding_if_one_may_have_committed_a_corrupt_entry_alone() {
+    let steps = vec![
+        Step::Change(Who::Nodes(vec![2]), Change::MakeVoter),
+        PAUSE,
+        WRITE,
+        PAUSE,
+        Step::Snapshot(Who::All),
+        Step::Partition(Who::Leader),
+        WRITE,
+        Step::Wait(200),
+        stop(Who::Same, 1000),
+        Step::Damage(Who::Same, Target::Newest(0), Damage::Bit),
+        Step::Reconnect,
+    ];
+    let mut plan = Plan { config: Config { voters: 1, ..Config::plain(Framework::RaftRs, 2) }, steps };
+    assert!(run(&plan, false).excuses.contains_key(&Excuse::MayBeCommitted));
+    plan.steps.extend([Step::Wait(20_000), Step::Found(Who::Others)]);
+    check_on(&[Framework::RaftRs], 2, |config| config.voters = 1, &plan.steps, Event::Founded);
 }
 
 #[test]

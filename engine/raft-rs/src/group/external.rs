@@ -52,7 +52,7 @@ pub trait ExternalSnapshots: Send + Sync {
     fn install(&self, snapshot: &Snapshot) -> Result<()>;
 
     /// The index of the last snapshot that [`install`](Self::install) made durable, or any later index that was applied
-    /// durably, or 0. This is called only after a restore or an interrupted install, or if entries are corrupt.
+    /// durably, or 0. This is called only after a restore, a founding or an interrupted install, or if entries are corrupt.
     ///
     /// # Errors
     /// The error is returned by [`Group::with_external_snapshots`] or [`Group::resume_at`].

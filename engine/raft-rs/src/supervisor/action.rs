@@ -66,6 +66,8 @@ pub enum Wait {
     /// The step has repaired or fetched something, and there is more to do. The next one may follow at once.
     InProgress,
     /// Data is corrupt, and no peer has supplied it. If all members answer and this persists, no intact copy is left.
+    ///
+    /// A durable state machine that the store does not know of is a copy too: save a snapshot of it.
     NoIntactCopy {
         /// What is lost.
         lost: Vec<Lost>,

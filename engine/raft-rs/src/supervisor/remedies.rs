@@ -234,9 +234,12 @@ impl<V: Vfs> Session<'_, V> {
                 break;
             }
             // The entries may never mention the first configuration, so an empty log starts with a snapshot.
+            let needs_snapshot = next == 1 || !self.supervisor.has_first_state()?;
+            if needs_snapshot {
+                self.check_last_entry(peer, next - 1)?;
+            }
             if progress.download.is_some()
-                || next == 1
-                || !self.supervisor.has_first_state()?
+                || needs_snapshot
                 || !self.append_committed(peer, next..=summary.commit)?
             {
                 return self.fetch_snapshot(peer, next, progress);

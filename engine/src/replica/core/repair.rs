@@ -90,6 +90,8 @@ pub(super) struct Trouble {
     pub(super) saved_at: Option<u32>,
     /// The second in which a peer first needed this replacement to apply its log.
     pub(super) replay_needed_at: Option<u32>,
+    /// The end of the missing entries that prevent that, once they have been logged.
+    pub(super) reported_gap: Option<u64>,
     pub(super) needs_fence: bool,
     pub(super) comparison: Comparison,
     /// The leader that has reported this node's removal, and its step count at that time.

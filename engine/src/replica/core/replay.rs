@@ -7,18 +7,27 @@
 use super::repair::{Trouble, has_intact_state};
 use super::tail::needs_help;
 use super::{Directive, Facts, GroupCore, Remedy, Step};
-use crate::replica::summary::Role;
+use crate::replica::summary::{Role, Summary};
 
 /// The peers get this long to find another repair.
 const DELAY_SECONDS: u32 = 15;
 
+fn corrupt_snapshot(peer: &Summary) -> Option<u64> {
+    peer.extension.as_ref().filter(|_| needs_help(peer))?.corrupt_snapshot
+}
+
 /// The index of the newest corrupt snapshot that this log reaches, and that no other node can replace.
 fn needed_index(trouble: &Trouble, facts: &Facts) -> Option<u64> {
-    let corrupt = trouble.summaries().filter(|peer| needs_help(peer));
-    let indexes = corrupt.filter_map(|peer| peer.extension.as_ref()?.corrupt_snapshot);
+    let indexes = trouble.summaries().filter_map(corrupt_snapshot);
     let has_other_source =
         |index| trouble.summaries().any(|peer| peer.role != Role::Stopped && has_intact_state(peer, index));
     indexes.filter(|index| *index <= facts.commit && !has_other_source(*index) && !trouble.has_leader()).max()
+}
+
+/// If all peers wait for a snapshot and have purged entries that this log lacks, the last entry that none of them has.
+fn end_of_gap(trouble: &Trouble, facts: &Facts) -> Option<u64> {
+    let purged = trouble.summaries().map(|peer| corrupt_snapshot(peer).map(|_| peer.purged));
+    purged.min()?.filter(|purged| (1..*purged).contains(&facts.last.index))
 }
 
 impl GroupCore {
@@ -29,6 +38,16 @@ impl GroupCore {
 
     /// Begins a replay, if one has been needed for a while.
     pub(super) fn begin_replay(&mut self, trouble: &mut Trouble, facts: &Facts) -> Option<Step> {
+        if let Some(end) = end_of_gap(trouble, facts)
+            && trouble.reported_gap.replace(end) != Some(end)
+        {
+            tracing::warn!(
+                group = self.group.0,
+                "this store is too old to repair its peers' snapshots: no node that answers has entries {} to {end}. Start \
+                 any member that is down, or restore a newer backup",
+                facts.last.index + 1
+            );
+        }
         let index = needed_index(trouble, facts)?;
         if self.seconds - *trouble.replay_needed_at.get_or_insert(self.seconds) < DELAY_SECONDS {
             return None;

@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use super::contacts::Contact;
 use super::repair::{Answer, Trouble, wait};
 use super::{DEFAULT_TAIL_SECONDS, Doubt, Facts, GroupCore, Obstacle, Remedy, Step, StoreCore};
+use crate::replica::configuration::Configuration;
 use crate::replica::summary::{Role, Summary};
 
 /// Without a cut, a peer that answers but cannot supply its log yet is waited for this long.
@@ -197,6 +198,32 @@ impl GroupCore {
         None
     }
 
+    fn is_sole_voter(&self) -> bool {
+        self.configuration.voters == [[self.node]]
+    }
+
+    /// Learners count unless a leader has answered. One has the last copy if the voters have crashed together, and all have cut
+    /// the entry.
+    fn possible_members(
+        &self,
+        stored: &[Configuration],
+        facts: &Facts,
+        has_leaders_log: bool,
+    ) -> BTreeSet<u64> {
+        let possible = stored.iter().filter(|it| it.index > facts.commit).chain([&self.configuration]);
+        possible
+            .flat_map(|it| if has_leaders_log { it.voters.concat() } else { it.nodes().collect() })
+            .collect()
+    }
+
+    /// The membership may be in a snapshot that only the application can read. And the cut entry of a sole voter may have added a
+    /// peer, which no other voter can report.
+    fn awaited_seeds(&self, facts: &Facts) -> impl Iterator<Item = u64> {
+        let may_be_members =
+            (self.configuration.voters.is_empty() && facts.purged > 0) || self.is_sole_voter();
+        self.contacts.iter().map(Contact::node).filter(move |_| may_be_members)
+    }
+
     /// Chooses the next term once the log has been compared with all voters', or the wait is over.
     fn await_voters(
         &self,
@@ -205,25 +232,16 @@ impl GroupCore {
         facts: &Facts,
     ) -> Result<(), Obstacle> {
         let stored = trouble.configurations.as_ref().ok_or(Obstacle::Failed)?;
-        let possible = stored.iter().filter(|it| it.index > facts.commit).chain([&self.configuration]);
         let finished = &trouble.comparison.finished;
         let terms = trouble.summaries().map(|peer| peer.term);
         let term = terms.fold(trouble.comparison.highest_term.max(facts.term), u64::max);
         let has_leaders_log = trouble
             .summaries()
             .any(|it| it.role == Role::Leader && it.term == term && finished.contains(&it.node));
-
-        // A learner has the last copy if the voters have crashed together, and all have cut the entry.
-        let members: BTreeSet<_> = possible
-            .flat_map(|it| if has_leaders_log { it.voters.concat() } else { it.nodes().collect() })
-            .collect();
-        // The membership may be in a snapshot that only the application can read.
-        let is_hidden = self.configuration.voters.is_empty() && facts.purged > 0;
-        // The cut entry of a sole voter may have added a peer, which no other voter can report.
-        let is_sole_voter = self.configuration.voters == [[self.node]];
-        let seeds = self.contacts.iter().map(Contact::node).filter(|_| is_hidden || is_sole_voter);
-        let awaited: BTreeSet<_> =
-            members.iter().copied().chain(seeds).chain(trouble.peers().map(|peer| peer.node)).collect();
+        let members = self.possible_members(stored, facts, has_leaders_log);
+        let mut awaited: BTreeSet<_> =
+            self.awaited_seeds(facts).chain(trouble.peers().map(|peer| peer.node)).collect();
+        awaited.extend(&members);
         let absent: Vec<_> =
             awaited.into_iter().filter(|node| *node != self.node && !finished.contains(node)).collect();
         // Such a peer may have the only other copy. If this node went on, it would answer that it lacks the entry.
@@ -236,7 +254,7 @@ impl GroupCore {
         }
         let is_incomplete = knows_no_member || !absent.is_empty();
         // A seed that is not a member may not exist.
-        let awaits_only_seeds = is_sole_voter && absent.iter().all(|node| !members.contains(node));
+        let awaits_only_seeds = self.is_sole_voter() && absent.iter().all(|node| !members.contains(node));
         let limit =
             if awaits_only_seeds { self.tail_seconds.min(DEFAULT_TAIL_SECONDS) } else { self.tail_seconds };
         if awaits_repair || (is_incomplete && comparison.waited(self.seconds, facts) < limit) {
@@ -245,8 +263,11 @@ impl GroupCore {
         // The cut write may have been a vote in an open election, and an absent leader may remember a longer log.
         let may_stay = facts.last.term == term && (!is_incomplete || has_leaders_log);
         comparison.next_term = Some(term.saturating_add(u64::from(!may_stay)));
-        if is_incomplete {
-            store.went_on.get_or_insert((self.group, absent));
+        // A replacement may have lost the other copy. It cannot be waited for, because it needs a leader to catch up.
+        let replaced = trouble.summaries().filter(|peer| peer.is_recovering && !has_leaders_log);
+        let unknown: BTreeSet<_> = replaced.map(|peer| peer.node).chain(absent).collect();
+        if is_incomplete || !unknown.is_empty() {
+            store.went_on.get_or_insert((self.group, Vec::from_iter(unknown)));
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use seawall::Store;
 use seawall::replica::Fault;
-use seawall_raft::{Action, Group, Running, Supervisor, Wait};
+use seawall_raft::{Action, Group, Running, Supervisor, Wait, Writer};
 
 use super::{Member, Mode, Remains, Sim, command};
 
@@ -145,6 +145,33 @@ fn the_wait_for_an_absent_voter_ends_with_a_record_unless_it_is_unlimited() {
         sim.run(30);
         assert_eq!([sim.members[&2].has_started, has_gone_on(&sim)], [is_limited; 2]);
     }
+}
+
+#[test]
+fn a_cut_write_whose_other_holder_was_replaced_is_recorded() {
+    let mut sim = cluster(3);
+    let follower = tear(crash_after_acknowledgement(&mut sim));
+    sim.kill(1);
+    sim.boot(1, Remains::empty(1, 1, true));
+    sim.boot(2, follower);
+    sim.run(10);
+    assert!(sim.members[&2].has_started && has_gone_on(&sim));
+}
+
+#[test]
+fn a_sole_voter_waits_for_its_seeds_but_not_without_limit() {
+    let mut sim = cluster(1);
+    sim.raw(1).propose(Vec::new(), command(3)).unwrap();
+    let ready = sim.raw(1).ready();
+    let group = &sim.members[&1].group;
+    let mut writer = Writer::new(group.engine());
+    writer.ready(group, &ready).unwrap();
+    writer.submit().unwrap().wait().unwrap();
+
+    let member = Member::open(1, tear(disk_of(&sim, 1).copy()), sim.mode);
+    let supervisor = member.supervisor.with_seeds([1, 2]).with_peer_wait(None);
+    let start = (0..60).find(|_| matches!(supervisor.step(None, |_, _| None), Ok(Action::Start)));
+    assert_eq!(start, Some(30));
 }
 
 #[test]

@@ -6,9 +6,9 @@ use seawall::replica::Fault;
 use seawall::vfs::Vfs;
 use seawall::vfs::mem::MemVfs;
 use seawall::{Error, Founding};
-use seawall_raft::found_in;
+use seawall_raft::{Action, Wait, found_in};
 
-use super::{MODES, Mode, Remains, Sim, commands};
+use super::{MODES, Member, Mode, Remains, Sim, State, commands};
 
 const NEW_CLUSTER: u64 = 2;
 const VOTERS: [u64; 3] = [5, 2, 3];
@@ -57,6 +57,24 @@ fn all_members_get_the_founders_data_and_only_the_new_configuration() {
             conf.voters.sort_unstable();
             assert_eq!(conf, ([2, 3, 5], []).into(), "{mode:?}");
         }
+    }
+}
+
+#[test]
+fn a_founder_without_its_state_machine_loads_the_snapshot() {
+    let mode = Mode::AppliedIndex;
+    let founder = Remains { state: State::default(), ..founder(&old_stores(mode)[0], 5, 0) };
+    new_cluster(mode, founder).check_service(0..5);
+}
+
+#[test]
+fn a_founder_waits_for_an_external_state_that_its_log_continues() {
+    let mode = Mode::ExternalSnapshots;
+    for applied in [0, 99] {
+        let state = State { applied, ..State::default() };
+        let member = Member::open(5, Remains { state, ..founder(&old_stores(mode)[0], 5, 0) }, mode);
+        let action = member.supervisor.step(None, |_, _| None).unwrap();
+        assert!(matches!(action, Action::Wait(Wait::Failed(_))), "{applied}: {action:?}");
     }
 }
 
