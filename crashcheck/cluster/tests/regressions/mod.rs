@@ -387,6 +387,7 @@ fn seeds_that_have_failed_pass() {
         (RaftRs, 1_430_016, "a restore drops the record that holds the state machine"),
         (RaftRs, 1_430_116, "a restore drops the configuration of an external snapshot"),
         (Openraft010, 1_431_576, "a store is restored without the application's own snapshot"),
+        (Openraft010, 1_500_009, "each append that does not fit puts off the next snapshot"),
         (Openraft09, 501_077, "slow calls prolong the wait after a cut"),
         (Openraft010, 251_375, "a crashed node follows the growing log of a peer without a supervisor"),
         (Openraft010, 251_542, "only a corrupt snapshot shows that an entry is committed"),

@@ -41,7 +41,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
     {
         let mut failures = 0;
         let mut stops_when_full = 0_u32;
-        let mut pause = Pause::none();
+        let mut snapshot_pause = Pause::none();
         // openraft would try the snapshot again at once, and stop again.
         let (replica, mut snapshot_lacked_space) = (&self.group.replica, false);
         loop {
@@ -54,7 +54,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
             let policy = R::take_over(&mut config, self.may_elect(), !snapshot_lacked_space);
             let started = self.unless_failed(start(Arc::new(config))).await?.map_err(|e| format!("{e:#}"));
             let stop = match started {
-                Ok(raft) => self.operate(raft, Some(policy), pause, call).await?,
+                Ok(raft) => self.operate(raft, Some(policy), snapshot_pause, call).await?,
                 Err(why) => Stop::Failed(why),
             };
             self.stop_raft().await?;
@@ -83,9 +83,13 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
                 }
             }
             let doublings = stops_when_full.checked_sub(if snapshot_lacked_space { 1 } else { 2 });
-            pause = doublings.map_or_else(Pause::none, |more| {
+            let pause = doublings.map_or_else(Pause::none, |more| {
                 Pause::new(FULL_DISK_PAUSE * (1 << more.min(5)), &self.group)
             });
+            // Appends that keep failing must not put off the snapshot that would make space for them.
+            if snapshot_lacked_space || !is_full {
+                snapshot_pause = pause;
+            }
             sleep(RESTART_DELAY).await;
             Box::pin(self.await_space(pause, call)).await?;
         }
