@@ -159,6 +159,10 @@ impl Handover {
     /// [`Error::InUse`] if the copy is still open, [`Error::TargetNotEmpty`] if something took the target path meanwhile,
     /// [`Error::Path`] or [`Error::Io`]. Call [`Handover::begin`] again to continue.
     pub fn commit(mut self) -> Result<()> {
+        if is_seawall(&self.source) && is_seawall(&self.staging) {
+            Staging::inherit_cut(&self.source, &self.staging)
+                .map_err(Error::of_target("record a cut write in"))?;
+        }
         self.reserve()?;
         self.retire()?;
         self.publish()

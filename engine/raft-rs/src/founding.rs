@@ -22,7 +22,6 @@ use seawall::{Engine, Error, Founding, GroupId, Outcome, SalvageReport, Snapshot
 
 use crate::conf_change;
 use crate::convert::{from_vec, stored};
-use crate::error::{UsageError, misused};
 use crate::group::Group;
 use crate::records::{APPLIED, Applied, FOUNDED, INSTALLING};
 use crate::writer::check_durable;
@@ -123,26 +122,6 @@ impl<V: Vfs> Group<V> {
             }
         }
         entries
-    }
-
-    /// Before a founder's first start, checks that the application's external state is one that the log continues. A backup does
-    /// not include that state.
-    pub(crate) fn check_founders_state(&self) -> raft::Result<()> {
-        let Some(application) = &self.external else { return Ok(()) };
-        let stored = self.applied()?;
-        if stored >= self.founded_at || self.must_load_snapshot()? {
-            return Ok(());
-        }
-        let status = self.status()?;
-        let applied = application.installed_index()?;
-        if applied > status.last.index.0 && status.last.index.0 == self.founded_at {
-            return Err(self.ahead_of_log(applied, &status));
-        }
-        // That index may count only the installs.
-        if applied < stored && self.external_snapshot(&**application, stored, raft::INVALID_ID)?.is_none() {
-            return Err(misused(UsageError::StateMachineBehind { group: self.id.0, applied, stored }));
-        }
-        Ok(())
     }
 
     /// Deletes the founding's record once the old log is compacted. A store that has records cannot always

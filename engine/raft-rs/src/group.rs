@@ -71,7 +71,7 @@ pub struct Group<V: Vfs = OsVfs> {
     pub(crate) external: Option<Arc<dyn ExternalSnapshots>>,
     fetcher: Option<Arc<Fetcher<V>>>,
     /// The applied index and configuration that were given to [`Group::resume_at`].
-    resumed: Option<(u64, ConfState)>,
+    pub(crate) resumed: Option<(u64, ConfState)>,
     /// The index of the founding entry in a store that [`found`](crate::found) has written, or 0.
     pub(crate) founded_at: u64,
     pub(crate) terms: Arc<Terms>,

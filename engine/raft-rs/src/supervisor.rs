@@ -111,10 +111,14 @@ impl<V: Vfs> Supervisor<V> {
     #[must_use]
     pub fn new(group: &Group<V>, node: u64) -> Self {
         let replica = Arc::new(Replica::new(&group.engine, group.id, group.id));
+        let core = Supervised::new(replica, group.incarnation, node, Library::RaftRs);
+        core.observe_unsaved(
+            group.resumed.as_ref().map(|(applied, _)| *applied).filter(|applied| *applied > 0),
+        );
         Self {
             progress: Mutex::default(),
             requests: Mutex::default(),
-            core: Supervised::new(replica, group.incarnation, node, Library::RaftRs),
+            core,
             group: group.clone(),
             node,
             seeds: Vec::new(),
@@ -360,7 +364,8 @@ impl<V: Vfs> Supervisor<V> {
     }
 
     fn before_start(&self, progress: &Progress) -> raft::Result<()> {
-        self.group.check_founders_state()?;
+        let may_have_lost_end = !progress.has_run && self.core.was_in_doubt();
+        self.group.check_external_state(may_have_lost_end).inspect_err(|_| self.core.compare_again())?;
         // A snapshot that has repaired the group may be newer than its term. Raft would then acknowledge the snapshot's index
         // to a deposed leader, which would commit its own entries up to there.
         let term = progress.snapshot_term.max(self.group.status()?.last.term.0);

@@ -9,9 +9,12 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use seawall_format::types::Epoch;
 
-use crate::metadata::identity;
+use super::Engine;
+use crate::inspect::Store;
+use crate::metadata::{audit_log, identity};
 use crate::recovery::{self, Conditions, Examined};
 use crate::types::error::{Error, Result};
+use crate::types::options::Options;
 use crate::vfs::os::OsVfs;
 
 /// Each with whether its migration extends an existing store.
@@ -31,6 +34,16 @@ impl Staging {
     pub fn new(dir: &Path, extends_store: bool) -> Self {
         directories().insert(dir.to_owned(), extends_store);
         Self(dir.to_owned())
+    }
+
+    /// If the source has cut a write that may have been acknowledged, makes the closed copy wait for its peers as the source would.
+    pub fn inherit_cut(source: &Path, copy: &Path) -> Result<()> {
+        if !audit_log::has_unconfirmed_cut(&Store::evidence(source)?) {
+            return Ok(());
+        }
+        let (engine, _) = Engine::open(copy, Options::default())?;
+        engine.record_possible_cut()?;
+        engine.close()
     }
 
     pub(super) fn contains(dir: &Path) -> bool {

@@ -43,6 +43,11 @@ fn leaves_cut_unconfirmed(event: &Event) -> Option<bool> {
     }
 }
 
+/// Whether a write was cut, and the log has not been compared with the peers' since.
+pub(crate) fn has_unconfirmed_cut(log: &Evidence) -> bool {
+    log.events.iter().rev().find_map(|noted| leaves_cut_unconfirmed(&noted.event)) == Some(true)
+}
+
 /// Reads the audit log. Corruption is described in the result, and is not an error.
 pub fn read<V: Vfs>(vfs: &V, store: &[u8; 16]) -> Result<Evidence> {
     look(vfs, store, &mut Vec::new())
@@ -130,10 +135,8 @@ impl<V: Vfs> AuditLog<V> {
         reached: u64,
     ) -> io::Result<Self> {
         let (newest, findings) = (found.newest().max(reached), Findings::of(found, reached));
-        let is_cut =
-            found.events.iter().rev().find_map(|noted| leaves_cut_unconfirmed(&noted.event)) == Some(true);
         let with = |file, end| Self {
-            has_unconfirmed_cut: is_cut.into(),
+            has_unconfirmed_cut: has_unconfirmed_cut(found).into(),
             ..Self::after(vfs, file, store, epoch, newest, end)
         };
         if found.missing {

@@ -169,7 +169,7 @@ impl GroupCore {
         }
     }
 
-    /// Reports the index of a snapshot in memory that has outlived Raft's state machine.
+    /// Reports the index of a state that exists without a running Raft, and that the store does not have.
     pub(super) fn observe_unsaved(&mut self, index: Option<u64>) {
         let is_new = std::mem::replace(&mut self.kept_applied, index) < index;
         if let Some(trouble) = self.trouble.as_mut().filter(|_| is_new) {

@@ -185,6 +185,16 @@ impl<V: Vfs> Supervised<V> {
         lock(&self.state).core.is_replaying()
     }
 
+    /// Whether the store may have lost its last write when it was opened.
+    pub fn was_in_doubt(&self) -> bool {
+        lock(&self.store.core).was_in_doubt()
+    }
+
+    /// Reports that Raft has not started, because the log may lack entries that a peer can supply later.
+    pub fn compare_again(&self) {
+        lock(&self.state).core.compare_again();
+    }
+
     /// Adds nodes that may be members.
     pub fn add_seeds(&self, nodes: impl IntoIterator<Item = u64>) {
         let core = &mut lock(&self.state).core;
@@ -238,7 +248,7 @@ impl<V: Vfs> Supervised<V> {
         }
     }
 
-    /// While openraft is stopped, reports the last index of a snapshot that is only in memory. A step may ask to save it.
+    /// While Raft is stopped, reports the last index of a state that the store does not have. A step may ask to save it.
     pub fn observe_unsaved(&self, index: Option<u64>) {
         lock(&self.state).core.observe_unsaved(index);
     }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata};
 use raft::{GetEntriesContext, RaftState, RawNode, Storage, StorageError};
-use seawall::{CreateOptions, Engine};
-use seawall_raft::Group;
+use seawall::{CreateOptions, Engine, GroupId};
+use seawall_raft::{Action, Group, Supervisor, Wait};
 
 use super::{assert_fails, temporary};
 use crate::raft_rs::{Export, Import, StoredSnapshot, copy, migrate, verify};
@@ -171,6 +171,36 @@ fn every_shape_of_store_moves_to_seawall_starts_raft_and_moves_back() {
         let config = raft::Config { id: 1, applied: store.applied, ..raft::Config::default() };
         let node = RawNode::new(&config, group, &slog::Logger::root(slog::Discard, slog::o!())).unwrap();
         assert_eq!(node.raft.hard_state(), store.hard);
+    }
+}
+
+#[test]
+fn a_node_that_has_cut_a_write_still_waits_for_its_peers_after_a_migration() {
+    for is_torn in [false, true] {
+        let (_dir, [live, old, new]) = temporary(["live", "old", "new"]);
+        drop(open(&live, true).unwrap());
+        let options = seawall::Options { driver: seawall::Driver::Caller, ..seawall::Options::default() };
+        let mut group = Group::open(&Arc::new(Engine::open(&live, options).unwrap().0), 1).unwrap();
+        copy(&changed(|_| {}), &mut group, &mut Options::default()).unwrap();
+        let index = group.last_index().unwrap() + 1;
+        let term = group.term(index - 1).unwrap();
+        group
+            .engine()
+            .append(GroupId(1), &[seawall::Entry::command(index, term, *b"the last write")])
+            .unwrap();
+        assert!(std::process::Command::new("cp").arg("-r").args([&live, &old]).status().unwrap().success());
+        for file in std::fs::read_dir(&old).unwrap().flatten().filter(|_| is_torn) {
+            let mut bytes = std::fs::read(file.path()).unwrap_or_default();
+            if let Some(at) = bytes.windows(14).position(|part| part == b"the last write") {
+                bytes[at] ^= 1;
+                std::fs::write(file.path(), bytes).unwrap();
+            }
+        }
+
+        migrate(Migration::new(old, &new, 1), |path| Ok(Source::of_node(open(path, false)?, 1)), open)
+            .unwrap();
+        let action = Supervisor::new(&open(&new, false).unwrap(), 1).step(None, |_, _| None).unwrap();
+        assert_eq!(matches!(action, Action::Wait(Wait::CutWrite { .. })), is_torn, "{action:?}");
     }
 }
 

@@ -52,7 +52,7 @@ pub trait ExternalSnapshots: Send + Sync {
     fn install(&self, snapshot: &Snapshot) -> Result<()>;
 
     /// The index of the last snapshot that [`install`](Self::install) made durable, or any later index that was applied
-    /// durably, or 0. This is called only after a restore, a founding or an interrupted install, or if entries are corrupt.
+    /// durably, or 0. This is called only after a crash, a restore, a founding or an interrupted install, or if entries are corrupt.
     ///
     /// # Errors
     /// The error is returned by [`Group::with_external_snapshots`] or [`Group::resume_at`].
@@ -160,6 +160,30 @@ impl<V: Vfs> Group<V> {
         let snapshot = self.external_snapshot(&**application, index, raft::INVALID_ID)?;
         let metadata = snapshot.as_ref().map(Snapshot::get_metadata).filter(|it| it.index <= durable);
         metadata.map_or(Ok(()), |metadata| self.switch_log(&Install::of(metadata)))
+    }
+
+    /// Before a start, checks that the log continues the application's state. After a crash, the log may have lost its end. A
+    /// founder may come from a backup, which does not include that state.
+    pub(crate) fn check_external_state(&self, may_have_lost_end: bool) -> Result<()> {
+        let Some(application) = &self.external else { return Ok(()) };
+        let stored = self.applied()?;
+        let is_new_founder = stored < self.founded_at;
+        if !(is_new_founder || may_have_lost_end) || self.must_load_snapshot()? {
+            return Ok(());
+        }
+        let status = self.status()?;
+        let applied = application.installed_index()?;
+        if applied > status.last.index.0 {
+            return Err(self.ahead_of_log(applied, &status));
+        }
+        // That index may count only the installs.
+        if is_new_founder
+            && applied < stored
+            && self.external_snapshot(&**application, stored, raft::INVALID_ID)?.is_none()
+        {
+            return Err(misused(UsageError::StateMachineBehind { group: self.id.0, applied, stored }));
+        }
+        Ok(())
     }
 
     /// Refuses a group whose log may not match its state machine.

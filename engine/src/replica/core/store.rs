@@ -144,6 +144,10 @@ impl StoreCore {
         self.doubt.filter(|_| self.unconfirmed.contains(&group))
     }
 
+    pub(crate) fn was_in_doubt(&self) -> bool {
+        self.doubt.is_some()
+    }
+
     pub(crate) fn confirm_tail(&mut self, group: GroupId) {
         self.unconfirmed.remove(&group);
     }

@@ -118,6 +118,11 @@ impl GroupCore {
             Lag::Noted { own_commit: self.commit, peer_purged: peer.purged, due, asked_at: self.seconds };
     }
 
+    /// Makes the next step of a stopped group take whatever its peers' logs have beyond its own.
+    pub(crate) fn compare_again(&mut self) {
+        self.lag = Lag::Adopting;
+    }
+
     /// Whether Raft must stop, so that this node can take a corrupt peer's committed entries.
     pub(super) fn must_adopt(&mut self, facts: &Facts) -> bool {
         if let Lag::Noted { own_commit, peer_purged, due, asked_at } = self.lag

@@ -175,6 +175,48 @@ fn a_sole_voter_waits_for_its_seeds_but_not_without_limit() {
 }
 
 #[test]
+fn raft_does_not_start_behind_an_external_state_after_a_crash() {
+    let mut sim = Sim::new(Mode::ExternalSnapshots, 1);
+    sim.write(0..3);
+    let last = sim.members[&1].status().last.index.0;
+    for applied in [last, last + 1] {
+        let mut remains = disk_of(&sim, 1).copy();
+        remains.state.applied = applied;
+        let action = Member::open(1, remains, sim.mode).supervisor.step(None, |_, _| None).unwrap();
+        assert_eq!(matches!(action, Action::Start), applied == last, "{action:?}");
+    }
+}
+
+#[test]
+fn a_log_that_is_behind_its_external_state_takes_the_entries_of_a_peer_that_returns() {
+    let mut sim = Sim::new(Mode::ExternalSnapshots, 3);
+    sim.write(0..3);
+    let mut remains = disk_of(&sim, 2).copy();
+    sim.write([3]);
+    remains.state = sim.members[&1].state.clone();
+    let supervisor = Member::open(2, remains, sim.mode).supervisor;
+    assert!(matches!(supervisor.step(None, |_, _| None), Ok(Action::Wait(Wait::Failed(_)))));
+    let call = |node, request: &[u8]| Some(sim.members[&node].supervisor.serve(request));
+    assert!((0..5).any(|_| matches!(supervisor.step(None, call), Ok(Action::Start))));
+}
+
+#[test]
+fn a_state_machine_that_was_given_to_resume_at_replaces_a_corrupt_snapshot() {
+    let mut sim = cluster(1);
+    sim.members[&1].snapshot(0);
+    let state = sim.members[&1].state.clone();
+    let remains = sim.kill(1);
+    for (path, sector) in remains.sectors_of(1, ".chunk") {
+        remains.vfs.open(&path).unwrap().write_at(b"damage", sector).unwrap();
+    }
+    let group = Member::open(1, remains, sim.mode).group.resume_at(state.applied, &state.conf).unwrap();
+    let supervisor = Supervisor::new(&group, 1);
+    assert!(matches!(supervisor.step(None, |_, _| None), Ok(Action::Snapshot)));
+    group.save_snapshot(state.applied, &state.conf, &state.data).unwrap();
+    assert!(matches!(supervisor.step(None, |_, _| None), Ok(Action::Start)));
+}
+
+#[test]
 fn a_state_machine_is_saved_if_no_log_has_the_entry() {
     for drops_raft in [false, true] {
         let mut sim = cluster(3);
