@@ -7,6 +7,7 @@ use seawall_raft::{Action, Running, Wait};
 
 use super::Replica;
 use crate::application::End;
+use crate::config::Home;
 use crate::report::Event;
 
 const STEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -57,6 +58,12 @@ impl Replica {
         match (action, &mut self.raw) {
             (Action::Start, None) => self.start()?,
             (Action::Wait(Wait::Failed(error)), None) => return Err(error),
+            // The guide asks this for a durable state machine that the store does not know of, as after a founding.
+            (Action::Wait(Wait::NoIntactCopy { .. }), None)
+                if self.context.habits().home == Home::Records && self.group.must_load_snapshot()? =>
+            {
+                self.snapshot(0)?;
+            }
             (Action::Wait(_), None) | (Action::Continue, Some(_)) => {}
             (Action::Stop, _) => self.stop(),
             (Action::Snapshot, _) => self.snapshot(0)?,
