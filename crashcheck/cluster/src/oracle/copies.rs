@@ -21,6 +21,7 @@ struct Frozen {
     machines: BTreeMap<u64, u64>,
     /// The index of each group's snapshot in the application's own storage.
     own_snapshots: BTreeMap<u64, u64>,
+    runs_unsupervised: bool,
 }
 
 /// All nodes at one moment.
@@ -157,6 +158,7 @@ impl Census {
             let has_own = env.config.has_own_snapshots(node);
             Frozen {
                 store: disk.copy_store(),
+                runs_unsupervised: process.as_ref().is_some_and(|it| !it.context.is_supervised),
                 machines: each_group(&|group| view(group).map_or(0, |view| view.applied)),
                 own_snapshots: each_group(&|group| if has_own { disk.saved_index(group) } else { 0 }),
             }
@@ -175,6 +177,10 @@ impl Census {
     /// Whether these nodes together had everything that was acknowledged by then.
     pub(crate) fn is_complete(&self, env: &Env, group: u64, nodes: &Nodes) -> bool {
         recoverable_index(env, group, &self.holdings(env, group, nodes)) >= self.acknowledged(group)
+    }
+
+    pub(crate) fn runs_unsupervised(&self, node: u64) -> bool {
+        self.nodes[&node].runs_unsupervised
     }
 
     pub(crate) fn acknowledged(&self, group: u64) -> u64 {

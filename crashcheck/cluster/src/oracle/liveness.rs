@@ -133,6 +133,14 @@ impl Outage<'_> {
         if has_failed && recoverable_index(self.env, self.group, &then) < index {
             return Verdict::Excused(Excuse::StorePoisoned);
         }
+        // Nothing scrubs such a node's snapshot before Raft purges the log, or saves the state machine that is then the last copy.
+        for (node, holding) in then.iter_mut().filter(|(node, _)| census.runs_unsupervised(**node)) {
+            let purged = self.holdings[node].purged().min(holding.corrupt_snapshot.unwrap_or(0));
+            holding.log.retain(|index, _| *index > purged);
+        }
+        if recoverable_index(self.env, self.group, &then) < index {
+            return Verdict::Excused(Excuse::NoSupervisor);
+        }
         let copies: Vec<_> = then.iter().map(|(node, it)| format!("node {node} had {it}")).collect();
         let text = format!("no fault destroyed the last copy: at {:?}, {}", census.at, copies.join("; "));
         Verdict::Failed(Kind::LastCopyDiscarded, text)
