@@ -107,6 +107,26 @@ def repair(name: str, **changed: str) -> Instance:
     return Instance(name, "SeawallRepair", "P47Leader P47Kept P47Acked", {**constants, **changed})
 
 
+def stores(name: str, **changed: str) -> Instance:
+    """An instance of peers that remember a member's store."""
+    constants = {"Copies": "{1, 2}", "Peers": "{1, 2}", "MaxEvents": "4", "MaxFaults": "1", "Bug": '"none"'}
+    return Instance(name, "SeawallStores", "P48Current P48One P48Needless", {**constants, **changed})
+
+
+def rejoin(name: str, **changed: str) -> Instance:
+    """An instance of a cluster with stale nodes."""
+    constants = {
+        "First": "{1, 2, 3}",
+        "Later": "{1, 2, 3}",
+        "Candidacies": "{11, 22}",
+        "Fragile": "{1, 3}",
+        "MaxEntries": "2",
+        "MaxLosses": "1",
+        "Bug": '"none"',
+    }
+    return Instance(name, "SeawallRejoin", "P49Leader P49Kept", {**constants, **changed})
+
+
 def gap(name, records, **changed):
     """An instance of recovery past destroyed frames."""
     constants = {"MaxRecords": str(records), "MaxIndex": "3", "MaxTerm": "3", "Scattered": "FALSE", "Bug": '"none"'}
@@ -138,6 +158,10 @@ GATE = [
     repair("repair, two corrupt entries", MaxCorruptions="2"),
     repair("repair, a cut write", Candidacies="{11, 12, 23}", MaxCorruptions="0", MaxCuts="1"),
     repair("repair, a corrupt entry and a cut write", MaxCuts="1"),
+    stores("stale stores, two peers"),
+    rejoin("stale nodes, a voter is added", First="{1, 2}", Candidacies="{11, 23, 32}", Fragile="{1, 2, 3}"),
+    rejoin("stale nodes, a voter is removed", Later="{1, 3}"),
+    rejoin("stale nodes, two of three", MaxLosses="2", MaxEntries="1", Candidacies="{11, 12, 22}"),
 ]
 # Checked whatever --every is, because a sample of GATE would leave out the module.
 ALWAYS = [gap("gaps, one run", 5), manifest("manifest, missing and foreign segments")]
@@ -151,6 +175,8 @@ FULL = [
     gap("gaps, scattered in a longer log", 6, Scattered="TRUE"),
     repair("repair, three terms", Candidacies="{11, 22, 31}", MaxEntries="3"),
     repair("repair, four nodes", Nodes="{1, 2, 3, 4}"),
+    stores("stale stores, three peers", Peers="{1, 2, 3}", MaxEvents="5"),
+    rejoin("stale nodes, three terms", Candidacies="{12, 21, 32}", Fragile="{3}"),
 ]
 
 
@@ -178,6 +204,18 @@ def repair_bug(name: str, text: str, **changed: str) -> Bug:
     """An injected bug of a repair from peers."""
     instance = repair(name, Bug=f'"{name}"', **changed)
     return Bug(name, "P47", text, instance.invariants, instance)
+
+
+def stores_bug(name: str, text: str, **changed: str) -> Bug:
+    """An injected bug of the peers' memory of a store."""
+    instance = stores(name, Bug=f'"{name}"', **changed)
+    return Bug(name, "P48", text, instance.invariants, instance)
+
+
+def rejoin_bug(name: str, text: str, **changed: str) -> Bug:
+    """An injected bug of a stale node's catch-up."""
+    instance = rejoin(name, Bug=f'"{name}"', **changed)
+    return Bug(name, "P49", text, instance.invariants, instance)
 
 
 def mirror_bug(name, caught_by, text):
@@ -308,4 +346,21 @@ BUGS = [
     repair_bug("LongerLogAdopted", "logs are compared by their length", MaxCorruptions="0", MaxCuts="1", MaxEntries="3"),
     repair_bug("CutVoteRepeated", "a node votes again in the term of a vote that it has cut",
                Candidacies="{11, 12}", MaxCorruptions="0", MaxCuts="1"),
+    stores_bug("PositionsOnly", "a copy that has written as much as another passes for it"),
+    stores_bug("NoGenerations", "a peer that has missed a catch-up accuses the store again", Peers="{1, 2, 3}"),
+    stores_bug("AnyCallIntroduces", "a request, which may be old, shows that a peer has reached this copy"),
+    stores_bug("CallNotAwaited", "a copy takes part although its peers reach another"),
+    stores_bug("StalenessForgotten", "a restart ends the need to catch up"),
+    stores_bug("CallerRecorded", "a peer records a copy that it has not reached"),
+    stores_bug("StaleRecorded", "a store that has not caught up retires the current one"),
+    stores_bug("NotAnnounced", "a store that has caught up votes before its peers have recorded it"),
+    rejoin_bug("StaleVotes", "a stale node votes"),
+    rejoin_bug("TokenOnlyAppended", "a deposed leader's token is accepted", Fragile="{3}"),
+    rejoin_bug("OldCommitProves", "a commit from before the loss takes the place of a token", Fragile="{3}"),
+    rejoin_bug("TermNotRaised", "a node votes again in a term that it has forgotten", Candidacies="{11, 12}"),
+    rejoin_bug("MajorityAnswers", "a stale node compares its log with only a majority"),
+    rejoin_bug("OldVotersAsked", "a stale node overlooks a voter that was added", First="{1, 2}"),
+    rejoin_bug("ChangeWithoutOldVoters", "only the new voters commit a change", First="{1, 2}"),
+    rejoin_bug("StaleQuorum", "a stale majority takes the log of the rest", MaxLosses="2", MaxEntries="1"),
+    rejoin_bug("MajorityBegins", "a majority of empty nodes begins a cluster"),
 ]
