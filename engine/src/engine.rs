@@ -9,10 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize};
 
 use seawall_format::space::Space;
-use seawall_format::types::{Epoch, Identity, Shape};
+use seawall_format::types::{Epoch, Identity, Position, Shape};
 
 use crate::admission::Losses;
 use crate::metadata::identity;
+use crate::metadata::peer_files::PeerFiles;
 use crate::mirror::MirrorControl;
 use crate::recovery::{self, Conditions, Opened, Recovered};
 use crate::sync::Mutex;
@@ -60,6 +61,7 @@ pub use claim::Claim;
 pub use scrub::Scrubbed;
 use shared::Shared;
 pub use snapshots::SnapshotWriter;
+pub(crate) use supervision::GENERATION_KEY;
 pub(crate) use throttle::Stopwatch;
 pub use transfer::{Received, SnapshotReceiver, SnapshotSender};
 
@@ -85,6 +87,12 @@ pub struct Engine<V: Vfs = OsVfs> {
     mirror: Option<Arc<dyn MirrorControl>>,
     /// Updates the guard file, if there is one.
     record_progress: Option<Arc<dyn Fn() -> Result<()> + Send + Sync>>,
+    guard_hold: guard::GuardHold,
+    /// It was opened with [`Builder::open_auto`].
+    is_automatic: bool,
+    peer_files: Mutex<PeerFiles>,
+    /// The last position that recovery found.
+    opened_at: Position,
     is_scrubbed: AtomicBool,
     /// Whether a supervisor has started the stall watchdog.
     is_watched: AtomicBool,
@@ -145,7 +153,7 @@ impl<V: Vfs> Engine<V> {
         let shape = found.shape;
         let options = conditions.options.clone();
         let space = Space::of(&shape, shape.longest(), u64::from(options.max_batch_bytes));
-        let Opened { recovered, suspect_chunks: suspects, marked } =
+        let Opened { recovered, suspect_chunks: suspects, marked, peer_files } =
             recovery::recover(&vfs, &lock, found, conditions)?;
         let Recovered { log, mut report, blocking, damaged, usage } = recovered;
         let is_replacement = found.is_replacement || marked.is_some();
@@ -175,6 +183,10 @@ impl<V: Vfs> Engine<V> {
             replacement,
             mirror: None,
             record_progress: None,
+            guard_hold: guard::GuardHold::default(),
+            is_automatic: false,
+            peer_files: Mutex::new(peer_files),
+            opened_at: report.position,
             is_scrubbed: false.into(),
             is_watched: false.into(),
             snapshots_without_space: 0.into(),

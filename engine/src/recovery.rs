@@ -49,6 +49,7 @@ use seawall_format::types::Digest;
 
 use crate::log::preallocate::{self, SHARED_BLOCKS};
 use crate::metadata::identity::{self, IdentityFile};
+use crate::metadata::peer_files::PeerFiles;
 use crate::types::error::{Error, Result};
 use crate::types::report::Repair;
 use crate::vfs::Vfs;
@@ -60,6 +61,7 @@ pub(crate) struct Opened<V: Vfs> {
     pub suspect_chunks: BTreeSet<Digest>,
     /// The new identity file, locked, if the store was marked as a replacement.
     pub marked: Option<V::File>,
+    pub peer_files: PeerFiles,
 }
 
 /// Recovers a store whose identity file is locked. Retries once if a record vanished from the page cache between the scan
@@ -111,6 +113,9 @@ fn attempt<V: Vfs>(
         report.warn(first.caveat);
         return Ok(opened);
     }
+    let owner = &found.shape.identity;
+    let peer_files =
+        if look.facts.has_peer_files { PeerFiles::read(vfs, owner)? } else { PeerFiles::empty(owner) };
     trim_spares(vfs, &mut look.facts, &found.shape)?;
     let is_unshared = preallocate::unshare(vfs, look.facts.preallocated.iter().map(|(name, _)| name.clone()));
     let marked =
@@ -118,5 +123,5 @@ fn attempt<V: Vfs>(
     let identity = marked.as_ref().map_or((lock, found), |(lock, found)| (lock, found));
     let mut recovered = apply(vfs, identity, &look, plan, conditions)?;
     recovered.report.warn((!is_unshared).then_some(SHARED_BLOCKS));
-    Ok(Opened { recovered, suspect_chunks, marked: marked.map(|(lock, _)| lock) })
+    Ok(Opened { recovered, suspect_chunks, peer_files, marked: marked.map(|(lock, _)| lock) })
 }

@@ -9,8 +9,12 @@ mod chunks;
 mod configuration;
 #[doc(hidden)]
 mod core;
+mod divergence;
 mod extension;
+mod greeting;
 pub(crate) mod history;
+mod leaderships;
+mod objection;
 #[doc(hidden)]
 mod pages;
 mod summary;
@@ -28,7 +32,8 @@ use crate::types::error::{Error, Result};
 use crate::types::report::Lost;
 use crate::vfs::Vfs;
 use crate::vfs::os::OsVfs;
-use history::History;
+use history::{FIRST_ENTRY, History};
+pub use objection::Objection;
 pub use summary::{Members, Role, Summary};
 
 /// How much the log may grow while compaction waits for a peer.
@@ -59,10 +64,10 @@ pub enum Fault {
     Removed,
     /// The node's log and its peers' do not continue the same history.
     #[error(
-        "the two nodes have different histories: they come from different foundings, or were restored with their votes. \
-         Find out which has the right data before you change either. If a majority has it, move the other's store aside and \
-         start it as a replacement. Otherwise stop the majority, which may have started as a cluster of its own after a \
-         founding, and let its nodes join with empty directories"
+        "the two nodes have different histories: they come from different foundings, a majority was reverted, or the group's \
+         id was used again. Each side may have the only copy of some writes, so keep all directories. To go on with the \
+         majority's data, move the other's directory aside and start it with an empty one. To go on with the other's, stop the \
+         majority and found a new cluster from that store"
     )]
     OtherHistory,
     /// The node cannot be reached at the address that the membership has for it.
@@ -232,7 +237,9 @@ impl<V: Vfs> Replica<V> {
         self.engine.scrub_unless_threaded();
         self.release_idle_snapshots();
         self.count_missed_round(|node| peers.iter().any(|peer| peer.node == node));
-        self.settle_history((own.role == Role::Leader).then_some(own.term), own.commit);
+        let wrote_first = own.commit >= FIRST_ENTRY.0
+            && self.engine.term(self.log, FIRST_ENTRY).is_ok_and(|term| term.0 == own.term);
+        self.history.settle(&self.engine, self.log, own.role == Role::Leader && wrote_first);
         let (same, other): (Vec<_>, Vec<_>) = peers.iter().partition(|peer| self.admit(own, peer).is_ok());
         if own.is_quorum(other.iter().map(|peer| peer.node)) {
             if other.iter().any(|peer| own.has_diverged_from(peer)) {
@@ -247,10 +254,6 @@ impl<V: Vfs> Replica<V> {
         if let Some(pin) = &mut *lock(&self.pin) {
             pin.missed_rounds = if has_answered(pin.node) { 0 } else { pin.missed_rounds.saturating_add(1) };
         }
-    }
-
-    fn settle_history(&self, leads_in: Option<u64>, commit: u64) -> Option<u64> {
-        self.history.settle(&self.engine, self.log, leads_in, commit)
     }
 
     /// Compaction would remove the evidence, and the next start would then succeed.

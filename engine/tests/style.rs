@@ -33,7 +33,7 @@ const LAYERS: &[(&str, &str)] = &[
         "sync vfs snapshot types state metadata log recovery mirror inspect backup admission commit background",
     ),
     // These write through an engine.
-    ("replica", "sync vfs snapshot types state metadata log recovery backup commit engine"),
+    ("replica", "inspect sync vfs snapshot types state metadata log recovery backup commit engine"),
     ("restore", "sync vfs snapshot types state metadata log recovery inspect backup engine replica"),
     ("internals renamed", "backup sync vfs snapshot types metadata log recovery inspect engine"),
 ];

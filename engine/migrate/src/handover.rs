@@ -162,6 +162,8 @@ impl Handover {
         if is_seawall(&self.source) && is_seawall(&self.staging) {
             Staging::inherit_cut(&self.source, &self.staging)
                 .map_err(Error::of_target("record a cut write in"))?;
+            seawall::replica::supervised::inherit_peers(&self.source, &self.staging)
+                .map_err(Error::of_target("record the peers in"))?;
         }
         self.reserve()?;
         self.retire()?;

@@ -16,8 +16,8 @@ use serde::Serialize;
 use crate::group::{encode_id, is_log};
 use crate::{Node, node_number};
 
-/// Why a node is started. Take it from the operator, for example as a command-line flag, and never from whether the
-/// directory is empty. It parses from `new-cluster`, `restart` and `replacement`.
+/// Why a node is started. With a [`Supervisor`](crate::Supervisor), always use `Auto`. Otherwise take it from the operator, and never
+/// from whether the directory is empty. It parses from `auto`, `new-cluster`, `restart` and `replacement`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Intent {
@@ -30,6 +30,8 @@ pub enum Intent {
     /// in which no group can vote yet. Its groups cannot start until they have caught up. Once one has caught up,
     /// use `Restart`, which also lets the others continue.
     Replacement,
+    /// Any start of a node whose groups all have a supervisor: see [`Builder::open_auto`].
+    Auto,
 }
 
 impl FromStr for Intent {
@@ -38,11 +40,12 @@ impl FromStr for Intent {
     fn from_str(word: &str) -> Result<Self> {
         match word {
             "new-cluster" => Ok(Self::NewCluster),
+            "auto" => Ok(Self::Auto),
             "restart" => Ok(Self::Restart),
             "replacement" => Ok(Self::Replacement),
             _ => Err(Error::InvalidOption {
                 option: "intent",
-                why: "must be new-cluster, restart or replacement",
+                why: "must be auto, new-cluster, restart or replacement",
             }),
         }
     }
@@ -139,7 +142,10 @@ impl<V: Vfs> Node<V> {
         configure: impl FnOnce(&mut CreateOptions, &mut Options),
     ) -> Result<(Self, RecoveryReport)> {
         let start = Start::new(builder, intent, cluster, id, configure)?;
-        start.prepare(&vfs, None, &|options| start.creator().create_in(&vfs, options))?;
+        if intent == Intent::Auto {
+            return start.builder.open_auto_in(vfs, &start.create).map(|opened| start.node(opened));
+        }
+        start.prepare(&vfs, None, &|options| start.builder.create_in(&vfs, options))?;
         start.builder.open_in(vfs).map(|opened| start.node(opened))
     }
 }
@@ -163,7 +169,7 @@ impl Start {
     ) -> Result<Self> {
         let (node, replacement) = (node_number(id), intent == Intent::Replacement);
         let (mut create, mut mirror) = (CreateOptions::new(cluster, node), None);
-        let builder = builder.clone().adjust_options(|options| {
+        let builder = builder.clone().feature_if_new(Feature::ExactPayloads).adjust_options(|options| {
             configure(&mut create, options);
             options.expect = Some((cluster, node));
             mirror = options.mirror.as_ref().map(|mirror| mirror.dir.clone());
@@ -179,14 +185,12 @@ impl Start {
         })
     }
 
-    /// Only a new store gets the feature at once: an open would add it to an old one.
-    fn creator(&self) -> Builder {
-        self.builder.clone().feature(Feature::ExactPayloads)
-    }
-
     fn at(self, dir: &Path) -> Result<(Node, RecoveryReport)> {
+        if self.intent == Intent::Auto {
+            return self.builder.open_auto(dir, &self.create).map(|opened| self.node(opened));
+        }
         let second = self.mirror.as_ref().map(OsVfs::at);
-        self.prepare(&OsVfs::at(dir), second, &|options| self.creator().create(dir, options))?;
+        self.prepare(&OsVfs::at(dir), second, &|options| self.builder.create(dir, options))?;
         self.builder.open(dir).map(|opened| self.node(opened))
     }
 

@@ -105,6 +105,11 @@ impl State {
         self.frames.durable > self.background.watermark
     }
 
+    /// The highest durable watermark that has been written.
+    pub(crate) fn watermark(&self) -> Position {
+        self.frames.watermark.max(self.background.watermark)
+    }
+
     /// The operations that wait for the disk, as pairs of their start and their last progress. These are the frames that
     /// the engine itself commits, a rotation, and the space requests, which last advanced at `preallocated`.
     pub(crate) fn disk_operations(&self, preallocated: Instant) -> impl Iterator<Item = (Instant, Instant)> {

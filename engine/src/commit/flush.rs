@@ -68,6 +68,7 @@ impl<V: Vfs> CommitQueue<V> {
         assert!(watermark <= frames.written, "the watermark covers only earlier frames");
         assert_eq!(frames.written.0 + records.len() as u64, last.0, "frames are written in position order");
         frames.written = last;
+        frames.watermark = watermark;
         frames.begin_writing();
         frame.gate.try_lead();
         let job = WriteJob { records, content, last, watermark, largest_state: frame.largest_state };

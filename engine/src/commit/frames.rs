@@ -95,6 +95,8 @@ pub(crate) struct Frames {
     /// Records up to here may have reached the kernel.
     pub(crate) written: Position,
     pub(crate) durable: Position,
+    /// The durable watermark in the header of the newest frame.
+    pub(super) watermark: Position,
     pub(super) queued: VecDeque<Box<Frame>>,
     pub(super) in_flight: VecDeque<InFlight>,
     /// A thread has the exclusive right to change the log.

@@ -3,6 +3,8 @@
 //! `Options` and `CreateOptions` are exhaustive, so a new field would break every struct literal that lists all fields.
 //! Each new setting is therefore a method of [`Builder`], whose fields are private.
 
+mod auto;
+
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -46,6 +48,7 @@ const GUARD_INSIDE: &str =
 pub struct Builder {
     options: Options,
     feature_bits: u32,
+    new_feature_bits: u32,
     readable_by: Option<Release>,
     snapshot_headroom: u64,
     max_snapshot_headroom: Option<u64>,
@@ -54,6 +57,8 @@ pub struct Builder {
     catch_up_after_loss: bool,
     scrub_rate: u64,
     guard_file: Option<PathBuf>,
+    /// An open compares the store with the guard file, and leaves its updates to the caller.
+    only_checks_guard: bool,
     supervised: bool,
 }
 
@@ -82,6 +87,13 @@ impl Builder {
     /// This cannot be undone: see [`Engine::enable_feature`].
     pub fn feature(mut self, feature: Feature) -> Self {
         self.feature_bits |= feature.bit();
+        self
+    }
+
+    /// Like [`Builder::feature`], but an open does not add it to an existing store.
+    #[doc(hidden)]
+    pub fn feature_if_new(mut self, feature: Feature) -> Self {
+        self.new_feature_bits |= feature.bit();
         self
     }
 
@@ -186,14 +198,15 @@ impl Builder {
 
     /// Like [`Builder::create`], on any file system.
     pub fn create_in<V: Vfs>(&self, vfs: &V, options: &CreateOptions) -> Result<Identity> {
-        self.check()?;
+        let this = Self { feature_bits: self.feature_bits | self.new_feature_bits, ..self.clone() };
+        this.check()?;
         // A directory that holds a store is refused below, with advice of its own.
         if let Some(guard) = self.guard()?.filter(|_| !options.replacement)
             && vfs.open(identity::NAME, Access::Read).is_err()
         {
             guard.records.check_unused((options.cluster, options.node))?;
         }
-        crate::engine::create::create(vfs, options, self.needed_feature_bits())
+        crate::engine::create::create(vfs, options, this.needed_feature_bits())
     }
 
     /// Opens a store for writing, like [`Engine::open`].
@@ -276,7 +289,7 @@ impl Builder {
         self.check()?;
         let records = guard.as_ref().map(|guard| &guard.records);
         let (mut engine, report) = open(Conditions { guard: records, ..Conditions::of(&self.options) })?;
-        guard.map_or(Ok(()), |guard| engine.start_guard(guard))?;
+        guard.filter(|_| !self.only_checks_guard).map_or(Ok(()), |guard| engine.start_guard(guard))?;
         self.configure((engine, report))
     }
 

@@ -1,6 +1,7 @@
 //! Keeps the guard file of an open store up to date.
 
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use super::Engine;
@@ -11,19 +12,61 @@ use crate::vfs::Vfs;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
+/// Keeps the guard file's old record until a supervisor lets some group vote.
+#[derive(Default)]
+pub(super) struct GuardHold {
+    is_held: Arc<AtomicBool>,
+    /// That record shows that the store is not the node's current one.
+    objects: bool,
+}
+
+impl GuardHold {
+    pub(super) fn new(objects: bool) -> Self {
+        Self { is_held: Arc::new(true.into()), objects }
+    }
+}
+
 impl<V: Vfs> Engine<V> {
+    pub(crate) fn does_guard_object(&self) -> bool {
+        self.guard_hold.objects
+    }
+
+    /// What the groups have recorded about their staleness must be durable before the file forgets it.
+    pub(crate) fn release_guard(&self) -> Result<()> {
+        if self.guard_hold.is_held.load(Ordering::SeqCst) {
+            self.sync_submitted()?;
+            self.guard_hold.is_held.store(false, Ordering::SeqCst);
+            self.update_guard();
+        }
+        Ok(())
+    }
+
     /// Starts to record the progress of a store that has just been opened.
     pub(super) fn start_guard(&mut self, guard: Guard<impl Vfs>) -> Result<()> {
-        let timeline =
-            self.shared.segments.catalog().lineage.timeline(self.epoch).expect("the open has a timeline").id;
+        let timeline = self.timeline();
         let start = Progress { timeline, ..Progress::new(self.identity(), self.epoch.0, 0) };
-        if guard.records.is_empty() && self.status().groups.values().any(|group| group.vote.is_some()) {
+        if guard.records.is_empty()
+            && !self.is_automatic
+            && self.status().groups.values().any(|group| group.vote.is_some())
+        {
             tracing::warn!("there is no guard file, so nothing shows whether this store is an old copy");
         }
         let (guard, queue) = (Mutex::new(guard), self.shared.queue.clone());
+        let is_held = self.guard_hold.is_held.clone();
+        let is_optional = self.is_automatic;
+        let warning = Once::new();
         let record: Arc<dyn Fn() -> Result<()> + Send + Sync> = Arc::new(move || {
+            if is_held.load(Ordering::SeqCst) {
+                return Ok(());
+            }
             let mut guard = lock(&guard);
-            guard.record(Progress { position: queue.read(|state| state.frames.durable.0), ..start })
+            match guard.record(Progress { position: queue.read(|state| state.frames.durable.0), ..start }) {
+                Err(e) if is_optional => {
+                    warning.call_once(|| tracing::warn!(%e, "the guard file was not updated"))
+                }
+                recorded => recorded?,
+            }
+            Ok(())
         });
         match record() {
             Err(e @ Error::NoSpace { .. }) => tracing::warn!(%e, "the guard file will be written later"),

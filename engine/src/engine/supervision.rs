@@ -7,15 +7,17 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use seawall_format::record::Kind;
-use seawall_format::types::{Digest, GroupId, Incarnation, Index, LogId};
+use seawall_format::timeline::Lineage;
+use seawall_format::types::{Digest, GroupId, Incarnation, Index, LogId, Position};
 
 use super::Engine;
 use crate::commit::{State, Ticket};
 use crate::metadata::audit_log::{Act, CUT_CONFIRMED, CUT_POSSIBLE, Event};
+use crate::metadata::peer_files::PeerFiles;
 use crate::recovery::HISTORY_KEY;
 use crate::snapshot::wire;
 use crate::state::submit::WriteBatch;
-use crate::sync::lock;
+use crate::sync::{MutexGuard, lock};
 use crate::types::error::{Error, Result};
 use crate::types::options::Driver;
 use crate::types::report::Lost;
@@ -30,6 +32,9 @@ const FEW_GROUPS: usize = 16;
 /// The smallest snapshot takes some blocks for its directory, its manifest and its chunks.
 const MIN_SNAPSHOT_BYTES: u64 = 32 << 10;
 
+/// The record with the generation of the store in which a group is current or stale.
+pub(crate) const GENERATION_KEY: &[u8] = b"seawall/history/generation";
+
 /// What a supervisor reads about a group in each step.
 pub(crate) struct Vitals {
     pub incarnation: Incarnation,
@@ -38,6 +43,7 @@ pub(crate) struct Vitals {
     pub purged: u64,
     pub last: LogId,
     pub history: Option<u64>,
+    pub generation: Option<Arc<[u8]>>,
     pub is_recovering: bool,
     pub is_poisoned: bool,
     pub lost: Vec<Lost>,
@@ -68,6 +74,7 @@ impl<V: Vfs> Engine<V> {
                 purged: group.purged.index.0,
                 last: group.last,
                 history: history.map(|bytes| u64::from_le_bytes(*bytes)),
+                generation: group.records.get(GENERATION_KEY).cloned(),
                 is_recovering: self.replacement.is_some() && group.vote.is_none(),
                 is_poisoned: state.poison.is_some(),
                 lost: lost_in(state, log, snapshots),
@@ -110,6 +117,55 @@ impl<V: Vfs> Engine<V> {
 
     pub(crate) fn is_replacement(&self) -> bool {
         self.replacement.is_some()
+    }
+
+    pub(crate) fn is_automatic(&self) -> bool {
+        self.is_automatic
+    }
+
+    /// Whether the application has created the group with [`Engine::create_new_group`] through this handle.
+    pub(crate) fn is_vouched(&self, group: GroupId) -> bool {
+        let is_new = |it: Vitals| {
+            it.incarnation.0 > self.opened_at.0
+                && it.term == 0
+                && !it.is_recovering
+                && it.generation.is_none()
+        };
+        self.is_replacement() && self.vitals(group, group).is_ok_and(is_new)
+    }
+
+    /// The groups in which this node may have dealt with another.
+    pub(crate) fn used_groups(&self) -> Vec<u64> {
+        let is_used = |it: Vitals| it.term > 0 || it.last.index.0 > 1;
+        let groups = self.groups().into_iter().filter(|id| self.vitals(*id, *id).is_ok_and(is_used));
+        groups.map(|id| id.0).collect()
+    }
+
+    pub(crate) fn lineage(&self) -> Lineage {
+        self.shared.segments.catalog().lineage.without_segments()
+    }
+
+    /// The random id of this open.
+    pub(crate) fn timeline(&self) -> u64 {
+        self.shared.segments.catalog().lineage.timeline(self.epoch).expect("the open has a timeline").id
+    }
+
+    pub(crate) fn watermark(&self) -> Position {
+        self.shared.queue.read(State::watermark)
+    }
+
+    pub(crate) fn peer_files(&self) -> MutexGuard<'_, PeerFiles> {
+        lock(&self.peer_files)
+    }
+
+    /// An error does not poison the handle, because no acknowledgement depends on these files.
+    pub(crate) fn update_peer_files(
+        &self,
+        update: impl FnOnce(&V, &mut PeerFiles) -> Result<()>,
+    ) -> Result<()> {
+        let _metadata = self.shared.store_lock.guard_metadata();
+        self.shared.check_writable()?;
+        update(&self.shared.segments.vfs, &mut self.peer_files())
     }
 
     pub(crate) fn is_supervised(&self) -> bool {

@@ -153,6 +153,10 @@ impl GuardRecords {
         self.newest.is_none()
     }
 
+    pub(crate) fn has_other_store(&self, own: &Identity) -> bool {
+        self.of_owner(Some((own.cluster, own.node))).ok().flatten().is_some_and(|it| it.store != own.store)
+    }
+
     /// Fails if this node has had a store before.
     pub(crate) fn check_unused(&self, owner: (u64, u64)) -> Result<()> {
         self.of_owner(Some(owner))?.map_or(Ok(()), |_| {
@@ -283,6 +287,11 @@ impl<V: Vfs> Guard<V> {
             is_name_durable: first.zip(second).is_some_and(|(a, b)| a != b),
             records: GuardRecords { path, newest, earlier, is_unreadable },
         })
+    }
+
+    /// Makes the next record replace both slots, which may be ahead of it.
+    pub(crate) fn start_over(&mut self) {
+        self.is_name_durable = false;
     }
 
     /// Records the store's progress. Durable on return.

@@ -13,6 +13,7 @@ use crate::log::repair;
 use crate::metadata::audit_log;
 use crate::metadata::highwater;
 use crate::metadata::identity;
+use crate::metadata::peer_files;
 use crate::metadata::quarantine;
 use crate::mirror::types::SideFault;
 use crate::mirror::vfs::{journal, role_file};
@@ -96,6 +97,8 @@ pub(super) fn tree<V: Vfs>(vfs: &V) -> io::Result<Tree> {
         identity::NEW_NAME,
         highwater::NAME,
         audit_log::NAME,
+        peer_files::STORES,
+        peer_files::GROUPS,
         repair::NEW_NAME,
         seawall_format::merged::NEW_NAME,
     ];

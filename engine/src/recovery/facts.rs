@@ -23,6 +23,7 @@ use crate::log::repair;
 use crate::metadata::audit_log::{self, Evidence, Findings};
 use crate::metadata::highwater::{self, HighWater};
 use crate::metadata::identity;
+use crate::metadata::peer_files;
 use crate::metadata::quarantine;
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::types::error::{Error, Result};
@@ -53,6 +54,7 @@ pub(crate) struct Facts {
     pub unknown: Vec<String>,
     /// Whether the snapshot directory exists.
     pub has_snapshots: bool,
+    pub has_peer_files: bool,
     /// Whether the directory is a mirror member.
     pub is_mirror_member: bool,
     /// Whether the directory is a backup (a checkpoint).
@@ -334,6 +336,8 @@ pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape, checksums: Checksums) -> Re
             facts.has_snapshots = true;
         } else if name == seawall_format::mirror::NAME {
             facts.is_mirror_member = true;
+        } else if name == peer_files::STORES || name == peer_files::GROUPS {
+            facts.has_peer_files = true;
         } else if name == BACKUP {
             facts.is_backup = true;
         } else if !OTHERS.contains(&name.as_str()) && name != LOST_AND_FOUND {

@@ -7,6 +7,9 @@
 //! | --- | --- |
 //! | `link`, `store` | which group may call a node, and what one call reports about all groups |
 //! | `contacts` | which peers a group probes, and whose messages it uses |
+//! | `registry` | whether this store is the node's current one, and its only running copy |
+//! | `rejoin` | when a group of an empty or stale store may vote |
+//! | `review` | whether the peers' histories and memberships let the node go on |
 //! | `repair` | the order of the remedies for corruption, and for a replacement |
 //! | `discard` | whether a corrupt entry can never be committed |
 //! | `replay` | when a replacement applies its log for a corrupt peer |
@@ -15,8 +18,11 @@
 mod contacts;
 mod discard;
 mod link;
+mod registry;
+mod rejoin;
 mod repair;
 mod replay;
+mod review;
 mod store;
 mod tail;
 
@@ -32,11 +38,12 @@ use super::configuration::Configuration;
 use super::extension::Notice;
 use super::summary::{Role, Summary};
 use contacts::Contact;
-pub(super) use repair::Answer;
+pub(super) use registry::{KnownStores, Registry, Urgency};
 use repair::Trouble;
+pub(super) use review::Answer;
 pub(super) use store::{Doubt, StoreCore};
 use tail::Lag;
-pub(super) use types::{Damage, Facts};
+pub(super) use types::{Admission, Damage, Facts, Generation};
 pub use types::{Directive, Library, Obstacle, Outcome, RaftState, Remedy, Step};
 
 /// The lack of a quorum is logged once it has lasted for this many seconds.
@@ -79,6 +86,10 @@ pub(super) struct GroupCore {
     contacts: Vec<Contact>,
     /// The seeds or a membership have included this node.
     is_listed: bool,
+    /// The generation of the store in which the group was last seen to be able to vote.
+    pub(super) current_in: Option<u64>,
+    /// The second in which a peer first offered a history id that may not be this group's.
+    offered_at: Option<u32>,
     /// The next step must hear all peers, even if the group is healthy.
     must_inquire: bool,
     /// The last remedy has read all that a new state machine would be loaded from.
@@ -110,6 +121,8 @@ impl GroupCore {
             replays_to: 0,
             contacts: Vec::new(),
             is_listed: false,
+            current_in: None,
+            offered_at: None,
             must_inquire: false,
             has_just_verified: false,
             trouble: None,
@@ -222,11 +235,16 @@ impl GroupCore {
         }
     }
 
+    /// If this node leads, the leader in the ids of its entries.
+    pub(super) fn leader_tag(&self, facts: &Facts) -> Option<u64> {
+        self.raft.filter(|_| self.role(facts) == Role::Leader).map(|raft| raft.leader_tag)
+    }
+
     /// Updates what the store's bulletins report about this group, and returns it.
     pub(super) fn publish(&mut self, store: &mut StoreCore, facts: &Facts) -> Notice {
         let Configuration { voters, learners, .. } = &self.configuration;
         let state =
-            (self.role(facts) as u8, facts.term, facts.commit_term, facts.history, facts.is_recovering);
+            (self.role(facts) as u8, facts.term, facts.commit_term, facts.history, facts.must_catch_up());
         let hash = FxBuildHasher.hash_one((store.boot(), state, voters, learners));
         let notice = Notice { commit: facts.commit, digest: hash.max(Notice::GONE.digest + 1) };
         if notice != self.published {
@@ -282,7 +300,8 @@ impl GroupCore {
     /// The directive for a group that runs on an intact store.
     fn run(&mut self, store: &mut StoreCore, facts: &Facts) -> Step {
         // The application may have started Raft without waiting for the directive.
-        let is_premature = self.must_await_voters(store);
+        let is_premature =
+            self.must_await_voters(store) || facts.is_stale || store.registry.rival().is_some();
         if is_premature || self.is_shutting_down || self.fence > facts.term || self.must_adopt(facts) {
             return Step::Done(Directive::Stop);
         }

@@ -2,6 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::greeting::Greeting;
+use super::leaderships::Leadership;
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Extension {
@@ -31,6 +34,20 @@ pub(crate) struct Extension {
     pub question: Option<Question>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub possession: Option<Possession>,
+    pub greeting: Option<Greeting>,
+    pub leaderships: Vec<Leadership>,
+    /// If the group is empty and cannot vote yet, the members that it would begin with.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub first_members: Vec<u64>,
+    /// On a founder that has no later entry, the voters that it has never met.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unmet: Vec<u64>,
+    /// Raft's messages must not be exchanged yet: the group is stale, or does not know whether the receiver has its history.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_barred: bool,
+    /// In a reply: the sender has begun a second cluster in the receiver's place, and will stop.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub yields: bool,
 }
 
 /// Identifies an entry in any replica's log.

@@ -1,8 +1,8 @@
 //! The history id, which distinguishes two clusters that were given the same cluster id.
 //!
 //! One node chooses the id, and the others take it from any peer. In a founded cluster, the founding chooses it. In any
-//! other, the leader that wrote the committed entry at [`FIRST_ENTRY`] does, so there is never more than one. A cluster whose
-//! first leader fails at once, or that is older than this mechanism, has none.
+//! other, the leader that wrote the committed entry at [`FIRST_ENTRY`] does, so there is never more than one. If that leader
+//! fails at once, or the cluster is older than this mechanism, a later one chooses it after all members have reported having none.
 //!
 //! The id is an application record: eight little-endian bytes and, on a founder, eight more with the index of its first
 //! membership entry.
@@ -10,6 +10,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use seawall_format::checksum::mix;
 use seawall_format::types::{Digest, GroupId, Identity, Index};
 
 use crate::engine::Engine;
@@ -37,7 +38,7 @@ impl History {
         self.is_on_runtime.store(true, Ordering::Relaxed);
     }
 
-    /// The id that this store gives to a history that it begins.
+    /// A hash of the store's id. A founding gives it to the history that it begins.
     pub(crate) fn id_of(identity: Identity) -> u64 {
         let hash = Digest::of(&[&identity.store[..], &identity.node.to_le_bytes()].concat());
         hash.0.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes)).max(DIVERGED + 1)
@@ -79,26 +80,20 @@ impl History {
             *own
         };
         if let Some(id) = id.filter(|_| id != stored)
-            && let Err(e) = self.submit(engine, group, id)
+            && let Err(e) = self.submit(engine, Self::batch(group, &[id]))
         {
             tracing::debug!(%e, "the history id will be stored later");
         }
         id
     }
 
-    /// Chooses the id if this node leads in the term of the first entry, and that is committed. Returns the id.
-    pub(super) fn settle<V: Vfs>(
-        &self,
-        engine: &Engine<V>,
-        group: GroupId,
-        leads_in: Option<u64>,
-        commit: u64,
-    ) -> Option<u64> {
-        let wrote_first =
-            |term| commit >= FIRST_ENTRY.0 && engine.term(group, FIRST_ENTRY).is_ok_and(|it| it.0 == term);
-        let id = self
-            .in_memory()
-            .or_else(|| leads_in.is_some_and(wrote_first).then(|| Self::id_of(engine.identity())))?;
+    /// Returns the id. If the replica has none and `chooses`, it draws one.
+    pub(super) fn settle<V: Vfs>(&self, engine: &Engine<V>, group: GroupId, chooses: bool) -> Option<u64> {
+        let draw = || {
+            let open = mix(Self::id_of(engine.identity()), engine.timeline());
+            Some(mix(open, engine.group(group).ok()?.incarnation.0).max(DIVERGED + 1))
+        };
+        let id = self.in_memory().or_else(|| chooses.then(draw)?)?;
         self.adopt(engine, group, Some(id))
     }
 
@@ -114,9 +109,11 @@ impl History {
         engine.await_durable(&engine.write_timeout(Self::batch(group, fields), Duration::MAX)?)
     }
 
-    fn submit<V: Vfs>(&self, engine: &Engine<V>, group: GroupId, id: u64) -> Result<()> {
-        let ticket = engine.write(Self::batch(group, &[id]))?;
+    /// Submits records that are then durable before any later entry.
+    pub(super) fn submit<V: Vfs>(&self, engine: &Engine<V>, batch: WriteBatch) -> Result<()> {
+        let ticket = engine.write(batch)?;
         if self.is_on_runtime.load(Ordering::Relaxed) && !engine.is_driven_by_caller() {
+            ticket.defer();
             return Ok(());
         }
         engine.await_or_defer(ticket)

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::configuration::{Configuration, is_majority};
 use super::extension::Extension;
-use super::history::FIRST_ENTRY;
+use super::greeting::Greeting;
 use super::pages::MAX_MESSAGE_BYTES;
 
 /// What a node's Raft instance is doing.
@@ -60,7 +60,7 @@ pub struct Summary {
     pub term: u64,
     /// The last index that it knows to be committed.
     pub commit: u64,
-    /// It is a replacement that has not caught up.
+    /// Its store is a replacement or stale, and has not caught up.
     pub is_recovering: bool,
     /// Its disk is nearly full.
     pub is_low_on_space: bool,
@@ -114,47 +114,20 @@ impl Summary {
         self.joint.iter().all(|voters| is_majority(voters, |voter| nodes.contains(voter)))
     }
 
-    /// For each range of indexes that both describe, whether they have the same term there.
-    fn overlaps<'a>(&'a self, peer: &'a Self) -> impl Iterator<Item = bool> {
-        let pairs = self.terms.iter().flat_map(|own| peer.terms.iter().map(move |other| (own, other)));
-        pairs.filter(|(a, b)| a.0.max(b.0) <= a.1.min(b.1)).map(|(a, b)| a.2 == b.2)
+    pub(super) fn voter_sets(&self) -> Vec<Vec<u64>> {
+        if self.joint.is_empty() {
+            vec![self.members.voters.iter().copied().collect()]
+        } else {
+            self.joint.clone()
+        }
     }
 
-    /// Whether the two began with one history, and have since committed different entries at one index. Raft alone never does
-    /// that.
-    pub(super) fn has_diverged_from(&self, peer: &Self) -> bool {
-        (self.scope, self.history) == (peer.scope, peer.history)
-            && !self.is_rival_of(peer)
-            && self.overlaps(peer).any(|is_same| !is_same)
+    pub(super) fn greeting(&self) -> Option<&Greeting> {
+        self.extension.as_ref()?.greeting.as_ref()
     }
 
-    /// Whether this is a founder, and `other` has followed another leader. The founder's members start with a snapshot that
-    /// covers the founding, so a log that begins earlier proves this, even if its terms and history id match. A log that begins
-    /// later counts only if it has no history id and no committed index in common with the founder's.
-    fn is_rival_of(&self, other: &Self) -> bool {
-        let has_followed = other.last >= FIRST_ENTRY.0 && other.founded_at != self.founded_at;
-        let is_unrelated = || other.history.is_none() && self.overlaps(other).next().is_none();
-        has_followed && self.founded_at.is_some_and(|founded_at| other.purged < founded_at || is_unrelated())
-    }
-
-    /// Whether the two are different groups of one cluster, which says nothing about their histories.
-    pub(super) fn is_of_sibling(&self, peer: &Self) -> bool {
-        self.scope.0 == peer.scope.0 && self.scope.1 != peer.scope.1
-    }
-
-    /// Whether the two belong to different clusters, groups or histories.
-    #[must_use]
-    pub fn conflicts_with(&self, peer: &Self) -> bool {
-        self.scope != peer.scope
-            || self.history.zip(peer.history).is_some_and(|(own, other)| own != other)
-            || self.overlaps(peer).any(|is_same| !is_same)
-            || self.is_rival_of(peer)
-            || peer.is_rival_of(self)
-    }
-
-    /// A replica takes a peer's history id if it has committed nothing, or has some committed entry in common with it.
-    pub(super) fn may_adopt_from(&self, peer: &Self) -> bool {
-        !self.conflicts_with(peer) && (self.commit == 0 || self.overlaps(peer).next().is_some())
+    pub(super) fn retains_entries(&self) -> bool {
+        self.extension.as_ref().is_some_and(|extension| extension.retained.is_some())
     }
 
     /// Whether this is a leader whose membership lacks `other`. A node that has nothing, or is catching up, may still be
@@ -214,51 +187,13 @@ impl Summary {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
-    fn node(node: u64, role: Role, terms: &[(u64, u64, u64)]) -> Summary {
+    pub(crate) fn node(node: u64, role: Role, terms: &[(u64, u64, u64)]) -> Summary {
         let members = Members { index: 1, voters: [1, 2, 3].into(), learners: [].into() };
         let commit = terms.first().map_or(0, |run| run.1);
         Summary { node, role, members, commit, terms: terms.to_vec(), ..Summary::default() }
-    }
-
-    #[test]
-    fn logs_conflict_if_a_committed_index_has_two_terms() {
-        let leader = node(1, Role::Leader, &[(31, 50, 2), (10, 30, 1)]);
-        for (terms, conflicts, adopts) in [
-            (&[][..], false, true),
-            (&[(1, 25, 1)], false, true),
-            (&[(1, 9, 1)], false, false),
-            (&[(1, 31, 1)], true, false),
-            (&[(41, 50, 2), (1, 40, 1)], true, false),
-        ] {
-            let other = node(2, Role::Follower, terms);
-            assert_eq!(other.conflicts_with(&leader), conflicts, "{terms:?}");
-            assert_eq!(leader.conflicts_with(&other), conflicts, "{terms:?}");
-            assert_eq!(other.may_adopt_from(&leader), adopts, "{terms:?}");
-        }
-    }
-
-    #[test]
-    fn a_founder_refuses_the_followers_of_another_leader_and_has_not_diverged_from_them() {
-        let founder = node(1, Role::Follower, &[(4, 4, 2)]);
-        let founder = Summary { history: Some(7), founded_at: Some(4), purged: 4, last: 4, ..founder };
-        let check = |other: Summary, conflicts| {
-            let found = [founder.conflicts_with(&other), other.conflicts_with(&founder)];
-            assert_eq!((found, founder.has_diverged_from(&other)), ([conflicts; 2], false), "{other:?}");
-        };
-        for (history, last) in (0..7).flat_map(|last| [(None, last), (Some(7), last)]) {
-            for (commit, term) in (0..=last).flat_map(|commit| [(commit, 1), (commit, 2)]) {
-                let terms = Vec::from_iter((commit > 0).then_some((1, commit, term)));
-                check(Summary { history, last, ..node(2, Role::Follower, &terms) }, last >= 2);
-            }
-        }
-        let compacted = |at| Summary { purged: at, last: at, ..node(2, Role::Follower, &[(at, at, 2)]) };
-        check(compacted(4), false);
-        check(compacted(9), true);
-        check(Summary { history: Some(7), ..compacted(9) }, false);
-        check(Summary { node: 2, purged: 0, ..founder.clone() }, false);
     }
 
     #[test]

@@ -9,7 +9,9 @@ pub mod deferred;
 mod exchange;
 mod facts;
 pub mod first_members;
+mod histories;
 mod remedies;
+mod stores;
 mod warnings;
 
 use std::any::Any;
@@ -24,8 +26,7 @@ use seawall_format::types::{
 
 pub use super::configuration::Configuration;
 pub use super::core::{Directive, Library, Obstacle, Outcome, RaftState, Remedy, Step};
-use super::core::{Doubt, GroupCore, StoreCore};
-use super::history::History;
+use super::core::{Doubt, GroupCore, StoreCore, Urgency};
 use super::pages::Pages;
 pub use super::pages::{Assembled, Assembly, ENTRY_BUDGET_BYTES, Envelope, MAX_MESSAGE_BYTES};
 use super::{Fault, Replica, Role, Summary};
@@ -37,6 +38,7 @@ use crate::vfs::Vfs;
 pub use adoption::{Adoption, Continuation};
 use facts::Cache;
 use remedies::SharedRepair;
+pub use stores::{inherit_peers, is_stale};
 use warnings::Warnings;
 
 /// A step stops fetching after this many bytes, so that it returns to the application's loop.
@@ -63,9 +65,8 @@ impl Store {
             // A node stores a term before it acknowledges anything.
             let has_term = |id: &_| engine.vitals(*id, *id).is_ok_and(|it| it.term > 0);
             let groups: BTreeSet<_> = doubt.iter().flat_map(|_| engine.groups()).filter(has_term).collect();
-            let boot = History::id_of(engine.identity()).wrapping_add(engine.epoch().0);
             Self {
-                core: Mutex::new(StoreCore::new(boot, doubt, groups)),
+                core: Mutex::new(StoreCore::new(stores::load_registry(engine), doubt, groups)),
                 repair: SharedRepair::default(),
                 pages: Mutex::default(),
                 is_deleted: false.into(),
@@ -121,6 +122,10 @@ struct State {
     cache: Cache,
     /// The time since Raft was allowed to start, until the next step.
     unattended: Option<Stopwatch>,
+    /// The last term in which this node has recorded its own leadership.
+    recorded_term: u64,
+    /// The application has declared the group new, so it does not matter that the node had another store.
+    is_vouched: bool,
 }
 
 /// One group under the store's supervisor.
@@ -139,6 +144,8 @@ impl<V: Vfs> Supervised<V> {
             core: GroupCore::new(replica.log, node, library),
             cache: Cache::default(),
             unattended: None,
+            recorded_term: 0,
+            is_vouched: replica.engine.is_vouched(replica.log),
         };
         replica.engine.set_supervised();
         if library == Library::Openraft {
@@ -154,6 +161,17 @@ impl<V: Vfs> Supervised<V> {
     fn with<T>(&self, act: impl FnOnce(&mut GroupCore, &mut StoreCore) -> T) -> T {
         let mut state = lock(&self.state);
         act(&mut state.core, &mut lock(&self.store.core))
+    }
+
+    /// Returns whether the store has taken the record. Otherwise a later step or probe tries again.
+    fn submit_record(&self, key: &[u8], value: Vec<u8>) -> bool {
+        let Replica { engine, log, history, .. } = &*self.replica;
+        let mut batch = WriteBatch::new();
+        batch.expect_incarnation(*log, self.incarnation).put_record(*log, key, value);
+        history
+            .submit(engine, batch)
+            .inspect_err(|error| tracing::debug!(%error, "a record will be stored later"))
+            .is_ok()
     }
 
     /// Sets how long the group waits for absent peers after a cut write.
@@ -198,7 +216,7 @@ impl<V: Vfs> Supervised<V> {
     /// Adds nodes that may be members.
     pub fn add_seeds(&self, nodes: impl IntoIterator<Item = u64>) {
         let core = &mut lock(&self.state).core;
-        nodes.into_iter().for_each(|node| core.add_contact(node));
+        nodes.into_iter().for_each(|node| core.add_seed(node));
     }
 
     /// Begins a step. If this returns `true`, call [`Self::begin_round`] next.
@@ -235,6 +253,7 @@ impl<V: Vfs> Supervised<V> {
         let is_low_on_space = engine.is_low_on_space();
         lock(&self.store.core).is_low_on_space = is_low_on_space;
         lock(&self.store.pages).expire();
+        self.store.save_peers(engine, Urgency::NextRound);
         if let Err(error) = self.record_wait() {
             tracing::warn!(%error, "the wait for the peers will be recorded later");
         }
@@ -262,7 +281,7 @@ impl<V: Vfs> Supervised<V> {
         lock(&self.state).core.configuration().clone()
     }
 
-    /// What to do next in this step. Touches the disk only to record that the history has diverged.
+    /// What to do next in this step. Touches the disk only to record the group's history and generation.
     pub fn next(&self) -> Result<Step, Fault> {
         let mut state = lock(&self.state);
         let Some(mut facts) = self.facts(&mut state)? else {
@@ -272,13 +291,17 @@ impl<V: Vfs> Supervised<V> {
             lock(&self.store.core).confirm_tail(self.replica.log);
             return Ok(Step::Done(directive));
         };
-        if facts.history.is_none() {
-            let leads = state.core.role(&facts) == Role::Leader;
-            drop(state);
-            facts.history = self.replica.settle_history(leads.then_some(facts.term), facts.commit);
-            state = lock(&self.state);
+        drop(state);
+        self.record_history(&mut facts);
+        self.record_generation(&facts);
+        let mut state = lock(&self.state);
+        let mut store = lock(&self.store.core);
+        if store.registry.generation() != facts.store_generation {
+            drop((store, state));
+            return self.next();
         }
-        let step = state.core.next(&mut lock(&self.store.core), &facts);
+        let step = state.core.next(&mut store, &facts);
+        drop(store);
         let has_diverged = step == Err(Fault::OtherHistory) && state.core.has_diverged();
         drop(state);
         if has_diverged {
@@ -328,10 +351,21 @@ impl<V: Vfs> Supervised<V> {
 
     /// Notes a Raft message, and returns whether it may be used.
     pub fn admits(&self, from: u64, allows_unsupervised: bool) -> bool {
-        let state = &mut *lock(&self.state);
-        // An application that has not waited for the start must not vote on a log that may be incomplete.
-        let is_premature = !state.core.is_running() && state.core.must_await_voters(&lock(&self.store.core));
-        state.core.admits(from, allows_unsupervised) && !is_premature && !state.core.is_replaying()
+        self.with(|core, store| {
+            // An application that has not waited for the start must not vote on a log that may be incomplete.
+            let is_premature = !core.is_running() && core.must_await_voters(store);
+            core.admits(store, from, allows_unsupervised) && !is_premature && !core.is_replaying()
+        })
+    }
+
+    /// Whether neither store keeps Raft from talking to a peer that has just answered.
+    pub fn is_accepted_by(&self, node: u64) -> bool {
+        self.with(|core, store| core.is_accepted_by(store, node))
+    }
+
+    /// Whether the store is neither stale nor a second copy, as far as is known.
+    pub fn is_current(&self) -> bool {
+        self.with(|core, store| core.is_current(store))
     }
 
     /// The peers that are known to be up. Their memberships and terms are not filled in.

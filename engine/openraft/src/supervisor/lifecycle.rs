@@ -71,6 +71,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
                 Stop::Panicked => return Err(io::Error::other("Raft has panicked")),
                 Stop::Repair => self.report(match self.group.lost().first() {
                     Some(lost) => format!("it restarts because of corruption in {lost}"),
+                    None if !self.core.is_current() => "a peer does not accept this copy of the store".into(),
                     None => "it restarts for the repair of a peer".into(),
                 }),
                 Stop::StepDown => Box::pin(self.await_successor(call)).await?,

@@ -15,7 +15,7 @@ use seawall::replica::{Fault, Summary};
 use seawall::vfs::Vfs;
 use serde::de::IgnoredAny;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::handle::{Handle, RosterOf};
 use super::state::{Peer, Probe, Shared};
@@ -27,6 +27,10 @@ use crate::{Transport, codec, node_number};
 const LATE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A node whose address has changed stops after this many seconds in which nobody has reached it.
 const SECONDS_UNTIL_MOVED: u32 = 6;
+
+/// A peer that has just been called needs a moment to call back. The pause grows with each attempt.
+const CHECK_ATTEMPTS: u32 = 5;
+const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// What a supervisor reports about its node.
 struct Description {
@@ -68,7 +72,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
     }
 
     /// Returns `None` for a peer without a supervisor.
-    async fn exchange(&self, own: Summary, mut peer: impl Transport) -> io::Result<Option<Description>> {
+    async fn exchange(&self, own: Summary, peer: &mut impl Transport) -> io::Result<Option<Description>> {
         let scope = self.group.scope();
         let request = scope.request(&Pull::NOTHING, &self.describe(own)?)?;
         let (reply, is_scoped) = scope.open_reply(peer.call(request).await?)?;
@@ -88,18 +92,48 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         // A caller with another history finds that in the reply.
         if is_admitted {
             self.learn(&caller);
+            if self.core.should_call_back(&caller.summary) {
+                self.probe(vec![caller.summary.node], false).await;
+            }
         }
+        self.act_on_greeting().await;
         pack(&(), &self.describe(own)?)
     }
 
-    /// Fails if the peer has another history.
-    pub(super) async fn check_peer(&self, peer: impl Transport) -> io::Result<()> {
+    async fn act_on_greeting(&self) {
+        if !self.core.is_current() {
+            self.group.watch.wake.notify_one();
+        }
+        if self.core.has_new_peers() {
+            // The next round tries again.
+            drop(self.blocking(Supervised::save_peers).await);
+        }
+    }
+
+    /// Fails if the peer has another history, or either node's store is not accepted.
+    pub(super) async fn check_peer(&self, mut peer: impl Transport) -> io::Result<()> {
         self.refresh();
-        let own = self.core.summary()?;
-        let Some(other) = self.exchange(own.clone(), peer).await? else { return Ok(()) };
-        self.group.replica.admit(&own, &other.summary).map_err(io::Error::other)?;
-        self.learn(&other);
-        Ok(())
+        // The first reply shows which node it is.
+        let mut own = self.core.summary()?;
+        for attempt in 0..CHECK_ATTEMPTS {
+            let Some(other) = self.exchange(own.clone(), &mut peer).await? else { return Ok(()) };
+            let node = other.summary.node;
+            if own.conflicts_with(&other.summary)
+                || !self.core.on_reply(node, &node, Some(other.summary.clone()), None)
+            {
+                self.check()?;
+                return Err(io::Error::other(Fault::OtherHistory));
+            }
+            self.learn(&other);
+            self.act_on_greeting().await;
+            if self.core.is_accepted_by(node) && self.core.recognizes(&other.summary) {
+                return Ok(());
+            }
+            sleep(attempt * CHECK_INTERVAL).await;
+            own = self.core.probe(node)?;
+        }
+        let why = "one of the two nodes must catch up first, or the peer has not reached this one: try again";
+        Err(io::Error::new(io::ErrorKind::ConnectionRefused, why))
     }
 
     fn learn(&self, peer: &Description) {
@@ -234,6 +268,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
                 });
             }
         }
+        self.act_on_greeting().await;
     }
 
     async fn probe_at<F: Future<Output = io::Result<Vec<u8>>>>(
@@ -245,7 +280,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         let node = node_number(&id);
         let at = address.clone();
         let reply = self
-            .exchange(self.core.probe(node)?, move |request| call(id.clone(), at.clone(), request))
+            .exchange(self.core.probe(node)?, &mut move |request| call(id.clone(), at.clone(), request))
             .await?;
         match reply {
             Some(other) if other.summary.node != node => {

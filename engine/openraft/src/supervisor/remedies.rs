@@ -129,6 +129,18 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
             Remedy::AdoptLog { peer, last, is_newer } => {
                 return self.adopt_log(peer, &mut self.link(peer, call)?, last, is_newer).await;
             }
+            Remedy::CommitToken { peer } => {
+                let (token, _) = self.core.token();
+                let (index, _): (u64, _) =
+                    group.ask(&mut self.link(peer, call)?, Pull::Commit(token)).await?;
+                self.core.on_token_committed(index.saturating_add(1));
+            }
+            Remedy::MakeStale => self.blocking(Supervised::make_stale).await?.map_err(io_error)?,
+            Remedy::MakeCurrent { generation } => {
+                self.blocking(move |core| core.make_current(generation)).await?.map_err(io_error)?;
+                let has_fetched = group.status()?.last.index.0 > 1;
+                self.state().status.catch_ups += u64::from(has_fetched);
+            }
         }
         Ok(Outcome::Finished)
     }

@@ -106,6 +106,7 @@ impl<R: Handle, V: Vfs> Run<'_, R, V> {
                 must_step |= self.is_ready;
             }
             must_step |= shared.core.is_shutting_down() && shared.group.lost().is_empty();
+            must_step |= !shared.core.is_current();
             must_step |= shared.count_repairs() || !shared.state().inquiries.is_empty();
             if (std::mem::take(&mut must_step) || Instant::now() >= shared.next_second())
                 && let Some(stop) = self.step(&view, call).await?

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::handle::{Handle, RosterOf, View};
 use crate::blocking::{self, Lane};
+use crate::entries::Types;
 use crate::group::{Group, Id};
 use crate::node_number;
 use crate::store_state::StoreState;
@@ -86,6 +87,7 @@ pub(super) struct Shared<R: Handle, V: Vfs> {
     pub(super) core: Arc<Supervised<V>>,
     pub(super) group: Arc<Group<V>>,
     pub(super) id: R::NodeId,
+    leader_tag: u64,
     pub(super) command: fn(String) -> R::Command,
     state: Mutex<State<R>>,
     pub(super) has_probes: Notify,
@@ -134,6 +136,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
             Supervised::new(group.replica.clone(), group.incarnation, node_number(&id), Library::Openraft);
         Self {
             core: Arc::new(core),
+            leader_tag: if R::Types::has_one_leader_per_term() { 0 } else { node_number(&id) },
             group,
             id,
             command,
@@ -201,6 +204,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
             term: view.term,
             applied: view.applied.max(self.group.watch.delivered.load(Ordering::Relaxed)),
             has_leader: view.has_leader,
+            leader_tag: self.leader_tag,
             ..RaftState::default()
         }
     }

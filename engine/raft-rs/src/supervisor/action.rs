@@ -5,8 +5,8 @@ use std::fmt;
 use raft::eraftpb::ConfState;
 use raft::{INVALID_ID, RawNode, StateRole, Storage};
 use seawall::Lost;
-use seawall::replica::Role;
 use seawall::replica::supervised::{Obstacle, RaftState};
+use seawall::replica::{Objection, Role};
 
 /// The state of a `RawNode`, for [`Supervisor::step`](super::Supervisor::step). It can be sent to another thread.
 #[derive(Clone, Debug)]
@@ -29,6 +29,7 @@ impl Running {
             applied: log.applied,
             has_leader: raft.leader_id != INVALID_ID,
             has_unstored_entries: !log.unstable.entries.is_empty() || log.unstable.snapshot.is_some(),
+            leader_tag: 0,
         };
         Self { state, conf: raft.prs().conf().to_conf_state() }
     }
@@ -91,6 +92,8 @@ pub enum Wait {
         /// The nodes that it has not compared its log with.
         absent: Vec<u64>,
     },
+    /// The store is empty, an old copy or a clone, or the peers have not confirmed yet that it is none of those.
+    Objection(Objection),
 }
 
 impl Wait {
@@ -104,6 +107,7 @@ impl Wait {
             (Obstacle::CatchingUp { answered }, None) => Self::CatchingUp { answered },
             (Obstacle::NotAMember, None) => Self::NotAMember,
             (Obstacle::CutWrite { absent }, None) => Self::CutWrite { absent },
+            (Obstacle::Objection(objection), None) => Self::Objection(objection),
             (Obstacle::Failed, None) => Self::Failed(raft::StorageError::Unavailable.into()),
         }
     }
@@ -120,6 +124,7 @@ impl fmt::Display for Wait {
             Self::SharedRepair => Obstacle::SharedRepair,
             Self::NotAMember => Obstacle::NotAMember,
             Self::CutWrite { absent } => Obstacle::CutWrite { absent: absent.clone() },
+            Self::Objection(objection) => return objection.fmt(f),
             Self::Failed(error) => return write!(f, "{}: {error}", Obstacle::Failed),
         };
         obstacle.fmt(f)

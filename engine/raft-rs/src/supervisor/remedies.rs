@@ -1,6 +1,6 @@
 //! Carries out the remedies that the core chooses, with raft-rs's entries and this adapter's requests.
 
-use std::ops::RangeInclusive;
+use std::ops::{ControlFlow, RangeInclusive};
 
 use raft::Result;
 use raft::eraftpb::Entry;
@@ -140,7 +140,30 @@ impl<V: Vfs> Session<'_, V> {
             Remedy::DropSnapshot => supervisor.compact_applied().map(finished),
             Remedy::CatchUp { peer } => self.catch_up(peer, progress),
             Remedy::AdoptLog { peer, last, is_newer } => self.adopt_log(peer, last, is_newer),
+            Remedy::CommitToken { peer } => self.commit_token(peer).map(finished),
+            Remedy::MakeStale => supervisor.core.make_stale().map(finished).map_err(failed),
+            Remedy::MakeCurrent { generation } => {
+                supervisor.core.make_current(generation).map(finished).map_err(failed)
+            }
         }
+    }
+
+    /// The leader proposes the token in its next step, so a later step of this node finds it in the log.
+    fn commit_token(&mut self, peer: u64) -> Result<()> {
+        let Supervisor { core, group, .. } = self.supervisor;
+        let (token, from) = core.token();
+        let commit = core.summary()?.commit;
+        let mut is_found = false;
+        group.scan_intact(from.max(group.status()?.first.0)..=commit, |entry| {
+            is_found = entry.data.windows(token.len()).any(|part| part == token.as_bytes());
+            if is_found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?;
+        if is_found {
+            core.on_token_committed(core.summary_of(peer).map_or(commit, |leader| leader.commit.max(commit)));
+        } else {
+            self.ask(peer, &Request::Propose { token: token.into_bytes() });
+        }
+        Ok(())
     }
 
     /// The first of the peer's intact entries in a range, as they are stored.

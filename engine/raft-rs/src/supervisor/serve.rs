@@ -55,6 +55,7 @@ impl<V: Vfs> Supervisor<V> {
         let (peer, request) = Request::decode(request).ok_or_else(malformed)?;
         self.group.status().map_err(io::Error::other)?;
         let (summary, is_admitted) = self.core.on_request(&peer)?;
+        self.core.save_peers();
         let answer =
             if is_admitted { self.answer(request, &summary, peer.node, min_entries) } else { Ok(Vec::new()) };
         let answer = answer.unwrap_or_else(|error| {

@@ -33,6 +33,7 @@ impl<'a, V: Vfs> Session<'a, V> {
         match self.exchange(node, Request::Summary.encode(&own)) {
             Ok(Reply { summary, steps, .. }) => {
                 self.peers.extend(core.on_reply(node, &node, Some(summary), Some(steps)).then_some(node));
+                core.save_peers();
             }
             Err(cause) => core.on_failure(node, &node, &cause),
         }

@@ -4,14 +4,17 @@
 //! peer's bulletin in this round. A group in trouble probes all peers in each step.
 
 use super::link::Link;
-use super::repair::Answer;
-use super::{GroupCore, StoreCore};
+use super::review::Answer;
+use super::{Admission, Facts, GroupCore, StoreCore};
+use crate::replica::history::FIRST_ENTRY;
 use crate::replica::summary::{Role, Summary};
 
 /// A peer's messages are used for this many seconds after its history was last confirmed.
 const ADMISSION_SECONDS: u32 = 10;
 /// A peer has no supervisor if it sends a Raft message and then answers no probe for this many seconds.
 const UNSUPERVISED_SECONDS: u32 = 3;
+/// The same for a peer that is known to have had one. Its answer might show that this store is stale.
+const DOWNGRADED_SECONDS: u32 = 20;
 /// A peer without a supervisor counts as running for this many seconds after its last Raft message.
 const RUNNING_SECONDS: u32 = 3;
 /// A node that is not a member is forgotten after this many seconds without a sign of it.
@@ -48,6 +51,11 @@ pub(super) struct Contact {
     standing: Option<Standing>,
     /// It has another history.
     is_refused: bool,
+    /// Its Raft messages must wait, although it is not refused.
+    is_barred: bool,
+    is_seed: bool,
+    /// It has had no history id since this node began to lead in its term.
+    lacks_history: bool,
     is_expired: bool,
     is_probed_in_step: bool,
     since_probe: u32,
@@ -64,6 +72,9 @@ impl Contact {
             node,
             standing: None,
             is_refused: false,
+            is_barred: false,
+            is_seed: false,
+            lacks_history: false,
             is_expired: true,
             is_probed_in_step: false,
             since_probe: u32::MAX,
@@ -85,6 +96,7 @@ impl Contact {
     /// Makes a probe due.
     pub(super) fn expire(&mut self) {
         self.is_expired = true;
+        self.lacks_history = false;
     }
 
     fn age(&mut self, is_answering: bool) {
@@ -118,6 +130,7 @@ impl Contact {
         match (self.standing, link.notice(group)) {
             (Some(known), Some(notice)) => {
                 self.is_expired
+                    || self.is_barred
                     || known.digest != notice.digest
                     || (known.commit != notice.commit && self.since_probe >= RECHECK_SECONDS)
             }
@@ -125,6 +138,10 @@ impl Contact {
             _ => true,
         }
     }
+}
+
+fn is_barred(peer: &Summary) -> bool {
+    peer.extension.as_ref().is_some_and(|extension| extension.is_barred)
 }
 
 impl GroupCore {
@@ -144,6 +161,30 @@ impl GroupCore {
         if let Some(contact) = self.contact(node) {
             contact.since_mentioned = 0;
         }
+    }
+
+    pub(crate) fn add_seed(&mut self, node: u64) {
+        self.add_contact(node);
+        self.contact(node).into_iter().for_each(|contact| contact.is_seed = true);
+    }
+
+    pub(super) fn seeds(&self) -> impl Iterator<Item = u64> {
+        let peers = self.contacts.iter().filter(|contact| contact.is_seed).map(Contact::node);
+        peers.chain(self.is_listed.then_some(self.node))
+    }
+
+    /// Whether no member can have a history id that an earlier leader chose.
+    pub(crate) fn do_all_lack_history(&self, facts: &Facts) -> bool {
+        let lacks_it =
+            |node| node == self.node || self.contacts.iter().any(|it| it.node == node && it.lacks_history);
+        facts.commit_term == facts.term
+            && facts.commit >= self.configuration.index.max(FIRST_ENTRY.0)
+            && self.configuration.nodes().all(lacks_it)
+    }
+
+    /// Keeps a peer's Raft messages out until its next answer.
+    pub(crate) fn bar(&mut self, node: u64) {
+        self.contact(node).into_iter().for_each(|contact| contact.is_barred = true);
     }
 
     pub(super) fn age_contacts(&mut self, store: &StoreCore) {
@@ -185,6 +226,11 @@ impl GroupCore {
         let Some(contact) = self.contact(answer.node) else { return false };
         let is_newly_refused = !answer.is_admitted && !contact.is_refused;
         contact.set_verdict(answer.is_admitted);
+        contact.is_barred = answer.admitted().is_some_and(is_barred);
+        contact.lacks_history = own.role == Role::Leader
+            && answer.admitted().is_some_and(|peer| {
+                peer.history.is_none() && peer.term == own.term && peer.role != Role::Leader
+            });
         contact.standing =
             answer.is_admitted.then(|| answer.summary.as_ref().map_or(Standing::ASSUMED, Standing::of));
         if let Some(peer) = answer.admitted().filter(|peer| peer.members.index > own.members.index) {
@@ -214,7 +260,8 @@ impl GroupCore {
     /// Takes the summary in a peer's request. Returns whether it is the first to show that the peer has another history.
     ///
     /// A request may be old, so whatever it changes is checked with a probe.
-    pub(crate) fn on_request(&mut self, peer: &Summary, is_admitted: bool) -> bool {
+    pub(crate) fn on_request(&mut self, store: &StoreCore, peer: &Summary, admission: Admission) -> bool {
+        let is_admitted = admission != Admission::Refused;
         if is_admitted {
             self.note_lag(peer);
         }
@@ -222,6 +269,15 @@ impl GroupCore {
         let is_newly_refused = !is_admitted && !contact.is_refused;
         contact.since_mentioned = 0;
         contact.is_expired |= is_admitted == contact.is_refused || contact.standing.is_none();
+        if peer.greeting().is_none_or(|greeting| store.registry.recognizes(peer.node, &greeting.mark)) {
+            // Only a reply shows that a peer without a history id accepts this node's.
+            let may_be_undecided = contact.is_barred && peer.history.is_none();
+            contact.is_barred = is_barred(peer) || admission == Admission::Undecided || may_be_undecided;
+        } else {
+            // The caller may be a clone, which must not interrupt the original.
+            contact.is_barred |= contact.since_confirmed > ADMISSION_SECONDS;
+            contact.expire();
+        }
         contact.set_verdict(is_admitted);
         // A peer that is about to fetch a snapshot must hold up compaction at once.
         if peer.role == Role::Stopped || !is_admitted {
@@ -232,10 +288,26 @@ impl GroupCore {
     }
 
     /// Notes a Raft message, and returns whether it may be used.
-    pub(crate) fn admits(&mut self, from: u64, allows_unsupervised: bool) -> bool {
+    pub(crate) fn admits(&mut self, store: &StoreCore, from: u64, allows_unsupervised: bool) -> bool {
+        let is_accepted = self.is_accepted_by(store, from);
+        let is_current = self.is_current(store);
         let Some(contact) = self.contact(from) else { return false };
         contact.since_raft_message = 0;
-        contact.since_confirmed <= ADMISSION_SECONDS || (allows_unsupervised && contact.has_no_supervisor())
+        let has_no_supervisor = contact.has_no_supervisor()
+            && (!store.registry.remembers(from) || contact.unanswered >= DOWNGRADED_SECONDS);
+        (is_accepted && contact.since_confirmed <= ADMISSION_SECONDS)
+            || (allows_unsupervised && has_no_supervisor && is_current)
+    }
+
+    pub(crate) fn is_current(&self, store: &StoreCore) -> bool {
+        self.current_in == Some(store.registry.generation()) && store.registry.rival().is_none()
+    }
+
+    /// Whether neither store keeps Raft from talking to this peer.
+    pub(crate) fn is_accepted_by(&self, store: &StoreCore, node: u64) -> bool {
+        self.is_current(store)
+            && store.registry.is_introduced(node)
+            && !self.contacts.iter().any(|contact| contact.node == node && contact.is_barred)
     }
 
     /// The peers that are known to be up, with only the fields that quorums and compaction depend on.

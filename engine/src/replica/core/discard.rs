@@ -45,7 +45,7 @@ impl GroupCore {
             let is_corrupt =
                 facts.damage.iter().flat_map(Damage::entries).any(|it| it.contains(&entry.index));
             return if is_corrupt { Possession::Damaged } else { Possession::Have };
-        } else if facts.is_recovering || store.doubt(self.group).is_some() {
+        } else if facts.must_catch_up() || store.doubt(self.group).is_some() {
             return Possession::Unknown;
         } else if facts.last.term > question.last_term {
             return Possession::Superseded;

@@ -12,12 +12,14 @@
 
 use std::cmp::Reverse;
 
+use super::rejoin::{Rejoin, object};
+use super::review::Answer;
 use super::store::Batch;
 use super::tail::{Comparison, is_corrupt};
 use super::{Damage, Directive, Facts, GroupCore, Library, Obstacle, Outcome, Remedy, Step, StoreCore};
-use crate::replica::Fault;
 use crate::replica::configuration::Configuration;
 use crate::replica::summary::{Role, Summary};
+use crate::replica::{Fault, Objection};
 use crate::types::report::Lost;
 
 /// A corrupt entry may be the one that added the other members, so they get this many steps to call.
@@ -32,29 +34,6 @@ const BLOCKING_SAVE_SECONDS: u32 = 3;
 const SAVE_RETRY_SECONDS: u32 = 5;
 /// Copies wait for those of the other corrupt groups until this many rounds have begun.
 const BATCH_ROUNDS: u32 = 2;
-
-/// A peer's reply to a probe.
-#[derive(Clone, Debug)]
-pub(crate) struct Answer {
-    pub node: u64,
-    /// `None` if the peer serves its log without a supervisor.
-    pub summary: Option<Summary>,
-    /// It has the same history.
-    pub is_admitted: bool,
-    /// The peer's step count, if its summary describes Raft as of its last step.
-    pub steps: Option<u64>,
-}
-
-impl Answer {
-    pub(super) fn admitted(&self) -> Option<&Summary> {
-        self.summary.as_ref().filter(|_| self.is_admitted)
-    }
-
-    /// Whether it may mean that this node must stop.
-    pub(super) fn is_suspicious(&self, own: &Summary) -> bool {
-        !self.is_admitted || self.admitted().is_some_and(|peer| peer.may_have_removed(own))
-    }
-}
 
 /// How far a group has come with a repair that it shares with others.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -72,8 +51,10 @@ pub(super) struct Trouble {
     /// The replies in this step. The newest leader comes first, and then the highest commit index.
     answers: Vec<Answer>,
     /// This node as of the last of them.
-    own: Summary,
+    pub(super) own: Summary,
     tried: Vec<Remedy>,
+    /// The peers whose whole logs this step has taken.
+    adopted: Vec<u64>,
     /// The remedy that this step has left unfinished, and that of the last step.
     unfinished: Option<Remedy>,
     resumed: Option<Remedy>,
@@ -95,13 +76,17 @@ pub(super) struct Trouble {
     pub(super) needs_fence: bool,
     pub(super) comparison: Comparison,
     /// The leader that has reported this node's removal, and its step count at that time.
-    removed_by: Option<(u64, u64)>,
+    pub(super) removed_by: Option<(u64, u64)>,
+    pub(super) rejoin: Rejoin,
+    /// The second since which the start has waited for a peer to call back.
+    pub(super) unreached_since: Option<u32>,
 }
 
 impl Trouble {
     pub(super) fn begin_step(&mut self) {
         self.answers.clear();
         self.tried.clear();
+        self.adopted.clear();
         self.resumed = self.unfinished.take();
         self.fruitless_steps = self.fruitless_steps.saturating_add(1);
     }
@@ -136,7 +121,20 @@ impl Trouble {
         self.summaries().any(|peer| peer.role == Role::Leader)
     }
 
-    fn answered(&self) -> Vec<u64> {
+    pub(super) fn answers(&self) -> impl Iterator<Item = &Answer> {
+        self.answers.iter()
+    }
+
+    pub(super) fn has_adopted(&self, peer: u64) -> bool {
+        self.adopted.contains(&peer)
+    }
+
+    /// A remedy without which the step cannot go on.
+    pub(super) fn require(&self, remedy: Remedy) -> Step {
+        self.untried([remedy]).unwrap_or(wait(Obstacle::Failed))
+    }
+
+    pub(super) fn answered(&self) -> Vec<u64> {
         self.peers().map(|peer| peer.node).collect()
     }
 
@@ -240,6 +238,11 @@ impl GroupCore {
             (_, Outcome::Unfinished) => trouble.unfinished = Some(remedy),
             (Remedy::AdoptLog { peer, .. }, Outcome::Finished) => {
                 trouble.comparison.finish(peer);
+                trouble.adopted.push(peer);
+                trouble.forget_log();
+                trouble.tried.retain(|remedy| *remedy != Remedy::ReadLog);
+            }
+            (Remedy::FetchSnapshot { .. }, Outcome::Finished) if trouble.lost.is_empty() => {
                 trouble.forget_log();
                 trouble.tried.retain(|remedy| *remedy != Remedy::ReadLog);
             }
@@ -279,13 +282,6 @@ impl GroupCore {
         self.trouble.as_ref()?.summaries().find(|peer| peer.node == node)
     }
 
-    /// Whether a peer that this step has refused began with the same history.
-    pub(crate) fn has_diverged(&self) -> bool {
-        self.trouble.as_ref().is_some_and(|trouble| {
-            trouble.answers.iter().flat_map(|it| &it.summary).any(|peer| trouble.own.has_diverged_from(peer))
-        })
-    }
-
     pub(super) fn next_in_trouble(
         &mut self,
         trouble: &mut Trouble,
@@ -310,18 +306,14 @@ impl GroupCore {
             return Ok(Step::Probe { nodes, must_wait: true });
         }
         self.must_inquire = trouble.answers.iter().any(|answer| answer.is_suspicious(&trouble.own));
-        self.review(trouble).inspect_err(|_| self.withdraw(store))?;
+        self.review(trouble, store).inspect_err(|_| self.withdraw(store))?;
 
         let step = match &facts.damage {
             _ if trouble.unfinished.is_some() => wait(Obstacle::InProgress),
             Some(damage) => self.repair(trouble, store, facts, damage)?,
             None if self.is_replaying() => self.replay(trouble).unwrap_or(wait(Obstacle::InProgress)),
             None if self.raft.is_some() => self.run(store, facts),
-            None if facts.is_recovering => {
-                store.confirm_tail(self.group);
-                self.catch_up(trouble, facts)
-            }
-            None => self.start(trouble, store, facts),
+            None => self.prepare(trouble, store, facts),
         };
         Ok(match step {
             Step::Done(Directive::Wait(_)) if self.raft.is_some() => {
@@ -331,38 +323,32 @@ impl GroupCore {
         })
     }
 
+    /// The steps of an intact group that is stopped.
+    fn prepare(&mut self, trouble: &mut Trouble, store: &mut StoreCore, facts: &Facts) -> Step {
+        if let Some(peer) = store.registry.rival() {
+            return object(Objection::Duplicate { peer });
+        } else if trouble.answers().any(Answer::yields) {
+            return object(Objection::SecondCluster);
+        } else if !facts.must_catch_up() {
+            return self.start(trouble, store, facts);
+        }
+        store.confirm_tail(self.group);
+        if facts.is_stale {
+            return self.rejoin(trouble, store, facts);
+        }
+        self.settle_empty(trouble, store, facts).unwrap_or_else(|| self.catch_up(trouble, store, facts))
+    }
+
     /// The last steps of an intact group before Raft starts.
     fn start(&mut self, trouble: &mut Trouble, store: &mut StoreCore, facts: &Facts) -> Step {
         if self.keeps_raft {
             self.anticipate_requests(trouble, facts);
         }
         if self.fence > facts.term {
-            return trouble.untried([Remedy::RaiseTerm(self.fence)]).unwrap_or(wait(Obstacle::Failed));
+            return trouble.require(Remedy::RaiseTerm(self.fence));
         }
-        self.compare_tail(trouble, store, facts).unwrap_or(Step::Done(Directive::Start))
-    }
-
-    /// Fails if the peers show that this node must stop.
-    fn review(&self, trouble: &mut Trouble) -> Result<(), Fault> {
-        let own = &trouble.own;
-        if own.is_quorum(trouble.answers.iter().filter(|it| !it.is_admitted).map(|it| it.node)) {
-            return Err(Fault::OtherHistory);
-        }
-        let earlier = trouble.removed_by.take();
-        let peers: Vec<_> = trouble.summaries().collect();
-        // A node that was only bootstrapped may still be waiting to be added.
-        let is_bootstrapped = self.library == Library::RaftRs && own.commit <= 1;
-        let Some(leader) = own.remover(&peers).filter(|_| !is_bootstrapped).map(|leader| leader.node) else {
-            return Ok(());
-        };
-        let Some(steps) = trouble.peers().find(|peer| peer.node == leader).and_then(|peer| peer.steps) else {
-            return Err(Fault::Removed);
-        };
-        // The leader reports the membership of its last step, which may be from just before it added this node. Its second
-        // step from now is the first that is certain to have observed Raft after this reply.
-        let first = earlier.filter(|(node, first)| *node == leader && *first <= steps);
-        let (_, first) = *trouble.removed_by.insert(first.unwrap_or((leader, steps)));
-        if steps - first >= 2 { Err(Fault::Removed) } else { Ok(()) }
+        let step = self.compare_tail(trouble, store, facts).or_else(|| self.introduce(trouble, store));
+        step.unwrap_or(Step::Done(Directive::Start))
     }
 
     fn repair(
@@ -431,7 +417,13 @@ impl GroupCore {
     }
 
     /// A peer that does not have this node as a member may be a deposed leader, and its log would look like a removal.
-    fn catch_up(&mut self, trouble: &mut Trouble, facts: &Facts) -> Step {
+    fn catch_up(&mut self, trouble: &mut Trouble, store: &StoreCore, facts: &Facts) -> Step {
+        // Another copy may still be acknowledging entries.
+        let leader =
+            trouble.summaries().find(|peer| peer.role == Role::Leader && peer.members.contains(self.node));
+        if leader.is_some_and(|leader| !store.registry.is_introduced(leader.node)) {
+            return self.await_peers(trouble, store);
+        }
         let may_know_node = |peer: &Summary| {
             peer.members.contains(self.node) || (is_corrupt(peer) && peer.members.voters.is_empty())
         };

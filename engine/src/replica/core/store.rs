@@ -8,6 +8,7 @@ use std::time::Duration;
 use seawall_format::types::GroupId;
 
 use super::link::Link;
+use super::registry::Registry;
 use crate::replica::extension::{Bulletin, Notice, Version};
 
 /// Keeps a bulletin below 1 MiB. The remaining notices follow in the next round.
@@ -54,12 +55,14 @@ pub(crate) struct StoreCore {
     /// The first group that has stopped waiting for absent peers, and those peers.
     pub(crate) went_on: Option<(GroupId, Vec<u64>)>,
     pub(super) batch: Batch,
+    pub(crate) registry: Registry,
 }
 
 impl StoreCore {
     /// The doubt applies to `groups`.
-    pub(crate) fn new(boot: u64, doubt: Option<Doubt>, groups: BTreeSet<GroupId>) -> Self {
-        Self { version: Version { boot, number: 0 }, doubt, unconfirmed: groups, ..Self::default() }
+    pub(crate) fn new(registry: Registry, doubt: Option<Doubt>, groups: BTreeSet<GroupId>) -> Self {
+        let version = Version { boot: registry.own.open(), number: 0 };
+        Self { version, registry, doubt, unconfirmed: groups, ..Self::default() }
     }
 
     pub(super) fn boot(&self) -> u64 {
@@ -76,6 +79,7 @@ impl StoreCore {
 
     pub(super) fn begin_round(&mut self) {
         self.round += 1;
+        self.registry.begin_round();
         self.links.retain(|_, link| link.begin_round() < IDLE_LINK_ROUNDS);
         if self.round.is_multiple_of(IDLE_LINK_ROUNDS) {
             let gone = self.notices.values().filter(|(_, notice)| *notice == Notice::GONE);

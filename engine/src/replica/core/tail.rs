@@ -10,7 +10,8 @@
 use std::collections::BTreeSet;
 
 use super::contacts::Contact;
-use super::repair::{Answer, Trouble, wait};
+use super::repair::{Trouble, wait};
+use super::review::Answer;
 use super::{DEFAULT_TAIL_SECONDS, Doubt, Facts, GroupCore, Obstacle, Remedy, Step, StoreCore};
 use crate::replica::configuration::Configuration;
 use crate::replica::summary::{Role, Summary};
@@ -75,7 +76,7 @@ impl Comparison {
 }
 
 /// What to take from a peer, unless its log is known to be no more up to date than this one.
-fn adoption(answer: &Answer, facts: &Facts, wants_commit: bool) -> Option<Remedy> {
+pub(super) fn adoption(answer: &Answer, facts: &Facts, wants_commit: bool) -> Option<Remedy> {
     let peer = answer.node;
     let Some(summary) = &answer.summary else {
         return Some(Remedy::AdoptLog { peer, last: u64::MAX, is_newer: false });
@@ -191,7 +192,7 @@ impl GroupCore {
                 return Some(wait(obstacle));
             }
             if let Some(term) = trouble.comparison.next_term.filter(|term| *term > facts.term) {
-                return Some(trouble.untried([Remedy::RaiseTerm(term)]).unwrap_or(wait(Obstacle::Failed)));
+                return Some(trouble.require(Remedy::RaiseTerm(term)));
             }
         }
         store.confirm_tail(self.group);

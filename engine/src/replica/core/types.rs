@@ -4,8 +4,9 @@ use std::fmt;
 use std::ops::RangeInclusive;
 
 use crate::replica::extension::EntryId;
-use crate::replica::list;
+use crate::replica::history::FIRST_ENTRY;
 use crate::replica::summary::Role;
+use crate::replica::{Objection, list};
 use crate::types::report::Lost;
 
 /// The Raft library of a group.
@@ -35,6 +36,8 @@ pub struct RaftState {
     pub has_leader: bool,
     /// It has accepted entries that it has not given to the store yet.
     pub has_unstored_entries: bool,
+    /// The leader in the ids of the entries that this node writes. It is 0 if a term has only one.
+    pub leader_tag: u64,
 }
 
 /// A group's state in the store.
@@ -47,7 +50,58 @@ pub(crate) struct Facts {
     pub last: EntryId,
     pub history: Option<u64>,
     pub is_recovering: bool,
+    /// A recovering group has uncommitted entries outside its log.
+    pub retains_entries: bool,
+    /// What the group has recorded, and the store's generation when that was read.
+    pub generation: Generation,
+    pub store_generation: u64,
+    /// It is not recovering, but may have forgotten votes or entries.
+    pub is_stale: bool,
     pub damage: Option<Damage>,
+}
+
+impl Facts {
+    pub(crate) fn must_catch_up(&self) -> bool {
+        self.is_recovering || self.is_stale
+    }
+
+    /// Whether it has no entry that a leader wrote.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.last.index < FIRST_ENTRY.0 && !self.retains_entries
+    }
+}
+
+/// The generation of the store that a group has last seen. It is stored as eight little-endian bytes and a flag.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Generation {
+    pub number: u64,
+    pub is_stale: bool,
+}
+
+impl Generation {
+    pub(crate) fn is_current(self, of_store: u64) -> bool {
+        self.number >= of_store && !self.is_stale
+    }
+
+    pub(crate) fn encode(self) -> Vec<u8> {
+        [&self.number.to_le_bytes()[..], &[self.is_stale.into()]].concat()
+    }
+
+    pub(crate) fn decode(record: Option<&[u8]>) -> Self {
+        match record.and_then(<[u8]>::split_first_chunk) {
+            Some((number, flag)) => Self { number: u64::from_le_bytes(*number), is_stale: flag != [0] },
+            None => Self::default(),
+        }
+    }
+}
+
+/// The result of comparing a peer's history with the group's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Admission {
+    Admitted,
+    /// Nothing conflicts, but the group's own history id may be about to arrive.
+    Undecided,
+    Refused,
 }
 
 /// The known corruption in a group.
@@ -118,6 +172,12 @@ pub enum Remedy {
     CatchUp { peer: u64 },
     /// Copy the peer's log up to `last`. If it `is_newer`, it also replaces entries that conflict with it.
     AdoptLog { peer: u64, last: u64, is_newer: bool },
+    /// Have this leader commit a stale group's token, and report if it has.
+    CommitToken { peer: u64 },
+    /// Turn an empty, recovering group into a stale one, which can store terms and uncommitted entries.
+    MakeStale,
+    /// Record that the group may vote in this generation of the store.
+    MakeCurrent { generation: u64 },
 }
 
 /// The result of a remedy.
@@ -158,6 +218,7 @@ pub enum Obstacle {
         answered: Vec<u64>,
     },
     NotAMember,
+    Objection(Objection),
     CutWrite {
         absent: Vec<u64>,
     },
@@ -198,6 +259,7 @@ impl fmt::Display for Obstacle {
                 "a crash may have cost this node a write that it had acknowledged; waiting to compare its log with \
                  nodes {absent:?}. Start them if they are down, or else see their logs"
             ),
+            Self::Objection(objection) => objection.fmt(f),
             Self::Failed => write!(f, "will try again after an error"),
         }
     }

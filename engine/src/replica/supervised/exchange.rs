@@ -5,9 +5,10 @@ use std::io;
 use std::time::Duration;
 
 use super::{Envelope, Supervised};
-use crate::replica::core::{Answer, Facts};
+use crate::replica::core::{Admission, Answer, Facts, Registry};
 use crate::replica::extension::{Extension, Possession, Question};
-use crate::replica::{Fault, Role, Summary};
+use crate::replica::greeting::{Greeting, GroupList};
+use crate::replica::{Role, Summary};
 use crate::sync::lock;
 use crate::vfs::Vfs;
 
@@ -19,12 +20,20 @@ impl<V: Vfs> Supervised<V> {
 
     /// Describes this replica.
     pub fn summary(&self) -> io::Result<Summary> {
-        self.summary_with(|_, _| ())
+        self.summary_with(None, |_, _| ())
     }
 
-    fn summary_with(&self, extend: impl FnOnce(&Facts, &mut Extension)) -> io::Result<Summary> {
-        let facts = self.current_facts()?;
+    /// With a receiver, it includes what this node remembers of that.
+    fn summary_with(
+        &self,
+        to: Option<u64>,
+        extend: impl FnOnce(&Facts, &mut Extension),
+    ) -> io::Result<Summary> {
+        let mut facts = self.current_facts()?;
+        self.record_history(&mut facts);
+        let position = self.replica.engine.watermark().0;
         let mut extension = Extension {
+            leaderships: self.leaderships(),
             last: self.with_leader(facts.last),
             retained: facts.is_recovering.then(|| self.retained_id()).flatten(),
             purged: self.purged_id(),
@@ -39,19 +48,38 @@ impl<V: Vfs> Supervised<V> {
         let outline = self.with(|core, store| {
             extension.corrupt_snapshot = core.corrupt_snapshot(&facts);
             extension.digest = core.publish(store, &facts).digest;
+            let registry = &mut store.registry;
+            registry.own.position = registry.own.position.max(position);
+            extension.is_barred = facts.is_stale || facts.store_generation != registry.generation();
+            extension.greeting = Some(registry.greeting(!facts.is_recovering && !extension.is_barred, to));
+            if facts.is_recovering && facts.is_empty() {
+                extension.first_members = core.first_members();
+            }
             Summary { role: core.role(&facts), commit: facts.commit, ..core.outline(store) }
         });
+        let is_recovering = facts.is_recovering || extension.is_barred;
         extend(&facts, &mut extension);
         let summary = self.replica.complete(outline).map_err(io::Error::other)?;
-        Ok(Summary { extension: Some(Box::new(extension)), ..summary })
+        if summary.founded_at == Some(summary.last) && !is_recovering {
+            let registry = &lock(&self.store.core).registry;
+            extension.unmet =
+                summary.members.voters.iter().copied().filter(|it| !registry.remembers(*it)).collect();
+        }
+        Ok(Summary { is_recovering, extension: Some(Box::new(extension)), ..summary })
     }
 
     /// The summary for a probe of this node.
     pub fn probe(&self, node: u64) -> io::Result<Summary> {
-        self.summary_with(|facts, extension| {
+        self.summary_with(Some(node), |facts, extension| {
             self.with(|core, store| {
                 extension.since = store.link(node).since(self.replica.log);
                 extension.question = core.question(facts);
+                // One call in each round is enough for a list that takes a pass over all groups.
+                if let Some(recollection) =
+                    extension.greeting.as_mut().and_then(|it| it.recollection.as_mut())
+                {
+                    recollection.wants_groups &= extension.since.is_some();
+                }
             });
         })
     }
@@ -74,17 +102,46 @@ impl<V: Vfs> Supervised<V> {
             );
             return false;
         }
-        let is_admitted = summary.as_ref().is_none_or(|peer| self.replica.admit(&own, peer).is_ok());
-
-        summary
-            .iter()
-            .filter(|_| is_admitted && own.role == Role::Stopped)
-            .for_each(|peer| self.learn_commit(peer));
-        if self.with(|core, store| core.on_answer(store, &own, Answer { node, summary, is_admitted, steps }))
-        {
-            self.log_refusal(name);
+        let admission = summary.as_ref().map_or(Admission::Admitted, |peer| self.admit(&own, peer));
+        let is_admitted = admission != Admission::Refused;
+        if admission == Admission::Admitted {
+            self.on_greeting(node, summary.as_ref().and_then(Summary::greeting));
+            summary.iter().filter(|_| own.role == Role::Stopped).for_each(|peer| self.learn_commit(peer));
         }
+        let refused = summary.as_ref().filter(|_| !is_admitted).cloned();
+        let is_new = self.with(|core, store| {
+            let is_new = core.on_answer(store, &own, Answer { node, summary, is_admitted, steps });
+            if admission == Admission::Undecided {
+                core.bar(node);
+            }
+            is_new
+        });
+        refused.iter().filter(|_| is_new).for_each(|peer| self.log_refusal(name, &own, peer));
         is_admitted
+    }
+
+    /// Returns whether the greeting has a recollection of this node, which has now been checked.
+    fn on_greeting(&self, node: u64, greeting: Option<&Greeting>) -> bool {
+        let registry = &mut lock(&self.store.core).registry;
+        let addressee = greeting.and_then(|it| it.recollection.as_ref()).map(|it| it.node);
+        match greeting {
+            None => registry.end_session(node),
+            Some(_) if addressee.is_some_and(|addressee| addressee != self.node) => {}
+            Some(greeting) => registry.on_greeting(node, greeting),
+        }
+        addressee == Some(self.node)
+    }
+
+    /// Whether to probe a caller at once, because it may be waiting for that.
+    pub fn should_call_back(&self, caller: &Summary) -> bool {
+        caller
+            .greeting()
+            .is_some_and(|it| lock(&self.store.core).registry.should_call_back(caller.node, &it.mark))
+    }
+
+    /// Whether the peer's store has been compared with what this node remembers of it.
+    pub fn recognizes(&self, peer: &Summary) -> bool {
+        peer.greeting().is_none_or(|it| lock(&self.store.core).registry.recognizes(peer.node, &it.mark))
     }
 
     /// What a peer has compacted is committed, so this log is too if it has the last of those entries.
@@ -113,10 +170,6 @@ impl<V: Vfs> Supervised<V> {
         if lock(&self.store.core).link(node).is_new_cause(&cause) {
             tracing::warn!(peer = ?name, group = self.replica.log.0, "a call to a peer's supervisor failed: {cause}");
         }
-    }
-
-    fn log_refusal(&self, name: &dyn Debug) {
-        tracing::warn!(peer = ?name, group = self.replica.log.0, "refusing a peer: {}", Fault::OtherHistory);
     }
 
     pub fn record_latency(&self, node: u64, latency: Duration) {
@@ -152,21 +205,48 @@ impl<V: Vfs> Supervised<V> {
             self.warn_of_routing(peer);
             return Ok((own, false));
         }
-        let is_admitted = peer.node != self.node && self.replica.admit(&own, peer).is_ok();
+        let admission = if peer.node == self.node { Admission::Refused } else { self.admit(&own, peer) };
+        let is_admitted = admission != Admission::Refused;
+        let is_checked = admission == Admission::Admitted && self.on_greeting(peer.node, peer.greeting());
         lock(&self.store.core).on_call(peer.node, self.replica.log);
-        if lock(&self.state).core.on_request(peer, is_admitted) {
-            self.log_refusal(&peer.node);
+        if self.with(|core, store| core.on_request(store, peer, admission)) {
+            self.log_refusal(&peer.node, &own, peer);
         }
         let asked = peer.extension.as_deref();
         let question = asked.and_then(|asked| asked.question).filter(|_| is_admitted);
         let possession = question.map(|question| self.possession(question).unwrap_or(Possession::Unknown));
-        let summary = self.summary_with(|_, extension| {
+        let summary = self.summary_with(Some(peer.node), |_, extension| {
             extension.bulletin =
                 asked.and_then(|it| it.since).map(|since| lock(&self.store.core).bulletin(since));
             extension.question = question;
             extension.possession = possession;
+            extension.is_barred |= admission == Admission::Undecided;
+            extension.yields = !is_admitted && lock(&self.store.core).must_yield(&own, peer);
+            if let Some(request) = peer.greeting().filter(|_| is_checked) {
+                self.answer_greeting(request, extension);
+            }
         })?;
         Ok((summary, is_admitted))
+    }
+
+    fn answer_greeting(&self, request: &Greeting, reply: &mut Extension) {
+        let Some(recollection) = reply.greeting.as_mut().and_then(|it| it.recollection.as_mut()) else {
+            return;
+        };
+        recollection.echo = request.sequence;
+        let is_wanted = request.recollection.as_ref().is_some_and(|it| it.wants_groups);
+        // The caller would ignore the list until it has been reached.
+        let is_due = |registry: &Registry| {
+            registry.is_active() && registry.recognizes(recollection.node, &request.mark)
+        };
+        if is_wanted && is_due(&lock(&self.store.core).registry) {
+            let used = self.replica.engine.used_groups();
+            // This node's own earlier stores may have had further groups.
+            recollection.groups =
+                Some(GroupList::union(used, lock(&self.store.core).registry.groups.lists.values()));
+            // Both together may exceed the size of a message.
+            reply.bulletin = None;
+        }
     }
 
     fn possession(&self, question: Question) -> Option<Possession> {

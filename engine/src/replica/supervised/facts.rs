@@ -6,9 +6,10 @@ use seawall_format::types::{Index, LeaderTag, LogId};
 
 use super::{State, Supervised};
 use crate::replica::Fault;
-use crate::replica::core::{Damage, Facts};
+use crate::replica::core::{Damage, Facts, Generation};
 use crate::replica::extension::EntryId;
 use crate::replica::history::DIVERGED;
+use crate::sync::lock;
 use crate::types::error::{Error, Result};
 use crate::types::report::Lost;
 use crate::vfs::Vfs;
@@ -43,7 +44,15 @@ impl<V: Vfs> Supervised<V> {
             state.cache = Cache { commit, term: term.0 };
         }
         let last = EntryId { index: vitals.last.index.0, term: vitals.last.term.0, leader: 0 };
+        let generation = Generation::decode(vitals.generation.as_deref());
+        let store_generation = lock(&self.store.core).registry.generation();
+        let is_stale = !(vitals.is_recovering || state.is_vouched || generation.is_current(store_generation));
+        state.core.current_in = (!is_stale).then_some(store_generation);
         Ok(Some(Facts {
+            generation,
+            store_generation,
+            is_stale,
+            retains_entries: vitals.is_recovering && self.retained_id().is_some(),
             term: vitals.term,
             commit,
             commit_term: state.cache.term,

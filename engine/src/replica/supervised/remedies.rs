@@ -138,6 +138,9 @@ impl<V: Vfs> Supervised<V> {
             batch.commit(self.replica.log, commit);
             engine.write_timeout(batch, Duration::MAX)?.defer();
         }
+        if !status.recovering {
+            engine.release_guard()?;
+        }
         let mut has_recorded = lock(&self.store.has_recorded_going_on);
         let went_on = lock(&self.store.core).went_on.clone();
         if let Some((group, absent)) = went_on.filter(|_| !*has_recorded) {

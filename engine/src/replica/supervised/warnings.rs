@@ -17,6 +17,7 @@ pub(super) struct Warnings {
     routing: Once,
     unattended: Once,
     other_id: Once,
+    pub(super) unsaved_peers: Once,
 }
 
 impl Default for Warnings {
@@ -26,6 +27,7 @@ impl Default for Warnings {
             routing: Once::new(),
             unattended: Once::new(),
             other_id: Once::new(),
+            unsaved_peers: Once::new(),
         }
     }
 }

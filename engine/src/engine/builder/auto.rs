@@ -1,0 +1,113 @@
+//! The start that is the same for a node's whole life. It leaves every decision to the supervisor.
+//!
+//! A missing store is created as a replacement, so the engine refuses votes until the peers have answered. The guard file never
+//! fails the open. If it objects, the store counts as stale, and the file keeps its record until a group has caught up.
+
+use std::path::Path;
+
+use seawall_format::segment::{is_spare, parse_name};
+use seawall_format::types::SegmentId;
+
+use super::{Builder, Engine, Guard};
+use crate::backup::directory::clear;
+use crate::engine::guard::GuardHold;
+use crate::metadata::{audit_log, highwater, identity};
+use crate::recovery::facts::LOST_AND_FOUND;
+use crate::snapshot;
+use crate::types::error::{Error, Result};
+use crate::types::options::CreateOptions;
+use crate::types::report::RecoveryReport;
+use crate::vfs::os::OsVfs;
+use crate::vfs::{Access, Vfs};
+
+type Opened<V> = (Engine<V>, RecoveryReport);
+
+impl Builder {
+    /// Opens a node's store, and creates it first if the directory is missing or empty. Use it at every start of a node whose
+    /// groups all run under an adapter's supervisor, and give those the members as seeds, this node included.
+    ///
+    /// A new store cannot vote. Its groups catch up if the cluster exists, and begin one only if **all** seeds answer that they are
+    /// empty. An old copy opens too, and catches up. `options.replacement` is ignored.
+    ///
+    /// # Errors
+    /// [`Error::WrongIdentity`] for the store of another node or cluster, and as [`Builder::create`] and [`Builder::open`].
+    pub fn open_auto(&self, dir: impl AsRef<Path>, options: &CreateOptions) -> Result<Opened<OsVfs>> {
+        let dir = dir.as_ref();
+        let this = Self { supervised: false, ..self.with_guard_for(dir) };
+        let create = |builder: &Self, options: &CreateOptions| builder.create(dir, options).map(drop);
+        this.start(&OsVfs::at(dir), options, create, |builder| builder.open(dir))
+    }
+
+    /// Like [`Builder::open_auto`], on any file system.
+    pub fn open_auto_in<V: Vfs>(&self, vfs: V, options: &CreateOptions) -> Result<Opened<V>> {
+        let create = |builder: &Self, options: &CreateOptions| builder.create_in(&vfs, options).map(drop);
+        self.start(&vfs, options, create, |builder| builder.open_in(vfs.clone()))
+    }
+
+    fn start<V: Vfs>(
+        &self,
+        vfs: &V,
+        options: &CreateOptions,
+        create: impl Fn(&Self, &CreateOptions) -> Result<()>,
+        open: impl Fn(&Self) -> Result<Opened<V>>,
+    ) -> Result<Opened<V>> {
+        let guard = self.guard().inspect_err(warn_of_guard).ok().flatten();
+        let is_readable = guard.as_ref().is_some_and(|guard| !guard.records.is_empty());
+        let guarded = Self { only_checks_guard: true, ..self.without_guard_if(!is_readable) }
+            .adjust_options(|it| it.expect = Some((options.cluster, options.node)));
+        let unguarded = guarded.without_guard_if(true);
+        let mut is_refused = false;
+        let (mut engine, report) = match open(&guarded) {
+            Err(Error::NotAStore { .. } | Error::CreationIncomplete) => {
+                clear_if_never_opened(vfs);
+                create(&unguarded, &CreateOptions { replacement: true, ..options.clone() })?;
+                open(&unguarded)?
+            }
+            // The guard file's watermark makes a copy of a running store look corrupt.
+            Err(Error::RolledBack { .. } | Error::Guard { .. } | Error::Corrupt { .. }) if is_readable => {
+                is_refused = true;
+                open(&unguarded)?
+            }
+            opened => opened?,
+        };
+        engine.is_automatic = true;
+        if let Some(guard) = guard {
+            engine.hold_guard(guard, is_refused);
+        }
+        Ok((engine, report))
+    }
+}
+
+impl<V: Vfs> Engine<V> {
+    fn hold_guard(&mut self, mut guard: Guard, is_refused: bool) {
+        let objects = is_refused || guard.records.has_other_store(&self.identity());
+        if objects {
+            tracing::warn!(
+                "the guard file shows that this node has had a newer store, so this one must catch up"
+            );
+            guard.start_over();
+        }
+        self.guard_hold = GuardHold::new(objects);
+        drop(self.start_guard(guard).inspect_err(warn_of_guard));
+    }
+}
+
+fn warn_of_guard(error: &Error) {
+    tracing::warn!(%error, "doing without the guard file");
+}
+
+/// Removes what an interrupted creation has left. An unfinished restore or founding has opened its store, and is kept.
+fn clear_if_never_opened<V: Vfs>(vfs: &V) {
+    let Ok(file) = vfs.open(identity::NEW_NAME, Access::ReadWrite) else { return };
+    let is_from_creation = |name: &String| {
+        [identity::NEW_NAME, highwater::NAME, audit_log::NAME, LOST_AND_FOUND].contains(&name.as_str())
+            || is_spare(name)
+            || parse_name(name) == Some(SegmentId(1))
+            || (name == snapshot::DIR && vfs.list(name).is_ok_and(|files| files.is_empty()))
+    };
+    if identity::lock_new::<V>(&file).is_ok()
+        && vfs.list("").is_ok_and(|all| all.iter().all(is_from_creation))
+    {
+        clear(vfs);
+    }
+}

@@ -1,0 +1,265 @@
+//! What a store remembers of its peers' stores, and what they have shown it about itself. `SeawallStores.tla` models the rules.
+//!
+//! - Each probe and reply has the last mark that the sender has recorded of the receiver. A store that does not continue that mark
+//!   is *stale*: it takes a higher generation, in which each of its groups must catch up.
+//! - A node records only a copy that has answered its own call, and only once that copy may vote. So neither a clone nor the store
+//!   on an unmounted volume can retire the real one.
+//! - A node uses a peer only after that peer has reported reaching this very copy.
+
+use std::collections::BTreeMap;
+
+use seawall_format::timeline::Lineage;
+use seawall_format::types::{Epoch, Position};
+use serde::{Deserialize, Serialize};
+
+use crate::replica::greeting::{Greeting, GroupList, Mark, Reached, Recollection};
+
+/// Another copy counts as running for this many rounds after a peer last reached it.
+const RIVAL_ROUNDS: u32 = 5;
+const MAX_PEERS: usize = 4096;
+
+/// The content of the file `PEERS`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct KnownStores {
+    pub marks: BTreeMap<u64, Mark>,
+    /// The end of the store from which this one was migrated.
+    pub predecessor: Option<Mark>,
+}
+
+/// The content of the file `PEER_GROUPS`: the groups that each peer had when it first met this generation.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct KnownGroups {
+    pub generation: u64,
+    pub lists: BTreeMap<u64, GroupList>,
+}
+
+/// How soon the files must be written.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Urgency {
+    #[default]
+    Saved,
+    NextRound,
+    Now,
+}
+
+/// The dealings with one peer in this open.
+#[derive(Default)]
+struct Session {
+    reached: Option<Reached>,
+    /// This store's sequence number when the peer's mark last changed.
+    recorded_at: u64,
+    /// The peer's copy that has last made this node call back.
+    called_back: u64,
+    is_introduced: bool,
+    /// The peer has recorded this open and generation.
+    has_recorded: bool,
+    /// The peer's open, and a sequence number that it has used since this copy began to run.
+    baseline: Option<(u64, u64)>,
+}
+
+#[derive(Default)]
+pub(crate) struct Registry {
+    pub(crate) own: Mark,
+    pub(crate) lineage: Lineage,
+    pub(crate) is_replacement: bool,
+    /// The operator has not said whether the node is new.
+    pub(crate) is_automatic: bool,
+    pub(crate) stores: KnownStores,
+    pub(crate) groups: KnownGroups,
+    pub(crate) urgency: Urgency,
+    /// Some group has been able to vote in this open and generation.
+    is_active: bool,
+    sequence: u64,
+    sessions: BTreeMap<u64, Session>,
+    /// The peer that reaches another copy, and for how many more rounds that counts.
+    rival: Option<(u64, u32)>,
+}
+
+impl Registry {
+    pub(super) fn begin_round(&mut self) {
+        self.rival = self.rival.and_then(|(peer, rounds)| Some((peer, rounds.checked_sub(1)?)));
+    }
+
+    pub(crate) fn generation(&self) -> u64 {
+        self.own.generation
+    }
+
+    pub(crate) fn set_generation(&mut self, generation: u64) {
+        self.own.generation = generation;
+        if self.groups.generation != generation {
+            self.groups = KnownGroups { generation, lists: BTreeMap::new() };
+        }
+        self.is_active = false;
+        self.sessions.values_mut().for_each(|session| session.has_recorded = false);
+    }
+
+    pub(super) fn has_past(&self) -> bool {
+        self.generation() > 0 || (self.is_replacement && !self.is_automatic)
+    }
+
+    pub(crate) fn is_active(&self) -> bool {
+        self.is_active
+    }
+
+    pub(crate) fn remembers(&self, node: u64) -> bool {
+        self.stores.marks.contains_key(&node)
+    }
+
+    /// A peer that sends no greetings needs no introduction.
+    pub(crate) fn is_introduced(&self, node: u64) -> bool {
+        self.rival.is_none() && self.sessions.get(&node).is_none_or(|session| session.is_introduced)
+    }
+
+    pub(super) fn is_recorded_by(&self, node: u64) -> bool {
+        self.sessions.get(&node).is_none_or(|session| session.has_recorded)
+    }
+
+    /// The peer that reaches another running copy of this node.
+    pub(crate) fn rival(&self) -> Option<u64> {
+        self.rival.map(|(peer, _)| peer)
+    }
+
+    /// Whether a caller is the copy that this node knows, or it knows none.
+    pub(crate) fn recognizes(&self, node: u64, caller: &Mark) -> bool {
+        let reached = self.sessions.get(&node).and_then(|session| session.reached);
+        self.stores.marks.get(&node).is_none_or(|mark| mark.open() == caller.open())
+            || reached.is_some_and(|reached| reached.open == caller.open())
+    }
+
+    /// Returns `true` once for each copy that calls before it has been reached.
+    pub(crate) fn should_call_back(&mut self, node: u64, caller: &Mark) -> bool {
+        self.sessions.get_mut(&node).is_some_and(|session| {
+            session.reached.is_none_or(|reached| reached.open != caller.open())
+                && std::mem::replace(&mut session.called_back, caller.open()) != caller.open()
+        })
+    }
+
+    /// Whether a peer had the group when it first met this generation. `None` if it has not said.
+    pub(super) fn had_group(&self, node: u64, group: u64) -> Option<bool> {
+        self.groups.lists.get(&node).map(|list| list.contains(group))
+    }
+
+    pub(crate) fn greeting(&mut self, is_active: bool, to: Option<u64>) -> Greeting {
+        if is_active && !std::mem::replace(&mut self.is_active, true) && !self.groups.lists.is_empty() {
+            self.urgency = Urgency::Now;
+        }
+        self.sequence += 1;
+        let recollect = |node| Recollection {
+            node,
+            mark: self.stores.marks.get(&node).copied(),
+            reached: self.sessions.get(&node).and_then(|session| session.reached),
+            wants_groups: (self.is_replacement || self.has_past()) && !self.groups.lists.contains_key(&node),
+            ..Recollection::default()
+        };
+        Greeting {
+            mark: self.own,
+            sequence: self.sequence,
+            is_active,
+            has_past: self.has_past(),
+            recollection: to.map(recollect),
+        }
+    }
+
+    /// The peer runs an earlier release, or no supervisor.
+    pub(crate) fn end_session(&mut self, node: u64) {
+        self.sessions.remove(&node);
+    }
+
+    /// Takes the greeting of a peer with the same history. Its recollection must be of this node.
+    pub(crate) fn on_greeting(&mut self, node: u64, greeting: &Greeting) {
+        if self.sessions.len() >= MAX_PEERS && !self.sessions.contains_key(&node) {
+            return;
+        }
+        self.sessions.entry(node).or_default();
+        if let Some(recollection) = &greeting.recollection {
+            recollection.mark.inspect(|mark| self.judge(node, mark));
+            self.update_session(node, greeting, recollection);
+            if let Some(list) = recollection.groups.as_ref().filter(|_| self.is_introduced(node)) {
+                self.groups.lists.entry(node).or_insert_with(|| list.clone());
+                self.urgency = self.urgency.max(Urgency::NextRound);
+            }
+        }
+        if greeting.is_active {
+            self.record(node, greeting.mark);
+        }
+    }
+
+    fn continues(&self, mark: &Mark) -> bool {
+        let own = &self.own;
+        if mark.store != own.store || mark.generation != own.generation {
+            false
+        } else if mark.epoch >= own.epoch {
+            mark.timeline == own.timeline && mark.position <= own.position
+        } else {
+            !self.lineage.has_abandoned(Epoch(mark.epoch), mark.timeline, Position(mark.position))
+        }
+    }
+
+    fn judge(&mut self, peer: u64, mark: &Mark) {
+        let precedes = |end: Mark| {
+            mark.generation < end.generation
+                || (mark.store == end.store && mark.epoch <= end.epoch && mark.position <= end.position)
+        };
+        if mark.generation < self.generation()
+            || self.continues(mark)
+            || self.stores.predecessor.is_some_and(precedes)
+        {
+            return;
+        }
+        let seen = if mark.store == self.own.store {
+            "a later state of this store"
+        } else {
+            "this node with another store"
+        };
+        tracing::warn!(peer, "a peer has seen {seen}, so each group must catch up before it votes");
+        self.set_generation(mark.generation.saturating_add(1));
+    }
+
+    fn update_session(&mut self, node: u64, greeting: &Greeting, recollection: &Recollection) {
+        let session = self.sessions.entry(node).or_default();
+        let own = self.own.open();
+        let is_recorded = recollection.mark.filter(|mark| mark.open() == own);
+        session.has_recorded = is_recorded.is_some_and(|mark| mark.generation == self.own.generation);
+        session.is_introduced |= match recollection.reached {
+            Some(reached) if reached.open == own => true,
+            Some(_) => recollection.mark.is_none(),
+            None => recollection.mark.is_none() || is_recorded.is_some(),
+        };
+        // Unlike a request, a reply cannot be older than this open.
+        if recollection.echo <= session.reached.map_or(0, |reached| reached.sequence) {
+            return;
+        }
+        let open = greeting.mark.open();
+        let generation = greeting.mark.generation;
+        session.reached = Some(Reached { open, generation, sequence: recollection.echo });
+        session.baseline.take_if(|(of, _)| *of != open);
+        let (_, baseline) = session.baseline.get_or_insert((open, greeting.sequence));
+        if let Some(other) = recollection.reached.filter(|it| it.open != own && it.sequence > *baseline) {
+            *baseline = other.sequence;
+            self.rival = Some((node, RIVAL_ROUNDS));
+            self.sessions.values_mut().for_each(|session| session.is_introduced = false);
+            self.groups.lists.clear();
+        }
+    }
+
+    fn record(&mut self, node: u64, mark: Mark) {
+        let session = self.sessions.entry(node).or_default();
+        let is_that_copy = |it: &Reached| it.open == mark.open() && it.generation <= mark.generation;
+        let Some(reached) = session.reached.filter(is_that_copy) else { return };
+        let urgency = match self.stores.marks.get(&node) {
+            None => Urgency::Now,
+            // The copy must have checked the mark that it replaces.
+            Some(old) if old.open() != mark.open() && reached.sequence <= session.recorded_at => return,
+            Some(old) if old.open() != mark.open() || old.generation < mark.generation => Urgency::Now,
+            Some(old) if old.generation == mark.generation && old.position < mark.position => {
+                Urgency::NextRound
+            }
+            Some(_) => return,
+        };
+        session.recorded_at = self.sequence;
+        self.stores.marks.insert(node, mark);
+        self.urgency = self.urgency.max(urgency);
+    }
+}

@@ -1,0 +1,255 @@
+//! Decides when a group of an empty or stale store may vote. `SeawallRejoin.tla` models the last three of these proofs.
+//!
+//! - The group is new: no peer had it when it first met this generation of the store.
+//! - The others have committed a token of this node, and its log has that commit.
+//! - All voters answer, the log has all that the current ones have, and the others are no quorum.
+//! - All first members are empty, and none is known to have had a store.
+//!
+//! A stale group keeps its log, and replaces only entries that conflict with a newer one.
+
+use std::collections::BTreeSet;
+
+use super::contacts::Contact;
+use super::repair::{Trouble, wait};
+use super::tail::adoption;
+use super::{Facts, GroupCore, Library, Obstacle, Remedy, Step, StoreCore};
+use crate::replica::Objection;
+use crate::replica::configuration::is_majority;
+use crate::replica::history::FIRST_ENTRY;
+use crate::replica::summary::{Role, Summary};
+
+/// A cluster may have outgrown the list of members. It gets this many rounds to call before another begins.
+const ROUNDS_BEFORE_BEGINNING: u32 = 3;
+/// How long openraft's start waits for a peer to call back. After that, only `check_peer` keeps a clone out.
+const INTRODUCTION_SECONDS: u32 = 3;
+
+/// One attempt to rejoin.
+#[derive(Default)]
+pub(super) struct Rejoin {
+    generation: u64,
+    /// The first index that may hold the token.
+    token_from: Option<u64>,
+    /// A commit index that covers the token.
+    committed_at: Option<u64>,
+    /// The term that the node must store, after it has heard all voters.
+    next_term: Option<u64>,
+}
+
+pub(super) fn object(objection: Objection) -> Step {
+    wait(Obstacle::Objection(objection))
+}
+
+/// The peers that have answered, and have forgotten nothing.
+fn current(trouble: &Trouble) -> impl Iterator<Item = &Summary> {
+    trouble.summaries().filter(|peer| !peer.is_recovering)
+}
+
+fn founded_at(trouble: &Trouble) -> Option<u64> {
+    trouble.summaries().filter_map(|peer| peer.founded_at).max()
+}
+
+/// Whether no node that has answered has an entry that a leader of this cluster wrote.
+fn is_unwritten(trouble: &Trouble, facts: &Facts) -> bool {
+    let end = founded_at(trouble).unwrap_or(FIRST_ENTRY.0 - 1);
+    let is_blank = |peer: &Summary| peer.last <= end && !peer.retains_entries();
+    facts.last.index <= end
+        && !facts.retains_entries
+        && trouble.answers().all(|it| it.admitted().is_some_and(is_blank))
+}
+
+/// A founded cluster has no data without its founder, so it is enough that all whom that has met answer, and have nothing new.
+fn absent(trouble: &Trouble, facts: &Facts, own: u64, voters: &[Vec<u64>]) -> Vec<u64> {
+    let mut nodes: BTreeSet<_> = voters.concat().into_iter().collect();
+    nodes.retain(|node| *node != own && trouble.summaries().all(|peer| peer.node != *node));
+    for founder in
+        trouble.summaries().filter(|_| is_unwritten(trouble, facts)).flat_map(|peer| &peer.extension)
+    {
+        nodes.retain(|node| !founder.unmet.contains(node));
+    }
+    nodes.into_iter().collect()
+}
+
+impl GroupCore {
+    /// Where to look for the token that [`Remedy::CommitToken`] has proposed.
+    pub(crate) fn token_from(&self) -> Option<u64> {
+        self.trouble.as_ref()?.rejoin.token_from
+    }
+
+    pub(crate) fn on_token_committed(&mut self, commit: u64) {
+        self.trouble.get_or_insert_default().rejoin.committed_at = Some(commit);
+    }
+
+    /// The members that this node would begin a cluster with.
+    pub(crate) fn first_members(&self) -> Vec<u64> {
+        let mut members: BTreeSet<_> = self.configuration.voters.concat().into_iter().collect();
+        if members.is_empty() {
+            members.extend(self.seeds());
+        }
+        members.into_iter().collect()
+    }
+
+    /// Returns `None` if a recovering group should fetch committed entries from its peers.
+    pub(super) fn settle_empty(&self, trouble: &Trouble, store: &StoreCore, facts: &Facts) -> Option<Step> {
+        if !facts.is_empty() {
+            return None;
+        } else if self.is_new(store, facts) {
+            return Some(self.clear(trouble, store));
+        }
+        let is_automatic = store.registry.is_automatic;
+        let may_begin = is_automatic && is_unwritten(trouble, facts) && !self.has_any_past(trouble, store);
+        if may_begin && let Some(objection) = self.object_to_beginning(trouble, store, facts) {
+            return Some(object(objection));
+        }
+        let voters = self.reported_voters(trouble);
+        if (is_automatic || is_unwritten(trouble, facts)) && self.can_compare(trouble, store, facts, &voters)
+        {
+            // Nothing is left to compare if no node has voted.
+            let is_untouched = trouble.summaries().all(|peer| peer.term == 0) && is_unwritten(trouble, facts);
+            return Some(if is_untouched {
+                self.clear(trouble, store)
+            } else {
+                trouble.require(Remedy::MakeStale)
+            });
+        }
+        let may_have_leader = trouble.has_leader() || trouble.peers().any(|peer| peer.summary.is_none());
+        (is_automatic && !may_have_leader).then(|| self.await_peers(trouble, store))
+    }
+
+    /// The next step of a stale group.
+    pub(super) fn rejoin(&self, trouble: &mut Trouble, store: &StoreCore, facts: &Facts) -> Step {
+        let generation = store.registry.generation();
+        if trouble.rejoin.generation != generation {
+            trouble.rejoin = Rejoin { generation, ..Rejoin::default() };
+        }
+        let Rejoin { committed_at, next_term, .. } = trouble.rejoin;
+        if let Some(term) = next_term.filter(|term| *term > facts.term) {
+            return trouble.require(Remedy::RaiseTerm(term));
+        } else if next_term.is_some()
+            || committed_at.is_some_and(|at| at <= facts.commit)
+            || self.is_new(store, facts)
+        {
+            return self.clear(trouble, store);
+        }
+        // The log of a peer that does not have this node as a member would look like a removal.
+        let is_source = |peer: &Summary| !peer.is_recovering && peer.members.contains(self.node);
+        let sources = trouble.peers().filter(|peer| peer.admitted().is_some_and(is_source));
+        if let Some(step) = trouble.untried(sources.filter_map(|peer| adoption(peer, facts, true))) {
+            return step;
+        }
+        if self.has_compared_all(trouble, store, facts) {
+            let highest = trouble.summaries().map(|peer| peer.term).fold(facts.term, u64::max);
+            trouble.rejoin.next_term = Some(highest.saturating_add(u64::from(highest > 0)));
+            return self.rejoin(trouble, store, facts);
+        }
+        let Some(leader) = current(trouble).find(|peer| peer.role == Role::Leader) else {
+            return self.await_peers(trouble, store);
+        };
+        let Summary { node: peer, commit, .. } = *leader;
+        if !is_source(leader) {
+            return wait(Obstacle::NotAMember);
+        }
+        trouble.rejoin.token_from.get_or_insert(commit + 1);
+        let is_due = committed_at.is_none() && store.registry.is_introduced(peer);
+        let step = trouble.untried(is_due.then_some(Remedy::CommitToken { peer }));
+        step.unwrap_or_else(|| self.await_peers(trouble, store))
+    }
+
+    /// Returns `None` once the peers that answer have reached and recorded this copy, or cannot be waited for.
+    pub(super) fn introduce(&self, trouble: &mut Trouble, store: &StoreCore) -> Option<Step> {
+        let is_unannounced = trouble.peers().any(|peer| !store.registry.is_recorded_by(peer.node));
+        if is_unannounced && trouble.own.is_recovering {
+            return Some(wait(Obstacle::InProgress));
+        }
+        // With raft-rs, each message is checked.
+        let peers = self.unreached(trouble, store).filter(|_| self.library == Library::Openraft)?;
+        let waited = self.seconds - *trouble.unreached_since.get_or_insert(self.seconds);
+        (waited < INTRODUCTION_SECONDS).then(|| object(Objection::Unreached { peers }))
+    }
+
+    fn clear(&self, trouble: &Trouble, store: &StoreCore) -> Step {
+        trouble.require(Remedy::MakeCurrent { generation: store.registry.generation() })
+    }
+
+    fn unreached(&self, trouble: &Trouble, store: &StoreCore) -> Option<Vec<u64>> {
+        let mut peers = trouble.answered();
+        peers.retain(|peer| !store.registry.is_introduced(*peer));
+        (!peers.is_empty()).then_some(peers)
+    }
+
+    pub(super) fn await_peers(&self, trouble: &Trouble, store: &StoreCore) -> Step {
+        object(match self.unreached(trouble, store) {
+            Some(peers) => Objection::Unreached { peers },
+            None => Objection::Stale { current: current(trouble).map(|peer| peer.node).collect() },
+        })
+    }
+
+    /// No peer can know of a group that has no other member, so a replacement does not take that for new.
+    fn is_new(&self, store: &StoreCore, facts: &Facts) -> bool {
+        let registry = &store.registry;
+        facts.is_empty()
+            && facts.term == 0
+            && !(self.contacts.is_empty() && facts.is_recovering)
+            && self.contacts.iter().map(Contact::node).all(|node| registry.groups.lists.contains_key(&node))
+            && registry.groups.lists.values().all(|list| !list.contains(self.group.0))
+    }
+
+    fn has_any_past(&self, trouble: &Trouble, store: &StoreCore) -> bool {
+        let has_past = |peer: &Summary| {
+            peer.is_recovering
+                && peer.greeting().is_none_or(|greeting| greeting.has_past)
+                && store.registry.had_group(peer.node, self.group.0) != Some(false)
+        };
+        store.registry.has_past() || trouble.summaries().any(has_past)
+    }
+
+    fn object_to_beginning(&self, trouble: &Trouble, store: &StoreCore, facts: &Facts) -> Option<Objection> {
+        let voters = self.reported_voters(trouble);
+        if !voters.concat().contains(&self.node) {
+            return Some(Objection::Unlisted);
+        }
+        let own = self.first_members();
+        for peer in trouble.summaries().filter(|_| founded_at(trouble).is_none()) {
+            let members = peer.extension.as_ref().map_or(&[][..], |it| &it.first_members);
+            if members.contains(&peer.node) && members != own {
+                return Some(Objection::OtherMembers { peer: peer.node, members: members.into() });
+            }
+        }
+        let absent = absent(trouble, facts, self.node, &voters);
+        (!absent.is_empty() || store.round() < ROUNDS_BEFORE_BEGINNING).then_some(Objection::Empty { absent })
+    }
+
+    /// The sets of voters of the newest membership that a current peer has, or else the first members.
+    fn reported_voters(&self, trouble: &Trouble) -> Vec<Vec<u64>> {
+        let peers = current(trouble).filter(|peer| !peer.members.voters.is_empty());
+        peers
+            .max_by_key(|peer| peer.members.index)
+            .map_or_else(|| vec![self.first_members()], Summary::voter_sets)
+    }
+
+    /// Whether the voters' answers make up for all that this node may have forgotten, and no token can be committed instead.
+    fn can_compare(&self, trouble: &Trouble, store: &StoreCore, facts: &Facts, voters: &[Vec<u64>]) -> bool {
+        let is_current = |node: &u64| current(trouble).any(|peer| peer.node == *node);
+        let may_have_forgotten =
+            |node: &u64| !is_current(node) && store.registry.had_group(*node, self.group.0) != Some(false);
+        let is_unwritten = is_unwritten(trouble, facts);
+        let is_complete = (is_unwritten && !self.has_any_past(trouble, store))
+            || voters.iter().all(|set| !is_majority(set, may_have_forgotten));
+        let can_elect = !is_unwritten && voters.iter().all(|set| is_majority(set, is_current));
+        is_complete
+            && !can_elect
+            && voters.concat().contains(&self.node)
+            && absent(trouble, facts, self.node, voters).is_empty()
+            && self.unreached(trouble, store).is_none()
+    }
+
+    fn has_compared_all(&self, trouble: &Trouble, store: &StoreCore, facts: &Facts) -> bool {
+        let Some(stored) = &trouble.configurations else { return false };
+        let in_use = stored.iter().rposition(|it| it.index <= facts.commit).unwrap_or(0);
+        let mut voters = self.reported_voters(trouble);
+        voters.extend(stored[in_use..].iter().flat_map(|configuration| configuration.voters.clone()));
+        let mut peers = trouble.peers().filter(|peer| peer.admitted().is_none_or(|it| !it.is_recovering));
+        let has_all = is_unwritten(trouble, facts)
+            || peers.all(|peer| adoption(peer, facts, false).is_none() || trouble.has_adopted(peer.node));
+        has_all && self.can_compare(trouble, store, facts, &voters)
+    }
+}

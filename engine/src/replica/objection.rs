@@ -1,0 +1,82 @@
+//! [`Objection`], and its messages for the operator.
+
+use std::fmt;
+
+/// Why a node's store is not accepted as its current one. It displays as a message for the operator.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Objection {
+    /// The store is empty, and so are those of the members that have answered.
+    Empty {
+        /// The members that have not answered.
+        absent: Vec<u64>,
+    },
+    /// The store is empty, and this node is not among its own seeds.
+    Unlisted,
+    /// Two empty nodes disagree about the first members.
+    OtherMembers {
+        /// The other node.
+        peer: u64,
+        /// Its first members.
+        members: Vec<u64>,
+    },
+    /// The node may have forgotten votes or entries, and too few other members can make up for that.
+    Stale {
+        /// The peers that have answered, and are not catching up themselves.
+        current: Vec<u64>,
+    },
+    /// The node can call these peers, but they have not reached it.
+    Unreached {
+        /// The peers.
+        peers: Vec<u64>,
+    },
+    /// Another process runs as this node.
+    Duplicate {
+        /// A peer that reaches the other process.
+        peer: u64,
+    },
+    /// Other members have lost their stores, and have begun a second cluster.
+    SecondCluster,
+}
+
+impl fmt::Display for Objection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Empty { absent } if absent.is_empty() => {
+                write!(f, "all members are empty; beginning a cluster unless an existing one calls now")
+            }
+            Self::Empty { absent } => write!(
+                f,
+                "the store is empty, and a cluster begins only if all members are; waiting for nodes {absent:?}. Start them, \
+                 or correct the list of members"
+            ),
+            Self::Unlisted => write!(
+                f,
+                "the store is empty; waiting for a cluster to add this node. To begin one, list this node among the members"
+            ),
+            Self::OtherMembers { peer, members } => {
+                write!(f, "node {peer} has other first members, {members:?}; give all nodes the same list")
+            }
+            Self::Stale { current } => write!(
+                f,
+                "the store is empty or an old copy, and must catch up, which needs a quorum of members with current stores; \
+                 nodes {current:?} have one. Check that each node has its own volume mounted, and start those that are down. \
+                 If a majority has lost its current store for good, keep all directories, and found a new cluster from them"
+            ),
+            Self::Unreached { peers } => write!(
+                f,
+                "waiting for a call from nodes {peers:?}; check that they can reach this node at its address in the membership"
+            ),
+            Self::Duplicate { peer } => write!(
+                f,
+                "node {peer} reaches another process with this node's id, so this one does not take part. Stop this one if it \
+                 is a clone, or correct its id"
+            ),
+            Self::SecondCluster => write!(
+                f,
+                "other members have lost their stores, and have begun a second cluster. Keep this store, which may have the \
+                 only copy of the first one's data, and found a new cluster from the side that is right"
+            ),
+        }
+    }
+}

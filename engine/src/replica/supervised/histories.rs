@@ -1,0 +1,94 @@
+//! Records a group's history id and leaderships, and compares them with a peer's.
+
+use std::fmt::Debug;
+
+use seawall_format::checksum::mix;
+
+use super::Supervised;
+use crate::replica::core::{Admission, Facts};
+use crate::replica::history::FIRST_ENTRY;
+use crate::replica::leaderships::{self, Leadership};
+use crate::replica::{Fault, Summary};
+use crate::sync::lock;
+use crate::vfs::Vfs;
+
+impl<V: Vfs> Supervised<V> {
+    pub(super) fn leaderships(&self) -> Vec<Leadership> {
+        let record = self.replica.engine.record(self.replica.log, leaderships::KEY);
+        leaderships::decode(&record.ok().flatten().unwrap_or_default())
+    }
+
+    /// Returns whether the record has them, or newer ones.
+    fn add_leaderships(&self, new: &[Leadership]) -> bool {
+        let known = self.leaderships();
+        let all = leaderships::merge(&known, new);
+        all == known || self.submit_record(leaderships::KEY, leaderships::encode(&all))
+    }
+
+    /// Records what this node has begun as the leader.
+    pub(super) fn record_history(&self, facts: &mut Facts) {
+        let state = lock(&self.state);
+        let tag = state.core.leader_tag(facts);
+        let is_recorded = state.recorded_term == facts.term;
+        let may_choose = facts.history.is_none() && state.core.do_all_lack_history(facts);
+        drop(state);
+        if facts.history.is_none() {
+            let replica = &self.replica;
+            let is_first = tag.is_some_and(|tag| self.first_own_index(facts, tag) == Some(FIRST_ENTRY.0));
+            let chooses = is_first || (tag.is_some() && may_choose);
+            facts.history = replica.history.settle(&replica.engine, replica.log, chooses);
+        }
+        if let Some(leader) = tag.filter(|_| !is_recorded)
+            && let Some(index) = self.first_own_index(facts, leader)
+        {
+            let open = lock(&self.store.core).registry.own.open();
+            let id = mix(open, self.incarnation.0) as u32;
+            if self.add_leaderships(&[Leadership { index, term: facts.term, leader, id }]) {
+                lock(&self.state).recorded_term = facts.term;
+            }
+        }
+    }
+
+    /// The first known entry of this node's leadership, once that is committed.
+    fn first_own_index(&self, facts: &Facts, tag: u64) -> Option<u64> {
+        let is_own = |index| {
+            let id = if index == facts.purged {
+                Some(self.purged_id())
+            } else {
+                self.entry_id(index).ok().flatten()
+            };
+            id.is_some_and(|id| id.index == index && id.term == facts.term && id.leader == tag)
+        };
+        let mut low = facts.purged.max(FIRST_ENTRY.0);
+        let mut high = Some(facts.commit).filter(|commit| *commit >= low && is_own(*commit))?;
+        while low < high {
+            let middle = low.midpoint(high);
+            if is_own(middle) { high = middle } else { low = middle + 1 }
+        }
+        Some(high)
+    }
+
+    /// Compares the histories. From a peer with the same one, it takes what that has recorded.
+    pub(super) fn admit(&self, own: &Summary, peer: &Summary) -> Admission {
+        if !own.conflicts_with(peer) && lock(&self.state).core.should_await_history(own, peer) {
+            return Admission::Undecided;
+        } else if self.replica.admit(own, peer).is_err() {
+            return Admission::Refused;
+        }
+        if own.leaderships() != peer.leaderships() {
+            self.add_leaderships(peer.leaderships());
+        }
+        Admission::Admitted
+    }
+
+    pub(super) fn log_refusal(&self, name: &dyn Debug, own: &Summary, peer: &Summary) {
+        tracing::warn!(
+            peer = ?name,
+            group = self.replica.log.0,
+            "refusing a peer: {}. This node has {}. The peer has {}",
+            Fault::OtherHistory,
+            own.describe_history(),
+            peer.describe_history()
+        );
+    }
+}
