@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use seawall::replica::Fault;
 use seawall::vfs::mem::MemVfs;
-use seawall::{Builder, Engine, Founding, GroupId, GroupStatus, Index, RecoveryReport, SalvageReport};
+use seawall::{
+    Builder, CreateOptions, Engine, Founding, GroupId, GroupStatus, Index, RecoveryReport, SalvageReport,
+};
 
 use crate::config::{Config, Framework, Habits};
 use crate::disk::Disk;
@@ -49,6 +51,10 @@ impl Process {
 
     pub(crate) fn stored(&self, group: u64) -> Option<GroupStatus> {
         self.application.engine().group(GroupId(group)).ok()
+    }
+
+    pub(crate) fn is_stale(&self, group: u64) -> bool {
+        seawall::replica::supervised::is_stale(self.application.engine(), GroupId(group))
     }
 
     pub(crate) fn term(&self, group: u64, index: u64) -> Option<u64> {
@@ -138,9 +144,12 @@ pub(crate) struct Opened {
 pub(crate) struct Program {
     /// The node id for a new store.
     pub(crate) store_node: fn(&Context) -> u64,
-    pub(crate) open: fn(&Arc<Context>, &Builder) -> seawall::Result<Opened>,
+    pub(crate) open: Open,
     pub(crate) found: Found,
 }
+
+/// Opens the store. With options, it uses the automatic intent.
+type Open = fn(&Arc<Context>, &Builder, Option<&CreateOptions>) -> seawall::Result<Opened>;
 
 /// Writes the first store of a cluster in which all nodes vote.
 type Found = fn(&Arc<Context>, &Founding<MemVfs>, &MemVfs) -> seawall::Result<SalvageReport>;

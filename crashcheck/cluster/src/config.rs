@@ -105,6 +105,26 @@ pub enum SpaceCheck {
     FullLeader,
 }
 
+/// How a node gets its store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Launch {
+    /// An operator knows whether the node and each of its groups are new.
+    Operator,
+    /// A script creates an ordinary store whenever the volume is empty.
+    NewIfEmpty,
+    /// Every start uses the automatic intent.
+    Auto,
+}
+
+/// How a majority comes to have another history than a voter that is down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fork {
+    /// Its machines are reverted to images of one moment.
+    RevertedMajority,
+    /// It deletes the group, and creates another with the same id.
+    ReusedGroupId,
+}
+
 /// The settings that may differ between the nodes of a cluster.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Habits {
@@ -163,6 +183,12 @@ pub struct Config {
     pub scrubs_late: bool,
     /// A further check at the end of the run.
     pub space_check: Option<SpaceCheck>,
+    /// A check after that one.
+    pub fork: Option<Fork>,
+    /// How nodes get their stores.
+    pub launch: Launch,
+    /// Whether the stores have guard files.
+    pub has_guards: bool,
     /// openraft: where snapshots come from.
     pub snapshots: SnapshotSource,
     /// openraft: the type of the node ids.
@@ -193,6 +219,9 @@ impl Config {
             may_lose_quorum: true,
             scrubs_late: false,
             space_check: None,
+            fork: None,
+            launch: Launch::Operator,
+            has_guards: false,
             snapshots: SnapshotSource::Stored,
             ids: Ids::Numbers,
             encoding: Encoding::Default,

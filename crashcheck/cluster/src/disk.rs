@@ -14,10 +14,15 @@ use seawall_testkit::faults::{EIO, EMFILE, Inject};
 
 use crate::env::lock;
 
+/// A copy of a disk skips the entropy of this many starts of the original.
+const COPY_GENERATIONS: u64 = 50;
+
 /// The faults that a disk has had, which explain errors.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Exposure {
     pub(crate) media_fault: bool,
+    /// It is a copy, or has taken the place of another disk.
+    pub(crate) amnesia: bool,
 
     /// These three are cleared at the first start after the fault has ended.
     pub(crate) bad_sector: bool,
@@ -102,6 +107,19 @@ impl Disk {
 
     pub(crate) fn after_kill(&self) -> Self {
         self.with_store(self.copy_store())
+    }
+
+    /// The disk that a process gets in place of this one.
+    pub(crate) fn reverted_to(&self, image: &Self) -> Self {
+        let generation = lock(&self.inner).generation.max(lock(&image.inner).generation + 1);
+        lock(&image.inner).generation = generation + COPY_GENERATIONS;
+        image.expose(|exposure| exposure.amnesia = true);
+        image.after_kill()
+    }
+
+    /// A copy for a process that runs concurrently.
+    pub(crate) fn cloned(&self) -> Self {
+        self.reverted_to(&self.after_kill())
     }
 
     pub(crate) fn after_power_loss(&self, rng: &mut Rng) -> Self {

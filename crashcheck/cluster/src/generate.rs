@@ -2,13 +2,17 @@
 
 use fastrand::Rng;
 
-use crate::config::{Config, Encoding, Framework, Habits, Home, Ids, ReadyStyle, SnapshotSource, SpaceCheck};
+use crate::config::{
+    Config, Encoding, Fork, Framework, Habits, Home, Ids, Launch, ReadyStyle, SnapshotSource, SpaceCheck,
+};
 use crate::step::{Change, Damage, Exit, MessageFaults, Plan, Step, Target, When, Who};
 
 type Draw = fn(&mut Generator) -> Step;
 
 /// The seeds that end in this digit restore a backup.
 const RESTORE_DIGIT: u64 = 6;
+/// Those that end in these digits run on a platform that copies and wipes volumes.
+const PLATFORM_DIGITS: [u64; 2] = [3, 8];
 
 /// The percentage of seeds that enable a kind of step, its weight in those seeds, and how it is drawn.
 const KINDS: [(u8, usize, Draw); 17] = [
@@ -48,6 +52,8 @@ impl Plan {
         let mut generator = Generator { rng, config };
         if seed % 10 == RESTORE_DIGIT {
             generator.add_restore(&mut steps);
+        } else if PLATFORM_DIGITS.contains(&(seed % 10)) {
+            generator.add_platform(&mut steps);
         }
         Self { config: generator.config, steps }
     }
@@ -160,6 +166,50 @@ impl Generator {
             backup.splice(..0, [Step::Snapshot(Who::All), Step::Wait(1000), self.write(), Step::Wait(1000)]);
         }
         steps.splice(backup_at..backup_at, backup);
+    }
+
+    /// Inserts an image and later faults of the platform. Half of the plans get few other faults, so that peers witness more.
+    fn add_platform(&mut self, steps: &mut Vec<Step>) {
+        self.config.launch = self.pick([Launch::NewIfEmpty, Launch::Auto, Launch::Auto]);
+        self.config.has_guards = self.config.launch == Launch::Auto && self.rng.bool();
+        self.config.fork = self.pick([None, Some(Fork::RevertedMajority), Some(Fork::ReusedGroupId)]);
+        self.config.space_check.take_if(|_| self.config.fork.is_some());
+        self.config.checks_peers = true;
+        self.config.may_lose_quorum = false;
+        self.config.nodes.iter_mut().for_each(|habits| habits.starts_unsupervised = false);
+        if self.rng.bool() {
+            steps.truncate(6);
+        }
+        let image_at = self.rng.usize(2..=steps.len().min(10));
+        for _ in 0..self.rng.u8(1..4) {
+            let at = self.rng.usize(image_at..=steps.len());
+            steps.splice(at..at, self.platform_fault());
+        }
+        let mut image = vec![Step::Image(Who::All)];
+        (0..3).for_each(|_| image.extend([Step::Write { count: 1, bytes: 30 }, Step::Wait(300)]));
+        image.push(Step::Wait(3000));
+        steps.splice(image_at..image_at, image);
+    }
+
+    fn platform_fault(&mut self) -> Vec<Step> {
+        let forget: fn(Who) -> Step = if self.rng.bool() { Step::Revert } else { Step::LoseDisk };
+        let pause = Step::Wait(self.pick([0, 1500, 8000]));
+        match self.rng.u8(..6) {
+            0 => vec![Step::Clone(self.one())],
+            1 => vec![forget(self.who()), pause],
+            2 => vec![forget(self.one()), pause, Step::Split],
+            3 => vec![Step::Split, pause, forget(self.one())],
+            // One follower misses a write, the other forgets it, and the leader is down.
+            _ => vec![
+                Step::Partition(Who::Follower(0)),
+                self.write(),
+                Step::Wait(300),
+                forget(Who::Follower(1)),
+                Step::Stop { who: Who::Leader, exit: Exit::Kill, when: When::Now, down_ms: 16_000 },
+                Step::Reconnect,
+                pause,
+            ],
+        }
     }
 
     fn pick<T, const N: usize>(&mut self, items: [T; N]) -> T {

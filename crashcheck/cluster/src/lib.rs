@@ -31,7 +31,9 @@ mod state;
 mod step;
 mod world;
 
-pub use config::{Config, Encoding, Framework, Habits, Home, Ids, ReadyStyle, SnapshotSource, SpaceCheck};
+pub use config::{
+    Config, Encoding, Fork, Framework, Habits, Home, Ids, Launch, ReadyStyle, SnapshotSource, SpaceCheck,
+};
 pub use report::{Counts, Event, Excuse, Failure, Kind, Report};
 pub use runner::{run, run_script};
 pub use shrink::shrink;

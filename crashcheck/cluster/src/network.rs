@@ -14,6 +14,8 @@ const MAX_MESSAGE_BYTES: usize = 1 << 20;
 #[derive(Default)]
 pub(crate) struct Network {
     pub(crate) processes: BTreeMap<u64, Process>,
+    /// A second process of some node, which no call reaches.
+    pub(crate) clone: Option<Process>,
     /// When each node that is down has stopped.
     pub(crate) down_since: BTreeMap<u64, Duration>,
     pub(crate) faults: MessageFaults,
@@ -79,6 +81,11 @@ impl Env {
 }
 
 impl Context {
+    pub(crate) fn process(&self) -> Option<Process> {
+        let clone = lock(&self.env.network).clone.clone();
+        clone.into_iter().chain(self.env.process(self.node)).find(|it| std::ptr::eq(&*it.context, self))
+    }
+
     /// The peer's process, if both are alive and their link is not cut.
     pub(crate) fn reach(&self, peer: u64) -> Option<Process> {
         let is_cut = lock(&self.env.network).cuts.contains(&[self.node.min(peer), self.node.max(peer)]);

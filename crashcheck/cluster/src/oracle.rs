@@ -8,3 +8,4 @@ mod errors;
 pub(crate) mod history;
 pub(crate) mod liveness;
 pub(crate) mod tail;
+pub(crate) mod witnesses;

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use seawall::vfs::mem::MemVfs;
-use seawall::{Builder, Engine, Founding, SalvageReport};
+use seawall::{Builder, CreateOptions, Engine, Founding, SalvageReport};
 
 use crate::application::{Application, Context, Opened, Program, Request, View};
 use crate::env::lock;
@@ -34,8 +34,12 @@ struct Server {
     engine: Arc<Engine<MemVfs>>,
 }
 
-fn open(context: &Arc<Context>, builder: &Builder) -> seawall::Result<Opened> {
-    let (engine, report) = builder.open_in(context.disk.vfs.clone())?;
+fn open(context: &Arc<Context>, builder: &Builder, auto: Option<&CreateOptions>) -> seawall::Result<Opened> {
+    let vfs = context.disk.vfs.clone();
+    let (engine, report) = match auto {
+        Some(options) => builder.open_auto_in(vfs, options)?,
+        None => builder.open_in(vfs)?,
+    };
     let server = Server {
         context: context.clone(),
         replicas: Mutex::default(),

@@ -43,6 +43,10 @@ pub enum Kind {
     SpaceNotFreed,
     /// A leader on a full disk neither writes nor is replaced, although the others are a quorum.
     NoHandover,
+    /// A node that has forgotten nothing must catch up.
+    NeedlessRefusal,
+    /// A node takes part although its history differs from the others'.
+    ForkUnnoticed,
     /// The run did not end in real time.
     Hang,
 }
@@ -72,6 +76,8 @@ pub enum Excuse {
     NoSnapshotAccess,
     /// A media fault destroyed acknowledged frames above the watermark, and no holder could be asked in time. The run ends.
     AboveWatermark,
+    /// A node with an old or empty store has met only peers that had not seen its later state. The run ends.
+    Unwitnessed,
     /// A damaged store refused to open, and the operator replaced it.
     RefusedStoreReplaced,
     /// A damaged store refused to open, and stays down because it may have the last copy.
@@ -115,6 +121,9 @@ pub enum Event {
     Upgraded,
     DiskLost,
     BackupRestored,
+    VolumeReverted,
+    MachineCloned,
+    HistoryForked,
     Founded,
     BitFlipped,
     SectorZeroed,

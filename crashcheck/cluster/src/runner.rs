@@ -79,7 +79,7 @@ struct Teardown<'a>(&'a Env);
 impl Drop for Teardown<'_> {
     fn drop(&mut self) {
         let network = std::mem::take(&mut *lock(&self.0.network));
-        for process in network.processes.values() {
+        for process in network.processes.values().chain(&network.clone) {
             process.context.disk.die_at(0);
             process.application.engine().abandon();
         }

@@ -143,8 +143,14 @@ pub enum Step {
     Start(Who),
     /// Restarts one node that has no supervisor, with one.
     Upgrade,
-    /// Gives nodes an empty disk, and starts them as replacements.
+    /// Gives nodes an empty disk, and starts them as the [`Launch`](crate::Launch) does.
     LoseDisk(Who),
+    /// Copies the volumes of running or stopped nodes, with their guard files.
+    Image(Who),
+    /// Restarts nodes on those copies.
+    Revert(Who),
+    /// Runs a copy of each node for some seconds, at an address that nobody calls.
+    Clone(Who),
     /// Takes a backup of each node's store, and of the application's own storage.
     BackUp(Who),
     /// Replaces the disks of nodes with their backups, and starts them as replacements.

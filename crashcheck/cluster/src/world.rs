@@ -1,10 +1,13 @@
 //! The cluster, and the passing of time in it.
 //!
-//! `steps` performs a plan's steps, `lifecycle` starts and ends processes, `groups` places replicas on nodes, and `settle` and
-//! `space` are the last phase. The world acts as a client and an operator would, and leaves every repair to the supervisors.
+//! `steps` performs a plan's steps, `lifecycle` starts and ends processes, `groups` places replicas on nodes, `platform`
+//! copies their volumes, and `settle`, `space` and `fork` are the last phase. The world acts as a client and an operator would, and
+//! leaves every repair to the supervisors.
 
+mod fork;
 mod groups;
 mod lifecycle;
+mod platform;
 mod settle;
 mod space;
 mod steps;
@@ -15,13 +18,15 @@ use std::time::Duration;
 
 use seawall::GroupStatus;
 use seawall::vfs::mem::MemVfs;
+use tempfile::TempDir;
 
 use crate::application::{Process, Program, Request};
-use crate::config::Config;
+use crate::config::{Config, Launch};
 use crate::disk::Disk;
-use crate::env::Env;
+use crate::env::{Env, lock};
 use crate::oracle::copies::{Census, Strike};
 use crate::oracle::tail;
+use crate::oracle::witnesses::Witnesses;
 use crate::state::Nodes;
 use crate::step::Exit;
 use groups::Placement;
@@ -37,6 +42,7 @@ struct Node {
     disk: Disk,
     /// The disk that a restore gives it.
     backup: Option<Disk>,
+    image: Option<platform::Image>,
     is_supervised: bool,
     groups: BTreeMap<u64, Placement>,
     /// When it starts, if it is down. `None` while it runs, or if it stays down.
@@ -61,6 +67,9 @@ pub struct World {
     /// The nodes that the last step selected.
     selected: Nodes,
     strikes: Vec<Strike>,
+    witnesses: Witnesses,
+    /// The directory of the guard files.
+    guards: Option<TempDir>,
     ticks: u64,
     is_scrub_paused: bool,
     is_background_client_paused: bool,
@@ -74,6 +83,7 @@ impl World {
         let new_node = |id| Node {
             disk: Disk::holding(MemVfs::new()),
             backup: None,
+            image: None,
             is_supervised: !config.habits(id).starts_unsupervised,
             groups: BTreeMap::new(),
             starts_at: Some(Duration::ZERO),
@@ -90,6 +100,8 @@ impl World {
             group: 1,
             selected: Nodes::from([1]),
             strikes: Vec::new(),
+            witnesses: Witnesses::default(),
+            guards: config.has_guards.then(|| TempDir::new().expect("a temporary directory can be created")),
             ticks: 0,
             is_scrub_paused: config.scrubs_late,
             is_background_client_paused: false,
@@ -116,10 +128,13 @@ impl World {
         self.env.acknowledged(group)
     }
 
-    /// What a running node has stored of a group.
+    /// What a running node has stored of a group. A stale group counts as recovering.
     #[must_use]
     pub fn stored(&self, node: u64, group: u64) -> Option<GroupStatus> {
-        self.env.process(node)?.stored(group)
+        let process = self.env.process(node)?;
+        let mut status = process.stored(group)?;
+        status.recovering |= process.is_stale(group);
+        Some(status)
     }
 
     /// Lets time pass until the condition holds, and returns whether it did so within the limit.
@@ -144,7 +159,12 @@ impl World {
         self.ticks += 1;
         self.env.config.node_ids().for_each(|id| self.reap_or_start(id));
         tail::update(&self.env);
+        if self.env.config.launch != Launch::Operator {
+            self.witnesses.update(&self.env, &self.groups);
+        }
         self.run_clients();
+        let clone = lock(&self.env.network).clone.clone();
+        clone.inspect(|clone| clone.application.turn());
         for process in self.env.processes() {
             process.application.turn();
             let phase = self.ticks + 7 * process.context.node;

@@ -51,7 +51,7 @@ impl Link {
         let process = Arc::downgrade(&peer.context);
         let is_checked = lock(&self.checked).get(&self.to).is_some_and(|it| it.ptr_eq(&process));
         if env.config.checks_peers && self.from.is_supervised && !is_checked {
-            let own = env.process(self.from.node)?.downcast::<Server>().replica(self.group)?;
+            let own = self.from.process()?.downcast::<Server>().replica(self.group)?;
             tokio::spawn(self.clone().check(own, process)).await.ok()??;
         }
         Some(peer)

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use seawall::vfs::mem::MemVfs;
-use seawall::{Builder, Engine, Founding, SalvageReport};
+use seawall::{Builder, CreateOptions, Engine, Founding, SalvageReport};
 use seawall_openraft::{Intent, Node, node_number};
 use tokio::task::spawn_local;
 
@@ -37,10 +37,14 @@ fn store_id(context: &Context) -> Id {
     raft_id(context.node + if differs { 100 } else { 0 })
 }
 
-fn open(context: &Arc<Context>, builder: &Builder) -> seawall::Result<Opened> {
+fn open(context: &Arc<Context>, builder: &Builder, auto: Option<&CreateOptions>) -> seawall::Result<Opened> {
     let vfs = context.disk.vfs.clone();
+    let intent = if auto.is_some() { Intent::Auto } else { Intent::Restart };
+    let configure = |create: &mut CreateOptions, _: &mut _| {
+        auto.into_iter().for_each(|options| create.clone_from(options))
+    };
     let (store, report) =
-        Node::start_from_in(builder, vfs, Intent::Restart, context.cluster, &store_id(context), |_, _| ())?;
+        Node::start_from_in(builder, vfs, intent, context.cluster, &store_id(context), configure)?;
     let server = Server { context: context.clone(), replicas: Mutex::default(), store };
     Ok(Opened { application: Arc::new(server), report })
 }

@@ -57,6 +57,10 @@ impl Context {
     /// Checks a stop of openraft, which does not keep the type of its cause.
     pub(crate) fn check_restart(&self, group: u64, has_failed: bool, why: impl Display) {
         let exposure = self.disk.exposure();
+        // The node may have learnt that it is stale only after its start.
+        if exposure.amnesia && !has_failed {
+            return;
+        }
         // A supervisor also restarts Raft for a damaged peer, so that the peer can discard an entry.
         // A replacement runs Raft only for such a peer, and fails if it is asked to vote.
         let stored = self.env.process(self.node).and_then(|process| process.stored(group));
@@ -83,6 +87,7 @@ impl Context {
                 }
                 self.env.count(Event::RemovedNodeStopped);
             }
+            End::Fault(Fault::OtherHistory) if self.is_outcast(group) => {}
             End::Fault(fault @ Fault::Poisoned { .. }) => {
                 self.judge(group, exposure.bad_sector.then_some(Excuse::BadSector), fault);
             }

@@ -15,13 +15,14 @@ use crate::state::{Members, Nodes, State};
 const KNOWLEDGE_AGE: Duration = Duration::from_secs(10);
 
 /// A membership, and when it was first applied.
+#[derive(Clone)]
 struct Applied {
     index: u64,
     at: Duration,
     members: Members,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct History {
     states: BTreeMap<u64, State>,
     /// Oldest first. The first has index 0.
@@ -38,6 +39,8 @@ pub(crate) struct History {
     pub(crate) committed_at: Duration,
     /// The nodes whose recovery may have cut a write, and whose log no supervisor has compared since.
     pub(crate) in_doubt: Nodes,
+    /// The node that still has an abandoned history.
+    pub(crate) outcast: Option<u64>,
     /// When a storage error last ended each node's state machine.
     pub(crate) machine_failures: BTreeMap<u64, Duration>,
     /// The last acknowledged value of each node's application record.
@@ -89,6 +92,10 @@ impl Env {
 }
 
 impl Context {
+    pub(crate) fn is_outcast(&self, group: u64) -> bool {
+        self.env.history(group, |history| history.outcast == Some(self.node))
+    }
+
     pub(crate) fn check_next_index(&self, group: u64, state: State, index: u64) {
         if index != state.applied + 1 {
             self.fail(
@@ -101,7 +108,7 @@ impl Context {
 
     /// Checks a state machine that has applied an entry or loaded a snapshot against all others at that index.
     pub(crate) fn observe(&self, group: u64, state: State, members: &Members) {
-        if !self.is_alive() || state.applied == 0 {
+        if !self.is_alive() || state.applied == 0 || self.is_outcast(group) {
             return;
         }
         let is_new = state.applied > self.env.acknowledged(group);

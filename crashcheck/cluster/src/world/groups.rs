@@ -7,7 +7,8 @@ use seawall::{Error, GroupId};
 
 use super::World;
 use crate::application::{End, Process, Reconfiguration, Request, View};
-use crate::report::Event;
+use crate::config::Launch;
+use crate::report::{Event, Kind};
 use crate::state::Nodes;
 use crate::step::Change;
 
@@ -26,6 +27,8 @@ pub(super) struct Placement {
     pub(super) is_deleted: bool,
     /// It has stopped as removed, and stays closed until it is added again.
     is_removed: bool,
+    /// It has taken part since the node last forgot something.
+    pub(super) is_current: bool,
     pub(super) opens_at: Duration,
     /// What the operator saw last.
     condition: String,
@@ -34,8 +37,14 @@ pub(super) struct Placement {
 }
 
 impl Placement {
+    /// A replica of a new group with these voters.
+    pub(super) fn first(voters: &Nodes) -> Self {
+        Self { first_voters: voters.clone(), is_new: true, ..Self::default() }
+    }
+
     fn open(&mut self, process: &Process, group: u64) -> anyhow::Result<()> {
-        if self.is_new && process.stored(group).is_none() {
+        let may_vouch = process.context.env.config.launch == Launch::Operator;
+        if may_vouch && self.is_new && process.stored(group).is_none() {
             process.application.engine().create_new_group(GroupId(group))?;
         }
         self.is_new = false;
@@ -90,8 +99,7 @@ impl World {
         self.groups.push(group);
         self.env.history(group, |history| history.begin(voters.clone(), 0));
         for id in voters {
-            let placement = Placement { first_voters: voters.clone(), is_new: true, ..Placement::default() };
-            self.node(*id).groups.insert(group, placement);
+            self.node(*id).groups.insert(group, Placement::first(voters));
         }
     }
 
@@ -117,6 +125,7 @@ impl World {
 
     fn tend(&mut self, process: &Process, group: u64) -> anyhow::Result<()> {
         let Process { context, application } = process;
+        let is_unaware = self.witnesses.is_unaware(context.node);
         let Some(placement) = self.node(context.node).groups.get_mut(&group) else { return Ok(()) };
         if placement.is_deleted {
             self.strike(|_| {
@@ -132,6 +141,10 @@ impl World {
             return if is_due { placement.open(process, group) } else { Ok(()) };
         };
         placement.watch(process, group, &view);
+        placement.is_current |= view.is_running && !is_unaware;
+        if placement.is_current && !context.disk.exposure().media_fault && process.is_stale(group) {
+            context.fail(Kind::NeedlessRefusal, group, "it counts as stale");
+        }
         let Some(end) = view.end else { return Ok(()) };
         context.check_end(group, &end);
         placement.opens_at = context.env.now() + REOPEN_DELAY;

@@ -15,11 +15,12 @@ use seawall_format::evidence::Act;
 
 use super::{Placement, World};
 use crate::application::{Context, Opened, Process, flush};
-use crate::config::Framework;
+use crate::config::{Framework, Launch};
 use crate::damage::remap_bad_sectors;
 use crate::disk::Disk;
 use crate::env::lock;
 use crate::oracle::tail::{self, LostTail};
+use crate::oracle::witnesses::{Sightings, Witnesses};
 use crate::report::{Event, Excuse, Kind};
 use crate::state::Nodes;
 use crate::step::Exit;
@@ -51,30 +52,46 @@ impl World {
         })
     }
 
-    /// Gives a node that is down a new disk with an empty store.
+    fn create_options(&self, id: u64) -> CreateOptions {
+        CreateOptions {
+            segment_bytes: self.env.config.segment_bytes,
+            unit: self.env.config.unit,
+            seed: Some(self.env.fork_rng().u128(..).to_le_bytes()),
+            ..CreateOptions::new(self.cluster, (self.program.store_node)(&self.context(id)))
+        }
+    }
+
+    pub(super) fn auto_options(&self, id: u64) -> Option<CreateOptions> {
+        (self.env.config.launch == Launch::Auto).then(|| self.create_options(id))
+    }
+
+    /// Gives a node that is down a new disk with an empty store, unless its start creates that.
     pub(super) fn create_store(&mut self, id: u64, replacement: bool) {
         let config = &self.env.config;
-        let options = CreateOptions {
-            segment_bytes: config.segment_bytes,
-            unit: config.unit,
-            seed: Some(self.env.fork_rng().u128(..).to_le_bytes()),
-            replacement,
-            ..CreateOptions::new(self.cluster, (self.program.store_node)(&self.context(id)))
-        };
         let mut builder = Engine::builder();
         if config.framework != Framework::RaftRs && !config.habits(id).is_migrated {
             builder = builder.feature(Feature::ExactPayloads);
         }
         let vfs = MemVfs::new();
-        builder.create_in(&vfs, &options).expect("a new disk has no faults");
+        if config.launch != Launch::Auto {
+            let options = CreateOptions { replacement, ..self.create_options(id) };
+            builder.create_in(&vfs, &options).expect("a new disk has no faults");
+        }
         self.node(id).disk = Disk::holding(vfs);
+        self.witnesses.set_sightings(id, Sightings::new());
+        self.forget_acknowledgements(id);
+    }
+
+    /// Stops expecting of a node what its earlier disk had.
+    pub(super) fn forget_acknowledgements(&mut self, id: u64) {
         self.node(id).durable.clear();
+        self.node(id).groups.values_mut().for_each(|placement| placement.is_current = false);
         for group in &self.groups {
             self.env.history(*group, |history| history.counters.remove(&id));
         }
     }
 
-    fn builder(&self, id: u64) -> Builder {
+    pub(super) fn builder(&self, id: u64) -> Builder {
         let config = &self.env.config;
         let mut options = Options { driver: Driver::Caller, zstd_level: None, ..Options::default() };
         if !config.has_large_entries() {
@@ -105,7 +122,9 @@ impl World {
     fn start(&mut self, id: u64) {
         self.node(id).starts_at = None;
         let context = self.context(id);
-        let Opened { application, report } = match (self.program.open)(&context, &self.builder(id)) {
+        let builder = self.guard_path(id).into_iter().fold(self.builder(id), Builder::guard_file);
+        let opened = (self.program.open)(&context, &builder, self.auto_options(id).as_ref());
+        let Opened { application, report } = match opened {
             Ok(opened) => opened,
             Err(_) if !context.is_alive() => return,
             Err(error) => return self.handle_refusal(&context, &error),
@@ -261,7 +280,14 @@ impl World {
     /// A replacement always gets a supervisor, without which it could not catch up.
     pub(super) fn replace_store(&mut self, id: u64) {
         self.crash(id, Exit::Kill, Some(RESTART_DELAY));
-        self.strike(|world| world.create_store(id, true));
+        let claims_to_be_new = self.env.config.launch == Launch::NewIfEmpty;
+        self.strike(|world| world.create_store(id, !claims_to_be_new));
+        self.nodes[&id].disk.expose(|exposure| exposure.amnesia = true);
+        if claims_to_be_new {
+            self.witnesses.note_wipe(id);
+        } else if self.guards.is_some() && self.env.percent(50) {
+            self.set_guard(id, None);
+        }
         tail::reconsider(&self.env);
         let config = &self.env.config;
         let bootstraps = config.framework == Framework::RaftRs && config.habits(id).always_bootstraps;
@@ -305,10 +331,12 @@ impl World {
         }
         self.env.count(Event::Founded);
         self.cluster += 1;
+        self.witnesses = Witnesses::default();
         for node in self.all() {
             self.crash(node, Exit::Kill, Some(self.env.millis(0..1500)));
             self.create_store(node, false);
             self.node(node).backup = None;
+            self.node(node).image = None;
             self.node(node).is_supervised = true;
             self.node(node).groups = self.groups.iter().map(|group| (*group, Placement::default())).collect();
         }

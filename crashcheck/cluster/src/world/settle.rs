@@ -55,6 +55,9 @@ impl World {
             if let Some(check) = self.env.config.space_check {
                 self.check_space(check).await;
             }
+            if let Some(fork) = self.env.config.fork {
+                self.check_fork(fork).await;
+            }
         }
     }
 

@@ -38,6 +38,13 @@ impl World {
             Step::Start(who) => self.each(who, Self::start_soon),
             Step::Upgrade => self.upgrade().await,
             Step::LoseDisk(who) => self.each(who, Self::lose_disk),
+            Step::Image(who) => self.each(who, Self::take_image),
+            Step::Revert(who) => self.each(who, Self::revert),
+            Step::Clone(who) => {
+                for id in self.select(who) {
+                    self.run_clone(id).await;
+                }
+            }
             Step::BackUp(who) => self.each(who, Self::back_up),
             Step::Restore(who) => self.each(who, Self::restore),
             Step::Damage(who, target, damage) => {
@@ -138,9 +145,10 @@ impl World {
     }
 
     /// Whether each group is likely to keep a quorum without this node. A run that loses it checks little afterwards.
-    fn can_spare(&self, id: u64) -> bool {
+    pub(super) fn can_spare(&self, id: u64) -> bool {
         let keeps_quorum = |group: &u64| {
             let will_vote = |other: &u64| match self.stored(*other, *group) {
+                _ if self.witnesses.is_unaware(*other) => false,
                 Some(status) => !status.recovering,
                 None => self.nodes[other].starts_at.is_some() && !self.nodes[other].durable.is_empty(),
             };

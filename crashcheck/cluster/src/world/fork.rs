@@ -1,0 +1,91 @@
+//! The last check of some runs: a majority goes on with another history while one voter is down, and that voter returns.
+//!
+//! Nothing can prevent the fork. The voter must stop with its data, and the majority must keep serving.
+
+use std::time::Duration;
+
+use super::{Placement, World};
+use crate::config::Fork;
+use crate::oracle::history::History;
+use crate::report::{Event, Kind};
+use crate::state::Nodes;
+use crate::step::Exit;
+
+/// Long enough for slow calls.
+const MEETING: Duration = Duration::from_secs(10);
+
+impl World {
+    pub(super) async fn check_fork(&mut self, fork: Fork) {
+        let group = self.group;
+        let voters = self.env.members(group).voters;
+        let is_intact = self.nodes.values().all(|node| !node.disk.exposure().media_fault);
+        let all_vote = voters == self.all() && voters == self.running_members(group);
+        if voters.len() < 3 || self.groups.len() > 1 || !all_vote || !is_intact {
+            return;
+        }
+        let odd = 1 + self.env.random(1..voters.len() as u64);
+        let others = &voters - &Nodes::from([odd]);
+        self.env.trace(format_args!("> {fork:?} without node {odd}"));
+        let last = match fork {
+            Fork::RevertedMajority => self.revert_majority(&others).await,
+            Fork::ReusedGroupId => self.reuse_group_id(odd, &others).await,
+        };
+        self.env.history(group, |history| history.outcast = Some(odd));
+        if !self.settle().await {
+            return;
+        }
+        self.env.count(Event::HistoryForked);
+        (0..self.env.random(0..30)).for_each(|_| self.write(group, 20));
+        self.wait(self.env.millis(0..2000)).await;
+        self.start_soon(odd);
+        self.wait(MEETING).await;
+        let view = self.env.process(odd).and_then(|process| process.application.view(group));
+        let has_changed = self.stored(odd, group).is_some_and(|status| status.commit.0 > last);
+        if has_changed || view.is_some_and(|view| view.is_running) {
+            self.env.fail(Kind::ForkUnnoticed, format_args!("node {odd} takes part with another history"));
+        }
+        self.crash(odd, Exit::Kill, None);
+        self.settle().await;
+    }
+
+    /// Returns the last index of the abandoned history.
+    async fn revert_majority(&mut self, majority: &Nodes) -> u64 {
+        for id in self.all() {
+            self.crash(id, Exit::Kill, Some(Duration::ZERO));
+            self.take_image(id);
+        }
+        let earlier = self.env.history(self.group, |history| history.clone());
+        self.settle().await;
+        self.wait(MEETING).await;
+        self.all().into_iter().for_each(|id| self.crash(id, Exit::Kill, None));
+        for id in majority {
+            self.load_image(*id, true);
+            self.start_soon(*id);
+        }
+        self.replace_history(earlier)
+    }
+
+    /// Returns the last index of the abandoned history.
+    async fn reuse_group_id(&mut self, odd: u64, others: &Nodes) -> u64 {
+        let group = self.group;
+        self.wait(MEETING).await;
+        self.crash(odd, Exit::Kill, None);
+        for id in others {
+            self.node(*id).groups.entry(group).and_modify(|placement| placement.is_deleted = true);
+        }
+        self.until(MEETING, |world| others.iter().all(|id| world.nodes[id].groups.is_empty())).await;
+        for id in others {
+            let placement = Placement::first(&self.all());
+            self.node(*id).groups.insert(group, placement);
+        }
+        let mut history = History::default();
+        history.begin(self.all(), 0);
+        self.replace_history(history)
+    }
+
+    fn replace_history(&self, history: History) -> u64 {
+        let last = self.acknowledged(self.group);
+        self.env.history(self.group, |current| *current = history);
+        last
+    }
+}
