@@ -18,14 +18,12 @@ pub(crate) struct Settings {
 
 pub(crate) async fn run(settings: Settings) -> anyhow::Result<()> {
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    // Only a throwaway cluster may derive this from the directory. A node whose disk is not mounted would start empty.
-    let intent = if settings.dir.exists() { "restart" } else { "new-cluster" };
     let address = |id: u16, offset: u16| format!("127.0.0.1:{}", settings.port + 2 * (id - 1) + offset);
     let members = [1, 2, 3].map(|id| format!("{id}={}", address(id, 1))).join(",");
     let mut nodes = Vec::new();
     for id in 1..=3 {
         let mut command = Command::new(std::env::current_exe()?);
-        command.args(["serve", "--id", &id.to_string(), "--intent", intent, "--members", &members]);
+        command.args(["serve", "--id", &id.to_string(), "--intent", "auto", "--members", &members]);
         command.args(["--listen-client", &address(id, 0), "--listen-peer", &address(id, 1)]);
         let node = command.arg("--dir").arg(settings.dir.join(id.to_string())).kill_on_drop(true).spawn()?;
         println!("node {id}: process {}, clients on {}", node.id().unwrap_or_default(), address(id, 0));

@@ -8,10 +8,12 @@
 //! 4. openraft stores it in seawall, and replicates it through `network`, `messages` and `wire`.
 //! 5. `machine` applies it to the map in `kv`.
 //!
-//! `storage` opens the store and starts the adapter's supervisor. `found` makes the first store of a new cluster from an old one.
+//! `discovery` completes the settings, and `storage` opens the store and starts the adapter's supervisor.
+//! `found` makes the first store of a new cluster from an old one.
 
 mod admission;
 mod consensus;
+mod discovery;
 mod etcd;
 mod found;
 mod http;
@@ -31,6 +33,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::storage::RaftLogStorage;
+use seawall_openraft::Intent;
 use seawall_openraft::v0_10::{self, Snapshots};
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{SignalKind, signal};
@@ -128,27 +131,45 @@ pub async fn serve<L: RaftLogStorage<Types>>(
     settings: Settings,
     wrap_log: impl Fn(Log) -> L,
 ) -> anyhow::Result<()> {
-    let peers = wire::Peers::new(settings.cluster, settings.id, &settings.secret()?);
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    // Nothing needs to be flushed before an exit: whatever was acknowledged is durable.
+    tokio::select! {
+        failed = run(settings, wrap_log) => failed,
+        _ = terminate.recv() => Ok(()),
+        _ = interrupt.recv() => Ok(()),
+    }
+}
+
+async fn run<L: RaftLogStorage<Types>>(
+    mut settings: Settings,
+    wrap_log: impl Fn(Log) -> L,
+) -> anyhow::Result<()> {
+    let secret = settings.secret()?;
     let telemetry = telemetry::Telemetry::install()?;
     let (client_listener, peer_listener) = settings.listen().await?;
+    if settings.intent == Intent::Auto && settings.cluster == settings::UNKNOWN {
+        settings.cluster = match storage::stored_cluster(&settings)? {
+            Some(cluster) => cluster,
+            None => discovery::cluster(&settings, &peer_listener).await?,
+        };
+    }
     let store = storage::open(&settings)?;
+    let settings = discovery::members(settings, &peer_listener, storage::has_data(&store)).await?;
+    let peers = wire::Peers::new(settings.cluster, settings.id, &secret);
     let settings = Settings { quota_bytes: settings.quota_on_disk()?, ..settings };
     let (log, snapshots) = (Log::open(&store, GROUP)?, Snapshots::open(&store, GROUP)?);
     let machine = machine::Machine::new(snapshots.clone());
-    let supervisor = log.supervisor(settings.id, Command::Token).with_seeds(settings.nodes());
+    let supervisor = log.supervisor(settings.id, Command::Token).with_seeds(settings.seeds());
     let node = Arc::new(Node { settings, store, log, snapshots, machine, peers, supervisor, telemetry });
     tokio::spawn(network::serve(node.clone(), peer_listener));
     tokio::spawn(http::serve(etcd::Service::new(node.clone()), client_listener));
     tokio::spawn(members::complete_changes(node.clone()));
     tokio::spawn(members::publish_client_address(node.clone()));
     tokio::spawn(telemetry::sample_store(node.clone()));
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    // Nothing needs to be flushed before an exit: whatever was acknowledged is durable.
     tokio::select! {
         failed = storage::run(&node, wrap_log) => failed,
         () = telemetry::sample_raft(&node) => Ok(()),
-        _ = terminate.recv() => Ok(()),
-        _ = interrupt.recv() => Ok(()),
     }
 }
 

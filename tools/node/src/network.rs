@@ -111,8 +111,9 @@ pub(crate) async fn serve(node: Arc<Node>, listener: TcpListener) {
         };
         let node = node.clone();
         tokio::spawn(async move {
-            match node.peers.accept(stream).await {
-                Ok(connection) => drop(serve_connection(&node, connection).await),
+            match node.peers.accept(stream, crate::storage::has_data(&node.store)).await {
+                Ok(None) => {}
+                Ok(Some(connection)) => drop(serve_connection(&node, connection).await),
                 Err(e) => node.peers.warn(format!("refused a peer at {}: {e}", address.ip())),
             }
             drop(slot);

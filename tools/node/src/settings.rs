@@ -11,6 +11,10 @@ use openraft::BasicNode;
 use seawall_openraft::Intent;
 use tokio::net::TcpListener;
 
+pub(crate) const DEFAULT_CLUSTER: u64 = 1;
+/// Stands for the id of a cluster or a member that must be learnt from the seeds.
+pub(crate) const UNKNOWN: u64 = u64::MAX;
+const UNKNOWN_TEXT: &str = "18446744073709551615";
 const DEFAULT_QUOTA_BYTES: usize = 1 << 30;
 const MIN_SECRET_BYTES: usize = 16;
 
@@ -20,17 +24,17 @@ pub struct Settings {
     /// This node's id, in hexadecimal as etcdctl prints it
     #[arg(long, value_parser = parse_id)]
     pub id: u64,
-    /// The cluster's id, which the store and all peers must have too
-    #[arg(long, default_value_t = 1)]
+    /// The cluster's id, which the store and all peers must have too. With --intent auto, the default is theirs
+    #[arg(long, default_value_t = DEFAULT_CLUSTER, default_value_if("intent", "auto", UNKNOWN_TEXT))]
     pub cluster: u64,
     /// The directory of the store
     #[arg(long)]
     pub dir: PathBuf,
-    /// Why the node is started: new-cluster (its first start), restart, or replacement (it has lost its store)
+    /// Use auto at every start. The others state what the node is: new-cluster (its first start), restart, or replacement (it has lost its store)
     #[arg(long, default_value = "restart")]
     pub intent: Intent,
-    /// The founding members, or any current ones to catch up from, as ID=HOST:PORT,...
-    #[arg(long, required = true, value_delimiter = ',', value_parser = parse_member)]
+    /// The first members, or any current ones to catch up from, as HOST:PORT,... or ID=HOST:PORT,...
+    #[arg(long, required = true, value_delimiter = ',', value_parser = parse_seed)]
     pub members: Vec<(u64, String)>,
     /// Wait to be contacted by an existing cluster, after `etcdctl member add` or `found`, instead of founding one
     #[arg(long)]
@@ -70,6 +74,14 @@ pub(crate) fn parse_member(text: &str) -> anyhow::Result<(u64, String)> {
     Ok((parse_id(id)?, address.to_owned()))
 }
 
+fn parse_seed(text: &str) -> anyhow::Result<(u64, String)> {
+    if text.contains('=') {
+        return parse_member(text);
+    }
+    ensure!(is_address(text), "expected HOST:PORT or ID=HOST:PORT");
+    Ok((UNKNOWN, text.to_owned()))
+}
+
 /// Whether this has the form `HOST:PORT`.
 pub(crate) fn is_address(text: &str) -> bool {
     let is_valid = |(host, port): (&str, &str)| {
@@ -95,8 +107,13 @@ impl Settings {
         nodes(&self.members)
     }
 
-    pub(crate) fn guard_path(&self) -> std::io::Result<PathBuf> {
-        self.guard_file.clone().map_or_else(|| guard_of(&self.dir), Ok)
+    /// A supervisor whose seeds lack its own node begins no cluster.
+    pub(crate) fn seeds(&self) -> BTreeMap<u64, BasicNode> {
+        let mut seeds = self.nodes();
+        if self.join && self.intent == Intent::Auto {
+            seeds.remove(&self.id);
+        }
+        seeds
     }
 
     /// Scattered deletions change every chunk of a snapshot. So they free space only if the disk holds two snapshots and the log.

@@ -1,39 +1,67 @@
 //! Opens the store, and runs openraft under the adapter's supervisor, which handles every storage fault.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::BasicNode;
 use openraft::storage::RaftLogStorage;
 use seawall_openraft::Intent;
-use seawall_openraft::seawall::{Engine, Error};
+use seawall_openraft::seawall::{Engine, Error, GroupId};
 
 use crate::messages::Request;
 use crate::network::{Network, Peer};
-use crate::{Log, Node, Raft, Settings, Types};
+use crate::settings::UNKNOWN;
+use crate::{GROUP, Log, Node, Raft, Settings, Types};
 
-const REPLACE: &str = "move the directory aside, and start with --intent replacement";
+const REPLACE: &str = "move the directory aside, and start with --intent auto";
+
+/// The cluster id of the store. An open that expects another reads only that.
+pub(crate) fn stored_cluster(Settings { dir, id, .. }: &Settings) -> anyhow::Result<Option<u64>> {
+    match seawall_openraft::Node::start(dir, Intent::Restart, UNKNOWN, id) {
+        Ok(_) => Ok(Some(UNKNOWN)),
+        Err(Error::WrongIdentity { found, .. }) => Ok(Some(found.cluster)),
+        Err(Error::NotAStore { .. } | Error::CreationIncomplete) => Ok(None),
+        Err(e) => Err(explain(e, dir)),
+    }
+}
+
+/// Whether a leader has written to the store.
+pub(crate) fn has_data(store: &seawall_openraft::Node) -> bool {
+    store.engine().group(GroupId(GROUP)).is_ok_and(|log| log.last.index.0 > 1)
+}
 
 pub(crate) fn open(settings: &Settings) -> anyhow::Result<seawall_openraft::Node> {
-    let Settings { dir, intent, cluster, id, members, .. } = settings;
+    let Settings { dir, intent, cluster, id, members, guard_file, .. } = settings;
     // A catch-up needs a quorum of the others.
-    let may_catch_up = members.len() > 2 && *intent == Intent::Restart;
-    let builder = Engine::builder().guard_file(settings.guard_path()?).catch_up_after_loss(may_catch_up);
+    let may_catch_up = members.len() > 2 && matches!(intent, Intent::Restart | Intent::Auto);
+    let mut builder = Engine::builder().supervised().catch_up_after_loss(may_catch_up);
+    if let Some(path) = guard_file {
+        builder = builder.guard_file(path);
+    }
     let started = seawall_openraft::Node::start_from(&builder, dir, *intent, *cluster, id, |_, options| {
         options.mark_when_idle = Some(Duration::from_millis(100));
     });
-    let (store, report) = started.map_err(|e| {
-        let advice = match e {
-            Error::RolledBack { .. } => format!("it is an old copy: {REPLACE}"),
-            Error::Corrupt { .. } | Error::Guard { .. } => format!("if it is lost or unusable, {REPLACE}"),
-            Error::NotAStore { .. } => "pass --intent new-cluster for a new node, or replacement for a lost store".into(),
-            Error::StoreExists => format!("check --dir, --id and --intent: leave out --intent for the node's current store, or else {REPLACE}"),
-            _ => "check --dir, --id, --cluster, --intent and --guard-file".into(),
-        };
-        anyhow::Error::new(e).context(format!("cannot open the store in {}; {advice}", dir.display()))
-    })?;
+    let (store, report) = started.map_err(|e| explain(e, dir))?;
     report.lost.iter().for_each(|lost| tracing::warn!("recovery found corruption: {lost}"));
     Ok(store)
+}
+
+fn explain(error: Error, dir: &Path) -> anyhow::Error {
+    let advice = match error {
+        Error::RolledBack { .. } => {
+            "it is an old copy: start with --intent auto, which lets it catch up".into()
+        }
+        Error::Corrupt { .. } | Error::Damaged { .. } | Error::Guard { .. } => {
+            format!("if it is lost or unusable, {REPLACE}")
+        }
+        Error::NotAStore { .. } => {
+            "check --dir and its volume. For a new node or a lost store, pass --intent auto".into()
+        }
+        Error::StoreExists => "check --dir and --id, and pass --intent auto".into(),
+        _ => "check --dir, --id, --cluster, --intent and --guard-file".into(),
+    };
+    anyhow::Error::new(error).context(format!("cannot open the store in {}; {advice}", dir.display()))
 }
 
 /// Returns only with a permanent error.

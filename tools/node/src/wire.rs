@@ -1,7 +1,7 @@
 //! Connections between peers: length-prefixed postcard messages over TCP, one request at a time.
 //!
 //! In a handshake, both ends prove that they know the shared secret, and agree on the cluster and on which node was
-//! called. Later messages are neither encrypted nor signed.
+//! called. A caller that knows neither only gets an introduction. Later messages are neither encrypted nor signed.
 
 use std::collections::HashMap;
 use std::io;
@@ -17,6 +17,7 @@ use tokio::time::timeout;
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
 use crate::lock;
+use crate::settings::UNKNOWN;
 
 mod names;
 #[cfg(test)]
@@ -79,6 +80,14 @@ struct Hello {
     proof: [u8; 32],
 }
 
+/// The answer to a caller that knows only the address.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Introduction {
+    pub(crate) id: u64,
+    pub(crate) cluster: u64,
+    pub(crate) has_data: bool,
+}
+
 /// This node's credentials, and its idle connections to other nodes.
 pub(crate) struct Peers {
     cluster: u64,
@@ -101,10 +110,22 @@ impl Peers {
         }
     }
 
+    fn cluster_for(&self, callee: u64) -> u64 {
+        if callee == UNKNOWN { UNKNOWN } else { self.cluster }
+    }
+
+    /// Asks who is at an address.
+    pub(crate) async fn inquire(&self, address: &str) -> io::Result<Introduction> {
+        timeout(HANDSHAKE_TIMEOUT, async { self.dial(UNKNOWN, address).await?.receive().await }).await?
+    }
+
     /// The role keeps one end from passing off the other's proof as its own. Hashes compare in constant time.
     fn proof(&self, role: &str, callee: u64, nonces: [Nonce; 2]) -> blake3::Hash {
         let mut hasher = blake3::Hasher::new_keyed(&self.key);
-        hasher.update(role.as_bytes()).update(&self.cluster.to_le_bytes()).update(&callee.to_le_bytes());
+        hasher
+            .update(role.as_bytes())
+            .update(&self.cluster_for(callee).to_le_bytes())
+            .update(&callee.to_le_bytes());
         hasher.update(nonces.as_flattened()).finalize()
     }
 
@@ -132,12 +153,15 @@ impl Peers {
         let mut connection = Connection::new(TcpStream::connect(&resolved[..]).await?)?;
         let nonces = [connection.receive().await?, nonce()?];
         let proof = self.proof("caller", callee, nonces).into();
-        connection.send(&Hello { cluster: self.cluster, callee, nonce: nonces[1], proof }).await?;
+        connection
+            .send(&Hello { cluster: self.cluster_for(callee), callee, nonce: nonces[1], proof })
+            .await?;
         match connection.receive::<Result<[u8; 32], String>>().await? {
             Ok(proof) if self.proof("callee", callee, nonces) == proof => Ok(connection.authenticated()),
             Ok(_) => {
                 Err(refuse("wrong_secret", format!("{address} has another secret: check --secret-file")))
             }
+            Err(why) if callee == UNKNOWN => Err(io::Error::other(why)),
             Err(why) => {
                 self.warn(format!("{address} refused this node: {why}"));
                 Err(io::Error::other(why))
@@ -155,15 +179,18 @@ impl Peers {
         }
     }
 
-    /// Authenticates an incoming connection.
-    pub(crate) async fn accept(&self, stream: TcpStream) -> io::Result<Connection> {
+    /// Authenticates an incoming connection. Returns `None` if the caller only wanted an introduction.
+    pub(crate) async fn accept(&self, stream: TcpStream, has_data: bool) -> io::Result<Option<Connection>> {
         let (mut connection, challenge) = (Connection::new(stream)?, nonce()?);
         connection.send(&challenge).await?;
         let Ok(Ok(hello)) = timeout(HANDSHAKE_TIMEOUT, connection.receive::<Hello>()).await else {
             return Err(refuse("malformed", "no valid handshake: this port is for peers only".into()));
         };
         let nonces = [challenge, hello.nonce];
-        let verdict = if hello.cluster != self.cluster {
+        let is_inquiry = hello.callee == UNKNOWN;
+        let verdict = if !is_inquiry && self.cluster == UNKNOWN && hello.cluster != UNKNOWN {
+            Err(io::Error::other("it is still asking its seeds for the cluster's id"))
+        } else if hello.cluster != self.cluster_for(hello.callee) {
             Err(refuse(
                 "wrong_cluster",
                 format!(
@@ -172,18 +199,22 @@ impl Peers {
                     hello.cluster, self.cluster
                 ),
             ))
-        } else if hello.callee != self.id {
+        } else if !is_inquiry && hello.callee != self.id {
             Err(refuse(
                 "wrong_node",
                 format!("node {:x} is not at this address: check --members", hello.callee),
             ))
-        } else if self.proof("caller", self.id, nonces) != hello.proof {
+        } else if self.proof("caller", hello.callee, nonces) != hello.proof {
             Err(refuse("wrong_secret", "the secrets differ: check --secret-file".into()))
         } else {
-            Ok(<[u8; 32]>::from(self.proof("callee", self.id, nonces)))
+            Ok(<[u8; 32]>::from(self.proof("callee", hello.callee, nonces)))
         };
         connection.send(&verdict.as_ref().map_err(io::Error::to_string)).await?;
-        verdict.map(|_| connection.authenticated())
+        verdict?;
+        if is_inquiry {
+            connection.send(&Introduction { id: self.id, cluster: self.cluster, has_data }).await?;
+        }
+        Ok((!is_inquiry).then(|| connection.authenticated()))
     }
 }
 

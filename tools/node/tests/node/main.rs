@@ -5,5 +5,6 @@ mod bad_input;
 mod cluster;
 mod faults;
 mod operator;
+mod platform;
 mod released;
 mod runbook;

@@ -86,7 +86,7 @@ async fn a_founder_keeps_its_data_if_the_others_start_without_join() {
     assert!(found(&cluster, "--from 1 --cluster 2 --id 1 --dir new1").0);
     (2..=3).for_each(|n| cluster.start(n, &format!("--cluster 2 --dir wrong{n} --intent new-cluster")));
     cluster.put(2, "key", "of an empty cluster").await;
-    assert!(cluster.refusal(1, "--cluster 2 --dir new1").await.contains("a cluster of its own"));
+    assert!(cluster.refusal(1, "--cluster 2 --dir new1").await.contains("keep all directories"));
     assert_eq!(cluster.get(3, "key").await, b"of an empty cluster");
     (2..=3).for_each(|n| cluster.kill(n));
     (2..=3).for_each(|n| cluster.start(n, &format!("--cluster 2 --dir new{n} --intent new-cluster --join")));

@@ -36,6 +36,8 @@ pub enum Request {
     Erase,
     /// Copies the store to this directory, outside the machine.
     CopyTo(PathBuf),
+    /// Copies such a directory onto the erased disk, durably.
+    CopyFrom(PathBuf),
     /// Flips a few bits, one of them in the entry that writes this key.
     FlipBits {
         key: String,
@@ -131,6 +133,7 @@ fn execute(request: Request, dir: &Path, server: &mut Option<Child>) -> anyhow::
         Request::Poll => {}
         Request::Erase => erase(dir)?,
         Request::CopyTo(copy) => damage::copy_store(dir, &copy)?,
+        Request::CopyFrom(copy) => copy_durably(&copy, dir)?,
         Request::FlipBits { key, seed } => return log_damage(dir, &damage::flip_bits(dir, &key, seed)?),
         Request::DestroySector { place, harm, seed } => {
             return log_damage(dir, &damage::destroy_sector(dir, &place, harm, seed)?);
@@ -155,4 +158,17 @@ fn erase(dir: &Path) -> io::Result<()> {
         if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }?;
     }
     File::open(dir)?.sync_all()
+}
+
+fn copy_durably(from: &Path, to: &Path) -> io::Result<()> {
+    if from.is_dir() {
+        fs::create_dir_all(to)?;
+        for entry in fs::read_dir(from)? {
+            let name = entry?.file_name();
+            copy_durably(&from.join(&name), &to.join(&name))?;
+        }
+    } else {
+        fs::write(to, fs::read(from)?)?;
+    }
+    File::open(to)?.sync_all()
 }

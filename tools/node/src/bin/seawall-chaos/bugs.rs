@@ -27,7 +27,7 @@ pub enum Bug {
     UnsyncedVote,
     /// After a restart, truncated entries take the place of those that replaced them
     ResurrectedEntry,
-    /// A node that lost its disk starts as a new member, and votes at once
+    /// A node that lost its disk starts as a new member, and votes at once because its peers have forgotten its store
     VotingReplacement,
     /// A follower does not apply writes, and serves reads from its old state
     StaleRead,
@@ -50,6 +50,9 @@ pub fn serve(settings: Settings, bug: Bug) -> anyhow::Result<()> {
     let levels = Targets::new().with_default(Level::WARN).with_target("seawall_node", Level::INFO);
     let levels = levels.with_target("openraft", LevelFilter::OFF);
     tracing_subscriber::registry().with(tracing_subscriber::fmt::layer()).with(levels).init();
+    if bug == Bug::VotingReplacement {
+        drop(fs::remove_file(settings.dir.join("PEERS")));
+    }
     let runtime = tokio::runtime::Runtime::new()?;
     let (id, truncated) = (settings.id, settings.dir.with_extension("truncated"));
     let resurrected: Arc<Vec<Entry>> = Arc::new(match fs::read(&truncated) {

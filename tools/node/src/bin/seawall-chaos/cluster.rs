@@ -305,10 +305,7 @@ impl<'a> Cluster<'a> {
             self.note("a disk fault ended", &[node]);
         } else if is_orderly && server.is_expelled {
             self.note("the loss of its membership ended", &[node]);
-        } else if is_orderly
-            && !server.damage.is_empty()
-            && last_line.contains("start with --intent replacement")
-        {
+        } else if is_orderly && !server.damage.is_empty() && last_line.contains("and start with --intent") {
             if self.options.has_supervisor && !justifies_refusal(&server.damage) {
                 let message =
                     format!("{} refused its store {}: {last_line}", name(node), self.describe_damage(node));

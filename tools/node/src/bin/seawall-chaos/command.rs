@@ -46,6 +46,7 @@ impl Cluster<'_> {
         let members = self.members();
         let (Server { id, cluster, start, .. }, dir, host) = (&self.servers[node], name(node), address(node));
         let intent = match start {
+            _ if self.options.has_auto => "auto",
             Start::Found => "new-cluster",
             Start::Join => "new-cluster --join",
             Start::Replace => "replacement",

@@ -4,6 +4,7 @@
 
 mod corruption;
 mod disaster;
+mod platform;
 mod quorum;
 
 use std::ops::Range;
@@ -12,6 +13,7 @@ use std::time::Duration;
 use anyhow::Result;
 use nix::sys::signal::Signal;
 
+use crate::bugs::Bug;
 use crate::cluster::Cluster;
 use crate::command::STALL_TIMEOUT;
 use crate::conditions::Condition;
@@ -77,6 +79,10 @@ pub enum Fault {
     LargeSnapshot,
     /// A majority is lost, a new cluster is founded from the survivor, and an old node returns
     Disaster,
+    /// A volume and its guard file go back to an image, and the node can then reach only nodes that lack its last writes
+    RevertedVolume,
+    /// A copy of a running node starts at another address
+    ClonedMachine,
 }
 
 impl Fault {
@@ -130,7 +136,7 @@ impl Fault {
             Self::BitFlip => scene.bit_flip(),
             Self::LostDisk if scene.target == leader => scene.lost_leader_disk(),
             Self::LostDisk => scene.lost_follower_disk(),
-            Self::LostDiskLagging => scene.lost_disk_lagging(),
+            Self::LostDiskLagging => scene.forget_while_others_lag(leader, |_| Ok(())),
             Self::Membership => {
                 let cut_after =
                     (!round.is_multiple_of(3)).then(|| Duration::from_millis(scene.rng.u64(..20)));
@@ -147,6 +153,8 @@ impl Fault {
             Self::UnreadableSector => scene.bad_sectors(Harm::Unreadable),
             Self::LargeSnapshot => scene.large_snapshot(),
             Self::Disaster => scene.disaster(),
+            Self::RevertedVolume => scene.reverted_volume(),
+            Self::ClonedMachine => scene.cloned_machine(),
         }
     }
 }
@@ -341,19 +349,28 @@ impl Scene<'_, '_> {
         has_caught_up(cluster, node)
     }
 
-    /// The replacement and the lagging nodes are a majority. If it voted, they would elect a leader without those writes.
-    fn lost_disk_lagging(&mut self) -> Result<bool> {
-        let (cluster, leader) = (&mut *self.cluster, self.leader);
-        let followers: Vec<_> = self.order.iter().copied().filter(|node| *node != leader).collect();
-        let (lagging, current) = followers.split_at(followers.len() / 2);
+    /// The node and the lagging ones are a majority. If it voted, they would elect a leader without its last writes. `prepare` gets
+    /// its erased disk.
+    fn forget_while_others_lag(
+        &mut self,
+        node: usize,
+        prepare: impl FnOnce(&mut Cluster<'_>) -> Result<()>,
+    ) -> Result<bool> {
+        let cluster = &mut *self.cluster;
+        let others: Vec<_> = self.order.iter().copied().filter(|other| *other != node).collect();
+        let (lagging, current) = others.split_at(others.len() / 2);
         let behind = Condition::isolate(cluster, lagging).begin(cluster)?;
         cluster.sleep(Duration::from_millis(300))?;
-        cluster.require_service(&[leader])?;
+        cluster.require_service(&[node])?;
         cluster.power_off(&cluster.others(lagging), Lose::Random)?;
         let took_effect = behind.end(cluster)?;
-        cluster.exchange_disk(leader)?;
-        cluster.servers[leader].is_wanted = true;
-        cluster.require_open_store(leader)?;
+        if cluster.options.bug == Some(Bug::VotingReplacement) {
+            Condition::PowerOff(lagging.into(), Lose::None).hold(cluster, Duration::ZERO)?;
+        }
+        cluster.exchange_disk(node)?;
+        prepare(cluster)?;
+        cluster.servers[node].is_wanted = true;
+        cluster.require_open_store(node)?;
         cluster.sleep(ELECTION + ELECTION / 2)?;
         cluster.power_on(current)?;
         Ok(took_effect)

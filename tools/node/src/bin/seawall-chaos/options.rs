@@ -48,6 +48,9 @@ pub struct Options {
     /// Whether the nodes run under the adapter's supervisor. It came with `found`, after release ea81978.
     #[arg(skip)]
     pub has_supervisor: bool,
+    /// Whether all builds have `--intent auto`, which every start then uses.
+    #[arg(skip)]
+    pub has_auto: bool,
 }
 
 impl Options {
@@ -68,6 +71,12 @@ impl Options {
             }
             None => self.bug.is_some(),
         };
+        let accepts_auto = |build: &PathBuf| {
+            let help = Command::new(build).args(["serve", "--help"]).output();
+            help.is_ok_and(|help| String::from_utf8_lossy(&help.stdout).contains("--intent auto"))
+        };
+        self.has_auto =
+            self.build.as_ref().is_some_and(accepts_auto) && self.other_build.iter().all(accepts_auto);
         if let (Some(one), Some(other)) = (&self.build, &self.other_build) {
             ensure!(fs::read(one)? != fs::read(other)?, "--other-build must differ from {}", one.display());
         }
@@ -95,6 +104,8 @@ impl Options {
             Some("does not apply to etcd")
         } else if fault.needs_supervisor() && !self.has_supervisor {
             Some("needs a build that has `found`")
+        } else if matches!(fault, Fault::RevertedVolume | Fault::ClonedMachine) && !self.has_auto {
+            Some("needs builds that have `--intent auto`")
         } else if fault == Fault::Disaster && self.bug.is_some() {
             Some("cannot be combined with --bug")
         } else {

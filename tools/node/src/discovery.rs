@@ -1,0 +1,148 @@
+//! Learns from the seeds what the command line leaves out: the cluster's id, and the ids of members that are listed by address.
+//!
+//! The supervisor decides whether a cluster begins. It is started only with the whole list of members, unless a cluster exists.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{bail, ensure};
+use futures_util::future::join_all;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use crate::Settings;
+use crate::settings::{DEFAULT_CLUSTER, UNKNOWN};
+use crate::wire::{Introduction, Peers};
+
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// The other nodes may be starting at the same time.
+const QUIET_TIME: Duration = Duration::from_secs(1);
+const MAX_HANDSHAKES: usize = 64;
+
+/// The replies to one round of calls.
+#[derive(Default)]
+struct Replies {
+    answered: Vec<(String, Introduction)>,
+    /// Each seed that has not answered, with the cause.
+    absent: Vec<String>,
+}
+
+/// The cluster id for a new store.
+pub(crate) async fn cluster(settings: &Settings, listener: &TcpListener) -> anyhow::Result<u64> {
+    let known = |replies: &Replies| {
+        let clusters = replies.answered.iter().map(|(_, seed)| seed.cluster);
+        clusters.filter(|cluster| *cluster != UNKNOWN).collect::<BTreeSet<_>>()
+    };
+    let replies = ask_until(settings, listener, false, |replies| !known(replies).is_empty()).await?;
+    let clusters = known(&replies);
+    ensure!(
+        clusters.len() <= 1,
+        "the nodes in --members belong to different clusters, {clusters:?}: correct the list, or pass --cluster"
+    );
+    Ok(clusters.first().copied().unwrap_or(DEFAULT_CLUSTER))
+}
+
+/// Gives each member its id, or leaves it out if a cluster exists and it does not answer.
+pub(crate) async fn members(
+    settings: Settings,
+    listener: &TcpListener,
+    has_data: bool,
+) -> anyhow::Result<Settings> {
+    if settings.members.iter().all(|(id, _)| *id != UNKNOWN) {
+        return Ok(settings);
+    }
+    let exists = |replies: &Replies| has_data || replies.answered.iter().any(|(_, seed)| seed.has_data);
+    let replies = ask_until(&settings, listener, has_data, exists).await?;
+    let join = settings.join || !replies.absent.is_empty();
+    let mut members: Vec<(u64, String)> = Vec::new();
+    for (address, Introduction { id, .. }) in replies.answered {
+        match members.iter().find(|(other, _)| *other == id) {
+            None => members.push((id, address)),
+            Some(_) if has_data => {}
+            Some((_, other)) => bail!("{other} and {address} both have id {id:x}: check --id and --members"),
+        }
+    }
+    Ok(Settings { members, join, ..settings })
+}
+
+/// Calls the seeds until all answer or the replies are enough, and answers their calls meanwhile.
+async fn ask_until(
+    settings: &Settings,
+    listener: &TcpListener,
+    has_data: bool,
+    is_enough: impl Fn(&Replies) -> bool,
+) -> anyhow::Result<Replies> {
+    let secret = settings.secret()?;
+    let peers = Arc::new(Peers::new(settings.cluster, settings.id, &secret));
+    let of_default = Peers::new(DEFAULT_CLUSTER, settings.id, &secret);
+    let began = Instant::now();
+    let ask = async {
+        loop {
+            let replies = ask_all(settings, &peers, &of_default).await;
+            if replies.absent.is_empty() || is_enough(&replies) {
+                return replies;
+            } else if began.elapsed() >= QUIET_TIME {
+                peers.warn(format!(
+                    "the store is empty, and a cluster begins only if all members are; waiting for {}. Start them, or correct \
+                     --members. If this node has run before, check that its volume is mounted",
+                    replies.absent.join(", ")
+                ));
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    };
+    tokio::select! {
+        replies = ask => Ok(replies),
+        never = answer_inquiries(&peers, listener, has_data) => never,
+    }
+}
+
+async fn ask_all(settings: &Settings, peers: &Peers, of_default: &Peers) -> Replies {
+    let ask = async |(id, address): &(u64, String)| {
+        if *id == settings.id {
+            return Ok(Introduction { id: *id, cluster: settings.cluster, has_data: false });
+        }
+        let seed = match peers.inquire(address).await {
+            // Release 8781872 answers only a caller that knows its ids.
+            Err(_) if *id != UNKNOWN && of_default.connect(*id, address).await.is_ok() => {
+                Introduction { id: *id, cluster: DEFAULT_CLUSTER, has_data: false }
+            }
+            seed => seed?,
+        };
+        let differ = |one, other| one != other && one != UNKNOWN && other != UNKNOWN;
+        if differ(seed.id, *id) {
+            Err(io::Error::other(format!("it is node {:x}", seed.id)))
+        } else if differ(seed.cluster, settings.cluster) {
+            Err(io::Error::other(format!("it belongs to cluster {}", seed.cluster)))
+        } else {
+            Ok(seed)
+        }
+    };
+    let mut replies = Replies::default();
+    for ((_, address), reply) in settings.members.iter().zip(join_all(settings.members.iter().map(ask)).await)
+    {
+        match reply {
+            Ok(seed) => replies.answered.push((address.clone(), seed)),
+            Err(e) => replies.absent.push(format!("{address} ({e})")),
+        }
+    }
+    replies
+}
+
+async fn answer_inquiries(peers: &Arc<Peers>, listener: &TcpListener, has_data: bool) -> ! {
+    let mut handshakes = JoinSet::new();
+    loop {
+        if handshakes.len() == MAX_HANDSHAKES {
+            handshakes.join_next().await;
+        }
+        let Ok((stream, _)) = listener.accept().await else {
+            sleep(RETRY_DELAY).await;
+            continue;
+        };
+        let peers = peers.clone();
+        handshakes.spawn(async move { drop(peers.accept(stream, has_data).await) });
+    }
+}

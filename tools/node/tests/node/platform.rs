@@ -1,0 +1,169 @@
+//! Nodes whose command lines never change, on a platform that wipes, reverts and clones their volumes.
+
+use std::fs;
+use std::process::Command;
+
+use seawall_openraft::seawall::{GroupId, Store};
+
+use crate::cluster::{Cluster, eventually};
+
+const LEADERS: &str = "seawall/history/leaders";
+const AUTO: &str = "--intent auto";
+
+/// The arguments of the systemd unit or, for node 2, of the StatefulSet, with this test's addresses and paths.
+fn deployed(cluster: &Cluster, id: usize, machine: usize) -> String {
+    let unit = include_str!("../../deploy/seawall-node.service").split_once("seawall-node serve ").unwrap().1;
+    let set = include_str!("../../deploy/statefulset.yaml").lines();
+    let set = set.filter_map(|line| line.trim().strip_prefix("- ")).filter(|word| word.starts_with("--"));
+    let mut line = if id == 2 { Vec::from_iter(set).join(" ") } else { unit.lines().next().unwrap().into() };
+    for n in 1..=3 {
+        line = line.replace(&format!("seawall-{n}.seawall:2380"), &cluster.address(n, 2380));
+    }
+    line.replace("${ID}", &id.to_string())
+        .replace("$(ID)", &id.to_string())
+        .replace("${MEMBERS}", &[1, 2, 3].map(|n| cluster.address(n, 2380)).join(","))
+        .replace("/var/lib/seawall-node", &machine.to_string())
+        .replace("/etc/seawall-node/", "")
+        .replace("0.0.0.0:2379", &cluster.address(machine, 2379))
+        .replace("0.0.0.0:2380", &cluster.address(machine, 2380))
+}
+
+fn shell(cluster: &Cluster, line: &str) {
+    assert!(
+        Command::new("sh").args(["-c", line]).current_dir(cluster.dir.path()).status().unwrap().success()
+    );
+}
+
+async fn logged(cluster: &Cluster, n: usize, text: &str) {
+    eventually(text, async || cluster.log(n).contains(text).then_some(())).await;
+}
+
+async fn check_keys(cluster: &Cluster, keys: &[&str]) {
+    for n in 1..=3 {
+        for key in keys {
+            assert_eq!(cluster.get(n, key).await, b"yes", "{key} on node {n}");
+        }
+    }
+}
+
+async fn begun() -> Cluster {
+    let mut cluster = Cluster::new(3);
+    (1..=3).for_each(|n| cluster.start(n, AUTO));
+    cluster.put(1, "first", "yes").await;
+    check_keys(&cluster, &["first"]).await;
+    cluster
+}
+
+#[tokio::test]
+async fn one_command_line_serves_a_first_start_a_blackout_a_wipe_a_revert_and_a_clone() {
+    let mut cluster = Cluster::new(3);
+    fs::write(cluster.dir.path().join("secret"), "sixteen bytes or more").unwrap();
+    let start = |cluster: &mut Cluster, n| cluster.start(n, &deployed(cluster, n, n));
+    (1..=2).for_each(|n| start(&mut cluster, n));
+    logged(&cluster, 1, &format!("waiting for {}", cluster.address(3, 2380))).await;
+    start(&mut cluster, 3);
+    cluster.put(1, "first", "yes").await;
+    check_keys(&cluster, &["first"]).await;
+
+    (1..=3).for_each(|n| cluster.kill(n));
+    shell(&cluster, "mkdir image && cp -a 2 2.guard image");
+    (1..=2).for_each(|n| start(&mut cluster, n));
+    cluster.put(1, "blackout", "yes").await;
+    start(&mut cluster, 3);
+
+    // Only node 1 and the forgetful node have the key, and node 1 starts last.
+    for (key, fault) in [("revert", "rm -r 2 && cp -a image/. ."), ("wipe", "rm -r 2 2.guard")] {
+        check_keys(&cluster, &["blackout"]).await;
+        cluster.kill(3);
+        cluster.put(1, key, "yes").await;
+        (1..=2).for_each(|n| cluster.kill(n));
+        shell(&cluster, fault);
+        (2..=3).for_each(|n| start(&mut cluster, n));
+        logged(&cluster, 2, "nodes [3] have one").await;
+        start(&mut cluster, 1);
+    }
+
+    check_keys(&cluster, &["wipe"]).await;
+    let leader = cluster.leader(1).await;
+    cluster.kill(leader);
+    shell(&cluster, &format!("cp -a {leader} 4 && cp {leader}.guard 4.guard"));
+    cluster.start(4, &deployed(&cluster, leader, 4));
+    start(&mut cluster, leader);
+    logged(&cluster, 4, "reaches another process").await;
+    assert!(cluster.client(4).await.put("refused", "yes", None).await.is_err());
+    cluster.put(leader, "clone", "yes").await;
+    check_keys(&cluster, &["first", "blackout", "revert", "wipe", "clone"]).await;
+}
+
+#[tokio::test]
+async fn unmounted_volumes_begin_no_cluster_and_are_accepted_once_they_are_back() {
+    let mut cluster = begun().await;
+    // With all three, only the guard files show that the nodes have run.
+    for unmounted in [2..=3, 1..=3] {
+        for n in unmounted.clone() {
+            cluster.kill(n);
+            shell(&cluster, &format!("mv {n} volume{n}"));
+        }
+        unmounted.clone().for_each(|n| cluster.start(n, AUTO));
+        for n in unmounted.clone() {
+            logged(&cluster, n, "its own volume mounted").await;
+        }
+        for n in unmounted.clone() {
+            cluster.kill(n);
+            shell(&cluster, &format!("rm -r {n} && mv volume{n} {n}"));
+        }
+        unmounted.for_each(|n| cluster.start(n, AUTO));
+        check_keys(&cluster, &["first"]).await;
+    }
+}
+
+#[tokio::test]
+async fn empty_nodes_with_different_lists_wait_until_one_is_corrected() {
+    let mut cluster = Cluster::new(3);
+    let short = cluster.members.rsplit_once(',').unwrap().0.to_owned();
+    cluster.start(1, &format!("{AUTO} --members {short}"));
+    (2..=3).for_each(|n| cluster.start(n, AUTO));
+    for n in 1..=3 {
+        logged(&cluster, n, "other first members").await;
+    }
+    cluster.kill(1);
+    cluster.start(1, AUTO);
+    cluster.put(1, "first", "yes").await;
+    check_keys(&cluster, &["first"]).await;
+}
+
+#[tokio::test]
+async fn a_joiner_learns_the_cluster_id_unless_its_seeds_disagree() {
+    let mut cluster = Cluster::new(1);
+    let [own, other] = [1, 2].map(|n| cluster.address(n, 2380));
+    cluster.start(1, &format!("{AUTO} --cluster 7"));
+    cluster.start(2, &format!("{AUTO} --cluster 8 --members {other}"));
+    cluster.put(1, "first", "yes").await;
+    cluster.put(2, "first", "no").await;
+    let url = format!("http://{}", cluster.address(3, 2380));
+    let id = cluster.client(1).await.member_add([url], None).await.unwrap().member().unwrap().id();
+    let flags = format!("{AUTO} --id {id:x} --members {own}");
+    assert!(cluster.refusal(3, &format!("{flags},{other}")).await.contains("different clusters"));
+    assert!(!cluster.store(3).exists());
+    cluster.start(3, &flags);
+    assert_eq!(cluster.get(3, "first").await, b"yes");
+}
+
+#[tokio::test]
+async fn a_second_cluster_of_wiped_nodes_stops_when_the_member_with_the_data_returns() {
+    let mut cluster = begun().await;
+    (1..=3).for_each(|n| cluster.kill(n));
+    shell(&cluster, "rm -r 2 3 2.guard 3.guard");
+    (2..=3).for_each(|n| cluster.start(n, "--intent new-cluster"));
+    cluster.put(2, "second", "yes").await;
+    for n in 2..=3 {
+        let has_leader =
+            || Store::open_read_only(cluster.store(n)).ok()?.0.record(GroupId(1), LEADERS).ok()?;
+        eventually("the leadership is recorded", async || has_leader()).await;
+    }
+    cluster.start(1, AUTO);
+    for n in 2..=3 {
+        assert!(cluster.failure(n).await.contains("keep all directories"));
+    }
+    logged(&cluster, 1, "The peer has cluster 1, history").await;
+}
