@@ -4,9 +4,7 @@
 //! crash its commit index may be old, so it would serve stale reads. The alpha of 0.10 may also have lost entries that
 //! it already replicated, and would write different ones with the same ids. After a repair, its log may be a successor's.
 //!
-//! Under a supervisor no version may do so, because two copies of a store would then lead one term.
-//!
-//! So in those cases, a committed vote for this node is reported as uncommitted. The stored
+//! So to those versions, a committed vote for this node is reported as uncommitted. The stored
 //! vote does not change. No vote lies between the two forms, so the next one that openraft saves is not lower.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -167,8 +165,8 @@ impl<V: Vfs> Group<V> {
         self.node_ids.check_own().map_err(io_error)?;
         let mut ballot = self.ballot(&status)?;
         if let Some(ballot) = &mut ballot
-            && ((self.leadership.resumes_term && self.is_stored_as_own(ballot.node))
-                || self.watch.raft_id.get() == Some(&ballot.node))
+            && self.leadership.resumes_term
+            && (self.is_stored_as_own(ballot.node) || self.watch.raft_id.get() == Some(&ballot.node))
         {
             ballot.committed = false;
         }
