@@ -100,7 +100,8 @@ pub use metadata::identity::{Feature, Release};
 pub use mirror::types::{Mirror, MirrorMode, MirrorStatus, Side, SideFault, SideOut};
 #[expect(deprecated, reason = "a released name")]
 pub use renamed::Witness;
-pub use restore::founding::{Comparison, Founding};
+pub use restore::founding::Founding;
+pub use restore::founding::compare::Comparison;
 pub use restore::salvage::Salvage;
 #[doc(inline)]
 pub use seawall_format::{

@@ -1,4 +1,4 @@
-//! Founds a new cluster from one store of an old one.
+//! Founds a new cluster from the stores of an old one.
 //!
 //! raft-rs takes its configuration from the storage at the start, and from the application afterwards. So the founding
 //! stores the new configuration in a record, and appends one *founding entry*: a configuration change that adds the founder
@@ -32,12 +32,12 @@ use crate::writer::check_durable;
 /// start with empty, ordinary stores of the new cluster, and must **not** call [`Group::bootstrap`].
 ///
 /// The founder starts as after any restart. A state machine that is durable itself is loaded from the stored snapshot. Without
-/// one, or with [`Group::resume_at`], it must be the one that belongs to the source.
+/// one, or with [`Group::resume_at`], it must be the one that belongs to the first source.
 /// Raft delivers the rest of the old log, and then an `EntryConfChangeV2`, which must be passed to
 /// `apply_conf_change` as usual. The joiners receive a snapshot from after that entry.
 ///
 /// # Errors
-/// [`Error::InvalidOption`] if `voters` lacks `node` or has 0, or if the source was interrupted while it installed an
+/// [`Error::InvalidOption`] if `voters` lacks `node` or has 0, or if the first source was interrupted while it installed an
 /// external snapshot. Otherwise as [`Founding::write_in`].
 pub fn found<V: Vfs>(
     founding: &Founding<V>,

@@ -1,17 +1,26 @@
-//! [`Founding`]: makes the first store of a new cluster from one store of an old one.
+//! [`Founding`]: makes the first store of a new cluster from the stores that are left of an old one.
 //!
-//! It is a salvage into a new cluster, with three additions before the store gets its name: an adapter replaces the
-//! membership, every entry is committed, and each Raft group gets a new history id.
+//! `survey` reads what each source has. For each Raft group, `agreement` decides which of those entries belong to the most
+//! advanced log, `plan` chooses a snapshot and an intact copy of each later entry, and `records` chooses what is not replicated.
+//! `copy` writes that. Before the store gets its name, an adapter replaces the membership, every entry is committed, and each
+//! Raft group gets a new history id.
 
-use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
+mod agreement;
+pub(crate) mod compare;
+mod copy;
+mod plan;
+mod records;
+mod report;
+mod survey;
+
 use std::path::Path;
 use std::sync::Arc;
 
-use seawall_format::types::{GroupId, Index, LogId};
+use seawall_format::types::{GroupId, Index};
 
-use super::salvage::Salvage;
+use super::salvage::{Salvage, audit};
 use crate::backup::Backup;
+use crate::backup::directory::check_unused;
 use crate::engine::Engine;
 use crate::metadata::audit_log::{Act, Event};
 use crate::replica::history::History;
@@ -19,25 +28,16 @@ use crate::types::error::{Error, Result};
 use crate::types::salvage_report::{SalvageReport, SalvagedGroup};
 use crate::vfs::Vfs;
 use crate::vfs::os::OsVfs;
+use plan::Plan;
+use survey::Survivor;
 
-/// The source of a new cluster, for when the old one has lost its quorum for good. Pass it to an adapter's `found`.
+/// The sources of a new cluster, for when the old one has lost its quorum for good. Pass it to an adapter's `found`.
 ///
-/// The new cluster has everything that the source can read, including entries that were never committed. It lacks what the
-/// old cluster acknowledged without this node, so [compare](Founding::compare) all stores that are left. The source is never
-/// changed, and stays locked until this value is dropped.
+/// Each group gets the most advanced log of any source, including entries that were never committed. The new cluster lacks what
+/// the old one acknowledged without these nodes, so [add](Founding::and) all stores that are left. No source is ever changed,
+/// and each stays locked until this value is dropped.
 #[derive(Debug)]
-pub struct Founding<V: Vfs = OsVfs>(Salvage<V>);
-
-/// The result of [`Founding::compare`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Comparison {
-    /// The position of the most advanced candidate in the list.
-    pub best: usize,
-    /// The entries that the best candidate does not keep, and that may have been acknowledged: some candidate knows them to be
-    /// committed, or has them in a log that is ahead, even if that log is damaged.
-    pub lost: BTreeMap<GroupId, RangeInclusive<Index>>,
-}
+pub struct Founding<V: Vfs = OsVfs>(Vec<Survivor<V>>);
 
 impl Founding<OsVfs> {
     /// Takes the stopped store, checkpoint, salvaged store or mirror member in `dir`. `cluster` is the id of the new cluster,
@@ -53,80 +53,54 @@ impl Founding<OsVfs> {
     pub fn of_backup(backup: &Backup, cluster: u64) -> Result<Founding<impl Vfs + use<>>> {
         Founding::of_vfs(backup.files.clone(), cluster)
     }
-
-    /// Chooses among the [dry runs](Founding::dry_run) of several candidates. As in an election, the log whose last entry has
-    /// the highest term and then the highest index is ahead. The best candidate is ahead in the most groups.
-    ///
-    /// # Errors
-    /// [`Error::InvalidOption`] if there is no candidate, or they belong to different clusters or histories.
-    pub fn compare(candidates: &[SalvageReport]) -> Result<Comparison> {
-        if candidates
-            .first()
-            .is_none_or(|first| candidates.iter().any(|it| it.source.cluster != first.source.cluster))
-        {
-            return Err(Error::InvalidOption {
-                option: "candidates",
-                why: "must be one or more stores of one cluster",
-            });
-        }
-        let rank = |log: &SalvagedGroup| (log.last.term, log.last.index);
-        let (mut furthest, mut histories) = (BTreeMap::new(), BTreeMap::new());
-        for log in candidates.iter().flat_map(SalvageReport::founded_logs) {
-            let last = furthest.entry(log.group).or_insert(rank(&log));
-            if log.history.is_some_and(|id| *histories.entry(log.group).or_insert(id) != id) {
-                let why =
-                    "come from different foundings, or one has diverged; choose among those of one history";
-                return Err(Error::InvalidOption { option: "candidates", why });
-            }
-            *last = rank(&log).max(*last);
-        }
-        let score = |report: &SalvageReport| {
-            (
-                report.founded_logs().filter(|log| rank(log) == furthest[&log.group]).count(),
-                !report.has_loss(),
-            )
-        };
-        let best = (0..candidates.len()).rev().max_by_key(|at| score(&candidates[*at])).unwrap_or(0);
-        Ok(Comparison { best, lost: losses(&candidates[best], candidates) })
-    }
-}
-
-fn losses(best: &SalvageReport, candidates: &[SalvageReport]) -> BTreeMap<GroupId, RangeInclusive<Index>> {
-    let rank = |id: LogId| (id.term, id.index);
-    let kept: BTreeMap<_, _> = best.founded_logs().map(|log| (log.group, log)).collect();
-    let mut lost = BTreeMap::new();
-    for other in candidates.iter().flat_map(SalvageReport::founded_logs) {
-        let own = kept.get(&other.group);
-        let last = own.map(|own| own.last).unwrap_or_default();
-        let end = std::cmp::max_by_key(other.last, other.source_last, |id| rank(*id));
-        // A later leader may have replaced the entries that are not known to be committed.
-        let is_superseded = |own: &&SalvagedGroup| end.term > last.term.max(own.source_last.term);
-        let from = own.filter(is_superseded).map_or(last.index, |own| own.commit.min(last.index)).next();
-        // The stored commit index lags behind the acknowledgements.
-        let to = if rank(end) > rank(last) { end.index.max(other.commit) } else { other.commit };
-        if from <= to {
-            let range = lost.entry(other.group).or_insert(from..=to);
-            *range = from.min(*range.start())..=to.max(*range.end());
-        }
-    }
-    lost
 }
 
 impl<V: Vfs> Founding<V> {
     /// Like [`Founding::of`], on any file system.
     pub fn of_vfs(vfs: V, cluster: u64) -> Result<Self> {
-        Ok(Self(Salvage::of_vfs(vfs)?.for_founding(cluster, snapshot_group)))
+        let source = Survivor::new(Salvage::of_vfs(vfs)?.new_cluster(cluster));
+        Ok(Self(vec![source]))
     }
 
-    /// Allows a source that is damaged so that the new store lacks some of its data. The audit log records the loss.
+    /// Adds the sources of `other`. An entry or a snapshot chunk that is corrupt or missing in one source is taken from another.
+    ///
+    /// The order matters only for what belongs to one node. A state machine or snapshot that the application keeps must be that
+    /// of the **first** source, and entries that only another node's state covers count as lost. A group's application records
+    /// are those of the first source that has the group. A loss is accepted only if both foundings accept it.
     #[must_use]
-    pub fn accept_loss(self) -> Self {
-        Self(self.0.accept_loss())
+    pub fn and(mut self, other: Self) -> Self {
+        self.0.extend(other.0);
+        self
     }
 
-    /// Reads and verifies all that would be kept, and writes nothing.
+    /// Allows a new store that lacks data of which no source has a usable copy. The audit log records the loss.
+    #[must_use]
+    pub fn accept_loss(mut self) -> Self {
+        self.0.iter_mut().for_each(|source| source.salvage.accepts_loss = true);
+        self
+    }
+
+    /// Reads and verifies the sources, and writes nothing. The report's `source` is the first one.
+    ///
+    /// # Errors
+    /// [`Error::InvalidOption`] if the sources differ in their cluster, history, committed entries or codec, or in the id
+    /// of the new cluster.
     pub fn dry_run(&self) -> Result<SalvageReport> {
-        self.0.dry_run(&|_, _| ())
+        Ok(report::of(&self.0, &self.plans()?))
+    }
+
+    fn plans(&self) -> Result<Vec<Plan>> {
+        let first = &self.0[0];
+        for source in &self.0 {
+            source.salvage.check_cluster()?;
+            if source.identity().cluster != first.identity().cluster {
+                return Err(invalid_sources("belong to different clusters; use only those of one cluster"));
+            }
+            if source.salvage.new_cluster != first.salvage.new_cluster {
+                return Err(invalid_sources("have different ids for the new cluster; give all the same"));
+            }
+        }
+        plan::all(&self.0)
     }
 
     /// For adapters: writes the store of `node` into a missing or empty directory. Durable on return.
@@ -135,20 +109,37 @@ impl<V: Vfs> Founding<V> {
     /// membership under a new term. It must not replace a snapshot, or keep a handle of the engine.
     ///
     /// # Errors
-    /// As [`Salvage::write_to`]. After a crash, the directory is unchanged or complete, or opening it fails with
-    /// [`Error::CreationIncomplete`].
+    /// As [`Founding::dry_run`] and [`Salvage::write_to`]. After a crash, the directory is unchanged or complete, or opening it
+    /// fails with [`Error::CreationIncomplete`].
     pub fn write_in<T: Vfs>(
         &self,
         vfs: &T,
         node: u64,
         mut set_members: impl FnMut(&Arc<Engine<T>>, GroupId) -> Result<()>,
     ) -> Result<SalvageReport> {
-        self.0.write_with(vfs, Some(node), &|_, _| (), |loader, report| {
-            let (engine, old) = (loader.engine()?, report.source);
+        self.0.iter().try_for_each(|source| source.salvage.check_target(vfs))?;
+        let plans = self.plans()?;
+        let report = report::of(&self.0, &plans);
+        let check_loss = || {
+            if report.has_loss() && !self.0.iter().all(|source| source.salvage.accepts_loss) {
+                return Err(Error::LossNotAccepted { report: Box::new(report.clone()) });
+            }
+            Ok(())
+        };
+        // The creation refuses a directory that is not empty, and that error comes first.
+        if matches!(check_unused(vfs), Ok(_) | Err(Error::Io { .. })) {
+            check_loss()?;
+        }
+        let store = copy::new_store(&self.0, node);
+        store.write(vfs, |loader| {
+            check_loss()?;
             if report.groups.iter().all(|group| group.last.index == Index(0)) {
                 let why = "has no entry or snapshot that can be kept; choose another store or a backup";
                 return Err(Error::InvalidOption { option: "source", why });
             }
+            copy::load(loader, &store, &self.0, &plans)?;
+            audit(loader, &report)?;
+            let engine = loader.engine()?;
             let history = History::id_of(engine.identity());
             for SalvagedGroup { group, .. } in report.logs() {
                 set_members(engine, *group)?;
@@ -157,31 +148,23 @@ impl<V: Vfs> Founding<V> {
                 History::store(engine, *group, &[history, last.0])?;
             }
             let new = engine.identity().cluster;
+            let nodes: Vec<_> = self.0.iter().map(|it| it.identity().node.to_string()).collect();
             let text = format!(
                 "founded cluster {new}, history {history:016x}, from node {} of cluster {}",
-                old.node, old.cluster
+                nodes.join(", "),
+                report.source.cluster
             );
-            loader.audit(Event::new(Act::Created, text, 0..0))
-        })
+            loader.audit(Event::new(Act::Created, text, 0..0)).map(|()| Vec::new())
+        })?;
+        Ok(report)
     }
 }
 
-impl SalvageReport {
-    /// The logs as a founding leaves them: a snapshot that is ahead of its log replaces it.
-    fn founded_logs(&self) -> impl Iterator<Item = SalvagedGroup> {
-        self.logs().cloned().map(|mut log| {
-            let at = self.groups.binary_search_by_key(&snapshot_group(log.group), |it| it.group);
-            let Some(snapshots) = at.ok().map(|at| &self.groups[at]) else { return log };
-            let in_log = |index: Index| Index(index.0.saturating_sub(1));
-            let covered = LogId { index: in_log(snapshots.last.index), ..snapshots.last };
-            if covered.index > log.last.index || covered.term > log.last.term {
-                log.last = covered;
-            }
-            log.commit = log.commit.max(in_log(snapshots.commit));
-            log
-        })
-    }
+fn invalid_sources(why: &'static str) -> Error {
+    Error::InvalidOption { option: "sources", why }
+}
 
+impl SalvageReport {
     /// The groups that hold a Raft log, without those in which the openraft adapter keeps snapshots.
     pub fn logs(&self) -> impl Iterator<Item = &SalvagedGroup> {
         let exists = |id| self.groups.binary_search_by_key(&id, |it| it.group).is_ok();

@@ -9,9 +9,9 @@
 
 mod copy;
 mod other_copies;
-mod prefix;
-mod replay;
-mod source;
+pub(super) mod prefix;
+pub(super) mod replay;
+pub(super) mod source;
 mod unlisted;
 
 use std::path::Path;
@@ -52,13 +52,10 @@ use source::Source;
 /// # Ok(()) }
 /// ```
 pub struct Salvage<V: Vfs = OsVfs> {
-    source: Source<V>,
-    remains: Remains,
-    new_cluster: Option<u64>,
-    accepts_loss: bool,
-    /// Set for a [`Founding`](crate::Founding), which commits the entries itself. It returns the higher group that may hold a
-    /// log's snapshots.
-    founding: Option<fn(GroupId) -> GroupId>,
+    pub(super) source: Source<V>,
+    pub(super) remains: Remains,
+    pub(super) new_cluster: Option<u64>,
+    pub(super) accepts_loss: bool,
 }
 
 impl Salvage<OsVfs> {
@@ -78,7 +75,7 @@ impl<V: Vfs> Salvage<V> {
     pub fn of_vfs(vfs: V) -> Result<Self> {
         let (source, facts) = Source::open(vfs)?;
         let remains = Remains::of(&source, facts)?;
-        Ok(Self { source, remains, new_cluster: None, accepts_loss: false, founding: None })
+        Ok(Self { source, remains, new_cluster: None, accepts_loss: false })
     }
 
     /// Makes a store that is writable at once, and also keeps votes, application records and uncommitted entries. It gets
@@ -87,10 +84,6 @@ impl<V: Vfs> Salvage<V> {
     #[must_use]
     pub fn new_cluster(self, cluster: u64) -> Self {
         Self { new_cluster: Some(cluster), ..self }
-    }
-
-    pub(crate) fn for_founding(self, cluster: u64, snapshot_group: fn(GroupId) -> GroupId) -> Self {
-        Self { founding: Some(snapshot_group), ..self.new_cluster(cluster) }
     }
 
     /// Allows a new store that lacks data. The loss is recorded in its audit log.
@@ -119,35 +112,27 @@ impl<V: Vfs> Salvage<V> {
 
     /// Like [`Salvage::write_to`], on any file system.
     pub fn write_in<T: Vfs>(&self, vfs: &T, progress: &dyn Fn(u64, u64)) -> Result<SalvageReport> {
-        self.write_with(vfs, None, progress, |_, _| Ok(()))
-    }
-
-    /// Gives the new store to another `node`, if that is set. `finish` may change it before it is complete.
-    pub(crate) fn write_with<T: Vfs>(
-        &self,
-        vfs: &T,
-        node: Option<u64>,
-        progress: &dyn Fn(u64, u64),
-        finish: impl FnOnce(&Loader<'_, T>, &SalvageReport) -> Result<()>,
-    ) -> Result<SalvageReport> {
         self.check_cluster()?;
-        target::refuse_within(vfs, &self.source.vfs)?;
-        target::refuse_inside(vfs, &self.source.shape.identity)?;
+        self.check_target(vfs)?;
         // A directory that is not empty is refused below, without reading the source first.
         let is_empty = matches!(check_unused(vfs), Ok(_) | Err(Error::Io { .. }));
         if !self.accepts_loss && is_empty {
             self.check_loss(self.dry_run(progress)?)?;
         }
         let mut written = None;
-        self.new_store(node).write(vfs, |loader| {
+        self.new_store().write(vfs, |loader| {
             let report = written.insert(self.check_loss(self.copy(Some(loader), progress)?)?);
-            audit(loader, report)?;
-            finish(loader, report).map(|()| Vec::new())
+            audit(loader, report).map(|()| Vec::new())
         })?;
         Ok(written.expect("the store was loaded"))
     }
 
-    fn check_cluster(&self) -> Result<()> {
+    pub(super) fn check_target<T: Vfs>(&self, vfs: &T) -> Result<()> {
+        target::refuse_within(vfs, &self.source.vfs)?;
+        target::refuse_inside(vfs, &self.source.shape.identity)
+    }
+
+    pub(super) fn check_cluster(&self) -> Result<()> {
         if self.new_cluster == Some(self.source.shape.identity.cluster) {
             let why = "must differ from the source's cluster id, in which the new store must not vote";
             return Err(Error::InvalidOption { option: "new_cluster", why });
@@ -162,11 +147,10 @@ impl<V: Vfs> Salvage<V> {
         Ok(report)
     }
 
-    fn new_store(&self, node: Option<u64>) -> NewStore {
+    pub(super) fn new_store(&self) -> NewStore {
         let Source { shape, dictionary, .. } = &self.source;
         let mut options = CreateOptions { replacement: self.new_cluster.is_none(), ..options_like(shape) };
         options.cluster = self.new_cluster.unwrap_or(options.cluster);
-        options.node = node.unwrap_or(options.node);
         if self.source.is_identity_lost {
             // The segments may not have grown to their full size yet.
             let usual = CreateOptions::new(0, 0);
@@ -175,12 +159,8 @@ impl<V: Vfs> Salvage<V> {
         }
         let has_records = self.remains.groups.values().any(|group| group.records.weight() > 0);
         let mut features = self.source.features;
-        if has_records || self.founding.is_some() {
+        if has_records {
             features |= Feature::ApplicationRecords.bit();
-        }
-        // A loader cannot enable a feature, and the membership that an adapter encodes may need this one.
-        if self.founding.is_some() {
-            features |= Feature::ExactPayloads.bit();
         }
         NewStore { options, old_id: shape.identity.store, features, dictionary: dictionary.clone() }
     }
@@ -193,7 +173,7 @@ impl<V: Vfs> std::fmt::Debug for Salvage<V> {
 }
 
 /// Records the salvage and its losses, as kinds of event that every release can read.
-fn audit<V: Vfs>(loader: &Loader<'_, V>, report: &SalvageReport) -> Result<()> {
+pub(super) fn audit<V: Vfs>(loader: &Loader<'_, V>, report: &SalvageReport) -> Result<()> {
     let of_groups = report.groups.iter().filter_map(|group| {
         let (from, to) = group.lost.clone()?.into_inner();
         let committed = match &group.lost_committed {

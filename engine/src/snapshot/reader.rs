@@ -170,9 +170,9 @@ impl<V: Vfs> SnapshotReader<V> {
 
     /// The verified bytes of a chunk's file.
     pub(crate) fn chunk_file(&self, part: &ChunkRef) -> Result<Vec<u8>, SnapshotFault> {
-        let (mut scratch, store) = (Scratch::default(), self.manifest.spec.identity.store);
-        load_chunk(&self.vfs, &store, part, &mut scratch).inspect_err(|fault| self.report(fault))?;
-        Ok(part.file(store, &scratch.stored))
+        let store = self.manifest.spec.identity.store;
+        let stored = stored_chunk(&self.vfs, &store, part).inspect_err(|fault| self.report(fault))?;
+        Ok(part.file(store, &stored))
     }
 
     /// Reads every chunk and lists those that are damaged.
@@ -194,6 +194,16 @@ impl<V: Vfs> SnapshotReader<V> {
         };
         parts.into_iter().filter_map(|part| fault(&part).map(|fault| (part, fault))).collect()
     }
+}
+
+/// The stored bytes of a chunk, verified.
+pub(crate) fn stored_chunk<V: Vfs>(
+    vfs: &V,
+    store: &[u8; 16],
+    part: &ChunkRef,
+) -> Result<Vec<u8>, SnapshotFault> {
+    let mut scratch = Scratch::default();
+    load_chunk(vfs, store, part, &mut scratch).map(|()| scratch.stored)
 }
 
 impl<V: Vfs> SnapshotReader<V> {

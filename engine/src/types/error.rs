@@ -570,7 +570,7 @@ pub enum Error {
         source: io::Error,
     },
     /// A [salvage](crate::Salvage) would lose data, and that was not accepted. No store was made.
-    #[error("the salvage would lose data; review its report, and then accept the loss")]
+    #[error("the salvage would lose data; review its report, and then accept the loss{}", report.first_loss())]
     LossNotAccepted {
         /// What would be kept and lost.
         report: Box<SalvageReport>,

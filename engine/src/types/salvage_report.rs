@@ -30,6 +30,16 @@ impl SalvageReport {
         !self.lost.is_empty()
             || self.groups.iter().any(|group| group.lost.is_some() || group.unconfirmed.is_some())
     }
+
+    /// The end of an error message.
+    pub(crate) fn first_loss(&self) -> String {
+        let entries = self.groups.iter().find_map(|it| {
+            let range = it.lost.as_ref().or(it.unconfirmed.as_ref())?;
+            Some(format!("entries {} to {} of group {}", range.start(), range.end(), it.group))
+        });
+        let first = entries.or_else(|| self.lost.first().map(Lost::to_string));
+        first.map(|first| format!(", which includes {first}")).unwrap_or_default()
+    }
 }
 
 /// What a salvage keeps and loses of one group.

@@ -9,6 +9,7 @@ mod engine;
 mod errors;
 mod everyday;
 mod forged;
+mod founding;
 mod full_disk_open;
 mod growth;
 mod guard;

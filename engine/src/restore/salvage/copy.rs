@@ -7,16 +7,17 @@ use std::ops::RangeInclusive;
 
 use seawall_format::control::Group;
 use seawall_format::layout::Field;
+use seawall_format::record::Name;
 use seawall_format::segment::file_name;
 use seawall_format::snapshot::{ChunkBytes, Manifest};
-use seawall_format::types::{Digest, GroupId, Index, LogId, SnapshotOwner, SnapshotPointer, Vote};
+use seawall_format::types::{Digest, Entry, GroupId, Index, LogId, SnapshotOwner, SnapshotPointer, Vote};
 
 use super::Salvage;
 use super::other_copies::OtherCopies;
 use super::prefix::{Commits, Prefix};
 use super::replay::{Remains, intact};
 use crate::backup::BackupFile;
-use crate::backup::entries::StoredLog;
+use crate::backup::entries::{StoredLog, Wanted};
 use crate::engine::restore::Loader;
 use crate::recovery::HISTORY_KEY;
 use crate::recovery::scan::holds;
@@ -66,25 +67,68 @@ impl<V: Vfs> Salvage<V> {
         let weight =
             |group: &Group| if self.new_cluster.is_some() { group.weight() } else { group.raft.weight() };
         pass.write(|loader| loader.reserve(groups.values().map(weight).sum()))?;
-        let (mut kept, mut order) = (BTreeMap::new(), Vec::from_iter(groups));
-        if self.founding.is_some() {
-            // A snapshot group then comes before its log.
-            order.reverse();
-        }
-        for (id, group) in order {
-            let snapshots = self.founding.and_then(|snapshot_group| kept.get(&snapshot_group(*id)));
-            let started = pass.start_group(*id, group, snapshots)?;
-            kept.insert(*id, started);
+        let mut kept = BTreeMap::new();
+        for (id, group) in groups {
+            kept.insert(*id, pass.start_group(*id, group)?);
         }
         pass.write(Loader::begin_entries)?;
         pass.copy_entries(&mut kept)?;
-        for (id, Kept { commit, log, .. }) in kept.iter().filter(|_| self.founding.is_none()) {
+        for (id, Kept { commit, log, .. }) in &kept {
             pass.write(|loader| loader.commit(*id, log.certain.min(*commit)))?;
         }
         let (lost, groups) =
             (pass.lost, kept.iter().map(|(id, kept)| kept.report(*id, &self.remains)).collect());
         progress(total, total);
         Ok(SalvageReport { source: self.source.shape.identity, groups, lost, caveat: self.source.caveat })
+    }
+
+    /// Calls `visit` with each wanted entry as it is stored, or with the reason why it cannot be used. Once that returns
+    /// `false`, the rest of the group is skipped.
+    pub(crate) fn read_entries(
+        &self,
+        wanted: Vec<Wanted>,
+        mut visit: impl FnMut(&Name, std::result::Result<Entry, LossCause>) -> Result<bool>,
+    ) -> Result<()> {
+        let Self { source, remains, .. } = self;
+        let Remains { segments, index, tables, .. } = remains;
+        let mut others = OtherCopies::default();
+        let log = StoredLog {
+            vfs: &source.vfs,
+            shape: &source.shape,
+            segments,
+            index,
+            tables,
+            path: &|id| remains.path(id),
+        };
+        log.visit(wanted.into_iter(), |window, stored| {
+            let (name, at, failed) =
+                (&stored.name, stored.at, |e| Error::io("read", file_name(stored.segment))(e));
+            let entry = if holds(window, name, at, stored.salt).map_err(failed)? {
+                Some(stored.with(window.get(at.offset.into(), at.len as usize).map_err(failed)?.into()))
+            } else {
+                others.find(source, remains, name, stored.segment)?
+            };
+            match entry {
+                Some(entry) if source.is_undecodable(&entry.data) => {
+                    visit(name, Err(LossCause::DictionaryLost))
+                }
+                entry => visit(name, entry.ok_or(LossCause::Corrupt)),
+            }
+        })
+    }
+}
+
+impl Remains {
+    /// The snapshots in the store from which a group may start, in the order in which to try them.
+    pub(crate) fn stored_snapshots(&self, id: GroupId, group: &Group) -> Vec<SnapshotPointer> {
+        let own = group.snapshot.map(|(_, pointer)| pointer);
+        let is_complete = self.is_state_complete();
+        if own.map_or(is_complete, |pointer| pointer.owner != SnapshotOwner::Owned) {
+            return Vec::new();
+        }
+        let mut candidates = self.manifests.get(&(id, group.incarnation)).cloned().unwrap_or_default();
+        candidates.sort_by_key(|pointer| is_complete && Some(*pointer) != own);
+        candidates
     }
 }
 
@@ -94,14 +138,9 @@ impl<V: Vfs, T: Vfs> Pass<'_, V, T> {
     }
 
     /// Writes a group and its snapshot, and decides which entries to read.
-    fn start_group(&mut self, id: GroupId, group: &Group, snapshots: Option<&Kept>) -> Result<Kept> {
+    fn start_group(&mut self, id: GroupId, group: &Group) -> Result<Kept> {
         let Salvage { source, remains, new_cluster, .. } = self.salvage;
-        let (mut pointer, manifest) = self.copy_snapshot(id, group)?.unzip();
-        if let Some(snapshots) =
-            snapshots.filter(|_| pointer.is_none_or(|it| it.owner != SnapshotOwner::Owned))
-        {
-            pointer = remains.start_of_log(id, pointer, snapshots.snapshot.unwrap_or_default());
-        }
+        let (pointer, manifest) = self.copy_snapshot(id, group)?.unzip();
         let start = pointer.map_or(LogId::default(), |pointer| pointer.id);
         let covered = group.snapshot.map_or(Index(0), |(_, old)| old.id.index);
         let mut log = remains.prefix(source, (id, group), start, &mut self.commits)?;
@@ -143,14 +182,10 @@ impl<V: Vfs, T: Vfs> Pass<'_, V, T> {
         group: &Group,
     ) -> Result<Option<(SnapshotPointer, Option<Manifest>)>> {
         let Salvage { source, remains, .. } = self.salvage;
-        let (own, is_complete) = (group.snapshot.map(|(_, pointer)| pointer), remains.is_state_complete());
-        if own.is_some_and(|pointer| pointer.owner != SnapshotOwner::Owned) || (own.is_none() && is_complete)
-        {
-            return Ok(own.map(|pointer| (pointer, None)));
+        if let Some((_, external)) = group.snapshot.filter(|(_, it)| it.owner != SnapshotOwner::Owned) {
+            return Ok(Some((external, None)));
         }
-        let mut candidates = remains.manifests.get(&(id, group.incarnation)).cloned().unwrap_or_default();
-        candidates.sort_by_key(|pointer| is_complete && Some(*pointer) != own);
-        for pointer in candidates {
+        for pointer in remains.stored_snapshots(id, group) {
             let opened = SnapshotReader::open(&source.vfs, &source.shape.identity, pointer.digest);
             if let Some(reader) = intact(opened)?
                 && self.copy_chunks(&reader)?
@@ -182,35 +217,18 @@ impl<V: Vfs, T: Vfs> Pass<'_, V, T> {
 
     /// Copies each group's entries, and ends its log before the first that cannot be used.
     fn copy_entries(&mut self, kept: &mut BTreeMap<GroupId, Kept>) -> Result<()> {
-        let Salvage { source, remains, .. } = self.salvage;
-        let Remains { segments, index, tables, .. } = remains;
-        let mut others = OtherCopies::default();
-        let wanted: Vec<_> = kept.iter().map(|(id, kept)| (*id, kept.first()..=kept.log.end)).collect();
-        let log = StoredLog {
-            vfs: &source.vfs,
-            shape: &source.shape,
-            segments,
-            index,
-            tables,
-            path: &|id| remains.path(id),
-        };
-        log.visit(wanted.into_iter(), |window, stored| {
-            let (name, at, failed) =
-                (&stored.name, stored.at, |e| Error::io("read", file_name(stored.segment))(e));
-            let entry = if holds(window, name, at, stored.salt).map_err(failed)? {
-                Some(stored.with(window.get(at.offset.into(), at.len as usize).map_err(failed)?.into()))
-            } else {
-                others.find(source, remains, name, stored.segment)?
-            };
-            let is_intact = entry.is_some();
-            if let Some(entry) = entry.filter(|entry| !source.is_undecodable(&entry.data)) {
+        let wanted = kept.iter().map(|(id, kept)| (*id, kept.first()..=kept.log.end)).collect();
+        self.salvage.read_entries(wanted, |name, entry| match entry {
+            Ok(entry) => {
                 (self.step)();
-                return self.write(|loader| loader.append(name.group, entry)).map(|()| true);
+                self.write(|loader| loader.append(name.group, entry)).map(|()| true)
             }
-            let log = &mut kept.get_mut(&name.group).expect("the entry was wanted").log;
-            log.end = Index(name.id.index.0 - 1);
-            log.cause = if is_intact { LossCause::DictionaryLost } else { LossCause::Corrupt };
-            Ok(false)
+            Err(cause) => {
+                let log = &mut kept.get_mut(&name.group).expect("the entry was wanted").log;
+                log.end = Index(name.id.index.0 - 1);
+                log.cause = cause;
+                Ok(false)
+            }
         })
     }
 }

@@ -10,9 +10,7 @@ use std::ops::Bound::{Excluded, Included};
 
 use seawall_format::control::Group;
 use seawall_format::record::Name;
-use seawall_format::types::{
-    Digest, GroupId, Index, LeaderTag, LogId, SegmentId, SnapshotOwner, SnapshotPointer,
-};
+use seawall_format::types::{GroupId, Index, LeaderTag, LogId, SegmentId};
 
 use super::replay::{Place, Remains};
 use super::source::Source;
@@ -34,33 +32,25 @@ pub(super) struct Prefix {
     pub certain: Index,
 }
 
+/// How a run of entries relates to the log after it. Any lost records are in or after `segment`.
+pub(crate) enum Link {
+    /// The log continues the run.
+    Sound,
+    /// Lost records may have replaced it.
+    Doubtful { segment: SegmentId },
+    /// Lost records have replaced it, from this index or an earlier one.
+    Replaced { from: Index, segment: SegmentId },
+}
+
 /// The groups' commit indexes in each segment, read when they are first needed.
 #[derive(Default)]
-pub(super) struct Commits(BTreeMap<SegmentId, BTreeMap<GroupId, Index>>);
+pub(crate) struct Commits(BTreeMap<SegmentId, BTreeMap<GroupId, Index>>);
 
 impl Remains {
     /// An entry's header and its place. The offset is 0 in a segment with a footer, whose index has no gaps.
-    pub(super) fn locate(&self, group: GroupId, index: Index) -> Option<(Name, Place)> {
+    pub(crate) fn locate(&self, group: GroupId, index: Index) -> Option<(Name, Place)> {
         let Location::Sealed(name, segment, row) = self.index.locate(group, index)? else { return None };
         Some((name, (segment, self.tables.get(&segment).map_or(0, |table| table[row as usize].offset))))
-    }
-
-    /// The pointer at which a log of the openraft adapter starts, given the snapshot that its snapshot group keeps. Corruption
-    /// that the snapshot covers then costs nothing, and entries that follow a lost snapshot are not kept.
-    pub(super) fn start_of_log(
-        &self,
-        group: GroupId,
-        purged: Option<SnapshotPointer>,
-        snapshot: LogId,
-    ) -> Option<SnapshotPointer> {
-        let id = LogId { index: Index(snapshot.index.0.saturating_sub(1)), ..snapshot };
-        let Some((name, _)) = self.locate(group, id.index).filter(|(name, _)| name.id == id) else {
-            return purged.filter(|purged| purged.id.index <= id.index);
-        };
-        // The adapter keeps the leader of the last purged entry in the digest.
-        let (mut digest, leader) = (Digest([0; 32]), name.leader.as_bytes());
-        digest.0[..leader.len()].copy_from_slice(leader);
-        Some(SnapshotPointer { id, owner: SnapshotOwner::External, digest })
     }
 
     /// The entries of a group after `start`, up to the first that is missing or known to have been replaced.
@@ -76,7 +66,7 @@ impl Remains {
         let mut term = start.term;
         let runs = self.index.sealed_runs(id);
         // The runs after a missing entry are not kept. But one that confirms an earlier entry must be right itself.
-        for (n, SealedRun { segment, run }) in
+        for (n, SealedRun { run, .. }) in
             runs.iter().enumerate().filter(|(_, it)| it.run.last() > start.index)
         {
             let last = run.name.at(run.count - 1);
@@ -84,39 +74,62 @@ impl Remains {
             if run.name.id.index <= prefix.end.next() && last.id.term >= term {
                 (prefix.end, term) = (end, last.id.term);
             }
-            if end > log_end {
-                continue;
-            }
-            let (_, place) = self.locate(id, end).expect("a run has a last entry");
-            let recorded = self.recorded_in(&last).filter(|base| base > segment);
-            let place = recorded.map_or(place, |base| (base, 0));
-            let next = runs.get(n + 1).and_then(|next| self.locate(id, next.run.name.id.index));
-            let (next_id, next_place) = next.map_or((group.last, END), |(name, at)| (name.id, at));
-            let is_contradicted = next_id.term < last.id.term || (next_id.index == end && next_id != last.id);
-            let stale = self.stale.range((id, run.name.id.index)..=(id, end)).next().map(|(_, index)| *index);
-            if let Some(stale) = stale.or(is_contradicted.then_some(end)) {
-                let committed = self.committed_before(source, id, place.0, commits)?;
-                let end = committed.min(Index(stale.0 - 1)).max(start.index);
-                return Ok(if end < prefix.end {
-                    Prefix { end, cause: LossCause::Superseded, ..prefix }
-                } else {
-                    prefix
-                });
-            }
-            let has_gap = place < next_place
-                && self.gaps.range((Excluded(place), Included(next_place))).next().is_some();
-            let lacks_next =
-                recorded.is_none() && next_id.index > if next.is_some() { end.next() } else { end };
-            // The state has only the term of the last entry, and a replay takes that from the entry itself.
-            let is_confirmed = match next {
-                Some((name, _)) => name.has_leader_of(&last),
-                None => next_id.term == last.id.term && next_id.index > end && last.leader == LeaderTag::NONE,
-            };
-            if (has_gap || lacks_next) && !is_confirmed {
-                prefix.certain = prefix.certain.min(self.committed_before(source, id, place.0, commits)?);
+            match self.link(id, group, &runs[n], runs.get(n + 1)) {
+                Link::Sound => {}
+                Link::Doubtful { segment } => {
+                    prefix.certain = prefix.certain.min(self.committed_before(source, id, segment, commits)?);
+                }
+                Link::Replaced { from, segment } => {
+                    let committed = self.committed_before(source, id, segment, commits)?;
+                    let end = committed.min(Index(from.0 - 1)).max(start.index);
+                    return Ok(if end < prefix.end {
+                        Prefix { end, cause: LossCause::Superseded, ..prefix }
+                    } else {
+                        prefix
+                    });
+                }
             }
         }
         Ok(prefix)
+    }
+
+    /// Whether a run leads to the next one or, if there is none, to the end of the log.
+    pub(crate) fn link(
+        &self,
+        id: GroupId,
+        group: &Group,
+        sealed: &SealedRun,
+        next: Option<&SealedRun>,
+    ) -> Link {
+        let SealedRun { segment, run } = sealed;
+        let last = run.name.at(run.count - 1);
+        let end = last.id.index;
+        if self.log_ends.get(&id).is_some_and(|log_end| end > *log_end) {
+            return Link::Sound;
+        }
+        let (_, place) = self.locate(id, end).expect("a run has a last entry");
+        let recorded = self.recorded_in(&last).filter(|base| base > segment);
+        let place = recorded.map_or(place, |base| (base, 0));
+        let next = next.and_then(|next| self.locate(id, next.run.name.id.index));
+        let (next_id, next_place) = next.map_or((group.last, END), |(name, at)| (name.id, at));
+        let is_contradicted = next_id.term < last.id.term || (next_id.index == end && next_id != last.id);
+        let stale = self.stale.range((id, run.name.id.index)..=(id, end)).next().map(|(_, index)| *index);
+        if let Some(stale) = stale.or(is_contradicted.then_some(end)) {
+            return Link::Replaced { from: stale, segment: place.0 };
+        }
+        let has_gap =
+            place < next_place && self.gaps.range((Excluded(place), Included(next_place))).next().is_some();
+        let lacks_next = recorded.is_none() && next_id.index > if next.is_some() { end.next() } else { end };
+        // The state has only the term of the last entry, and a replay takes that from the entry itself.
+        let is_confirmed = match next {
+            Some((name, _)) => name.has_leader_of(&last),
+            None => next_id.term == last.id.term && next_id.index > end && last.leader == LeaderTag::NONE,
+        };
+        if (has_gap || lacks_next) && !is_confirmed {
+            Link::Doubtful { segment: place.0 }
+        } else {
+            Link::Sound
+        }
     }
 
     /// The segment whose log manifest names this entry, which was therefore live when that segment was started.
@@ -126,7 +139,7 @@ impl Remains {
     }
 
     /// A commit index that a group had reached before any gap in or after a segment.
-    fn committed_before<V: Vfs>(
+    pub(crate) fn committed_before<V: Vfs>(
         &self,
         source: &Source<V>,
         group: GroupId,

@@ -37,11 +37,11 @@ use crate::types::report::{Lost, MIXED_PASTS};
 use crate::vfs::{Access, File, Vfs};
 
 /// A segment, and an offset in it.
-pub(super) type Place = (SegmentId, u32);
+pub(crate) type Place = (SegmentId, u32);
 
 /// What is left of a store. The payloads of entries and the chunks are not verified yet.
 #[derive(Default)]
-pub(super) struct Remains {
+pub(crate) struct Remains {
     pub segments: Vec<SegmentFact>,
     /// The file number of each segment that has a wrong name.
     files: BTreeMap<SegmentId, SegmentId>,
@@ -65,7 +65,7 @@ pub(super) struct Remains {
     /// The number of chunks that they list.
     pub chunks: u64,
     /// The position of the last record that was applied to the state.
-    position: Position,
+    pub position: Position,
 }
 
 impl Remains {
@@ -157,7 +157,7 @@ impl Remains {
     }
 
     /// Whether the state reflects every acknowledged record that any group may have had.
-    pub(super) fn is_state_complete(&self) -> bool {
+    pub(crate) fn is_state_complete(&self) -> bool {
         self.lost.iter().all(|lost| lost.group().is_some())
     }
 
@@ -490,7 +490,7 @@ fn payload(
 }
 
 /// Maps a corrupt or missing snapshot file to `None`. A failed read and an unknown format are errors.
-pub(super) fn intact<T>(read: std::result::Result<T, SnapshotFault>) -> Result<Option<T>> {
+pub(crate) fn intact<T>(read: std::result::Result<T, SnapshotFault>) -> Result<Option<T>> {
     match read {
         Err(fault @ (SnapshotFault::Unreadable { .. } | SnapshotFault::Unsupported { .. })) => {
             Err(fault.into())

@@ -23,7 +23,7 @@ const ROLE_LOST: &str =
     "this is a member of a mirror, and its role is unknown; the other member may have more";
 
 /// A store that no writer can open while this value exists.
-pub(super) struct Source<V: Vfs> {
+pub(crate) struct Source<V: Vfs> {
     pub vfs: V,
     pub shape: Shape,
     /// The format features that the store has or, without its identity file, may have.

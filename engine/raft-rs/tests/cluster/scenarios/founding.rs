@@ -1,4 +1,4 @@
-//! Founding a new cluster from one store of an old one.
+//! Founding a new cluster from the stores of an old one.
 
 use raft::eraftpb::ConfChangeType::{AddNode, RemoveNode};
 use raft::{GetEntriesContext, Storage, StorageError};
@@ -141,5 +141,17 @@ fn the_founder_must_be_a_voter() {
     for voters in [&[][..], &[2, 3], &[0, 1]] {
         let refused = found_in(&founding, &MemVfs::new(), 1, voters);
         assert!(matches!(refused, Err(Error::InvalidOption { option: "voters", .. })), "{refused:?}");
+    }
+}
+
+#[test]
+fn a_damaged_survivor_that_is_behind_gets_the_rest_from_another() {
+    for mode in MODES {
+        let [ahead, behind] = old_stores(mode);
+        behind.zero(&behind.sectors_of(2, ".seg"));
+        let source = |remains: &Remains| Founding::of_vfs(remains.vfs.copy(), NEW_CLUSTER).unwrap();
+        let vfs = MemVfs::new();
+        found_in(&source(&behind).and(source(&ahead)), &vfs, 5, &VOTERS).unwrap();
+        new_cluster(mode, Remains { vfs, state: behind.state }).check_service(0..5);
     }
 }
