@@ -1,4 +1,4 @@
-//! Founds a new cluster from one store, for both versions of openraft.
+//! Founds a new cluster from the stores of an old one, for both versions of openraft.
 //!
 //! Each log gets one more entry: the new membership, under a new term. The engine commits it with all that precedes it.
 
@@ -7,12 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seawall::vfs::Vfs;
-use seawall::{Error, Founding, Result, SalvageReport, SnapshotReader, WriteBatch};
+use seawall::{Error, Founding, Index, Result, SalvageReport, SnapshotReader, WriteBatch};
 
 use crate::entries::Types;
 use crate::group::{Group, Id, NodeIds, durable, encode_id, io_error};
 use crate::records::Changes;
 use crate::{Node, node_number};
+
+const READ_BYTES: u64 = 4 << 20;
 
 /// `entry` builds the membership entry with the given id, and `open` opens a log of the new store.
 pub(crate) fn found<'a, T: Types, S: Vfs, V: Vfs>(
@@ -48,6 +50,43 @@ impl<V: Vfs> Group<V> {
         Ok(Some(reader.map_err(io::Error::other)?.membership().to_vec()))
     }
 
+    /// Checks that the log continues the state machine's snapshot, which ends at `covered` and may be another node's.
+    fn check_continues<T: Types>(&self, covered: Option<Id>) -> io::Result<()> {
+        let refuse = |why| Err(io_error(Error::InvalidOption { option: "source", why }));
+        let is_covered = self.status()?.purged.index <= covered.map_or(Index(0), |id| id.stored().index);
+        if self.own_snapshots.get().is_some() && !is_covered {
+            return refuse(
+                "has purged entries that the application's own snapshot does not cover; restore that snapshot, or \
+                 choose another store",
+            );
+        }
+        // The engine knows the term of a snapshot's last entry, but not its leader.
+        let has_other_leader =
+            |(purged, covered): (Id, Id)| purged.index == covered.index && purged.node != covered.node;
+        if !T::has_one_leader_per_term() && self.state()?.0.zip(covered).is_some_and(has_other_leader) {
+            return refuse("has a log that another source's snapshot has replaced; leave it out");
+        }
+        Ok(())
+    }
+
+    /// The id of a codec does not show that all sources have the same key.
+    fn check_decodable<T: Types>(&self) -> io::Result<()> {
+        if self.custom_codec::<T>().is_none() {
+            return Ok(());
+        }
+        let status = self.status()?;
+        let mut next = status.first;
+        while next <= status.last.index {
+            let entries = self.read_stored(next, status.last.index.next(), READ_BYTES)?;
+            if self.decode_all::<T>(&entries).is_err() {
+                let why = "have entries that the codec cannot decode; use only those that were written with its key";
+                return Err(io_error(Error::InvalidOption { option: "sources", why }));
+            }
+            next = Index(next.0 + entries.len() as u64);
+        }
+        Ok(())
+    }
+
     fn append_founding_entry<T: Types>(
         &self,
         vfs: &V,
@@ -60,12 +99,8 @@ impl<V: Vfs> Group<V> {
         // The source may have stopped between storing a leader's snapshot and purging its log.
         let covered =
             self.founded_snapshot_meta(vfs)?.map(|meta| T::snapshot_id(&self.node_ids, &meta)).transpose()?;
-        let purged = self.state()?.0.filter(|_| self.own_snapshots.get().is_some());
-        if purged.map(|id| id.index) > covered.flatten().map(|id| id.index) {
-            let why = "has purged entries that the application's own snapshot does not cover; restore that snapshot, or \
-                       choose another store";
-            return Err(io_error(Error::InvalidOption { option: "source", why }));
-        }
+        self.check_continues::<T>(covered.flatten())?;
+        self.check_decodable::<T>()?;
         if let Some(batch) =
             covered.flatten().map(|last| self.compaction(last, &Changes::new())).transpose()?.flatten()
         {

@@ -287,6 +287,40 @@ async fn a_founding_prefers_a_snapshot_that_is_ahead_of_every_log() {
     assert_eq!(compare(ahead.without_snapshot()).lost[&GroupId(1)], Index(5)..=Index(10));
 }
 
+fn found(sources: &[&Store], codec: Option<Keyed>) -> seawall::Result<Store> {
+    let sources = sources.iter().map(|it| Founding::of_vfs(MemVfs::from_image(it.vfs.image()), 2).unwrap());
+    let open = |node: &_, group| {
+        codec.map_or_else(|| Log::open(node, group), |codec| Log::open_with(node, group, codec))
+    };
+    let target = MemVfs::new();
+    let members = [(1, Default::default())].into();
+    Log::<Types, _>::found_in(&sources.reduce(Founding::and).unwrap(), &target, &1, &members, open)?;
+    Ok(Store::open(target, Intent::Restart, (2, 1), codec))
+}
+
+#[tokio::test]
+async fn a_founded_log_starts_after_a_snapshot_whose_last_entry_no_source_has() {
+    let behind = Store::filled(OURS, None, 0).await.compacted(1).await;
+    let ahead = Store::filled(OURS, None, 0).await;
+    let meta = SnapshotMetaOf::<Types> { last_log_id: Some(id(9)), ..Default::default() };
+    Snapshots::<Types, _>::open(&ahead.node, 1).unwrap().save(&meta, b"state").unwrap();
+    let mut founded = found(&[&behind, &ahead], None).unwrap();
+    assert_eq!(founded.log.get_log_state().await.unwrap().last_purged_log_id, Some(id(9)));
+}
+
+#[tokio::test]
+async fn a_founding_does_not_mix_the_entries_of_two_keys() {
+    let codec = Some(Deterministic(1));
+    let corrupt = Store::filled(OURS, codec, 0).await;
+    corrupt.commit("only here".into(), 0).await.unwrap();
+    let second = corrupt.node.engine().read(GroupId(1), Index(2)..Index(3), u64::MAX).unwrap();
+    let corrupt = Store::open(corrupted(&corrupt.vfs, &second[0].data), Intent::Restart, OURS, codec);
+    assert!(!corrupt.log.lost().is_empty());
+    let other = Store::filled(OURS, Some(Deterministic(2)), 0).await;
+    let refused = found(&[&corrupt, &other], codec).err();
+    assert!(matches!(refused, Some(seawall::Error::InvalidOption { option: "sources", .. })), "{refused:?}");
+}
+
 #[tokio::test]
 async fn a_log_that_has_lost_its_codec_id_opens_with_that_codec() {
     let codec = Some(Random(1));

@@ -1,4 +1,4 @@
-//! Founding a new cluster from one store of an old one.
+//! Founding a new cluster from the stores of an old one.
 
 use std::collections::BTreeSet;
 
@@ -98,6 +98,23 @@ fn a_corrupt_entry_that_the_snapshot_covers_costs_a_founding_nothing() {
         assert!(!report.has_loss(), "{report:?}");
         world.check_founded(1, founder).await
     });
+}
+
+#[test]
+fn one_survivor_supplies_the_snapshot_and_another_the_end_of_the_log() {
+    for settings in each_with(&[Storage::Stored]) {
+        scenario(Settings { ids: Ids::Uuids, encoding: Encoding::Cipher, ..settings }, 3, async |world| {
+            world.fill().await?;
+            world.kill(&[1]);
+            world.settle().await?;
+            world.kill(&[2, 3]);
+            let places = world.disks[&2].middles(".chunk");
+            world.disk(2).damage(&places, Damage::Bit);
+            let founding = world.founding(1)?.and(world.founding(2)?);
+            let (founder, _) = world.found(Source::Disk(&founding), 1, MemVfs::new())?;
+            world.check_founded(1, founder).await
+        });
+    }
 }
 
 #[test]
