@@ -17,16 +17,42 @@ use openraft_0_10::type_config::alias::{LogIdOf, StoredMembershipOf};
 use openraft_0_10::{Config, Instant, Membership, Raft, ServerState, SnapshotPolicy};
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
-use seawall::{Founding, SalvageReport};
+use seawall::{Founding, MembershipSource, SalvageReport};
 
 use super::types::{Of, log_id, position};
 use super::{AnyConfig, Log, Meta, decode_meta, header};
 use crate::group::{Id, NodeIds, cast};
 use crate::own_snapshots::Hook;
 use crate::supervisor::handle::{Handle, Policy, QUORUM_ACK_MILLIS, Roster, Stop, View};
-use crate::{Node, OwnSnapshots, Supervisor, found, node_number, shared};
+use crate::{Node, OwnSnapshots, Supervisor, codec, found, node_number, shared};
 
 shared::define_supervised_methods!(AnyConfig);
+
+impl<C: AnyConfig> Log<C> {
+    /// The voters in one of [`seawall::Store::memberships`]. Before a founding, ask whether they still serve.
+    ///
+    /// # Errors
+    /// If the membership is corrupt, or is in an entry of a custom type or codec.
+    pub fn voters_in(stored: &seawall::Membership) -> io::Result<BTreeMap<C::NodeId, C::Node>> {
+        /// Deserializes like openraft's `EntryPayload::Membership`.
+        #[derive(serde::Deserialize)]
+        enum Payload<M> {
+            Membership(M),
+        }
+        let membership: Membership<C::NodeId, C::Node> = match stored.source {
+            MembershipSource::Entry => codec::decode(&stored.data).map(|Payload::Membership(it)| it)?,
+            MembershipSource::Snapshot => {
+                let meta: Meta<C> = decode_meta(&stored.data)?;
+                cast(meta.last_membership.membership().clone())
+                    .ok_or_else(|| io::Error::other("it is not openraft's own membership type"))?
+            }
+        };
+        Ok(membership
+            .voter_ids()
+            .filter_map(|id| Some((id.clone(), membership.get_node(&id)?.clone())))
+            .collect())
+    }
+}
 
 impl<C: AnyConfig, V: Vfs> Log<C, V> {
     /// The supervisor of this group on node `id`. `command` must build a command that contains the given string, and changes
