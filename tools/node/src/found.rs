@@ -1,21 +1,26 @@
-//! The `found` command: compares the stores that are left of a cluster, and founds a new cluster from the best.
+//! The `found` command: founds a new cluster from the best of all the stores that are left of an old one.
+
+mod old_members;
+mod revisions;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use seawall_openraft::seawall::{Comparison, Error, Founding, Identity, SalvageReport};
+use seawall_openraft::seawall::vfs::os::OsVfs;
+use seawall_openraft::seawall::{Error, Founding, Identity, SalvageReport};
+use tokio::runtime::{Builder, Runtime};
 
 use crate::Log;
 use crate::settings::{guard_of, is_address, nodes, parse_id, parse_member};
 
-const AVOID_LOSS: &str = "Data would be lost. First run the remaining nodes together, with any backup restored as a \
-                          replacement: they repair each other without a quorum. If the loss remains, pass --accept-loss";
+const AVOID_LOSS: &str = "Data would be lost. Add every other store and checkpoint of the cluster to --from. If the loss \
+                          remains, pass --accept-loss";
 
 /// The settings of a founding.
 #[derive(Clone, Debug, clap::Args)]
 pub struct FoundSettings {
-    /// The stopped stores, checkpoints or salvaged stores to choose from, as DIR,... The most advanced one is used
+    /// The stopped stores, checkpoints or salvaged stores of the old cluster, as DIR,... Each supplies what the others lack
     #[arg(long, required = true, value_delimiter = ',')]
     from: Vec<PathBuf>,
     /// Only compare them, and say what may be lost
@@ -36,26 +41,51 @@ pub struct FoundSettings {
     /// Go on although damage has cost some data
     #[arg(long)]
     accept_loss: bool,
+    /// The old cluster's secret, with which to ask a member that still runs whether it serves
+    #[arg(long)]
+    secret_file: Option<PathBuf>,
+    /// Do not ask whether the old members still serve, for example to make a copy of a cluster for a test
+    #[arg(long)]
+    ignore_old_members: bool,
 }
 
 /// Founds a new cluster, or only reports what it would keep. No source is changed.
 ///
 /// # Errors
-/// If a source cannot be read, data would be lost without `--accept-loss`, or the new store cannot be written.
+/// If a source cannot be read, the old cluster still serves, data would be lost without `--accept-loss`, or the new store
+/// cannot be written.
 pub fn found(settings: &FoundSettings) -> anyhow::Result<()> {
     check_arguments(settings)?;
+    // The caller may be on a runtime, which must not block.
+    std::thread::scope(|scope| {
+        let thread = scope.spawn(|| run(settings, &Builder::new_current_thread().enable_all().build()?));
+        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}
+
+/// Opens all sources, and prints what each has and what they lack together.
+fn combine(settings: &FoundSettings) -> anyhow::Result<(Founding, SalvageReport)> {
     let opened = settings.from.iter().map(|dir| open(dir, settings.cluster.unwrap_or(u64::MAX)));
-    let (mut foundings, reports): (Vec<_>, Vec<_>) = opened.collect::<anyhow::Result<_>>()?;
+    let (foundings, reports): (Vec<_>, Vec<_>) = opened.collect::<anyhow::Result<_>>()?;
     print_candidates(&settings.from, &reports);
     let comparison = Founding::compare(&reports).context("check --from")?;
-    let best = &reports[comparison.best];
     println!("most advanced: {}", settings.from[comparison.best].display());
-    print_losses(best, &comparison);
+    let founding = foundings.into_iter().reduce(Founding::and).context("pass --from")?;
+    let report = founding.dry_run().context("check --from")?;
+    print_outcome(&report);
     ensure!(
-        best.groups.iter().any(|it| it.last.index.0 > 0),
+        report.groups.iter().any(|it| it.last.index.0 > 0),
         "it has no data that can be kept: find another store or a backup"
     );
-    let has_loss = best.has_loss() || !comparison.lost.is_empty();
+    Ok((founding, report))
+}
+
+fn run(settings: &FoundSettings, runtime: &Runtime) -> anyhow::Result<()> {
+    let (founding, report) = combine(settings)?;
+    if !settings.ignore_old_members {
+        runtime.block_on(old_members::check(settings, report.source.cluster))?;
+    }
+    let has_loss = report.has_loss();
     let FoundSettings { cluster: Some(cluster), id: Some(id), dir: Some(dir), dry_run: false, .. } = settings
     else {
         println!(
@@ -67,9 +97,9 @@ pub fn found(settings: &FoundSettings) -> anyhow::Result<()> {
         return Ok(());
     };
     ensure!(!has_loss || settings.accept_loss, "nothing was written. {AVOID_LOSS}");
-    let (founding, members) =
-        (foundings.swap_remove(comparison.best).accept_loss(), nodes(&settings.members));
-    Log::found(&founding, dir, id, &members).map_err(|e| {
+    let members = nodes(&settings.members);
+    let open_log = |store: &_, group| runtime.block_on(revisions::open_and_skip(store, group, *id));
+    Log::found_in(&founding.accept_loss(), &OsVfs::at(dir), id, &members, open_log).map_err(|e| {
         let advice = match e {
             Error::NoSpace { .. } => "; remove that directory, and allow twice the size of the source",
             _ => "",
@@ -130,17 +160,24 @@ fn print_candidates(dirs: &[PathBuf], reports: &[SalvageReport]) {
     }
 }
 
-fn print_losses(best: &SalvageReport, comparison: &Comparison) {
-    best.lost.iter().for_each(|lost| println!("LOST: {lost}"));
-    for (lost, cause) in best.logs().filter_map(|log| log.lost.clone().zip(log.cause)) {
-        println!("LOST: its entries {} to {} ({cause})", lost.start(), lost.end());
+fn print_outcome(report: &SalvageReport) {
+    report.lost.iter().for_each(|lost| println!("LOST: {lost}"));
+    for log in report.logs() {
+        println!("kept: all up to entry {}", log.last.index);
+        if let Some((lost, cause)) = log.lost.as_ref().zip(log.cause) {
+            println!(
+                "LOST: entries {} to {}, which may have been acknowledged ({cause})",
+                lost.start(),
+                lost.end()
+            );
+        }
+        if let Some(kept) = &log.unconfirmed {
+            println!("LOST: whatever may have replaced entries {} to {}", kept.start(), kept.end());
+        }
     }
-    for lost in comparison.lost.values() {
-        println!("LOST: entries {} to {}, which may have been acknowledged", lost.start(), lost.end());
-    }
-    best.caveat.inspect(|caveat| println!("warning: {caveat}"));
+    report.caveat.inspect(|caveat| println!("warning: {caveat}"));
     println!(
         "may be lost: any later write that only the other nodes acknowledged, or that came after a backup"
     );
-    println!("may take effect: writes up to its last entry whose clients got an error");
+    println!("may take effect: writes up to the last entry whose clients got an error");
 }

@@ -14,11 +14,13 @@ mod stream;
 
 /// The bytes that a key counts for, in addition to its name and value.
 const OVERHEAD: usize = 64;
+/// The revisions that a founding skips if the clock is wrong: a year of 35,000 writes per second.
+const REVISIONS_WITHOUT_CLOCK: i64 = 1 << 40;
 
 /// Keys and values are shared, so that a snapshot can copy the map quickly.
 #[derive(Clone, Default)]
 pub(crate) struct Map {
-    /// The number of transactions that have changed something.
+    /// The number of transactions that have changed something, and of the revisions that foundings have skipped.
     changes: i64,
     bytes: usize,
     records: BTreeMap<Arc<[u8]>, Record>,
@@ -53,6 +55,13 @@ impl Map {
     /// etcd's revisions start at 1.
     pub(crate) fn revision(&self) -> i64 {
         self.changes + 1
+    }
+
+    /// Skips the revisions that the old cluster may have used after its last surviving entry. `floor` is the time of the
+    /// founding. If that is not ahead, some clock was wrong.
+    pub(crate) fn skip_revisions(&mut self, floor: i64) {
+        let is_plausible = floor > self.changes.max(REVISIONS_WITHOUT_CLOCK);
+        self.changes = if is_plausible { floor } else { self.changes + REVISIONS_WITHOUT_CLOCK };
     }
 
     pub(crate) fn bytes(&self) -> usize {

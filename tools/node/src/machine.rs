@@ -21,6 +21,8 @@ pub(crate) const MAX_RESPONSE_BYTES: usize = 8 << 20;
 
 /// A token with this prefix continues with a node's id, a space and its address for clients.
 pub(crate) const CLIENT_ADDRESS: &str = "client address ";
+/// A token with this prefix continues with the revision to which a founding skips.
+pub(crate) const REVISION_FLOOR: &str = "revision floor ";
 
 pub(crate) type Snapshot = SnapshotOf<Types, Parcel>;
 
@@ -104,6 +106,9 @@ impl RaftStateMachine<Types> for Machine {
                 EntryPayload::Normal(Command::Transactions(transactions)) => state.execute(transactions),
                 EntryPayload::Normal(Command::Token(token)) => {
                     state.note_client_address(&token);
+                    if let Some(Ok(floor)) = token.strip_prefix(REVISION_FLOOR).map(str::parse) {
+                        state.map.skip_revisions(floor);
+                    }
                     Vec::new()
                 }
                 EntryPayload::Blank => Vec::new(),

@@ -17,7 +17,7 @@ enum Command {
     Serve(seawall_node::Settings),
     /// Run three nodes on this machine
     Dev(dev::Settings),
-    /// Found a new cluster from one store or backup, after a majority is lost for good
+    /// Found a new cluster from the stores and backups that are left, after a majority is lost for good
     Found(seawall_node::FoundSettings),
 }
 

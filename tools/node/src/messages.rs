@@ -24,7 +24,7 @@ pub(crate) enum Request {
     Transfer(Bytes),
     /// A request of the supervisor: a probe, or one step of a catch-up or a repair.
     Fetch(Bytes),
-    /// Asks for a snapshot that covers more than the log does now. Only release ea81978 sends it.
+    /// Asks for a snapshot that covers more than the log does now. Only release ea81978 and `found` send it.
     TakeSnapshot,
     ForLeader(LeaderRequest),
 }

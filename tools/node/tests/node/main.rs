@@ -4,6 +4,7 @@ mod api;
 mod bad_input;
 mod cluster;
 mod faults;
+mod founding;
 mod operator;
 mod platform;
 mod released;

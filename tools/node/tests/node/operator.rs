@@ -6,7 +6,7 @@ use std::process::Command;
 use crate::cluster::{CURRENT_BUILD, Cluster, eventually, status};
 
 /// Runs `seawall-node found`, and returns whether it succeeded and all that it printed.
-fn found(cluster: &Cluster, flags: &str) -> (bool, String) {
+pub fn found(cluster: &Cluster, flags: &str) -> (bool, String) {
     let mut command = Command::new(CURRENT_BUILD);
     command.args(["found", "--members", &cluster.members]).args(flags.split(' '));
     let output = command.current_dir(cluster.dir.path()).output().unwrap();
