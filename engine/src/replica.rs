@@ -13,7 +13,7 @@ mod divergence;
 mod extension;
 mod greeting;
 pub(crate) mod history;
-mod leaderships;
+pub(crate) mod leaderships;
 mod objection;
 #[doc(hidden)]
 mod pages;

@@ -22,7 +22,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf};
 use openraft::{BasicNode, Config, EntryPayload, RaftSnapshotBuilder};
 use openraft_0_10 as openraft; // Remove this line in your own project.
-use seawall_openraft::{Node, Supervisor, v0_10}; // storage
+use seawall_openraft::{Intent, Node, Supervisor, v0_10}; // storage
 
 openraft::declare_raft_types!(Types: D = String, R = (), NodeId = String);
 
@@ -33,11 +33,12 @@ type Snapshot = SnapshotOf<Types, Vec<u8>>;
 const NODES: [&str; 3] = ["amber", "birch", "cedar"];
 
 /// Starts a node. Its supervisor first repairs the store if necessary, for which the peers must be able to reach it.
-async fn start(dir: &Path, id: &'static str, intent: &str, network: &Network) -> Result<Member> {
-    let (store, _report) = Node::start_supervised(dir.join(id), intent.parse()?, 1, id)?; // storage
+async fn start(dir: &Path, id: &'static str, network: &Network) -> Result<Member> {
+    let members = BTreeMap::from(NODES.map(|id| (id.to_owned(), BasicNode::default())));
+    let (store, _report) = Node::start_supervised(dir.join(id), Intent::Auto, 1, id)?; // storage
     let log = v0_10::Log::open(&store, 1)?; // storage
     let machine = Machine { snapshots: v0_10::Snapshots::open(&store, 1)?, state: Arc::default() }; // storage
-    let supervisor = log.supervisor(id.to_owned(), |token| token); // storage
+    let supervisor = log.supervisor(id.to_owned(), |token| token).with_seeds(members.clone()); // storage
     network.supervisors.lock().unwrap().insert(id.to_owned(), supervisor.clone()); // storage
     let peers = network.clone(); // storage
     let call = move |target, _, request| Network { target, ..peers.clone() }.call(request); // storage
@@ -47,6 +48,9 @@ async fn start(dir: &Path, id: &'static str, intent: &str, network: &Network) ->
     let raft =
         Raft::new(id.to_owned(), config.validate()?.into(), network.clone(), log.clone(), machine.clone())
             .await?;
+    if !supervisor.status().has_found_cluster && !raft.is_initialized().await? {
+        raft.initialize(members).await?;
+    }
     network.rafts.lock().unwrap().insert(id.to_owned(), raft.clone());
     let watching = supervisor.watch(raft.clone(), call); // storage
     tokio::spawn(watching.inspect_err(move |e| eprintln!("{id} has stopped: {e}"))); // storage
@@ -76,16 +80,11 @@ async fn write(members: &[Member], line: &str) -> Result<Raft> {
     }
 }
 
-/// Runs the three nodes. A new cluster writes lines until it is killed. Any other prints the lines that all nodes have.
-async fn run(dir: &Path, intents: &[String]) -> Result<()> {
+/// Runs the three nodes. They write lines until they are killed, or else print the lines that all have.
+async fn run(dir: &Path, task: &str) -> Result<()> {
     let network = Network::default();
-    let members = NODES.iter().zip(intents).map(|(id, intent)| start(dir, id, intent, &network));
-    let members = try_join_all(members).await?;
-    if intents[0] == "new-cluster" {
-        members[0]
-            .raft
-            .initialize(BTreeMap::from(NODES.map(|id| (id.to_owned(), BasicNode::default()))))
-            .await?;
+    let members = try_join_all(NODES.map(|id| start(dir, id, &network))).await?;
+    if task == "write" {
         for number in 0..u64::MAX {
             let leader = write(&members, &format!("line {number}")).await?;
             println!("line {number}");
@@ -124,19 +123,19 @@ fn destroy_sector(store: &Path, text: &[u8]) -> Result<()> {
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    if let [_, dir, intents @ ..] = &Vec::from_iter(std::env::args())[..] {
-        return tokio::time::timeout(Duration::from_secs(120), run(dir.as_ref(), intents)).await?;
+    if let [_, dir, task] = &Vec::from_iter(std::env::args())[..] {
+        return tokio::time::timeout(Duration::from_secs(120), run(dir.as_ref(), task)).await?;
     }
     let (dir, program) = (tempfile::tempdir()?, std::env::current_exe()?);
-    let spawn = |intents| Command::new(&program).arg(dir.path()).args(intents).stdout(Stdio::piped()).spawn();
-    let mut writer = spawn(["new-cluster"; 3])?;
+    let spawn = |task| Command::new(&program).arg(dir.path()).arg(task).stdout(Stdio::piped()).spawn();
+    let mut writer = spawn("write")?;
     let mut output = BufReader::new(writer.stdout.take().context("a pipe")?).lines();
     let acknowledged: Vec<String> = output.by_ref().take(100).collect::<io::Result<_>>()?;
     writer.kill()?;
     writer.wait()?;
     ensure!(acknowledged.len() == 100, "the writer ended early");
-    let restart = |what: &str, intents| {
-        let lines = String::from_utf8(spawn(intents)?.wait_with_output()?.stdout)?;
+    let restart = |what: &str| {
+        let lines = String::from_utf8(spawn("read")?.wait_with_output()?.stdout)?;
         ensure!(
             acknowledged.iter().all(|line| lines.lines().any(|it| it == line)),
             "{what}: a write is missing"
@@ -144,11 +143,11 @@ async fn main() -> Result<()> {
         println!("{what}: every node has all 100 acknowledged writes");
         Ok(())
     };
-    restart("killed all three nodes", ["restart"; 3])?;
+    restart("killed all three nodes")?;
     destroy_sector(&dir.path().join("amber"), b"restarted in process")?;
-    restart("zeroed a sector of amber", ["restart"; 3])?;
+    restart("zeroed a sector of amber")?;
     fs::remove_dir_all(dir.path().join("birch"))?;
-    restart("lost the disk of birch", ["restart", "replacement", "restart"])
+    restart("lost the disk of birch")
 }
 
 /// A list of lines in memory. At a restart, openraft installs the stored snapshot and applies the rest of the log.

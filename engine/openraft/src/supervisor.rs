@@ -47,7 +47,7 @@ const RAFT_TIMEOUT: Duration = Duration::from_secs(5);
 /// | --- | --- |
 /// | Corruption | Repairs what it can locally, fetches the rest from any member that has it, and restarts Raft if necessary |
 /// | A damaged last write | Compares the log with the other voters' before it starts Raft |
-/// | A replacement store | Catches up before it starts Raft |
+/// | An empty store, a replacement or an old copy | Catches up before it starts Raft |
 /// | Low disk space | Takes a snapshot, purges the log, and hands the leadership to a member that has space |
 /// | A member that is catching up | Keeps the log that it needs, up to 1 GiB |
 /// | A stalled or failed disk, a deleted directory, a removal from the cluster, another history | Stops with a [`Fault`] |
@@ -71,6 +71,7 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
     }
 
     /// Sets nodes to ask in addition to the stored membership. An empty replacement needs one, unless a member calls it first.
+    /// With [`Intent::Auto`](crate::Intent::Auto), pass the first members, this node included.
     ///
     /// If this node is listed with another address than the cluster has for it, and cannot be reached there, the supervisor
     /// stops with [`Fault::Moved`].
@@ -309,13 +310,15 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
         timeout(RAFT_TIMEOUT, self.running()?.commit((self.0.command)(token))).await?
     }
 
-    /// Checks that a peer has the same history. Call it on each new connection, before Raft's messages use that connection.
+    /// Checks that a peer has the same history, and that neither store is old or a clone. Call it on each new connection, before
+    /// Raft's messages use that connection. It may make several calls.
     ///
-    /// Raft cannot recognize a node of another founding that was given the same cluster id. Without this call, such a node can
-    /// exchange messages with this one until the supervisor of one of them has heard from a majority.
+    /// Raft cannot recognize such a node. Without this call, one that has started while it was cut off can exchange messages until
+    /// the supervisors have met.
     ///
     /// # Errors
-    /// [`Fault::OtherHistory`] as the source, or the error of the transport.
+    /// [`Fault::OtherHistory`] as the source, or the error of the transport. [`io::ErrorKind::ConnectionRefused`] if one of the
+    /// stores is not accepted yet: treat the peer as unreachable.
     pub async fn check_peer(&self, peer: impl Transport) -> io::Result<()> {
         self.0.check_peer(peer).await
     }

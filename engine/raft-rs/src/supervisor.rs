@@ -256,7 +256,7 @@ impl<V: Vfs> Supervisor<V> {
     }
 
     /// Whether Raft messages from this node may be passed to `RawNode::step`. Drop them otherwise: the node belongs to
-    /// another cluster or history, or has not been checked yet, or this node must not vote yet. Call it for each message.
+    /// another cluster or history, or has not been checked yet, or one of the two must not vote yet. Call it for each message.
     /// It does not touch the disk.
     ///
     /// A node that sends messages but answers no call is taken to have no supervisor yet, and is admitted after three steps.

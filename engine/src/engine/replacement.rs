@@ -163,6 +163,8 @@ impl<V: Vfs> Engine<V> {
         Ok(Some(ticket))
     }
 
+    /// For an application without a supervisor, which would learn from the peers whether a group is new.
+    ///
     /// Creates a group of which this node has never been a member, and which therefore needs no recovery. Durable on
     /// return. In a [replacement](crate::CreateOptions::replacement), the group is usable at once and starts with an empty
     /// vote of term 0 and rank 0. In any other store, this is the same as [`Engine::create_group`].

@@ -74,10 +74,12 @@ impl Summary {
             || peer.is_rival_of(self)
     }
 
-    /// A replica takes a peer's history id if it has committed nothing, or has some committed entry in common with it.
+    /// A replica takes a peer's history id if it has committed no leader's entry, or has some committed entry in common with it.
     pub(super) fn may_adopt_from(&self, peer: &Self) -> bool {
         !self.conflicts_with(peer)
-            && (self.commit == 0 || self.overlaps(peer).next().is_some() || self.shares_leadership(peer))
+            && (self.commit < FIRST_ENTRY.0
+                || self.overlaps(peer).next().is_some()
+                || self.shares_leadership(peer))
     }
 
     pub(super) fn shares_leadership(&self, peer: &Self) -> bool {

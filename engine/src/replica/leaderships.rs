@@ -7,7 +7,7 @@ use seawall_format::record::{put_varint, take_varint};
 use serde::{Deserialize, Serialize};
 
 /// The record that holds them, as four varints each.
-pub(super) const KEY: &[u8] = b"seawall/history/leaders";
+pub(crate) const KEY: &[u8] = b"seawall/history/leaders";
 const KEPT: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -22,7 +22,7 @@ pub(crate) struct Leadership {
 
 impl Leadership {
     /// Whether no history can have both.
-    pub(super) fn contradicts(&self, other: &Self) -> bool {
+    pub(crate) fn contradicts(&self, other: &Self) -> bool {
         let is_same_office =
             self.index == other.index || (self.term == other.term && self.leader == other.leader);
         (is_same_office && self.id != other.id) || self.excludes(other.index, other.index, other.term)
@@ -50,7 +50,7 @@ pub(super) fn encode(all: &[Leadership]) -> Vec<u8> {
     bytes
 }
 
-pub(super) fn decode(mut bytes: &[u8]) -> Vec<Leadership> {
+pub(crate) fn decode(mut bytes: &[u8]) -> Vec<Leadership> {
     let mut number = || take_varint(&mut bytes);
     let next =
         || Some(Leadership { index: number()?, term: number()?, leader: number()?, id: number()? as u32 });

@@ -109,11 +109,11 @@ fn run(settings: &FoundSettings, runtime: &Runtime) -> anyhow::Result<()> {
     // The guard of an earlier attempt would refuse the new store.
     drop(std::fs::remove_file(guard_of(dir)?));
     let listed: Vec<_> = members.iter().map(|(id, node)| format!("{id:x}={}", node.addr)).collect();
-    let common = format!("--cluster {cluster} --members {}", listed.join(","));
+    let common = format!("--intent auto --members {}", listed.join(","));
     println!("founded cluster {cluster} in {}; keep the nodes of the old cluster stopped", dir.display());
     println!("first start node {id:x} with: --id {id:x} --dir {} {common}", dir.display());
     if members.len() > 1 {
-        println!("then the others with: --id ID --dir EMPTY {common} --intent new-cluster --join");
+        println!("then the others with: --id ID --dir EMPTY {common}");
     }
     Ok(())
 }

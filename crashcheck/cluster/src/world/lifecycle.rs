@@ -338,7 +338,11 @@ impl World {
             self.node(node).backup = None;
             self.node(node).image = None;
             self.node(node).is_supervised = true;
-            self.node(node).groups = self.groups.iter().map(|group| (*group, Placement::default())).collect();
+            let config = &self.env.config;
+            let bootstraps =
+                config.launch == Launch::Auto && config.habits(node).always_bootstraps && node != id;
+            let placement = || if bootstraps { Placement::first(&self.all()) } else { Placement::default() };
+            self.node(node).groups = self.groups.iter().map(|group| (*group, placement())).collect();
         }
         let (store, _) = Store::open_read_only_in(target.copy()).expect("a founded store opens");
         for group in &self.groups {

@@ -1,5 +1,7 @@
 //! One plan for each way in which a supervisor has lost data or service. The group must serve afterwards, with no excuse.
 
+mod platform;
+
 use clap::ValueEnum;
 use seawall_cluster::{
     Change, Config, Damage, Encoding, Event, Excuse, Exit, Framework, Home, MessageFaults, Plan, Report,
@@ -42,8 +44,8 @@ fn check_on(
         let report = run(&Plan { config, steps: steps.into() }, true);
         assert_passed(&report, &framework.to_string());
         let Report { events, trace, .. } = report;
-        let has_served =
-            events[&Event::GroupServed] >= 2 && trace.iter().all(|line| !line.contains("does not serve"));
+        let has_served = events[&Event::GroupServed] >= 2
+            && trace.iter().all(|line| !line.contains("does not serve") && !line.contains("Unwitnessed"));
         assert!(has_served && events.contains_key(&effect), "{}\n{framework}: {events:?}", trace.join("\n"));
     }
 }

@@ -248,8 +248,12 @@ impl GroupCore {
         let mut voters = self.reported_voters(trouble);
         voters.extend(stored[in_use..].iter().flat_map(|configuration| configuration.voters.clone()));
         let mut peers = trouble.peers().filter(|peer| peer.admitted().is_none_or(|it| !it.is_recovering));
-        let has_all = is_unwritten(trouble, facts)
-            || peers.all(|peer| adoption(peer, facts, false).is_none() || trouble.has_adopted(peer.node));
+        let has_all = if is_unwritten(trouble, facts) {
+            // Two members that were bootstrapped could elect a leader that lacks a founder's data.
+            facts.last.index == 0 || founded_at(trouble).is_none_or(|index| index <= facts.last.index)
+        } else {
+            peers.all(|peer| adoption(peer, facts, false).is_none() || trouble.has_adopted(peer.node))
+        };
         has_all && self.can_compare(trouble, store, facts, &voters)
     }
 }

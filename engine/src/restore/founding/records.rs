@@ -17,6 +17,7 @@ use seawall_format::types::{GroupId, Index};
 use super::invalid_sources;
 use super::survey::Survivor;
 use crate::recovery::{HISTORY_KEY, survives_replacement};
+use crate::replica::leaderships;
 use crate::types::error::Result;
 use crate::types::report::Lost;
 use crate::vfs::Vfs;
@@ -59,9 +60,12 @@ pub(super) fn merge<V: Vfs>(sources: &[Survivor<V>], id: GroupId) -> Result<Grou
 fn check_agreement<V: Vfs>(sources: &[Survivor<V>], id: GroupId) -> Result<()> {
     let mut histories = BTreeSet::new();
     let mut encodings = BTreeSet::new();
+    let mut leaders = Vec::new();
     for source in sources {
         let Some(group) = source.group(id) else { continue };
         histories.insert(history(group));
+        leaders
+            .extend(group.records.get(leaderships::KEY).into_iter().flat_map(|it| leaderships::decode(it)));
         // A log without the record has the default encoding.
         let encoding = group.records.get(ENCODING);
         if encoding.is_some() || (group.last.index > Index(0) && are_intact(source, id)) {
@@ -72,7 +76,7 @@ fn check_agreement<V: Vfs>(sources: &[Survivor<V>], id: GroupId) -> Result<()> {
     if !histories.contains(&Some(DIVERGED)) {
         histories.remove(&None);
     }
-    if histories.len() > 1 {
+    if histories.len() > 1 || leaders.iter().any(|one| leaders.iter().any(|other| one.contradicts(other))) {
         return Err(invalid_sources(
             "come from different foundings, or one has diverged; use only those of one history",
         ));

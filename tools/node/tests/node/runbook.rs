@@ -24,7 +24,7 @@ fn shell(cluster: &Cluster, line: &str) -> Command {
     for n in 1..=3 {
         let (client, peer, members) = (cluster.address(n, 2379), cluster.address(n, 2380), &cluster.members);
         let flags = format!(
-            "--id {n} --members {members} --listen-client {client} --listen-peer {peer} --stall-timeout 60s"
+            "--intent auto --id {n} --members {members} --listen-client {client} --listen-peer {peer} --stall-timeout 60s"
         );
         command.env(format!("NODE{n}"), flags);
     }
@@ -48,7 +48,7 @@ async fn prepared() -> Option<Cluster> {
         return None;
     }
     let mut cluster = Cluster::new(3);
-    (1..=3).for_each(|n| cluster.start(n, &format!("--dir n{n} --intent new-cluster --snapshot-entries 25")));
+    (1..=3).for_each(|n| cluster.start(n, &format!("--dir n{n} --intent auto --snapshot-entries 25")));
     for key in 0..KEYS {
         cluster.put(1, &format!("key{key}"), format!("value of key {key};")).await;
     }

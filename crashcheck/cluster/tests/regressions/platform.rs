@@ -1,0 +1,100 @@
+//! Nodes that always start in the same way, on volumes that are wiped, reverted and cloned.
+
+use seawall_cluster::{Config, Event, Exit, Fork, Framework, Launch, Step, When, Who};
+
+use super::{PAUSE, WRITE, check_on, stop};
+
+const FRAMEWORKS: &[Framework] = &[Framework::RaftRs, Framework::Openraft010];
+
+fn launch(launch: Launch) -> impl Fn(&mut Config) {
+    move |config| {
+        config.launch = launch;
+        config.checks_peers = true;
+        config.nodes.iter_mut().for_each(|habits| habits.always_bootstraps = true);
+    }
+}
+
+fn node(id: u64) -> Who {
+    Who::Nodes(vec![id])
+}
+
+/// All peers see that the image is old before these steps.
+fn after_image(steps: &[Step]) -> Vec<Step> {
+    [&[Step::Image(Who::All), stop(Who::All, 100), PAUSE, WRITE, PAUSE], steps].concat()
+}
+
+#[test]
+fn a_node_that_has_forgotten_a_write_does_not_elect_one_that_missed_it() {
+    for (how, forget, effect) in [
+        (Launch::Auto, Step::Revert(Who::Follower(1)), Event::VolumeReverted),
+        (Launch::NewIfEmpty, Step::LoseDisk(Who::Follower(1)), Event::DiskLost),
+    ] {
+        let crash = Step::Stop { who: Who::Leader, exit: Exit::Kill, when: When::Now, down_ms: 20_000 };
+        let steps = [
+            Step::Partition(Who::Follower(0)),
+            WRITE,
+            Step::Wait(300),
+            forget,
+            crash,
+            Step::Reconnect,
+            PAUSE,
+            PAUSE,
+        ];
+        check_on(FRAMEWORKS, 3, launch(how), &after_image(&steps), effect);
+    }
+}
+
+#[test]
+fn one_of_two_voters_recovers_from_the_other() {
+    let steps = after_image(&[Step::Revert(node(2)), PAUSE, PAUSE, WRITE, PAUSE, Step::LoseDisk(node(1))]);
+    check_on(FRAMEWORKS, 2, launch(Launch::Auto), &steps, Event::VolumeReverted);
+}
+
+#[test]
+fn a_peer_that_has_missed_a_catch_up_causes_no_second_one() {
+    let steps = [Step::Retire(node(5)), Step::Revert(node(1)), Step::Wait(12_000), Step::Start(node(5))];
+    check_on(FRAMEWORKS, 5, launch(Launch::Auto), &after_image(&steps), Event::VolumeReverted);
+}
+
+#[test]
+fn a_clone_of_an_idle_leader_does_not_take_part() {
+    check_on(FRAMEWORKS, 3, launch(Launch::Auto), &[PAUSE, Step::Clone(Who::Leader)], Event::MachineCloned);
+}
+
+#[test]
+fn a_majority_serves_after_a_power_loss_of_all() {
+    let blackout =
+        Step::Stop { who: Who::All, exit: Exit::PowerLoss, when: When::Acknowledged, down_ms: 1000 };
+    check_on(FRAMEWORKS, 3, launch(Launch::Auto), &[PAUSE, blackout, Step::Retire(node(1))], Event::Retired);
+}
+
+#[test]
+fn two_replacements_start_a_new_group_while_the_third_node_is_down() {
+    let catch_up = Step::Wait(12_000);
+    let replace = [1, 2].map(|id| [Step::LoseDisk(node(id)), catch_up.clone()]).concat();
+    let split = [Step::Retire(node(3)), stop(Who::All, 100), Step::Split];
+    check_on(
+        FRAMEWORKS,
+        3,
+        launch(Launch::Auto),
+        &[&[PAUSE], &replace[..], &split].concat(),
+        Event::GroupSplit,
+    );
+}
+
+#[test]
+fn a_founded_cluster_needs_only_a_majority() {
+    let steps = [WRITE, PAUSE, Step::Found(node(1)), Step::Retire(node(3))];
+    check_on(FRAMEWORKS, 3, launch(Launch::Auto), &steps, Event::Founded);
+}
+
+#[test]
+fn a_voter_with_an_abandoned_history_stops_and_the_majority_serves() {
+    for fork in [Fork::RevertedMajority, Fork::ReusedGroupId] {
+        let configure = |config: &mut Config| {
+            launch(Launch::NewIfEmpty)(config);
+            config.fork = Some(fork);
+        };
+        check_on(FRAMEWORKS, 3, configure, &[WRITE], Event::HistoryForked);
+    }
+}
