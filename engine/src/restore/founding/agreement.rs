@@ -120,9 +120,10 @@ impl Outline {
 
     /// The last entry of `span` that is in this log.
     pub(super) fn last_of(&self, span: &Span) -> Option<Index> {
-        let last = self.0.iter().filter_map(|known| span.implied_by(known)).max()?;
-        let last = self.conflict(span).map_or(last, |conflict| last.min(Index(conflict.0 - 1)));
-        span.contains(last).then_some(last)
+        // An entry whose leader one source does not know proves nothing if another source shows that it is a rival's.
+        let conflict = self.conflict(span);
+        let implied = self.0.iter().filter_map(|known| span.implied_by(known));
+        implied.filter(|last| conflict.is_none_or(|conflict| *last < conflict)).max()
     }
 
     /// The first index after `start` at which no entry is known.

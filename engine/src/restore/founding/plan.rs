@@ -18,6 +18,8 @@ use crate::vfs::Vfs;
 /// when it has read the snapshot's metadata.
 const NO_LEADER: Digest = Digest([0xff; 32]);
 const LEADER_BYTES: usize = 8;
+/// What a replay gives a pointer whose payload is lost. Its owner is then unknown.
+const LOST_DIGEST: Digest = Digest([0; 32]);
 
 /// What the new store gets of one engine group.
 pub(super) struct Plan {
@@ -100,7 +102,8 @@ pub(super) fn all<V: Vfs>(sources: &[Survivor<V>]) -> Result<Vec<Plan>> {
 /// Only the openraft adapter reserves the number of a snapshot group. Another application may keep a log there.
 fn may_have_snapshot_group<V: Vfs>(sources: &[Survivor<V>], log: GroupId) -> bool {
     sources.iter().all(|source| {
-        pointer_of(source, log).is_none_or(|pointer| pointer.owner == SnapshotOwner::External)
+        pointer_of(source, log)
+            .is_none_or(|it| it.owner == SnapshotOwner::External || it.digest == LOST_DIGEST)
             && source.remains().index.sealed_runs(snapshot_group(log)).is_empty()
     })
 }
@@ -115,7 +118,9 @@ fn plan_raft_group<V: Vfs>(sources: &[Survivor<V>], group: GroupId, is_paired: b
     let mut copies = Copies::default();
     for (at, source) in sources.iter().enumerate() {
         copies.add_log(source, at, group)?;
-        let has_snapshot_group = is_paired && source.group(snapshot_group(group)).is_some();
+        // A source that has lost records may have lost that group with them.
+        let has_snapshot_group = is_paired
+            && (source.group(snapshot_group(group)).is_some() || !source.remains().is_state_complete());
         copies.add_snapshots(sources, at, group, has_snapshot_group)?;
     }
     copies.starts.push(Start::default());
@@ -194,6 +199,7 @@ impl<'a> Copies<'a> {
         let mut purged = Span::at(group.purged);
         let is_openraft = source.group(snapshot_group(id)).is_some();
         if let Some(pointer) = pointer_of(source, id).filter(|it| is_openraft && it.id == group.purged)
+            && pointer.owner == SnapshotOwner::External
             && pointer.digest.0[LEADER_BYTES..].iter().all(|byte| *byte == 0)
         {
             purged.leader = LeaderTag::new(&pointer.digest.0[..LEADER_BYTES]).expect("a tag has 16 bytes");

@@ -146,8 +146,14 @@ impl Remains {
             let has = |it: &SealedRun, index| {
                 it.run.name.has_leader_of(&item.name) && it.run.number(index).is_some()
             };
-            while let Some(mut found) = listed.iter().rfind(|it| next < item.end() && has(it, next)).copied()
-            {
+            while next < item.end() {
+                let Some(mut found) = listed.iter().rfind(|it| has(it, next)).copied() else {
+                    // A founding may fill the hole from another store.
+                    let runs = listed.iter().filter(|it| it.run.name.has_leader_of(&item.name));
+                    let later = runs.map(|it| it.run.name.id.index).filter(|first| *first > next);
+                    next = later.min().unwrap_or(item.end());
+                    continue;
+                };
                 found.run.skip_to(next);
                 found.run.count = found.run.below(item.end());
                 next = found.run.last().next();

@@ -257,3 +257,18 @@ fn every_reachable_entry_survives_and_every_other_is_reported() {
         failed[0]
     );
 }
+
+#[test]
+fn a_lost_snapshot_does_not_confirm_the_entries_of_another_leader_of_its_term() {
+    check(2499);
+}
+
+#[test]
+fn a_destroyed_snapshot_pointer_is_not_taken_for_another_history() {
+    check(5479);
+}
+
+#[test]
+fn retained_entries_after_a_missing_segment_are_kept() {
+    check(9460);
+}
