@@ -15,7 +15,8 @@ use seawall_format::types::{Digest, Entry, GroupId, Index, LogId, SnapshotOwner,
 use super::Salvage;
 use super::other_copies::OtherCopies;
 use super::prefix::{Commits, Prefix};
-use super::replay::{Remains, intact};
+use super::replay::Remains;
+use super::source::intact;
 use crate::backup::BackupFile;
 use crate::backup::entries::{StoredLog, Wanted};
 use crate::engine::restore::Loader;

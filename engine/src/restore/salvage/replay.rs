@@ -18,7 +18,7 @@ use seawall_format::types::{
     Digest, GroupId, Incarnation, Index, Position, SegmentId, SnapshotOwner, SnapshotPointer,
 };
 
-use super::source::Source;
+use super::source::{Source, intact};
 use super::unlisted::{before_truncation, misnamed};
 use crate::inspect::contents::{Part, parts};
 use crate::log::window::Window;
@@ -28,8 +28,8 @@ use crate::recovery::lineage::{Standing, end_of, is_high_water_foreign, standing
 use crate::recovery::scan::{Scan, holds, places};
 use crate::recovery::stale::stale;
 use crate::recovery::{self, still_retained};
+use crate::snapshot::DIR as SNAPSHOTS;
 use crate::snapshot::reader::SnapshotReader;
-use crate::snapshot::{DIR as SNAPSHOTS, SnapshotFault};
 use crate::state::index::{Index as EntryIndex, SealedRun};
 use crate::state::transition;
 use crate::types::error::{Error, Result};
@@ -493,14 +493,4 @@ fn payload(
         return Ok(None);
     }
     Ok(Some(window.get(at.offset.into(), at.len as usize)?.into()))
-}
-
-/// Maps a corrupt or missing snapshot file to `None`. A failed read and an unknown format are errors.
-pub(crate) fn intact<T>(read: std::result::Result<T, SnapshotFault>) -> Result<Option<T>> {
-    match read {
-        Err(fault @ (SnapshotFault::Unreadable { .. } | SnapshotFault::Unsupported { .. })) => {
-            Err(fault.into())
-        }
-        read => Ok(read.ok()),
-    }
 }

@@ -14,6 +14,7 @@ use crate::inspect::identify;
 use crate::log::compression::apparent_marker;
 use crate::metadata::identity::{self, Feature};
 use crate::recovery::facts::{Facts, gather};
+use crate::snapshot::SnapshotFault;
 use crate::types::caveat;
 use crate::types::error::{Error, Result};
 use crate::vfs::{Access, File, Vfs, read_or_fill};
@@ -146,4 +147,14 @@ fn shape_of(headers: &[Header], longest_file: u64) -> Result<Shape> {
         size *= 2;
     }
     Ok(Shape { identity, unit, size, halvings: (size / MIN_SEGMENT_BYTES).ilog2() })
+}
+
+/// Maps a corrupt or missing snapshot file to `None`. A failed read and an unknown format are errors.
+pub(crate) fn intact<T>(read: std::result::Result<T, SnapshotFault>) -> Result<Option<T>> {
+    match read {
+        Err(fault @ (SnapshotFault::Unreadable { .. } | SnapshotFault::Unsupported { .. })) => {
+            Err(fault.into())
+        }
+        read => Ok(read.ok()),
+    }
 }
