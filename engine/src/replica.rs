@@ -64,10 +64,10 @@ pub enum Fault {
     Removed,
     /// The node's log and its peers' do not continue the same history.
     #[error(
-        "the two nodes have different histories: they come from different foundings, a majority was reverted, or the group's \
-         id was used again. Each side may have the only copy of some writes, so keep all directories. To go on with the \
-         majority's data, move the other's directory aside and start it with an empty one. To go on with the other's, stop the \
-         majority and found a new cluster from that store"
+        "the two nodes have different histories: they come from different clusters or foundings, a node was reverted, or the \
+         group's id was used again. First check the list of members. Each side may have the only copy of some writes, so \
+         keep all directories. To go on with the side that serves, move the other's directory aside and start it again. \
+         Otherwise stop all nodes, and found a new cluster from the side that is right"
     )]
     OtherHistory,
     /// The node cannot be reached at the address that the membership has for it.

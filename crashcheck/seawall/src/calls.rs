@@ -97,6 +97,8 @@ on the modelled file systems, changes to one name become durable in order
     mirror/vfs/dir.rs vacate sync_dir
 no sequence has a guard file: a test in guard.rs checks that each record survives a power loss
     metadata/guard.rs overwrite sync_data; metadata/guard.rs replace sync_all; metadata/guard.rs replace sync_dir
+no sequence has a supervisor: a test in peer_files.rs checks that each update survives a power loss
+    metadata/peer_files.rs write_slot sync_data; metadata/peer_files.rs write_slot sync_dir
 no sequence opens a store of the first release: tools/releases judges each crash state and each failing call of its upgrade
     metadata/identity.rs upgrade sync_data
 on the modelled file systems, syncing a directory also makes its own name durable

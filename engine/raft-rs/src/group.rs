@@ -139,13 +139,21 @@ impl<V: Vfs> Group<V> {
 
     /// Stores a new group's first configuration and state, as a snapshot at index 1 and term 1. Every node of the group
     /// must pass the same values. Returns `false`, and does nothing, if the group already has a snapshot or a stored
-    /// applied index, or was [founded](crate::found).
+    /// applied index, or was [founded](crate::found). Only an empty group that cannot vote yet takes a corrected `conf`.
     ///
     /// # Errors
     /// If the snapshot cannot be written.
     pub fn bootstrap(&self, conf: &ConfState, data: &[u8]) -> Result<bool> {
         self.settle_install()?;
-        if self.status()?.snapshot.is_some() || self.stored(APPLIED)?.is_some() || self.founded_at > 0 {
+        let status = self.status()?;
+        let is_corrected = status.recovering
+            && status.last.index == Index(1)
+            && self
+                .initial_configuration(&status)
+                .is_ok_and(|first| !first.voters.is_empty() && first != *conf);
+        if !is_corrected
+            && (status.snapshot.is_some() || self.stored(APPLIED)?.is_some() || self.founded_at > 0)
+        {
             return Ok(false);
         }
         let Some(application) = &self.external else {

@@ -28,7 +28,7 @@ impl GuardHold {
 
 impl<V: Vfs> Engine<V> {
     pub(crate) fn does_guard_object(&self) -> bool {
-        self.guard_hold.objects
+        self.guard_hold.objects && self.guard_hold.is_held.load(Ordering::SeqCst)
     }
 
     /// What the groups have recorded about their staleness must be durable before the file forgets it.

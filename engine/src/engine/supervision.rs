@@ -123,15 +123,13 @@ impl<V: Vfs> Engine<V> {
         self.is_automatic
     }
 
-    /// Whether the application has created the group with [`Engine::create_new_group`] through this handle.
+    /// Whether a group of a replacement can only have got its vote through this handle, as a new group or by catching up.
     pub(crate) fn is_vouched(&self, group: GroupId) -> bool {
-        let is_new = |it: Vitals| {
-            it.incarnation.0 > self.opened_at.0
-                && it.term == 0
-                && !it.is_recovering
-                && it.generation.is_none()
+        let is_new = |it: &Vitals| {
+            if it.is_recovering { !self.is_automatic } else { it.incarnation.0 > self.opened_at.0 }
         };
-        self.is_replacement() && self.vitals(group, group).is_ok_and(is_new)
+        self.is_replacement()
+            && self.vitals(group, group).is_ok_and(|it| is_new(&it) && it.generation.is_none())
     }
 
     /// The groups in which this node may have dealt with another.

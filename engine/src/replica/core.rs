@@ -90,6 +90,8 @@ pub(super) struct GroupCore {
     pub(super) current_in: Option<u64>,
     /// The second in which a peer first offered a history id that may not be this group's.
     offered_at: Option<u32>,
+    /// A caller has shown that this node has begun a second cluster.
+    pub(super) has_yielded: bool,
     /// The next step must hear all peers, even if the group is healthy.
     must_inquire: bool,
     /// The last remedy has read all that a new state machine would be loaded from.
@@ -121,6 +123,7 @@ impl GroupCore {
             replays_to: 0,
             contacts: Vec::new(),
             is_listed: false,
+            has_yielded: false,
             current_in: None,
             offered_at: None,
             must_inquire: false,
@@ -266,6 +269,10 @@ impl GroupCore {
 
     /// What to do next in this step.
     pub(super) fn next(&mut self, store: &mut StoreCore, facts: &Facts) -> Result<Step, Fault> {
+        if self.has_yielded {
+            self.withdraw(store);
+            return Err(Fault::OtherHistory);
+        }
         self.publish(store, facts);
         let is_healthy = self.raft.is_some() && facts.damage.is_none() && !self.is_replaying();
         let step = if is_healthy && !self.must_inquire {

@@ -36,9 +36,10 @@ impl Leadership {
 
 /// The newest of both lists, oldest first.
 pub(super) fn merge(own: &[Leadership], others: &[Leadership]) -> Vec<Leadership> {
-    let mut all = [own, others].concat();
+    let mut all = own.to_vec();
+    all.retain(|old| others.iter().all(|new| new.term != old.term || new.leader != old.leader));
+    all.extend(others);
     all.sort_unstable();
-    all.dedup_by_key(|it| (it.term, it.leader));
     all.split_off(all.len().saturating_sub(KEPT))
 }
 

@@ -43,7 +43,7 @@ impl fmt::Display for Objection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Empty { absent } if absent.is_empty() => {
-                write!(f, "all members are empty; beginning a cluster unless an existing one calls now")
+                write!(f, "the cluster has not begun; starting unless an existing one calls now")
             }
             Self::Empty { absent } => write!(
                 f,

@@ -124,7 +124,7 @@ struct State {
     unattended: Option<Stopwatch>,
     /// The last term in which this node has recorded its own leadership.
     recorded_term: u64,
-    /// The application has declared the group new, so it does not matter that the node had another store.
+    /// The group is new, or catches up in this open, so it does not matter that the node had another store.
     is_vouched: bool,
 }
 
@@ -275,6 +275,11 @@ impl<V: Vfs> Supervised<V> {
     /// Reports the running Raft's configuration.
     pub fn observe_configuration(&self, configuration: Configuration) {
         lock(&self.state).core.set_configuration(configuration);
+    }
+
+    /// Whether this node was bootstrapped with other voters than a peer has.
+    pub fn has_other_voters(&self, peer: &Summary) -> bool {
+        lock(&self.state).core.has_other_voters(peer)
     }
 
     pub fn configuration(&self) -> Configuration {

@@ -2,6 +2,7 @@
 //!
 //! Tests that change the state of their process have binaries of their own.
 
+mod auto_start;
 mod backup;
 mod builder;
 mod damage;

@@ -14,12 +14,14 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::Settings;
-use crate::settings::{DEFAULT_CLUSTER, UNKNOWN};
+use crate::settings::{DEFAULT_CLUSTER, UNKNOWN, guard_of};
 use crate::wire::{Introduction, Peers};
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The other nodes may be starting at the same time.
 const QUIET_TIME: Duration = Duration::from_secs(1);
+const HAS_RUN: &str = "all members are empty, but the guard file shows that this node has run before. Check that each node has \
+                       its own volume mounted. To begin a cluster without data, delete the guard files, and start again";
 const MAX_HANDSHAKES: usize = 64;
 
 /// The replies to one round of calls.
@@ -36,7 +38,10 @@ pub(crate) async fn cluster(settings: &Settings, listener: &TcpListener) -> anyh
         let clusters = replies.answered.iter().map(|(_, seed)| seed.cluster);
         clusters.filter(|cluster| *cluster != UNKNOWN).collect::<BTreeSet<_>>()
     };
-    let replies = ask_until(settings, listener, false, |replies| !known(replies).is_empty()).await?;
+    // The guard file may be that of a cluster with any id.
+    let has_run = settings.guard_file.clone().map_or_else(|| guard_of(&settings.dir), Ok)?.exists();
+    let is_enough = |replies: &Replies| !known(replies).is_empty() || (replies.absent.is_empty() && !has_run);
+    let replies = ask_until(settings, listener, false, is_enough).await?;
     let clusters = known(&replies);
     ensure!(
         clusters.len() <= 1,
@@ -54,8 +59,10 @@ pub(crate) async fn members(
     if settings.members.iter().all(|(id, _)| *id != UNKNOWN) {
         return Ok(settings);
     }
-    let exists = |replies: &Replies| has_data || replies.answered.iter().any(|(_, seed)| seed.has_data);
-    let replies = ask_until(&settings, listener, has_data, exists).await?;
+    let is_enough = |replies: &Replies| {
+        has_data || replies.absent.is_empty() || replies.answered.iter().any(|(_, seed)| seed.has_data)
+    };
+    let replies = ask_until(&settings, listener, has_data, is_enough).await?;
     let join = settings.join || !replies.absent.is_empty();
     let mut members: Vec<(u64, String)> = Vec::new();
     for (address, Introduction { id, .. }) in replies.answered {
@@ -68,7 +75,7 @@ pub(crate) async fn members(
     Ok(Settings { members, join, ..settings })
 }
 
-/// Calls the seeds until all answer or the replies are enough, and answers their calls meanwhile.
+/// Calls the seeds until the replies are enough, and answers their calls meanwhile.
 async fn ask_until(
     settings: &Settings,
     listener: &TcpListener,
@@ -82,8 +89,10 @@ async fn ask_until(
     let ask = async {
         loop {
             let replies = ask_all(settings, &peers, &of_default).await;
-            if replies.absent.is_empty() || is_enough(&replies) {
+            if is_enough(&replies) {
                 return replies;
+            } else if replies.absent.is_empty() {
+                peers.warn(HAS_RUN.into());
             } else if began.elapsed() >= QUIET_TIME {
                 peers.warn(format!(
                     "the store is empty, and a cluster begins only if all members are; waiting for {}. Start them, or correct \

@@ -1,6 +1,5 @@
 //! Opens the store, and runs openraft under the adapter's supervisor, which handles every storage fault.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,15 +13,13 @@ use crate::network::{Network, Peer};
 use crate::settings::UNKNOWN;
 use crate::{GROUP, Log, Node, Raft, Settings, Types};
 
-const REPLACE: &str = "move the directory aside, and start with --intent auto";
-
 /// The cluster id of the store. An open that expects another reads only that.
-pub(crate) fn stored_cluster(Settings { dir, id, .. }: &Settings) -> anyhow::Result<Option<u64>> {
-    match seawall_openraft::Node::start(dir, Intent::Restart, UNKNOWN, id) {
+pub(crate) fn stored_cluster(settings: &Settings) -> anyhow::Result<Option<u64>> {
+    match seawall_openraft::Node::start(&settings.dir, Intent::Restart, UNKNOWN, &settings.id) {
         Ok(_) => Ok(Some(UNKNOWN)),
         Err(Error::WrongIdentity { found, .. }) => Ok(Some(found.cluster)),
         Err(Error::NotAStore { .. } | Error::CreationIncomplete) => Ok(None),
-        Err(e) => Err(explain(e, dir)),
+        Err(e) => Err(explain(e, settings)),
     }
 }
 
@@ -42,23 +39,29 @@ pub(crate) fn open(settings: &Settings) -> anyhow::Result<seawall_openraft::Node
     let started = seawall_openraft::Node::start_from(&builder, dir, *intent, *cluster, id, |_, options| {
         options.mark_when_idle = Some(Duration::from_millis(100));
     });
-    let (store, report) = started.map_err(|e| explain(e, dir))?;
+    let (store, report) = started.map_err(|e| explain(e, settings))?;
     report.lost.iter().for_each(|lost| tracing::warn!("recovery found corruption: {lost}"));
     Ok(store)
 }
 
-fn explain(error: Error, dir: &Path) -> anyhow::Error {
+fn explain(error: Error, Settings { dir, intent, .. }: &Settings) -> anyhow::Error {
+    let anew = if *intent == Intent::Auto { "auto" } else { "replacement" };
     let advice = match error {
         Error::RolledBack { .. } => {
             "it is an old copy: start with --intent auto, which lets it catch up".into()
         }
         Error::Corrupt { .. } | Error::Damaged { .. } | Error::Guard { .. } => {
-            format!("if it is lost or unusable, {REPLACE}")
+            format!("if it is lost or unusable, move the directory aside, and start with --intent {anew}")
         }
         Error::NotAStore { .. } => {
             "check --dir and its volume. For a new node or a lost store, pass --intent auto".into()
         }
-        Error::StoreExists => "check --dir and --id, and pass --intent auto".into(),
+        Error::WrongIdentity { .. } => {
+            "check --dir, --id and --cluster. If a start with wrong ids has created it, move it aside".into()
+        }
+        Error::StoreExists => {
+            "check --dir, --id and --intent: pass --intent auto, or leave out --intent".into()
+        }
         _ => "check --dir, --id, --cluster, --intent and --guard-file".into(),
     };
     anyhow::Error::new(error).context(format!("cannot open the store in {}; {advice}", dir.display()))

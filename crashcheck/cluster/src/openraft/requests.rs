@@ -72,6 +72,8 @@ impl Replica {
 
     async fn change_membership(&self, raft: &Raft, change: Reconfiguration) -> anyhow::Result<()> {
         let current = || metrics(raft, |metrics| members_of(&metrics.membership_config));
+        // openraft 0.9 asserts that a leader which has removed itself makes no further change.
+        anyhow::ensure!(current().votes(self.context.node), "the leader has left");
         if let Some(joiner) = change.voter.or(change.learner).filter(|node| !current().contains(*node)) {
             self.context.propose_change(self.group, &current(), Reconfiguration::default());
             raft.add_learner(raft_id(joiner), BasicNode::default(), false).await?;

@@ -116,7 +116,9 @@ impl Witnesses {
                 let takes_part = |group: &u64| {
                     is_member(peer, *group)
                         && is_member(seen, *group)
-                        && seen.application.view(*group).is_some_and(|view| view.is_running)
+                        && [peer, seen]
+                            .iter()
+                            .all(|it| it.application.view(*group).is_some_and(|view| view.is_running))
                 };
                 if pair[0] == pair[1] || !can_call(peer, seen) || !groups.iter().any(takes_part) {
                     continue;

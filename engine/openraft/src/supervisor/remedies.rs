@@ -129,6 +129,11 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
             Remedy::AdoptLog { peer, last, is_newer } => {
                 return self.adopt_log(peer, &mut self.link(peer, call)?, last, is_newer).await;
             }
+            Remedy::CompareEntries { peer, first, last } => {
+                if let Some(index) = self.find_other_entry(&mut self.link(peer, call)?, first, last).await? {
+                    self.blocking(move |core| core.on_other_entry(peer, index)).await?;
+                }
+            }
             Remedy::CommitToken { peer } => {
                 let (token, _) = self.core.token();
                 let (index, _): (u64, _) =
@@ -259,6 +264,33 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
             let appended = group.append(new).await.map(drop);
             group.sync().await.and(appended)?;
         }
+    }
+
+    /// The first entry that has the same id on the peer, and provably other contents.
+    async fn find_other_entry(
+        &self,
+        link: &mut impl Transport,
+        first: u64,
+        last: u64,
+    ) -> io::Result<Option<u64>> {
+        let group = &self.group;
+        let own = group
+            .blocking(move |it| it.read_intact(Index(first), Index(last + 1), STEP_BYTES as u64))
+            .await??;
+        let theirs = group.fetch::<R::Types>(link, (first - 1, last), Purpose::Adoption).await?;
+        let theirs = group.encode::<R::Types>(&theirs.unwrap_or_default())?;
+        // Decoding removes a codec's nonce, and sorting removes the order of a hash map.
+        let contents = |entry: &Entry| {
+            let mut bytes = rmp_serde::to_vec(&group.decode::<R::Types>(entry).ok()?).ok()?;
+            bytes.sort_unstable();
+            Some(bytes)
+        };
+        let differs = |entry: &&Entry| {
+            let copy = theirs.iter().find(|copy| Id::of(copy) == Id::of(entry) && copy.data != entry.data);
+            let Some(other) = copy.and_then(contents) else { return false };
+            contents(entry).is_some_and(|bytes| bytes != other && contents(entry) == Some(bytes))
+        };
+        Ok(own.iter().find(differs).map(|entry| entry.id.index.0))
     }
 
     fn is_later_leader(&self, a: Id, b: Id) -> bool {

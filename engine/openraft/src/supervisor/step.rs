@@ -193,7 +193,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
                 format!("the repair or catch-up needs more disk space: {error}")
             }
             (Obstacle::CatchingUp { .. }, Some(error)) => {
-                format!("the store must catch up, but {error}. Check that a quorum of the other members runs")
+                format!("the store must catch up, but {error}. Check that a quorum of the other members runs, each with its own volume mounted")
             }
             (_, Some(error)) => format!("{obstacle} ({error})"),
             (_, None) => obstacle.to_string(),

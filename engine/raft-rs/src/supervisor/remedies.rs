@@ -140,12 +140,28 @@ impl<V: Vfs> Session<'_, V> {
             Remedy::DropSnapshot => supervisor.compact_applied().map(finished),
             Remedy::CatchUp { peer } => self.catch_up(peer, progress),
             Remedy::AdoptLog { peer, last, is_newer } => self.adopt_log(peer, last, is_newer),
+            Remedy::CompareEntries { peer, first, last } => {
+                self.compare_entries(peer, first..=last).map(finished)
+            }
             Remedy::CommitToken { peer } => self.commit_token(peer).map(finished),
             Remedy::MakeStale => supervisor.core.make_stale().map(finished).map_err(failed),
             Remedy::MakeCurrent { generation } => {
                 supervisor.core.make_current(generation).map(finished).map_err(failed)
             }
         }
+    }
+
+    fn compare_entries(&mut self, peer: u64, range: RangeInclusive<u64>) -> Result<()> {
+        let Supervisor { core, group, .. } = self.supervisor;
+        let theirs = self.entries(peer, range.clone());
+        let mut differing = None;
+        group.scan_intact(range, |own| {
+            let copy = theirs.iter().find(|copy| copy.id == own.id);
+            differing = copy.filter(|copy| copy.data[..] != *own.data).map(|_| own.id.index.0);
+            if differing.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?;
+        differing.inspect(|index| core.on_other_entry(peer, *index));
+        Ok(())
     }
 
     /// The leader proposes the token in its next step, so a later step of this node finds it in the log.
@@ -256,8 +272,11 @@ impl<V: Vfs> Session<'_, V> {
                 }
                 break;
             }
-            // The entries may never mention the first configuration, so an empty log starts with a snapshot.
-            let needs_snapshot = next == 1 || !self.supervisor.has_first_state()?;
+            // The entries may never mention the first configuration, so an empty log starts with a snapshot. So does one
+            // that may have been bootstrapped with a wrong list.
+            let needs_snapshot = next == 1
+                || (next == 2 && core.has_other_voters(&summary))
+                || !self.supervisor.has_first_state()?;
             if needs_snapshot {
                 self.check_last_entry(peer, next - 1)?;
             }

@@ -20,6 +20,7 @@ mod founding;
 mod many_groups;
 mod peers;
 mod repair;
+mod stores;
 
 const GROUP: GroupId = GroupId(1);
 const SECTOR: usize = 4096;
@@ -150,10 +151,21 @@ struct Member {
 }
 
 impl Member {
-    fn open(id: u64, Remains { vfs, state }: Remains, mode: Mode) -> Self {
+    fn open(id: u64, remains: Remains, mode: Mode) -> Self {
+        Self::open_with(id, remains, mode, false)
+    }
+
+    fn open_with(id: u64, Remains { vfs, state }: Remains, mode: Mode, is_automatic: bool) -> Self {
         let options =
             Options { driver: Driver::Caller, zstd_level: None, chunk_bytes: 1024, ..Options::default() };
-        let engine = Arc::new(Engine::open_in(vfs.clone(), options).unwrap().0);
+        let builder = Engine::builder().options(options);
+        let create = CreateOptions { segment_bytes: 256 << 10, ..CreateOptions::new(1, id) };
+        let opened = if is_automatic {
+            builder.open_auto_in(vfs.clone(), &create)
+        } else {
+            builder.open_in(vfs.clone())
+        };
+        let engine = Arc::new(opened.unwrap().0);
         let (mut group, durable) = (Group::open(&engine, GROUP.0).unwrap(), Arc::new(Durable(state.into())));
         if mode == Mode::ExternalSnapshots {
             group = group.with_external_snapshots(durable.clone()).unwrap();

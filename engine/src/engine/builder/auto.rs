@@ -9,7 +9,7 @@ use seawall_format::segment::{is_spare, parse_name};
 use seawall_format::types::SegmentId;
 
 use super::{Builder, Engine, Guard};
-use crate::backup::directory::clear;
+use crate::backup::directory::{check_unused, clear};
 use crate::engine::guard::GuardHold;
 use crate::metadata::{audit_log, highwater, identity};
 use crate::recovery::facts::LOST_AND_FOUND;
@@ -34,7 +34,16 @@ impl Builder {
     pub fn open_auto(&self, dir: impl AsRef<Path>, options: &CreateOptions) -> Result<Opened<OsVfs>> {
         let dir = dir.as_ref();
         let this = Self { supervised: false, ..self.with_guard_for(dir) };
+        if self.supervised && this.guard_file.is_none() {
+            tracing::warn!(
+                "no guard file can be written next to the store, so only its peers can notice an old or missing one"
+            );
+        }
         let create = |builder: &Self, options: &CreateOptions| builder.create(dir, options).map(drop);
+        let is_unused = |dir: &Path| !dir.exists() || check_unused(&OsVfs::at(dir)).is_ok();
+        if this.options.mirror.as_ref().is_some_and(|mirror| is_unused(dir) && is_unused(&mirror.dir)) {
+            create(&this.without_guard_if(true), &CreateOptions { replacement: true, ..options.clone() })?;
+        }
         this.start(&OsVfs::at(dir), options, create, |builder| builder.open(dir))
     }
 
@@ -83,7 +92,8 @@ impl<V: Vfs> Engine<V> {
         let objects = is_refused || guard.records.has_other_store(&self.identity());
         if objects {
             tracing::warn!(
-                "the guard file shows that this node has had a newer store, so this one must catch up"
+                "the guard file shows that this node has had a newer store, so this one must catch up. Delete the file \
+                 only if this store is certainly the current one, or the whole cluster starts again without data"
             );
             guard.start_over();
         }

@@ -46,6 +46,8 @@ struct Round {
     has_waiter: bool,
     /// The node has called this group, so it has the group.
     called: Option<GroupId>,
+    /// The carrier was called in the last round. Calls to other groups could otherwise take its turn for ever.
+    is_reserved: bool,
 }
 
 impl Link {
@@ -56,6 +58,7 @@ impl Link {
             self.failed.clear();
         }
         self.round.carrier = last.called.filter(|_| self.is_down);
+        self.round.is_reserved = self.round.carrier.is_some();
         self.idle_rounds = if last.carrier.is_some() { 0 } else { self.idle_rounds + 1 };
         self.idle_rounds
     }
@@ -106,7 +109,9 @@ impl Link {
     pub(super) fn on_call(&mut self, group: GroupId) {
         self.failed.remove(&group);
         if self.is_down {
-            self.round.carrier = Some(group);
+            if !self.round.is_reserved {
+                self.round.carrier = Some(group);
+            }
             self.round.called = Some(group);
         }
     }
@@ -170,5 +175,25 @@ impl Link {
     /// Returns whether this cause of a failure has not been logged yet.
     pub(crate) fn is_new_cause(&mut self, cause: &str) -> bool {
         self.logged.replace(cause.to_owned()).as_deref() != Some(cause)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_calls_two_groups_in_turn_is_called_back() {
+        let mut link = Link::default();
+        link.on_failure(GroupId(1));
+        let mut has_called = false;
+        for _ in 0..3 {
+            link.begin_round();
+            for (called, stepped) in [(2, 1), (1, 2)] {
+                link.on_call(GroupId(called));
+                has_called |= link.request_call(GroupId(stepped));
+            }
+        }
+        assert!(has_called);
     }
 }

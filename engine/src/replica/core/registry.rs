@@ -112,6 +112,18 @@ impl Registry {
         self.rival.is_none() && self.sessions.get(&node).is_none_or(|session| session.is_introduced)
     }
 
+    /// Like [`Self::is_introduced`], for a peer that sends greetings.
+    pub(crate) fn was_introduced(&self, node: u64) -> bool {
+        self.sessions.contains_key(&node) && self.is_introduced(node)
+    }
+
+    /// Under an earlier release, a node may be replaced without a new generation.
+    pub(crate) fn forget(&mut self, node: u64) {
+        if self.stores.marks.remove(&node).is_some() {
+            self.urgency = Urgency::Now;
+        }
+    }
+
     pub(super) fn is_recorded_by(&self, node: u64) -> bool {
         self.sessions.get(&node).is_none_or(|session| session.has_recorded)
     }
@@ -181,7 +193,8 @@ impl Registry {
                 self.urgency = self.urgency.max(Urgency::NextRound);
             }
         }
-        if greeting.is_active {
+        // A new store may still be talking to a seed of another cluster.
+        if greeting.is_active && (self.is_active || !self.stores.marks.is_empty()) {
             self.record(node, greeting.mark);
         }
     }

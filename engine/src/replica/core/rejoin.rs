@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 
 use super::contacts::Contact;
 use super::repair::{Trouble, wait};
+use super::review::Answer;
 use super::tail::adoption;
 use super::{Facts, GroupCore, Library, Obstacle, Remedy, Step, StoreCore};
 use crate::replica::Objection;
@@ -75,6 +76,10 @@ impl GroupCore {
         self.trouble.as_ref()?.rejoin.token_from
     }
 
+    pub(crate) fn has_heard_leader(&self) -> bool {
+        self.trouble.as_ref().is_some_and(|trouble| trouble.has_leader())
+    }
+
     pub(crate) fn on_token_committed(&mut self, commit: u64) {
         self.trouble.get_or_insert_default().rejoin.committed_at = Some(commit);
     }
@@ -88,12 +93,29 @@ impl GroupCore {
         members.into_iter().collect()
     }
 
+    /// Whether this node was bootstrapped, and a peer has other voters. The log may never mention the first ones.
+    pub(crate) fn has_other_voters(&self, peer: &Summary) -> bool {
+        self.library == Library::RaftRs
+            && !(self.configuration.voters.is_empty() || peer.members.voters.is_empty())
+            && self.configuration.members().voters != peer.members.voters
+    }
+
     /// Returns `None` if a recovering group should fetch committed entries from its peers.
     pub(super) fn settle_empty(&self, trouble: &Trouble, store: &StoreCore, facts: &Facts) -> Option<Step> {
         if !facts.is_empty() {
             return None;
-        } else if self.is_new(store, facts) {
+        } else if self.is_new(trouble, store, facts) {
             return Some(self.clear(trouble, store));
+        }
+        if let Some(peer) =
+            current(trouble).find(|peer| peer.last < FIRST_ENTRY.0 && self.has_other_voters(peer))
+            && is_unwritten(trouble, facts)
+            && founded_at(trouble).is_none()
+        {
+            return Some(object(Objection::OtherMembers {
+                peer: peer.node,
+                members: peer.voter_sets().concat(),
+            }));
         }
         let is_automatic = store.registry.is_automatic;
         let may_begin = is_automatic && is_unwritten(trouble, facts) && !self.has_any_past(trouble, store);
@@ -126,14 +148,20 @@ impl GroupCore {
             return trouble.require(Remedy::RaiseTerm(term));
         } else if next_term.is_some()
             || committed_at.is_some_and(|at| at <= facts.commit)
-            || self.is_new(store, facts)
+            || self.is_new(trouble, store, facts)
         {
             return self.clear(trouble, store);
         }
         // The log of a peer that does not have this node as a member would look like a removal.
         let is_source = |peer: &Summary| !peer.is_recovering && peer.members.contains(self.node);
         let sources = trouble.peers().filter(|peer| peer.admitted().is_some_and(is_source));
-        if let Some(step) = trouble.untried(sources.filter_map(|peer| adoption(peer, facts, true))) {
+        let fetch = |answer: &Answer| match answer.admitted() {
+            Some(peer) if facts.is_empty() && self.has_other_voters(peer) => {
+                Some(Remedy::FetchSnapshot { peer: peer.node, min_index: peer.purged.max(FIRST_ENTRY.0) })
+            }
+            _ => adoption(answer, facts, true),
+        };
+        if let Some(step) = trouble.untried(sources.filter_map(fetch)) {
             return step;
         }
         if self.has_compared_all(trouble, store, facts) {
@@ -184,10 +212,11 @@ impl GroupCore {
     }
 
     /// No peer can know of a group that has no other member, so a replacement does not take that for new.
-    fn is_new(&self, store: &StoreCore, facts: &Facts) -> bool {
+    fn is_new(&self, trouble: &Trouble, store: &StoreCore, facts: &Facts) -> bool {
         let registry = &store.registry;
         facts.is_empty()
             && facts.term == 0
+            && !current(trouble).any(|peer| self.has_other_voters(peer))
             && !(self.contacts.is_empty() && facts.is_recovering)
             && self.contacts.iter().map(Contact::node).all(|node| registry.groups.lists.contains_key(&node))
             && registry.groups.lists.values().all(|list| !list.contains(self.group.0))

@@ -125,6 +125,10 @@ impl Trouble {
         self.answers.iter()
     }
 
+    pub(super) fn has_compared(&self, node: u64) -> bool {
+        self.tried.iter().any(|remedy| matches!(remedy, Remedy::CompareEntries { peer, .. } if *peer == node))
+    }
+
     pub(super) fn has_adopted(&self, peer: u64) -> bool {
         self.adopted.contains(&peer)
     }
@@ -341,6 +345,9 @@ impl GroupCore {
 
     /// The last steps of an intact group before Raft starts.
     fn start(&mut self, trouble: &mut Trouble, store: &mut StoreCore, facts: &Facts) -> Step {
+        if let Some(step) = self.compare_unrecorded(trouble, facts) {
+            return step;
+        }
         if self.keeps_raft {
             self.anticipate_requests(trouble, facts);
         }

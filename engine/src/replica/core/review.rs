@@ -1,13 +1,14 @@
 //! Decides what the peers' histories and memberships mean for this node.
 
 use super::repair::Trouble;
-use super::{GroupCore, Library, StoreCore};
+use super::{Facts, GroupCore, Library, Remedy, Step, StoreCore};
 use crate::replica::Fault;
 use crate::replica::history::FIRST_ENTRY;
 use crate::replica::summary::{Role, Summary};
 
-/// How long a group with entries and no history id waits for its leader's, before it takes another peer's.
+/// How long a group waits for what its leader records, before it accepts another peer's.
 const HISTORY_SECONDS: u32 = 3;
+const COMPARED_ENTRIES: u64 = 16;
 
 /// A peer's reply to a probe.
 #[derive(Clone, Debug)]
@@ -45,24 +46,64 @@ impl StoreCore {
         let registry = &self.registry;
         let recollection = refused.greeting().and_then(|greeting| greeting.recollection.as_ref());
         let remembered = recollection.filter(|it| it.node == own.node).and_then(|it| it.mark);
+        // A cluster that began with one member has outgrown that list.
+        let is_sole_voter = own.is_quorum([own.node]);
+        // The members of a founded cluster have neither its first entry nor its first leadership.
+        let has_begun = own.founded_at.is_none()
+            && ((own.purged + 1..=own.last).contains(&FIRST_ENTRY.0)
+                || own.leaderships().iter().any(|it| it.index == FIRST_ENTRY.0));
         remembered.is_some_and(|mark| mark.store != registry.own.store)
             && own.scope == refused.scope
-            && own.members.voters.contains(&refused.node)
-            && own.leaderships().iter().any(|leadership| leadership.index == FIRST_ENTRY.0)
-            && !(registry.remembers(refused.node) || registry.is_replacement || registry.has_past())
+            && (own.members.voters.contains(&refused.node) || is_sole_voter)
+            && has_begun
+            && !(registry.remembers(refused.node) || registry.has_past())
     }
 }
 
 impl GroupCore {
-    /// The peer may belong to an earlier group with this id, which the terms alone would not show.
+    /// A leadership is recorded up to a second after its first commit. If this node's last one is not recorded on both sides, only
+    /// the entries can show a fork. With openraft, which may have changed their encoding, one side must have recorded it.
+    pub(super) fn compare_unrecorded(&self, trouble: &Trouble, facts: &Facts) -> Option<Step> {
+        let knows_last = |summary: &Summary| {
+            summary
+                .leaderships()
+                .iter()
+                .any(|it| it.term == facts.last.term && it.leader == facts.last.leader)
+        };
+        let comparison = |peer: &Summary| {
+            let is_due = match [knows_last(&trouble.own), knows_last(peer)] {
+                [true, true] => false,
+                [false, false] => self.library == Library::RaftRs,
+                _ => true,
+            };
+            let last = facts.last.index.min(peer.last);
+            let before = [facts.purged, peer.purged, FIRST_ENTRY.0 - 1]
+                .into_iter()
+                .fold(last.saturating_sub(COMPARED_ENTRIES), u64::max);
+            (is_due && before < last).then_some(Remedy::CompareEntries {
+                peer: peer.node,
+                first: before + 1,
+                last,
+            })
+        };
+        let peers =
+            trouble.summaries().filter(|peer| peer.greeting().is_some() && !trouble.has_compared(peer.node));
+        trouble.untried(peers.filter_map(comparison))
+    }
+
+    /// Whether the peer has recorded a history id or a leadership that this node's own leader may be about to contradict.
     pub(crate) fn should_await_history(&mut self, own: &Summary, peer: &Summary) -> bool {
-        let is_offered = own.history.is_none() && peer.history.is_some() && peer.greeting().is_some();
+        let knows_term = |summary: &Summary| summary.leaderships().iter().any(|it| it.term == own.term);
         let is_related = (peer.role == Role::Leader && peer.term >= own.term) || own.shares_leadership(peer);
-        is_offered
-            && !is_related
-            && self.is_running()
-            && own.last >= FIRST_ENTRY.0
-            && self.seconds - *self.offered_at.get_or_insert(self.seconds) < HISTORY_SECONDS
+        let offers_id =
+            own.history.is_none() && peer.history.is_some() && peer.greeting().is_some() && !is_related;
+        let offers_leadership = peer.role == Role::Stopped && knows_term(peer) && !knows_term(own);
+        let has_leader = self.raft.is_some_and(|raft| raft.has_leader);
+        if !(offers_id || offers_leadership) || !has_leader || own.last < FIRST_ENTRY.0 {
+            self.offered_at.take_if(|_| knows_term(own) && own.history.is_some());
+            return false;
+        }
+        self.seconds - *self.offered_at.get_or_insert(self.seconds) < HISTORY_SECONDS
     }
 
     /// Whether a peer that this step has refused began with the same history.

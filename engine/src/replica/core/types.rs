@@ -172,6 +172,8 @@ pub enum Remedy {
     CatchUp { peer: u64 },
     /// Copy the peer's log up to `last`. If it `is_newer`, it also replaces entries that conflict with it.
     AdoptLog { peer: u64, last: u64, is_newer: bool },
+    /// Report if the peer has other contents in one of these entries, under the same id.
+    CompareEntries { peer: u64, first: u64, last: u64 },
     /// Have this leader commit a stale group's token, and report if it has.
     CommitToken { peer: u64 },
     /// Turn an empty, recovering group into a stale one, which can store terms and uncommitted entries.

@@ -106,6 +106,9 @@ impl<V: Vfs> Supervised<V> {
         let is_admitted = admission != Admission::Refused;
         if admission == Admission::Admitted {
             self.on_greeting(node, summary.as_ref().and_then(Summary::greeting));
+            if summary.as_ref().is_some_and(|peer| peer.greeting().is_none() && peer.role != Role::Stopped) {
+                lock(&self.store.core).registry.forget(node);
+            }
             summary.iter().filter(|_| own.role == Role::Stopped).for_each(|peer| self.learn_commit(peer));
         }
         let refused = summary.as_ref().filter(|_| !is_admitted).cloned();
@@ -222,6 +225,7 @@ impl<V: Vfs> Supervised<V> {
             extension.possession = possession;
             extension.is_barred |= admission == Admission::Undecided;
             extension.yields = !is_admitted && lock(&self.store.core).must_yield(&own, peer);
+            lock(&self.state).core.has_yielded |= extension.yields;
             if let Some(request) = peer.greeting().filter(|_| is_checked) {
                 self.answer_greeting(request, extension);
             }

@@ -46,7 +46,9 @@ impl<V: Vfs> Supervised<V> {
         let last = EntryId { index: vitals.last.index.0, term: vitals.last.term.0, leader: 0 };
         let generation = Generation::decode(vitals.generation.as_deref());
         let store_generation = lock(&self.store.core).registry.generation();
-        let is_stale = !(vitals.is_recovering || state.is_vouched || generation.is_current(store_generation));
+        let is_stale = !(vitals.is_recovering
+            || (state.is_vouched && !generation.is_stale)
+            || generation.is_current(store_generation));
         state.core.current_in = (!is_stale).then_some(store_generation);
         Ok(Some(Facts {
             generation,

@@ -8,7 +8,7 @@ use super::Supervised;
 use crate::replica::core::{Admission, Facts};
 use crate::replica::history::FIRST_ENTRY;
 use crate::replica::leaderships::{self, Leadership};
-use crate::replica::{Fault, Summary};
+use crate::replica::{Fault, Role, Summary};
 use crate::sync::lock;
 use crate::vfs::Vfs;
 
@@ -70,15 +70,46 @@ impl<V: Vfs> Supervised<V> {
 
     /// Compares the histories. From a peer with the same one, it takes what that has recorded.
     pub(super) fn admit(&self, own: &Summary, peer: &Summary) -> Admission {
-        if !own.conflicts_with(peer) && lock(&self.state).core.should_await_history(own, peer) {
+        if own.conflicts_with(peer) {
+            return Admission::Refused;
+        } else if lock(&self.state).core.should_await_history(own, peer) {
             return Admission::Undecided;
+        } else if self.may_be_foreign(own, peer) {
+            return Admission::Admitted;
         } else if self.replica.admit(own, peer).is_err() {
             return Admission::Refused;
         }
-        if own.leaderships() != peer.leaderships() {
+        // A node that is starting has not compared its last entries yet.
+        let has_compared = |summary: &Summary| summary.role != Role::Stopped;
+        if has_compared(peer)
+            && (has_compared(own) || own.is_recovering)
+            && own.leaderships() != peer.leaderships()
+        {
             self.add_leaderships(peer.leaderships());
         }
         Admission::Admitted
+    }
+
+    /// An empty store may have been given a seed of another cluster. It takes nothing from a peer that has not reached it as a member.
+    fn may_be_foreign(&self, own: &Summary, peer: &Summary) -> bool {
+        let is_reached = || lock(&self.store.core).registry.was_introduced(peer.node);
+        own.is_recovering
+            && own.last < FIRST_ENTRY.0
+            && peer.greeting().is_some()
+            && !(peer.members.contains(self.node) && is_reached())
+    }
+
+    /// Reports that a peer has other contents in this entry, which stops the group for good. Touches the disk.
+    pub fn on_other_entry(&self, peer: u64, index: u64) {
+        if let (Ok(own), Some(other)) = (self.summary(), self.summary_of(peer)) {
+            self.log_refusal(&peer, &own, &other);
+        }
+        tracing::warn!(
+            peer,
+            group = self.replica.log.0,
+            "the two nodes have different contents in entry {index}"
+        );
+        self.replica.mark_diverged();
     }
 
     pub(super) fn log_refusal(&self, name: &dyn Debug, own: &Summary, peer: &Summary) {

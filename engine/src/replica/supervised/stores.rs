@@ -6,7 +6,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use seawall_format::types::{GroupId, Vote};
+use seawall_format::timeline::UNKNOWN;
+use seawall_format::types::{Epoch, GroupId, Vote};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -30,7 +31,7 @@ fn decode<T: DeserializeOwned + Default>(file: &PeerFile) -> T {
 /// Writes a file unless it has this content.
 fn update<T: Serialize + Default + PartialEq>(file: &mut PeerFile, vfs: &impl Vfs, value: &T) -> Result<()> {
     let content = serde_json::to_vec(value).expect("numbers can be serialized");
-    if content != file.content && *value != T::default() {
+    if content != file.content && !(file.content.is_empty() && *value == T::default()) {
         file.write(vfs, &content)?;
         file.content = content;
     }
@@ -47,6 +48,10 @@ pub(super) fn load_registry<V: Vfs>(engine: &Engine<V>) -> Registry {
     registry.stores = decode(&files.stores);
     registry.groups = decode(&files.groups);
     registry.lineage = engine.lineage();
+    let last_open = registry.lineage.timeline(Epoch(engine.epoch().0 - 1));
+    if last_open.is_some_and(|timeline| timeline.id == UNKNOWN) {
+        registry.stores.marks.clone().into_keys().for_each(|node| registry.forget(node));
+    }
     registry.is_replacement = engine.is_replacement();
     registry.is_automatic = engine.is_automatic();
     registry.own = Mark {
@@ -62,9 +67,10 @@ pub(super) fn load_registry<V: Vfs>(engine: &Engine<V>) -> Registry {
     registry
 }
 
-/// Whether a group has recorded that it must catch up, although it is not [recovering](crate::GroupStatus::recovering).
+/// Whether a group is known to need a catch-up, although it is not [recovering](crate::GroupStatus::recovering).
 pub fn is_stale<V: Vfs>(engine: &Engine<V>, group: GroupId) -> bool {
     generation_of(engine, group).is_stale
+        || (engine.does_guard_object() && engine.group(group).is_ok_and(|it| !it.recovering))
 }
 
 /// Lets the closed copy that a migration has made pass for its source, unless that is stale.
@@ -134,6 +140,11 @@ impl<V: Vfs> Supervised<V> {
 
     /// Makes a new generation of the store outlast a restart. A recovering group is current once it has caught up.
     pub(super) fn record_generation(&self, facts: &Facts) {
+        let has_source = facts.is_recovering && lock(&self.state).core.has_heard_leader();
+        // The guard file objects again at the next start, unless the operator has found it to be wrong.
+        if self.replica.engine.does_guard_object() && !has_source {
+            return;
+        }
         let number = facts.store_generation;
         let wanted = Generation { number, is_stale: facts.is_stale };
         if facts.generation != wanted && self.submit_record(GENERATION_KEY, wanted.encode()) {

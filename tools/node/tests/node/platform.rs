@@ -3,11 +3,8 @@
 use std::fs;
 use std::process::Command;
 
-use seawall_openraft::seawall::{GroupId, Store};
-
 use crate::cluster::{Cluster, eventually};
 
-const LEADERS: &str = "seawall/history/leaders";
 const AUTO: &str = "--intent auto";
 
 /// The arguments of the systemd unit or, for node 2, of the StatefulSet, with this test's addresses and paths.
@@ -46,9 +43,9 @@ async fn check_keys(cluster: &Cluster, keys: &[&str]) {
     }
 }
 
-async fn begun() -> Cluster {
+async fn begun(id: u64) -> Cluster {
     let mut cluster = Cluster::new(3);
-    (1..=3).for_each(|n| cluster.start(n, AUTO));
+    (1..=3).for_each(|n| cluster.start(n, &format!("{AUTO} --cluster {id}")));
     cluster.put(1, "first", "yes").await;
     check_keys(&cluster, &["first"]).await;
     cluster
@@ -97,7 +94,7 @@ async fn one_command_line_serves_a_first_start_a_blackout_a_wipe_a_revert_and_a_
 
 #[tokio::test]
 async fn unmounted_volumes_begin_no_cluster_and_are_accepted_once_they_are_back() {
-    let mut cluster = begun().await;
+    let mut cluster = begun(2).await;
     // With all three, only the guard files show that the nodes have run.
     for unmounted in [2..=3, 1..=3] {
         for n in unmounted.clone() {
@@ -110,7 +107,7 @@ async fn unmounted_volumes_begin_no_cluster_and_are_accepted_once_they_are_back(
         }
         for n in unmounted.clone() {
             cluster.kill(n);
-            shell(&cluster, &format!("rm -r {n} && mv volume{n} {n}"));
+            shell(&cluster, &format!("rm -rf {n} && mv volume{n} {n}"));
         }
         unmounted.for_each(|n| cluster.start(n, AUTO));
         check_keys(&cluster, &["first"]).await;
@@ -151,19 +148,33 @@ async fn a_joiner_learns_the_cluster_id_unless_its_seeds_disagree() {
 
 #[tokio::test]
 async fn a_second_cluster_of_wiped_nodes_stops_when_the_member_with_the_data_returns() {
-    let mut cluster = begun().await;
+    let mut cluster = begun(1).await;
+    // A start records the peers at once.
+    cluster.kill(1);
+    cluster.start(1, AUTO);
+    check_keys(&cluster, &["first"]).await;
     (1..=3).for_each(|n| cluster.kill(n));
     shell(&cluster, "rm -r 2 3 2.guard 3.guard");
     (2..=3).for_each(|n| cluster.start(n, "--intent new-cluster"));
     cluster.put(2, "second", "yes").await;
-    for n in 2..=3 {
-        let has_leader =
-            || Store::open_read_only(cluster.store(n)).ok()?.0.record(GroupId(1), LEADERS).ok()?;
-        eventually("the leadership is recorded", async || has_leader()).await;
-    }
     cluster.start(1, AUTO);
     for n in 2..=3 {
-        assert!(cluster.failure(n).await.contains("keep all directories"));
+        eventually("it stops serving", async || cluster.client(n).await.get("second", None).await.err())
+            .await;
+        logged(&cluster, n, "keep all directories").await;
     }
-    logged(&cluster, 1, "The peer has cluster 1, history").await;
+}
+
+#[tokio::test]
+async fn a_foreign_guard_file_changes_no_store() {
+    let mut cluster = Cluster::running(1, "").await;
+    cluster.kill(1);
+    let other = Cluster::running(1, "").await;
+    fs::copy(other.store(1).with_extension("guard"), cluster.store(1).with_extension("guard")).unwrap();
+    cluster.start(1, AUTO);
+    logged(&cluster, 1, "Raft is not running").await;
+    cluster.kill(1);
+    shell(&cluster, "rm 1.guard");
+    cluster.start(1, AUTO);
+    assert_eq!(cluster.get(1, "started").await, b"yes");
 }

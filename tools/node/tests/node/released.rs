@@ -125,3 +125,31 @@ async fn each_build_catches_up_from_the_other_and_takes_over() {
         cluster.put(remaining, "after", "the transfer").await;
     }
 }
+
+#[tokio::test]
+#[ignore = "needs a release's build, which test-rolling-upgrade provides"]
+async fn an_upgrade_brings_the_protection_even_after_replacements_during_a_rollback() {
+    let released = std::env::var("RELEASED_NODE").unwrap();
+    let mut cluster = Cluster::new(3);
+    (1..=3).for_each(|n| cluster.start_build(&released, n, "--intent new-cluster"));
+    cluster.put(1, "first", "yes").await;
+    for (build, intent, nodes) in [
+        (CURRENT_BUILD, "auto", &[1, 2, 3][..]),
+        (&released, "restart", &[1, 2, 3]),
+        (&released, "replacement", &[2, 3]),
+        (CURRENT_BUILD, "auto", &[2, 3, 1]),
+        (CURRENT_BUILD, "new-cluster", &[3]),
+    ] {
+        for &n in nodes {
+            cluster.put(n, "key", intent).await;
+            cluster.kill(n);
+            if ["replacement", "new-cluster"].contains(&intent) {
+                fs::remove_dir_all(cluster.store(n)).unwrap();
+                fs::remove_file(cluster.store(n).with_extension("guard")).unwrap();
+            }
+            cluster.start_build(build, n, &format!("--intent {intent}"));
+            assert_eq!(cluster.get(n, "first").await, b"yes");
+        }
+    }
+    assert_eq!([1, 2, 3].map(|n| cluster.log(n).contains("with another store")), [false, false, true]);
+}

@@ -136,7 +136,7 @@ fn a_replacement_resumes_its_download_while_the_peers_write_and_compact() {
         }
         assert!(sim.members[&3].raw.is_some(), "{mode:?}: {:?}", sim.members[&3].wait);
         // Each reply also has a summary, which is large only compared with these small chunks.
-        let sent = sim.reply_bytes.saturating_sub(sim.calls * 250);
+        let sent = sim.reply_bytes.saturating_sub(sim.calls * 700);
         assert!(sent < expected.len() * 1500, "{mode:?}: {sent} bytes for {} commands", expected.len());
         sim.fails_every = 0;
         sim.check_service(expected);

@@ -1,0 +1,108 @@
+//! Stores that are empty or reverted, with the automatic start.
+
+use seawall::replica::Objection;
+use seawall::vfs::Vfs;
+
+use super::*;
+
+const ALL: &[u64] = &[1, 2, 3];
+
+fn nothing() -> Remains {
+    Remains { vfs: MemVfs::new(), state: State::default() }
+}
+
+impl Sim {
+    /// Starts a node as the guide does.
+    fn launch(&mut self, id: u64, remains: Remains, voters: &[u64]) {
+        // A `MemVfs` counts its entropy, so two starts of one image would otherwise draw the same.
+        remains.vfs.create_root().unwrap();
+        (0..8 * self.rounds).for_each(|_| drop(remains.vfs.entropy()));
+        let member = Member::open_with(id, remains, self.mode, true);
+        member.group.bootstrap(&ConfState::from((voters.to_vec(), [])), b"").unwrap();
+        self.members.insert(id, member);
+    }
+
+    fn launched(mode: Mode) -> Self {
+        let mut sim = Self::of(mode, []);
+        (1..=3).for_each(|id| sim.launch(id, nothing(), ALL));
+        sim.write([0]);
+        sim.run(2 * ROUNDS_PER_STEP);
+        sim
+    }
+}
+
+#[test]
+fn a_corrected_list_of_first_members_replaces_the_wrong_one() {
+    for mode in MODES {
+        let mut sim = Sim::of(mode, []);
+        (1..=2).for_each(|id| sim.launch(id, nothing(), ALL));
+        sim.launch(3, nothing(), &[3]);
+        sim.run(10);
+        let disagrees =
+            |it: &Member| matches!(it.wait, Some(Wait::Objection(Objection::OtherMembers { .. })));
+        assert!(sim.members.values().all(disagrees));
+        let remains = sim.kill(3);
+        sim.launch(3, remains, ALL);
+        sim.check_service([]);
+        assert_eq!(sim.members[&3].state.conf.voters, ALL, "{mode:?}");
+    }
+}
+
+#[test]
+fn a_wiped_node_with_a_wrong_list_takes_the_voters_of_its_peers() {
+    for mode in MODES {
+        let mut sim = Sim::launched(mode);
+        sim.launch(3, nothing(), &[1, 3]);
+        sim.check_service([0]);
+        assert_eq!(sim.members[&3].state.conf.voters, ALL, "{mode:?}");
+    }
+}
+
+#[test]
+fn a_fork_is_noticed_however_briefly_either_side_has_run() {
+    for delay in 0..2 * ROUNDS_PER_STEP {
+        let mut sim = Sim::launched(Mode::StoredSnapshots);
+        let [one, two, image] = [1, 2, 3].map(|id| sim.kill(id));
+        sim.launch(1, one, ALL);
+        sim.launch(3, image.copy(), ALL);
+        sim.write([1]);
+        sim.run(delay / 2);
+        let witness = sim.kill(1);
+        sim.launch(2, two, ALL);
+        sim.launch(3, image, ALL);
+        sim.write([2]);
+        sim.run(delay % 2 * ROUNDS_PER_STEP);
+        sim.launch(1, witness, ALL);
+        sim.run(3 * ROUNDS_PER_STEP);
+        assert_eq!(sim.members[&1].fault, Some(Fault::OtherHistory), "delay {delay}");
+        assert!(!sim.members[&1].has_started, "delay {delay}");
+    }
+}
+
+#[test]
+fn an_empty_store_takes_nothing_from_a_cluster_that_does_not_reach_it() {
+    let mut other = Sim::launched(Mode::StoredSnapshots);
+    let mut sim = Sim { rounds: other.rounds, ..Sim::of(other.mode, []) };
+    (1..=3).for_each(|id| sim.launch(id, nothing(), ALL));
+    sim.write([1]);
+    sim.launch(3, nothing(), ALL);
+    for _ in 0..3 {
+        let call = |to, request: &[u8]| Some(other.members[&to].supervisor.serve(request));
+        assert!(matches!(sim.members[&3].supervisor.step(None, call), Ok(Action::Wait(_))));
+        other.run(ROUNDS_PER_STEP);
+    }
+    let remains = sim.kill(3);
+    sim.launch(3, remains, ALL);
+    sim.check_service([1]);
+}
+
+#[test]
+fn an_idle_cluster_writes_nothing() {
+    let mut sim = Sim::launched(Mode::StoredSnapshots);
+    sim.run(3 * ROUNDS_PER_STEP);
+    let before = sim.members[&1].vfs.image();
+    assert!(before.files.contains_key("PEERS"));
+    sim.run(70 * ROUNDS_PER_STEP);
+    let after = sim.members[&1].vfs.image();
+    assert!(after.files.keys().all(|path| before.read(path) == after.read(path)));
+}
