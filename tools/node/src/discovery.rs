@@ -30,6 +30,8 @@ struct Replies {
     answered: Vec<(String, Introduction)>,
     /// Each seed that has not answered, with the cause.
     absent: Vec<String>,
+    /// The cluster of a member that is not a seed, and has called.
+    caller_cluster: Option<u64>,
 }
 
 /// The cluster id for a new store.
@@ -40,14 +42,17 @@ pub(crate) async fn cluster(settings: &Settings, listener: &TcpListener) -> anyh
     };
     // The guard file may be that of a cluster with any id.
     let has_run = settings.guard_file.clone().map_or_else(|| guard_of(&settings.dir), Ok)?.exists();
-    let is_enough = |replies: &Replies| !known(replies).is_empty() || (replies.absent.is_empty() && !has_run);
+    let is_enough = |replies: &Replies| {
+        !known(replies).is_empty()
+            || (replies.absent.is_empty() && (!has_run || replies.caller_cluster.is_some()))
+    };
     let replies = ask_until(settings, listener, false, is_enough).await?;
     let clusters = known(&replies);
     ensure!(
         clusters.len() <= 1,
         "the nodes in --members belong to different clusters, {clusters:?}: correct the list, or pass --cluster"
     );
-    Ok(clusters.first().copied().unwrap_or(DEFAULT_CLUSTER))
+    Ok(clusters.first().copied().or(replies.caller_cluster).unwrap_or(DEFAULT_CLUSTER))
 }
 
 /// Gives each member its id, or leaves it out if a cluster exists and it does not answer.
@@ -130,7 +135,7 @@ async fn ask_all(settings: &Settings, peers: &Peers, of_default: &Peers) -> Repl
             Ok(seed)
         }
     };
-    let mut replies = Replies::default();
+    let mut replies = Replies { caller_cluster: peers.caller_cluster.get().copied(), ..Replies::default() };
     for ((_, address), reply) in settings.members.iter().zip(join_all(settings.members.iter().map(ask)).await)
     {
         match reply {

@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::Mutex;
+use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -93,6 +93,8 @@ pub(crate) struct Peers {
     cluster: u64,
     id: u64,
     key: [u8; 32],
+    /// While the cluster is unknown, that of a member which has called this node.
+    pub(crate) caller_cluster: OnceLock<u64>,
     names: names::Names,
     idle: Mutex<HashMap<(u64, String), Vec<Connection>>>,
     warned: Mutex<HashMap<String, Instant>>,
@@ -104,6 +106,7 @@ impl Peers {
             cluster,
             id,
             key: blake3::derive_key("seawall-node peer handshake 1", secret),
+            caller_cluster: OnceLock::new(),
             names: names::Names::default(),
             idle: Mutex::default(),
             warned: Mutex::default(),
@@ -121,11 +124,12 @@ impl Peers {
 
     /// The role keeps one end from passing off the other's proof as its own. Hashes compare in constant time.
     fn proof(&self, role: &str, callee: u64, nonces: [Nonce; 2]) -> blake3::Hash {
+        self.proof_in(self.cluster_for(callee), role, callee, nonces)
+    }
+
+    fn proof_in(&self, cluster: u64, role: &str, callee: u64, nonces: [Nonce; 2]) -> blake3::Hash {
         let mut hasher = blake3::Hasher::new_keyed(&self.key);
-        hasher
-            .update(role.as_bytes())
-            .update(&self.cluster_for(callee).to_le_bytes())
-            .update(&callee.to_le_bytes());
+        hasher.update(role.as_bytes()).update(&cluster.to_le_bytes()).update(&callee.to_le_bytes());
         hasher.update(nonces.as_flattened()).finalize()
     }
 
@@ -189,6 +193,9 @@ impl Peers {
         let nonces = [challenge, hello.nonce];
         let is_inquiry = hello.callee == UNKNOWN;
         let verdict = if !is_inquiry && self.cluster == UNKNOWN && hello.cluster != UNKNOWN {
+            if self.proof_in(hello.cluster, "caller", self.id, nonces) == hello.proof {
+                self.caller_cluster.get_or_init(|| hello.cluster);
+            }
             Err(io::Error::other("it is still asking its seeds for the cluster's id"))
         } else if hello.cluster != self.cluster_for(hello.callee) {
             Err(refuse(

@@ -98,8 +98,7 @@ impl GroupCore {
         let offers_id =
             own.history.is_none() && peer.history.is_some() && peer.greeting().is_some() && !is_related;
         let offers_leadership = peer.role == Role::Stopped && knows_term(peer) && !knows_term(own);
-        let has_leader = self.raft.is_some_and(|raft| raft.has_leader);
-        if !(offers_id || offers_leadership) || !has_leader || own.last < FIRST_ENTRY.0 {
+        if !(offers_id || offers_leadership) || !self.is_running() || own.last < FIRST_ENTRY.0 {
             self.offered_at.take_if(|_| knows_term(own) && own.history.is_some());
             return false;
         }

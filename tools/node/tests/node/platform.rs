@@ -144,6 +144,18 @@ async fn a_joiner_learns_the_cluster_id_unless_its_seeds_disagree() {
     assert!(!cluster.store(3).exists());
     cluster.start(3, &flags);
     assert_eq!(cluster.get(3, "first").await, b"yes");
+
+    // The first member has only itself as a seed.
+    let votes = async || cluster.client(3).await.status().await.ok().filter(|status| !status.is_learner());
+    eventually("the joiner votes", votes).await;
+    for _ in 0..3 {
+        cluster.put(3, "second", "yes").await;
+    }
+    cluster.get(3, "second").await;
+    cluster.kill(1);
+    shell(&cluster, "rm -r 1");
+    cluster.start(1, AUTO);
+    assert_eq!(cluster.get(1, "first").await, b"yes");
 }
 
 #[tokio::test]
