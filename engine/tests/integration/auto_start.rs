@@ -37,6 +37,7 @@ fn a_mirror_is_created_only_if_both_directories_are_empty() {
     let root = tempfile::tempdir().unwrap();
     let first = root.path().join("first");
     let mirror = Mirror::new(root.path().join("second"), MirrorMode::Both);
+    std::fs::create_dir(&mirror.dir).unwrap();
     let builder = Engine::builder().adjust_options(|options| options.mirror = Some(mirror));
     let (engine, _) = builder.open_auto(&first, &options(1)).unwrap();
     let identity = engine.identity();
