@@ -58,7 +58,8 @@ fn is_unwritten(trouble: &Trouble, facts: &Facts) -> bool {
         && trouble.answers().all(|it| it.admitted().is_some_and(is_blank))
 }
 
-/// A founded cluster has no data without its founder, so it is enough that all whom that has met answer, and have nothing new.
+/// The voters that must still answer. Until a founded cluster has written an entry, that excludes those that its founder has never
+/// met, because they cannot have received any data.
 fn absent(trouble: &Trouble, facts: &Facts, own: u64, voters: &[Vec<u64>]) -> Vec<u64> {
     let mut nodes: BTreeSet<_> = voters.concat().into_iter().collect();
     nodes.retain(|node| *node != own && trouble.summaries().all(|peer| peer.node != *node));

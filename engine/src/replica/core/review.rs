@@ -62,7 +62,7 @@ impl StoreCore {
 
 impl GroupCore {
     /// A leadership is recorded up to a second after its first commit. If this node's last one is not recorded on both sides, only
-    /// the entries can show a fork. With openraft, which may have changed their encoding, one side must have recorded it.
+    /// the entries can show a fork. With openraft, the comparison is inexact, so it is skipped if neither side has a record.
     pub(super) fn compare_unrecorded(&self, trouble: &Trouble, facts: &Facts) -> Option<Step> {
         let knows_last = |summary: &Summary| {
             summary

@@ -23,7 +23,7 @@ impl<V: Vfs> Supervised<V> {
         self.summary_with(None, |_, _| ())
     }
 
-    /// With a receiver, it includes what this node remembers of that.
+    /// If `to` is given, the summary includes what this node remembers of that node's store.
     fn summary_with(
         &self,
         to: Option<u64>,

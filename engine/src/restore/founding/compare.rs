@@ -40,7 +40,8 @@ impl Founding<OsVfs> {
             });
         }
         let rank = |log: &SalvagedGroup| (log.last.term, log.last.index);
-        let (mut furthest, mut histories) = (BTreeMap::new(), BTreeMap::new());
+        let mut furthest = BTreeMap::new();
+        let mut histories = BTreeMap::new();
         for log in candidates.iter().flat_map(SalvageReport::founded_logs) {
             let last = furthest.entry(log.group).or_insert(rank(&log));
             if log.history.is_some_and(|id| *histories.entry(log.group).or_insert(id) != id) {
