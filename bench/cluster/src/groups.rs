@@ -3,6 +3,7 @@
 mod costs;
 mod openraft;
 mod raft_rs;
+pub(crate) mod throughput;
 
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -53,6 +54,10 @@ trait Cluster {
     fn elect(&mut self) -> Result<()>;
     /// Commits the text in every group.
     fn write(&mut self, text: &str) -> Result<()>;
+    /// Does a second's work of the supervisors, unless they have tasks of their own.
+    fn supervise(&mut self) -> Result<()> {
+        Ok(())
+    }
 
     fn await_start(&mut self) -> Result<()> {
         let began = Instant::now();
@@ -132,11 +137,14 @@ fn phases(cluster: &mut dyn Cluster, is_supervised: bool, dir: &Path) -> Result<
 /// Measures one cluster in this process, and prints a line of JSON for each phase.
 pub(crate) fn once(framework: &str, is_supervised: bool, groups: u64, dir: &Path) -> Result<()> {
     let dir = tempfile::tempdir_in(dir)?;
-    let dir = dir.path();
-    match framework {
-        "raft" => phases(&mut raft_rs::RaftRs::new(dir, groups, is_supervised), is_supervised, dir),
-        _ => phases(&mut openraft::Openraft::new(dir, groups, is_supervised)?, is_supervised, dir),
-    }
+    phases(&mut *cluster(framework, is_supervised, groups, dir.path())?, is_supervised, dir.path())
+}
+
+fn cluster(framework: &str, is_supervised: bool, groups: u64, dir: &Path) -> Result<Box<dyn Cluster>> {
+    Ok(match framework {
+        "raft" => Box::new(raft_rs::RaftRs::new(dir, groups, is_supervised)),
+        _ => Box::new(openraft::Openraft::new(dir, groups, is_supervised)?),
+    })
 }
 
 /// Measures each framework without and with supervisors.

@@ -51,8 +51,11 @@ struct Arguments {
     #[arg(long, value_name = "STORE", conflicts_with_all = ["timeline", "rounds", "keep"])]
     once: Option<String>,
     /// Instead, measure what supervision costs with this many groups. `--once` then takes `plain` or `supervised`
-    #[arg(long, conflicts_with_all = ["timeline", "rounds", "keep", "clients"], value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, conflicts_with_all = ["timeline", "keep", "clients"], value_parser = clap::value_parser!(u64).range(1..))]
     groups: Option<u64>,
+    /// With `--groups`, compare the throughput with and without supervisors
+    #[arg(long, requires = "groups", conflicts_with = "once")]
+    busy: bool,
 }
 
 type Run = fn(&Path, Load) -> Result<Figures>;
@@ -149,6 +152,7 @@ fn measure(arguments: Arguments) -> Result<()> {
         timeline,
         once: store,
         groups,
+        busy,
     } = arguments;
     let (dir, mut all) = (dir.unwrap_or_else(std::env::temp_dir), Vec::new());
     let alone = Load { clients: 1, bytes, seconds: f64::from(milliseconds) / 1e3, timeline: None };
@@ -157,6 +161,7 @@ fn measure(arguments: Arguments) -> Result<()> {
     }
     if let Some(count) = groups {
         return match store.as_deref() {
+            None if busy => groups::throughput::compare(&frameworks, count, rounds, bytes, &dir),
             None => groups::compare(&frameworks, count, &dir),
             Some(mode @ ("plain" | "supervised")) => {
                 groups::once(&frameworks[0], mode == "supervised", count, &dir)

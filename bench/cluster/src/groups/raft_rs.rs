@@ -203,7 +203,7 @@ impl Cluster for RaftRs {
     fn run_for(&mut self, time: Duration) -> Result<()> {
         for _ in 0..time.as_millis() / TICK.as_millis() {
             if self.ticks.is_multiple_of(TICKS_PER_SECOND) {
-                NODES.into_iter().try_for_each(|id| self.step_all(id))?;
+                self.supervise()?;
             }
             self.ticks += 1;
             for raw in self.nodes.values_mut().flat_map(|node| &mut node.replicas).flat_map(|it| &mut it.raw)
@@ -214,6 +214,10 @@ impl Cluster for RaftRs {
             std::thread::sleep(TICK);
         }
         Ok(())
+    }
+
+    fn supervise(&mut self) -> Result<()> {
+        NODES.into_iter().try_for_each(|id| self.step_all(id))
     }
 
     fn is_running(&self) -> bool {
