@@ -49,6 +49,7 @@ pub mod simulation;
 mod snapshots;
 mod space;
 pub(crate) mod staging;
+mod stale;
 mod status;
 mod submitted;
 mod supervision;
@@ -61,7 +62,6 @@ pub use claim::Claim;
 pub use scrub::Scrubbed;
 use shared::Shared;
 pub use snapshots::SnapshotWriter;
-pub(crate) use supervision::GENERATION_KEY;
 pub(crate) use throttle::Stopwatch;
 pub use transfer::{Received, SnapshotReceiver, SnapshotSender};
 
@@ -78,6 +78,8 @@ pub struct Engine<V: Vfs = OsVfs> {
     /// Those that are known to be durable. After a failed directory sync, an open can see a feature that a power loss
     /// would still undo.
     durable_features: AtomicU32,
+    /// The identity file has the bit of a stale store.
+    is_marked_stale: AtomicBool,
     /// The number of unfinished snapshot writers.
     writers: Arc<AtomicUsize>,
     transfers: transfer::Transfers<V>,
@@ -177,6 +179,7 @@ impl<V: Vfs> Engine<V> {
             epoch: report.epoch,
             features: Arc::new(found.features.into()),
             durable_features,
+            is_marked_stale: found.is_stale.into(),
             writers: Arc::default(),
             transfers,
             claims: claim::Claims::default(),

@@ -281,6 +281,12 @@ impl<V: Vfs> Store<V> {
         })
     }
 
+    /// As [`Engine::stale_groups`](crate::Engine::stale_groups).
+    #[must_use]
+    pub fn stale_groups(&self) -> Vec<GroupId> {
+        crate::state::generation::stale_groups(self.groups.iter().map(|(id, group)| (*id, group)))
+    }
+
     fn locate(&self, group: GroupId, index: Index) -> Result<Location> {
         let g = self.known(group)?;
         if index < g.first() {

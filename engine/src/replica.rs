@@ -17,6 +17,7 @@ pub(crate) mod leaderships;
 mod objection;
 #[doc(hidden)]
 mod pages;
+mod sightings;
 mod summary;
 #[doc(hidden)]
 pub mod supervised;

@@ -89,11 +89,12 @@ pub(crate) struct GroupView<'a> {
     purged_term: u64,
     vote: Option<VoteView<'a>>,
     recovering: bool,
+    stale: bool,
     snapshot: Option<SnapshotPointer>,
 }
 
 impl<'a> GroupView<'a> {
-    pub(crate) fn new(group: GroupId, status: &'a GroupStatus) -> Self {
+    pub(crate) fn new(group: GroupId, status: &'a GroupStatus, stale: bool) -> Self {
         let vote = |Vote { key, data }: &'a Vote| {
             let data = Data::new(data);
             VoteView { term: key.term.0, rank: key.rank, data }
@@ -110,6 +111,7 @@ impl<'a> GroupView<'a> {
             purged_term: status.purged.term.0,
             vote: status.vote.as_ref().map(vote),
             recovering: status.recovering,
+            stale,
             snapshot: status.snapshot,
         }
     }
@@ -133,6 +135,9 @@ impl<'a> GroupView<'a> {
             }
             None if self.recovering => text.push_str(", RECOVERING: no vote until it has caught up"),
             None => text.push_str(", no vote"),
+        }
+        if self.stale {
+            text.push_str(", STALE: no vote until it has caught up");
         }
         if let Some(snapshot) = &self.snapshot {
             let _ = write!(text, ", snapshot {} {}", snapshot.id, snapshot.digest);

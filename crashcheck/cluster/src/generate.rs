@@ -189,6 +189,18 @@ impl Generator {
         (0..3).for_each(|_| image.extend([Step::Write { count: 1, bytes: 30 }, Step::Wait(300)]));
         image.push(Step::Wait(3000));
         steps.splice(image_at..image_at, image);
+        if self.config.groups == 1 && self.rng.u8(..3) == 0 {
+            steps.iter_mut().for_each(|step| self.shift_to_application(step));
+        }
+    }
+
+    /// Lets the application cause a loss of state, or mistake it for a new group.
+    fn shift_to_application(&mut self, step: &mut Step) {
+        match step {
+            Step::Revert(who) if self.rng.u8(..4) > 0 => *step = Step::DeleteReplica(who.clone()),
+            Step::LoseDisk(who) if self.rng.bool() => *step = Step::LoseDiskAndVouch(who.clone()),
+            _ => {}
+        }
     }
 
     fn platform_fault(&mut self) -> Vec<Step> {

@@ -104,6 +104,7 @@ pub enum Event {
     RemovalRefused,
     RemovedNodeStopped,
     ReplicaDeleted,
+    ReplicaRecreated,
     GroupSplit,
     SnapshotSaved,
     SnapshotInstalled,

@@ -149,6 +149,10 @@ pub enum Step {
     Image(Who),
     /// Restarts nodes on those copies.
     Revert(Who),
+    /// Removes the only group from the stores of running members, which then create it again.
+    DeleteReplica(Who),
+    /// Like `LoseDisk`, but the application then creates the only group with `create_new_group`.
+    LoseDiskAndVouch(Who),
     /// Runs a copy of each node for some seconds, at an address that nobody calls.
     Clone(Who),
     /// Takes a backup of each node's store, and of the application's own storage.

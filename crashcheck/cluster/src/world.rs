@@ -1,9 +1,10 @@
 //! The cluster, and the passing of time in it.
 //!
 //! `steps` performs a plan's steps, `lifecycle` starts and ends processes, `groups` places replicas on nodes, `platform`
-//! copies their volumes, and `settle`, `space` and `fork` are the last phase. The world acts as a client and an operator would, and
-//! leaves every repair to the supervisors.
+//! copies their volumes, `amnesia` recreates their replicas, and `settle`, `space` and `fork` are the last phase. The world acts as a
+//! client and an operator would, and leaves every repair to the supervisors.
 
+mod amnesia;
 mod fork;
 mod groups;
 mod lifecycle;

@@ -21,6 +21,8 @@ pub const FILE_LEN: usize = 8192;
 
 /// A feature bit that a writer must know: the store replaces a lost one.
 pub const REPLACEMENT: u32 = 1;
+/// A feature bit that a writer must know: a group must catch up although it has a vote. It is cleared afterwards.
+pub const STALE: u32 = 2;
 
 /// A feature bit that a reader must know: the openraft adapter's payloads may be in its exact encoding.
 pub const EXACT_PAYLOADS: u32 = 1;
@@ -119,9 +121,19 @@ pub fn with_features(file: &[u8], bits: u32) -> Vec<u8> {
 /// Sets [`REPLACEMENT`] in a file from [`Copy::Good`].
 #[must_use]
 pub fn as_replacement(file: &[u8]) -> Vec<u8> {
+    with_read_only(file, |bits| bits | REPLACEMENT)
+}
+
+/// Sets or clears [`STALE`] in a file from [`Copy::Good`].
+#[must_use]
+pub fn with_stale(file: &[u8], is_stale: bool) -> Vec<u8> {
+    with_read_only(file, |bits| if is_stale { bits | STALE } else { bits & !STALE })
+}
+
+fn with_read_only(file: &[u8], change: impl FnOnce(u32) -> u32) -> Vec<u8> {
     let copy = CopyBytes::take(&mut &file[..]).expect("a good copy");
     let mut file = file.to_vec();
-    CopyBytes { read_only: copy.read_only | REPLACEMENT, ..copy }.put(&mut &mut file[..]);
+    CopyBytes { read_only: change(copy.read_only), ..copy }.put(&mut &mut file[..]);
     with_features(&file, 0)
 }
 

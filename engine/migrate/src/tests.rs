@@ -2,6 +2,7 @@
 
 mod log;
 mod openraft;
+mod peers;
 mod raft_rs;
 mod readme;
 mod start;

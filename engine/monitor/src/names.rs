@@ -70,7 +70,7 @@ pub const METRICS: &[Metric] = &[
     store(
         "seawall_recovering_groups",
         Kind::Gauge,
-        "groups of a replacement that have not caught up, and do not vote",
+        "groups of a replacement or a stale store that have not caught up, and do not vote",
     ),
     store("seawall_durable_records", Kind::Counter, "the last position that was acknowledged"),
     store("seawall_pinned_segments", Kind::ByGroup, "sealed segments kept until this group is compacted"),

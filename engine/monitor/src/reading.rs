@@ -133,7 +133,8 @@ impl Reading {
             ("seawall_damaged_groups", groups.iter().filter(|group| group.damaged).count() as f64),
             (
                 "seawall_recovering_groups",
-                status.groups.values().filter(|group| group.recovering).count() as f64,
+                (status.groups.values().filter(|group| group.recovering).count()
+                    + engine.stale_groups().len()) as f64,
             ),
             ("seawall_durable_records", status.durable.0 as f64),
         ];

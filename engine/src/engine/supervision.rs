@@ -16,6 +16,7 @@ use crate::metadata::audit_log::{Act, CUT_CONFIRMED, CUT_POSSIBLE, Event};
 use crate::metadata::peer_files::PeerFiles;
 use crate::recovery::HISTORY_KEY;
 use crate::snapshot::wire;
+use crate::state::generation::GENERATION_KEY;
 use crate::state::submit::WriteBatch;
 use crate::sync::{MutexGuard, lock};
 use crate::types::error::{Error, Result};
@@ -31,9 +32,6 @@ const SCRUB_REST_PER_GROUP: Duration = Duration::from_millis(250);
 const FEW_GROUPS: usize = 16;
 /// The smallest snapshot takes some blocks for its directory, its manifest and its chunks.
 const MIN_SNAPSHOT_BYTES: u64 = 32 << 10;
-
-/// The record with the generation of the store in which a group is current or stale.
-pub(crate) const GENERATION_KEY: &[u8] = b"seawall/history/generation";
 
 /// What a supervisor reads about a group in each step.
 pub(crate) struct Vitals {
@@ -100,9 +98,13 @@ impl<V: Vfs> Engine<V> {
         self.shared.options.driver == Driver::Caller
     }
 
+    pub(crate) fn has_few_groups(&self) -> bool {
+        self.shared.queue.read(|state| state.groups.len()) <= FEW_GROUPS
+    }
+
     /// Waits for a write, unless it can share its fsync with the same write of many other groups.
     pub(crate) fn await_or_defer(&self, ticket: Ticket<V>) -> Result<()> {
-        if self.is_driven_by_caller() || self.shared.queue.read(|state| state.groups.len()) <= FEW_GROUPS {
+        if self.is_driven_by_caller() || self.has_few_groups() {
             return self.await_durable(&ticket);
         }
         ticket.defer();

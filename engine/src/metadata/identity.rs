@@ -8,8 +8,9 @@
 use seawall_format::FORMAT_VERSION;
 use seawall_format::envelope::{Dictionary, DictionaryTag};
 use seawall_format::identity::{
-    APPLICATION_RECORDS, COMPRESSED_ENTRIES, Copy, EXACT_PAYLOADS, LEGACY_CHECKSUMS, SECOND_COPY,
+    APPLICATION_RECORDS, COMPRESSED_ENTRIES, Copy, EXACT_PAYLOADS, LEGACY_CHECKSUMS, SECOND_COPY, STALE,
     as_replacement, decode, dictionary, features, later_format, legacy_half, with_dictionary, with_features,
+    with_stale,
 };
 pub(crate) use seawall_format::identity::{FILE_LEN, NAME, NEW_NAME, REPLACEMENT, encode};
 use seawall_format::legacy::Checksums;
@@ -117,6 +118,8 @@ pub struct IdentityFile {
     pub mend: Option<Vec<u8>>,
     /// Whether the store replaces a lost one.
     pub is_replacement: bool,
+    /// Whether earlier releases must not write to it, because a group is stale.
+    pub is_stale: bool,
     /// The bits of its [`Feature`]s.
     pub features: u32,
     /// The dictionary of its compressed entries.
@@ -218,14 +221,14 @@ fn identify(raw: &[u8], len: usize) -> Result<IdentityFile> {
         let order = if copies[1] == *newest { HALVES } else { [SECOND_COPY, 0] };
         let upgrade =
             order.into_iter().filter(|_| legacy.is_some()).map(|at| (at as u64, half(whole, at).to_vec()));
-        let (is_replacement, unknown_to_write) = (read_only & REPLACEMENT != 0, read_only & !REPLACEMENT);
         return Ok(IdentityFile {
             shape: *shape,
             mend,
-            is_replacement,
+            is_replacement: read_only & REPLACEMENT != 0,
+            is_stale: read_only & STALE != 0,
             features: features(whole),
             dictionary: dictionary(whole),
-            unknown_to_write,
+            unknown_to_write: read_only & !(REPLACEMENT | STALE),
             misread: Vec::new(),
             needs_upgrade: HALVES.into_iter().any(is_legacy),
             upgrade: upgrade.collect(),
@@ -366,6 +369,11 @@ pub(crate) fn replace<V: Vfs>(
     dictionary: Option<&Dictionary>,
 ) -> Result<V::File> {
     replace_with(vfs, old, "enabling a format feature", |whole| extended(whole, feature.bit(), dictionary))
+}
+
+/// Like [`replace`], to set or clear [`STALE`].
+pub(crate) fn set_stale<V: Vfs>(vfs: &V, old: &V::File, is_stale: bool) -> Result<V::File> {
+    replace_with(vfs, old, "recording whether the store is stale", |whole| Ok(with_stale(whole, is_stale)))
 }
 
 /// Durably marks the store as a replacement, so that its groups without a vote are recovering. Returns the new file with

@@ -38,17 +38,22 @@ impl<V: Vfs> StoreLock<V> {
 
     /// Replaces the identity file with one that has `feature`, and moves the lock there. Hold the metadata guard.
     pub(crate) fn add_feature(&self, vfs: &V, feature: Feature) -> Result<()> {
-        self.replace(vfs, feature, None)
+        self.replace(vfs, |old| identity::replace(vfs, old, feature, None))
     }
 
     /// Like [`StoreLock::add_feature`], for the compression dictionary and its feature.
     pub(crate) fn add_dictionary(&self, vfs: &V, dictionary: &Dictionary) -> Result<()> {
-        self.replace(vfs, Feature::CompressedEntries, Some(dictionary))
+        self.replace(vfs, |old| identity::replace(vfs, old, Feature::CompressedEntries, Some(dictionary)))
     }
 
-    fn replace(&self, vfs: &V, feature: Feature, dictionary: Option<&Dictionary>) -> Result<()> {
+    /// Like [`StoreLock::add_feature`], to set or clear the bit of a stale store.
+    pub(crate) fn set_stale(&self, vfs: &V, is_stale: bool) -> Result<()> {
+        self.replace(vfs, |old| identity::set_stale(vfs, old, is_stale))
+    }
+
+    fn replace(&self, vfs: &V, successor: impl FnOnce(&V::File) -> Result<V::File>) -> Result<()> {
         let old = lock(&self.file).clone().ok_or(Error::Closed)?;
-        let new = identity::replace(vfs, &*old, feature, dictionary)?;
+        let new = successor(&old)?;
         *lock(&self.file) = Some(new.into());
         *lock(&self.content) = None;
         identity::sync_name(vfs)

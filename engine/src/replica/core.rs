@@ -43,7 +43,7 @@ use repair::Trouble;
 pub(super) use review::Answer;
 pub(super) use store::{Doubt, StoreCore};
 use tail::Lag;
-pub(super) use types::{Admission, Damage, Facts, Generation};
+pub(super) use types::{Admission, Damage, Facts};
 pub use types::{Directive, Library, Obstacle, Outcome, RaftState, Remedy, Step};
 
 /// The lack of a quorum is logged once it has lasted for this many seconds.
@@ -90,6 +90,8 @@ pub(super) struct GroupCore {
     pub(super) current_in: Option<u64>,
     /// The second in which a peer first offered a history id that may not be this group's.
     offered_at: Option<u32>,
+    /// A peer has seen this node take part with another replica of the group.
+    pub(super) has_predecessor: bool,
     /// A caller has shown that this node has begun a second cluster.
     pub(super) has_yielded: bool,
     /// The next step must hear all peers, even if the group is healthy.
@@ -123,6 +125,7 @@ impl GroupCore {
             replays_to: 0,
             contacts: Vec::new(),
             is_listed: false,
+            has_predecessor: false,
             has_yielded: false,
             current_in: None,
             offered_at: None,

@@ -36,6 +36,14 @@ pub(crate) struct Extension {
     pub possession: Option<Possession>,
     pub greeting: Option<Greeting>,
     pub leaderships: Vec<Leadership>,
+    /// The id of the sender's replica.
+    pub replica: Option<u32>,
+    /// Each member that the sender has [seen](super::sightings) take part, with the id of that replica.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub sightings: Vec<(u64, u32)>,
+    /// The sender is catching up, and knows that its node has had another replica of the group.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_predecessor: bool,
     /// If the group is empty and cannot vote yet, the members that it would begin with.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub first_members: Vec<u64>,

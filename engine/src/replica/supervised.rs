@@ -10,6 +10,7 @@ mod exchange;
 mod facts;
 pub mod first_members;
 mod histories;
+mod members;
 mod remedies;
 mod stores;
 mod warnings;
@@ -51,6 +52,8 @@ struct Store {
     pages: Mutex<Pages>,
     is_deleted: AtomicBool,
     is_scrub_paused: AtomicBool,
+    /// A group may have become stale since the identity file was last brought up to date.
+    may_be_stale: AtomicBool,
     warnings: Warnings,
     /// Set once the audit log shows that a group has stopped waiting for its peers.
     has_recorded_going_on: Mutex<bool>,
@@ -71,6 +74,7 @@ impl Store {
                 pages: Mutex::default(),
                 is_deleted: false.into(),
                 is_scrub_paused: false.into(),
+                may_be_stale: true.into(),
                 warnings: Warnings::default(),
                 has_recorded_going_on: Mutex::default(),
                 adapter: OnceLock::new(),
@@ -126,14 +130,20 @@ struct State {
     recorded_term: u64,
     /// The group is new, or catches up in this open, so it does not matter that the node had another store.
     is_vouched: bool,
+    /// It is stale because its node had an earlier replica, even if the store has not recorded that yet.
+    has_forgotten: bool,
 }
 
 /// One group under the store's supervisor.
 pub struct Supervised<V: Vfs> {
     state: Mutex<State>,
+    /// Held while the record of the sightings is updated. Nothing waits for it.
+    sightings_turn: Mutex<()>,
     store: Arc<Store>,
     replica: Arc<Replica<V>>,
     incarnation: Incarnation,
+    /// The last index when the supervision began.
+    initial_last: u64,
     node: u64,
 }
 
@@ -146,12 +156,21 @@ impl<V: Vfs> Supervised<V> {
             unattended: None,
             recorded_term: 0,
             is_vouched: replica.engine.is_vouched(replica.log),
+            has_forgotten: false,
         };
         replica.engine.set_supervised();
         if library == Library::Openraft {
             replica.history.never_block();
         }
-        Self { state: Mutex::new(state), store: Store::of(&replica.engine), replica, incarnation, node }
+        Self {
+            state: Mutex::new(state),
+            sightings_turn: Mutex::default(),
+            store: Store::of(&replica.engine),
+            initial_last: replica.engine.group(replica.log).map_or(0, |status| status.last.index.0),
+            replica,
+            incarnation,
+            node,
+        }
     }
 
     pub fn replica(&self) -> &Replica<V> {
@@ -254,6 +273,7 @@ impl<V: Vfs> Supervised<V> {
         lock(&self.store.core).is_low_on_space = is_low_on_space;
         lock(&self.store.pages).expire();
         self.store.save_peers(engine, Urgency::NextRound);
+        self.store.update_stale_mark(engine);
         if let Err(error) = self.record_wait() {
             tracing::warn!(%error, "the wait for the peers will be recorded later");
         }
@@ -272,9 +292,15 @@ impl<V: Vfs> Supervised<V> {
         lock(&self.state).core.observe_unsaved(index);
     }
 
-    /// Reports the running Raft's configuration.
+    /// Reports the running Raft's configuration. Touches the disk only to record that a member has left.
     pub fn observe_configuration(&self, configuration: Configuration) {
-        lock(&self.state).core.set_configuration(configuration);
+        let mut state = lock(&self.state);
+        let has_changed = !state.core.configuration().nodes().eq(configuration.nodes());
+        state.core.set_configuration(configuration);
+        drop(state);
+        if has_changed {
+            self.update_sightings(None);
+        }
     }
 
     /// Whether this node was bootstrapped with other voters than a peer has.

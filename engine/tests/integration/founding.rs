@@ -74,6 +74,15 @@ fn sources_with_other_committed_entries_or_another_codec_are_refused() {
 }
 
 #[test]
+fn sources_with_equal_logs_are_refused_if_their_leaderships_differ() {
+    let led_by =
+        |id| Replica { records: vec![("seawall/history/leaders", vec![2, 2, 0, id])], ..replica(&[1, 2], 2) };
+    dry_run(Layout::OneGroup, [&led_by(7), &led_by(7)]).unwrap();
+    let refused = dry_run(Layout::OneGroup, [&led_by(7), &led_by(8)]);
+    assert!(matches!(refused, Err(Error::InvalidOption { option: "sources", .. })), "{refused:?}");
+}
+
+#[test]
 fn only_the_first_source_supplies_an_external_snapshot() {
     let behind = replica(&[1], 1);
     let ahead = Replica { snapshot: 3, purged: 3, ..replica(&[1; 4], 4) };

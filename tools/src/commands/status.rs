@@ -39,11 +39,16 @@ impl Args {
         for group in store.groups() {
             groups.push((group, store.group(group).map_err(|e| Failure::store(&self.dir, e))?));
         }
+        let stale = store.stale_groups();
+        let is_stale = |group| stale.binary_search(group).is_ok();
         let view = View {
             identity: store.identity(),
             replacement: store.is_replacement(),
             features: store.features(),
-            groups: groups.iter().map(|(group, status)| GroupView::new(*group, status)).collect(),
+            groups: groups
+                .iter()
+                .map(|(group, status)| GroupView::new(*group, status, is_stale(group)))
+                .collect(),
             alarm: report.is_alarm(),
             report: &report,
         };

@@ -23,6 +23,19 @@ fn prints_the_identity_and_the_groups() {
 }
 
 #[test]
+fn shows_a_stale_group() {
+    let bench = Bench::with_lines("a\n");
+    assert_eq!(bench.run("status", &["--json"], b"").json()[0]["groups"][0]["stale"], false);
+    let (engine, _) = seawall::Engine::open(bench.store(), seawall::Options::default()).unwrap();
+    let mut batch = seawall::WriteBatch::new();
+    batch.put_record(seawall::GroupId(1), "seawall/history/generation", [1, 0, 0, 0, 0, 0, 0, 0, 1]);
+    assert_eq!(engine.write(batch).unwrap().wait(), seawall::Outcome::Durable);
+    engine.close().unwrap();
+    assert_eq!(bench.run("status", &["--json"], b"").json()[0]["groups"][0]["stale"], true);
+    bench.run("status", &[], b"").expect_code(0).out_has("STALE");
+}
+
+#[test]
 fn status_refuses_a_path_without_a_store() {
     let bench = Bench::new();
     bench.run("status", &[], b"").expect_code(3);

@@ -82,6 +82,12 @@ impl Witnesses {
         self.rollbacks.insert(node, Rollback { outdated_at: Duration::ZERO, alone_at: None });
     }
 
+    /// The node has an empty replica in the place of one that its peers have been able to see since this time.
+    pub(crate) fn note_lost_replica(&mut self, env: &Env, node: u64, since: Duration) {
+        self.sightings.remove(&node);
+        self.rollbacks.insert(node, Rollback { outdated_at: since, alone_at: Some(env.now()) });
+    }
+
     /// Whether the node may not know yet that it has forgotten something.
     pub(crate) fn is_unaware(&self, node: u64) -> bool {
         self.rollbacks.contains_key(&node)

@@ -25,6 +25,12 @@ pub(super) struct Placement {
     pub(super) is_new: bool,
     /// Its data is to be deleted.
     pub(super) is_deleted: bool,
+    /// What then takes its place, and the `established_at` of this one.
+    pub(super) successor: Option<(Box<Self>, Duration)>,
+    /// The application creates it with `create_new_group`, although the node has had it before.
+    pub(super) vouches: bool,
+    /// Since when it has been a member with a history id and a committed entry.
+    pub(super) established_at: Option<Duration>,
     /// It has stopped as removed, and stays closed until it is added again.
     is_removed: bool,
     /// It has taken part since the node last forgot something.
@@ -44,10 +50,11 @@ impl Placement {
 
     fn open(&mut self, process: &Process, group: u64) -> anyhow::Result<()> {
         let may_vouch = process.context.env.config.launch == Launch::Operator;
-        if may_vouch && self.is_new && process.stored(group).is_none() {
+        if (self.vouches || (may_vouch && self.is_new)) && process.stored(group).is_none() {
             process.application.engine().create_new_group(GroupId(group))?;
         }
         self.is_new = false;
+        self.vouches = false;
         process.application.open_group(group, &self.first_voters)
     }
 
@@ -70,6 +77,12 @@ impl Placement {
             self.condition = condition;
         }
         let Some(status) = process.stored(group) else { return };
+        let history = process.application.engine().record(GroupId(group), "seawall/history");
+        if !env.members(group).contains(process.context.node) {
+            self.established_at = None;
+        } else if view.is_running && view.applied > 1 && history.is_ok_and(|id| id.is_some()) {
+            self.established_at.get_or_insert(env.now());
+        }
         if std::mem::replace(&mut self.was_damaged, !status.lost.is_empty()) && status.lost.is_empty() {
             env.count(Event::Repaired);
         }
@@ -132,7 +145,10 @@ impl World {
                 application.close_group(group);
                 delete(process, group)
             })?;
-            self.node(context.node).groups.remove(&group);
+            let deleted = self.node(context.node).groups.remove(&group);
+            if let Some((placement, since)) = deleted.and_then(|it| it.successor) {
+                self.recreate_replica(context.node, group, *placement, since);
+            }
             return Ok(());
         }
         let Some(view) = application.view(group) else {

@@ -85,7 +85,10 @@ impl World {
     /// Stops expecting of a node what its earlier disk had.
     pub(super) fn forget_acknowledgements(&mut self, id: u64) {
         self.node(id).durable.clear();
-        self.node(id).groups.values_mut().for_each(|placement| placement.is_current = false);
+        for placement in self.node(id).groups.values_mut() {
+            placement.is_current = false;
+            placement.established_at = None;
+        }
         for group in &self.groups {
             self.env.history(*group, |history| history.counters.remove(&id));
         }

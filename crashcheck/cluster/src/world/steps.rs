@@ -40,6 +40,12 @@ impl World {
             Step::LoseDisk(who) => self.each(who, Self::lose_disk),
             Step::Image(who) => self.each(who, Self::take_image),
             Step::Revert(who) => self.each(who, Self::revert),
+            Step::DeleteReplica(who) => {
+                for id in self.select(who) {
+                    self.delete_replica(id).await;
+                }
+            }
+            Step::LoseDiskAndVouch(who) => self.each(who, Self::lose_disk_and_vouch),
             Step::Clone(who) => {
                 for id in self.select(who) {
                     self.run_clone(id).await;

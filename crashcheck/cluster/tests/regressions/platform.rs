@@ -28,6 +28,9 @@ fn a_node_that_has_forgotten_a_write_does_not_elect_one_that_missed_it() {
     for (how, forget, effect) in [
         (Launch::Auto, Step::Revert(Who::Follower(1)), Event::VolumeReverted),
         (Launch::NewIfEmpty, Step::LoseDisk(Who::Follower(1)), Event::DiskLost),
+        (Launch::Auto, Step::LoseDiskAndVouch(Who::Follower(1)), Event::DiskLost),
+        (Launch::Auto, Step::DeleteReplica(Who::Follower(1)), Event::ReplicaRecreated),
+        (Launch::NewIfEmpty, Step::DeleteReplica(Who::Follower(1)), Event::ReplicaRecreated),
     ] {
         let crash = Step::Stop { who: Who::Leader, exit: Exit::Kill, when: When::Now, down_ms: 20_000 };
         let steps = [

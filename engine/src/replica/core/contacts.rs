@@ -182,6 +182,10 @@ impl GroupCore {
             && self.configuration.nodes().all(lacks_it)
     }
 
+    pub(crate) fn probe_again(&mut self, node: u64) {
+        self.contact(node).into_iter().for_each(Contact::expire);
+    }
+
     /// Keeps a peer's Raft messages out until its next answer.
     pub(crate) fn bar(&mut self, node: u64) {
         self.contact(node).into_iter().for_each(|contact| contact.is_barred = true);

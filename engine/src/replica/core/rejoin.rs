@@ -1,6 +1,6 @@
 //! Decides when a group of an empty or stale store may vote. `SeawallRejoin.tla` models the last three of these proofs.
 //!
-//! - The group is new: no peer had it when it first met this generation of the store.
+//! - The group is new: no peer had it when it first met this generation of the store, and none has seen an earlier replica.
 //! - The others have committed a token of this node, and its log has that commit.
 //! - All voters answer, the log has all that the current ones have, and the others are no quorum.
 //! - All first members are empty, and none is known to have had a store.
@@ -215,10 +215,14 @@ impl GroupCore {
     /// No peer can know of a group that has no other member, so a replacement does not take that for new.
     fn is_new(&self, trouble: &Trouble, store: &StoreCore, facts: &Facts) -> bool {
         let registry = &store.registry;
+        let was_seen =
+            self.has_predecessor || trouble.summaries().any(|peer| peer.sighting_of(self.node).is_some());
+        let has_witnesses = !(self.contacts.is_empty() && facts.is_recovering);
         facts.is_empty()
             && facts.term == 0
+            && !was_seen
             && !current(trouble).any(|peer| self.has_other_voters(peer))
-            && !(self.contacts.is_empty() && facts.is_recovering)
+            && has_witnesses
             && self.contacts.iter().map(Contact::node).all(|node| registry.groups.lists.contains_key(&node))
             && registry.groups.lists.values().all(|list| !list.contains(self.group.0))
     }
@@ -229,7 +233,9 @@ impl GroupCore {
                 && peer.greeting().is_none_or(|greeting| greeting.has_past)
                 && store.registry.had_group(peer.node, self.group.0) != Some(false)
         };
-        store.registry.has_past() || trouble.summaries().any(has_past)
+        self.has_predecessor
+            || store.registry.has_past()
+            || trouble.summaries().any(|peer| has_past(peer) || peer.has_predecessor())
     }
 
     fn object_to_beginning(&self, trouble: &Trouble, store: &StoreCore, facts: &Facts) -> Option<Objection> {
@@ -259,8 +265,13 @@ impl GroupCore {
     /// Whether the voters' answers make up for all that this node may have forgotten, and no token can be committed instead.
     fn can_compare(&self, trouble: &Trouble, store: &StoreCore, facts: &Facts, voters: &[Vec<u64>]) -> bool {
         let is_current = |node: &u64| current(trouble).any(|peer| peer.node == *node);
-        let may_have_forgotten =
-            |node: &u64| !is_current(node) && store.registry.had_group(*node, self.group.0) != Some(false);
+        let may_have_had_group = |node: u64| {
+            let shows_it = |peer: &Summary| {
+                peer.sighting_of(node).is_some() || (peer.node == node && peer.has_predecessor())
+            };
+            store.registry.had_group(node, self.group.0) != Some(false) || trouble.summaries().any(shows_it)
+        };
+        let may_have_forgotten = |node: &u64| !is_current(node) && may_have_had_group(*node);
         let is_unwritten = is_unwritten(trouble, facts);
         let is_complete = (is_unwritten && !self.has_any_past(trouble, store))
             || voters.iter().all(|set| !is_majority(set, may_have_forgotten));

@@ -7,6 +7,7 @@ use crate::replica::extension::EntryId;
 use crate::replica::history::FIRST_ENTRY;
 use crate::replica::summary::Role;
 use crate::replica::{Objection, list};
+use crate::state::generation::Generation;
 use crate::types::report::Lost;
 
 /// The Raft library of a group.
@@ -68,30 +69,6 @@ impl Facts {
     /// Whether it has no entry that a leader wrote.
     pub(crate) fn is_empty(&self) -> bool {
         self.last.index < FIRST_ENTRY.0 && !self.retains_entries
-    }
-}
-
-/// The generation of the store that a group has last seen. It is stored as eight little-endian bytes and a flag.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Generation {
-    pub number: u64,
-    pub is_stale: bool,
-}
-
-impl Generation {
-    pub(crate) fn is_current(self, of_store: u64) -> bool {
-        self.number >= of_store && !self.is_stale
-    }
-
-    pub(crate) fn encode(self) -> Vec<u8> {
-        [&self.number.to_le_bytes()[..], &[self.is_stale.into()]].concat()
-    }
-
-    pub(crate) fn decode(record: Option<&[u8]>) -> Self {
-        match record.and_then(<[u8]>::split_first_chunk) {
-            Some((number, flag)) => Self { number: u64::from_le_bytes(*number), is_stale: flag != [0] },
-            None => Self::default(),
-        }
     }
 }
 

@@ -34,6 +34,8 @@ impl<V: Vfs> Supervised<V> {
         let position = self.replica.engine.watermark().0;
         let mut extension = Extension {
             leaderships: self.leaderships(),
+            replica: Some(self.replica_id()),
+            sightings: self.sightings().iter().map(|it| (it.node, it.replica)).collect(),
             last: self.with_leader(facts.last),
             retained: facts.is_recovering.then(|| self.retained_id()).flatten(),
             purged: self.purged_id(),
@@ -48,6 +50,7 @@ impl<V: Vfs> Supervised<V> {
         let outline = self.with(|core, store| {
             extension.corrupt_snapshot = core.corrupt_snapshot(&facts);
             extension.digest = core.publish(store, &facts).digest;
+            extension.has_predecessor = core.has_predecessor && facts.must_catch_up();
             let registry = &mut store.registry;
             registry.own.position = registry.own.position.max(position);
             extension.is_barred = facts.is_stale || facts.store_generation != registry.generation();

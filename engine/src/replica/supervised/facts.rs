@@ -6,9 +6,10 @@ use seawall_format::types::{Index, LeaderTag, LogId};
 
 use super::{State, Supervised};
 use crate::replica::Fault;
-use crate::replica::core::{Damage, Facts, Generation};
+use crate::replica::core::{Damage, Facts};
 use crate::replica::extension::EntryId;
-use crate::replica::history::DIVERGED;
+use crate::replica::history::{DIVERGED, FIRST_ENTRY};
+use crate::state::generation::Generation;
 use crate::sync::lock;
 use crate::types::error::{Error, Result};
 use crate::types::report::Lost;
@@ -46,9 +47,13 @@ impl<V: Vfs> Supervised<V> {
         let last = EntryId { index: vitals.last.index.0, term: vitals.last.term.0, leader: 0 };
         let generation = Generation::decode(vitals.generation.as_deref());
         let store_generation = lock(&self.store.core).registry.generation();
-        let is_stale = !(vitals.is_recovering
-            || (state.is_vouched && !generation.is_stale)
-            || generation.is_current(store_generation));
+        // The peer's report may have arrived while the group was being accepted as new.
+        state.has_forgotten |=
+            state.core.has_predecessor && last.index < FIRST_ENTRY.0 && !vitals.is_recovering;
+        let is_stale = state.has_forgotten
+            || !(vitals.is_recovering
+                || (state.is_vouched && !generation.is_stale)
+                || generation.is_current(store_generation));
         state.core.current_in = (!is_stale).then_some(store_generation);
         Ok(Some(Facts {
             generation,

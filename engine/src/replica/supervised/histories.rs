@@ -72,13 +72,19 @@ impl<V: Vfs> Supervised<V> {
     pub(super) fn admit(&self, own: &Summary, peer: &Summary) -> Admission {
         if own.conflicts_with(peer) {
             return Admission::Refused;
-        } else if lock(&self.state).core.should_await_history(own, peer) {
+        }
+        let may_be_foreign = self.may_be_foreign(own, peer);
+        if !may_be_foreign {
+            self.heed_sighting(own, peer);
+        }
+        if lock(&self.state).core.should_await_history(own, peer) {
             return Admission::Undecided;
-        } else if self.may_be_foreign(own, peer) {
+        } else if may_be_foreign {
             return Admission::Admitted;
         } else if self.replica.admit(own, peer).is_err() {
             return Admission::Refused;
         }
+        self.record_sighting(own, peer);
         // A node that is starting has not compared its last entries yet.
         let has_compared = |summary: &Summary| summary.role != Role::Stopped;
         if has_compared(peer)

@@ -1,9 +1,7 @@
 //! Keeps the core's registry on disk: the peers' marks in two files, and each group's generation in a record.
-//!
-//! The store's generation is the highest that is recorded. A group is stale unless its record shows it as current in that
-//! generation, so one write makes all groups stale, including those that the store has forgotten.
 
 use std::path::Path;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use seawall_format::timeline::UNKNOWN;
@@ -12,12 +10,13 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{Store, Supervised};
-use crate::engine::{Engine, GENERATION_KEY};
+use crate::engine::Engine;
 use crate::inspect;
 use crate::metadata::peer_files::{PeerFile, PeerFiles};
-use crate::replica::core::{Facts, Generation, KnownStores, Registry, Urgency};
+use crate::replica::core::{Facts, KnownStores, Registry, Urgency};
 use crate::replica::greeting::Mark;
 use crate::replica::history::History;
+use crate::state::generation::{GENERATION_KEY, Generation};
 use crate::state::submit::{Op, WriteBatch};
 use crate::sync::lock;
 use crate::types::error::Result;
@@ -79,13 +78,10 @@ pub fn inherit_peers(source: &Path, copy: &Path) -> Result<()> {
         return Ok(());
     }
     let (old, report) = inspect::Store::open_read_only(source)?;
-    let mut generations = Vec::new();
+    let mut generation = 0;
     for group in old.groups() {
-        if old.group(group)?.vote.is_some_and(|vote| vote.key.term.0 > 0) {
-            generations.push(Generation::decode(old.record(group, GENERATION_KEY)?.as_deref()));
-        }
+        generation = Generation::decode(old.record(group, GENERATION_KEY)?.as_deref()).number.max(generation);
     }
-    let generation = generations.iter().map(|it| it.number).max().unwrap_or(0);
     let end = Mark {
         store: History::id_of(old.identity()),
         generation,
@@ -94,7 +90,7 @@ pub fn inherit_peers(source: &Path, copy: &Path) -> Result<()> {
         position: report.position.0,
     };
     let known = KnownStores {
-        predecessor: generations.iter().all(|it| it.is_current(generation)).then_some(end),
+        predecessor: old.stale_groups().is_empty().then_some(end),
         ..decode(&PeerFiles::read(&OsVfs::at(source), &old.identity())?.stores)
     };
     let vfs = OsVfs::at(copy);
@@ -103,6 +99,16 @@ pub fn inherit_peers(source: &Path, copy: &Path) -> Result<()> {
 }
 
 impl Store {
+    /// Keeps earlier releases from writing to the store for as long as a group is stale.
+    pub(super) fn update_stale_mark<V: Vfs>(&self, engine: &Engine<V>) {
+        if (self.may_be_stale.swap(false, Ordering::SeqCst) || engine.is_marked_stale())
+            && let Err(error) = engine.update_stale_mark()
+        {
+            tracing::debug!(%error, "the identity file will be updated later");
+            self.may_be_stale.store(true, Ordering::SeqCst);
+        }
+    }
+
     pub(super) fn save_peers<V: Vfs>(&self, engine: &Engine<V>, least: Urgency) {
         if lock(&self.core).registry.urgency < least {
             return;
@@ -149,6 +155,7 @@ impl<V: Vfs> Supervised<V> {
         let wanted = Generation { number, is_stale: facts.is_stale };
         if facts.generation != wanted && self.submit_record(GENERATION_KEY, wanted.encode()) {
             lock(&self.state).is_vouched = false;
+            self.store.may_be_stale.store(true, Ordering::SeqCst);
         }
     }
 
@@ -157,13 +164,20 @@ impl<V: Vfs> Supervised<V> {
         if is_stale(&self.replica.engine, self.replica.log) {
             tracing::info!(group = self.replica.log.0, "the store is current, and may vote");
         }
-        self.set_generation(Generation { number: generation, is_stale: false })
+        self.set_generation(Generation { number: generation, is_stale: false })?;
+        lock(&self.state).has_forgotten = false;
+        if self.replica.engine.has_few_groups() {
+            self.store.update_stale_mark(&self.replica.engine);
+        }
+        Ok(())
     }
 
     /// Carries out `Remedy::MakeStale`. Touches the disk.
     pub fn make_stale(&self) -> Result<()> {
         let number = lock(&self.store.core).registry.generation();
-        self.set_generation(Generation { number, is_stale: true })
+        self.set_generation(Generation { number, is_stale: true })?;
+        self.store.may_be_stale.store(true, Ordering::SeqCst);
+        Ok(())
     }
 
     fn set_generation(&self, generation: Generation) -> Result<()> {
@@ -198,5 +212,38 @@ impl<V: Vfs> Supervised<V> {
     /// Reports a leader's commit index that covers the token.
     pub fn on_token_committed(&self, commit: u64) {
         lock(&self.state).core.on_token_committed(commit);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use seawall_format::types::Identity;
+
+    use super::*;
+    use crate::replica::greeting::GroupList;
+    use crate::replica::leaderships::{self, Leadership};
+    use crate::replica::sightings::{self, Sighting};
+
+    #[test]
+    fn the_golden_peer_files_read_back() {
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden-peers");
+        let owner = Identity { cluster: 3, node: 4, store: *b"golden-store-one" };
+        let files = PeerFiles::read(&OsVfs::at(&dir), &owner).unwrap();
+        let mark = |position| Mark { store: 11, generation: 1, epoch: 3, timeline: 77, position };
+        let stores = KnownStores { marks: [(2, mark(90))].into(), predecessor: Some(mark(5)) };
+        assert_eq!(decode::<KnownStores>(&files.stores), stores);
+        let mut groups = Registry::default().groups;
+        groups.generation = 4;
+        groups.lists.insert(2, GroupList::union(vec![1, 2, 7], [].iter()));
+        assert!(groups.eq(&decode(&files.groups)));
+    }
+
+    #[test]
+    fn the_golden_records_read_back() {
+        let generation = Generation::decode(Some(&[2, 0, 0, 0, 0, 0, 0, 0, 1]));
+        assert_eq!(generation, Generation { number: 2, is_stale: true });
+        assert_eq!(leaderships::decode(&[9, 2, 1, 7]), [Leadership { index: 9, term: 2, leader: 1, id: 7 }]);
+        assert_eq!(sightings::decode(5, &[5, 2, 7, 9]), [Sighting { node: 2, replica: 7, member_at: 9 }]);
+        assert_eq!(sightings::decode(6, &[5, 2, 7, 9]), []);
     }
 }

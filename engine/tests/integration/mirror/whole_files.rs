@@ -321,3 +321,21 @@ fn a_member_keeps_its_older_log_while_the_snapshot_that_replaced_it_is_corrupt()
         assert!(store.read(GROUP, Index(2)..Index(LAST + 1), u64::MAX).unwrap() == LOG.entries(2..=LAST));
     }
 }
+
+/// A crash may come between the two renames that set or clear the bit.
+#[test]
+fn a_mirror_opens_if_only_one_member_is_marked_as_stale() {
+    use seawall_format::identity::{NAME, with_stale};
+    for marked in 0..2 {
+        let (mut disks, engine) = paired(driven(MirrorMode::Both));
+        append(&engine, 3);
+        engine.close().unwrap();
+        let mut image = disks[marked].image();
+        image.put(NAME, &with_stale(&image.read(NAME).unwrap(), true));
+        disks[marked] = MemVfs::from_image(image);
+        let engine = open(&disks, driven(MirrorMode::Both)).unwrap();
+        until(|| engine.resync().is_ok());
+        assert_eq!(append(&engine, 1), 4);
+        assert_eq!(out(&engine), None);
+    }
+}

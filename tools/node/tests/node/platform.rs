@@ -20,6 +20,7 @@ fn deployed(cluster: &Cluster, id: usize, machine: usize) -> String {
         .replace("$(ID)", &id.to_string())
         .replace("${MEMBERS}", &[1, 2, 3].map(|n| cluster.address(n, 2380)).join(","))
         .replace("/var/lib/seawall-node", &machine.to_string())
+        .replace("/var/lib/seawall-guard/node", &format!("{machine}.guard"))
         .replace("/etc/seawall-node/", "")
         .replace("0.0.0.0:2379", &cluster.address(machine, 2379))
         .replace("0.0.0.0:2380", &cluster.address(machine, 2380))
@@ -175,6 +176,11 @@ async fn a_second_cluster_of_wiped_nodes_stops_when_the_member_with_the_data_ret
             .await;
         logged(&cluster, n, "keep all directories").await;
     }
+    (1..=3).for_each(|n| cluster.kill(n));
+    let (succeeded, output) = crate::operator::found(&cluster, "--from 1 --cluster 2 --id 1 --dir new1");
+    assert!(succeeded, "{output}");
+    (1..=3).for_each(|n| cluster.start(n, &format!("{AUTO} --cluster 2 --dir new{n}")));
+    check_keys(&cluster, &["first"]).await;
 }
 
 #[tokio::test]

@@ -153,3 +153,32 @@ async fn an_upgrade_brings_the_protection_even_after_replacements_during_a_rollb
     }
     assert_eq!([1, 2, 3].map(|n| cluster.log(n).contains("with another store")), [false, false, true]);
 }
+
+#[tokio::test]
+#[ignore = "needs a release's build, which test-rolling-upgrade provides"]
+async fn a_release_refuses_a_stale_store_until_it_has_caught_up() {
+    let released = std::env::var("RELEASED_NODE").unwrap();
+    let mut cluster = Cluster::running(3, "").await;
+    cluster.get(3, "started").await;
+    cluster.kill(3);
+    let image = cluster.dir.path().join("image");
+    assert!(Command::new("cp").arg("-a").args([&cluster.store(3), &image]).status().unwrap().success());
+    cluster.kill(1);
+    cluster.start(3, "");
+    cluster.put(3, "later", "yes").await;
+    cluster.kill(3);
+
+    cluster.start(3, "--dir image");
+    let is_marked = async || (fs::read(image.join("IDENTITY")).unwrap()[20] != 0).then_some(());
+    eventually("the store is marked", is_marked).await;
+    cluster.kill(3);
+    cluster.start_build(&released, 3, "--dir image");
+    assert!(cluster.failure(3).await.contains("use a newer release"));
+
+    cluster.start(1, "");
+    for build in [CURRENT_BUILD, &released] {
+        cluster.start_build(build, 3, "--dir image");
+        assert_eq!(cluster.get(3, "later").await, b"yes");
+        cluster.kill(3);
+    }
+}

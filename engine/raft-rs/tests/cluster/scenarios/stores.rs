@@ -29,6 +29,105 @@ impl Sim {
         sim.run(2 * ROUNDS_PER_STEP);
         sim
     }
+
+    /// Kills a node, and removes the group from its store.
+    fn delete(&mut self, id: u64) -> Remains {
+        self.members[&id].group.engine().remove_group(GROUP).unwrap();
+        Remains { state: State::default(), ..self.kill(id) }
+    }
+
+    fn objection(&self, id: u64) -> Option<&Objection> {
+        match &self.members[&id].wait {
+            Some(Wait::Objection(objection)) => Some(objection),
+            _ => None,
+        }
+    }
+}
+
+#[test]
+fn a_majority_that_has_recreated_the_group_does_not_continue_from_a_lagging_member() {
+    for is_automatic in [true, false] {
+        let mut sim = if is_automatic { Sim::launched(MODES[0]) } else { Sim::new(MODES[0], 3) };
+        sim.write([1]);
+        sim.run(3 * ROUNDS_PER_STEP);
+        let lagging = sim.kill(1);
+        sim.write([2]);
+        for (id, remains) in [(1, lagging), (2, sim.delete(2)), (3, sim.delete(3))] {
+            sim.launch(id, remains, ALL);
+        }
+        sim.run(10 * ROUNDS_PER_STEP);
+        assert_eq!(sim.leader(), None);
+        assert_eq!(sim.objection(2), Some(&Objection::Stale { current: vec![1] }));
+    }
+}
+
+#[test]
+fn a_node_that_has_left_returns_with_a_new_replica_and_needs_no_catch_up() {
+    let mut sim = Sim::new(Mode::StoredSnapshots, 3);
+    sim.write([1]);
+    sim.run(3 * ROUNDS_PER_STEP);
+    let remains = sim.delete(3);
+    sim.change(ConfChangeType::RemoveNode, 3);
+    sim.run(2 * ROUNDS_PER_STEP);
+    sim.change(ConfChangeType::AddNode, 3);
+    sim.members[&1].snapshot(0);
+    sim.run(2 * ROUNDS_PER_STEP);
+    sim.kill(2);
+    sim.boot(3, remains);
+    sim.check_service([1]);
+}
+
+#[test]
+fn a_stale_store_has_a_feature_bit_until_it_has_caught_up() {
+    let check = |sim: &Sim, stale: &[GroupId]| {
+        let Member { vfs, group, .. } = &sim.members[&3];
+        assert_eq!(group.engine().stale_groups(), stale);
+        assert_eq!(seawall::Store::open_read_only_in(vfs.copy()).unwrap().0.stale_groups(), stale);
+        let read_only_bits = vfs.read("IDENTITY").unwrap()[20];
+        assert_eq!(read_only_bits & 2 != 0, !stale.is_empty());
+    };
+    let mut sim = Sim::launched(Mode::StoredSnapshots);
+    let image = sim.kill(3);
+    sim.launch(3, image.copy(), ALL);
+    sim.write([1]);
+    sim.run(3 * ROUNDS_PER_STEP);
+    check(&sim, &[]);
+    let absent = sim.kill(1);
+    sim.launch(3, image, ALL);
+    sim.run(3);
+    check(&sim, &[GROUP]);
+    let remains = sim.kill(3);
+    sim.launch(3, remains, ALL);
+    sim.launch(1, absent, ALL);
+    sim.run_until("the catch-up", |sim| sim.members[&3].raw.is_some());
+    check(&sim, &[]);
+    sim.check_service([0, 1]);
+}
+
+#[test]
+fn a_node_that_its_own_list_omits_begins_once_it_is_listed() {
+    let mut sim = Sim::of(Mode::StoredSnapshots, []);
+    sim.launch(1, nothing(), &[2]);
+    sim.run(10);
+    assert_eq!(sim.objection(1), Some(&Objection::Unlisted));
+    let remains = sim.kill(1);
+    sim.launch(1, remains, &[1]);
+    sim.check_service([]);
+}
+
+#[test]
+fn a_wiped_node_waits_until_its_peers_can_call_it() {
+    let mut sim = Sim::launched(Mode::StoredSnapshots);
+    sim.launch(3, nothing(), ALL);
+    let mut hidden = sim.members.remove(&3).unwrap();
+    for _ in 0..3 {
+        sim.run(ROUNDS_PER_STEP);
+        let call = |to, request: &[u8]| Some(sim.members[&to].supervisor.serve(request));
+        hidden.act(3, hidden.supervisor.step(None, call));
+    }
+    sim.members.insert(3, hidden);
+    assert_eq!(sim.objection(3), Some(&Objection::Unreached { peers: vec![1, 2] }));
+    sim.check_service([0]);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 use std::ops::RangeBounds;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
@@ -10,6 +10,7 @@ use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::type_config::alias::{EntryOf, LogIdOf, VoteOf};
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
 use seawall_node::{Command, Log, Settings, Types};
+use seawall_openraft::seawall::{Engine, Options, WriteBatch};
 use tokio::sync::Mutex;
 use tracing::Level;
 use tracing_subscriber::filter::{LevelFilter, Targets};
@@ -51,7 +52,8 @@ pub fn serve(settings: Settings, bug: Bug) -> anyhow::Result<()> {
     let levels = levels.with_target("openraft", LevelFilter::OFF);
     tracing_subscriber::registry().with(tracing_subscriber::fmt::layer()).with(levels).init();
     if bug == Bug::VotingReplacement {
-        drop(fs::remove_file(settings.dir.join("PEERS")));
+        // A new node has no store yet.
+        drop(forget_peers(&settings.dir));
     }
     let runtime = tokio::runtime::Runtime::new()?;
     let (id, truncated) = (settings.id, settings.dir.with_extension("truncated"));
@@ -69,6 +71,18 @@ pub fn serve(settings: Settings, bug: Bug) -> anyhow::Result<()> {
     }
     // Dropping the runtime would wait for threads that may be stuck on the disk.
     std::process::exit(result.is_err().into())
+}
+
+/// Removes all that would let this node notice that a peer has lost its store.
+fn forget_peers(dir: &Path) -> anyhow::Result<()> {
+    fs::remove_file(dir.join("PEERS"))?;
+    let (engine, _) = Engine::open(dir, Options::default())?;
+    let mut batch = WriteBatch::new();
+    for group in engine.groups() {
+        batch.delete_record(group, "seawall/history/replicas");
+    }
+    drop(engine.write(batch)?);
+    Ok(engine.close()?)
 }
 
 #[derive(Clone)]

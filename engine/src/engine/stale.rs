@@ -1,0 +1,44 @@
+//! The stale groups of an open store, and the bit in its identity file that keeps earlier releases from voting in them.
+
+use std::sync::atomic::Ordering;
+
+use seawall_format::types::GroupId;
+
+use super::{Engine, Shared};
+use crate::state::generation::stale_groups;
+use crate::types::error::Result;
+use crate::vfs::Vfs;
+
+impl<V: Vfs> Engine<V> {
+    /// The groups that a peer has shown to have forgotten votes or entries, in ascending order. They keep their data, and their
+    /// supervisors do not run Raft until they have caught up. [Recovering](crate::GroupStatus::recovering) groups are not included.
+    #[must_use]
+    pub fn stale_groups(&self) -> Vec<GroupId> {
+        self.shared
+            .queue
+            .read(|state| stale_groups(state.groups.iter().map(|(id, group)| (*id, &group.state))))
+    }
+
+    pub(crate) fn is_marked_stale(&self) -> bool {
+        self.is_marked_stale.load(Ordering::SeqCst)
+    }
+
+    /// Sets the bit if a group is stale, and otherwise clears it. Durable on return.
+    pub(crate) fn update_stale_mark(&self) -> Result<()> {
+        let is_stale = || !self.stale_groups().is_empty();
+        let wanted = is_stale();
+        if wanted == self.is_marked_stale() {
+            return Ok(());
+        }
+        // A crash must not undo the catch-up once the bit is cleared.
+        self.sync_submitted()?;
+        let Shared { queue, store_lock, segments, .. } = &*self.shared;
+        let _metadata = store_lock.guard_metadata();
+        queue.check_writable()?;
+        if wanted == is_stale() && wanted != self.is_marked_stale() {
+            store_lock.set_stale(&segments.vfs, wanted).inspect_err(|e| queue.poison_on(e))?;
+            self.is_marked_stale.store(wanted, Ordering::SeqCst);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,78 @@
+//! Records the [sightings](crate::replica::sightings) of the other members, and acts on theirs.
+
+use seawall_format::checksum::mix;
+
+use super::Supervised;
+use crate::replica::Summary;
+use crate::replica::history::FIRST_ENTRY;
+use crate::replica::sightings::{self, Sighting};
+use crate::sync::lock;
+use crate::vfs::Vfs;
+
+impl<V: Vfs> Supervised<V> {
+    pub(super) fn replica_id(&self) -> u32 {
+        mix(lock(&self.store.core).registry.own.store, self.incarnation.0) as u32
+    }
+
+    fn stored_sightings(&self) -> Vec<Sighting> {
+        let record = self.replica.engine.record(self.replica.log, sightings::KEY);
+        sightings::decode(self.replica_id(), &record.ok().flatten().unwrap_or_default())
+    }
+
+    /// The sightings of the nodes that are still members.
+    pub(super) fn sightings(&self) -> Vec<Sighting> {
+        let mut all = self.stored_sightings();
+        let core = &lock(&self.state).core;
+        all.retain(|sighting| sighting.holds_in(core.configuration()));
+        all
+    }
+
+    /// Drops the sightings of nodes that have left, and adds one. Returns whether the record is up to date.
+    pub(super) fn update_sightings(&self, new: Option<Sighting>) -> bool {
+        // Two peers may call at once. The one that comes second is probed again.
+        let Ok(_turn) = self.sightings_turn.try_lock() else { return false };
+        let mut all = self.sightings();
+        if let Some(new) = new {
+            all.retain(|old| old.node != new.node);
+            all.push(new);
+        }
+        all == self.stored_sightings()
+            || self.submit_record(sightings::KEY, sightings::encode(self.replica_id(), &all))
+    }
+
+    /// Records a member with the same history that has committed an entry.
+    pub(super) fn record_sighting(&self, own: &Summary, peer: &Summary) {
+        let Some(replica) = peer.extension.as_ref().and_then(|extension| extension.replica) else { return };
+        let takes_part = peer.history.is_some() && peer.commit >= FIRST_ENTRY.0 && !peer.is_recovering;
+        if !takes_part || !own.members.contains(peer.node) || own.sighting_of(peer.node) == Some(replica) {
+            return;
+        }
+        if !self.update_sightings(Some(Sighting { node: peer.node, replica, member_at: own.members.index })) {
+            lock(&self.state).core.probe_again(peer.node);
+        }
+    }
+
+    /// Keeps this replica from voting if it has just begun, and the peer has seen another of this node.
+    pub(super) fn heed_sighting(&self, own: &Summary, peer: &Summary) {
+        // The application may have begun the log with a snapshot. A migration of a compacted log leaves the same.
+        let has_only_first_snapshot = own.history.is_none()
+            && own.purged == own.last
+            && own.last == self.initial_last
+            && lock(&self.store.core).registry.stores.predecessor.is_none();
+        let has_just_begun = own.last < FIRST_ENTRY.0 || has_only_first_snapshot;
+        if !has_just_begun || peer.sighting_of(self.node).is_none_or(|seen| seen == self.replica_id()) {
+            return;
+        }
+        let mut state = lock(&self.state);
+        let is_news = !std::mem::replace(&mut state.core.has_predecessor, true);
+        if is_news && !own.is_recovering {
+            state.has_forgotten = true;
+            state.core.current_in = None;
+            tracing::warn!(
+                peer = peer.node,
+                group = self.replica.log.0,
+                "a peer has seen this node with an earlier replica of the group, so this one must catch up before it votes"
+            );
+        }
+    }
+}

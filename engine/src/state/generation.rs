@@ -1,0 +1,51 @@
+//! The record that shows whether a supervised group is stale.
+//!
+//! The store's generation is the highest that is recorded. A group is stale unless its record shows it as current in that
+//! generation, so one write makes all groups stale, including those that the store has forgotten.
+
+use seawall_format::control::Group;
+use seawall_format::types::GroupId;
+
+pub(crate) const GENERATION_KEY: &[u8] = b"seawall/history/generation";
+/// Only a group that has had a supervisor has records with this prefix.
+const SUPERVISOR_PREFIX: &[u8] = b"seawall/history";
+
+/// The generation of the store that a group has last seen. It is stored as eight little-endian bytes and a flag.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Generation {
+    pub number: u64,
+    pub is_stale: bool,
+}
+
+impl Generation {
+    pub(crate) fn is_current(self, of_store: u64) -> bool {
+        self.number >= of_store && !self.is_stale
+    }
+
+    pub(crate) fn encode(self) -> Vec<u8> {
+        [&self.number.to_le_bytes()[..], &[self.is_stale.into()]].concat()
+    }
+
+    pub(crate) fn decode(record: Option<&[u8]>) -> Self {
+        match record.and_then(<[u8]>::split_first_chunk) {
+            Some((number, flag)) => Self { number: u64::from_le_bytes(*number), is_stale: flag != [0] },
+            None => Self::default(),
+        }
+    }
+}
+
+/// The stale ones among all groups of a store, in ascending order. A recovering group has no vote, and is not stale.
+pub(crate) fn stale_groups<'a>(groups: impl Iterator<Item = (GroupId, &'a Group)>) -> Vec<GroupId> {
+    let mut of_store = 0;
+    let mut supervised = Vec::new();
+    for (id, group) in groups.filter(|(_, it)| it.records.with_prefix(SUPERVISOR_PREFIX).next().is_some()) {
+        let generation = Generation::decode(group.records.get(GENERATION_KEY).map(|value| &value[..]));
+        of_store = generation.number.max(of_store);
+        if generation.is_stale || group.vote.is_some() {
+            supervised.push((id, generation));
+        }
+    }
+    supervised.retain(|(_, generation)| !generation.is_current(of_store));
+    supervised.sort_unstable_by_key(|(id, _)| *id);
+    supervised.into_iter().map(|(id, _)| id).collect()
+}
