@@ -125,6 +125,11 @@ impl Admission {
         check_state_size(self.state_bytes.saturating_add_signed(growth), &self.longest)
     }
 
+    /// Whether the state of all groups has taken three quarters of its limit.
+    pub(crate) fn is_state_nearly_full(&self) -> bool {
+        self.state_bytes > self.longest.state() / 4 * 3
+    }
+
     /// Counts a validated batch against the limits, until [`Admission::release`].
     #[inline(always)]
     pub(crate) fn charge(&mut self, groups: &mut SubmittedGroups, group: GroupId, draft: &ValidatedBatch) {

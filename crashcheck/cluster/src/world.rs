@@ -46,6 +46,8 @@ struct Node {
     image: Option<platform::Image>,
     is_supervised: bool,
     groups: BTreeMap<u64, Placement>,
+    /// The groups that it has deleted after it left them.
+    left_groups: Vec<u64>,
     /// When it starts, if it is down. `None` while it runs, or if it stays down.
     starts_at: Option<Duration>,
     /// How its next crash ends, and how long it then stays down.
@@ -87,6 +89,7 @@ impl World {
             image: None,
             is_supervised: !config.habits(id).starts_unsupervised,
             groups: BTreeMap::new(),
+            left_groups: Vec::new(),
             starts_at: Some(Duration::ZERO),
             next_exit: Exit::Kill,
             next_downtime: Duration::ZERO,

@@ -98,6 +98,10 @@ impl<V: Vfs> Engine<V> {
         self.shared.options.driver == Driver::Caller
     }
 
+    pub(crate) fn is_state_nearly_full(&self) -> bool {
+        self.shared.queue.read(|state| state.admission.is_state_nearly_full())
+    }
+
     pub(crate) fn has_few_groups(&self) -> bool {
         self.shared.queue.read(|state| state.groups.len()) <= FEW_GROUPS
     }

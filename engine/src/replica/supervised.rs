@@ -17,10 +17,12 @@ mod warnings;
 
 use std::any::Any;
 use std::collections::BTreeSet;
+use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use rustc_hash::FxBuildHasher;
 use seawall_format::types::{
     Digest, Entry, GroupId, Incarnation, Index, LogId, SnapshotOwner, SnapshotPointer,
 };
@@ -132,6 +134,8 @@ struct State {
     is_vouched: bool,
     /// It is stale because its node had an earlier replica, even if the store has not recorded that yet.
     has_forgotten: bool,
+    /// A hash of the members to which the sightings were last reduced.
+    sighted_members: u64,
 }
 
 /// One group under the store's supervisor.
@@ -157,6 +161,7 @@ impl<V: Vfs> Supervised<V> {
             recorded_term: 0,
             is_vouched: replica.engine.is_vouched(replica.log),
             has_forgotten: false,
+            sighted_members: 0,
         };
         replica.engine.set_supervised();
         if library == Library::Openraft {
@@ -191,6 +196,15 @@ impl<V: Vfs> Supervised<V> {
             .submit(engine, batch)
             .inspect_err(|error| tracing::debug!(%error, "a record will be stored later"))
             .is_ok()
+    }
+
+    /// Whether a record that only helps to detect faults may grow. It must not take the space of a vote or a new group.
+    fn may_record_more(&self) -> bool {
+        let is_full = self.replica.engine.is_state_nearly_full();
+        if is_full {
+            self.warn_of_full_state();
+        }
+        !is_full
     }
 
     /// Sets how long the group waits for absent peers after a cut write.
@@ -294,12 +308,13 @@ impl<V: Vfs> Supervised<V> {
 
     /// Reports the running Raft's configuration. Touches the disk only to record that a member has left.
     pub fn observe_configuration(&self, configuration: Configuration) {
+        let members = FxBuildHasher.hash_one((&configuration.voters, &configuration.learners));
         let mut state = lock(&self.state);
-        let has_changed = !state.core.configuration().nodes().eq(configuration.nodes());
         state.core.set_configuration(configuration);
+        let has_changed = state.sighted_members != members;
         drop(state);
-        if has_changed {
-            self.update_sightings(None);
+        if has_changed && self.update_sightings(None) {
+            lock(&self.state).sighted_members = members;
         }
     }
 

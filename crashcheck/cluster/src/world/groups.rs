@@ -139,6 +139,7 @@ impl World {
     fn tend(&mut self, process: &Process, group: u64) -> anyhow::Result<()> {
         let Process { context, application } = process;
         let is_unaware = self.witnesses.is_unaware(context.node);
+        let has_returned = self.nodes[&context.node].left_groups.contains(&group);
         let Some(placement) = self.node(context.node).groups.get_mut(&group) else { return Ok(()) };
         if placement.is_deleted {
             self.strike(|_| {
@@ -157,7 +158,8 @@ impl World {
             return if is_due { placement.open(process, group) } else { Ok(()) };
         };
         placement.watch(process, group, &view);
-        placement.is_current |= view.is_running && !is_unaware;
+        // A peer that has missed the node's absence still remembers its earlier replica.
+        placement.is_current |= view.is_running && !is_unaware && (view.applied > 1 || !has_returned);
         if placement.is_current && !context.disk.exposure().media_fault && process.is_stale(group) {
             context.fail(Kind::NeedlessRefusal, group, "it counts as stale");
         }
@@ -215,7 +217,11 @@ impl World {
         };
         if members.iter().all(knows_membership) {
             for id in &self.all() - &members {
-                self.node(id).groups.entry(group).and_modify(|placement| placement.is_deleted = true);
+                let node = self.node(id);
+                if let Some(placement) = node.groups.get_mut(&group) {
+                    placement.is_deleted = true;
+                    node.left_groups.push(group);
+                }
             }
         }
     }

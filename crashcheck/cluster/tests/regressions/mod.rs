@@ -397,6 +397,9 @@ fn seeds_that_have_failed_pass() {
         (Openraft010, 301_391, "a replacement follows the growing log of a peer that has started meanwhile"),
         (RaftRs, 296_601, "a node that is catching up retains the last copy of an entry"),
         (Openraft09, 265_590, "a full leader whose store has another id resumes its term at each restart"),
+        (RaftRs, 2_504_163, "an old group's member returns before the new one has recorded its history id"),
+        (Openraft010, 2_600_425, "a replacement catches up in the step that introduces it"),
+        (Openraft09, 2_600_568, "the supervisor's records leave no space for a vote"),
         (RaftRs, 221_397, "both copies of a vote in the active segment are damaged"),
     ] {
         let mut plan = Plan::draw(framework, seed);

@@ -109,6 +109,10 @@ impl<V: Vfs> Supervised<V> {
         let is_admitted = admission != Admission::Refused;
         if admission == Admission::Admitted {
             self.on_greeting(node, summary.as_ref().and_then(Summary::greeting));
+            // That may have introduced an empty store, which takes the history id before it takes any entry.
+            if let Some(peer) = summary.as_ref().filter(|_| own.is_recovering && own.history.is_none()) {
+                self.admit(&own, peer);
+            }
             if summary.as_ref().is_some_and(|peer| peer.greeting().is_none() && peer.role != Role::Stopped) {
                 lock(&self.store.core).registry.forget(node);
             }

@@ -18,10 +18,13 @@ impl<V: Vfs> Supervised<V> {
         leaderships::decode(&record.ok().flatten().unwrap_or_default())
     }
 
-    /// Returns whether the record has them, or newer ones.
+    /// Returns whether the record has as many of the newest as fit.
     fn add_leaderships(&self, new: &[Leadership]) -> bool {
         let known = self.leaderships();
-        let all = leaderships::merge(&known, new);
+        let mut all = leaderships::merge(&known, new);
+        if all.len() > known.len() && !self.may_record_more() {
+            all.drain(..all.len() - known.len());
+        }
         all == known || self.submit_record(leaderships::KEY, leaderships::encode(&all))
     }
 

@@ -47,7 +47,14 @@ impl<V: Vfs> Supervised<V> {
         if !takes_part || !own.members.contains(peer.node) || own.sighting_of(peer.node) == Some(replica) {
             return;
         }
-        if !self.update_sightings(Some(Sighting { node: peer.node, replica, member_at: own.members.index })) {
+        let has_room = own.sighting_of(peer.node).is_some() || self.may_record_more();
+        if has_room
+            && !self.update_sightings(Some(Sighting {
+                node: peer.node,
+                replica,
+                member_at: own.members.index,
+            }))
+        {
             lock(&self.state).core.probe_again(peer.node);
         }
     }

@@ -17,6 +17,7 @@ pub(super) struct Warnings {
     routing: Once,
     unattended: Once,
     other_id: Once,
+    full_state: Once,
     pub(super) unsaved_peers: Once,
 }
 
@@ -27,6 +28,7 @@ impl Default for Warnings {
             routing: Once::new(),
             unattended: Once::new(),
             other_id: Once::new(),
+            full_state: Once::new(),
             unsaved_peers: Once::new(),
         }
     }
@@ -35,6 +37,14 @@ impl Default for Warnings {
 impl<V: Vfs> Supervised<V> {
     fn warn(&self, once: &Once, text: std::fmt::Arguments<'_>) {
         once.call_once(|| tracing::warn!(group = self.replica.log.0, "{text}"));
+    }
+
+    pub(super) fn warn_of_full_state(&self) {
+        let text = format_args!(
+            "the state of all groups is near its limit, so no further leaderships and replicas are recorded, and a fork or a \
+             recreated group may go unnoticed; remove groups or records, or migrate to a store with larger segments"
+        );
+        self.warn(&self.store.warnings.full_state, text);
     }
 
     /// Logs a malformed request. Its sender cannot be identified, but logs the failure with this node's name.
