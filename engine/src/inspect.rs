@@ -9,6 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use seawall_format::control::{Group, Groups};
+use seawall_format::timeline::Lineage;
 use seawall_format::types::{
     Entry, GroupId, Identity, Incarnation, Index, LogId, Position, SegmentId, SnapshotOwner, Term,
 };
@@ -115,6 +116,7 @@ pub struct Store<V: Vfs = OsVfs> {
     sealed: BTreeMap<SegmentId, Arc<SegmentReader<V>>>,
     newest: Arc<SegmentReader<V>>,
     report: RecoveryReport,
+    lineage: Lineage,
 }
 
 impl Store<OsVfs> {
@@ -186,6 +188,7 @@ impl<V: Vfs> Store<V> {
         current.check_dictionary(facts.dictionary_tags())?;
         let mut identified = identified.clone();
         identified.is_replacement |= verdict.is_replacement;
+        let lineage = recovery::lineage::recovered(&facts, &verdict).without_segments();
         let mut view = recovery::view(&facts, verdict);
         let misread = &mut view.report.misread;
         let mut lost = recovery::check_snapshots(vfs, shape, &view.groups, facts.has_snapshots, misread)?;
@@ -214,6 +217,7 @@ impl<V: Vfs> Store<V> {
             sealed,
             newest,
             report: report.clone(),
+            lineage,
         };
         Ok((store, report))
     }
@@ -279,6 +283,10 @@ impl<V: Vfs> Store<V> {
             recovering: self.identified.is_replacement && g.vote.is_none(),
             lost: self.report.lost.iter().filter(|lost| lost.group() == Some(group)).cloned().collect(),
         })
+    }
+
+    pub(crate) fn lineage(&self) -> &Lineage {
+        &self.lineage
     }
 
     /// As [`Engine::stale_groups`](crate::Engine::stale_groups).

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use seawall::internals::Staging;
 
-use crate::inventory::{is_seawall, owner, splits_a_mirror};
+use crate::inventory::{is_seawall, only_store, owner, splits_a_mirror};
 use crate::{Error, Result};
 use files::Lock;
 use marker::{Content, Marker, Role};
@@ -159,10 +159,9 @@ impl Handover {
     /// [`Error::InUse`] if the copy is still open, [`Error::TargetNotEmpty`] if something took the target path meanwhile,
     /// [`Error::Path`] or [`Error::Io`]. Call [`Handover::begin`] again to continue.
     pub fn commit(mut self) -> Result<()> {
-        if is_seawall(&self.source) && is_seawall(&self.staging) {
-            Staging::inherit_cut(&self.source, &self.staging)
-                .map_err(Error::of_target("record a cut write in"))?;
-            seawall::replica::supervised::inherit_peers(&self.source, &self.staging)
+        if let Some((source, copy)) = only_store(&self.source).zip(only_store(&self.staging)) {
+            Staging::inherit_cut(&source, &copy).map_err(Error::of_target("record a cut write in"))?;
+            seawall::replica::supervised::inherit(&source, &copy)
                 .map_err(Error::of_target("record the peers in"))?;
         }
         self.reserve()?;
@@ -187,7 +186,7 @@ impl Handover {
         let mut parents = vec![files::parent(&source), files::parent(&target)];
         parents.dedup();
         let _locks = parents.into_iter().map(Lock::directory).collect::<Result<_>>()?;
-        let _unguarded = Staging::new(&staging, is_seawall(&target) || is_seawall(&displaced));
+        let _unguarded = Staging::new(&source, &staging, is_seawall(&target) || is_seawall(&displaced));
         Ok(Self {
             source,
             target,

@@ -39,6 +39,15 @@ pub(crate) fn splits_a_mirror(path: &Path) -> bool {
     subdirectories(path).filter(|dir| splits_a_mirror(dir)).count() % 2 == 1
 }
 
+/// The seawall store at or below a path, if there is exactly one.
+pub(crate) fn only_store(path: &Path) -> Option<PathBuf> {
+    fn stores(path: PathBuf) -> Vec<PathBuf> {
+        if is_seawall(&path) { vec![path] } else { subdirectories(&path).flat_map(stores).collect() }
+    }
+    let [store] = stores(path.to_owned()).try_into().ok()?;
+    Some(store)
+}
+
 fn subdirectories(path: &Path) -> impl Iterator<Item = PathBuf> {
     let entries = fs::read_dir(path).into_iter().flatten().flatten();
     entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).map(|dir| dir.path())

@@ -191,6 +191,9 @@ impl Builder {
         if !options.allow_any_file_system {
             crate::engine::create::refuse_network(dir)?;
         }
+        if self.readable_by.is_some_and(|release| !release.supports(Feature::ApplicationRecords)) {
+            Staging::forbid_records(dir);
+        }
         self.with_guard_for(dir)
             .without_guard_if(Staging::extends_store(dir))
             .create_in(&OsVfs::at(dir), options)

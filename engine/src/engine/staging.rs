@@ -17,10 +17,16 @@ use crate::types::error::{Error, Result};
 use crate::types::options::Options;
 use crate::vfs::os::OsVfs;
 
-/// Each with whether its migration extends an existing store.
-static DIRECTORIES: Mutex<BTreeMap<PathBuf, bool>> = Mutex::new(BTreeMap::new());
+struct Migration {
+    source: PathBuf,
+    extends_store: bool,
+    /// The copy need not be readable by a release without application records.
+    allows_records: bool,
+}
 
-fn directories() -> MutexGuard<'static, BTreeMap<PathBuf, bool>> {
+static DIRECTORIES: Mutex<BTreeMap<PathBuf, Migration>> = Mutex::new(BTreeMap::new());
+
+fn directories() -> MutexGuard<'static, BTreeMap<PathBuf, Migration>> {
     DIRECTORIES.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -29,10 +35,13 @@ fn directories() -> MutexGuard<'static, BTreeMap<PathBuf, bool>> {
 pub struct Staging(PathBuf);
 
 impl Staging {
-    /// Registers the path that the application will be asked to open.
+    /// Registers the paths that the application will be asked to open.
     #[must_use]
-    pub fn new(dir: &Path, extends_store: bool) -> Self {
-        directories().insert(dir.to_owned(), extends_store);
+    pub fn new(source: &Path, dir: &Path, extends_store: bool) -> Self {
+        directories().insert(
+            dir.to_owned(),
+            Migration { source: source.to_owned(), extends_store, allows_records: true },
+        );
         Self(dir.to_owned())
     }
 
@@ -50,9 +59,23 @@ impl Staging {
         directories().keys().any(|staging| dir.starts_with(staging))
     }
 
+    pub(super) fn is_source(dir: &Path) -> bool {
+        directories().values().any(|it| dir.starts_with(&it.source))
+    }
+
+    pub(super) fn forbid_records(dir: &Path) {
+        for (staging, migration) in directories().iter_mut() {
+            migration.allows_records &= !dir.starts_with(staging);
+        }
+    }
+
+    pub(crate) fn allows_records(dir: &Path) -> bool {
+        directories().iter().all(|(staging, it)| it.allows_records || !dir.starts_with(staging))
+    }
+
     /// Whether a store that is created there only shows the node's id, and is then replaced by a copy of the existing one.
     pub(super) fn extends_store(dir: &Path) -> bool {
-        directories().iter().any(|(staging, extends_store)| *extends_store && dir.starts_with(staging))
+        directories().iter().any(|(staging, it)| it.extends_store && dir.starts_with(staging))
     }
 
     /// Fails if the guard file refuses the copy. Any other error is left to the open.

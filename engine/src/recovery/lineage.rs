@@ -74,7 +74,7 @@ pub(crate) fn newest_timeline(facts: &Facts, newest: &SegmentFact) -> u64 {
 }
 
 /// The lineage of the recovered log. Timelines that no manifest has listed are taken from their segments.
-pub(super) fn recovered(facts: &Facts, verdict: &Verdict) -> Lineage {
+pub(crate) fn recovered(facts: &Facts, verdict: &Verdict) -> Lineage {
     let newest = &facts.segments[verdict.newest];
     let Header { epoch, recovered_to, .. } = *newest.known_header().expect("the newest segment has a header");
     let mut lineage = newest.manifest().map_or(Lineage::since(epoch), |it| it.lineage.without_segments());

@@ -38,7 +38,7 @@ use super::configuration::Configuration;
 use super::extension::Notice;
 use super::summary::{Role, Summary};
 use contacts::Contact;
-pub(super) use registry::{KnownStores, Registry, Urgency};
+pub(super) use registry::{KnownGroups, KnownStores, Predecessor, Registry, Urgency};
 use repair::Trouble;
 pub(super) use review::Answer;
 pub(super) use store::{Doubt, StoreCore};

@@ -3,7 +3,9 @@
 //! The marks of stores cannot show that a store has removed a group and created it again, or that an application has declared a
 //! lost group new. So each summary lists these sightings, and an empty replica that finds its node there must catch up.
 
+use seawall_format::checksum::mix;
 use seawall_format::record::{put_varint, take_varint};
+use seawall_format::types::Incarnation;
 
 use super::configuration::Configuration;
 use super::summary::Summary;
@@ -36,6 +38,10 @@ impl Summary {
     pub(super) fn has_predecessor(&self) -> bool {
         self.extension.as_ref().is_some_and(|extension| extension.has_predecessor)
     }
+}
+
+pub(super) fn replica_id(store: u64, incarnation: Incarnation) -> u32 {
+    mix(store, incarnation.0) as u32
 }
 
 pub(super) fn encode(owner: u32, all: &[Sighting]) -> Vec<u8> {

@@ -10,6 +10,7 @@ mod exchange;
 mod facts;
 pub mod first_members;
 mod histories;
+mod inheritance;
 mod members;
 mod remedies;
 mod stores;
@@ -40,8 +41,9 @@ use crate::types::error::Error;
 use crate::vfs::Vfs;
 pub use adoption::{Adoption, Continuation};
 use facts::Cache;
+pub use inheritance::inherit;
 use remedies::SharedRepair;
-pub use stores::{inherit_peers, is_stale};
+pub use stores::is_stale;
 use warnings::Warnings;
 
 /// A step stops fetching after this many bytes, so that it returns to the application's loop.

@@ -1,15 +1,15 @@
 //! Supervised peers take a migrated store for its source, and so notice if that was an old copy.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
 use raft::RawNode;
 use raft::eraftpb::Message;
-use seawall::{CreateOptions, Engine, GroupId, Options};
+use seawall::{CreateOptions, Engine, GroupId, Options, Release};
 use seawall_raft::{Action, Group, Running, Supervisor, Writer};
 
-use super::temporary;
+use super::{assert_fails, temporary};
 use crate::raft_rs::migrate;
 use crate::{Migration, Source};
 
@@ -57,22 +57,100 @@ fn run(paths: [&Path; 2]) -> Vec<GroupId> {
     groups[1].engine().stale_groups()
 }
 
-#[test]
-fn a_migrated_store_is_stale_only_if_its_source_was_old() {
-    for is_old in [false, true] {
-        let (_dir, [peer, current, image, new]) = temporary(["peer", "current", "image", "new"]);
-        for (id, path) in [(1, &peer), (2, &current)] {
-            open(path, id, true).bootstrap(&([1, 2, 3], []).into(), b"").unwrap();
-        }
-        assert_eq!(run([&peer, &current]), []);
-        assert!(Command::new("cp").arg("-r").args([&current, &image]).status().unwrap().success());
-        assert_eq!(run([&peer, &current]), []);
-        migrate(
-            Migration::new(if is_old { &image } else { &current }, &new, 2),
-            |path| Ok(Source::of_node(open(path, 2, false), 2)),
-            |path, is_new| Ok(open(path, 2, is_new)),
-        )
-        .unwrap();
-        assert_eq!(run([&peer, &new]), Vec::from_iter(is_old.then_some(GroupId(1))));
+/// Two stores that have run together, and an older copy of the second.
+fn begin() -> (tempfile::TempDir, [PathBuf; 3]) {
+    let (dir, [peer, current, image]) = temporary(["peer", "current", "image"]);
+    for (id, path) in [(1, &peer), (2, &current)] {
+        open(path, id, true).bootstrap(&([1, 2, 3], []).into(), b"").unwrap();
     }
+    assert_eq!(run([&peer, &current]), []);
+    assert!(Command::new("cp").arg("-r").args([&current, &image]).status().unwrap().success());
+    assert_eq!(run([&peer, &current]), []);
+    (dir, [peer, current, image])
+}
+
+/// Migrates a store, and checks what the copy has before any supervisor runs on it.
+fn moved(old: &Path, id: u64) -> PathBuf {
+    let recorded = |path| {
+        let (store, _) = seawall::Store::open_read_only(path).unwrap();
+        let records =
+            ["seawall/history", "seawall/history/leaders"].map(|key| store.record(GroupId(1), key).unwrap());
+        (records, store.stale_groups())
+    };
+    let before = recorded(old);
+    let new = PathBuf::from(format!("{}-new", old.display()));
+    let source = |path: &Path| Ok(Source::of_node(open(path, id, false), id));
+    migrate(Migration::new(old, &new, id), source, |path, is_new| Ok(open(path, id, is_new))).unwrap();
+    assert_eq!(recorded(&new), before);
+    new
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Past {
+    Current,
+    /// An old copy that has since had as many opens and writes as the current store.
+    Reverted,
+    KnownAsStale,
+    GroupRecreated,
+}
+
+#[test]
+fn no_migration_of_either_node_changes_whether_a_store_is_stale() {
+    for past in [Past::Current, Past::Reverted, Past::KnownAsStale, Past::GroupRecreated] {
+        for migrations in [&[1, 2][..], &[2, 2]] {
+            let (_dir, [peer, current, image]) = begin();
+            let mut paths =
+                [peer, if matches!(past, Past::Reverted | Past::KnownAsStale) { image } else { current }];
+            match past {
+                Past::Current => {}
+                Past::Reverted => {
+                    let engine = open(&paths[1], 2, false).engine().clone();
+                    (2..30).for_each(|id| engine.create_group(GroupId(id)).unwrap());
+                }
+                Past::KnownAsStale => assert_eq!(run([&paths[0], &paths[1]]), [GroupId(1)]),
+                Past::GroupRecreated => {
+                    open(&paths[1], 2, false).engine().remove_group(GroupId(1)).unwrap();
+                    open(&paths[1], 2, false).bootstrap(&([1, 2, 3], []).into(), b"").unwrap();
+                }
+            }
+            for &id in migrations {
+                paths[id - 1] = moved(&paths[id - 1], id as u64);
+            }
+            assert_eq!(
+                run([&paths[0], &paths[1]]).is_empty(),
+                past == Past::Current,
+                "{past:?}, {migrations:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_copy_for_a_release_without_records_is_made_only_of_a_current_store() {
+    let (dir, [peer, current, image]) = begin();
+    assert_eq!(run([&peer, &image]), [GroupId(1)]);
+    let new = dir.path().join("new");
+    let target = |path: &Path, is_new| {
+        if is_new {
+            Engine::builder().readable_by(Release::Commit7ededbd).create(path, &CreateOptions::new(1, 2))?;
+        }
+        Ok(open(path, 2, false))
+    };
+    let source = |path: &Path| Ok(Source::of_node(open(path, 2, false), 2));
+    assert_fails(migrate(Migration::new(&image, &new, 2), source, target), "stale");
+    migrate(Migration::new(&current, &new, 2), source, target).unwrap();
+    assert_eq!(open(&new, 2, false).engine().features(), []);
+}
+
+#[test]
+fn the_automatic_start_does_not_open_a_source_that_its_guard_file_refuses() {
+    let (dir, [_, current, image]) = begin();
+    let builder = Engine::builder().guard_file(dir.path().join("guard"));
+    builder.open(&current).unwrap().0.close().unwrap();
+    let source = |path: &Path| {
+        let (engine, _) = builder.open_auto(path, &CreateOptions::new(1, 2))?;
+        Ok(Source::of_node(Group::open(&Arc::new(engine), 1)?, 2))
+    };
+    let migration = Migration::new(&image, dir.path().join("new"), 2);
+    assert_fails(migrate(migration, source, |path, is_new| Ok(open(path, 2, is_new))), "rolled back");
 }

@@ -11,6 +11,7 @@ use seawall_format::types::SegmentId;
 use super::{Builder, Engine, Guard};
 use crate::backup::directory::{check_unused, clear};
 use crate::engine::guard::GuardHold;
+use crate::engine::staging::Staging;
 use crate::metadata::{audit_log, highwater, identity};
 use crate::recovery::facts::LOST_AND_FOUND;
 use crate::snapshot;
@@ -33,6 +34,13 @@ impl Builder {
     /// [`Error::WrongIdentity`] for the store of another node or cluster, and as [`Builder::create`] and [`Builder::open`].
     pub fn open_auto(&self, dir: impl AsRef<Path>, options: &CreateOptions) -> Result<Opened<OsVfs>> {
         let dir = dir.as_ref();
+        if Staging::is_source(dir) {
+            // No supervisor will run on it, and the copy would not inherit the guard file's objection.
+            return self
+                .clone()
+                .adjust_options(|it| it.expect = Some((options.cluster, options.node)))
+                .open(dir);
+        }
         let this = Self { supervised: false, ..self.with_guard_for(dir) };
         if self.supervised && this.guard_file.is_none() {
             tracing::warn!(

@@ -22,9 +22,34 @@ const MAX_PEERS: usize = 4096;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct KnownStores {
+    /// The open that has written it.
+    pub epoch: u64,
     pub marks: BTreeMap<u64, Mark>,
-    /// The end of the store from which this one was migrated.
-    pub predecessor: Option<Mark>,
+    /// Newest first.
+    pub predecessors: Vec<Predecessor>,
+}
+
+/// A store from which this one was migrated.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Predecessor {
+    pub store: u64,
+    pub generation: u64,
+    /// The epoch, id and last position of its last timelines, newest first.
+    pub timelines: Vec<[u64; 3]>,
+}
+
+impl Predecessor {
+    /// Whether that store would not have been stale because of a mark.
+    fn accounts_for(&self, mark: &Mark) -> bool {
+        let mut lineage = Lineage::since(Epoch(self.timelines.last().map_or(0, |[epoch, ..]| *epoch)));
+        for &[epoch, id, end] in &self.timelines {
+            lineage.set_timeline(Epoch(epoch), id, Position(end));
+        }
+        let continues = mark.store == self.store
+            && mark.generation == self.generation
+            && !lineage.has_abandoned(Epoch(mark.epoch), mark.timeline, Position(mark.position));
+        continues || mark.generation < self.generation
+    }
 }
 
 /// The content of the file `PEER_GROUPS`: the groups that each peer had when it first met this generation.
@@ -211,13 +236,9 @@ impl Registry {
     }
 
     fn judge(&mut self, peer: u64, mark: &Mark) {
-        let precedes = |end: Mark| {
-            mark.generation < end.generation
-                || (mark.store == end.store && mark.epoch <= end.epoch && mark.position <= end.position)
-        };
         if mark.generation < self.generation()
             || self.continues(mark)
-            || self.stores.predecessor.is_some_and(precedes)
+            || self.stores.predecessors.iter().any(|it| it.accounts_for(mark))
         {
             return;
         }

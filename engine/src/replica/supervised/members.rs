@@ -1,7 +1,5 @@
 //! Records the [sightings](crate::replica::sightings) of the other members, and acts on theirs.
 
-use seawall_format::checksum::mix;
-
 use super::Supervised;
 use crate::replica::Summary;
 use crate::replica::history::FIRST_ENTRY;
@@ -11,7 +9,7 @@ use crate::vfs::Vfs;
 
 impl<V: Vfs> Supervised<V> {
     pub(super) fn replica_id(&self) -> u32 {
-        mix(lock(&self.store.core).registry.own.store, self.incarnation.0) as u32
+        sightings::replica_id(lock(&self.store.core).registry.own.store, self.incarnation)
     }
 
     fn stored_sightings(&self) -> Vec<Sighting> {
@@ -61,11 +59,11 @@ impl<V: Vfs> Supervised<V> {
 
     /// Keeps this replica from voting if it has just begun, and the peer has seen another of this node.
     pub(super) fn heed_sighting(&self, own: &Summary, peer: &Summary) {
-        // The application may have begun the log with a snapshot. A migration of a compacted log leaves the same.
+        // The application may have begun the log with a snapshot. A migration to another group id can leave the same.
         let has_only_first_snapshot = own.history.is_none()
             && own.purged == own.last
             && own.last == self.initial_last
-            && lock(&self.store.core).registry.stores.predecessor.is_none();
+            && lock(&self.store.core).registry.stores.predecessors.is_empty();
         let has_just_begun = own.last < FIRST_ENTRY.0 || has_only_first_snapshot;
         if !has_just_begun || peer.sighting_of(self.node).is_none_or(|seen| seen == self.replica_id()) {
             return;

@@ -1,18 +1,16 @@
 //! Keeps the core's registry on disk: the peers' marks in two files, and each group's generation in a record.
 
-use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use seawall_format::timeline::UNKNOWN;
+use seawall_format::timeline::{Lineage, UNKNOWN};
 use seawall_format::types::{Epoch, GroupId, Vote};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{Store, Supervised};
 use crate::engine::Engine;
-use crate::inspect;
-use crate::metadata::peer_files::{PeerFile, PeerFiles};
+use crate::metadata::peer_files::PeerFile;
 use crate::replica::core::{Facts, KnownStores, Registry, Urgency};
 use crate::replica::greeting::Mark;
 use crate::replica::history::History;
@@ -21,14 +19,17 @@ use crate::state::submit::{Op, WriteBatch};
 use crate::sync::lock;
 use crate::types::error::Result;
 use crate::vfs::Vfs;
-use crate::vfs::os::OsVfs;
 
-fn decode<T: DeserializeOwned + Default>(file: &PeerFile) -> T {
+pub(super) fn decode<T: DeserializeOwned + Default>(file: &PeerFile) -> T {
     serde_json::from_slice(&file.content).unwrap_or_default()
 }
 
 /// Writes a file unless it has this content.
-fn update<T: Serialize + Default + PartialEq>(file: &mut PeerFile, vfs: &impl Vfs, value: &T) -> Result<()> {
+pub(super) fn update<T: Serialize + Default + PartialEq>(
+    file: &mut PeerFile,
+    vfs: &impl Vfs,
+    value: &T,
+) -> Result<()> {
     let content = serde_json::to_vec(value).expect("numbers can be serialized");
     if content != file.content && !(file.content.is_empty() && *value == T::default()) {
         file.write(vfs, &content)?;
@@ -41,16 +42,23 @@ fn generation_of<V: Vfs>(engine: &Engine<V>, group: GroupId) -> Generation {
     Generation::decode(engine.record(group, GENERATION_KEY).ok().flatten().as_deref())
 }
 
+/// Reads `PEERS`. The marks are void if an earlier release has opened the store since, because it does not keep them up to date.
+pub(super) fn known_stores(file: &PeerFile, lineage: &Lineage, epoch: Epoch) -> KnownStores {
+    let mut known: KnownStores = decode(file);
+    let mut later =
+        (known.epoch.saturating_add(1)..=epoch.0).rev().map_while(|epoch| lineage.timeline(Epoch(epoch)));
+    if later.any(|timeline| timeline.id == UNKNOWN) {
+        known.marks.clear();
+    }
+    KnownStores { epoch: epoch.0, ..known }
+}
+
 pub(super) fn load_registry<V: Vfs>(engine: &Engine<V>) -> Registry {
     let mut registry = Registry::default();
     let files = engine.peer_files();
-    registry.stores = decode(&files.stores);
     registry.groups = decode(&files.groups);
     registry.lineage = engine.lineage();
-    let last_open = registry.lineage.timeline(Epoch(engine.epoch().0 - 1));
-    if last_open.is_some_and(|timeline| timeline.id == UNKNOWN) {
-        registry.stores.marks.clone().into_keys().for_each(|node| registry.forget(node));
-    }
+    registry.stores = known_stores(&files.stores, &registry.lineage, engine.epoch());
     registry.is_replacement = engine.is_replacement();
     registry.is_automatic = engine.is_automatic();
     registry.own = Mark {
@@ -70,32 +78,6 @@ pub(super) fn load_registry<V: Vfs>(engine: &Engine<V>) -> Registry {
 pub fn is_stale<V: Vfs>(engine: &Engine<V>, group: GroupId) -> bool {
     generation_of(engine, group).is_stale
         || (engine.does_guard_object() && engine.group(group).is_ok_and(|it| !it.recovering))
-}
-
-/// Lets the closed copy that a migration has made pass for its source, unless that is stale.
-pub fn inherit_peers(source: &Path, copy: &Path) -> Result<()> {
-    if !source.join(crate::metadata::peer_files::STORES).exists() {
-        return Ok(());
-    }
-    let (old, report) = inspect::Store::open_read_only(source)?;
-    let mut generation = 0;
-    for group in old.groups() {
-        generation = Generation::decode(old.record(group, GENERATION_KEY)?.as_deref()).number.max(generation);
-    }
-    let end = Mark {
-        store: History::id_of(old.identity()),
-        generation,
-        epoch: report.epoch.0,
-        timeline: 0,
-        position: report.position.0,
-    };
-    let known = KnownStores {
-        predecessor: old.stale_groups().is_empty().then_some(end),
-        ..decode(&PeerFiles::read(&OsVfs::at(source), &old.identity())?.stores)
-    };
-    let vfs = OsVfs::at(copy);
-    let mut file = PeerFiles::read(&vfs, &inspect::Store::open_read_only(copy)?.0.identity())?.stores;
-    if file.content.is_empty() { update(&mut file, &vfs, &known) } else { Ok(()) }
 }
 
 impl Store {
@@ -217,25 +199,36 @@ impl<V: Vfs> Supervised<V> {
 
 #[cfg(test)]
 mod tests {
-    use seawall_format::types::Identity;
+    use std::path::Path;
+
+    use seawall_format::types::{Identity, Position};
 
     use super::*;
+    use crate::metadata::peer_files::PeerFiles;
+    use crate::replica::core::{KnownGroups, Predecessor};
     use crate::replica::greeting::GroupList;
     use crate::replica::leaderships::{self, Leadership};
     use crate::replica::sightings::{self, Sighting};
+    use crate::vfs::os::OsVfs;
 
     #[test]
-    fn the_golden_peer_files_read_back() {
+    fn the_golden_peer_files_read_back_until_an_earlier_release_has_run() {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden-peers");
         let owner = Identity { cluster: 3, node: 4, store: *b"golden-store-one" };
         let files = PeerFiles::read(&OsVfs::at(&dir), &owner).unwrap();
-        let mark = |position| Mark { store: 11, generation: 1, epoch: 3, timeline: 77, position };
-        let stores = KnownStores { marks: [(2, mark(90))].into(), predecessor: Some(mark(5)) };
+        let mark = Mark { store: 11, generation: 1, epoch: 3, timeline: 77, position: 90 };
+        let predecessors = vec![Predecessor { store: 12, generation: 4, timelines: vec![[2, 66, 30]] }];
+        let stores = KnownStores { epoch: 5, marks: [(2, mark)].into(), predecessors };
         assert_eq!(decode::<KnownStores>(&files.stores), stores);
-        let mut groups = Registry::default().groups;
-        groups.generation = 4;
-        groups.lists.insert(2, GroupList::union(vec![1, 2, 7], [].iter()));
-        assert!(groups.eq(&decode(&files.groups)));
+        let lists = [(2, GroupList::union(vec![1, 2, 7], [].iter()))].into();
+        assert_eq!(decode::<KnownGroups>(&files.groups), KnownGroups { generation: 4, lists });
+
+        for (of_earlier_release, marks) in [(4, 1), (6, 0), (7, 0)] {
+            let mut lineage = Lineage::since(Epoch(1));
+            (1..=8).for_each(|epoch| lineage.set_timeline(Epoch(epoch), epoch, Position(0)));
+            lineage.set_timeline(Epoch(of_earlier_release), UNKNOWN, Position(0));
+            assert_eq!(known_stores(&files.stores, &lineage, Epoch(8)).marks.len(), marks);
+        }
     }
 
     #[test]
