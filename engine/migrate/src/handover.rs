@@ -161,8 +161,10 @@ impl Handover {
     pub fn commit(mut self) -> Result<()> {
         if let Some((source, copy)) = only_store(&self.source).zip(only_store(&self.staging)) {
             Staging::inherit_cut(&source, &copy).map_err(Error::of_target("record a cut write in"))?;
-            seawall::replica::supervised::inherit(&source, &copy)
-                .map_err(Error::of_target("record the peers in"))?;
+            if !splits_a_mirror(&copy) {
+                seawall::replica::supervised::inherit(&source, &copy)
+                    .map_err(Error::of_target("record the peers in"))?;
+            }
         }
         self.reserve()?;
         self.retire()?;

@@ -17,18 +17,32 @@ const INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct GuardHold {
     is_held: Arc<AtomicBool>,
     /// That record shows that the store is not the node's current one.
-    objects: bool,
+    objects: AtomicBool,
+    /// That record, if it is of another store.
+    other_store: Option<Progress>,
 }
 
 impl GuardHold {
-    pub(super) fn new(objects: bool) -> Self {
-        Self { is_held: Arc::new(true.into()), objects }
+    pub(super) fn new(objects: bool, other_store: Option<Progress>) -> Self {
+        Self { is_held: Arc::new(true.into()), objects: objects.into(), other_store }
     }
 }
 
 impl<V: Vfs> Engine<V> {
     pub(crate) fn does_guard_object(&self) -> bool {
-        self.guard_hold.objects && self.guard_hold.is_held.load(Ordering::SeqCst)
+        self.guard_hold.objects.load(Ordering::SeqCst) && self.guard_hold.is_held.load(Ordering::SeqCst)
+    }
+
+    /// Ends the guard file's objection if it has recorded another store, which this one continues.
+    pub(crate) fn review_guard(&self, continues: impl FnOnce(&Progress) -> bool) {
+        if self.guard_hold.other_store.as_ref().is_some_and(continues) {
+            self.guard_hold.objects.store(false, Ordering::SeqCst);
+        } else if self.does_guard_object() {
+            tracing::warn!(
+                "the guard file shows that this node has had a newer store, so this one must catch up. Delete the file \
+                 only if this store is certainly the current one, or the whole cluster starts again without data"
+            );
+        }
     }
 
     /// What the groups have recorded about their staleness must be durable before the file forgets it.

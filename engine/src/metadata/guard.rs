@@ -153,8 +153,9 @@ impl GuardRecords {
         self.newest.is_none()
     }
 
-    pub(crate) fn has_other_store(&self, own: &Identity) -> bool {
-        self.of_owner(Some((own.cluster, own.node))).ok().flatten().is_some_and(|it| it.store != own.store)
+    /// The record, if it is of another store of the same node.
+    pub(crate) fn of_other_store(&self, own: &Identity) -> Option<Progress> {
+        self.of_owner(Some((own.cluster, own.node))).ok().flatten().filter(|it| it.store != own.store)
     }
 
     /// Fails if this node has had a store before.

@@ -87,6 +87,14 @@ impl GroupList {
         Self(merged)
     }
 
+    pub(crate) fn remove(&mut self, group: u64) {
+        let at = self.0.partition_point(|[_, last]| *last < group);
+        let Some(&[first, last]) = self.0.get(at).filter(|[first, _]| *first <= group) else { return };
+        let below = (first < group).then(|| [first, group - 1]);
+        let above = (group < last).then(|| [group + 1, last]);
+        self.0.splice(at..=at, below.into_iter().chain(above));
+    }
+
     pub(crate) fn contains(&self, group: u64) -> bool {
         let at = self.0.partition_point(|[_, last]| *last < group);
         self.0.get(at).is_some_and(|[first, _]| *first <= group)
@@ -99,8 +107,10 @@ mod tests {
 
     #[test]
     fn a_list_is_exact_until_it_is_full_and_then_omits_no_group() {
-        let small = GroupList::union(vec![7, 1, 2], [GroupList(vec![[2, 4]])].iter());
+        let mut small = GroupList::union(vec![7, 1, 2], [GroupList(vec![[2, 4]])].iter());
         assert_eq!(Vec::from_iter((0..9).filter(|id| small.contains(*id))), [1, 2, 3, 4, 7]);
+        [2, 5, 7].into_iter().for_each(|id| small.remove(id));
+        assert_eq!(small.0, [[1, 1], [3, 4]]);
         let ids: Vec<_> = (0..20_000).map(|n| u64::MAX - 2 * n).collect();
         let large = GroupList::union(ids.clone(), [].iter());
         assert!(ids.iter().all(|id| large.contains(*id)));

@@ -61,7 +61,8 @@ impl fmt::Display for Objection {
                 f,
                 "the store is empty or an old copy, and must catch up, which needs a quorum of members with current stores; \
                  nodes {current:?} have one. Check that each node has its own volume mounted, and start those that are down. \
-                 If a majority has lost its current store for good, keep all directories, and found a new cluster from them"
+                 If a majority has lost its current store for good, keep all directories, and found a new cluster from them. \
+                 To use a group's id again, first remove that group from all nodes"
             ),
             Self::Unreached { peers } => write!(
                 f,

@@ -342,6 +342,7 @@ impl<V: Vfs> Supervised<V> {
         drop(state);
         self.record_history(&mut facts);
         self.record_generation(&facts);
+        self.unlist(&facts);
         let mut state = lock(&self.state);
         let mut store = lock(&self.store.core);
         if store.registry.generation() != facts.store_generation {

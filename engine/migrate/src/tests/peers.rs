@@ -154,3 +154,16 @@ fn the_automatic_start_does_not_open_a_source_that_its_guard_file_refuses() {
     let migration = Migration::new(&image, dir.path().join("new"), 2);
     assert_fails(migrate(migration, source, |path, is_new| Ok(open(path, 2, is_new))), "rolled back");
 }
+
+#[test]
+fn the_guard_file_of_the_source_accepts_only_a_copy_of_its_current_state() {
+    let (dir, [_, current, image]) = begin();
+    let builder = Engine::builder().guard_file(dir.path().join("guard"));
+    builder.open(&current).unwrap().0.close().unwrap();
+    for (source, starts) in [(image, false), (current, true)] {
+        let (engine, _) = builder.open_auto(moved(&source, 2), &CreateOptions::new(1, 2)).unwrap();
+        let group = Group::open(&Arc::new(engine), 1).unwrap();
+        let action = Supervisor::new(&group, 2).step(None, |_, _| None).unwrap();
+        assert_eq!(matches!(action, Action::Start), starts, "{action:?}");
+    }
+}

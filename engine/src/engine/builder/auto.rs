@@ -97,15 +97,12 @@ impl Builder {
 
 impl<V: Vfs> Engine<V> {
     fn hold_guard(&mut self, mut guard: Guard, is_refused: bool) {
-        let objects = is_refused || guard.records.has_other_store(&self.identity());
+        let other_store = guard.records.of_other_store(&self.identity());
+        let objects = is_refused || other_store.is_some();
         if objects {
-            tracing::warn!(
-                "the guard file shows that this node has had a newer store, so this one must catch up. Delete the file \
-                 only if this store is certainly the current one, or the whole cluster starts again without data"
-            );
             guard.start_over();
         }
-        self.guard_hold = GuardHold::new(objects);
+        self.guard_hold = GuardHold::new(objects, other_store);
         drop(self.start_guard(guard).inspect_err(warn_of_guard));
     }
 }

@@ -41,18 +41,21 @@ pub(crate) struct Predecessor {
 impl Predecessor {
     /// Whether that store would not have been stale because of a mark.
     fn accounts_for(&self, mark: &Mark) -> bool {
+        mark.generation < self.generation || (mark.generation == self.generation && self.has_passed(mark))
+    }
+
+    /// Whether its past includes a mark, whatever the generation.
+    pub(crate) fn has_passed(&self, mark: &Mark) -> bool {
         let mut lineage = Lineage::since(Epoch(self.timelines.last().map_or(0, |[epoch, ..]| *epoch)));
         for &[epoch, id, end] in &self.timelines {
             lineage.set_timeline(Epoch(epoch), id, Position(end));
         }
-        let continues = mark.store == self.store
-            && mark.generation == self.generation
-            && !lineage.has_abandoned(Epoch(mark.epoch), mark.timeline, Position(mark.position));
-        continues || mark.generation < self.generation
+        mark.store == self.store
+            && !lineage.has_abandoned(Epoch(mark.epoch), mark.timeline, Position(mark.position))
     }
 }
 
-/// The content of the file `PEER_GROUPS`: the groups that each peer had when it first met this generation.
+/// The content of the file `PEER_GROUPS`: the groups that each peer had when it first met this generation, until they have caught up.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct KnownGroups {
@@ -176,6 +179,18 @@ impl Registry {
     /// Whether a peer had the group when it first met this generation. `None` if it has not said.
     pub(super) fn had_group(&self, node: u64, group: u64) -> Option<bool> {
         self.groups.lists.get(&node).map(|list| list.contains(group))
+    }
+
+    pub(crate) fn is_listed(&self, group: u64) -> bool {
+        self.groups.lists.values().any(|list| list.contains(group))
+    }
+
+    /// The group has caught up in this generation.
+    pub(crate) fn unlist(&mut self, group: u64, generation: u64) {
+        if generation == self.generation() {
+            self.groups.lists.values_mut().for_each(|list| list.remove(group));
+            self.urgency = self.urgency.max(Urgency::NextRound);
+        }
     }
 
     pub(crate) fn greeting(&mut self, is_active: bool, to: Option<u64>) -> Greeting {

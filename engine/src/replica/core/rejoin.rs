@@ -215,8 +215,9 @@ impl GroupCore {
     /// No peer can know of a group that has no other member, so a replacement does not take that for new.
     fn is_new(&self, trouble: &Trouble, store: &StoreCore, facts: &Facts) -> bool {
         let registry = &store.registry;
-        let was_seen =
-            self.has_predecessor || trouble.summaries().any(|peer| peer.sighting_of(self.node).is_some());
+        let was_seen = registry.is_listed(self.group.0)
+            || self.has_predecessor
+            || trouble.summaries().any(|peer| peer.sighting_of(self.node).is_some());
         let has_witnesses = !(self.contacts.is_empty() && facts.is_recovering);
         facts.is_empty()
             && facts.term == 0
@@ -224,7 +225,6 @@ impl GroupCore {
             && !current(trouble).any(|peer| self.has_other_voters(peer))
             && has_witnesses
             && self.contacts.iter().map(Contact::node).all(|node| registry.groups.lists.contains_key(&node))
-            && registry.groups.lists.values().all(|list| !list.contains(self.group.0))
     }
 
     fn has_any_past(&self, trouble: &Trouble, store: &StoreCore) -> bool {

@@ -4,16 +4,17 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use seawall_format::timeline::{Lineage, UNKNOWN};
-use seawall_format::types::{Epoch, GroupId, Vote};
+use seawall_format::types::{Epoch, GroupId, Identity, Vote};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{Store, Supervised};
 use crate::engine::Engine;
+use crate::metadata::guard::Progress;
 use crate::metadata::peer_files::PeerFile;
 use crate::replica::core::{Facts, KnownStores, Registry, Urgency};
 use crate::replica::greeting::Mark;
-use crate::replica::history::History;
+use crate::replica::history::{FIRST_ENTRY, History};
 use crate::state::generation::{GENERATION_KEY, Generation};
 use crate::state::submit::{Op, WriteBatch};
 use crate::sync::lock;
@@ -68,6 +69,11 @@ pub(super) fn load_registry<V: Vfs>(engine: &Engine<V>) -> Registry {
         position: engine.watermark().0,
         generation: 0,
     };
+    engine.review_guard(|&Progress { store, epoch, timeline, position, .. }| {
+        let store = History::id_of(Identity { store, ..engine.identity() });
+        let mark = Mark { store, epoch, timeline, position, generation: 0 };
+        registry.stores.predecessors.iter().any(|it| it.has_passed(&mark))
+    });
     let recorded = engine.groups().into_iter().map(|group| generation_of(engine, group).number);
     let highest = recorded.fold(registry.groups.generation, u64::max);
     registry.set_generation(highest.saturating_add(engine.does_guard_object().into()));
@@ -141,6 +147,21 @@ impl<V: Vfs> Supervised<V> {
         }
     }
 
+    /// Takes a group that has caught up off the peers' lists, so that its id can be used again as in any other store.
+    pub(super) fn unlist(&self, facts: &Facts) {
+        let group = self.replica.log;
+        if facts.must_catch_up()
+            || facts.commit < FIRST_ENTRY.0
+            || !lock(&self.store.core).registry.is_listed(group.0)
+        {
+            return;
+        }
+        // A crash must not leave it empty, because it would then count as new.
+        if self.replica.engine.group(group).is_ok_and(|status| status.durable_last >= FIRST_ENTRY) {
+            lock(&self.store.core).registry.unlist(group.0, facts.store_generation);
+        }
+    }
+
     /// Carries out `Remedy::MakeCurrent`. Touches the disk.
     pub fn make_current(&self, generation: u64) -> Result<()> {
         if is_stale(&self.replica.engine, self.replica.log) {
@@ -201,7 +222,7 @@ impl<V: Vfs> Supervised<V> {
 mod tests {
     use std::path::Path;
 
-    use seawall_format::types::{Identity, Position};
+    use seawall_format::types::Position;
 
     use super::*;
     use crate::metadata::peer_files::PeerFiles;

@@ -205,3 +205,17 @@ fn an_idle_cluster_writes_nothing() {
     let after = sim.members[&1].vfs.image();
     assert!(after.files.keys().all(|path| before.read(path) == after.read(path)));
 }
+
+#[test]
+fn stores_that_were_replaced_can_use_a_group_id_again() {
+    let mut sim = Sim::launched(Mode::StoredSnapshots);
+    for id in [2, 3] {
+        sim.launch(id, nothing(), ALL);
+        sim.write([id as u8]);
+        sim.run(4 * ROUNDS_PER_STEP);
+    }
+    for (id, remains) in [1, 2, 3].map(|id| (id, sim.delete(id))) {
+        sim.launch(id, remains, ALL);
+    }
+    sim.check_service([]);
+}
