@@ -7,7 +7,7 @@
 //! | --- | --- |
 //! | `link`, `store` | which group may call a node, and what one call reports about all groups |
 //! | `contacts` | which peers a group probes, and whose messages it uses |
-//! | `registry` | whether this store is the node's current one, and its only running copy |
+//! | `registry`, `known` | whether this store is the node's current one, and its only running copy |
 //! | `rejoin` | when a group of an empty or stale store may vote |
 //! | `review` | whether the peers' histories and memberships let the node go on |
 //! | `repair` | the order of the remedies for corruption, and for a replacement |
@@ -17,6 +17,7 @@
 
 mod contacts;
 mod discard;
+mod known;
 mod link;
 mod registry;
 mod rejoin;
@@ -38,7 +39,8 @@ use super::configuration::Configuration;
 use super::extension::Notice;
 use super::summary::{Role, Summary};
 use contacts::Contact;
-pub(super) use registry::{KnownGroups, KnownStores, Predecessor, Registry, Urgency};
+pub(super) use known::{KnownGroups, KnownStores, Predecessor};
+pub(super) use registry::{Registry, Urgency};
 use repair::Trouble;
 pub(super) use review::Answer;
 pub(super) use store::{Doubt, StoreCore};

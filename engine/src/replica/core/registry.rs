@@ -10,58 +10,13 @@ use std::collections::BTreeMap;
 
 use seawall_format::timeline::Lineage;
 use seawall_format::types::{Epoch, Position};
-use serde::{Deserialize, Serialize};
 
-use crate::replica::greeting::{Greeting, GroupList, Mark, Reached, Recollection};
+use super::known::{KnownGroups, KnownStores, UNKNOWN_END};
+use crate::replica::greeting::{Greeting, Mark, Reached, Recollection};
 
 /// Another copy counts as running for this many rounds after a peer last reached it.
 const RIVAL_ROUNDS: u32 = 5;
 const MAX_PEERS: usize = 4096;
-
-/// The content of the file `PEERS`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct KnownStores {
-    /// The open that has written it.
-    pub epoch: u64,
-    pub marks: BTreeMap<u64, Mark>,
-    /// Newest first.
-    pub predecessors: Vec<Predecessor>,
-}
-
-/// A store from which this one was migrated.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Predecessor {
-    pub store: u64,
-    pub generation: u64,
-    /// The epoch, id and last position of its last timelines, newest first.
-    pub timelines: Vec<[u64; 3]>,
-}
-
-impl Predecessor {
-    /// Whether that store would not have been stale because of a mark.
-    fn accounts_for(&self, mark: &Mark) -> bool {
-        mark.generation < self.generation || (mark.generation == self.generation && self.has_passed(mark))
-    }
-
-    /// Whether its past includes a mark, whatever the generation.
-    pub(crate) fn has_passed(&self, mark: &Mark) -> bool {
-        let mut lineage = Lineage::since(Epoch(self.timelines.last().map_or(0, |[epoch, ..]| *epoch)));
-        for &[epoch, id, end] in &self.timelines {
-            lineage.set_timeline(Epoch(epoch), id, Position(end));
-        }
-        mark.store == self.store
-            && !lineage.has_abandoned(Epoch(mark.epoch), mark.timeline, Position(mark.position))
-    }
-}
-
-/// The content of the file `PEER_GROUPS`: the groups that each peer had when it first met this generation, until they have caught up.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct KnownGroups {
-    pub generation: u64,
-    pub lists: BTreeMap<u64, GroupList>,
-}
 
 /// How soon the files must be written.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -227,6 +182,7 @@ impl Registry {
         self.sessions.entry(node).or_default();
         if let Some(recollection) = &greeting.recollection {
             recollection.mark.inspect(|mark| self.judge(node, mark));
+            self.note_meeting(node);
             self.update_session(node, greeting, recollection);
             if let Some(list) = recollection.groups.as_ref().filter(|_| self.is_introduced(node)) {
                 self.groups.lists.entry(node).or_insert_with(|| list.clone());
@@ -250,11 +206,26 @@ impl Registry {
         }
     }
 
+    /// Whether a mark is from before the opens that its store's lineage lists, as after a crash loop.
+    fn is_forgotten(&self, mark: &Mark) -> bool {
+        match self.stores.predecessors.iter().find(|it| it.store == mark.store) {
+            Some(predecessor) => predecessor.lineage().has_forgotten(Epoch(mark.epoch)),
+            None => self.lineage.has_forgotten(Epoch(mark.epoch)),
+        }
+    }
+
+    fn note_meeting(&mut self, peer: u64) {
+        let now = Mark { position: UNKNOWN_END, ..self.own };
+        if self.is_active && self.stores.meetings.insert(peer, now) != Some(now) {
+            self.urgency = Urgency::Now;
+        }
+    }
+
     fn judge(&mut self, peer: u64, mark: &Mark) {
-        if mark.generation < self.generation()
-            || self.continues(mark)
-            || self.stores.predecessors.iter().any(|it| it.accounts_for(mark))
-        {
+        let may_be_past =
+            self.continues(mark) || self.stores.predecessors.iter().any(|it| it.accounts_for(mark));
+        let is_past = may_be_past && (!self.is_forgotten(mark) || self.stores.may_have_sent(peer, mark));
+        if mark.generation < self.generation() || is_past {
             return;
         }
         let seen = if mark.store == self.own.store {

@@ -239,6 +239,11 @@ impl GroupCore {
         trouble.has_fetched_snapshot |=
             matches!(remedy, Remedy::FetchSnapshot { .. }) && outcome != Outcome::Failed;
         match (remedy, outcome) {
+            // With raft-rs, this is also the outcome of an install, which may change the configuration.
+            (Remedy::FetchSnapshot { .. }, Outcome::Unfinished) if trouble.lost.is_empty() => {
+                trouble.unfinished = Some(remedy);
+                trouble.forget_log();
+            }
             (_, Outcome::Unfinished) => trouble.unfinished = Some(remedy),
             (Remedy::AdoptLog { peer, .. }, Outcome::Finished) => {
                 trouble.comparison.finish(peer);

@@ -221,7 +221,7 @@ impl fmt::Display for Obstacle {
                 f,
                 "the store must catch up, which needs a quorum of the other members; nodes {answered:?} answered. If a \
                  majority is lost for good, found a new cluster, whose other members start as new nodes and not as \
-                 replacements"
+                 replacements. With two voters, move this store aside, and start empty with the automatic intent"
             ),
             Self::NotAMember => write!(
                 f,

@@ -68,6 +68,7 @@ pub fn inherit(source: &Path, copy: &Path) -> Result<()> {
     let inherited = known_stores(&source.files.stores, source.store.lineage(), source.epoch);
     let mut known = own.stores;
     known.marks = inherited.marks.into_iter().chain(known.marks).collect();
+    known.meetings = inherited.meetings.into_iter().chain(known.meetings).collect();
     known.predecessors = [vec![source.as_predecessor()], inherited.predecessors, known.predecessors].concat();
     known.predecessors.truncate(KEPT_PREDECESSORS);
     engine.update_peer_files(|vfs, files| {

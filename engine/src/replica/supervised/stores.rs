@@ -51,6 +51,7 @@ pub(super) fn known_stores(file: &PeerFile, lineage: &Lineage, epoch: Epoch) -> 
     if later.any(|timeline| timeline.id == UNKNOWN) {
         known.marks.clear();
     }
+    known.end_meetings(lineage);
     KnownStores { epoch: epoch.0, ..known }
 }
 
@@ -60,6 +61,9 @@ pub(super) fn load_registry<V: Vfs>(engine: &Engine<V>) -> Registry {
     registry.groups = decode(&files.groups);
     registry.lineage = engine.lineage();
     registry.stores = known_stores(&files.stores, &registry.lineage, engine.epoch());
+    if registry.stores.meetings != decode::<KnownStores>(&files.stores).meetings {
+        registry.urgency = Urgency::NextRound;
+    }
     registry.is_replacement = engine.is_replacement();
     registry.is_automatic = engine.is_automatic();
     registry.own = Mark {
@@ -239,7 +243,8 @@ mod tests {
         let files = PeerFiles::read(&OsVfs::at(&dir), &owner).unwrap();
         let mark = Mark { store: 11, generation: 1, epoch: 3, timeline: 77, position: 90 };
         let predecessors = vec![Predecessor { store: 12, generation: 4, timelines: vec![[2, 66, 30]] }];
-        let stores = KnownStores { epoch: 5, marks: [(2, mark)].into(), predecessors };
+        let stores =
+            KnownStores { epoch: 5, marks: [(2, mark)].into(), meetings: [(3, mark)].into(), predecessors };
         assert_eq!(decode::<KnownStores>(&files.stores), stores);
         let lists = [(2, GroupList::union(vec![1, 2, 7], [].iter()))].into();
         assert_eq!(decode::<KnownGroups>(&files.groups), KnownGroups { generation: 4, lists });

@@ -219,3 +219,48 @@ fn stores_that_were_replaced_can_use_a_group_id_again() {
     }
     sim.check_service([]);
 }
+
+#[test]
+fn a_crash_loop_without_peers_neither_hides_an_old_copy_nor_accuses_a_current_one() {
+    for past in ["current", "from an earlier open", "from the same open"] {
+        let mut sim = Sim::launched(Mode::StoredSnapshots);
+        let earlier = sim.kill(3);
+        sim.launch(3, earlier.copy(), ALL);
+        sim.write([1]);
+        let same = Remains { vfs: sim.members[&3].vfs.copy(), ..nothing() };
+        sim.write(2..5);
+        sim.run(3 * ROUNDS_PER_STEP);
+        let [_, witness, current] = [1, 2, 3].map(|id| sim.kill(id));
+        let mut remains = match past {
+            "current" => current,
+            "from an earlier open" => earlier,
+            _ => same,
+        };
+        for start in 0..40 {
+            sim.launch(3, remains, ALL);
+            sim.run(1);
+            let mut batch = seawall::WriteBatch::new();
+            (0..10).for_each(|key| _ = batch.put_record(GROUP, [key], [start]));
+            drop(sim.members[&3].group.engine().write(batch).unwrap());
+            remains = sim.kill(3);
+        }
+        sim.launch(2, witness, ALL);
+        sim.launch(3, remains, ALL);
+        sim.run(2 * ROUNDS_PER_STEP);
+        assert_eq!(sim.members[&3].group.engine().stale_groups().is_empty(), past == "current", "{past}");
+    }
+}
+
+#[test]
+fn a_wiped_node_catches_up_in_a_group_that_has_shrunk_to_two_voters() {
+    let mut sim = Sim::launched(Mode::StoredSnapshots);
+    sim.kill(3);
+    sim.change(ConfChangeType::RemoveNode, 3);
+    sim.write([1]);
+    sim.run(2 * ROUNDS_PER_STEP);
+    sim.members[&1].snapshot(0);
+    let remains = sim.kill(1);
+    sim.launch(1, remains, ALL);
+    sim.launch(2, nothing(), ALL);
+    sim.check_service([0, 1]);
+}

@@ -1,0 +1,83 @@
+//! The part of the [registry](super::registry) that outlasts a restart.
+
+use std::collections::BTreeMap;
+
+use seawall_format::timeline::{Lineage, differ};
+use seawall_format::types::{Epoch, Position};
+use serde::{Deserialize, Serialize};
+
+use crate::replica::greeting::{GroupList, Mark};
+
+pub(super) const UNKNOWN_END: u64 = u64::MAX;
+
+/// The content of the file `PEERS`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct KnownStores {
+    /// The open that has written it.
+    pub epoch: u64,
+    pub marks: BTreeMap<u64, Mark>,
+    /// For each peer, the end of this node's last open that has met it. The position is [`UNKNOWN_END`] until the next open.
+    pub meetings: BTreeMap<u64, Mark>,
+    /// Newest first.
+    pub predecessors: Vec<Predecessor>,
+}
+
+impl KnownStores {
+    /// Records where the earlier opens of a store have ended, while its lineage still lists them.
+    pub(crate) fn end_meetings(&mut self, lineage: &Lineage) {
+        for meeting in self.meetings.values_mut().filter(|it| it.position == UNKNOWN_END) {
+            let timeline =
+                lineage.timeline(Epoch(meeting.epoch)).filter(|it| !differ(it.id, meeting.timeline));
+            meeting.position = timeline.map_or(UNKNOWN_END, |it| it.end.0);
+        }
+    }
+
+    /// Whether a peer can have got a mark at or before the last meeting.
+    pub(super) fn may_have_sent(&self, peer: u64, mark: &Mark) -> bool {
+        self.meetings.get(&peer).is_some_and(|last| {
+            let age = |store| self.predecessors.iter().position(|it| it.store == store);
+            age(mark.store) > age(last.store)
+                || (mark.store == last.store && mark.epoch < last.epoch)
+                || (mark.open() == last.open() && mark.position <= last.position)
+        })
+    }
+}
+
+/// A store from which this one was migrated.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Predecessor {
+    pub store: u64,
+    pub generation: u64,
+    /// The epoch, id and last position of its last timelines, newest first.
+    pub timelines: Vec<[u64; 3]>,
+}
+
+impl Predecessor {
+    /// Whether that store would not have been stale because of a mark.
+    pub(super) fn accounts_for(&self, mark: &Mark) -> bool {
+        mark.generation < self.generation || (mark.generation == self.generation && self.has_passed(mark))
+    }
+
+    /// Whether its past includes a mark, whatever the generation.
+    pub(crate) fn has_passed(&self, mark: &Mark) -> bool {
+        mark.store == self.store
+            && !self.lineage().has_abandoned(Epoch(mark.epoch), mark.timeline, Position(mark.position))
+    }
+
+    pub(super) fn lineage(&self) -> Lineage {
+        let mut lineage = Lineage::since(Epoch(self.timelines.last().map_or(0, |[epoch, ..]| *epoch)));
+        for &[epoch, id, end] in &self.timelines {
+            lineage.set_timeline(Epoch(epoch), id, Position(end));
+        }
+        lineage
+    }
+}
+
+/// The content of the file `PEER_GROUPS`: the groups that each peer had when it first met this generation, until they have caught up.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct KnownGroups {
+    pub generation: u64,
+    pub lists: BTreeMap<u64, GroupList>,
+}
