@@ -24,7 +24,7 @@ use crate::types::options::Options;
 use crate::vfs::os::OsVfs;
 
 const KEPT_TIMELINES: usize = 32;
-const KEPT_PREDECESSORS: usize = 4;
+const KEPT_PREDECESSORS: usize = 32;
 
 struct Source {
     store: Store,
