@@ -88,6 +88,11 @@ impl Context {
                 self.env.count(Event::RemovedNodeStopped);
             }
             End::Fault(Fault::OtherHistory) if self.is_outcast(group) => {}
+            // It may have left before any other member had a supervisor to take its history id. They then choose another.
+            End::Fault(fault @ Fault::OtherHistory) if !self.env.members(group).contains(self.node) => {
+                let is_upgrade = self.env.config.nodes.iter().any(|habits| habits.starts_unsupervised);
+                self.judge(group, is_upgrade.then_some(Excuse::NoSupervisor), fault);
+            }
             End::Fault(fault @ Fault::Poisoned { .. }) => {
                 self.judge(group, exposure.bad_sector.then_some(Excuse::BadSector), fault);
             }

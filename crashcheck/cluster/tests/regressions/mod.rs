@@ -400,6 +400,8 @@ fn seeds_that_have_failed_pass() {
         (RaftRs, 2_504_163, "an old group's member returns before the new one has recorded its history id"),
         (Openraft010, 2_600_425, "a replacement catches up in the step that introduces it"),
         (Openraft09, 2_600_568, "the supervisor's records leave no space for a vote"),
+        (RaftRs, 2_801_612, "the only member with the history id is removed"),
+        (RaftRs, 2_803_466, "a group that has had no leader is restored without its first state"),
         (RaftRs, 221_397, "both copies of a vote in the active segment are damaged"),
     ] {
         let mut plan = Plan::draw(framework, seed);

@@ -103,7 +103,10 @@ impl GroupCore {
 
     /// Returns `None` if a recovering group should fetch committed entries from its peers.
     pub(super) fn settle_empty(&self, trouble: &Trouble, store: &StoreCore, facts: &Facts) -> Option<Step> {
-        if !facts.is_empty() {
+        // A restore drops the records of the application's first state, which only a peer's snapshot can replace.
+        let lacks_first_state =
+            self.library == Library::RaftRs && facts.purged > 0 && self.configuration.voters.is_empty();
+        if !facts.is_empty() || lacks_first_state {
             return None;
         } else if self.is_new(trouble, store, facts) {
             return Some(self.clear(trouble, store));
