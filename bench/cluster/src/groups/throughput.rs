@@ -38,14 +38,21 @@ fn once(mut cluster: Box<dyn Cluster>, groups: u64, text: &str) -> Result<Figure
     }
     cluster.await_start()?;
     cluster.elect()?;
-    // The first turn records the history and the leadership.
+    // The first two rounds record the history, the leadership and the replicas.
+    cluster.supervise()?;
     turn(&mut *cluster, groups, text)?;
     let figures = turn(&mut *cluster, groups, text)?;
     NODES.into_iter().try_for_each(|node| cluster.stop(node))?;
     Ok(figures)
 }
 
-pub(crate) fn compare(frameworks: &[String], groups: u64, rounds: u32, bytes: usize, dir: &Path) -> Result<()> {
+pub(crate) fn compare(
+    frameworks: &[String],
+    groups: u64,
+    rounds: u32,
+    bytes: usize,
+    dir: &Path,
+) -> Result<()> {
     let printer = Printer::new(false, &COLUMNS)?;
     for framework in frameworks {
         let series = paired(rounds, &MODES, |at| {

@@ -193,8 +193,9 @@ impl World {
             }
             return;
         }
-        // An open that must save corrupt bytes first is the one that may need space.
-        let may_fail = exposure.media_fault || !matches!(error, Error::NoSpace { .. });
+        // An open needs space only to create the store, or to save corrupt bytes first.
+        let has_store = context.disk.copy_store().image().files.contains_key("IDENTITY");
+        let may_fail = !has_store || exposure.media_fault || !matches!(error, Error::NoSpace { .. });
         match context.excuse_for(error).filter(|_| may_fail) {
             Some(excuse) => {
                 self.env.excuse(excuse, text);
