@@ -121,6 +121,8 @@ pub enum Launch {
 pub enum Fork {
     /// Its machines are reverted to images of one moment.
     RevertedMajority,
+    /// The same, and each side stops as soon as it has applied its first write. Only for openraft.
+    AfterElections,
     /// It deletes the group, and creates another with the same id.
     ReusedGroupId,
 }

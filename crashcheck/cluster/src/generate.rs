@@ -191,6 +191,14 @@ impl Generator {
         steps.splice(image_at..image_at, image);
         if self.config.groups == 1 && self.rng.u8(..3) == 0 {
             steps.iter_mut().for_each(|step| self.shift_to_application(step));
+            // The group is then too young for its members to have recorded each other.
+            if self.rng.bool() {
+                steps.splice(..0, self.forget_a_write(Step::LoseDiskAndVouch, Step::Wait(8000)));
+            }
+        }
+        let is_openraft = self.config.framework != Framework::RaftRs;
+        if is_openraft && self.config.fork == Some(Fork::RevertedMajority) && self.rng.bool() {
+            self.config.fork = Some(Fork::AfterElections);
         }
     }
 
@@ -211,17 +219,21 @@ impl Generator {
             1 => vec![forget(self.who()), pause],
             2 => vec![forget(self.one()), pause, Step::Split],
             3 => vec![Step::Split, pause, forget(self.one())],
-            // One follower misses a write, the other forgets it, and the leader is down.
-            _ => vec![
-                Step::Partition(Who::Follower(0)),
-                self.write(),
-                Step::Wait(300),
-                forget(Who::Follower(1)),
-                Step::Stop { who: Who::Leader, exit: Exit::Kill, when: When::Now, down_ms: 16_000 },
-                Step::Reconnect,
-                pause,
-            ],
+            _ => self.forget_a_write(forget, pause),
         }
+    }
+
+    /// One follower misses a write, the other forgets it, and the leader is down.
+    fn forget_a_write(&mut self, forget: fn(Who) -> Step, pause: Step) -> Vec<Step> {
+        vec![
+            Step::Partition(Who::Follower(0)),
+            self.write(),
+            Step::Wait(300),
+            forget(Who::Follower(1)),
+            Step::Stop { who: Who::Leader, exit: Exit::Kill, when: When::Now, down_ms: 16_000 },
+            Step::Reconnect,
+            pause,
+        ]
     }
 
     fn pick<T, const N: usize>(&mut self, items: [T; N]) -> T {

@@ -28,11 +28,14 @@ struct Departure {
     outdated_at: Option<Duration>,
 }
 
+#[derive(Clone, Copy, Default)]
 struct Rollback {
     /// A witness has seen the node at this time or later.
     outdated_at: Duration,
     /// The last time at which the node could ask no witness.
     alone_at: Option<Duration>,
+    /// Each peer that has an entry of this group is a witness too.
+    listed: Option<u64>,
 }
 
 #[derive(Default)]
@@ -74,18 +77,23 @@ impl Witnesses {
 
     pub(crate) fn note_revert(&mut self, node: u64) {
         let outdated_at = self.departures[&node].outdated_at.unwrap_or(Duration::MAX);
-        self.rollbacks.insert(node, Rollback { outdated_at, alone_at: None });
+        self.rollbacks.insert(node, Rollback { outdated_at, ..Rollback::default() });
     }
 
     /// The node starts with an empty store that claims to be its first.
     pub(crate) fn note_wipe(&mut self, node: u64) {
-        self.rollbacks.insert(node, Rollback { outdated_at: Duration::ZERO, alone_at: None });
+        self.rollbacks.insert(node, Rollback::default());
     }
 
     /// The node has an empty replica in the place of one that its peers have been able to see since this time.
     pub(crate) fn note_lost_replica(&mut self, env: &Env, node: u64, since: Duration) {
         self.sightings.remove(&node);
-        self.rollbacks.insert(node, Rollback { outdated_at: since, alone_at: Some(env.now()) });
+        self.rollbacks.insert(node, Rollback { outdated_at: since, alone_at: Some(env.now()), listed: None });
+    }
+
+    /// That replica is in a new store, and the node has always been a member of the group.
+    pub(crate) fn note_listed(&mut self, node: u64, group: u64) {
+        self.rollbacks.entry(node).or_default().listed = Some(group);
     }
 
     /// Whether the node may not know yet that it has forgotten something.
@@ -150,15 +158,18 @@ impl Witnesses {
     }
 
     fn update_rollback(&mut self, env: &Env, node: u64, groups: &[u64]) {
-        let Rollback { outdated_at, alone_at } = self.rollbacks[&node];
-        let alone = Rollback { outdated_at, alone_at: Some(env.now()) };
+        let Rollback { outdated_at, alone_at, listed } = self.rollbacks[&node];
+        let alone = Rollback { outdated_at, alone_at: Some(env.now()), listed };
         let Some(own) = env.process(node) else {
             self.rollbacks.insert(node, alone);
             return;
         };
         let peers = env.config.node_ids().filter(|peer| *peer != node).filter_map(|it| own.context.reach(it));
+        let lists_it = |peer: &Process| {
+            listed.and_then(|group| peer.stored(group)).is_some_and(|it| it.last.index.0 > 1)
+        };
         let (witnesses, others): (Vec<_>, Vec<_>) =
-            peers.partition(|peer| self.has_seen(peer.context.node, node, outdated_at));
+            peers.partition(|peer| lists_it(peer) || self.has_seen(peer.context.node, node, outdated_at));
         let answers = |peer: &Process| can_call(&own, peer) && groups.iter().all(|it| is_member(peer, *it));
         let could_act_alone = |group: &u64| {
             let memberships = env.history(*group, |history| history.memberships_from(0));

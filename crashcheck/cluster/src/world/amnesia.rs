@@ -5,22 +5,23 @@
 use std::time::Duration;
 
 use super::{Placement, World};
-use crate::config::Framework;
+use crate::config::{Framework, Launch};
 use crate::oracle::tail;
 use crate::report::Event;
 
 const DELETION_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl World {
-    /// Since when the peers have been able to see a replica that the cluster can do without.
-    fn dispensable_since(&self, id: u64) -> Option<Duration> {
-        let since = self.nodes[&id].groups.get(&self.group)?.established_at;
-        since.filter(|_| self.groups.len() == 1 && self.can_spare(id) && !self.witnesses.is_unaware(id))
+    /// The node's replica, if the cluster can do without it.
+    fn dispensable_replica(&self, id: u64) -> Option<&Placement> {
+        let replica = self.nodes[&id].groups.get(&self.group);
+        replica.filter(|_| self.groups.len() == 1 && self.can_spare(id) && !self.witnesses.is_unaware(id))
     }
 
     pub(super) async fn delete_replica(&mut self, id: u64) {
         let group = self.group;
-        let Some(since) = self.dispensable_since(id).filter(|_| self.env.process(id).is_some()) else {
+        let since = self.dispensable_replica(id).and_then(|replica| replica.established_at);
+        let Some(since) = since.filter(|_| self.env.process(id).is_some()) else {
             return;
         };
         let config = &self.env.config;
@@ -47,10 +48,20 @@ impl World {
 
     pub(super) fn lose_disk_and_vouch(&mut self, id: u64) {
         let group = self.group;
-        let Some(since) = self.dispensable_since(id) else { return };
+        let Some(since) = self.dispensable_replica(id).map(|replica| replica.established_at) else { return };
+        let has_first_members =
+            self.env.history(group, |it| it.proposed.is_empty() && it.memberships_from(0).len() == 1);
+        // Only a replacement asks for the peers' lists of groups.
+        let is_listed = has_first_members && self.env.config.launch == Launch::Auto;
+        if since.is_none() && !is_listed {
+            return;
+        }
         self.env.count(Event::DiskLost);
         self.replace_store(id);
         self.node(id).groups.entry(group).and_modify(|placement| placement.vouches = true);
-        self.witnesses.note_lost_replica(&self.env, id, since);
+        self.witnesses.note_lost_replica(&self.env, id, since.unwrap_or(Duration::MAX));
+        if is_listed {
+            self.witnesses.note_listed(id, group);
+        }
     }
 }

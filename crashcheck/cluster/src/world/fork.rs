@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::{Placement, World};
 use crate::config::Fork;
+use crate::env::lock;
 use crate::oracle::history::History;
 use crate::report::{Event, Kind};
 use crate::state::Nodes;
@@ -13,6 +14,10 @@ use crate::step::Exit;
 
 /// Long enough for slow calls.
 const MEETING: Duration = Duration::from_secs(10);
+/// Longer than a node waits for absent peers.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// openraft 0.9 syncs each write by itself, so a write in each tick would leave it no time to commit.
+const WRITE_INTERVAL: Duration = Duration::from_millis(100);
 
 impl World {
     pub(super) async fn check_fork(&mut self, fork: Fork) {
@@ -20,17 +25,23 @@ impl World {
         let voters = self.env.members(group).voters;
         let is_intact = self.nodes.values().all(|node| !node.disk.exposure().media_fault);
         let all_vote = voters == self.all() && voters == self.running_members(group);
-        if voters.len() < 3 || self.groups.len() > 1 || !all_vote || !is_intact {
+        // A follower does not wait for a slow call before it appends.
+        let is_too_slow = fork == Fork::AfterElections && lock(&self.env.network).faults.slow > 0;
+        if voters.len() < 3 || self.groups.len() > 1 || !all_vote || !is_intact || is_too_slow {
             return;
         }
         let odd = 1 + self.env.random(1..voters.len() as u64);
         let others = &voters - &Nodes::from([odd]);
         self.env.trace(format_args!("> {fork:?} without node {odd}"));
         let last = match fork {
-            Fork::RevertedMajority => self.revert_majority(&others).await,
+            Fork::RevertedMajority | Fork::AfterElections => self.revert_majority(fork, &others).await,
             Fork::ReusedGroupId => self.reuse_group_id(odd, &others).await,
         };
         self.env.history(group, |history| history.outcast = Some(odd));
+        if fork == Fork::AfterElections {
+            self.stop_after_first_write(&others).await;
+            others.iter().for_each(|id| self.start_soon(*id));
+        }
         if !self.settle().await {
             return;
         }
@@ -49,14 +60,18 @@ impl World {
     }
 
     /// Returns the last index of the abandoned history.
-    async fn revert_majority(&mut self, majority: &Nodes) -> u64 {
+    async fn revert_majority(&mut self, fork: Fork, majority: &Nodes) -> u64 {
         for id in self.all() {
             self.crash(id, Exit::Kill, Some(Duration::ZERO));
             self.take_image(id);
         }
         let earlier = self.env.history(self.group, |history| history.clone());
-        self.settle().await;
-        self.wait(MEETING).await;
+        if fork == Fork::AfterElections {
+            self.stop_after_first_write(&self.all()).await;
+        } else {
+            self.settle().await;
+            self.wait(MEETING).await;
+        }
         self.all().into_iter().for_each(|id| self.crash(id, Exit::Kill, None));
         for id in majority {
             self.load_image(*id, true);
@@ -81,6 +96,25 @@ impl World {
         let mut history = History::default();
         history.begin(self.all(), 0);
         self.replace_history(history)
+    }
+
+    /// Kills these nodes as soon as each has stored that a new write is committed.
+    async fn stop_after_first_write(&mut self, nodes: &Nodes) {
+        let group = self.group;
+        let status = |world: &Self, id: &u64| world.stored(*id, group);
+        let all_run = |world: &Self| nodes.iter().all(|id| status(world, id).is_some());
+        self.until(START_TIMEOUT, |world| all_run(world) && world.leader(group).is_some()).await;
+        let lasts = nodes.iter().filter_map(|id| Some(status(self, id)?.last.index.0));
+        // The leader's blank entry may be yet to come.
+        let write = lasts.max().unwrap_or(0) + 2;
+        let has_write = |world: &Self, id| status(world, id).is_some_and(|it| it.commit.0 >= write);
+        let deadline = self.env.now() + START_TIMEOUT;
+        let mut is_done = false;
+        while !is_done && !self.env.has_ended() && self.env.now() < deadline {
+            self.write(group, 20);
+            is_done = self.until(WRITE_INTERVAL, |world| nodes.iter().all(|id| has_write(world, id))).await;
+        }
+        nodes.iter().for_each(|id| self.crash(*id, Exit::Kill, None));
     }
 
     fn replace_history(&self, history: History) -> u64 {

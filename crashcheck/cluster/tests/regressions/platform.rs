@@ -2,7 +2,7 @@
 
 use seawall_cluster::{Config, Event, Exit, Fork, Framework, Launch, Step, When, Who};
 
-use super::{PAUSE, WRITE, check_on, stop};
+use super::{OPENRAFT, PAUSE, WRITE, check, check_on, stop};
 
 const FRAMEWORKS: &[Framework] = &[Framework::RaftRs, Framework::Openraft010];
 
@@ -23,6 +23,21 @@ fn after_image(steps: &[Step]) -> Vec<Step> {
     [&[Step::Image(Who::All), stop(Who::All, 100), PAUSE, WRITE, PAUSE], steps].concat()
 }
 
+/// One follower misses a write, the other forgets it, and the leader is down.
+fn forget_a_write(forget: Step) -> Vec<Step> {
+    let crash = Step::Stop { who: Who::Leader, exit: Exit::Kill, when: When::Now, down_ms: 20_000 };
+    vec![
+        Step::Partition(Who::Follower(0)),
+        WRITE,
+        Step::Wait(300),
+        forget,
+        crash,
+        Step::Reconnect,
+        PAUSE,
+        PAUSE,
+    ]
+}
+
 #[test]
 fn a_node_that_has_forgotten_a_write_does_not_elect_one_that_missed_it() {
     for (how, forget, effect) in [
@@ -32,18 +47,22 @@ fn a_node_that_has_forgotten_a_write_does_not_elect_one_that_missed_it() {
         (Launch::Auto, Step::DeleteReplica(Who::Follower(1)), Event::ReplicaRecreated),
         (Launch::NewIfEmpty, Step::DeleteReplica(Who::Follower(1)), Event::ReplicaRecreated),
     ] {
-        let crash = Step::Stop { who: Who::Leader, exit: Exit::Kill, when: When::Now, down_ms: 20_000 };
-        let steps = [
-            Step::Partition(Who::Follower(0)),
-            WRITE,
-            Step::Wait(300),
-            forget,
-            crash,
-            Step::Reconnect,
-            PAUSE,
-            PAUSE,
-        ];
-        check_on(FRAMEWORKS, 3, launch(how), &after_image(&steps), effect);
+        check_on(FRAMEWORKS, 3, launch(how), &after_image(&forget_a_write(forget)), effect);
+    }
+}
+
+#[test]
+fn a_young_group_that_is_declared_new_again_catches_up() {
+    let steps = forget_a_write(Step::LoseDiskAndVouch(Who::Follower(1)));
+    check_on(FRAMEWORKS, 3, launch(Launch::Auto), &steps, Event::DiskLost);
+}
+
+#[test]
+fn a_restored_one_of_two_voters_recovers_from_the_other() {
+    for snapshot in [Step::Wait(0), Step::Snapshot(Who::All)] {
+        let steps =
+            [WRITE, PAUSE, Step::BackUp(node(2)), WRITE, PAUSE, snapshot, PAUSE, Step::Restore(node(2))];
+        check(2, launch(Launch::Auto), &steps, Event::BackupRestored);
     }
 }
 
@@ -99,5 +118,17 @@ fn a_voter_with_an_abandoned_history_stops_and_the_majority_serves() {
             config.fork = Some(fork);
         };
         check_on(FRAMEWORKS, 3, configure, &[WRITE], Event::HistoryForked);
+    }
+}
+
+#[test]
+fn a_fork_that_ends_just_after_its_elections_is_noticed() {
+    for seed in 0..4 {
+        let configure = |config: &mut Config| {
+            launch(Launch::Auto)(config);
+            config.fork = Some(Fork::AfterElections);
+            config.seed = seed;
+        };
+        check_on(OPENRAFT, 3, configure, &[WRITE], Event::HistoryForked);
     }
 }
