@@ -100,6 +100,8 @@ fn phases(cluster: &mut dyn Cluster, is_supervised: bool, dir: &Path) -> Result<
     let costs = Costs::now()?;
     cluster.elect()?;
     costs.print("first elections")?;
+    // The supervisors' records of the elections must not share a frame with these entries.
+    cluster.run_for(IDLE / 2)?;
     let shared = "an entry that shares its sector with many";
     cluster.write(shared)?;
     cluster.write("a later entry")?;
