@@ -6,7 +6,9 @@
 
 mod commit;
 mod encoding;
+mod leader;
 mod node_ids;
+mod probes;
 mod repair;
 mod snapshot;
 mod vote;
@@ -33,8 +35,10 @@ use crate::own_snapshots::Hook;
 use crate::records::Changes;
 
 use commit::CommitIndex;
+use leader::LeaderRecorder;
 pub use node_ids::node_number;
 pub(crate) use node_ids::{NodeIds, encode_id};
+pub(crate) use probes::Probe;
 pub(crate) use snapshot::MIN_SNAPSHOT_SPACE;
 use vote::{Ballot, Leadership};
 use watch::Watch;
@@ -150,6 +154,7 @@ pub(crate) struct Group<V: Vfs> {
     pub(crate) staged: Mutex<Changes>,
     pub(crate) replica: Arc<Replica<V>>,
     pub(crate) watch: Watch,
+    pub(crate) leader_recorder: LeaderRecorder<V>,
     /// Set if the application stores its snapshots itself, and has given access to them.
     pub(crate) own_snapshots: OnceLock<Hook>,
     /// The bytes of the entries that were appended since the supervisor last saw a new snapshot.
@@ -190,6 +195,7 @@ impl<V: Vfs> Group<V> {
             staged: Mutex::default(),
             replica: Replica::new(engine, GroupId(group), GroupId(group | SNAPSHOTS)).into(),
             watch: Watch::default(),
+            leader_recorder: LeaderRecorder::new(),
             own_snapshots: OnceLock::new(),
             appended_bytes: AtomicU64::new(0),
             lacks_space: AtomicBool::new(false),

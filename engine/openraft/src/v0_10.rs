@@ -156,6 +156,7 @@ impl<C: AnyConfig, V: Vfs> RaftLogStorage<C> for Log<C, V> {
         let (entries, group): (Vec<_>, _) = (entries.into_iter().collect(), &self.group);
         let append = async move {
             let encoded = retry(move || group.encode::<Of<C>>(&entries)).await?;
+            group.record_leadership(&encoded).await?;
             group.append(&encoded).await
         };
         callback::complete(callback, append.await)

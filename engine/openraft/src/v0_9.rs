@@ -163,6 +163,7 @@ impl<C: RaftTypeConfig, V: Vfs> RaftLogStorage<C> for Log<C, V> {
         // callback on this thread, as the feature `singlethreaded` requires.
         let append = async move {
             let encoded = retry(move || group.beyond_purged(group.encode::<Of<C>>(&entries)?)).await?;
+            group.record_leadership(&encoded).await?;
             durable(group.append(&encoded).await?.await)
         };
         let result = append.await;

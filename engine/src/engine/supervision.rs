@@ -129,13 +129,8 @@ impl<V: Vfs> Engine<V> {
         self.is_automatic
     }
 
-    /// Whether a group of a replacement can only have got its vote through this handle, as a new group or by catching up.
-    pub(crate) fn is_vouched(&self, group: GroupId) -> bool {
-        let is_new = |it: &Vitals| {
-            if it.is_recovering { !self.is_automatic } else { it.incarnation.0 > self.opened_at.0 }
-        };
-        self.is_replacement()
-            && self.vitals(group, group).is_ok_and(|it| is_new(&it) && it.generation.is_none())
+    pub(crate) fn is_of_this_open(&self, incarnation: Incarnation) -> bool {
+        incarnation.0 > self.opened_at.0
     }
 
     /// The groups in which this node may have dealt with another.

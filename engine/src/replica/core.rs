@@ -93,7 +93,7 @@ pub(super) struct GroupCore {
     /// The second in which a peer first offered a history id that may not be this group's.
     offered_at: Option<u32>,
     /// A peer has seen this node take part with another replica of the group.
-    pub(super) has_predecessor: bool,
+    pub(super) had_earlier_replica: bool,
     /// A caller has shown that this node has begun a second cluster.
     pub(super) has_yielded: bool,
     /// The next step must hear all peers, even if the group is healthy.
@@ -127,7 +127,7 @@ impl GroupCore {
             replays_to: 0,
             contacts: Vec::new(),
             is_listed: false,
-            has_predecessor: false,
+            had_earlier_replica: false,
             has_yielded: false,
             current_in: None,
             offered_at: None,

@@ -27,7 +27,10 @@ impl Summary {
     /// For the operator who must choose between two histories.
     pub(super) fn describe_history(&self) -> String {
         let id = self.history.map_or("no history id".into(), |id| format!("history {id:016x}"));
-        let describe = |it: &Leadership| format!("{:08x} in term {} from entry {}", it.id, it.term, it.index);
+        let describe = |it: &Leadership| {
+            let start = if it.has_committed() { format!(" from entry {}", it.index) } else { String::new() };
+            format!("{:08x} in term {}{start}", it.id, it.term)
+        };
         let leaderships: Vec<_> = self.leaderships().iter().map(describe).collect();
         let Self { scope: (cluster, _), commit, last, .. } = self;
         format!(
@@ -83,7 +86,10 @@ impl Summary {
     }
 
     pub(super) fn shares_leadership(&self, peer: &Self) -> bool {
-        self.leaderships().iter().any(|own| peer.leaderships().contains(own))
+        let is_shared = |own: &Leadership| {
+            peer.leaderships().iter().any(|it| it.is_of(own.term, own.leader) && it.id == own.id)
+        };
+        self.leaderships().iter().any(is_shared)
     }
 }
 
@@ -92,6 +98,7 @@ mod tests {
     use super::*;
     use crate::replica::Role;
     use crate::replica::extension::Extension;
+    use crate::replica::leaderships::UNCOMMITTED;
     use crate::replica::summary::tests::node;
 
     #[test]
@@ -107,6 +114,9 @@ mod tests {
             (with(&[Leadership { id: 8, ..second }], (10, 55, 2)), true),
             (with(&[Leadership { index: 20, id: 8, ..second }], (20, 55, 2)), true),
             (with(&[Leadership { index: 20, leader: 3, id: 8, ..second }], (10, 55, 2)), false),
+            (with(&[Leadership { index: UNCOMMITTED, ..second }], (1, 9, 1)), false),
+            (with(&[Leadership { index: UNCOMMITTED, id: 8, ..second }], (1, 9, 1)), true),
+            (with(&[Leadership { index: UNCOMMITTED, term: 3, id: 8, ..second }], (1, 9, 1)), false),
             (with(&[], (1, 9, 1)), false),
             (with(&[], (1, 10, 1)), true),
         ] {

@@ -43,7 +43,7 @@ pub(crate) struct Extension {
     pub sightings: Vec<(u64, u32)>,
     /// The sender is catching up, and knows that its node has had another replica of the group.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub has_predecessor: bool,
+    pub had_earlier_replica: bool,
     /// If the group is empty and cannot vote yet, the members that it would begin with.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub first_members: Vec<u64>,

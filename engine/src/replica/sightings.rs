@@ -35,8 +35,8 @@ impl Summary {
         self.extension.as_ref()?.sightings.iter().find(|(of, _)| *of == node).map(|(_, replica)| *replica)
     }
 
-    pub(super) fn has_predecessor(&self) -> bool {
-        self.extension.as_ref().is_some_and(|extension| extension.has_predecessor)
+    pub(super) fn had_earlier_replica(&self) -> bool {
+        self.extension.as_ref().is_some_and(|extension| extension.had_earlier_replica)
     }
 }
 

@@ -43,6 +43,7 @@ pub use adoption::{Adoption, Continuation};
 use facts::Cache;
 pub use inheritance::inherit;
 use remedies::SharedRepair;
+use stores::Unrecorded;
 pub use stores::is_stale;
 use warnings::Warnings;
 
@@ -132,10 +133,7 @@ struct State {
     unattended: Option<Stopwatch>,
     /// The last term in which this node has recorded its own leadership.
     recorded_term: u64,
-    /// The group is new, or catches up in this open, so it does not matter that the node had another store.
-    is_vouched: bool,
-    /// It is stale because its node had an earlier replica, even if the store has not recorded that yet.
-    has_forgotten: bool,
+    unrecorded: Option<Unrecorded>,
     /// A hash of the members to which the sightings were last reduced.
     sighted_members: u64,
 }
@@ -161,8 +159,7 @@ impl<V: Vfs> Supervised<V> {
             cache: Cache::default(),
             unattended: None,
             recorded_term: 0,
-            is_vouched: replica.engine.is_vouched(replica.log),
-            has_forgotten: false,
+            unrecorded: Unrecorded::of(&replica.engine, replica.log),
             sighted_members: 0,
         };
         replica.engine.set_supervised();

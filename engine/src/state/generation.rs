@@ -9,26 +9,44 @@ use seawall_format::types::GroupId;
 pub(crate) const GENERATION_KEY: &[u8] = b"seawall/history/generation";
 /// Only a group that has had a supervisor has records with this prefix.
 const SUPERVISOR_PREFIX: &[u8] = b"seawall/history";
+const CURRENT: u8 = 0;
+const STALE: u8 = 1;
+const DECLARED: u8 = 2;
 
-/// The generation of the store that a group has last seen. It is stored as eight little-endian bytes and a flag.
+/// The generation of the store that a group has last seen. It is stored as eight little-endian bytes and one for the state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Generation {
     pub number: u64,
     pub is_stale: bool,
+    /// It is current only because the application has declared it new.
+    pub is_declared: bool,
 }
 
 impl Generation {
+    pub(crate) fn new(number: u64, is_stale: bool) -> Self {
+        Self { number, is_stale, is_declared: false }
+    }
+
     pub(crate) fn is_current(self, of_store: u64) -> bool {
         self.number >= of_store && !self.is_stale
     }
 
     pub(crate) fn encode(self) -> Vec<u8> {
-        [&self.number.to_le_bytes()[..], &[self.is_stale.into()]].concat()
+        let state = match self {
+            Self { is_stale: true, .. } => STALE,
+            Self { is_declared: true, .. } => DECLARED,
+            _ => CURRENT,
+        };
+        [&self.number.to_le_bytes()[..], &[state]].concat()
     }
 
     pub(crate) fn decode(record: Option<&[u8]>) -> Self {
         match record.and_then(<[u8]>::split_first_chunk) {
-            Some((number, flag)) => Self { number: u64::from_le_bytes(*number), is_stale: flag != [0] },
+            Some((number, state)) => Self {
+                number: u64::from_le_bytes(*number),
+                is_stale: !matches!(state, [CURRENT | DECLARED]),
+                is_declared: state == [DECLARED],
+            },
             None => Self::default(),
         }
     }

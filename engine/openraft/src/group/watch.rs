@@ -13,6 +13,7 @@ use seawall::vfs::Vfs;
 use seawall::{Entry, Index};
 use tokio::sync::Notify;
 
+use super::probes::ProbeQueue;
 use super::{Group, MESSAGE_BYTES};
 use crate::blocking::{self, Lane};
 use crate::retry::retry;
@@ -29,6 +30,7 @@ pub(crate) struct Watch {
     /// The supervisor sleeps until its next step, unless it is woken.
     pub(crate) is_idle: AtomicBool,
     pub(crate) wake: Notify,
+    pub(crate) probes: ProbeQueue,
     /// The last committed entry that Raft has read to apply it. A busy Raft reports its applied index late.
     pub(crate) delivered: AtomicU64,
     /// A member is fetching the log, which openraft does not know.

@@ -14,12 +14,11 @@ use seawall::replica::supervised::Supervised;
 use seawall::replica::{Fault, Summary};
 use seawall::vfs::Vfs;
 use serde::de::IgnoredAny;
-use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::handle::{Handle, RosterOf};
-use super::state::{Peer, Probe, Shared};
-use crate::group::invalid_data;
+use super::state::{Peer, Shared};
+use crate::group::{Probe, invalid_data};
 use crate::transport::{Pull, pack, unpack};
 use crate::{Transport, codec, node_number};
 
@@ -93,7 +92,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         if is_admitted {
             self.learn(&caller);
             if self.core.should_call_back(&caller.summary) {
-                self.probe(vec![caller.summary.node], false).await;
+                self.group.watch.probes.push(Probe { node: caller.summary.node, done: None });
             }
         }
         self.act_on_greeting().await;
@@ -195,24 +194,9 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         if unreached > SECONDS_UNTIL_MOVED {
             return Err(io::Error::other(Fault::Moved { stored: format!("{stored:?}") }));
         } else if unreached > 1 {
-            state.probes.push(Probe { node: node_number(&self.id), done: None });
-            self.has_probes.notify_one();
+            self.group.watch.probes.push(Probe { node: node_number(&self.id), done: None });
         }
         Ok(())
-    }
-
-    /// Hands probes to [`Self::send_probes`].
-    pub(super) async fn probe(&self, nodes: Vec<u64>, must_wait: bool) {
-        let mut replies = Vec::new();
-        for node in nodes {
-            let (done, reply) = must_wait.then(oneshot::channel).unzip();
-            self.state().probes.push(Probe { node, done });
-            replies.extend(reply);
-        }
-        self.has_probes.notify_one();
-        for reply in replies {
-            _ = reply.await;
-        }
     }
 
     /// Runs concurrently with the steps.
@@ -222,12 +206,12 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
     ) -> Infallible {
         let mut in_flight = FuturesUnordered::new();
         loop {
-            let probes = std::mem::take(&mut self.state().probes);
+            let probes = self.group.watch.probes.take();
             in_flight.extend(probes.into_iter().map(|probe| Box::pin(self.send_probe(probe, call))));
             tokio::select! {
                 biased;
                 Some(()) = in_flight.next() => {}
-                () = self.has_probes.notified() => {}
+                () = self.group.watch.probes.has_more.notified() => {}
             }
         }
     }

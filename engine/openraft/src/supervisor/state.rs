@@ -49,13 +49,6 @@ pub(super) struct Peer<R: Handle> {
     pub(super) snapshot: u64,
 }
 
-/// A probe that has not been sent yet.
-pub(super) struct Probe {
-    pub(super) node: u64,
-    /// Dropped when the probe is answered, has failed or is overdue. Only a step that waits has one.
-    pub(super) done: Option<oneshot::Sender<()>>,
-}
-
 pub(super) struct State<R: Handle> {
     pub(super) raft: Option<R>,
     /// Whether the application may use that Raft yet.
@@ -71,7 +64,6 @@ pub(super) struct State<R: Handle> {
     pub(super) reported: RosterOf<R>,
     pub(super) seeds: Vec<(R::NodeId, R::Node)>,
     pub(super) peers: Vec<Peer<R>>,
-    pub(super) probes: Vec<Probe>,
     /// Each is dropped after the next step, which hears all peers.
     pub(super) inquiries: Vec<oneshot::Sender<()>>,
     pub(super) next_second: Option<Instant>,
@@ -90,7 +82,6 @@ pub(super) struct Shared<R: Handle, V: Vfs> {
     leader_tag: u64,
     pub(super) command: fn(String) -> R::Command,
     state: Mutex<State<R>>,
-    pub(super) has_probes: Notify,
     /// Notified when a Raft becomes ready, at a shutdown, and when the supervisor ends.
     pub(super) changed: Notify,
     /// `run`, `prepare` and `watch` hold a read lock, so that a shutdown can wait for them.
@@ -123,7 +114,6 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
             reported: RosterOf::<R>::default(),
             seeds: Vec::new(),
             peers: Vec::new(),
-            probes: Vec::new(),
             inquiries: Vec::new(),
             next_second: None,
             snapshot: 0,
@@ -134,14 +124,15 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         group.watch.raft_id.get_or_init(|| node_number(&id));
         let core =
             Supervised::new(group.replica.clone(), group.incarnation, node_number(&id), Library::Openraft);
+        let core = Arc::new(core);
+        group.leader_recorder.attach(&core);
         Self {
-            core: Arc::new(core),
+            core,
             leader_tag: if R::Types::has_one_leader_per_term() { 0 } else { node_number(&id) },
             group,
             id,
             command,
             state: state.into(),
-            has_probes: Notify::new(),
             changed: Notify::new(),
             activity: RwLock::new(()),
         }

@@ -49,7 +49,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         let mut turn = None;
         loop {
             match self.core.next().map_err(io::Error::other)? {
-                Step::Probe { nodes, must_wait } => self.probe(nodes, must_wait).await,
+                Step::Probe { nodes, must_wait } => self.group.watch.probes.request(nodes, must_wait).await,
                 Step::Try(remedy) => {
                     self.count_repairs();
                     if matches!(remedy, Remedy::CatchUp { .. }) && turn.is_none() {

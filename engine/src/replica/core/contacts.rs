@@ -182,6 +182,10 @@ impl GroupCore {
             && self.configuration.nodes().all(lacks_it)
     }
 
+    pub(super) fn has_met(&self, node: u64) -> bool {
+        self.contacts.iter().any(|contact| contact.node == node && contact.since_confirmed < u32::MAX)
+    }
+
     pub(crate) fn probe_again(&mut self, node: u64) {
         self.contact(node).into_iter().for_each(Contact::expire);
     }

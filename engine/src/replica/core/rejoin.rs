@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use super::contacts::Contact;
 use super::repair::{Trouble, wait};
 use super::review::Answer;
-use super::tail::adoption;
+use super::tail::{adoption, is_corrupt};
 use super::{Facts, GroupCore, Library, Obstacle, Remedy, Step, StoreCore};
 use crate::replica::Objection;
 use crate::replica::configuration::is_majority;
@@ -101,13 +101,37 @@ impl GroupCore {
             && self.configuration.members().voters != peer.members.voters
     }
 
+    /// Whether a peer's first summary shows that an earlier store of this node may have been a member of the group.
+    pub(crate) fn predates_store(&self, store: &StoreCore, own: &Summary, peer: &Summary) -> bool {
+        let registry = &store.registry;
+        // Earlier releases send no lists.
+        let will_list_it = peer.greeting().is_some()
+            && registry.had_group(peer.node, self.group.0).is_none()
+            && peer.last >= FIRST_ENTRY.0.max(own.last + 1);
+        // A peer that this replica has met may list the group because of that meeting.
+        let is_listed = registry
+            .groups
+            .lists
+            .iter()
+            .any(|(node, list)| !self.has_met(*node) && list.contains(self.group.0));
+        let may_be_member = peer.members.contains(self.node) || peer.members.voters.is_empty();
+        !self.has_met(peer.node) && may_be_member && (will_list_it || is_listed)
+    }
+
     /// Returns `None` if a recovering group should fetch committed entries from its peers.
-    pub(super) fn settle_empty(&self, trouble: &Trouble, store: &StoreCore, facts: &Facts) -> Option<Step> {
+    pub(super) fn settle_recovering(
+        &self,
+        trouble: &Trouble,
+        store: &StoreCore,
+        facts: &Facts,
+    ) -> Option<Step> {
         // A restore drops the records of the application's first state, which only a peer's snapshot can replace.
         let lacks_first_state =
             self.library == Library::RaftRs && facts.purged > 0 && self.configuration.voters.is_empty();
-        if !facts.is_empty() || lacks_first_state {
+        if lacks_first_state {
             return None;
+        } else if !facts.is_empty() {
+            return self.settle_restored(trouble, store, facts);
         } else if self.is_new(trouble, store, facts) {
             return Some(self.clear(trouble, store));
         }
@@ -139,6 +163,16 @@ impl GroupCore {
         }
         let may_have_leader = trouble.has_leader() || trouble.peers().any(|peer| peer.summary.is_none());
         (is_automatic && !may_have_leader).then(|| self.await_peers(trouble, store))
+    }
+
+    /// A group with entries goes on as a stale one if the others cannot commit its token, as with two voters.
+    fn settle_restored(&self, trouble: &Trouble, store: &StoreCore, facts: &Facts) -> Option<Step> {
+        // A stale group neither keeps retained entries nor replays its log, and a corrupt peer may need either.
+        let may_be_needed = facts.retains_entries || trouble.summaries().any(is_corrupt);
+        let is_due = store.registry.is_automatic
+            && !may_be_needed
+            && self.can_compare(trouble, store, facts, &self.reported_voters(trouble));
+        is_due.then(|| trouble.require(Remedy::MakeStale))
     }
 
     /// The next step of a stale group.
@@ -219,7 +253,7 @@ impl GroupCore {
     fn is_new(&self, trouble: &Trouble, store: &StoreCore, facts: &Facts) -> bool {
         let registry = &store.registry;
         let was_seen = registry.is_listed(self.group.0)
-            || self.has_predecessor
+            || self.had_earlier_replica
             || trouble.summaries().any(|peer| peer.sighting_of(self.node).is_some());
         let has_witnesses = !(self.contacts.is_empty() && facts.is_recovering);
         facts.is_empty()
@@ -236,9 +270,9 @@ impl GroupCore {
                 && peer.greeting().is_none_or(|greeting| greeting.has_past)
                 && store.registry.had_group(peer.node, self.group.0) != Some(false)
         };
-        self.has_predecessor
+        self.had_earlier_replica
             || store.registry.has_past()
-            || trouble.summaries().any(|peer| has_past(peer) || peer.has_predecessor())
+            || trouble.summaries().any(|peer| has_past(peer) || peer.had_earlier_replica())
     }
 
     fn object_to_beginning(&self, trouble: &Trouble, store: &StoreCore, facts: &Facts) -> Option<Objection> {
@@ -270,7 +304,7 @@ impl GroupCore {
         let is_current = |node: &u64| current(trouble).any(|peer| peer.node == *node);
         let may_have_had_group = |node: u64| {
             let shows_it = |peer: &Summary| {
-                peer.sighting_of(node).is_some() || (peer.node == node && peer.has_predecessor())
+                peer.sighting_of(node).is_some() || (peer.node == node && peer.had_earlier_replica())
             };
             store.registry.had_group(node, self.group.0) != Some(false) || trouble.summaries().any(shows_it)
         };

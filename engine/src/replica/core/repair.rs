@@ -345,7 +345,7 @@ impl GroupCore {
         if facts.is_stale {
             return self.rejoin(trouble, store, facts);
         }
-        self.settle_empty(trouble, store, facts).unwrap_or_else(|| self.catch_up(trouble, store, facts))
+        self.settle_recovering(trouble, store, facts).unwrap_or_else(|| self.catch_up(trouble, store, facts))
     }
 
     /// The last steps of an intact group before Raft starts.

@@ -61,14 +61,11 @@ impl StoreCore {
 }
 
 impl GroupCore {
-    /// A leadership is recorded up to a second after its first commit. If this node's last one is not recorded on both sides, only
+    /// A leadership may be recorded later than its first entry. If this node's last one is not recorded on both sides, only
     /// the entries can show a fork. With openraft, the comparison is inexact, so it is skipped if neither side has a record.
     pub(super) fn compare_unrecorded(&self, trouble: &Trouble, facts: &Facts) -> Option<Step> {
         let knows_last = |summary: &Summary| {
-            summary
-                .leaderships()
-                .iter()
-                .any(|it| it.term == facts.last.term && it.leader == facts.last.leader)
+            summary.leaderships().iter().any(|it| it.is_of(facts.last.term, facts.last.leader))
         };
         let comparison = |peer: &Summary| {
             let is_due = match [knows_last(&trouble.own), knows_last(peer)] {
@@ -93,7 +90,9 @@ impl GroupCore {
 
     /// Whether the peer has recorded a history id or a leadership that this node's own leader may be about to contradict.
     pub(crate) fn should_await_history(&mut self, own: &Summary, peer: &Summary) -> bool {
-        let knows_term = |summary: &Summary| summary.leaderships().iter().any(|it| it.term == own.term);
+        let knows_term = |summary: &Summary| {
+            summary.leaderships().iter().any(|it| it.term == own.term && it.has_committed())
+        };
         let is_related = (peer.role == Role::Leader && peer.term >= own.term) || own.shares_leadership(peer);
         let offers_id =
             own.history.is_none() && peer.history.is_some() && peer.greeting().is_some() && !is_related;

@@ -153,7 +153,7 @@ pub enum Remedy {
     CompareEntries { peer: u64, first: u64, last: u64 },
     /// Have this leader commit a stale group's token, and report if it has.
     CommitToken { peer: u64 },
-    /// Turn an empty, recovering group into a stale one, which can store terms and uncommitted entries.
+    /// Turn a recovering group into a stale one, which can store terms and uncommitted entries.
     MakeStale,
     /// Record that the group may vote in this generation of the store.
     MakeCurrent { generation: u64 },
@@ -221,7 +221,7 @@ impl fmt::Display for Obstacle {
                 f,
                 "the store must catch up, which needs a quorum of the other members; nodes {answered:?} answered. If a \
                  majority is lost for good, found a new cluster, whose other members start as new nodes and not as \
-                 replacements. With two voters, move this store aside, and start empty with the automatic intent"
+                 replacements. With two voters, use the automatic intent, and move this store aside if that waits too"
             ),
             Self::NotAMember => write!(
                 f,

@@ -33,7 +33,7 @@ impl<V: Vfs> Supervised<V> {
         self.record_history(&mut facts);
         let position = self.replica.engine.watermark().0;
         let mut extension = Extension {
-            leaderships: self.leaderships(),
+            leaderships: self.updated_leaderships(&facts),
             replica: Some(self.replica_id()),
             sightings: self.sightings().iter().map(|it| (it.node, it.replica)).collect(),
             last: self.with_leader(facts.last),
@@ -50,7 +50,7 @@ impl<V: Vfs> Supervised<V> {
         let outline = self.with(|core, store| {
             extension.corrupt_snapshot = core.corrupt_snapshot(&facts);
             extension.digest = core.publish(store, &facts).digest;
-            extension.has_predecessor = core.has_predecessor && facts.must_catch_up();
+            extension.had_earlier_replica = core.had_earlier_replica && facts.must_catch_up();
             let registry = &mut store.registry;
             registry.own.position = registry.own.position.max(position);
             extension.is_barred = facts.is_stale || facts.store_generation != registry.generation();

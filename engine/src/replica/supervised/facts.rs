@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use seawall_format::types::{Index, LeaderTag, LogId};
 
+use super::stores::Unrecorded;
 use super::{State, Supervised};
 use crate::replica::Fault;
 use crate::replica::core::{Damage, Facts};
@@ -48,12 +49,15 @@ impl<V: Vfs> Supervised<V> {
         let generation = Generation::decode(vitals.generation.as_deref());
         let store_generation = lock(&self.store.core).registry.generation();
         // The peer's report may have arrived while the group was being accepted as new.
-        state.has_forgotten |=
-            state.core.has_predecessor && last.index < FIRST_ENTRY.0 && !vitals.is_recovering;
-        let is_stale = state.has_forgotten
-            || !(vitals.is_recovering
-                || (state.is_vouched && !generation.is_stale)
-                || generation.is_current(store_generation));
+        if state.core.had_earlier_replica && last.index < FIRST_ENTRY.0 && !vitals.is_recovering {
+            state.unrecorded = Some(Unrecorded::Forgotten);
+        }
+        let is_stale = match state.unrecorded {
+            Some(Unrecorded::Forgotten) => true,
+            _ if vitals.is_recovering => false,
+            Some(Unrecorded::Declared | Unrecorded::CatchingUp) => generation.is_stale,
+            None => !generation.is_current(store_generation),
+        };
         state.core.current_in = (!is_stale).then_some(store_generation);
         Ok(Some(Facts {
             generation,

@@ -7,13 +7,13 @@ use seawall_format::checksum::mix;
 use super::Supervised;
 use crate::replica::core::{Admission, Facts};
 use crate::replica::history::FIRST_ENTRY;
-use crate::replica::leaderships::{self, Leadership};
+use crate::replica::leaderships::{self, Leadership, UNCOMMITTED};
 use crate::replica::{Fault, Role, Summary};
 use crate::sync::lock;
 use crate::vfs::Vfs;
 
 impl<V: Vfs> Supervised<V> {
-    pub(super) fn leaderships(&self) -> Vec<Leadership> {
+    fn leaderships(&self) -> Vec<Leadership> {
         let record = self.replica.engine.record(self.replica.log, leaderships::KEY);
         leaderships::decode(&record.ok().flatten().unwrap_or_default())
     }
@@ -28,6 +28,34 @@ impl<V: Vfs> Supervised<V> {
         all == known || self.submit_record(leaderships::KEY, leaderships::encode(&all))
     }
 
+    /// The recorded leaderships, after noting that the one which wrote the last committed entry has committed.
+    pub(super) fn updated_leaderships(&self, facts: &Facts) -> Vec<Leadership> {
+        let known = self.leaderships();
+        let mut pending = known.iter().filter(|it| !it.has_committed() && it.term == facts.commit_term);
+        let with_index = |it: &Leadership| {
+            Some(Leadership { index: self.first_committed_by(facts, it.term, it.leader)?, ..*it })
+        };
+        let Some(committed) = pending.find_map(with_index) else { return known };
+        self.add_leaderships(&[committed]);
+        leaderships::merge(&known, &[committed])
+    }
+
+    /// Whether the leadership of an entry should be recorded before the entry is stored.
+    pub fn lacks_leadership(&self, term: u64, leader: u64) -> bool {
+        !self.leaderships().iter().any(|it| it.is_of(term, leader))
+    }
+
+    /// Records that this node leads, and is about to store its first entry.
+    pub fn begin_leadership(&self, term: u64, leader: u64) {
+        self.record_own_leadership(UNCOMMITTED, term, leader);
+    }
+
+    fn record_own_leadership(&self, index: u64, term: u64, leader: u64) -> bool {
+        let open = lock(&self.store.core).registry.own.open();
+        let id = mix(open, self.incarnation.0) as u32;
+        self.add_leaderships(&[Leadership { index, term, leader, id }])
+    }
+
     /// Records what this node has begun as the leader.
     pub(super) fn record_history(&self, facts: &mut Facts) {
         let state = lock(&self.state);
@@ -37,30 +65,28 @@ impl<V: Vfs> Supervised<V> {
         drop(state);
         if facts.history.is_none() {
             let replica = &self.replica;
-            let is_first = tag.is_some_and(|tag| self.first_own_index(facts, tag) == Some(FIRST_ENTRY.0));
+            let is_first =
+                tag.is_some_and(|tag| self.first_committed_by(facts, facts.term, tag) == Some(FIRST_ENTRY.0));
             let chooses = is_first || (tag.is_some() && may_choose);
             facts.history = replica.history.settle(&replica.engine, replica.log, chooses);
         }
         if let Some(leader) = tag.filter(|_| !is_recorded)
-            && let Some(index) = self.first_own_index(facts, leader)
+            && let Some(index) = self.first_committed_by(facts, facts.term, leader)
+            && self.record_own_leadership(index, facts.term, leader)
         {
-            let open = lock(&self.store.core).registry.own.open();
-            let id = mix(open, self.incarnation.0) as u32;
-            if self.add_leaderships(&[Leadership { index, term: facts.term, leader, id }]) {
-                lock(&self.state).recorded_term = facts.term;
-            }
+            lock(&self.state).recorded_term = facts.term;
         }
     }
 
-    /// The first known entry of this node's leadership, once that is committed.
-    fn first_own_index(&self, facts: &Facts, tag: u64) -> Option<u64> {
+    /// The first known entry of a leadership, if that has written the last committed one.
+    fn first_committed_by(&self, facts: &Facts, term: u64, tag: u64) -> Option<u64> {
         let is_own = |index| {
             let id = if index == facts.purged {
                 Some(self.purged_id())
             } else {
                 self.entry_id(index).ok().flatten()
             };
-            id.is_some_and(|id| id.index == index && id.term == facts.term && id.leader == tag)
+            id.is_some_and(|id| id.index == index && id.term == term && id.leader == tag)
         };
         let mut low = facts.purged.max(FIRST_ENTRY.0);
         let mut high = Some(facts.commit).filter(|commit| *commit >= low && is_own(*commit))?;
@@ -78,7 +104,7 @@ impl<V: Vfs> Supervised<V> {
         }
         let may_be_foreign = self.may_be_foreign(own, peer);
         if !may_be_foreign {
-            self.heed_sighting(own, peer);
+            self.check_for_earlier_replica(own, peer);
         }
         if lock(&self.state).core.should_await_history(own, peer) {
             return Admission::Undecided;

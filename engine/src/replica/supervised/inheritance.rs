@@ -137,7 +137,7 @@ impl Source {
             }
             batch.put_record(group, key, value);
         }
-        let generation = Generation { number: generation, is_stale: self.must_catch_up(group)? };
+        let generation = Generation::new(generation, self.must_catch_up(group)?);
         batch.put_record(group, GENERATION_KEY, generation.encode());
         Ok(batch)
     }

@@ -1,6 +1,7 @@
 //! Records the [sightings](crate::replica::sightings) of the other members, and acts on theirs.
 
 use super::Supervised;
+use super::stores::{Unrecorded, generation_of};
 use crate::replica::Summary;
 use crate::replica::history::FIRST_ENTRY;
 use crate::replica::sightings::{self, Sighting};
@@ -57,26 +58,33 @@ impl<V: Vfs> Supervised<V> {
         }
     }
 
-    /// Keeps this replica from voting if it has just begun, and the peer has seen another of this node.
-    pub(super) fn heed_sighting(&self, own: &Summary, peer: &Summary) {
+    /// Keeps this replica from voting if it has just begun, and the peer shows that the node may have had another.
+    pub(super) fn check_for_earlier_replica(&self, own: &Summary, peer: &Summary) {
         // The application may have begun the log with a snapshot. A migration to another group id can leave the same.
         let has_only_first_snapshot = own.history.is_none()
             && own.purged == own.last
             && own.last == self.initial_last
             && lock(&self.store.core).registry.stores.predecessors.is_empty();
         let has_just_begun = own.last < FIRST_ENTRY.0 || has_only_first_snapshot;
-        if !has_just_begun || peer.sighting_of(self.node).is_none_or(|seen| seen == self.replica_id()) {
+        if !has_just_begun {
             return;
         }
-        let mut state = lock(&self.state);
-        let is_news = !std::mem::replace(&mut state.core.has_predecessor, true);
-        if is_news && !own.is_recovering {
-            state.has_forgotten = true;
+        let finding = if peer.sighting_of(self.node).is_some_and(|seen| seen != self.replica_id()) {
+            let was_known = std::mem::replace(&mut lock(&self.state).core.had_earlier_replica, true);
+            (!was_known).then_some("a peer has seen this node with an earlier replica of the group")
+        } else {
+            let is_wrong = self.is_declared(generation_of(&self.replica.engine, self.replica.log))
+                && self.with(|core, store| core.predates_store(store, own, peer));
+            is_wrong.then_some("the group was created as new, but a peer had it before it met this store")
+        };
+        if let Some(finding) = finding.filter(|_| !own.is_recovering) {
+            let mut state = lock(&self.state);
+            state.unrecorded = Some(Unrecorded::Forgotten);
             state.core.current_in = None;
             tracing::warn!(
                 peer = peer.node,
                 group = self.replica.log.0,
-                "a peer has seen this node with an earlier replica of the group, so this one must catch up before it votes"
+                "{finding}, so this replica must catch up before it votes"
             );
         }
     }

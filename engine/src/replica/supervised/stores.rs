@@ -21,6 +21,31 @@ use crate::sync::lock;
 use crate::types::error::Result;
 use crate::vfs::Vfs;
 
+/// What overrides a group's record of its generation, until that has been updated.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Unrecorded {
+    /// The application has declared it new, so it does not matter that the node had another store.
+    Declared,
+    /// It catches up in this open, with the same effect.
+    CatchingUp,
+    /// It is stale, because its node may have had an earlier replica.
+    Forgotten,
+}
+
+impl Unrecorded {
+    /// For a group whose supervision begins.
+    pub(super) fn of<V: Vfs>(engine: &Engine<V>, group: GroupId) -> Option<Self> {
+        let vitals = engine.vitals(group, group).ok()?;
+        if !engine.is_replacement() || vitals.generation.is_some() {
+            None
+        } else if vitals.is_recovering {
+            (!engine.is_automatic()).then_some(Self::CatchingUp)
+        } else {
+            engine.is_of_this_open(vitals.incarnation).then_some(Self::Declared)
+        }
+    }
+}
+
 pub(super) fn decode<T: DeserializeOwned + Default>(file: &PeerFile) -> T {
     serde_json::from_slice(&file.content).unwrap_or_default()
 }
@@ -39,7 +64,7 @@ pub(super) fn update<T: Serialize + Default + PartialEq>(
     Ok(())
 }
 
-fn generation_of<V: Vfs>(engine: &Engine<V>, group: GroupId) -> Generation {
+pub(super) fn generation_of<V: Vfs>(engine: &Engine<V>, group: GroupId) -> Generation {
     Generation::decode(engine.record(group, GENERATION_KEY).ok().flatten().as_deref())
 }
 
@@ -136,6 +161,11 @@ impl<V: Vfs> Supervised<V> {
         self.store.save_peers(&self.replica.engine, Urgency::Now);
     }
 
+    /// Whether the group may vote only because the application has declared it new.
+    pub(super) fn is_declared(&self, recorded: Generation) -> bool {
+        recorded.is_declared || lock(&self.state).unrecorded == Some(Unrecorded::Declared)
+    }
+
     /// Makes a new generation of the store outlast a restart. A recovering group is current once it has caught up.
     pub(super) fn record_generation(&self, facts: &Facts) {
         let has_source = facts.is_recovering && lock(&self.state).core.has_heard_leader();
@@ -144,9 +174,13 @@ impl<V: Vfs> Supervised<V> {
             return;
         }
         let number = facts.store_generation;
-        let wanted = Generation { number, is_stale: facts.is_stale };
+        let is_declared = !facts.is_stale && self.is_declared(facts.generation);
+        let wanted = Generation { number, is_stale: facts.is_stale, is_declared };
         if facts.generation != wanted && self.submit_record(GENERATION_KEY, wanted.encode()) {
-            lock(&self.state).is_vouched = false;
+            // A replacement has generation 0 until it meets a peer that remembers the lost store.
+            if number > 0 || facts.is_stale {
+                lock(&self.state).unrecorded.take_if(|it| *it != Unrecorded::Forgotten);
+            }
             self.store.may_be_stale.store(true, Ordering::SeqCst);
         }
     }
@@ -171,8 +205,8 @@ impl<V: Vfs> Supervised<V> {
         if is_stale(&self.replica.engine, self.replica.log) {
             tracing::info!(group = self.replica.log.0, "the store is current, and may vote");
         }
-        self.set_generation(Generation { number: generation, is_stale: false })?;
-        lock(&self.state).has_forgotten = false;
+        self.set_generation(Generation::new(generation, false))?;
+        lock(&self.state).unrecorded.take_if(|it| *it != Unrecorded::CatchingUp);
         if self.replica.engine.has_few_groups() {
             self.store.update_stale_mark(&self.replica.engine);
         }
@@ -182,7 +216,7 @@ impl<V: Vfs> Supervised<V> {
     /// Carries out `Remedy::MakeStale`. Touches the disk.
     pub fn make_stale(&self) -> Result<()> {
         let number = lock(&self.store.core).registry.generation();
-        self.set_generation(Generation { number, is_stale: true })?;
+        self.set_generation(Generation::new(number, true))?;
         self.store.may_be_stale.store(true, Ordering::SeqCst);
         Ok(())
     }
@@ -260,7 +294,9 @@ mod tests {
     #[test]
     fn the_golden_records_read_back() {
         let generation = Generation::decode(Some(&[2, 0, 0, 0, 0, 0, 0, 0, 1]));
-        assert_eq!(generation, Generation { number: 2, is_stale: true });
+        assert_eq!(generation, Generation::new(2, true));
+        let declared = Generation::decode(Some(&[2, 0, 0, 0, 0, 0, 0, 0, 2]));
+        assert_eq!(declared, Generation { number: 2, is_stale: false, is_declared: true });
         assert_eq!(leaderships::decode(&[9, 2, 1, 7]), [Leadership { index: 9, term: 2, leader: 1, id: 7 }]);
         assert_eq!(sightings::decode(5, &[5, 2, 7, 9]), [Sighting { node: 2, replica: 7, member_at: 9 }]);
         assert_eq!(sightings::decode(6, &[5, 2, 7, 9]), []);

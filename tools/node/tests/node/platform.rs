@@ -170,6 +170,10 @@ async fn a_second_cluster_of_wiped_nodes_stops_when_the_member_with_the_data_ret
     shell(&cluster, "rm -r 2 3 2.guard 3.guard");
     (2..=3).for_each(|n| cluster.start(n, "--intent new-cluster"));
     cluster.put(2, "second", "yes").await;
+    // A follower that knows of no commit has no history yet, and would catch up instead.
+    for n in 2..=3 {
+        cluster.get(n, "second").await;
+    }
     cluster.start(1, AUTO);
     for n in 2..=3 {
         eventually("it stops serving", async || cluster.client(n).await.get("second", None).await.err())
