@@ -29,6 +29,8 @@ pub(super) struct Placement {
     pub(super) successor: Option<(Box<Self>, Duration)>,
     /// The application creates it with `create_new_group`, although the node has had it before.
     pub(super) vouches: bool,
+    /// It joins an existing group, and was created with `create_new_group`.
+    is_declared: bool,
     /// Since when it has been a member with a history id and a committed entry.
     pub(super) established_at: Option<Duration>,
     /// It has stopped as removed, and stays closed until it is added again.
@@ -52,6 +54,7 @@ impl Placement {
         let may_vouch = process.context.env.config.launch == Launch::Operator;
         if (self.vouches || (may_vouch && self.is_new)) && process.stored(group).is_none() {
             process.application.engine().create_new_group(GroupId(group))?;
+            self.is_declared = self.first_voters.is_empty();
         }
         self.is_new = false;
         self.vouches = false;
@@ -158,8 +161,10 @@ impl World {
             return if is_due { placement.open(process, group) } else { Ok(()) };
         };
         placement.watch(process, group, &view);
-        // A peer that has missed the node's absence still remembers its earlier replica.
-        placement.is_current |= view.is_running && !is_unaware && (view.applied > 1 || !has_returned);
+        // A peer that has missed the node's absence still remembers its earlier replica. And a replacement that joins an older
+        // group cannot know that its lost store was no member.
+        let is_suspect = has_returned || (placement.is_declared && context.disk.exposure().amnesia);
+        placement.is_current |= view.is_running && !is_unaware && (view.applied > 1 || !is_suspect);
         if placement.is_current && !context.disk.exposure().media_fault && process.is_stale(group) {
             context.fail(Kind::NeedlessRefusal, group, "it counts as stale");
         }

@@ -109,13 +109,14 @@ impl GroupCore {
             && registry.had_group(peer.node, self.group.0).is_none()
             && peer.last >= FIRST_ENTRY.0.max(own.last + 1);
         // A peer that this replica has met may list the group because of that meeting.
-        let is_listed = registry
+        let is_in_a_list = registry
             .groups
             .lists
             .iter()
             .any(|(node, list)| !self.has_met(*node) && list.contains(self.group.0));
-        let may_be_member = peer.members.contains(self.node) || peer.members.voters.is_empty();
-        !self.has_met(peer.node) && may_be_member && (will_list_it || is_listed)
+        let may_be_member =
+            peer.members.contains(self.node) || (peer.members.voters.is_empty() && self.is_listed);
+        !self.has_met(peer.node) && may_be_member && (will_list_it || is_in_a_list)
     }
 
     /// Returns `None` if a recovering group should fetch committed entries from its peers.
