@@ -48,6 +48,14 @@ fn a_seed_replays_exactly() {
     }
 }
 
+#[test]
+fn nodes_that_have_cut_a_write_wait_for_a_replacement_that_has_compacted_it() {
+    let plan = Plan::draw(Framework::RaftRs, 3_203_976);
+    let report = run(&plan, false);
+    assert_passed(&report, &plan.replay_command());
+    assert_eq!([Event::BackupRestored, Event::DurableTailLost].map(|it| report.events[&it]), [1, 2]);
+}
+
 /// Flips a bit in a committed entry on these nodes of three, while all are down.
 fn corrupt_while_down(framework: Framework, who: Who) -> Report {
     let steps = vec![

@@ -195,7 +195,7 @@ impl Registry {
         }
     }
 
-    fn continues(&self, mark: &Mark) -> bool {
+    pub(super) fn continues(&self, mark: &Mark) -> bool {
         let own = &self.own;
         if mark.store != own.store || mark.generation != own.generation {
             false

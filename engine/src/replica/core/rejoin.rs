@@ -23,6 +23,8 @@ use crate::replica::summary::{Role, Summary};
 const ROUNDS_BEFORE_BEGINNING: u32 = 3;
 /// How long openraft's start waits for a peer to call back. After that, only `check_peer` keeps a clone out.
 const INTRODUCTION_SECONDS: u32 = 3;
+/// Long enough for an idle group of a large store to call a member that has just appeared.
+const DECLARATION_SECONDS: u32 = 6;
 
 /// One attempt to rejoin.
 #[derive(Default)]
@@ -117,6 +119,16 @@ impl GroupCore {
         let may_be_member =
             peer.members.contains(self.node) || (peer.members.voters.is_empty() && self.is_listed);
         !self.has_met(peer.node) && may_be_member && (will_list_it || is_in_a_list)
+    }
+
+    /// A group that was declared new may know no peer to ask. If one lists the group, its members get time to call.
+    pub(super) fn await_callers(&self, store: &StoreCore, facts: &Facts) -> Option<Step> {
+        let is_due = facts.generation.is_declared
+            && facts.is_empty()
+            && self.contacts.is_empty()
+            && self.seconds <= DECLARATION_SECONDS
+            && store.registry.is_listed(self.group.0);
+        is_due.then(|| object(Objection::Empty { absent: Vec::new() }))
     }
 
     /// Returns `None` if a recovering group should fetch committed entries from its peers.
@@ -334,5 +346,28 @@ impl GroupCore {
             peers.all(|peer| adoption(peer, facts, false).is_none() || trouble.has_adopted(peer.node))
         };
         has_all && self.can_compare(trouble, store, facts, &voters)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use seawall_format::types::GroupId;
+
+    use super::*;
+    use crate::replica::core::{Directive, Outcome};
+    use crate::replica::greeting::GroupList;
+    use crate::state::generation::Generation;
+
+    #[test]
+    fn a_declared_group_without_peers_waits_for_a_call_if_it_is_listed() {
+        for (listed, seconds, starts) in [(1, 1, false), (1, DECLARATION_SECONDS + 1, true), (2, 1, true)] {
+            let mut store = StoreCore::default();
+            store.registry.groups.lists.insert(2, GroupList::union(vec![listed], [].iter()));
+            let mut core = GroupCore { seconds, ..GroupCore::new(GroupId(1), 1, Library::Openraft) };
+            core.on_outcome(Remedy::ReadLog, Outcome::Finished);
+            let generation = Generation { is_declared: true, ..Generation::default() };
+            let step = core.next(&mut store, &Facts { generation, ..Facts::default() }).unwrap();
+            assert_eq!(step == Step::Done(Directive::Start), starts, "{step:?}");
+        }
     }
 }

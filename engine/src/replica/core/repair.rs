@@ -350,7 +350,9 @@ impl GroupCore {
 
     /// The last steps of an intact group before Raft starts.
     fn start(&mut self, trouble: &mut Trouble, store: &mut StoreCore, facts: &Facts) -> Step {
-        if let Some(step) = self.compare_unrecorded(trouble, facts) {
+        if let Some(step) =
+            self.await_callers(store, facts).or_else(|| self.compare_unrecorded(trouble, facts))
+        {
             return step;
         }
         if self.keeps_raft {

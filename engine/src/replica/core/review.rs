@@ -3,6 +3,7 @@
 use super::repair::Trouble;
 use super::{Facts, GroupCore, Library, Remedy, Step, StoreCore};
 use crate::replica::Fault;
+use crate::replica::greeting::Mark;
 use crate::replica::history::FIRST_ENTRY;
 use crate::replica::summary::{Role, Summary};
 
@@ -44,20 +45,38 @@ impl StoreCore {
     /// Whether this node has begun a cluster as new, although a voter that it has never met remembers its earlier store.
     pub(crate) fn must_yield(&self, own: &Summary, refused: &Summary) -> bool {
         let registry = &self.registry;
-        let recollection = refused.greeting().and_then(|greeting| greeting.recollection.as_ref());
-        let remembered = recollection.filter(|it| it.node == own.node).and_then(|it| it.mark);
         // A cluster that began with one member has outgrown that list.
         let is_sole_voter = own.is_quorum([own.node]);
         // The members of a founded cluster have neither its first entry nor its first leadership.
         let has_begun = own.founded_at.is_none()
             && ((own.purged + 1..=own.last).contains(&FIRST_ENTRY.0)
                 || own.leaderships().iter().any(|it| it.index == FIRST_ENTRY.0));
-        remembered.is_some_and(|mark| mark.store != registry.own.store)
+        mark_of(own.node, refused).is_some_and(|mark| mark.store != registry.own.store)
             && own.scope == refused.scope
             && (own.members.voters.contains(&refused.node) || is_sole_voter)
             && has_begun
             && !(registry.remembers(refused.node) || registry.has_past())
     }
+
+    /// Whether this node is the sole voter only because it was reverted to an image from before its group grew. No majority could
+    /// refuse it.
+    pub(crate) fn was_outgrown(&self, own: &Summary, refused: &Summary) -> bool {
+        let registry = &self.registry;
+        let is_later_state = |mark: Mark| {
+            mark.store == registry.own.store
+                && !registry.continues(&Mark { generation: registry.generation(), ..mark })
+        };
+        own.is_quorum([own.node])
+            && own.has_diverged_from(refused)
+            && (own.members.contains(refused.node) || !registry.remembers(refused.node))
+            && !refused.is_quorum([own.node])
+            && mark_of(own.node, refused).is_some_and(is_later_state)
+    }
+}
+
+/// What a peer remembers of a node's store.
+fn mark_of(node: u64, peer: &Summary) -> Option<Mark> {
+    peer.greeting()?.recollection.as_ref().filter(|it| it.node == node)?.mark
 }
 
 impl GroupCore {

@@ -14,6 +14,7 @@ use super::repair::{Trouble, wait};
 use super::review::Answer;
 use super::{DEFAULT_TAIL_SECONDS, Doubt, Facts, GroupCore, Obstacle, Remedy, Step, StoreCore};
 use crate::replica::configuration::Configuration;
+use crate::replica::history::FIRST_ENTRY;
 use crate::replica::summary::{Role, Summary};
 
 /// Without a cut, a peer that answers but cannot supply its log yet is waited for this long.
@@ -99,6 +100,14 @@ pub(super) fn adoption(answer: &Answer, facts: &Facts, wants_commit: bool) -> Op
     }
 }
 
+/// A replacement that has committed entries which neither this node nor any other peer has. To go on would certainly lose them.
+fn sole_witness_of_commit(trouble: &Trouble, facts: &Facts) -> Option<u64> {
+    let others = trouble.peers().filter(|peer| peer.admitted().is_none_or(|it| !it.is_recovering));
+    let longest =
+        others.map(|peer| peer.admitted().map_or(u64::MAX, |it| it.last)).fold(facts.last.index, u64::max);
+    trouble.summaries().find(|peer| peer.commit > longest.max(FIRST_ENTRY.0)).map(|peer| peer.node)
+}
+
 impl GroupCore {
     /// Whether the group must not vote before it has heard the voters. An application that waits without limit also does that
     /// for a write that may have been destroyed without a trace.
@@ -176,6 +185,11 @@ impl GroupCore {
         remedies.sort_by_key(|remedy| matches!(remedy, Remedy::FetchSnapshot { .. }));
         if let Some(step) = trouble.untried(remedies.iter().copied()) {
             return Some(step);
+        }
+        if let Some(peer) =
+            sole_witness_of_commit(trouble, facts).filter(|_| store.doubt(self.group).is_some())
+        {
+            return Some(wait(Obstacle::CutWrite { absent: vec![peer] }));
         }
         if !awaits_voters
             && !remedies.is_empty()

@@ -221,7 +221,7 @@ impl fmt::Display for Obstacle {
                 f,
                 "the store must catch up, which needs a quorum of the other members; nodes {answered:?} answered. If a \
                  majority is lost for good, found a new cluster, whose other members start as new nodes and not as \
-                 replacements. With two voters, use the automatic intent, and move this store aside if that waits too"
+                 replacements. With two voters, start the other, and use the automatic intent"
             ),
             Self::NotAMember => write!(
                 f,

@@ -237,6 +237,9 @@ impl<V: Vfs> Supervised<V> {
                 self.answer_greeting(request, extension);
             }
         })?;
+        if !is_admitted && lock(&self.store.core).was_outgrown(&own, peer) {
+            self.replica.mark_diverged();
+        }
         Ok((summary, is_admitted))
     }
 

@@ -264,3 +264,27 @@ fn a_wiped_node_catches_up_in_a_group_that_has_shrunk_to_two_voters() {
     sim.launch(2, nothing(), ALL);
     sim.check_service([0, 1]);
 }
+
+#[test]
+fn a_node_that_is_reverted_to_its_time_as_the_sole_voter_stops() {
+    let mut sim = Sim::new(Mode::StoredSnapshots, 1);
+    sim.write([1]);
+    sim.run(2 * ROUNDS_PER_STEP);
+    let image = sim.kill(1);
+    sim.launch(1, image.copy(), &[1]);
+    for id in 2..=3 {
+        sim.boot(id, Remains::empty(1, id, false));
+        sim.change(ConfChangeType::AddNode, id);
+        sim.members[&1].snapshot(0);
+        sim.run(3 * ROUNDS_PER_STEP);
+    }
+    sim.write([2]);
+    sim.run(3 * ROUNDS_PER_STEP);
+    let others = [2, 3].map(|id| (id, sim.kill(id)));
+    sim.launch(1, image, &[1]);
+    sim.write([3]);
+    others.into_iter().for_each(|(id, remains)| sim.boot(id, remains));
+    sim.run_until("it stops", |sim| sim.members[&1].fault == Some(Fault::OtherHistory));
+    sim.kill(1);
+    sim.write([4]);
+}
