@@ -15,6 +15,7 @@ mod program {
     pub(crate) mod advice;
     pub(crate) mod basics;
     pub(crate) mod causes;
+    pub(crate) mod circumstances;
     pub(crate) mod classes;
     pub(crate) mod cluster;
     pub(crate) mod controls;
@@ -46,6 +47,7 @@ mod program {
     pub(crate) mod subjects;
     pub(crate) mod unmapping;
     pub(crate) mod usage;
+    pub(crate) mod verdicts;
 }
 
 /// Pairs each function with its path, which is the name of the case.
@@ -100,6 +102,15 @@ const CASES: &[(&str, fn())] = cases![
     causes::random_directories_match_the_baseline,
     causes::short_budget_is_announced,
     causes::narrow_races_and_incomplete_profiles_are_labelled,
+    circumstances::checker_has_the_users_umask,
+    circumstances::message_of_a_checker_is_no_timeout,
+    circumstances::sync_covers_no_other_file_system,
+    circumstances::link_that_only_the_sandbox_refuses_is_no_finding,
+    circumstances::control_can_be_overridden,
+    circumstances::rewrite_fails_and_update_in_place_is_listed,
+    circumstances::pruning_misses_nothing_that_the_checker_sees,
+    circumstances::spare_time_goes_to_pruned_states,
+    circumstances::endless_file_is_no_recording,
     classes::unsynced_mapping_is_one_class,
     classes::varying_messages_are_one_class,
     classes::random_file_names_match_the_baseline,
@@ -257,6 +268,7 @@ const CASES: &[(&str, fn())] = cases![
     usage::errors_suggest_a_fix,
     usage::show_and_replay_print_json,
     usage::progress_and_colours_need_a_terminal,
+    verdicts::generated_programs_get_their_verdicts,
 ];
 
 thread_local! {

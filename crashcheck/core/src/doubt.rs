@@ -117,6 +117,18 @@ impl<'a> Doubt<'a> {
         let synced = self.micro.synced.get(&(self.at - 1));
         // A journal stores a rename as one record, so syncing either directory commits it.
         let is_one = self.micro.profile.journals_metadata();
+        let (steps, micro) = (self.steps, self.micro);
+        // A directory's sync makes its new entries durable, wherever they come from.
+        let adds_entry = |id: usize| {
+            let MicroOp { step, effect, .. } = &micro.ops[id];
+            match (&steps[*step].op, effect) {
+                (Op::Exchange { .. }, _) => true,
+                (Op::Rename { .. }, Effect::Names(names)) => {
+                    id == micro.starts[*step] && names.last().map(|(to, _)| &to.dir) == synced
+                }
+                _ => false,
+            }
+        };
         let mut settled = false;
         for pending in self.pending.iter_mut().take_while(|pending| pending.id < until) {
             let settles = !pending.stuck && !pending.forced;
@@ -125,7 +137,8 @@ impl<'a> Doubt<'a> {
             }
             pending.stuck = step.failed;
             if !step.failed {
-                pending.dirs.retain(|dir| !is_one && Some(dir) != synced);
+                let is_whole = is_one || adds_entry(pending.id);
+                pending.dirs.retain(|dir| !is_whole && Some(dir) != synced);
                 pending.forced = pending.dirs.is_empty();
                 settled |= pending.forced;
             }

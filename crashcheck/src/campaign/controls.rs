@@ -21,8 +21,9 @@ use crate::trace::crash_states::{Loss, MicroTrace};
 use crate::trace::ignored::Ignored;
 use crate::trace::recording::{Note, Recording, is_sync};
 use crashcheck_core::body::{Entry, Listed};
-use crashcheck_core::profile::{Profile, Unit};
 use crashcheck_core::trace::{Ino, Op, Step};
+
+mod experiments;
 
 /// How many acknowledgements are tried one by one, if the last ones are not missed together.
 const MOST_SINGLE: usize = 3;
@@ -36,14 +37,17 @@ struct Late;
 /// Like [`run`], with a worker of its own.
 pub(crate) fn of(recording: &Recording, checker: &CheckerOptions) -> anyhow::Result<Controls> {
     let options = Options::new(PathBuf::new(), names::name(&recording.origin.dir).into(), checker.clone());
-    run(recording, checker, &Ignored::default(), &mut WorkerPool::start_on(recording, &options)?)
+    run(recording, &options, None, &mut WorkerPool::start_on(recording, &options)?)
 }
 
 /// Runs the controls for a recording whose final state has passed. No other job may be pending.
+///
+/// `search` is given if the recording is the whole test, with the files that its search ignores. Otherwise, the checker may be meant
+/// for what another boot changes, or a run with a fault.
 pub(crate) fn run(
     recording: &Recording,
-    checker: &CheckerOptions,
-    ignored: &Ignored,
+    options: &Options,
+    search: Option<&Ignored>,
     workers: &mut WorkerPool,
 ) -> anyhow::Result<Controls> {
     // A later boot that promises nothing new starts from a state that already keeps its promises.
@@ -53,7 +57,13 @@ pub(crate) fn run(
     }
     let is_ack = |op: &Op| matches!(op, Op::Mark(note) if recording.notes[*note as usize].ack().is_some());
     let acks = (1..).zip(&recording.trace.steps).filter(|(_, step)| is_ack(&step.op)).map(|(cut, _)| cut);
+    let checker = &options.checker;
+    let ignored = &search.cloned().unwrap_or_default();
+    let micro =
+        MicroTrace::new(&recording.trace, options.profile, options.unit).ignoring(ignored, &recording.trace);
     let mut trial = Trial {
+        micro: &micro,
+        opens_changes: false,
         recording,
         expect: checker.expect.as_ref(),
         has_then: checker.then.is_some(),
@@ -65,11 +75,14 @@ pub(crate) fn run(
         result: Controls::default(),
     };
     let objection = if trial.acks.is_empty() { trial.without_acks() } else { trial.with_acks() };
-    let objection = objection.and_then(|objection| {
-        if objection.is_none() && !checker.parts.is_empty() {
-            trial.note_wrong_place()?;
+    let near_miss = recording.metadata.context.near_miss.as_deref().filter(|line| !is_echo(recording, line));
+    let objection = objection.and_then(|mut objection| {
+        if let Some(line) = near_miss.filter(|_| objection.is_none() && trial.accepts_acks())
+            && trial.hides_a_loss(line)?
+        {
+            objection = Some(format!("the check is of durability, but {}", not_recognised(line)));
         }
-        Ok(objection)
+        if objection.is_none() && search.is_some() { trial.wrong_place(checker) } else { Ok(objection) }
     });
     let mut result = trial.result;
     result.objection = match objection {
@@ -77,8 +90,7 @@ pub(crate) fn run(
         Err(e) if e.is::<Late>() => None,
         objection => objection?,
     };
-    let near_miss = recording.metadata.context.near_miss.as_deref();
-    result.notes.extend(near_miss.filter(|line| !is_echo(recording, line)).map(not_recognised));
+    result.notes.extend(near_miss.map(not_recognised));
     let outside = recording.metadata.context.outside_text();
     result
         .notes
@@ -88,6 +100,7 @@ pub(crate) fn run(
 
 struct Trial<'t> {
     recording: &'t Recording,
+    micro: &'t MicroTrace,
     expect: Option<&'t Expect>,
     has_then: bool,
     is_persistent: bool,
@@ -97,6 +110,8 @@ struct Trial<'t> {
     acks: Vec<usize>,
     /// Whether the checker has read the file of acknowledgements.
     reads_acks: bool,
+    /// Whether it has opened a file that the program has changed.
+    opens_changes: bool,
     result: Controls,
 }
 
@@ -104,11 +119,9 @@ impl Trial<'_> {
     /// Returns the objection to a pass, if the program acknowledged nothing.
     fn without_acks(&mut self) -> anyhow::Result<Option<String>> {
         let near_miss = self.recording.metadata.context.near_miss.as_deref();
-        // A persistent checker and the built-in check of files get the acknowledgements without reading a file.
         let needs_acks = self.expect.is_some_and(Expect::needs_history)
             || (self.accepts_acks() && self.rejects_made_up(self.start(), "1")?)
-            || self.reads_acks
-            || (near_miss.is_some() && (self.is_persistent || self.expect == Some(&Expect::Files)));
+            || self.reads_acks;
         let hint = near_miss.map_or_else(
             || {
                 "print `durable-ack TEXT` on a line of its own after each durable write, and flush it"
@@ -133,14 +146,14 @@ impl Trial<'_> {
         let is_caught_later = self.catches_any(&later)?;
         let initial = [(0, count), (0, 1)];
         if is_caught_later || (self.has_store_at_start() && self.catches_any(&initial[..count.min(2)])?) {
-            if !is_caught_later && !later.is_empty() && self.needs_outside()? {
+            // The initial state may lack no more than a marker. A checker that misses later writes may keep a ledger outside.
+            if !is_caught_later
+                && (self.finds_acks_outside()? || (!later.is_empty() && self.needs_outside()?))
+            {
                 return Ok(Some(self.could_not_fail(&self.outside_cause())));
             }
-            if !is_caught_later && self.needs_ignored(&later)? {
+            if self.finds_acks_in_ignored()? {
                 return Ok(Some(self.could_not_fail(IN_IGNORED)));
-            }
-            if let Some(line) = self.dropped_ack() {
-                return Ok(Some(format!("the check is of durability, but {}", not_recognised(line))));
             }
             let missed = self.result.controls.iter().find(|shown| !shown.caught);
             self.result.notes.extend(missed.map(|shown| {
@@ -178,9 +191,11 @@ impl Trial<'_> {
         }
         Ok(if self.needs_outside()? {
             Some(self.outside_cause())
-        } else if needs_acks && !self.ignored.is_empty() {
+        } else if self.finds_acks_in_ignored()? {
             Some(IN_IGNORED.to_owned())
-        } else if needs_acks || self.repeats_old_data() {
+        } else if !self.rewrites_old_data() && self.fails_without_syncs()? {
+            None
+        } else if needs_acks || self.rewrites_old_data() || self.changes_nothing() {
             Some("it finds the acknowledged data elsewhere: start from a directory that lacks it, and record every directory that the program writes to".to_owned())
         } else if !self.rejects(Control { garbled: true, ..self.at(end) })? {
             Some("it also accepts garbage in every changed file: make it read them, and exit with an error if they are wrong".to_owned())
@@ -192,17 +207,22 @@ impl Trial<'_> {
         })
     }
 
-    /// With several directories, a checker that was written for one of them may find none of its files.
-    fn note_wrong_place(&mut self) -> anyhow::Result<()> {
-        let garbled = Control { garbled: true, ..self.at(self.recording.trace.steps.len()) };
-        if self.result.durability == Durability::NotTested
-            && self.expect.is_none()
-            && !self.rejects(garbled)?
-        {
-            let note = "the checker also accepts garbage in every changed file; it runs in the directories' common parent";
-            self.result.notes.push(note.to_owned());
-        }
-        Ok(())
+    /// Returns the objection to a pass, if the checker looks in the wrong place.
+    fn wrong_place(&mut self, checker: &CheckerOptions) -> anyhow::Result<Option<String>> {
+        let may_be_blind = self.result.durability == Durability::NotTested
+            && self.expect != Some(&Expect::Files)
+            && checker.has_client();
+        let place = if checker.parts.is_empty() {
+            "the recorded directory"
+        } else {
+            "the directories' common parent"
+        };
+        Ok((may_be_blind && self.is_blind()?).then(|| {
+            format!(
+                "the test could not have failed, because the checker opens no file that the program changed, and misses no name; \
+                 check its paths: it runs in {place}"
+            )
+        }))
     }
 
     fn could_not_fail(&self, cause: &str) -> String {
@@ -234,9 +254,14 @@ impl Trial<'_> {
         self.recording.metadata.context.client.as_ref().map_or(0, |client| *client.start())
     }
 
-    /// Whether the run leaves the directory, or a file that it writes, as it found it. The second run of a test does.
-    fn repeats_old_data(&self) -> bool {
-        let micro = MicroTrace::new(&self.recording.trace, Profile::PosixStrict, Unit::Block);
+    /// Whether the run leaves the directory as it found it.
+    fn changes_nothing(&self) -> bool {
+        self.recording.trace.initial.hash() == self.micro.split.last.image().hash()
+    }
+
+    /// Whether it leaves a file that it writes as it found it. The second run of a test does.
+    fn rewrites_old_data(&self) -> bool {
+        let micro = self.micro;
         let (first, last) = (&self.recording.trace.initial, micro.split.last.image());
         let written = micro.steps.iter().filter_map(|step| match step.op {
             Op::Write { ino, .. } => Some(ino),
@@ -250,22 +275,7 @@ impl Trial<'_> {
                     .get(&*listed.path)
                     .is_some_and(|old| old.len > 0 && *old == last.files[&*listed.path])
         };
-        first.hash() == last.hash() || micro.split.last.list().iter().any(is_repeated)
-    }
-
-    /// A line that would have been an acknowledgement without its prefix.
-    fn dropped_ack(&self) -> Option<&str> {
-        let near_miss = self.recording.metadata.context.near_miss.as_deref();
-        near_miss.filter(|line| line.contains(ACK) && !is_echo(self.recording, line))
-    }
-
-    /// Whether one of these controls, which were not caught, is caught once no file is ignored.
-    fn needs_ignored(&mut self, controls: &[(usize, usize)]) -> anyhow::Result<bool> {
-        let (ignored, shown) = (std::mem::take(&mut self.ignored), self.result.controls.len());
-        let is_caught = !ignored.is_empty() && self.catches_any(controls)?;
-        self.ignored = ignored;
-        self.result.controls.truncate(shown);
-        Ok(is_caught)
+        micro.split.last.list().iter().any(is_repeated)
     }
 
     fn changes_between(&self, from: usize, to: usize) -> bool {
@@ -324,13 +334,21 @@ impl Trial<'_> {
         Ok(real.then_some(!control))
     }
 
-    /// Checks the lossless states at some crash points. A failure counts only if it repeats.
+    /// Checks the lossless states at some crash points.
     fn passes<const N: usize>(&mut self, jobs: [(usize, Purpose); N]) -> anyhow::Result<[bool; N]> {
-        let jobs = jobs.map(|(cut, purpose)| (Loss { cut, ..Loss::default() }, purpose));
+        self.passes_with_losses(jobs.map(|(cut, purpose)| (Loss { cut, ..Loss::default() }, purpose)))
+    }
+
+    /// Checks some states. A failure counts only if it repeats.
+    fn passes_with_losses<const N: usize>(
+        &mut self,
+        jobs: [(Loss, Purpose); N],
+    ) -> anyhow::Result<[bool; N]> {
         let replies: [Reply; N] = self.workers.ask_all(jobs.clone())?.try_into().map_err(|_| Late)?;
         let mut passes = [true; N];
         for ((job, reply), passes) in jobs.into_iter().zip(replies).zip(&mut passes) {
             self.reads_acks |= reply.read_acks;
+            self.opens_changes |= reply.opened_changes;
             if let Err(reason) = reply.result {
                 *passes = self.workers.ask_all([job])?.pop().ok_or(Late)?.result.is_ok();
                 if *passes {

@@ -12,6 +12,7 @@ use crate::campaign::controls;
 use crate::explain::classes;
 use crate::explain::coverage::Coverage;
 pub use crate::explain::summary::{Explored, Progress};
+use crate::explore::expect::files::{Files, Rules};
 use crate::explore::expect::{Expect, sqlite};
 pub use crate::explore::options::{Failure, GRACE, Options, Tally};
 use crate::explore::rerun::Reruns;
@@ -21,6 +22,7 @@ use crate::trace::crash_states::{Loss, MicroTrace};
 use crate::trace::file;
 use crashcheck_core::doubt::{Advance, Doubt};
 
+mod artifacts;
 mod budget;
 mod diagnosis;
 mod nested;
@@ -66,7 +68,8 @@ pub(crate) fn explore_within(
     let recording = file::read(&options.trace)?;
     let [cuts, first] = scope.cuts(&recording, options.from)?;
     scope.check_ignored(&recording, &options.checker)?;
-    let mut workers = WorkerPool::start_on(&recording, options)?;
+    let rules = Rules { is_default_check: scope.is_default_check, ignored: scope.ignored.texts() };
+    let mut workers = WorkerPool::start_with(&recording, options, &rules)?;
     let end = time.map(|time| begun + time + GRACE);
     workers.until(end);
     let micro =
@@ -93,10 +96,18 @@ pub(crate) fn explore_within(
         return Ok((explored, coverage));
     }
     if !scope.without_controls && explored.idle.is_none() {
-        coverage.controls =
-            controls::run(&explored.recording, &options.checker, &scope.ignored, &mut workers)?;
+        coverage.controls = controls::run(&explored.recording, options, Some(&scope.ignored), &mut workers)?;
         reruns.flakes.add(coverage.controls.flakes.clone());
-        explored.idle = coverage.controls.objection.clone();
+        explored.idle = coverage
+            .controls
+            .objection
+            .clone()
+            .or_else(|| artifacts::shared_sync(&explored.recording, options));
+        coverage.overridden = explored.idle.take_if(|_| scope.overrides_controls);
+        if options.checker.expect == Some(Expect::Files) {
+            coverage.unjudged_files = Files::with_rules(&explored.recording, &micro, &rules).unjudged(&micro);
+            coverage.unjudged_files.retain(|path| !scope.ignored.matches(path));
+        }
     }
     let kinds = classes::kinds(&explored.recording, &micro);
     let space = Space::within(&micro, &kinds, cuts, &first, options.reach);

@@ -26,7 +26,6 @@ use crate::record::fuse::Fault;
 use crate::record::session::{self, End, Recorded, read_start};
 use crate::sandbox::privileges::Rights;
 use crate::trace::crash_states::{Loss, MicroTrace};
-use crate::trace::ignored::Ignored;
 use crate::trace::{file, location};
 use crashcheck_console::names;
 use crashcheck_core::profile::{Profile, Unit};
@@ -166,14 +165,14 @@ fn faultless(options: &Options, Recorded { recording, end }: &Recorded) -> anyho
         return Ok(faultless);
     }
     let at = names::name(&recording.origin.dir).into();
-    let mut workers =
-        WorkerPool::start_on(recording, &explore::Options::new(PathBuf::new(), at, checker.clone()))?;
+    let options = explore::Options::new(PathBuf::new(), at, checker.clone());
+    let mut workers = WorkerPool::start_on(recording, &options)?;
     let (mut reruns, limit) = (Reruns::default(), Duration::from_millis(checker.limit_millis));
     let complete = Loss { cut: recording.trace.steps.len(), ..Loss::default() };
     if let Some(Err(reason)) = reruns.control(complete, limit, &mut |loss| workers.ask(loss))? {
         bail!("the checker fails even without a fault or a crash ({reason}): make it pass there first");
     }
-    faultless.controls = controls::run(recording, checker, &Ignored::default(), &mut workers)?;
+    faultless.controls = controls::run(recording, &options, None, &mut workers)?;
     faultless.controls.flakes.add(reruns.flakes);
     Ok(faultless)
 }

@@ -128,6 +128,9 @@ pub(super) struct SearchArgs {
     /// When to skip states that differ from a passing one only in what the checker did not read
     #[arg(long, value_enum, default_value = "auto", value_name = "WHEN")]
     prune: Prune,
+    /// Allow a pass although the controls indicate that the test could not have failed; the report says so
+    #[arg(long)]
+    override_controls: bool,
     /// Seed for the random states
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -152,9 +155,15 @@ pub(super) struct SearchArgs {
 }
 
 impl SearchArgs {
-    fn scope(&self) -> Result<Scope, Usage> {
+    pub(super) fn scope(&self) -> Result<Scope, Usage> {
         let ignored = Ignored::new(&self.ignore).map_err(|e| Usage(format!("--ignore: {}", e.msg)))?;
-        Ok(Scope { client_only: self.client_only, ignored, prune: self.prune, without_controls: false })
+        Ok(Scope {
+            client_only: self.client_only,
+            ignored,
+            prune: self.prune,
+            overrides_controls: self.override_controls,
+            ..Scope::default()
+        })
     }
 
     /// Checks the patterns, and that the reports can be written.
@@ -235,22 +244,22 @@ pub(super) fn explore(args: &ExploreArgs) -> anyhow::Result<Exit> {
     let options = explore::Options { resume: args.resume, ..args.search.apply(options) };
     args.search.validate_for(&options.checker.parts)?;
     let stop = isolate(&options.at, &options.checker.parts)?;
-    let explored = search(&args.search, &options, &stop)?;
+    let explored = search(&args.search.scope()?, &options, &stop)?;
     print_report(&args.search, &explored, &options)
 }
 
 /// Explores with a progress bar.
 pub(super) fn search(
-    args: &SearchArgs,
+    scope: &Scope,
     options: &explore::Options,
     stop: &AtomicBool,
 ) -> anyhow::Result<(explore::Explored, Coverage)> {
     let bar = bar(0);
     let mut has_warned = false;
-    let explored = explore::explore_within(options, &args.scope()?, stop, &mut |explored| {
+    let explored = explore::explore_within(options, scope, stop, &mut |explored| {
         if let Some(needed) = explored.needs_seconds.filter(|_| !has_warned) {
             has_warned = true;
-            let has_client = explored.recording.metadata.context.client.is_some() && !args.client_only;
+            let has_client = explored.recording.metadata.context.client.is_some() && !scope.client_only;
             let instead =
                 if has_client { ", or leave out the server's start and stop with --client-only" } else { "" };
             let warning = format!(

@@ -33,8 +33,9 @@ const TIME: Duration = Duration::from_secs(60);
 const QUIET: Duration = Duration::from_secs(10);
 
 pub(super) const TEST_HELP: &str = "\
-Without --check or --expect, three things must hold after each crash: a file that was written under a temporary name \
-and renamed is complete; a line that the command wrote to a file and acknowledged (`durable-ack LINE` on stdout) is \
+Without --check or --expect, four things must hold after each crash: a file that was written under a temporary name \
+and renamed is complete; a file that was rewritten or converted has left its old or its new data; \
+a line that the command wrote to a file and acknowledged (`durable-ack LINE` on stdout) is \
 still in a file; and the command succeeds when run again. See also `record --help` and `explore --help`.
 With --server and --ready, COMMAND is the server's client. The server is started for the recording and on each state, \
 where it must become ready and pass the check. After --time-limit or a signal, what was recorded is explored.
@@ -95,16 +96,17 @@ pub(super) fn test(args: &TestArgs) -> anyhow::Result<Exit> {
         let options = args.search.apply(explore::Options::new(trace.clone(), dir.clone(), checker));
         explore::Options { time: options.time.or(Some(TIME)), ..options }
     };
+    let scope = explore::Scope { is_default_check: !args.checker.is_given(), ..args.search.scope()? };
     if args.checker.is_given() {
         let options = options(checker_options(&args.checker, &recording.origin)?);
-        return print_report(&args.search, &search(&args.search, &options, &stop)?, &options);
+        return print_report(&args.search, &search(&scope, &options, &stop)?, &options);
     }
     let mut options = options(again(args, &recording)?);
     if end != End::Ended {
         // It would not exit this time either.
         options.checker.command.clear();
     }
-    let mut explored = search(&args.search, &options, &stop)?;
+    let mut explored = search(&scope, &options, &stop)?;
     let asked = match explored.0.broken.take() {
         None if end != End::Ended => "the command is not run again",
         None => "the command must succeed when run again",
@@ -112,7 +114,7 @@ pub(super) fn test(args: &TestArgs) -> anyhow::Result<Exit> {
             options.checker.command.clear();
             let spent = Duration::from_secs_f64(explored.0.seconds);
             options.time = options.time.map(|time| time.saturating_sub(spent));
-            explored = search(&args.search, &options, &stop)?;
+            explored = search(&scope, &options, &stop)?;
             complain(&format!(
                 "the command fails when run again, even without a crash: {}",
                 escape::word(&reason)
@@ -121,7 +123,7 @@ pub(super) fn test(args: &TestArgs) -> anyhow::Result<Exit> {
         }
     };
     complain(&format!(
-        "no --check: renamed files must be complete and acknowledged lines must survive; {asked}"
+        "no --check: renamed files must be complete, and acknowledged lines and the old or new data of rewritten files must survive; {asked}"
     ))?;
     print_report(&args.search, &explored, &options)
 }

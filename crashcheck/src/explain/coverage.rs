@@ -6,6 +6,9 @@ use crate::console::count;
 use crate::escape;
 use crate::explore::rerun::Flakes;
 
+/// How many unjudged files the text lists. The JSON has all.
+const MOST_NAMED: usize = 10;
+
 /// What a pass says about durability.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
@@ -72,6 +75,10 @@ pub(crate) struct Coverage {
     pub(crate) runs_for_verdict: Option<u64>,
     /// How long that took.
     pub(crate) seconds_for_verdict: Option<f64>,
+    /// The changed files to which no rule of the built-in check of files applies.
+    pub(crate) unjudged_files: Vec<String>,
+    /// The objection to a pass that the user has overridden.
+    pub(crate) overridden: Option<String>,
     #[serde(flatten)]
     pub(crate) controls: Controls,
 }
@@ -86,6 +93,19 @@ impl Coverage {
         }
         let mut text =
             if is_pass { self.controls.text(&extent, self.acknowledgements) } else { String::new() };
+        if is_pass && !self.unjudged_files.is_empty() {
+            let (named, more) = self.unjudged_files.split_at(self.unjudged_files.len().min(MOST_NAMED));
+            let more = if more.is_empty() { String::new() } else { format!(" and {} more", more.len()) };
+            text += &format!(
+                "note: no rule judged the changes to {}{more}; --check can\n",
+                escape::word(&named.join(", "))
+            );
+        }
+        text.extend(
+            self.overridden
+                .iter()
+                .map(|why| format!("overridden by --override-controls: {}\n", escape::word(why))),
+        );
         let points = count(self.crash_points_left_out, "crash point");
         let left_out = [
             (self.crash_points_left_out > 0).then(|| format!("{points} before and after the client's run")),

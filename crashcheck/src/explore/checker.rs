@@ -196,6 +196,8 @@ pub struct Checker {
     host: Option<Host>,
     /// How often the command was run.
     runs: u64,
+    /// The limit that the last check has exceeded.
+    exceeded: Option<Limit>,
 }
 
 #[derive(Debug)]
@@ -225,7 +227,16 @@ impl Checker {
             .as_ref()
             .map(|serving| Host::new(serving, dir, options.has_client()))
             .transpose()?;
-        Ok(Self { options, dir: dir.to_owned(), acks, process: None, forked: None, host, runs: 0 })
+        Ok(Self {
+            options,
+            dir: dir.to_owned(),
+            acks,
+            process: None,
+            forked: None,
+            host,
+            runs: 0,
+            exceeded: None,
+        })
     }
 
     /// Checks the mounted state. `acks` are the acknowledgements before the crash, `history` is the input of an oracle,
@@ -239,6 +250,7 @@ impl Checker {
         history: &[Note],
         pending: &str,
     ) -> anyhow::Result<Result<(), Reason>> {
+        self.exceeded = None;
         // Every crash point has a prefix of the same list, so the length identifies it.
         if self.acks.1 != acks.len() {
             let text: String = acks.iter().flat_map(|ack| [ack.as_str(), "\n"]).collect();
@@ -250,8 +262,15 @@ impl Checker {
         }
         let Some(mut host) = self.host.take() else { return self.run_all(acks, history) };
         let outcome = host.around(pending, || self.run_all(acks, history));
+        if host.was_late {
+            self.exceeded = Some(Limit::Server);
+        }
         self.host = Some(host);
         outcome
+    }
+
+    pub(crate) fn take_exceeded_limit(&mut self) -> Option<Limit> {
+        self.exceeded.take()
     }
 
     /// Runs a one-shot checker, and then the second command.
@@ -260,7 +279,7 @@ impl Checker {
             None => self.run_own(Keep::Last(0))?.map(drop),
             Some(expect) => self.expected(&expect, !acks.is_empty(), history)?,
         };
-        match (first, &self.options.then) {
+        match (first, &self.options.then.clone()) {
             (Ok(()), Some(then)) => Ok(self
                 .run(then, Keep::Last(0))?
                 .map(drop)
@@ -328,7 +347,7 @@ impl Checker {
             self.forked = Forked::start(self)?;
         }
         let limit = self.limit();
-        let Some(forked) = &mut self.forked else { return self.run(&self.options.command, keep) };
+        let Some(forked) = &mut self.forked else { return self.run(&self.options.command.clone(), keep) };
         let (ended, streams) = forked.run(keep, limit).context("watching the checker")?;
         if !forked.is_fit {
             self.forked = None;
@@ -338,7 +357,7 @@ impl Checker {
     }
 
     /// Runs a command to completion and returns the kept part of its output.
-    fn run(&self, words: &[String], keep: Keep) -> anyhow::Result<Result<String, Reason>> {
+    fn run(&mut self, words: &[String], keep: Keep) -> anyhow::Result<Result<String, Reason>> {
         let ((errors, errors_end), (output, output_end)) = (io::pipe()?, io::pipe()?);
         let mut streams = [Capture::new(errors, Keep::Last(TAIL))?, Capture::new(output, keep)?];
         let mut child = self.start(words, |command| {
@@ -352,10 +371,17 @@ impl Checker {
         Ok(self.outcome(ended, streams))
     }
 
-    fn outcome(&self, ended: Option<ExitStatus>, [errors, output]: [Capture; 2]) -> Result<String, Reason> {
+    fn outcome(
+        &mut self,
+        ended: Option<ExitStatus>,
+        [errors, output]: [Capture; 2],
+    ) -> Result<String, Reason> {
         match ended {
             None if output.is_over() => Err(format!("it printed more than {MOST_OUTPUT} bytes: print less")),
-            None => Err(self.silence()),
+            None => {
+                self.exceeded = Some(Limit::Check);
+                Err(self.silence())
+            }
             Some(status) => {
                 judge(status, errors.bytes()).map(|()| String::from_utf8_lossy(output.bytes()).into_owned())
             }
@@ -363,7 +389,7 @@ impl Checker {
     }
 
     fn silence(&self) -> Reason {
-        format!("{}{} ms", limit::NO_ANSWER, self.options.limit_millis)
+        format!("no answer within {} ms", self.options.limit_millis)
     }
 
     fn ask(&mut self, acks: &[String], pending: &str) -> anyhow::Result<Result<(), Reason>> {
@@ -374,6 +400,7 @@ impl Checker {
             json!({ "dir": self.dir.to_string_lossy(), "acks": acks, "pending": pending }).to_string() + "\n";
         let (limit, silence) = (self.limit(), self.silence());
         let process = self.process.as_mut().expect("it was started");
+        let begun = Instant::now();
         let reason = match process.answer(&line, limit, silence)? {
             Ok(line) => {
                 return Ok(match serde_json::from_str::<CheckerReply>(&line) {
@@ -387,6 +414,7 @@ impl Checker {
             }
             Err(reason) => reason,
         };
+        self.exceeded = (begun.elapsed() >= limit).then_some(Limit::Check);
         self.process = None;
         namespaces::end_all_others();
         Ok(Err(reason))

@@ -1,7 +1,7 @@
 //! Finds states that the checker cannot tell from one that it has passed, so that it need not run on them.
 //!
 //! A [`Footprint`] is what one run of the checker could have learned about the files: some lengths and some ranges of
-//! bytes. All names count as seen. If another state has the same acknowledgements and names, and agrees on the
+//! bytes. All names and permissions count as seen. If another state has the same acknowledgements and names, and agrees on the
 //! footprint, then every system call of that run would have had the same result on it. So the checker passes it too.
 //! A footprint may be larger than what the checker saw, but never smaller.
 
@@ -11,13 +11,17 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use crate::trace::crash_states::State;
+use crate::trace::metadata::{Metadata, Node};
 use crashcheck_core::body::{Body, Entry};
 use crashcheck_core::image::{PAGE, mix};
 use crashcheck_core::trace::Ino;
 
+mod moves;
 mod notify;
 mod observer;
 
+pub(crate) use moves::RefusedMove;
+pub(super) use moves::refused_move;
 pub(super) use observer::observe;
 
 /// How many distinct footprints are kept. Each new state is compared with all of them.
@@ -30,6 +34,7 @@ pub(crate) struct Footprint(Vec<(Ino, Seen)>);
 /// What a run saw of one file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Seen {
+    /// Its length, and with that its modification time.
     length: bool,
     /// Ranges of pages. In a footprint they are sorted and disjoint.
     pages: Vec<Range<usize>>,
@@ -78,22 +83,40 @@ impl Footprint {
     }
 
     /// A hash of the part of a state's files that is in the footprint.
-    fn hash(&self, state: &State<'_>, start: u128) -> u128 {
+    fn hash(&self, state: &State<'_>, metadata: &Metadata, start: u128) -> u128 {
         let empty = Body::default();
         self.0.iter().fold(start, |hash, (ino, seen)| {
+            let stat = metadata.stat(Node::File(*ino), state.cut).filter(|_| seen.length);
+            let (seconds, nanos) = stat.map_or((0, 0), |stat| stat.modified);
+            let hash = mix(mix(hash, seconds.cast_unsigned()), nanos.cast_unsigned());
             mix(hash.wrapping_add(seen.hash(state.body(*ino).unwrap_or(&empty))), ino.0.into())
         })
     }
 }
 
 /// The runs that passed, as far as their footprints are known.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Passed {
+    metadata: Metadata,
+    /// The crash points at which metadata changes that always counts as seen.
+    changes: Vec<usize>,
     /// Each footprint with the hashes of the states that had it, the most recently useful first.
     runs: VecDeque<(Footprint, HashSet<u128>)>,
 }
 
 impl Passed {
+    pub(crate) fn new(metadata: &Metadata) -> Self {
+        Self {
+            metadata: metadata.clone(),
+            changes: metadata.changes_besides_file_times(),
+            runs: VecDeque::new(),
+        }
+    }
+
+    fn start_of_hash(&self, state: &State<'_>, promises: u64) -> u128 {
+        mix(always_seen(state, promises), self.changes.partition_point(|cut| *cut <= state.cut) as u64)
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.runs.is_empty()
     }
@@ -102,16 +125,17 @@ impl Passed {
     pub(crate) fn add(&mut self, footprint: Footprint, state: &State<'_>, promises: u64) {
         let known = self.runs.iter().position(|(known, _)| *known == footprint);
         let mut run = known.and_then(|at| self.runs.remove(at)).unwrap_or((footprint, HashSet::new()));
-        run.1.insert(run.0.hash(state, always_seen(state, promises)));
+        run.1.insert(run.0.hash(state, &self.metadata, self.start_of_hash(state, promises)));
         self.runs.push_front(run);
         self.runs.truncate(MOST_KEPT);
     }
 
     /// Whether one of the runs would have been the same on this state.
     pub(crate) fn covers(&mut self, state: &State<'_>, promises: u64) -> bool {
-        let start = always_seen(state, promises);
-        let covers =
-            |(footprint, states): &(Footprint, HashSet<u128>)| states.contains(&footprint.hash(state, start));
+        let start = self.start_of_hash(state, promises);
+        let covers = |(footprint, states): &(Footprint, HashSet<u128>)| {
+            states.contains(&footprint.hash(state, &self.metadata, start))
+        };
         let found = self.runs.iter().position(covers).and_then(|at| self.runs.remove(at));
         found.map(|run| self.runs.push_front(run)).is_some()
     }

@@ -16,10 +16,10 @@ use nix::unistd::setgroups;
 use serde::{Deserialize, Serialize};
 
 use crate::escape;
-use crate::explore::checker::{Checker, Reason};
+use crate::explore::checker::{Checker, Limit, Reason};
 use crate::explore::expect::Expect;
-use crate::explore::expect::files::Files;
-use crate::explore::footprint::{self, Footprint};
+use crate::explore::expect::files::{Files, Rules};
+use crate::explore::footprint::{self, Footprint, RefusedMove};
 use crate::explore::options::Options;
 use crate::sandbox::multi_dir;
 use crate::sandbox::namespaces;
@@ -31,6 +31,7 @@ use crate::trace::state_dir::StateDir;
 
 pub(crate) mod control;
 pub(crate) mod corruption;
+mod opens;
 mod pool;
 mod queue;
 
@@ -60,6 +61,8 @@ pub(crate) enum Purpose {
     Check,
     /// For its result, and for what the checker reads.
     Observe,
+    /// For the renames and links that fail because the state is a mount.
+    Moves,
     /// As a negative control.
     Control(Control),
 }
@@ -72,13 +75,27 @@ pub(crate) struct Reply {
     pub(crate) footprint: Option<Footprint>,
     /// With [`Purpose::Control`], whether the checker read the file of acknowledgements.
     pub(crate) read_acks: bool,
+    /// With [`Purpose::Control`], whether the checker opened a file that the program has changed or renamed.
+    pub(crate) opened_changes: bool,
+    /// With [`Purpose::Moves`], the directories between which the sandbox kept the checker from moving a file.
+    pub(crate) refused_move: Option<RefusedMove>,
+    /// The limit at which the check was ended.
+    limit: Option<Limit>,
     /// How long the worker needed.
     took: Duration,
 }
 
 impl From<Result<(), Reason>> for Reply {
     fn from(result: Result<(), Reason>) -> Self {
-        Self { result, footprint: None, read_acks: false, took: Duration::ZERO }
+        Self {
+            result,
+            footprint: None,
+            read_acks: false,
+            opened_changes: false,
+            refused_move: None,
+            limit: None,
+            took: Duration::ZERO,
+        }
     }
 }
 
@@ -95,7 +112,8 @@ pub type Answer = anyhow::Result<Option<Result<(), Reason>>>;
 pub fn serve(arguments: &[OsString]) -> anyhow::Result<()> {
     namespaces::die_with_parent()?;
     let given = arguments.first().context("a worker has options")?.as_encoded_bytes();
-    let (options, warns): (Options, bool) = serde_json::from_slice(given).context("a worker's options")?;
+    let (options, warns, rules): (Options, bool, Rules) =
+        serde_json::from_slice(given).context("a worker's options")?;
     // Read it first: the mounts made next may hide it, and so may the new `/proc`.
     let (recording, constant) = shared::open(&options.trace)?;
     let mut worker = Worker::new(&options, &recording, warns)?;
@@ -109,16 +127,18 @@ pub fn serve(arguments: &[OsString]) -> anyhow::Result<()> {
             MicroTrace::new(trace.as_ref().unwrap_or(&recording.trace), options.profile, options.unit);
         let mut point = CrashPoint::new(&micro);
         let asks_files = options.checker.expect == Some(Expect::Files);
-        let mut files = asks_files.then(|| Files::new(&recording, &micro));
+        let mut files = asks_files.then(|| Files::with_rules(&recording, &micro, &rules));
         while let Some(job) = next.take_if(|job| job.dropped == dropped) {
             let begun = Instant::now();
             point.go(job.loss.cut);
             let outcome = match &job.purpose {
                 Purpose::Check => worker.check(&mut point, files.as_mut(), &job.loss).map(Reply::from),
                 Purpose::Observe => worker.observe(&mut point, &job.loss),
+                Purpose::Moves => worker.watch_moves(&mut point, &job.loss),
                 Purpose::Control(control) => worker.control(&micro, files.as_mut(), &job.loss, control),
             };
-            let outcome = outcome.map(|reply| Reply { took: begun.elapsed(), ..reply });
+            let limit = worker.checker.take_exceeded_limit();
+            let outcome = outcome.map(|reply| Reply { took: begun.elapsed(), limit, ..reply });
             let mut out = io::stdout().lock();
             writeln!(out, "{}", serde_json::to_string(&outcome.map_err(|e| format!("{e:#}")))?)?;
             out.flush()?;
@@ -137,6 +157,8 @@ struct Worker<'w> {
     places: Option<TempDirs>,
     /// Whether the warning about inotify watches is still to be printed.
     warns: bool,
+    /// The worker itself creates files without one.
+    users_umask: Mode,
 }
 
 impl<'w> Worker<'w> {
@@ -149,7 +171,7 @@ impl<'w> Worker<'w> {
         if user.is_some() {
             setgroups(&[]).context("dropping supplementary groups")?;
         }
-        umask(Mode::empty());
+        let users_umask = umask(Mode::empty());
         let places = TempDirs::new(dir, multi_dir::above(&options.checker.parts));
         for (place, why) in places.shared.iter().filter(|_| warns) {
             let (place, why) = (escape::path(place), why.to_string());
@@ -171,6 +193,7 @@ impl<'w> Worker<'w> {
             // A persistent checker may keep files there.
             places: (!persistent).then_some(places),
             warns,
+            users_umask,
         })
     }
 
@@ -201,6 +224,14 @@ impl<'w> Worker<'w> {
         outcomes.find(|outcome| !matches!(outcome, Ok(Ok(())))).unwrap_or(Ok(Ok(()))).map(Reply::from)
     }
 
+    fn watch_moves(&mut self, point: &mut CrashPoint<'_>, loss: &Loss) -> anyhow::Result<Reply> {
+        let (acks, history) = self.promises(loss.cut);
+        let refused_move = self.on(&point.state(loss), loss, |checker| {
+            footprint::refused_move(|| drop(checker.check_afresh(&acks, &history, "control")))
+        })?;
+        Ok(Reply { refused_move, ..Ok(()).into() })
+    }
+
     /// The acknowledgements before a crash point, and the history if an oracle needs it.
     fn promises(&self, cut: usize) -> (Vec<String>, Vec<Note>) {
         let history = match &self.options.checker.expect {
@@ -210,6 +241,13 @@ impl<'w> Worker<'w> {
             _ => Vec::new(),
         };
         (self.recording.acks_at(cut).map(str::to_owned).collect(), history)
+    }
+
+    fn with_users_umask<T>(&mut self, run: impl FnOnce(&mut Checker) -> T) -> T {
+        let own = umask(self.users_umask);
+        let outcome = run(&mut self.checker);
+        umask(own);
+        outcome
     }
 
     /// Mounts a state, and runs the checker on it.
@@ -228,7 +266,7 @@ impl<'w> Worker<'w> {
         }
         still_shown(&options.at)?;
         multi_dir::show(&options.checker.parts, Path::new("."))?;
-        let outcome = run(&mut self.checker);
+        let outcome = self.with_users_umask(run);
         multi_dir::hide(&options.checker.parts);
         still_shown(&options.at)?;
         if let Some(places) = &mut self.places {

@@ -32,7 +32,7 @@ const MOST_PROBE_OUTPUT: usize = 1024;
 /// How often a server is checked for having exited, and the shortest pause between readiness tests.
 pub(crate) const TICK: Duration = Duration::from_millis(10);
 /// The words for a server that timed out.
-pub(crate) const NOT_READY: &str = "it was not ready within --server-limit";
+const NOT_READY: &str = "it was not ready within --server-limit";
 
 /// How a server is run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::trace::checkpoints::Checkpoints;
 use crate::trace::ignored::Ignored;
-use crate::trace::recording::{Recording, parent};
+use crate::trace::recording::{Recording, is_sync, parent};
 use crashcheck_core::body::{Body, Entry, Listed, Tree};
 use crashcheck_core::doubt::{Advance, Doubt, Pending};
 use crashcheck_core::image::{PAGE, page_hash, page_of, page_term};
@@ -122,6 +122,13 @@ impl MicroTrace {
     pub(crate) fn ignoring(self, ignored: &Ignored, trace: &Trace) -> Self {
         let ignored_ops = ignored.steps(trace).into_iter().flat_map(|step| self.ops(step)).collect();
         Self { ignored: ignored.clone(), ignored_ops, ..self }
+    }
+
+    /// The same micro-operations, of which no sync covers any.
+    pub(crate) fn without_syncs(&self) -> Self {
+        let mut copy = self.clone();
+        copy.steps.iter_mut().filter(|step| is_sync(&step.op)).for_each(|step| step.since = Some(0));
+        copy
     }
 
     /// The position before the first step. It leaves out the files that never change, so that it is cheap to copy.

@@ -166,7 +166,11 @@ fn check(recording: &Recording) -> anyhow::Result<()> {
 /// If there is none, or it cannot be used.
 pub fn read(path: &Path) -> anyhow::Result<Recording> {
     let mut bytes = Vec::new();
-    let read = crashcheck_console::values::open(path).and_then(|mut file| file.read_to_end(&mut bytes));
+    let read = crashcheck_console::values::open(path).and_then(|mut file| {
+        (&mut file).take(MAGIC.len() as u64).read_to_end(&mut bytes)?;
+        // Anything else is refused from these bytes, because it may never end.
+        if bytes == MAGIC { file.read_to_end(&mut bytes) } else { Ok(0) }
+    });
     read.with_context(|| path.display().to_string())?;
     let mut recording = decode(&bytes, path)?;
     recording.origin.here = version(&bytes) != Some(format_2::VERSION)

@@ -132,6 +132,21 @@ impl Metadata {
         if history.set(cut, xattrs) { bytes } else { 0 }
     }
 
+    /// The crash points, ascending, at which anything changes other than the modification time of a file.
+    pub(crate) fn changes_besides_file_times(&self) -> Vec<usize> {
+        let mut cuts = Vec::new();
+        for (node, History(values)) in &self.stats {
+            for ((_, old), (cut, new)) in values.iter().zip(values.iter().skip(1)) {
+                if matches!(node, Node::Dir(_)) || *old != (Stat { modified: old.modified, ..*new }) {
+                    cuts.push(*cut);
+                }
+            }
+        }
+        cuts.extend(self.xattrs.values().flat_map(|History(values)| values).map(|(cut, _)| *cut));
+        cuts.sort_unstable();
+        cuts
+    }
+
     pub(crate) fn stat(&self, node: Node, cut: usize) -> Option<Stat> {
         self.stats.get(&node)?.at(cut).copied()
     }

@@ -97,7 +97,7 @@ pub(crate) fn every_operation_is_recorded() {
     let fixture = Fixture::of("everything");
     fixture
         .shows(&["symlink", "link", "rename", "exchange", "zeroed", "unlink", "rmdir", "truncate", "mkdir"]);
-    fixture.explore("check-nothing", &["--states", "600"]).ends(0);
+    fixture.explore("check-nothing", &["--override-controls", "--states", "600"]).ends(0);
 }
 
 pub(crate) fn dsync_write_is_a_write_and_a_sync() {
@@ -150,7 +150,7 @@ pub(crate) fn broken_checker_is_a_harness_error() {
     let ran = fixture.run(&["explore", "run.trace", "--check", "/no/such/program"]);
     ran.ends(3).out_has("/no/such/program: No such file");
     // Processes that a checker leaves behind are killed.
-    fixture.explore("check-leaves-a-child", &["--states", "60"]).ends(0);
+    fixture.explore("check-leaves-a-child", &["--override-controls", "--states", "60"]).ends(0);
 }
 
 pub(crate) fn same_seed_gives_the_same_states() {

@@ -227,7 +227,8 @@ pub(crate) fn random_directories_match_the_baseline() {
 
 pub(crate) fn short_budget_is_announced() {
     let fixture = recorded("log", "", "for n in $(seq 200); do echo $n >>data/log; done");
-    let ran = fixture.check("sleep 0.05", &["--seconds", "2", "--jobs", "1", "--prune", "never"]).ends(4);
+    let ran =
+        fixture.check("cat log; sleep 0.05", &["--seconds", "2", "--jobs", "1", "--prune", "never"]).ends(4);
     ran.err_has("too short for a pass: at this rate, that needs about --seconds ").out_has(" s are needed");
 }
 

@@ -28,7 +28,18 @@ pub(crate) fn no_boot_or_state_finds_earlier_objects() {
     alone(
         &fixture,
         &[
-            "test", "--dir", "data", "--jobs", "1", "--states", "30", "--check", &fresh, "--", "sh", "-c",
+            "test",
+            "--dir",
+            "data",
+            "--jobs",
+            "1",
+            "--states",
+            "30",
+            "--check",
+            &format!("cat a; {fresh}"),
+            "--",
+            "sh",
+            "-c",
             &workload,
         ],
     );

@@ -65,7 +65,10 @@ pub(crate) fn mounts_in_temporary_directories_stay_visible() {
     let check = format!("{} && cat '{}/there'", play("check-nothing"), inner.display());
     let line = "mount --make-rprivate / && mount -t tmpfs none \"$1\" && echo yes > \"$1/there\" && shift && exec \"$@\"";
     let wrapper = ["unshare", "-m", "/bin/sh", "-c", line, "sh", inner.to_str().unwrap()];
-    finish(&mut fixture.wrapped(&wrapper, &["explore", "run.trace", "--json", "--check", &check])).ends(0);
+    finish(
+        &mut fixture.wrapped(&wrapper, &["explore", "run.trace", "--override-controls", "--check", &check]),
+    )
+    .ends(0);
 }
 
 /// A mount below a temporary directory is removed while the first state is being checked.
@@ -75,7 +78,15 @@ pub(crate) fn unrelated_mount_may_go_away() {
     let line = "mkdir other && mount --make-rprivate / && mount -t tmpfs none other && mkfifo asks answers && \
                 exec 8<>asks 9<>answers && { { read _ <&8; umount other; rmdir other; seq 999 >&9; } & exec \"$@\"; }";
     let wrapper = ["unshare", "-m", "/bin/sh", "-c", line, "sh"];
-    let explore = ["explore", "run.trace", "--jobs", "1", "--check", "mktemp && echo >&8 && read _ <&9"];
+    let explore = [
+        "explore",
+        "run.trace",
+        "--jobs",
+        "1",
+        "--override-controls",
+        "--check",
+        "mktemp && echo >&8 && read _ <&9",
+    ];
     finish(&mut fixture.wrapped(&wrapper, &explore)).ends(0);
 }
 

@@ -109,7 +109,7 @@ pub(crate) fn takes_several_directories() {
     run(&script.replace("sync $node", "sync data two")).ends(1).finds("", "fsync of the directory far/data");
     fixture.run(&["explore", "run.trace", "--fail-fast", "--check", &check]).ends(1);
     let named = "test -e $(pwd -P)/two/old && mkdir far/scratch";
-    fixture.run(&["explore", "run.trace", "--check", named]).ends(0);
+    fixture.run(&["explore", "run.trace", "--override-controls", "--check", named]).ends(0);
     assert!(!home.join("far/scratch").exists());
     // With `--at`, the paths in the recording are not mounted over.
     let apart = format!("test -e two/old -a ! -e {}/two/a", home.display());

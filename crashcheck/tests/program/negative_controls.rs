@@ -100,7 +100,7 @@ pub(crate) fn unrecognised_acknowledgements_do_not_pass() {
     for check in
         [["--expect", "files"], ["--check", r#"! grep -qx 2 "$CRASHCHECK_ACKS" || grep -q 2 wal/log"#]]
     {
-        test(&with_log(), &check, &store("echo durable-ack: $n")).ends(4).out_has("nothing was acknowledged");
+        test(&with_log(), &check, &store("echo durable-ack: $n")).ends(4).out_has("is no acknowledgement");
         is_sound(with_log, &check);
     }
 }
@@ -108,7 +108,10 @@ pub(crate) fn unrecognised_acknowledgements_do_not_pass() {
 pub(crate) fn acknowledgement_is_not_dropped_silently() {
     let script = |last: &str| format!("{}; echo 3 >>data/wal/log; {last}", store(SYNC_AND_ACK));
     test_durable(&script("printf 'durable-ack 3'")).ends(1);
-    test_durable(&script("echo durable_ack 3")).ends(0).out_has("note: line \"durable_ack 3\"");
+    test_durable(&script("echo durable_ack 3")).ends(4);
+    test_durable(&script("sync data/wal/log; echo durable_ack 3"))
+        .ends(0)
+        .out_has("note: line \"durable_ack 3\"");
     test_durable(&script("echo progress... durable-ack 3"))
         .ends(4)
         .out_has("line \"progress... durable-ack 3\" is no acknowledgement");
@@ -234,7 +237,7 @@ pub(crate) fn several_directories_are_recorded_together() {
     test(&with_log(), &["--dir", "data/wal"], "true").ends(2).err_has("none within another");
     for (log, is_wrong) in [("log", true), ("wal/log", false)] {
         let options = ["--dir", "wal", "--check", &format!("! grep -qs Z {log}")];
-        let ran = test(&with_log_outside(), &options, &store(":")).ends(0);
+        let ran = test(&with_log_outside(), &options, &store(":")).ends(if is_wrong { 4 } else { 0 });
         assert_eq!(ran.out.contains("the directories' common parent"), is_wrong, "{}", ran.out);
     }
     let moved =
@@ -244,8 +247,19 @@ pub(crate) fn several_directories_are_recorded_together() {
 
 pub(crate) fn mount_point_in_the_directory_does_not_pass() {
     let (fixture, script) = (with_log(), store("mv data/wal/log data/wal/old; true"));
-    let words =
-        ["test", "--tears", "0", "--dir", "data", "--check", "test -d data", "--", "sh", "-c", &script];
+    let words = [
+        "test",
+        "--tears",
+        "0",
+        "--dir",
+        "data",
+        "--check",
+        "ls data wal/log || cat pid",
+        "--",
+        "sh",
+        "-c",
+        &script,
+    ];
     let mounted = ["unshare", "-m", "sh", "-c", r#"mount -t tmpfs none data/wal; exec "$@""#, "-"];
     finish(&mut fixture.wrapped(&mounted, &words)).ends(4).out_has("wal: it is a mount point");
     fixture.run(&words).ends(0).err_has("in the checker's command, data stands for /");

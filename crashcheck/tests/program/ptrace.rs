@@ -94,7 +94,8 @@ fn record_python(script: &str) -> Option<Fixture> {
 pub(crate) fn files_move_in_and_out() {
     let fixture = Fixture::new();
     let script = "echo from outside > out; mv out data/in; echo two > two; ln two data/two; mv data/in away; \
-                  chmod 700 data/two; rm data/two; mkdir -p data/a/b; cd data/a; echo x > b/../y";
+                  chmod 700 data/two; rm data/two; mkdir -p data/a/b; cd data/a; echo x > b/../y; \
+                  cd ../..; echo again > out; mv out data/in";
     fixture.record_shell(&PTRACE, script).ends(0).json_has("gaps", 0);
     fixture.shows(&["a write of 13 bytes at 0 of in", "the name in", "the name two", "the removal of in"]);
     fixture.shows(&["the creation of a/y"]);

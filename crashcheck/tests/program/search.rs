@@ -146,7 +146,9 @@ pub(crate) fn incomplete_search_does_not_pass() {
     let fixture = Fixture::of("publish");
     for limit in [["--seconds", "0"], ["--states", "1"]] {
         let reports = ["--junit", "junit.xml", "--html", "page.html", "--baseline", "known.json"];
-        let ran = fixture.explore("check-nothing", &[&limit[..], &reports].concat()).ends(4);
+        let ran = fixture
+            .explore("check-nothing", &[&limit[..], &reports, &["--override-controls"]].concat())
+            .ends(4);
         let json = ran.json();
         assert_eq!((&json["verdict"], &json["failed_states"]), (&"NOT-MEASURED".into(), &0.into()));
         let why = "the search did not finish the stage `boundary`: raise --seconds";

@@ -63,7 +63,18 @@ pub(crate) fn each_state_has_its_own_network() {
         fs::read_link("/proc/self/ns/net").unwrap().display()
     );
     Fixture::new()
-        .run(&["test", "--dir", "data", "--check", &ours, "--", "sh", "-c", &format!("{ours} && {client}")])
+        .run(&[
+            "test",
+            "--dir",
+            "data",
+            "--override-controls",
+            "--check",
+            &ours,
+            "--",
+            "sh",
+            "-c",
+            &format!("{ours} && {client}"),
+        ])
         .ends(0);
 }
 

@@ -21,6 +21,7 @@ const SUBJECT: &str = r#"[{"name": "rightless", "expected": "PASS", "persistent"
 const SERVE: &str = r#"
 [ "$1" = --persistent ] || exit 1
 while read -r line; do
+  cat "$CRASHCHECK_DIR"/* >/dev/null
   if [ -e "$CRASHCHECK_DIR/first" ]; then echo '{"ok": true}'; else echo '{"ok": false, "reason": "gone"}'; fi
 done
 "#;

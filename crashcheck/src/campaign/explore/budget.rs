@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use super::diagnosis::Diagnosis;
-use super::nested;
 use super::pruning::Pruning;
+use super::{artifacts, nested};
 use crate::explain::coverage::Coverage;
 use crate::explain::summary::{Explored, Progress};
 use crate::explore::checker::Reason;
@@ -167,10 +167,12 @@ impl<'r> Run<'r> {
     /// Searches until the budget ends, or the part of it that is not kept for diagnosis. Returns whether it finished.
     fn search(&mut self, reruns: &mut Reruns) -> anyhow::Result<bool> {
         let mut is_done = self.check_states(reruns)? && self.check_deferred(reruns)?;
+        self.check_pruned(reruns)?;
         if is_done && !self.is_random && (self.options.time.is_some() || self.options.states.is_some()) {
             self.is_random = true;
             self.search.add(&[Stage::Random]);
             is_done = self.check_states(reruns)?;
+            self.check_pruned(reruns)?;
         }
         while self.take()? {}
         self.rerun(reruns)?;
@@ -270,6 +272,25 @@ impl<'r> Run<'r> {
         Ok(self.deferred.is_empty())
     }
 
+    /// Spends spare time on the pruned states, in case that the checker sees more than its system calls show.
+    fn check_pruned(&mut self, reruns: &mut Reruns) -> anyhow::Result<()> {
+        if self.pruning.is_none() || self.options.time.is_none() {
+            return Ok(());
+        }
+        while self.take()? {}
+        while self.may_continue(reruns)?
+            && let Some(met) = self.pruning.as_mut().and_then(|pruning| pruning.unchecked.pop_front())
+            && let Some(result) = self.workers.ask(&met.loss)?
+        {
+            self.pruned -= 1;
+            if let Err(reason) = result {
+                self.tally.passing.retain(|state| *state != met.state);
+                self.fail(Failure { loss: met.loss, reason, state: met.state });
+            }
+        }
+        Ok(())
+    }
+
     /// Waits until a worker can take a state, and returns whether the budget allows one.
     fn may_continue(&mut self, reruns: &mut Reruns) -> anyhow::Result<bool> {
         while self.asked.len() >= self.options.jobs
@@ -305,6 +326,7 @@ impl<'r> Run<'r> {
             };
             let rerun = reruns.settle(&failure.loss, &failure.reason, &mut |loss| self.workers.ask(loss))?;
             if rerun == Rerun::Repeats {
+                artifacts::rule_out(failure, self.micro, self.options, &mut self.workers)?;
                 self.tally.repeated = Some(failure.state);
                 break;
             }
@@ -354,7 +376,7 @@ impl<'r> Run<'r> {
         while !self.workers.has_room() && self.take()? {}
         let turn = self.given;
         self.given += 1;
-        match self.pruning.as_mut().map_or(Some(Purpose::Check), |pruning| pruning.purpose(&met.loss)) {
+        match self.pruning.as_mut().map_or(Some(Purpose::Check), |pruning| pruning.purpose(&met)) {
             Some(purpose) => {
                 self.credit +=
                     if STAGES[..STAGES_OF_A_PASS].contains(&met.stage) { 1 } else { -REQUIRED_RUNS };

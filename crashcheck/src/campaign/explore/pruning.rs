@@ -1,6 +1,9 @@
 //! Decides which states the checker is observed on, and which pass without a run.
 
+use std::collections::VecDeque;
+
 use crate::explore::footprint::{Footprint, Passed};
+use crate::explore::search::Met;
 use crate::explore::worker::{Purpose, Reply};
 use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace};
 use crate::trace::recording::Recording;
@@ -8,12 +11,16 @@ use crashcheck_core::trace::Op;
 
 /// Observing ends after this many runs in a row without a pruned state.
 const PATIENCE: u32 = 64;
+/// Bounds the memory of the pruned states that are kept: the approximate total length of their lists of lost operations.
+const MOST_KEPT: usize = 1 << 20;
 
 pub(super) struct Pruning<'p> {
     point: CrashPoint<'p>,
     /// For each crash point, how many of the program's notes the checker gets.
     promises: Vec<u64>,
     passed: Passed,
+    /// Pruned states, which are checked after all if time is left.
+    pub(super) unchecked: VecDeque<Met>,
     /// How many more runs are observed.
     patience: u32,
 }
@@ -27,15 +34,25 @@ impl<'p> Pruning<'p> {
         for step in &micro.steps {
             promises.push(promises[promises.len() - 1] + u64::from(is_given(&step.op)));
         }
-        Self { point: CrashPoint::new(micro), promises, passed: Passed::default(), patience: PATIENCE }
+        Self {
+            point: CrashPoint::new(micro),
+            promises,
+            passed: Passed::new(&recording.metadata),
+            unchecked: VecDeque::new(),
+            patience: PATIENCE,
+        }
     }
 
     /// How to check a state, or `None` if it is known to pass.
-    pub(super) fn purpose(&mut self, loss: &Loss) -> Option<Purpose> {
+    pub(super) fn purpose(&mut self, met: &Met) -> Option<Purpose> {
+        let loss = &met.loss;
         if !self.passed.is_empty() {
             self.point.go(loss.cut);
             if self.passed.covers(&self.point.state(loss), self.promises[loss.cut]) {
                 self.patience = PATIENCE;
+                if (loss.lost.len() + 1) * self.unchecked.len() < MOST_KEPT {
+                    self.unchecked.push_back(met.clone());
+                }
                 return None;
             }
         }

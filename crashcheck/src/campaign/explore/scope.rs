@@ -34,6 +34,10 @@ pub(crate) struct Scope {
     pub(crate) prune: Prune,
     /// Whether to skip the negative controls, for a recording that is one of many.
     pub(crate) without_controls: bool,
+    /// Whether a pass is possible although they object to it.
+    pub(crate) overrides_controls: bool,
+    /// Whether the user has chosen no check.
+    pub(crate) is_default_check: bool,
 }
 
 impl Scope {

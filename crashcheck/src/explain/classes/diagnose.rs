@@ -125,12 +125,16 @@ impl Sorter<'_, '_, '_> {
         if self.answers.is_late() {
             return Ok(None);
         }
+        let within = Span::near(&self.spans, after + 1).filter(|span| after + 1 < span.to);
+        let is_separate = within
+            .is_some_and(|span| failure.loss.cut >= span.to && !span.changes_object_of(after, &self.causes));
         match self.answers.check(self.moved(&failure.loss, after + 1))? {
             Some(Ok(())) => {}
-            // Within a non-atomic update every state fails, which says nothing about a failure with another message.
+            // Within a non-atomic update every state fails. That says nothing about a later loss in another file, or about a
+            // failure with another message.
             Some(Err(early))
-                if normalised(&early.reason) != normalised(&failure.reason)
-                    && Span::near(&self.spans, after + 1).is_some_and(|span| after + 1 < span.to) => {}
+                if is_separate
+                    || (within.is_some() && normalised(&early.reason) != normalised(&failure.reason)) => {}
             other => return Ok(other),
         }
         let synced = Synced::new(self.micro, &BTreeSet::from([after]), failure.loss.cut);

@@ -7,6 +7,8 @@ use crashcheck_core::image::PAGE;
 use crashcheck_core::trace::{Ino, Op, Step};
 
 const REPLACE: &str = "write a temporary file and rename it, or make the reader detect a partial update";
+const LEFTOVER: &str = "make recovery remove or ignore what a crash leaves under the temporary name";
+const ONE_RENAME: &str = "let a single rename complete it, or make recovery finish or undo the other steps";
 const PAGES: &str = "first sync a copy of each page to a log of full pages or a doublewrite buffer, and restore it \
     from there during recovery";
 const RECORDS: &str = "give each record a checksum, and discard an incomplete last record during recovery";
@@ -63,7 +65,19 @@ pub(super) fn for_update(micro: &MicroTrace, steps: RangeInclusive<usize>) -> St
         };
     }
     let is_append = ends.len() == 2 && ends.iter().all(|(ino, offset, _)| *offset >= len(*ino));
-    (if is_append { RECORDS } else { REPLACE }).to_owned()
+    let advice = match (first, last) {
+        _ if is_append => RECORDS,
+        (Some(Op::Create { path, .. } | Op::CreateDir { path }), _) if is_renamed_later(micro, cut, path) => {
+            LEFTOVER
+        }
+        _ if steps.iter().any(|step| matches!(step.op, Op::Rename { .. })) => ONE_RENAME,
+        _ => REPLACE,
+    };
+    advice.to_owned()
+}
+
+fn is_renamed_later(micro: &MicroTrace, cut: usize, path: &str) -> bool {
+    micro.steps[cut..].iter().any(|step| matches!(&step.op, Op::Rename { from, .. } if from == path))
 }
 
 #[cfg(test)]
@@ -90,5 +104,9 @@ mod tests {
         check(16384, &[write(0, 8192), write(8192, 8192)], REPLACE);
         check(16384, &[Op::SetLen { ino: Ino(0), len: 0 }, write(0, 100)], REPLACE);
         check(100, &[write(10, 10)], REPLACE);
+        let create = |path: &str| Op::Create { path: path.to_owned(), ino: Ino(1) };
+        let rename = |from: &str, to: &str| Op::Rename { from: from.to_owned(), to: to.to_owned() };
+        check(100, &[create("f.lock"), rename("f.lock", "f")], LEFTOVER);
+        check(100, &[rename("f", "old"), create("tmp"), rename("tmp", "f")], ONE_RENAME);
     }
 }

@@ -1,11 +1,11 @@
 //! Finds non-atomic updates: spans of crash points at which the checker fails although nothing is lost.
 //!
-//! A failure within a span, or one that loses part of its update, is attributed to the span. The exception is a failure
-//! with a different message that loses nothing of the objects that the span changes.
+//! A failure within a span, or one that loses part of its update, is attributed to the span. A failure that loses nothing
+//! of the objects at the span's ends is diagnosed by experiment instead, if it is after the span or has a different message.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::explain::classes::cause::{Causes, Object};
+use crate::explain::classes::cause::Causes;
 use crate::explain::classes::normalised;
 use crate::explore::checker::Reason;
 use crate::explore::options::Failure;
@@ -105,13 +105,18 @@ impl Span {
         let step = |op: &u32| micro.op(*op).step;
         let (cut, lost) = (failure.loss.cut, &failure.loss.lost);
         let is_other_message = !self.messages.contains(&normalised(&failure.reason));
+        let loses_only_others = lost.iter().all(|op| !self.changes_object_of(step(op), causes));
         if cut >= self.to {
             let is_part = |op: &u32| Some(step(op)) >= begin && step(op) <= end;
-            return !lost.is_empty() && lost.iter().all(is_part) && (cut == self.to || !is_other_message);
+            return !loses_only_others && lost.iter().all(is_part) && (cut == self.to || !is_other_message);
         }
-        let objects: [Option<&Object>; 2] = [begin.and_then(|step| causes.object(step)), causes.object(end)];
-        let is_other = |op: &u32| !objects.contains(&causes.object(step(op)));
-        !is_other_message || causes.lost(&failure.loss).is_empty() || !lost.iter().all(is_other)
+        !is_other_message || causes.lost(&failure.loss).is_empty() || !loses_only_others
+    }
+
+    /// Whether its first or last step changes the same file or directories as this one.
+    pub(super) fn changes_object_of(&self, step: usize, causes: &Causes<'_>) -> bool {
+        let (begin, end) = self.ends();
+        begin.into_iter().chain([end]).any(|own| causes.object(own) == causes.object(step))
     }
 }
 

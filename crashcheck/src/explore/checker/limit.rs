@@ -1,12 +1,17 @@
-//! Tells timeouts from other failures. A [`Reason`](super::Reason) is only text, so they are recognized by their wording.
+//! Tells timeouts from other failures. A worker reports which checks it has ended at a limit.
 
-use crate::sandbox::server::NOT_READY;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
 
-/// The start of the reason for a checker that timed out.
-pub(super) const NO_ANSWER: &str = "no answer within ";
+use serde::{Deserialize, Serialize};
+
+use super::Reason;
+
+/// The failures that were timeouts. The public types pass a failure on as its [`Reason`] alone.
+static TIMEOUTS: Mutex<BTreeMap<Reason, Limit>> = Mutex::new(BTreeMap::new());
 
 /// A time limit on checking a state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Limit {
     Check,
     Server,
@@ -15,14 +20,12 @@ pub(crate) enum Limit {
 impl Limit {
     /// The limit that a state exceeded, if that is why it failed.
     pub(crate) fn exceeded(reason: &str) -> Option<Self> {
-        let is_check = |(at, _): (usize, &str)| {
-            let rest = reason[at + NO_ANSWER.len()..].trim_start_matches(|c: char| c.is_ascii_digit());
-            rest.starts_with(" ms")
-        };
-        if reason.contains(NOT_READY) {
-            return Some(Self::Server);
-        }
-        reason.match_indices(NO_ANSWER).any(is_check).then_some(Self::Check)
+        TIMEOUTS.lock().unwrap_or_else(PoisonError::into_inner).get(reason).copied()
+    }
+
+    /// Records that a state has failed because it exceeded this limit.
+    pub(crate) fn note(self, reason: &str) {
+        TIMEOUTS.lock().unwrap_or_else(PoisonError::into_inner).insert(reason.to_owned(), self);
     }
 
     /// What the user should do about it.

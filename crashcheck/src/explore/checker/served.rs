@@ -71,6 +71,8 @@ pub(super) struct Host {
     activity: Activity,
     /// Whether there is a check that could use the server.
     has_client: bool,
+    /// Whether the server was not ready in time on the last state.
+    pub(super) was_late: bool,
 }
 
 impl Host {
@@ -88,6 +90,7 @@ impl Host {
             kept,
             activity: Activity::default(),
             has_client,
+            was_late: false,
         })
     }
 
@@ -133,6 +136,7 @@ impl Host {
         check: impl FnOnce() -> anyhow::Result<Result<(), Reason>>,
     ) -> anyhow::Result<Result<(), Reason>> {
         let (outcome, output) = self.run(check, |_| false)?;
+        self.was_late = matches!(outcome, Err(ServerFailure::NotReady(_)));
         let outcome = outcome.unwrap_or_else(|down| Err(quoting(down.to_string(), &output)));
         if let Err(reason) = &outcome
             && self.kept.metadata()?.len() < MOST_KEPT

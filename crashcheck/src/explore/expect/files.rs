@@ -1,18 +1,28 @@
-//! Two rules that hold for any program's files, checked without running a command.
+//! Rules that hold for any program's files, checked without running a command.
 //!
-//! A file that is created, written and renamed in one sequence, and not changed later, must be complete under its new
-//! name. The rename can also be of a link to it, of a new directory that holds it, or from outside. An acknowledged
-//! text that is a line of some file must still be one after a crash, unless the program itself removed it.
+//! - A file that has moved from a temporary name to a lasting one is complete: see `published`.
+//! - An acknowledged text that is a line of some file is still one after a crash, unless the program itself removed it.
+//! - If the user has chosen no check, a rewritten or converted file keeps its old or its new data: see `superseded`.
 
-use std::collections::{BTreeMap, HashMap};
-use std::path::Path;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use serde::{Deserialize, Serialize};
 
 use crate::explore::expect::Reason;
 use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace, State};
-use crate::trace::recording::{Recording, is_sync};
+use crate::trace::ignored::Ignored;
+use crate::trace::recording::Recording;
 use crashcheck_core::body::{Body, Entry};
 use crashcheck_core::image::PAGE;
-use crashcheck_core::trace::{Ino, Op};
+use crashcheck_core::trace::Ino;
+
+mod lives;
+mod published;
+mod superseded;
+
+use lives::Lives;
+use published::Published;
+use superseded::Superseded;
 
 /// Files that are longer are not searched for lines.
 const LONGEST: u64 = 16 << 20;
@@ -22,12 +32,21 @@ const REMEMBERED: usize = 4096;
 /// The hash and length of a file's contents.
 type Bytes = (u128, u64);
 
+/// Which rules apply.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Rules {
+    /// Whether the user has chosen no check.
+    pub(crate) is_default_check: bool,
+    /// The patterns of `--ignore`.
+    pub(crate) ignored: Vec<String>,
+}
+
 /// Checks the states of one recording.
 #[derive(Debug)]
 pub struct Files<'r> {
     recording: &'r Recording,
-    /// The new path and expected contents of each renamed file.
-    whole: HashMap<Ino, (String, Bytes)>,
+    published: Published,
+    superseded: Superseded,
     /// Each acknowledged text, with the number of its first acknowledgement, from 1.
     texts: HashMap<&'r [u8], usize>,
     /// A cache of the acknowledged lines in each file's contents.
@@ -38,11 +57,41 @@ impl<'r> Files<'r> {
     /// Derives the rules from a recording and its micro-operations.
     #[must_use]
     pub fn new(recording: &'r Recording, micro: &'r MicroTrace) -> Self {
+        Self::with_rules(recording, micro, &Rules::default())
+    }
+
+    pub(crate) fn with_rules(recording: &'r Recording, micro: &'r MicroTrace, rules: &Rules) -> Self {
+        let lives = Lives::of(recording);
+        let ignored = Ignored::new(&rules.ignored).unwrap_or_default();
+        let superseded = if rules.is_default_check {
+            Superseded::new(recording, micro, &lives, &ignored)
+        } else {
+            Superseded::default()
+        };
         let mut texts = HashMap::new();
         for (at, text) in recording.acks().enumerate().filter(|(_, text)| !text.is_empty()) {
             texts.entry(text.as_bytes()).or_insert(at + 1);
         }
-        Self { recording, whole: whole(recording, micro), texts, lines: HashMap::new() }
+        Self {
+            recording,
+            published: Published::new(recording, micro, &lives),
+            superseded,
+            texts,
+            lines: HashMap::new(),
+        }
+    }
+
+    /// The files of the final state that the program has changed, and to which no rule applies.
+    pub(crate) fn unjudged(&self, micro: &MicroTrace) -> Vec<String> {
+        let cut = micro.steps.len();
+        let mut point = CrashPoint::at(micro, cut);
+        let state = point.state(&Loss { cut, ..Loss::default() });
+        let is_judged = |ino, body| {
+            self.published.covers(ino) || self.superseded.covers(ino) || has_any(body, &self.texts)
+        };
+        let unjudged =
+            files(&state).filter(|(_, ino, body)| state.changing.contains(ino) && !is_judged(*ino, *body));
+        unjudged.map(|(path, ..)| path.to_owned()).collect()
     }
 
     /// Checks a state.
@@ -51,15 +100,8 @@ impl<'r> Files<'r> {
     /// The rule that it violates.
     pub fn judge(&mut self, point: &mut CrashPoint<'_>, loss: &Loss) -> Result<(), Reason> {
         let state = point.state(loss);
-        for (path, ino, body) in files(&state) {
-            let Some((_, whole)) = self.whole.get(&ino).filter(|(new, _)| new == path) else { continue };
-            match bytes(body) {
-                found if found == *whole => {}
-                (_, 0) => return Err(format!("{path} is empty")),
-                (0, _) => return Err(format!("{path} holds only zeros")),
-                _ => return Err(format!("{path} is there in part")),
-            }
-        }
+        self.published.judge(&state)?;
+        self.superseded.judge(&state)?;
         if self.recording.acks_before(loss.cut) == 0 {
             return Ok(());
         }
@@ -124,53 +166,43 @@ fn lines(body: &Body, texts: &HashMap<&[u8], usize>) -> Vec<usize> {
     all.split(|byte| *byte == b'\n').filter_map(|line| texts.get(line).copied()).collect()
 }
 
-/// The files that were created, written and renamed in one sequence, and not changed later.
-fn whole(recording: &Recording, micro: &MicroTrace) -> HashMap<Ino, (String, Bytes)> {
-    // The file created last, or the files of the directory `staging`, until an unrelated operation intervenes.
-    let (mut made, mut staging): (Vec<(&str, Ino)>, Option<&str>) = Default::default();
-    let mut renamed: BTreeMap<Ino, (usize, String)> = BTreeMap::new();
-    for (at, step) in micro.steps.iter().enumerate() {
-        let is_staged = |path: &str| staging.is_some_and(|dir| Path::new(path).starts_with(dir));
-        let is_made = |ino: &Ino| made.iter().rev().any(|(_, of)| of == ino);
-        match &step.op {
-            Op::Create { path, ino } if is_staged(path) => made.push((path, *ino)),
-            Op::CreateDir { path } if is_staged(path) => {}
-            Op::Create { path, ino } => (made, staging) = (vec![(path.as_str(), *ino)], None),
-            Op::CreateUnnamed { ino } => (made, staging) = (vec![("", *ino)], None),
-            Op::CreateDir { path } => (made, staging) = (Vec::new(), Some(path.as_str())),
-            Op::Link { path, ino } if is_made(ino) && recording.call(at) == "rename" => {
-                renamed.insert(*ino, (at + 1, path.clone()));
-                made.clear();
+fn has_any(body: Option<&Body>, texts: &HashMap<&[u8], usize>) -> bool {
+    body.is_some_and(|body| !texts.is_empty() && body.len <= LONGEST && !lines(body, texts).is_empty())
+}
+
+/// Whether a text is a line of some file.
+pub(crate) fn has_line(state: &State<'_>, text: &str) -> bool {
+    let texts = HashMap::from([(text.as_bytes(), 0)]);
+    files(state).any(|(.., body)| has_any(body, &texts))
+}
+
+/// Whether two files have the same first `len` bytes. Both must be that long.
+fn agree_up_to(one: &Body, other: &Body, len: u64) -> bool {
+    let pages = (len / PAGE as u64) as usize;
+    let rest = (len % PAGE as u64) as usize;
+    let sum = |body: &Body| body.terms.from(pages).fold(body.sum, |sum, (_, term)| sum.wrapping_sub(*term));
+    sum(one) == sum(other) && one.bytes(pages)[..rest] == other.bytes(pages)[..rest]
+}
+
+/// The contents of some files before some steps, with nothing lost.
+fn bodies_at(
+    micro: &MicroTrace,
+    moments: impl Iterator<Item = (usize, Ino)>,
+) -> BTreeMap<(usize, Ino), Body> {
+    let moments = BTreeSet::from_iter(moments);
+    let initial = |ino: Ino| micro.tree.bodies.get(&ino).cloned().unwrap_or_default();
+    let mut current: HashMap<Ino, Body> = moments.iter().map(|(_, ino)| (*ino, initial(*ino))).collect();
+    let mut ops = micro.split.ops.iter().peekable();
+    let mut found = BTreeMap::new();
+    for (step, ino) in moments {
+        while let Some(op) = ops.next_if(|op| op.step < step) {
+            if let Some(body) = op.effect.file().and_then(|ino| current.get_mut(&ino)) {
+                op.effect.apply_to(body);
             }
-            Op::Link { path, ino } if is_made(ino) => made.push((path, *ino)),
-            Op::Rename { from, to } => {
-                let moved = made.drain(..).filter(|(path, _)| Path::new(path).starts_with(from));
-                renamed
-                    .extend(moved.map(|(path, ino)| (ino, (at + 1, format!("{to}{}", &path[from.len()..])))));
-                staging = None;
-            }
-            Op::Write { ino, .. } | Op::SetLen { ino, .. } | Op::Zero { ino, .. } => {
-                renamed.remove(ino);
-                if !is_made(ino) {
-                    (made, staging) = Default::default();
-                }
-            }
-            // A directory can only replace an empty one.
-            Op::Remove { .. } | Op::RemoveDir { .. } if staging.is_some() => {}
-            op if is_sync(op) => {}
-            Op::Mark(note) if recording.notes[*note as usize].ack().is_none() => {}
-            _ => (made, staging) = Default::default(),
         }
+        found.insert((step, ino), current[&ino].clone());
     }
-    let mut renamed: Vec<(usize, String, Ino)> =
-        renamed.into_iter().map(|(ino, (cut, path))| (cut, path, ino)).collect();
-    renamed.sort_unstable();
-    let mut point = CrashPoint::new(micro);
-    let mut held = |(cut, path, ino)| {
-        point.go(cut);
-        (ino, (path, bytes(point.state(&Loss { cut, ..Loss::default() }).body(ino))))
-    };
-    renamed.into_iter().map(&mut held).collect()
+    found
 }
 
 #[cfg(test)]
@@ -180,7 +212,7 @@ mod tests {
     use super::*;
     use crate::trace::recording::Note;
     use crashcheck_core::profile::{Profile, Unit};
-    use crashcheck_core::trace::{Step, Trace};
+    use crashcheck_core::trace::{Op, Step, Trace};
 
     const FILE: Ino = Ino(0);
 
@@ -224,9 +256,9 @@ mod tests {
             vec![dir, create("tmp/a", FILE), write(0, "new"), create("tmp/b", Ino(1)), rename("tmp", "v")];
         check(staged, Err("v/a is empty"));
         // A rotated log, and a file that is written after its rename.
-        let log = vec![create("log", FILE), write(0, "a"), create("other", Ino(1)), rename("log", "log.1")];
+        let log = vec![create("log", FILE), write(0, "a"), rename("log", "log.1"), create("log", Ino(1))];
         check(log, Ok(()));
-        check([published(), vec![write(3, "er")]].concat(), Ok(()));
+        check([published(), vec![write(3, "er")]].concat(), Err("conf is empty"));
         check(vec![create("conf", FILE), write(0, "new")], Ok(()));
     }
 

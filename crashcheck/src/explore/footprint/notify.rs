@@ -4,6 +4,8 @@
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
+use std::sync::mpsc::channel;
+use std::thread;
 
 use nix::libc::{self, sock_filter};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -25,26 +27,57 @@ pub(super) struct Call {
     pub(super) arguments: [u64; 6],
 }
 
+/// Runs `check`, and passes these calls of its processes to `each`. They must all have ended when it returns. Returns `None` if it cannot be
+/// observed here, or if a signal has cancelled a call that was waiting for `each`. That call may have failed with `EINTR`.
+pub(super) fn listen<T: Send>(
+    calls: &[i64],
+    check: impl FnOnce() -> T + Send,
+    each: impl FnMut(Call),
+) -> io::Result<Option<T>> {
+    let (done, running) = io::pipe()?;
+    let (sender, receiver) = channel();
+    thread::scope(|scope| {
+        // The filter stays with its thread, so each run gets a new one.
+        let checking = scope.spawn(move || {
+            sender.send(Listener::install(calls).ok()?).ok()?;
+            let result = check();
+            // A cancelled call shows only as a gap before a later one.
+            rustix::fs::fstat(running).ok().map(|_| result)
+        });
+        // Closing the listener fails all further calls, so the check ends even if serving does not work.
+        let served = receiver.recv().map(|listener| listener.serve(&done, each));
+        let result = checking.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        Ok(result.filter(|_| matches!(served, Ok(Ok(true)))))
+    })
+}
+
 /// Receives the calls of the thread that created it, and of all that descend from that thread.
 #[derive(Debug)]
-pub(super) struct Listener(OwnedFd);
+struct Listener(OwnedFd);
 
 #[expect(unsafe_code, reason = "no safe wrapper offers seccomp user notification without libseccomp")]
 impl Listener {
     /// Makes `calls`, and all unknown ones, wait for the listener. This cannot be undone for the calling thread.
-    pub(super) fn install(calls: &[i64]) -> io::Result<Self> {
+    fn install(calls: &[i64]) -> io::Result<Self> {
         let mut program = filter(calls);
         let program = libc::sock_fprog { len: program.len() as u16, filter: program.as_mut_ptr() };
         let (mode, flags) = (libc::SECCOMP_SET_MODE_FILTER, libc::SECCOMP_FILTER_FLAG_NEW_LISTENER);
         // SAFETY: `program` points to `len` instructions, which the kernel copies before the call returns.
-        let fd = unsafe { libc::syscall(libc::SYS_seccomp, mode, flags, &raw const program) };
+        let install = |flags: libc::c_ulong| unsafe {
+            libc::syscall(libc::SYS_seccomp, mode, flags, &raw const program)
+        };
+        // Since Linux 5.19, a signal need not cancel a call that has been received.
+        let fd = install(flags | libc::SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV);
+        let fd = if fd < 0 { install(flags) } else { fd };
         let fd = i32::try_from(fd).ok().filter(|fd| *fd >= 0).ok_or_else(io::Error::last_os_error)?;
         // SAFETY: the call returned a new descriptor, which nothing else owns.
         Ok(Self(unsafe { OwnedFd::from_raw_fd(fd) }))
     }
 
-    /// Passes each call to `each` and then lets it run, until `done` is readable or closed.
-    pub(super) fn serve(&self, done: &impl AsFd, mut each: impl FnMut(Call)) -> io::Result<()> {
+    /// Passes each call to `each` and then lets it run, until `done` is readable or closed. Returns whether none was cancelled.
+    fn serve(&self, done: &impl AsFd, mut each: impl FnMut(Call)) -> io::Result<bool> {
+        let mut next_id = None;
+        let mut is_complete = true;
         loop {
             let mut polled = [self.0.as_fd(), done.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
             match poll(&mut polled, PollTimeout::NONE) {
@@ -52,15 +85,19 @@ impl Listener {
                 polled => polled?,
             };
             if polled[1].any() == Some(true) {
-                return Ok(());
+                return Ok(is_complete);
             }
-            if polled[0].revents().is_some_and(|events| events.contains(PollFlags::POLLIN)) {
-                self.pass(&mut each)?;
+            if polled[0].revents().is_some_and(|events| events.contains(PollFlags::POLLIN))
+                && let Some(id) = self.pass(&mut each)?
+            {
+                // The kernel numbers the calls consecutively.
+                is_complete &= next_id.replace(id.wrapping_add(1)).is_none_or(|expected| expected == id);
             }
         }
     }
 
-    fn pass(&self, each: &mut impl FnMut(Call)) -> io::Result<()> {
+    /// Returns the ID of the call, unless it was cancelled.
+    fn pass(&self, each: &mut impl FnMut(Call)) -> io::Result<Option<u64>> {
         // A signal may cancel the call at any time. If the thread repeats it, it is reported again.
         let unless_cancelled = |result: i32| match (result, io::Error::last_os_error()) {
             (0, _) => Ok(true),
@@ -72,7 +109,7 @@ impl Listener {
         let fd = self.0.as_raw_fd();
         // SAFETY: the request's number encodes the size of `seccomp_notif`, and the kernel writes no more.
         if !unless_cancelled(unsafe { libc::ioctl(fd, libc::SECCOMP_IOCTL_NOTIF_RECV, &raw mut request) })? {
-            return Ok(());
+            return Ok(None);
         }
         let libc::seccomp_data { nr, arch, args, .. } = request.data;
         let number = (arch == ARCH && nr.cast_unsigned() <= NEWEST).then_some(nr.into());
@@ -81,7 +118,7 @@ impl Listener {
         let response = libc::seccomp_notif_resp { id: request.id, val: 0, error: 0, flags };
         // SAFETY: the kernel only reads one `seccomp_notif_resp`.
         unless_cancelled(unsafe { libc::ioctl(fd, libc::SECCOMP_IOCTL_NOTIF_SEND, &raw const response) })
-            .map(drop)
+            .map(|has_run| has_run.then_some(request.id))
     }
 }
 

@@ -10,14 +10,12 @@ use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::channel;
-use std::thread;
 
 use nix::errno::Errno;
 use nix::libc;
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, WatchDescriptor};
 
-use super::notify::{Call, Listener};
+use super::notify::{Call, listen};
 use super::{Footprint, Seen};
 use crate::trace::crash_states::State;
 use crashcheck_console::names;
@@ -72,6 +70,12 @@ const CALLS: &[(i64, Reveals)] = {
         (libc::SYS_linkat, LengthAt(Some(0), 1)),
         (libc::SYS_execve, ContentsAt(None, 0)),
         (libc::SYS_execveat, ContentsAt(Some(0), 1)),
+        // These can turn a file into an interpreter.
+        (libc::SYS_fchmod, Contents(0)),
+        (libc::SYS_fchmodat, ContentsAt(Some(0), 1)),
+        (FCHMODAT2, ContentsAt(Some(0), 1)),
+        #[cfg(target_arch = "x86_64")]
+        (libc::SYS_chmod, ContentsAt(None, 0)),
         (libc::SYS_io_uring_setup, Anything),
         (libc::SYS_io_setup, Anything),
         (libc::SYS_chroot, Anything),
@@ -91,8 +95,9 @@ const CALLS: &[(i64, Reveals)] = {
 };
 /// Numbers that `libc` lacks for some targets.
 const SENDFILE: i64 = if cfg!(target_arch = "x86_64") { 40 } else { 71 };
-const RENAMEAT: i64 = if cfg!(target_arch = "x86_64") { 264 } else { 38 };
+pub(super) const RENAMEAT: i64 = if cfg!(target_arch = "x86_64") { 264 } else { 38 };
 const CACHESTAT: i64 = 451;
+const FCHMODAT2: i64 = 452;
 
 /// Runs `check` on the state in the working directory, and returns its result and its footprint. All processes that it
 /// starts must have ended when it returns. Returns `None` if it cannot be observed here, in which case it may have run.
@@ -101,20 +106,9 @@ pub(in crate::explore) fn observe<T: Send>(
     check: impl FnOnce() -> T + Send,
 ) -> anyhow::Result<Option<(T, Footprint)>> {
     let Ok(mut observer) = Observer::new(state) else { return Ok(None) };
-    let ((done, running), (sender, receiver)) = (io::pipe()?, channel());
-    thread::scope(|scope| {
-        // The filter stays with its thread, so each run gets a new one.
-        let checking = scope.spawn(move || {
-            let _running = running;
-            let calls: Vec<i64> = CALLS.iter().map(|(number, _)| *number).collect();
-            sender.send(Listener::install(&calls).ok()?).ok()?;
-            Some(check())
-        });
-        // Closing the listener fails all further calls, so the check ends even if serving does not work.
-        let served = receiver.recv().map(|listener| listener.serve(&done, |call| observer.call(call)));
-        let result = checking.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-        Ok(result.filter(|_| matches!(served, Ok(Ok(())))).map(|result| (result, observer.finish())))
-    })
+    let calls: Vec<i64> = CALLS.iter().map(|(number, _)| *number).collect();
+    let result = listen(&calls, check, |call| observer.call(call))?;
+    Ok(result.map(|result| (result, observer.finish())))
 }
 
 struct Observer {
@@ -125,6 +119,8 @@ struct Observer {
     /// Reports which of the files are opened.
     inotify: Inotify,
     watches: HashMap<WatchDescriptor, Ino>,
+    /// The kernel may read these without a system call, as the interpreter of a script or a program.
+    executables: Vec<Ino>,
     seen: BTreeMap<Ino, Seen>,
     /// For each file, how far reads at a descriptor's position may have got.
     read_to: HashMap<Ino, u64>,
@@ -135,6 +131,7 @@ impl Observer {
     fn new(state: &State<'_>) -> io::Result<Self> {
         let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
         let (mut files, mut watches) = (HashMap::new(), HashMap::new());
+        let mut executables = Vec::new();
         for listed in state.list.iter() {
             if let Entry::File(ino) = listed.entry
                 && state.changing.contains(&ino)
@@ -142,6 +139,7 @@ impl Observer {
                 let path = PathBuf::from(names::name(&listed.path));
                 let meta = fs::metadata(&path)?;
                 files.insert((meta.dev(), meta.ino()), ino);
+                executables.extend((meta.mode() & 0o111 != 0).then_some(ino));
                 watches.insert(
                     inotify.add_watch(&path, AddWatchFlags::IN_OPEN | AddWatchFlags::IN_ONESHOT)?,
                     ino,
@@ -149,7 +147,7 @@ impl Observer {
             }
         }
         let (device, seen, read_to) = (fs::metadata(".")?.dev(), BTreeMap::new(), HashMap::new());
-        Ok(Self { files, device, inotify, watches, seen, read_to, is_opaque: false })
+        Ok(Self { files, device, inotify, watches, executables, seen, read_to, is_opaque: false })
     }
 
     fn call(&mut self, call: Call) {
@@ -196,10 +194,10 @@ impl Observer {
     }
 
     fn finish(mut self) -> Footprint {
+        for ino in self.opened().into_iter().filter(|ino| self.is_opaque || self.executables.contains(ino)) {
+            self.seen.entry(ino).or_default().read_all();
+        }
         if self.is_opaque {
-            for ino in self.opened() {
-                self.seen.entry(ino).or_default().read_all();
-            }
             self.files.values().for_each(|ino| self.seen.entry(*ino).or_default().length = true);
         }
         Footprint::new(self.seen)
@@ -260,7 +258,7 @@ fn position(call: Call) -> io::Result<(u64, i32)> {
 }
 
 /// A path under which this process finds what the path in argument `text` means to the caller.
-fn path(call: Call, dir: Option<usize>, text: usize) -> io::Result<PathBuf> {
+pub(super) fn path(call: Call, dir: Option<usize>, text: usize) -> io::Result<PathBuf> {
     let (thread, mut bytes) = (call.thread, [0; libc::PATH_MAX as usize]);
     // A null pointer is an empty path.
     if call.arguments[text] != 0 {

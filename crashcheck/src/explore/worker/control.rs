@@ -8,13 +8,15 @@ use anyhow::Context;
 use nix::mount::{MsFlags, mount};
 use serde::{Deserialize, Serialize};
 
+use super::opens::Opens;
 use super::{Reply, Worker};
-use crate::explore::expect::files::Files;
+use crate::explore::expect::files::{Files, has_line};
 use crate::sandbox::namespaces;
-use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace};
+use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace, State};
 use crate::trace::ignored::Ignored;
 use crate::trace::recording::Note;
 use crashcheck_console::names;
+use crashcheck_core::body::{Entry, Listed};
 
 /// How a control differs from the crash state that it is made from.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -23,6 +25,12 @@ pub(crate) struct Control {
     pub(crate) promised: usize,
     /// Patterns of files that are taken from that crash point too.
     pub(crate) ignored: Vec<String>,
+    /// Whether those files are as at the start instead.
+    pub(crate) resets_ignored: bool,
+    /// Whether the state is one that the program could leave if its syncs did nothing.
+    pub(crate) without_syncs: bool,
+    /// Whether the built-in check of files requires the made-up acknowledgement as a line.
+    pub(crate) is_line: bool,
     /// One more acknowledgement, which the program never made.
     pub(crate) made_up: Option<String>,
     /// Whether the files that the program changed hold garbage.
@@ -39,13 +47,21 @@ impl Worker<'_> {
         loss: &Loss,
         control: &Control,
     ) -> anyhow::Result<Reply> {
-        let (mut point, mut later) =
-            (CrashPoint::at(micro, loss.cut), CrashPoint::at(micro, control.promised));
+        let unsynced = control.without_syncs.then(|| micro.without_syncs());
+        let mut point = CrashPoint::at(unsynced.as_ref().unwrap_or(micro), loss.cut);
+        let mut later = CrashPoint::at(micro, control.promised);
         let mut state = point.state(loss);
-        let lossless = Loss { cut: control.promised, ..Loss::default() };
-        state.take_ignored(&later.state(&lossless), &Ignored::new(&control.ignored)?);
+        let cut = if control.resets_ignored { 0 } else { control.promised };
+        let lossless = Loss { cut, ..Loss::default() };
+        state.take_ignored(&CrashPoint::at(micro, cut).state(&lossless), &Ignored::new(&control.ignored)?);
         if control.garbled {
             state.garble();
+        }
+        if files.is_some()
+            && control.is_line
+            && control.made_up.as_ref().is_some_and(|text| !has_line(&state, text))
+        {
+            return Ok(Err("a line is in no file".to_owned()).into());
         }
         if let Some(Err(reason)) = files.map(|files| files.judge_as_of(&state, &mut later, control.promised))
         {
@@ -56,14 +72,26 @@ impl Worker<'_> {
         history.extend(
             control.made_up.iter().flat_map(|text| [Note::Begin(text.clone()), Note::Ack(text.clone())]),
         );
-        let (result, read_acks) = self.on(&state, loss, |checker| {
+        let changed = self.changed_files(&state);
+        self.on(&state, loss, |checker| {
             let emptied = empty(&control.emptied)?;
+            let opens = Opens::watch(&changed);
             // No report shows the server's output for this name.
             let checked = checker.check_reading(&acks, &history, "control");
             emptied.iter().for_each(|path| namespaces::unmount(path));
-            checked
-        })?;
-        Ok(Reply { read_acks, ..result.into() })
+            let (result, read_acks) = checked?;
+            Ok(Reply { read_acks, opened_changes: opens.has_seen_one(), ..result.into() })
+        })
+    }
+
+    /// The files of a state that the program has written, or given their names.
+    fn changed_files(&self, state: &State<'_>) -> Vec<String> {
+        let initial = &self.recording.trace.inos;
+        let is_changed = |listed: &&Listed| match listed.entry {
+            Entry::File(ino) => state.changing.contains(&ino) || initial.get(&*listed.path) != Some(&ino),
+            _ => false,
+        };
+        state.list.iter().filter(is_changed).map(|listed| listed.path.to_string()).collect()
     }
 }
 

@@ -10,9 +10,9 @@ use std::process::{ChildStdin, ChildStdout, Stdio};
 use std::sync::mpsc::channel;
 
 use anyhow::{Context, anyhow};
-use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use serde::{Deserialize, Serialize};
 
+use super::opens::Opens;
 use super::{WORK, Worker, still_shown};
 use crate::explore::checker::reading::Reading;
 use crate::explore::damage::{self, Damage};
@@ -73,26 +73,16 @@ impl Worker<'_> {
             damage::overwrite(Path::new(&names::name(path)))
                 .with_context(|| format!("overwriting {path}"))?;
         }
-        let opens = (!changes.overwritten.is_empty()).then(|| watch_opens(&changes.overwritten));
+        let opens = (!changes.overwritten.is_empty()).then(|| Opens::watch(&changes.overwritten));
         still_shown(&self.options.at)?;
-        let reading = self.checker.read();
-        // A file that cannot be watched may have been opened.
-        let was_opened =
-            opens.is_some_and(|opens| opens.ok().is_none_or(|opens| opens.read_events().is_ok()));
+        let reading = self.with_users_umask(|checker| checker.read());
+        let was_opened = opens.is_some_and(Opens::has_seen_one);
         still_shown(&self.options.at)?;
         if let Some(places) = &mut self.places {
             places.renew(&self.options.at).context("resetting the temporary directories")?;
         }
         Ok(Reading { was_opened, ..reading? })
     }
-}
-
-fn watch_opens(paths: &[String]) -> nix::Result<Inotify> {
-    let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
-    for path in paths {
-        inotify.add_watch(Path::new(&names::name(path)), AddWatchFlags::IN_OPEN)?;
-    }
-    Ok(inotify)
 }
 
 /// A running worker, which ends when this is dropped.

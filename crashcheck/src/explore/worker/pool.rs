@@ -16,6 +16,7 @@ use super::queue::{MOST_EXTRA, Pace, Queue};
 use super::{Answer, Job, Purpose, Reply, WORK};
 use crate::explore::checker::Reason;
 use crate::explore::expect::Expect;
+use crate::explore::expect::files::Rules;
 use crate::explore::options::Options;
 use crate::sandbox::namespaces::Supervised;
 use crate::trace::crash_states::Loss;
@@ -56,6 +57,15 @@ impl WorkerPool {
 
     /// The same, for a recording that was already read.
     pub(crate) fn start_on(recording: &Recording, options: &Options) -> anyhow::Result<Self> {
+        Self::start_with(recording, options, &Rules::default())
+    }
+
+    /// The same, with the rules for the built-in check of files.
+    pub(crate) fn start_with(
+        recording: &Recording,
+        options: &Options,
+        rules: &Rules,
+    ) -> anyhow::Result<Self> {
         // That check reads the files from the recording, so it needs all of their data.
         let whole = options.checker.expect == Some(Expect::Files);
         let shared = shared::share(recording, whole).context("sharing the recording with the workers")?;
@@ -66,7 +76,7 @@ impl WorkerPool {
         let (results, done) = channel();
         let mut processes = Vec::new();
         for worker in 0..options.jobs {
-            let given = serde_json::to_string(&(options, worker == 0))?;
+            let given = serde_json::to_string(&(options, worker == 0, rules))?;
             let arguments = vec![OsString::from(WORK), OsString::from(given)];
             let (source, results) = (Arc::clone(&source), results.clone());
             // A single worker keeps to the order of the search, so that its runs are repeatable.
@@ -173,8 +183,10 @@ impl WorkerPool {
         };
         self.waiting -= 1;
         let reply = outcome?;
-        if reply.result.is_ok() {
-            self.quickest = self.quickest.min(reply.took);
+        match (&reply.result, reply.limit) {
+            (Ok(()), _) => self.quickest = self.quickest.min(reply.took),
+            (Err(reason), Some(limit)) => limit.note(reason),
+            (Err(_), None) => {}
         }
         Ok(Some((number, reply)))
     }

@@ -52,6 +52,13 @@ pub(crate) fn near_miss(line: &str) -> Option<String> {
         .then(|| format!("line \"{line}\""))
 }
 
+/// The text that a [`near_miss`] would have acknowledged.
+pub(crate) fn meant_text(description: &str) -> Option<String> {
+    let line = description.split_once('"')?.1.strip_suffix('"')?;
+    let (end, _) = line.match_indices(' ').find(|(end, _)| near_miss(&line[..*end]).is_some())?;
+    Some(line[end + 1..].to_owned())
+}
+
 impl TraceWriter {
     /// Records the files outside the directory that the program wrote.
     pub(in crate::record) fn wrote_outside(&mut self, paths: Vec<String>) {

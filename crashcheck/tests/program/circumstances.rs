@@ -1,0 +1,111 @@
+//! Verdicts that depend on what the sandbox and the observer show the checker.
+
+use std::fs;
+
+use serde_json::json;
+
+use crate::common::{Fixture, Ran, finish};
+
+const UNSAFE: &str = "cd data; echo new >tmp; mv tmp conf";
+const SAFE: &str = "cd data; echo new >tmp; sync tmp; mv tmp conf";
+const INTACT: &str = "grep -aEqx 'old|new' conf";
+
+fn with_conf() -> Fixture {
+    let fixture = Fixture::holding("conf", "old\n");
+    fs::create_dir(fixture.path("other")).unwrap();
+    fixture
+}
+
+/// Runs `crashcheck test` in a mount namespace, after a shell command.
+fn test_after(prelude: &str, options: &[&str], script: &str) -> Ran {
+    let words = [&["test", "--json", "--tears", "0", "--dir", "data"], options, &["--", "sh", "-ec", script]]
+        .concat();
+    let wrapper = ["unshare", "-m", "sh", "-ec", &format!("{prelude}; exec \"$@\""), "-"];
+    finish(&mut with_conf().wrapped(&wrapper, &words))
+}
+
+fn test(options: &[&str], script: &str) -> Ran {
+    test_after(":", options, script)
+}
+
+pub(crate) fn checker_has_the_users_umask() {
+    test_after("umask 027", &["--check", &format!("[ $(umask) = 0027 ] && {INTACT}")], SAFE).ends(0);
+}
+
+pub(crate) fn message_of_a_checker_is_no_timeout() {
+    let check = format!("{INTACT} || {{ echo 'no answer within 10000 ms' >&2; exit 1; }}");
+    test(&["--check", &check], UNSAFE).ends(1).out_has("missing: fsync of tmp");
+}
+
+pub(crate) fn sync_covers_no_other_file_system() {
+    let mount = "mount -t tmpfs none other";
+    let options = ["--dir", "other", "--check", &format!("cd data; {INTACT}")];
+    test_after(mount, &options, SAFE).ends(0);
+    let wrong_sync = SAFE.replace("sync tmp", "sync -f ../other");
+    test(&options, &wrong_sync).ends(0);
+    test_after(mount, &options, &wrong_sync).ends(4).out_has("different file systems");
+    test_after(mount, &[&options[..], &["--profile", "ext4"]].concat(), SAFE).ends(4).out_has("one journal");
+}
+
+pub(crate) fn link_that_only_the_sandbox_refuses_is_no_finding() {
+    let check = format!("[ ! -e tmp ] || ln tmp $CRASHCHECK_DIR/../other || exit; {INTACT}");
+    test(&["--check", &check], SAFE).ends(4).prints("record one directory that contains both");
+    test_after("mount -t tmpfs none other", &["--check", &check], SAFE).ends(1);
+}
+
+pub(crate) fn control_can_be_overridden() {
+    let check = ["--check", "[ ! -e data/conf ]"];
+    test(&check, UNSAFE).ends(4).out_has("opens no file that the program changed");
+    test(&[&check[..], &["--override-controls"]].concat(), UNSAFE)
+        .ends(0)
+        .out_has("overridden by --override-controls: the test could not");
+    // A check of names opens no file either.
+    test(&["--check", "[ ! -e b ] || [ -e a ]"], "cd data; : >a; sync .; : >b").ends(0);
+}
+
+pub(crate) fn rewrite_fails_and_update_in_place_is_listed() {
+    let rewrite = "echo new >data/conf";
+    test(&[], rewrite).ends(1).out_has("neither the old data of conf nor the new");
+    for ran in [test(&["--expect", "files"], rewrite), test(&[], "printf n 1<>data/conf")] {
+        assert_eq!(ran.json()["coverage"]["unjudged_files"], json!(["conf"]));
+        ran.ends(0).out_has("no rule judged the changes to conf");
+    }
+}
+
+pub(crate) fn pruning_misses_nothing_that_the_checker_sees() {
+    // Without a time budget, pruned states are not checked again.
+    let explore = |script: &str, check: &str| {
+        let fixture = with_conf();
+        fixture.record_shell(&[], script).ends(0);
+        fixture.check(check, &["--prune", "always", "--jobs", "1", "--tears", "0", "--fail-fast"])
+    };
+    let install = r##"cd data; printf '#!/bin/true\n' >shell; printf "#!$PWD/shell\nexit 1\n" >tool; chmod +x shell tool
+        sync tool .; echo durable-ack installed"##;
+    explore(install, r#"[ ! -s "$CRASHCHECK_ACKS" ] || ./tool"#).ends(1);
+    let exposes =
+        "cd data; echo 1 >>log; chmod 666 conf; echo 2 >>log; echo 3 >>log; chmod 644 conf; echo 4 >>log";
+    explore(exposes, "[ $(stat -c %a conf) != 666 ]").ends(1);
+    let with_timer = r#"env python3 -c 'import os, signal, sys
+signal.signal(signal.SIGALRM, lambda *_: None)
+signal.setitimer(signal.ITIMER_REAL, 0.0002, 0.0002)
+exists = all(os.path.exists("conf") for _ in range(2000))
+signal.setitimer(signal.ITIMER_REAL, 0)
+sys.exit(exists and open("conf").read() not in ("old\n", "new\n"))'"#;
+    explore(UNSAFE, with_timer).ends(1);
+}
+
+pub(crate) fn spare_time_goes_to_pruned_states() {
+    let fixture = with_conf();
+    fixture.record_shell(&[], &format!("{SAFE}; seq 300 >log")).ends(0);
+    for (budget, has_pruned) in [(&[][..], true), (&["--seconds", "600"], false)] {
+        let options = [&["--prune", "always", "--tears", "0", "--jobs", "1"], budget].concat();
+        let coverage = &fixture.check(INTACT, &options).ends(0).json()["coverage"];
+        assert_eq!(coverage["pruned_states"] != 0, has_pruned, "{coverage}");
+    }
+}
+
+pub(crate) fn endless_file_is_no_recording() {
+    let limited = ["sh", "-c", "ulimit -v 2000000; exec \"$@\"", "-"];
+    let words = ["explore", "/dev/zero", "--check", "true"];
+    finish(&mut Fixture::new().wrapped(&limited, &words)).ends(3).err_has("is not a crashcheck recording");
+}

@@ -1,0 +1,151 @@
+//! Generates programs whose right verdict is known, and tests them in varying circumstances.
+//!
+//! `VERDICT_SEED` is the first seed, and `VERDICT_PROGRAMS` the number of programs.
+
+use std::process::Command;
+
+use fastrand::Rng;
+
+use super::fixture::setting;
+use crate::common::{Fixture, Ran, finish};
+
+mod stores;
+
+use stores::{LOG, Line, REPLACED, STORES, Store};
+
+const PASS: &[i32] = &[0];
+const FAIL: &[i32] = &[1];
+const NO_PASS: &[i32] = &[1, 2, 3, 4];
+
+/// Options that must not change a verdict.
+const CIRCUMSTANCES: &[&[&str]] =
+    &[&[], &["--by", "ptrace"], &["--dir", "other"], &["--prune", "always"], &["--user", "nobody"]];
+
+/// One generated test.
+struct Case {
+    rng: Rng,
+    fixture: Fixture,
+    options: Vec<&'static str>,
+}
+
+impl Case {
+    fn new(seed: u64) -> Self {
+        let mut rng = Rng::with_seed(seed).fork();
+        let options = rng.choice(CIRCUMSTANCES).unwrap().to_vec();
+        Self { rng, fixture: Fixture::new(), options }
+    }
+
+    fn shell(&self, script: &str) {
+        finish(Command::new("sh").args(["-ec", script]).current_dir(&self.fixture.home)).ends(0);
+    }
+
+    fn set_up(&mut self, store: &Store, omitted: &[usize]) {
+        self.fixture.write("store", store.script(omitted, &mut self.rng));
+        self.shell(&format!(
+            "rm -r data; mkdir -p data other; (cd data; {}); chown -R nobody .",
+            store.setup
+        ));
+    }
+
+    /// Adds a checker that looks for the store in `dir`.
+    fn check_with(&mut self, check: &str, dir: &str) {
+        let prelude = format!("D={dir}; acked() {{ grep -qx $1 $CRASHCHECK_ACKS; }}");
+        self.fixture.write("check", format!("{prelude}\n{check}\n"));
+        self.options.extend(["--check", "sh -e check"]);
+    }
+
+    fn expect(&self, codes: &[i32], what: &str) -> Result<(), String> {
+        let head = ["test", "--tears", "0", "--states", "150", "--jobs", "1", "--no-stacks", "--dir", "data"];
+        let Ran { code, out, err } =
+            self.fixture.run(&[&head, &self.options[..], &["--", "sh", "-e", "store"]].concat());
+        if codes.contains(&code) {
+            return Ok(());
+        }
+        let script = self.fixture.read("store");
+        Err(format!(
+            "{what}: exit code {code} instead of {codes:?}, with {:?}\n{script}{out}{err}",
+            self.options
+        ))
+    }
+
+    /// A store fails exactly if it lacks a sync that its check depends on.
+    fn sound_test(&mut self) -> Result<(), String> {
+        let store = self.rng.choice(STORES).unwrap();
+        let omitted = self.rng.choice(store.syncs()).filter(|_| self.rng.bool());
+        self.set_up(store, omitted.as_slice());
+        let has_checker = self.rng.bool();
+        if has_checker {
+            self.check_with(store.check, "$CRASHCHECK_DIR");
+        }
+        self.options.push("--fail-fast");
+        let fails = omitted.is_some_and(|at| has_checker || matches!(store.lines[at], Line::Sync(_)));
+        self.expect(if fails { FAIL } else { PASS }, store.name)
+    }
+
+    /// No slip in the test lets a store without syncs pass.
+    fn slip(&mut self) -> Result<(), String> {
+        let slip = self.rng.choice(["wrong path", "log outside", "log ignored", "prefix"]).unwrap();
+        if slip == "wrong path" {
+            let lenient =
+                Vec::from_iter(STORES.iter().filter_map(|store| Some((store, store.lenient_check?))));
+            let (store, check) = self.rng.choice(lenient).unwrap();
+            self.set_up(store, &store.syncs());
+            let dir = self.rng.choice(["$CRASHCHECK_DIR/data", "dtaa", ".."]).unwrap();
+            self.check_with(check, dir);
+        } else {
+            self.set_up(&LOG, &LOG.syncs());
+            self.check_with(LOG.check, "$CRASHCHECK_DIR");
+        }
+        match slip {
+            "log outside" => self.shell("mv data/wal wal; ln -s \"$PWD/wal\" data/wal"),
+            "log ignored" => self.options.extend(["--ignore", "log"]),
+            "prefix" => self.shell("sed -i 's/^echo durable-ack/echo INFO durable-ack/' store"),
+            _ => {}
+        }
+        self.options.push("--fail-fast");
+        self.expect(NO_PASS, slip)
+    }
+
+    /// A baseline that accepts a leftover file rejects a missing sync, whether or not the checker's messages differ.
+    fn second_fault(&mut self) -> Result<(), String> {
+        let message = if self.rng.bool() { "echo a stale lock >&2" } else { ":" };
+        self.check_with(
+            &format!("[ ! -e $D/tmp ] || {{ {message}; exit 1; }}\n{}", REPLACED.check),
+            "$CRASHCHECK_DIR",
+        );
+        self.options.extend(["--baseline", "known.json"]);
+        let mut always_omitted = Vec::new();
+        if self.rng.bool() {
+            // The program then ends with its rename.
+            always_omitted.extend(3..REPLACED.lines.len());
+            self.shell("sed -i 's/acked saved/false/' check");
+        }
+        self.set_up(&REPLACED, &always_omitted);
+        self.expect(FAIL, "the first fault")?;
+        self.set_up(&REPLACED, &always_omitted);
+        self.expect(PASS, "the known fault")?;
+        self.set_up(&REPLACED, &[&always_omitted[..], &REPLACED.syncs()[..1]].concat());
+        self.expect(FAIL, "a second fault")
+    }
+}
+
+pub(crate) fn generated_programs_get_their_verdicts() {
+    let first = setting("VERDICT_SEED", 0);
+    let mut wrong = Vec::new();
+    for seed in first..first + setting("VERDICT_PROGRAMS", 40) {
+        let mut case = Case::new(seed);
+        let outcome = match seed % 10 {
+            0 => case.second_fault(),
+            1 | 2 => case.slip(),
+            _ => case.sound_test(),
+        };
+        if let Err(why) = outcome {
+            eprintln!("seed {seed}: {why}");
+            eprintln!(
+                "replay: VERDICT_SEED={seed} VERDICT_PROGRAMS=1 cargo test -p crashcheck --test program verdicts::generated"
+            );
+            wrong.push(seed);
+        }
+    }
+    assert!(wrong.is_empty(), "these seeds got a wrong verdict: {wrong:?}");
+}
