@@ -56,6 +56,14 @@ fn nodes_that_have_cut_a_write_wait_for_a_replacement_that_has_compacted_it() {
     assert_eq!([Event::BackupRestored, Event::DurableTailLost].map(|it| report.events[&it]), [1, 2]);
 }
 
+#[test]
+fn a_state_machine_is_refused_if_its_last_entries_vanished_while_all_peers_are_down() {
+    let plan = Plan::draw(Framework::RaftRs, 3_302_540);
+    let report = run(&plan, false);
+    assert_passed(&report, &plan.replay_command());
+    assert!(report.events.contains_key(&Event::DurableTailLost));
+}
+
 /// Flips a bit in a committed entry on these nodes of three, while all are down.
 fn corrupt_while_down(framework: Framework, who: Who) -> Report {
     let steps = vec![

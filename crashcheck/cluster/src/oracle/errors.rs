@@ -7,6 +7,7 @@ use seawall::Error;
 use seawall::replica::Fault;
 
 use crate::application::{Context, End};
+use crate::env::lock;
 use crate::report::{Event, Excuse, Kind};
 
 impl Context {
@@ -36,6 +37,10 @@ impl Context {
             {
                 Some(Excuse::ReportedDamage)
             }
+            // The state machine is ahead of the log. The next tick decides whether a peer could have supplied the rest.
+            Error::CommitOutOfRange { group, .. } if self.has_just_lost_tail(group.0) => {
+                Some(Excuse::ReportedDamage)
+            }
             // A replacement that applies its log for a corrupt peer must not vote.
             Error::Recovering { .. } if self.env.has_had_media_fault.load(Relaxed) => {
                 Some(Excuse::ReportedDamage)
@@ -47,6 +52,13 @@ impl Context {
             }
             _ => None,
         }
+    }
+
+    fn has_just_lost_tail(&self, group: u64) -> bool {
+        let now = self.env.now();
+        lock(&self.env.lost_tails)
+            .iter()
+            .any(|it| it.node == self.node && it.group == group && it.opened_at == now && !it.saw_tear)
     }
 
     /// Checks the error of a call. `cause` is the engine's error inside it.

@@ -51,6 +51,8 @@ impl Outage<'_> {
             Verdict::Excused(Excuse::UnsettledMembership)
         } else if !self.can_serve(&voting.iter().copied().filter(|node| !self.is_full(*node)).collect()) {
             Verdict::Excused(Excuse::FullOfUncommitted)
+        } else if let Some(recoverable) = self.witnessed_loss(&voting) {
+            self.judge_loss(recoverable)
         } else if self.can_serve(&intact) {
             Verdict::Failed(Kind::Unavailable, format!("nodes {intact:?} are intact and a quorum"))
         } else if let Some(excuse) = self.obstacle() {
@@ -58,6 +60,14 @@ impl Outage<'_> {
         } else {
             self.judge_damage()
         }
+    }
+
+    /// What is recoverable, if acknowledged entries are gone and a replacement's commit index shows that to the voters.
+    fn witnessed_loss(&self, voting: &Nodes) -> Option<u64> {
+        let longest = voting.iter().map(|node| self.holdings[node].last_index()).max()?;
+        let is_witnessed = self.holdings.values().any(|it| it.is_recovering() && it.commit() > longest);
+        let recoverable = recoverable_index(self.env, self.group, &self.holdings);
+        (is_witnessed && recoverable < self.env.acknowledged(self.group)).then_some(recoverable)
     }
 
     /// Judges a group whose quorum needs a damaged node.
