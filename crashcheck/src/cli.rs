@@ -13,12 +13,12 @@ use crate::calibrate::command::CalibrateArgs;
 use crate::campaign::power_loss;
 pub use crate::console::Exit;
 use crate::console::{self, EXIT_CODES, complain, escape};
-use crate::explore::worker::{self, WORK, corruption};
+use crate::explore::worker::{self, WORK, corruption, plain};
 use crate::record::ptrace::{self, TRACED};
 use crate::record::served::{self, SERVE};
-use crate::sandbox::crash_watch;
 use crate::sandbox::namespaces::{self, SUPERVISE, TIED, die_with_parent};
 use crate::sandbox::privileges::{self, AS, leave_machine};
+use crate::sandbox::{crash_watch, machine, user_namespace};
 
 mod checker;
 mod cluster;
@@ -27,6 +27,7 @@ mod explore;
 mod fault;
 mod fuzz;
 mod init;
+mod method;
 mod mount;
 mod moved;
 mod mutate;
@@ -211,10 +212,13 @@ fn inner() -> Option<ExitCode> {
     let what = arguments.next()?;
     let rest = arguments.collect::<Vec<OsString>>();
     let done = match what.to_str()? {
-        SUPERVISE if rest.first().is_some_and(|kind| kind == crash_watch::WATCH) => {
-            crash_watch::run(&rest[1..])
-        }
-        namespaces::SUPERVISE => namespaces::supervise(&rest),
+        SUPERVISE => match rest.first().and_then(|kind| kind.to_str()) {
+            Some(crash_watch::WATCH) => crash_watch::run(&rest[1..]),
+            Some(machine::PROBE) => machine::answer(&rest[1..]),
+            Some(plain::PLAIN) => plain::supervise(&rest[1..]),
+            Some(kind) if kind == user_namespace::MAP_IDS[1] => user_namespace::map_ids(),
+            _ => namespaces::supervise(&rest),
+        },
         ptrace::TRACED => ptrace::traced(&rest),
         privileges::AS => privileges::step_down(&rest),
         SERVE => served::serve(&rest),

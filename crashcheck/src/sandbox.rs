@@ -2,11 +2,13 @@
 
 pub(crate) mod activity;
 pub(crate) mod crash_watch;
+pub(crate) mod descendants;
 pub(crate) mod ipc;
+pub(crate) mod machine;
 pub mod multi_dir;
 pub mod namespaces;
 pub(crate) mod network;
-mod path_fd;
+pub(crate) mod path_fd;
 pub mod pipes;
 pub mod privileges;
 pub(crate) mod server;

@@ -11,4 +11,5 @@ pub mod metadata;
 pub mod recording;
 pub(crate) mod shared;
 pub mod sparse;
+pub(crate) mod stash;
 pub mod state_dir;

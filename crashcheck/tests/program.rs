@@ -18,6 +18,7 @@ mod program {
     pub(crate) mod circumstances;
     pub(crate) mod classes;
     pub(crate) mod cluster;
+    pub(crate) mod containers;
     pub(crate) mod controls;
     pub(crate) mod corruption;
     pub(crate) mod escaping;
@@ -127,6 +128,15 @@ const CASES: &[(&str, fn())] = cases![
     cluster::stalled_clients_delay_nobody,
     cluster::nothing_outlives_the_harness,
     cluster::incomplete_run_does_not_pass,
+    containers::verdicts_need_no_flag,
+    containers::root_without_sys_admin_gets_a_user_namespace,
+    containers::directory_returns_after_a_signal,
+    containers::next_run_puts_back_what_a_killed_one_left,
+    containers::kill_between_two_moves_loses_nothing,
+    containers::full_disk_is_no_finding,
+    containers::directory_may_come_from_the_image,
+    containers::server_shares_the_network,
+    containers::what_cannot_work_names_the_options,
     controls::correct_stores_pass,
     controls::repair_of_a_torn_state_is_explored,
     corruption::checksums_pass_and_their_absence_is_found,

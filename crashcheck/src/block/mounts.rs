@@ -69,6 +69,8 @@ pub fn within<T: Send>(work: impl FnOnce(&Mounts) -> anyhow::Result<T> + Send) -
     })
 }
 
+const PRIVILEGED: &str = "start a container with `docker run --privileged` or `sudo podman run --privileged`";
+
 /// Why block mode cannot run here, if so.
 #[must_use]
 pub fn missing() -> Option<Missing> {
@@ -78,7 +80,9 @@ pub fn missing() -> Option<Missing> {
     [("/dev/fuse", "fuse"), ("/dev/loop-control", "loop")]
         .into_iter()
         .find(|(path, _)| !Path::new(path).exists())
-        .map(|(path, module)| Missing(format!("{path} is missing; load it with modprobe {module}")))
+        .map(|(path, module)| {
+            Missing(format!("{path} is missing; load it with modprobe {module}, or {PRIVILEGED}"))
+        })
 }
 
 impl Mounts {
@@ -87,7 +91,7 @@ impl Mounts {
             return Err(missing.into());
         }
         unshare(CloneFlags::CLONE_NEWNS)
-            .map_err(|e| Missing(format!("cannot create a mount namespace: {e}")))?;
+            .map_err(|e| Missing(format!("cannot create a mount namespace: {e}; {PRIVILEGED}")))?;
         make_private()?;
         fs::create_dir_all(ROOT).with_context(|| format!("the directory {ROOT}"))?;
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;

@@ -14,14 +14,15 @@ use clap::Args;
 use nix::unistd::{Pid, getppid};
 use serde_json::json;
 
-use super::setup::isolate;
+use super::setup::{directory, isolate};
 use crate::campaign::power_loss::cluster::Cluster;
 use crate::campaign::power_loss::control::Socket;
 use crate::campaign::power_loss::node::Settings;
 use crate::campaign::power_loss::protocol::{Code, SOCKET, Status};
 use crate::console::{Exit, Missing, Usage, count, names, print, print_json, values};
 use crate::escape;
-use crate::record::{ptrace, session};
+use crate::record::ptrace;
+use crate::sandbox::machine::Need;
 use crate::sandbox::multi_dir;
 use crate::sandbox::namespaces::{Supervised, Supervision};
 use crate::sandbox::privileges::Rights;
@@ -87,7 +88,7 @@ pub(super) struct ClusterArgs {
 pub(super) fn cluster(args: &ClusterArgs) -> anyhow::Result<Exit> {
     let parent = getppid();
     ensure!(ptrace::is_supported(), "this needs x86_64 or aarch64: use `crashcheck test`");
-    let dirs = args.dirs.iter().map(|dir| session::directory(dir)).collect::<anyhow::Result<Vec<_>>>()?;
+    let dirs = args.dirs.iter().map(|dir| directory(dir)).collect::<anyhow::Result<Vec<_>>>()?;
     dirs.iter().try_for_each(|dir| location::allow(dir))?;
     let (parts, settings) = (multi_dir::of(&dirs)?, settings(args, &dirs)?);
     let mut scratch = None;
@@ -101,7 +102,7 @@ pub(super) fn cluster(args: &ClusterArgs) -> anyhow::Result<Exit> {
     // The nodes create their own namespaces, so they start before this process enters its own.
     let cluster = Arc::new(Cluster::start(&settings)?);
     let mut harness = None;
-    let ended = isolate(&dirs[0], &parts).and_then(|stop| {
+    let ended = isolate(&dirs[0], &parts, Need::Fuse).and_then(|stop| {
         check(&cluster)?;
         socket.serve(&cluster, args.harness.is_empty())?;
         print(&format!("seed {}; the control socket is {}\n", args.seed, escape::path(&path)))?;

@@ -9,7 +9,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::server::ServerArgs;
-use super::setup::isolate;
+use super::setup::{isolate, recover};
 use crate::campaign::corruption::{self, controls::Contents, report::Report};
 use crate::console::{Exit, Missing, Usage, bar, names, print, print_json, values};
 use crate::escape;
@@ -17,6 +17,7 @@ use crate::explore::checker::{self, CheckerOptions, Serving};
 use crate::explore::damage::{self, Damage, Kind};
 use crate::explore::options::Options;
 use crate::record::session;
+use crate::sandbox::machine::Need;
 use crate::sandbox::privileges::{self, Rights};
 use crate::sandbox::server::ServerOptions;
 use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace};
@@ -101,6 +102,7 @@ pub(super) fn corrupt(args: &CorruptArgs) -> anyhow::Result<Exit> {
     if args.into.is_none() {
         location::allow(&dir)?;
     }
+    recover(&dir)?;
     let mut intact = session::read_start(&dir, args.limit)?.recording;
     intact.origin.here = true;
     let planned = plan(args, &intact.trace.initial)?;
@@ -119,7 +121,7 @@ pub(super) fn corrupt(args: &CorruptArgs) -> anyhow::Result<Exit> {
         time: args.seconds,
         ..Options::new(held.path(), dir.clone(), read_options(args, &dir)?)
     };
-    let stop = isolate(&dir, &[])?;
+    let stop = isolate(&dir, &[], Need::Sandbox)?;
     let bar = bar(planned.len() as u64);
     let swept = corruption::sweep(&options, &planned, &contents, &stop, &mut || bar.inc(1));
     bar.finish_and_clear();

@@ -10,13 +10,14 @@ use serde_json::json;
 
 use super::checker::{CheckArgs, checker_options};
 use super::report_files::ReportFiles;
-use super::setup::{check_output_dirs, isolate};
+use super::setup::{check_output_dirs, isolate_if_possible, recover};
 use crate::campaign::explore::{self, Prune, Scope};
 use crate::console::{Exit, Usage, bar, complain, names, print, print_json, values};
 use crate::escape;
 use crate::explain::coverage::Coverage;
 use crate::explain::{baseline, html, report};
 use crate::explore::search::{Reach, Tears};
+use crate::sandbox::machine;
 use crate::sandbox::multi_dir::Part;
 use crate::trace::file;
 use crate::trace::ignored::Ignored;
@@ -79,6 +80,7 @@ impl RecordingArgs {
     pub(super) fn open(&self) -> anyhow::Result<(Recording, explore::Options, Option<MemoryFile>)> {
         let mut recording = file::read(&self.trace)?;
         let dir = location::choose(&recording, &self.trace, self.at.as_deref())?;
+        recover(&dir)?;
         recording.origin.dir = names::text(dir.as_os_str());
         // The paths in a recording from elsewhere are not trusted.
         recording.origin.parts.retain(|_| self.at.is_none());
@@ -118,7 +120,7 @@ pub(super) struct SearchArgs {
     fail_fast: bool,
     /// Also crash during recovery, for this many passing states that the checker modifies
     #[arg(long, default_value_t = 0, value_name = "STATES", conflicts_with_all = ["persistent", "server"])]
-    nested: usize,
+    pub(super) nested: usize,
     /// With a server: crash only while its client runs, and not while the server starts or stops
     #[arg(long)]
     pub(super) client_only: bool,
@@ -198,7 +200,7 @@ impl SearchArgs {
             time: self.seconds,
             states: self.states,
             fail_fast: self.fail_fast,
-            jobs: self.jobs.map_or_else(all, usize::from),
+            jobs: if machine::is_plain() { 1 } else { self.jobs.map_or_else(all, usize::from) },
             nested: self.nested,
             ..options
         }
@@ -241,9 +243,9 @@ fn tears(asked: Option<u8>) -> Tears {
 pub(super) fn explore(args: &ExploreArgs) -> anyhow::Result<Exit> {
     args.search.validate()?;
     let (_, options, _held) = args.recording.open()?;
-    let options = explore::Options { resume: args.resume, ..args.search.apply(options) };
+    let mut options = explore::Options { resume: args.resume, ..args.search.apply(options) };
     args.search.validate_for(&options.checker.parts)?;
-    let stop = isolate(&options.at, &options.checker.parts)?;
+    let stop = isolate_if_possible(&mut options)?;
     let explored = search(&args.search.scope()?, &options, &stop)?;
     print_report(&args.search, &explored, &options)
 }
@@ -273,6 +275,10 @@ pub(super) fn search(
         bar.set_message(format!("states, {} failed", explored.failed));
     })?;
     bar.finish_and_clear();
+    if machine::is_plain() {
+        // This fails if the worker's supervisor could not put the contents back.
+        recover(&options.at)?;
+    }
     Ok(explored)
 }
 

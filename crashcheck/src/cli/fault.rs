@@ -10,12 +10,13 @@ use nix::errno::Errno;
 use serde_json::json;
 
 use super::checker::{CheckArgs, checker_options};
-use super::setup::isolate;
+use super::setup::{directory, isolate};
 use crate::campaign::faults::{self, Faultless, Run};
 use crate::console::{Exit, Usage, bar, count, print, print_json};
 use crate::escape;
 use crate::explain::report::{Verdict, class_text};
 use crate::record::session;
+use crate::sandbox::machine::Need;
 use crate::trace::recording::Origin;
 use crashcheck_console::{names, values};
 use crashcheck_core::profile::Profile;
@@ -79,7 +80,7 @@ pub(super) fn errno(call: &str, name: &str) -> anyhow::Result<i32> {
 }
 
 fn fault_options(args: &FaultArgs) -> anyhow::Result<faults::Options> {
-    let dir = session::directory(&args.dir)?;
+    let dir = directory(&args.dir)?;
     let origin = Origin {
         dir: names::text(dir.as_os_str()),
         given: names::text(args.dir.as_os_str()),
@@ -108,7 +109,7 @@ fn fault_options(args: &FaultArgs) -> anyhow::Result<faults::Options> {
 
 pub(super) fn fault(args: &FaultArgs) -> anyhow::Result<Exit> {
     let options = fault_options(args)?;
-    let stop = isolate(&session::directory(&args.dir)?, &[])?;
+    let stop = isolate(&directory(&args.dir)?, &[], Need::Fuse)?;
     let bar = bar(0);
     let (done, faultless) = faults::inject_with_controls(&options, &stop, &mut |_| bar.inc(1))?;
     bar.finish_and_clear();

@@ -13,7 +13,7 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use serde_json::json;
 
-use super::setup::{check_output_dirs, isolate};
+use super::setup::{check_output_dirs, directory, isolate};
 use crate::campaign::explore::{self, Explored};
 use crate::console::{Exit, Usage, bar, print, print_json};
 use crate::escape;
@@ -22,6 +22,7 @@ use crate::explore::checker::CheckerOptions;
 use crate::explore::expect::Expect;
 use crate::record::session::{self, End};
 use crate::record::trace_writer::Onward;
+use crate::sandbox::machine::Need;
 use crate::sandbox::privileges::{self, Rights};
 use crate::trace::crash_states::{Loss, MicroTrace};
 use crate::trace::recording::{Frame, Note, Recording};
@@ -93,9 +94,9 @@ pub(super) fn fuzz(args: &FuzzArgs) -> anyhow::Result<Exit> {
     let usage = |text: &str| Usage(text.to_owned());
     let oracle = args.expect.oracle().ok_or_else(|| usage("give --expect log, kv or consensus"))?;
     check_output_dirs([args.output.as_ref()])?;
-    let (begun, dir) = (Instant::now(), session::directory(&args.dir)?);
+    let (begun, dir) = (Instant::now(), directory(&args.dir)?);
     location::allow(&dir)?;
-    let stop = isolate(&dir, &[])?;
+    let stop = isolate(&dir, &[], Need::Fuse)?;
     let start = session::read_start(&dir, LIMIT_MIB << 20)?.recording;
     let dir = dir.to_str().ok_or_else(|| usage("give --dir a directory whose path is UTF-8"))?;
     let mut adapter =

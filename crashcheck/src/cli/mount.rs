@@ -18,7 +18,7 @@ use signal_hook::consts::SIGUSR1;
 use super::checker::{CheckArgs, checker_options};
 use super::fault::errno;
 use super::record::{ended, recorded};
-use super::setup::{check_output_dirs, isolate};
+use super::setup::{check_output_dirs, directory, isolate};
 use crate::campaign::power_loss::{Finding, LossPolicy, Machine, Options};
 use crate::console::{Exit, Missing, Usage, print, print_json};
 use crate::escape;
@@ -33,6 +33,7 @@ use crate::record::power::Plan;
 use crate::record::ptrace;
 use crate::record::session;
 use crate::record::trace_writer::Onward;
+use crate::sandbox::machine::Need;
 use crate::sandbox::multi_dir::{self, Part};
 use crate::trace::recording::Origin;
 use crate::trace::{file, location};
@@ -164,7 +165,7 @@ struct MountSummary {
 
 /// Runs a command through power losses.
 pub(super) fn mount(args: &MountArgs) -> anyhow::Result<Exit> {
-    let dirs = args.dirs.iter().map(|dir| session::directory(dir)).collect::<anyhow::Result<Vec<_>>>()?;
+    let dirs = args.dirs.iter().map(|dir| directory(dir)).collect::<anyhow::Result<Vec<_>>>()?;
     dirs.iter().try_for_each(|dir| location::allow(dir))?;
     let options = options(args, multi_dir::of(&dirs)?)?;
     signal_hook::flag::register(SIGUSR1, Arc::clone(&options.plan.switch)).context("handling signals")?;
@@ -173,7 +174,7 @@ pub(super) fn mount(args: &MountArgs) -> anyhow::Result<Exit> {
     let origin = Origin { dir, given, parts: options.record.parts.clone(), ..Origin::default() };
     let is_checked = args.checker.is_given() || args.checker.then.is_some();
     let checker = is_checked.then(|| checker_options(&args.checker, &origin)).transpose()?;
-    let stop = isolate(&dirs[0], &origin.parts)?;
+    let stop = isolate(&dirs[0], &origin.parts, Need::Fuse)?;
     print(&format!("seed {}; `kill -USR1 {}` cuts the power\n", args.seed, std::process::id()))?;
     let mut summary = run(args, Machine::new(&options, &stop)?, checker.as_ref())?;
     let objection = summary.coverage.as_ref().and_then(|controls| controls.objection.clone());

@@ -4,7 +4,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::explore::RecordingArgs;
-use super::setup::isolate;
+use super::setup::isolate_if_possible;
 use crate::campaign::explore;
 use crate::campaign::mutate::{self, Dropped};
 use crate::console::{Exit, bar, count, print, print_json};
@@ -35,8 +35,8 @@ pub(super) struct MutateArgs {
 
 pub(super) fn mutate(args: &MutateArgs) -> anyhow::Result<Exit> {
     let (recording, options, _held) = args.recording.open()?;
-    let options = explore::Options { profile: args.profile, ..options };
-    let stop = isolate(&options.at, &options.checker.parts)?;
+    let mut options = explore::Options { profile: args.profile, ..options };
+    let stop = isolate_if_possible(&mut options)?;
     let bar = bar(recording.syncs() as u64);
     let all = mutate::mutate(&options, args.states, &stop, &mut |_| bar.inc(1))?;
     bar.finish_and_clear();

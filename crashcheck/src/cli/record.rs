@@ -9,8 +9,9 @@ use anyhow::bail;
 use clap::Args;
 use serde_json::json;
 
+use super::method::Method;
 use super::server::{ERROR_LINES, ServerArgs, excerpt};
-use super::setup::{check_output_dirs, stop_flag};
+use super::setup::{check_output_dirs, directory, stop_flag};
 use crate::console::{Exit, Usage, complain, names, print_json, values};
 use crate::escape;
 use crate::explain::report;
@@ -19,16 +20,16 @@ use crate::record::served::{Phase, Served};
 use crate::record::session::{self, End, Options, Recorded};
 use crate::record::several;
 use crate::record::trace_writer::{Onward, notes};
+use crate::sandbox::machine::Need;
 use crate::sandbox::multi_dir::{self, Part};
-use crate::sandbox::namespaces;
-use crate::sandbox::privileges::Rights;
+use crate::sandbox::privileges::{Acting, Rights};
 use crate::sandbox::server::ServerOptions;
 use crate::trace::recording::{Gap, Recording};
 use crate::trace::{file, location};
 
 pub(super) const RECORD_HELP: &str = "\
 By default a pass-through FUSE file system over DIR records the command, which needs root or user namespaces. ptrace \
-catches sync and syncfs, which FUSE does not see. With --by ptrace the command is stopped at every system call that \
+catches sync and syncfs, which FUSE does not see. Without FUSE, or with --by ptrace, the command is stopped at every system call that \
 changes DIR instead, which is slower but needs only permission to trace a child.
 The command acknowledges a write as durable by printing `durable-ack TEXT` to stdout or stderr, or by looking up \
 DIR/.crashcheck/ack/TEXT. For --expect, it announces a write beforehand by printing `durable-begin TEXT`.
@@ -71,9 +72,9 @@ pub(super) struct WorkloadArgs {
     /// default is 60
     #[arg(long, value_name = "DURATION", value_parser = values::seconds)]
     pub(super) time_limit: Option<Duration>,
-    /// How to record: with a FUSE file system over DIR, or with ptrace alone
-    #[arg(long, value_enum, default_value = "fuse")]
-    by: RecorderKind,
+    /// How to record: with a FUSE file system over DIR, or with ptrace alone. The default is FUSE where it can be used
+    #[arg(long, value_enum)]
+    by: Option<RecorderKind>,
     /// Do not attach ptrace to the command; sync, syncfs, the range of an msync, and moves and writes outside DIR
     /// are then not seen
     #[arg(long)]
@@ -93,7 +94,7 @@ pub(super) struct WorkloadArgs {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum RecorderKind {
+pub(super) enum RecorderKind {
     Fuse,
     Ptrace,
 }
@@ -101,7 +102,7 @@ enum RecorderKind {
 impl WorkloadArgs {
     /// Rejects options that do not apply to the chosen recorder.
     pub(super) fn validate(&self) -> Result<(), Usage> {
-        match self.by {
+        match self.by.unwrap_or(RecorderKind::Fuse) {
             RecorderKind::Ptrace if self.no_ptrace => Err(Usage("--no-ptrace requires --by fuse".into())),
             RecorderKind::Fuse if self.allow_rings => Err(Usage("--allow-rings requires --by ptrace".into())),
             RecorderKind::Ptrace if self.dir.len() > 1 => {
@@ -111,21 +112,36 @@ impl WorkloadArgs {
         }
     }
 
+    /// Chooses the recorder, and says which it is.
+    pub(super) fn recorder(&self, method: &Method) -> anyhow::Result<(RecorderKind, &'static str)> {
+        match self.by {
+            Some(RecorderKind::Ptrace) => return Ok((RecorderKind::Ptrace, "recording by ptrace")),
+            _ if self.dir.len() > 1 => {
+                method.require(Need::Fuse, "a second --dir, unlike one that contains both,")?
+            }
+            _ if self.no_ptrace => method.require(Need::Fuse, "--no-ptrace")?,
+            Some(RecorderKind::Fuse) => method.require(Need::Fuse, "--by fuse, unlike --by ptrace,")?,
+            None if method.has_fuse() => {}
+            None => return Ok((RecorderKind::Ptrace, "recording by ptrace, since FUSE cannot be used here")),
+        }
+        Ok((RecorderKind::Fuse, "recording through FUSE"))
+    }
+
     /// The canonical directories, and their parts if there are several.
     pub(super) fn dirs(&self) -> anyhow::Result<(Vec<PathBuf>, Vec<Part>)> {
-        let dirs = self.dir.iter().map(|dir| session::directory(dir)).collect::<anyhow::Result<Vec<_>>>()?;
+        let dirs = self.dir.iter().map(|dir| directory(dir)).collect::<anyhow::Result<Vec<_>>>()?;
         let parts = multi_dir::of(&dirs)?;
         Ok((dirs, parts))
     }
 }
 
-fn options(args: &WorkloadArgs, user: Option<Rights>) -> Options {
+fn options(args: &WorkloadArgs, by: RecorderKind, user: Option<Rights>) -> Options {
     let quiet = args.quiet;
     Options {
         patience: args.time_limit,
         stacks: !args.no_stacks,
         output: [Onward::Stdout, Onward::Stderr].map(|to| if quiet { Onward::Nowhere } else { to }),
-        stops: match args.by {
+        stops: match by {
             RecorderKind::Fuse => (!args.no_ptrace).then_some(Stops::Syncs),
             RecorderKind::Ptrace if args.allow_rings => Some(Stops::CallsAndRings),
             RecorderKind::Ptrace => Some(Stops::Calls),
@@ -138,15 +154,20 @@ pub(super) fn record(args: &RecordArgs) -> anyhow::Result<Exit> {
     args.workload.validate()?;
     check_output_dirs([Some(&args.output)])?;
     let server = args.serving.options(args.user)?;
-    if args.workload.by == RecorderKind::Fuse || server.is_some() {
-        namespaces::enter()?;
+    let method = Method::find(server.is_some())?;
+    let (by, choice) = args.workload.recorder(&method)?;
+    if by == RecorderKind::Ptrace && args.workload.by.is_none() {
+        complain(choice)?;
+    }
+    if by == RecorderKind::Fuse || server.is_some() {
+        method.enter()?;
     }
     let stop = stop_flag()?;
-    let Recorded { recording, end } = match run(&args.workload, args.user, server.as_ref(), args.json, &stop)?
-    {
-        Ok(recorded) => recorded,
-        Err(exit) => return Ok(exit),
-    };
+    let Recorded { recording, end } =
+        match run(&args.workload, by, args.user, server.as_ref(), args.json, &stop)? {
+            Ok(recorded) => recorded,
+            Err(exit) => return Ok(exit),
+        };
     let bytes = file::write(&recording, &args.output)?;
     for gap in recording.gaps.iter().skip(usize::from(end != End::Ended)) {
         complain(&report::gap(gap))?;
@@ -176,19 +197,20 @@ pub(super) fn record(args: &RecordArgs) -> anyhow::Result<Exit> {
 /// If there is no usable recording, prints why and returns the exit code.
 pub(super) fn run(
     args: &WorkloadArgs,
+    by: RecorderKind,
     user: Option<Rights>,
     server: Option<&ServerOptions>,
     json: bool,
     stop: &AtomicBool,
 ) -> anyhow::Result<Result<Recorded, Exit>> {
-    if args.by == RecorderKind::Ptrace && !ptrace::is_supported() {
+    if by == RecorderKind::Ptrace && !ptrace::is_supported() {
         bail!("--by ptrace needs x86_64 or aarch64: use --by fuse");
     }
     let (dirs, parts) = args.dirs()?;
     let _claims = dirs.iter().map(|dir| location::claim(dir)).collect::<anyhow::Result<Vec<_>>>()?;
     // A working directory that is inherited would stay beneath the recorder's mount.
     let cwd = std::env::current_dir().ok().filter(|cwd| dirs.iter().any(|dir| cwd.starts_with(dir)));
-    let mut options = Options { parts, cwd, ..options(args, user) };
+    let mut options = Options { parts, cwd, ..options(args, by, user) };
     let mut served = None;
     if let Some(server) = server {
         let (run, command) = Served::new(server, &dirs[0], &options.command)?;
@@ -197,7 +219,10 @@ pub(super) fn run(
     }
     let events = served.as_ref().map(Served::events).transpose()?;
     let mut recorded = match options.parts[..] {
-        [] => session::record_with(&options, events, stop)?,
+        [] => {
+            let _acting = Acting::to_inspect(user.filter(|_| by == RecorderKind::Ptrace))?;
+            session::record_with(&options, events, stop)?
+        }
         _ => several::record(&options, user, events, stop)?,
     };
     if recorded.end == End::Full {

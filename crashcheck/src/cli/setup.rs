@@ -10,11 +10,15 @@ use anyhow::Context;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::flag;
 
+use super::method::Method;
 use crate::console::{Exit, Usage, complain};
 use crate::escape;
+use crate::explore::options::Options;
+use crate::record::session;
+use crate::sandbox::machine::{self, Need};
 use crate::sandbox::multi_dir::Part;
 use crate::sandbox::namespaces;
-use crate::trace::location;
+use crate::trace::{location, stash};
 
 /// Signals that arrive within this time count as one. `timeout`, for example, signals both its child and its group.
 const SAME_SIGNAL: Duration = Duration::from_millis(200);
@@ -61,8 +65,23 @@ pub(super) fn new_dir(dir: &Path, fill: impl FnOnce() -> anyhow::Result<()>) -> 
     fill().inspect_err(|_| _ = std::fs::remove_dir_all(dir)).with_context(shown)
 }
 
+/// The canonical path of the user's directory, with its own contents.
+pub(super) fn directory(dir: &Path) -> anyhow::Result<PathBuf> {
+    let dir = session::directory(dir)?;
+    recover(&dir).map(|()| dir)
+}
+
+/// Puts back the contents that a killed run has moved out of a canonical directory.
+pub(super) fn recover(dir: &Path) -> anyhow::Result<()> {
+    stash::recover(dir)?.map_or(Ok(()), |message| complain(&escape::word(&message)))
+}
+
 /// Exits the process if the state directory is removed or renamed.
 pub(super) fn guard(dir: &Path) -> anyhow::Result<()> {
+    // A plain worker notices that itself, and the contents must be back before this process exits.
+    if machine::is_plain() {
+        return Ok(());
+    }
     let words = namespaces::replaced(dir);
     location::guard(dir, move || {
         let _ = complain(&escape::word(&words));
@@ -72,8 +91,30 @@ pub(super) fn guard(dir: &Path) -> anyhow::Result<()> {
 
 /// Prepares to mount states over `dir` and any further `parts`: enters a mount namespace, guards the directories, and
 /// returns the [`stop_flag`].
-pub(super) fn isolate(dir: &Path, parts: &[Part]) -> anyhow::Result<Arc<AtomicBool>> {
+pub(super) fn isolate(dir: &Path, parts: &[Part], need: Need) -> anyhow::Result<Arc<AtomicBool>> {
+    Method::find(false)?.require(need, "this subcommand")?;
     namespaces::enter()?;
+    watch(dir, parts)
+}
+
+/// The same for a search, which can do without a sandbox.
+pub(super) fn isolate_if_possible(options: &mut Options) -> anyhow::Result<Arc<AtomicBool>> {
+    let method = Method::find(options.checker.server.is_some())?;
+    if options.nested > 0 {
+        method.require(Need::Fuse, "--nested")?;
+    }
+    if !options.checker.parts.is_empty() {
+        method.require(Need::Sandbox, "without --at, a recording of several directories")?;
+    }
+    if !method.has_sandbox() {
+        complain(&method.place_of_states(&options.at)?)?;
+        options.jobs = 1;
+    }
+    method.enter()?;
+    watch(&options.at, &options.checker.parts)
+}
+
+fn watch(dir: &Path, parts: &[Part]) -> anyhow::Result<Arc<AtomicBool>> {
     guard(dir)?;
     parts.iter().skip(1).try_for_each(|part| guard(&part.dir()))?;
     stop_flag()

@@ -14,7 +14,8 @@ use clap::Args;
 
 use super::checker::{CheckArgs, checker_options};
 use super::explore::{SearchArgs, print_report, search};
-use super::record::{WorkloadArgs, ended, recorded, run};
+use super::method::Method;
+use super::record::{RecorderKind, WorkloadArgs, ended, recorded, run};
 use super::report_files::ReportFiles;
 use super::setup::{check_output_dirs, guard, resume, stop_flag};
 use crate::campaign::explore;
@@ -23,7 +24,8 @@ use crate::escape;
 use crate::explore::checker::CheckerOptions;
 use crate::explore::expect::Expect;
 use crate::record::session::{End, Recorded};
-use crate::sandbox::{namespaces, privileges};
+use crate::sandbox::machine::Need;
+use crate::sandbox::privileges;
 use crate::trace::recording::{Origin, Recording};
 use crate::trace::{file, location};
 
@@ -78,9 +80,15 @@ pub(super) fn test(args: &TestArgs) -> anyhow::Result<Exit> {
         alone.serving.server = None;
         checker_options(&alone, &Origin::default())?;
     }
-    namespaces::enter()?;
+    let method = Method::find(args.checker.serving.server.is_some())?;
+    let (by, choice) = args.workload.recorder(&method)?;
+    if args.search.nested > 0 {
+        method.require(Need::Fuse, "--nested")?;
+    }
+    complain(&format!("{choice}; {}", method.place_of_states(&dirs[0])?))?;
+    method.enter()?;
     let stop = stop_flag()?;
-    let Recorded { recording, end } = match record(args, &stop)? {
+    let Recorded { recording, end } = match record(args, by, &stop)? {
         Ok(recorded) => recorded,
         Err(exit) => return Ok(exit),
     };
@@ -129,7 +137,7 @@ pub(super) fn test(args: &TestArgs) -> anyhow::Result<Exit> {
 }
 
 /// Records the workload. A signal ends only the recording, which is how a command that never exits is stopped.
-fn record(args: &TestArgs, stop: &AtomicBool) -> anyhow::Result<Result<Recorded, Exit>> {
+fn record(args: &TestArgs, by: RecorderKind, stop: &AtomicBool) -> anyhow::Result<Result<Recorded, Exit>> {
     let server = args.checker.serving.options(args.checker.user)?;
     let is_bounded = server.is_some() || args.workload.time_limit.is_some();
     let quiet = args.search.seconds.map_or(QUIET, |time| time.clamp(Duration::from_secs(1), QUIET));
@@ -142,7 +150,7 @@ fn record(args: &TestArgs, stop: &AtomicBool) -> anyhow::Result<Result<Recorded,
             );
         }
     })?;
-    let recorded = run(&args.workload, args.checker.user, server.as_ref(), args.search.json, stop)?;
+    let recorded = run(&args.workload, by, args.checker.user, server.as_ref(), args.search.json, stop)?;
     drop(recording);
     if recorded.as_ref().is_ok_and(|recorded| recorded.end == End::Interrupted) {
         resume(stop);

@@ -4,7 +4,7 @@
 //! otherwise a line of stderr, usually the last, is the reason. A persistent checker exchanges one JSON line per state,
 //! and is restarted if it dies. An unsolicited answer ends the run, because it cannot be matched to a state. Signals,
 //! sanitizer reports and timeouts are failures. With an [`Expect`], the command's output is judged here. This code must
-//! run as PID 1 of a namespace.
+//! run as PID 1 of a namespace, or as a subreaper.
 
 use std::io;
 use std::os::unix::process::{CommandExt, ExitStatusExt};

@@ -16,10 +16,12 @@ use crashcheck_core::body::{Body, Entry};
 use crashcheck_core::image::{PAGE, mix};
 use crashcheck_core::trace::Ino;
 
+mod emptied;
 mod moves;
 mod notify;
 mod observer;
 
+pub(super) use emptied::with_empty;
 pub(crate) use moves::RefusedMove;
 pub(super) use moves::refused_move;
 pub(super) use observer::observe;

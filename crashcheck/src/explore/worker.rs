@@ -3,6 +3,7 @@
 //! [`WorkerPool`] runs in the exploring process and [`serve`] in each worker. They exchange one JSON line per state. A
 //! worker is PID 1 of a namespace, with a tmpfs over the recorded directory and private temporary directories. It maps
 //! the recording from a file that all workers share. Harness errors are kept separate from failing states.
+//! See `plain` for a machine without namespaces.
 
 use std::ffi::OsString;
 use std::io::{self, BufRead, Write};
@@ -21,9 +22,9 @@ use crate::explore::expect::Expect;
 use crate::explore::expect::files::{Files, Rules};
 use crate::explore::footprint::{self, Footprint, RefusedMove};
 use crate::explore::options::Options;
-use crate::sandbox::multi_dir;
 use crate::sandbox::namespaces;
 use crate::sandbox::temp_dirs::{self, TempDirs};
+use crate::sandbox::{machine, multi_dir};
 use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace, State};
 use crate::trace::recording::{Note, Recording};
 use crate::trace::shared;
@@ -32,6 +33,7 @@ use crate::trace::state_dir::StateDir;
 pub(crate) mod control;
 pub(crate) mod corruption;
 mod opens;
+pub(crate) mod plain;
 mod pool;
 mod queue;
 
@@ -114,6 +116,9 @@ pub fn serve(arguments: &[OsString]) -> anyhow::Result<()> {
     let given = arguments.first().context("a worker has options")?.as_encoded_bytes();
     let (options, warns, rules): (Options, bool, Rules) =
         serde_json::from_slice(given).context("a worker's options")?;
+    if arguments.get(1).is_some_and(|word| word == plain::PLAIN) {
+        machine::set_plain();
+    }
     // Read it first: the mounts made next may hide it, and so may the new `/proc`.
     let (recording, constant) = shared::open(&options.trace)?;
     let mut worker = Worker::new(&options, &recording, warns)?;
@@ -137,6 +142,10 @@ pub fn serve(arguments: &[OsString]) -> anyhow::Result<()> {
                 Purpose::Moves => worker.watch_moves(&mut point, &job.loss),
                 Purpose::Control(control) => worker.control(&micro, files.as_mut(), &job.loss, control),
             };
+            let outcome = outcome.and_then(|reply| match reply.result {
+                Err(_) if machine::is_plain() => plain::require_space(&options.at).map(|()| reply),
+                _ => Ok(reply),
+            });
             let limit = worker.checker.take_exceeded_limit();
             let outcome = outcome.map(|reply| Reply { took: begun.elapsed(), limit, ..reply });
             let mut out = io::stdout().lock();
@@ -165,23 +174,16 @@ impl<'w> Worker<'w> {
     /// Sets up the namespace. Only the worker with `warns` set prints warnings.
     fn new(options: &'w Options, recording: &'w Recording, warns: bool) -> anyhow::Result<Self> {
         let (dir, user, persistent) = (&options.at, options.checker.user, options.checker.persistent);
-        namespaces::become_first()?;
-        temp_dirs::close_kernel().context("making /proc/sys and /sys read-only")?;
         set_no_new_privs().context("setting no_new_privs")?;
         if user.is_some() {
             setgroups(&[]).context("dropping supplementary groups")?;
         }
         let users_umask = umask(Mode::empty());
-        let places = TempDirs::new(dir, multi_dir::above(&options.checker.parts));
-        for (place, why) in places.shared.iter().filter(|_| warns) {
-            let (place, why) = (escape::path(place), why.to_string());
-            writeln!(
-                io::stderr(),
-                "crashcheck: checkers share {place} with each other and with the rest of the system: {}",
-                escape::word(&why)
-            )?;
-        }
-        let states = namespaces::mount_states(dir, user)?;
+        let (places, states) = if machine::is_plain() {
+            (None, plain::enter(dir)?)
+        } else {
+            (Some(isolate(options, warns)?), namespaces::mount_states(dir, user)?)
+        };
         // From here on, use the working directory: the path could be redirected.
         std::env::set_current_dir(temp_dirs::named(&states)).with_context(|| dir.display().to_string())?;
         Ok(Self {
@@ -191,7 +193,7 @@ impl<'w> Worker<'w> {
             stage: StateDir::new(Path::new("/proc/self/cwd"), recording)?.owned_by(user, persistent),
             checker: Checker::new(options.checker.clone(), dir)?,
             // A persistent checker may keep files there.
-            places: (!persistent).then_some(places),
+            places: places.filter(|_| !persistent),
             warns,
             users_umask,
         })
@@ -258,7 +260,11 @@ impl<'w> Worker<'w> {
         run: impl FnOnce(&mut Checker) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
         let options = self.options;
-        self.stage.show(state).with_context(|| format!("materializing state {loss}"))?;
+        let shown = self.stage.show(state);
+        if shown.is_err() && machine::is_plain() {
+            plain::require_space(&options.at)?;
+        }
+        shown.with_context(|| format!("materializing state {loss}"))?;
         if self.stage.lacks_watches() && std::mem::take(&mut self.warns) {
             let slow =
                 "every state is rebuilt in full, which is slow: raise the sysctl fs.inotify.max_user_watches";
@@ -276,9 +282,28 @@ impl<'w> Worker<'w> {
     }
 }
 
+/// Sets up the namespace of a worker, except for its states.
+fn isolate(options: &Options, warns: bool) -> anyhow::Result<TempDirs> {
+    namespaces::become_first()?;
+    temp_dirs::close_kernel().context("making /proc/sys and /sys read-only")?;
+    let places = TempDirs::new(&options.at, multi_dir::above(&options.checker.parts));
+    for (place, why) in places.shared.iter().filter(|_| warns) {
+        let (place, why) = (escape::path(place), why.to_string());
+        writeln!(
+            io::stderr(),
+            "crashcheck: checkers share {place} with each other and with the rest of the system: {}",
+            escape::word(&why)
+        )?;
+    }
+    Ok(places)
+}
+
 /// Fails if the path no longer leads to the states, since the checker would then see other files.
 fn still_shown(dir: &Path) -> anyhow::Result<()> {
-    let own = rustix::fs::stat(".")?.st_dev;
-    ensure!(rustix::fs::stat(dir).is_ok_and(|named| named.st_dev == own), namespaces::replaced(dir));
+    let own = rustix::fs::stat(".")?;
+    ensure!(
+        rustix::fs::stat(dir).is_ok_and(|named| (named.st_dev, named.st_ino) == (own.st_dev, own.st_ino)),
+        namespaces::replaced(dir)
+    );
     Ok(())
 }

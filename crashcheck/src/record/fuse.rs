@@ -64,8 +64,8 @@ macro_rules! answer {
 
 /// How long the first syncs take while the client of a server runs. If the server replies before it syncs, the client
 /// needs this time to print its acknowledgement before the sync returns.
-const SLOW_SYNC: Duration = Duration::from_millis(40);
-const MOST_SLOW_SYNCS: u64 = 50;
+pub(super) const SLOW_SYNC: Duration = Duration::from_millis(40);
+pub(super) const MOST_SLOW_SYNCS: u64 = 50;
 
 /// An error to inject into a call.
 #[derive(Clone, Debug)]

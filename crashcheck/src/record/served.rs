@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use crate::record::trace_writer::notes::{CLIENT_EXITED, CLIENT_STARTS};
 use crate::sandbox::pipes::wait;
 use crate::sandbox::server::{FOREGROUND, Log, Server, ServerOptions, TICK, signal_group};
-use crate::sandbox::{namespaces, network, user_namespace};
+use crate::sandbox::{machine, namespaces, network, user_namespace};
 use crashcheck_console::names;
 
 /// The internal subcommand that runs a server and its client.
@@ -54,6 +54,7 @@ struct ServeArgs {
     dir: PathBuf,
     /// The pipes for the server's output, for the phases and for the client's events.
     pipes: [RawFd; 3],
+    is_plain: bool,
 }
 
 /// The recorder's side of a run.
@@ -78,7 +79,12 @@ impl Served {
         let inherited =
             [rustix::io::dup(output_end)?, rustix::io::dup(phases_end)?, rustix::io::dup(events_end)?];
         let pipes = inherited.each_ref().map(AsRawFd::as_raw_fd);
-        let plan = serde_json::to_string(&ServeArgs { server: server.clone(), dir: dir.to_owned(), pipes })?;
+        let plan = serde_json::to_string(&ServeArgs {
+            server: server.clone(),
+            dir: dir.to_owned(),
+            pipes,
+            is_plain: machine::is_plain(),
+        })?;
         let command = [&["/proc/self/exe".into(), SERVE.into(), plan.into()], client].concat();
         Ok((Self { output, phases, events, _inherited: inherited }, command))
     }
@@ -118,7 +124,9 @@ fn run(
     output: File,
     enter: &mut dyn FnMut(Phase) -> anyhow::Result<()>,
 ) -> anyhow::Result<i32> {
-    isolate(plan)?;
+    if plan.is_plain { plan.server.require_free_address(&plan.dir) } else { isolate(plan) }?;
+    set_child_subreaper(true).context("adopting the server's processes")?;
+    user_namespace::withhold()?;
     let mut server = Server::start(&plan.server, &plan.dir, output)?;
     if let Err(down) = server.await_ready()? {
         bail!("{down}");
@@ -140,7 +148,7 @@ fn run(
     Ok(code)
 }
 
-/// Gives the run its own network and shared memory, and adopts its orphans so that they can be waited for.
+/// Gives the run its own network and shared memory.
 fn isolate(plan: &ServeArgs) -> anyhow::Result<()> {
     network::enter()?;
     let shared = Path::new("/dev/shm");
@@ -149,8 +157,7 @@ fn isolate(plan: &ServeArgs) -> anyhow::Result<()> {
         unshare(CloneFlags::CLONE_NEWNS).context("a mount namespace")?;
         namespaces::mount_memory(shared, "mode=1777")?;
     }
-    set_child_subreaper(true).context("adopting the server's processes")?;
-    user_namespace::withhold()
+    Ok(())
 }
 
 /// Runs the client, and returns its exit code. The client may shut the server down, but the server must not fail.

@@ -111,6 +111,11 @@ impl Calls {
         Ok(Go::ToReturn(change))
     }
 
+    /// Whether a call is a sync during the run of a server's client.
+    pub(super) fn syncs_for_client(&self, change: &Change) -> bool {
+        change.is_sync && self.trace.lock().is_client_running()
+    }
+
     /// A call returned.
     pub(super) fn returned(&mut self, pid: Pid, change: Change, result: i64) {
         self.note(pid, change, result);

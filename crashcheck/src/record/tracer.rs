@@ -1,11 +1,13 @@
 //! The ptrace event loop. It follows forks, threads and execs, and reports the entry and exit of each filtered system
 //! call to `syscalls`. A thread resumes only after its call is recorded.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use nix::errno::Errno;
@@ -17,6 +19,7 @@ use nix::unistd::Pid;
 use rustix::process::{WaitOptions, WaitStatus};
 
 use crate::advice;
+use crate::record::fuse::{MOST_SLOW_SYNCS, SLOW_SYNC};
 use crate::record::power::Power;
 use crate::record::ptrace::{Registers, Stops, TRACED};
 use crate::record::syscalls::{Calls, Change, Elsewhere, Go};
@@ -57,7 +60,9 @@ pub fn start(
                 "the program may not be traced here, so sync and syncfs are not seen: allow ptrace{}",
                 advice::with("--no-ptrace", ", or record with --no-ptrace if it uses neither")
             )),
-            _ => bail!("ptrace is not permitted here: record it as root, or without --by ptrace"),
+            _ => bail!(
+                "ptrace is not permitted here: record as root or through FUSE, or start a container with `docker run --cap-add SYS_PTRACE` or `podman run --cap-add SYS_PTRACE`"
+            ),
         }
         // Kill the processes that it left behind.
         while tracer.threads.kill() {
@@ -77,6 +82,9 @@ struct Tracer {
     /// The live threads. The first is added at spawn, before it is traced.
     threads: ProcessSet,
     begun: HashMap<Pid, Change>,
+    /// The threads that are held in a slow sync, and since when.
+    delayed: VecDeque<(Pid, Instant)>,
+    slow_syncs: u64,
     /// What its calls do.
     calls: Calls,
     elsewhere: Elsewhere,
@@ -104,7 +112,16 @@ impl Tracer {
         prepare(&mut traced);
         let child = Pid::from_raw(traced.spawn().context("starting")?.id().cast_signed());
         threads.lock().insert(child);
-        Ok(Self { child, is_met: false, threads, begun: HashMap::new(), calls, elsewhere })
+        Ok(Self {
+            child,
+            is_met: false,
+            threads,
+            begun: HashMap::new(),
+            delayed: VecDeque::new(),
+            slow_syncs: 0,
+            calls,
+            elsewhere,
+        })
     }
 
     /// Traces the program until it exits, and returns its exit code. Its children may still be running.
@@ -127,8 +144,16 @@ impl Tracer {
     /// # Errors
     /// As [`run`](Self::run).
     fn step(&mut self) -> anyhow::Result<Option<(Pid, WaitStatus)>> {
-        let all = WaitOptions::from_bits_retain(libc::__WALL.cast_unsigned());
-        let Some((pid, status)) = rustix::process::wait(all).context("waiting")? else { return Ok(None) };
+        while let Some(&(pid, _)) = self.delayed.front().filter(|(_, since)| since.elapsed() >= SLOW_SYNC) {
+            self.delayed.pop_front();
+            unless_gone(ptrace::syscall(pid, None).map_err(Into::into))?;
+        }
+        let mut how = WaitOptions::from_bits_retain(libc::__WALL.cast_unsigned());
+        how.set(WaitOptions::NOHANG, !self.delayed.is_empty());
+        let Some((pid, status)) = rustix::process::wait(how).context("waiting")? else {
+            thread::sleep(Duration::from_micros(50));
+            return Ok(None);
+        };
         let pid = Pid::from_raw(pid.as_raw_pid());
         let ended = !status.stopped();
         if ended {
@@ -145,6 +170,7 @@ impl Tracer {
     fn forget(&mut self, pid: Pid) {
         self.threads.lock().remove(&pid);
         self.begun.remove(&pid);
+        self.delayed.retain(|(held, _)| *held != pid);
         self.calls.ended(pid);
     }
 
@@ -206,6 +232,12 @@ impl Tracer {
         match self.calls.begins(pid)? {
             Go::On if is_watched => Ok(ptrace::syscall(pid, None)?),
             Go::On => Ok(ptrace::cont(pid, None)?),
+            Go::ToReturn(call) if self.slow_syncs < MOST_SLOW_SYNCS && self.calls.syncs_for_client(&call) => {
+                self.slow_syncs += 1;
+                self.begun.insert(pid, call);
+                self.delayed.push_back((pid, Instant::now()));
+                Ok(())
+            }
             Go::ToReturn(call) => {
                 self.begun.insert(pid, call);
                 Ok(ptrace::syscall(pid, None)?)

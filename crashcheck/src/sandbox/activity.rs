@@ -2,7 +2,7 @@
 //!
 //! A server may listen before it recovers, so readiness proves little. It is watched until it shows no [`Sign`] of
 //! unfinished work. A sign that a server shows all the time, such as a periodic timer, costs one full wait and is
-//! ignored from then on. This code must run as PID 1, in the server's network namespace.
+//! ignored from then on. This code must run as PID 1 or a subreaper, in the server's network namespace.
 
 use std::fs;
 use std::io;
@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use nix::libc;
 
+use crate::sandbox::descendants;
 use crate::sandbox::server::{Server, TICK};
 
 /// The shortest time for which a server is watched if nothing else vouches for it.
@@ -84,23 +85,13 @@ impl Activity {
     }
 }
 
-/// How many TCP connections have been opened in this thread's network.
-pub(crate) fn connections() -> Option<u64> {
-    let table = fs::read_to_string("/proc/thread-self/net/snmp").ok()?;
-    let mut rows = table.lines().filter(|row| row.starts_with("Tcp:")).map(str::split_whitespace);
-    let (_, count) = rows.next()?.zip(rows.next()?).find(|(name, _)| *name == "ActiveOpens")?;
-    count.parse().ok()
-}
-
 /// Those of the `wanted` signs that show now.
 fn signs(wanted: &[Sign]) -> Vec<Sign> {
     let entries = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten();
     let mut shown = Vec::new();
     if wanted.iter().any(|sign| *sign != Sign::Backlog) {
-        let is_other = |name: &str| name.parse::<u32>().is_ok_and(|pid| pid != 1);
-        let processes =
-            entries(Path::new("/proc")).filter(|entry| entry.file_name().to_str().is_some_and(is_other));
-        let threads = processes.flat_map(|process| entries(&process.path().join("task")));
+        let threads =
+            descendants::list().into_iter().flat_map(|pid| entries(format!("/proc/{pid}/task").as_ref()));
         shown.extend(threads.filter_map(|thread| thread_sign(&thread.path())));
     }
     shown.extend((wanted.contains(&Sign::Backlog) && has_backlog()).then_some(Sign::Backlog));

@@ -9,7 +9,7 @@ use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, RawFd};
 use std::os::unix::fs::MetadataExt;
-use std::os::unix::process::ExitStatusExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
@@ -26,13 +26,14 @@ use nix::sys::signal::{Signal, kill};
 use nix::sys::statfs::{TMPFS_MAGIC, fstatfs};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
+use rustix::thread::CapabilitySet;
 use serde::{Deserialize, Serialize};
 
-use crate::sandbox::ipc;
 use crate::sandbox::multi_dir::{self, Part};
 use crate::sandbox::privileges::{self, Rights};
 use crate::sandbox::temp_dirs::{TempDirs, at};
 use crate::sandbox::user_namespace;
+use crate::sandbox::{descendants, ipc};
 use crashcheck_console::names;
 
 /// The internal subcommand that runs a supervisor.
@@ -51,7 +52,7 @@ pub fn enter() -> anyhow::Result<()> {
             .context("this needs a mount namespace of its own, which takes CAP_SYS_ADMIN")?;
         make_private()
     };
-    if nix::unistd::geteuid().is_root() { mounts() } else { user_namespace::enter(mounts) }
+    if privileges::is_root_with(CapabilitySet::SYS_ADMIN) { mounts() } else { user_namespace::enter(mounts) }
 }
 
 /// Stops mounts from propagating out of this namespace.
@@ -161,24 +162,49 @@ impl Supervised {
         prepare: impl FnOnce(&mut Command) + Send + 'static,
         attend: impl FnOnce(&mut Child) + Send + 'static,
     ) -> anyhow::Result<Self> {
+        let isolate = |command: &mut Command| {
+            user_namespace::pass_on()?;
+            unshare(CloneFlags::CLONE_NEWPID).context("starting a program")?;
+            prepare(command);
+            Ok(())
+        };
+        Self::spawn(arguments, isolate, attend)
+    }
+
+    /// The same without a namespace. Its own process group keeps a terminal's signals from it.
+    pub(crate) fn start_plain(
+        arguments: Vec<OsString>,
+        prepare: impl FnOnce(&mut Command) + Send + 'static,
+        attend: impl FnOnce(&mut Child) + Send + 'static,
+    ) -> anyhow::Result<Self> {
+        let detach = |command: &mut Command| {
+            prepare(command.process_group(0));
+            Ok(())
+        };
+        Self::spawn(arguments, detach, attend)
+    }
+
+    fn spawn(
+        arguments: Vec<OsString>,
+        prepare: impl FnOnce(&mut Command) -> anyhow::Result<()> + Send + 'static,
+        attend: impl FnOnce(&mut Child) + Send + 'static,
+    ) -> anyhow::Result<Self> {
         let (sender, started) = channel();
         let processes = ProcessSet::default();
         let first = processes.clone();
         // Both the namespace and the parent-death signal belong to the spawning thread.
         let program = Self::by(processes, move || {
-            user_namespace::pass_on()?;
-            let spawn = || {
-                unshare(CloneFlags::CLONE_NEWPID)?;
+            let mut child = {
                 let mut command = Command::new("/proc/self/exe");
-                command.args(arguments);
-                prepare(&mut command);
-                command.spawn()
+                prepare(command.args(arguments))?;
+                command.spawn().context("starting a program")?
             };
-            let mut child = spawn().context("starting a program")?;
             first.lock().insert(Pid::from_raw(child.id().cast_signed()));
             sender.send(())?;
             attend(&mut child);
-            Ok(code(child.wait().context("waiting for the command")?))
+            let status = child.wait().context("waiting for the command")?;
+            first.lock().clear();
+            Ok(code(status))
         })?;
         if started.recv().is_err() {
             program.ended.recv().context("the thread that starts a program")??;
@@ -200,6 +226,12 @@ impl Supervised {
     /// Ends it and all that it started.
     pub fn kill(&self) {
         self.processes.kill();
+    }
+
+    /// Sends it SIGTERM, and waits until it has exited.
+    pub(crate) fn terminate(&self) {
+        self.processes.lock().iter().for_each(|pid| _ = kill(*pid, Signal::SIGTERM));
+        let _ = self.ended.recv();
     }
 }
 
@@ -260,7 +292,7 @@ pub fn become_first() -> anyhow::Result<()> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     let none: Option<&str> = None;
     mount(Some("proc"), "/proc", Some("proc"), flags, none)
-        .context("mounting /proc, which a container must not mask (podman: --security-opt unmask=/proc/*)")
+        .context("mounting /proc, which a container must not mask")
 }
 
 /// Runs a command under PID 1 of a new namespace, and returns its exit code.
@@ -301,13 +333,15 @@ pub fn supervise(arguments: &[OsString]) -> anyhow::Result<i32> {
     }
 }
 
-/// Kills every other process in this namespace, and returns how many were reaped. Only for PID 1.
+/// Kills every descendant, and returns how many were reaped. Only for PID 1 or a subreaper.
 pub fn end_all_others() -> usize {
     let mut ended = 0;
     loop {
         match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
             Ok(WaitStatus::StillAlive) => {
-                let _ = kill(Pid::from_raw(-1), Signal::SIGKILL);
+                let others =
+                    if std::process::id() == 1 { vec![Pid::from_raw(-1)] } else { descendants::list() };
+                others.into_iter().for_each(|pid| _ = kill(pid, Signal::SIGKILL));
                 ended += usize::from(waitpid(None, None).is_ok());
             }
             Ok(_) => {}

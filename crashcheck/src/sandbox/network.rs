@@ -1,6 +1,6 @@
 //! A private network that has only the loopback interface, so that servers neither collide nor are reachable.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, Read, Write};
 
 use anyhow::Context;
@@ -41,4 +41,12 @@ fn loopback_up() -> io::Result<()> {
         0 => Ok(()),
         error => Err(io::Error::from_raw_os_error(-error)),
     }
+}
+
+/// How many TCP connections have been opened in this thread's network.
+pub(crate) fn connections() -> Option<u64> {
+    let table = fs::read_to_string("/proc/thread-self/net/snmp").ok()?;
+    let mut rows = table.lines().filter(|row| row.starts_with("Tcp:")).map(str::split_whitespace);
+    let (_, count) = rows.next()?.zip(rows.next()?).find(|(name, _)| *name == "ActiveOpens")?;
+    count.parse().ok()
 }

@@ -14,7 +14,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, bail};
-use nix::sys::prctl::set_no_new_privs;
+use nix::sys::prctl::{set_dumpable, set_no_new_privs};
 use nix::unistd::{Gid, Uid, User, getegid, geteuid, setfsgid, setfsuid, setgid, setgroups, setuid};
 use rustix::io::Errno;
 use rustix::thread::{
@@ -120,13 +120,24 @@ impl Acting {
         // These calls return the previous ID instead of an error, so repeat them to verify.
         if setfsuid(uid) == uid && setfsgid(gid) == gid { Ok(acting) } else { Err(Errno::PERM.into()) }
     }
+
+    /// Without `CAP_SYS_PTRACE`, as in a container, root can inspect a user's processes in `/proc` only as that user.
+    pub(crate) fn to_inspect(user: Option<Rights>) -> io::Result<Option<Self>> {
+        user.filter(|_| !is_root_with(CapabilitySet::SYS_PTRACE)).map(Self::begin).transpose()
+    }
 }
 
 impl Drop for Acting {
     fn drop(&mut self) {
         setfsuid(geteuid());
         setfsgid(getegid());
+        // A change of IDs closes our descriptors in `/proc` to our own helpers.
+        let _ = set_dumpable(true);
     }
+}
+
+pub(crate) fn is_root_with(capability: CapabilitySet) -> bool {
+    geteuid().is_root() && capabilities(None).is_ok_and(|sets| sets.effective.contains(capability))
 }
 
 /// Permanently drops the machine-wide capabilities of this process and its children. Call it before starting any

@@ -13,16 +13,16 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use nix::poll::PollFlags;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
 use crate::lock;
-use crate::sandbox::crash_watch;
 use crate::sandbox::pipes::{Capture, Keep, last_line, ready, wait};
 use crate::sandbox::privileges::{self, Rights};
+use crate::sandbox::{crash_watch, network};
 use crashcheck_console::names;
 
 /// How much of the end of a server's output is kept.
@@ -52,6 +52,47 @@ pub(crate) struct ServerOptions {
 }
 
 impl ServerOptions {
+    /// On a shared network, fails if another server answers the readiness test. The client would write to that one.
+    pub(crate) fn require_free_address(&self, dir: &Path) -> anyhow::Result<()> {
+        // A test such as `true` asks no server. Other processes open connections too, so one round proves little.
+        for _ in 0..5 {
+            let before = network::connections();
+            let is_ready = self.probe(dir, Instant::now() + self.limit / 10, || Ok(false))? == Some(Ok(()));
+            if !is_ready || network::connections() == before {
+                return Ok(());
+            }
+        }
+        bail!(
+            "--ready succeeds before the server has started: stop the other server on that port, or choose another port"
+        )
+    }
+
+    fn probe(
+        &self,
+        dir: &Path,
+        until: Instant,
+        mut gives_up: impl FnMut() -> io::Result<bool>,
+    ) -> anyhow::Result<Option<Result<(), String>>> {
+        if let Ok(port) = self.ready.parse::<u16>() {
+            let addresses: [SocketAddr; 2] =
+                [(Ipv4Addr::LOCALHOST, port).into(), (Ipv6Addr::LOCALHOST, port).into()];
+            let is_open = addresses.iter().any(|to| TcpStream::connect_timeout(to, 20 * TICK).is_ok());
+            return Ok(Some(if is_open { Ok(()) } else { Err(format!("nothing listens on port {port}")) }));
+        }
+        let (output, end) = io::pipe()?;
+        let mut output = [Capture::new(output, Keep::Last(MOST_PROBE_OUTPUT))?];
+        let mut test = self.shell(&self.ready, false, dir, OwnedFd::from(end).into())?;
+        while Instant::now() < until && !gives_up()? {
+            if let Some(status) = wait(&mut test, &mut output, TICK).context("watching the readiness test")? {
+                let said = || last_line(output[0].bytes()).unwrap_or_else(|| ended(status));
+                return Ok(Some(if status.success() { Ok(()) } else { Err(said()) }));
+            }
+        }
+        signal_group(&test, Signal::SIGKILL);
+        test.wait()?;
+        Ok(None)
+    }
+
     fn shell(&self, text: &str, is_watched: bool, dir: &Path, output: File) -> anyhow::Result<Child> {
         let words: &[&str] = if is_watched { &crash_watch::command(text) } else { &["/bin/sh", "-c", text] };
         let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
@@ -99,7 +140,7 @@ impl fmt::Display for ServerFailure {
     }
 }
 
-/// A server that was started. Dropping it does not stop it: the caller owns its PID namespace, and kills what is left.
+/// A server that was started. Dropping it does not stop it: the caller kills what is left.
 #[derive(Debug)]
 pub(crate) struct Server<'s> {
     options: &'s ServerOptions,
@@ -154,24 +195,7 @@ impl<'s> Server<'s> {
 
     /// Runs the readiness test once. Returns `None` at the deadline, or if `watch` is set and the server exits.
     fn probe(&mut self, until: Instant, watch: bool) -> anyhow::Result<Option<Result<(), String>>> {
-        if let Ok(port) = self.options.ready.parse::<u16>() {
-            let addresses: [SocketAddr; 2] =
-                [(Ipv4Addr::LOCALHOST, port).into(), (Ipv6Addr::LOCALHOST, port).into()];
-            let is_open = addresses.iter().any(|to| TcpStream::connect_timeout(to, 20 * TICK).is_ok());
-            return Ok(Some(if is_open { Ok(()) } else { Err(format!("nothing listens on port {port}")) }));
-        }
-        let (output, end) = io::pipe()?;
-        let mut output = [Capture::new(output, Keep::Last(MOST_PROBE_OUTPUT))?];
-        let mut test = self.options.shell(&self.options.ready, false, self.dir, OwnedFd::from(end).into())?;
-        while Instant::now() < until && !(watch && self.exited()?.is_some()) {
-            if let Some(status) = wait(&mut test, &mut output, TICK).context("watching the readiness test")? {
-                let said = || last_line(output[0].bytes()).unwrap_or_else(|| ended(status));
-                return Ok(Some(if status.success() { Ok(()) } else { Err(said()) }));
-            }
-        }
-        signal_group(&test, Signal::SIGKILL);
-        test.wait()?;
-        Ok(None)
+        self.options.probe(self.dir, until, || Ok(watch && self.child.try_wait()?.is_some()))
     }
 
     /// The status of the server's command, if it has exited.

@@ -2,13 +2,16 @@
 //!
 //! Because the user is not root there, any program that is executed loses those capabilities. Only crashcheck's own
 //! helper processes receive them, through the ambient set ([`pass_on`]), and each [`withhold`]s them from the user's
-//! commands.
+//! commands. Root needs such a namespace if it lacks `CAP_SYS_ADMIN`, and then keeps all users in it.
 
 use std::ffi::OsStr;
 use std::fs;
+use std::io::{self, Read, Write};
+use std::os::unix::process::parent_id;
 use std::path::Path;
+use std::process::{Command, Stdio};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use nix::errno::Errno;
 use nix::sched::{CloneFlags, unshare};
 use nix::unistd::{getegid, geteuid};
@@ -23,18 +26,21 @@ const SETTINGS: [(&str, &str, &str); 3] = [
     ("kernel.apparmor_restrict_unprivileged_userns", "1", "0"),
 ];
 const MAXIMUM: &str = "user.max_user_namespaces";
+/// The internal subcommand that maps the IDs of its parent.
+pub(crate) const MAP_IDS: [&str; 2] = ["__supervise", "map-ids"];
 
 /// Enters a new user namespace, and then calls `first_use`. AppArmor lets the namespace be created and denies its
 /// use, so an error from either is explained with the setting that causes it.
 pub(super) fn enter(first_use: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
     // The new namespace has its own limits, so read the settings first.
     let forbidden = forbidden(Path::new("/proc/sys"));
-    create().and_then(|()| first_use()).map_err(|e| {
+    let created = if geteuid().is_root() { create_for_root() } else { create() };
+    created.and_then(|()| first_use()).map_err(|e| {
         let why = forbidden.unwrap_or_else(|| match e.downcast_ref() {
             Some(Errno::ENOSPC) => format!("the limit {MAXIMUM} is reached: raise it with sysctl"),
             _ => "a container's seccomp profile or a security module may deny them".to_owned(),
         });
-        e.context(format!("this needs root or user namespaces, and {why}"))
+        e.context(format!("this needs CAP_SYS_ADMIN or user namespaces, and {why}"))
     })
 }
 
@@ -44,6 +50,33 @@ fn create() -> anyhow::Result<()> {
     fs::write("/proc/self/setgroups", "deny").context("/proc/self/setgroups")?;
     fs::write("/proc/self/uid_map", format!("{uid} {uid} 1")).context("/proc/self/uid_map")?;
     fs::write("/proc/self/gid_map", format!("{gid} {gid} 1")).context("/proc/self/gid_map")
+}
+
+/// Only a process that stays outside may map more than one ID.
+fn create_for_root() -> anyhow::Result<()> {
+    let mut helper = Command::new("/proc/self/exe").args(MAP_IDS).stdin(Stdio::piped()).spawn()?;
+    let created = unshare(CloneFlags::CLONE_NEWUSER);
+    if let (Some(mut input), Ok(())) = (helper.stdin.take(), created) {
+        input.write_all(b"\n")?;
+    }
+    ensure!(helper.wait()?.success(), "cannot map the IDs of a user namespace");
+    created.context("creating a user namespace")
+}
+
+/// Waits for a byte from the parent, and then maps every ID of its new namespace to itself.
+pub(crate) fn map_ids() -> anyhow::Result<i32> {
+    if io::stdin().read(&mut [0])? == 0 {
+        return Ok(0);
+    }
+    for name in ["uid_map", "gid_map"] {
+        let own = fs::read_to_string(format!("/proc/self/{name}"))?;
+        let numbers = own.split_whitespace().map(str::parse).collect::<Result<Vec<u32>, _>>()?;
+        // The full range would make it look like the initial namespace.
+        let line = |&[first, _, count]: &[u32; 3]| format!("{first} {first} {}\n", count.min(u32::MAX - 1));
+        let map: String = numbers.as_chunks().0.iter().map(line).collect();
+        fs::write(format!("/proc/{}/{name}", parent_id()), map).context(name)?;
+    }
+    Ok(0)
 }
 
 /// Describes the settings below `sys` that forbid user namespaces, if any do.

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use nix::mount::{MsFlags, mount};
 
+use crate::sandbox::machine::Need;
 use crate::sandbox::namespaces;
 use crate::sandbox::privileges::Rights;
 use crate::sandbox::temp_dirs::{at, named};
@@ -21,7 +22,7 @@ use crate::sandbox::temp_dirs::{at, named};
 /// # Errors
 /// If it may not mount.
 pub fn open_way(user: Rights, needed: &[PathBuf]) -> anyhow::Result<()> {
-    namespaces::enter()?;
+    namespaces::enter().map_err(|e| anyhow::anyhow!("{e:#}; {}", Need::Sandbox.container_advice()))?;
     let mut walls: BTreeMap<PathBuf, Vec<(PathBuf, File)>> = BTreeMap::new();
     for dir in needed {
         let dir = fs::canonicalize(dir).with_context(|| dir.display().to_string())?;

@@ -24,7 +24,7 @@ use crashcheck_console::names;
 use crashcheck_core::body::{Body, Dir, Entry, Listed};
 use crashcheck_core::trace::Ino;
 
-mod attributes;
+pub(super) mod attributes;
 mod contents;
 mod watcher;
 
@@ -138,8 +138,7 @@ impl<'r> StateDir<'r> {
         (self.shown, self.files) = Default::default();
         self.dirs = BTreeMap::from([("".into(), None)]);
         let root = self.path("");
-        unlock(&root)?;
-        fs::read_dir(&root)?.try_for_each(|entry| remove(&entry?.path()))?;
+        remove_entries(&root)?;
         self.watcher.add(&root, Target::Dir("".into())).map(drop)
     }
 
@@ -315,14 +314,19 @@ fn differing<'l>(one: &'l [Listed], other: &'l [Listed]) -> (&'l [Listed], &'l [
     (&one[..one.len() - tail], &other[..other.len() - tail])
 }
 
+/// Empties a directory, whatever its modes are.
+pub(super) fn remove_entries(dir: &Path) -> io::Result<()> {
+    unlock(dir)?;
+    fs::read_dir(dir)?.try_for_each(|entry| remove(&entry?.path()))
+}
+
 /// Removes a file or a whole directory, whatever its modes are. It need not exist.
 fn remove(path: &Path) -> io::Result<()> {
     match fs::symlink_metadata(path) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
         Ok(meta) if meta.is_dir() => match fs::remove_dir_all(path) {
             Err(e) if e.kind() == io::ErrorKind::PermissionDenied => {
-                unlock(path)?;
-                fs::read_dir(path)?.try_for_each(|entry| remove(&entry?.path()))?;
+                remove_entries(path)?;
                 fs::remove_dir(path)
             }
             removed => removed,

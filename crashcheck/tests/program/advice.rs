@@ -7,8 +7,9 @@ const NO_FUSE: &str = "mount -t tmpfs none /dev && mknod -m 666 /dev/null c 1 3 
 
 /// Whether FUSE is missing, a command line, a script for it to run, and a part of its advice.
 const CASES: &[(bool, &str, &str, &str)] = &[
-    (true, "record --dir data -o new.trace", "true", "--by ptrace"),
-    (true, "test --dir data", "true", "--by ptrace"),
+    (true, "record --dir data -o new.trace --by fuse", "true", "--by ptrace"),
+    (true, "test --dir data --by fuse", "true", "--by ptrace"),
+    (true, "test --dir data", "true", "recording by ptrace"),
     (true, "mount data", "true", "load the kernel's module"),
     (true, "fuzz --dir data --expect log", "true", "load the kernel's module"),
     (true, "fault --dir data --call write --error EIO", "true", "load the kernel's module"),
@@ -27,9 +28,11 @@ const CASES: &[(bool, &str, &str, &str)] = &[
     ),
 ];
 
-/// The options in a text, except in the quoted commands of other subcommands.
+/// The options in a text, except in the quoted commands of other subcommands and programs.
 fn options(text: &str) -> Vec<&str> {
-    let own = text.split('`').filter(|part| !part.starts_with("crashcheck "));
+    let own = text
+        .split('`')
+        .filter(|part| !["crashcheck ", "docker ", "podman "].iter().any(|name| part.starts_with(name)));
     let words = own.flat_map(|part| part.split(|c: char| !c.is_ascii_alphanumeric() && c != '-'));
     words.filter(|word| word.len() > 2 && word.starts_with("--")).collect()
 }

@@ -113,7 +113,7 @@ pub(crate) fn takes_several_directories() {
     assert!(!home.join("far/scratch").exists());
     // With `--at`, the paths in the recording are not mounted over.
     let apart = format!("test -e two/old -a ! -e {}/two/a", home.display());
-    fixture.run(&["explore", "run.trace", "--at", "data", "--check", &apart]).ends(0);
+    fixture.run(&["explore", "run.trace", "--at", "data", "--override-controls", "--check", &apart]).ends(0);
     assert!(fixture.read("two/old") == "2" && !home.join("two/a").exists());
 }
 

@@ -65,7 +65,7 @@ pub(crate) fn keeps_their_ids_and_gains_no_capabilities() {
 /// The limit is lowered only within a user namespace of the test's own.
 pub(crate) fn missing_user_namespaces_are_explained() {
     let Some(fixture) = home() else { return };
-    let script = "echo 0 > /proc/sys/user/max_user_namespaces && exec ./crashcheck test --dir data -- true";
+    let script = "echo 0 > /proc/sys/user/max_user_namespaces && exec ./crashcheck mount data -- true";
     let ran = run(&fixture, &["unshare", "--map-current-user", "--keep-caps", "sh", "-c", script]);
     ran.ends(3).err_has("user.max_user_namespaces is 0");
 }

@@ -38,6 +38,7 @@ pub(crate) fn play(role: &str) -> ExitCode {
 fn play_on(role: &str, dir: PathBuf) -> Done {
     let (name, synced) = role.strip_suffix("-synced").map_or((role, false), |name| (name, true));
     match name {
+        "container" => super::containers::enter(),
         "publish" => publish(&dir, synced, synced),
         "publish-file-sync" => publish(&dir, true, false),
         "publish-and-retry" => publish_and_retry(&dir),

@@ -159,15 +159,17 @@ pub(crate) fn dying_server_is_reported() {
 
 /// The reply is a file outside the directory, which the client is slow to notice.
 pub(crate) fn reply_before_the_sync_is_found() {
-    let run = |steps: &str| {
+    let run = |by: &str, steps: &str| {
         let server = format!(
             "{UP}; for n in 1 2 3 4; do until test -e /dev/shm/ask$n; do sleep 0.01; done; echo $n >> data/conf; {steps}; done; {IDLE}"
         );
         let client = "for n in 1 2 3 4; do : > /dev/shm/ask$n; until test -e /dev/shm/ok$n; do sleep 0.001; done; \
             sleep 0.015; echo durable-ack $n; done";
         let check = r#"for n in $(cat "$CRASHCHECK_ACKS"); do grep -qx $n conf || exit 1; done"#;
-        test(&server, IS_UP, &["--tears", "0", "--fail-fast", "--check", check], client)
+        test(&server, IS_UP, &["--by", by, "--tears", "0", "--fail-fast", "--check", check], client)
     };
-    run(": > /dev/shm/ok$n; sync data/conf").ends(1);
-    run("sync data/conf; : > /dev/shm/ok$n").ends(0);
+    for by in ["fuse", "ptrace"] {
+        run(by, ": > /dev/shm/ok$n; sync data/conf").ends(1);
+        run(by, "sync data/conf; : > /dev/shm/ok$n").ends(0);
+    }
 }

@@ -48,9 +48,9 @@ pub(crate) fn run_without_privileges() {
     assert!(ran.json()["subjects"][0]["states"].as_u64().unwrap() > 2, "{}", ran.out);
     subjects(&["--own-rights"]).ends(3).out_has("its preparation failed: it is user 0");
     // Without permission to mount, root cannot make the directory reachable.
-    finish(&mut fixture.wrapped(&["setpriv", "--bounding-set=-sys_admin"], &args))
+    finish(&mut fixture.wrapped(&[&super::fixture::me(), "container"], &args))
         .ends(4)
-        .out_has("a mount namespace");
+        .out_has("docker run --security-opt");
     assert!(home.join("from").exists() && secret.exists(), "what is mounted over is there");
 }
 

@@ -1,12 +1,14 @@
 //! Generates programs whose right verdict is known, and tests them in varying circumstances.
 //!
-//! `VERDICT_SEED` is the first seed, and `VERDICT_PROGRAMS` the number of programs.
+//! `VERDICT_SEED` is the first seed, and `VERDICT_PROGRAMS` the number of programs. `VERDICT_RELEASE` is the
+//! crashcheck of an earlier release, which then writes the baselines and makes recordings.
 
+use std::env;
 use std::process::Command;
 
 use fastrand::Rng;
 
-use super::fixture::setting;
+use super::fixture::{me, setting};
 use crate::common::{Fixture, Ran, finish};
 
 mod stores;
@@ -17,6 +19,8 @@ const PASS: &[i32] = &[0];
 const FAIL: &[i32] = &[1];
 const NO_PASS: &[i32] = &[1, 2, 3, 4];
 
+const BOUNDS: &[&str] = &["--tears", "0", "--states", "150", "--jobs", "1"];
+
 /// Options that must not change a verdict.
 const CIRCUMSTANCES: &[&[&str]] =
     &[&[], &["--by", "ptrace"], &["--dir", "other"], &["--prune", "always"], &["--user", "nobody"]];
@@ -26,13 +30,19 @@ struct Case {
     rng: Rng,
     fixture: Fixture,
     options: Vec<&'static str>,
+    is_in_container: bool,
+    release: Option<String>,
 }
 
 impl Case {
     fn new(seed: u64) -> Self {
         let mut rng = Rng::with_seed(seed).fork();
-        let options = rng.choice(CIRCUMSTANCES).unwrap().to_vec();
-        Self { rng, fixture: Fixture::new(), options }
+        let release = env::var("VERDICT_RELEASE").ok();
+        let options =
+            rng.choice(CIRCUMSTANCES).filter(|_| release.is_none()).map_or(Vec::new(), |it| it.to_vec());
+        // A second directory needs mounts.
+        let is_in_container = seed.is_multiple_of(3) && !options.contains(&"--dir");
+        Self { rng, fixture: Fixture::new(), options, is_in_container, release }
     }
 
     fn shell(&self, script: &str) {
@@ -41,6 +51,10 @@ impl Case {
 
     fn set_up(&mut self, store: &Store, omitted: &[usize]) {
         self.fixture.write("store", store.script(omitted, &mut self.rng));
+        self.reset(store);
+    }
+
+    fn reset(&self, store: &Store) {
         self.shell(&format!(
             "rm -r data; mkdir -p data other; (cd data; {}); chown -R nobody .",
             store.setup
@@ -54,10 +68,26 @@ impl Case {
         self.options.extend(["--check", "sh -e check"]);
     }
 
+    fn arguments(&self) -> Vec<&'static str> {
+        let head = ["test", "-o", "run.trace", "--no-stacks", "--dir", "data"];
+        [&head, BOUNDS, &self.options, &["--", "sh", "-e", "store"]].concat()
+    }
+
+    /// The exit code of the test with the earlier release, if there is one.
+    fn run_release(&self) -> Option<i32> {
+        let mut command = Command::new(self.release.as_ref()?);
+        let Ran { code, err, .. } = finish(command.args(self.arguments()).current_dir(&self.fixture.home));
+        assert_ne!(code, 2, "{err}");
+        Some(code)
+    }
+
     fn expect(&self, codes: &[i32], what: &str) -> Result<(), String> {
-        let head = ["test", "--tears", "0", "--states", "150", "--jobs", "1", "--no-stacks", "--dir", "data"];
-        let Ran { code, out, err } =
-            self.fixture.run(&[&head, &self.options[..], &["--", "sh", "-e", "store"]].concat());
+        self.expect_of(&self.arguments(), codes, what)
+    }
+
+    fn expect_of(&self, arguments: &[&str], codes: &[i32], what: &str) -> Result<(), String> {
+        let wrapper: &[&str] = if self.is_in_container { &[&me(), "container"] } else { &[] };
+        let Ran { code, out, err } = finish(&mut self.fixture.wrapped(wrapper, arguments));
         if codes.contains(&code) {
             return Ok(());
         }
@@ -79,6 +109,19 @@ impl Case {
         }
         self.options.push("--fail-fast");
         let fails = omitted.is_some_and(|at| has_checker || matches!(store.lines[at], Line::Sync(_)));
+        if !fails
+            && has_checker
+            && let Some(code) = self.run_release()
+        {
+            if code == 0 {
+                self.expect_of(
+                    &[&["explore", "run.trace"], BOUNDS, &self.options].concat(),
+                    PASS,
+                    "the release's recording",
+                )?;
+            }
+            self.reset(store);
+        }
         self.expect(if fails { FAIL } else { PASS }, store.name)
     }
 
@@ -121,7 +164,9 @@ impl Case {
             self.shell("sed -i 's/acked saved/false/' check");
         }
         self.set_up(&REPLACED, &always_omitted);
-        self.expect(FAIL, "the first fault")?;
+        if self.run_release().is_none() {
+            self.expect(FAIL, "the first fault")?;
+        }
         self.set_up(&REPLACED, &always_omitted);
         self.expect(PASS, "the known fault")?;
         self.set_up(&REPLACED, &[&always_omitted[..], &REPLACED.syncs()[..1]].concat());

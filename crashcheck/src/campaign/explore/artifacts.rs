@@ -9,6 +9,7 @@ use crate::console::Missing;
 use crate::escape;
 use crate::explore::options::{Failure, Options};
 use crate::explore::worker::{Purpose, WorkerPool};
+use crate::sandbox::machine;
 use crate::trace::crash_states::{Loss, MicroTrace};
 use crate::trace::recording::Recording;
 use crashcheck_core::profile::Profile;
@@ -20,7 +21,7 @@ pub(super) fn rule_out(
     options: &Options,
     workers: &mut WorkerPool,
 ) -> anyhow::Result<()> {
-    if options.checker.persistent || options.checker.command.is_empty() {
+    if machine::is_plain() || options.checker.persistent || options.checker.command.is_empty() {
         return Ok(());
     }
     let mut refused_in = |loss: Loss| {

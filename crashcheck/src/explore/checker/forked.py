@@ -1,6 +1,6 @@
 """Runs a script as `python SCRIPT ARGUMENT...` would, in a new child for each byte on standard input.
 
-That is a socket. It is told `ready`, and for each child its status and whether it left a process behind.
+That is a socket. It is told `ready`, and for each child its status.
 """
 
 import sys
@@ -42,13 +42,7 @@ def serve():
                 atexit.register(tell_imports, imports[1])
             return
         status = os.waitpid(child, 0)[1]
-        try:
-            os.kill(-1, 0)
-        except ProcessLookupError:
-            os.write(0, b"%d alone\n" % status)
-        else:
-            os.write(0, b"%d others\n" % status)
-            break
+        os.write(0, b"%d\n" % status)
         if imports:
             os.close(imports[1])
             with open(imports[0]) as names:

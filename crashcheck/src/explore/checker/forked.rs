@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use super::{Checker, TAIL};
 use crate::sandbox::pipes::{Capture, Keep, ready};
-use crate::sandbox::{namespaces, privileges};
+use crate::sandbox::{descendants, namespaces, privileges};
 
 /// An interpreter that waits for the next state.
 #[derive(Debug)]
@@ -57,9 +57,9 @@ impl Forked {
     ) -> io::Result<(Option<ExitStatus>, [Capture; 2])> {
         self.control.write_all(b"\n")?;
         let (line, streams) = self.listen(keep, limit)?;
-        let (status, left) = line.as_deref().and_then(|line| line.split_once(' ')).unwrap_or_default();
-        self.is_fit = left == "alone";
-        Ok((status.parse().ok().map(ExitStatus::from_raw), streams))
+        let status = line.and_then(|line| line.parse().ok());
+        self.is_fit = status.is_some() && descendants::list().len() == 1;
+        Ok((status.map(ExitStatus::from_raw), streams))
     }
 
     /// The interpreter's next line, and what was printed until then.

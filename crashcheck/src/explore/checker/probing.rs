@@ -15,14 +15,24 @@ impl Checker {
         history: &[Note],
         pending: &str,
     ) -> anyhow::Result<Result<(), Reason>> {
-        if self.forked.take().is_some() {
-            namespaces::end_all_others();
-        }
+        self.afresh(|checker| checker.check(acks, history, pending))
+    }
+
+    /// Runs a check that shares no process with earlier or later ones.
+    pub(crate) fn afresh<T>(&mut self, check: impl FnOnce(&mut Self) -> T) -> T {
+        self.end_processes();
         // The second run would start a fork server.
         self.runs = 2;
-        let outcome = self.check(acks, history, pending);
+        let outcome = check(self);
         self.runs = 1;
+        self.end_processes();
         outcome
+    }
+
+    fn end_processes(&mut self) {
+        namespaces::end_all_others();
+        self.forked = None;
+        self.process = None;
     }
 
     /// Like [`check`](Self::check). Also returns whether the file of acknowledgements was read.

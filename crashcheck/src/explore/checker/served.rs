@@ -14,9 +14,9 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use serde::{Deserialize, Serialize};
 
 use super::{Reason, error_line};
-use crate::sandbox::activity::{self, Activity, Evidence};
+use crate::sandbox::activity::{Activity, Evidence};
 use crate::sandbox::server::{Log, Server, ServerFailure, ServerOptions};
-use crate::sandbox::{namespaces, network};
+use crate::sandbox::{machine, namespaces, network};
 
 /// How many bytes of output are kept for all failing states together.
 const MOST_KEPT: u64 = 256 << 20;
@@ -76,12 +76,15 @@ pub(super) struct Host {
 }
 
 impl Host {
-    /// Call this once in a worker, which must be PID 1 of its namespace.
+    /// Call this once in a worker.
     pub(super) fn new(serving: &Serving, dir: &Path, has_client: bool) -> anyhow::Result<Self> {
         // The recorded server had a low process ID, which its lock file may hold. If a readiness test had the same ID,
         // the server would take the lock to be in use. Each thread uses up one ID.
         for _ in 0..RESERVED_PIDS {
             let _ = thread::Builder::new().spawn(|| ())?.join();
+        }
+        if machine::is_plain() {
+            serving.options.require_free_address(dir)?;
         }
         let kept = namespaces::inherited(serving.kept).context("the file for the server's output")?;
         Ok(Self {
@@ -102,16 +105,18 @@ impl Host {
         check: impl FnOnce() -> anyhow::Result<T>,
         is_suspect: impl FnOnce(&T) -> bool,
     ) -> anyhow::Result<(Result<T, ServerFailure>, String)> {
-        network::enter()?;
+        if !machine::is_plain() {
+            network::enter()?;
+        }
         let (log, end) = Log::new()?;
         let mut server = Server::start(&self.options, &self.dir, OwnedFd::from(end).into())?;
         let outcome = match server.await_ready()? {
             Err(down) => Err(down),
             Ok(()) => {
-                let before = activity::connections();
+                let before = network::connections();
                 let checked = check()?;
                 let is_suspect = is_suspect(&checked);
-                let evidence = match activity::connections() > before {
+                let evidence = match network::connections() > before {
                     _ if is_suspect || !self.has_client => Evidence::Nothing,
                     true => Evidence::Connected,
                     false => Evidence::Indirect,

@@ -1,14 +1,14 @@
 //! Finds a rename or link of the checker that fails only because the sandbox has mounts where the machine has none.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use nix::libc;
-use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use serde::{Deserialize, Serialize};
 
 use super::notify::{Call, listen};
 use super::observer::{RENAMEAT, path};
+use crate::sandbox::path_fd::mount_of;
 use crashcheck_console::names;
 
 /// The calls whose two paths each follow a directory's descriptor, and those that have only the paths.
@@ -43,12 +43,6 @@ impl RefusedMove {
     pub(crate) fn works_here(&self) -> bool {
         mount_of(&self.from) == mount_of(&self.to)
     }
-}
-
-/// The directory may exist only in a crash state. Before Linux 5.8, the device stands for the mount.
-fn mount_of(dir: &Path) -> Option<[u64; 3]> {
-    let stat = dir.ancestors().find_map(|dir| statx(CWD, dir, AtFlags::empty(), StatxFlags::MNT_ID).ok())?;
-    Some([stat.stx_mnt_id, stat.stx_dev_major.into(), stat.stx_dev_minor.into()])
 }
 
 /// Runs `check`, and returns the last move between two mounts that it has tried.

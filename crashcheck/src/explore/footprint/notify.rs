@@ -32,7 +32,19 @@ pub(super) struct Call {
 pub(super) fn listen<T: Send>(
     calls: &[i64],
     check: impl FnOnce() -> T + Send,
-    each: impl FnMut(Call),
+    mut each: impl FnMut(Call),
+) -> io::Result<Option<T>> {
+    intercept(calls, check, |call| {
+        each(call);
+        None
+    })
+}
+
+/// The same, but if `each` returns a descriptor, the call does not run and returns a copy of it.
+pub(super) fn intercept<T: Send>(
+    calls: &[i64],
+    check: impl FnOnce() -> T + Send,
+    each: impl FnMut(Call) -> Option<OwnedFd>,
 ) -> io::Result<Option<T>> {
     let (done, running) = io::pipe()?;
     let (sender, receiver) = channel();
@@ -75,7 +87,7 @@ impl Listener {
     }
 
     /// Passes each call to `each` and then lets it run, until `done` is readable or closed. Returns whether none was cancelled.
-    fn serve(&self, done: &impl AsFd, mut each: impl FnMut(Call)) -> io::Result<bool> {
+    fn serve(&self, done: &impl AsFd, mut each: impl FnMut(Call) -> Option<OwnedFd>) -> io::Result<bool> {
         let mut next_id = None;
         let mut is_complete = true;
         loop {
@@ -97,10 +109,10 @@ impl Listener {
     }
 
     /// Returns the ID of the call, unless it was cancelled.
-    fn pass(&self, each: &mut impl FnMut(Call)) -> io::Result<Option<u64>> {
+    fn pass(&self, each: &mut impl FnMut(Call) -> Option<OwnedFd>) -> io::Result<Option<u64>> {
         // A signal may cancel the call at any time. If the thread repeats it, it is reported again.
         let unless_cancelled = |result: i32| match (result, io::Error::last_os_error()) {
-            (0, _) => Ok(true),
+            (0.., _) => Ok(true),
             (_, e) if matches!(e.raw_os_error(), Some(libc::ENOENT | libc::EINTR)) => Ok(false),
             (_, e) => Err(e),
         };
@@ -113,9 +125,20 @@ impl Listener {
         }
         let libc::seccomp_data { nr, arch, args, .. } = request.data;
         let number = (arch == ARCH && nr.cast_unsigned() <= NEWEST).then_some(nr.into());
-        each(Call { thread: request.pid, number, arguments: args });
-        let flags = libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32;
-        let response = libc::seccomp_notif_resp { id: request.id, val: 0, error: 0, flags };
+        let mut response = libc::seccomp_notif_resp { id: request.id, val: 0, error: 0, flags: 0 };
+        if let Some(substitute) = each(Call { thread: request.pid, number, arguments: args }) {
+            let srcfd = substitute.as_raw_fd().cast_unsigned();
+            let copy =
+                libc::seccomp_notif_addfd { id: request.id, flags: 0, srcfd, newfd: 0, newfd_flags: 0 };
+            // SAFETY: the kernel only reads one `seccomp_notif_addfd`.
+            let added = unsafe { libc::ioctl(fd, libc::SECCOMP_IOCTL_NOTIF_ADDFD, &raw const copy) };
+            if !unless_cancelled(added)? {
+                return Err(io::ErrorKind::Interrupted.into());
+            }
+            response.val = added.into();
+        } else {
+            response.flags = libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32;
+        }
         // SAFETY: the kernel only reads one `seccomp_notif_resp`.
         unless_cancelled(unsafe { libc::ioctl(fd, libc::SECCOMP_IOCTL_NOTIF_SEND, &raw const response) })
             .map(|has_run| has_run.then_some(request.id))

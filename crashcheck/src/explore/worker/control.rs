@@ -10,8 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use super::opens::Opens;
 use super::{Reply, Worker};
+use crate::explore::checker::Checker;
 use crate::explore::expect::files::{Files, has_line};
-use crate::sandbox::namespaces;
+use crate::explore::footprint;
+use crate::sandbox::{machine, namespaces};
 use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace, State};
 use crate::trace::ignored::Ignored;
 use crate::trace::recording::Note;
@@ -73,13 +75,25 @@ impl Worker<'_> {
             control.made_up.iter().flat_map(|text| [Note::Begin(text.clone()), Note::Ack(text.clone())]),
         );
         let changed = self.changed_files(&state);
+        let emptied = control.emptied.iter().map(|file| PathBuf::from(names::name(file)));
+        let emptied: Vec<PathBuf> = emptied.filter(|path| path.is_file()).collect();
+        let user = self.options.checker.user;
+        // No report shows the server's output for this name.
+        let check = |checker: &mut Checker| checker.check_reading(&acks, &history, "control");
         self.on(&state, loss, |checker| {
-            let emptied = empty(&control.emptied)?;
             let opens = Opens::watch(&changed);
-            // No report shows the server's output for this name.
-            let checked = checker.check_reading(&acks, &history, "control");
-            emptied.iter().for_each(|path| namespaces::unmount(path));
-            let (result, read_acks) = checked?;
+            let (result, read_acks) = if machine::is_plain() && !emptied.is_empty() {
+                let checked = footprint::with_empty(&emptied, user, || checker.afresh(check))?;
+                // Without the experiment, the acknowledged data may be in those files.
+                let assumed =
+                    if acks.is_empty() { Ok(()) } else { Err("the files cannot be emptied".to_owned()) };
+                checked.unwrap_or(Ok((assumed, false)))?
+            } else {
+                empty(&emptied)?;
+                let checked = check(checker);
+                emptied.iter().for_each(|path| namespaces::unmount(path));
+                checked?
+            };
             Ok(Reply { read_acks, opened_changes: opens.has_seen_one(), ..result.into() })
         })
     }
@@ -95,16 +109,14 @@ impl Worker<'_> {
     }
 }
 
-/// Mounts an empty file over each of these files that exists, and returns their paths.
-fn empty(files: &[String]) -> anyhow::Result<Vec<PathBuf>> {
-    let paths = files.iter().map(|file| PathBuf::from(names::name(file)));
-    let paths: Vec<PathBuf> = paths.filter(|path| path.is_file()).collect();
-    for path in &paths {
+/// Mounts an empty file over each of these files.
+fn empty(paths: &[PathBuf]) -> anyhow::Result<()> {
+    for path in paths {
         // The working directory is the state, which is private. The mount outlives the name.
         let (blank, none) = (tempfile::NamedTempFile::new_in("/proc/self/cwd")?, None::<&str>);
         fs::set_permissions(&blank, Permissions::from_mode(0o666))?;
         mount(Some(blank.path()), path, none, MsFlags::MS_BIND, none)
             .with_context(|| format!("mounting an empty file over {}", path.display()))?;
     }
-    Ok(paths)
+    Ok(())
 }

@@ -3,22 +3,23 @@
 //! One thread attends to each worker. Replies arrive in any order, and carry the number of their job.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::io::{BufRead, BufReader, Write};
-use std::process::{ChildStdin, ChildStdout, Stdio};
+use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
 
+use super::plain::PLAIN;
 use super::queue::{MOST_EXTRA, Pace, Queue};
 use super::{Answer, Job, Purpose, Reply, WORK};
 use crate::explore::checker::Reason;
 use crate::explore::expect::Expect;
 use crate::explore::expect::files::Rules;
 use crate::explore::options::Options;
-use crate::sandbox::namespaces::Supervised;
+use crate::sandbox::machine;
+use crate::sandbox::namespaces::{SUPERVISE, Supervised};
 use crate::trace::crash_states::Loss;
 use crate::trace::location::MemoryFile;
 use crate::trace::recording::Recording;
@@ -77,21 +78,23 @@ impl WorkerPool {
         let mut processes = Vec::new();
         for worker in 0..options.jobs {
             let given = serde_json::to_string(&(options, worker == 0, rules))?;
-            let arguments = vec![OsString::from(WORK), OsString::from(given)];
             let (source, results) = (Arc::clone(&source), results.clone());
             // A single worker keeps to the order of the search, so that its runs are repeatable.
             let pace = (options.jobs > 1).then(|| Arc::clone(&pace));
-            let program = Supervised::start(
-                arguments,
-                |command| {
-                    command.stdin(Stdio::piped()).stdout(Stdio::piped());
-                },
-                move |child| {
-                    if let (Some(input), Some(output)) = (child.stdin.take(), child.stdout.take()) {
-                        attend(input, output, &source, pace.as_deref(), &results);
-                    }
-                },
-            )?;
+            let prepare = |command: &mut Command| {
+                command.stdin(Stdio::piped()).stdout(Stdio::piped());
+            };
+            let talk = move |child: &mut Child| {
+                if let (Some(input), Some(output)) = (child.stdin.take(), child.stdout.take()) {
+                    attend(input, output, &source, pace.as_deref(), &results);
+                }
+            };
+            let program = if machine::is_plain() {
+                let arguments = vec![SUPERVISE.into(), PLAIN.into(), options.at.clone().into(), given.into()];
+                Supervised::start_plain(arguments, prepare, talk)?
+            } else {
+                Supervised::start(vec![WORK.into(), given.into()], prepare, talk)?
+            };
             processes.push(program);
         }
         let mut workers = Self::new(jobs, done, most);
@@ -228,7 +231,11 @@ impl WorkerPool {
 impl Drop for WorkerPool {
     fn drop(&mut self) {
         self.jobs = None;
-        self.processes.iter().for_each(Supervised::kill);
+        self.processes.iter().for_each(if machine::is_plain() {
+            Supervised::terminate
+        } else {
+            Supervised::kill
+        });
     }
 }
 

@@ -18,7 +18,7 @@ use crate::trace::metadata::{Node, xattr_names};
 use crate::trace::recording::Recording;
 
 /// The mode that lets the owner change a file or directory, and keeps everyone else out.
-pub(super) const UNLOCKED: u32 = 0o700;
+pub(crate) const UNLOCKED: u32 = 0o700;
 /// The setuid and setgid bits.
 const SET_ID: u32 = 0o6000;
 
@@ -88,20 +88,20 @@ impl Attributes<'_> {
         if let Some((tv_sec, nanos)) = self.modified {
             let time = Timespec { tv_sec, tv_nsec: nanos.clamp(0, 999_999_999) };
             let times = Timestamps { last_access: time, last_modification: time };
-            utimensat(CWD, path, &times, AtFlags::empty())?;
+            if_possible(utimensat(CWD, path, &times, AtFlags::empty()).map_err(Into::into))?;
         }
         let mode = if self.is_file && !may_grant { self.mode & !SET_ID } else { self.mode };
-        fs::set_permissions(path, Permissions::from_mode(mode))
+        if_possible(fs::set_permissions(path, Permissions::from_mode(mode))).map(drop)
     }
 }
 
-/// Lets the owner change a file or directory, whatever its mode was.
+/// Lets the owner change a file or directory, whatever its mode was. A plain directory may belong to another user.
 pub(super) fn unlock(path: &Path) -> io::Result<()> {
-    fs::set_permissions(path, Permissions::from_mode(UNLOCKED))
+    if_possible(fs::set_permissions(path, Permissions::from_mode(UNLOCKED))).map(drop)
 }
 
 /// Returns `false` for a change that this user, user namespace or file system does not allow.
-pub(super) fn if_possible(changed: io::Result<()>) -> io::Result<bool> {
+pub(crate) fn if_possible(changed: io::Result<()>) -> io::Result<bool> {
     match changed.as_ref().map_err(Errno::from_io_error) {
         Err(Some(Errno::PERM | Errno::ACCESS | Errno::INVAL | Errno::NOTSUP)) => Ok(false),
         _ => changed.map(|()| true),

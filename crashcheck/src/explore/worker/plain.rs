@@ -1,0 +1,94 @@
+//! Runs one worker in the user's directory itself, on a machine that allows no namespaces or mounts.
+//!
+//! A supervisor between crashcheck and the worker does what the namespaces would. It moves the directory's contents aside.
+//! When the worker or crashcheck ends, for whatever reason, it kills all descendants and puts the contents back.
+
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use anyhow::{Context, bail, ensure};
+use nix::libc;
+use nix::sys::prctl::{set_child_subreaper, set_pdeathsig};
+use nix::sys::signal::Signal;
+use seccompiler::SeccompAction;
+use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
+
+use super::WORK;
+use crate::record::ptrace;
+use crate::sandbox::pipes::wait;
+use crate::sandbox::server::TICK;
+use crate::sandbox::{namespaces, temp_dirs};
+use crate::trace::location;
+use crate::trace::stash::Stash;
+
+/// Follows [`SUPERVISE`](namespaces::SUPERVISE) in the arguments of the supervisor, and the options in those of its worker.
+pub(crate) const PLAIN: &str = "plain";
+/// With fewer free bytes, a disk counts as full.
+const LEAST_FREE: u64 = 64 << 10;
+
+/// The supervisor's main function. Its worker inherits the pipes to crashcheck.
+pub(crate) fn supervise(arguments: &[OsString]) -> anyhow::Result<i32> {
+    let [dir, options] = arguments else { bail!("this subcommand is internal to crashcheck") };
+    let dir = fs::canonicalize(dir)?;
+    namespaces::die_with_parent()?;
+    let stop = Arc::new(AtomicBool::new(false));
+    for signal in [SIGTERM, SIGINT, SIGHUP, SIGQUIT] {
+        signal_hook::flag::register(signal, Arc::clone(&stop))?;
+    }
+    set_pdeathsig(Signal::SIGTERM)?;
+    adopt_orphans()?;
+    let _claim = location::claim(&dir)?;
+    let stash = Stash::take(&dir)?;
+    let ran = run_worker(options, &stop);
+    namespaces::end_all_others();
+    stash.put_back()?;
+    ran.map(|()| 0)
+}
+
+fn run_worker(options: &OsString, stop: &AtomicBool) -> anyhow::Result<()> {
+    let mut worker = Command::new("/proc/self/exe").arg(WORK).arg(options).arg(PLAIN).spawn()?;
+    while !stop.load(Ordering::Relaxed) && wait(&mut worker, &mut [], TICK)?.is_none() {}
+    Ok(())
+}
+
+fn adopt_orphans() -> anyhow::Result<()> {
+    ensure!(
+        namespaces::starter()? == *std::process::id().to_string(),
+        "/proc belongs to another PID namespace: mount a new one"
+    );
+    set_child_subreaper(true).context("adopting the checker's processes")
+}
+
+/// Prepares the worker, and returns the directory for its states.
+pub(super) fn enter(dir: &Path) -> anyhow::Result<File> {
+    adopt_orphans()?;
+    let states = temp_dirs::at(dir)?;
+    ensure!(
+        fs::read_dir(temp_dirs::named(&states))?.next().is_none(),
+        "another process is writing to {}: stop it first",
+        dir.display()
+    );
+    // A state is discarded after its check, so syncs may return at once, as they do on a tmpfs. This only saves time.
+    if let Ok(filter) = ptrace::filter(&[libc::SYS_fsync, libc::SYS_fdatasync], SeccompAction::Errno(0)) {
+        let _ = seccompiler::apply_filter(&filter);
+    }
+    Ok(states)
+}
+
+/// Fails if a full disk may be why the checker has failed.
+pub(super) fn require_space(dir: &Path) -> anyhow::Result<()> {
+    let stat = rustix::fs::statvfs(dir)?;
+    // A total of 0 means that there is no limit.
+    let has_bytes = stat.f_blocks == 0 || stat.f_bavail * stat.f_frsize >= LEAST_FREE;
+    let has_inodes = stat.f_files == 0 || stat.f_favail > 0;
+    ensure!(
+        has_bytes && has_inodes,
+        "the disk of {} is full: make space for a second copy of it",
+        dir.display()
+    );
+    Ok(())
+}
