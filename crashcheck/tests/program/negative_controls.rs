@@ -247,7 +247,20 @@ pub(crate) fn several_directories_are_recorded_together() {
 
 pub(crate) fn mount_point_in_the_directory_does_not_pass() {
     let (fixture, script) = (with_log(), store("mv data/wal/log data/wal/old; true"));
-    let words = ["test", "--tears", "0", "--dir", "data", "--check", "true", "--", "sh", "-c", &script];
+    let words = [
+        "test",
+        "--tears",
+        "0",
+        "--dir",
+        "data",
+        "--override-controls",
+        "--check",
+        "test -d data",
+        "--",
+        "sh",
+        "-c",
+        &script,
+    ];
     let mounted = ["unshare", "-m", "sh", "-c", r#"mount -t tmpfs none data/wal; exec "$@""#, "-"];
     finish(&mut fixture.wrapped(&mounted, &words)).ends(4).out_has("wal: it is a mount point");
     fixture.run(&words).ends(0).err_has("in the checker's command, data stands for /");
