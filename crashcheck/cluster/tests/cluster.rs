@@ -64,6 +64,14 @@ fn a_state_machine_is_refused_if_its_last_entries_vanished_while_all_peers_are_d
     assert!(report.events.contains_key(&Event::DurableTailLost));
 }
 
+#[test]
+fn a_replaced_sole_voter_does_not_begin_again_next_to_an_empty_joiner() {
+    let plan = Plan::draw(Framework::RaftRs, 3_304_924);
+    let report = run(&plan, false);
+    assert_passed(&report, &plan.replay_command());
+    assert!(report.events.contains_key(&Event::DiskLost));
+}
+
 /// Flips a bit in a committed entry on these nodes of three, while all are down.
 fn corrupt_while_down(framework: Framework, who: Who) -> Report {
     let steps = vec![

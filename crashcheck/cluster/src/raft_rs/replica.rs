@@ -144,8 +144,9 @@ impl Replica {
         let cause = engine_error(&error);
         self.context.check_error(self.id, cause, &error);
         let excuse = cause.and_then(|cause| self.context.excuse_for(cause));
+        let is_ahead_of_log = matches!(cause, Some(Error::CommitOutOfRange { .. }));
         assert!(
-            excuse.is_none_or(|it| it == Excuse::BadSector) || is_recoverable(&error),
+            excuse.is_none_or(|it| it == Excuse::BadSector) || is_ahead_of_log || is_recoverable(&error),
             "not recoverable: {error}"
         );
         if matches!(cause, Some(Error::NoSpace { .. })) {

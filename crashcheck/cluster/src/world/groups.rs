@@ -31,6 +31,8 @@ pub(super) struct Placement {
     pub(super) vouches: bool,
     /// It joins an existing group, and was created with `create_new_group`.
     is_declared: bool,
+    /// It was created with `create_new_group` in a replacement that was still catching up.
+    is_declared_early: bool,
     /// Since when it has been a member with a history id and a committed entry.
     pub(super) established_at: Option<Duration>,
     /// It has stopped as removed, and stays closed until it is added again.
@@ -53,8 +55,10 @@ impl Placement {
     fn open(&mut self, process: &Process, group: u64) -> anyhow::Result<()> {
         let may_vouch = process.context.env.config.launch == Launch::Operator;
         if (self.vouches || (may_vouch && self.is_new)) && process.stored(group).is_none() {
-            process.application.engine().create_new_group(GroupId(group))?;
             self.is_declared = self.first_voters.is_empty();
+            self.is_declared_early =
+                process.application.engine().status().groups.values().any(|it| it.recovering);
+            process.application.engine().create_new_group(GroupId(group))?;
         }
         self.is_new = false;
         self.vouches = false;
@@ -162,8 +166,10 @@ impl World {
         };
         placement.watch(process, group, &view);
         // A peer that has missed the node's absence still remembers its earlier replica. And a replacement that joins an older
-        // group cannot know that its lost store was no member.
-        let is_suspect = has_returned || (placement.is_declared && context.disk.exposure().amnesia);
+        // group cannot know that its lost store was no member, nor can one whose peers had the group before they met it.
+        let is_suspect = has_returned
+            || placement.is_declared_early
+            || (placement.is_declared && context.disk.exposure().amnesia);
         placement.is_current |= view.is_running && !is_unaware && (view.applied > 1 || !is_suspect);
         if placement.is_current && !context.disk.exposure().media_fault && process.is_stale(group) {
             context.fail(Kind::NeedlessRefusal, group, "it counts as stale");

@@ -262,13 +262,13 @@ impl GroupCore {
         })
     }
 
-    /// No peer can know of a group that has no other member, so a replacement does not take that for new.
+    /// A sole voter commits without any peer knowing of the group, so a replacement does not take that for new.
     fn is_new(&self, trouble: &Trouble, store: &StoreCore, facts: &Facts) -> bool {
         let registry = &store.registry;
         let was_seen = registry.is_listed(self.group.0)
             || self.had_earlier_replica
             || trouble.summaries().any(|peer| peer.sighting_of(self.node).is_some());
-        let has_witnesses = !(self.contacts.is_empty() && facts.is_recovering);
+        let has_witnesses = !(facts.is_recovering && (self.contacts.is_empty() || self.is_sole_voter()));
         facts.is_empty()
             && facts.term == 0
             && !was_seen

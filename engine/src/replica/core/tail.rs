@@ -218,7 +218,7 @@ impl GroupCore {
         None
     }
 
-    fn is_sole_voter(&self) -> bool {
+    pub(super) fn is_sole_voter(&self) -> bool {
         self.configuration.voters == [[self.node]]
     }
 
