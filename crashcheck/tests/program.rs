@@ -111,6 +111,7 @@ const CASES: &[(&str, fn())] = cases![
     circumstances::rewrite_fails_and_update_in_place_is_listed,
     circumstances::pruning_misses_nothing_that_the_checker_sees,
     circumstances::spare_time_goes_to_pruned_states,
+    circumstances::default_check_explains_what_it_finds_and_leaves_out,
     circumstances::endless_file_is_no_recording,
     classes::unsynced_mapping_is_one_class,
     classes::varying_messages_are_one_class,

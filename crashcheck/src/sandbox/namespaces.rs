@@ -33,7 +33,7 @@ use crate::sandbox::multi_dir::{self, Part};
 use crate::sandbox::privileges::{self, Rights};
 use crate::sandbox::temp_dirs::{TempDirs, at};
 use crate::sandbox::user_namespace;
-use crate::sandbox::{descendants, ipc};
+use crate::sandbox::{descendants, ipc, machine};
 use crashcheck_console::names;
 
 /// The internal subcommand that runs a supervisor.
@@ -91,6 +91,12 @@ pub fn mount_states(dir: &Path, owner: Option<Rights>) -> anyhow::Result<File> {
 
 /// The error message for a path that no longer leads to the states.
 pub(crate) fn replaced(dir: &Path) -> String {
+    if machine::is_plain() {
+        return format!(
+            "{} was removed or renamed during a check: a command may change only its contents",
+            dir.display()
+        );
+    }
     format!("{} was removed or renamed while states were mounted there: run it again", dir.display())
 }
 

@@ -116,7 +116,7 @@ pub fn choose(recording: &Recording, trace: &Path, at: Option<&Path>) -> anyhow:
             .with_context(|| format!("--at {}: the directory must exist", dir.display()))?,
         None if recording.origin.here => PathBuf::from(names::name(&recording.origin.dir)),
         None => bail!(
-            "{} was not recorded by this user on this machine, or is in format 2, which does not show who recorded it: \
+            "{} was not recorded by this user on this machine with a writable home, or is in format 2, which does not show who recorded it: \
              name a directory of yours to mount its states over, with --at DIR",
             trace.display()
         ),

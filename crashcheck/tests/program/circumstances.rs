@@ -109,3 +109,25 @@ pub(crate) fn endless_file_is_no_recording() {
     let words = ["explore", "/dev/zero", "--check", "true"];
     finish(&mut Fixture::new().wrapped(&limited, &words)).ends(3).err_has("is not a crashcheck recording");
 }
+
+pub(crate) fn default_check_explains_what_it_finds_and_leaves_out() {
+    let run = |script: &str| {
+        Fixture::holding("conf", "old\n").run(&[
+            "test",
+            "--dir",
+            "data",
+            "--",
+            "sh",
+            "-ec",
+            &format!("cd data; {script}"),
+        ])
+    };
+    run("echo 1 >f; sync f .; echo durable-ack 1; echo 2 >f; sync f")
+        .ends(1)
+        .out_has("neither the old data of f");
+    run("cp conf conf.1; : >conf").ends(1).out_has("neither the old data of conf");
+    run("rm -f conf").ends(0).out_has("conf");
+    run("mkdir -p new; sync .; echo job >a; sync a .; mv a new; sync new")
+        .ends(1)
+        .out_has("can leave both names");
+}

@@ -3,10 +3,13 @@
 use std::ops::RangeInclusive;
 
 use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace};
+use crate::trace::recording::parent;
 use crashcheck_core::image::PAGE;
 use crashcheck_core::trace::{Ino, Op, Step};
 
 const REPLACE: &str = "write a temporary file and rename it, or make the reader detect a partial update";
+const BOTH_NAMES: &str =
+    "a rename between two directories can leave both names, so make recovery remove the old one";
 const LEFTOVER: &str = "make recovery remove or ignore what a crash leaves under the temporary name";
 const ONE_RENAME: &str = "let a single rename complete it, or make recovery finish or undo the other steps";
 const PAGES: &str = "first sync a copy of each page to a log of full pages or a doublewrite buffer, and restore it \
@@ -67,6 +70,7 @@ pub(super) fn for_update(micro: &MicroTrace, steps: RangeInclusive<usize>) -> St
     let is_append = ends.len() == 2 && ends.iter().all(|(ino, offset, _)| *offset >= len(*ino));
     let advice = match (first, last) {
         _ if is_append => RECORDS,
+        (Some(Op::Rename { from, to }), _) if steps.len() == 1 && parent(from) != parent(to) => BOTH_NAMES,
         (Some(Op::Create { path, .. } | Op::CreateDir { path }), _) if is_renamed_later(micro, cut, path) => {
             LEFTOVER
         }

@@ -3,6 +3,7 @@
 //! - A file that has moved from a temporary name to a lasting one is complete: see `published`.
 //! - An acknowledged text that is a line of some file is still one after a crash, unless the program itself removed it.
 //! - If the user has chosen no check, a rewritten or converted file keeps its old or its new data: see `superseded`.
+//!   A renamed directory then also has its files: see `staged`.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -18,10 +19,12 @@ use crashcheck_core::trace::Ino;
 
 mod lives;
 mod published;
+mod staged;
 mod superseded;
 
 use lives::Lives;
 use published::Published;
+use staged::Staged;
 use superseded::Superseded;
 
 /// Files that are longer are not searched for lines.
@@ -46,6 +49,7 @@ pub(crate) struct Rules {
 pub struct Files<'r> {
     recording: &'r Recording,
     published: Published,
+    staged: Staged,
     superseded: Superseded,
     /// Each acknowledged text, with the number of its first acknowledgement, from 1.
     texts: HashMap<&'r [u8], usize>,
@@ -75,13 +79,18 @@ impl<'r> Files<'r> {
         Self {
             recording,
             published: Published::new(recording, micro, &lives),
+            staged: if rules.is_default_check {
+                Staged::new(recording, micro, &lives)
+            } else {
+                Staged::default()
+            },
             superseded,
             texts,
             lines: HashMap::new(),
         }
     }
 
-    /// The files of the final state that the program has changed, and to which no rule applies.
+    /// The files that the program has changed or removed, and to which no rule applies.
     pub(crate) fn unjudged(&self, micro: &MicroTrace) -> Vec<String> {
         let cut = micro.steps.len();
         let mut point = CrashPoint::at(micro, cut);
@@ -91,7 +100,12 @@ impl<'r> Files<'r> {
         };
         let unjudged =
             files(&state).filter(|(_, ino, body)| state.changing.contains(ino) && !is_judged(*ino, *body));
-        unjudged.map(|(path, ..)| path.to_owned()).collect()
+        let (paths, inos): (BTreeSet<&str>, BTreeSet<Ino>) =
+            files(&state).map(|(path, ino, _)| (path, ino)).unzip();
+        let removed = self.recording.trace.inos.iter().filter(|(path, ino)| {
+            !(paths.contains(path.as_str()) || inos.contains(ino) || self.superseded.covers_path(path))
+        });
+        unjudged.map(|(path, ..)| path.to_owned()).chain(removed.map(|(path, _)| path.clone())).collect()
     }
 
     /// Checks a state.
@@ -101,6 +115,7 @@ impl<'r> Files<'r> {
     pub fn judge(&mut self, point: &mut CrashPoint<'_>, loss: &Loss) -> Result<(), Reason> {
         let state = point.state(loss);
         self.published.judge(&state)?;
+        self.staged.judge(&state)?;
         self.superseded.judge(&state)?;
         if self.recording.acks_before(loss.cut) == 0 {
             return Ok(());

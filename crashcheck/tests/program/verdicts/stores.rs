@@ -29,7 +29,7 @@ pub(super) struct Store {
 
 const CONF: Store = Store {
     name: "",
-    setup: "echo old >conf; mkdir stage",
+    setup: "echo old >conf; echo old >default; mkdir stage",
     lines: &[],
     check: "if acked saved; then grep -aqx new $D/conf; else grep -aEqx 'old|new' $D/conf; fi",
     lenient_check: Some("[ ! -e $D/conf ] || grep -aEqx 'old|new' $D/conf"),
@@ -102,6 +102,34 @@ pub(super) const STORES: &[Store] = &[
         ..CONF
     },
     Store {
+        name: "replaced after refreshing its backup",
+        setup: "echo old >conf; echo older >conf.bak",
+        lines: &[Do("cat conf >conf.bak; echo new >tmp"), Sync("tmp"), Do("mv tmp conf")],
+        check: "grep -aEqx 'old|new' $D/conf",
+        ..CONF
+    },
+    Store {
+        name: "acknowledged, and then converted",
+        setup: ":",
+        lines: &[
+            Do("echo new >log; sync log ."),
+            Ack("saved"),
+            Do("tr a-z A-Z <log >log.up"),
+            Sync("log.up"),
+            Sync("."),
+            Do("rm log"),
+        ],
+        check: "! acked saved || cat $D/log* | grep -aiq new",
+        lenient_check: None,
+    },
+    Store {
+        name: "merged segments",
+        setup: "echo one >seg1; echo two >seg2",
+        lines: &[Do("cat seg1 seg2 >seg3"), Sync("seg3"), Sync("."), Do("rm seg1 seg2")],
+        check: "grep -aq one $D/seg*; grep -aq two $D/seg*",
+        lenient_check: None,
+    },
+    Store {
         name: "linked file",
         lines: &[
             Do("echo new >stage/item"),
@@ -118,7 +146,7 @@ pub(super) const STORES: &[Store] = &[
         lines: &[
             Do("mkdir stage/item; echo new >stage/item/a"),
             Sync("stage/item/a"),
-            SyncForAck("stage/item"),
+            Sync("stage/item"),
             Do("mv stage/item new/item"),
             SyncForAck("new"),
             Ack("saved"),

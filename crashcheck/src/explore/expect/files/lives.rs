@@ -49,7 +49,7 @@ pub(super) struct Lives {
     /// The files that each path has had.
     pub(super) holders: BTreeMap<String, Vec<Ino>>,
     /// The name that each file has got last.
-    names: BTreeMap<Ino, String>,
+    pub(super) names: BTreeMap<Ino, String>,
 }
 
 impl Lives {

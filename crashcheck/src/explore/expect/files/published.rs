@@ -83,7 +83,7 @@ impl Published {
     }
 }
 
-fn publishes(recording: &Recording, lives: &Lives, life: &Life, arrival: &Arrival) -> bool {
+pub(super) fn publishes(recording: &Recording, lives: &Lives, life: &Life, arrival: &Arrival) -> bool {
     let is_fresh =
         life.is_new || life.changes.iter().any(|change| change.step < arrival.step && change.empties());
     // A program that was killed may have left a temporary file, and an exchange always does.
