@@ -14,3 +14,4 @@ pub mod privileges;
 pub(crate) mod server;
 pub mod temp_dirs;
 pub(crate) mod user_namespace;
+pub(crate) mod write_limit;

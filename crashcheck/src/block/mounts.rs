@@ -75,7 +75,9 @@ const PRIVILEGED: &str = "start a container with `docker run --privileged` or `s
 #[must_use]
 pub fn missing() -> Option<Missing> {
     if !rustix::process::geteuid().is_root() {
-        return Some(Missing("block mode needs root, to mount file systems; run it with sudo".to_owned()));
+        return Some(Missing(format!(
+            "block mode needs root, to mount file systems; run it with sudo, or {PRIVILEGED}"
+        )));
     }
     [("/dev/fuse", "fuse"), ("/dev/loop-control", "loop")]
         .into_iter()

@@ -182,6 +182,14 @@ impl Trial<'_> {
             (self.recording.trace.steps.len(), self.recording.acks().last().unwrap_or_default());
         let needs_acks =
             self.expect.is_some_and(Expect::needs_history) || self.rejects_made_up(end, &unlike(last))?;
+        if self.expect == Some(&Expect::Files)
+            && self.acknowledges_unsynced_line()
+            && !self.finds_acks_in_ignored()?
+        {
+            return Ok(Some(
+                "the acknowledged lines were there before: start from a directory that lacks them".to_owned(),
+            ));
+        }
         if !needs_acks && !self.reads_acks {
             if self.expect.is_none() && !self.is_persistent {
                 let note = "the program made acknowledgements, but the checker never read $CRASHCHECK_ACKS";

@@ -18,6 +18,7 @@ pub use crate::explore::options::{Failure, GRACE, Options, Tally};
 use crate::explore::rerun::Reruns;
 use crate::explore::search::Space;
 use crate::explore::worker::WorkerPool;
+use crate::sandbox::machine;
 use crate::trace::crash_states::{Loss, MicroTrace};
 use crate::trace::file;
 use crashcheck_core::doubt::{Advance, Doubt};
@@ -76,7 +77,15 @@ pub(crate) fn explore_within(
         MicroTrace::of(&recording, options.profile, options.unit).ignoring(&scope.ignored, &recording.trace);
     let complete = Loss { cut: micro.steps.len(), ..Loss::default() };
     let (mut reruns, limit) = (Reruns::default(), Duration::from_millis(options.checker.limit_millis));
-    let control = reruns.control(complete, limit, &mut |loss| workers.ask(loss))?;
+    let mut control = reruns.control(complete, limit, &mut |loss| workers.ask(loss))?;
+    if machine::is_plain()
+        && scope.is_default_check
+        && control == Some(Ok(()))
+        && options.checker.then.is_none()
+    {
+        // The command may have to write outside the directory only while it has work to do.
+        control = workers.ask(&Loss::default())?;
+    }
     let mut coverage = Coverage {
         crash_points: cuts.clone().count(),
         crash_points_left_out: (options.from..=micro.steps.len()).filter(|cut| !cuts.contains(cut)).count(),

@@ -17,6 +17,7 @@ use crate::escape;
 use crate::explain::coverage::Coverage;
 use crate::explain::{baseline, html, report};
 use crate::explore::search::{Reach, Tears};
+use crate::explore::worker::plain;
 use crate::sandbox::machine;
 use crate::sandbox::multi_dir::Part;
 use crate::trace::file;
@@ -275,10 +276,7 @@ pub(super) fn search(
         bar.set_message(format!("states, {} failed", explored.failed));
     })?;
     bar.finish_and_clear();
-    if machine::is_plain() {
-        // This fails if the worker's supervisor could not put the contents back.
-        recover(&options.at)?;
-    }
+    plain::require_restored()?;
     Ok(explored)
 }
 

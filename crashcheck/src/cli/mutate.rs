@@ -10,6 +10,7 @@ use crate::campaign::mutate::{self, Dropped};
 use crate::console::{Exit, bar, count, print, print_json};
 use crate::escape;
 use crate::explain::report::Verdict;
+use crate::explore::worker::plain;
 use crashcheck_core::profile::Profile;
 
 pub(super) const MUTATE_HELP: &str = "\
@@ -40,6 +41,7 @@ pub(super) fn mutate(args: &MutateArgs) -> anyhow::Result<Exit> {
     let bar = bar(recording.syncs() as u64);
     let all = mutate::mutate(&options, args.states, &stop, &mut |_| bar.inc(1))?;
     bar.finish_and_clear();
+    plain::require_restored()?;
     let total = |is: fn(&Dropped) -> bool| all.iter().filter(|dropped| is(dropped)).count();
     let killed = total(|dropped| dropped.symptom.is_some());
     let survivors = total(|dropped| dropped.symptom.is_none() && !dropped.cut_short);

@@ -71,9 +71,15 @@ pub(super) fn directory(dir: &Path) -> anyhow::Result<PathBuf> {
     recover(&dir).map(|()| dir)
 }
 
-/// Puts back the contents that a killed run has moved out of a canonical directory.
+/// Puts back the contents that a killed run has moved out of a canonical directory, or out of one above it.
 pub(super) fn recover(dir: &Path) -> anyhow::Result<()> {
-    stash::recover(dir)?.map_or(Ok(()), |message| complain(&escape::word(&message)))
+    let outermost_first = Vec::from_iter(dir.ancestors()).into_iter().rev();
+    for dir in outermost_first {
+        if let Some(message) = stash::recover(dir)? {
+            complain(&escape::word(&message))?;
+        }
+    }
+    Ok(())
 }
 
 /// Exits the process if the state directory is removed or renamed.

@@ -25,7 +25,7 @@ use crate::explore::checker::CheckerOptions;
 use crate::explore::expect::Expect;
 use crate::record::session::{End, Recorded};
 use crate::sandbox::machine::Need;
-use crate::sandbox::privileges;
+use crate::sandbox::{privileges, write_limit};
 use crate::trace::recording::{Origin, Recording};
 use crate::trace::{file, location};
 
@@ -110,21 +110,23 @@ pub(super) fn test(args: &TestArgs) -> anyhow::Result<Exit> {
         return print_report(&args.search, &search(&scope, &options, &stop)?, &options);
     }
     let mut options = options(again(args, &recording)?);
-    if end != End::Ended {
-        // It would not exit this time either.
+    // A command that was killed would not exit this time either.
+    let can_rerun = end == End::Ended && (method.has_sandbox() || write_limit::is_supported());
+    if !can_rerun {
         options.checker.command.clear();
     }
     let mut explored = search(&scope, &options, &stop)?;
     let asked = match explored.0.broken.take() {
-        None if end != End::Ended => "the command is not run again",
+        None if !can_rerun => "the command is not run again",
         None => "the command must succeed when run again",
         Some(reason) => {
             options.checker.command.clear();
             let spent = Duration::from_secs_f64(explored.0.seconds);
             options.time = options.time.map(|time| time.saturating_sub(spent));
             explored = search(&scope, &options, &stop)?;
+            let limit = if method.has_sandbox() { "" } else { " with writes limited to the directory" };
             complain(&format!(
-                "the command fails when run again, even without a crash: {}",
+                "the command fails when run again{limit}, even without a crash: {}",
                 escape::word(&reason)
             ))?;
             "the command is not run again"

@@ -24,7 +24,7 @@ use crate::explore::footprint::{self, Footprint, RefusedMove};
 use crate::explore::options::Options;
 use crate::sandbox::namespaces;
 use crate::sandbox::temp_dirs::{self, TempDirs};
-use crate::sandbox::{machine, multi_dir};
+use crate::sandbox::{machine, multi_dir, write_limit};
 use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace, State};
 use crate::trace::recording::{Note, Recording};
 use crate::trace::shared;
@@ -122,6 +122,10 @@ pub fn serve(arguments: &[OsString]) -> anyhow::Result<()> {
     // Read it first: the mounts made next may hide it, and so may the new `/proc`.
     let (recording, constant) = shared::open(&options.trace)?;
     let mut worker = Worker::new(&options, &recording, warns)?;
+    // The user has asked for one run of the command, so further ones must leave no trace.
+    if machine::is_plain() && rules.is_default_check && !options.checker.command.is_empty() {
+        write_limit::apply(&options.at).context("limiting writes to the directory")?;
+    }
     worker.stage.fill_from(&constant);
     let lines = io::stdin().lock().lines();
     let mut jobs = lines.map(|line| anyhow::Ok(serde_json::from_str::<Job>(&line?).context("a job")?));

@@ -4,13 +4,14 @@
 //! directly in `/dev/shm`, which gets a new tmpfs. The directories that were in it stay visible and shared, because the
 //! user may keep programs or data there.
 
-use std::fs::{self, File};
+use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use anyhow::Context;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
+use rustix::fs::{CWD, FileType, Mode, mknodat};
 
 use crate::sandbox::path_fd::{at, named};
 
@@ -41,7 +42,8 @@ fn keep(entry: &fs::DirEntry, keep_files: bool) -> anyhow::Result<()> {
     } else if kind.is_dir() {
         fs::create_dir(&new)?;
     } else if keep_files || !kind.is_file() {
-        File::create(&new)?;
+        // The recorder would take an open for a write of the program.
+        mknodat(CWD, &new, FileType::RegularFile, Mode::RUSR, 0)?;
     } else {
         return Ok(());
     }

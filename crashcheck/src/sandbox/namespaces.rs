@@ -234,10 +234,10 @@ impl Supervised {
         self.processes.kill();
     }
 
-    /// Sends it SIGTERM, and waits until it has exited.
-    pub(crate) fn terminate(&self) {
+    /// Sends it SIGTERM, and returns its exit code.
+    pub(crate) fn terminate(&self) -> Option<i32> {
         self.processes.lock().iter().for_each(|pid| _ = kill(*pid, Signal::SIGTERM));
-        let _ = self.ended.recv();
+        self.ended.recv().ok()?.ok()
     }
 }
 

@@ -126,6 +126,8 @@ pub(crate) fn default_check_explains_what_it_finds_and_leaves_out() {
         .ends(1)
         .out_has("neither the old data of f");
     run("cp conf conf.1; : >conf").ends(1).out_has("neither the old data of conf");
+    run("exec 3>tmp; sync tmp; mv tmp conf; echo new >&3").ends(1).out_has("neither the old data of conf");
+    run("echo old >>conf; echo durable-ack old").ends(4).out_has("were there before");
     run("rm -f conf").ends(0).out_has("conf");
     run("mkdir -p new; sync .; echo job >a; sync a .; mv a new; sync new")
         .ends(1)

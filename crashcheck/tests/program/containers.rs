@@ -172,3 +172,31 @@ pub(crate) fn what_cannot_work_names_the_options() {
         test ! -e ran"#,
     );
 }
+
+pub(crate) fn rerun_changes_nothing_outside() {
+    check(
+        r#"fill; mkdir in; touch in/1 in/2 in/3
+        $root test --dir data -- sh -c "$synced; rm -f in/\$(ls in | head -1)"
+        [ "$(ls in | xargs)" = '2 3' ]
+        $root test --dir data -- sh -c 'for file in $(find . -name conf); do echo more >>$file; done'
+        [ "$(xargs <data/conf)" = 'new more' ]
+        $root test --dir data -- sh -c 'test -e data/done || { echo working >>log && mkdir data/done; }'"#,
+    );
+}
+
+pub(crate) fn failure_to_restore_is_no_pass() {
+    check(
+        r#"fill; record; hang
+        mkdir data/inner; ends 3 $root test --dir data/inner -- touch data/inner/a
+        kill -KILL $!; await '! ls -d .crashcheck-*'
+        ends 3 $root explore run.trace --check 'rm -rf ../.crashcheck-*; cat conf'"#,
+    )
+    .err_has("may not be back");
+}
+
+pub(crate) fn shared_memory_of_others_is_no_write() {
+    check(
+        r#"mount -t tmpfs none /dev/shm; echo 1 >/dev/shm/other; ./crashcheck test --dir data -- sh -c "$synced" >said
+        ! grep /dev/shm said"#,
+    );
+}

@@ -3,10 +3,13 @@
 use super::Trial;
 use crate::explain::coverage::{Durability, Shown};
 use crate::explore::expect::Expect;
+use crate::explore::expect::files::has_line;
 use crate::explore::worker::Purpose;
 use crate::explore::worker::control::Control;
 use crate::record::trace_writer::notes::meant_text;
 use crate::trace::crash_states::{CrashPoint, Loss};
+use crate::trace::recording::is_sync;
+use crashcheck_core::trace::Op;
 
 /// How many crash points an experiment tries, and how many single directory changes.
 const SAMPLES: usize = 12;
@@ -49,6 +52,16 @@ impl Trial<'_> {
         let last = Loss { cut: self.end(), ..Loss::default() };
         Ok(!self.ignored.is_empty()
             && self.rejects_for_acks(&last, Control { resets_ignored: true, ..self.at(last.cut) })?)
+    }
+
+    /// Whether the last acknowledged text is a line that the directory had at the start, and that was written again but not synced.
+    pub(super) fn acknowledges_unsynced_line(&self) -> bool {
+        let (Some(cut), Some(text)) = (self.acks.last(), self.recording.acks().last()) else { return false };
+        let writes_it = |op: &Op| matches!(op, Op::Write { data, .. } if data.split(|byte| *byte == b'\n').any(|line| line == text.as_bytes()));
+        let before = self.micro.steps[..*cut].iter().rev().map(|step| &step.op);
+        !text.is_empty()
+            && before.take_while(|op| !is_sync(op)).any(writes_it)
+            && has_line(&CrashPoint::at(self.micro, 0).state(&Loss::default()), text)
     }
 
     /// Some of the states that the program could leave without its syncs.

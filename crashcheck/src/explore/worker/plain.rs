@@ -30,6 +30,24 @@ pub(crate) const PLAIN: &str = "plain";
 /// With fewer free bytes, a disk counts as full.
 const LEAST_FREE: u64 = 64 << 10;
 
+static HAS_FAILED: AtomicBool = AtomicBool::new(false);
+
+/// Ends a supervisor, and waits until it has put the contents back.
+pub(super) fn end(supervisor: &namespaces::Supervised) {
+    // SIGTERM kills it only before it has moved anything.
+    let has_failed = supervisor.terminate().is_none_or(|code| code != 0 && code != 128 + SIGTERM);
+    HAS_FAILED.fetch_or(has_failed, Ordering::Relaxed);
+}
+
+/// Fails if a supervisor has, in which case no verdict may hide that.
+pub(crate) fn require_restored() -> anyhow::Result<()> {
+    ensure!(
+        !HAS_FAILED.load(Ordering::Relaxed),
+        "the directory's contents may not be back: check them, and run it again"
+    );
+    Ok(())
+}
+
 /// The supervisor's main function. Its worker inherits the pipes to crashcheck.
 pub(crate) fn supervise(arguments: &[OsString]) -> anyhow::Result<i32> {
     let [dir, options] = arguments else { bail!("this subcommand is internal to crashcheck") };

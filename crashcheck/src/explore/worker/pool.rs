@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
 
-use super::plain::PLAIN;
+use super::plain::{self, PLAIN};
 use super::queue::{MOST_EXTRA, Pace, Queue};
 use super::{Answer, Job, Purpose, Reply, WORK};
 use crate::explore::checker::Reason;
@@ -231,11 +231,7 @@ impl WorkerPool {
 impl Drop for WorkerPool {
     fn drop(&mut self) {
         self.jobs = None;
-        self.processes.iter().for_each(if machine::is_plain() {
-            Supervised::terminate
-        } else {
-            Supervised::kill
-        });
+        self.processes.iter().for_each(if machine::is_plain() { plain::end } else { Supervised::kill });
     }
 }
 

@@ -61,8 +61,9 @@ impl Published {
         Self(all)
     }
 
+    /// Whether the rule applies to all that a file holds in the end.
     pub(super) fn covers(&self, ino: Ino) -> bool {
-        self.0.contains_key(&ino)
+        self.0.get(&ino).into_iter().flatten().any(|contents| *contents.lengths.end() == contents.body.len)
     }
 
     pub(super) fn judge(&self, state: &State<'_>) -> Result<(), Reason> {

@@ -26,7 +26,7 @@ impl HeirSearch<'_> {
     pub(super) fn heirs(&self, path: &str, life: &Life, old: &Body) -> BTreeSet<Ino> {
         let end = match life.changes.first() {
             Some(first) => first.empties().then_some(first.step),
-            None => life.departures.first().copied(),
+            None => life.departures.first().copied().or_else(|| self.replaced_too_early(path)),
         };
         let Some(end) = end else { return BTreeSet::new() };
         let heirs = match self.lives.paths.get(path) {
@@ -38,6 +38,16 @@ impl HeirSearch<'_> {
             None => self.conversions(path, old, end),
         };
         if heirs.iter().any(|ino| self.is_updated_in_place(*ino, end)) { BTreeSet::new() } else { heirs }
+    }
+
+    /// The step that renames a file over a path before it has any data, as when a buffer has not been flushed.
+    fn replaced_too_early(&self, path: &str) -> Option<usize> {
+        let new = &self.lives.files[self.lives.holders[path].get(1)?];
+        let renamed = new.arrivals.first()?.step;
+        let written = new.changes.iter().find(|change| !change.empties())?.step;
+        let is_one_update = self.recording.acks_before(renamed) == self.recording.acks_before(written);
+        (new.is_new && renamed < written && is_one_update && new.syncs.last() < Some(&written))
+            .then_some(renamed)
     }
 
     /// The versions that were synced and acknowledged, and then rewritten or converted.
