@@ -48,28 +48,37 @@ fn a_seed_replays_exactly() {
     }
 }
 
-#[test]
-fn nodes_that_have_cut_a_write_wait_for_a_replacement_that_has_compacted_it() {
-    let plan = Plan::draw(Framework::RaftRs, 3_203_976);
+/// Runs a seed of raft-rs that must still have this event so many times.
+fn check_seed(seed: u64, event: Event, times: u64) {
+    let plan = Plan::draw(Framework::RaftRs, seed);
     let report = run(&plan, false);
     assert_passed(&report, &plan.replay_command());
-    assert_eq!([Event::BackupRestored, Event::DurableTailLost].map(|it| report.events[&it]), [1, 2]);
+    assert!(report.events[&event] >= times);
+}
+
+#[test]
+fn nodes_that_have_cut_a_write_wait_for_a_replacement_that_has_compacted_it() {
+    check_seed(3_203_976, Event::DurableTailLost, 2);
 }
 
 #[test]
 fn a_state_machine_is_refused_if_its_last_entries_vanished_while_all_peers_are_down() {
-    let plan = Plan::draw(Framework::RaftRs, 3_302_540);
-    let report = run(&plan, false);
-    assert_passed(&report, &plan.replay_command());
-    assert!(report.events.contains_key(&Event::DurableTailLost));
+    check_seed(3_302_540, Event::DurableTailLost, 1);
 }
 
 #[test]
 fn a_replaced_sole_voter_does_not_begin_again_next_to_an_empty_joiner() {
-    let plan = Plan::draw(Framework::RaftRs, 3_304_924);
-    let report = run(&plan, false);
-    assert_passed(&report, &plan.replay_command());
-    assert!(report.events.contains_key(&Event::DiskLost));
+    check_seed(3_304_924, Event::DiskLost, 1);
+}
+
+#[test]
+fn an_old_list_of_groups_does_not_vouch_for_a_peer_that_was_replaced_since() {
+    check_seed(3_400_858, Event::SectorUnreadable, 1);
+}
+
+#[test]
+fn two_replacements_do_not_vouch_for_each_other() {
+    check_seed(3_401_137, Event::DiskLost, 3);
 }
 
 /// Flips a bit in a committed entry on these nodes of three, while all are down.

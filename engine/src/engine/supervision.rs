@@ -134,8 +134,9 @@ impl<V: Vfs> Engine<V> {
     }
 
     /// The groups in which this node may have dealt with another.
-    pub(crate) fn used_groups(&self) -> Vec<u64> {
-        let is_used = |it: Vitals| it.term > 0 || it.last.index.0 > 1;
+    pub(crate) fn used_groups(&self, counts_recovering: bool) -> Vec<u64> {
+        let is_used =
+            |it: Vitals| it.term > 0 || it.last.index.0 > 1 || (counts_recovering && it.is_recovering);
         let groups = self.groups().into_iter().filter(|id| self.vitals(*id, *id).is_ok_and(is_used));
         groups.map(|id| id.0).collect()
     }

@@ -41,7 +41,7 @@ pub(crate) struct Extension {
     /// Each member that the sender has [seen](super::sightings) take part, with the id of that replica.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub sightings: Vec<(u64, u32)>,
-    /// The sender is catching up, and knows that its node has had another replica of the group.
+    /// The sender is catching up, and a peer has shown that its node may have had another replica of the group.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub had_earlier_replica: bool,
     /// If the group is empty and cannot vote yet, the members that it would begin with.

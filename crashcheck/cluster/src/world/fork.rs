@@ -50,9 +50,17 @@ impl World {
         self.wait(self.env.millis(0..2000)).await;
         self.start_soon(odd);
         self.wait(MEETING).await;
-        let view = self.env.process(odd).and_then(|process| process.application.view(group));
+        // On a slow network, each restart runs Raft until a majority has refused it again.
+        let is_running = |world: &Self| {
+            world
+                .env
+                .process(odd)
+                .and_then(|process| process.application.view(group))
+                .is_some_and(|view| view.is_running)
+        };
+        let has_stopped = !is_running(self) || self.until(MEETING, |world| !is_running(world)).await;
         let has_changed = self.stored(odd, group).is_some_and(|status| status.commit.0 > last);
-        if has_changed || view.is_some_and(|view| view.is_running) {
+        if has_changed || !has_stopped {
             self.env.fail(Kind::ForkUnnoticed, format_args!("node {odd} takes part with another history"));
         }
         self.crash(odd, Exit::Kill, None);

@@ -14,6 +14,8 @@ use crate::step::Change;
 
 /// How long a group stays closed after its supervisor has given up.
 const REOPEN_DELAY: Duration = Duration::from_secs(3);
+/// How much later a node may learn that it is stale, if its first calls have failed.
+const PROBE_BACKOFF: Duration = Duration::from_secs(2);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A replica that a node is meant to have.
@@ -39,6 +41,8 @@ pub(super) struct Placement {
     is_removed: bool,
     /// It has taken part since the node last forgot something.
     pub(super) is_current: bool,
+    /// From when the node must know whether it has forgotten something.
+    aware_at: Duration,
     pub(super) opens_at: Duration,
     /// What the operator saw last.
     condition: String,
@@ -170,7 +174,11 @@ impl World {
         let is_suspect = has_returned
             || placement.is_declared_early
             || (placement.is_declared && context.disk.exposure().amnesia);
-        placement.is_current |= view.is_running && !is_unaware && (view.applied > 1 || !is_suspect);
+        if is_unaware {
+            placement.aware_at = context.env.now() + PROBE_BACKOFF;
+        }
+        placement.is_current |=
+            view.is_running && context.env.now() >= placement.aware_at && (view.applied > 1 || !is_suspect);
         if placement.is_current && !context.disk.exposure().media_fault && process.is_stale(group) {
             context.fail(Kind::NeedlessRefusal, group, "it counts as stale");
         }

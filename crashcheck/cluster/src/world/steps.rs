@@ -189,6 +189,7 @@ impl World {
                 self.groups.iter().for_each(|group| backup.delete_saved(*group));
             }
             self.replace_store(id);
+            backup.expose(|exposure| exposure.amnesia = true);
             self.strike(|world| world.node(id).disk = backup);
         }
     }

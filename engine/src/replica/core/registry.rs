@@ -78,7 +78,7 @@ impl Registry {
         self.sessions.values_mut().for_each(|session| session.has_recorded = false);
     }
 
-    pub(super) fn has_past(&self) -> bool {
+    pub(crate) fn has_past(&self) -> bool {
         self.generation() > 0 || (self.is_replacement && !self.is_automatic)
     }
 
@@ -88,6 +88,18 @@ impl Registry {
 
     pub(crate) fn remembers(&self, node: u64) -> bool {
         self.stores.marks.contains_key(&node)
+    }
+
+    pub(super) fn knows_other_store(&self, node: u64, mark: &Mark) -> bool {
+        self.stores
+            .marks
+            .get(&node)
+            .is_some_and(|known| known.store != mark.store || known.generation != mark.generation)
+    }
+
+    /// Whether this node has lost a store, and no peer has said which groups that had.
+    pub(crate) fn has_unknown_groups(&self) -> bool {
+        self.has_past() && self.groups.lists.is_empty()
     }
 
     /// A peer that sends no greetings needs no introduction.

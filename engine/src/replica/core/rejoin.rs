@@ -277,11 +277,22 @@ impl GroupCore {
             && self.contacts.iter().map(Contact::node).all(|node| registry.groups.lists.contains_key(&node))
     }
 
+    /// Whether a peer that cannot vote yet has never had the group. Its list may be old, or from a store that it has lost since, so
+    /// its present state must agree.
+    fn is_new_to(&self, peer: &Summary, store: &StoreCore) -> bool {
+        store.registry.had_group(peer.node, self.group.0) == Some(false)
+            && peer
+                .greeting()
+                .is_some_and(|greeting| !store.registry.knows_other_store(peer.node, &greeting.mark))
+            && peer.last < FIRST_ENTRY.0
+            && !peer.had_earlier_replica()
+    }
+
     fn has_any_past(&self, trouble: &Trouble, store: &StoreCore) -> bool {
         let has_past = |peer: &Summary| {
             peer.is_recovering
                 && peer.greeting().is_none_or(|greeting| greeting.has_past)
-                && store.registry.had_group(peer.node, self.group.0) != Some(false)
+                && !self.is_new_to(peer, store)
         };
         self.had_earlier_replica
             || store.registry.has_past()
@@ -316,10 +327,8 @@ impl GroupCore {
     fn can_compare(&self, trouble: &Trouble, store: &StoreCore, facts: &Facts, voters: &[Vec<u64>]) -> bool {
         let is_current = |node: &u64| current(trouble).any(|peer| peer.node == *node);
         let may_have_had_group = |node: u64| {
-            let shows_it = |peer: &Summary| {
-                peer.sighting_of(node).is_some() || (peer.node == node && peer.had_earlier_replica())
-            };
-            store.registry.had_group(node, self.group.0) != Some(false) || trouble.summaries().any(shows_it)
+            !trouble.summaries().any(|peer| peer.node == node && self.is_new_to(peer, store))
+                || trouble.summaries().any(|peer| peer.sighting_of(node).is_some())
         };
         let may_have_forgotten = |node: &u64| !is_current(node) && may_have_had_group(*node);
         let is_unwritten = is_unwritten(trouble, facts);

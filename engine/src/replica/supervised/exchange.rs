@@ -50,7 +50,8 @@ impl<V: Vfs> Supervised<V> {
         let outline = self.with(|core, store| {
             extension.corrupt_snapshot = core.corrupt_snapshot(&facts);
             extension.digest = core.publish(store, &facts).digest;
-            extension.had_earlier_replica = core.had_earlier_replica && facts.must_catch_up();
+            let was_listed = store.registry.has_past() && store.registry.is_listed(self.replica.log.0);
+            extension.had_earlier_replica = (core.had_earlier_replica || was_listed) && facts.must_catch_up();
             let registry = &mut store.registry;
             registry.own.position = registry.own.position.max(position);
             extension.is_barred = facts.is_stale || facts.store_generation != registry.generation();
@@ -254,7 +255,8 @@ impl<V: Vfs> Supervised<V> {
             registry.is_active() && registry.recognizes(recollection.node, &request.mark)
         };
         if is_wanted && is_due(&lock(&self.store.core).registry) {
-            let used = self.replica.engine.used_groups();
+            let has_unknown_groups = lock(&self.store.core).registry.has_unknown_groups();
+            let used = self.replica.engine.used_groups(has_unknown_groups);
             // This node's own earlier stores may have had further groups.
             recollection.groups =
                 Some(GroupList::union(used, lock(&self.store.core).registry.groups.lists.values()));
