@@ -61,6 +61,15 @@ impl Context {
             .any(|it| it.node == self.node && it.group == group && it.opened_at == now && !it.saw_tear)
     }
 
+    /// Such a node may have been the only one with the history id.
+    fn has_left_in_first_term(&self, group: u64) -> bool {
+        let stored = self.env.process(self.node).and_then(|process| process.stored(group));
+        !self.env.members(group).contains(self.node)
+            && stored.is_some_and(|status| {
+                Some(status.last.term.0) == self.env.history(group, |history| history.term(2))
+            })
+    }
+
     /// Checks the error of a call. `cause` is the engine's error inside it.
     pub(crate) fn check_error(&self, group: u64, cause: Option<&Error>, error: impl Display) {
         self.judge(group, cause.and_then(|cause| self.excuse_for(cause)), error);
@@ -100,6 +109,9 @@ impl Context {
                 self.env.count(Event::RemovedNodeStopped);
             }
             End::Fault(Fault::OtherHistory) if self.is_outcast(group) => {}
+            End::Fault(Fault::OtherHistory) if self.has_left_in_first_term(group) => {
+                self.env.count(Event::RemovedNodeStopped)
+            }
             // It may have left before any other member had a supervisor to take its history id. They then choose another.
             End::Fault(fault @ Fault::OtherHistory) if !self.env.members(group).contains(self.node) => {
                 let is_upgrade = self.env.config.nodes.iter().any(|habits| habits.starts_unsupervised);
