@@ -156,7 +156,7 @@ impl Case {
             &format!("[ ! -e $D/tmp ] || {{ {message}; exit 1; }}\n{}", REPLACED.check),
             "$CRASHCHECK_DIR",
         );
-        self.options.extend(["--baseline", "known.json"]);
+        self.options.extend(["--ratchet", "known.json"]);
         let mut always_omitted = Vec::new();
         if self.rng.bool() {
             // The program then ends with its rename.

@@ -17,6 +17,7 @@ const NEWEST: u32 = 467;
 /// The offsets of the fields of `seccomp_data`.
 const NUMBER_AT: u32 = 0;
 const ARCH_AT: u32 = 4;
+const FOURTH_ARGUMENT_AT: u32 = 40;
 
 /// A system call that a thread is about to make.
 #[derive(Clone, Copy, Debug)]
@@ -145,16 +146,43 @@ impl Listener {
     }
 }
 
-/// A BPF program in which every test falls through to "notify" or skips that instruction.
+/// A BPF program in which every test falls through to its result or skips it.
 fn filter(calls: &[i64]) -> Vec<sock_filter> {
     let instruction = |code: u32, k, jt, jf| sock_filter { code: code as u16, jt, jf, k };
     let load = |at| instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, at, 0, 0);
     let notify = instruction(libc::BPF_RET, libc::SECCOMP_RET_USER_NOTIF, 0, 0);
+    let allow = instruction(libc::BPF_RET, libc::SECCOMP_RET_ALLOW, 0, 0);
     let notify_if = |test: u32, value| [instruction(libc::BPF_JMP | test, value, 0, 1), notify];
     let mut program =
         vec![load(ARCH_AT), instruction(libc::BPF_JMP | libc::BPF_JEQ, ARCH, 1, 0), notify, load(NUMBER_AT)];
     program.extend(notify_if(libc::BPF_JGT, NEWEST));
+    // musl's allocator maps memory while it holds a lock that the listener needs too, so that call must never wait.
+    program.extend([
+        instruction(libc::BPF_JMP | libc::BPF_JEQ, libc::SYS_mmap as u32, 0, 3),
+        load(FOURTH_ARGUMENT_AT),
+        instruction(libc::BPF_JMP | libc::BPF_JSET, libc::MAP_ANONYMOUS.cast_unsigned(), 0, 1),
+        allow,
+        load(NUMBER_AT),
+    ]);
     program.extend(calls.iter().flat_map(|call| notify_if(libc::BPF_JEQ, *call as u32)));
-    program.push(instruction(libc::BPF_RET, libc::SECCOMP_RET_ALLOW, 0, 0));
+    program.push(allow);
     program
+}
+
+#[cfg(test)]
+mod tests {
+    use memmap2::{MmapMut, MmapRaw};
+
+    use super::*;
+
+    #[test]
+    fn only_the_mapping_of_a_file_waits_for_the_listener() {
+        nix::sys::prctl::set_no_new_privs().unwrap();
+        let file = tempfile::tempfile().unwrap();
+        file.set_len(100).unwrap();
+        let mut lengths = Vec::new();
+        let map_both = || (MmapMut::map_anon(200).unwrap(), MmapRaw::map_raw(&file).unwrap());
+        listen(&[libc::SYS_mmap], map_both, |call| lengths.push(call.arguments[1])).unwrap();
+        assert_eq!(lengths, [100]);
+    }
 }

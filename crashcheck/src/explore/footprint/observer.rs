@@ -35,7 +35,7 @@ enum Reveals {
     Length,
     /// A position, which may depend on the length or on holes.
     Seek,
-    /// All of the file that `mmap` maps, if any.
+    /// All of the file that `mmap` maps. The filter lets anonymous mappings pass.
     Mapping,
     /// The length of the file at a path, which is relative to a descriptor if there is one. A rename or a link counts
     /// too, because a concurrent call could reach the file under a path that led nowhere when it was looked at here.
@@ -162,7 +162,6 @@ impl Observer {
         let [_, _, count, fourth, ..] = call.arguments;
         let path = match reveals {
             Reveals::Anything => return Err(ErrorKind::Unsupported.into()),
-            Reveals::Mapping if int(fourth) & libc::MAP_ANONYMOUS != 0 => return Ok(()),
             Reveals::Seek if int(count) == libc::SEEK_SET => return Ok(()),
             Reveals::Mapping => descriptor(call, 4),
             Reveals::Contents(fd) => descriptor(call, fd),
