@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::World;
 use crate::application::Request;
-use crate::config::SnapshotSource;
+use crate::config::{Ids, SnapshotSource};
 use crate::damage::{inflict, locate};
 use crate::env::lock;
 use crate::report::Event;
@@ -211,7 +211,9 @@ impl World {
     }
 
     fn split(&mut self) {
-        let most = MAX_GROUPS.min(self.env.config.segment_bytes / SEGMENT_BYTES_PER_GROUP);
+        // Names make the votes and the supervisors' records longer.
+        let spare = u64::from(self.env.config.ids == Ids::Names);
+        let most = MAX_GROUPS.min(self.env.config.segment_bytes / SEGMENT_BYTES_PER_GROUP - spare);
         if (self.groups.len() as u64) < most {
             self.env.count(Event::GroupSplit);
             self.create_group(&self.env.members(self.group).voters);
