@@ -64,8 +64,9 @@ impl Case {
     /// Adds a checker that looks for the store in `dir`.
     fn check_with(&mut self, check: &str, dir: &str) {
         let prelude = format!("D={dir}; acked() {{ grep -qx $1 $CRASHCHECK_ACKS; }}");
-        self.fixture.write("check", format!("{prelude}\n{check}\n"));
-        self.options.extend(["--check", "sh -e check"]);
+        self.fixture.write("check", format!("#!/bin/sh -e\n{prelude}\n{check}\n"));
+        self.shell("chmod +x check");
+        self.options.extend(["--check", "./check"]);
     }
 
     fn arguments(&self) -> Vec<&'static str> {
@@ -77,7 +78,7 @@ impl Case {
     fn run_release(&self) -> Option<i32> {
         let mut command = Command::new(self.release.as_ref()?);
         let Ran { code, err, .. } = finish(command.args(self.arguments()).current_dir(&self.fixture.home));
-        assert_ne!(code, 2, "{err}");
+        assert!(!matches!(code, 2 | 3), "{err}");
         Some(code)
     }
 
