@@ -31,10 +31,8 @@ pub(super) struct Placement {
     pub(super) successor: Option<(Box<Self>, Duration)>,
     /// The application creates it with `create_new_group`, although the node has had it before.
     pub(super) vouches: bool,
-    /// It joins an existing group, and was created with `create_new_group`.
+    /// It was created with `create_new_group`.
     is_declared: bool,
-    /// It was created with `create_new_group` in a replacement that was still catching up.
-    is_declared_early: bool,
     /// Since when it has been a member with a history id and a committed entry.
     pub(super) established_at: Option<Duration>,
     /// It has stopped as removed, and stays closed until it is added again.
@@ -59,9 +57,7 @@ impl Placement {
     fn open(&mut self, process: &Process, group: u64) -> anyhow::Result<()> {
         let may_vouch = process.context.env.config.launch == Launch::Operator;
         if (self.vouches || (may_vouch && self.is_new)) && process.stored(group).is_none() {
-            self.is_declared = self.first_voters.is_empty();
-            self.is_declared_early =
-                process.application.engine().status().groups.values().any(|it| it.recovering);
+            self.is_declared = true;
             process.application.engine().create_new_group(GroupId(group))?;
         }
         self.is_new = false;
@@ -171,9 +167,7 @@ impl World {
         placement.watch(process, group, &view);
         // A peer that has missed the node's absence still remembers its earlier replica. And a replacement that joins an older
         // group cannot know that its lost store was no member, nor can one whose peers had the group before they met it.
-        let is_suspect = has_returned
-            || placement.is_declared_early
-            || (placement.is_declared && context.disk.exposure().amnesia);
+        let is_suspect = has_returned || (placement.is_declared && context.disk.exposure().amnesia);
         if is_unaware {
             placement.aware_at = context.env.now() + PROBE_BACKOFF;
         }
