@@ -81,6 +81,11 @@ fn two_replacements_do_not_vouch_for_each_other() {
     check_seed(3_401_137, Event::DiskLost, 3);
 }
 
+#[test]
+fn a_restored_state_that_is_ahead_of_its_log_repairs_corrupt_snapshots() {
+    check_seed(4_103_126, Event::BackupRestored, 1);
+}
+
 /// Flips a bit in a committed entry on these nodes of three, while all are down.
 fn corrupt_while_down(framework: Framework, who: Who) -> Report {
     let steps = vec![

@@ -262,7 +262,7 @@ impl<V: Vfs> Session<'_, V> {
         let Supervisor { core, group, .. } = self.supervisor;
         let Some(summary) = core.summary_of(peer) else { return Ok(Outcome::Failed) };
         if !self.supervisor.has_first_state()? {
-            group.switch_to_durable_state(group.applied()?.max(1))?;
+            self.resume_from_durable_state(peer, summary.commit)?;
         }
         while let Some(token) = group.rejoin_token()? {
             let next = group.status()?.last.index.0 + 1;
@@ -290,6 +290,22 @@ impl<V: Vfs> Session<'_, V> {
             }
         }
         Ok(Outcome::Finished)
+    }
+
+    /// Continues a restored log from the application's own state, which may be the last intact copy. If that state was backed up
+    /// later than the store, the log first takes the entries in between from a peer that has committed up to `commit`.
+    fn resume_from_durable_state(&mut self, peer: u64, commit: u64) -> Result<()> {
+        let group = &self.supervisor.group;
+        let Some(application) = &group.external else { return Ok(()) };
+        let end = application.installed_index()?.min(commit);
+        loop {
+            let last = group.status()?.last.index.0;
+            // An empty log does not show which history that state belongs to.
+            let is_behind = (1..end).contains(&last);
+            if !(is_behind && self.append_committed(peer, last + 1..=end)? && self.may_fetch_more()) {
+                return group.switch_to_durable_state(group.applied()?.max(1));
+            }
+        }
     }
 
     /// Returns whether the peer has supplied the first entry of the range.
