@@ -26,7 +26,7 @@ pub struct FoundSettings {
     /// Only compare them, and say what may be lost
     #[arg(long)]
     dry_run: bool,
-    /// The id of the new cluster, which must differ from the old one
+    /// The id of the new cluster, which must differ from the old one, and should be higher
     #[arg(long, required_unless_present = "dry_run")]
     cluster: Option<u64>,
     /// The id of the node that gets the data, in hexadecimal
@@ -108,6 +108,11 @@ fn run(settings: &FoundSettings, runtime: &Runtime) -> anyhow::Result<()> {
     })?;
     // The guard of an earlier attempt would refuse the new store.
     drop(std::fs::remove_file(guard_of(dir)?));
+    if *cluster < report.source.cluster {
+        println!(
+            "the cluster id is lower than the old one, so pass --cluster {cluster} at every start of every node"
+        );
+    }
     let listed: Vec<_> = members.iter().map(|(id, node)| format!("{id:x}={}", node.addr)).collect();
     let common = format!("--intent auto --members {}", listed.join(","));
     println!("founded cluster {cluster} in {}; keep the nodes of the old cluster stopped", dir.display());

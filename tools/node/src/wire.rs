@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Mutex, OnceLock};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -26,6 +26,7 @@ mod tests;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 const MAX_WARNINGS: usize = 32;
+const MAX_CALLING_CLUSTERS: usize = 32;
 const MAX_HANDSHAKE_BYTES: usize = 256;
 const MAX_MESSAGE_BYTES: usize = 32 << 20;
 
@@ -88,13 +89,20 @@ pub(crate) struct Introduction {
     pub(crate) has_data: bool,
 }
 
+/// A call that has proved the secret.
+#[derive(Clone, Copy)]
+pub(crate) struct Call {
+    pub(crate) cluster: u64,
+    pub(crate) at: Instant,
+}
+
 /// This node's credentials, and its idle connections to other nodes.
 pub(crate) struct Peers {
     cluster: u64,
     id: u64,
     key: [u8; 32],
-    /// While the cluster is unknown, that of a member which has called this node.
-    pub(crate) caller_cluster: OnceLock<u64>,
+    /// The first call from each cluster that has this node as a member, in order.
+    first_calls: Mutex<Vec<Call>>,
     names: names::Names,
     idle: Mutex<HashMap<(u64, String), Vec<Connection>>>,
     warned: Mutex<HashMap<String, Instant>>,
@@ -106,7 +114,7 @@ impl Peers {
             cluster,
             id,
             key: blake3::derive_key("seawall-node peer handshake 1", secret),
-            caller_cluster: OnceLock::new(),
+            first_calls: Mutex::default(),
             names: names::Names::default(),
             idle: Mutex::default(),
             warned: Mutex::default(),
@@ -183,6 +191,17 @@ impl Peers {
         }
     }
 
+    fn note_call(&self, cluster: u64) {
+        let mut calls = lock(&self.first_calls);
+        if calls.len() < MAX_CALLING_CLUSTERS && calls.iter().all(|call| call.cluster != cluster) {
+            calls.push(Call { cluster, at: Instant::now() });
+        }
+    }
+
+    pub(crate) fn first_calls(&self) -> Vec<Call> {
+        lock(&self.first_calls).clone()
+    }
+
     /// Authenticates an incoming connection. Returns `None` if the caller only wanted an introduction.
     pub(crate) async fn accept(&self, stream: TcpStream, has_data: bool) -> io::Result<Option<Connection>> {
         let (mut connection, challenge) = (Connection::new(stream)?, nonce()?);
@@ -192,10 +211,14 @@ impl Peers {
         };
         let nonces = [challenge, hello.nonce];
         let is_inquiry = hello.callee == UNKNOWN;
-        let verdict = if !is_inquiry && self.cluster == UNKNOWN && hello.cluster != UNKNOWN {
-            if self.proof_in(hello.cluster, "caller", self.id, nonces) == hello.proof {
-                self.caller_cluster.get_or_init(|| hello.cluster);
-            }
+        let is_from_member = !is_inquiry && hello.cluster != UNKNOWN;
+        if is_from_member
+            && [UNKNOWN, hello.cluster].contains(&self.cluster)
+            && self.proof_in(hello.cluster, "caller", self.id, nonces) == hello.proof
+        {
+            self.note_call(hello.cluster);
+        }
+        let verdict = if is_from_member && self.cluster == UNKNOWN {
             Err(io::Error::other("it is still asking its seeds for the cluster's id"))
         } else if hello.cluster != self.cluster_for(hello.callee) {
             Err(refuse(

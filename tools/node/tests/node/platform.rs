@@ -160,6 +160,56 @@ async fn a_joiner_learns_the_cluster_id_unless_its_seeds_disagree() {
 }
 
 #[tokio::test]
+async fn a_wiped_member_whose_seeds_have_all_left_catches_up_from_its_callers() {
+    let mut cluster = begun(7).await;
+    let gone = [8, 9].map(|n| cluster.address(n, 2380)).join(",");
+    cluster.kill(3);
+    shell(&cluster, "rm -r 3 3.guard");
+    cluster.start(3, &format!("{AUTO} --members {},{gone}", cluster.address(3, 2380)));
+    check_keys(&cluster, &["first"]).await;
+    cluster.kill(1);
+    cluster.put(3, "second", "yes").await;
+}
+
+#[tokio::test]
+async fn empty_nodes_follow_a_founding_and_never_return_to_the_old_cluster() {
+    let mut cluster = Cluster::new(2);
+    let flags = format!("{AUTO} --members {},{}", cluster.address(1, 2380), cluster.address(2, 2380));
+    (1..=2).for_each(|n| cluster.start(n, &flags));
+    cluster.put(1, "first", "yes").await;
+
+    // Node 2 loses its volume, and creates an empty store of the old cluster before the founding.
+    cluster.kill(2);
+    shell(&cluster, "mv 2 old2");
+    cluster.start(2, &flags);
+    eventually("an empty store", async || cluster.store(2).join("IDENTITY").exists().then_some(())).await;
+    (1..=2).for_each(|n| cluster.kill(n));
+    shell(&cluster, "mv 1 old1");
+    let (succeeded, output) = crate::operator::found(&cluster, "--from old1 --cluster 2 --id 1 --dir 1");
+    assert!(succeeded, "{output}");
+    (1..=2).for_each(|n| cluster.start(n, &flags));
+    logged(&cluster, 2, "move that store aside").await;
+    cluster.kill(2);
+    shell(&cluster, "rm -r 2");
+    cluster.start(2, &flags);
+    cluster.put(1, "second", "yes").await;
+    let is_recorded = async || {
+        fs::read_to_string(cluster.store(1).with_extension("guard")).ok().filter(|it| it.contains("[2,1]"))
+    };
+    eventually("the guard file has the new cluster", is_recorded).await;
+
+    // The founder is wiped while the old volume of node 2 is mounted.
+    (1..=2).for_each(|n| cluster.kill(n));
+    shell(&cluster, "rm -r 1 && mv 2 new2 && mv old2 2");
+    (1..=2).for_each(|n| cluster.start(n, &flags));
+    logged(&cluster, 1, "has run in a later one").await;
+    cluster.kill(2);
+    shell(&cluster, "rm -r 2 && mv new2 2");
+    cluster.start(2, &flags);
+    assert_eq!(cluster.get(1, "second").await, b"yes");
+}
+
+#[tokio::test]
 async fn a_second_cluster_of_wiped_nodes_stops_when_the_member_with_the_data_returns() {
     let mut cluster = begun(1).await;
     // A start records the peers at once.
