@@ -5,6 +5,7 @@ pub(crate) mod crash_watch;
 pub(crate) mod descendants;
 pub(crate) mod ipc;
 pub(crate) mod machine;
+mod mount_table;
 pub mod multi_dir;
 pub mod namespaces;
 pub(crate) mod network;

@@ -18,7 +18,6 @@ pub use crate::explore::options::{Failure, GRACE, Options, Tally};
 use crate::explore::rerun::Reruns;
 use crate::explore::search::Space;
 use crate::explore::worker::WorkerPool;
-use crate::sandbox::machine;
 use crate::trace::crash_states::{Loss, MicroTrace};
 use crate::trace::file;
 use crashcheck_core::doubt::{Advance, Doubt};
@@ -73,16 +72,13 @@ pub(crate) fn explore_within(
     let mut workers = WorkerPool::start_with(&recording, options, &rules)?;
     let end = time.map(|time| begun + time + GRACE);
     workers.until(end);
-    let micro =
-        MicroTrace::of(&recording, options.profile, options.unit).ignoring(&scope.ignored, &recording.trace);
+    let micro = MicroTrace::of(&recording, options.profile, options.unit)
+        .ignoring(&scope.ignored, &recording.trace)
+        .tracking_files(options.checker.expect == Some(Expect::Files));
     let complete = Loss { cut: micro.steps.len(), ..Loss::default() };
     let (mut reruns, limit) = (Reruns::default(), Duration::from_millis(options.checker.limit_millis));
     let mut control = reruns.control(complete, limit, &mut |loss| workers.ask(loss))?;
-    if machine::is_plain()
-        && scope.is_default_check
-        && control == Some(Ok(()))
-        && options.checker.then.is_none()
-    {
+    if scope.is_default_check && control == Some(Ok(())) && options.checker.then.is_none() {
         // The command may have to write outside the directory only while it has work to do.
         control = workers.ask(&Loss::default())?;
     }
@@ -117,6 +113,11 @@ pub(crate) fn explore_within(
             coverage.unjudged_files = Files::with_rules(&explored.recording, &micro, &rules).unjudged(&micro);
             coverage.unjudged_files.retain(|path| !scope.ignored.matches(path));
         }
+    }
+    // All states have the same files, so a failure could only come from data that is elsewhere.
+    if !(scope.without_controls || explored.recording.changes()) && explored.recording.before.is_empty() {
+        explored.seconds = begun.elapsed().as_secs_f64();
+        return Ok((explored, coverage));
     }
     let kinds = classes::kinds(&explored.recording, &micro);
     let space = Space::within(&micro, &kinds, cuts, &first, options.reach);

@@ -12,6 +12,7 @@ use serde::Serialize;
 use crate::campaign::explore::Options;
 use crate::console::Missing;
 use crate::explain::classes::{kinds, words};
+use crate::explore::expect::Expect;
 use crate::explore::rerun::{Rerun, Reruns};
 use crate::explore::search::{Search, Space, Stage};
 use crate::explore::worker::WorkerPool;
@@ -86,6 +87,7 @@ pub fn mutate(
 
 fn micro(trace: &Trace, options: &Options) -> MicroTrace {
     MicroTrace::new(trace, options.profile, options.unit)
+        .tracking_files(options.checker.expect == Some(Expect::Files))
 }
 
 /// Looks for a failing state that `whole`, the trace with the sync, does not allow.

@@ -25,7 +25,8 @@ use crate::explore::checker::CheckerOptions;
 use crate::explore::expect::Expect;
 use crate::record::session::{End, Recorded};
 use crate::sandbox::machine::Need;
-use crate::sandbox::{privileges, write_limit};
+use crate::sandbox::privileges;
+use crate::sandbox::write_limit::{self, WriteLimit};
 use crate::trace::recording::{Origin, Recording};
 use crate::trace::{file, location};
 
@@ -111,8 +112,10 @@ pub(super) fn test(args: &TestArgs) -> anyhow::Result<Exit> {
     }
     let mut options = options(again(args, &recording)?);
     // A command that was killed would not exit this time either.
-    let can_rerun = end == End::Ended && (method.has_sandbox() || write_limit::is_supported());
-    if !can_rerun {
+    let can_rerun = end == End::Ended && (method.has_sandbox() || write_limit::has_landlock());
+    if can_rerun {
+        write_limit::set(Some(WriteLimit { outside: recording.metadata.context.outside.clone() }));
+    } else {
         options.checker.command.clear();
     }
     let mut explored = search(&scope, &options, &stop)?;
@@ -121,12 +124,12 @@ pub(super) fn test(args: &TestArgs) -> anyhow::Result<Exit> {
         None => "the command must succeed when run again",
         Some(reason) => {
             options.checker.command.clear();
+            write_limit::set(None);
             let spent = Duration::from_secs_f64(explored.0.seconds);
             options.time = options.time.map(|time| time.saturating_sub(spent));
             explored = search(&scope, &options, &stop)?;
-            let limit = if method.has_sandbox() { "" } else { " with writes limited to the directory" };
             complain(&format!(
-                "the command fails when run again{limit}, even without a crash: {}",
+                "the command fails when run again with writes limited to the directory, even without a crash: {}",
                 escape::word(&reason)
             ))?;
             "the command is not run again"

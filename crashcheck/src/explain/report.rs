@@ -208,6 +208,8 @@ fn notes(explored: &Explored, options: &Options) -> impl Iterator<Item = String>
         next.map(|next| {
             let how = match (advice::offers("--resume"), MemoryFile::is_one(&options.trace)) {
                 (true, _) => format!("continue with --resume {next}"),
+                // `explore` cannot use the recorded command as its checker.
+                (false, _) if options.checker.cwd.is_some() => "allow more --seconds or --states".to_owned(),
                 (false, true) => {
                     format!("with a recording from -o, continue with `crashcheck explore --resume {next}`")
                 }

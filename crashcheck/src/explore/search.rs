@@ -127,7 +127,7 @@ pub(crate) fn notes_before(micro: &MicroTrace) -> Vec<u64> {
 
 /// A hash of all that a checker sees of a state: its contents and the notes before it.
 pub(crate) fn state_hash(point: &mut CrashPoint<'_>, loss: &Loss, notes: &[u64]) -> u128 {
-    mix(point.state(loss).hash(), notes[loss.cut])
+    mix(point.visible_hash(loss), notes[loss.cut])
 }
 
 /// The search space of a recording.

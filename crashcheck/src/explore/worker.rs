@@ -24,7 +24,8 @@ use crate::explore::footprint::{self, Footprint, RefusedMove};
 use crate::explore::options::Options;
 use crate::sandbox::namespaces;
 use crate::sandbox::temp_dirs::{self, TempDirs};
-use crate::sandbox::{machine, multi_dir, write_limit};
+use crate::sandbox::write_limit::{self, WriteLimit};
+use crate::sandbox::{machine, multi_dir};
 use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace, State};
 use crate::trace::recording::{Note, Recording};
 use crate::trace::shared;
@@ -114,17 +115,16 @@ pub type Answer = anyhow::Result<Option<Result<(), Reason>>>;
 pub fn serve(arguments: &[OsString]) -> anyhow::Result<()> {
     namespaces::die_with_parent()?;
     let given = arguments.first().context("a worker has options")?.as_encoded_bytes();
-    let (options, warns, rules): (Options, bool, Rules) =
+    let (options, warns, rules, limit): (Options, bool, Rules, Option<WriteLimit>) =
         serde_json::from_slice(given).context("a worker's options")?;
     if arguments.get(1).is_some_and(|word| word == plain::PLAIN) {
         machine::set_plain();
     }
     // Read it first: the mounts made next may hide it, and so may the new `/proc`.
     let (recording, constant) = shared::open(&options.trace)?;
-    let mut worker = Worker::new(&options, &recording, warns)?;
-    // The user has asked for one run of the command, so further ones must leave no trace.
-    if machine::is_plain() && rules.is_default_check && !options.checker.command.is_empty() {
-        write_limit::apply(&options.at).context("limiting writes to the directory")?;
+    let mut worker = Worker::new(&options, &recording, warns, limit.as_ref())?;
+    if machine::is_plain() && limit.is_some() {
+        write_limit::apply_landlock(&options.at).context("limiting writes to the directory")?;
     }
     worker.stage.fill_from(&constant);
     let lines = io::stdin().lock().lines();
@@ -176,7 +176,12 @@ struct Worker<'w> {
 
 impl<'w> Worker<'w> {
     /// Sets up the namespace. Only the worker with `warns` set prints warnings.
-    fn new(options: &'w Options, recording: &'w Recording, warns: bool) -> anyhow::Result<Self> {
+    fn new(
+        options: &'w Options,
+        recording: &'w Recording,
+        warns: bool,
+        limit: Option<&WriteLimit>,
+    ) -> anyhow::Result<Self> {
         let (dir, user, persistent) = (&options.at, options.checker.user, options.checker.persistent);
         set_no_new_privs().context("setting no_new_privs")?;
         if user.is_some() {
@@ -186,7 +191,7 @@ impl<'w> Worker<'w> {
         let (places, states) = if machine::is_plain() {
             (None, plain::enter(dir)?)
         } else {
-            (Some(isolate(options, warns)?), namespaces::mount_states(dir, user)?)
+            (Some(isolate(options, warns, limit)?), namespaces::mount_states(dir, user)?)
         };
         // From here on, use the working directory: the path could be redirected.
         std::env::set_current_dir(temp_dirs::named(&states)).with_context(|| dir.display().to_string())?;
@@ -287,10 +292,10 @@ impl<'w> Worker<'w> {
 }
 
 /// Sets up the namespace of a worker, except for its states.
-fn isolate(options: &Options, warns: bool) -> anyhow::Result<TempDirs> {
+fn isolate(options: &Options, warns: bool, limit: Option<&WriteLimit>) -> anyhow::Result<TempDirs> {
     namespaces::become_first()?;
     temp_dirs::close_kernel().context("making /proc/sys and /sys read-only")?;
-    let places = TempDirs::new(&options.at, multi_dir::above(&options.checker.parts));
+    let places = TempDirs::of_checker(&options.at, &options.checker.parts, limit)?;
     for (place, why) in places.shared.iter().filter(|_| warns) {
         let (place, why) = (escape::path(place), why.to_string());
         writeln!(

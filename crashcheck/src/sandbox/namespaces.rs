@@ -33,6 +33,7 @@ use crate::sandbox::multi_dir::{self, Part};
 use crate::sandbox::privileges::{self, Rights};
 use crate::sandbox::temp_dirs::{TempDirs, at};
 use crate::sandbox::user_namespace;
+use crate::sandbox::write_limit::{self, WriteLimit};
 use crate::sandbox::{descendants, ipc, machine};
 use crashcheck_console::names;
 
@@ -311,12 +312,14 @@ pub fn supervise(arguments: &[OsString]) -> anyhow::Result<i32> {
     // Open it now: its path may be in the parent's `/proc`, which the next line hides.
     let acks = std::env::var_os(privileges::ACKS).and_then(|acks| File::open(acks).ok());
     become_first()?;
-    let how: Supervision = serde_json::from_slice(how.as_encoded_bytes()).context("how to supervise")?;
+    let (how, limit): (Supervision, Option<WriteLimit>) =
+        serde_json::from_slice(how.as_encoded_bytes()).context("how to supervise")?;
     if !how.own_temp_dirs {
         // Only a boot depends on this.
         ipc::isolate(!how.is_boot).or_else(|e| if how.is_boot { Err(e) } else { Ok(()) })?;
     }
-    let _places = how.own_temp_dirs.then(|| TempDirs::new(&how.dir, multi_dir::above(&how.parts)));
+    let _places =
+        how.own_temp_dirs.then(|| TempDirs::of_checker(&how.dir, &how.parts, limit.as_ref())).transpose()?;
     multi_dir::show(&how.parts, &how.dir)?;
     if let Some(cwd) = how.cwd.as_deref().map(names::name) {
         std::env::set_current_dir(&cwd).with_context(|| Path::new(&cwd).display().to_string())?;
@@ -379,6 +382,7 @@ impl Supervision {
     /// # Errors
     /// If there is no /proc, or this cannot be written as JSON.
     pub fn of(&self, command: &[OsString]) -> anyhow::Result<Vec<OsString>> {
-        Ok([&[SUPERVISE.into(), starter()?, serde_json::to_string(self)?.into()], command].concat())
+        let how = serde_json::to_string(&(self, write_limit::current()))?;
+        Ok([&[SUPERVISE.into(), starter()?, how.into()], command].concat())
     }
 }

@@ -8,15 +8,16 @@
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
-use crate::sandbox::ipc;
+use crate::sandbox::multi_dir::{self, Part};
 pub use crate::sandbox::path_fd::{at, named};
+use crate::sandbox::write_limit::WriteLimit;
+use crate::sandbox::{ipc, mount_table};
 
 /// The directories that programs use regardless of `TMPDIR`.
 const USUAL: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
@@ -74,6 +75,18 @@ impl TempDirs {
             let _ = std::env::set_current_dir(here);
         }
         places
+    }
+
+    /// Those of a checker whose states hold these directories. With a limit, everything else becomes read-only.
+    pub(crate) fn of_checker(
+        shown: &Path,
+        parts: &[Part],
+        limit: Option<&WriteLimit>,
+    ) -> anyhow::Result<Self> {
+        let Some(limit) = limit else { return Ok(Self::new(shown, multi_dir::above(parts))) };
+        let written = limit.apply_to_mounts(shown)?;
+        // A directory without an overlay is read-only, so checkers cannot affect each other through it.
+        Ok(Self { shared: Vec::new(), ..Self::new(shown, [multi_dir::above(parts), written].concat()) })
     }
 
     /// Discards all changes. No process may be using the directories, but `shown` may be a mount inside one.
@@ -198,9 +211,7 @@ pub fn close_kernel() -> io::Result<()> {
 
 /// Where something is mounted.
 fn mount_points() -> io::Result<Vec<PathBuf>> {
-    let table = fs::read("/proc/self/mountinfo")?;
-    let field = |line: &[u8]| line.split(|byte| *byte == b' ').nth(4).map(plain);
-    Ok(table.split(|byte| *byte == b'\n').filter_map(field).collect())
+    Ok(mount_table::read()?.into_iter().map(|mount| mount.point).collect())
 }
 
 /// The outermost mounts below a directory.
@@ -219,28 +230,4 @@ fn is_attached(file: &File) -> io::Result<bool> {
     let id = info.lines().find_map(|line| line.strip_prefix("mnt_id:")).unwrap_or_default().trim();
     let table = fs::read("/proc/self/mountinfo")?;
     Ok(String::from_utf8_lossy(&table).lines().any(|line| line.split(' ').next() == Some(id)))
-}
-
-/// Decodes the octal escapes in a path from `mountinfo`.
-fn plain(text: &[u8]) -> PathBuf {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text;
-    while let Some((first, later)) = rest.split_first() {
-        let octal =
-            later.get(..3).filter(|_| *first == b'\\').and_then(|digits| std::str::from_utf8(digits).ok());
-        let code = octal.and_then(|digits| u8::from_str_radix(digits, 8).ok());
-        bytes.push(code.unwrap_or(*first));
-        rest = if code.is_some() { &later[3..] } else { later };
-    }
-    PathBuf::from(std::ffi::OsString::from_vec(bytes))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn octal_escapes_in_mount_table_paths_are_decoded() {
-        assert_eq!(plain(b"/a\\040b/\\134x\\0"), PathBuf::from("/a b/\\x\\0"));
-    }
 }

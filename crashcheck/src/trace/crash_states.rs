@@ -15,10 +15,10 @@ use crate::trace::ignored::Ignored;
 use crate::trace::recording::{Recording, is_sync, parent};
 use crashcheck_core::body::{Body, Entry, Listed, Tree};
 use crashcheck_core::doubt::{Advance, Doubt, Pending};
-use crashcheck_core::image::{PAGE, page_hash, page_of, page_term};
+use crashcheck_core::image::{PAGE, mix, page_hash, page_of, page_term};
 use crashcheck_core::micro::{Micro, MicroOp, split, tear_places};
 use crashcheck_core::profile::{Profile, Unit};
-use crashcheck_core::trace::{Ino, Step, Trace};
+use crashcheck_core::trace::{Ino, Op, Step, Trace};
 
 /// How many directory entries a crash point keeps in its cache of listings.
 const MOST_LISTED: usize = 1 << 16;
@@ -90,7 +90,7 @@ impl Loss {
 pub struct MicroTrace {
     /// The initial tree.
     pub tree: Tree,
-    /// Its steps.
+    /// Its steps. Where the profile gives fdatasync the effect of fsync, they have that instead.
     pub steps: Vec<Step>,
     /// Its micro-operations, whose number depends on the profile.
     pub split: Micro,
@@ -104,6 +104,22 @@ pub struct MicroTrace {
     ignored: Ignored,
     /// The micro-operations that change only those, ascending.
     ignored_ops: Vec<u32>,
+    /// Whether states with equal contents differ if a name refers to another file.
+    tracks_files: bool,
+}
+
+/// fdatasync(2) guarantees that a truncation is durable, although the simulated disk's stricter model does not. Without a journal,
+/// that is all that fsync adds to it.
+fn with_documented_syncs(steps: &[Step], profile: Profile) -> Vec<Step> {
+    let mut steps = steps.to_vec();
+    if matches!(profile, Profile::PosixStrict | Profile::Btrfs) {
+        for step in &mut steps {
+            if let Op::SyncData { ino } = step.op {
+                step.op = Op::SyncAll { ino };
+            }
+        }
+    }
+    steps
 }
 
 impl MicroTrace {
@@ -115,7 +131,14 @@ impl MicroTrace {
         let changing = split.ops.iter().filter_map(|op| op.effect.file()).collect();
         let naming = (0..split.ops.len()).filter(|op| split.ops[*op].effect.file().is_none()).collect();
         let (sites, ignored, ignored_ops) = Default::default();
-        Self { tree, steps: trace.steps.clone(), split, sites, changing, naming, ignored, ignored_ops }
+        let steps = with_documented_syncs(&trace.steps, profile);
+        Self { tree, steps, split, sites, changing, naming, ignored, ignored_ops, tracks_files: false }
+    }
+
+    /// For a check that depends on which file has a name, as the built-in rules do: a new file may be empty, but not the one that
+    /// is renamed over it.
+    pub(crate) fn tracking_files(self, tracks_files: bool) -> Self {
+        Self { tracks_files, ..self }
     }
 
     /// Leaves files of `trace`, the one that was split, out of the search: see [`Ignored`].
@@ -280,6 +303,18 @@ impl State<'_> {
 }
 
 impl<'a> CrashPoint<'a> {
+    /// The hash of all that the check can see of a state at this crash point.
+    pub(crate) fn visible_hash(&mut self, loss: &Loss) -> u128 {
+        let tracks_files = self.micro.tracks_files;
+        let state = self.state(loss);
+        let identity = |listed: &Listed| match listed.entry {
+            Entry::File(ino) => mix(listed.term(|_| (0, 0)), ino.0.into()),
+            _ => 0,
+        };
+        let tracked = if tracks_files { &state.list[..] } else { &[] };
+        tracked.iter().map(identity).fold(state.hash(), u128::wrapping_add)
+    }
+
     /// The crash point before the first step.
     #[must_use]
     pub fn new(micro: &'a MicroTrace) -> Self {

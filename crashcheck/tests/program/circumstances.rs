@@ -133,3 +133,59 @@ pub(crate) fn default_check_explains_what_it_finds_and_leaves_out() {
         .ends(1)
         .out_has("can leave both names");
 }
+
+pub(crate) fn fdatasync_covers_a_truncation() {
+    let check = ["--check", r#"[ ! -s "$CRASHCHECK_ACKS" ] || [ $(wc -c <conf) = 1 ]"#];
+    let script = |sync: &str| format!("cd data; truncate -s 1 conf; {sync}; echo durable-ack cut");
+    test(&check, &script("sync --data conf")).ends(0);
+    test(&check, &script(":")).ends(1);
+}
+
+pub(crate) fn rename_before_the_write_fails_despite_a_later_sync() {
+    test(&[], "cd data; exec 3>tmp; mv tmp conf; echo new >&3; sync conf .")
+        .ends(1)
+        .out_has("neither the old data of conf");
+}
+
+/// A failing state has the same contents as the one just after the creation.
+pub(crate) fn empty_replacement_differs_from_a_new_file() {
+    let script = "cd data; : >f; sync f .; echo old >f; sync f; echo new >tmp; mv tmp f";
+    let report = test(&["--jobs", "1"], script).ends(1).json();
+    assert_eq!(report["flaky"]["count"], 0, "{report}");
+}
+
+pub(crate) fn replacing_the_directory_ends_the_recording() {
+    for script in [
+        "rm -r data; mkdir data",
+        ": >data/a; mv data old; mkdir data",
+        ": >data/a; rm data/*; mv -T other data",
+    ] {
+        test(&["--by", "ptrace"], &format!("{script}; echo new >data/conf"))
+            .ends(4)
+            .out_has("record the directory above it");
+    }
+}
+
+pub(crate) fn program_that_writes_only_elsewhere_is_not_accused() {
+    let script = "echo durable-begin a; echo a >log; sync log; echo durable-ack a";
+    test(&["--expect", "log", "--check", "cat ../log"], script).ends(4).out_has("changed nothing");
+}
+
+/// No overlay covers the mount that holds the inbox, and the log is on another one.
+pub(crate) fn rerun_changes_nothing_outside_the_sandbox() {
+    let importer = "echo run >>/srv/log; item=$(ls /mnt | head -1); cp /mnt/$item data/tmp; sync data/tmp; mv data/tmp data/$item";
+    for (options, last_step, report) in [
+        ("", "rm /mnt/$item", "the command is not run again"),
+        ("", "rm /mnt/$item || :", "must succeed when run again"),
+        ("--nested 1", "rm /mnt/$item || :", "must succeed when run again"),
+    ] {
+        let script = r#"mount -t tmpfs none /mnt; mount -t tmpfs none /srv; touch /mnt/1 /mnt/2 /mnt/3
+            "$@"; [ "$(ls /mnt | xargs)" = '2 3' ]; [ "$(cat /srv/log)" = run ]"#;
+        let importer = format!("{importer}; {last_step}");
+        let mut words = vec!["test", "--tears", "0", "--dir", "data"];
+        words.extend(options.split_whitespace().chain(["--", "sh", "-ec", &importer]));
+        finish(&mut Fixture::new().wrapped(&["unshare", "-m", "sh", "-ec", script, "-"], &words))
+            .ends(0)
+            .err_has(report);
+    }
+}

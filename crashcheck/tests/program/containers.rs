@@ -64,7 +64,7 @@ fn check(script: &str) -> Ran {
 
 pub(crate) fn verdicts_need_no_flag() {
     check(
-        r#"fill; chown -hR 65534 data/*; chmod 777 data; chmod 555 data/sub
+        r#"fill; chown -hR 65534:65534 data/*; chmod 777 data; chmod 555 data/sub
         for run in "$user test" "$root test --user nobody" "$root test"; do
           ends 1 $run --dir data -- sh -c "$unsynced"
           $run --dir data --check 'grep -aEq "old|new" conf' -- sh -c "$synced"
@@ -182,6 +182,15 @@ pub(crate) fn rerun_changes_nothing_outside() {
         [ "$(xargs <data/conf)" = 'new more' ]
         $root test --dir data -- sh -c 'test -e data/done || { echo working >>log && mkdir data/done; }'"#,
     );
+}
+
+pub(crate) fn directory_keeps_a_group_that_the_user_cannot_set() {
+    check(
+        r#"fill; chown -hR 65534 data; chmod 555 data/sub
+        ends 3 $user test --dir data -- sh -c "$synced"
+        [ "$(stat -c %a:%g data/sub)" = 555:0 ]; grep kept data/sub/a; grep new data/conf; ! ls -d .crashcheck-*"#,
+    )
+    .err_has("another owner or group");
 }
 
 pub(crate) fn failure_to_restore_is_no_pass() {

@@ -79,7 +79,9 @@ pub(crate) fn finding_is_brief_and_its_command_replays_it() {
             .ends(0);
         assert!(!fixture.read(&format!("{into}/conf")).contains("new"));
     }
-    test(&["--states", "6", "-o", "run.trace"]).out_has("`crashcheck explore run.trace --resume 6`");
+    let short = ["--states", "6", "-o", "run.trace"];
+    test(&short).out_has("allow more --seconds or --states");
+    test(&[&short[..], &["--expect", "files"]].concat()).out_has("`crashcheck explore run.trace --resume 6`");
 }
 
 pub(crate) fn broken_run_leaves_no_earlier_report() {

@@ -38,6 +38,7 @@ pub(crate) fn signal_keeps_the_recording() {
     let mut test = fixture.command(&[&head[..], &CHECK, &["--", "sh", "-c", ENDLESS]].concat());
     let mut test = test.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut errors = BufReader::new(test.stderr.take().unwrap()).lines();
+    assert!(errors.next().unwrap().unwrap().contains("checking states in"));
     assert!(errors.next().unwrap().unwrap().contains("press Ctrl-C to explore what was recorded"));
     until("the command does not start", || fixture.path("started").exists());
     signal(&test, "INT");

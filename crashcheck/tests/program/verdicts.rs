@@ -13,7 +13,7 @@ use crate::common::{Fixture, Ran, finish};
 
 mod stores;
 
-use stores::{LOG, Line, REPLACED, STORES, Store};
+use stores::{LOG, Line, REPLACED, STORES, Store, UNSAFE_STORES};
 
 const PASS: &[i32] = &[0];
 const FAIL: &[i32] = &[1];
@@ -126,6 +126,18 @@ impl Case {
         self.expect(if fails { FAIL } else { PASS }, store.name)
     }
 
+    /// No sync makes up for steps in the wrong order.
+    fn unsafe_store(&mut self) -> Result<(), String> {
+        let store = self.rng.choice(UNSAFE_STORES).unwrap();
+        let omitted = self.rng.choice(store.syncs()).filter(|_| self.rng.bool());
+        self.set_up(store, omitted.as_slice());
+        if self.rng.bool() {
+            self.check_with(store.check, "$CRASHCHECK_DIR");
+        }
+        self.options.push("--fail-fast");
+        self.expect(NO_PASS, store.name)
+    }
+
     /// No slip in the test lets a store without syncs pass.
     fn slip(&mut self) -> Result<(), String> {
         let slip = self.rng.choice(["wrong path", "log outside", "log ignored", "prefix"]).unwrap();
@@ -183,6 +195,7 @@ pub(crate) fn generated_programs_get_their_verdicts() {
         let outcome = match seed % 10 {
             0 => case.second_fault(),
             1 | 2 => case.slip(),
+            3 => case.unsafe_store(),
             _ => case.sound_test(),
         };
         if let Err(why) = outcome {

@@ -58,7 +58,7 @@ impl<'s> Timeline<'s> {
         self.micro.steps[..from].iter().for_each(|step| paths.pass(step));
         let mut lines = Vec::new();
         for at in from..(state.cut + 1).min(self.micro.steps.len()) {
-            let step = &self.micro.steps[at];
+            let step = &self.recording.trace.steps[at];
             paths.pass(step);
             let fate = if at >= state.cut { Fate::After } else { self.fate(at) };
             let is_near = at < first + MOST / 2 || at + MOST / 2 > state.cut;

@@ -42,7 +42,7 @@ pub(crate) fn serve(arguments: &[OsString]) -> anyhow::Result<()> {
     let given = arguments.first().context("a worker has options")?.as_encoded_bytes();
     let (options, warns): (Options, bool) = serde_json::from_slice(given).context("a worker's options")?;
     let recording = file::read(&options.trace)?;
-    let mut worker = Worker::new(&options, &recording, warns)?;
+    let mut worker = Worker::new(&options, &recording, warns, None)?;
     let micro = MicroTrace::new(&recording.trace, options.profile, options.unit);
     let mut point = CrashPoint::at(&micro, 0);
     let intact = point.state(&Loss::default());

@@ -8,9 +8,10 @@ use std::collections::HashMap;
 use std::fs::{self, File, Metadata};
 use std::io;
 use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
 
 use super::Calls;
-use super::changes::Name;
+use super::changes::{Change, Name};
 use crate::record::trace_writer::{TraceWriter, Who};
 use crate::trace::sparse::each_piece;
 use crashcheck_console::names;
@@ -108,6 +109,25 @@ impl Outside {
 }
 
 impl Calls {
+    /// A call that removes or renames one of these paths, if that is the recorded directory or one above it. What the program then
+    /// writes under the directory's path would not be recorded.
+    pub(super) fn displacing<const N: usize>(&self, paths: [PathBuf; N]) -> Option<Change> {
+        let identity = |stat: Metadata| (stat.dev(), stat.ino());
+        let holds_recorded = |dir: Metadata| {
+            let dir = identity(dir);
+            self.dir.ancestors().flat_map(fs::metadata).any(|above| identity(above) == dir)
+        };
+        let mut dirs = paths.into_iter().flat_map(fs::symlink_metadata).filter(Metadata::is_dir);
+        dirs.any(holds_recorded).then(|| {
+            Change::watched(|_, writer, result| {
+                if result >= 0 {
+                    let what = "the directory itself was removed or renamed, so the recording ends there";
+                    writer.cut_short(String::new(), &format!("{what}: record the directory above it"));
+                }
+            })
+        })
+    }
+
     /// A file was created outside. Its inode number may have been that of a recorded file.
     pub(super) fn made_outside(&mut self, writer: &mut TraceWriter, file: &Metadata) {
         self.forget(file.ino());

@@ -306,7 +306,8 @@ impl Calls {
                 }))
             }
             libc::SYS_unlinkat => {
-                let name = self.name(thread.path(0, 1)?)?;
+                let path = thread.path(0, 1)?;
+                let Some(name) = self.name(path.clone()) else { return self.displacing([path]) };
                 let was = name.stat()?;
                 let call = if thread.int(2) & libc::AT_REMOVEDIR != 0 { "rmdir" } else { "unlink" };
                 Some(Change::new(call, move |_, writer, who, _| {
@@ -495,6 +496,9 @@ impl Calls {
     /// A rename. Either path may be outside the recorded directory.
     fn renaming(&self, thread: Thread) -> Option<Change> {
         let (from, to) = (thread.path(0, 1)?, thread.path(2, 3)?);
+        if let Some(change) = self.displacing([from.clone(), to.clone()]) {
+            return Some(change);
+        }
         let moved = fs::symlink_metadata(&from).ok()?;
         let was = fs::symlink_metadata(&to).ok();
         let exchanged = thread.int(4).cast_unsigned() & libc::RENAME_EXCHANGE != 0;

@@ -5,9 +5,8 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::Path;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, XattrFlags, removexattr, setxattr, utimensat};
-use rustix::process::geteuid;
 
 use crate::trace::metadata::{Xattrs, read_xattrs, xattr_names};
 use crate::trace::state_dir::attributes::{UNLOCKED, if_possible};
@@ -33,18 +32,23 @@ fn move_entry(from: &Path, to: &Path) -> anyhow::Result<()> {
         // overlayfs cannot rename a directory of a container's image, and a user cannot rename a read-only one.
         Err(e) if is_dir && matches!(e.kind(), ErrorKind::CrossesDevices | ErrorKind::PermissionDenied) => {
             let metadata = SavedMetadata::read(from)?;
-            // The new directory must be able to get the same owner.
-            ensure!(
-                geteuid().is_root() || metadata.stat.uid() == geteuid().as_raw(),
-                "it belongs to another user"
-            );
             fs::create_dir(to)?;
             metadata.apply(to)?;
+            if owners(&fs::metadata(to)?) != owners(&metadata.stat) {
+                fs::remove_dir(to)?;
+                bail!(
+                    "it cannot be renamed, and a copy would have another owner or group: change them, or run crashcheck as root"
+                );
+            }
             to.parent().into_iter().try_for_each(sync)?;
             merge(from, to, &metadata)
         }
         renamed => Ok(renamed?),
     }
+}
+
+fn owners(stat: &Metadata) -> [u32; 2] {
+    [stat.uid(), stat.gid()]
 }
 
 fn merge(from: &Path, to: &Path, metadata: &SavedMetadata) -> anyhow::Result<()> {

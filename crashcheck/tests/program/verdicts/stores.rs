@@ -154,6 +154,13 @@ pub(super) const STORES: &[Store] = &[
         ..ITEM
     },
     Store {
+        name: "truncated log",
+        setup: "printf 'kept\\nundone\\n' >log",
+        lines: &[Do("truncate -s 5 log"), SyncForAck("--data log"), Ack("undone")],
+        check: "grep -aq kept $D/log; ! acked undone || [ $(wc -c <$D/log) = 5 ]",
+        lenient_check: None,
+    },
+    Store {
         name: "queue",
         setup: ":",
         lines: &[
@@ -177,6 +184,24 @@ pub(super) const STORES: &[Store] = &[
         lines: &[Ack("a2"), Ack("b3"), Do("tail -n 2 db >tmp"), Sync("tmp"), Do("mv tmp db")],
         check: "for pair in $(cat $CRASHCHECK_ACKS); do grep -aqx $pair $D/db; done",
         lenient_check: None,
+    },
+];
+
+/// Stores that a crash can damage whichever of their syncs they make.
+pub(super) const UNSAFE_STORES: &[Store] = &[
+    Store {
+        name: "renamed before it is written",
+        lines: &[Do("exec 3>tmp"), Sync("tmp"), Do("mv tmp conf; echo new >&3"), Sync("conf"), Sync(".")],
+        ..CONF
+    },
+    Store {
+        name: "removed with its directory, and written again",
+        lines: &[
+            Do("cd ..; rm -r data || :; mkdir -p data; cd data; echo new >conf"),
+            Sync("conf"),
+            Sync("."),
+        ],
+        ..CONF
     },
 ];
 

@@ -46,8 +46,7 @@ impl HeirSearch<'_> {
         let renamed = new.arrivals.first()?.step;
         let written = new.changes.iter().find(|change| !change.empties())?.step;
         let is_one_update = self.recording.acks_before(renamed) == self.recording.acks_before(written);
-        (new.is_new && renamed < written && is_one_update && new.syncs.last() < Some(&written))
-            .then_some(renamed)
+        (new.is_new && renamed < written && is_one_update).then_some(renamed)
     }
 
     /// The versions that were synced and acknowledged, and then rewritten or converted.
