@@ -146,6 +146,7 @@ const CASES: &[(&str, fn())] = cases![
     containers::what_cannot_work_names_the_options,
     containers::rerun_changes_nothing_outside,
     containers::directory_keeps_a_group_that_the_user_cannot_set,
+    containers::recovery_that_writes_outside_is_not_accused,
     containers::failure_to_restore_is_no_pass,
     containers::shared_memory_of_others_is_no_write,
     controls::correct_stores_pass,

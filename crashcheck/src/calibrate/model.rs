@@ -168,7 +168,7 @@ mod tests {
             ("rename, then fsync", 4, 1),
             ("shrink, then fdatasync", 4, 1),
             ("move, old directory synced", 3, 1),
-            ("move, new directory synced", 3, 1),
+            ("move, new directory synced", 2, 1),
             ("rename, then fdatasync", 2, 2),
             ("rename, then fsync of another", 2, 2),
             ("exchange, then fsync", 2, 2),

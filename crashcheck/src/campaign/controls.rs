@@ -219,7 +219,8 @@ impl Trial<'_> {
     fn wrong_place(&mut self, checker: &CheckerOptions) -> anyhow::Result<Option<String>> {
         let may_be_blind = self.result.durability == Durability::NotTested
             && self.expect != Some(&Expect::Files)
-            && checker.has_client();
+            && checker.has_client()
+            && self.changes_a_file();
         let place = if checker.parts.is_empty() {
             "the recorded directory"
         } else {
@@ -260,6 +261,16 @@ impl Trial<'_> {
     /// The crash point before the writes that are acknowledged.
     fn start(&self) -> usize {
         self.recording.metadata.context.client.as_ref().map_or(0, |client| *client.start())
+    }
+
+    /// Whether the run does more than create and remove directories, so that the checker has a changed file to open.
+    fn changes_a_file(&self) -> bool {
+        let is_of_directory = |op: &Op| matches!(op, Op::CreateDir { .. } | Op::RemoveDir { .. });
+        self.recording
+            .trace
+            .steps
+            .iter()
+            .any(|step| !(is_sync(&step.op) || is_note(step) || is_of_directory(&step.op)))
     }
 
     /// Whether the run leaves the directory as it found it.

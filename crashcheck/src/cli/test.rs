@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use clap::Args;
@@ -26,7 +26,7 @@ use crate::explore::expect::Expect;
 use crate::record::session::{End, Recorded};
 use crate::sandbox::machine::Need;
 use crate::sandbox::privileges;
-use crate::sandbox::write_limit::{self, WriteLimit};
+use crate::sandbox::write_limit::{self, WriteLimit, WriteRefused};
 use crate::trace::recording::{Origin, Recording};
 use crate::trace::{file, location};
 
@@ -118,22 +118,31 @@ pub(super) fn test(args: &TestArgs) -> anyhow::Result<Exit> {
     } else {
         options.checker.command.clear();
     }
-    let mut explored = search(&scope, &options, &stop)?;
-    let asked = match explored.0.broken.take() {
-        None if !can_rerun => "the command is not run again",
-        None => "the command must succeed when run again",
-        Some(reason) => {
+    let begun = Instant::now();
+    let attempt = match search(&scope, &options, &stop) {
+        Ok(mut explored) => match explored.0.broken.take() {
+            None => Ok(explored),
+            Some(reason) => Err(format!("even without a crash: {}", escape::word(&reason))),
+        },
+        Err(e) => Err(format!("since {}", escape::word(&e.downcast::<WriteRefused>()?.to_string()))),
+    };
+    let explored = match attempt {
+        Ok(explored) => explored,
+        Err(why) => {
             options.checker.command.clear();
             write_limit::set(None);
-            let spent = Duration::from_secs_f64(explored.0.seconds);
-            options.time = options.time.map(|time| time.saturating_sub(spent));
-            explored = search(&scope, &options, &stop)?;
+            options.time = options.time.map(|time| time.saturating_sub(begun.elapsed()));
+            let explored = search(&scope, &options, &stop)?;
             complain(&format!(
-                "the command fails when run again with writes limited to the directory, even without a crash: {}",
-                escape::word(&reason)
+                "the command fails when run again with writes limited to the directory, {why}"
             ))?;
-            "the command is not run again"
+            explored
         }
+    };
+    let asked = if options.checker.command.is_empty() {
+        "the command is not run again"
+    } else {
+        "the command must succeed when run again"
     };
     complain(&format!(
         "no --check: renamed files must be complete, and acknowledged lines and the old or new data of rewritten files must survive; {asked}"

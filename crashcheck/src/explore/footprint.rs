@@ -20,11 +20,13 @@ mod emptied;
 mod moves;
 mod notify;
 mod observer;
+mod writes;
 
 pub(super) use emptied::with_empty;
 pub(crate) use moves::RefusedMove;
 pub(super) use moves::refused_move;
 pub(super) use observer::observe;
+pub(super) use writes::refused_writes;
 
 /// How many distinct footprints are kept. Each new state is compared with all of them.
 const MOST_KEPT: usize = 32;

@@ -5,6 +5,7 @@
 //! the recording from a file that all workers share. Harness errors are kept separate from failing states.
 //! See `plain` for a machine without namespaces.
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io::{self, BufRead, Write};
 use std::path::Path;
@@ -66,6 +67,8 @@ pub(crate) enum Purpose {
     Observe,
     /// For the renames and links that fail because the state is a mount.
     Moves,
+    /// For the changes that the write limit refuses.
+    Writes,
     /// As a negative control.
     Control(Control),
 }
@@ -82,6 +85,8 @@ pub(crate) struct Reply {
     pub(crate) opened_changes: bool,
     /// With [`Purpose::Moves`], the directories between which the sandbox kept the checker from moving a file.
     pub(crate) refused_move: Option<RefusedMove>,
+    /// With [`Purpose::Writes`], the directories in which the checker could not change something, as encoded names.
+    pub(crate) refused_writes: BTreeSet<String>,
     /// The limit at which the check was ended.
     limit: Option<Limit>,
     /// How long the worker needed.
@@ -96,6 +101,7 @@ impl From<Result<(), Reason>> for Reply {
             read_acks: false,
             opened_changes: false,
             refused_move: None,
+            refused_writes: BTreeSet::new(),
             limit: None,
             took: Duration::ZERO,
         }
@@ -144,6 +150,7 @@ pub fn serve(arguments: &[OsString]) -> anyhow::Result<()> {
                 Purpose::Check => worker.check(&mut point, files.as_mut(), &job.loss).map(Reply::from),
                 Purpose::Observe => worker.observe(&mut point, &job.loss),
                 Purpose::Moves => worker.watch_moves(&mut point, &job.loss),
+                Purpose::Writes => worker.watch_writes(&mut point, &job.loss),
                 Purpose::Control(control) => worker.control(&micro, files.as_mut(), &job.loss, control),
             };
             let outcome = outcome.and_then(|reply| match reply.result {
@@ -241,6 +248,15 @@ impl<'w> Worker<'w> {
             footprint::refused_move(|| drop(checker.check_afresh(&acks, &history, "control")))
         })?;
         Ok(Reply { refused_move, ..Ok(()).into() })
+    }
+
+    fn watch_writes(&mut self, point: &mut CrashPoint<'_>, loss: &Loss) -> anyhow::Result<Reply> {
+        let (acks, history) = self.promises(loss.cut);
+        let states = &self.options.at;
+        let refused_writes = self.on(&point.state(loss), loss, |checker| {
+            footprint::refused_writes(states, || drop(checker.check_afresh(&acks, &history, "control")))
+        })?;
+        Ok(Reply { refused_writes, ..Ok(()).into() })
     }
 
     /// The acknowledgements before a crash point, and the history if an oracle needs it.

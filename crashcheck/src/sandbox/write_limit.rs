@@ -32,6 +32,11 @@ pub(crate) struct WriteLimit {
     pub(crate) outside: Vec<String>,
 }
 
+/// A state has failed, and the limit has refused a change in this directory there.
+#[derive(Debug, thiserror::Error)]
+#[error("after a crash, it changes {0}")]
+pub(crate) struct WriteRefused(pub(crate) String);
+
 /// Sets the limit of all checkers that this process starts from now on, also of those whose recovery it records.
 pub(crate) fn set(limit: Option<WriteLimit>) {
     *CURRENT.lock().unwrap_or_else(PoisonError::into_inner) = limit;

@@ -217,7 +217,7 @@ fn generated_programs_pass_and_detect_ignored_syncs() {
         check(&line.split(' ').collect::<Vec<_>>(), code).json()
     };
     let value = certify("2 --every 100", 0);
-    assert!(value["generated"] == 2172 && value["control_caught"] == 3, "{value}");
+    assert!(value["generated"] == 2172 && value["control_caught"] == 5, "{value}");
     // No sync reaches the disk: the first program makes a file and syncs the directory.
     let value = certify("1 --program 0 --mount-args nobarrier", 1);
     assert_eq!(value["fs"][0]["forgotten"], 1, "{value}");

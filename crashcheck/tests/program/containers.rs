@@ -184,6 +184,20 @@ pub(crate) fn rerun_changes_nothing_outside() {
     );
 }
 
+pub(crate) fn recovery_that_writes_outside_is_not_accused() {
+    check(
+        r#"fill; mount -t tmpfs none /mnt
+        recovery='if [ -e data/tmp ]; then rm data/tmp; echo recovered >>/mnt/log; fi'
+        for run in ./crashcheck "$root"; do
+          $run test --tears 0 --dir data -- sh -ec "$recovery; $synced" 2>said
+          grep 'after a crash, it changes /mnt' said
+          ends 1 $run test --tears 0 --dir data -- sh -ec "$recovery; $unsynced"
+          ends 1 $run test --tears 0 --dir data -- sh -ec "mkdir data/lock; $synced; rmdir data/lock"
+        done
+        test ! -e /mnt/log"#,
+    );
+}
+
 pub(crate) fn directory_keeps_a_group_that_the_user_cannot_set() {
     check(
         r#"fill; chown -hR 65534 data; chmod 555 data/sub

@@ -3,19 +3,53 @@
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 
 use crate::console::Missing;
 use crate::escape;
 use crate::explore::options::{Failure, Options};
 use crate::explore::worker::{Purpose, WorkerPool};
 use crate::sandbox::machine;
+use crate::sandbox::write_limit::{self, WriteRefused};
 use crate::trace::crash_states::{Loss, MicroTrace};
 use crate::trace::recording::Recording;
 use crashcheck_core::profile::Profile;
 
-/// Returns an error if the checker may have failed because the sandbox has refused a rename or a link.
+/// Returns an error if the checker may have failed only because crashcheck has refused one of its calls.
 pub(super) fn rule_out(
+    failure: &Failure,
+    micro: &MicroTrace,
+    options: &Options,
+    workers: &mut WorkerPool,
+) -> anyhow::Result<()> {
+    rule_out_write(failure, micro, workers)?;
+    rule_out_move(failure, micro, options, workers)
+}
+
+/// A recovery may write outside the directory although the recorded run has not.
+fn rule_out_write(failure: &Failure, micro: &MicroTrace, workers: &mut WorkerPool) -> anyhow::Result<()> {
+    if write_limit::current().is_none() {
+        return Ok(());
+    }
+    let mut refused_in = |loss: Loss| {
+        let reply = workers.ask_all([(loss, Purpose::Writes)])?.pop();
+        anyhow::Ok(reply.map(|reply| reply.refused_writes).unwrap_or_default())
+    };
+    let mut refused = refused_in(failure.loss.clone())?;
+    // The initial and the final state have passed, so the command copes with what is refused there too.
+    for cut in [0, micro.steps.len()] {
+        if !refused.is_empty() {
+            refused = &refused - &refused_in(Loss { cut, ..Loss::default() })?;
+        }
+    }
+    if let Some(dir) = refused.pop_first() {
+        bail!(WriteRefused(dir));
+    }
+    Ok(())
+}
+
+/// The sandbox refuses a rename or a link between its mounts.
+fn rule_out_move(
     failure: &Failure,
     micro: &MicroTrace,
     options: &Options,
