@@ -170,7 +170,8 @@ fn a_rename_across_directories_needs_both_directory_syncs() {
     assert_eq!(last_cut(&disk.trace, &bounds()).len(), 4);
     assert_eq!(last_cut(&disk.trace, &ext4()).len(), 3);
     disk.step(Op::SyncDir { path: "d".to_owned() });
-    assert_eq!(last_cut(&disk.trace, &bounds()).len(), 4);
+    // The new name is durable, but the old one may remain.
+    assert_eq!(last_cut(&disk.trace, &bounds()).len(), 2);
     disk.sync_dir();
     assert_eq!(last_cut(&disk.trace, &bounds()).len(), 1);
 }
