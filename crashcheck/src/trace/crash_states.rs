@@ -283,6 +283,11 @@ impl State<'_> {
         }
     }
 
+    /// Empties every file that the trace changes, for a negative control.
+    pub(crate) fn truncate(&mut self) {
+        self.touched.extend(self.changing.iter().map(|ino| (*ino, Body::default())));
+    }
+
     /// Takes the ignored files from another state, for a negative control.
     pub(crate) fn take_ignored(&mut self, other: &State<'_>, ignored: &Ignored) {
         let mut list: Vec<Listed> =

@@ -59,7 +59,8 @@ pub(crate) fn control_can_be_overridden() {
     test(&[&check[..], &["--override-controls"]].concat(), UNSAFE)
         .ends(0)
         .out_has("overridden by --override-controls: the test could not");
-    // A check of names opens no file either.
+    // A check of lengths or of names opens no file either.
+    test(&["--profile", "ext4", "--check", "test -s conf"], UNSAFE).ends(0);
     test(&["--check", "[ ! -e b ] || [ -e a ]"], "cd data; : >a; sync .; : >b").ends(0);
 }
 

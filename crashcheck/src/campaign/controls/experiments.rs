@@ -111,7 +111,8 @@ impl Trial<'_> {
                 return Ok(false);
             }
         }
-        Ok(!self.opens_changes)
+        // A checker may look only at lengths, which the profile may never let a crash get wrong.
+        Ok(!(self.opens_changes || self.rejects(Control { truncated: true, ..self.at(self.end()) })?))
     }
 
     /// Whether the test would fail if a line that resembles an acknowledgement were one: the program has made that write, and

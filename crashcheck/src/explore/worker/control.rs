@@ -37,6 +37,8 @@ pub(crate) struct Control {
     pub(crate) made_up: Option<String>,
     /// Whether the files that the program changed hold garbage.
     pub(crate) garbled: bool,
+    /// Whether they are empty.
+    pub(crate) truncated: bool,
     /// Files outside the directory that appear empty, as encoded names.
     pub(crate) emptied: Vec<String>,
 }
@@ -58,6 +60,9 @@ impl Worker<'_> {
         state.take_ignored(&CrashPoint::at(micro, cut).state(&lossless), &Ignored::new(&control.ignored)?);
         if control.garbled {
             state.garble();
+        }
+        if control.truncated {
+            state.truncate();
         }
         if files.is_some()
             && control.is_line
