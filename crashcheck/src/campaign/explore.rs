@@ -114,11 +114,6 @@ pub(crate) fn explore_within(
             coverage.unjudged_files.retain(|path| !scope.ignored.matches(path));
         }
     }
-    // All states have the same files, so a failure could only come from data that is elsewhere.
-    if !(scope.without_controls || explored.recording.changes()) && explored.recording.before.is_empty() {
-        explored.seconds = begun.elapsed().as_secs_f64();
-        return Ok((explored, coverage));
-    }
     let kinds = classes::kinds(&explored.recording, &micro);
     let space = Space::within(&micro, &kinds, cuts, &first, options.reach);
     let has_oracle = options.checker.expect.as_ref().is_some_and(Expect::needs_history);
@@ -126,6 +121,12 @@ pub(crate) fn explore_within(
     let pruning = prunes.then(|| Pruning::new(&explored.recording, &micro, has_oracle));
     let run = Run::new(&own, begun, workers, stop, watch, &mut explored, &space);
     let tally = run.pruned_by(pruning).run(reruns, &mut coverage)?;
+    // If all states have the same files, a failure can only come from data that is elsewhere.
+    if !(scope.without_controls || explored.recording.changes()) && explored.recording.before.is_empty() {
+        explored.classes.clear();
+        explored.failed = 0;
+        explored.first_failure = None;
+    }
     descend(options, &micro, &tally, &mut explored, begun, stop)?;
     explored.interrupted = stop.load(Ordering::Relaxed);
     explored.seconds = begun.elapsed().as_secs_f64();
