@@ -118,6 +118,7 @@ const CASES: &[(&str, fn())] = cases![
     circumstances::empty_replacement_differs_from_a_new_file,
     circumstances::replacing_the_directory_ends_the_recording,
     circumstances::program_that_writes_only_elsewhere_is_not_accused,
+    circumstances::finding_of_a_rerun_is_not_gone_without_one,
     circumstances::rerun_changes_nothing_outside_the_sandbox,
     classes::unsynced_mapping_is_one_class,
     classes::varying_messages_are_one_class,
@@ -290,6 +291,7 @@ const CASES: &[(&str, fn())] = cases![
     usage::errors_suggest_a_fix,
     usage::show_and_replay_print_json,
     usage::progress_and_colours_need_a_terminal,
+    verdicts::a_known_lock_hides_no_fault,
     verdicts::generated_programs_get_their_verdicts,
 ];
 

@@ -289,7 +289,7 @@ pub(super) fn print_report(
     print(&if args.verbose { report::verbose(explored, options) } else { report::text(explored, options) })?;
     let covered = coverage.text(report::verdict(explored) == report::Verdict::Pass, explored.distinct);
     print(&covered)?;
-    let compared = compare_with_baseline(args, explored, options)?;
+    let compared = compare_with_baseline(args, explored, coverage, options)?;
     let counted = || explored.classes.iter().filter(|class| !class.only_torn);
     let is_known = compared.as_ref().is_some_and(|compared| {
         !compared.written && counted().all(|class| !class.has_cause() || compared.knows(class))
@@ -318,6 +318,7 @@ pub(super) fn print_report(
 fn compare_with_baseline(
     args: &SearchArgs,
     explored: &explore::Explored,
+    coverage: &Coverage,
     options: &explore::Options,
 ) -> anyhow::Result<Option<baseline::Compared>> {
     let is_measured = matches!(report::verdict(explored), report::Verdict::Pass | report::Verdict::Fail);
@@ -325,6 +326,7 @@ fn compare_with_baseline(
     let whole = options.resume == 0
         && !args.client_only
         && args.ignore.is_empty()
+        && !coverage.lacks_rerun
         && explored.next.is_none()
         && !explored.interrupted
         && explored.classes.iter().all(|class| class.has_cause());

@@ -126,7 +126,7 @@ pub(super) fn test(args: &TestArgs) -> anyhow::Result<Exit> {
         },
         Err(e) => Err(format!("since {}", escape::word(&e.downcast::<WriteRefused>()?.to_string()))),
     };
-    let explored = match attempt {
+    let mut explored = match attempt {
         Ok(explored) => explored,
         Err(why) => {
             options.checker.command.clear();
@@ -139,7 +139,9 @@ pub(super) fn test(args: &TestArgs) -> anyhow::Result<Exit> {
             explored
         }
     };
-    let asked = if options.checker.command.is_empty() {
+    let (_, coverage) = &mut explored;
+    coverage.lacks_rerun = options.checker.command.is_empty();
+    let asked = if coverage.lacks_rerun {
         "the command is not run again"
     } else {
         "the command must succeed when run again"

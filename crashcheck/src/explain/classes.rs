@@ -25,6 +25,7 @@ mod cause;
 mod class;
 mod confirm;
 mod diagnose;
+mod enclosing;
 mod names;
 mod race;
 mod remedy;
@@ -40,6 +41,7 @@ pub use class::{Class, Fate, Line};
 pub use confirm::UNORDERED_STORES;
 use confirm::{BETWEEN_NOTES, NO_TIME, UNCLEAR, timed_out};
 use diagnose::Diagnosis;
+use enclosing::Enclosing;
 use spans::Span;
 use timeline::{Timeline, phrases};
 
@@ -123,6 +125,8 @@ pub fn classify_with<'f>(
         causes: Causes::new(recording, micro),
         kinds: kinds(recording, micro),
         spans: Vec::new(),
+        undoable: Vec::new(),
+        enclosed: Vec::new(),
         found: Vec::new(),
     };
     sorter.find_spans(tally, &failures)?;
@@ -176,6 +180,10 @@ struct Sorter<'s, 'f, 'c> {
     causes: Causes<'s>,
     kinds: Vec<u32>,
     spans: Vec<Span>,
+    /// The spans whose other steps pass without the first.
+    undoable: Vec<Enclosing>,
+    /// The spans that were found within others.
+    enclosed: Vec<Span>,
     found: Vec<ClassBuilder<'f>>,
 }
 
@@ -201,6 +209,10 @@ impl<'f> Sorter<'_, 'f, '_> {
             if self.spans.len() == count {
                 break;
             }
+        }
+        for span in &self.spans {
+            let mut ask = |loss: &Loss| self.answers.ask(loss);
+            self.undoable.extend(Enclosing::by_experiment(span, failures, self.micro, &mut ask)?);
         }
         Ok(())
     }
@@ -257,8 +269,22 @@ impl<'f> Sorter<'_, 'f, '_> {
         if known.is_some() || self.found.len() >= MOST_CLASSES {
             return Ok(known);
         }
+        let Some(update) = self.enclosing(failure) else { return self.class_by_experiment(failure) };
+        let rest = Failure { loss: update.remove_from(&failure.loss), ..failure.clone() };
+        let spans = std::mem::take(&mut self.spans);
+        self.answers.enclosing = Some(update);
+        let class = self.class_by_experiment(&rest);
+        self.answers.enclosing = None;
+        self.spans = spans;
+        class
+    }
+
+    fn class_by_experiment(&mut self, failure: &Failure) -> anyhow::Result<Option<usize>> {
         for _ in 0..MOST_ATTEMPTS {
             let (diagnosis, simplest) = self.diagnose(failure)?;
+            if let (Diagnosis::Span(span), Some(_)) = (&diagnosis, &self.answers.enclosing) {
+                self.enclosed.push(span.clone());
+            }
             let name = self.name(&diagnosis, &simplest.loss);
             // The diagnosis may have led to a known cause.
             if let Some(at) = self.found.iter().position(|known| known.name == name) {
@@ -292,12 +318,26 @@ impl<'f> Sorter<'_, 'f, '_> {
         near.filter(|span| span.holds(failure, self.micro, &self.causes))
     }
 
+    /// The non-atomic update within which a failure occurs, if it is not the cause.
+    fn enclosing(&self, failure: &Failure) -> Option<Enclosing> {
+        let span =
+            Span::near(&self.spans, failure.loss.cut).filter(|span| span.contains(failure.loss.cut))?;
+        let by_message = Enclosing::by_message(span, failure, self.micro, &self.causes);
+        by_message.or_else(|| self.undoable.iter().find(|update| update.is_undone_in(&failure.loss)).cloned())
+    }
+
     /// The candidate causes of a failure.
     fn names(&self, failure: &Failure) -> Vec<String> {
-        if let Some(span) = self.span(failure) {
+        let enclosing = self.enclosing(failure);
+        let span = match enclosing {
+            Some(_) => self.enclosed.iter().find(|span| span.contains(failure.loss.cut)),
+            None => self.span(failure),
+        };
+        if let Some(span) = span {
             return vec![self.causes.between(span.ends())];
         }
-        let lost = self.causes.lost(&failure.loss);
+        let rest = enclosing.map(|update| update.remove_from(&failure.loss));
+        let lost = self.causes.lost(rest.as_ref().unwrap_or(&failure.loss));
         if lost.is_empty() {
             let part = self.causes.part(failure.loss.cut - 1);
             let torn = failure.loss.torn.map(|_| self.torn(&part));
@@ -363,7 +403,7 @@ impl<'f> Sorter<'_, 'f, '_> {
         let unconfirmed = timed_out(&symptom).or(doubt).or(unconfirmed);
         Ok(ClassBuilder {
             name,
-            state,
+            state: self.answers.actual(&state),
             symptom,
             cure,
             unconfirmed,

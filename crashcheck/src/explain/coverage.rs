@@ -77,6 +77,9 @@ pub(crate) struct Coverage {
     pub(crate) seconds_for_verdict: Option<f64>,
     /// The changed files to which no rule of the built-in check of files applies.
     pub(crate) unjudged_files: Vec<String>,
+    /// Whether the default check went without running the command again.
+    #[serde(skip)]
+    pub(crate) lacks_rerun: bool,
     /// The objection to a pass that the user has overridden.
     pub(crate) overridden: Option<String>,
     #[serde(flatten)]

@@ -172,6 +172,19 @@ pub(crate) fn program_that_writes_only_elsewhere_is_not_accused() {
     test(&["--expect", "log", "--check", "cat ../log"], script).ends(4).out_has("changed nothing");
 }
 
+/// The command cannot run again, because it writes to another mount.
+pub(crate) fn finding_of_a_rerun_is_not_gone_without_one() {
+    let fixture = Fixture::new();
+    fixture.write("known.json", r#"{"classes": {"mkdir of lock before rmdir of lock": "File exists"}}"#);
+    let script = "mkdir data/lock; : >/mnt/log; rmdir data/lock";
+    let words = ["test", "--dir", "data", "--baseline", "known.json", "--", "sh", "-ec", script];
+    let wrapper = ["unshare", "-m", "sh", "-ec", r#"mount -t tmpfs none /mnt; "$@""#, "-"];
+    finish(&mut fixture.wrapped(&wrapper, &words))
+        .ends(0)
+        .err_has("not run again")
+        .out_has("0 gone, 1 not seen");
+}
+
 /// No overlay covers the mount that holds the inbox, and the log is on another one.
 pub(crate) fn rerun_changes_nothing_outside_the_sandbox() {
     let importer = "echo run >>/srv/log; item=$(ls /mnt | head -1); cp /mnt/$item data/tmp; sync data/tmp; mv data/tmp data/$item";

@@ -13,7 +13,7 @@ use crate::common::{Fixture, Ran, finish};
 
 mod stores;
 
-use stores::{LOG, Line, REPLACED, STORES, Store, UNSAFE_STORES};
+use stores::{LOCKS, LOG, Line, PASSING_FAULTS, REPLACED, STORES, Store, UNSAFE_STORES};
 
 const PASS: &[i32] = &[0];
 const FAIL: &[i32] = &[1];
@@ -185,6 +185,45 @@ impl Case {
         self.set_up(&REPLACED, &[&always_omitted[..], &REPLACED.syncs()[..1]].concat());
         self.expect(FAIL, "a second fault")
     }
+
+    /// A baseline that accepts a stale lock rejects a fault that comes and goes while the lock is held.
+    fn enclosed_fault(&mut self) -> Result<(), String> {
+        let (lock, unlock) = self.rng.choice(LOCKS).unwrap();
+        let mut lock = lock.to_owned();
+        let stale = "[ ! -e $D/lock ]";
+        let named = format!("{stale} || {{ echo a stale lock >&2; exit 1; }}");
+        if self.rng.bool() {
+            // Only a checker that looks at the data first can tell what a durable lock hides.
+            lock += if self.rng.bool() { "; sync ." } else { "" };
+            self.check_with(&format!("{}\n{named}", REPLACED.check), "$CRASHCHECK_DIR");
+        } else {
+            let first = self.rng.choice([stale, &named]).unwrap();
+            self.check_with(&format!("{first}\n{}", REPLACED.check), "$CRASHCHECK_DIR");
+        }
+        self.options.extend(["--ratchet", "known.json"]);
+        let save = |case: &Self, steps: &str| {
+            case.fixture
+                .write("store", format!("cd data\n{lock}\n{steps}\n{unlock}\necho durable-ack saved\n"));
+            case.reset(&REPLACED);
+        };
+        let safe = "echo new >tmp; sync tmp; mv tmp conf; sync .";
+        save(self, safe);
+        if self.run_release().is_none() {
+            self.expect(FAIL, "a stale lock")?;
+        }
+        save(self, safe);
+        self.expect(PASS, "the known lock")?;
+        let fault = self.rng.choice(PASSING_FAULTS).unwrap();
+        save(self, fault);
+        self.expect(FAIL, "a fault under the lock")
+    }
+}
+
+pub(crate) fn a_known_lock_hides_no_fault() {
+    let first = setting("VERDICT_SEED", 0);
+    for seed in first..first + setting("VERDICT_PROGRAMS", 6) {
+        Case::new(seed).enclosed_fault().unwrap_or_else(|why| panic!("VERDICT_SEED={seed}: {why}"));
+    }
 }
 
 pub(crate) fn generated_programs_get_their_verdicts() {
@@ -193,7 +232,8 @@ pub(crate) fn generated_programs_get_their_verdicts() {
     for seed in first..first + setting("VERDICT_PROGRAMS", 40) {
         let mut case = Case::new(seed);
         let outcome = match seed % 10 {
-            0 => case.second_fault(),
+            0 if seed % 20 == 0 => case.second_fault(),
+            0 => case.enclosed_fault(),
             1 | 2 => case.slip(),
             3 => case.unsafe_store(),
             _ => case.sound_test(),

@@ -4,6 +4,7 @@
 use std::collections::HashSet;
 use std::time::Instant;
 
+use super::enclosing::Enclosing;
 use crate::explore::checker::Reason;
 use crate::explore::options::{Failure, Tally};
 use crate::explore::rerun::{Rerun, Reruns};
@@ -37,6 +38,8 @@ pub(super) struct Answers<'s, 'c> {
     /// The states whose result further runs have settled.
     settled: HashSet<u128>,
     is_late: bool,
+    /// The update that the current diagnosis disregards.
+    pub(super) enclosing: Option<Enclosing>,
 }
 
 impl<'s, 'c> Answers<'s, 'c> {
@@ -50,6 +53,7 @@ impl<'s, 'c> Answers<'s, 'c> {
             known: passed.chain(failed).collect(),
             settled: tally.repeated.into_iter().collect(),
             is_late: false,
+            enclosing: None,
         }
     }
 
@@ -60,6 +64,12 @@ impl<'s, 'c> Answers<'s, 'c> {
     /// Whether time has run out.
     pub(super) fn is_late(&self) -> bool {
         self.is_late || self.checks.end.is_some_and(|end| Instant::now() >= end)
+    }
+
+    /// The state that is checked for these losses in the current diagnosis.
+    pub(super) fn actual(&mut self, loss: &Loss) -> Loss {
+        self.point.go(loss.cut);
+        self.enclosing.as_ref().map_or_else(|| loss.clone(), |update| update.add_to(loss, &self.point))
     }
 
     fn hash(&mut self, loss: &Loss) -> u128 {
@@ -95,6 +105,14 @@ impl<'s, 'c> Answers<'s, 'c> {
 
     /// The result for a state, or `None` when time has run out. One run decides, unless the checker is erratic.
     pub(super) fn ask(&mut self, loss: &Loss) -> Answer {
+        let loss = self.actual(loss);
+        Ok(match (self.ask_actual(&loss)?, &self.enclosing) {
+            (Some(Err(reason)), Some(update)) if update.explains(loss.cut, &reason) => Some(Ok(())),
+            (result, _) => result,
+        })
+    }
+
+    fn ask_actual(&mut self, loss: &Loss) -> Answer {
         let state = self.hash(loss);
         if self.settled.contains(&state) {
             return Ok(self.known.get(&state).cloned());
@@ -129,12 +147,15 @@ impl<'s, 'c> Answers<'s, 'c> {
 
     /// Like `ask`, with a failure in the form that the search gives it.
     pub(super) fn check(&mut self, loss: Loss) -> anyhow::Result<Option<Result<(), Failure>>> {
-        let (answer, state) = (self.ask(&loss)?, self.hash(&loss));
+        let answer = self.ask(&loss)?;
+        let actual = self.actual(&loss);
+        let state = self.hash(&actual);
         Ok(answer.map(|result| result.map_err(|reason| Failure { loss, reason, state })))
     }
 
     /// Decides whether the failure of a state counts. A flake is a pass from then on.
     pub(super) fn settle(&mut self, loss: &Loss, reason: &str) -> anyhow::Result<Rerun> {
+        let loss = &self.actual(loss);
         let state = self.hash(loss);
         if self.settled.contains(&state) && self.known.get(&state).is_some_and(Result::is_err) {
             return Ok(Rerun::Repeats);

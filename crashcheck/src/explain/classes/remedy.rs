@@ -2,6 +2,7 @@
 
 use std::ops::RangeInclusive;
 
+use super::spans::is_removed_again;
 use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace};
 use crate::trace::recording::parent;
 use crashcheck_core::image::PAGE;
@@ -11,6 +12,8 @@ const REPLACE: &str = "write a temporary file and rename it, or make the reader 
 const BOTH_NAMES: &str =
     "a rename between two directories can leave both names, so make recovery remove the old one";
 const LEFTOVER: &str = "make recovery remove or ignore what a crash leaves under the temporary name";
+const STALE: &str =
+    "make recovery remove or ignore what is left over; for a lock, use flock, which a crash releases";
 const ONE_RENAME: &str = "let a single rename complete it, or make recovery finish or undo the other steps";
 const PAGES: &str = "first sync a copy of each page to a log of full pages or a doublewrite buffer, and restore it \
     from there during recovery";
@@ -74,6 +77,7 @@ pub(super) fn for_update(micro: &MicroTrace, steps: RangeInclusive<usize>) -> St
         (Some(Op::Create { path, .. } | Op::CreateDir { path }), _) if is_renamed_later(micro, cut, path) => {
             LEFTOVER
         }
+        (Some(first), Some(last)) if is_removed_again(first, last) => STALE,
         _ if steps.iter().any(|step| matches!(step.op, Op::Rename { .. })) => ONE_RENAME,
         _ => REPLACE,
     };
@@ -111,6 +115,7 @@ mod tests {
         let create = |path: &str| Op::Create { path: path.to_owned(), ino: Ino(1) };
         let rename = |from: &str, to: &str| Op::Rename { from: from.to_owned(), to: to.to_owned() };
         check(100, &[create("f.lock"), rename("f.lock", "f")], LEFTOVER);
+        check(100, &[create("lock"), rename("f", "g"), Op::Remove { path: "lock".to_owned() }], STALE);
         check(100, &[rename("f", "old"), create("tmp"), rename("tmp", "f")], ONE_RENAME);
     }
 }

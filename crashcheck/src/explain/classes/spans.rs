@@ -2,6 +2,7 @@
 //!
 //! A failure within a span, or one that loses part of its update, is attributed to the span. A failure that loses nothing
 //! of the objects at the span's ends is diagnosed by experiment instead, if it is after the span or has a different message.
+//! So is one that the span merely encloses (see `enclosing`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,6 +13,7 @@ use crate::explore::options::Failure;
 use crate::explore::rerun::Ask;
 use crate::trace::crash_states::{Loss, MicroTrace};
 use crashcheck_core::state::FastMap;
+use crashcheck_core::trace::Op;
 
 /// The maximum number of checker runs to find the ends of spans.
 const MOST_ASKED: usize = 64;
@@ -27,6 +29,8 @@ pub(super) struct Span {
     pub(super) symptom: Reason,
     /// Its normalized messages at all of them.
     messages: BTreeSet<String>,
+    /// The checker's message at the last.
+    last_symptom: Reason,
 }
 
 impl Span {
@@ -59,9 +63,9 @@ impl Span {
                     Ok(answer.and_then(Result::err))
                 };
                 let (before, symptom) = stretch(message, |far| fails(cut.checked_sub(far)))?;
-                let (after, _) = stretch(message, |far| fails(cut.checked_add(far)))?;
+                let (after, last_symptom) = stretch(message, |far| fails(cut.checked_add(far)))?;
                 let to = (cut + after + 1).min(micro.steps.len());
-                spans.push(Self { from: cut - before, to, symptom, messages: BTreeSet::new() });
+                spans.push(Self { from: cut - before, to, symptom, messages: BTreeSet::new(), last_symptom });
             }
             spans.last_mut().expect("the list is not empty").messages.insert(normalised(message));
         }
@@ -84,8 +88,14 @@ impl Span {
             Ok(answer.and_then(Result::err))
         };
         let (before, symptom) = stretch(message, |far| fails(cut.checked_sub(far)))?;
-        let (after, _) = stretch(message, |far| fails(cut.checked_add(far)))?;
-        let span = Self { from: cut - before, to: cut + after + 1, symptom, messages: BTreeSet::new() };
+        let (after, last_symptom) = stretch(message, |far| fails(cut.checked_add(far)))?;
+        let span = Self {
+            from: cut - before,
+            to: cut + after + 1,
+            symptom,
+            messages: BTreeSet::new(),
+            last_symptom,
+        };
         Ok((is_answered && span.to <= micro.steps.len()).then_some(span))
     }
 
@@ -97,6 +107,21 @@ impl Span {
     /// The first and last step of the update. There is no first if the initial state already fails.
     pub(super) fn ends(&self) -> (Option<usize>, usize) {
         (self.from.checked_sub(1), self.to - 1)
+    }
+
+    pub(super) fn contains(&self, cut: usize) -> bool {
+        (self.from..self.to).contains(&cut)
+    }
+
+    /// The checker's normalized message at the first and the last crash point, if it is the same.
+    pub(super) fn message_at_both_ends(&self) -> Option<String> {
+        Some(normalised(&self.symptom)).filter(|first| *first == normalised(&self.last_symptom))
+    }
+
+    /// Whether the last step removes the name that the first creates, as with a lock file.
+    pub(super) fn is_leftover(&self, micro: &MicroTrace) -> bool {
+        let (begin, end) = self.ends();
+        begin.is_some_and(|begin| is_removed_again(&micro.steps[begin].op, &micro.steps[end].op))
     }
 
     /// Whether this span explains a failure.
@@ -118,6 +143,16 @@ impl Span {
         let (begin, end) = self.ends();
         begin.into_iter().chain([end]).any(|own| causes.object(own) == causes.object(step))
     }
+}
+
+/// Whether `last` removes the name that `first` creates.
+pub(super) fn is_removed_again(first: &Op, last: &Op) -> bool {
+    let (Op::Create { path, .. } | Op::CreateDir { path } | Op::Symlink { path, .. } | Op::Link { path, .. }) =
+        first
+    else {
+        return false;
+    };
+    matches!(last, Op::Remove { path: removed } | Op::RemoveDir { path: removed } if removed == path)
 }
 
 /// Finds by exponential search the greatest distance at which `fails` still fails, and the message there.
@@ -144,7 +179,7 @@ fn stretch(
 mod tests {
     use super::*;
     use crashcheck_core::profile::{Profile, Unit};
-    use crashcheck_core::trace::{Ino, Op, Step, Trace};
+    use crashcheck_core::trace::{Ino, Step, Trace};
 
     /// The checker fails for a range of crash points, of which the search reached only some.
     #[test]

@@ -205,6 +205,17 @@ pub(super) const UNSAFE_STORES: &[Store] = &[
     },
 ];
 
+/// How a store takes and releases a lock that a crash leaves behind.
+pub(super) const LOCKS: [(&str, &str); 2] = [("mkdir lock", "rmdir lock"), (": >lock", "rm lock")];
+
+/// Unsafe ways to save `conf`, which end with everything durable.
+pub(super) const PASSING_FAULTS: [&str; 4] = [
+    "echo new >conf; sync conf",
+    "echo new >tmp; mv tmp conf; sync conf .",
+    "echo new >tmp; sync tmp; rm conf; mv tmp conf; sync .",
+    "echo new >tmp; sync tmp; mv tmp conf; echo durable-ack saved; sync .",
+];
+
 /// Steps that affect no store's safety.
 const UNRELATED: &[&str] = &[
     "echo saving >>app.log",
