@@ -141,15 +141,17 @@ pub(super) fn test(args: &TestArgs) -> anyhow::Result<Exit> {
     };
     let (_, coverage) = &mut explored;
     coverage.lacks_rerun = options.checker.command.is_empty();
-    let asked = if coverage.lacks_rerun {
-        "the command is not run again"
-    } else {
-        "the command must succeed when run again"
-    };
+    describe_default_check(coverage.lacks_rerun)?;
+    print_report(&args.search, &explored, &options)
+}
+
+fn describe_default_check(lacks_rerun: bool) -> anyhow::Result<()> {
+    let asked =
+        if lacks_rerun { "the command is not run again" } else { "the command must succeed when run again" };
     complain(&format!(
         "no --check: renamed files must be complete, and acknowledged lines and the old or new data of rewritten files must survive; {asked}"
     ))?;
-    print_report(&args.search, &explored, &options)
+    Ok(())
 }
 
 /// Records the workload. A signal ends only the recording, which is how a command that never exits is stopped.
