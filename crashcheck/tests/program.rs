@@ -291,7 +291,7 @@ const CASES: &[(&str, fn())] = cases![
     usage::errors_suggest_a_fix,
     usage::show_and_replay_print_json,
     usage::progress_and_colours_need_a_terminal,
-    verdicts::a_known_lock_hides_no_fault,
+    verdicts::a_known_leftover_hides_no_fault,
     verdicts::generated_programs_get_their_verdicts,
 ];
 

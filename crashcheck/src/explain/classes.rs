@@ -210,9 +210,11 @@ impl<'f> Sorter<'_, 'f, '_> {
                 break;
             }
         }
+        let moved: Vec<Failure> = failures.iter().filter_map(|failure| self.moved_within(failure)).collect();
+        let failures: Vec<&Failure> = failures.iter().copied().chain(&moved).collect();
         for span in &self.spans {
             let mut ask = |loss: &Loss| self.answers.ask(loss);
-            self.undoable.extend(Enclosing::by_experiment(span, failures, self.micro, &mut ask)?);
+            self.undoable.extend(Enclosing::by_experiment(span, &failures, self.micro, &mut ask)?);
         }
         Ok(())
     }
@@ -265,6 +267,8 @@ impl<'f> Sorter<'_, 'f, '_> {
         if self.answers.is_dismissed(failure) {
             return Ok(None);
         }
+        let moved = self.moved_within(failure);
+        let failure = moved.as_ref().unwrap_or(failure);
         let known = self.known(failure);
         if known.is_some() || self.found.len() >= MOST_CLASSES {
             return Ok(known);
@@ -316,6 +320,12 @@ impl<'f> Sorter<'_, 'f, '_> {
     fn span(&self, failure: &Failure) -> Option<&Span> {
         let near = Span::near(&self.spans, failure.loss.cut);
         near.filter(|span| span.holds(failure, self.micro, &self.causes))
+    }
+
+    /// The search reports a state once, so one that can occur within a span may be reported just after it.
+    fn moved_within(&self, failure: &Failure) -> Option<Failure> {
+        let loss = Span::near(&self.spans, failure.loss.cut)?.moved_within(&failure.loss, self.micro)?;
+        Some(Failure { loss, ..failure.clone() })
     }
 
     /// The non-atomic update within which a failure occurs, if it is not the cause.

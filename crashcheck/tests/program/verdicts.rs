@@ -13,7 +13,7 @@ use crate::common::{Fixture, Ran, finish};
 
 mod stores;
 
-use stores::{LOCKS, LOG, Line, PASSING_FAULTS, REPLACED, STORES, Store, UNSAFE_STORES};
+use stores::{FAULTY_ENDINGS, LOCKS, LOG, Line, PASSING_FAULTS, REPLACED, STORES, Store, UNSAFE_STORES};
 
 const PASS: &[i32] = &[0];
 const FAIL: &[i32] = &[1];
@@ -217,12 +217,36 @@ impl Case {
         save(self, fault);
         self.expect(FAIL, "a fault under the lock")
     }
+
+    /// A baseline that accepts a leftover temporary file rejects a fault around its rename.
+    fn fault_at_rename(&mut self) -> Result<(), String> {
+        let mut tests = [REPLACED.check, "[ ! -e $D/tmp ] || { echo a leftover >&2; exit 1; }"];
+        if self.rng.bool() {
+            tests[1] = "[ ! -e $D/tmp ]";
+        }
+        self.rng.shuffle(&mut tests);
+        self.check_with(&tests.join("\n"), "$CRASHCHECK_DIR");
+        self.options.extend(["--ratchet", "known.json"]);
+        self.set_up(&REPLACED, &[]);
+        if self.run_release().is_none() {
+            self.expect(FAIL, "a leftover file")?;
+        }
+        self.set_up(&REPLACED, &[]);
+        self.expect(PASS, "the known leftover")?;
+        let ending = self.rng.choice(FAULTY_ENDINGS).unwrap();
+        self.fixture.write("store", format!("cd data\necho new >tmp; sync tmp\n{ending}\n"));
+        self.reset(&REPLACED);
+        self.expect(FAIL, "a fault at the rename")
+    }
 }
 
-pub(crate) fn a_known_lock_hides_no_fault() {
+pub(crate) fn a_known_leftover_hides_no_fault() {
     let first = setting("VERDICT_SEED", 0);
-    for seed in first..first + setting("VERDICT_PROGRAMS", 6) {
-        Case::new(seed).enclosed_fault().unwrap_or_else(|why| panic!("VERDICT_SEED={seed}: {why}"));
+    // With seed 39, the search reports the state that shows the second fault only after the rename.
+    for seed in (first..first + setting("VERDICT_PROGRAMS", 4)).chain([39]) {
+        let mut case = Case::new(seed);
+        let outcome = if seed % 2 == 0 { case.enclosed_fault() } else { case.fault_at_rename() };
+        outcome.unwrap_or_else(|why| panic!("VERDICT_SEED={seed}: {why}"));
     }
 }
 
@@ -232,8 +256,11 @@ pub(crate) fn generated_programs_get_their_verdicts() {
     for seed in first..first + setting("VERDICT_PROGRAMS", 40) {
         let mut case = Case::new(seed);
         let outcome = match seed % 10 {
-            0 if seed % 20 == 0 => case.second_fault(),
-            0 => case.enclosed_fault(),
+            0 => match seed / 10 % 3 {
+                0 => case.second_fault(),
+                1 => case.enclosed_fault(),
+                _ => case.fault_at_rename(),
+            },
             1 | 2 => case.slip(),
             3 => case.unsafe_store(),
             _ => case.sound_test(),

@@ -40,6 +40,14 @@ pub(super) enum Diagnosis {
 impl Sorter<'_, '_, '_> {
     /// Returns the cause of a failure, and the simplest failure that shows it.
     pub(super) fn diagnose(&mut self, failure: &Failure) -> anyhow::Result<(Diagnosis, Failure)> {
+        // Minimizing would leave only the loss of the update's last step, which fails with or without a sync.
+        let undone = Span::near(&self.spans, failure.loss.cut)
+            .filter(|span| span.is_undone_in(&failure.loss, self.micro));
+        if let Some((_, end)) = undone.map(Span::ends)
+            && matches!(self.try_sync(failure, end)?, Some(Ok(())))
+        {
+            return Ok((Diagnosis::Sync(end), failure.clone()));
+        }
         let (diagnosis, simplest) = self.simplify(failure, false)?;
         // Minimizing can turn the loss of a whole update into a partial update, which is a different bug.
         if matches!(diagnosis, Diagnosis::Span(_) | Diagnosis::Part)

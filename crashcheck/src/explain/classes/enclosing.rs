@@ -6,9 +6,9 @@
 
 use std::ops::Range;
 
-use super::cause::Causes;
+use super::cause::{Causes, Object};
 use super::normalised;
-use super::spans::Span;
+use super::spans::{Span, loses_all};
 use crate::explore::options::Failure;
 use crate::explore::rerun::Ask;
 use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace};
@@ -23,7 +23,7 @@ pub(super) struct Enclosing {
 
 #[derive(Clone, Debug)]
 enum Disregard {
-    /// The checker has this normalized message at both ends of the span, so any other is about something else.
+    /// The checker has this normalized message at the start of the span.
     Message(String),
     /// The operations of the first step are lost. They are durable from the crash point `until`.
     Undo { ops: Range<u32>, until: usize },
@@ -37,17 +37,24 @@ impl Enclosing {
         micro: &MicroTrace,
         causes: &Causes<'_>,
     ) -> Option<Self> {
-        let message = span.message_at_both_ends()?;
-        // A partial update of data can fail in many ways, unlike a name that is left over.
-        let is_comparable =
-            failure.loss.lost.is_empty() || span.is_leftover(micro) || !span.holds(failure, micro, causes);
+        let message = normalised(&span.symptom);
+        let is_lossless = failure.loss.lost.is_empty();
+        let is_comparable = if span.ends_as_it_begins() {
+            // A partial update of data can fail in many ways, unlike a name that is left over.
+            is_lossless || span.is_leftover(micro) || !span.holds(failure, micro, causes)
+        } else {
+            // A write may only have changed what the checker says about the leftover file.
+            is_lossless
+                && span.is_leftover(micro)
+                && !matches!(causes.object(failure.loss.cut - 1), Some(Object::File(_)))
+        };
         let is_other = normalised(&failure.reason) != message;
         (is_comparable && is_other)
             .then_some(Self { cuts: span.from..span.to, by: Disregard::Message(message) })
     }
 
-    /// The span as an enclosing update, if some failure within it has lost its first step, and the checker accepts the
-    /// other steps without the first. They are then no part of the update.
+    /// The span as an enclosing update, if some failure within it has lost its first step, and the other steps are no
+    /// part of the update. They are not if it only leaves a name over, or if the checker accepts them without the first.
     pub(super) fn by_experiment(
         span: &Span,
         failures: &[&Failure],
@@ -64,7 +71,7 @@ impl Enclosing {
         let cuts = Vec::from_iter(span.from..span.to);
         let until = span.from + cuts.partition_point(|cut| undone(*cut).is_some());
         let Some(last) = undone(until - 1) else { return Ok(None) };
-        let passes = ask(&last)? == Some(Ok(()));
+        let passes = span.is_leftover(micro) || ask(&last)? == Some(Ok(()));
         Ok(passes.then_some(Self { cuts: span.from..span.to, by: Disregard::Undo { ops, until } }))
     }
 
@@ -100,8 +107,4 @@ impl Enclosing {
                 Disregard::Undo { until, .. } => cut >= *until,
             }
     }
-}
-
-fn loses_all(loss: &Loss, ops: &Range<u32>) -> bool {
-    !ops.is_empty() && ops.clone().all(|op| loss.lost.binary_search(&op).is_ok())
 }

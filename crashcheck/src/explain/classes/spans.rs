@@ -5,6 +5,7 @@
 //! So is one that the span merely encloses (see `enclosing`).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use crate::explain::classes::cause::Causes;
 use crate::explain::classes::normalised;
@@ -12,6 +13,7 @@ use crate::explore::checker::Reason;
 use crate::explore::options::Failure;
 use crate::explore::rerun::Ask;
 use crate::trace::crash_states::{Loss, MicroTrace};
+use crate::trace::recording::names;
 use crashcheck_core::state::FastMap;
 use crashcheck_core::trace::Op;
 
@@ -113,15 +115,38 @@ impl Span {
         (self.from..self.to).contains(&cut)
     }
 
-    /// The checker's normalized message at the first and the last crash point, if it is the same.
-    pub(super) fn message_at_both_ends(&self) -> Option<String> {
-        Some(normalised(&self.symptom)).filter(|first| *first == normalised(&self.last_symptom))
+    /// Whether the checker's message is the same at the first and the last crash point.
+    pub(super) fn ends_as_it_begins(&self) -> bool {
+        normalised(&self.symptom) == normalised(&self.last_symptom)
     }
 
-    /// Whether the last step removes the name that the first creates, as with a lock file.
+    /// Whether the last step removes or renames what the first creates, as with a lock or a temporary file.
     pub(super) fn is_leftover(&self, micro: &MicroTrace) -> bool {
-        let (begin, end) = self.ends();
-        begin.is_some_and(|begin| is_removed_again(&micro.steps[begin].op, &micro.steps[end].op))
+        let (Some(begin), end) = self.ends() else { return false };
+        match (&micro.steps[begin].op, &micro.steps[end].op) {
+            (Op::Create { path, .. } | Op::CreateDir { path }, Op::Rename { from, .. }) => path == from,
+            (first, last) => is_removed_again(first, last),
+        }
+    }
+
+    /// Whether a later state has lost both ends of an update of names. It then lacks a sync, and shows no part of the update.
+    pub(super) fn is_undone_in(&self, loss: &Loss, micro: &MicroTrace) -> bool {
+        let (Some(begin), end) = self.ends() else { return false };
+        let is_lost =
+            |step: usize| !names(&micro.steps[step].op).is_empty() && loses_all(loss, &micro.ops(step));
+        loss.cut > self.to && is_lost(begin) && is_lost(end)
+    }
+
+    /// If a state just after a leftover's span has lost both of its ends, the same state at the span's last crash point.
+    pub(super) fn moved_within(&self, loss: &Loss, micro: &MicroTrace) -> Option<Loss> {
+        let (Some(begin), end) = self.ends() else { return None };
+        let is_undone = loses_all(loss, &micro.ops(begin)) && loses_all(loss, &micro.ops(end));
+        let lost = loss.lost.iter().copied().filter(|op| micro.op(*op).step < end);
+        (loss.cut == self.to && is_undone && self.is_leftover(micro)).then(|| Loss {
+            cut: end,
+            lost: lost.collect(),
+            torn: loss.torn,
+        })
     }
 
     /// Whether this span explains a failure.
@@ -131,7 +156,9 @@ impl Span {
         let (cut, lost) = (failure.loss.cut, &failure.loss.lost);
         let is_other_message = !self.messages.contains(&normalised(&failure.reason));
         let loses_only_others = lost.iter().all(|op| !self.changes_object_of(step(op), causes));
-        if cut >= self.to {
+        if self.is_undone_in(&failure.loss, micro) {
+            return false;
+        } else if cut >= self.to {
             let is_part = |op: &u32| Some(step(op)) >= begin && step(op) <= end;
             return !loses_only_others && lost.iter().all(is_part) && (cut == self.to || !is_other_message);
         }
@@ -143,6 +170,10 @@ impl Span {
         let (begin, end) = self.ends();
         begin.into_iter().chain([end]).any(|own| causes.object(own) == causes.object(step))
     }
+}
+
+pub(super) fn loses_all(loss: &Loss, ops: &Range<u32>) -> bool {
+    !ops.is_empty() && ops.clone().all(|op| loss.lost.binary_search(&op).is_ok())
 }
 
 /// Whether `last` removes the name that `first` creates.

@@ -216,6 +216,14 @@ pub(super) const PASSING_FAULTS: [&str; 4] = [
     "echo new >tmp; sync tmp; mv tmp conf; echo durable-ack saved; sync .",
 ];
 
+/// Unsafe ways to go on once `tmp` has the new contents of `conf`.
+pub(super) const FAULTY_ENDINGS: [&str; 4] = [
+    "mv tmp conf; echo durable-ack saved",
+    "mv tmp conf; echo durable-ack saved; sync .",
+    "echo durable-ack saved; mv tmp conf; sync .",
+    "rm conf; mv tmp conf; sync .; echo durable-ack saved",
+];
+
 /// Steps that affect no store's safety.
 const UNRELATED: &[&str] = &[
     "echo saving >>app.log",
