@@ -38,7 +38,8 @@ impl<V: Vfs> Engine<V> {
     /// which is added to [`Engine::lost`] and blocks its group until it is repaired.
     pub fn read(&self, group: GroupId, range: Range<Index>, max_bytes: u64) -> Result<Vec<Entry>> {
         let mut entries = Vec::new();
-        let (compressor, mut buffers) = (&self.shared.compressor, Buffers::new(&self.shared));
+        let compressor = &self.shared.compressor;
+        let mut buffers = Buffers::new(&self.shared, &range);
         let mut left = max_bytes;
         let mut at = range.start;
         let mut first_cut = None;
@@ -52,8 +53,9 @@ impl<V: Vfs> Engine<V> {
                 continue;
             }
             at = to;
-            for (indexes, mut source) in runs {
-                for index in indexes.map(Index) {
+            let mut runs = runs.into_iter();
+            while let Some((mut indexes, mut source)) = runs.next() {
+                while let Some(index) = indexes.next().map(Index) {
                     let entry = match source.take(compressor, &mut buffers) {
                         // The segment may have been recycled. Real corruption shows again after a new lookup.
                         Err(Error::Damaged { .. }) => match self.entry(group, index) {
@@ -77,6 +79,7 @@ impl<V: Vfs> Engine<V> {
                     left = left.saturating_sub(size);
                     entries.push(entry);
                     source.step();
+                    buffers.prefetch_if_cold((indexes.clone(), &source), runs.as_slice(), left);
                 }
             }
             end?;
@@ -95,15 +98,17 @@ impl<V: Vfs> Engine<V> {
         range: Range<Index>,
         mut each: impl FnMut(EntryView<'_>) -> ControlFlow<()>,
     ) -> Result<()> {
-        let (compressor, mut buffers) = (&self.shared.compressor, Buffers::new(&self.shared));
+        let compressor = &self.shared.compressor;
+        let mut buffers = Buffers::new(&self.shared, &range);
         let mut at = range.start;
         while at < range.end {
             let to = Index(range.end.0.min(at.0.saturating_add(ROUND)));
             let EntryLocations { runs, end, .. } =
                 self.shared.queue.read(|state| self.view(state, group, at..to));
             at = to;
-            for (indexes, mut source) in runs {
-                for index in indexes.map(Index) {
+            let mut runs = runs.into_iter();
+            while let Some((mut indexes, mut source)) = runs.next() {
+                while let Some(index) = indexes.next().map(Index) {
                     let flow = match source.view(compressor, &mut buffers) {
                         // A new lookup distinguishes a recycled segment from corruption.
                         Err(Error::Damaged { .. }) => {
@@ -116,6 +121,7 @@ impl<V: Vfs> Engine<V> {
                         return Ok(());
                     }
                     source.step();
+                    buffers.prefetch_if_cold((indexes.clone(), &source), runs.as_slice(), u64::MAX);
                 }
             }
             end?;

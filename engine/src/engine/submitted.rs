@@ -2,6 +2,7 @@
 //!
 //! A poisoned handle does not return pending entries, because they may be gone after the next open.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use seawall_format::control::Group;
@@ -49,6 +50,20 @@ impl<V: Vfs> EntrySource<V> {
         if let EntrySource::Disk(_, location) = self {
             location.step();
         }
+    }
+
+    /// The locations of this entry and the next ones, which have these indexes, unless it is in memory.
+    fn on_disk(&self, indexes: Range<u64>) -> impl Iterator<Item = (&SegmentReader<V>, Location)> {
+        let mut next = match self {
+            EntrySource::Memory(_) => None,
+            EntrySource::Disk(reader, location) => Some((&**reader, *location)),
+        };
+        indexes.map_while(move |_| {
+            let (reader, location) = next.as_mut()?;
+            let this = (*reader, *location);
+            location.step();
+            Some(this)
+        })
     }
 
     /// Borrows the entry. Its payload may be in one of the buffers.
@@ -105,8 +120,27 @@ pub(super) struct Buffers {
 
 impl Buffers {
     #[inline]
-    pub(super) fn new<V: Vfs>(shared: &Shared<V>) -> Self {
-        Self { ahead: ReadBuffers::for_application(&shared.segments.cache), decoded: Vec::new() }
+    pub(super) fn new<V: Vfs>(shared: &Shared<V>, range: &Range<Index>) -> Self {
+        let mut ahead = ReadBuffers::for_application(&shared.segments.cache);
+        // With two entries, the first has been read before the other could be announced.
+        if range.end.0.saturating_sub(range.start.0) > 2 {
+            ahead.watch_for_misses();
+        }
+        Self { ahead, decoded: Vec::new() }
+    }
+
+    /// If the last read has waited for the disk, prefetches the rest of its run and the later runs.
+    #[inline]
+    pub(super) fn prefetch_if_cold<V: Vfs>(
+        &mut self,
+        (rest, source): (Range<u64>, &EntrySource<V>),
+        later: &[(Range<u64>, EntrySource<V>)],
+        max_bytes: u64,
+    ) {
+        if self.ahead.is_prefetch_due() {
+            let later = later.iter().flat_map(|(indexes, source)| source.on_disk(indexes.clone()));
+            self.ahead.prefetch(source.on_disk(rest).chain(later), max_bytes);
+        }
     }
 }
 

@@ -4,6 +4,8 @@
 //! file, a mapped access kills the process. A missing file or overwritten bytes may mean that the segment was recycled after
 //! the lookup, so the caller repeats the lookup before it reports corruption.
 
+mod prefetch;
+
 use std::io;
 use std::sync::Arc;
 
@@ -16,6 +18,7 @@ use super::file_cache::{CachedFile, FileCache};
 use crate::state::index::Location;
 use crate::types::error::{Error, Result};
 use crate::vfs::{File, Mapping, Vfs, forget_around, read_or_fill, resize_for_read, tell_misread};
+use prefetch::Prefetch;
 
 /// Reads up to this size allocate their buffer without checking the file's length first.
 const UNASKED: usize = 64 << 10;
@@ -279,6 +282,7 @@ struct Block {
     len: usize,
     /// The end of the previous request.
     end: u64,
+    prefetch: Prefetch,
 }
 
 impl Block {
@@ -309,7 +313,16 @@ impl Block {
     fn read<V: Vfs>(&mut self, of: &SegmentReader<V>, offset: u64, len: usize) -> Result<()> {
         let follows = self.salt == of.salt && (self.end..self.end + GAP).contains(&offset);
         self.salt = 0;
-        self.len = of.read_up_to(offset, len, if follows { BLOCK } else { len }, &mut self.bytes)?;
+        self.len = match self.prefetch {
+            Prefetch::Announced(count) => {
+                self.prefetch = Prefetch::with_announced(count - 1);
+                of.read_up_to(offset, len, len, &mut self.bytes)?
+            }
+            Prefetch::Watching if !follows && len <= UNASKED => {
+                self.read_watching(of, offset, len).map(|()| len)?
+            }
+            _ => of.read_up_to(offset, len, if follows { BLOCK } else { len }, &mut self.bytes)?,
+        };
         (self.salt, self.offset) = (of.salt, offset);
         Ok(())
     }

@@ -27,6 +27,7 @@ mod operations;
 mod other_pasts;
 mod overwritten;
 mod pool;
+mod prefetch;
 mod reads;
 mod recorded_metrics;
 mod replacement;

@@ -118,6 +118,7 @@ impl<V: Vfs> Merger<V> {
         let mut output =
             Output::start(&self.segments.cache, file, header, timeline, self.segments.dictionary_tag())?;
         let mut ahead = ReadBuffers::default();
+        ahead.watch_for_misses();
         let mut entries =
             runs.iter().flat_map(|(source, run)| (0..run.count).map(move |n| (source, run, n))).peekable();
         while let Some((source, run, n)) = entries.next() {
@@ -126,6 +127,11 @@ impl<V: Vfs> Merger<V> {
                 None => Substitute::Copy(source.record(run, n, &mut ahead).map_err(source.unreadable())?),
                 Some(substitute) => substitute.clone(),
             };
+            if ahead.is_prefetch_due() {
+                let upcoming =
+                    entries.clone().map(|(source, run, n)| (&*source.reader, source.location(run, n)));
+                ahead.prefetch(upcoming, frame);
+            }
             if !output.push(name, entry) {
                 return Err(impossible());
             } else if output.weight >= frame || entries.peek().is_none() {
@@ -183,10 +189,14 @@ impl<V: Vfs> Merger<V> {
 }
 
 impl<V: Vfs> SourceSegment<V> {
+    fn location(&self, run: &Run, n: u32) -> Location {
+        Location::Sealed(run.name.at(n), self.trailer.segment, run.start + n)
+    }
+
     /// Reads and verifies entry `n` of a run.
     fn record(&self, run: &Run, n: u32, ahead: &mut ReadBuffers) -> Result<Record> {
         let name = run.name.at(n);
-        let location = Location::Sealed(name, self.trailer.segment, run.start + n);
+        let location = self.location(run, n);
         let data = match self.reader.read_ahead(&location, ahead) {
             Err(Error::Damaged { .. }) => {
                 failpoint!(MergeLaundersRot, return Ok(Record { name, data: [].into() }));
