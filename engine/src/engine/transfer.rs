@@ -83,7 +83,7 @@ impl<V: Vfs> SnapshotSender<V> {
     }
 }
 
-/// Receives a peer's snapshot for one group: call `offer`, `put` for each missing chunk, `finish` and `install`.
+/// Receives a peer's snapshot for one group: call `offer`, `put` or `put_all` with the missing chunks, `finish` and `install`.
 ///
 /// The store keeps the state of the transfer, even across restarts, so you can create a receiver for each message, on any
 /// thread. Every call blocks. If the group is removed and created again, calls fail with [`Refusal::OtherIncarnation`].
@@ -130,21 +130,60 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
     /// # Errors
     /// After [`Error::Transfer`], the transfer can continue. [`Error::NoSpace`] cancels it, to free the space for the log.
     pub fn put(&self, chunk: &[u8]) -> Result<bool> {
+        self.put_batch(&[chunk]).map(|new| new > 0)
+    }
+
+    /// Like [`put`](Self::put) for several chunks, whose writes overlap and share a sync of the directory. Returns how many
+    /// were not stored yet. Durable on return, so receive the next batch meanwhile.
+    ///
+    /// # Errors
+    /// Like `put`. If a chunk is refused, the others have still been stored.
+    pub fn put_all(&self, chunks: &[impl AsRef<[u8]>]) -> Result<usize> {
+        if self.engine.transfers.throttle.is_none() {
+            return self.put_batch(chunks);
+        }
+        // A rate limit is meant to spread the writes out.
+        let mut new = 0;
+        let mut refused = None;
+        for chunk in chunks {
+            match self.put_batch(&[chunk]) {
+                Ok(count) => new += count,
+                Err(e @ Error::Transfer { .. }) => refused = refused.or(Some(e)),
+                Err(e) => return Err(e),
+            }
+        }
+        refused.map_or(Ok(new), Err)
+    }
+
+    fn put_batch(&self, chunks: &[impl AsRef<[u8]>]) -> Result<usize> {
         self.engine.check_unpoisoned()?;
-        let checked = self.offered().and_then(|(incoming, _)| {
-            wire::chunk(chunk, |hash| incoming.part(hash)).map(|checked| (incoming, checked))
-        });
-        let (incoming, (part, stored)) = checked.map_err(|refusal| {
+        let refuse = |refusal: Refusal| {
             metrics::counter!("seawall_transfer_refused_chunks", "reason" => refusal.reason()).increment(1);
             self.refuse(refusal)
-        })?;
-        self.engine.transfers.throttle.as_ref().inspect(|throttle| throttle.pass(chunk.len()));
-        let is_new = incoming.put(&part, stored).map_err(|e| self.failed(e)).inspect_err(count_failure)?;
-        metrics::counter!("seawall_transfer_received_bytes").increment(chunk.len() as u64);
-        if lock(&self.engine.shared.suspect_chunks).contains(&part.hash) {
+        };
+        if chunks.is_empty() {
+            return Ok(0);
+        }
+        let (incoming, _) = self.offered().map_err(refuse)?;
+        let mut verified = Vec::new();
+        let mut bytes = 0;
+        let mut refused = None;
+        for chunk in chunks.iter().map(AsRef::as_ref) {
+            match wire::chunk(chunk, |hash| incoming.part(hash)) {
+                Ok(checked) => {
+                    verified.push(checked);
+                    bytes += chunk.len();
+                }
+                Err(refusal) => refused = refused.or(Some(refuse(refusal))),
+            }
+        }
+        self.engine.transfers.throttle.as_ref().inspect(|throttle| throttle.pass(bytes));
+        let new = incoming.put_all(&verified).map_err(|e| self.failed(e)).inspect_err(count_failure)?;
+        metrics::counter!("seawall_transfer_received_bytes").increment(bytes as u64);
+        if verified.iter().any(|(part, _)| lock(&self.engine.shared.suspect_chunks).contains(&part.hash)) {
             self.engine.shared.try_recheck_snapshots();
         }
-        Ok(is_new)
+        refused.map_or(Ok(new), Err)
     }
 
     /// Makes all files of the offered snapshot durable. Raft can then decide whether to [install](Self::install) it.

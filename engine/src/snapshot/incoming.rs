@@ -5,7 +5,7 @@
 //! left is not requested again, but it is rewritten, because being readable does not prove that it is
 //! durable.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
@@ -13,10 +13,10 @@ use seawall_format::snapshot::{ChunkRef, FileName, Manifest, SnapshotSpec};
 use seawall_format::types::{Digest, GroupId, Identity};
 
 use crate::snapshot::collect::release_all;
+use crate::snapshot::judged;
 use crate::snapshot::load::{Scratch, load_chunk, load_unchecked_on_error, read_manifest_as};
 use crate::snapshot::usage::ChunkUse;
-use crate::snapshot::writer::Writer;
-use crate::snapshot::{SnapshotFault, judged};
+use crate::snapshot::writer::{SyncBatch, Writer};
 use crate::sync::{Mutex, lock};
 use crate::vfs::Vfs;
 
@@ -97,7 +97,9 @@ impl<V: Vfs> Incoming<V> {
     /// Makes the offer durable.
     pub(crate) fn note(&self) -> io::Result<()> {
         let (name, identity) = (FileName::Offer(self.digest), &self.manifest.spec.identity);
-        self.place(name, &self.manifest.encode(), |vfs| read_manifest_as(vfs, identity, name).map(drop))?;
+        let bytes = self.manifest.encode();
+        let read = |vfs: &V| read_manifest_as(vfs, identity, name).map(drop);
+        self.in_batch(|batch| batch.place(name, || Ok(&bytes), read))?;
         self.sync_names()
     }
 
@@ -125,7 +127,7 @@ impl<V: Vfs> Incoming<V> {
             for part in self.that_are(ChunkState::Left) {
                 let is_sound = judged(load_chunk(&self.vfs, self.store(), &part, &mut scratch))?.is_ok();
                 if is_sound {
-                    self.place_chunk(&part, &scratch.stored)?;
+                    self.in_batch(|batch| self.place_chunk(batch, &part, &scratch.stored))?;
                 }
                 self.set(&part, if is_sound { ChunkState::Synced } else { ChunkState::Missing });
             }
@@ -142,14 +144,22 @@ impl<V: Vfs> Incoming<V> {
         self.at(hash).map(|at| self.parts[at])
     }
 
-    /// Durably stores a verified chunk. Returns `false` if it was already present.
-    pub(crate) fn put(&self, part: &ChunkRef, stored: &[u8]) -> io::Result<bool> {
-        if lock(&self.arrivals)[self.at(part.hash).expect("an offered chunk")] >= ChunkState::Left {
-            return Ok(false);
+    /// Durably stores verified chunks, with one sync of the directory. Returns how many were not present yet.
+    pub(crate) fn put_all(&self, chunks: &[(ChunkRef, &[u8])]) -> io::Result<usize> {
+        let mut seen = BTreeSet::new();
+        let is_new = |(part, _): &&(ChunkRef, &[u8])| {
+            let arrival = lock(&self.arrivals)[self.at(part.hash).expect("an offered chunk")];
+            arrival < ChunkState::Left && seen.insert(part.hash)
+        };
+        let new: Vec<_> = chunks.iter().filter(is_new).collect();
+        if new.is_empty() {
+            return Ok(0);
         }
-        self.place_chunk(part, stored)?;
+        self.in_batch(|batch| {
+            new.iter().try_for_each(|(part, stored)| self.place_chunk(batch, part, stored))
+        })?;
         self.sync_names()?;
-        Ok(self.set(part, ChunkState::Synced))
+        Ok(new.iter().filter(|(part, _)| self.set(part, ChunkState::Synced)).count())
     }
 
     /// Releases the holds and removes the unused files. Call it once.
@@ -162,22 +172,17 @@ impl<V: Vfs> Incoming<V> {
         self.writer().sync_names()
     }
 
-    fn place_chunk(&self, part: &ChunkRef, stored: &[u8]) -> io::Result<()> {
-        self.place(FileName::Chunk(part.hash), &part.file(*self.store(), stored), |vfs| {
-            load_chunk(vfs, self.store(), part, &mut Scratch::default())
-        })
+    fn place_chunk(&self, batch: &mut SyncBatch<'_, V>, part: &ChunkRef, stored: &[u8]) -> io::Result<()> {
+        let file = part.file(*self.store(), stored);
+        let read = |vfs: &V| load_chunk(vfs, self.store(), part, &mut Scratch::default());
+        batch.place(FileName::Chunk(part.hash), || Ok(&file), read)
     }
 
-    /// Writes a file, which the offer's hold keeps. If the offer has ended meanwhile, the file is removed at
+    /// Writes and syncs files, which the offer's hold keeps. If the offer has ended meanwhile, they are removed at
     /// once.
-    fn place(
-        &self,
-        name: FileName,
-        bytes: &[u8],
-        read: impl Fn(&V) -> Result<(), SnapshotFault>,
-    ) -> io::Result<()> {
+    fn in_batch(&self, place: impl FnOnce(&mut SyncBatch<'_, V>) -> io::Result<()>) -> io::Result<()> {
         let writer = self.writer();
-        let placed = writer.in_batch(|batch| batch.place(name, || Ok(bytes), read));
+        let placed = writer.in_batch(place);
         writer.abandon();
         placed
     }

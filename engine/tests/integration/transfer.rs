@@ -63,6 +63,28 @@ fn forged(sender: &Sender, change: impl FnOnce(&mut Manifest)) -> Vec<u8> {
 }
 
 #[test]
+fn a_batch_syncs_the_directory_once_and_keeps_its_valid_chunks() {
+    for rate in [None, std::num::NonZeroU64::new(u64::MAX >> 20)] {
+        let (engine, vfs) = node(2, Options { transfer_bytes_per_second: rate, ..small_chunks() });
+        let sender = peer(5);
+        let receiver = engine.snapshot_receiver(G);
+        let missing = receiver.offer(&sender.manifest()).unwrap();
+        let chunks: Vec<_> = missing.iter().map(|part| sender.chunk(part.hash).unwrap()).collect();
+        let syncs = vfs.calls(|call| call.kind == CallKind::SyncDir);
+        let batch = [&chunks[0], &chunks[1][..100], &chunks[0], &chunks[2]];
+        assert_eq!(refusal(receiver.put_all(&batch)), Refusal::ShortChunk);
+        assert_eq!(syncs.try_iter().count(), if rate.is_some() { 2 } else { 1 });
+
+        let restarted = open(&MemVfs::from_image(vfs.durable_image()));
+        let receiver = restarted.snapshot_receiver(G);
+        assert_eq!(receiver.offer(&sender.manifest()).unwrap(), [missing[1], missing[3]]);
+        assert_eq!(receiver.put_all(&chunks).unwrap(), 2);
+        receiver.install(receiver.finish(&sender.manifest()).unwrap()).unwrap();
+        assert_eq!(snapshot_content(&restarted, G), noise(5, 2048));
+    }
+}
+
+#[test]
 fn an_invalid_manifest_leaves_the_transfer_unchanged() {
     let ((engine, vfs), sender) = (node(2, small_chunks()), peer(5));
     let (receiver, manifest) = (engine.snapshot_receiver(G), sender.manifest());

@@ -174,6 +174,7 @@ impl Transfer {
     }
 
     fn deliver(&mut self, nth: u8, how: Delivery) -> Judged {
+        let is_batched = nth % 2 == 1;
         let Some(nth) = usize::from(nth).checked_rem(self.network.len()) else { return Ok(()) };
         let (hash, sent) = self.network.swap_remove(nth);
         let mut bytes = sent.clone();
@@ -190,7 +191,12 @@ impl Transfer {
             }
             Delivery::Forged | Delivery::Intact => {}
         }
-        let put = self.receiver.engine().snapshot_receiver(self.group).put(&bytes);
+        let companion = if is_batched { self.take_companion(hash) } else { None };
+        let receiver = self.receiver.engine().snapshot_receiver(self.group);
+        let put = match &companion {
+            Some(other) => receiver.put_all(&[other, &bytes, other]).map(|new| new == 2),
+            None => receiver.put(&bytes),
+        };
         let is_offered =
             self.receiver.progress.offer.as_ref().is_some_and(|it| it.chunks.contains_key(&hash));
         if let Some(missing) = self.missing.as_mut().filter(|_| is_offered && bytes == sent) {
@@ -201,6 +207,15 @@ impl Transfer {
             ensure(matches!(put, Err(Error::Transfer { .. })), "P39", || format!("a wrong chunk: {put:?}"))?;
         }
         self.receiver.mark()
+    }
+
+    /// Another missing chunk for the same batch. It counts as arrived, even if the batch has a wrong one.
+    fn take_companion(&mut self, of: Digest) -> Option<Vec<u8>> {
+        let missing = self.missing.as_mut()?;
+        let (hash, chunk) = self.network.iter().find(|(hash, _)| *hash != of && missing.contains(hash))?;
+        missing.remove(hash);
+        self.receiver.progress.arrived.insert(*hash);
+        Some(chunk.clone())
     }
 
     fn finish(&mut self) -> Judged {

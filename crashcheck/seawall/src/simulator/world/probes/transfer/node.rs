@@ -38,7 +38,11 @@ impl Version {
     pub(super) fn send_to(&self, engine: &Engine<Volume>) -> seawall::Result<BTreeSet<Digest>> {
         let receiver = engine.snapshot_receiver(self.group);
         let missing: BTreeSet<_> = receiver.offer(&self.manifest)?.iter().map(|part| part.hash).collect();
-        missing.iter().try_for_each(|hash| receiver.put(&self.chunks[hash]).map(drop))?;
+        let chunks: Vec<_> = missing.iter().map(|hash| &self.chunks[hash]).collect();
+        if let Some((first, others)) = chunks.split_first() {
+            receiver.put(first)?;
+            receiver.put_all(others)?;
+        }
         receiver.install(receiver.finish(&self.manifest)?).map(|_| missing)
     }
 
