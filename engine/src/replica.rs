@@ -21,6 +21,7 @@ mod sightings;
 mod summary;
 #[doc(hidden)]
 pub mod supervised;
+mod window;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,6 @@
 //! Fetches what a group lacks from a peer, and serves such requests: the catch-up of a replacement, and repair.
 
+mod chunks;
 mod repair;
 
 use std::fmt::Display;
@@ -195,10 +196,7 @@ impl<V: Vfs> Group<V> {
         let offered = manifest.clone();
         self.blocking(move |group| group.create_snapshot_group()).await?.map_err(io_error)?;
         if let Some(missing) = self.receive(move |receiver| receiver.offer(&offered)).await? {
-            for part in missing {
-                let ((), chunk) = self.ask(peer, Pull::Chunk(part.hash.0)).await?;
-                self.receive(move |receiver| receiver.put(&chunk)).await?;
-            }
+            self.fetch_chunks(peer, &missing).await?;
             if let Some(received) = self.receive(move |receiver| receiver.finish(&manifest)).await? {
                 // openraft would not start after a crash that left the snapshot next to a conflicting entry. Earlier
                 // entries may be committed, and stay until the snapshot is durable.

@@ -9,16 +9,22 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use futures_util::future::join;
+use seawall::replica::supervised::Window;
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
 use seawall::{Digest, Engine, Error, GroupId, Received, SnapshotReader, SnapshotSender};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite, ReadBuf};
+use tokio::time::Instant;
 
 use crate::group::{Group, io_error};
 use crate::retry::retry_blocking;
 use crate::transport::{Push, Transport, pack, unpack};
+
+/// The snapshot of another store is copied this many chunks at a time.
+const COPIED_CHUNKS: usize = 8;
 
 /// The `SnapshotData` of a state machine whose snapshots stay on disk. The files are kept while it exists.
 pub struct Parcel<V: Vfs = OsVfs>(Held<V>);
@@ -41,12 +47,25 @@ impl<V: Vfs> Parcel<V> {
     ) -> io::Result<Response> {
         let offer = pack(&Push::<()>::Offer, &self.manifest()?)?;
         let (missing, _): (Vec<[u8; 32]>, _) = unpack(follower.call(offer).await?)?;
-        for hash in missing {
-            let chunk = self.chunk(hash).await?;
-            let ((), _) = unpack(follower.call(pack(&Push::<()>::Put, &chunk)?).await?)?;
+        let mut missing = missing.as_slice();
+        let mut window = Window::new(self.sender()?.chunks());
+        let mut requests = self.read_puts(window.take(&mut missing)).await?;
+        while !requests.is_empty() {
+            let reading = self.read_puts(window.take(&mut missing));
+            let (next, sent) = join(reading, send_window(&mut follower, requests, &mut window)).await;
+            requests = sent.and(next)?;
         }
         let finish = pack(&Push::Finish(vote), &self.manifest()?)?;
         Ok(unpack(follower.call(finish).await?)?.0)
+    }
+
+    /// The requests that carry these chunks.
+    async fn read_puts(&self, hashes: &[[u8; 32]]) -> io::Result<Vec<Vec<u8>>> {
+        let mut requests = Vec::new();
+        for hash in hashes {
+            requests.push(pack(&Push::<()>::Put, &self.chunk(*hash).await?)?);
+        }
+        Ok(requests)
     }
 
     /// For the peer's [`Transfer::offer`] and [`Transfer::finish`].
@@ -74,6 +93,17 @@ impl<V: Vfs> Parcel<V> {
             }
         }
     }
+}
+
+async fn send_window(
+    follower: &mut impl Transport,
+    requests: Vec<Vec<u8>>,
+    window: &mut Window,
+) -> io::Result<()> {
+    let begun = Instant::now();
+    let replies = follower.call_all(requests).await;
+    window.on_answered(begun.elapsed());
+    replies.into_iter().try_for_each(|reply| unpack::<()>(reply?).map(drop))
 }
 
 /// Two stored snapshots are equal if they have the same chunks. One that is not yet installed equals nothing.
@@ -212,8 +242,9 @@ impl<M: DeserializeOwned, V: Vfs> Transfer<M, V> {
             Held::Stored(sender) => {
                 let copied = self.group.receive(move |receiver| {
                     let manifest = sender.manifest();
-                    for part in receiver.offer(&manifest)? {
-                        receiver.put(&sender.chunk(part.hash)?)?;
+                    for parts in receiver.offer(&manifest)?.chunks(COPIED_CHUNKS) {
+                        let chunks = parts.iter().map(|part| sender.chunk(part.hash));
+                        receiver.put_all(&chunks.collect::<seawall::Result<Vec<_>>>()?)?;
                     }
                     receiver.install(receiver.finish(&manifest)?)
                 });

@@ -8,6 +8,7 @@
 
 use std::io;
 
+use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -28,11 +29,34 @@ pub trait Transport {
     /// # Errors
     /// If the peer cannot be reached, or its `serve` failed.
     fn call(&mut self, request: Vec<u8>) -> impl Future<Output = io::Result<Vec<u8>>>;
+
+    /// Delivers the requests for up to 32 snapshot chunks, which are independent of each other. Returns the result of each,
+    /// or fewer if one is an error.
+    ///
+    /// The default makes one call after the other, and so waits a round trip for each. A closure makes them concurrently.
+    fn call_all(&mut self, requests: Vec<Vec<u8>>) -> impl Future<Output = Vec<io::Result<Vec<u8>>>> {
+        async move {
+            let mut results = Vec::new();
+            for request in requests {
+                let result = self.call(request).await;
+                let has_failed = result.is_err();
+                results.push(result);
+                if has_failed {
+                    break;
+                }
+            }
+            results
+        }
+    }
 }
 
 impl<F: FnMut(Vec<u8>) -> R, R: Future<Output = io::Result<Vec<u8>>>> Transport for F {
     fn call(&mut self, request: Vec<u8>) -> impl Future<Output = io::Result<Vec<u8>>> {
         self(request)
+    }
+
+    fn call_all(&mut self, requests: Vec<Vec<u8>>) -> impl Future<Output = Vec<io::Result<Vec<u8>>>> {
+        join_all(requests.into_iter().map(self))
     }
 }
 

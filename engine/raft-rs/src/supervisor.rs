@@ -233,6 +233,23 @@ impl<V: Vfs> Supervisor<V> {
         raft: Option<Running>,
         mut call: impl FnMut(u64, &[u8]) -> Option<Vec<u8>>,
     ) -> Result<Action, Fault> {
+        self.step_in(raft, Session::new(self, &mut call))
+    }
+
+    /// Like [`step`](Self::step), for a `call` that several threads can use at once. It requests up to 32 chunks of a
+    /// snapshot concurrently, where `step` waits a round trip for each. A step then fetches for up to two seconds.
+    ///
+    /// # Errors
+    /// Like `step`.
+    pub fn step_concurrently(
+        &self,
+        raft: Option<Running>,
+        call: impl Fn(u64, &[u8]) -> Option<Vec<u8>> + Sync,
+    ) -> Result<Action, Fault> {
+        self.step_in(raft, Session::new(self, &mut &call).with_shared_call(&call))
+    }
+
+    fn step_in(&self, raft: Option<Running>, session: Session<'_, V>) -> Result<Action, Fault> {
         let progress = &mut *self.progress();
         progress.has_run |= raft.is_some();
         self.begin_step(raft.as_ref(), progress);
@@ -241,7 +258,7 @@ impl<V: Vfs> Supervisor<V> {
             None if progress.was_running && self.would_snapshot_free_space(None) => {
                 self.core.check().map(|()| Action::Snapshot)?
             }
-            raft => self.follow_core(raft.as_ref(), progress, &mut call)?,
+            raft => self.follow_core(raft.as_ref(), progress, session)?,
         };
         progress.is_hurried = matches!(action, Action::Wait(Wait::InProgress));
         progress.was_running =
@@ -327,14 +344,13 @@ impl<V: Vfs> Supervisor<V> {
         &self,
         raft: Option<&Running>,
         progress: &mut Progress,
-        call: Rpc<'_>,
+        mut session: Session<'_, V>,
     ) -> Result<Action, Fault> {
         if raft.is_none()
             && let Err(error) = self.group.status()
         {
             return self.core.check().map(|()| Action::Wait(Wait::Failed(error)));
         }
-        let mut session = Session::new(self, call);
         let mut error = None;
         let directive = loop {
             match self.core.next()? {

@@ -6,7 +6,7 @@
 use raft::Result;
 use raft::eraftpb::Snapshot;
 use seawall::vfs::Vfs;
-use seawall::{Digest, Error, LogId, Refusal, SnapshotSender};
+use seawall::{ChunkRef, Digest, Error, LogId, Refusal, SnapshotSender};
 
 use super::Group;
 use crate::convert::stored_configuration;
@@ -37,9 +37,14 @@ impl<V: Vfs> Group<V> {
     /// # Errors
     /// As [`seawall::SnapshotReceiver::offer`].
     pub fn offer(&self, snapshot: &Snapshot) -> Result<Vec<Digest>> {
+        Ok(self.missing_chunks(snapshot)?.iter().map(|part| part.hash).collect())
+    }
+
+    /// [`Self::offer`], with the length of each chunk.
+    pub(crate) fn missing_chunks(&self, snapshot: &Snapshot) -> Result<Vec<ChunkRef>> {
         match self.engine.snapshot_receiver(self.id).offer(&snapshot.data) {
             Err(Error::StaleSnapshot { .. }) => Ok(Vec::new()),
-            missing => Ok(missing.map_err(failed)?.iter().map(|part| part.hash).collect()),
+            missing => missing.map_err(failed),
         }
     }
 
@@ -49,6 +54,14 @@ impl<V: Vfs> Group<V> {
     /// As [`seawall::SnapshotReceiver::put`].
     pub fn put(&self, chunk: &[u8]) -> Result<()> {
         self.engine.snapshot_receiver(self.id).put(chunk).map(drop).map_err(failed)
+    }
+
+    /// Stores several chunks, with fewer syncs than one by one. Durable on return.
+    ///
+    /// # Errors
+    /// As [`seawall::SnapshotReceiver::put_all`].
+    pub fn put_all(&self, chunks: &[impl AsRef<[u8]>]) -> Result<()> {
+        self.engine.snapshot_receiver(self.id).put_all(chunks).map(drop).map_err(failed)
     }
 
     /// Completes the transfer, after which the message may be passed to `step`.

@@ -4,19 +4,27 @@
 //! application's snapshot is collected in memory, because `ExternalSnapshots::install` takes it that way. A download stays
 //! with its snapshot even if the peer saves a newer one, or it might never end.
 
+use std::panic::resume_unwind;
+use std::thread;
+use std::time::{Duration, Instant};
+
 use raft::Result;
 use raft::eraftpb::Snapshot;
-use seawall::Digest;
-use seawall::replica::supervised::Outcome;
+use seawall::replica::supervised::{Outcome, Window};
 use seawall::vfs::Vfs;
+use seawall::{ChunkRef, Digest};
 
 use super::Progress;
-use super::session::Session;
+use super::session::{Session, SharedRpc};
 use super::wire::{Request, digest, number};
 use crate::convert::{found_configuration, from_vec};
 
 /// A download is given up after this many attempts in a row in which its peer did not answer.
 const MAX_SILENT_ATTEMPTS: u64 = 10;
+/// A step makes concurrent calls for this long. The link is idle between two steps, so a limit in bytes would slow a fast one.
+const STEP_TIME: Duration = Duration::from_secs(2);
+/// Chunks that arrive one at a time are stored this many at a time.
+const BATCH_CHUNKS: usize = 8;
 
 pub(super) struct Download {
     peer: u64,
@@ -26,6 +34,8 @@ pub(super) struct Download {
     snapshot: Snapshot,
     external: Option<ExternalData>,
     silent_attempts: u64,
+    /// Set by the first step that makes concurrent calls.
+    window: Option<Window>,
 }
 
 struct ExternalData {
@@ -61,7 +71,7 @@ impl Download {
             }
             _ => return None,
         };
-        Some(Self { peer, term, snapshot, external, silent_attempts: 0 })
+        Some(Self { peer, term, snapshot, external, silent_attempts: 0, window: None })
     }
 }
 
@@ -80,7 +90,7 @@ impl<V: Vfs> Session<'_, V> {
         let Some(mut download) = download else { return Ok(Outcome::Failed) };
         let part = match &mut download.external {
             Some(data) => self.fetch_data(download.peer, data),
-            None => self.fetch_chunks(download.peer, &download.snapshot)?,
+            None => self.fetch_chunks(download.peer, &download.snapshot, &mut download.window)?,
         };
         match part {
             // The peers have moved on meanwhile, so a new step must hear them again.
@@ -98,11 +108,78 @@ impl<V: Vfs> Session<'_, V> {
         if self.is_silent(peer) { Part::Paused { has_advanced } } else { Part::Unavailable }
     }
 
-    fn fetch_chunks(&mut self, source: u64, snapshot: &Snapshot) -> Result<Part> {
-        let (group, mut has_advanced) = (&self.supervisor.group, false);
+    fn fetch_chunks(
+        &mut self,
+        source: u64,
+        snapshot: &Snapshot,
+        window: &mut Option<Window>,
+    ) -> Result<Part> {
+        let group = &self.supervisor.group;
+        let mut missing = group.missing_chunks(snapshot)?;
+        let mut has_advanced = false;
+        if let Some(call) = self.shared_call.filter(|_| !self.is_silent(source)) {
+            let window = window.get_or_insert_with(|| Window::new(&missing));
+            if self.fetch_windows(call, source, &missing, window)? {
+                return Ok(Part::Paused { has_advanced: true });
+            }
+            // The calls may have timed out because they shared the link.
+            *window = Window::new(&missing);
+            let rest = group.missing_chunks(snapshot)?;
+            has_advanced = rest.len() < missing.len();
+            missing = rest;
+        }
+        let mut fetched = Vec::new();
+        let part = self.fetch_in_turn(source, &missing, &mut fetched, has_advanced)?;
+        group.put_all(&fetched)?;
+        if matches!(part, Part::Complete) {
+            group.finish(snapshot)?;
+        }
+        Ok(part)
+    }
+
+    /// Fetches and stores chunks until the source lacks one or fails, or the step's time is up. Returns whether it is.
+    fn fetch_windows(
+        &mut self,
+        call: SharedRpc<'_>,
+        source: u64,
+        mut missing: &[ChunkRef],
+        window: &mut Window,
+    ) -> Result<bool> {
+        let group = &self.supervisor.group;
+        let end = Instant::now() + STEP_TIME;
+        let mut last = Vec::new();
+        let mut is_answered = true;
+        while is_answered && !missing.is_empty() && Instant::now() < end {
+            let requests =
+                Vec::from_iter(window.take(&mut missing).iter().map(|it| Request::Chunk { hash: it.hash }));
+            last = thread::scope(|scope| {
+                let storing = thread::Builder::new().spawn_scoped(scope, || group.put_all(&last));
+                let begun = Instant::now();
+                let next = self.fetch_all(call, source, &requests);
+                window.on_answered(begun.elapsed());
+                let stored = match storing {
+                    Ok(thread) => thread.join().unwrap_or_else(|panic| resume_unwind(panic)),
+                    Err(_) => group.put_all(&last),
+                };
+                stored.map(|()| next)
+            })?;
+            is_answered = last.len() == requests.len();
+        }
+        group.put_all(&last)?;
+        Ok(is_answered && !missing.is_empty())
+    }
+
+    /// Fetches one chunk at a time, from any peer that has it. The last ones are left in `fetched`.
+    fn fetch_in_turn(
+        &mut self,
+        source: u64,
+        missing: &[ChunkRef],
+        fetched: &mut Vec<Vec<u8>>,
+        mut has_advanced: bool,
+    ) -> Result<Part> {
         let mut peers = vec![source];
         peers.extend(self.peers.iter().copied().filter(|peer| *peer != source));
-        for hash in group.offer(snapshot)? {
+        for &ChunkRef { hash, .. } in missing {
             if has_advanced && !self.may_fetch_more() {
                 return Ok(Part::Paused { has_advanced });
             }
@@ -110,10 +187,13 @@ impl<V: Vfs> Session<'_, V> {
             else {
                 return Ok(self.interrupted(source, has_advanced));
             };
-            group.put(&chunk)?;
+            fetched.push(chunk);
             has_advanced = true;
+            if fetched.len() == BATCH_CHUNKS {
+                self.supervisor.group.put_all(&std::mem::take(fetched))?;
+            }
         }
-        group.finish(snapshot).map(|()| Part::Complete)
+        Ok(Part::Complete)
     }
 
     fn fetch_data(&mut self, peer: u64, data: &mut ExternalData) -> Part {

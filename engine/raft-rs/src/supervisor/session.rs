@@ -1,7 +1,8 @@
 //! The calls to peers within one step. Only the answers of peers with the same history are passed on.
 
 use std::collections::BTreeSet;
-use std::io;
+use std::panic::resume_unwind;
+use std::{io, thread};
 
 use seawall::replica::Summary;
 use seawall::replica::supervised::{Assembled, Assembly, STEP_BYTES};
@@ -12,11 +13,15 @@ use super::wire::{Fields, Reply, Request};
 
 pub(super) type Rpc<'a> = &'a mut dyn FnMut(u64, &[u8]) -> Option<Vec<u8>>;
 
+/// The same call, if several threads may make it at once.
+pub(super) type SharedRpc<'a> = &'a (dyn Fn(u64, &[u8]) -> Option<Vec<u8>> + Sync);
+
 pub(super) struct Session<'a, V: Vfs> {
     pub(super) supervisor: &'a Supervisor<V>,
     /// The admitted peers that have answered a probe.
     pub(super) peers: Vec<u64>,
     call: Rpc<'a>,
+    pub(super) shared_call: Option<SharedRpc<'a>>,
     /// The peers whose call has failed. They are not called again in this step, because each call may take a timeout.
     silent: BTreeSet<u64>,
     received_bytes: usize,
@@ -24,7 +29,18 @@ pub(super) struct Session<'a, V: Vfs> {
 
 impl<'a, V: Vfs> Session<'a, V> {
     pub(super) fn new(supervisor: &'a Supervisor<V>, call: Rpc<'a>) -> Self {
-        Self { supervisor, peers: Vec::new(), call, silent: BTreeSet::new(), received_bytes: 0 }
+        Self {
+            supervisor,
+            peers: Vec::new(),
+            call,
+            shared_call: None,
+            silent: BTreeSet::new(),
+            received_bytes: 0,
+        }
+    }
+
+    pub(super) fn with_shared_call(self, call: SharedRpc<'a>) -> Self {
+        Self { shared_call: Some(call), ..self }
     }
 
     pub(super) fn probe(&mut self, node: u64) {
@@ -79,6 +95,26 @@ impl<'a, V: Vfs> Session<'a, V> {
     /// The answer to a request that has a single field, if the peer has fulfilled it.
     pub(super) fn fetch(&mut self, node: u64, request: &Request) -> Option<Vec<u8>> {
         self.ask(node, request)?.1.pop()
+    }
+
+    /// Like [`Self::fetch`], with a thread for each request. Returns the answers that have arrived.
+    pub(super) fn fetch_all(&mut self, call: SharedRpc<'_>, node: u64, requests: &[Request]) -> Vec<Vec<u8>> {
+        let supervisor = self.supervisor;
+        let fetch = |request: &Request| {
+            let mut call = call;
+            let mut session = Session::new(supervisor, &mut call);
+            (session.fetch(node, request), session.silent)
+        };
+        let mut answers = Vec::new();
+        thread::scope(|scope| {
+            let start = |request| thread::Builder::new().spawn_scoped(scope, move || fetch(request)).ok();
+            for thread in requests.iter().map_while(start).collect::<Vec<_>>() {
+                let (answer, silent) = thread.join().unwrap_or_else(|panic| resume_unwind(panic));
+                answers.extend(answer);
+                self.silent.extend(silent);
+            }
+        });
+        answers
     }
 
     pub(super) fn is_silent(&self, node: u64) -> bool {

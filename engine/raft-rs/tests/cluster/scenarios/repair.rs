@@ -1,10 +1,14 @@
 //! One test for each remedy and each fault of the supervisor.
 
+use std::io::Read;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use raft::eraftpb::ConfChangeType::{AddNode, RemoveNode};
 use raft::eraftpb::Entry;
 use seawall::replica::Fault;
 use seawall::{Index, Lost};
 use seawall_raft::{Action, Running, Supervisor, Wait};
+use seawall_testkit::fixtures::noise;
 
 use super::{MODES, Member, Mode, Remains, Sim, commands};
 
@@ -260,4 +264,36 @@ fn a_replacement_does_not_continue_an_entry_that_the_peers_do_not_have() {
     let action = supervisor.step(None, |node, request| Some(sim.members[&node].supervisor.serve(request)));
     assert!(format!("{action:?}").contains("another entry"), "{action:?}");
     assert_eq!(member.status().last.index.0, last);
+}
+
+#[test]
+fn a_concurrent_download_survives_a_lost_reply_and_repeats_only_that_chunk() {
+    let mut sim = cluster(Mode::StoredSnapshots, 3);
+    let state = noise(1, 20 << 10);
+    let source = &sim.members[&1];
+    let applied = source.raw.as_ref().unwrap().raft.raft_log.applied;
+    source.group.save_snapshot(applied, &(1..=3, []).into(), &state).unwrap();
+    let chunks = source.group.snapshot_reader().unwrap().chunks().len();
+    drop(sim.kill(3));
+    let member = Member::open(3, Remains::empty(1, 3, true), Mode::StoredSnapshots);
+    let supervisor = Supervisor::new(&member.group, 3).with_seeds([1, 2]);
+    let peer = &sim.members[&1].supervisor;
+    let sent = AtomicUsize::new(0);
+    let call = |to, request: &[u8]| {
+        let reply = (to == 1).then(|| peer.serve(request))?;
+        let is_chunk = state.chunks(1024).any(|chunk| reply.ends_with(chunk));
+        let is_lost = is_chunk && sent.fetch_add(1, Ordering::Relaxed) == 5;
+        (!is_lost).then_some(reply)
+    };
+    let received = (0..30).find_map(|_| {
+        // A leader is a source only once it has reached the replacement.
+        let running = sim.members[&1].raw.as_ref().map(Running::of);
+        drop(peer.step(running, |to, request| (to == 3).then(|| supervisor.serve(request))).unwrap());
+        drop(supervisor.step_concurrently(None, call).unwrap());
+        member.group.snapshot_reader().ok()
+    });
+    let mut content = Vec::new();
+    received.expect("the snapshot arrives").read_to_end(&mut content).unwrap();
+    assert!(content == state);
+    assert_eq!(sent.into_inner(), chunks + 1);
 }
