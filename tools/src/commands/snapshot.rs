@@ -1,5 +1,6 @@
 //! `seawall snapshot`: inspects, reads and writes snapshots. Export and import are in [`stream`].
 
+mod store_chunks;
 mod stream;
 
 use std::fs::File;

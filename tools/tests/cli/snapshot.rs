@@ -23,6 +23,9 @@ fn an_interrupted_import_resumes_with_the_missing_chunks() {
     assert_eq!(snapshot(&peer, &["list"], b"").expect_code(0).out(), "");
     let asked = peer.file("asked", b"");
     snapshot(&peer, &["import", &asked, "--ask", &asked], b"").expect_code(2);
+    let other = peer.file("other", &export);
+    snapshot(&peer, &["import", "--ask", &other], b"").expect_code(2).err_has("not a list of chunks");
+    assert!(std::fs::read(&other).unwrap() == export);
     for code in [3, 0] {
         let rest = snapshot(&leader, &["export", "--only", &asked], b"").expect_code(0).output.stdout;
         assert!(rest.len() < export.len() / 2);

@@ -8,15 +8,20 @@ use std::io::{self, BufRead, IsTerminal, Read, Write};
 use std::num::NonZeroU64;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
+use crashcheck_console::escape::word;
 use seawall::vfs::os::OsVfs;
 use seawall::{ChunkRef, Digest, Engine, Error, Options, SnapshotReader, SnapshotSender};
 
+use super::store_chunks::store_chunks;
 use super::{Input, Place, Report};
 use crate::exit::{Exit, Failure};
 
 /// An upper bound on the size of a manifest or chunk.
 const LONGEST: u32 = 65 << 20;
+/// An upper bound on the size of a chunk with the default options.
+const USUAL_LONGEST: u32 = 2 << 20;
 
 pub(super) fn raw_bytes(parts: &[ChunkRef]) -> u64 {
     parts.iter().map(|part| u64::from(part.raw_len)).sum()
@@ -80,13 +85,21 @@ pub(super) fn import(
     if ask.and_then(inode).is_some_and(|ask| inode(file.unwrap_or("/dev/stdin".as_ref())) == Some(ask)) {
         return Err(Failure::usage("--ask would overwrite the input", "choose another file for --ask"));
     }
+    if let Some(path) = ask.filter(|path| inode(path).is_some() && !is_list_of_hashes(path)) {
+        let what = format!(
+            "--ask would overwrite {}, which is not a list of chunks",
+            word(&path.display().to_string())
+        );
+        return Err(Failure::usage(what, "choose another file for --ask"));
+    }
     let unasked =
         |e| Failure::new(Exit::Io, format!("--ask: {e}"), "check the path, and that the export is running");
     // Open this first: if it is a FIFO, the other process is blocked until then.
     let (ask, mut input) = (ask.map(File::create).transpose().map_err(unasked)?, Input::open(file)?);
     let manifest =
         input.message()?.filter(|bytes| seawall::is_manifest(bytes)).ok_or_else(|| input.is_no_export())?;
-    let (mut chunks, mut bytes) = (0, manifest.len());
+    let chunks = AtomicUsize::new(0);
+    let mut bytes = manifest.len();
     let pointer =
         place.change(Options { transfer_bytes_per_second: rate, ..Options::default() }, |engine| {
             let (receiver, missing) =
@@ -96,17 +109,20 @@ pub(super) fn import(
                 ask.write_all(lines.concat().as_bytes()).map_err(unasked)?;
             }
             let bar = place.bar(Some(raw_bytes(&missing)));
-            while let Some(chunk) = input.message()? {
-                bytes += chunk.len();
-                if place.context(receiver.put(&chunk))? {
-                    // An export sends them in this order.
-                    bar.inc(missing[chunks].raw_len.into());
-                    chunks += 1;
-                }
-            }
+            let on_stored = |count| {
+                let before = chunks.fetch_add(count, Ordering::Relaxed);
+                // An export sends them in this order.
+                bar.inc(raw_bytes(&missing[before..before + count]));
+            };
+            let mut unread = None;
+            let messages = std::iter::from_fn(|| input.message().map_err(|e| unread = Some(e)).ok()?);
+            let messages = messages.inspect(|chunk| bytes += chunk.len());
+            place.context(store_chunks(&receiver, &missing, messages, &on_stored))?;
+            unread.map_or(Ok(()), Err)?;
             place.context(receiver.finish(&manifest).and_then(|received| receiver.install(received)))
         })?;
     let (id, group) = (pointer.id, place.group);
+    let chunks = chunks.into_inner();
     if *json {
         let view = serde_json::json!({ "id": id, "new_chunks": chunks, "received_bytes": bytes });
         return Ok(crate::print::json(out, &view)?);
@@ -115,6 +131,13 @@ pub(super) fn import(
         out,
         "installed snapshot {id} of group {group}: {chunks} new chunks, {bytes} bytes received"
     )?)
+}
+
+/// Whether a file is empty, or starts like one that `--ask` has written.
+fn is_list_of_hashes(path: &Path) -> bool {
+    let mut start = String::new();
+    let read = File::open(path).and_then(|file| file.take(65).read_to_string(&mut start));
+    read.is_ok() && (start.is_empty() || Digest::parse(start.trim_end()).is_some())
 }
 
 /// Offers the manifest. A missing group is created only if the manifest is valid for this cluster and group.
@@ -136,9 +159,9 @@ impl Input {
         if len > LONGEST { Err(self.is_no_export()) } else { self.exactly(len) }
     }
 
-    /// Allocates for the bytes that arrive, not for the length claimed in the stream.
+    /// Beyond the usual length, this allocates for the bytes that arrive, and not for the length claimed in the stream.
     fn exactly(&mut self, len: u32) -> Result<Option<Vec<u8>>, Failure> {
-        let mut bytes = Vec::new();
+        let mut bytes = Vec::with_capacity(len.min(USUAL_LONGEST) as usize);
         let read = self.bytes.by_ref().take(len.into()).read_to_end(&mut bytes);
         Ok((read.map_err(|e| Failure::input(&self.name, &e))? == len as usize).then_some(bytes))
     }
