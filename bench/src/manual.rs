@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use seawall_bench::results::{self, Case, P99, THROUGHPUT};
 
-use crate::engines::EARLIER;
+use crate::engines::{EARLIER, RAW};
 use crate::plots;
-use crate::targets::rows::{self, DEFAULT_PARTS};
+use crate::targets::rows::{self, DEFAULT_PARTS, Part};
 use crate::targets::{FILE, summary, tables};
 
 const PAGES: [&str; 2] = ["docs/benchmarks.md", "README.md"];
@@ -36,16 +36,29 @@ pub(crate) fn regenerate() -> anyhow::Result<()> {
     })
 }
 
-/// What each page and chart should contain. They show the default rows, without an earlier build.
+/// The cases of some parts, without the series of some engines.
+fn select(run: &[Case], parts: &[Part], without: &[&str]) -> Vec<Case> {
+    let rows = rows::all();
+    let mut cases = run.to_vec();
+    cases.retain(|case| rows.iter().any(|row| row.name == case.name && parts.contains(&row.part)));
+    cases.iter_mut().for_each(|case| case.series.retain(|series| !without.contains(&series.engine.as_str())));
+    cases
+}
+
+/// The appends of seawall and the other engines. The raw baseline is none.
+fn compared(run: &[Case]) -> Vec<Case> {
+    select(run, &DEFAULT_PARTS, &[EARLIER, RAW])
+}
+
+/// What each page and chart should contain. They do not show an earlier build.
 fn files() -> anyhow::Result<Vec<(&'static str, String)>> {
-    let (mut run, rows) = (results::read(&path("bench/results").join(FILE))?, rows::all());
-    run.retain(|case| rows.iter().any(|row| row.name == case.name && DEFAULT_PARTS.contains(&row.part)));
-    run.iter_mut().for_each(|case| case.series.retain(|series| series.engine != EARLIER));
+    let run = results::read(&path("bench/results").join(FILE))?;
     let mut files = Vec::new();
     for page in PAGES {
         let filled = || fill(&std::fs::read_to_string(path(page))?, &run);
         files.push((page, filled().with_context(|| format!("updating {page}"))?));
     }
+    let run = compared(&run);
     for (file, figure, caption) in CHARTS {
         let panel = |volume| {
             let own = run.iter().filter(|case| case.environment.volume() == volume);
@@ -73,12 +86,15 @@ fn fill(page: &str, run: &[Case]) -> anyhow::Result<String> {
 }
 
 fn block(name: &str, run: &[Case]) -> anyhow::Result<String> {
+    let appends = select(run, &DEFAULT_PARTS, &[EARLIER]);
+    let catch_ups = select(run, &[Part::CatchUp], &[EARLIER]);
     Ok(match name {
-        "headline" => summary::headline(run),
-        "behind" => summary::behind(run),
-        "conditions" => tables::conditions(run),
-        "workloads" => tables::workloads(run),
-        "tables" => tables::by_volume(run),
+        "headline" => summary::headline(&compared(run)),
+        "behind" => summary::behind(&compared(run)),
+        "conditions" => tables::conditions(&[appends, catch_ups].concat()),
+        "workloads" => tables::workloads(&appends),
+        "tables" => tables::by_volume(&appends),
+        "catch-up" => tables::by_volume_with(&catch_ups, "Catching up on "),
         _ => anyhow::bail!("there is no block {name}"),
     })
 }

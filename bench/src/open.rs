@@ -61,10 +61,15 @@ pub(crate) fn filled<'a>(
 ) -> anyhow::Result<Home<'a>> {
     let (mib, groups) = (mib.to_string(), groups.to_string());
     let home = Home::new(executable, dir, &["--engine", engine, "--mib", &mib, "--groups", &groups])?;
+    fill(&home, engine, leave).map(|()| home)
+}
+
+/// Fills the store that the arguments of `home` describe.
+pub(crate) fn fill(home: &Home<'_>, engine: &str, leave: bool) -> anyhow::Result<()> {
     let output = home.command("fill", None).args(leave.then_some("--leave")).output()?;
     let said = String::from_utf8_lossy(&output.stderr);
     anyhow::ensure!(output.status.success(), "filling a store of {engine}: {said}");
-    Ok(home)
+    Ok(())
 }
 
 impl Args {

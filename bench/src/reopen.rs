@@ -24,8 +24,8 @@ const BATCH: u64 = 1000;
 /// The number of distinct payloads in a store.
 const PAYLOADS: usize = 64;
 
-fn payloads() -> Payloads {
-    Payloads::new(PAYLOADS, ENTRY_BYTES as usize)
+fn payloads(entry_bytes: u64) -> Payloads {
+    Payloads::new(PAYLOADS, entry_bytes as usize)
 }
 
 /// Identifies a store and its contents.
@@ -43,6 +43,9 @@ pub struct Of {
     /// The number of groups; batches go to them round-robin.
     #[arg(long, default_value_t = 1)]
     pub groups: u64,
+    /// Entries have 256 B instead, and each batch has one of every group.
+    #[arg(long)]
+    pub interleaved: bool,
 }
 
 /// Fills a store.
@@ -89,7 +92,11 @@ impl Of {
     /// How many entries there are in each group.
     #[must_use]
     pub fn entries(&self) -> u64 {
-        ((self.mib << 20) / ENTRY_BYTES / self.groups).max(1)
+        ((self.mib << 20) / self.entry_bytes() / self.groups).max(1)
+    }
+
+    fn entry_bytes(&self) -> u64 {
+        if self.interleaved { 256 } else { ENTRY_BYTES }
     }
 
     fn open(&self, open: Open) -> anyhow::Result<Arc<dyn Subject>> {
@@ -112,7 +119,7 @@ impl Of {
             peak_kib: memory("VmHWM")?,
         };
         let (entries, random) = (self.entries(), fastrand::Rng::with_seed(2));
-        let mut reader = Reader { subject, entries, next: 1, random };
+        let mut reader = Reader { subject, entries, entry_bytes: self.entry_bytes(), next: 1, random };
         answer(&cost, |request| reader.answer(request))
     }
 }
@@ -120,10 +127,11 @@ impl Of {
 impl Fill {
     pub(crate) fn run(&self, open: Open) -> anyhow::Result<()> {
         let subject = self.of.open(open)?;
-        let data = payloads();
+        let data = payloads(self.of.entry_bytes());
         let entries = self.of.entries();
-        for first in (1..=entries).step_by(usize::try_from(BATCH)?) {
-            let indexes = first..(first + BATCH).min(entries + 1);
+        let run = if self.of.interleaved { 1 } else { BATCH };
+        for first in (1..=entries).step_by(usize::try_from(run)?) {
+            let indexes = first..(first + run).min(entries + 1);
             let mut items = Vec::new();
             for group in 0..self.of.groups {
                 let item = |index| Item { group, index, data: data.get(group + index) };
@@ -144,6 +152,7 @@ impl Fill {
 struct Reader {
     subject: Arc<dyn Subject>,
     entries: u64,
+    entry_bytes: u64,
     next: u64,
     random: fastrand::Rng,
 }
@@ -170,7 +179,7 @@ impl Reader {
                 })
             }),
             Request::RandomSum(count) => {
-                let payloads = payloads();
+                let payloads = payloads(self.entry_bytes);
                 let sums: [u64; PAYLOADS] = std::array::from_fn(|n| sum(&payloads.get(n as u64)));
                 per_second(count, || {
                     (0..count).try_for_each(|_| {
@@ -187,14 +196,19 @@ impl Reader {
 
     fn read(&self, first: u64, count: u64) -> anyhow::Result<()> {
         let bytes = black_box(self.subject.read(0, first, count)?);
-        anyhow::ensure!(bytes == count * ENTRY_BYTES, "{bytes} bytes of {count} entries");
+        anyhow::ensure!(bytes == count * self.entry_bytes, "{bytes} bytes of {count} entries");
         Ok(())
     }
 }
 
-/// A line of `/proc/self/status` (proc_pid_status(5)), in KiB.
 fn memory(name: &str) -> anyhow::Result<u64> {
-    let status = std::fs::read_to_string("/proc/self/status").context("memory is read from Linux's /proc")?;
+    memory_of(std::process::id(), name)
+}
+
+/// A line of a process's status (proc_pid_status(5)), in KiB.
+pub fn memory_of(process: u32, name: &str) -> anyhow::Result<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{process}/status"))
+        .context("memory is read from Linux's /proc")?;
     let found = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
     let found = found.with_context(|| format!("a line {name}"))?;
     found.trim().trim_end_matches(" kB").parse().context("a number of KiB")

@@ -27,6 +27,14 @@ pub const DEVICE_BYTES: &str = "device_bytes";
 pub const CHARGED_BYTES: &str = "charged_bytes";
 /// The largest disk use that was seen.
 pub const PEAK_MIB: &str = "peak_mib";
+/// The time of a single task, in milliseconds.
+pub const TIME: &str = "time_ms";
+/// How often the device's cache was flushed during that task.
+pub const FLUSHES: &str = "device_flushes";
+/// The peak resident memory of a process.
+pub const MEMORY_MIB: &str = "memory_mib";
+/// The rate of a transfer divided by the bandwidth of its link.
+pub const LINK_SHARE: &str = "link_share";
 
 /// The figures of one measurement, by name.
 pub type Figures = BTreeMap<String, f64>;

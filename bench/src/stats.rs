@@ -8,9 +8,11 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 const RESAMPLES: usize = 2000;
+/// With fewer rounds, the bootstrap says little more than their range, which is given instead.
+const FEWEST_FOR_INTERVAL: usize = 7;
 const SEED: u64 = 0x5ea_0a11;
 
-/// A median with its 95 % interval.
+/// A median with its 95 % interval, or with the range of the values if there are fewer than seven.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Estimate {
     /// The median.
@@ -45,6 +47,10 @@ impl Estimate {
     /// Estimates the median of `values`, which must not be empty.
     pub fn of(values: &[f64]) -> Self {
         assert!(!values.is_empty(), "a median needs at least one value");
+        if values.len() < FEWEST_FOR_INTERVAL {
+            let low = values.iter().copied().fold(f64::INFINITY, f64::min);
+            return Self { median: median(values), low, high: values.iter().copied().fold(low, f64::max) };
+        }
         let mut random = fastrand::Rng::with_seed(SEED);
         let mut again = || {
             let resampled: Vec<f64> = values.iter().map(|_| values[random.usize(..values.len())]).collect();

@@ -3,6 +3,7 @@
 //! `rows` lists the workloads and `measure` runs one of them. The verdicts, the tables and the README's summary are
 //! computed from the stored rounds.
 
+mod catch_up;
 mod measure;
 pub(crate) mod new_store;
 mod parts;
@@ -29,7 +30,8 @@ pub(crate) const FILE: &str = "run.jsonl";
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Make a 2 GiB loop volume in `--dir` for each of these file systems, measure on it and remove it (needs root).
+    /// Make a loop volume in `--dir` for each of these file systems, measure on it and remove it (needs root). It has 2 GiB,
+    /// or up to 10 GiB for the part `catch-up`.
     #[arg(long, value_delimiter = ',')]
     volumes: Vec<FileSystem>,
     /// Measure in each of these directories, which should be on different file systems [default: `--dir`].
@@ -50,7 +52,7 @@ pub(crate) struct Args {
     /// The commit of that build, to record with the results.
     #[arg(long, value_name = "COMMIT", requires = "earlier")]
     earlier_commit: Option<String>,
-    /// Take seawall-bench-peers, seawall-bench-cluster, seawall-load and seawall-node from here instead of building them.
+    /// Take seawall, seawall-bench-peers, seawall-bench-cluster, seawall-load and seawall-node from here instead of building them.
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
     /// Save the results in this directory. Results that it has for other rows or file systems are kept.
@@ -129,11 +131,12 @@ impl Args {
             ensure!(dir.is_dir(), "{} is not a directory", dir.display());
         }
         let programs = Programs::new(&rows, self.programs.as_deref(), self.earlier.as_deref())?;
-        for row in rows.iter_mut().filter(|row| DEFAULT_PARTS.contains(&row.part)) {
+        for row in rows.iter_mut().filter(|row| row.takes_earlier_build()) {
             row.engines.extend(programs.host(row.kind, EARLIER).is_ok().then_some(EARLIER));
         }
+        let gib = rows.iter().map(Row::volume_gib).max().unwrap_or_default();
         let volumes =
-            self.volumes.iter().map(|kind| Volume::make(dir, *kind)).collect::<Result<Vec<_>, _>>()?;
+            self.volumes.iter().map(|kind| Volume::make(dir, *kind, gib)).collect::<Result<Vec<_>, _>>()?;
         dirs.extend(volumes.iter().map(|volume| volume.path().to_owned()));
         for (row, dir) in rows.iter().flat_map(|row| dirs.iter().map(move |dir| (row, dir))) {
             let begun = Instant::now();

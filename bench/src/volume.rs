@@ -19,7 +19,7 @@ pub(crate) enum FileSystem {
     Xfs,
 }
 
-/// A mounted volume of 2 GiB. Dropping it removes it.
+/// A mounted volume. Dropping it removes it.
 pub(crate) struct Volume(TempDir);
 
 /// Fails unless this process can make volumes.
@@ -32,11 +32,11 @@ pub(crate) fn check_root() -> anyhow::Result<()> {
 
 impl Volume {
     /// Makes a volume whose image is in `dir`. Only this thread, and what it starts afterwards, sees the mount.
-    pub(crate) fn make(dir: &Path, file_system: FileSystem) -> anyhow::Result<Self> {
+    pub(crate) fn make(dir: &Path, file_system: FileSystem, gib: u64) -> anyhow::Result<Self> {
         unshare(CloneFlags::CLONE_NEWNS).context("creating a mount namespace")?;
         mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?;
         let (image, point) = (tempfile::NamedTempFile::new_in(dir)?, tempfile::tempdir_in(dir)?);
-        let zeros = ["if=/dev/zero", "bs=8M", "count=256", "oflag=direct", "status=none"];
+        let zeros = ["if=/dev/zero", "bs=8M", &format!("count={}", gib * 128), "oflag=direct", "status=none"];
         output(Command::new("dd").args(zeros).arg(format!("of={}", image.path().display())))?;
         let device =
             output(Command::new("losetup").args(["--direct-io=on", "--show", "-f"]).arg(image.path()))?;

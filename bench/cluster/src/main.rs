@@ -1,10 +1,12 @@
 //! `seawall-bench-cluster`: compares openraft and raft-rs clusters on seawall with the same clusters on other stores.
 
 mod groups;
+mod json;
 mod measure;
 mod openraft;
 mod raft_rs;
 mod timeline;
+mod transfer;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -35,6 +37,9 @@ struct Arguments {
     /// Duration of one measurement, in milliseconds
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..))]
     milliseconds: u32,
+    /// Duration of one measurement, in seconds
+    #[arg(long, conflicts_with = "milliseconds", value_parser = parse_seconds)]
+    seconds: Option<f64>,
     /// Size of an entry in bytes
     #[arg(long, default_value_t = 256)]
     bytes: usize,
@@ -56,6 +61,16 @@ struct Arguments {
     /// With `--groups`, compare the throughput with and without supervisors
     #[arg(long, requires = "groups", conflicts_with = "once")]
     busy: bool,
+    /// Measure only openraft, and print one JSON object instead of a table
+    #[arg(long, conflicts_with_all = ["frameworks", "timeline", "once", "groups"])]
+    json: bool,
+    /// Instead, send a snapshot of this size over a simulated link. `--once` then takes `openraft-send`, `openraft-rejoin` or `raft-rs`
+    #[arg(long, value_name = "MIB", requires = "once", conflicts_with = "groups", value_parser = clap::value_parser!(u16).range(1..))]
+    transfer: Option<u16>,
+}
+
+fn parse_seconds(text: &str) -> Result<f64, &'static str> {
+    text.parse().ok().filter(|seconds| (0.001..=86_400.0).contains(seconds)).ok_or("expected 0.001 to 86400")
 }
 
 type Run = fn(&Path, Load) -> Result<Figures>;
@@ -99,29 +114,29 @@ fn once(framework: &str, store: &str, load: Load, dir: &Path) -> Result<Figures>
     run(tempfile::tempdir_in(dir)?.path(), load)
 }
 
-/// Benchmarks each store of a framework, and prints one row per store.
-fn compare(
-    framework: &str,
-    load: Load,
-    rounds: u32,
-    dir: &Path,
-    printer: &Printer<'_>,
-) -> Result<Vec<ClusterLine>> {
+fn version(name: &str) -> &'static str {
+    seawall_bench::version(include_str!("../Cargo.lock"), name.trim_end_matches("-tuned"))
+}
+
+/// Benchmarks each store of a framework.
+fn compare(framework: &str, load: Load, rounds: u32, dir: &Path) -> Result<Case> {
     let stores = stores(framework);
     let series = paired(rounds, &stores, |at| once(framework, stores[at], load, dir))?;
-    let version =
-        |name: &str| seawall_bench::version(include_str!("../Cargo.lock"), name.trim_end_matches("-tuned"));
     let title = format!("{framework} {}, clients: {}", version(framework), load.clients);
     let mut case = Case::new(dir, [&format!("{framework}-{}", load.clients), &title], load.seconds, series)?;
     case.versions.extend(stores.iter().map(|store| ((*store).into(), version(store).into())));
+    Ok(case)
+}
+
+/// Prints one row per store.
+fn print(case: &Case, printer: &Printer<'_>) -> Result<()> {
     for (at, series) in case.series.iter().enumerate() {
         let ratios =
             [THROUGHPUT, P50, P99].map(|figure| case.series[0].ratio(series, figure).filter(|_| at > 0));
         let store = format!("{} {}", series.engine, version(&series.engine));
-        printer.row(&series.row(json!({ "cluster": title, "store": store, "ratios": ratios })))?;
+        printer.row(&series.row(json!({ "cluster": case.title, "store": store, "ratios": ratios })))?;
     }
-    let framework = format!("{framework} {}", version(framework));
-    ClusterLine::of(&case, &framework, load.clients, load.bytes).context("a round lacks a figure")
+    Ok(())
 }
 
 /// Prints the timeline of each store of openraft.
@@ -146,6 +161,7 @@ fn measure(arguments: Arguments) -> Result<()> {
         frameworks,
         rounds,
         milliseconds,
+        seconds,
         bytes,
         clients,
         keep,
@@ -153,9 +169,12 @@ fn measure(arguments: Arguments) -> Result<()> {
         once: store,
         groups,
         busy,
+        json,
+        transfer,
     } = arguments;
     let (dir, mut all) = (dir.unwrap_or_else(std::env::temp_dir), Vec::new());
-    let alone = Load { clients: 1, bytes, seconds: f64::from(milliseconds) / 1e3, timeline: None };
+    let seconds = seconds.unwrap_or(f64::from(milliseconds) / 1e3);
+    let alone = Load { clients: 1, bytes, seconds, timeline: None };
     if timeline {
         return timelines(alone, rounds, &dir);
     }
@@ -170,14 +189,28 @@ fn measure(arguments: Arguments) -> Result<()> {
         };
     }
     if let Some(store) = store {
-        let figures = once(&frameworks[0], &store, Load { clients: clients[0], ..alone }, &dir)?;
+        let figures = match transfer {
+            Some(mib) => transfer::once(&store, mib.into(), &dir)?,
+            None => once(&frameworks[0], &store, Load { clients: clients[0], ..alone }, &dir)?,
+        };
         return Ok(note(false, &serde_json::to_string(&figures)?)?);
     }
-    let printer = Printer::new(false, &COLUMNS)?;
-    for framework in &frameworks {
+    let printer = (!json).then(|| Printer::new(false, &COLUMNS)).transpose()?;
+    let mut lines = Vec::new();
+    for framework in frameworks.iter().filter(|framework| !json || *framework == "openraft") {
         for &clients in &clients {
-            all.extend(compare(framework, Load { clients, ..alone }, rounds, &dir, &printer)?);
+            let load = Load { clients, ..alone };
+            let case = compare(framework, load, rounds, &dir)?;
+            match &printer {
+                Some(printer) => print(&case, printer)?,
+                None => lines.extend(json::lines(&case, load)?),
+            }
+            let framework = format!("{framework} {}", version(framework));
+            all.extend(ClusterLine::of(&case, &framework, clients, bytes).context("a round lacks a figure")?);
         }
+    }
+    if json {
+        note(false, &json!({ "openraft": version("openraft"), "lines": lines }).to_string())?;
     }
     keep.map_or(Ok(()), |path| saved::write(&path, &all))
 }

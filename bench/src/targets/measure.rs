@@ -16,6 +16,7 @@ use seawall_bench::sample::Sample;
 use seawall_bench::workload::Workload;
 use seawall_bench::{fresh, version};
 
+use super::catch_up;
 use super::rows::{Kind, Life, Row};
 use super::setup::Programs;
 use crate::child::{Home, Served, output};
@@ -26,7 +27,7 @@ use crate::open::filled;
 use crate::throttle::Throttle;
 
 /// An executable, and the engine's name there.
-type Host<'a> = (PathBuf, &'a str);
+pub(super) type Host<'a> = (PathBuf, &'a str);
 
 pub(crate) fn case(row: &Row, dir: &Path, programs: &Programs) -> anyhow::Result<Case> {
     let hosts = row.engines.iter().map(|engine| programs.host(row.kind, engine));
@@ -45,6 +46,16 @@ pub(crate) fn case(row: &Row, dir: &Path, programs: &Programs) -> anyhow::Result
             let flags = format!("--clients {clients} --time {}ms", time.as_millis());
             once(Command::new(executable).args(["--once", server]).args(flags.split(' ')), dir)
         }),
+        Kind::Transfer { path, mib } => each(&|(executable, _)| {
+            once(Command::new(executable).args(["--once", path, "--transfer", &mib.to_string()]), dir)
+        }),
+        Kind::Replacement { megabytes } => each(&|(executable, server)| {
+            let flags = format!("--clients 8 --replace {megabytes}");
+            once(Command::new(executable).args(["--once", server]).args(flags.split(' ')), dir)
+        }),
+        Kind::ColdRead => catch_up::cold_read(row, &hosts, dir),
+        Kind::Open { mib } => catch_up::open(row, &hosts, dir, mib),
+        Kind::Import { mib } => catch_up::import(row, &hosts[0].0, dir, mib),
         Kind::Steady { workload, stores } => steady(row, &hosts, dir, workload, stores),
         Kind::Reads { request, mib } => reads(row, &hosts, dir, request, mib),
     };
@@ -65,7 +76,7 @@ fn versions(row: &Row) -> anyhow::Result<Vec<(&'static str, String)>> {
                 .map(|name| (name, version(include_str!("../../cluster/Cargo.lock"), name).into()))
                 .collect()
         }
-        Kind::Node { .. } => {
+        Kind::Node { .. } | Kind::Replacement { .. } => {
             let text = output(Command::new("etcd").arg("--version"))?;
             vec![("etcd", text.split_whitespace().nth(2).unwrap_or("unknown").into())]
         }

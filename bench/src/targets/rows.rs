@@ -1,6 +1,6 @@
 //! The workloads that `targets` can measure, each with its engines and the length of its run.
 //!
-//! The default parts take about twenty minutes on one volume, with an earlier build.
+//! The default parts take about thirty minutes on one volume, with an earlier build.
 
 use seawall_bench::reopen::Request;
 use seawall_bench::workload::{APPENDS, Workload};
@@ -16,6 +16,8 @@ pub(crate) enum Part {
     Cluster,
     /// The reference node and etcd.
     Node,
+    /// What a node that is behind waits for: reads, the open, snapshot transfers and a replacement.
+    CatchUp,
     /// The first writes to a new store.
     NewStore,
     /// JSON and random payloads with compression, also on a disk with limited bandwidth.
@@ -66,6 +68,21 @@ pub(crate) enum Kind {
     Node {
         clients: usize,
     },
+    ColdRead,
+    Open {
+        mib: u64,
+    },
+    Import {
+        mib: u64,
+    },
+    /// `path` is one of those that `seawall-bench-cluster --transfer` knows.
+    Transfer {
+        path: &'static str,
+        mib: u64,
+    },
+    Replacement {
+        megabytes: u64,
+    },
 }
 
 pub(crate) struct Row {
@@ -79,6 +96,28 @@ pub(crate) struct Row {
     pub(crate) rounds: u32,
 }
 
+impl Row {
+    /// Whether an earlier build is measured as one more engine, if there is one.
+    pub(crate) fn takes_earlier_build(&self) -> bool {
+        DEFAULT_PARTS.contains(&self.part)
+            || (self.part == Part::CatchUp && matches!(self.kind, Kind::Reads { .. }))
+    }
+
+    /// The size of the volume that it needs.
+    pub(crate) fn volume_gib(&self) -> u64 {
+        match self.kind {
+            Kind::Import { mib } => 2 + 2 * (mib >> 10),
+            Kind::Replacement { .. } => 4,
+            _ => 2,
+        }
+    }
+}
+
+/// The baseline of an import.
+pub(crate) const COPY: &str = "copy";
+/// The rounds of the rows that the README quotes, and of those that are quick. Fewer give a range, and no interval.
+const HEADLINE_ROUNDS: u32 = 7;
+const OTHER_ROUNDS: u32 = 3;
 const PEERS: &[&str] = &["seawall", "raft-engine", "okaywal"];
 /// The README quotes the rows that have these engines.
 const WITH_TUNED: &[&str] = &["seawall", "raft-engine", "raft-engine-tuned", "okaywal"];
@@ -92,7 +131,7 @@ fn row(part: Part, [name, title]: [&str; 2], kind: Kind, engines: &[&'static str
 
 /// Every row, in the order of the tables.
 pub(crate) fn all() -> Vec<Row> {
-    [lives(), clusters(), others()].into_iter().flatten().collect()
+    [lives(), clusters(), catch_ups(), others()].into_iter().flatten().collect()
 }
 
 fn lives() -> Vec<Row> {
@@ -113,10 +152,12 @@ fn lives() -> Vec<Row> {
         ("1000-groups", "", life("1000-groups", 100), PEERS, 3.0),
         ("never-compacted", ", never compacted", life("1-writer", 0), PEERS, 1.0),
     ];
-    let row = |(name, suffix, life, engines, seconds): (_, _, Life, _, _)| {
+    let row = |(name, suffix, life, engines, seconds): (_, _, Life, &[&'static str], _)| {
         let title = format!("{}{suffix}", life.workload.title);
-        let rounds = if seconds > 1.0 { 3 } else { 5 };
-        Row { seconds, ..row(Part::Life, [name, &title], Kind::Life(life), engines, rounds) }
+        let rounds = if engines == WITH_TUNED { HEADLINE_ROUNDS } else { OTHER_ROUNDS };
+        let baseline = (engines == WITH_TUNED).then_some(RAW);
+        let engines = [engines, baseline.as_slice()].concat();
+        Row { seconds, ..row(Part::Life, [name, &title], Kind::Life(life), &engines, rounds) }
     };
     rows.map(row).into()
 }
@@ -135,10 +176,32 @@ fn clusters() -> Vec<Row> {
                 Some(framework) => (Part::Cluster, Kind::Cluster { framework, clients }),
                 None => (Part::Node, Kind::Node { clients }),
             };
-            rows.push(Row { seconds, ..row(part, names, kind, &engines, 3) });
+            let rounds = if clients > 1 { HEADLINE_ROUNDS } else { OTHER_ROUNDS };
+            rows.push(Row { seconds, ..row(part, names, kind, &engines, rounds) });
         }
     }
     rows
+}
+
+fn catch_ups() -> Vec<Row> {
+    let row = |names, kind, engines: &[_], rounds| row(Part::CatchUp, names, kind, engines, rounds);
+    let logs = ["seawall", "raft-engine"];
+    let reads = |request| Kind::Reads { request, mib: 256 };
+    let import = |mib| Kind::Import { mib };
+    let transfer = |names, path| row(names, Kind::Transfer { path, mib: 400 }, &["seawall"], OTHER_ROUNDS);
+    let replacement = Kind::Replacement { megabytes: 300 };
+    vec![
+        row(["cold-read", "cold read of one group among 101"], Kind::ColdRead, &logs, HEADLINE_ROUNDS),
+        row(["warm-scan", "warm scan"], reads(Request::Scan(1 << 17)), &logs, 21),
+        row(["warm-reads", "warm random reads"], reads(Request::Random(1 << 11)), &logs, 21),
+        row(["open", "cold open of 256 MiB"], Kind::Open { mib: 256 }, &logs, HEADLINE_ROUNDS),
+        row(["import", "snapshot import, 400 MiB"], import(400), &["seawall", COPY], HEADLINE_ROUNDS),
+        row(["import-4g", "snapshot import, 4 GiB"], import(4096), &["seawall", COPY], OTHER_ROUNDS),
+        transfer(["openraft-send", "transfer, an openraft leader sends"], "openraft-send"),
+        transfer(["openraft-rejoin", "transfer, an openraft replacement fetches"], "openraft-rejoin"),
+        transfer(["raft-rs-rejoin", "transfer, a raft-rs replacement fetches"], "raft-rs"),
+        row(["replacement", "replacing a node of 300 MB"], replacement, &["seawall", "etcd"], OTHER_ROUNDS),
+    ]
 }
 
 /// The first writes to a store that is never compacted.

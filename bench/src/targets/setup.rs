@@ -12,6 +12,7 @@ use crate::engines::{EARLIER, ENGINES};
 const PEERS: [&str; 2] = ["peers", "seawall-bench-peers"];
 const CLUSTER: [&str; 2] = ["cluster", "seawall-bench-cluster"];
 const LOAD: [&str; 2] = ["../tools/node", "seawall-load"];
+const COMMAND: [&str; 2] = ["../tools", "seawall"];
 
 /// Absolute paths, because child processes run in other directories.
 pub(crate) struct Programs {
@@ -23,8 +24,9 @@ pub(crate) struct Programs {
 /// The package and the program that host an engine, unless `seawall-bench` does.
 fn package(kind: Kind, engine: &str) -> Option<[&'static str; 2]> {
     match kind {
-        Kind::Cluster { .. } => Some(CLUSTER),
-        Kind::Node { .. } => Some(LOAD),
+        Kind::Cluster { .. } | Kind::Transfer { .. } => Some(CLUSTER),
+        Kind::Node { .. } | Kind::Replacement { .. } => Some(LOAD),
+        Kind::Import { .. } => Some(COMMAND),
         _ => ENGINES.iter().any(|e| e.name == engine && e.peer.is_some()).then_some(PEERS),
     }
 }

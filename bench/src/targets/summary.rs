@@ -17,6 +17,9 @@ const QUOTED: [(&str, &str); 6] = [
     ("node-64", "etcd"),
 ];
 
+/// A smaller gap would be printed as a ratio of 1.00.
+const SMALLEST_GAP: f64 = 1.006;
+
 /// How many times worse seawall is, given its figure as a ratio to a peer's.
 fn deficit(figure: &str, ratio: f64) -> f64 {
     if figure == THROUGHPUT { 1.0 / ratio } else { ratio }
@@ -32,12 +35,11 @@ fn ranked<'a>(case: &'a Case, figure: &str, prefix: &str) -> Vec<(&'a str, Estim
     ratios
 }
 
-/// The cases where a peer does better over the whole interval, with the best such peer. The largest gap comes first.
+/// The cases where a peer does better in the median, with the best such peer. The largest gap comes first.
 fn deficits<'a>(cases: &'a [Case], figure: &str) -> Vec<(&'a Case, &'a str, Estimate)> {
-    let is_clear =
-        |(_, ratio): &(_, Estimate)| deficit(figure, ratio.low).min(deficit(figure, ratio.high)) > 1.0;
+    let is_better = |(_, ratio): &(_, Estimate)| deficit(figure, ratio.median) >= SMALLEST_GAP;
     let worst =
-        |case| ranked(case, figure, "").into_iter().find(is_clear).map(|(peer, ratio)| (case, peer, ratio));
+        |case| ranked(case, figure, "").into_iter().find(is_better).map(|(peer, ratio)| (case, peer, ratio));
     let mut found: Vec<_> = cases.iter().filter_map(worst).collect();
     found.sort_by(|(.., a), (.., b)| deficit(figure, b.median).total_cmp(&deficit(figure, a.median)));
     found
@@ -108,13 +110,13 @@ mod tests {
     }
 
     #[test]
-    fn seawall_is_behind_only_if_the_interval_excludes_one() {
+    fn seawall_is_behind_wherever_the_charts_show_it() {
         let count = |figure, ours: &[f64]| {
             deficits(&[case("batch", "xfs", figure, &[("seawall", ours), ("okaywal", &[2.0; 3])])], figure)
                 .len()
         };
         let rounds = [[1.0; 3], [1.0, 1.0, 3.0], [3.0; 3]];
-        assert_eq!(rounds.map(|ours| count(THROUGHPUT, &ours)), [1, 0, 0]);
+        assert_eq!(rounds.map(|ours| count(THROUGHPUT, &ours)), [1, 1, 0]);
         assert_eq!(rounds.map(|ours| count(P99, &ours)), [0, 0, 1]);
     }
 }

@@ -2,14 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use seawall_bench::results::{CHARGED_BYTES, Case, DEVICE_BYTES, P50, P99, PEAK_MIB, THROUGHPUT};
+use seawall_bench::results::{
+    CHARGED_BYTES, Case, DEVICE_BYTES, FLUSHES, LINK_SHARE, MEMORY_MIB, P50, P99, PEAK_MIB, THROUGHPUT, TIME,
+};
 use seawall_bench::table::{Column, TEXT, render};
 use serde_json::{Value, json};
 
 use crate::engines::EARLIER;
 
 /// A table shows those of these columns for which it has a value.
-const COLUMNS: [Column<'_>; 13] = [
+const COLUMNS: [Column<'_>; 18] = [
     ("workload", "workload", TEXT),
     ("engine", "engine", TEXT),
     ("entries/s", THROUGHPUT, 0),
@@ -21,6 +23,11 @@ const COLUMNS: [Column<'_>; 13] = [
     ("idle, MiB", "idle_mib", 1),
     ("idle time, s", "idle_seconds", 0),
     ("creation, ms", "creation_ms", 1),
+    ("time, ms", TIME, 0),
+    ("flushes", FLUSHES, 0),
+    ("memory, MiB", MEMORY_MIB, 0),
+    ("share of the link", "link_estimate", 2),
+    ("time ratio", "time_ratio", 2),
     ("throughput ratio", "throughput_ratio", 2),
     ("p99 ratio", "p99_ratio", 2),
 ];
@@ -31,6 +38,10 @@ pub(crate) fn heading(figure: &str) -> &str {
         THROUGHPUT => "throughput",
         P99 => "p99",
         DEVICE_BYTES => "device bytes",
+        PEAK_MIB => "peak disk use in MiB",
+        TIME => "time",
+        MEMORY_MIB => "memory in MiB",
+        LINK_SHARE => "share of the link",
         other => other,
     }
 }
@@ -78,6 +89,7 @@ pub(crate) fn by_engine<'a>(cases: impl IntoIterator<Item = &'a Case>) -> String
             rows.push(series.row(json!({
                 "workload": if at == 0 { case.title.as_str() } else { "" }, "engine": series.engine,
                 "throughput_ratio": ratio(THROUGHPUT), "p99_ratio": ratio(P99),
+                "time_ratio": ratio(TIME), "link_estimate": series.estimate(LINK_SHARE),
             })));
         }
     }
@@ -87,9 +99,14 @@ pub(crate) fn by_engine<'a>(cases: impl IntoIterator<Item = &'a Case>) -> String
 
 /// The table of [`by_engine`] for each volume, under a heading.
 pub(crate) fn by_volume(cases: &[Case]) -> String {
+    by_volume_with(cases, "")
+}
+
+/// Like [`by_volume`], with some text before the volume's name in each heading.
+pub(crate) fn by_volume_with(cases: &[Case], prefix: &str) -> String {
     let section = |volume: String| {
         format!(
-            "### {volume}\n\n{}",
+            "### {prefix}{volume}\n\n{}",
             by_engine(cases.iter().filter(|case| case.environment.volume() == volume))
         )
     };

@@ -4,15 +4,16 @@
 
 use std::fmt;
 
-use seawall_bench::results::{Case, DEVICE_BYTES, P99, PEAK_MIB, THROUGHPUT};
+use seawall_bench::results::{Case, DEVICE_BYTES, LINK_SHARE, MEMORY_MIB, P99, PEAK_MIB, THROUGHPUT, TIME};
 use seawall_bench::stats::Estimate;
 use seawall_bench::table::{TEXT, render};
 use serde_json::json;
 
+use super::rows::COPY;
 use super::tables::heading;
 use crate::engines::EARLIER;
 
-/// A bound on seawall's figure: a lower one for throughput, and an upper one for everything else.
+/// A bound on seawall's figure: a lower one for rates, and an upper one for everything else.
 #[derive(Clone, Copy)]
 struct Target {
     figure: &'static str,
@@ -41,6 +42,14 @@ fn targets(row: &str) -> Vec<Target> {
         "openraft-1" | "openraft-64" => against("raft-log-tuned", &[1.1, 1.0]),
         "node-1" => against("etcd", &[1.5, 0.5]),
         "node-64" => against("etcd", &[2.0, 0.5]),
+        "cold-read" => against("raft-engine", &[10.0]),
+        "import" | "import-4g" => {
+            vec![ratio(TIME, COPY, 2.0), Target { figure: MEMORY_MIB, peer: None, bound: 128.0 }]
+        }
+        "openraft-send" | "openraft-rejoin" | "raft-rs-rejoin" => {
+            vec![Target { figure: LINK_SHARE, peer: None, bound: 0.8 }]
+        }
+        "replacement" => vec![ratio(TIME, "etcd", 0.5), ratio(P99, "etcd", 1.0)],
         _ => Vec::new(),
     }
 }
@@ -51,18 +60,17 @@ pub(crate) fn has_target(case: &Case) -> bool {
 
 impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = if self.figure == PEAK_MIB { "peak disk use in MiB" } else { heading(self.figure) };
+        let name = heading(self.figure);
         let peer = self.peer.map(|peer| format!(" / {peer}")).unwrap_or_default();
-        write!(
-            f,
-            "{name}{peer} at {} {}",
-            if self.figure == THROUGHPUT { "least" } else { "most" },
-            self.bound
-        )
+        write!(f, "{name}{peer} at {} {}", if self.is_lower() { "least" } else { "most" }, self.bound)
     }
 }
 
 impl Target {
+    fn is_lower(self) -> bool {
+        matches!(self.figure, THROUGHPUT | LINK_SHARE)
+    }
+
     fn measured(self, case: &Case, engine: &str) -> Option<Estimate> {
         match self.peer {
             Some(peer) => case.ratio([engine, peer], self.figure),
@@ -74,8 +82,7 @@ impl Target {
         let Some(Estimate { median, low, high }) = self.measured(case, "seawall") else {
             return "not measured";
         };
-        let allows =
-            |value| if self.figure == THROUGHPUT { value >= self.bound } else { value <= self.bound };
+        let allows = |value| if self.is_lower() { value >= self.bound } else { value <= self.bound };
         match (allows(median), allows(low) == allows(high)) {
             (true, true) => "met",
             (true, false) => "met, within noise",
@@ -85,7 +92,7 @@ impl Target {
     }
 }
 
-/// The targets of these cases with their 95 % intervals, and how many are met.
+/// The targets of these cases with their intervals, and how many are met.
 pub(crate) fn table(cases: &[Case]) -> String {
     let all: Vec<_> =
         cases.iter().flat_map(|case| targets(&case.name).into_iter().map(move |t| (case, t))).collect();
@@ -132,7 +139,7 @@ mod tests {
     fn every_default_row_has_targets_and_measures_their_peers() {
         for row in rows::all() {
             let targets = targets(&row.name);
-            assert_eq!(!targets.is_empty(), DEFAULT_PARTS.contains(&row.part), "{}", row.name);
+            assert!(!targets.is_empty() || !DEFAULT_PARTS.contains(&row.part), "{}", row.name);
             assert!(
                 targets.iter().filter_map(|t| t.peer).all(|peer| row.engines.contains(&peer)),
                 "{}",

@@ -54,6 +54,8 @@ enum Part {
     Packages,
     /// Subcommands and flags
     Flags,
+    /// Subcommands and flags of the programs in the separate workspaces, for `tools/scripts/check-separate-programs`
+    SeparateFlags,
     /// Metric names
     Metrics,
     /// Exit codes, JSON keys, and the types and labels of metrics
@@ -66,6 +68,7 @@ impl Part {
             Self::Libraries => "exhaustive.txt",
             Self::Packages => "packages.txt",
             Self::Flags => "flags.txt",
+            Self::SeparateFlags => "separate-flags.txt",
             Self::Metrics => "metrics.txt",
             Self::Runs => "runs.txt",
         }
@@ -96,7 +99,9 @@ fn main() -> Result<()> {
             Part::Packages => {
                 compare(*part, &releases, |_, frozen| Ok(missing(frozen, &packages::lines()?)))?
             }
-            Part::Flags => compare(*part, &releases, |_, frozen| flags::missing(&programs, frozen))?,
+            Part::Flags | Part::SeparateFlags => {
+                compare(*part, &releases, |_, frozen| flags::missing(&programs, frozen))?
+            }
             Part::Metrics => compare(*part, &releases, |_, frozen| Ok(missing(frozen, &metrics())))?,
             Part::Runs => compare(*part, &releases, |_, frozen| runs::missing(&programs, frozen))?,
         });
@@ -139,7 +144,7 @@ fn freeze(part: Part, dir: &Path, target: &Path, programs: &Programs) -> Result<
             text(&libraries.exhaustive)
         }
         Part::Packages => text(&packages::lines()?),
-        Part::Flags => text(&flags::lines(programs)?),
+        Part::Flags | Part::SeparateFlags => text(&flags::lines(programs)?),
         Part::Metrics => text(&metrics()),
         Part::Runs => runs::freeze(programs, &read(&file)?)?,
     };

@@ -66,9 +66,15 @@ mod tests {
         write("releases.txt", &format!("# both\n{} # first\n{}\n", "a".repeat(40), "b".repeat(40)));
         assert!(error().contains("aaaaaaa has no frozen front_page.rs"));
         write("api/released/aaaaaaa/front_page.rs", "text");
-        for file in
-            ["exhaustive.txt", "packages.txt", "flags.txt", "metrics.txt", "runs.txt", "front_page.rs"]
-        {
+        for file in [
+            "exhaustive.txt",
+            "packages.txt",
+            "flags.txt",
+            "separate-flags.txt",
+            "metrics.txt",
+            "runs.txt",
+            "front_page.rs",
+        ] {
             assert!(error().contains(&format!("bbbbbbb has no frozen {file}")), "{}", error());
             write(&format!("api/released/bbbbbbb/{file}"), "text");
         }

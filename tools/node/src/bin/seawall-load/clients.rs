@@ -1,5 +1,6 @@
 //! Closed-loop clients: each sends a put, waits for the reply, and sends the next.
 
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use etcd_client::{Client, Error};
@@ -21,23 +22,39 @@ pub(crate) struct Sample {
     pub(crate) refused: f64,
     pub(crate) p50_ms: f64,
     pub(crate) p99_ms: f64,
+    pub(crate) time: Duration,
 }
 
 pub(crate) async fn run(address: &str, count: usize, time: Duration) -> anyhow::Result<Sample> {
+    let wait = async {
+        tokio::time::sleep(time).await;
+        Ok(())
+    };
+    run_during(address, count, wait).await
+}
+
+/// Measures the clients for as long as `task` takes. It starts once they are warmed up.
+pub(crate) async fn run_during(
+    address: &str,
+    count: usize,
+    task: impl Future<Output = anyhow::Result<()>>,
+) -> anyhow::Result<Sample> {
     let mut connections = Vec::new();
     for _ in 0..CONNECTIONS.min(count) {
         connections.push(Client::connect([address], None).await?);
     }
     let start = Instant::now() + WARM_UP;
+    let end = Arc::new(OnceLock::<Instant>::new());
     let client = |(seed, connection): (u64, &Client)| {
+        let end = end.clone();
         let (mut client, mut random) = (connection.kv_client(), fastrand::Rng::with_seed(seed));
         tokio::spawn(async move {
             let (mut latencies, mut refusals, mut backoff) = (Vec::new(), 0, BACKOFF);
-            while Instant::now() < start + time {
+            while end.get().is_none() {
                 let (mut value, sent) = (vec![0; VALUE_BYTES], Instant::now());
                 random.fill(&mut value);
                 let result = client.put(format!("key {}", random.u32(..KEYS)), value, None).await;
-                let is_measured = (start..start + time).contains(&Instant::now());
+                let is_measured = Instant::now() >= start && end.get().is_none();
                 match result {
                     Ok(_) => {
                         latencies.extend(is_measured.then(|| sent.elapsed()));
@@ -55,6 +72,9 @@ pub(crate) async fn run(address: &str, count: usize, time: Duration) -> anyhow::
         })
     };
     let tasks: Vec<_> = (0..).zip(connections.iter().cycle().take(count)).map(client).collect();
+    tokio::time::sleep_until(start.into()).await;
+    task.await?;
+    let time = *end.get_or_init(Instant::now) - start;
     let (mut latencies, mut refusals) = (Vec::new(), 0);
     for task in tasks {
         let (own, refused) = task.await??;
@@ -69,5 +89,6 @@ pub(crate) async fn run(address: &str, count: usize, time: Duration) -> anyhow::
         refused: f64::from(refusals) / time.as_secs_f64(),
         p50_ms: percentile(50),
         p99_ms: percentile(99),
+        time,
     })
 }

@@ -3,6 +3,7 @@
 mod clients;
 mod cluster;
 mod plot;
+mod replacement;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -39,6 +40,9 @@ struct Settings {
     /// The number of clients in that measurement
     #[arg(long, default_value_t = 1, requires = "once", value_parser = clap::value_parser!(u16).range(1..))]
     clients: u16,
+    /// Instead, fill that cluster with this much data, and measure the replacement of a follower while the clients write
+    #[arg(long, value_name = "MB", requires = "once", conflicts_with = "time", value_parser = clap::value_parser!(u16).range(1..))]
+    replace: Option<u16>,
 }
 
 /// The least, the median and the greatest value.
@@ -49,15 +53,20 @@ fn spread(values: impl Iterator<Item = f64>) -> [f64; 3] {
 }
 
 async fn once(settings: &Settings, server: Server<'_>) -> anyhow::Result<()> {
-    let cluster = Cluster::start(server).await?;
-    let Sample { goodput, p50_ms, p99_ms, .. } =
-        clients::run(&cluster.leader().await?.address, settings.clients.into(), settings.time).await?;
+    let mut cluster = Cluster::start(server).await?;
+    let count = settings.clients.into();
+    let Sample { goodput, p50_ms, p99_ms, time, .. } = match settings.replace {
+        Some(megabytes) => replacement::run(&mut cluster, megabytes, count).await?,
+        None => clients::run(&cluster.leader().await?.address, count, settings.time).await?,
+    };
     cluster.stop().await?;
     anyhow::ensure!(goodput > 0.0, "no put succeeded in time: raise --time");
-    println!(
-        "{}",
-        serde_json::json!({ "entries_per_second": goodput, "p50_us": p50_ms * 1e3, "p99_us": p99_ms * 1e3 })
-    );
+    let mut figures =
+        serde_json::json!({ "entries_per_second": goodput, "p50_us": p50_ms * 1e3, "p99_us": p99_ms * 1e3 });
+    if settings.replace.is_some() {
+        figures["time_ms"] = (time.as_secs_f64() * 1e3).into();
+    }
+    println!("{figures}");
     Ok(())
 }
 
