@@ -169,11 +169,15 @@ impl<V: Vfs> Group<V> {
     /// The entries as they are stored, and in a form in which a rejoin token is visible, for [`Group::catch_up`].
     pub(crate) fn encode_committed<T: Types>(&self, entries: &[T::Entry]) -> io::Result<Committed> {
         let stored = self.encode::<T>(entries)?;
-        // A codec may encrypt the token, and serde may skip it.
-        let both = |(entry, stored): (_, &Entry)| {
-            [&codec::encode_message(entry).unwrap_or_default()[..], &stored.data[..]].concat()
+        let searchable = |(entry, stored): (_, &Entry)| match self.custom_codec::<T>() {
+            // Every encoding of the default codec leaves ASCII strings and bytes unchanged.
+            None => stored.data.clone(),
+            // A codec may encrypt the token, and serde may skip it.
+            Some(_) => {
+                [&codec::encode_message(entry).unwrap_or_default()[..], &stored.data[..]].concat().into()
+            }
         };
-        let plain = entries.iter().zip(&stored).map(both).collect();
+        let plain = entries.iter().zip(&stored).map(searchable).collect();
         Ok((stored, plain))
     }
 
@@ -194,4 +198,4 @@ impl<V: Vfs> Group<V> {
 }
 
 /// See [`Group::encode_committed`].
-pub(crate) type Committed = (Vec<Entry>, Vec<Vec<u8>>);
+pub(crate) type Committed = (Vec<Entry>, Vec<Arc<[u8]>>);

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
+use memchr::memmem::Finder;
 use seawall_format::types::{Entry, GroupId, Identity, Vote, VoteKey};
 
 use super::Engine;
@@ -125,7 +126,8 @@ impl<V: Vfs> Engine<V> {
         let incarnation = self.group(group)?.incarnation;
         let Some((attempt, [first, second])) = self.tokens(group)? else { return Ok(None) };
         let find = |token: &str| {
-            let holds = |at| plain(at).windows(token.len()).any(|part| part == token.as_bytes());
+            let finder = Finder::new(token);
+            let holds = |at| finder.find(plain(at)).is_some();
             failpoint!(AnyEntryRejoins if !committed.is_empty(), return Some(0));
             (0..committed.len()).find(|at| holds(*at))
         };

@@ -259,3 +259,14 @@ fn a_repair_is_offered_no_encoding_that_changes_the_value() {
         encodings(&value).iter().map(|bytes| decode(bytes).unwrap()).collect();
     assert!(!decoded.is_empty() && decoded.iter().all(|copy| *copy == value), "{decoded:?}");
 }
+
+/// A replacement looks for its rejoin token in the stored bytes.
+#[test]
+fn ascii_strings_and_bytes_appear_unchanged_in_every_encoding() {
+    let token = "rejoin-3-1-0-00ff-1";
+    let value = (token, token.as_bytes(), [b"\xff", token.as_bytes()].concat());
+    for encoding in EXACT_FIRST {
+        let bytes = encoding.encode(&value).unwrap();
+        assert_eq!(String::from_utf8_lossy(&bytes).matches(token).count(), 3, "{bytes:?}");
+    }
+}
