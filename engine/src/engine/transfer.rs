@@ -19,7 +19,7 @@ use super::throttle::{Stopwatch, Throttle};
 use super::{Engine, Shared};
 use crate::commit::State;
 use crate::snapshot::builder::SnapshotBuilder;
-use crate::snapshot::incoming::Incoming;
+use crate::snapshot::incoming::{Incoming, Sample};
 use crate::snapshot::reader::SnapshotReader;
 use crate::snapshot::usage::most_bytes;
 use crate::snapshot::wire::{self, Refusal};
@@ -32,6 +32,10 @@ use crate::vfs::os::OsVfs;
 
 /// The maximum number of concurrent incoming transfers.
 const MAX_OFFERS: usize = 64;
+/// For this long after a transfer has filled the disk, an offer that is unlikely to fit is refused. It ends because the estimate
+/// can be wrong, for example on a file system that compresses.
+const FULL_DISK_PAUSE: Duration = Duration::from_secs(60);
+const RECEIVING: &str = "receiving a snapshot";
 
 /// Serves the manifest and the chunks of a snapshot to peers. It keeps no state about a peer, so a new sender can resume a
 /// transfer after a restart. It can be shared between threads.
@@ -118,11 +122,11 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
     ///
     /// # Errors
     /// [`Error::Transfer`], [`Error::StaleSnapshot`], or [`Error::Overloaded`] if other incoming transfers use up the
-    /// limits.
+    /// limits. [`Error::NoSpace`] if the group's last transfer has filled the disk within a minute, and this one would too.
     pub fn offer(&self, manifest: &[u8]) -> Result<Vec<ChunkRef>> {
         let offered = self.examine(manifest).and_then(|(digest, manifest)| self.begin(digest, manifest));
         let missing = offered.and_then(|incoming| incoming.missing().map_err(|e| self.failed(e)));
-        missing.inspect_err(count_failure)
+        missing.and_then(|parts| self.check_space(&parts).map(|()| parts)).inspect_err(count_failure)
     }
 
     /// Verifies and stores a chunk. Returns `false` if it was already stored. Durable on return. Blocks for the rate limit.
@@ -301,6 +305,20 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
         Err(Error::Overloaded { reason: OverloadReason::Snapshots, in_flight, until_admission })
     }
 
+    /// Keeps a node whose disk is too small from downloading the same chunks again and again.
+    fn check_space(&self, missing: &[ChunkRef]) -> Result<()> {
+        let mut recent = lock(&self.engine.transfers.out_of_space);
+        recent.retain(|_, (_, since)| since.elapsed() < FULL_DISK_PAUSE);
+        let Some(&(sample, _)) = recent.get(&self.group) else { return Ok(()) };
+        drop(recent);
+        if self.engine.shared.segments.vfs.available_space().is_ok_and(|space| sample.exceeds(missing, space))
+        {
+            self.cancel();
+            return Err(Error::NoSpace { doing: RECEIVING });
+        }
+        Ok(())
+    }
+
     fn seal(&self, digest: Digest) -> Result<Received<V>> {
         let Engine { shared, transfers, .. } = self.engine;
         let (vfs, known) = (&shared.segments.vfs, &shared.snapshots);
@@ -341,9 +359,13 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
     fn failed(&self, error: io::Error) -> Error {
         self.engine.doubt(&error);
         if crate::vfs::is_full(&error) {
+            if let Ok((incoming, _)) = self.offered() {
+                lock(&self.engine.transfers.out_of_space)
+                    .insert(self.group, (incoming.sample(), Stopwatch::start()));
+            }
             self.cancel();
         }
-        Error::space("receiving a snapshot", SNAPSHOTS)(error)
+        Error::space(RECEIVING, SNAPSHOTS)(error)
     }
 }
 
@@ -392,6 +414,8 @@ pub(super) struct Transfers<V: Vfs> {
     /// Lock order: before the commit queue and the snapshot table. Appends never wait for this lock.
     offers: Mutex<BTreeMap<GroupId, Offer<V>>>,
     throttle: Option<Arc<Throttle>>,
+    /// What the transfers that have recently filled the disk had received by then.
+    out_of_space: Mutex<BTreeMap<GroupId, (Sample, Stopwatch)>>,
     closed: Arc<AtomicBool>,
     /// Held from reading a group's pointer until the next one is submitted, so that a duplicate pointer is counted once.
     pub(super) pointing: Mutex<()>,
@@ -404,6 +428,7 @@ impl<V: Vfs> Transfers<V> {
         let throttle = shared.options.transfer_bytes_per_second.map(|rate| Arc::new(Throttle::new(rate)));
         Self {
             pointing: Mutex::default(),
+            out_of_space: Mutex::default(),
             offers: Mutex::new(offers),
             throttle,
             closed: lock(&shared.snapshots).closed.clone(),

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, RwLock};
 
 use seawall_format::snapshot::{ChunkRef, FileName, Manifest, SnapshotSpec};
 use seawall_format::types::{Digest, GroupId, Identity};
@@ -18,7 +18,7 @@ use crate::snapshot::load::{Scratch, load_chunk, load_unchecked_on_error, read_m
 use crate::snapshot::usage::ChunkUse;
 use crate::snapshot::writer::{SyncBatch, Writer};
 use crate::sync::{Mutex, lock};
-use crate::vfs::Vfs;
+use crate::vfs::{OutOfDescriptors, Vfs};
 
 /// What is known of a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,6 +31,22 @@ enum ChunkState {
     Synced,
 }
 
+/// The sizes of the chunks received so far. A manifest has only the uncompressed ones.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Sample {
+    raw_bytes: u128,
+    stored_bytes: u128,
+}
+
+impl Sample {
+    /// Whether these chunks are likely to need more than this space. Chunks travel in the order of their hashes, so the first
+    /// ones are a random sample.
+    pub(crate) fn exceeds(self, parts: &[ChunkRef], space: u64) -> bool {
+        let raw_bytes: u128 = parts.iter().map(|part| u128::from(part.raw_len)).sum();
+        raw_bytes * self.stored_bytes > u128::from(space) * self.raw_bytes
+    }
+}
+
 /// One snapshot transfer in progress.
 pub(crate) struct Incoming<V: Vfs> {
     vfs: V,
@@ -41,6 +57,9 @@ pub(crate) struct Incoming<V: Vfs> {
     /// The distinct chunks, sorted by hash. `arrivals` has the same order.
     parts: Vec<ChunkRef>,
     arrivals: Mutex<Vec<ChunkState>>,
+    /// Batches share this while they have files open. One that has run out of descriptors takes it exclusively.
+    open_files: RwLock<()>,
+    received: Mutex<Sample>,
 }
 
 /// Holds the files of each group's newest wanted offer, so that the open's sweep keeps them. An unreadable
@@ -91,7 +110,16 @@ impl<V: Vfs> Incoming<V> {
     fn held(vfs: &V, known: &Arc<Mutex<ChunkUse>>, digest: Digest, manifest: Manifest) -> Self {
         let parts = manifest.distinct();
         let arrivals = Mutex::new(vec![ChunkState::Unknown; parts.len()]);
-        Self { vfs: vfs.clone(), known: known.clone(), manifest, digest, parts, arrivals }
+        Self {
+            vfs: vfs.clone(),
+            known: known.clone(),
+            manifest,
+            digest,
+            parts,
+            arrivals,
+            open_files: RwLock::default(),
+            received: Mutex::default(),
+        }
     }
 
     /// Makes the offer durable.
@@ -155,11 +183,33 @@ impl<V: Vfs> Incoming<V> {
         if new.is_empty() {
             return Ok(0);
         }
-        self.in_batch(|batch| {
-            new.iter().try_for_each(|(part, stored)| self.place_chunk(batch, part, stored))
-        })?;
-        self.sync_names()?;
+        for (part, stored) in &new {
+            let mut received = lock(&self.received);
+            received.raw_bytes += u128::from(part.raw_len);
+            received.stored_bytes += stored.len() as u128;
+        }
+        let shared = self.open_files.read().unwrap_or_else(PoisonError::into_inner);
+        let stored = self.store_batch(&new);
+        drop(shared);
+        match stored {
+            Err(error) if OutOfDescriptors::carried(&error).is_some() => {
+                let _alone = self.open_files.write().unwrap_or_else(PoisonError::into_inner);
+                new.chunks(1).try_for_each(|one| self.store_batch(one))?;
+            }
+            stored => stored?,
+        }
         Ok(new.iter().filter(|(part, _)| self.set(part, ChunkState::Synced)).count())
+    }
+
+    fn store_batch(&self, chunks: &[&(ChunkRef, &[u8])]) -> io::Result<()> {
+        self.in_batch(|batch| {
+            chunks.iter().try_for_each(|(part, stored)| self.place_chunk(batch, part, stored))
+        })?;
+        self.sync_names()
+    }
+
+    pub(crate) fn sample(&self) -> Sample {
+        *lock(&self.received)
     }
 
     /// Releases the holds and removes the unused files. Call it once.

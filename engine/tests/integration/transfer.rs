@@ -186,6 +186,23 @@ fn a_full_disk_fails_only_the_transfer() {
 }
 
 #[test]
+fn after_a_full_disk_only_an_offer_that_may_fit_is_accepted() {
+    let leader = node(1, small_chunks()).0;
+    let large = store(&leader, 4, &noise(4, 64 << 10));
+    let (engine, vfs) = node(2, small_chunks());
+    vfs.leave_free(60);
+    let receiver = engine.snapshot_receiver(G);
+    receiver.offer(&large.manifest()).unwrap();
+    assert!(matches!(install(&engine, &large), Err(Error::NoSpace { .. })));
+
+    assert!(matches!(receiver.offer(&large.manifest()), Err(Error::NoSpace { .. })));
+    assert_eq!(files(&vfs), 0);
+    install(&engine, &peer(3)).unwrap();
+    vfs.leave_free(300);
+    install(&engine, &large).unwrap();
+}
+
+#[test]
 fn the_files_of_an_abandoned_transfer_can_be_reclaimed() {
     let ways: [fn(&Engine<MemVfs>); 3] =
         [|e| e.snapshot_receiver(G).cancel(), |e| e.remove_group(G).unwrap(), |e| drop(store(e, 6, b""))];
