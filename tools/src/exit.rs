@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use crashcheck_console::escape::{lines, shell, word};
-use seawall::{Error, SnapshotFault};
+use seawall::{Error, Refusal, SnapshotFault};
 
 /// The table of exit codes, as `--help` shows it.
 pub(crate) const HELP: &str = "\
@@ -63,6 +63,11 @@ impl Failure {
     /// Converts a library error.
     pub(crate) fn store(dir: &Path, error: Error) -> Self {
         let (exit, next) = advice(dir, &error);
+        if let Error::Transfer { refusal, .. } = error
+            && let Some((what, next)) = refused_import(refusal)
+        {
+            return Self::new(exit, format!("{}: {what}", dir.display()), next);
+        }
         let what = match &error {
             // Omit the library's own advice, which would repeat the next step.
             Error::NotAStore { why } => format!("not a store: {why}"),
@@ -118,6 +123,29 @@ pub(crate) fn repair_or_salvage(dir: &Path) -> String {
         "{resync}repair or replace the node from a peer; without one, run `seawall salvage {} --dry-run`",
         shell([dir])
     )
+}
+
+/// The cause and the next step, where the library's advice is for a program and not for an operator.
+fn refused_import(refusal: Refusal) -> Option<(String, String)> {
+    let again = "export and import it again; the chunks received so far are kept, and `seawall snapshot cancel` deletes them";
+    Some(match refusal {
+        Refusal::OtherCluster(cluster) => (
+            format!("the snapshot belongs to cluster {cluster}"),
+            "compare both stores with `seawall status`".into(),
+        ),
+        Refusal::OtherGroup(group) => {
+            (format!("the snapshot belongs to group {group}"), format!("pass `--group {group}`"))
+        }
+        Refusal::Incomplete(count) => {
+            (format!("the input has ended, but {count} chunks are missing"), again.into())
+        }
+        Refusal::Malformed(why) => (format!("the manifest is malformed ({why})"), again.into()),
+        Refusal::ForeignChunk => ("the input has a chunk of another snapshot".into(), again.into()),
+        Refusal::ShortChunk | Refusal::OversizedChunk | Refusal::AlteredChunk => {
+            ("a chunk of the input is corrupt".into(), again.into())
+        }
+        _ => return None,
+    })
 }
 
 /// The exit code and next step for a library error.

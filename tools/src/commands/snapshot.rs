@@ -1,5 +1,6 @@
 //! `seawall snapshot`: inspects, reads and writes snapshots. Export and import are in [`stream`].
 
+mod fifo;
 mod store_chunks;
 mod stream;
 
@@ -20,6 +21,9 @@ use serde_json::json;
 use super::{group_of, may_concern, open_read_only, print_from};
 use crate::exit::{Exit, Failure};
 use crate::print::{self, Data};
+
+/// The openraft adapter sets this bit in the id of a log to get the group of its snapshots.
+const OPENRAFT_SNAPSHOTS: u64 = 1 << 63;
 
 /// List, verify, read and write snapshots, and transfer them between stores.
 #[derive(clap::Args)]
@@ -273,7 +277,16 @@ impl Place {
 
     fn reader(&self, store: &Store) -> Result<SnapshotReader<OsVfs>, Failure> {
         group_of(store, &self.dir, self.group())?;
-        self.context(store.snapshot_reader(self.group()))
+        let adapters = GroupId(self.group | OPENRAFT_SNAPSHOTS);
+        match store.snapshot_reader(self.group()) {
+            Err(Error::NoSnapshot { group }) if store.snapshot_reader(adapters).is_ok() => {
+                Err(Failure::usage(
+                    format!("{}: group {group} has no snapshot of its own", self.dir.display()),
+                    format!("pass `--group {adapters}`, where the openraft adapter keeps it"),
+                ))
+            }
+            reader => self.context(reader),
+        }
     }
 
     /// Runs a command that prints from the group's snapshot.

@@ -1,5 +1,9 @@
 //! `seawall snapshot`.
 
+use std::process::Command;
+
+use seawall_testkit::fixtures::noise;
+
 use crate::{Bench, Ran, run};
 
 fn snapshot(bench: &Bench, args: &[&str], input: &[u8]) -> Ran {
@@ -50,7 +54,7 @@ fn a_corrupt_chunk_fails_reads_and_exports_until_an_import_repairs_it() {
 #[test]
 fn an_invalid_export_is_refused_and_cancel_frees_its_space() {
     let ((leader, rows, mut export), peer) = (leader(), Bench::with_lines("one\n"));
-    snapshot(&peer, &["import", "--group", "2"], &export).expect_code(3);
+    snapshot(&peer, &["import", "--group", "2"], &export).expect_code(3).err_has("pass `--group 1`");
     *export.last_mut().expect("a byte") ^= 1;
     for input in [b"", rows.as_bytes(), &[0; 8], &export] {
         snapshot(&peer, &["import"], input).expect_code(3);
@@ -61,4 +65,42 @@ fn an_invalid_export_is_refused_and_cancel_frees_its_space() {
     assert!(files() > 1);
     snapshot(&peer, &["cancel"], b"").expect_code(0);
     assert_eq!(files(), 0);
+}
+
+/// Runs a script next to the store, in which `$0` is the command. Returns its exit code, which is 124 if it hangs.
+fn script(bench: &Bench, text: &str) -> Option<i32> {
+    let arguments = ["120", "bash", "-o", "pipefail", "-c", text, env!("CARGO_BIN_EXE_seawall")];
+    Command::new("timeout").args(arguments).current_dir(bench.dir.path()).status().unwrap().code()
+}
+
+#[test]
+fn a_pipeline_with_a_fifo_ends_whichever_side_fails() {
+    let (bench, ..) = leader();
+    assert_eq!(script(&bench, "mkfifo asked; $0 create peer --cluster 7 --node 2"), Some(0));
+    for source in ["missing", "store --group 9", "store --mistyped", "store"] {
+        for target in ["missing", "peer --group 9", "peer --mistyped", "peer missing", "peer"] {
+            let line =
+                format!("$0 snapshot export {source} --only asked | $0 snapshot import {target} --ask asked");
+            let expected = if (source, target) == ("store", "peer") { 0..=0 } else { 2..=4 };
+            assert!(script(&bench, &line).is_some_and(|code| expected.contains(&code)), "{line}");
+        }
+    }
+}
+
+#[test]
+fn an_import_needs_few_descriptors() {
+    let bench = Bench::with_lines("one\n");
+    snapshot(&bench, &["write"], &noise(1, 24 << 20)).expect_code(0);
+    let text = "$0 create peer --cluster 7 --node 2 && $0 snapshot export store > export && ulimit -n 20 && \
+                $0 snapshot import peer export && $0 snapshot verify peer";
+    assert_eq!(script(&bench, text), Some(0));
+}
+
+#[test]
+fn the_group_of_an_openraft_snapshot_is_suggested() {
+    let bench = Bench::with_lines("one\n");
+    let group = (1 + (1_u64 << 63)).to_string();
+    bench.run("append", &["--group", &group], b"one\n").expect_code(0);
+    snapshot(&bench, &["write", "--group", &group], b"state").expect_code(0);
+    snapshot(&bench, &["export"], b"").expect_code(2).err_has(&format!("--group {group}"));
 }

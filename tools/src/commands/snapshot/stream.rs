@@ -14,6 +14,7 @@ use crashcheck_console::escape::word;
 use seawall::vfs::os::OsVfs;
 use seawall::{ChunkRef, Digest, Engine, Error, Options, SnapshotReader, SnapshotSender};
 
+use super::fifo::open_unless_abandoned;
 use super::store_chunks::store_chunks;
 use super::{Input, Place, Report};
 use crate::exit::{Exit, Failure};
@@ -34,7 +35,7 @@ pub(super) fn export(
     out: &mut impl Write,
 ) -> Result<(), Failure> {
     // Open this first: if it is a FIFO, the other process is blocked until then.
-    let only = only.map(|path| Input::open(Some(path))).transpose()?;
+    let only = only.map(open_only).transpose()?;
     if io::stdout().is_terminal() {
         return Err(Failure::usage(
             "refusing to write binary data to a terminal",
@@ -51,6 +52,23 @@ pub(super) fn export(
         bar.inc(part.raw_len.into());
     }
     Ok(())
+}
+
+fn open_only(path: &Path) -> Result<Input, Failure> {
+    let opened =
+        open_unless_abandoned(path, |path| Input::open(Some(path)), Some(io::stdout()), "import --ask");
+    opened.ok_or(io::Error::from(io::ErrorKind::BrokenPipe))?
+}
+
+fn open_ask(path: &Path, reads_stdin: bool) -> Result<File, Failure> {
+    let opened =
+        open_unless_abandoned(path, |path| File::create(path), reads_stdin.then(io::stdin), "export --only");
+    let ended = || Failure::new(Exit::Refused, "standard input is empty", "fix the error of the export");
+    opened.ok_or_else(ended)?.map_err(|e| ask_failed(&e))
+}
+
+fn ask_failed(error: &io::Error) -> Failure {
+    Failure::new(Exit::Io, format!("--ask: {error}"), "check the path, and that the export is running")
 }
 
 /// Reads a list of hashes and returns the matching chunks.
@@ -92,10 +110,12 @@ pub(super) fn import(
         );
         return Err(Failure::usage(what, "choose another file for --ask"));
     }
-    let unasked =
-        |e| Failure::new(Exit::Io, format!("--ask: {e}"), "check the path, and that the export is running");
+    if let Some(path) = file {
+        path.metadata().map_err(|e| Failure::input(&path.display().to_string(), &e))?;
+    }
     // Open this first: if it is a FIFO, the other process is blocked until then.
-    let (ask, mut input) = (ask.map(File::create).transpose().map_err(unasked)?, Input::open(file)?);
+    let ask = ask.map(|path| open_ask(path, file.is_none())).transpose()?;
+    let mut input = Input::open(file)?;
     let manifest =
         input.message()?.filter(|bytes| seawall::is_manifest(bytes)).ok_or_else(|| input.is_no_export())?;
     let chunks = AtomicUsize::new(0);
@@ -106,7 +126,7 @@ pub(super) fn import(
                 (engine.snapshot_receiver(place.group()), place.context(offer(engine, place, &manifest))?);
             if let Some(mut ask) = ask {
                 let lines: Vec<_> = missing.iter().map(|part| format!("{}\n", part.hash)).collect();
-                ask.write_all(lines.concat().as_bytes()).map_err(unasked)?;
+                ask.write_all(lines.concat().as_bytes()).map_err(|e| ask_failed(&e))?;
             }
             let bar = place.bar(Some(raw_bytes(&missing)));
             let on_stored = |count| {
