@@ -164,6 +164,8 @@ impl Settings {
             enable_pre_vote: Some(true),
             // A leader that cannot hear its followers pauses its heartbeats, so that they can elect another.
             quorum_loss_probe_interval: Some(30 * self.heartbeat_ms),
+            // By default, a node that is back waits up to a second for the leader's next attempt.
+            backoff: Some(format!("{0}ms ..{0}ms", self.heartbeat_ms.min(1000))),
             snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(self.snapshot_entries),
             max_in_snapshot_log_to_keep: self.snapshot_entries / 10,
             install_snapshot_timeout: 600_000,
