@@ -21,8 +21,8 @@ pub const ENTRY_BYTES: u64 = 1024;
 pub const MEMORY: &str = "memory";
 /// Entries in a batch while a store is filled, and in one call of a scan.
 const BATCH: u64 = 1000;
-/// The number of distinct payloads in a store.
-const PAYLOADS: usize = 64;
+/// The number of distinct payloads in a store. It exceeds the entries of an interleaved batch, which must not be compressible.
+const PAYLOADS: usize = 128;
 
 fn payloads(entry_bytes: u64) -> Payloads {
     Payloads::new(PAYLOADS, entry_bytes as usize)
@@ -46,6 +46,9 @@ pub struct Of {
     /// Entries have 256 B instead, and each batch has one of every group.
     #[arg(long)]
     pub interleaved: bool,
+    /// With `--interleaved`, the first group's entry has a batch of its own.
+    #[arg(long, requires = "interleaved")]
+    pub own_batches: bool,
 }
 
 /// Fills a store.
@@ -136,7 +139,8 @@ impl Fill {
             for group in 0..self.of.groups {
                 let item = |index| Item { group, index, data: data.get(group + index) };
                 items.extend(indexes.clone().map(item));
-                if items.len() as u64 >= BATCH || group + 1 == self.of.groups {
+                let is_alone = self.of.own_batches && group == 0;
+                if is_alone || items.len() as u64 >= BATCH || group + 1 == self.of.groups {
                     subject.append(&items)?;
                     items.clear();
                 }

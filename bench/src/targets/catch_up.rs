@@ -35,10 +35,20 @@ fn evict(dir: &Path) -> anyhow::Result<()> {
 }
 
 /// Reads one group of an open store, none of which is in the page cache.
-pub(super) fn cold_read(row: &Row, hosts: &[Host<'_>], dir: &Path) -> anyhow::Result<Vec<Series>> {
+pub(super) fn cold_read(
+    row: &Row,
+    hosts: &[Host<'_>],
+    dir: &Path,
+    own_batches: bool,
+) -> anyhow::Result<Vec<Series>> {
+    let layout = own_batches.then_some("--own-batches");
     let mut open = Vec::new();
     for (executable, engine) in hosts {
-        let home = Home::new(executable, dir, &[&["--engine", engine][..], &INTERLEAVED].concat())?;
+        let home = Home::new(
+            executable,
+            dir,
+            &[&["--engine", engine][..], &INTERLEAVED, layout.as_slice()].concat(),
+        )?;
         fill(&home, engine, false)?;
         open.push((home.serve::<Cost>("reopen", None)?.0, home));
     }

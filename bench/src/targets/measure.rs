@@ -53,7 +53,7 @@ pub(crate) fn case(row: &Row, dir: &Path, programs: &Programs) -> anyhow::Result
             let flags = format!("--clients 8 --replace {megabytes}");
             once(Command::new(executable).args(["--once", server]).args(flags.split(' ')), dir)
         }),
-        Kind::ColdRead => catch_up::cold_read(row, &hosts, dir),
+        Kind::ColdRead { own_batches } => catch_up::cold_read(row, &hosts, dir, own_batches),
         Kind::Open { mib } => catch_up::open(row, &hosts, dir, mib),
         Kind::Import { mib } => catch_up::import(row, &hosts[0].0, dir, mib),
         Kind::Steady { workload, stores } => steady(row, &hosts, dir, workload, stores),

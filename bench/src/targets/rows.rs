@@ -68,7 +68,10 @@ pub(crate) enum Kind {
     Node {
         clients: usize,
     },
-    ColdRead,
+    /// If the group shares its batches, an engine that reads whole batches reads its files sequentially.
+    ColdRead {
+        own_batches: bool,
+    },
     Open {
         mib: u64,
     },
@@ -100,7 +103,6 @@ impl Row {
     /// Whether an earlier build is measured as one more engine, if there is one.
     pub(crate) fn takes_earlier_build(&self) -> bool {
         DEFAULT_PARTS.contains(&self.part)
-            || (self.part == Part::CatchUp && matches!(self.kind, Kind::Reads { .. }))
     }
 
     /// The size of the volume that it needs.
@@ -187,11 +189,13 @@ fn catch_ups() -> Vec<Row> {
     let row = |names, kind, engines: &[_], rounds| row(Part::CatchUp, names, kind, engines, rounds);
     let logs = ["seawall", "raft-engine"];
     let reads = |request| Kind::Reads { request, mib: 256 };
+    let cold = |own_batches| Kind::ColdRead { own_batches };
     let import = |mib| Kind::Import { mib };
     let transfer = |names, path| row(names, Kind::Transfer { path, mib: 400 }, &["seawall"], OTHER_ROUNDS);
     let replacement = Kind::Replacement { megabytes: 300 };
     vec![
-        row(["cold-read", "cold read of one group among 101"], Kind::ColdRead, &logs, HEADLINE_ROUNDS),
+        row(["cold-read", "cold read of one group among 101"], cold(true), &logs, HEADLINE_ROUNDS),
+        row(["cold-read-shared", "cold read, in shared batches"], cold(false), &logs, HEADLINE_ROUNDS),
         row(["warm-scan", "warm scan"], reads(Request::Scan(1 << 17)), &logs, 21),
         row(["warm-reads", "warm random reads"], reads(Request::Random(1 << 11)), &logs, 21),
         row(["open", "cold open of 256 MiB"], Kind::Open { mib: 256 }, &logs, HEADLINE_ROUNDS),
