@@ -33,6 +33,7 @@ mod codec;
 mod entries;
 mod found;
 mod group;
+mod overlap;
 mod own_snapshots;
 mod peer;
 mod records;
@@ -70,7 +71,7 @@ pub use seawall;
 pub use start::Intent;
 pub use supervisor::{Supervisor, SupervisorStatus};
 pub use transfer::{Parcel, Transfer};
-pub use transport::Transport;
+pub use transport::{Concurrent, Transport};
 
 /// The store of one process, shared by all of its groups.
 #[derive(Clone)]

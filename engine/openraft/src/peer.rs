@@ -1,6 +1,7 @@
 //! Fetches what a group lacks from a peer, and serves such requests: the catch-up of a replacement, and repair.
 
 mod chunks;
+mod ranges;
 mod repair;
 
 use std::fmt::Display;
@@ -8,7 +9,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seawall::replica::supervised::{ENTRY_BUDGET_BYTES, retained_entries};
+use seawall::replica::supervised::{ENTRY_BUDGET_BYTES, Window, retained_entries};
 use seawall::vfs::Vfs;
 use seawall::{Digest, Entry, Index, SnapshotReceiver};
 use serde::de::DeserializeOwned;
@@ -168,13 +169,14 @@ impl<V: Vfs> Group<V> {
         end: u64,
     ) -> io::Result<bool> {
         let (mut skipped, mut polls) = (false, 0);
+        let mut window = Window::for_entries();
         while self.next_index()? < end && self.status()?.recovering {
             let next = self.next_index()?;
             let entries = self.fetch::<T>(peer, (next, end), Purpose::Rejoin).await?;
             if let Some(committed) =
                 entries.map(|entries| self.encode_committed::<T>(&entries)).transpose()?
             {
-                self.blocking(move |group| group.catch_up(committed)).await??;
+                self.append_and_fetch_ahead::<T>(peer, &mut window, committed, end).await?;
             } else {
                 self.fetch_snapshot::<T>(peer).await?;
                 skipped = true;

@@ -110,6 +110,7 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
     /// - `start` must load the state machine from its snapshot, and call `Raft::new` with the given config. It is called again
     ///   after each repair. The config differs from `config` in that the supervisor purges the log itself.
     /// - `call` must deliver a request to the given node's [`Supervisor::serve`], like a [`Transport`], within a timeout.
+    ///   Its calls may overlap.
     ///
     /// # Errors
     /// A [`Fault`], as the source of the error. Also if Raft panics, or fails five times in a row for

@@ -9,7 +9,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use futures_util::future::join;
 use seawall::replica::supervised::Window;
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
@@ -17,9 +16,9 @@ use seawall::{Digest, Engine, Error, GroupId, Received, SnapshotReader, Snapshot
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite, ReadBuf};
-use tokio::time::Instant;
 
 use crate::group::{Group, io_error};
+use crate::overlap::overlap;
 use crate::retry::retry_blocking;
 use crate::transport::{Push, Transport, pack, unpack};
 
@@ -37,6 +36,7 @@ enum Held<V: Vfs> {
 impl<V: Vfs> Parcel<V> {
     /// The body of the network's `full_snapshot`: sends the chunks that the follower lacks, and returns openraft's
     /// response. The follower answers with [`Transfer::serve`]. After an error or a crash, the next call resumes.
+    /// Each chunk takes a round trip, unless the transport is [`Concurrent`](crate::Concurrent).
     ///
     /// # Errors
     /// If the transport, the follower or a read fails.
@@ -47,25 +47,18 @@ impl<V: Vfs> Parcel<V> {
     ) -> io::Result<Response> {
         let offer = pack(&Push::<()>::Offer, &self.manifest()?)?;
         let (missing, _): (Vec<[u8; 32]>, _) = unpack(follower.call(offer).await?)?;
-        let mut missing = missing.as_slice();
-        let mut window = Window::new(self.sender()?.chunks());
-        let mut requests = self.read_puts(window.take(&mut missing)).await?;
-        while !requests.is_empty() {
-            let reading = self.read_puts(window.take(&mut missing));
-            let (next, sent) = join(reading, send_window(&mut follower, requests, &mut window)).await;
-            requests = sent.and(next)?;
+        let window = Window::for_chunks(self.sender()?.chunks());
+        let send = |mut handle, hash| async move { self.send_chunk(&mut handle, hash).await };
+        for hash in overlap(&mut follower, window, missing.into(), send).await? {
+            self.send_chunk(&mut follower, hash).await?;
         }
         let finish = pack(&Push::Finish(vote), &self.manifest()?)?;
         Ok(unpack(follower.call(finish).await?)?.0)
     }
 
-    /// The requests that carry these chunks.
-    async fn read_puts(&self, hashes: &[[u8; 32]]) -> io::Result<Vec<Vec<u8>>> {
-        let mut requests = Vec::new();
-        for hash in hashes {
-            requests.push(pack(&Push::<()>::Put, &self.chunk(*hash).await?)?);
-        }
-        Ok(requests)
+    async fn send_chunk(&self, follower: &mut impl Transport, hash: [u8; 32]) -> io::Result<()> {
+        let request = pack(&Push::<()>::Put, &self.chunk(hash).await?)?;
+        unpack::<()>(follower.call(request).await?).map(drop)
     }
 
     /// For the peer's [`Transfer::offer`] and [`Transfer::finish`].
@@ -93,17 +86,6 @@ impl<V: Vfs> Parcel<V> {
             }
         }
     }
-}
-
-async fn send_window(
-    follower: &mut impl Transport,
-    requests: Vec<Vec<u8>>,
-    window: &mut Window,
-) -> io::Result<()> {
-    let begun = Instant::now();
-    let replies = follower.call_all(requests).await;
-    window.on_answered(begun.elapsed());
-    replies.into_iter().try_for_each(|reply| unpack::<()>(reply?).map(drop))
 }
 
 /// Two stored snapshots are equal if they have the same chunks. One that is not yet installed equals nothing.

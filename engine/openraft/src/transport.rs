@@ -8,7 +8,6 @@
 
 use std::io;
 
-use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -30,23 +29,15 @@ pub trait Transport {
     /// If the peer cannot be reached, or its `serve` failed.
     fn call(&mut self, request: Vec<u8>) -> impl Future<Output = io::Result<Vec<u8>>>;
 
-    /// Delivers the requests for up to 32 snapshot chunks, which are independent of each other. Returns the result of each,
-    /// or fewer if one is an error.
+    /// Another handle to the same peer, whose calls may overlap those of this one, and may be cancelled. With it, a catch-up
+    /// or a snapshot transfer has up to 16 calls in flight.
     ///
-    /// The default makes one call after the other, and so waits a round trip for each. A closure makes them concurrently.
-    fn call_all(&mut self, requests: Vec<Vec<u8>>) -> impl Future<Output = Vec<io::Result<Vec<u8>>>> {
-        async move {
-            let mut results = Vec::new();
-            for request in requests {
-                let result = self.call(request).await;
-                let has_failed = result.is_err();
-                results.push(result);
-                if has_failed {
-                    break;
-                }
-            }
-            results
-        }
+    /// The default returns `None`, so each call waits for the previous one. For a closure, see [`Concurrent`].
+    fn concurrent_handle(&self) -> Option<Self>
+    where
+        Self: Sized,
+    {
+        None
     }
 }
 
@@ -54,9 +45,26 @@ impl<F: FnMut(Vec<u8>) -> R, R: Future<Output = io::Result<Vec<u8>>>> Transport 
     fn call(&mut self, request: Vec<u8>) -> impl Future<Output = io::Result<Vec<u8>>> {
         self(request)
     }
+}
 
-    fn call_all(&mut self, requests: Vec<Vec<u8>>) -> impl Future<Output = Vec<io::Result<Vec<u8>>>> {
-        join_all(requests.into_iter().map(self))
+/// A transport whose clones may be called concurrently, as in `parcel.send(vote, Concurrent::new(|request| ...))`.
+#[derive(Clone, Debug)]
+pub struct Concurrent<T>(T);
+
+impl<T: Transport + Clone> Concurrent<T> {
+    /// Allows the calls of `transport` to [overlap](Transport::concurrent_handle).
+    pub fn new(transport: T) -> Self {
+        Self(transport)
+    }
+}
+
+impl<T: Transport + Clone> Transport for Concurrent<T> {
+    fn call(&mut self, request: Vec<u8>) -> impl Future<Output = io::Result<Vec<u8>>> {
+        self.0.call(request)
+    }
+
+    fn concurrent_handle(&self) -> Option<Self> {
+        Some(self.clone())
     }
 }
 

@@ -20,6 +20,7 @@ use crate::group::Group;
 mod action;
 mod download;
 mod members;
+mod overlap;
 mod remedies;
 mod serve;
 mod session;
@@ -236,8 +237,8 @@ impl<V: Vfs> Supervisor<V> {
         self.step_in(raft, Session::new(self, &mut call))
     }
 
-    /// Like [`step`](Self::step), for a `call` that several threads can use at once. It requests up to 32 chunks of a
-    /// snapshot concurrently, where `step` waits a round trip for each. A step then fetches for up to two seconds.
+    /// Like [`step`](Self::step), for a `call` that several threads can use at once. A catch-up then has up to 16 calls in
+    /// flight, where `step` waits a round trip for each, and a step fetches for about two seconds.
     ///
     /// # Errors
     /// Like `step`.

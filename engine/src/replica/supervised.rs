@@ -33,7 +33,7 @@ pub use super::core::{Directive, Library, Obstacle, Outcome, RaftState, Remedy, 
 use super::core::{Doubt, GroupCore, StoreCore, Urgency};
 use super::pages::Pages;
 pub use super::pages::{Assembled, Assembly, ENTRY_BUDGET_BYTES, Envelope, MAX_MESSAGE_BYTES};
-pub use super::window::Window;
+pub use super::window::{Window, entries_per_call};
 use super::{Fault, Replica, Role, Summary};
 use crate::engine::{Engine, Stopwatch};
 use crate::state::submit::{Op, WriteBatch};

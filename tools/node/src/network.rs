@@ -10,7 +10,7 @@ use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable}
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::*;
 use openraft::type_config::alias::VoteOf;
-use seawall_openraft::Transport;
+use seawall_openraft::{Concurrent, Transport};
 use serde::de::DeserializeOwned;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
@@ -144,7 +144,8 @@ async fn answer(node: &Arc<Node>, request: Request) -> anyhow::Result<Bytes> {
             let install =
                 |vote, meta, snapshot| raft.install_full_snapshot(vote, Snapshot { meta, snapshot });
             let reply = node.snapshots.transfer().serve(request.into(), install).await;
-            encode(&Bytes::from(reply.inspect_err(|e| tracing::warn!("refused a part of a snapshot: {e}"))?))
+            let warn = |e: &_| node.peers.warn(format!("refused a part of a snapshot: {e}"));
+            encode(&Bytes::from(reply.inspect_err(warn)?))
         }
         Request::Fetch(request) => encode(&Bytes::from(node.supervisor.serve(request.into()).await?)),
         Request::TakeSnapshot => {
@@ -208,8 +209,9 @@ impl RaftNetworkV2<Types> for Peer {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        let follower = Concurrent::new(|request| self.carry(Request::Transfer, request));
         tokio::select! {
-            sent = snapshot.snapshot.send(vote, |request| self.carry(Request::Transfer, request)) => sent.map_err(unreachable),
+            sent = snapshot.snapshot.send(vote, follower) => sent.map_err(unreachable),
             closed = cancel => Err(closed.into()),
         }
     }

@@ -11,7 +11,7 @@ use openraft_0_10::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft_0_10::type_config::alias::{EntryOf, LogIdOf, SnapshotMetaOf};
 use openraft_0_10::vote::leader_id_adv::LeaderId;
 use seawall_openraft::v0_10::{Log, Snapshots};
-use seawall_openraft::{Intent, Node};
+use seawall_openraft::{Concurrent, Intent, Node};
 use tokio::time::sleep_until;
 
 use super::Link;
@@ -90,13 +90,13 @@ pub(super) fn send(dir: &Path, content: &[u8]) -> Result<Duration> {
         let (_, parcel) = source.snapshots.transfer().current()?.context("the source has no snapshot")?;
         let follower = &target.snapshots.transfer();
         let serve = move |request| follower.serve(request, |(), _, parcel| follower.install(parcel));
-        Ok(parcel.send((), |request| link.carry(request, serve)).await?)
+        Ok(parcel.send((), Concurrent::new(|request| link.carry(request, serve))).await?)
     })
 }
 
 pub(super) fn rejoin(dir: &Path, content: &[u8]) -> Result<Duration> {
     timed(dir, content, Intent::Replacement, async |source, target, link| {
         let serve = move |request| source.log.serve(request, |token| source.commit(token));
-        Ok(target.log.rejoin(|request| link.carry(request, serve)).await?)
+        Ok(target.log.rejoin(Concurrent::new(|request| link.carry(request, serve))).await?)
     })
 }

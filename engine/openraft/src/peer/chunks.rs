@@ -1,4 +1,4 @@
-//! Fetches the chunks of a peer's snapshot, a window at a time. One window is stored while the next arrives.
+//! Fetches the chunks of a peer's snapshot. Those that arrive while a batch is being stored form the next batch.
 
 use std::io;
 use std::sync::Arc;
@@ -7,64 +7,50 @@ use futures_util::future::join;
 use seawall::ChunkRef;
 use seawall::replica::supervised::Window;
 use seawall::vfs::Vfs;
-use tokio::time::Instant;
+use tokio::sync::mpsc::{Receiver, Sender, channel};
 
 use crate::group::Group;
-use crate::transport::{Pull, Transport, unpack};
-
-/// The replies to a window of requests.
-#[derive(Default)]
-struct Fetched {
-    chunks: Vec<Vec<u8>>,
-    /// The error of the first call that failed.
-    failure: Option<io::Error>,
-}
+use crate::overlap::overlap;
+use crate::transport::{Pull, Transport};
 
 impl<V: Vfs> Group<V> {
     /// Durably stores the chunks that arrive, even if others fail.
     pub(super) async fn fetch_chunks(
         self: &Arc<Self>,
         peer: &mut impl Transport,
-        mut missing: &[ChunkRef],
+        missing: &[ChunkRef],
     ) -> io::Result<()> {
-        let mut window = Window::new(missing);
-        let mut last = Fetched::default();
-        while !missing.is_empty() && last.failure.is_none() {
-            let parts = window.take(&mut missing);
-            let fetching = self.fetch_window(peer, parts, &mut window);
-            let (stored, next) = join(self.store_chunks(last.chunks), fetching).await;
-            last = stored.and(next)?;
-        }
-        self.store_chunks(last.chunks).await?;
-        last.failure.map_or(Ok(()), Err)
+        let window = Window::for_chunks(missing);
+        let hashes = missing.iter().map(|part| part.hash.0).collect();
+        let (queue, arrived) = channel(window.limit());
+        // The queue closes when this ends.
+        let fetching = async move {
+            let queue = &queue;
+            let fetch = |mut handle, hash| async move { self.fetch_chunk(&mut handle, hash, queue).await };
+            for hash in overlap(peer, window, hashes, fetch).await? {
+                self.fetch_chunk(peer, hash, queue).await?;
+            }
+            Ok(())
+        };
+        let (fetched, stored) = join(fetching, self.store_chunks(arrived, window.limit())).await;
+        stored.and(fetched)
     }
 
-    async fn fetch_window(
+    async fn fetch_chunk(
         &self,
         peer: &mut impl Transport,
-        parts: &[ChunkRef],
-        window: &mut Window,
-    ) -> io::Result<Fetched> {
-        let mut requests = Vec::new();
-        for part in parts {
-            requests.push(self.scope().request(&Pull::Chunk(part.hash.0), &[])?);
-        }
-        let begun = Instant::now();
-        let replies = peer.call_all(requests).await;
-        window.on_answered(begun.elapsed());
-        let mut fetched = Fetched::default();
-        for reply in replies {
-            match reply.and_then(|reply| unpack(self.scope().open_reply(reply)?.0)) {
-                Ok(((), chunk)) => fetched.chunks.push(chunk),
-                Err(e) => fetched.failure = fetched.failure.or(Some(e)),
-            }
-        }
-        Ok(fetched)
+        hash: [u8; 32],
+        queue: &Sender<Vec<u8>>,
+    ) -> io::Result<()> {
+        let ((), chunk) = self.ask(peer, Pull::Chunk(hash)).await?;
+        queue.send(chunk).await.map_err(|_| io::Error::other("an earlier chunk could not be stored"))
     }
 
-    async fn store_chunks(self: &Arc<Self>, chunks: Vec<Vec<u8>>) -> io::Result<()> {
-        if !chunks.is_empty() {
-            self.receive(move |receiver| receiver.put_all(&chunks)).await?;
+    async fn store_chunks(self: &Arc<Self>, mut arrived: Receiver<Vec<u8>>, limit: usize) -> io::Result<()> {
+        while let Some(first) = arrived.recv().await {
+            let mut batch = vec![first];
+            batch.extend((1..limit).map_while(|_| arrived.try_recv().ok()));
+            self.receive(move |receiver| receiver.put_all(&batch)).await?;
         }
         Ok(())
     }

@@ -3,7 +3,6 @@
 use std::io;
 use std::sync::atomic::Ordering;
 
-use futures_util::future::join_all;
 use seawall::replica::supervised::{
     Assembled, Assembly, Continuation, Outcome, Remedy, STEP_BYTES, Supervised,
 };
@@ -30,13 +29,13 @@ struct Link<'a, R: Handle, C> {
     snapshot: u64,
 }
 
-impl<R: Handle, C, F> Link<'_, R, C>
+impl<R: Handle, C, F> Transport for Link<'_, R, C>
 where
     C: Fn(R::NodeId, R::Node, Vec<u8>) -> F,
     F: Future<Output = io::Result<Vec<u8>>>,
 {
     /// Sends a request, and collects the pages of its reply.
-    async fn exchange(&self, request: Vec<u8>) -> io::Result<Vec<u8>> {
+    async fn call(&mut self, request: Vec<u8>) -> io::Result<Vec<u8>> {
         let mut request = if self.sends_pages { Assembly::accept(&request) } else { request };
         let mut assembly = Assembly::default();
         loop {
@@ -48,23 +47,9 @@ where
             }
         }
     }
-}
 
-impl<R: Handle, C, F> Transport for Link<'_, R, C>
-where
-    C: Fn(R::NodeId, R::Node, Vec<u8>) -> F,
-    F: Future<Output = io::Result<Vec<u8>>>,
-{
-    async fn call(&mut self, request: Vec<u8>) -> io::Result<Vec<u8>> {
-        self.exchange(request).await
-    }
-
-    async fn call_all(&mut self, requests: Vec<Vec<u8>>) -> Vec<io::Result<Vec<u8>>> {
-        let mut calls = Vec::new();
-        for request in requests {
-            calls.push(self.exchange(request));
-        }
-        join_all(calls).await
+    fn concurrent_handle(&self) -> Option<Self> {
+        Some(Self { id: self.id.clone(), node: self.node.clone(), ..*self })
     }
 }
 

@@ -1,8 +1,8 @@
 //! What arrives from a peer: entries under every pair of codecs, and nothing from another cluster or group.
 
-use std::cell::Cell;
+mod overlap;
+
 use std::io::{self, ErrorKind};
-use std::time::Duration;
 
 use openraft::entry::RaftEntry;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
@@ -15,7 +15,7 @@ use seawall::vfs::mem::{Image, MemVfs};
 use seawall::{Founding, GroupId, Index, Salvage, WriteBatch};
 use seawall_openraft::v0_10::{Log, Snapshots};
 use seawall_openraft::{Codec, Intent, Node};
-use seawall_testkit::fixtures::{durably, noise, written_from};
+use seawall_testkit::fixtures::{durably, written_from};
 use serde::{Deserialize, Serialize};
 
 use crate::codecs::Cipher;
@@ -352,55 +352,4 @@ async fn the_default_codec_does_not_take_the_bytes_of_another_for_a_blank_entry(
     store.node.engine().append(GroupId(1), &[seawall::Entry::command(1, 1, *b"\0ciphertext")]).unwrap();
     let error = store.log.clone().try_get_log_entries(..).await.unwrap_err();
     assert!(error.to_string().contains("another codec"), "{error}");
-}
-
-/// A link that loses the sixth message with a chunk.
-#[derive(Default)]
-struct LossyLink {
-    chunks: Cell<usize>,
-    in_flight: Cell<usize>,
-    most_in_flight: Cell<usize>,
-}
-
-impl LossyLink {
-    async fn carry(&self, message: Vec<u8>) -> io::Result<Vec<u8>> {
-        if message.len() < 4096 {
-            return Ok(message);
-        }
-        let number = self.chunks.replace(self.chunks.get() + 1);
-        self.in_flight.set(self.in_flight.get() + 1);
-        self.most_in_flight.set(self.most_in_flight.get().max(self.in_flight.get()));
-        tokio::time::sleep(Duration::from_millis(20)).await;
-        self.in_flight.set(self.in_flight.get() - 1);
-        if number == 5 { Err(ErrorKind::TimedOut.into()) } else { Ok(message) }
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn chunks_travel_concurrently_and_only_a_lost_one_travels_twice() {
-    let state = noise(1, 8 << 20);
-    let source = &Store::filled(OURS, None, 0).await.compacted_to(2, &state).await;
-    let (_, parcel) =
-        Snapshots::<Types, _>::open(&source.node, 1).unwrap().transfer().current().unwrap().unwrap();
-    let chunks = source.vfs.image().files.keys().filter(|name| name.contains(".chunk")).count();
-    for intent in [Intent::Replacement, Intent::NewCluster] {
-        let target = Store::open_as(2, MemVfs::new(), intent, OURS, None);
-        let snapshots = Snapshots::<Types, _>::open(&target.node, 1).unwrap();
-        let follower = &snapshots.transfer();
-        let link = &LossyLink::default();
-        let fetch = |request| async move { link.carry(source.serve(request).await?).await };
-        let install = |(), _, parcel| follower.install(parcel);
-        let push = |request| async move { follower.serve(link.carry(request).await?, install).await };
-        for succeeds in [false, true] {
-            let result = match intent {
-                Intent::Replacement => target.log.rejoin(fetch).await,
-                _ => parcel.send((), push).await,
-            };
-            assert_eq!(result.is_ok(), succeeds, "{result:?}");
-            assert_eq!(follower.current().unwrap().is_some(), succeeds);
-        }
-        assert!(snapshots.load().unwrap().unwrap().1 == state);
-        assert_eq!(link.chunks.get(), chunks + 1);
-        assert!(link.most_in_flight.get() > 1);
-    }
 }

@@ -4,25 +4,19 @@
 //! application's snapshot is collected in memory, because `ExternalSnapshots::install` takes it that way. A download stays
 //! with its snapshot even if the peer saves a newer one, or it might never end.
 
-use std::panic::resume_unwind;
-use std::thread;
-use std::time::{Duration, Instant};
-
 use raft::Result;
 use raft::eraftpb::Snapshot;
-use seawall::replica::supervised::{Outcome, Window};
+use seawall::replica::supervised::Outcome;
 use seawall::vfs::Vfs;
 use seawall::{ChunkRef, Digest};
 
 use super::Progress;
-use super::session::{Session, SharedRpc};
+use super::session::Session;
 use super::wire::{Request, digest, number};
 use crate::convert::{found_configuration, from_vec};
 
 /// A download is given up after this many attempts in a row in which its peer did not answer.
 const MAX_SILENT_ATTEMPTS: u64 = 10;
-/// A step makes concurrent calls for this long. The link is idle between two steps, so a limit in bytes would slow a fast one.
-const STEP_TIME: Duration = Duration::from_secs(2);
 /// Chunks that arrive one at a time are stored this many at a time.
 const BATCH_CHUNKS: usize = 8;
 
@@ -34,8 +28,6 @@ pub(super) struct Download {
     snapshot: Snapshot,
     external: Option<ExternalData>,
     silent_attempts: u64,
-    /// Set by the first step that makes concurrent calls.
-    window: Option<Window>,
 }
 
 struct ExternalData {
@@ -71,7 +63,7 @@ impl Download {
             }
             _ => return None,
         };
-        Some(Self { peer, term, snapshot, external, silent_attempts: 0, window: None })
+        Some(Self { peer, term, snapshot, external, silent_attempts: 0 })
     }
 }
 
@@ -90,7 +82,7 @@ impl<V: Vfs> Session<'_, V> {
         let Some(mut download) = download else { return Ok(Outcome::Failed) };
         let part = match &mut download.external {
             Some(data) => self.fetch_data(download.peer, data),
-            None => self.fetch_chunks(download.peer, &download.snapshot, &mut download.window)?,
+            None => self.fetch_chunks(download.peer, &download.snapshot)?,
         };
         match part {
             // The peers have moved on meanwhile, so a new step must hear them again.
@@ -108,22 +100,14 @@ impl<V: Vfs> Session<'_, V> {
         if self.is_silent(peer) { Part::Paused { has_advanced } } else { Part::Unavailable }
     }
 
-    fn fetch_chunks(
-        &mut self,
-        source: u64,
-        snapshot: &Snapshot,
-        window: &mut Option<Window>,
-    ) -> Result<Part> {
+    fn fetch_chunks(&mut self, source: u64, snapshot: &Snapshot) -> Result<Part> {
         let group = &self.supervisor.group;
         let mut missing = group.missing_chunks(snapshot)?;
         let mut has_advanced = false;
-        if let Some(call) = self.shared_call.filter(|_| !self.is_silent(source)) {
-            let window = window.get_or_insert_with(|| Window::new(&missing));
-            if self.fetch_windows(call, source, &missing, window)? {
+        if self.shared_call.is_some() && !self.is_silent(source) {
+            if self.overlap_chunks(source, &missing)? {
                 return Ok(Part::Paused { has_advanced: true });
             }
-            // The calls may have timed out because they shared the link.
-            *window = Window::new(&missing);
             let rest = group.missing_chunks(snapshot)?;
             has_advanced = rest.len() < missing.len();
             missing = rest;
@@ -135,38 +119,6 @@ impl<V: Vfs> Session<'_, V> {
             group.finish(snapshot)?;
         }
         Ok(part)
-    }
-
-    /// Fetches and stores chunks until the source lacks one or fails, or the step's time is up. Returns whether it is.
-    fn fetch_windows(
-        &mut self,
-        call: SharedRpc<'_>,
-        source: u64,
-        mut missing: &[ChunkRef],
-        window: &mut Window,
-    ) -> Result<bool> {
-        let group = &self.supervisor.group;
-        let end = Instant::now() + STEP_TIME;
-        let mut last = Vec::new();
-        let mut is_answered = true;
-        while is_answered && !missing.is_empty() && Instant::now() < end {
-            let requests =
-                Vec::from_iter(window.take(&mut missing).iter().map(|it| Request::Chunk { hash: it.hash }));
-            last = thread::scope(|scope| {
-                let storing = thread::Builder::new().spawn_scoped(scope, || group.put_all(&last));
-                let begun = Instant::now();
-                let next = self.fetch_all(call, source, &requests);
-                window.on_answered(begun.elapsed());
-                let stored = match storing {
-                    Ok(thread) => thread.join().unwrap_or_else(|panic| resume_unwind(panic)),
-                    Err(_) => group.put_all(&last),
-                };
-                stored.map(|()| next)
-            })?;
-            is_answered = last.len() == requests.len();
-        }
-        group.put_all(&last)?;
-        Ok(is_answered && !missing.is_empty())
     }
 
     /// Fetches one chunk at a time, from any peer that has it. The last ones are left in `fetched`.

@@ -108,6 +108,19 @@ impl<V: Vfs> Supervisor<V> {
         self.group.sync().and(submitted)
     }
 
+    /// Appends a peer's committed entries to a recovering group. Returns the log's next index.
+    pub(super) fn store_committed(&self, entries: &[seawall::Entry]) -> Result<u64> {
+        let group = &self.group;
+        let vote = |entry: &seawall::Entry| Vote::new(entry.id.term.0, 0, []);
+        deferred::catch_up(&group.engine, group.id, entries, |at| &entries[at].data, vote).map_err(failed)?;
+        let status = group.status()?;
+        // Raft assumes that the log it starts with is durable.
+        if !status.recovering {
+            group.sync()?;
+        }
+        Ok(status.last.index.0 + 1)
+    }
+
     /// Whether the state from which the log continues is known to exist. A restore drops the records that describe a state of the
     /// application, which may not have been restored with the store.
     fn has_first_state(&self) -> Result<bool> {
@@ -310,26 +323,27 @@ impl<V: Vfs> Session<'_, V> {
 
     /// Returns whether the peer has supplied the first entry of the range.
     fn append_committed(&mut self, peer: u64, range: RangeInclusive<u64>) -> Result<bool> {
+        let Some(entries) = self.committed_entries(peer, range.clone()) else { return Ok(false) };
+        self.check_last_entry(peer, range.start() - 1)?;
+        let next = self.supervisor.store_committed(&entries)?;
+        if self.shared_call.is_some() {
+            self.overlap_entries(peer, &entries, next..=*range.end())?;
+        }
+        Ok(true)
+    }
+
+    /// At least one entry from the start of the range, all of which the peer has committed.
+    pub(super) fn committed_entries(
+        &mut self,
+        peer: u64,
+        range: RangeInclusive<u64>,
+    ) -> Option<Vec<seawall::Entry>> {
         let (from, to) = range.into_inner();
-        let Some((summary, answer)) = self.ask(peer, &Request::Entries { from, to }) else {
-            return Ok(false);
-        };
+        let (summary, answer) = self.ask(peer, &Request::Entries { from, to })?;
         let consecutive = decode_entries(&answer).zip(from..=summary.commit);
         let entries: Vec<_> =
             consecutive.map_while(|(it, index)| (it.index == index).then(|| stored(&it))).collect();
-        if entries.is_empty() {
-            return Ok(false);
-        }
-        self.check_last_entry(peer, from - 1)?;
-        let group = &self.supervisor.group;
-        let vote = |entry: &seawall::Entry| Vote::new(entry.id.term.0, 0, []);
-        deferred::catch_up(&group.engine, group.id, &entries, |at| &entries[at].data, vote)
-            .map_err(failed)?;
-        // Raft assumes that the log it starts with is durable.
-        if !group.status()?.recovering {
-            group.sync()?;
-        }
-        Ok(true)
+        (!entries.is_empty()).then_some(entries)
     }
 
     /// Fails if the peer has committed another entry at this log's last index, so that its log does not continue this one.

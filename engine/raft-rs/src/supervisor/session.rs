@@ -1,8 +1,7 @@
 //! The calls to peers within one step. Only the answers of peers with the same history are passed on.
 
 use std::collections::BTreeSet;
-use std::panic::resume_unwind;
-use std::{io, thread};
+use std::io;
 
 use seawall::replica::Summary;
 use seawall::replica::supervised::{Assembled, Assembly, STEP_BYTES};
@@ -24,7 +23,7 @@ pub(super) struct Session<'a, V: Vfs> {
     pub(super) shared_call: Option<SharedRpc<'a>>,
     /// The peers whose call has failed. They are not called again in this step, because each call may take a timeout.
     silent: BTreeSet<u64>,
-    received_bytes: usize,
+    pub(super) received_bytes: usize,
 }
 
 impl<'a, V: Vfs> Session<'a, V> {
@@ -95,26 +94,6 @@ impl<'a, V: Vfs> Session<'a, V> {
     /// The answer to a request that has a single field, if the peer has fulfilled it.
     pub(super) fn fetch(&mut self, node: u64, request: &Request) -> Option<Vec<u8>> {
         self.ask(node, request)?.1.pop()
-    }
-
-    /// Like [`Self::fetch`], with a thread for each request. Returns the answers that have arrived.
-    pub(super) fn fetch_all(&mut self, call: SharedRpc<'_>, node: u64, requests: &[Request]) -> Vec<Vec<u8>> {
-        let supervisor = self.supervisor;
-        let fetch = |request: &Request| {
-            let mut call = call;
-            let mut session = Session::new(supervisor, &mut call);
-            (session.fetch(node, request), session.silent)
-        };
-        let mut answers = Vec::new();
-        thread::scope(|scope| {
-            let start = |request| thread::Builder::new().spawn_scoped(scope, move || fetch(request)).ok();
-            for thread in requests.iter().map_while(start).collect::<Vec<_>>() {
-                let (answer, silent) = thread.join().unwrap_or_else(|panic| resume_unwind(panic));
-                answers.extend(answer);
-                self.silent.extend(silent);
-            }
-        });
-        answers
     }
 
     pub(super) fn is_silent(&self, node: u64) -> bool {

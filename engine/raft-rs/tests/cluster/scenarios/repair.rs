@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use raft::eraftpb::ConfChangeType::{AddNode, RemoveNode};
 use raft::eraftpb::Entry;
+use raft::{GetEntriesContext, Storage};
 use seawall::replica::Fault;
 use seawall::{Index, Lost};
 use seawall_raft::{Action, Running, Supervisor, Wait};
@@ -296,4 +297,42 @@ fn a_concurrent_download_survives_a_lost_reply_and_repeats_only_that_chunk() {
     received.expect("the snapshot arrives").read_to_end(&mut content).unwrap();
     assert!(content == state);
     assert_eq!(sent.into_inner(), chunks + 1);
+}
+
+#[test]
+fn entries_of_changing_sizes_arrive_in_order_from_concurrent_calls() {
+    for seed in 0..3 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let mut sim = cluster(Mode::StoredSnapshots, 3);
+        drop(sim.kill(3));
+        for round in 0..10 {
+            let bytes = random.choice([3_000, 15_000, 30_000, 50_000]).unwrap();
+            for _ in 0..400_000 / bytes {
+                sim.raw(1).propose(Vec::new(), vec![random.u8(..); bytes]).unwrap();
+            }
+            sim.write([4 + round]);
+        }
+        let source = &sim.members[&1];
+        let member = Member::open(3, Remains::empty(1, 3, true), Mode::StoredSnapshots);
+        let supervisor = Supervisor::new(&member.group, 3).with_seeds([1, 2]);
+        let peer = &source.supervisor;
+        let lost = random.usize(2..8);
+        let stepping = std::thread::current().id();
+        let concurrent_replies = AtomicUsize::new(0);
+        let call = |to, request: &[u8]| {
+            let reply = (to == 1).then(|| peer.serve(request))?;
+            let is_counted = reply.len() > 3000 && std::thread::current().id() != stepping;
+            let is_lost = is_counted && concurrent_replies.fetch_add(1, Ordering::Relaxed) == lost;
+            (!is_lost).then_some(reply)
+        };
+        for _ in 0..10 {
+            let running = source.raw.as_ref().map(Running::of);
+            drop(peer.step(running, |to, request| (to == 3).then(|| supervisor.serve(request))).unwrap());
+            drop(supervisor.step_concurrently(None, call).unwrap());
+        }
+        let end = source.status().commit.0 + 1;
+        let log = |of: &Member| of.group.entries(2, end, None, GetEntriesContext::empty(false)).unwrap();
+        assert!(log(&member) == log(source), "seed {seed}");
+        assert!(concurrent_replies.into_inner() > lost, "seed {seed}");
+    }
 }
