@@ -29,6 +29,8 @@ use crate::small::milliseconds;
 use stores::Stores;
 
 const MIB: f64 = 1_048_576.0;
+/// The most that `seawall snapshot import` has read but not stored.
+const IMPORT_QUEUE_BYTES: u64 = 48 << 20;
 const COLUMNS: [Column<'_>; 3] =
     [("what", "what", TEXT), ("value", "value", 2), ("objective", "verdict", TEXT)];
 
@@ -161,14 +163,20 @@ impl Run<'_> {
         let mut points: Vec<u64> = (0..self.args.kills).map(|_| self.random.u64(1..whole)).collect();
         points.sort_unstable();
         let mut arrived = 0;
+        let mut may_be_unstored = 0;
         for (n, point) in points.into_iter().enumerate() {
             self.stores.kill_after("3", point - arrived, n % 2)?;
+            // Only a killed receiver loses its queue, and never what an earlier attempt has stored.
+            if n % 2 == 1 {
+                may_be_unstored += IMPORT_QUEUE_BYTES.min(point - arrived);
+            }
             arrived = point;
         }
         let again = arrived + self.stores.transfer("3")?.0 - whole;
         self.stores.compare("3", &self.file)?;
         let what = format!("sent again over {} kills, % of what had arrived", self.args.kills);
-        self.say(&what, percent(again, arrived.max(1)), Objective::AtMost(10.0))
+        let allowed = 10.0 + percent(may_be_unstored, arrived.max(1)).ceil();
+        self.say(&what, percent(again, arrived.max(1)), Objective::AtMost(allowed))
     }
 
     fn changed(&mut self, how: &str, places: u64, whole: u64, objective: Objective) -> Result<()> {
