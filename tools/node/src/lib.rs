@@ -13,6 +13,7 @@
 
 mod admission;
 mod consensus;
+mod descriptors;
 mod discovery;
 mod etcd;
 mod found;
@@ -105,6 +106,7 @@ struct Node {
     snapshots: Snapshots<Types>,
     machine: machine::Machine,
     peers: wire::Peers,
+    call_slots: descriptors::CallSlots,
     supervisor: seawall_openraft::Supervisor<Raft>,
     telemetry: telemetry::Telemetry,
 }
@@ -146,6 +148,7 @@ async fn run<L: RaftLogStorage<Types>>(
     wrap_log: impl Fn(Log) -> L,
 ) -> anyhow::Result<()> {
     let secret = settings.secret()?;
+    let call_slots = descriptors::CallSlots::new()?;
     let telemetry = telemetry::Telemetry::install()?;
     let (client_listener, peer_listener) = settings.listen().await?;
     if settings.intent == Intent::Auto && settings.cluster == settings::UNKNOWN {
@@ -161,7 +164,8 @@ async fn run<L: RaftLogStorage<Types>>(
     let (log, snapshots) = (Log::open(&store, GROUP)?, Snapshots::open(&store, GROUP)?);
     let machine = machine::Machine::new(snapshots.clone());
     let supervisor = log.supervisor(settings.id, Command::Token).with_seeds(settings.seeds());
-    let node = Arc::new(Node { settings, store, log, snapshots, machine, peers, supervisor, telemetry });
+    let node =
+        Arc::new(Node { settings, store, log, snapshots, machine, peers, call_slots, supervisor, telemetry });
     tokio::spawn(network::serve(node.clone(), peer_listener));
     tokio::spawn(http::serve(etcd::Service::new(node.clone()), client_listener));
     tokio::spawn(members::complete_changes(node.clone()));

@@ -87,7 +87,9 @@ impl Peer {
 
     /// The transport for the adapter's protocols.
     pub(crate) async fn carry(&self, kind: fn(Bytes) -> Request, request: Vec<u8>) -> io::Result<Vec<u8>> {
-        self.call::<Bytes>(kind(request.into())).await.map(Vec::from)
+        let _slot = self.node.call_slots.take(self.id).await?;
+        let reply = self.call::<Bytes>(kind(request.into())).await;
+        reply.map(Vec::from).inspect_err(|_| self.node.peers.close_surplus(self.id, &self.address))
     }
 }
 

@@ -25,6 +25,8 @@ mod tests;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
+/// One each for entries, heartbeats and probes.
+const USUAL_CONNECTIONS: usize = 3;
 const MAX_WARNINGS: usize = 32;
 const MAX_CALLING_CLUSTERS: usize = 32;
 const MAX_HANDSHAKE_BYTES: usize = 256;
@@ -158,6 +160,13 @@ impl Peers {
     /// After a failed request, the other connections to that peer are likely to be dead too.
     pub(crate) fn disconnect(&self, id: u64, address: &str) {
         lock(&self.idle).remove(&(id, address.to_owned()));
+    }
+
+    /// Closes the idle connections that a transfer has left, because the peer may be short of descriptors.
+    pub(crate) fn close_surplus(&self, id: u64, address: &str) {
+        if let Some(idle) = lock(&self.idle).get_mut(&(id, address.to_owned())) {
+            idle.truncate(USUAL_CONNECTIONS);
+        }
     }
 
     async fn dial(&self, callee: u64, address: &str) -> io::Result<Connection> {

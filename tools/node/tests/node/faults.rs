@@ -3,10 +3,11 @@
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::process::Command;
 
 use tonic::Code;
 
-use crate::cluster::{Cluster, eventually, status};
+use crate::cluster::{CURRENT_BUILD, Cluster, eventually, status};
 
 /// Zeroes the 4 KiB of a store's log that hold these bytes.
 pub fn zero_sector(store: &Path, held: &[u8]) {
@@ -87,4 +88,26 @@ async fn a_corrupt_entry_is_repaired_from_a_peer_while_the_node_runs() {
     cluster.kill(1);
     cluster.start(1, "");
     assert_eq!(cluster.get(1, "key").await, VALUE);
+}
+
+#[tokio::test]
+async fn a_replacement_with_few_descriptors_fetches_a_large_snapshot() {
+    let mut cluster = Cluster::running(3, "--snapshot-entries 40").await;
+    cluster.kill(3);
+    fs::remove_dir_all(cluster.store(3)).unwrap();
+    let mut value = vec![0; 600_000];
+    for key in 0..45 {
+        fastrand::Rng::with_seed(key).fill(&mut value);
+        cluster.put(1, &key.to_string(), &value).await;
+    }
+    cluster.counted(cluster.leader(1).await, "raft_snapshot_index").await;
+    let limited = cluster.dir.path().join("limited");
+    // A child writes the script: a file that this process has had open for writing may be busy when it is executed.
+    let script = format!("#!/bin/sh\nulimit -n 48 && exec '{CURRENT_BUILD}' \"$@\"");
+    let mut write = Command::new("sh");
+    write.args(["-c", r#"echo "$0" > "$1" && chmod +x "$1""#, &script]).arg(&limited);
+    assert!(write.status().unwrap().success());
+    cluster.start_build(limited.to_str().unwrap(), 3, "--intent replacement");
+    assert!(cluster.get(3, "44").await == value);
+    assert!(cluster.log(3).contains("48 file descriptors may be too few"));
 }
