@@ -142,7 +142,7 @@ fn refused_import(refusal: Refusal) -> Option<(String, String)> {
         Refusal::Malformed(why) => (format!("the manifest is malformed ({why})"), again.into()),
         Refusal::ForeignChunk => ("the input has a chunk of another snapshot".into(), again.into()),
         Refusal::ShortChunk | Refusal::OversizedChunk | Refusal::AlteredChunk => {
-            ("a chunk of the input is corrupt".into(), again.into())
+            ("the input has a corrupt chunk, or other data after the export".into(), again.into())
         }
         _ => return None,
     })

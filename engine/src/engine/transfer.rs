@@ -125,7 +125,8 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
     /// limits. [`Error::NoSpace`] if the group's last transfer has filled the disk within a minute, and this one would too.
     pub fn offer(&self, manifest: &[u8]) -> Result<Vec<ChunkRef>> {
         let offered = self.examine(manifest).and_then(|(digest, manifest)| self.begin(digest, manifest));
-        let missing = offered.and_then(|incoming| incoming.missing().map_err(|e| self.failed(e)));
+        let missing = offered
+            .and_then(|incoming| self.with_descriptors(|| incoming.missing()).map_err(|e| self.failed(e)));
         missing.and_then(|parts| self.check_space(&parts).map(|()| parts)).inspect_err(count_failure)
     }
 
@@ -182,7 +183,8 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
             }
         }
         self.engine.transfers.throttle.as_ref().inspect(|throttle| throttle.pass(bytes));
-        let new = incoming.put_all(&verified).map_err(|e| self.failed(e)).inspect_err(count_failure)?;
+        let stored = self.with_descriptors(|| incoming.put_all(&verified));
+        let new = stored.map_err(|e| self.failed(e)).inspect_err(count_failure)?;
         metrics::counter!("seawall_transfer_received_bytes").increment(bytes as u64);
         if verified.iter().any(|(part, _)| lock(&self.engine.shared.suspect_chunks).contains(&part.hash)) {
             self.engine.shared.try_recheck_snapshots();
@@ -277,7 +279,8 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
         }
         let offer = offers.get_mut(&self.group).expect("found or inserted");
         let incoming = offer.at_work();
-        let mut noted = if offer.since.is_none() { incoming.note() } else { Ok(()) };
+        let mut noted =
+            if offer.since.is_none() { self.with_descriptors(|| incoming.note()) } else { Ok(()) };
         failpoint!(TransferKeepsReplaced, replaced = None);
         if let Some(old) = replaced {
             // Sync the directory, or the next open could resume the old offer.
@@ -324,7 +327,7 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
         let (vfs, known) = (&shared.segments.vfs, &shared.snapshots);
         let offered = self.offered().ok().filter(|(incoming, _)| incoming.digest == digest);
         let (incoming, since) = offered.ok_or(self.refuse(Refusal::NotOffered))?;
-        let missing = incoming.missing().map_err(|e| self.failed(e))?.len();
+        let missing = self.with_descriptors(|| incoming.missing()).map_err(|e| self.failed(e))?.len();
         let is_complete = incoming.unsettled() == 0;
         failpoint!(TransferEndsEarly, let is_complete = true);
         if !is_complete {
@@ -350,6 +353,11 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
         let offers = lock(&self.engine.transfers.offers);
         let offer = offers.get(&self.group).and_then(|offer| Some((offer.at_work(), offer.since?)));
         offer.ok_or(Refusal::NotOffered)
+    }
+
+    /// Runs a step that can be repeated, and closes cached segments if it needs their file descriptors.
+    fn with_descriptors<T>(&self, step: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        self.engine.shared.segments.cache.make_way(step)
     }
 
     fn refuse(&self, refusal: Refusal) -> Error {

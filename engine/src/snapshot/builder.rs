@@ -60,6 +60,8 @@ pub(crate) struct SnapshotBuilder<V: Vfs> {
     given: BTreeSet<Digest>,
     total: u64,
     spent: bool,
+    /// The text of the error that ended it. A serializer may swallow that error, so later calls repeat it.
+    failure: String,
 }
 
 impl<V: Vfs> SnapshotBuilder<V> {
@@ -92,6 +94,7 @@ impl<V: Vfs> SnapshotBuilder<V> {
                 given: BTreeSet::new(),
                 total: 0,
                 spent: false,
+                failure: String::new(),
             })
         } else {
             Err(invalid("the membership must be at most 1 MiB"))
@@ -177,7 +180,11 @@ impl<V: Vfs> SnapshotBuilder<V> {
     }
 
     fn check_unspent(&self) -> io::Result<()> {
-        if self.spent { Err(io::Error::other("the snapshot writer failed earlier")) } else { Ok(()) }
+        if self.spent {
+            Err(io::Error::other(format!("the snapshot writer failed earlier: {}", self.failure)))
+        } else {
+            Ok(())
+        }
     }
 
     /// The length of the first chunk in `raw`, which has at least `chunk_bytes` bytes. Boundaries are
@@ -229,7 +236,9 @@ impl<V: Vfs> SnapshotBuilder<V> {
 
     /// Abandons the snapshot after an error, and returns the error to report.
     fn fail(&mut self, error: io::Error) -> io::Error {
-        self.abandon().into_iter().fold(error, graver)
+        let error = self.abandon().into_iter().fold(error, graver);
+        self.failure = error.to_string();
+        error
     }
 }
 

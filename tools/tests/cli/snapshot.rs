@@ -91,9 +91,15 @@ fn a_pipeline_with_a_fifo_ends_whichever_side_fails() {
 fn an_import_needs_few_descriptors() {
     let bench = Bench::with_lines("one\n");
     snapshot(&bench, &["write"], &noise(1, 24 << 20)).expect_code(0);
-    let text = "$0 create peer --cluster 7 --node 2 && $0 snapshot export store > export && ulimit -n 20 && \
-                $0 snapshot import peer export && $0 snapshot verify peer";
-    assert_eq!(script(&bench, text), Some(0));
+    assert_eq!(script(&bench, "$0 snapshot export store > export"), Some(0));
+    // The segments that the open has read take some too.
+    for lines in [1, 6000] {
+        let text = format!(
+            "rm -rf peer && $0 create peer --cluster 7 --node 2 --segment-bytes 64K && seq {lines} | $0 append peer --group 2 && \
+             ulimit -n 24 && $0 snapshot import peer export && $0 snapshot verify peer"
+        );
+        assert_eq!(script(&bench, &text), Some(0), "{lines} lines");
+    }
 }
 
 #[test]

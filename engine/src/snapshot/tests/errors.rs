@@ -43,6 +43,16 @@ fn a_full_disk_changes_nothing() {
 }
 
 #[test]
+fn later_calls_repeat_the_cause_of_a_failure() {
+    let (vfs, known, _, newer) = shared();
+    vfs.set_capacity(Some(0));
+    let mut builder = builder(&vfs, &known, 2, None);
+    let cause = builder.write_all(&newer).unwrap_err().to_string();
+    assert!(builder.flush().unwrap_err().to_string().ends_with(&cause));
+    assert!(builder.finish().is_err_and(|error| error.to_string().ends_with(&cause)));
+}
+
+#[test]
 fn any_call_that_fails_once_changes_nothing() {
     let mut failed = 0;
     for errno in [EIO, ENOSPC] {
