@@ -13,6 +13,7 @@
 
 mod admission;
 mod consensus;
+mod deadline;
 mod descriptors;
 mod discovery;
 mod etcd;

@@ -57,9 +57,7 @@ impl Machine {
         let transfer = self.snapshots.transfer();
         let read = move || -> io::Result<State> {
             let Some((meta, mut reader)) = transfer.reader()? else { return Ok(State::default()) };
-            // postcard hides the error of a read, which the next one repeats.
-            let map = Map::read_from(&mut reader);
-            let map = map.map_err(|e| reader.read(&mut [0]).err().unwrap_or_else(|| io::Error::other(e)))?;
+            let map = Map::read_from(&mut reader)?;
             let mut rest = Vec::new();
             reader.read_to_end(&mut rest)?;
             Ok(State { meta, map, client_addresses: postcard::from_bytes(&rest).unwrap_or_default() })

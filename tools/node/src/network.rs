@@ -16,11 +16,10 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use crate::consensus;
 use crate::machine::Snapshot;
 use crate::messages::{AppendReply, Request};
 use crate::wire::{Connection, decode, encode};
-use crate::{Node, Types};
+use crate::{Node, Types, consensus, deadline};
 
 /// openraft suggests one heartbeat interval for an append, which is too short for a busy disk.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -75,14 +74,15 @@ impl Peer {
         request: Request,
     ) -> io::Result<Result<Bytes, String>> {
         let is_slow = matches!(request, Request::Transfer(_) | Request::Fetch(_));
+        let request = encode(&request)?;
+        let limit = deadline::limit(if is_slow { TRANSFER_TIMEOUT } else { TIMEOUT }, request.len());
         let exchange = async {
-            connection.send(&request).await?;
+            connection.send_encoded(request).await?;
             connection.receive().await
         };
-        let reply = timeout(if is_slow { TRANSFER_TIMEOUT } else { TIMEOUT }, exchange).await;
-        reply
-            .unwrap_or_else(|e| Err(e.into()))
-            .inspect_err(|_| self.node.peers.disconnect(self.id, &self.address))
+        let ping = || self.node.peers.dial(self.id, &self.address);
+        let reply = deadline::while_alive(exchange, limit, TIMEOUT, ping).await;
+        reply.inspect_err(|_| self.node.peers.disconnect(self.id, &self.address))
     }
 
     /// The transport for the adapter's protocols.
@@ -161,11 +161,18 @@ async fn answer(node: &Arc<Node>, request: Request) -> anyhow::Result<Bytes> {
 pub(crate) struct Network(pub(crate) Arc<Node>);
 
 impl RaftNetworkFactory<Types> for Network {
-    type Network = Peer;
+    type Network = Client;
 
-    async fn new_client(&mut self, id: u64, node: &BasicNode) -> Peer {
-        Peer { node: self.0.clone(), id, address: node.addr.clone() }
+    async fn new_client(&mut self, id: u64, node: &BasicNode) -> Client {
+        Client { peer: Peer { node: self.0.clone(), id, address: node.addr.clone() }, has_failed: false }
     }
+}
+
+/// openraft's handle of a peer.
+pub(crate) struct Client {
+    peer: Peer,
+    /// Whether the last append has failed.
+    has_failed: bool,
 }
 
 /// Makes openraft back off before it calls the peer again.
@@ -175,7 +182,7 @@ fn unreachable<E: From<Unreachable<Types>>>(e: io::Error) -> E {
 
 type Sent<T> = Result<T, RPCError<Types>>;
 
-impl RaftNetworkV2<Types> for Peer {
+impl RaftNetworkV2<Types> for Client {
     type SnapshotData = seawall_openraft::Parcel;
 
     async fn append_entries(
@@ -184,16 +191,25 @@ impl RaftNetworkV2<Types> for Peer {
         _: RPCOption,
     ) -> Sent<AppendResult<Types>> {
         let (previous, last) = (request.prev_log_id, request.last_log_id());
-        let reply = self.call::<AppendReply>(Request::Append(request)).await;
+        // A node that is catching up refuses every append. To send it entries at each retry would take its link.
+        if self.has_failed && !request.entries.is_empty() {
+            let empty = AppendEntriesRequest { entries: Vec::new(), leader_commit: None, ..request };
+            self.peer
+                .call::<AppendReply>(Request::Append(empty))
+                .await
+                .map_err(unreachable::<RPCError<_>>)?;
+        }
+        let reply = self.peer.call::<AppendReply>(Request::Append(request)).await;
+        self.has_failed = reply.is_err();
         reply.and_then(|reply| reply.into_result(previous, last)).map_err(unreachable)
     }
 
     async fn pre_vote(&mut self, request: VoteRequest<Types>, _: RPCOption) -> Sent<VoteResponse<Types>> {
-        self.call(Request::PreVote(request)).await.map_err(unreachable)
+        self.peer.call(Request::PreVote(request)).await.map_err(unreachable)
     }
 
     async fn vote(&mut self, request: VoteRequest<Types>, _: RPCOption) -> Sent<VoteResponse<Types>> {
-        self.call(Request::Vote(request)).await.map_err(unreachable)
+        self.peer.call(Request::Vote(request)).await.map_err(unreachable)
     }
 
     async fn transfer_leader(
@@ -201,7 +217,7 @@ impl RaftNetworkV2<Types> for Peer {
         request: TransferLeaderRequest<Types>,
         _: RPCOption,
     ) -> Sent<TransferLeaderResponse<Types>> {
-        self.call(Request::TransferLeader(request)).await.map_err(unreachable)
+        self.peer.call(Request::TransferLeader(request)).await.map_err(unreachable)
     }
 
     async fn full_snapshot(
@@ -211,7 +227,7 @@ impl RaftNetworkV2<Types> for Peer {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let follower = Concurrent::new(|request| self.carry(Request::Transfer, request));
+        let follower = Concurrent::new(|request| self.peer.carry(Request::Transfer, request));
         tokio::select! {
             sent = snapshot.snapshot.send(vote, follower) => sent.map_err(unreachable),
             closed = cancel => Err(closed.into()),

@@ -51,7 +51,11 @@ impl Connection {
     }
 
     pub(crate) async fn send(&mut self, message: &impl Serialize) -> io::Result<()> {
-        self.frames.send(encode(message)?).await
+        self.send_encoded(encode(message)?).await
+    }
+
+    pub(crate) async fn send_encoded(&mut self, message: Bytes) -> io::Result<()> {
+        self.frames.send(message).await
     }
 
     pub(crate) async fn receive<T: DeserializeOwned>(&mut self) -> io::Result<T> {
@@ -169,7 +173,8 @@ impl Peers {
         }
     }
 
-    async fn dial(&self, callee: u64, address: &str) -> io::Result<Connection> {
+    /// Makes a new connection, without a time limit.
+    pub(crate) async fn dial(&self, callee: u64, address: &str) -> io::Result<Connection> {
         let resolved = self.names.resolve(address, lookup_host(address.to_owned())).await?;
         let mut connection = Connection::new(TcpStream::connect(&resolved[..]).await?)?;
         let nonces = [connection.receive().await?, nonce()?];

@@ -9,3 +9,4 @@ mod operator;
 mod platform;
 mod released;
 mod runbook;
+mod slow_link;
