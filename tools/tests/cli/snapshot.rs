@@ -41,6 +41,15 @@ fn an_interrupted_import_resumes_with_the_missing_chunks() {
 }
 
 #[test]
+fn an_import_reports_an_empty_input_and_the_entries_that_it_removes() {
+    let (_leader, _, export) = leader();
+    let peer = Bench::with_lines("one\n");
+    peer.run("append", &["--term", "2"], b"two\nthree\nfour\n").expect_code(0);
+    snapshot(&peer, &["import"], b"").expect_code(3).err_has("standard input is empty");
+    snapshot(&peer, &["import"], &export).expect_code(0).err_has("removed entries 3 to 4");
+}
+
+#[test]
 fn a_corrupt_chunk_fails_reads_and_exports_until_an_import_repairs_it() {
     let (bench, _, export) = leader();
     bench.damage(b"row 77\n");

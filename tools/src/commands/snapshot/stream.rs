@@ -63,8 +63,11 @@ fn open_only(path: &Path) -> Result<Input, Failure> {
 fn open_ask(path: &Path, reads_stdin: bool) -> Result<File, Failure> {
     let opened =
         open_unless_abandoned(path, |path| File::create(path), reads_stdin.then(io::stdin), "export --only");
-    let ended = || Failure::new(Exit::Refused, "standard input is empty", "fix the error of the export");
-    opened.ok_or_else(ended)?.map_err(|e| ask_failed(&e))
+    opened.ok_or_else(|| is_empty("standard input"))?.map_err(|e| ask_failed(&e))
+}
+
+fn is_empty(input: &str) -> Failure {
+    Failure::new(Exit::Refused, format!("{input} is empty"), "fix the error of the export")
 }
 
 fn ask_failed(error: &io::Error) -> Failure {
@@ -116,6 +119,9 @@ pub(super) fn import(
     // Open this first: if it is a FIFO, the other process is blocked until then.
     let ask = ask.map(|path| open_ask(path, file.is_none())).transpose()?;
     let mut input = Input::open(file)?;
+    if input.bytes.fill_buf().is_ok_and(<[u8]>::is_empty) {
+        return Err(is_empty(&input.name));
+    }
     let manifest =
         input.message()?.filter(|bytes| seawall::is_manifest(bytes)).ok_or_else(|| input.is_no_export())?;
     let chunks = AtomicUsize::new(0);
@@ -139,7 +145,17 @@ pub(super) fn import(
             let messages = messages.inspect(|chunk| bytes += chunk.len());
             place.context(store_chunks(&receiver, &missing, messages, &on_stored))?;
             unread.map_or(Ok(()), Err)?;
-            place.context(receiver.finish(&manifest).and_then(|received| receiver.install(received)))
+            let last = || place.context(engine.group(place.group())).map(|status| status.last.index);
+            let before = last()?;
+            let pointer = place.context(receiver.finish(&manifest).and_then(|it| receiver.install(it)))?;
+            let after = last()?;
+            if after < before {
+                eprintln!(
+                    "seawall: removed entries {} to {before}, which conflict with the snapshot",
+                    after.next()
+                );
+            }
+            Ok(pointer)
         })?;
     let (id, group) = (pointer.id, place.group);
     let chunks = chunks.into_inner();
@@ -188,6 +204,10 @@ impl Input {
 
     fn is_no_export(&self) -> Failure {
         let next = "pass the output of `seawall snapshot export`; use `snapshot write` for raw bytes";
-        Failure::new(Exit::Refused, format!("{}: not a snapshot export, or damaged", self.name), next)
+        Failure::new(
+            Exit::Refused,
+            format!("{}: not a snapshot export, or damaged, or followed by other data", self.name),
+            next,
+        )
     }
 }
