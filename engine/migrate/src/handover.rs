@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use seawall::internals::Staging;
 
-use crate::inventory::{is_seawall, only_store, owner, splits_a_mirror};
+use crate::inventory::{groups, is_seawall, only_store, owner, splits_a_mirror};
 use crate::{Error, Result};
 use files::Lock;
 use marker::{Content, Marker, Role};
@@ -74,9 +74,8 @@ impl Handover {
 
     /// Whether the node can start without a hand-over, because it has no source to move.
     pub(crate) fn has_no_source(source: &Path, target: &Path, allows_no_store: bool) -> Result<bool> {
-        // The parent directories need not exist on a new disk.
-        let resolve = |path| files::resolve(path).or_else(|e| std::path::absolute(path).map_err(|_| e));
-        let (source, target) = (resolve(source)?, resolve(target)?);
+        let source = files::resolve_if_present(source)?;
+        let target = files::resolve_if_present(target)?;
         Ok(match (Content::of(&source)?, Content::of(&target)?) {
             // The call for another source finishes that hand-over.
             (Content::Missing | Content::Empty, Content::Marker(_)) => {
@@ -88,6 +87,33 @@ impl Handover {
             }
             _ => false,
         })
+    }
+
+    /// Fails if one of these groups would start empty on a node whose other groups are migrated.
+    pub(crate) fn check_none_missing(sources: &[(u64, PathBuf)], target: &Path) -> Result<()> {
+        let target = files::resolve_if_present(target)?;
+        let has_target = !matches!(Content::of(&target)?, Content::Missing | Content::Empty);
+        let mut missing = Vec::new();
+        let mut is_migrating = false;
+        for (group, path) in sources {
+            match Content::of(&files::resolve_if_present(path)?)? {
+                Content::Missing | Content::Empty => missing.push((*group, path)),
+                Content::Store => is_migrating = true,
+                // Without a target, the node is being replaced, and no group has a store.
+                Content::Marker(_) => is_migrating |= has_target,
+            }
+        }
+        if !is_migrating || missing.is_empty() {
+            return Ok(());
+        }
+        // An interrupted hand-over may have displaced the store.
+        let store = [files::sibling(&target, DISPLACED), target].into_iter().rfind(|path| is_seawall(path));
+        let present = store.map(|path| groups(&path)).transpose().map_err(Error::of_target("inspect"))?;
+        let present = present.unwrap_or_default();
+        match missing.into_iter().find(|(group, _)| !present.contains(group)) {
+            Some((_, path)) => Err(Error::SourceMissing { path: path.clone() }),
+            None => Ok(()),
+        }
     }
 
     fn start(mut self, may_extend: bool) -> Result<Option<Self>> {

@@ -31,6 +31,11 @@ pub(crate) fn owner(path: &Path) -> seawall::Result<(u64, u64)> {
     Ok((identity.cluster, identity.node))
 }
 
+/// The ids of the groups in the seawall store at a path.
+pub(crate) fn groups(path: &Path) -> seawall::Result<BTreeSet<u64>> {
+    Ok(Store::open_read_only(path)?.0.groups().into_iter().map(|group| group.0).collect())
+}
+
 /// Whether the path holds one member of a mirror without the other.
 pub(crate) fn splits_a_mirror(path: &Path) -> bool {
     if is_seawall(path) {

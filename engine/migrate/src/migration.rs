@@ -71,7 +71,7 @@ impl<'a> Migration<'a> {
     ///
     /// The target's parent directory must exist. The target itself must be missing or empty, or be the path that the
     /// source was migrated from. It may also be a seawall store of the same node that lacks the source's group. The group
-    /// is then added to a copy of that store, which replaces it.
+    /// is then added to a copy of that store, which replaces it. For several such sources, use [`Migration::for_groups`].
     pub fn new(source: impl Into<PathBuf>, target: impl Into<PathBuf>, node: impl Display) -> Self {
         Self {
             source: source.into(),
@@ -80,6 +80,25 @@ impl<'a> Migration<'a> {
             allows_no_store: false,
             options: Options::default(),
         }
+    }
+
+    /// The migrations of a node that has an old store for each group, into one seawall store. `sources` has each group's id
+    /// in the target, and the path of its old store. Run them in turn.
+    ///
+    /// Unlike [`Migration::new`], this notices a wrong path before anything moves. Its group would otherwise start empty,
+    /// and could vote twice in one term.
+    ///
+    /// # Errors
+    /// [`Error::SourceMissing`] if some group has or had an old store, and another is neither at its path nor in the target.
+    pub fn for_groups(
+        sources: impl IntoIterator<Item = (u64, impl Into<PathBuf>)>,
+        target: impl AsRef<Path>,
+        node: impl Display,
+    ) -> Result<Vec<(u64, Self)>> {
+        let target = target.as_ref();
+        let sources: Vec<_> = sources.into_iter().map(|(group, path)| (group, path.into())).collect();
+        Handover::check_none_missing(&sources, target)?;
+        Ok(sources.into_iter().map(|(group, path)| (group, Self::new(path, target, &node))).collect())
     }
 
     /// Replaces the default options.

@@ -26,6 +26,11 @@ pub(super) fn resolve(path: &Path) -> Result<PathBuf> {
     Ok(resolved)
 }
 
+/// Like [`resolve`], but the parent directories need not exist, as on a new disk.
+pub(super) fn resolve_if_present(path: &Path) -> Result<PathBuf> {
+    resolve(path).or_else(|e| std::path::absolute(path).map_err(|_| e))
+}
+
 pub(super) fn parent(path: &Path) -> &Path {
     path.parent().unwrap_or(path)
 }
