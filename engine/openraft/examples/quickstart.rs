@@ -4,15 +4,15 @@
 //!
 //! `cargo run -p seawall-openraft --features v0_10 --example quickstart`
 
+mod faults;
+
 use std::collections::BTreeMap;
-use std::fs;
-use std::io::{self, BufRead, BufReader};
+use std::io;
 use std::path::Path;
-use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::Result;
 use futures_util::future::try_join_all;
 use futures_util::{Stream, TryFutureExt, TryStreamExt};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError};
@@ -109,45 +109,12 @@ async fn run(dir: &Path, task: &str) -> Result<()> {
     Ok(())
 }
 
-/// Zeroes the 4 KiB of a node's log that hold a text.
-fn destroy_sector(store: &Path, text: &[u8]) -> Result<()> {
-    let paths = fs::read_dir(store)?.map(|file| Ok(file?.path())).collect::<Result<Vec<_>>>()?;
-    let holds_text = |path| {
-        let bytes = fs::read(path).ok()?;
-        Some((path, bytes.windows(text.len()).position(|part| part == text)? / 4096, bytes))
-    };
-    let (path, sector, mut bytes) = paths.iter().find_map(holds_text).context("no file has the text")?;
-    bytes[sector * 4096..][..4096].fill(0);
-    Ok(fs::write(path, bytes)?)
-}
-
 #[tokio::main]
 async fn main() -> Result<()> {
-    if let [_, dir, task] = &Vec::from_iter(std::env::args())[..] {
-        return tokio::time::timeout(Duration::from_secs(120), run(dir.as_ref(), task)).await?;
+    match &Vec::from_iter(std::env::args())[..] {
+        [_, dir, task] => tokio::time::timeout(Duration::from_secs(120), run(dir.as_ref(), task)).await?,
+        _ => faults::inject(NODES[0], NODES[1]),
     }
-    let (dir, program) = (tempfile::tempdir()?, std::env::current_exe()?);
-    let spawn = |task| Command::new(&program).arg(dir.path()).arg(task).stdout(Stdio::piped()).spawn();
-    let mut writer = spawn("write")?;
-    let mut output = BufReader::new(writer.stdout.take().context("a pipe")?).lines();
-    let acknowledged: Vec<String> = output.by_ref().take(100).collect::<io::Result<_>>()?;
-    writer.kill()?;
-    writer.wait()?;
-    ensure!(acknowledged.len() == 100, "the writer ended early");
-    let restart = |what: &str| {
-        let lines = String::from_utf8(spawn("read")?.wait_with_output()?.stdout)?;
-        ensure!(
-            acknowledged.iter().all(|line| lines.lines().any(|it| it == line)),
-            "{what}: a write is missing"
-        );
-        println!("{what}: every node has all 100 acknowledged writes");
-        Ok(())
-    };
-    restart("killed all three nodes")?;
-    destroy_sector(&dir.path().join("amber"), b"restarted in process")?;
-    restart("zeroed a sector of amber")?;
-    fs::remove_dir_all(dir.path().join("birch"))?;
-    restart("lost the disk of birch")
 }
 
 /// A list of lines in memory. At a restart, openraft installs the stored snapshot and applies the rest of the log.
