@@ -9,19 +9,12 @@ concurrency:
   group: gate-${{ github.ref }}
   cancel-in-progress: true
 jobs:
-  # These two report early, and the gate starts only if both pass.
-  quick:
-    name: ${{ matrix.part }}
-    strategy:
-      fail-fast: false
-      matrix:
-        part: [lints, tests]
+  # The gate reports lints last, so they also have a job of their own.
+  lints:
     runs-on: ubuntu-24.04
     timeout-minutes: 75
     container:
       image: rust:1.95-bookworm
-      # Block mode and calibration mount file systems on loop devices, over FUSE.
-      options: --privileged --init --volume /dev:/dev
     steps:
       - uses: actions/checkout@v4
       - uses: mamba-org/setup-micromamba@v2
@@ -31,13 +24,12 @@ jobs:
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: Swatinem/rust-cache@v2
         with:
-          key: ${{ matrix.part }}
+          key: lints
           workspaces: |
             .
             tools/node
-      - run: .ci/run ${{ matrix.part }}
+      - run: .ci/run lints
   gate:
-    needs: quick
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     container:
