@@ -23,6 +23,8 @@ const CHARTS: [(&str, &str, &str); 2] = [
     ),
     ("docs/images/bench-p99.svg", P99, "p99 latency of seawall / other engine (lower is better)"),
 ];
+const HEADLINE_CHART: &str = "docs/images/bench-headline.svg";
+const HEADLINE_VOLUME: &str = "ext4";
 const BEGIN: &str = "<!-- generated: ";
 const END: &str = "<!-- end -->";
 
@@ -70,6 +72,11 @@ fn files() -> anyhow::Result<Vec<(&'static str, String)>> {
         let panels: Vec<_> = tables::volumes(&run).into_iter().map(panel).collect();
         files.push((file, plots::ratios(&panels, 0.2..5.0)?));
     }
+    let bars = summary::charted(&run, HEADLINE_VOLUME);
+    files.push((
+        HEADLINE_CHART,
+        plots::bars(&format!("Durable writes per second, on {HEADLINE_VOLUME}"), &bars)?,
+    ));
     Ok(files)
 }
 
@@ -90,6 +97,7 @@ fn block(name: &str, run: &[Case]) -> anyhow::Result<String> {
     let catch_ups = select(run, &[Part::CatchUp], &[EARLIER]);
     Ok(match name {
         "headline" => summary::headline(&compared(run)),
+        "furthest-behind" => summary::furthest_behind(&compared(run)),
         "behind" => summary::behind(&compared(run)),
         "conditions" => tables::conditions(&[appends, catch_ups].concat()),
         "workloads" => tables::workloads(&appends),

@@ -226,6 +226,46 @@ pub(crate) fn ratios(panels: &[Panel], range: Range<f64>) -> anyhow::Result<Stri
     Ok(image)
 }
 
+/// A workload, and a figure for each engine.
+pub(crate) struct BarGroup {
+    pub(crate) title: String,
+    pub(crate) bars: Vec<(String, f64)>,
+}
+
+/// Returns an SVG image. Each group has its own scale, and each bar is labelled with its figure.
+pub(crate) fn bars(caption: &str, groups: &[BarGroup]) -> anyhow::Result<String> {
+    const LEFT: i32 = 200;
+    const LONGEST: f64 = 340.0;
+    const PITCH: i32 = 20;
+    const GAP: i32 = 14;
+    let lines = i32::try_from(groups.iter().map(|group| group.bars.len()).sum::<usize>())?;
+    let height = 2 * PITCH + lines * PITCH + i32::try_from(groups.len())? * GAP;
+    let mut image = String::new();
+    let root = SVGBackend::with_string(&mut image, (740, u32::try_from(height)?)).into_drawing_area();
+    root.fill(&WHITE)?;
+    root.draw(&Text::new(caption, (12, 10), ("sans-serif", 18)))?;
+    let mut top = 2 * PITCH;
+    for BarGroup { title, bars } in groups {
+        root.draw(&Text::new(title.as_str(), (12, top + PITCH / 2 + 3), ("sans-serif", 16)))?;
+        let largest = bars.iter().map(|(_, figure)| *figure).fold(1.0, f64::max);
+        for (engine, figure) in bars {
+            let right = LEFT + (LONGEST * figure / largest) as i32;
+            let fill = if engine == "seawall" { color(engine) } else { GREY };
+            root.draw(&Rectangle::new([(LEFT, top), (right, top + PITCH - 3)], fill.filled()))?;
+            root.draw(&Text::new(
+                format!("{figure:.0}  {engine}"),
+                (right + 6, top + 3),
+                ("sans-serif", 16),
+            ))?;
+            top += PITCH;
+        }
+        top += GAP;
+    }
+    root.present()?;
+    drop(root);
+    Ok(image)
+}
+
 /// For each engine, points `(n, latency)`: one in `n` acknowledgements took longer than `latency` microseconds.
 type Curves = BTreeMap<usize, (&'static str, Vec<(f64, f64)>)>;
 

@@ -117,11 +117,11 @@ impl Row {
 
 /// The baseline of an import.
 pub(crate) const COPY: &str = "copy";
-/// The rounds of the rows that the README quotes, and of those that are quick. Fewer give a range, and no interval.
+/// The rounds of the headline rows, and of those that are quick. Fewer give a range, and no interval.
 const HEADLINE_ROUNDS: u32 = 7;
 const OTHER_ROUNDS: u32 = 3;
 const PEERS: &[&str] = &["seawall", "raft-engine", "okaywal"];
-/// The README quotes the rows that have these engines.
+/// The rows that have these engines are headline rows.
 const WITH_TUNED: &[&str] = &["seawall", "raft-engine", "raft-engine-tuned", "okaywal"];
 pub(crate) const NEW_STORE_ENGINES: [&str; 4] = ["seawall", "raft-engine", "okaywal", RAW];
 pub(crate) const NEW_STORE_WORKLOADS: [&str; 6] =

@@ -1,4 +1,4 @@
-//! Summarizes a run: the README's figures, and the workloads where another engine does better.
+//! Summarizes a run: its headline figures, and the workloads where another engine does better.
 
 use seawall_bench::results::{Case, DEVICE_BYTES, P99, THROUGHPUT};
 use seawall_bench::stats::Estimate;
@@ -6,8 +6,9 @@ use seawall_bench::table::{TEXT, render};
 use serde_json::json;
 
 use super::tables::{heading, volumes};
+use crate::plots::BarGroup;
 
-/// The rows in the README, each with the peer whose configurations it is compared with.
+/// The headline rows, each with the peer whose configurations it is compared with.
 const QUOTED: [(&str, &str); 6] = [
     ("1-writer", "raft-engine"),
     ("64-writers", "raft-engine"),
@@ -16,6 +17,9 @@ const QUOTED: [(&str, &str); 6] = [
     ("openraft-64", "raft-log"),
     ("node-64", "etcd"),
 ];
+
+/// Those of them that the README's chart shows.
+const CHARTED: [&str; 4] = ["1-writer", "64-writers", "raft-rs-64", "node-64"];
 
 /// A smaller gap would be printed as a ratio of 1.00.
 const SMALLEST_GAP: f64 = 1.006;
@@ -64,7 +68,7 @@ pub(crate) fn behind(cases: &[Case]) -> String {
     if rows.is_empty() { "This run has no such workload.".into() } else { render(&columns, rows) }
 }
 
-/// The README's figures. Each ratio is to the configuration of the peer that does best on that figure.
+/// A table of the headline rows. Each ratio is to the configuration of the peer that does best on that figure.
 pub(crate) fn headline(cases: &[Case]) -> String {
     let row = |(name, peer): (&str, &str)| {
         let own: Vec<_> = cases.iter().filter(|case| case.name == name).collect();
@@ -84,15 +88,30 @@ pub(crate) fn headline(cases: &[Case]) -> String {
     let [throughput, p99] = ["Throughput", "p99 latency"].map(|figure| format!("{figure} ({volumes})"));
     let columns =
         [("Workload", "0", TEXT), ("Compared with", "1", TEXT), (&throughput, "2", 2), (&p99, "3", 2)];
-    let table = render(&columns, QUOTED.into_iter().filter_map(row));
+    render(&columns, QUOTED.into_iter().filter_map(row))
+}
+
+/// The throughput of seawall and of the peer's best configuration, for the README's chart.
+pub(crate) fn charted(cases: &[Case], volume: &str) -> Vec<BarGroup> {
+    let group = |(name, peer): (&str, &str)| {
+        let case = cases.iter().find(|case| case.name == name && case.environment.volume() == volume)?;
+        let (best, _) = *ranked(case, THROUGHPUT, peer).first()?;
+        let bar = |engine: &str| Some((engine.to_owned(), case.of(engine)?.estimate(THROUGHPUT)?.median));
+        Some(BarGroup { title: case.title.clone(), bars: vec![bar("seawall")?, bar(best)?] })
+    };
+    QUOTED.into_iter().filter(|(name, _)| CHARTED.contains(name)).filter_map(group).collect()
+}
+
+/// A sentence with the largest gaps in throughput and p99.
+pub(crate) fn furthest_behind(cases: &[Case]) -> String {
     let gaps = [THROUGHPUT, P99].into_iter().filter_map(|figure| {
         let (case, peer, ratio) = *deficits(cases, figure).first()?;
         let (figure, volume) = (heading(figure), case.environment.volume());
         Some(format!("{:.2} times the {figure} of {peer} ({}, on {volume})", ratio.median, case.title))
     });
     match &gaps.collect::<Vec<_>>()[..] {
-        [] => table,
-        gaps => format!("{table}\n\nWhere it is furthest behind, seawall has {}.", gaps.join(", and ")),
+        [] => "No other engine was ahead in any workload.".into(),
+        gaps => format!("Where it is furthest behind, seawall has {}.", gaps.join(", and ")),
     }
 }
 
@@ -102,11 +121,13 @@ mod tests {
     use crate::targets::tests::case;
 
     #[test]
-    fn the_readme_quotes_the_better_configuration() {
+    fn the_headline_quotes_the_better_configuration() {
         let engines: [(_, &[_]); 3] =
             [("seawall", &[6.0]), ("raft-engine", &[2.0]), ("raft-engine-tuned", &[4.0])];
         assert!(headline(&[case("batch", "xfs", THROUGHPUT, &engines)]).ends_with("tuned | 1.50 | - |"));
         assert!(headline(&[case("batch", "xfs", P99, &engines)]).contains("tuned | - | 3.00 |"));
+        let groups = charted(&[case("1-writer", "xfs", THROUGHPUT, &engines)], "xfs");
+        assert_eq!(groups[0].bars, [("seawall".into(), 6.0), ("raft-engine-tuned".into(), 4.0)]);
     }
 
     #[test]
