@@ -18,3 +18,21 @@ struct RecordsGuide;
 
 #[doc = include_str!("../../../docs/guide/snapshots.md")]
 struct SnapshotsGuide;
+
+#[doc = include_str!("../../../docs/guide/openraft-reference.md")]
+struct OpenraftReference;
+
+#[doc = include_str!("../../../docs/guide/raft-rs-reference.md")]
+struct RaftRsReference;
+
+#[doc = include_str!("../../../engine/README.md")]
+struct EngineReadme;
+
+#[doc = include_str!("../../../engine/archive/README.md")]
+struct ArchiveReadme;
+
+#[doc = include_str!("../../../engine/conformance/README.md")]
+struct ConformanceReadme;
+
+#[doc = include_str!("../../../engine/format/README.md")]
+struct FormatReadme;
