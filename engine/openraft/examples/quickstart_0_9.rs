@@ -7,7 +7,7 @@ mod faults;
 
 use std::collections::BTreeMap;
 use std::io::{self, Cursor};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -81,9 +81,9 @@ async fn write(members: &[Member], line: &str) -> Result<Raft> {
 }
 
 /// Runs the three nodes. They write lines until they are killed, or else print the lines that all have.
-async fn run(dir: &Path, task: &str) -> Result<()> {
+async fn run(dir: PathBuf, task: String) -> Result<()> {
     let network = Network::default();
-    let members = try_join_all(NODES.map(|id| start(dir, id, &network))).await?;
+    let members = try_join_all(NODES.map(|id| start(&dir, id, &network))).await?;
     if task == "write" {
         for number in 0..u64::MAX {
             let leader = write(&members, &format!("line {number}")).await?;
@@ -112,7 +112,10 @@ async fn run(dir: &Path, task: &str) -> Result<()> {
 #[tokio::main]
 async fn main() -> Result<()> {
     match &Vec::from_iter(std::env::args())[..] {
-        [_, dir, task] => tokio::time::timeout(Duration::from_secs(120), run(dir.as_ref(), task)).await?,
+        [_, dir, task] => {
+            let nodes = tokio::spawn(run(dir.into(), task.clone()));
+            tokio::time::timeout(Duration::from_secs(120), nodes).await??
+        }
         _ => faults::inject("node-1", "node-2"),
     }
 }
