@@ -2,24 +2,27 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Mutex;
 
 use crate::cluster::Cluster;
 
-/// Carries at most 500 kB/s from each caller to `target`, and counts those bytes.
-async fn relay(listener: TcpListener, target: String, carried: Arc<AtomicUsize>) {
+/// The bytes that a link has carried. A connection holds the lock while it uses the link.
+type Link = Arc<Mutex<usize>>;
+
+/// Carries at most 330 kB/s from all callers together to `target`.
+async fn relay(listener: TcpListener, target: String, link: Link) {
     while let Ok((caller, _)) = listener.accept().await {
         if let Ok(callee) = TcpStream::connect(&target).await {
-            tokio::spawn(carry(caller, callee, carried.clone()));
+            tokio::spawn(carry(caller, callee, link.clone()));
         }
     }
 }
 
-async fn carry(mut caller: TcpStream, mut callee: TcpStream, carried: Arc<AtomicUsize>) -> io::Result<()> {
+async fn carry(mut caller: TcpStream, mut callee: TcpStream, link: Link) -> io::Result<()> {
     caller.set_nodelay(true)?;
     callee.set_nodelay(true)?;
     let (mut requests, mut back) = caller.split();
@@ -27,8 +30,10 @@ async fn carry(mut caller: TcpStream, mut callee: TcpStream, carried: Arc<Atomic
     let slowly = async {
         let mut buffer = [0; 10_000];
         while let len @ 1.. = requests.read(&mut buffer).await? {
-            carried.fetch_add(len, Ordering::Relaxed);
-            tokio::time::sleep(Duration::from_micros(2 * len as u64)).await;
+            let mut carried = link.lock().await;
+            *carried += len;
+            tokio::time::sleep(Duration::from_micros(3 * len as u64)).await;
+            drop(carried);
             forth.write_all(&buffer[..len]).await?;
         }
         Ok(())
@@ -46,8 +51,8 @@ async fn a_large_entry_crosses_a_slow_link_without_being_sent_again_and_again() 
     cluster.kill(slow);
     let hidden = cluster.address(slow, 2381);
     let listener = TcpListener::bind(cluster.address(slow, 2380)).await.unwrap();
-    let carried = Arc::<AtomicUsize>::default();
-    tokio::spawn(relay(listener, hidden.clone(), carried.clone()));
+    let link = Link::default();
+    tokio::spawn(relay(listener, hidden.clone(), link.clone()));
     cluster.start(slow, &format!("--listen-peer {hidden}"));
     cluster.get(slow, "started").await;
 
@@ -57,5 +62,6 @@ async fn a_large_entry_crosses_a_slow_link_without_being_sent_again_and_again() 
     cluster.put(1, "small", "after it").await;
     assert_eq!(cluster.get(slow, "small").await, b"after it");
     // An election may cause one repetition.
-    assert!(carried.load(Ordering::Relaxed) < 5 * value.len() / 2, "{carried:?}");
+    let carried = *link.lock().await;
+    assert!(carried < 5 * value.len() / 2, "{carried}");
 }
