@@ -21,6 +21,7 @@ async fn start<Old: RaftLogStorage<Types>>(
 ) -> Result<Node, BoxError> {
     for (group, migration) in Migration::for_groups(old_stores, dir, node)? {
         let options = Options::default().on_progress(|progress| eprintln!("{progress}"));
+        // Without `move`, the closures would keep this function from running under `tokio::spawn`.
         migrate(
             migration.options(options).allow_no_store(intent != Intent::Restart),
             async move |path| open_old(path).map(|(log, owner)| Source::of_node(log, owner)),
