@@ -191,7 +191,7 @@ impl RaftNetworkV2<Types> for Client {
         _: RPCOption,
     ) -> Sent<AppendResult<Types>> {
         let (previous, last) = (request.prev_log_id, request.last_log_id());
-        // A node that is catching up refuses every append. To send it entries at each retry would take its link.
+        // A node that is catching up refuses every append. An empty one finds that out without saturating its link.
         if self.has_failed && !request.entries.is_empty() {
             let empty = AppendEntriesRequest { entries: Vec::new(), leader_commit: None, ..request };
             self.peer
