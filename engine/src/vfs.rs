@@ -16,6 +16,8 @@ use std::ops::Range;
 use smallvec::SmallVec;
 
 pub(crate) mod bad_sectors;
+#[cfg(test)]
+pub(crate) mod code;
 #[cfg(feature = "mem")]
 pub mod mem;
 pub mod os;

@@ -247,16 +247,17 @@ mod tests {
 
     #[test]
     fn cached_handles_are_closed_when_descriptors_run_out() {
+        use crate::vfs::code::{EMFILE, ENFILE};
         let (vfs, _, files) = cache();
         files[0].open().unwrap();
-        let opens = counted(&vfs, Some(Fault::Errno(24)));
+        let opens = counted(&vfs, Some(Fault::Errno(EMFILE)));
         files[1].open().unwrap();
         assert_eq!(opens.load(Ordering::Relaxed), 2);
         assert!(lock(&files[0].file).is_none());
         drop(files);
         // With nothing open there is nothing to close.
         let (vfs, _, files) = cache();
-        counted(&vfs, Some(Fault::Errno(23)));
+        counted(&vfs, Some(Fault::Errno(ENFILE)));
         assert!(OutOfDescriptors::carried(&files[1].open().unwrap_err()).is_some());
     }
 }

@@ -409,7 +409,7 @@ mod tests {
 
     #[test]
     fn an_update_needs_no_writable_directory() {
-        const EACCES: i32 = 13;
+        use crate::vfs::code::EACCES;
         let vfs = written(&[10]);
         vfs.set_faults(Some(Arc::new(|call| {
             (call.kind == CallKind::Create).then_some(Fault::Errno(EACCES))

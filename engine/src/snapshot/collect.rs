@@ -167,7 +167,9 @@ fn remove<V: Vfs>(vfs: &V, path: &str) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
+    use crate::vfs::code::{EIO, EMFILE};
 
     #[test]
     fn emfile_defers_file_removal_to_the_next_open() {
@@ -175,6 +177,6 @@ mod tests {
             let error = OutOfDescriptors::of_opening(io::Error::from_raw_os_error(errno));
             left_over(Err(SnapshotIo::named("snapshots/file", error)))
         };
-        assert_eq!([24, 5].map(|errno| removed(errno).is_ok()), [true, false]);
+        assert_eq!([EMFILE, EIO].map(|errno| removed(errno).is_ok()), [true, false]);
     }
 }

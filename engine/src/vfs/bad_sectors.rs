@@ -17,10 +17,11 @@ pub(crate) const SECTOR: u64 = super::PAGE;
 const FILLER: u8 = 0xbd;
 /// The distances, in sectors, at which a readable one is looked for. The file's first and last are tried too.
 const NEIGHBOURS: [u64; 4] = [1, 4, 16, 64];
-const EIO: i32 = 5;
+/// The codes of a failed read: `ERROR_CRC` and `ERROR_IO_DEVICE` on Windows, and `EIO` elsewhere.
+const MEDIA_ERRORS: &[i32] = if cfg!(windows) { &[23, 1117] } else { &[5] };
 
 fn is_media_error(error: &io::Error) -> bool {
-    cfg!(unix) && error.raw_os_error() == Some(EIO)
+    error.raw_os_error().is_some_and(|code| MEDIA_ERRORS.contains(&code))
 }
 
 /// Like [`read_exact_at`], but fills in bad sectors. The caller must verify what it uses.

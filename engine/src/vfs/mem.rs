@@ -17,10 +17,12 @@ pub use crashcheck_core::disk::{Call, CallKind, Fault, Faults, SyncFailure};
 pub use crashcheck_core::image::{Content, Image, PAGE};
 pub use crashcheck_core::trace::{Ino, Op, Trace};
 
+/// What Windows returns for any change through a read-only handle.
+const ERROR_ACCESS_DENIED: i32 = 5;
 /// The error for a write through a read-only handle.
-const EBADF: i32 = 9;
+const EBADF: i32 = if cfg!(windows) { ERROR_ACCESS_DENIED } else { 9 };
 /// The error for `set_len` through a read-only handle.
-const EINVAL: i32 = 22;
+const EINVAL: i32 = if cfg!(windows) { ERROR_ACCESS_DENIED } else { 22 };
 
 /// A store's directory on a simulated disk. Clones share the disk.
 #[derive(Clone, Debug, Default)]

@@ -5,7 +5,8 @@ use std::io;
 use std::ops::Range;
 
 const SECTOR: u64 = 4096;
-const EIO: i32 = 5;
+/// Windows calls it `ERROR_IO_DEVICE`.
+const EIO: i32 = if cfg!(windows) { 1117 } else { 5 };
 
 /// The offsets of the sectors.
 #[derive(Clone, Debug, Default)]

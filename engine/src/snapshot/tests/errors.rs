@@ -2,11 +2,8 @@
 
 use super::*;
 use crate::snapshot::SnapshotIo;
+use crate::vfs::code::{EIO, EMFILE, ENOSPC};
 use crate::vfs::mem::SyncFailure;
-
-const EIO: i32 = 5;
-const EMFILE: i32 = 24;
-const ENOSPC: i32 = 28;
 
 /// An older snapshot, and the bytes of a newer one that shares a chunk with it.
 fn shared() -> (MemVfs, Known, Digest, Vec<u8>) {
@@ -125,6 +122,7 @@ fn a_failed_sync_is_not_retried_and_its_bytes_are_not_trusted() {
 }
 
 #[test]
+#[cfg_attr(windows, ignore = "Windows has no EINTR")]
 fn an_interrupted_sync_is_not_reported_as_retryable() {
     let (vfs, known, older, newer) = shared();
     let before = vfs.image();
@@ -136,6 +134,7 @@ fn an_interrupted_sync_is_not_reported_as_retryable() {
 }
 
 #[test]
+#[cfg_attr(windows, ignore = "Windows has no EINTR")]
 fn short_and_interrupted_writes_are_resumed() {
     let (vfs, known, _, newer) = shared();
     vfs.set_faults(Some(Arc::new(|call| match (call.kind, call.number % 3) {

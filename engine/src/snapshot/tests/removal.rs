@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
 use crate::snapshot::collect::{discard, retire};
+use crate::vfs::code::EIO;
 use crate::vfs::mem::{CallKind, Fault};
 
 fn parts(seeds: &[u64]) -> Vec<u8> {
@@ -213,7 +214,7 @@ fn a_damaged_live_chunk_is_not_shared_but_repaired() {
     let known = Arc::new(Mutex::new(load(&vfs, &WHO, &[older])));
 
     // A failed repair leaves the corrupt file in place, because it belongs to the older snapshot.
-    fail_all(&vfs, CallKind::Rename, Fault::Errno(5));
+    fail_all(&vfs, CallKind::Rename, Fault::Errno(EIO));
     seal(&vfs, &known, 2, &parts(&[2, 3])).unwrap_err();
     vfs.set_faults(None);
     assert_eq!(vfs.image().read(&path), Some(bytes));
@@ -229,7 +230,7 @@ fn a_damaged_live_chunk_is_not_shared_but_repaired() {
 #[test]
 fn a_failed_removal_is_swept_at_the_next_open() {
     let (vfs, known, digest) = published(&parts(&[1, 2]));
-    fail_all(&vfs, CallKind::Remove, Fault::Errno(5));
+    fail_all(&vfs, CallKind::Remove, Fault::Errno(EIO));
     let error = retire(&vfs, &known, digest).unwrap_err();
     assert!(error.to_string().starts_with(&format!("{DIR}/{digest}.manifest")), "{error}");
     vfs.set_faults(None);

@@ -8,10 +8,8 @@ use seawall_format::snapshot::{ChunkRef, FileName};
 
 use crate::snapshot::read_ahead::Prefetcher;
 use crate::snapshot::writer::{SyncBatch, Writer};
+use crate::vfs::code::{EIO, ENOSPC};
 use crate::vfs::mem::Op;
-
-const EIO: i32 = 5;
-const ENOSPC: i32 = 28;
 
 fn seal_on<V: Vfs>(vfs: &V, known: &Known, threads: usize, bytes: &[u8]) -> io::Result<SealedSnapshot> {
     let mut builder = builder(vfs, known, 2, Some(1)).on_threads(threads);

@@ -18,6 +18,7 @@ use super::{
 };
 use crate::vfs::{Access, File, OutOfDescriptors, Unusual, Vfs};
 
+mod aside;
 #[cfg(unix)]
 mod unix;
 #[cfg(windows)]
@@ -58,6 +59,8 @@ struct InitialDirectory {
     /// Kept open, so that no other directory can get the same id.
     handle: fs::File,
     id: FileId,
+    /// Whether an open file can be replaced, and loses its name when it is removed.
+    has_posix_names: bool,
 }
 
 /// Identifies a file for as long as it is open: its device and inode, or its volume and file index.
@@ -65,6 +68,13 @@ struct InitialDirectory {
 struct FileId {
     device: u64,
     number: u64,
+}
+
+impl FileId {
+    /// Whether both are the same file of one store. Wine reports volume 0 for an open file that was renamed.
+    fn is_same(self, open: Self) -> bool {
+        self.number == open.number && (self.device == open.device || cfg!(windows) && open.device == 0)
+    }
 }
 
 impl Root {
@@ -78,7 +88,8 @@ impl Root {
         }
         let handle = system::open_directory(&path).map_err(OutOfDescriptors::of_opening)?;
         let id = system::id(&handle)?;
-        Ok(self.opened.get_or_init(|| InitialDirectory { path, handle, id }))
+        let has_posix_names = system::has_posix_names(&handle)?;
+        Ok(self.opened.get_or_init(|| InitialDirectory { path, handle, id, has_posix_names }))
     }
 
     /// The full path of a subdirectory, after checking that each component is a real directory.
@@ -210,6 +221,9 @@ impl Vfs for PortableVfs {
         for entry in retried(|| fs::read_dir(&path))? {
             names.push(entry?.file_name().to_string_lossy().into_owned());
         }
+        if !self.root.opened()?.has_posix_names {
+            names.retain(|name| !aside::is_aside(name));
+        }
         names.sort_unstable();
         Ok(names)
     }
@@ -243,12 +257,20 @@ impl Vfs for PortableVfs {
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let (from, to) = (self.root.own(from)?, self.root.own(to)?);
-        retried(|| fs::rename(&from, &to))
+        if self.root.opened()?.has_posix_names {
+            retried(|| fs::rename(&from, &to))
+        } else {
+            aside::rename(&from, &to)
+        }
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
         let path = self.root.own(path)?;
-        retried(|| fs::remove_file(&path))
+        if self.root.opened()?.has_posix_names {
+            retried(|| fs::remove_file(&path))
+        } else {
+            aside::remove(&path)
+        }
     }
 
     fn sync_dir(&self, dir: &str) -> io::Result<()> {
@@ -344,7 +366,8 @@ impl File for PortableFile {
     fn is_named(&self, path: &str) -> io::Result<bool> {
         let opened = self.root.opened()?;
         let full = plain(path).split('/').fold(opened.path.clone(), |full, part| full.join(part));
-        Ok(id_at(&full)? == Some(system::id(&self.file)?))
+        let own = system::id(&self.file)?;
+        Ok(id_at(&full)?.is_some_and(|named| named.is_same(own)))
     }
 }
 

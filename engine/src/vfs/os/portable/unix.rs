@@ -62,6 +62,10 @@ pub(super) fn sync_read_only(file: &File) -> io::Result<()> {
     file.sync_all()
 }
 
+pub(super) fn has_posix_names(_dir: &File) -> io::Result<bool> {
+    Ok(true)
+}
+
 pub(super) fn open_directory(path: &Path) -> io::Result<File> {
     File::open(path)
 }

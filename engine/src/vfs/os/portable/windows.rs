@@ -1,15 +1,16 @@
-//! The portable backend's calls on Windows. This file is type-checked, but no test runs it.
+//! The portable backend's calls on Windows.
 //!
 //! The engine renames, replaces and removes files that are open. That works because the standard library opens every file
-//! with all three sharing modes, and because NTFS on current Windows gives renames and deletions POSIX semantics. On FAT,
-//! replacing an open file fails with an error.
-#![expect(unsafe_code, reason = "LockFileEx, UnlockFile and ReOpenFile have no safe wrapper")]
+//! with all three sharing modes, and because NTFS on current Windows gives renames and deletions POSIX semantics. Other
+//! volumes need the module `aside`.
+#![expect(unsafe_code, reason = "these calls of Windows have no safe wrapper")]
 
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::windows::fs::{FileExt, OpenOptionsExt};
 use std::os::windows::io::{AsRawHandle, FromRawHandle};
 use std::path::Path;
+use std::ptr::null_mut;
 
 use winapi_util::file::information;
 use windows_sys::Win32::Foundation::{
@@ -18,7 +19,8 @@ use windows_sys::Win32::Foundation::{
 };
 use windows_sys::Win32::Storage::FileSystem::{
     FILE_FLAG_BACKUP_SEMANTICS, FILE_FLAG_OPEN_REPARSE_POINT, FILE_SHARE_DELETE, FILE_SHARE_READ,
-    FILE_SHARE_WRITE, LOCKFILE_EXCLUSIVE_LOCK, LOCKFILE_FAIL_IMMEDIATELY, LockFileEx, ReOpenFile, UnlockFile,
+    FILE_SHARE_WRITE, GetVolumeInformationByHandleW, LOCKFILE_EXCLUSIVE_LOCK, LOCKFILE_FAIL_IMMEDIATELY,
+    LockFileEx, ReOpenFile, UnlockFile,
 };
 use windows_sys::Win32::System::IO::{OVERLAPPED, OVERLAPPED_0, OVERLAPPED_0_0};
 
@@ -89,6 +91,30 @@ pub(super) fn sync_read_only(file: &File) -> io::Result<()> {
     }
     // SAFETY: the handle is open, and nothing else owns it.
     unsafe { File::from_raw_handle(handle) }.sync_all()
+}
+
+pub(super) fn has_posix_names(dir: &File) -> io::Result<bool> {
+    const FILE_SUPPORTS_POSIX_UNLINK_RENAME: u32 = 0x400;
+    let mut flags = 0;
+    let handle = dir.as_raw_handle();
+    // SAFETY: the handle is open, `flags` outlives the call, and the other results are optional.
+    let is_known = unsafe {
+        GetVolumeInformationByHandleW(
+            handle,
+            null_mut(),
+            0,
+            null_mut(),
+            null_mut(),
+            &raw mut flags,
+            null_mut(),
+            0,
+        )
+    };
+    if is_known == 0 {
+        Err(io::Error::last_os_error())
+    } else {
+        Ok(flags & FILE_SUPPORTS_POSIX_UNLINK_RENAME != 0)
+    }
 }
 
 pub(super) fn open_directory(path: &Path) -> io::Result<File> {
