@@ -4,6 +4,8 @@ use std::fmt::Debug;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use dunce::simplified;
+
 /// An error of a store, or of the code that opens it.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -120,11 +122,15 @@ impl Error {
     }
 
     pub(crate) fn io(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
-        move |source| Self::Io { doing, path: path.to_owned(), source }
+        move |source| Self::Io { doing, path: simplified(path).to_owned(), source }
     }
 
     pub(crate) fn path(path: &Path, why: impl Into<String>) -> Self {
-        Self::Path { path: path.to_owned(), why: why.into() }
+        Self::Path { path: simplified(path).to_owned(), why: why.into() }
+    }
+
+    pub(crate) fn in_use(path: &Path) -> Self {
+        Self::InUse { path: simplified(path).to_owned() }
     }
 
     pub(crate) fn mismatch(what: &str, source: impl Debug, target: impl Debug) -> Self {

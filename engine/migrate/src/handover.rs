@@ -2,20 +2,30 @@
 //!
 //! Every decision is made from the markers at the two paths, so there is no journal that could disagree with them.
 
+mod exchange;
 mod files;
+mod lock;
 mod marker;
 #[cfg(test)]
 mod tests;
 
 use std::path::{Path, PathBuf};
 
+use dunce::simplified;
 use seawall::internals::Staging;
 
 use crate::inventory::{groups, is_seawall, only_store, owner, splits_a_mirror};
 use crate::{Error, Result};
-use files::Lock;
+use exchange::exchange;
+use lock::{Lock, check_unlocked};
 use marker::{Content, Marker, Role};
 
+/// The suffix of the path where the copy is built.
+const STAGING: &str = "migrating";
+/// The suffix of the path that holds the source from step 3 on.
+const RETIRED: &str = "retired";
+/// The suffix of the path where a marker is built.
+const MARKER: &str = "marker";
 /// The suffix of the path that holds an existing target store between steps 2 and 4.
 const DISPLACED: &str = "migrating-displaced";
 
@@ -32,8 +42,10 @@ const DISPLACED: &str = "migrating-displaced";
 /// | 3. The source is retired to `SOURCE.retired` | a marker | a marker | does step 4 |
 /// | 4. The copy is published | a marker | the store | does nothing |
 ///
-/// Steps 3 and 4 each swap two names atomically (`RENAME_EXCHANGE`), and fsync the directory. This needs Linux or macOS,
-/// and neither path may be a mount point. The two paths may be on different file systems.
+/// Steps 3 and 4 each swap two names, and fsync the directory. Neither path may be a mount point, but the two may be on
+/// different file systems. Linux and macOS swap the names atomically (`RENAME_EXCHANGE`). Windows needs three renames, and a
+/// crash between the last two leaves the path missing until the next call puts that right. So on Windows, run the migration
+/// again after a crash before you start the old program.
 ///
 /// When `migrate` adds a group to an existing target, step 1 starts from a copy of that store, and step 2 moves the store to
 /// `TARGET.migrating-displaced`. It is put back if the copy is discarded, and deleted after step 4.
@@ -74,8 +86,8 @@ impl Handover {
 
     /// Whether the node can start without a hand-over, because it has no source to move.
     pub(crate) fn has_no_source(source: &Path, target: &Path, allows_no_store: bool) -> Result<bool> {
-        let source = files::resolve_if_present(source)?;
-        let target = files::resolve_if_present(target)?;
+        let source = locate(source)?;
+        let target = locate(target)?;
         Ok(match (Content::of(&source)?, Content::of(&target)?) {
             // The call for another source finishes that hand-over.
             (Content::Missing | Content::Empty, Content::Marker(_)) => {
@@ -91,12 +103,12 @@ impl Handover {
 
     /// Fails if one of these groups would start empty on a node whose other groups are migrated.
     pub(crate) fn check_none_missing(sources: &[(u64, PathBuf)], target: &Path) -> Result<()> {
-        let target = files::resolve_if_present(target)?;
+        let target = locate(target)?;
         let has_target = !matches!(Content::of(&target)?, Content::Missing | Content::Empty);
         let mut missing = Vec::new();
         let mut is_migrating = false;
         for (group, path) in sources {
-            match Content::of(&files::resolve_if_present(path)?)? {
+            match Content::of(&locate(path)?)? {
                 Content::Missing | Content::Empty => missing.push((*group, path)),
                 Content::Store => is_migrating = true,
                 // Without a target, the node is being replaced, and no group has a store.
@@ -122,12 +134,12 @@ impl Handover {
             Content::Marker(found) if found == self.retired_marker() => return self.resume().map(|()| None),
             Content::Marker(found) => return Err(Error::path(&self.source, format!("it is {found}"))),
             Content::Missing | Content::Empty => {
-                return Err(Error::SourceMissing { path: self.source.clone() });
+                return Err(Error::SourceMissing { path: self.source().to_owned() });
             }
         }
         self.check_source()?;
         if Content::of(&self.target)? == Content::Marker(self.reserved_marker()) && self.has_displaced()? {
-            files::exchange(&self.target, &self.displaced)?;
+            exchange(&self.target, &self.displaced)?;
         }
         if may_extend && is_seawall(&self.target) {
             self.target_locks = Some(Lock::store(&self.target)?);
@@ -140,8 +152,8 @@ impl Handover {
         files::remove_tree(&self.staging)?;
         files::remove_tree(&self.displaced)?;
         // Find out now, and not after the source is retired.
-        files::check_exchange(&self.source)?;
-        files::check_exchange(&self.target)?;
+        exchange::check_supported(&self.source)?;
+        exchange::check_supported(&self.target)?;
         Ok(Some(self))
     }
 
@@ -153,8 +165,10 @@ impl Handover {
     pub(crate) fn stage_target(&self) -> Result<()> {
         let (cluster, node) = owner(&self.target).map_err(Error::of_target("inspect"))?;
         if owner(&self.staging).ok() != Some((cluster, node)) {
-            let found =
-                format!("a seawall store of cluster {cluster}, node {node} at {}", self.target.display());
+            let found = format!(
+                "a seawall store of cluster {cluster}, node {node} at {}",
+                simplified(&self.target).display()
+            );
             return Err(Error::TargetNotEmpty { found });
         }
         files::remove_tree(&self.staging)?;
@@ -168,24 +182,31 @@ impl Handover {
     /// The source path, with symbolic links resolved.
     #[must_use]
     pub fn source(&self) -> &Path {
-        &self.source
+        // Many stores cannot open the form of a path that Windows calls verbatim.
+        simplified(&self.source)
     }
 
     /// Where to create the copy, as a directory or as a file. Nothing is there yet.
     #[must_use]
     pub fn staging(&self) -> &Path {
-        &self.staging
+        simplified(&self.staging)
     }
 
     /// Retires the source and moves the copy to the target path. Durable on return.
     ///
     /// Close the copy first. Keep the source open until this returns, so that its lock keeps the old program out.
+    /// On Windows, close the source too: a directory with an open file cannot be renamed, which keeps the old program out.
     ///
     /// # Errors
     /// [`Error::InUse`] if the copy is still open, [`Error::TargetNotEmpty`] if something took the target path meanwhile,
     /// [`Error::Path`] or [`Error::Io`]. Call [`Handover::begin`] again to continue.
-    pub fn commit(mut self) -> Result<()> {
-        if let Some((source, copy)) = only_store(&self.source).zip(only_store(&self.staging)) {
+    pub fn commit(self) -> Result<()> {
+        self.commit_and_close(())
+    }
+
+    /// Like [`Handover::commit`], and closes the source as late as the system allows.
+    pub(crate) fn commit_and_close<S>(mut self, open_source: S) -> Result<()> {
+        if let Some((source, copy)) = only_store(self.source()).zip(only_store(self.staging())) {
             Staging::inherit_cut(&source, &copy).map_err(Error::of_target("record a cut write in"))?;
             if !splits_a_mirror(&copy) {
                 seawall::replica::supervised::inherit(&source, &copy)
@@ -193,13 +214,21 @@ impl Handover {
             }
         }
         self.reserve()?;
+        if cfg!(windows) {
+            drop(open_source);
+            check_unlocked(&self.source)?;
+        }
         self.retire()?;
         self.publish()
     }
 
     fn lock(source: &Path, target: &Path) -> Result<Self> {
-        let (source, target) = (files::resolve(source)?, files::resolve(target)?);
-        let (staging, retired) = (files::sibling(&target, "migrating"), files::sibling(&source, "retired"));
+        exchange::lock_and_finish_interrupted(source)?;
+        exchange::lock_and_finish_interrupted(target)?;
+        let source = files::resolve(source)?;
+        let target = files::resolve(target)?;
+        let staging = files::sibling(&target, STAGING);
+        let retired = files::sibling(&source, RETIRED);
         let displaced = files::sibling(&target, DISPLACED);
         for (one, other) in
             [(&source, &target), (&source, &staging), (&source, &displaced), (&retired, &target)]
@@ -207,14 +236,18 @@ impl Handover {
             if one.starts_with(other) || other.starts_with(one) {
                 return Err(Error::path(
                     one,
-                    format!("it overlaps {}; choose another target", other.display()),
+                    format!("it overlaps {}; choose another target", simplified(other).display()),
                 ));
             }
         }
         let mut parents = vec![files::parent(&source), files::parent(&target)];
         parents.dedup();
         let _locks = parents.into_iter().map(Lock::directory).collect::<Result<_>>()?;
-        let _unguarded = Staging::new(&source, &staging, is_seawall(&target) || is_seawall(&displaced));
+        // Another migration may have been killed since the first look.
+        exchange::finish_interrupted(&source)?;
+        exchange::finish_interrupted(&target)?;
+        let extends_store = is_seawall(&target) || is_seawall(&displaced);
+        let _unguarded = Staging::new(simplified(&source), simplified(&staging), extends_store);
         Ok(Self {
             source,
             target,
@@ -237,7 +270,7 @@ impl Handover {
     }
 
     fn check_source(&self) -> Result<()> {
-        if self.source.extension().is_some_and(|extension| extension == "retired")
+        if self.source.extension().is_some_and(|extension| extension == RETIRED)
             && matches!(Content::of(&self.source.with_extension(""))?, Content::Marker(_))
         {
             let why = "it is a retired store, and may lack votes and entries; migrate from the current one";
@@ -254,7 +287,7 @@ impl Handover {
             return Err(Error::path(&self.source, why));
         }
         files::check_not_mount_point(&self.source)?;
-        files::check_unlocked(&self.source)
+        check_unlocked(&self.source)
     }
 
     fn check_target(&self) -> Result<()> {
@@ -265,9 +298,11 @@ impl Handover {
             Content::Marker(found) if found == self.reserved_marker() || found == switching_back => {
                 return Ok(());
             }
-            Content::Marker(found) => format!("a marker at {}, which is {found}", self.target.display()),
+            Content::Marker(found) => {
+                format!("a marker at {}, which is {found}", simplified(&self.target).display())
+            }
             Content::Store if self.extends_target() => return Ok(()),
-            Content::Store => format!("data at {}", self.target.display()),
+            Content::Store => format!("data at {}", simplified(&self.target).display()),
         };
         Err(Error::TargetNotEmpty { found })
     }
@@ -279,7 +314,7 @@ impl Handover {
             self.source.parent().and_then(|parent| parent.read_dir().ok()).into_iter().flatten().flatten();
         let has_moved = |path: &PathBuf| {
             // A marker that waits under a temporary name has no retired store next to it.
-            files::sibling(path, "retired").exists()
+            files::sibling(path, RETIRED).exists()
                 && Content::of(path).is_ok_and(|found| {
                     found == Content::Marker(Marker::new(Role::Retired, path, &self.target))
                 })
@@ -288,16 +323,16 @@ impl Handover {
         let next = "restore it, or remove the remaining sources and start the node as a replacement";
         Err(Error::path(
             &self.target,
-            format!("{} was migrated to it, but the store is missing; {next}", moved.display()),
+            format!("{} was migrated to it, but the store is missing; {next}", simplified(&moved).display()),
         ))
     }
 
     /// Step 2. It also creates the source's marker, so that the remaining steps need no free space.
-    fn reserve(&self) -> Result<()> {
+    fn reserve(&mut self) -> Result<()> {
         if Content::of(&self.staging)? != Content::Store {
             return Err(Error::path(&self.staging, "no store was created there"));
         }
-        files::check_unlocked(&self.staging)?;
+        check_unlocked(&self.staging)?;
         files::sync_tree(&self.staging)?;
         self.check_target()?;
         self.retired_marker().place(&self.retired, &self.source)?;
@@ -305,20 +340,24 @@ impl Handover {
             return self.reserved_marker().place(&self.target, &self.staging);
         }
         self.reserved_marker().place(&self.displaced, &self.staging)?;
-        files::exchange(&self.target, &self.displaced)?;
+        if cfg!(windows) {
+            // The open files would block the rename, as those of a node would.
+            self.target_locks = Some(Vec::new());
+        }
+        exchange(&self.target, &self.displaced)?;
         files::sync_parent(&self.target)
     }
 
     /// Step 3, the commit point.
     fn retire(&mut self) -> Result<()> {
         self.owns_staging = false;
-        files::exchange(&self.source, &self.retired)?;
+        exchange(&self.source, &self.retired)?;
         files::sync_parent(&self.source)
     }
 
     /// Step 4.
     fn publish(&self) -> Result<()> {
-        files::exchange(&self.target, &self.staging)?;
+        exchange(&self.target, &self.staging)?;
         self.finish()
     }
 
@@ -344,6 +383,12 @@ impl Handover {
         };
         Err(Error::path(&self.target, found))
     }
+}
+
+/// Resolves the path of a source or target, so that what it holds can be trusted.
+fn locate(path: &Path) -> Result<PathBuf> {
+    exchange::lock_and_finish_interrupted(path)?;
+    files::resolve_if_present(path)
 }
 
 impl Drop for Handover {

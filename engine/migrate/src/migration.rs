@@ -140,7 +140,7 @@ impl<'a> Migration<'a> {
         let Some(handover) = Handover::begin_or_extend(&self.source, &self.target)? else {
             return Ok(Outcome::AlreadyMigrated);
         };
-        // The source stays open until it is retired, so that its own lock keeps the old program out.
+        // The source stays open as long as possible, so that its own lock keeps the old program out.
         let mut source = open_source(handover.source()).await.map_err(Error::of_source("open"))?;
         if let Some(found) = source.node.take().filter(|found| *found != self.node) {
             return Err(Error::WrongNode { expected: self.node, found });
@@ -162,7 +162,7 @@ impl<'a> Migration<'a> {
         let summary = verify(&mut source.store, &mut target, &mut self.options).await?;
         drop(target);
         inventory.check_snapshot(summary.has_snapshot)?;
-        handover.commit()?;
+        handover.commit_and_close(source)?;
         Ok(Outcome::Migrated(summary))
     }
 }

@@ -1,16 +1,14 @@
 //! The file system calls of the hand-over.
 
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use crate::{Error, Result};
 
 /// The absolute path without symbolic links. Only its parent has to exist.
 pub(super) fn resolve(path: &Path) -> Result<PathBuf> {
-    if cfg!(not(any(target_os = "linux", target_os = "macos"))) {
-        return Err(Error::path(path, "a hand-over needs Linux or macOS; use `copy` and `verify` instead"));
-    }
     let absolute: PathBuf =
         std::path::absolute(path).map_err(Error::io("resolve", path))?.components().collect();
     let resolved = match (fs::canonicalize(&absolute), absolute.file_name()) {
@@ -42,59 +40,6 @@ pub(super) fn sibling(path: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
-/// An `flock`, held until it is dropped.
-#[derive(Debug)]
-pub(super) struct Lock(File);
-
-impl Lock {
-    /// Keeps a node from opening a seawall store, whose lock is on one of its few files without an extension.
-    pub(super) fn store(dir: &Path) -> Result<Vec<Self>> {
-        let files = fs::read_dir(dir).map_err(Error::io("list", dir))?.flatten().map(|entry| entry.path());
-        let lock = |path: PathBuf| Self::shared(File::open(&path).map_err(Error::io("open", &path))?, path);
-        files.filter(|path| path.is_file() && path.extension().is_none()).map(lock).collect()
-    }
-
-    fn shared(file: File, path: PathBuf) -> Result<Self> {
-        match file.try_lock_shared() {
-            Ok(()) => Ok(Self(file)),
-            Err(TryLockError::WouldBlock) => Err(Error::InUse { path }),
-            Err(TryLockError::Error(e)) => Err(Error::io("lock", &path)(e)),
-        }
-    }
-
-    /// Keeps other migrations out of a directory.
-    pub(super) fn directory(dir: &Path) -> Result<Self> {
-        let file = File::open(dir).map_err(Error::io("open", dir))?;
-        match file.try_lock() {
-            Ok(()) => Ok(Self(file)),
-            Err(TryLockError::WouldBlock) => Err(Error::path(
-                dir,
-                "the directory is locked, probably by another migration; wait until that ends",
-            )),
-            Err(TryLockError::Error(e)) => Err(Error::io("lock", dir)(e)),
-        }
-    }
-}
-
-impl Drop for Lock {
-    fn drop(&mut self) {
-        // Closing is not enough while a forked child has the descriptor.
-        drop(self.0.unlock());
-    }
-}
-
-/// Fails if somebody holds an exclusive `flock` on the store, or on a file directly inside it. A store that locks in
-/// another way reports that itself when it is opened.
-pub(super) fn check_unlocked(store: &Path) -> Result<()> {
-    let inside = fs::read_dir(store).into_iter().flatten().flatten().map(|entry| entry.path());
-    for path in inside.filter(|path| path.is_file()).chain([store.to_owned()]) {
-        // Opening a named pipe would block.
-        let Some(Ok(file)) = (path.is_file() || path.is_dir()).then(|| File::open(&path)) else { continue };
-        drop(Lock::shared(file, path)?);
-    }
-    Ok(())
-}
-
 /// Fails if the path is on another device than its parent. A bind mount is noticed only when the exchange fails.
 pub(super) fn check_not_mount_point(path: &Path) -> Result<()> {
     #[cfg(unix)]
@@ -109,30 +54,51 @@ pub(super) fn check_not_mount_point(path: &Path) -> Result<()> {
     }
 }
 
-/// Swaps two names atomically.
-#[cfg(any(target_os = "linux", target_os = "macos"))]
-pub(super) fn exchange(one: &Path, other: &Path) -> Result<()> {
-    use rustix::fs::{CWD, RenameFlags, renameat_with};
-    let exchanged = renameat_with(CWD, one, CWD, other, RenameFlags::EXCHANGE).map_err(io::Error::from);
-    exchanged.map_err(Error::io("rename (with RENAME_EXCHANGE)", one))
-}
-
-#[cfg(not(any(target_os = "linux", target_os = "macos")))]
-pub(super) fn exchange(one: &Path, _: &Path) -> Result<()> {
-    Err(Error::io("rename", one)(io::ErrorKind::Unsupported.into()))
-}
-
-/// Checks that names next to `path` can be created and exchanged.
-pub(super) fn check_exchange(path: &Path) -> Result<()> {
-    let probes = [sibling(path, "probe-1"), sibling(path, "probe-2")];
-    let create = |probe: &PathBuf| File::create(probe).map(drop).map_err(Error::io("create", probe));
-    let checked = probes.iter().try_for_each(create).and_then(|()| exchange(&probes[0], &probes[1]));
-    let remove = |probe: &PathBuf| ignore_missing(fs::remove_file(probe)).map_err(Error::io("remove", probe));
-    checked.and(probes.iter().try_for_each(remove))
-}
-
+#[cfg(not(windows))]
 fn sync(path: &Path) -> Result<()> {
     File::open(path).and_then(|file| file.sync_all()).map_err(Error::io("fsync", path))
+}
+
+/// Windows flushes only through a handle with write access, and has its own way to open a directory.
+#[cfg(windows)]
+fn sync(path: &Path) -> Result<()> {
+    use seawall::vfs::Vfs;
+    let synced = if path.is_dir() {
+        seawall::vfs::os::PortableVfs::at(path).sync_dir("")
+    } else {
+        File::options().write(true).open(path).and_then(|file| file.sync_all())
+    };
+    synced.map_err(Error::io("fsync", path))
+}
+
+/// Renames a path. On Windows it retries for about a second, because virus scanners open new files briefly.
+pub(super) fn rename(from: &Path, to: &Path) -> Result<()> {
+    const RETRIES: u32 = if cfg!(windows) { 10 } else { 0 };
+    let mut pauses = (0..RETRIES).map(|attempt| Duration::from_millis(1 << attempt));
+    loop {
+        match (fs::rename(from, to), pauses.next()) {
+            (Err(e), Some(pause)) if is_held_open(&e) => std::thread::sleep(pause),
+            (Err(e), None) if is_held_open(&e) => {
+                let why =
+                    format!("it cannot be renamed: {e}; close every program that has a file open in it");
+                return Err(Error::path(from, why));
+            }
+            (renamed, _) => return renamed.map_err(Error::io("rename", from)),
+        }
+    }
+}
+
+/// Whether Windows may have refused a call because of another handle.
+fn is_held_open(error: &io::Error) -> bool {
+    const ERROR_ACCESS_DENIED: i32 = 5;
+    cfg!(windows) && error.raw_os_error() == Some(ERROR_ACCESS_DENIED) || is_locked(error)
+}
+
+/// Whether Windows refused a call because another handle does not share the file, or has locked it.
+pub(super) fn is_locked(error: &io::Error) -> bool {
+    const ERROR_SHARING_VIOLATION: i32 = 32;
+    const ERROR_LOCK_VIOLATION: i32 = 33;
+    cfg!(windows) && matches!(error.raw_os_error(), Some(ERROR_SHARING_VIOLATION | ERROR_LOCK_VIOLATION))
 }
 
 pub(super) fn sync_parent(path: &Path) -> Result<()> {

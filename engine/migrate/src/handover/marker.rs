@@ -4,12 +4,14 @@
 //! the rest is for the operator. `PATH` is the other store, relative to the marker's parent directory, so that both can
 //! be moved or mounted elsewhere together. A marker appears atomically, with its content durable.
 
+use std::ffi::OsStr;
 use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use super::files;
+use super::exchange::exchange;
+use super::{MARKER, files};
 use crate::{Error, Result};
 
 const PREFIX: &str = "seawall-migrate 1 ";
@@ -29,7 +31,7 @@ pub(super) enum Role {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Marker {
     role: Role,
-    /// The relative path of the other store, escaped to ASCII.
+    /// The relative path of the other store, escaped to ASCII, and with `/` as the separator on every system.
     other: String,
 }
 
@@ -64,7 +66,11 @@ impl Content {
         if !metadata.is_file() || metadata.len() > MAX_BYTES {
             return Ok(Self::Store);
         }
-        let bytes = fs::read(path)?;
+        let bytes = match fs::read(path) {
+            // Nobody locks a marker.
+            Err(e) if files::is_locked(&e) => return Ok(Self::Store),
+            other => other?,
+        };
         Ok(if bytes.is_empty() {
             Self::Empty
         } else {
@@ -78,9 +84,14 @@ impl Marker {
     pub(super) fn new(role: Role, at: &Path, other: &Path) -> Self {
         let from = files::parent(at);
         let common = from.components().zip(other.components()).take_while(|(a, b)| a == b).count();
-        let mut relative: PathBuf = from.components().skip(common).map(|_| "..").collect();
-        relative.extend(other.components().skip(common));
-        Self { role, other: relative.as_os_str().as_encoded_bytes().escape_ascii().to_string() }
+        let escape = |part: &OsStr| part.as_encoded_bytes().escape_ascii().to_string();
+        if common == 0 {
+            // No relative path leads to another drive.
+            return Self { role, other: escape(dunce::simplified(other).as_os_str()) };
+        }
+        let up = from.components().skip(common).map(|_| "..".to_owned());
+        let down = other.components().skip(common).map(|part| escape(part.as_os_str()));
+        Self { role, other: up.chain(down).collect::<Vec<_>>().join("/") }
     }
 
     fn parse(bytes: &[u8]) -> Option<Self> {
@@ -108,7 +119,7 @@ impl Marker {
     /// Durably puts the marker at `path`, in a form that the store at `store` cannot have. `path` must be missing or
     /// empty, or hold a marker.
     pub(super) fn place(&self, path: &Path, store: &Path) -> Result<()> {
-        let temporary = files::sibling(path, "marker");
+        let temporary = files::sibling(path, MARKER);
         remove(&temporary)?;
         let write = || {
             let mut note = temporary.clone();
@@ -122,9 +133,9 @@ impl Marker {
         files::sync_tree(&temporary)?;
         files::sync_parent(path)?;
         if Content::of(path)? == Content::Missing {
-            fs::rename(&temporary, path).map_err(Error::io("rename", &temporary))?;
+            files::rename(&temporary, path)?;
         } else {
-            files::exchange(&temporary, path)?;
+            exchange(path, &temporary)?;
         }
         files::sync_parent(path)?;
         remove(&temporary)

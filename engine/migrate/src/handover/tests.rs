@@ -45,7 +45,7 @@ fn kill_after(mut handover: Handover, last: u32) {
         match step {
             2 => handover.reserve(),
             3 => handover.retire(),
-            _ => files::exchange(&handover.target, &handover.staging),
+            _ => exchange(&handover.target, &handover.staging),
         }
         .unwrap();
     }
@@ -118,7 +118,9 @@ fn markers_survive_a_move_of_the_common_parent() {
 fn a_source_behind_a_symbolic_link_is_retired_at_its_real_path() {
     let (dir, old, new) = setup(true);
     let link = dir.path().join("link");
-    std::os::unix::fs::symlink(&old, &link).unwrap();
+    if !seawall_testkit::files::symlink_or_skip(&old, &link) {
+        return;
+    }
     staged(&link, &new, true, "new").commit().unwrap();
     assert!(old.is_file() && link.is_file());
     assert!(Handover::begin(&link, &new).unwrap().is_none());
@@ -181,6 +183,7 @@ fn a_commit_needs_a_closed_copy_and_a_free_target() {
     let open = File::open(handover.staging()).unwrap();
     open.lock().unwrap();
     assert!(matches!(handover.commit(), Err(Error::InUse { .. })));
+    drop(open);
 
     let handover = staged(&old, &new, true, "new");
     write(&new, true, "started meanwhile");
@@ -197,6 +200,8 @@ fn a_kill_while_a_second_source_is_added_loses_neither() {
         let options =
             seawall::CreateOptions { segment_bytes: 256 << 10, ..seawall::CreateOptions::new(1, 1) };
         seawall::Engine::create(path, &options).unwrap();
+        let (engine, _) = seawall::Engine::open(path, seawall::Options::default()).unwrap();
+        engine.create_group(seawall::GroupId(1)).unwrap();
     }
     // A file with the source's name stands for its group.
     let stage = |source: &Path, target: &Path| {
@@ -212,22 +217,107 @@ fn a_kill_while_a_second_source_is_added_loses_neither() {
         fs::copy(source, handover.staging().join(source.file_name().unwrap())).unwrap();
         Some(handover)
     };
-    for step in 1..=4 {
+    // With three renames, the step is complete.
+    let kills = (2..=4).flat_map(|step| (1..=3).map(move |renames| (step, renames)));
+    for (step, renames) in kills.chain([(1, 3)]) {
         let (dir, old, new) = setup(false);
         let second = dir.path().join("second");
         write(&second, false, "before");
         stage(&old, &new).unwrap().commit().unwrap();
-        kill_after(stage(&second, &new).unwrap(), step);
-        assert_eq!((second.is_file(), is_seawall(&new)), (step < 3, step == 1 || step == 4));
-        if second.is_file() {
+        if renames == 3 {
+            kill_after(stage(&second, &new).unwrap(), step);
+            assert_eq!((second.is_file(), is_seawall(&new)), (step < 3, step == 1 || step == 4));
+        } else {
+            kill_within(stage(&second, &new).unwrap(), step, renames);
+        }
+        let is_current = second.is_file();
+        assert_eq!(is_current, (step, renames) <= (3, 1));
+        if is_current {
             write(&second, false, "after");
         }
 
-        assert!(Handover::has_no_source(&dir.path().join("absent"), &new, false).unwrap());
+        // Only a group that is in the target, wherever that is now, may lack its source.
+        let absent = dir.path().join("absent");
+        let check =
+            |group| Handover::check_none_missing(&[(2, second.clone()), (group, absent.clone())], &new);
+        check(1).unwrap();
+        assert!(matches!(check(3), Err(Error::SourceMissing { path }) if path == absent));
+
+        assert!(Handover::has_no_source(&absent, &new, false).unwrap());
         assert!(stage(&old, &new).is_none());
         stage(&second, &new).map(Handover::commit).transpose().unwrap();
         assert_eq!(read(&new.join("old"), false).unwrap(), "old");
-        assert_eq!(read(&new.join("second"), false).unwrap(), if step < 3 { "after" } else { "before" });
+        assert_eq!(read(&new.join("second"), false).unwrap(), if is_current { "after" } else { "before" });
         assert_eq!(names(dir.path()), ["new", "old", "old.retired", "second", "second.retired"]);
     }
+}
+
+/// Stops the exchange of a step after this many of its renames, as a kill can on Windows.
+fn kill_within(handover: Handover, step: u32, renames: usize) {
+    let (path, sibling) = match step {
+        2 => (handover.target.clone(), handover.displaced.clone()),
+        3 => (handover.source.clone(), handover.retired.clone()),
+        _ => (handover.target.clone(), handover.staging.clone()),
+    };
+    // The exchange is the last part of its step, and is its own inverse.
+    kill_after(handover, step);
+    exchange(&path, &sibling).unwrap();
+    for (from, to) in &exchange::renames(&path, &sibling)[..renames] {
+        fs::rename(from, to).unwrap();
+    }
+}
+
+#[test]
+fn a_kill_between_the_renames_of_an_exchange_is_as_if_it_were_atomic() {
+    for (old_is_dir, new_is_dir) in [(true, true), (true, false), (false, true), (false, false)] {
+        for (step, renames) in [(3, 1), (3, 2), (4, 1), (4, 2)] {
+            let (dir, old, new) = setup(old_is_dir);
+            kill_within(staged(&old, &new, new_is_dir, "first copy"), step, renames);
+            let is_retired = (step, renames) != (3, 1);
+            if renames == 2 && new_is_dir {
+                // The program creates its directories before it calls the migration.
+                fs::create_dir(if step == 3 { &old } else { &new }).unwrap();
+            }
+            if old_is_dir {
+                assert!(!Handover::has_no_source(&old, &new, true).unwrap());
+            }
+            let again = Handover::begin(&old, &new).unwrap();
+            assert_eq!(again.is_none(), is_retired);
+            if let Some(again) = again {
+                write(again.staging(), new_is_dir, "second copy");
+                again.commit().unwrap();
+            }
+            assert_eq!(
+                read(&new, new_is_dir).unwrap(),
+                if is_retired { "first copy" } else { "second copy" }
+            );
+            assert_eq!(read(&dir.path().join("old.retired"), old_is_dir).unwrap(), "old");
+            assert_eq!(names(dir.path()), ["new", "old", "old.retired"]);
+        }
+    }
+}
+
+#[test]
+fn a_store_that_appears_during_an_interrupted_exchange_is_reported_and_kept() {
+    let (dir, old, new) = setup(true);
+    kill_within(staged(&old, &new, true, "new"), 3, 2);
+    write(&old, true, "started empty");
+    refused(&old, &new, "a node may have run on it");
+    fs::rename(&old, dir.path().join("aside")).unwrap();
+    assert!(Handover::begin(&old, &new).unwrap().is_none());
+    assert_eq!(read(&new, true).unwrap(), "new");
+    assert_eq!(read(&dir.path().join("old.retired"), true).unwrap(), "old");
+}
+
+#[test]
+fn the_source_is_closed_as_late_as_the_system_allows() {
+    struct Open<'a>(&'a Path);
+    impl Drop for Open<'_> {
+        fn drop(&mut self) {
+            assert!(self.0.with_file_name("new").exists(), "the target is not reserved");
+            assert_eq!(self.0.is_dir(), cfg!(windows), "whether the source is still in place");
+        }
+    }
+    let (_dir, old, new) = setup(true);
+    staged(&old, &new, true, "new").commit_and_close(Open(&old)).unwrap();
 }

@@ -1,7 +1,6 @@
 //! Supervised peers take a migrated store for its source, and so notice if that was an old copy.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::Arc;
 
 use raft::RawNode;
@@ -64,7 +63,7 @@ fn begin() -> (tempfile::TempDir, [PathBuf; 3]) {
         open(path, id, true).bootstrap(&([1, 2, 3], []).into(), b"").unwrap();
     }
     assert_eq!(run([&peer, &current]), []);
-    assert!(Command::new("cp").arg("-r").args([&current, &image]).status().unwrap().success());
+    seawall_testkit::files::copy_tree(&current, &image);
     assert_eq!(run([&peer, &current]), []);
     (dir, [peer, current, image])
 }

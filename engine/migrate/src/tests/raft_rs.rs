@@ -188,7 +188,7 @@ fn a_node_that_has_cut_a_write_still_waits_for_its_peers_after_a_migration() {
             .engine()
             .append(GroupId(1), &[seawall::Entry::command(index, term, *b"the last write")])
             .unwrap();
-        assert!(std::process::Command::new("cp").arg("-r").args([&live, &old]).status().unwrap().success());
+        seawall_testkit::files::copy_tree(&live, &old);
         for file in std::fs::read_dir(&old).unwrap().flatten().filter(|_| is_torn) {
             let mut bytes = std::fs::read(file.path()).unwrap_or_default();
             if let Some(at) = bytes.windows(14).position(|part| part == b"the last write") {

@@ -260,7 +260,7 @@ async fn a_guard_file_lets_groups_move_only_into_the_current_store() {
     filled(&first, &[1]).await;
     filled(&second, &[2]).await;
     assert_eq!(migrate_guarded(&first, &new, 1).await.unwrap(), MIGRATED);
-    assert!(std::process::Command::new("cp").arg("-R").args([&new, &stale]).status().unwrap().success());
+    seawall_testkit::files::copy_tree(&new, &stale);
     guarded(&new, false).unwrap();
 
     fs::rename(&new, &current).and_then(|()| fs::rename(&stale, &new)).unwrap();
