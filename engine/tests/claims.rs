@@ -4,8 +4,6 @@
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::collections::BTreeSet;
-use std::fs::OpenOptions;
-use std::os::unix::fs::FileExt;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -22,6 +20,7 @@ use seawall_format::mend::{self, put};
 use seawall_format::record::{Kind, Name, take_items};
 use seawall_format::segment::{self, Ending, EntryRef, Footer, Header, HeaderFact, Run, Seal, file_name};
 use seawall_testkit::faults::Inject;
+use seawall_testkit::files::overwrite;
 use seawall_testkit::fixtures::{G, segments_of, staged, without_threads};
 
 /// An allocator that tracks current and peak heap usage.
@@ -181,8 +180,7 @@ fn a_sparse_file_that_claims_millions_of_runs_takes_no_memory() {
         old.runs = claimed;
         let [.., state] = old.parts();
         let path = dir.path().join("store").join(&name);
-        let file = OpenOptions::new().write(true).open(path).unwrap();
-        file.write_all_at(&old.encode(place.salt()), state.end).unwrap();
+        overwrite(&path, state.end, &old.encode(place.salt()));
         let (most, report, last) = inspect(&vfs);
         assert_eq!(last, Index(1000));
         assert!(report.damage.iter().any(|d| d.what == "the file is longer than a segment"), "{report:?}");

@@ -10,12 +10,22 @@ use std::time::{Duration, Instant};
 use seawall::vfs::Vfs;
 use seawall::vfs::mem::{Call, CallKind, Fault, MemVfs, PAGE};
 
+/// The system's codes for common errors. Windows has its own numbers.
+pub mod code {
+    /// An I/O error.
+    pub const EIO: i32 = if cfg!(windows) { 1117 } else { 5 };
+    /// No file descriptor is left.
+    pub const EMFILE: i32 = if cfg!(windows) { 4 } else { 24 };
+    /// No space is left.
+    pub const ENOSPC: i32 = if cfg!(windows) { 112 } else { 28 };
+}
+
 /// An I/O error.
-pub const EIO: Fault = Fault::Errno(5);
+pub const EIO: Fault = Fault::Errno(code::EIO);
 /// No file descriptor is left.
-pub const EMFILE: Fault = Fault::Errno(24);
+pub const EMFILE: Fault = Fault::Errno(code::EMFILE);
 /// No space is left.
-pub const ENOSPC: Fault = Fault::Errno(28);
+pub const ENOSPC: Fault = Fault::Errno(code::ENOSPC);
 
 /// Fault injection for [`MemVfs`].
 pub trait Inject {

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use seawall::vfs::mem::{Fault, MemVfs};
+use seawall::vfs::mem::MemVfs;
 use seawall::{CreateOptions, Driver, Engine, Error, GroupId, Mirror, MirrorMode};
+use seawall_testkit::faults::EIO;
 
 fn options(node: u64) -> CreateOptions {
     CreateOptions { segment_bytes: 128 << 10, ..CreateOptions::new(7, node) }
@@ -12,14 +13,13 @@ fn options(node: u64) -> CreateOptions {
 
 #[test]
 fn a_first_start_that_ends_at_any_call_can_be_repeated() {
-    const EIO: i32 = 5;
     let builder = Engine::builder().adjust_options(|options| options.driver = Driver::Caller);
     let small = CreateOptions { segment_bytes: 16 << 10, unit: 512, ..options(1) };
     for last_call in 0.. {
         let vfs = MemVfs::new();
         let calls = AtomicU64::new(0);
         vfs.set_faults(Some(Arc::new(move |_| {
-            (calls.fetch_add(1, Ordering::Relaxed) >= last_call).then_some(Fault::Errno(EIO))
+            (calls.fetch_add(1, Ordering::Relaxed) >= last_call).then_some(EIO)
         })));
         if builder.open_auto_in(vfs.clone(), &small).is_ok() {
             break;

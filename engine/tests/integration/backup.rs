@@ -3,14 +3,15 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use seawall::backup::{Backup, BackupFile, Purpose};
-use seawall::vfs::Vfs;
 use seawall::vfs::mem::{CallKind, Image, MemVfs};
+use seawall::vfs::os::OsVfs;
+use seawall::vfs::{Access, File, Vfs};
 use seawall::{CreateOptions, Engine, Entry, Error, Index, Lost, Mirror, MirrorMode, Options, Store, Vote};
 use seawall_testkit::faults::{EIO, Inject};
+use seawall_testkit::files::overwrite;
 use seawall_testkit::fixtures::{
     G, Log, corrupt_dir, dir_with_group, edit, locate, new_store, newest_segment, open_intact_dir,
     segments_of, staged, with_group, without_threads, written_from,
@@ -43,12 +44,17 @@ fn go_on(engine: &Engine, rounds: u64) {
     }
 }
 
+fn is_linked(path: &Path) -> bool {
+    let name = path.file_name().unwrap().to_str().unwrap();
+    OsVfs::at(path.parent().unwrap()).open(name, Access::Again).unwrap().is_shared().unwrap()
+}
+
 /// Returns the contents of each file, and the paths of the hard-linked ones.
 fn files(dir: &Path) -> (BTreeMap<PathBuf, Vec<u8>>, Vec<PathBuf>) {
     let all = [dir.to_owned(), dir.join("snapshots")].into_iter().flat_map(|dir| fs::read_dir(dir).unwrap());
     let all = all.map(|entry| entry.unwrap().path()).filter(|path| path.is_file());
     let all: BTreeMap<_, _> = all.map(|path| (path.clone(), fs::read(path).unwrap())).collect();
-    let linked = all.keys().filter(|path| fs::metadata(path).unwrap().nlink() > 1).cloned().collect();
+    let linked = all.keys().filter(|path| is_linked(path)).cloned().collect();
     (all, linked)
 }
 
@@ -90,8 +96,8 @@ fn a_linked_segment_is_not_repaired_in_place() {
     let (_home, engine, dir, copy) = running();
     engine.checkpoint(&copy).unwrap();
     drop(engine);
-    let linked = fs::File::options().write(true).open(&files(&copy).1[0]).unwrap();
-    linked.write_all_at(b"bad", linked.metadata().unwrap().len() - 20).unwrap();
+    let linked = &files(&copy).1[0];
+    overwrite(linked, linked.metadata().unwrap().len() - 20, b"bad");
     let (before, _) = files(&copy);
     drop(Engine::open(&dir, Options::default()).unwrap());
     assert!(files(&copy).0 == before);
@@ -104,7 +110,8 @@ fn a_corrupt_segment_is_copied_instead_of_linked() {
     let path = corrupt_dir(&dir, &LOG.entry(3).data[..64]);
     let before = fs::read(&path).unwrap();
     engine.checkpoint(&copy).unwrap();
-    assert!(fs::read(&path).unwrap() == before && !files(&dir).1.contains(&path));
+    assert!(fs::read(&path).unwrap() == before);
+    assert!(!is_linked(&copy.join(path.file_name().unwrap())));
     assert!(matches!(engine.lost()[..], [Lost::Entries { from: Index(3), to: Index(3), .. }]));
     assert_eq!(Store::open_read_only(&copy).unwrap().1.lost, engine.lost());
 }
@@ -139,14 +146,15 @@ fn checkpoints_and_seals_during_writes_hold_what_was_acknowledged() {
 
 #[test]
 fn a_non_empty_or_invalid_target_is_rejected() {
-    let (_home, engine, dir, _) = running();
+    let (_home, engine, dir, file) = running();
     for purpose in [Purpose::Checkpoint, Purpose::Original, Purpose::Replacement] {
         assert!(matches!(
             engine.backup().unwrap().write_to(&dir, purpose, &|_, _| ()),
             Err(Error::NotEmpty { .. })
         ));
     }
-    assert!(matches!(engine.checkpoint("/dev/null/copy"), Err(Error::Io { .. })));
+    fs::write(&file, "").unwrap();
+    assert!(matches!(engine.checkpoint(file.join("copy")), Err(Error::Io { .. })));
     go_on(&engine, 1);
     engine.close().unwrap();
     assert_eq!(whole(&dir), 60);

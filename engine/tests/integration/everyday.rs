@@ -1,10 +1,12 @@
 //! What operators and their tools do to a store's directory, and what default options promise.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use seawall::backup::Purpose;
 use seawall::vfs::mem::MemVfs;
 use seawall::{Engine, Error, Index, LogId, Lost, Options, Store};
+use seawall_testkit::files::link_tree;
 use seawall_testkit::fixtures::{
     G, Log, corrupt_image, dir_with_group, edit, newest_segment, open_intact, open_intact_dir, segments_of,
     snapshot_content, staged, stored, verified, with_group, without_threads, written, written_from,
@@ -14,20 +16,19 @@ const LOG: Log = Log::text(4000);
 
 #[test]
 fn a_running_store_survives_the_removal_of_its_spares_and_a_copy_with_hard_links() {
-    for command in ["rm -f store/spare-*", "cp -al store copy"] {
+    let remove_spares: fn(&Path) = |dir| {
+        let files = std::fs::read_dir(dir).unwrap().map(Result::unwrap);
+        let spares = files.filter(|file| file.file_name().to_string_lossy().starts_with("spare-"));
+        spares.for_each(|spare| std::fs::remove_file(spare.path()).unwrap());
+    };
+    let link: fn(&Path) = |dir| link_tree(dir, &dir.with_file_name("copy"));
+    for (command, interfere) in [("rm store/spare-*", remove_spares), ("cp -al store copy", link)] {
         let home = tempfile::tempdir().unwrap();
         let dir = home.path().join("store");
         let engine = dir_with_group(&dir, &segments_of(64 << 10), without_threads());
         LOG.append(&engine, 1..=30);
         engine.maintain().unwrap();
-        assert!(
-            std::process::Command::new("sh")
-                .args(["-c", command])
-                .current_dir(&home)
-                .status()
-                .unwrap()
-                .success()
-        );
+        interfere(&dir);
         LOG.append(&engine, 31..=100);
         assert!(stored(&engine, G) == LOG.entries(1..=100), "{command}");
         engine.close().unwrap();

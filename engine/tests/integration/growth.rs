@@ -9,7 +9,7 @@ use seawall::{
     Outcome, Vote, WriteBatch,
 };
 use seawall_testkit::faults::{EIO, Inject};
-use seawall_testkit::fixtures::{Log, corrupt, durably, new_store, open_intact, without_threads};
+use seawall_testkit::fixtures::{Log, corrupt, durably, new_store, open_intact};
 
 const G: GroupId = GroupId(0);
 const KIB: u64 = 1024;
@@ -381,7 +381,7 @@ fn a_small_commit_is_not_charged_for_a_whole_folio() {
     for (unit, commits) in [(4096, 400), (512, 2000)] {
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         Engine::create(&dir, &CreateOptions { unit, ..CreateOptions::new(1, 1) }).unwrap();
-        let (engine, _) = Engine::open(&dir, without_threads()).unwrap();
+        let (engine, _) = Engine::open(&dir, seawall_testkit::fixtures::without_threads()).unwrap();
         engine.create_group(G).unwrap();
         let Some(before) = charged() else {
             return println!("SKIPPED 1 test: the kernel does not count I/O");

@@ -1,7 +1,6 @@
 //! Situations that a running node meets: handles that outlive their group, corruption found by reads, repairs, a disk
 //! that the log fills, polled tickets, a paused process, format features, compression and application records.
 
-#[cfg(unix)]
 mod bad_sectors;
 mod compression;
 mod corruption;
@@ -13,7 +12,6 @@ mod headroom;
 mod readers;
 mod records;
 mod rollback;
-#[cfg(target_os = "linux")]
 mod waiting;
 
 use std::io::Read;

@@ -1,7 +1,7 @@
 //! The cost of backups and restores with many groups, restores of corrupt backups, and valid target directories.
 
 use std::fs;
-use std::os::unix::fs::symlink;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -12,6 +12,7 @@ use seawall::{
     Term, WriteBatch,
 };
 use seawall_testkit::faults::{EIO, Inject};
+use seawall_testkit::files::symlink_or_skip;
 use seawall_testkit::fixtures::{
     G, Log, OTHER, aligned_segments_of, corrupt, corrupt_dir, corrupt_image, durably, edit, flip, locate,
     new_store, snapshot_content, staged, without_threads, written, written_from,
@@ -312,27 +313,15 @@ fn a_read_error_blocks_no_group() {
     }
 }
 
-#[test]
-fn a_target_inside_the_store_is_refused() {
-    let home = tempfile::tempdir().unwrap();
-    let dir = home.path().join("store");
+/// Checks that no copy can be written to these paths. They are relative to `home`, where this creates the store `store`.
+fn assert_inside_store(home: &Path, targets: &[&str]) {
+    let dir = home.join("store");
     Engine::create(&dir, &aligned_segments_of(64 << 10)).unwrap();
     let (engine, _) = Engine::open(&dir, without_threads()).unwrap();
-    symlink("store/snapshots", home.path().join("link")).unwrap();
-    symlink("store/absent", home.path().join("dangling")).unwrap();
-    let names = || [&dir, &dir.join("snapshots"), home.path()].map(|dir| fs::read_dir(dir).unwrap().count());
+    let names = || [&dir, &dir.join("snapshots"), home].map(|dir| fs::read_dir(dir).unwrap().count());
     let before = names();
-    for target in [
-        "store/a",
-        "store/a/b",
-        "store/snapshots",
-        "link/a",
-        "link/../a",
-        "dangling",
-        "new/../store/a",
-        "store/new/../../a",
-    ] {
-        let to = home.path().join(target);
+    for target in targets {
+        let to = home.join(target);
         let restores = PURPOSES.map(|purpose| Backup::of(&dir).unwrap().write_to(&to, purpose, &|_, _| ()));
         for refused in restores.into_iter().chain([engine.checkpoint(&to)]) {
             assert!(matches!(refused, Err(Error::InsideStore { .. })), "{target}: {refused:?}");
@@ -340,6 +329,21 @@ fn a_target_inside_the_store_is_refused() {
         assert_eq!(names(), before, "{target}");
     }
     engine.checkpoint(dir.join("../store2")).unwrap();
+}
+
+#[test]
+fn a_target_inside_the_store_is_refused() {
+    let home = tempfile::tempdir().unwrap();
+    assert_inside_store(home.path(), &["store/a", "store/a/b", "store/snapshots", "new/../store/a"]);
+}
+
+#[test]
+#[cfg_attr(windows, ignore = "Windows resolves `..` before it follows links or creates directories")]
+fn a_target_that_leads_through_the_store_is_refused() {
+    let home = tempfile::tempdir().unwrap();
+    assert!(symlink_or_skip("store/snapshots", &home.path().join("link")));
+    assert!(symlink_or_skip("store/absent", &home.path().join("dangling")));
+    assert_inside_store(home.path(), &["link/a", "link/../a", "dangling", "store/new/../../a"]);
 }
 
 #[test]

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use seawall::vfs::mem::{
     CallKind, Content, Fault, Image, Ino, MemFile, MemVfs, Op, PAGE, SyncFailure, Trace,
 };
-use seawall::vfs::os::{FileSystemKind, OsVfs, PortableVfs, file_system_kind};
+use seawall::vfs::os::{OsVfs, PortableVfs, file_system_kind};
 use seawall::vfs::{Access, File, OutOfDescriptors, Vfs, read_exact_at, write_all_at, write_slices_at};
-use seawall_testkit::faults::{Inject, nth};
+use seawall_testkit::faults::{EIO, EMFILE, ENOSPC, Inject, code, nth};
 
 /// Runs each contract on every implementation.
 macro_rules! contracts {
@@ -128,8 +128,10 @@ fn a_rename_replaces<V: Vfs>(vfs: &V) {
     assert_eq!(kind(vfs.rename("new", "x")), ErrorKind::NotFound);
     assert_eq!(kind(vfs.rename("d/old", "x/y")), ErrorKind::NotFound);
     vfs.create_dir("e").unwrap();
-    assert_eq!(kind(vfs.rename("d/old", "e")), ErrorKind::IsADirectory);
-    assert_eq!(kind(vfs.rename("d/old", "d")), ErrorKind::DirectoryNotEmpty);
+    for (dir, expected) in [("e", ErrorKind::IsADirectory), ("d", ErrorKind::DirectoryNotEmpty)] {
+        let found = kind(vfs.rename("d/old", dir));
+        assert!(found == expected || cfg!(windows) && found == ErrorKind::PermissionDenied, "{found}");
+    }
     vfs.rename("d/old", "e/moved").unwrap();
     vfs.rename("e/moved", "d/old").unwrap();
     vfs.rename("d/old", "d/old").unwrap();
@@ -221,8 +223,14 @@ fn truncation_discards_the_bytes<V: Vfs>(vfs: &V) {
 fn read_only_refuses_writes<V: Vfs>(vfs: &V) {
     vfs.create("f").unwrap();
     let file = vfs.open("f", Access::Read).unwrap();
-    assert_eq!(file.write_at(b"x", 0).unwrap_err().raw_os_error(), Some(9), "EBADF");
-    assert_eq!(kind(file.set_len(5)), ErrorKind::InvalidInput);
+    if cfg!(windows) {
+        assert_eq!(kind(file.write_at(b"x", 0)), ErrorKind::PermissionDenied);
+        // Windows and Wine report different errors.
+        file.set_len(5).unwrap_err();
+    } else {
+        assert_eq!(file.write_at(b"x", 0).unwrap_err().raw_os_error(), Some(9), "EBADF");
+        assert_eq!(kind(file.set_len(5)), ErrorKind::InvalidInput);
+    }
     assert!(file.try_lock().unwrap());
     file.sync_all().unwrap();
     assert_eq!(file.len().unwrap(), 0);
@@ -292,6 +300,7 @@ fn a_file_is_released_only_after_its_last_link_is_removed() {
 #[cfg(target_os = "linux")]
 #[test]
 fn the_file_system_type_is_detected() {
+    use seawall::vfs::os::FileSystemKind;
     let mounts = std::fs::read_to_string("/proc/mounts").unwrap();
     let of = |point: &str| {
         let lines = mounts.lines().map(|line| line.split(' ').collect::<Vec<_>>());
@@ -521,18 +530,21 @@ fn the_fault_hook_sees_every_call_and_can_fail_it() {
     fail_next(&vfs, CallKind::Write, Fault::ShortWrite(3));
     assert_eq!(file.write_at(b"abcdef", 0).unwrap(), 3);
     assert_eq!(vfs.image().read("g").unwrap()[..5], *b"abc\x01\x01");
-    fail_next(&vfs, CallKind::Write, Fault::Errno(4));
-    write_all_at::<MemVfs>(&file, b"after EINTR", 0).unwrap();
-    assert_eq!(vfs.image().read("g").unwrap()[..11], *b"after EINTR");
+    if cfg!(unix) {
+        fail_next(&vfs, CallKind::Write, Fault::Errno(4));
+        write_all_at::<MemVfs>(&file, b"after EINTR", 0).unwrap();
+        assert_eq!(vfs.image().read("g").unwrap()[..11], *b"after EINTR");
+    }
     fail_next(&vfs, CallKind::Read, Fault::ShortRead(2));
     assert_eq!(file.read_at(&mut [0; 9], 0).unwrap(), 2);
-    fail_next(&vfs, CallKind::Create, Fault::Errno(24));
+    fail_next(&vfs, CallKind::Create, EMFILE);
     let refused = vfs.create("h").unwrap_err();
-    assert!(OutOfDescriptors::carried(&refused).unwrap().limit().contains("ulimit -n"), "{refused}");
+    let advice = if cfg!(unix) { "ulimit -n" } else { "too many open files" };
+    assert!(OutOfDescriptors::carried(&refused).unwrap().limit().contains(advice), "{refused}");
     assert_eq!(vfs.list("").unwrap(), ["g"], "nothing was created");
     for ask in [|vfs: &MemVfs| vfs.create_root(), |vfs: &MemVfs| vfs.entropy().map(drop)] {
-        fail_next(&vfs, CallKind::List, Fault::Errno(5));
-        assert_eq!(ask(&vfs).unwrap_err().raw_os_error(), Some(5));
+        fail_next(&vfs, CallKind::List, EIO);
+        assert_eq!(ask(&vfs).unwrap_err().raw_os_error(), Some(code::EIO));
         ask(&vfs).unwrap();
     }
 
@@ -555,7 +567,7 @@ fn the_fault_hook_sees_every_call_and_can_fail_it() {
 fn an_injected_error_number_on_a_sync_loses_nothing() {
     let (vfs, file) = disk_with(b"old");
     write_all_at::<MemVfs>(&file, b"new", 0).unwrap();
-    fail_next(&vfs, CallKind::SyncAll, Fault::Errno(28));
+    fail_next(&vfs, CallKind::SyncAll, ENOSPC);
     assert_eq!(kind(file.sync_all()), ErrorKind::StorageFull);
     assert_eq!(durable(&vfs), b"old");
     file.sync_all().unwrap();

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::net::Shutdown;
+#[cfg(unix)]
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -13,6 +14,8 @@ use futures_util::future::BoxFuture;
 use seawall_openraft::Transport;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+#[cfg(windows)]
+use uds_windows::{UnixListener, UnixStream};
 
 use super::Set;
 

@@ -1,7 +1,4 @@
-//! Three nodes of openraft 0.10, a process each. While a client writes, the leader's disk stops answering: another node
-//! leads, and nothing that was acknowledged is lost.
-//!
-//! `cargo run --release -p seawall-openraft --features v0_10 --example stalled_disk`
+//! The nodes, and the client that stalls the leader's disk.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,7 +19,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// How long a node waits for its disk.
 const STALL_LIMIT: Duration = Duration::from_millis(400);
 
-fn main() -> Result<()> {
+pub(crate) fn run() -> Result<()> {
     let arguments: Vec<_> = std::env::args().skip(1).collect();
     let [dir, id] = &arguments[..] else { return watch() };
     sandbox::die_with_parent()?;

@@ -7,7 +7,6 @@
 //! entries of a custom codec in both forms in which they travel.
 
 use std::future::{pending, ready};
-use std::process::Command;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 use std::{fs, io};
@@ -45,9 +44,7 @@ impl Released {
         let archive = format!("{}/tests/released/{}.tar.gz", env!("CARGO_MANIFEST_DIR"), release.name);
         assert_eq!(blake3::hash(&fs::read(&archive).unwrap()).to_hex()[..16], *release.archive_hash);
         let dir = tempfile::tempdir().unwrap();
-        assert!(
-            Command::new("tar").args(["-xzf", &archive, "-C"]).arg(dir.path()).status().unwrap().success()
-        );
+        seawall_testkit::files::unpack(&archive, dir.path());
         Self(dir)
     }
 

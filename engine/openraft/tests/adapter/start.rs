@@ -121,7 +121,7 @@ async fn a_supervised_start_refuses_an_old_copy_and_a_second_first_start() {
     let [dir, old] = ["data", "old"].map(|name| root.path().join(name));
     let start = |intent| Node::start_supervised(&dir, intent, 7, "amber").map(|(node, _)| node);
     close(start(Intent::NewCluster).unwrap()).await;
-    assert!(std::process::Command::new("cp").arg("-r").args([&dir, &old]).status().unwrap().success());
+    seawall_testkit::files::copy_tree(&dir, &old);
     let node = start(Intent::Restart).unwrap();
     node.engine().create_group(GroupId(1)).unwrap();
     close(node).await;

@@ -5,13 +5,13 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 use std::sync::{Arc, Mutex};
 
 use raft::eraftpb::{ConfState, Entry, Snapshot};
 use raft::{Config, GetEntriesContext, RawNode, StateRole, Storage};
 use seawall::{Engine, GroupId, Index, Options};
 use seawall_raft::{Action, ExternalSnapshots, Group, Running, Supervisor};
+use seawall_testkit::files;
 
 const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/8781872.tar.gz");
 const STATE: &[u8] = b"state";
@@ -42,10 +42,10 @@ impl ExternalSnapshots for Machine {
 
 fn unpack(scenario: &str) -> tempfile::TempDir {
     assert_eq!(blake3::hash(&fs::read(ARCHIVE).unwrap()).to_hex()[..16], *"da134e2efb686dc0");
+    let all = tempfile::tempdir().unwrap();
+    files::unpack(ARCHIVE, all.path());
     let dir = tempfile::tempdir().unwrap();
-    let mut tar = Command::new("tar");
-    tar.args(["-xzf", ARCHIVE, "--strip-components=1", "-C"]).arg(dir.path()).arg(scenario);
-    assert!(tar.status().unwrap().success());
+    files::copy_tree(&all.path().join(scenario), dir.path());
     dir
 }
 

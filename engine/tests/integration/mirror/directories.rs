@@ -116,6 +116,7 @@ fn foreign_files_do_not_block_a_new_disk_but_a_store_does() {
         fs::remove_dir_all(&dirs[lost]).unwrap();
         fs::create_dir_all(dirs[lost].join(".Trash-0")).unwrap();
         fs::write(dirs[lost].join("notes.previous"), "kept").unwrap();
+        #[cfg(unix)]
         let _socket = std::os::unix::net::UnixListener::bind(dirs[lost].join("monitor.sock")).unwrap();
         assert!(engine.resync().is_err(), "a non-member directory is only written on request");
         engine.resync_new_disk().unwrap();

@@ -88,7 +88,7 @@ fn a_slow_read_succeeds_when_the_other_member_fails() {
     let other_failed = Arc::new(AtomicBool::new(false));
     let (set, seen) = (other_failed.clone(), other_failed);
     disks[Side::Second].set_faults(Some(Arc::new(move |call: &Call| {
-        (call.kind == CallKind::Read).then_some(Fault::Errno(5)).inspect(|_| set.store(true, SeqCst))
+        (call.kind == CallKind::Read).then_some(EIO).inspect(|_| set.store(true, SeqCst))
     })));
     disks[Side::First].watch(move |call| {
         until(|| call.kind != CallKind::Read || seen.load(SeqCst));

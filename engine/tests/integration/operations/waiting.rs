@@ -1,13 +1,9 @@
 //! Callers that do not block on their tickets, and a process that is paused.
 
-use std::process::Command;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, waitpid};
-use seawall::vfs::mem::CallKind;
 use seawall::{Outcome, WriteBatch};
-use seawall_testkit::faults::{Inject, within};
+use seawall_testkit::faults::within;
 use seawall_testkit::fixtures::{G, Log, submit};
 
 use super::*;
@@ -28,12 +24,19 @@ fn a_polled_ticket_becomes_durable() {
     }
 }
 
-const STALL_LIMIT: Duration = Duration::from_secs(3);
-const IS_CHILD: &str = "SEAWALL_TEST_PAUSED_CHILD";
-
 /// The test runs itself as a child, which stops in the middle of a sync for longer than the stall limit.
 #[test]
+#[cfg(target_os = "linux")]
 fn a_paused_process_keeps_its_store() {
+    use std::process::Command;
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, waitpid};
+    use seawall::vfs::mem::CallKind;
+    use seawall_testkit::faults::Inject;
+
+    const STALL_LIMIT: Duration = Duration::from_secs(3);
+    const IS_CHILD: &str = "SEAWALL_TEST_PAUSED_CHILD";
     if std::env::var_os(IS_CHILD).is_some() {
         let (vfs, engine) = with_threads();
         engine.abandon_on_stall(STALL_LIMIT, |_| ()).unwrap();

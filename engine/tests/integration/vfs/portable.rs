@@ -2,8 +2,6 @@
 
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{MetadataExt, symlink};
-use std::os::unix::net::UnixListener;
 
 use seawall::vfs::os::{OsVfs, PortableVfs};
 use seawall::vfs::{Access, File, Unusual, Vfs};
@@ -51,6 +49,7 @@ fn the_locks_of_both_backends_exclude_each_other() {
 }
 
 #[test]
+#[cfg_attr(windows, ignore = "Windows does not rename a directory that has open files")]
 fn a_directory_that_replaces_the_store_is_not_touched() {
     let home = tempfile::tempdir().unwrap();
     let vfs = created(&home);
@@ -75,7 +74,10 @@ fn a_directory_that_replaces_the_store_is_not_touched() {
 }
 
 #[test]
-fn links_and_special_files_are_refused() {
+#[cfg(unix)]
+fn symbolic_links_and_special_files_are_refused() {
+    use std::os::unix::fs::symlink;
+    use std::os::unix::net::UnixListener;
     let home = tempfile::tempdir().unwrap();
     let (vfs, outside) = (created(&home), home.path().join("outside"));
     fs::write(&outside, "").unwrap();
@@ -86,7 +88,13 @@ fn links_and_special_files_are_refused() {
     assert_eq!(unusual(vfs.create("dir/new")), "a symbolic link");
     assert_eq!(unusual(vfs.remove("dir/outside")), "a symbolic link");
     assert_eq!(unusual(vfs.open("socket", Access::Read)), "not a regular file");
+}
 
+#[test]
+fn hard_links_are_refused_except_to_read_a_shared_file() {
+    let home = tempfile::tempdir().unwrap();
+    let (vfs, outside) = (created(&home), home.path().join("outside"));
+    fs::write(&outside, "").unwrap();
     fs::hard_link(&outside, vfs.root().join("1.seg")).unwrap();
     assert!(vfs.open("1.seg", Access::Again).unwrap().is_shared().unwrap());
     assert!(unusual(vfs.open("1.seg", Access::Read)).contains("hard link"));
@@ -96,7 +104,9 @@ fn links_and_special_files_are_refused() {
 }
 
 #[test]
+#[cfg(unix)]
 fn files_and_directories_are_private() {
+    use std::os::unix::fs::MetadataExt;
     let home = tempfile::tempdir().unwrap();
     let vfs = created(&home);
     vfs.create_dir("d").unwrap();

@@ -20,8 +20,8 @@ fn random_call<V: Vfs>(vfs: &V, random: &mut Rng) -> String {
     let result = match random.u64(..11) {
         0 => vfs.create(path).map(|_| 0),
         1 => vfs.create_dir("d").map(|()| 0),
-        // A directory's rename is not in the contract.
-        2 if path != "d" => vfs.rename(path, to).map(|()| 0),
+        // A directory's rename is not in the contract. Windows has its own error for a rename onto one.
+        2 if path != "d" && (to != "d" || cfg!(unix)) => vfs.rename(path, to).map(|()| 0),
         3 if path != "d" => vfs.remove(path).map(|()| 0),
         4 => open().and_then(|f| f.set_len(offset)).map(|()| 0),
         5 => open().and_then(|f| f.sync_data()).map(|()| 0),
