@@ -92,6 +92,8 @@ mod founding;
 mod group;
 mod import;
 mod records;
+#[cfg(any(feature = "prost-codec", feature = "protobuf-codec"))]
+mod stored_fields;
 mod supervisor;
 mod terms;
 mod writer;
