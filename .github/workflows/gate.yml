@@ -3,6 +3,7 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_call:
 permissions:
   contents: read
 concurrency:
@@ -62,3 +63,33 @@ jobs:
           if-no-files-found: ignore
       # The oldest Rust that is supported, and a dry run of publishing.
       - run: tools/scripts/check-crates
+        if: github.ref_type != 'tag' # a release does this itself
+  # These systems are for development, so they do not hold up a release.
+  portable:
+    if: github.ref_type != 'tag'
+    strategy:
+      fail-fast: false
+      matrix:
+        system: [windows-2025, macos-15]
+    runs-on: ${{ matrix.system }}
+    timeout-minutes: 120
+    defaults:
+      run:
+        shell: bash
+    env:
+      RUSTUP_TOOLCHAIN: "1.95"
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      # raft-rs brings a protoc that does not run on Apple silicon, and accepts only version 3.
+      - if: runner.os == 'macOS'
+        uses: arduino/setup-protoc@v3
+        with:
+          version: "21.x"
+          repo-token: ${{ github.token }}
+      - uses: Swatinem/rust-cache@v2
+      - run: >
+          cargo test --locked --no-fail-fast -p seawall-format -p seawall -p seawall-openraft -p seawall-raft -p seawall-migrate
+          -p seawall-releases -- --show-output | tee tests.log
+      - if: ${{ !cancelled() }}
+        run: tr -d '\r' <tests.log | .ci/count-tests

@@ -50,6 +50,8 @@ jobs:
         run: >
           apt-get update && apt-get install --yes --no-install-recommends
           qemu-user gcc-aarch64-linux-gnu libc6-dev-arm64-cross
+          wine wine64 gcc-mingw-w64-x86-64-win32
+          musl-tools busybox-static zsh python3-wheel python3-venv
           postgresql redis-server etcd-server etcd-client sqlite3 curl
           libclang-dev clang cmake libtdb1
       - run: tools/scripts/long-suite --seed "$SUITE_SEED" ${{ matrix.step }}
