@@ -46,10 +46,13 @@ impl<V: Vfs> Group<V> {
         loop {
             let chosen = || entries.iter().map(|encodings| (self.id, &encodings[choice % encodings.len()]));
             let attempt = || match self.engine.repair_all(chosen()) {
-                Err(e @ (Error::RepairMismatch { offered: id, .. } | Error::Conflict { id, .. })) => {
-                    Ok(Err((id, e)))
-                }
-                other => other.map(Ok).map_err(io_error),
+                Ok(repaired) => Ok(Ok(repaired)),
+                Err(error) => match error {
+                    Error::RepairMismatch { offered: id, .. } | Error::Conflict { id, .. } => {
+                        Ok(Err((id, error)))
+                    }
+                    _ => Err(io_error(error)),
+                },
             };
             let (refused, error) = match retry_blocking(&self.engine, attempt)? {
                 Ok(repaired) => return Ok(repaired > 0),
