@@ -96,13 +96,23 @@ pub enum Fault {
         /// What is corrupt. It is empty if only the restart is left to do, or a peer's repair needs it.
         lost: Vec<Lost>,
     },
+    /// The store was created for another member of the group.
+    #[error(
+        "this is node {node}, but the store belongs to member {stored}; correct the node's id or its directory"
+    )]
+    WrongNode {
+        /// The Raft id that the supervisor was given.
+        node: u64,
+        /// The store's node id.
+        stored: u64,
+    },
 }
 
 impl Fault {
     /// Whether all groups of the store must stop.
     #[must_use]
     pub fn affects_store(&self) -> bool {
-        matches!(self, Self::Poisoned { .. } | Self::Deleted)
+        matches!(self, Self::Poisoned { .. } | Self::Deleted | Self::WrongNode { .. })
     }
 }
 

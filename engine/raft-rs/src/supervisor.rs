@@ -79,6 +79,8 @@ pub struct Supervisor<V: Vfs = OsVfs> {
     group: Group<V>,
     node: u64,
     seeds: Vec<u64>,
+    /// Set if the store is that of another member. Peers must not see it under this id, or they would distrust both stores.
+    wrong_node: Option<Fault>,
 }
 
 /// What peers have asked for.
@@ -108,7 +110,8 @@ struct Progress {
 
 impl<V: Vfs> Supervisor<V> {
     /// Supervises a group, which must already have its [external snapshots](Group::with_external_snapshots) if it uses
-    /// them. `node` is this node's Raft id.
+    /// them. `node` is this node's Raft id. If the store's node id is that of another member, steps fail with
+    /// [`Fault::WrongNode`].
     #[must_use]
     pub fn new(group: &Group<V>, node: u64) -> Self {
         let replica = Arc::new(Replica::new(&group.engine, group.id, group.id));
@@ -123,6 +126,7 @@ impl<V: Vfs> Supervisor<V> {
             group: group.clone(),
             node,
             seeds: Vec::new(),
+            wrong_node: members::other_owner(group, node).map(|stored| Fault::WrongNode { node, stored }),
         }
     }
 
@@ -251,6 +255,9 @@ impl<V: Vfs> Supervisor<V> {
     }
 
     fn step_in(&self, raft: Option<Running>, session: Session<'_, V>) -> Result<Action, Fault> {
+        if let Some(fault) = &self.wrong_node {
+            return Err(fault.clone());
+        }
         let progress = &mut *self.progress();
         progress.has_run |= raft.is_some();
         self.begin_step(raft.as_ref(), progress);
@@ -280,7 +287,7 @@ impl<V: Vfs> Supervisor<V> {
     /// A node that sends messages but answers no call is taken to have no supervisor yet, and is admitted after three steps.
     #[must_use]
     pub fn admits(&self, from: u64) -> bool {
-        self.core.admits(from, self.group.founded_at == 0)
+        self.wrong_node.is_none() && self.core.admits(from, self.group.founded_at == 0)
     }
 
     /// Whether the group can still commit without this member, judging by the newest configuration in the log and the peers

@@ -53,6 +53,9 @@ impl<V: Vfs> Supervisor<V> {
     fn reply(&self, request: &[u8], min_entries: usize) -> io::Result<Vec<u8>> {
         let malformed = || io::Error::new(io::ErrorKind::InvalidData, "it is malformed: check the transport");
         let (peer, request) = Request::decode(request).ok_or_else(malformed)?;
+        if let Some(fault) = &self.wrong_node {
+            return Err(io::Error::other(fault.clone()));
+        }
         self.group.status().map_err(io::Error::other)?;
         let (summary, is_admitted) = self.core.on_request(&peer)?;
         self.core.save_peers();

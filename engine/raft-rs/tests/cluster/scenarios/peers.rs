@@ -2,6 +2,7 @@
 
 use raft::eraftpb::ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
 use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2};
+use seawall::replica::Fault;
 use seawall_raft::Wait;
 
 use super::{Member, Mode, Remains, Sim};
@@ -73,4 +74,23 @@ fn a_deposed_leader_removes_nobody() {
     sim.unsupervised.clear();
     sim.muted.clear();
     sim.check_service(0..2);
+}
+
+#[test]
+fn swapped_directories_are_refused_and_leave_no_trace_in_the_cluster() {
+    for mode in super::MODES {
+        let mut sim = Sim::new(mode, 3);
+        sim.write([0]);
+        let swap = |sim: &mut Sim| {
+            let [second, third] = [2, 3].map(|id| sim.kill(id));
+            sim.boot(2, third);
+            sim.boot(3, second);
+        };
+        swap(&mut sim);
+        sim.run(30);
+        assert_eq!(sim.members[&2].fault, Some(Fault::WrongNode { node: 2, stored: 3 }));
+        assert_eq!(sim.members[&3].fault, Some(Fault::WrongNode { node: 3, stored: 2 }));
+        swap(&mut sim);
+        sim.check_service([0]);
+    }
 }
