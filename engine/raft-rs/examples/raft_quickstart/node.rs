@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use protobuf::Message as _;
-use raft::eraftpb::{ConfChange, ConfChangeV2, ConfState, Entry, EntryType, Message};
-use raft::{Config, RawNode, Storage};
+use raft::eraftpb::{ConfChange, ConfChangeV2, ConfState, Entry, EntryType, Message, MessageType};
+use raft::{Config, RawNode, SnapshotStatus, Storage};
 use seawall::replica::Fault;
 use seawall_raft::{Action, Group, Running, Supervisor, Wait, Writer, is_recoverable};
 
@@ -118,7 +118,15 @@ impl<N: Network> Node<N> {
     }
 
     fn handle_ready(&self, raw: &mut RawNode<Group>) -> raft::Result<()> {
-        let send = |messages: Vec<Message>| messages.into_iter().for_each(|it| self.network.send(it));
+        let mut snapshot_receivers = Vec::new();
+        let mut send = |messages: Vec<Message>| {
+            for message in messages {
+                if message.get_msg_type() == MessageType::MsgSnapshot {
+                    snapshot_receivers.push(message.to);
+                }
+                self.network.send(message);
+            }
+        };
         let mut ready = raw.ready();
         send(ready.take_messages());
         let mut writer = Writer::new(self.group.engine());
@@ -133,6 +141,9 @@ impl<N: Network> Node<N> {
         send(light.take_messages());
         self.apply(raw, light.take_committed_entries())?;
         raw.advance_apply();
+        for to in snapshot_receivers {
+            raw.report_snapshot(to, SnapshotStatus::Finish); // or Raft would never resend a lost one
+        }
 
         let due = self.group.snapshot_wanted().unwrap_or(self.group.applied()? + SNAPSHOT_ENTRIES);
         if raw.raft.raft_log.applied >= due {

@@ -2,5 +2,6 @@
 //! package `seawall-cluster`.
 
 mod contract;
+mod quickstart;
 mod released;
 mod scenarios;
