@@ -143,7 +143,10 @@ fn sources() -> Vec<Source> {
         .iter()
         .map(|path| {
             let name = path.strip_prefix(root).expect("within the workspace").to_str().expect("UTF-8");
-            Source::new(name, &fs::read_to_string(path).expect("a readable source"))
+            Source::new(
+                &name.replace(std::path::MAIN_SEPARATOR, "/"),
+                &fs::read_to_string(path).expect("a readable source"),
+            )
         })
         .filter(|source| source.path != "engine/tests/style.rs")
         .collect();
