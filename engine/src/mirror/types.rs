@@ -114,7 +114,9 @@ impl fmt::Display for SideFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Behind => "is behind",
-            Self::Missing => "is missing or empty (its volume may not be mounted)",
+            Self::Missing => {
+                "is missing or empty (its volume may not be mounted, or a new mirror's directory not created)"
+            }
             Self::Foreign => "does not belong to this store",
             Self::Swapped => "is swapped with the other member",
             Self::Stale => "has been replaced by an older copy",

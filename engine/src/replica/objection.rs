@@ -48,7 +48,7 @@ impl fmt::Display for Objection {
             Self::Empty { absent } => write!(
                 f,
                 "the store is empty, and a cluster begins only if all members are; waiting for nodes {absent:?}. Start them, \
-                 or correct the list of members"
+                 or correct the list of members or the cluster id"
             ),
             Self::Unlisted => write!(
                 f,
@@ -60,9 +60,9 @@ impl fmt::Display for Objection {
             Self::Stale { current } => write!(
                 f,
                 "the store is empty or an old copy, and must catch up, which needs a quorum of members with current stores; \
-                 nodes {current:?} have one. Check that each node has its own volume mounted, and start those that are down. \
-                 If a majority has lost its current store for good, keep all directories, and found a new cluster from them. \
-                 To use a group's id again, first remove that group from all nodes"
+                 nodes {current:?} have one. If this lasts, check that each node has its own volume mounted, and start those \
+                 that are down. If a majority has lost its current store for good, keep all directories, and found a new \
+                 cluster from them. To use a group's id again, first remove that group from all nodes"
             ),
             Self::Unreached { peers } => write!(
                 f,

@@ -32,7 +32,7 @@ async fn start<Old: RaftLogStorage<Types>>(
         )
         .await?;
     }
-    Ok(Node::start(dir, intent, cluster, &node)?.0)
+    Ok(Node::start_supervised(dir, intent, cluster, &node)?.0)
 }
 
 #[test]
