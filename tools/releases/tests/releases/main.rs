@@ -5,7 +5,6 @@ mod unknown_formats;
 mod upgrade;
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use seawall::vfs::mem::{Image, MemVfs};
 use seawall_releases::case;
@@ -20,9 +19,8 @@ fn golden_dir(path: &str) -> PathBuf {
 fn copy_of(path: &str) -> tempfile::TempDir {
     let copy = tempfile::tempdir().unwrap();
     if path.ends_with(PACKED) {
-        let mut tar = Command::new("tar");
-        tar.arg("-xzf").arg(golden_dir(path)).arg("-C").arg(copy.path());
-        assert!(tar.status().expect("tar is installed").success(), "cannot unpack {path}");
+        let packed = std::fs::File::open(golden_dir(path)).unwrap();
+        tar::Archive::new(flate2::read::GzDecoder::new(packed)).unpack(copy.path()).unwrap();
         return copy;
     }
     case::save(copy.path(), &case::load(&golden_dir(path)).unwrap()).unwrap();
