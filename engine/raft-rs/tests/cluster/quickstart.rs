@@ -19,9 +19,12 @@ use node::{Event, Network, Node};
 const NODES: [u64; 3] = [1, 2, 3];
 const TIMEOUT: Duration = Duration::from_secs(120);
 
+/// Where a node's Raft messages and its calls go.
+type Member = (Sender<Event>, Arc<Supervisor>);
+
 #[derive(Default)]
 struct Routes {
-    members: OnceLock<BTreeMap<u64, (Sender<Event>, Arc<Supervisor>)>>,
+    members: OnceLock<BTreeMap<u64, Member>>,
     isolates_third: AtomicBool,
     snapshots: AtomicUsize,
 }
@@ -34,7 +37,7 @@ struct Link {
 }
 
 impl Link {
-    fn peer(&self, to: u64) -> Option<&(Sender<Event>, Arc<Supervisor>)> {
+    fn peer(&self, to: u64) -> Option<&Member> {
         let is_cut = [self.own, to].contains(&3) && self.routes.isolates_third.load(SeqCst);
         (!is_cut).then(|| &self.routes.members.wait()[&to])
     }
