@@ -95,8 +95,10 @@ impl<V: Layout> Scenario<V> {
 
     fn play(&mut self, steps: &mut Iter<'_, Step>) -> Judged {
         let paths = self.fork.paths();
+        let mut was_killed = false;
         loop {
-            let budget = Budget::open(self.store_bytes());
+            let repaired_bytes = if was_killed { self.damage.file_bytes } else { 0 };
+            let budget = Budget::open(self.store_bytes(), repaired_bytes);
             self.disks.take_costs();
             let (engine, report) = must("open", paths.open(&self.disks.disk, None))?;
             budget.check(self.disks.take_costs(), [0; 2])?;
@@ -104,7 +106,8 @@ impl<V: Layout> Scenario<V> {
             let (borrowed, offered) = Default::default();
             let restart = Running { engine: &engine, scenario: self, borrowed, offered }.play(steps)?;
             self.restarts += 1;
-            if restart == Some(Step::Kill) {
+            was_killed = restart == Some(Step::Kill);
+            if was_killed {
                 continue;
             }
             must("close", engine.close())?;

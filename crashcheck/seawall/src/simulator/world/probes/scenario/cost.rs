@@ -68,10 +68,11 @@ impl Budget {
     }
 
     /// One copy of the segment, however many entries of it are repaired. The source is read twice to detect misreads,
-    /// and the copy is scanned for other damage.
-    pub(super) fn repair(payload: u64) -> Self {
-        let read = 5 * SEGMENT_BYTES + 4 * payload;
-        let written = SEGMENT_BYTES + 2 * payload + OVERHEAD;
+    /// and the copy is scanned for other damage. If it has some, it is also rebuilt, within the same budget again.
+    pub(super) fn repair(payload: u64, has_other_damage: bool) -> Self {
+        let copies = 1 + u64::from(has_other_damage);
+        let read = copies * 5 * SEGMENT_BYTES + 4 * payload;
+        let written = copies * SEGMENT_BYTES + 2 * payload + OVERHEAD;
         Self { check: "cost of a repair", read, written }
     }
 
@@ -81,12 +82,13 @@ impl Budget {
     }
 
     /// An open writes the records above the durable watermark again, which fit one segment. On a damaged mirror it
-    /// examines each member, compares it with the other, and examines it again.
-    pub(super) fn open(store_bytes: u64) -> Self {
+    /// examines each member, compares it with the other, and examines it again. After a crash it copies the files that the
+    /// last run has repaired, because their renames may not be durable.
+    pub(super) fn open(store_bytes: u64, repaired_bytes: u64) -> Self {
         Self {
             check: "cost of an open",
             read: 8 * (store_bytes + SMALL_FILES),
-            written: SEGMENT_BYTES + OVERHEAD,
+            written: SEGMENT_BYTES + repaired_bytes + OVERHEAD,
         }
     }
 

@@ -9,6 +9,7 @@ use seawall::{Digest, Entry, GroupId};
 use seawall_format::snapshot::FileName;
 
 use super::cost::Budget;
+use super::disks::SEGMENT_BYTES;
 use super::{Layout, Running, Scenario};
 use crate::options::CHUNK;
 use crate::oracle::{State, What};
@@ -19,12 +20,21 @@ use crate::violation::{Judged, must};
 /// What is corrupt on every disk.
 #[derive(Clone, Default)]
 pub(super) struct Damage {
-    /// The entries of a group are from one batch, and so in one segment.
-    entries: BTreeMap<GroupId, Vec<Entry>>,
+    entries: BTreeMap<GroupId, CorruptBatch>,
     /// The snapshot, and the content of its corrupt chunk unless it is the manifest that is corrupt.
     snapshots: BTreeMap<GroupId, (Digest, Option<Vec<u8>>)>,
     /// Whether anything was corrupted so far. Corrupt bytes that are no longer needed may stay on disk.
     pub ever: bool,
+    /// The total length of the segments and chunks that were corrupted so far.
+    pub file_bytes: u64,
+}
+
+/// The corrupt entries of a group. They are from one batch, and so in one segment.
+#[derive(Clone)]
+struct CorruptBatch {
+    live: Vec<Entry>,
+    /// How many were corrupted, including those that are obsolete now.
+    count: usize,
 }
 
 impl Damage {
@@ -43,10 +53,10 @@ impl Damage {
     /// Returns the corruption that still affects a later state.
     pub(super) fn left_in(&self, state: &State) -> Self {
         let mut left = self.clone();
-        left.entries.retain(|id, entries| {
+        left.entries.retain(|id, batch| {
             let present = |entry: &Entry| state.groups.get(id)?.entries.get(&entry.id.index);
-            entries.retain(|entry| present(entry) == Some(entry));
-            !entries.is_empty()
+            batch.live.retain(|entry| present(entry) == Some(entry));
+            !batch.live.is_empty()
         });
         let current = |id: &GroupId| state.groups.get(id)?.snapshot.as_ref()?.digest;
         left.snapshots.retain(|id, (digest, _)| current(id) == Some(*digest));
@@ -82,6 +92,7 @@ impl<V: Layout> Scenario<V> {
         }
         self.damage.snapshots.insert(self.selected, (digest, chunk.map(<[u8]>::to_vec)));
         self.damage.ever = true;
+        self.damage.file_bytes += chunk.map_or(0, |chunk| chunk.len() as u64);
         Ok(())
     }
 }
@@ -127,10 +138,11 @@ impl<V: Layout> Running<'_, V> {
             })?;
         }
         self.scenario.damage.ever = true;
+        self.scenario.damage.file_bytes += SEGMENT_BYTES;
         if spared.is_some() {
             return self.compare().and_then(|()| self.resync());
         }
-        self.scenario.damage.entries.insert(id, entries);
+        self.scenario.damage.entries.insert(id, CorruptBatch { count: entries.len(), live: entries });
         // Without a scrub, the read that follows every step must find it.
         if scrub { self.scrub() } else { Ok(()) }
     }
@@ -138,9 +150,10 @@ impl<V: Layout> Running<'_, V> {
     /// Gives the group a peer's copy of its corrupt entries and chunk. A manifest cannot be repaired this way.
     pub(super) fn repair(&mut self, id: GroupId) -> Judged {
         let engine = self.engine;
-        if let Some(entries) = self.scenario.damage.entries.remove(&id) {
-            let budget = Budget::repair(entries.iter().map(|entry| entry.data.len() as u64).sum());
-            must("repair_range", self.metered(budget, || engine.repair_range(id, &entries))?)?;
+        if let Some(CorruptBatch { live, count }) = self.scenario.damage.entries.remove(&id) {
+            let payload = live.iter().map(|entry| entry.data.len() as u64).sum();
+            let budget = Budget::repair(payload, live.len() < count);
+            must("repair_range", self.metered(budget, || engine.repair_range(id, &live))?)?;
         }
         if let Some((_, Some(chunk))) = self.scenario.damage.snapshots.get(&id).cloned() {
             let budget = Budget::snapshot(chunk.len() as u64);
