@@ -249,7 +249,7 @@ NoPin == [on |-> FALSE, hist |-> <<>>]
 ActFile == FileOf(F, act)
 Used == Len(iss) - F[ActFile].h.c.cut
 Poisoned == poison >= 0 /\ Bug # "NotPoisoned"
-Running == {"up", "rot1", "rot2", "rot3", "rot4", "rc", "merge", "idle", "cl1", "cl2"}
+Running == {"up", "rot1", "rot2", "rot3", "rot4", "rc", "merge", "mark", "cl1", "cl2"}
 Recovering == {"rec1", "rec2", "rec3", "rec4", "rec5", "rec6"}
 Spares == {f \in Files : F[f].n.c = 0}
 Absent == {f \in Files : F[f].n.c = -1}
@@ -441,13 +441,16 @@ MergeRecycle ==
   /\ F' = Recycled(IF Bug = "MergeNameNotSynced" THEN F ELSE SyncDir(F), Superseded(F)) /\ pc' = "rc"
   /\ UNCHANGED <<hw, act, nx, poison, werr, errors>> /\ Same
 
-(* Shared::mark_idle: with nothing under way, the high-water file says how far all is durable. *)
-MarkIdle ==
-  /\ pc = "up" /\ ~Poisoned /\ (fl = <<>> \/ Bug = "IdleMarkTooEarly")
-  /\ hw.c # HighNow(act) /\ hw' = Put(hw, HighNow(act)) /\ pc' = "idle"
+(* Background::store_watermark and Segments::cover: the high-water file records what is durable, also *)
+(* while later frames are in flight.                                                                  *)
+MarkDurable ==
+  /\ pc = "up" /\ ~Poisoned
+  /\ LET pos == IF Bug = "IdleMarkTooEarly" THEN Len(iss) ELSE dur
+     IN hw.c.pos < pos /\ hw' = Put(hw, [seg |-> act, pos |-> pos])
+  /\ pc' = "mark"
   /\ UNCHANGED <<F, act, nx, poison, werr, errors>> /\ Same
-MarkIdleDone ==
-  /\ pc = "idle"
+MarkDone ==
+  /\ pc = "mark"
   /\ hw' = Synced(hw) /\ pc' = "up"
   /\ UNCHANGED <<F, act, nx, poison, werr, errors>> /\ Same
 
@@ -603,7 +606,7 @@ Flights == DOMAIN fl
 Next ==
   \/ Submit
   \/ \E i \in Flights : SyncBegin(i) \/ SyncEnd(i) \/ Complete(i)
-  \/ WritebackFails \/ Rotate \/ Recycle \/ RecycleDone \/ MarkIdle \/ MarkIdleDone
+  \/ WritebackFails \/ Rotate \/ Recycle \/ RecycleDone \/ MarkDurable \/ MarkDone
   \/ MergeName \/ MergeRecycle \/ CloseSeal \/ CloseHigh \/ CloseDone
   \/ Die \/ PowerLoss \/ Rot \/ Recover
 Spec == Init /\ [][Next]_vars

@@ -35,6 +35,9 @@ SeesTables(before, f, after) ==
 Silent == UNCHANGED <<tr, at>>
 High(h) == <<"hw", h.c.seg, h.c.pos>>
 HighRest(h) == <<<<"hws">>, High(h), <<"hws">>>>
+(* Only one of the high-water file's two slots has its value. *)
+SlotLags == Cardinality({i \in 1..(at - 1) : T[i] = High(hw)}) = 1
+OtherSlot == <<High(hw), <<"hws">>>>
 
 TInit == tr \in DOMAIN Traces /\ at = 1 /\ InitWith(3, 1000 * tr)
 
@@ -55,14 +58,16 @@ TRotate ==
   \/ RotateStart /\ Sees(<<<<"sync", ActFile>>, <<"head", nx, act + 1, Len(iss), Len(iss)>>>>)
   \/ RotateSync /\ Sees(<<<<"sync", nx>>, High(hw')>>)
   \/ RotateDone /\ Sees(HighRest(hw))
-TIdle ==
-  \/ MarkIdle /\ Sees(<<High(hw')>>)
-  \/ MarkIdleDone /\ Sees(HighRest(hw))
+(* Segments::cover waits for one slot, and HighWaterFile::complete writes the other later. *)
+TMark ==
+  \/ MarkDurable /\ Sees(<<High(hw')>>)
+  \/ MarkDone /\ Sees(<<<<"hws">>>>)
+  \/ pc = "up" /\ Is("hw") /\ SlotLags /\ Sees(OtherSlot) /\ UNCHANGED vars
 TClose ==
   \/ CloseSeal /\ SeesTables(<<>>, ActFile, <<<<"sync", ActFile>>, <<"foot", ActFile, act, Len(iss), "close", 0>>>>)
   \* HighWaterFile::raise writes nothing if there is nothing more to say.
   \/ CloseHigh /\ Sees(IF hw' = hw THEN <<<<"sync", ActFile>>>> ELSE <<<<"sync", ActFile>>, High(hw')>>)
-  \/ CloseDone /\ IF hw.w THEN Sees(HighRest(hw)) ELSE Silent
+  \/ CloseDone /\ IF hw.w THEN Sees(HighRest(hw)) ELSE IF SlotLags THEN Sees(OtherSlot) ELSE Silent
 
 (* A file that is made, and one whose segment may go: a spare again, or removed. *)
 Rename(f, n) == F' = [F EXCEPT ![f].n = Put(@, n)]
@@ -97,6 +102,6 @@ TRecover ==
   \/ Expose(F) /\ Sees(<<<<"opened", Len(res.hist)>>>>)
 
 TDone == at = Len(T) + 1 /\ PrintT(<<"accepted", tr>>) /\ at' = at + 1 /\ UNCHANGED tr /\ UNCHANGED vars
-TNext == TWrite \/ TSync \/ TAck \/ TRotate \/ TIdle \/ TClose \/ TNames \/ TDie \/ TRecover \/ TDone
+TNext == TWrite \/ TSync \/ TAck \/ TRotate \/ TMark \/ TClose \/ TNames \/ TDie \/ TRecover \/ TDone
 TSpec == TInit /\ [][TNext]_<<vars, tr, at>>
 =============================================================================
