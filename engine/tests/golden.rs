@@ -14,7 +14,7 @@ use seawall::{
     WriteBatch,
 };
 use seawall_format::layout::{Field, Fields};
-use seawall_format::{evidence, frame, highwater, identity, segment, snapshot};
+use seawall_format::{evidence, frame, highwater, identity, mend, segment, snapshot};
 use seawall_testkit::fixtures::{G, durably, new_store, read_tree, refusal, small_chunks, staged};
 
 fn options() -> Options {
@@ -216,6 +216,50 @@ fn a_segment_that_an_earlier_release_wrote_in_another_past_is_refused() {
     image.put(name, &read_tree(&earlier)[name]);
     let lost = refusal(Engine::open_in(MemVfs::from_image(image), options()));
     assert!(lost.contains(&seawall::Lost::File { name: name.into() }), "{lost:?}");
+}
+
+/// Changes a segment of a store without a log manifest, and recomputes its checksums.
+fn with_forged_segment(dir: &Path, name: &str, change: impl Fn(&mut [u8])) -> MemVfs {
+    let (mut image, mut bytes) = (golden_image(dir), read_tree(dir)[name].clone());
+    change(&mut bytes);
+    let place = mend::claimed_place(&bytes).unwrap();
+    mend::whole(&mut bytes, &place);
+    image.put(name, &bytes);
+    MemVfs::from_image(image)
+}
+
+#[test]
+fn without_a_manifest_a_segment_that_ends_after_the_log_is_refused_at_once() {
+    let name = "0000000000000003.seg";
+    let ending_at = |position: u64| {
+        with_forged_segment(&golden_dir(), name, |bytes| {
+            let trailer = bytes.len() - segment::TrailerBytes::LEN;
+            mend::put::<segment::TrailerBytes>(&mut bytes[trailer..], "position", &position);
+        })
+    };
+    let (_, report) = Engine::open_in(ending_at(14), options()).unwrap();
+    assert_eq!(report.position.0, 14);
+    let lost = refusal(Engine::open_in(ending_at(15), options()));
+    assert!(lost.contains(&seawall::Lost::File { name: name.into() }), "{lost:?}");
+}
+
+#[test]
+fn a_new_footer_does_not_end_after_the_log() {
+    let dir = golden_dir().with_file_name("golden-compressed");
+    let mut image = with_forged_segment(&dir, "0000000000000003.seg", |bytes| {
+        mend::put::<segment::HeaderBytes>(bytes, "cut", &1000_u64);
+    })
+    .image();
+    let name = "0000000000000002.seg";
+    let mut without_footer = image.read(name).unwrap();
+    *without_footer.last_mut().unwrap() ^= 1;
+    image.put(name, &without_footer);
+    let vfs = MemVfs::from_image(image);
+    for _ in 0..2 {
+        let (engine, report) = Engine::open_in(vfs.clone(), options()).unwrap();
+        assert_eq!(report.lost, []);
+        engine.close().unwrap();
+    }
 }
 
 fn check_store(store: Store<MemVfs>) {

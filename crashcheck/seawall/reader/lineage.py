@@ -43,16 +43,16 @@ def _has_other_writer(segment: Segment, epoch: int, manifest: LogManifest) -> bo
     return scan.manifest is None or differ(scan.manifest.stamp.timeline, listed.id)
 
 
-def standing(segment: Segment, manifest: LogManifest | None) -> Standing:
-    """Classifies a segment before the newest."""
-    if manifest is None:
-        return Standing.LISTED
-    lineage = manifest.lineage
+def standing(segment: Segment, manifest: LogManifest | None, log_end: int | None = None) -> Standing:
+    """Classifies a segment before the newest. `log_end` is the last position of the log, if it is known yet."""
     scan = segment.scan()
     header = scan.header if scan else segment.known_header()
+    # A recovery leaves frames beyond the end of a timeline, so only a footer or the header proves a position.
+    position = 0 if header is None else segment.trailer.position if segment.footer else header.cut
+    if manifest is None:
+        return Standing.FOREIGN if log_end is not None and position > log_end else Standing.LISTED
+    lineage = manifest.lineage
     if header is not None:
-        # A recovery leaves frames beyond the end of a timeline, so only a footer or the header proves a position.
-        position = segment.trailer.position if segment.footer else header.cut
         has_other_epoch = lineage.epoch_of(segment.id) not in (None, header.epoch)
         if has_other_epoch or _has_other_writer(segment, header.epoch, manifest):
             return Standing.FOREIGN
@@ -86,12 +86,10 @@ def drop_replaced(groups: dict[int, dict[int, Any]], manifest: LogManifest | Non
                 del entries[index]
 
 
-def foreign_segments(older: list[Segment], manifest: LogManifest | None, lacks_entries: bool) -> list[int]:
+def foreign_segments(older: list[Segment], manifest: LogManifest | None, lacks_entries: bool, log_end: int | None = None) -> list[int]:
     """Returns the foreign segments to report. One with an excluded number is garbage, unless entries are missing."""
-    if manifest is None:
-        return []
-    foreign = (segment.id for segment in older if standing(segment, manifest) is Standing.FOREIGN)
-    return [number for number in foreign if lacks_entries or not manifest.lineage.excludes(number)]
+    foreign = (segment.id for segment in older if standing(segment, manifest, log_end) is Standing.FOREIGN)
+    return [number for number in foreign if lacks_entries or (manifest and not manifest.lineage.excludes(number))]
 
 
 def _timeline_of_newest(segment: Segment) -> int:

@@ -157,7 +157,10 @@ class Look:
         listed = [s for s, it in standings.items() if it is Standing.LISTED]
         filled = [s for s in listed if not (self.manifest and s.footer and _has_only_placeholders(s))]
         missing = self._take_log(filled)
-        if missing and filled != listed:
+        within_log = [s for s in listed if lineage.standing(s, self.manifest, self.position) is Standing.LISTED]
+        if within_log != listed:
+            missing = self._take_log(within_log)
+        elif missing and filled != listed:
             missing = self._take_log(listed)
         # The sources of a rewritten segment can stand in for it.
         if missing and Standing.UNLISTED in standings.values():
@@ -326,7 +329,7 @@ class Look:
             self.lost.append(("unnamed", reached + 1, position))
 
     def _check_pasts(self, lacks_entries):
-        for number in lineage.foreign_segments(self.segments[: self.newest], self.manifest, lacks_entries):
+        for number in lineage.foreign_segments(self.segments[: self.newest], self.manifest, lacks_entries, self.position):
             self._lose_file(number)
         if self.high and lineage.is_high_water_foreign(*self.high[:2], self.high_stamp.timeline, self.segments[self.newest]):
             self.lost.append(("file", "HIGHWATER"))

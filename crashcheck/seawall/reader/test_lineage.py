@@ -77,6 +77,14 @@ def state_with(manifest):
     return varints(plain[0] + 1, A) + log_manifest.ROW + sized(manifest) + plain[1:]
 
 
+def sealed_at(store, number, position):
+    """Returns the store with another POSITION in a trailer."""
+    old = segment(store, number)
+    start = len(old.data) - segments.TRAILER.size
+    trailer = sealed(patched(old.data[start:-4], 56, struct.pack("<Q", position)), old.place.salt)
+    return {**store, name(number): old.data[:start] + trailer}
+
+
 def with_footer(store, number, runs=None, final_state=None):
     """Returns the store with another run table or state in a footer."""
     old = segment(store, number)
@@ -178,6 +186,8 @@ class Pasts(unittest.TestCase):
             "the listed timeline": (with_manifest(with_stamp(golden(), 3, OLD)), []),
             "another timeline": (with_manifest(other), foreign),
             "another timeline, no manifest": (other, []),
+            "sealed at the log's end, no manifest": (sealed_at(golden(), 3, 14), []),
+            "sealed beyond the log's end, no manifest": (sealed_at(golden(), 3, 15), foreign),
             "another epoch": (with_manifest(timelines=[(1, 5, 12), (2, OLD, 12)], extents=[*only_two, (3, 3, 1)]), foreign),
             "sealed beyond the end": (with_manifest(timelines=[(2, OLD, 11)]), foreign),
             "sealed beyond an inexact end": (with_manifest(first_epoch=3, timelines=[(2, OLD, 11)]), []),

@@ -11,7 +11,7 @@ use seawall_format::segment::{Ending, EntryRef, HeaderFact, Seal, file_name};
 use seawall_format::types::{Position, SegmentId, Shape};
 
 use super::facts::{Facts, SegmentFact};
-use super::lineage::{Standing, end_of, is_from_checkpoint, is_high_water_foreign, standing};
+use super::lineage::{Standing, beyond_the_log, end_of, is_from_checkpoint, is_high_water_foreign, standing};
 use super::lost;
 use super::missing::{Placeholders, missing, placeholders, with_returned};
 use super::repairs::{self, Repairable};
@@ -110,7 +110,7 @@ pub(crate) fn decide(facts: &Facts, shape: &Shape) -> Result<Verdict> {
         return refuse(report);
     };
     let lineage = facts.segments[newest].manifest().map(|manifest| &manifest.lineage);
-    let standings: Vec<_> = facts.segments[..newest].iter().map(|fact| standing(fact, lineage)).collect();
+    let mut standings: Vec<_> = facts.segments[..newest].iter().map(|fact| standing(fact, lineage)).collect();
     let recover = |is_used: &dyn Fn(usize) -> bool| {
         let ignored = (0..newest).filter(|at| !is_used(*at)).collect();
         let verdict = recover_log(facts, newest, ignored, unfinished.clone(), report.clone());
@@ -120,7 +120,9 @@ pub(crate) fn decide(facts: &Facts, shape: &Shape) -> Result<Verdict> {
     // A lost segment that has come back makes placeholders unnecessary, also those under another number.
     let is_unfilled = |at: usize| lineage.is_some() && facts.segments[at].has_only_placeholders();
     let (mut verdict, mut missing) = recover(&|at| standings[at] == Standing::Listed && !is_unfilled(at));
-    if !missing.is_empty() && (0..newest).any(is_unfilled) {
+    let foreign = if lineage.is_none() { beyond_the_log(facts, &verdict) } else { Vec::new() };
+    foreign.iter().for_each(|at| standings[*at] = Standing::Foreign);
+    if !foreign.is_empty() || (!missing.is_empty() && (0..newest).any(is_unfilled)) {
         (verdict, missing) = recover(&|at| standings[at] == Standing::Listed);
     }
     // The sources of a rewritten segment can stand in for it, as in a restore to a point in time.
@@ -184,6 +186,10 @@ fn recover_log(
     failpoint!(BackupResurrects, let recorded = &[]);
     verdict.index.drop_replaced(recorded);
     newest_segment(facts, &mut verdict);
+    // A new footer must not end after the log, whatever its successor claims, or the next open would call it foreign.
+    for Unsealed { ending, .. } in &mut verdict.unsealed {
+        ending.position = ending.position.min(verdict.report.position);
+    }
     verdict.retain(still_retained(fact, &verdict.after), facts);
     verdict
 }

@@ -23,10 +23,7 @@ pub(crate) enum Standing {
 
 pub(crate) fn standing(fact: &SegmentFact, lineage: Option<&Lineage>) -> Standing {
     let Some(lineage) = lineage else { return Standing::Listed };
-    let header = fact.known_header().or(fact.scan.as_ref().map(|scan| &scan.header));
-    let is_foreign = header.is_some_and(|header| {
-        // Frames beyond the end of a timeline are normal, because a recovery leaves them there. A footer would list them.
-        let end = fact.footer.as_ref().map_or(header.cut, |footer| footer.trailer.position);
+    let is_foreign = header_and_end(fact).is_some_and(|(header, end)| {
         lineage.epoch_of(fact.id).is_some_and(|epoch| epoch != header.epoch)
             || lineage.has_abandoned(header.epoch, fact.stamp().timeline, end)
     });
@@ -35,6 +32,19 @@ pub(crate) fn standing(fact: &SegmentFact, lineage: Option<&Lineage>) -> Standin
         (false, true) => Standing::Unlisted,
         (false, false) => Standing::Listed,
     }
+}
+
+/// The segments that end after the recovered log. Without a lineage, only that shows that an abandoned past wrote them.
+pub(super) fn beyond_the_log(facts: &Facts, verdict: &Verdict) -> Vec<usize> {
+    let is_beyond = |fact| header_and_end(fact).is_some_and(|(_, end)| end > verdict.report.position);
+    (0..verdict.newest).filter(|at| is_beyond(&facts.segments[*at])).collect()
+}
+
+/// A segment's header, and the last position that it claims.
+fn header_and_end(fact: &SegmentFact) -> Option<(&Header, Position)> {
+    let header = fact.known_header().or(fact.scan.as_ref().map(|scan| &scan.header))?;
+    // Frames beyond the end of a timeline are normal, because a recovery leaves them there. A footer would list them.
+    Some((header, fact.footer.as_ref().map_or(header.cut, |footer| footer.trailer.position)))
 }
 
 /// The last position of a segment's timeline that counts.
