@@ -220,7 +220,8 @@ fn a_segment_that_an_earlier_release_wrote_in_another_past_is_refused() {
 
 /// Changes a segment of a store without a log manifest, and recomputes its checksums.
 fn with_forged_segment(dir: &Path, name: &str, change: impl Fn(&mut [u8])) -> MemVfs {
-    let (mut image, mut bytes) = (golden_image(dir), read_tree(dir)[name].clone());
+    let mut image = golden_image(dir);
+    let mut bytes = image.read(name).unwrap();
     change(&mut bytes);
     let place = mend::claimed_place(&bytes).unwrap();
     mend::whole(&mut bytes, &place);
@@ -239,8 +240,18 @@ fn without_a_manifest_a_segment_that_ends_after_the_log_is_refused_at_once() {
     };
     let (_, report) = Engine::open_in(ending_at(14), options()).unwrap();
     assert_eq!(report.position.0, 14);
-    let lost = refusal(Engine::open_in(ending_at(15), options()));
+
+    let vfs = ending_at(15);
+    let before = files(&vfs);
+    let lost = refusal(Engine::open_in(vfs.clone(), options()));
     assert!(lost.contains(&seawall::Lost::File { name: name.into() }), "{lost:?}");
+    assert!(files(&vfs) == before, "the refusal changed the store");
+
+    // The operator puts the store's own segment back.
+    let mut image = vfs.image();
+    image.put(name, &read_tree(&golden_dir())[name]);
+    let (_, report) = Engine::open_in(MemVfs::from_image(image), options()).unwrap();
+    assert!(!report.is_alarm(), "{report}");
 }
 
 #[test]
