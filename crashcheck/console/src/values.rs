@@ -17,6 +17,9 @@ use clap::{Command, ValueHint};
 /// The `value_hint` of a path argument that is read and may be `-`. Every other path argument refuses `-`.
 pub const FILE_OR_STDIN: ValueHint = ValueHint::FilePath;
 
+/// The `value_hint` of a path argument that may also be a URL.
+pub const DIR_OR_URL: ValueHint = ValueHint::DirPath;
+
 const MIB: u64 = 1 << 20;
 
 /// Longer durations are cut to this, about 136 years, so that adding one to the current time cannot overflow.
@@ -140,23 +143,38 @@ pub fn open(path: &Path) -> io::Result<Box<dyn Read + Send>> {
     Ok(if is_stdin(path) { Box::new(io::stdin()) } else { Box::new(File::open(path)?) })
 }
 
-/// Gives every path argument of a command and its subcommands the same treatment of `~` and `-`.
+/// Gives every path argument of a command and its subcommands the same treatment of `~`, `-` and URLs.
 pub(crate) fn with_paths(command: Command) -> Command {
     let command = command.mut_args(|arg| {
         if arg.get_value_parser().type_id() != TypeId::of::<PathBuf>() {
             return arg;
         }
         let may_be_stdin = arg.get_value_hint() == FILE_OR_STDIN;
+        let may_be_url = arg.get_value_hint() == DIR_OR_URL;
         arg.value_parser(PathBufValueParser::new().try_map(move |path| {
             if is_stdin(&path) && !may_be_stdin {
                 return Err(
                     "this must be a path, not standard input or output; write ./- for that name".to_owned()
                 );
             }
+            // It would be a relative path, and a backup that seems remote would stay on this machine.
+            if is_url(&path) && !may_be_url {
+                return Err(
+                    "this must be a local path, not a URL; put ./ before a path that only looks like one"
+                        .to_owned(),
+                );
+            }
             expand_home(path, std::env::var_os("HOME").as_deref())
         }))
     });
     command.mut_subcommands(with_paths)
+}
+
+/// Also true of `s3:/bucket`, which programs that normalize paths make of a URL.
+fn is_url(path: &Path) -> bool {
+    let text = path.to_string_lossy();
+    let is_scheme = |name: &str| name.len() > 1 && name.bytes().all(|byte| byte.is_ascii_alphanumeric());
+    text.starts_with("s3:/") || text.split_once("://").is_some_and(|(name, _)| is_scheme(name))
 }
 
 /// Expands a leading `~`, as a shell would have: unit files and quoted variables pass it on unexpanded.

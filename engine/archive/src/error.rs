@@ -29,7 +29,8 @@ pub enum Error {
     },
     /// The store was rolled back, or a copy of it pushes to the same archive.
     #[error(
-        "the archive has records up to position {archived} that this store lacks; if the store was restored, push to a new archive"
+        "the archive has records up to position {archived} that this store lacks; if the store was restored, or a \
+         copy of it has pushed here, push to a new archive"
     )]
     Diverged {
         /// The last position in the archive.

@@ -51,8 +51,10 @@ impl Archive {
     }
 }
 
+/// Splits a URL after its scheme. One that lost a slash, as in `s3:/bucket`, gets an empty scheme: it must not become a directory.
 fn url(place: &Path) -> Option<(&str, &str)> {
-    place.to_str()?.split_once("://")
+    let place = place.to_str()?;
+    place.split_once("://").or_else(|| Some(("", place.strip_prefix("s3:/")?)))
 }
 
 #[cfg(feature = "s3")]

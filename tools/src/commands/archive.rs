@@ -5,12 +5,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crashcheck_console::count;
+use crashcheck_console::escape::shell;
+use crashcheck_console::values::DIR_OR_URL;
 use seawall::backup::Purpose;
 use seawall::{Lost, Position};
 use seawall_archive::{Archive, Error, Format, Point, Pruned, Pushed, Retention, Verified};
 
 use super::backup::{self, OUTSIDE, Target, progress, source, written};
-use crate::exit::{Exit, Failure};
+use crate::exit::{Exit, Failure, chain, repair_or_salvage};
 use crate::print::{MAX_LINES, json, more};
 
 /// Back up a store incrementally to a directory or S3, and restore it to a log position.
@@ -33,6 +35,7 @@ enum What {
         /// The store's directory, or that of one member of a mirror.
         dir: PathBuf,
         /// A directory, or s3://bucket/prefix (configured by the AWS_ environment variables).
+        #[arg(value_hint = DIR_OR_URL)]
         archive: PathBuf,
         /// Compare every block and upload damaged ones again; exit with 1 if damage remains.
         #[arg(long)]
@@ -44,16 +47,19 @@ enum What {
     /// List the restore points and any gaps between them.
     List {
         /// A directory, or s3://bucket/prefix.
+        #[arg(value_hint = DIR_OR_URL)]
         archive: PathBuf,
     },
     /// Verify every byte and report the damaged objects.
     Verify {
         /// A directory, or s3://bucket/prefix.
+        #[arg(value_hint = DIR_OR_URL)]
         archive: PathBuf,
     },
     /// Remove old restore points and the blocks that only they use. The newest point is always kept.
     Prune {
         /// A directory, or s3://bucket/prefix.
+        #[arg(value_hint = DIR_OR_URL)]
         archive: PathBuf,
         #[command(flatten)]
         keep: Keep,
@@ -64,6 +70,7 @@ enum What {
     /// Create a node's store from the archive.
     Restore {
         /// A directory, or s3://bucket/prefix.
+        #[arg(value_hint = DIR_OR_URL)]
         archive: PathBuf,
         #[command(flatten)]
         target: Target,
@@ -159,7 +166,11 @@ impl Args {
                 let restore = |from| shown(from).restore(position.map(Position), &target.to, purpose);
                 let position =
                     Archive::open(archive).and_then(restore).map_err(failure(archive, &target.to))?;
-                written(out, &target.to, &target.to, position, purpose, self.json)
+                if !checkpoint {
+                    super::owner::warn_if_locked_out(&target.to, &target.to);
+                }
+                let after_loss = after_lossy_restore(archive, &target.to);
+                written(out, &target.to, position, purpose, &after_loss, self.json)
             }
         }
     }
@@ -202,7 +213,11 @@ impl Args {
             return json(out, &View { pushed, lost });
         }
         writeln!(out, "{}; sent {} bytes", line(&pushed.point, false), pushed.sent)?;
-        backup::list_lost(out, lost, dir)
+        backup::list_lost(out, lost)?;
+        if !lost.is_empty() {
+            writeln!(out, "next: {}", repair_or_salvage(dir))?;
+        }
+        Ok(())
     }
 
     fn say(&self, out: &mut impl Write, value: &impl serde::Serialize, text: &str) -> Result<Exit, Failure> {
@@ -215,6 +230,32 @@ const AFTER_DAMAGE: &str = "`seawall archive verify --json` lists the intact poi
 const AFTER_CORRUPT_PUSH: &str =
     "repair the node from a peer and push again; `prune` can then remove these points";
 const AFTER_REPAIR: &str = "the new point needs none of them; `seawall archive verify --json` lists the intact points, and `prune` removes old ones";
+
+/// The store or an earlier point may still have what a restore lacks, so a salvage comes last.
+fn after_lossy_restore(archive: &Path, restored: &Path) -> String {
+    format!(
+        "run `seawall archive verify {}`. If it names damaged objects, run `push --repair` on the original store and restore \
+         again. An earlier point (`--position`) may also have the data. Otherwise, {}",
+        shell([archive]),
+        repair_or_salvage(restored)
+    )
+}
+
+/// The next step after a failed request. The S3 client tells these causes apart only in its messages.
+fn after_storage_error(message: &str) -> &'static str {
+    let causes = [
+        ("URL scheme is not allowed", "the endpoint has no TLS: use https, or set AWS_ALLOW_HTTP=true"),
+        ("NoSuchBucket", "create the bucket, or correct its name"),
+        ("InvalidAccessKeyId", "check AWS_ACCESS_KEY_ID"),
+        ("SignatureDoesNotMatch", "check AWS_SECRET_ACCESS_KEY and AWS_REGION"),
+        ("error sending request", "check AWS_ENDPOINT, and that the server is running and reachable"),
+    ];
+    let cause = causes.into_iter().find(|(sign, _)| message.contains(sign));
+    cause
+        .map_or("check free space and permissions, and for S3 the AWS_ environment variables", |(_, next)| {
+            next
+        })
+}
 
 fn summary(Pruned { removed, kept, blocks, bytes, all_corrupt, .. }: &Pruned, dry_run: bool) -> String {
     let (remove, keep) = if dry_run { ("would remove", "would keep") } else { ("removed", "kept") };
@@ -255,9 +296,12 @@ fn failure(archive: &Path, store: &Path) -> impl FnOnce(Error) -> Failure {
             Error::InsideArchive => (Exit::Usage, OUTSIDE),
             Error::Damaged { .. } => (Exit::Damage, AFTER_DAMAGE),
             Error::Place { .. } => (Exit::Usage, "`seawall archive --help` has examples"),
-            Error::Storage(_) | Error::Io(_) => {
-                (Exit::Io, "check free space and permissions, and for S3 the AWS_ environment variables")
+            Error::Storage(e) => {
+                let message = chain(&e);
+                let what = format!("{}: the storage failed: {message}", archive.display());
+                return Failure::new(Exit::Io, what, after_storage_error(&message));
             }
+            Error::Io(_) => (Exit::Io, "check free space and permissions"),
             Error::Empty => (Exit::Refused, "`seawall archive push` creates an archive"),
             _ => (Exit::Refused, "`seawall archive list` shows the archive's contents; no point was changed"),
         };

@@ -92,7 +92,11 @@ fn copy(
             matches!(e, Error::Corrupt { .. } | Error::Damaged { .. } | Error::Snapshot { .. });
         failure(if is_of_source { from } else { to }, e)
     })?;
-    written(out, from, to, position, purpose, output.json)
+    if purpose != Purpose::Checkpoint {
+        super::owner::warn_if_locked_out(from, to);
+    }
+    // A restored replacement has less to salvage than its source.
+    written(out, to, position, purpose, &repair_or_salvage(from), output.json)
 }
 
 /// Opens a store, checkpoint or mirror member as a backup source. Warns if it may lack acknowledged writes.
@@ -119,19 +123,16 @@ pub(super) fn failure(dir: &Path, error: Error) -> Failure {
 
 pub(super) const OUTSIDE: &str = "nothing was changed; run it again with another target";
 
-/// Reports what kind of directory was written, and any data that it lacks.
+/// Reports what kind of directory was written, and any data that it lacks. `after_loss` is the next step in that case.
 pub(super) fn written(
     out: &mut impl Write,
-    from: &Path,
     to: &Path,
     position: Position,
     purpose: Purpose,
+    after_loss: &str,
     json: bool,
 ) -> Result<Exit, Failure> {
     let (store, report) = Store::open_read_only(to).map_err(|e| Failure::store(to, e))?;
-    if purpose != Purpose::Checkpoint {
-        super::owner::warn_if_locked_out(from, to);
-    }
     // A replacement's log ends before an entry that no peer could repair in it. Only its audit log records that.
     let events =
         Store::evidence(to).map_err(|e| Failure::store(to, e))?.events.into_iter().map(|noted| noted.event);
@@ -169,13 +170,15 @@ pub(super) fn written(
         )?;
     }
     abridged(out, MAX_LINES, omitted.iter().map(|text| format!("LOST: {}", word(text))))?;
-    // A restored replacement has less to salvage than its source.
-    list_lost(out, &report.lost, from)?;
+    list_lost(out, &report.lost)?;
+    if !omitted.is_empty() || !report.lost.is_empty() {
+        writeln!(out, "next: {after_loss}")?;
+    }
     Ok(Exit::Ok)
 }
 
-/// Reports the data that a backup lacks. `store` is the directory that needs the repair.
-pub(super) fn list_lost(out: &mut impl Write, lost: &[Lost], store: &Path) -> std::io::Result<()> {
+/// Reports the data that a backup lacks.
+pub(super) fn list_lost(out: &mut impl Write, lost: &[Lost]) -> std::io::Result<()> {
     let line = |lost: &Lost| match lost {
         Lost::Entries { group, from, to, .. } => format!("LOST: entries {from} to {to} of group {group}"),
         Lost::SnapshotPointer { group, .. } => format!("LOST: a file of the snapshot of group {group}"),
@@ -187,7 +190,6 @@ pub(super) fn list_lost(out: &mut impl Write, lost: &[Lost], store: &Path) -> st
             out,
             "the source is corrupt there; in a store restored from it, only those groups are blocked"
         )?;
-        writeln!(out, "next: {}", repair_or_salvage(store))?;
     }
     Ok(())
 }

@@ -69,6 +69,27 @@ fn an_archive_is_pushed_to_and_restored() {
 
 #[cfg(feature = "archive")]
 #[test]
+fn a_restore_from_a_damaged_archive_advises_the_repair_that_recovers_everything() {
+    let bench = Bench::with_lines("a needle\nsecond\n");
+    bench.check(&[("archive push @/store @/archive", 0, "point 1")]);
+    for block in crate::files(&bench.dir.path().join("archive/blocks")) {
+        let mut bytes = std::fs::read(&block).unwrap();
+        if let Some(at) = bytes.windows(8).position(|window| window == b"a needle") {
+            bytes[at] ^= 1;
+            std::fs::write(block, bytes).unwrap();
+        }
+    }
+    bench.check(&[
+        ("archive restore @/archive @/copy --checkpoint", 0, "run `push --repair`"),
+        ("archive verify @/archive", 1, "fails its hash"),
+        ("archive push @/store @/archive --repair", 0, "point"),
+        ("archive restore @/archive @/whole --checkpoint", 0, ""),
+        ("read @/whole", 0, "a needle\nsecond"),
+    ]);
+}
+
+#[cfg(feature = "archive")]
+#[test]
 fn an_archive_is_pruned_on_a_full_disk() {
     let Some(disk) = crate::Mounted::new(&["-t", "tmpfs", "-o", "size=2m", "small"]) else { return };
     let bench = Bench::with_lines("first\n");
@@ -172,4 +193,9 @@ fn root_is_told_how_to_give_a_new_store_to_the_owner_of_its_source() {
         ("restore @/store @/restored", 0, "chown -R 4711:4712"),
         ("salvage @/store @/salvaged --new-cluster 2", 0, "chown -R 4711:4712"),
     ]);
+    if cfg!(feature = "archive") {
+        bench.check(&[("archive push @/store @/archive", 0, "point 1")]);
+        std::os::unix::fs::chown(bench.dir.path(), Some(4711), Some(4712)).unwrap();
+        bench.check(&[("archive restore @/archive @/node", 0, "chown -R 4711:4712")]);
+    }
 }

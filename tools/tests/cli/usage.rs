@@ -11,6 +11,40 @@ fn usage_errors_have_their_own_code() {
     }
 }
 
+#[test]
+fn a_url_is_never_taken_for_a_directory() {
+    let bench = Bench::with_lines("first\n");
+    let mut lines = vec![
+        "create URL --cluster 7 --node 1",
+        "append --create URL",
+        "checkpoint store URL",
+        "restore store URL",
+        "restore URL copy",
+        "salvage store URL --new-cluster 2",
+        "verify URL",
+        "doctor URL",
+    ];
+    if cfg!(feature = "archive") {
+        bench.check(&[("archive push @/store @/vault", 0, "point 1")]);
+        lines.push("archive restore vault URL");
+    }
+    let run_here = |line: &str| {
+        let words = Vec::from_iter(line.split(' '));
+        command(&words).current_dir(bench.dir.path()).output().unwrap()
+    };
+    let names = || std::fs::read_dir(bench.dir.path()).unwrap().count();
+    let before = names();
+    for url in ["s3://bucket/prefix", "s3:/bucket", "gs://bucket"] {
+        for line in lines.iter().map(|line| line.replace("URL", url)) {
+            let output = run_here(&line);
+            assert_eq!((output.status.code(), names()), (Some(2), before), "{line}");
+            assert!(String::from_utf8_lossy(&output.stderr).contains("not a URL"), "{line}");
+        }
+    }
+    assert_eq!((run_here("archive push store s3:/bucket").status.code(), names()), (Some(2), before));
+    assert!(run_here("checkpoint store ./s3://bucket").status.success());
+}
+
 /// File names and stored entries may contain terminal control sequences.
 #[test]
 fn terminal_control_characters_are_escaped() {
