@@ -11,7 +11,6 @@ use crate::log::{Log, LogTail, Priority, Segments};
 use crate::state::submit::{BatchSize, SubmittedGroups, ValidatedBatch, WriteBatch};
 use crate::types::error::{Error, OverloadReason, Result};
 use crate::types::options::Options;
-use crate::vfs::Vfs;
 
 mod losses;
 mod space;
@@ -50,7 +49,7 @@ pub(crate) struct Admission {
 }
 
 impl Admission {
-    pub(crate) fn new<V: Vfs>(log: &Log<V>, longest: Space, options: &Options) -> Self {
+    pub(crate) fn new(log: &Log, longest: Space, options: &Options) -> Self {
         let state_bytes = log.groups.iter().map(|(_, group)| group.weight()).sum();
         let tail = log.tail();
         let (bytes, entries) = (options.max_in_flight_bytes, options.max_in_flight_entries);
@@ -70,9 +69,9 @@ impl Admission {
 
     /// Checks the in-flight limits, then disk space, for a batch whose first operation is on `group`.
     #[inline]
-    pub(crate) fn admit<V: Vfs>(
+    pub(crate) fn admit(
         &mut self,
-        segments: &Segments<V>,
+        segments: &Segments,
         backlog: &impl Backlog,
         groups: &SubmittedGroups,
         group: GroupId,

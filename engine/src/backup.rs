@@ -30,15 +30,14 @@ use crate::recovery::{self, View, owned};
 use crate::sync::{Mutex, lock};
 use crate::types::error::{Error, Observer, Result};
 use crate::types::report::{Lost, RecoveryReport};
-use crate::vfs::Vfs;
-use crate::vfs::os::OsVfs;
+use crate::vfs::DynVfs;
 
 mod check;
 pub(crate) mod copy;
-pub(crate) mod directory;
 pub(crate) mod entries;
 pub(crate) mod files;
 pub(crate) mod member;
+mod online;
 mod point_in_time;
 mod snapshots;
 pub(crate) mod target;
@@ -117,15 +116,10 @@ impl Backup {
     /// Corruption that only blocks single groups is not an error here, so that the other groups can be
     /// [restored](Backup::write_to). [`Backup::lost`] lists it.
     pub fn of(dir: impl AsRef<Path>) -> Result<Self> {
-        Self::of_vfs(OsVfs::at(dir))
+        Self::of_directory(DynVfs::at(dir.as_ref()), false)
     }
 
-    /// Like [`Backup::of`], on any file system.
-    pub fn of_vfs<V: Vfs>(vfs: V) -> Result<Self> {
-        Self::of_directory(vfs, false)
-    }
-
-    fn of_directory<V: Vfs>(vfs: V, accepts_member: bool) -> Result<Self> {
+    pub(crate) fn of_directory(vfs: DynVfs, accepts_member: bool) -> Result<Self> {
         let caveat = if accepts_member { member::caveat(&vfs)? } else { None };
         let identified = identify(&vfs)?;
         let mut before = String::new();
@@ -152,8 +146,8 @@ impl Backup {
     }
 
     /// `is_backup` is set for files that are known never to change.
-    fn scan_unlocked<V: Vfs>(
-        vfs: &V,
+    fn scan_unlocked(
+        vfs: &DynVfs,
         identified: &IdentityFile,
         is_backup: bool,
         accepts_member: bool,
@@ -191,8 +185,8 @@ impl Backup {
 
     /// Reconstructs a backup from its [files](Backup::files), and validates them as an open would.
     pub fn from_files(files: BTreeMap<String, BackupFile>) -> Result<Self> {
-        let files = Files::from(files);
-        Self::scan_unlocked(&files, &identify(&files)?, true, false)
+        let vfs = Files::from(files).as_vfs();
+        Self::scan_unlocked(&vfs, &identify(&vfs)?, true, false)
     }
 
     /// Builds a backup from the segments up to `end` and the other files that a store needs. `recent` holds the
@@ -220,12 +214,12 @@ impl Backup {
         }
         let last = file_name(end.segment);
         files.insert(&last, source.file(&last)?.cut_at(end.len));
-        let identified = identify(&files)?;
+        let identified = identify(&files.as_vfs())?;
         let shape = identified.shape;
         let mut high = HighWater { segment: end.segment, position: end.position, ..HighWater::default() };
         files.insert(highwater::NAME, high_water(&high, recent, Stamp::default(), &shape));
         let RecoveryPreview { facts, mut view, .. } = known
-            .map_or_else(|| look(&files, &shape, identified.checksums()), Ok)?
+            .map_or_else(|| look(&files.as_vfs(), &shape, identified.checksums()), Ok)?
             .ending_at(end.position)?;
         identified.check_dictionary(facts.dictionary_tags())?;
         // A crash may have left only the duplicate of a late frame. Below the watermark, that would count as
@@ -380,7 +374,7 @@ impl RecoveryPreview {
     }
 }
 
-fn look<V: Vfs>(vfs: &V, shape: &Shape, checksums: Checksums) -> Result<RecoveryPreview> {
+fn look(vfs: &DynVfs, shape: &Shape, checksums: Checksums) -> Result<RecoveryPreview> {
     let facts = gather(vfs, shape, checksums)?.facts;
     let verdict = recovery::decide(&facts, shape)?;
     let is_broken = !verdict.is_repairable();

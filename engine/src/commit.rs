@@ -26,7 +26,6 @@ use crate::state::submit::{BatchSize, SubmittedGroups};
 use crate::sync::{Condvar, Mutex, MutexGuard, lock};
 use crate::types::error::{Error, Result};
 use crate::types::options::{Driver, Options};
-use crate::vfs::Vfs;
 
 mod background;
 mod callbacks;
@@ -43,18 +42,19 @@ pub(crate) use background::SpaceRequest;
 use callbacks::{Callback, Callbacks};
 use delivery::{Delivery, call_waiting};
 pub(crate) use flush::Rotation;
-pub use flush::{Flush, Synced};
+pub(crate) use flush::{RawFlush, RawSynced};
 use frames::Frame;
 pub(crate) use frames::Frames;
 use state::Completed;
 pub(crate) use state::{State, Validation};
 pub(crate) use ticket::Accepted;
-pub use ticket::{Ticket, TicketFuture};
+pub(crate) use ticket::RawTicket;
+pub use ticket::TicketFuture;
 
 type Guard<'a> = MutexGuard<'a, State>;
 
 /// The queue, shared by the engine, its tickets and its threads.
-pub(crate) struct CommitQueue<V: Vfs> {
+pub(crate) struct CommitQueue {
     state: Mutex<State>,
     /// Signalled when a write ends, a frame completes or a space request is finished. Leaders and callers with a timeout
     /// sleep here. Followers sleep on their frame's gate instead, so they wake without taking the mutex.
@@ -63,31 +63,31 @@ pub(crate) struct CommitQueue<V: Vfs> {
     driver: Condvar,
     background: background::Signals,
     /// Held by the writing thread, including across the fsyncs of a rotation. Submissions and reads never take it.
-    log: Mutex<Log<V>>,
-    segments: Arc<Segments<V>>,
+    log: Mutex<Log>,
+    segments: Arc<Segments>,
     options: Options,
     /// Callbacks that may block. They run on the delivery thread.
     callbacks: Mutex<Delivery>,
     /// Callbacks that never block. They run on the thread that completes their frame.
     inline_callbacks: Mutex<Delivery>,
     /// Keeps an abandoned store locked until the last thread, flush and ticket has dropped the queue.
-    _store_lock: Arc<StoreLock<V>>,
+    _store_lock: Arc<StoreLock>,
 }
 
 /// The result of a submission that was not refused.
-pub(crate) enum Submission<'a, V: Vfs> {
-    Accepted(Accepted<'a, V>),
+pub(crate) enum Submission<'a> {
+    Accepted(Accepted<'a>),
     /// Nothing was queued. The caller has the request served, and submits again.
     NeedsSpace(SpaceRequest),
 }
 
-impl<V: Vfs> CommitQueue<V> {
+impl CommitQueue {
     pub(crate) fn new(
-        log: Log<V>,
+        log: Log,
         longest: Space,
         losses: Losses,
         options: Options,
-        held: Arc<StoreLock<V>>,
+        held: Arc<StoreLock>,
     ) -> Self {
         Self {
             state: Mutex::new(State::new(&log, longest, losses, &options)),
@@ -110,7 +110,7 @@ impl<V: Vfs> CommitQueue<V> {
         group: GroupId,
         weight: &BatchSize,
         validate: impl FnOnce(Validation<'_>) -> Result<()>,
-    ) -> Result<Submission<'a, V>> {
+    ) -> Result<Submission<'a>> {
         let mut guard = self.lock();
         let state = &mut *guard;
         state.check_writable()?;

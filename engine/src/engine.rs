@@ -1,10 +1,9 @@
-//! [`Engine`], the writable handle of a store: how it is created, opened and closed. Its other methods are in the submodules.
+//! [`RawEngine`], a store that is open for writing: how it is opened and closed. Its other methods are in the submodules.
 //!
 //! An accepted write is readable at once, and durable when its ticket reports it. A rejected write changes nothing. A
 //! write passes through `admission` (limits), `submit` (validation), `commit` (group commit) and `log` (files).
 
 use std::any::Any;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize};
 
@@ -14,38 +13,32 @@ use seawall_format::types::{Epoch, Identity, Position, Shape};
 use crate::admission::Losses;
 use crate::metadata::identity;
 use crate::metadata::peer_files::PeerFiles;
-use crate::mirror::MirrorControl;
 use crate::recovery::{self, Conditions, Opened, Recovered};
 use crate::sync::Mutex;
 use crate::types::error::{Error, Result};
-use crate::types::options::{CreateOptions, Options};
+use crate::types::options::Options;
 use crate::types::report::RecoveryReport;
-use crate::vfs::Vfs;
-use crate::vfs::os::OsVfs;
+use crate::vfs::{DynFile, DynVfs};
 
-mod backup;
-mod builder;
 mod claim;
 mod compression;
 pub(crate) mod create;
+pub(crate) mod directory;
 mod features;
 mod garbage_collection;
-mod guard;
+pub(crate) mod guard;
 mod maintenance;
-mod mirror;
+mod mirror_control;
 mod read_corruption;
 mod reads;
-mod rebuild;
+pub(crate) mod rebuild;
 mod records;
+mod remnants;
 mod repair;
 mod replacement;
-pub(crate) mod restore;
-mod resync;
 mod retained;
 mod scrub;
 mod shared;
-#[cfg(feature = "mem")]
-pub mod simulation;
 mod snapshots;
 mod space;
 pub(crate) mod staging;
@@ -57,41 +50,38 @@ mod throttle;
 mod transfer;
 mod write;
 
-pub use builder::Builder;
 pub use claim::Claim;
+pub(crate) use mirror_control::{MirrorControl, NO_MIRROR};
 pub use scrub::Scrubbed;
-use shared::Shared;
-pub use snapshots::SnapshotWriter;
+pub(crate) use shared::Shared;
+pub(crate) use snapshots::RawSnapshotWriter;
 pub(crate) use throttle::Stopwatch;
-pub use transfer::{Received, SnapshotReceiver, SnapshotSender};
+pub(crate) use transfer::{RawReceived, RawSnapshotReceiver, RawSnapshotSender};
 
-/// A store that is open for writing: one write-ahead log and one snapshot store, shared by any number of Raft groups.
-///
-/// Share the handle between threads by reference or in an `Arc`. The first failed write or fsync *poisons* it: all later
-/// writes fail with [`Error::Poisoned`] until the store is reopened.
-pub struct Engine<V: Vfs = OsVfs> {
-    shared: Arc<Shared<V>>,
-    shape: Shape,
+/// The implementation of [`Engine`](crate::Engine), which documents its methods.
+pub struct RawEngine {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) shape: Shape,
     epoch: Epoch,
     /// The bits of the store's format features.
-    features: Arc<AtomicU32>,
+    pub(crate) features: Arc<AtomicU32>,
     /// Those that are known to be durable. After a failed directory sync, an open can see a feature that a power loss
     /// would still undo.
-    durable_features: AtomicU32,
+    pub(crate) durable_features: AtomicU32,
     /// The identity file has the bit of a stale store.
     is_marked_stale: AtomicBool,
     /// The number of unfinished snapshot writers.
     writers: Arc<AtomicUsize>,
-    transfers: transfer::Transfers<V>,
+    transfers: transfer::Transfers,
     claims: claim::Claims,
     /// Set if this store replaces a lost one.
     replacement: Option<replacement::Replacement>,
-    mirror: Option<Arc<dyn MirrorControl>>,
+    pub(crate) mirror: Option<Arc<dyn MirrorControl>>,
     /// Updates the guard file, if there is one.
-    record_progress: Option<Arc<dyn Fn() -> Result<()> + Send + Sync>>,
-    guard_hold: guard::GuardHold,
-    /// It was opened with [`Builder::open_auto`].
-    is_automatic: bool,
+    pub(crate) record_progress: Option<Arc<dyn Fn() -> Result<()> + Send + Sync>>,
+    pub(crate) guard_hold: guard::GuardHold,
+    /// It was opened with [`Builder::open_auto`](crate::Builder::open_auto).
+    pub(crate) is_automatic: bool,
     peer_files: Mutex<PeerFiles>,
     /// The last position that recovery found.
     opened_at: Position,
@@ -105,38 +95,12 @@ pub struct Engine<V: Vfs = OsVfs> {
     supervision: Mutex<Option<Arc<dyn Any + Send + Sync>>>,
 }
 
-impl Engine<OsVfs> {
-    /// Creates an empty store in a directory that is missing or empty. Durable on return.
-    ///
-    /// If the node had a store before, set [`CreateOptions::replacement`]. Otherwise it may vote twice in one term.
-    pub fn create(dir: impl AsRef<Path>, options: &CreateOptions) -> Result<Identity> {
-        Self::builder().create(dir, options)
+impl RawEngine {
+    pub(crate) fn open_in(vfs: DynVfs, options: &Options) -> Result<(Self, RecoveryReport)> {
+        Self::open_plain(vfs, Conditions::of(options))
     }
 
-    /// Locks a store, runs crash recovery and opens it for writing. The recovered state is durable on return.
-    pub fn open(dir: impl AsRef<Path>, options: Options) -> Result<(Self, RecoveryReport)> {
-        match options.mirror.as_ref().map(|mirror| mirror.dir.clone()) {
-            None => Self::open_in(OsVfs::at(dir), options),
-            Some(second) => Self::open_both([dir.as_ref(), &second], Conditions::of(&options)),
-        }
-    }
-}
-
-impl<V: Vfs> Engine<V> {
-    /// Like [`Engine::create`], on any file system.
-    ///
-    /// The identity file is written under a temporary name, and renamed once the segments and the snapshot directory exist.
-    /// That rename is the commit point: after an earlier crash, opening fails with [`Error::CreationIncomplete`].
-    pub fn create_in(vfs: &V, options: &CreateOptions) -> Result<Identity> {
-        Builder::default().create_in(vfs, options)
-    }
-
-    /// Like [`Engine::open`], on any file system.
-    pub fn open_in(vfs: V, options: Options) -> Result<(Self, RecoveryReport)> {
-        Self::open_plain(vfs, Conditions::of(&options))
-    }
-
-    fn open_plain(vfs: V, conditions: Conditions<'_>) -> Result<(Self, RecoveryReport)> {
+    pub(crate) fn open_plain(vfs: DynVfs, conditions: Conditions<'_>) -> Result<(Self, RecoveryReport)> {
         conditions.options.check()?;
         let _span = tracing::info_span!("open").entered();
         let (lock, found) = identity::lock(&vfs)?;
@@ -146,9 +110,9 @@ impl<V: Vfs> Engine<V> {
     }
 
     /// Opens a store whose identity file has already been locked and read.
-    fn open_locked(
-        vfs: V,
-        lock: V::File,
+    pub(crate) fn open_locked(
+        vfs: DynVfs,
+        lock: DynFile,
         found: &identity::IdentityFile,
         conditions: Conditions<'_>,
     ) -> Result<(Self, RecoveryReport)> {
@@ -200,21 +164,15 @@ impl<V: Vfs> Engine<V> {
         Ok((engine, report))
     }
 
-    /// The cluster, node and unique id of this store.
-    #[must_use]
-    pub fn identity(&self) -> Identity {
+    pub(crate) fn identity(&self) -> Identity {
         self.shape.identity
     }
 
-    /// The epoch of this handle. It increases with every writable open.
-    #[must_use]
-    pub fn epoch(&self) -> Epoch {
+    pub(crate) fn epoch(&self) -> Epoch {
         self.epoch
     }
 
-    /// Makes all submitted writes durable, seals the active segment and releases the lock. After an error, the next open
-    /// recovers the store as it does after a crash.
-    pub fn close(self) -> Result<()> {
+    pub(crate) fn close(&self) -> Result<()> {
         let Shared { queue, background, .. } = &*self.shared;
         let drained = queue.drain();
         failpoint!(CloseErrorLost if drained.is_err(), return Ok(()));
@@ -229,7 +187,7 @@ impl<V: Vfs> Engine<V> {
     }
 }
 
-impl<V: Vfs> Drop for Engine<V> {
+impl Drop for RawEngine {
     fn drop(&mut self) {
         self.transfers.close();
         self.shared.shut_down();

@@ -1,11 +1,10 @@
-//! [`Store`], the read-only handle: read entries, list every record and verify every checksum.
+//! [`RawStore`], a store that is open read-only: read entries, list every record and verify every checksum.
 //!
 //! It takes no lock and neither writes nor repairs anything, so it can run concurrently with a writer. It then sees what
 //! had been written when it read the files.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
-use std::path::Path;
 use std::sync::Arc;
 
 use seawall_format::control::{Group, Groups};
@@ -20,13 +19,12 @@ use crate::log::compression::{Codec, UNDECODABLE};
 use crate::metadata::identity::{self, Feature, IdentityFile};
 use crate::recovery;
 use crate::recovery::facts::{StoreScan, gather};
-use crate::snapshot::reader::SnapshotReader;
+use crate::snapshot::reader::RawSnapshotReader;
 use crate::state::index::{Index as EntryIndex, Location};
 use crate::types::error::{Error, Result};
 use crate::types::report::RecoveryReport;
 use crate::types::status::GroupStatus;
-use crate::vfs::os::OsVfs;
-use crate::vfs::{Access, Vfs};
+use crate::vfs::{Access, DynVfs};
 
 mod application;
 pub(crate) mod contents;
@@ -91,7 +89,7 @@ pub struct Damage {
     pub what: String,
 }
 
-/// The result of [`Store::verify`].
+/// The result of [`Store::verify`](crate::Store::verify).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct VerifyReport {
     /// Segment files read.
@@ -106,24 +104,17 @@ pub struct VerifyReport {
     pub damage: Vec<Damage>,
 }
 
-/// A read-only handle of a store. It takes no lock and never writes.
-pub struct Store<V: Vfs = OsVfs> {
-    vfs: V,
+/// The implementation of [`Store`](crate::Store), which documents its methods.
+pub(crate) struct RawStore {
+    vfs: DynVfs,
     identified: IdentityFile,
     codec: Option<Arc<Codec>>,
     groups: Groups,
     index: EntryIndex,
-    sealed: BTreeMap<SegmentId, Arc<SegmentReader<V>>>,
-    newest: Arc<SegmentReader<V>>,
+    sealed: BTreeMap<SegmentId, Arc<SegmentReader>>,
+    newest: Arc<SegmentReader>,
     report: RecoveryReport,
     lineage: Lineage,
-}
-
-impl Store<OsVfs> {
-    /// Opens a store read-only. This works concurrently with a writer, and on a read-only mount.
-    pub fn open_read_only(dir: impl AsRef<Path>) -> Result<(Self, RecoveryReport)> {
-        Self::open_read_only_in(OsVfs::at(dir))
-    }
 }
 
 /// How often an inspection is retried when a concurrent writer changes the files.
@@ -162,16 +153,15 @@ fn scan_until_stable<T, A: Ord>(
     unreachable!("the last attempt always returns")
 }
 
-impl<V: Vfs> Store<V> {
-    /// Like [`Store::open_read_only`], on any file system. Lost data is listed in the report, and is not an error.
-    pub fn open_read_only_in(vfs: V) -> Result<(Self, RecoveryReport)> {
-        let identified = identify(&vfs)?;
+impl RawStore {
+    pub(crate) fn open(vfs: &DynVfs) -> Result<(Self, RecoveryReport)> {
+        let identified = identify(vfs)?;
         let alarms = |(store, report): &(Self, RecoveryReport)| {
             let lost = report.lost.iter().map(|lost| (format!("{lost:?}"), store.pointer_of(lost.group())));
             // A footer that a writer is still writing looks like one that needs repair.
             lost.chain(report.repaired.iter().map(|repaired| (format!("{repaired:?}"), None))).collect()
         };
-        scan_until_stable(|| Self::look(&vfs, &identified), alarms)
+        scan_until_stable(|| Self::look(vfs, &identified), alarms)
     }
 
     /// The position of a group's snapshot pointer.
@@ -179,7 +169,7 @@ impl<V: Vfs> Store<V> {
         self.groups.get(&group?)?.snapshot.map(|(position, _)| position)
     }
 
-    fn look(vfs: &V, identified: &IdentityFile) -> Result<(Self, RecoveryReport)> {
+    fn look(vfs: &DynVfs, identified: &IdentityFile) -> Result<(Self, RecoveryReport)> {
         let shape = &identified.shape;
         let StoreScan { facts, files, .. } = gather(vfs, shape, identified.checksums())?;
         let verdict = recovery::decide(&facts, shape)?;
@@ -222,45 +212,31 @@ impl<V: Vfs> Store<V> {
         Ok((store, report))
     }
 
-    /// The format features that the store has.
-    #[must_use]
-    pub fn features(&self) -> Vec<Feature> {
+    pub(crate) fn features(&self) -> Vec<Feature> {
         Feature::all_in(self.identified.features)
     }
 
-    /// Whether the store is still in the format of release 948f855, so that a writable open would upgrade it.
-    #[must_use]
-    pub fn needs_upgrade(&self) -> bool {
+    pub(crate) fn needs_upgrade(&self) -> bool {
         self.identified.needs_upgrade
     }
 
-    /// The cluster, node and unique id of the store.
-    #[must_use]
-    pub fn identity(&self) -> Identity {
+    pub(crate) fn identity(&self) -> Identity {
         self.identified.shape.identity
     }
 
-    /// Whether it was created as a [replacement](crate::CreateOptions::replacement).
-    #[must_use]
-    pub fn is_replacement(&self) -> bool {
+    pub(crate) fn is_replacement(&self) -> bool {
         self.identified.is_replacement
     }
 
-    /// The alignment unit and the segment size in bytes.
-    #[must_use]
-    pub fn sizes(&self) -> (u32, u64) {
+    pub(crate) fn sizes(&self) -> (u32, u64) {
         (self.identified.shape.unit, self.identified.shape.size)
     }
 
-    /// The recovery report of this open.
-    #[must_use]
-    pub fn report(&self) -> &RecoveryReport {
+    pub(crate) fn report(&self) -> &RecoveryReport {
         &self.report
     }
 
-    /// The ids of all groups, in ascending order.
-    #[must_use]
-    pub fn groups(&self) -> Vec<GroupId> {
+    pub(crate) fn groups(&self) -> Vec<GroupId> {
         self.groups.keys().copied().collect()
     }
 
@@ -268,8 +244,7 @@ impl<V: Vfs> Store<V> {
         self.groups.get(&group).ok_or(Error::UnknownGroup { group })
     }
 
-    /// A group as it was when the store was opened.
-    pub fn group(&self, group: GroupId) -> Result<GroupStatus> {
+    pub(crate) fn group(&self, group: GroupId) -> Result<GroupStatus> {
         let g = self.known(group)?;
         Ok(GroupStatus {
             incarnation: g.incarnation,
@@ -289,9 +264,7 @@ impl<V: Vfs> Store<V> {
         &self.lineage
     }
 
-    /// As [`Engine::stale_groups`](crate::Engine::stale_groups).
-    #[must_use]
-    pub fn stale_groups(&self) -> Vec<GroupId> {
+    pub(crate) fn stale_groups(&self) -> Vec<GroupId> {
         crate::state::generation::stale_groups(self.groups.iter().map(|(id, group)| (*id, group)))
     }
 
@@ -308,10 +281,7 @@ impl<V: Vfs> Store<V> {
         self.index.locate(group, index).ok_or_else(damaged)
     }
 
-    /// Reads a range of entries, or the longest prefix of it that fits in `max_bytes`, but at least one entry. Each entry
-    /// counts as its payload plus [`Entry::OVERHEAD`]. If a writer has recycled a segment since the open, the read uses the
-    /// store's current state, in which the entries may have been compacted or truncated.
-    pub fn read(&self, group: GroupId, range: Range<Index>, max_bytes: u64) -> Result<Vec<Entry>> {
+    pub(crate) fn read(&self, group: GroupId, range: Range<Index>, max_bytes: u64) -> Result<Vec<Entry>> {
         self.or_anew(|store| store.read_here(group, range.clone(), max_bytes))
     }
 
@@ -353,8 +323,7 @@ impl<V: Vfs> Store<V> {
         Ok(entries)
     }
 
-    /// The term of an entry in the log, or of the last compacted entry.
-    pub fn term(&self, group: GroupId, index: Index) -> Result<Term> {
+    pub(crate) fn term(&self, group: GroupId, index: Index) -> Result<Term> {
         let g = self.known(group)?;
         if index == g.purged.index {
             return Ok(g.purged.term);
@@ -362,30 +331,22 @@ impl<V: Vfs> Store<V> {
         Ok(self.locate(group, index)?.name().id.term)
     }
 
-    /// A reader of a group's snapshot. A concurrent writer that replaces the snapshot deletes its chunks, even during a
-    /// read. If a read fails, retry with a new reader, and assume corruption only if that fails too.
-    pub fn snapshot_reader(&self, group: GroupId) -> Result<SnapshotReader<V>> {
+    pub(crate) fn snapshot_reader(&self, group: GroupId) -> Result<RawSnapshotReader> {
         self.or_anew(|store| store.snapshot_here(group))
     }
 
-    fn snapshot_here(&self, group: GroupId) -> Result<SnapshotReader<V>> {
+    fn snapshot_here(&self, group: GroupId) -> Result<RawSnapshotReader> {
         let pointer = self.known(group)?.snapshot.map(|(_, p)| p).filter(|p| p.owner == SnapshotOwner::Owned);
         let pointer = pointer.ok_or(Error::NoSnapshot { group })?;
-        let reader = SnapshotReader::open(&self.vfs, &self.identified.shape.identity, pointer.digest);
+        let reader = RawSnapshotReader::open(&self.vfs, &self.identified.shape.identity, pointer.digest);
         reader.map_err(Error::from)
     }
 
-    /// Every record in the segments, live or not, in log order. Records that recovery has rewritten are listed once.
-    ///
-    /// Where acknowledged frames are destroyed, the iterator yields [`Error::Damaged`] and then continues after them.
-    /// It skips a segment that a concurrent writer recycles before it is read, with any entries that were live at the open.
-    pub fn records(&self) -> Result<Records<V>> {
-        Records::new(&self.vfs, &self.identified, Some(self))
+    pub(crate) fn records(&self) -> Result<RawRecords> {
+        RawRecords::new(&self.vfs, &self.identified, Some(self))
     }
 
-    /// Verifies every frame, footer and snapshot and the identity file, and reports each corrupt range.
-    /// If it reports none, every entry and snapshot can be read.
-    pub fn verify(&self) -> Result<VerifyReport> {
+    pub(crate) fn verify(&self) -> Result<VerifyReport> {
         let mut first = true;
         let look = || {
             let again = if first { None } else { Some(Self::look(&self.vfs, &self.identified)?.0.groups) };
@@ -406,26 +367,26 @@ fn is_written(e: &std::io::Error) -> bool {
     e.kind() == std::io::ErrorKind::ResourceBusy
 }
 
-pub(crate) fn identify<V: Vfs>(vfs: &V) -> Result<IdentityFile> {
+pub(crate) fn identify(vfs: &DynVfs) -> Result<IdentityFile> {
     let file = match vfs.open(identity::NAME, Access::Read) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Err(identity::missing(vfs)),
         other => other.map_err(Error::io("open", identity::NAME))?,
     };
-    identity::read::<V>(&file).map_err(|e| identity::beside_segments(vfs, e))
+    identity::read(&file).map_err(|e| identity::beside_segments(vfs, e))
 }
 
 fn codec_of(identified: IdentityFile) -> Option<Arc<Codec>> {
     identified.dictionary.map(|dictionary| Codec::new(dictionary).into())
 }
 
-/// An iterator over every record of a store, segment by segment. It continues after an error.
-pub struct Records<V: Vfs> {
-    vfs: V,
+/// The iterator of [`Store::records`](crate::Store::records).
+pub(crate) struct RawRecords {
+    vfs: DynVfs,
     identified: IdentityFile,
     codec: Option<Arc<Codec>>,
     /// The remaining segments, in reverse order.
     segments: Vec<SegmentId>,
-    current: Option<OpenSegment<V>>,
+    current: Option<OpenSegment>,
     ready: VecDeque<DumpRecord>,
     /// The durable watermark, and the segment in which the log ended, when the store was opened.
     watermark: Position,

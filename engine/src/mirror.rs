@@ -11,18 +11,21 @@ use std::time::Duration;
 
 use seawall_format::types::{SegmentId, Shape};
 
+use crate::engine::MirrorControl;
 use crate::metadata::audit_log::Event;
-use crate::mirror::types::{MirrorStatus, Side, SideFault};
 use crate::mirror::vfs::queues::Phase;
 use crate::mirror::vfs::stream::Stream;
 use crate::sync::{Mutex, Worker, lock};
 use crate::types::error::{Error, Result};
-use crate::vfs::Vfs;
+use crate::types::mirror::{MirrorStatus, Side, SideFault};
+use crate::vfs::DynVfs;
 
+mod attach;
 mod choose;
 mod claim;
 mod member;
 mod open;
+mod open_store;
 mod patches;
 mod preview;
 mod repair;
@@ -30,15 +33,14 @@ mod resync;
 mod rollback;
 mod supply;
 mod tail;
-pub(crate) mod types;
 pub(crate) mod vfs;
 
-pub(crate) use open::{OpenMirror, open};
-pub(crate) use patches::Take;
+use open::{OpenMirror, open};
+use patches::Take;
 pub(crate) use repair::read_repaired;
 
 /// Resolves a member's directory again by its path, because another volume may have been mounted there.
-pub(crate) type Places<V> = Box<dyn Fn(Side) -> V + Send + Sync>;
+pub(crate) type Places = Box<dyn Fn(Side) -> DynVfs + Send + Sync>;
 
 /// Durably records an event in the audit log.
 pub(crate) type Note = Box<dyn Fn(Event) -> Result<()> + Send + Sync>;
@@ -59,22 +61,10 @@ pub(crate) trait OpenStore: Send + Sync {
 /// The initial and maximum delays between failed resyncs.
 const PAUSES: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(60)];
 
-/// The engine's interface to its mirror, independent of the file system type.
-pub(crate) trait MirrorControl: Send + Sync {
-    fn status(&self) -> MirrorStatus;
-    fn maintain(&self);
-    /// Resyncs a member that is out of service, which may be empty if `is_new`. Otherwise compares all files.
-    fn resync(&self, is_new: bool) -> Result<()>;
-    /// Notes that the store was closed cleanly.
-    fn closed(&self);
-    fn abandon(&self);
-    fn end(&self);
-}
-
 /// Repairs and resyncs the members.
-pub(crate) struct MirrorWorker<V: Vfs> {
-    stream: Arc<Stream<V>>,
-    places: Places<V>,
+pub(crate) struct MirrorWorker {
+    stream: Arc<Stream>,
+    places: Places,
     shape: Shape,
     note: Note,
     store: Box<dyn OpenStore>,
@@ -86,8 +76,8 @@ pub(crate) struct MirrorWorker<V: Vfs> {
     was_tried: AtomicBool,
 }
 
-impl<V: Vfs> MirrorWorker<V> {
-    pub(crate) fn new(opened: OpenMirror<V>, note: Note, store: Box<dyn OpenStore>) -> Arc<Self> {
+impl MirrorWorker {
+    pub(crate) fn new(opened: OpenMirror, note: Note, store: Box<dyn OpenStore>) -> Arc<Self> {
         let OpenMirror { stream, places, shape, healed, .. } = opened;
         let (turn, is_closed, was_tried) = Default::default();
         let healed = AtomicU64::new(healed.len() as u64);
@@ -144,7 +134,7 @@ impl<V: Vfs> MirrorWorker<V> {
     }
 }
 
-impl<V: Vfs> MirrorControl for MirrorWorker<V> {
+impl MirrorControl for MirrorWorker {
     fn status(&self) -> MirrorStatus {
         self.stream.status(self.healed.load(Ordering::Relaxed))
     }

@@ -52,26 +52,26 @@ use crate::metadata::identity::{self, IdentityFile};
 use crate::metadata::peer_files::PeerFiles;
 use crate::types::error::{Error, Result};
 use crate::types::report::Repair;
-use crate::vfs::Vfs;
+use crate::vfs::{DynFile, DynVfs};
 use scan::RecordEvicted;
 
 /// A store after recovery.
-pub(crate) struct Opened<V: Vfs> {
-    pub recovered: Recovered<V>,
+pub(crate) struct Opened {
+    pub recovered: Recovered,
     pub suspect_chunks: BTreeSet<Digest>,
     /// The new identity file, locked, if the store was marked as a replacement.
-    pub marked: Option<V::File>,
+    pub marked: Option<DynFile>,
     pub peer_files: PeerFiles,
 }
 
 /// Recovers a store whose identity file is locked. Retries once if a record vanished from the page cache between the scan
 /// and the rewrite. The retry sees what a crash at that step would have left.
-pub(crate) fn recover<V: Vfs>(
-    vfs: &V,
-    lock: &V::File,
+pub(crate) fn recover(
+    vfs: &DynVfs,
+    lock: &DynFile,
     identity: &IdentityFile,
     conditions: Conditions<'_>,
-) -> Result<Opened<V>> {
+) -> Result<Opened> {
     match attempt(vfs, lock, identity, conditions) {
         Err(Error::Io { source, .. }) if source.get_ref().is_some_and(|e| e.is::<RecordEvicted>()) => {
             attempt(vfs, lock, identity, conditions)
@@ -80,12 +80,7 @@ pub(crate) fn recover<V: Vfs>(
     }
 }
 
-fn attempt<V: Vfs>(
-    vfs: &V,
-    lock: &V::File,
-    found: &IdentityFile,
-    conditions: Conditions<'_>,
-) -> Result<Opened<V>> {
+fn attempt(vfs: &DynVfs, lock: &DynFile, found: &IdentityFile, conditions: Conditions<'_>) -> Result<Opened> {
     let mut look = read(vfs, found, conditions)?;
     if look.facts.is_mirror_member {
         return Err(Error::OneSide);

@@ -1,8 +1,12 @@
 //! Released names that have since been replaced. They keep working, and are hidden from the documentation.
 
+use seawall_format::types::{GroupId, Index, LeaderTag, LogId};
+
 use crate::backup::Bookmark;
+use crate::handles::Engine;
+use crate::types::error::Result;
+use crate::types::options::RollbackGuard;
 use crate::vfs::Vfs;
-use crate::{Engine, GroupId, Index, LeaderTag, LogId, Result, RollbackGuard};
 
 #[doc(hidden)]
 #[deprecated(note = "use `RollbackGuard`")]

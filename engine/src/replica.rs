@@ -12,6 +12,7 @@ mod core;
 mod divergence;
 mod extension;
 mod greeting;
+mod handle;
 pub(crate) mod history;
 pub(crate) mod leaderships;
 mod objection;
@@ -28,12 +29,11 @@ use std::time::Duration;
 
 use seawall_format::types::{GroupId, Index, Term};
 
-use crate::engine::Engine;
+use crate::engine::RawEngine;
 use crate::sync::{Mutex, lock};
 use crate::types::error::{Error, Result};
 use crate::types::report::Lost;
-use crate::vfs::Vfs;
-use crate::vfs::os::OsVfs;
+pub use handle::Replica;
 use history::{FIRST_ENTRY, History};
 pub use objection::Objection;
 pub use summary::{Members, Role, Summary};
@@ -130,37 +130,30 @@ struct Pin {
     log_bytes: u64,
 }
 
-/// One node's copy of a Raft group.
-pub struct Replica<V: Vfs = OsVfs> {
+/// The implementation of [`Replica`](crate::Replica), which documents its methods.
+#[doc(hidden)]
+pub struct RawReplica {
     /// Declared before the engine so that it is dropped first: releasing a snapshot's files needs the engine.
-    outgoing: chunks::Outgoing<V>,
+    outgoing: chunks::Outgoing,
     history: History,
     pin: Mutex<Option<Pin>>,
-    engine: Arc<Engine<V>>,
+    engine: Arc<RawEngine>,
+    /// The application's handle of the engine, which it must not unwrap and close while the replica exists. It is dropped last.
+    _handle: Arc<dyn Send + Sync>,
     log: GroupId,
     snapshots: GroupId,
 }
 
-impl<V: Vfs> Replica<V> {
-    /// The replica whose log and snapshot are in these groups of the engine, which may be the same.
-    #[must_use]
-    pub fn new(engine: &Arc<Engine<V>>, log: GroupId, snapshots: GroupId) -> Self {
+impl RawReplica {
+    fn new(engine: Arc<RawEngine>, handle: Arc<dyn Send + Sync>, log: GroupId, snapshots: GroupId) -> Self {
         let (outgoing, history, pin) = Default::default();
-        Self { outgoing, history, pin, engine: engine.clone(), log, snapshots }
+        Self { outgoing, history, pin, engine, _handle: handle, log, snapshots }
     }
 
-    /// Scrubs the store, at 1 MiB/s unless it has a [rate](crate::Builder::scrub_rate), and
-    /// [abandons it on a stall](Engine::abandon_on_stall). Only the first call for a store has an effect. With
-    /// [`Driver::Caller`](crate::Driver::Caller), [`Replica::review`] scrubs instead, and stalls are not detected.
-    pub fn watch(
-        &self,
-        stall_timeout: Duration,
-        on_stall: impl FnOnce(Duration) + Send + 'static,
-    ) -> Result<()> {
+    pub fn watch(&self, stall_timeout: Duration, on_stall: Box<dyn FnOnce(Duration) + Send>) -> Result<()> {
         self.engine.watch(stall_timeout, on_stall)
     }
 
-    /// Fails if the store is poisoned, or was found to have another history. This does not touch the disk.
     pub fn check(&self) -> std::result::Result<(), Fault> {
         if let Some(cause) = self.engine.poison() {
             return Err(Fault::Poisoned { cause });
@@ -168,20 +161,15 @@ impl<V: Vfs> Replica<V> {
         if self.history.has_diverged(&self.engine, self.log) { Err(Fault::OtherHistory) } else { Ok(()) }
     }
 
-    /// The known corruption in the log and the snapshot.
-    #[must_use]
     pub fn lost(&self) -> Vec<Lost> {
         self.engine.lost_of(self.log, self.snapshots)
     }
 
-    /// How many snapshots of the store have failed for lack of space since it was opened. The log may still have enough.
-    #[must_use]
     pub fn snapshots_without_space(&self) -> usize {
         self.engine.snapshots_without_space()
     }
 
-    /// Describes this replica to its peers. `node` is the number that stands for it in `members`.
-    pub fn summary(&self, node: u64, role: Role, members: Members) -> Result<Summary> {
+    pub(crate) fn summary(&self, node: u64, role: Role, members: Members) -> Result<Summary> {
         self.complete(Summary {
             node,
             role,
@@ -226,7 +214,6 @@ impl<V: Vfs> Replica<V> {
             .collect()
     }
 
-    /// Checks a peer before any of its messages is used. A replica that has no history id yet takes the peer's.
     pub fn admit(&self, own: &Summary, peer: &Summary) -> std::result::Result<(), Fault> {
         let offered = peer.history.filter(|_| own.may_adopt_from(peer));
         let history = self.history.adopt(&self.engine, self.log, offered);
@@ -237,9 +224,7 @@ impl<V: Vfs> Replica<V> {
         }
     }
 
-    /// The work of one round: decides whether the node may go on, and releases what outgoing transfers no longer need.
-    /// `peers` are the summaries of the peers that answered. Call it about once a second, also while Raft is stopped.
-    pub fn review(&self, own: &Summary, peers: &[Summary]) -> std::result::Result<(), Fault> {
+    pub(crate) fn review(&self, own: &Summary, peers: &[Summary]) -> std::result::Result<(), Fault> {
         if self.engine.is_deleted() {
             // Whatever is written from now on is lost with the process.
             self.engine.abandon();
@@ -273,11 +258,6 @@ impl<V: Vfs> Replica<V> {
         self.history.mark_diverged(&self.engine, self.log);
     }
 
-    /// How far the log may be compacted now, if a snapshot covers it up to `wanted`.
-    ///
-    /// A member that is catching up needs the entries after its snapshot, or it would have to start again with a newer one.
-    /// They are kept until it has missed 15 rounds, the log has grown by 1 GiB or the disk is low on space.
-    #[must_use]
     pub fn compaction_limit(&self, wanted: Index, own: &Summary, peers: &[Summary]) -> Index {
         let (mut pin, size) = (lock(&self.pin), self.engine.live_bytes());
         let log_bytes = pin.map_or(size, |pin| pin.log_bytes);
@@ -298,16 +278,11 @@ impl<V: Vfs> Replica<V> {
         pin.map_or(wanted, |pin| pin.commit)
     }
 
-    /// In a store that was [founded](crate::Founding), the index up to which the log must be compacted before Raft may talk
-    /// to a peer. Members that had received only earlier entries would follow the old membership, and could elect a
-    /// leader that lacks the rest.
-    #[must_use]
     pub fn must_compact_to(&self) -> Option<Index> {
         let founded_at = History::founded_at(&self.engine, self.log)?;
         self.engine.group(self.log).is_ok_and(|status| status.purged.index < founded_at).then_some(founded_at)
     }
 
-    /// Repairs what needs no peer, as [`Engine::repair_locally`] does. On a full disk it leaves that for later.
     pub fn repair_locally(&self) -> Result<()> {
         match self.engine.repair_locally() {
             Ok(_) | Err(Error::NoSpace { .. }) => Ok(()),
@@ -316,7 +291,7 @@ impl<V: Vfs> Replica<V> {
     }
 }
 
-impl<V: Vfs> std::fmt::Debug for Replica<V> {
+impl std::fmt::Debug for RawReplica {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Replica").field("log", &self.log).finish_non_exhaustive()
     }

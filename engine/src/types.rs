@@ -2,6 +2,7 @@
 
 pub(crate) mod caveat;
 pub(crate) mod error;
+pub(crate) mod mirror;
 pub(crate) mod options;
 pub(crate) mod report;
 pub(crate) mod salvage_report;

@@ -3,8 +3,7 @@
 //! Each method documents what a crash may undo. Paths are relative to the store's directory, which itself is `""`, and use
 //! `/` as the separator. [`os`] is the real file system, and the only user of `std::fs` and `unsafe`. The feature `mem`
 //! adds a simulated disk that separates volatile from durable state, records every operation and injects errors.
-//! [`Mirrored`] combines two file systems into one. Mutating methods are `#[track_caller]`, so that the checker can skip
-//! each call site in turn.
+//! Mutating methods are `#[track_caller]`, so that the checker can skip each call site in turn.
 //!
 //! Sources: fsync(2), rename(2), open(2), and, for the state after a failed fsync, Rebello et al., "Can Applications
 //! Recover from fsync Failures?", USENIX ATC 2020.
@@ -13,18 +12,21 @@ use std::fmt;
 use std::io::{self, IoSlice};
 use std::ops::Range;
 
-use smallvec::SmallVec;
-
 pub(crate) mod bad_sectors;
 #[cfg(test)]
 pub(crate) mod code;
+mod erased;
+mod forward;
 #[cfg(feature = "mem")]
 pub mod mem;
+mod mirrored;
 pub mod os;
+pub(crate) mod write;
 
 pub(crate) use bad_sectors::read_or_fill;
-
-pub use crate::mirror::vfs::{Mirrored, MirroredFile};
+pub(crate) use erased::{DynFile, DynVfs, FileSystem};
+use forward::forward;
+pub use mirrored::{Mirrored, MirroredFile};
 
 /// Defines the methods of a read-only [`Vfs`] or [`File`] that fail with `ReadOnlyFilesystem`.
 macro_rules! refused {
@@ -347,7 +349,7 @@ pub(crate) const PAGE: u64 = 4096;
 
 /// Like [`File::forget`], but also evicts the page in which the range starts. The caller must already have read everything
 /// that it needs from that page before the range.
-pub(crate) fn forget_around(file: &impl File, bytes: Range<u64>) {
+pub(crate) fn forget_around(file: &dyn File, bytes: Range<u64>) {
     let start = bytes.start / PAGE * PAGE;
     file.forget(start, bytes.end - start);
 }
@@ -355,7 +357,7 @@ pub(crate) fn forget_around(file: &impl File, bytes: Range<u64>) {
 /// Reads checksummed data. If `holds` rejects it, reads it once more bypassing the page cache, because a disk or the cache
 /// can return wrong bytes transiently. If the second read passes, its offset is added to `misread`.
 pub(crate) fn read_checked<T, E>(
-    file: &impl File,
+    file: &dyn File,
     bytes: Range<u64>,
     misread: &mut Vec<u64>,
     holds: impl Fn(&T) -> bool,
@@ -385,64 +387,21 @@ pub(crate) fn tell_misread(path: &str, places: &[u64]) {
 /// Writes all of `buf` at `offset`, continuing after `EINTR` and short writes.
 #[track_caller]
 pub fn write_all_at<V: Vfs>(file: &V::File, buf: &[u8], offset: u64) -> io::Result<()> {
-    write_slices_at::<V>(file, &mut [IoSlice::new(buf)], offset)
+    write::write_all_at(file, buf, offset)
 }
 
 /// Like [`write_all_at`], for several buffers. The slices are consumed.
 #[track_caller]
-pub fn write_slices_at<V: Vfs>(
-    file: &V::File,
-    mut slices: &mut [IoSlice<'_>],
-    mut offset: u64,
-) -> io::Result<()> {
-    // Skip leading empty slices.
-    IoSlice::advance_slices(&mut slices, 0);
-    while !slices.is_empty() {
-        let written = match slices {
-            [slice] => file.write_at(slice, offset),
-            _ => file.write_vectored_at(slices, offset),
-        };
-        match written {
-            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-            Ok(n) => {
-                offset += n as u64;
-                IoSlice::advance_slices(&mut slices, n);
-            }
-            Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
-            Err(e) => return Err(e),
-        }
-    }
-    Ok(())
+pub fn write_slices_at<V: Vfs>(file: &V::File, slices: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {
+    write::write_slices_at(file, slices, offset)
 }
-
-/// The smallest write for which starting writeback early saves more than the extra system call costs.
-const WORTH_A_HINT: usize = 32 << 10;
 
 /// Writes `parts` consecutively, about [`Vfs::PIECE`] bytes per call, and starts writeback of each large piece.
 #[track_caller]
 pub fn write_parts_at<'p, V: Vfs>(
     file: &V::File,
     parts: impl IntoIterator<Item = &'p [u8]>,
-    mut offset: u64,
+    offset: u64,
 ) -> io::Result<()> {
-    let mut parts = parts.into_iter();
-    let mut piece = SmallVec::<[IoSlice<'_>; 1]>::new();
-    loop {
-        let mut len = 0;
-        while len < V::PIECE
-            && let Some(part) = parts.next()
-        {
-            len += part.len();
-            piece.push(IoSlice::new(part));
-        }
-        if len == 0 {
-            return Ok(());
-        }
-        write_slices_at::<V>(file, &mut piece, offset)?;
-        if len >= WORTH_A_HINT {
-            file.begin_sync(offset, len as u64);
-        }
-        offset += len as u64;
-        piece.clear();
-    }
+    write::write_parts_at(file, parts, offset, V::PIECE)
 }

@@ -222,7 +222,7 @@ fn nested_frames_cause_at_most_two_passes_over_the_segment() {
     let fact = Header::decode(&bytes[..512], place.segment, &identity);
     let HeaderFact::Ours(header) = fact else { panic!("{fact:?}") };
     let mut window = Window::new(&file).unwrap();
-    let (most, found) = most_in(|| scan::<MemVfs>(&mut window, &fact, &header, Position(0)).unwrap());
+    let (most, found) = most_in(|| scan(&mut window, &fact, &header, Position(0)).unwrap());
     // Each frame in `later` was checksummed over its whole claimed length.
     let found = found.expect("the frames before are good");
     let checked: u64 = found.later.iter().map(|later| u64::from(later.header.frame_len)).sum();

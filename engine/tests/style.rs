@@ -6,12 +6,15 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The engine's layers, from the bottom up: the modules of each, and the other layers that it may use, by their first
-/// module. A file belongs to the layer that lists the longest prefix of its path.
-const LAYERS: &[(&str, &str)] = &[
-    ("sync failpoints types/caveat mirror/types", ""),
+/// A layer of the engine: its modules, and the other layers that it may use, by their first module. A file belongs to the layer
+/// that lists the longest prefix of its path.
+type Layer = (&'static str, &'static str);
+
+/// What every store runs, from the bottom up.
+const CORE: &[Layer] = &[
+    ("sync failpoints", ""),
     // The only place that touches files.
-    ("vfs mirror/vfs", "sync"),
+    ("vfs", "sync"),
     // This is below `types`, because errors carry its faults.
     ("snapshot", "sync vfs"),
     ("types", "sync vfs snapshot"),
@@ -21,22 +24,33 @@ const LAYERS: &[(&str, &str)] = &[
     // The only one that writes segments.
     ("log", "sync vfs types state metadata"),
     ("recovery", "sync vfs snapshot types state metadata log"),
-    ("mirror", "sync vfs snapshot types metadata log recovery"),
     ("inspect", "vfs snapshot types state metadata log recovery"),
-    ("backup", "sync vfs snapshot types state metadata log recovery inspect"),
     // The write path.
-    ("admission", "vfs types state log"),
+    ("admission", "types state log"),
     ("commit", "sync vfs types state metadata log admission"),
-    ("background", "sync vfs snapshot types metadata log admission commit"),
-    (
-        "engine",
-        "sync vfs snapshot types state metadata log recovery mirror inspect backup admission commit background",
-    ),
-    // These write through an engine.
-    ("replica", "inspect sync vfs snapshot types state metadata log recovery backup commit engine"),
-    ("restore", "sync vfs snapshot types state metadata log recovery inspect backup engine replica"),
-    ("internals renamed", "backup sync vfs snapshot types metadata log recovery inspect engine"),
+    ("background", "sync snapshot types metadata log admission commit"),
+    ("engine", "sync vfs snapshot types state metadata log recovery inspect admission commit background"),
 ];
+
+/// The optional layers, and the public interface that combines them with the core, from the bottom up.
+const ABOVE_CORE: &[Layer] = &[
+    ("mirror/vfs", "sync vfs types"),
+    ("mirror", "sync vfs mirror/vfs snapshot types metadata log recovery engine"),
+    ("backup", "sync vfs snapshot types state metadata log recovery inspect engine mirror mirror/vfs"),
+    ("replica", "sync vfs snapshot types state metadata log recovery inspect engine"),
+    ("restore", "vfs snapshot types state metadata log recovery inspect admission engine backup replica"),
+    ("builder", "vfs snapshot types metadata log recovery engine mirror"),
+    (
+        "handles replica/handle",
+        "sync vfs snapshot types state metadata log inspect commit engine mirror backup restore builder",
+    ),
+    ("internals renamed", "sync vfs snapshot types metadata log recovery engine backup builder handles"),
+];
+
+/// A layer may use only earlier ones, so the core cannot use what is above it.
+fn layers() -> impl Iterator<Item = &'static Layer> {
+    CORE.iter().chain(ABOVE_CORE)
+}
 
 /// Words that are allowed only in some files.
 struct Rule {
@@ -66,12 +80,28 @@ const RULES: &[Rule] = &[
             "engine/src/vfs",
             "engine/src/engine/create",
             "engine/src/backup/copy",
-            "engine/src/backup/directory",
+            "engine/src/engine/directory",
             "engine/src/log",
             "engine/src/recovery/apply",
             "engine/src/metadata",
             "engine/src/mirror",
             "engine/src/snapshot",
+        ],
+        everywhere: false,
+    },
+    Rule {
+        name: "only the public handles are generic over the file system, so the engine is compiled once",
+        words: &[": Vfs", ": impl Vfs", "&impl Vfs"],
+        within: &["engine/src"],
+        except: &[
+            "engine/src/handles",
+            "engine/src/replica/handle.rs",
+            "engine/src/renamed.rs",
+            "engine/src/internals",
+            "engine/src/vfs.rs",
+            "engine/src/vfs/erased.rs",
+            "engine/src/vfs/mirrored.rs",
+            "engine/src/snapshot/tests",
         ],
         everywhere: false,
     },
@@ -122,6 +152,8 @@ struct Source {
 impl Source {
     fn new(path: &str, text: &str) -> Self {
         let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        // An import that only serves links in the documentation is no dependency.
+        let code = code.replace("#[cfg(doc)]\nuse ", "// ");
         let code: Vec<&str> = code.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
         Self { path: path.to_owned(), text: text.to_owned(), code: code.join("\n") }
     }
@@ -185,16 +217,16 @@ fn words(rule: &Rule, source: &Source) -> Vec<String> {
         .collect()
 }
 
-/// The modules that the code names after `crate::`, as paths.
+/// What the code names after `crate::`, as paths. An item of the crate's root is in no layer, so it cannot hide an edge.
 fn edges(code: &str) -> impl Iterator<Item = String> {
-    let paths = code.split("crate::").skip(1).filter(|rest| rest.starts_with(char::is_lowercase));
+    let paths = code.split("crate::").skip(1);
     let end = |c: char| !c.is_ascii_alphanumeric() && !"_:".contains(c);
     paths.filter_map(move |rest| Some(rest.split(end).next()?.replace("::", "/")))
 }
 
 /// The name of a module's layer, and the layers that it may use.
-fn layer(module: &str) -> Option<(&'static str, &'static str)> {
-    let listed = LAYERS.iter().flat_map(|layer| layer.0.split(' ').map(move |prefix| (prefix, layer)));
+fn layer(module: &str) -> Option<Layer> {
+    let listed = layers().flat_map(|layer| layer.0.split(' ').map(move |prefix| (prefix, layer)));
     let matching = listed.filter(|(prefix, _)| is_within(module, &[prefix]));
     let (_, (modules, uses)) = matching.max_by_key(|(prefix, _)| prefix.len())?;
     Some((modules.split(' ').next()?, uses))
@@ -220,7 +252,7 @@ fn modules_use_only_their_allowed_dependencies() {
 #[test]
 fn the_layering_has_no_cycles() {
     let mut below: Vec<&str> = Vec::new();
-    for (module, uses) in LAYERS {
+    for (module, uses) in layers() {
         let above: Vec<_> = uses.split_whitespace().filter(|used| !below.contains(used)).collect();
         assert!(above.is_empty(), "{module} is listed before its dependencies {above:?}");
         below.extend(module.split(' ').next());
@@ -287,6 +319,16 @@ fn the_checks_can_fail() {
     let faults = |path, code| layering(&Source::new(path, code)).len();
     assert_eq!(faults("engine/src/state/index.rs", "use crate::vfs::Vfs;\nuse crate::log::{a, b};\n"), 2);
     assert_eq!(faults("engine/src/mirror/vfs/dir.rs", "use crate::mirror::open;\n"), 1, "the longest prefix");
+    assert_eq!(
+        faults("engine/src/engine.rs", "use crate::mirror::Places;\n"),
+        1,
+        "the core uses an optional layer"
+    );
+    assert_eq!(
+        faults("engine/src/engine.rs", "use crate::{Salvage};\nuse crate::Founding;\n"),
+        2,
+        "through the root"
+    );
     assert_eq!(faults("engine/src/new.rs", ""), 1, "an unknown module");
     let tests = "// crate::vfs\n#[cfg(test)]\nmod tests { use crate::vfs; }\n";
     assert_eq!(faults("engine/src/state.rs", tests), 0, "comments and tests are not edges");

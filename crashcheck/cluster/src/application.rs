@@ -54,7 +54,7 @@ impl Process {
     }
 
     pub(crate) fn is_stale(&self, group: u64) -> bool {
-        seawall::replica::supervised::is_stale(self.application.engine(), GroupId(group))
+        seawall::replica::supervised::is_stale(self.application.engine().raw(), GroupId(group))
     }
 
     pub(crate) fn term(&self, group: u64, index: u64) -> Option<u64> {

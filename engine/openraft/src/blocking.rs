@@ -24,7 +24,7 @@ pub(crate) async fn run<T: Send + 'static, V: Vfs>(
     lane: Lane,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {
-    if is_driven_by_caller(engine) {
+    if is_driven_by_caller(engine.raw()) {
         return Ok(work());
     }
     let threads = StoreState::of(engine).lanes[lane as usize].clone();

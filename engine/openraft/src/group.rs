@@ -21,8 +21,8 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
-use seawall::replica::Replica;
 use seawall::replica::supervised::deferred;
+use seawall::replica::{RawReplica, Replica};
 use seawall::vfs::Vfs;
 use seawall::{
     Claim, Digest, Engine, Entry, EntryKind, Error, GroupId, GroupStatus, Incarnation, Index, LeaderTag,
@@ -122,9 +122,9 @@ pub(crate) fn cast<A: 'static, B: 'static>(value: A) -> Option<B> {
 fn create<V: Vfs>(engine: &Engine<V>, id: GroupId, part: Part) -> Result<()> {
     // A snapshot group never votes, so in a replacement store it has nothing to catch up with.
     match if part == Part::Snapshots {
-        deferred::create_new_group(engine, id)
+        deferred::create_new_group(engine.raw(), id)
     } else {
-        deferred::create_group(engine, id)
+        deferred::create_group(engine.raw(), id)
     } {
         Err(Error::GroupExists { .. }) if part == Part::Snapshots => match engine.skip_catch_up(id) {
             // The catch-up of the log does this, once the snapshot is repaired.
@@ -152,9 +152,9 @@ pub(crate) struct Group<V: Vfs> {
     pub(crate) codec: Option<AnyCodec>,
     /// The application's records that go with the next write.
     pub(crate) staged: Mutex<Changes>,
-    pub(crate) replica: Arc<Replica<V>>,
+    pub(crate) replica: Arc<RawReplica>,
     pub(crate) watch: Watch,
-    pub(crate) leader_recorder: LeaderRecorder<V>,
+    pub(crate) leader_recorder: LeaderRecorder,
     /// Set if the application stores its snapshots itself, and has given access to them.
     pub(crate) own_snapshots: OnceLock<Hook>,
     /// The bytes of the entries that were appended since the supervisor last saw a new snapshot.
@@ -193,7 +193,7 @@ impl<V: Vfs> Group<V> {
             node_ids: NodeIds::default(),
             codec: None,
             staged: Mutex::default(),
-            replica: Replica::new(engine, GroupId(group), GroupId(group | SNAPSHOTS)).into(),
+            replica: Replica::new(engine, GroupId(group), GroupId(group | SNAPSHOTS)).into_raw().into(),
             watch: Watch::default(),
             leader_recorder: LeaderRecorder::new(),
             own_snapshots: OnceLock::new(),

@@ -302,7 +302,9 @@ impl<V: Vfs> Group<V> {
                 entries.extend(read(only.id.index.next(), 1)?);
             }
             if entries.len() < 2 && may_skip && caller == Caller::Paged {
-                entries.extend(retained_entries(&self.engine, self.id, from.0, to.0 - 1).map_err(io_error)?);
+                entries.extend(
+                    retained_entries(self.engine.raw(), self.id, from.0, to.0 - 1).map_err(io_error)?,
+                );
             }
             Ok(entries)
         });

@@ -80,7 +80,7 @@ pub(crate) fn retry_blocking<T, V: Vfs>(
         match attempt() {
             Ok(value) => return Ok(value),
             // Such a store has no thread that could free space meanwhile.
-            Err(error) if error.kind() == io::ErrorKind::StorageFull && is_driven_by_caller(engine) => {
+            Err(error) if error.kind() == io::ErrorKind::StorageFull && is_driven_by_caller(engine.raw()) => {
                 return Err(error);
             }
             Err(error) => std::thread::sleep(backoff.next_delay(error)?),

@@ -35,7 +35,7 @@ impl Default for StoreState {
 
 impl StoreState {
     pub(crate) fn of<V: Vfs>(engine: &Engine<V>) -> Arc<Self> {
-        adapter_state(engine)
+        adapter_state(engine.raw())
     }
 
     pub(crate) fn is_closing(&self) -> bool {

@@ -100,7 +100,7 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
         limit: Duration,
         callback: impl FnOnce(Duration) + Send + 'static,
     ) -> io::Result<()> {
-        self.0.group.replica.watch(limit, callback).map_err(io_error)
+        self.0.group.replica.watch(limit, Box::new(callback)).map_err(io_error)
     }
 
     /// Runs the group until it is [shut down](Self::shutdown), or until a permanent error. It waits out all others, and

@@ -93,7 +93,7 @@ impl<V: Vfs> Group<V> {
         let id = GroupId(id);
         let claim = Arc::new(engine.claim(id)?);
         if engine.group(id).is_err() {
-            match deferred::create_group(engine, id) {
+            match deferred::create_group(engine.raw(), id) {
                 Ok(()) | Err(Error::GroupExists { .. }) => {}
                 Err(e) => return Err(e),
             }
@@ -311,9 +311,9 @@ impl<V: Vfs> Group<V> {
         }
         // With an odd number of voters, no decision depends on the record. A full disk may refuse it.
         let is_recorded = upto > status.purged.index.0
-            && first_members::hold_at(&self.engine, self.id, upto)
+            && first_members::hold_at(self.engine.raw(), self.id, upto)
             && self.initial_configuration(&status).is_ok_and(|conf| conf.voters.len().is_multiple_of(2))
-            && first_members::compact(&self.engine, self.id, Index(upto)).is_ok();
+            && first_members::compact(self.engine.raw(), self.id, Index(upto)).is_ok();
         if is_recorded { Ok(()) } else { self.compact_log(Index(upto)) }
     }
 

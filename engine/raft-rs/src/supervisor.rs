@@ -75,7 +75,7 @@ pub struct Supervisor<V: Vfs = OsVfs> {
     /// Held for a whole step. It is locked before `requests`.
     progress: Mutex<Progress>,
     requests: Mutex<Requests>,
-    core: Supervised<V>,
+    core: Supervised,
     group: Group<V>,
     node: u64,
     seeds: Vec<u64>,
@@ -114,7 +114,7 @@ impl<V: Vfs> Supervisor<V> {
     /// [`Fault::WrongNode`].
     #[must_use]
     pub fn new(group: &Group<V>, node: u64) -> Self {
-        let replica = Arc::new(Replica::new(&group.engine, group.id, group.id));
+        let replica = Arc::new(Replica::new(&group.engine, group.id, group.id).into_raw());
         let core = Supervised::new(replica, group.incarnation, node, Library::RaftRs);
         core.observe_unsaved(
             group.resumed.as_ref().map(|(applied, _)| *applied).filter(|applied| *applied > 0),
@@ -156,7 +156,7 @@ impl<V: Vfs> Supervisor<V> {
         stall_timeout: Duration,
         on_stall: impl FnOnce(Duration) + Send + 'static,
     ) -> seawall::Result<()> {
-        self.core.replica().watch(stall_timeout, on_stall)
+        self.core.replica().watch(stall_timeout, Box::new(on_stall))
     }
 
     /// For an application that creates each `RawNode` only once: repairs these groups and lets them catch up. It blocks until

@@ -9,7 +9,6 @@ use seawall_format::space::{Content, Space};
 use super::Admission;
 use crate::log::{Catalog, LogTail, Segments, reserve};
 use crate::types::options::RESERVED_SEGMENTS;
-use crate::vfs::Vfs;
 
 /// The disk space that a batch has to wait for.
 #[derive(Clone, Copy, Debug)]
@@ -32,9 +31,9 @@ pub(crate) trait Backlog {
 impl Admission {
     /// The space still missing, if any, for the backlog and `batch`. The batch grows the groups' state by at most `growth`.
     #[inline]
-    pub(super) fn shortage<V: Vfs>(
+    pub(super) fn shortage(
         &mut self,
-        segments: &Segments<V>,
+        segments: &Segments,
         backlog: &impl Backlog,
         batch: &Content,
         growth: u64,
@@ -65,9 +64,9 @@ impl Admission {
     }
 
     /// The slow path of [`Admission::shortage`]. `content` is the backlog with the new batch, and takes `need` bytes.
-    fn missing_segments<V: Vfs>(
+    fn missing_segments(
         &mut self,
-        catalog: &mut Catalog<V>,
+        catalog: &mut Catalog,
         backlog: &impl Backlog,
         content: &Content,
         control: bool,
@@ -96,7 +95,7 @@ impl Admission {
     }
 
     /// An upper bound on the number of preallocated segments needed for `all`, which is the backlog plus the new batch.
-    fn segments_needed(&self, catalog: &Catalog<impl Vfs>, backlog: &impl Backlog, all: &Content) -> usize {
+    fn segments_needed(&self, catalog: &Catalog, backlog: &impl Backlog, all: &Content) -> usize {
         let queued = backlog.queued().len();
         let if_all_shortest = |bytes| {
             usize::try_from(self.space.segments(bytes) + u64::from(queued > 0)).expect("a batch is in memory")
@@ -131,9 +130,9 @@ impl Admission {
 
     /// Treats the active segment as full until the next [`Admission::set_tail`], because it is about to be sealed. If the
     /// backlog would then lack space, changes nothing and returns the shortage.
-    pub(crate) fn treat_active_as_full<V: Vfs>(
+    pub(crate) fn treat_active_as_full(
         &mut self,
-        segments: &Segments<V>,
+        segments: &Segments,
         backlog: &impl Backlog,
     ) -> Option<MissingSpace> {
         let (before, entry) = (self.tail, Content { records: 1, entries: 1, payload: 0 });
@@ -177,14 +176,14 @@ impl Admission {
     }
 
     /// The shortest segment length that can hold the groups' state at its largest since the store was opened.
-    pub(crate) fn shortest_segment<V: Vfs>(&self, segments: &Segments<V>) -> u64 {
+    pub(crate) fn shortest_segment(&self, segments: &Segments) -> u64 {
         let (shape, state) = (&segments.shape, self.peak_state_bytes.unwrap_or(0));
         failpoint!(ShrunkBelowState, let state = 0);
         shape.shortest(|len| Space::of(shape, len, self.longest.frame).state() >= state)
     }
 
     /// Adopts the current minimum length of the preallocated segments.
-    pub(crate) fn update_segment_size<V: Vfs>(&mut self, segments: &Segments<V>) {
+    pub(crate) fn update_segment_size(&mut self, segments: &Segments) {
         self.space =
             Space::of(&segments.shape, segments.catalog().policy.min_segment_len, self.longest.frame);
     }

@@ -9,9 +9,8 @@ use super::Background;
 use crate::commit::Rotation;
 use crate::log::SegmentReader;
 use crate::types::error::{Error, Result};
-use crate::vfs::Vfs;
 
-impl<V: Vfs> Background<V> {
+impl Background {
     /// Seals the active segment if it has lost its name, and writes it back. That waits for the frames in flight.
     pub(crate) fn restore_active(&self) -> Result<()> {
         self.seal_if_displaced().and_then(|()| self.restore_sealed()).inspect_err(|e| self.queue.poison_on(e))
@@ -60,11 +59,11 @@ impl<V: Vfs> Background<V> {
         }
     }
 
-    fn is_displaced(&self, segment: &SegmentReader<V>) -> bool {
+    fn is_displaced(&self, segment: &SegmentReader) -> bool {
         segment.has_lost_its_name() && self.store_lock.is_in_place()
     }
 
-    fn restore_if_displaced(&self, segment: &SegmentReader<V>) -> Result<()> {
+    fn restore_if_displaced(&self, segment: &SegmentReader) -> Result<()> {
         if self.is_displaced(segment) { self.segments.write_back(segment, &self.audit_log) } else { Ok(()) }
     }
 }

@@ -15,7 +15,6 @@ use crate::log::{Lull, Segments, TRICKLE_RECORDS};
 use crate::sync::unwound;
 use crate::types::error::{Error, Result};
 use crate::types::options::MergePolicy;
-use crate::vfs::Vfs;
 
 /// The thread checks whether a rewrite is due at this interval, and after each quarter of a segment is written.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -24,16 +23,16 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_SHARE: u64 = 8;
 
 /// Keeps a rewrite to its rate, and stops it when the store closes. Without threads it never sleeps or depends on time.
-struct RateLimiter<'a, V: Vfs> {
-    queue: &'a CommitQueue<V>,
-    segments: &'a Segments<V>,
+struct RateLimiter<'a> {
+    queue: &'a CommitQueue,
+    segments: &'a Segments,
     has_threads: bool,
     bytes_per_second: u64,
     /// When the current piece of work began.
     since: Instant,
 }
 
-impl<V: Vfs> RewritePacer for RateLimiter<'_, V> {
+impl RewritePacer for RateLimiter<'_> {
     fn since_rotation(&self) -> Duration {
         if self.has_threads { self.queue.since_rotation() } else { Duration::ZERO }
     }
@@ -60,7 +59,7 @@ impl<V: Vfs> RewritePacer for RateLimiter<'_, V> {
     }
 }
 
-impl<V: Vfs> Background<V> {
+impl Background {
     /// Performs one rewrite if one is due. Returns whether another may be due.
     pub(crate) fn rewrite(&self, policy: &MergePolicy) -> Result<bool> {
         let (queue, has_threads, bytes_per_second) =
@@ -89,7 +88,7 @@ impl<V: Vfs> Background<V> {
     }
 
     /// Rebuilds a damaged segment, at full speed.
-    pub(crate) fn rebuild(&self, id: SegmentId, plan: RebuildPlanner<'_, V>) -> Result<bool> {
+    pub(crate) fn rebuild(&self, id: SegmentId, plan: RebuildPlanner<'_>) -> Result<bool> {
         let mut pace = RateLimiter {
             queue: &self.queue,
             segments: &self.segments,

@@ -5,14 +5,13 @@ use std::time::{Duration, Instant};
 
 use super::Background;
 use crate::types::error::{Error, Result};
-use crate::vfs::Vfs;
 
 /// A step reads what the rate allows in a tenth of a second, within these bounds.
 const STEP_BYTES: (u64, u64) = (4 << 10, 4 << 20);
 /// The shortest pause after a pass, so that a small store does not keep the thread busy, and after an error.
 const REST: Duration = Duration::from_secs(1);
 
-impl<V: Vfs> Background<V> {
+impl Background {
     /// Calls `step` with a number of bytes until the store closes. It returns the bytes read, and whether a pass ended.
     /// `rest` returns how long to pause after a pass.
     pub(crate) fn start_scrub(

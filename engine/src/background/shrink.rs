@@ -17,9 +17,8 @@ use crate::commit::Rotation;
 use crate::log::{Priority, Urgency};
 use crate::types::error::Result;
 use crate::types::options::RESERVED_SEGMENTS;
-use crate::vfs::Vfs;
 
-impl<V: Vfs> Background<V> {
+impl Background {
     /// The lengths of the active segment and of the spares.
     fn preallocated(&self) -> Vec<u64> {
         let active = self.queue.read(|state| state.admission.tail().size);

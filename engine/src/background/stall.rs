@@ -6,12 +6,11 @@ use std::time::{Duration, Instant};
 use super::Background;
 use super::uptime::Uptime;
 use crate::commit::State;
-use crate::vfs::Vfs;
 
 /// The watcher wakes this often within the limit, so a pause of the process counts for this fraction of it at most.
 const SLICES: u32 = 8;
 
-impl<V: Vfs> Background<V> {
+impl Background {
     /// The longest time for which an operation in progress has been waiting for the disk.
     pub(crate) fn longest_stall(&self, state: &State) -> Option<Duration> {
         state.disk_operations(self.segments.moved()).map(|(_, progressed)| progressed.elapsed()).max()

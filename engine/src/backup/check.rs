@@ -14,7 +14,7 @@ use super::{Backup, BackupFile, lacks};
 use crate::recovery::facts::{self, SegmentFact};
 use crate::recovery::owned;
 use crate::snapshot::SnapshotFault;
-use crate::snapshot::reader::{SnapshotReader, verify_chunk};
+use crate::snapshot::reader::{RawSnapshotReader, verify_chunk};
 use crate::state::index::Location;
 use crate::sync::lock;
 use crate::types::error::{Error, Result};
@@ -85,9 +85,9 @@ impl Backup {
             return Ok(self.corrupt_entries(&scanned).map(lost).collect());
         }
         let is_lost = |digest| {
-            SnapshotReader::open(&self.files, &self.shape.identity, digest).ok().is_none_or(|reader| {
-                reader.chunks().iter().any(|chunk| FileName::Chunk(chunk.hash).path() == path)
-            })
+            RawSnapshotReader::open(&self.files.as_vfs(), &self.shape.identity, digest).ok().is_none_or(
+                |reader| reader.chunks().iter().any(|chunk| FileName::Chunk(chunk.hash).path() == path),
+            )
         };
         let snapshots = owned(self.view.groups.iter().map(|(id, group)| (*id, group)));
         let lost = snapshots.filter(|(_, digest, _)| is_lost(*digest));
@@ -102,8 +102,10 @@ impl Backup {
         let identity = &self.shape.identity;
         if let Some(name) = path.rsplit('/').next().and_then(FileName::parse) {
             let holds = match name {
-                FileName::Manifest(digest) => SnapshotReader::open(&alone, identity, digest).map(drop),
-                FileName::Chunk(hash) => verify_chunk(&alone, identity, &self.chunks[&hash]),
+                FileName::Manifest(digest) => {
+                    RawSnapshotReader::open(&alone.as_vfs(), identity, digest).map(drop)
+                }
+                FileName::Chunk(hash) => verify_chunk(&alone.as_vfs(), identity, &self.chunks[&hash]),
                 FileName::Offer(_) => {
                     return Err(damaged("an unfinished snapshot transfer is not part of a backup"));
                 }
@@ -166,7 +168,7 @@ impl Backup {
         known: &SegmentFact,
         reads_entries: bool,
     ) -> Result<SegmentFact> {
-        let mut fact = facts::scan_with::<Files>(
+        let mut fact = facts::scan_with(
             file,
             known.id,
             &self.shape,
@@ -176,7 +178,7 @@ impl Backup {
         )?;
         if known.recent.is_some() && fact.scan.is_some() {
             fact.recent.clone_from(&known.recent);
-            fact.scan = fact.walk::<Files>(file, &self.shape)?;
+            fact.scan = fact.walk(file, &self.shape)?;
         }
         Ok(fact)
     }

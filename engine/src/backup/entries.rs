@@ -23,7 +23,7 @@ use crate::recovery::remnants::remnants;
 use crate::recovery::scan::{holds, places};
 use crate::state::index::{Index as EntryIndex, Location};
 use crate::types::error::{Error, Result};
-use crate::vfs::{Access, File, Vfs, read_checked};
+use crate::vfs::{Access, DynFile, DynVfs, read_checked};
 
 /// An entry whose payload fails its checksum in the backup.
 ///
@@ -56,8 +56,8 @@ impl StoredEntry {
 }
 
 /// The segments of a store, and the index of their entries.
-pub(crate) struct StoredLog<'a, V> {
-    pub vfs: &'a V,
+pub(crate) struct StoredLog<'a> {
+    pub vfs: &'a DynVfs,
     pub shape: &'a Shape,
     /// Ascending. Entries at a [`Location::Active`] are in the last.
     pub segments: &'a [SegmentFact],
@@ -68,12 +68,12 @@ pub(crate) struct StoredLog<'a, V> {
     pub path: &'a dyn Fn(SegmentId) -> String,
 }
 
-impl<V: Vfs> StoredLog<'_, V> {
+impl StoredLog<'_> {
     /// Calls `visit` with each wanted entry, unverified. Once it returns `false`, the rest of that group is skipped.
     pub(crate) fn visit(
         &self,
         wanted: impl Iterator<Item = Wanted>,
-        mut visit: impl FnMut(&mut Window<'_, V::File>, &StoredEntry) -> Result<bool>,
+        mut visit: impl FnMut(&mut Window<'_>, &StoredEntry) -> Result<bool>,
     ) -> Result<()> {
         let mut waiting = BTreeMap::<SegmentId, Vec<Wanted>>::new();
         for wanted in wanted.filter(|(_, range)| !range.is_empty()) {
@@ -85,7 +85,7 @@ impl<V: Vfs> StoredLog<'_, V> {
             let header = fact.known_header().or(fact.scan.as_ref().map(|scan| &scan.header));
             let salt = header.expect("it has entries").place().salt();
             let file = self.vfs.open(&path, Access::Read).map_err(Error::io("open", &path))?;
-            let read = entry_table::<V>(&file, fact, self.shape)?;
+            let read = entry_table(&file, fact, self.shape)?;
             let table = read.as_ref().or(self.tables.get(&id)).map_or(&[][..], Vec::as_slice);
             let end = fact.footer.as_ref().map_or(u64::MAX, |footer| footer.trailer.cut.into());
             let window = Window::up_to(&file, end).map_err(Error::io("read", &path))?;
@@ -143,9 +143,10 @@ impl Backup {
         wanted: impl Iterator<Item = Wanted>,
         mut visit: impl FnMut(GroupId, Entry) -> Result<()>,
     ) -> Result<Vec<CorruptEntry>> {
-        let (View { index, tables, newest, .. }, vfs, shape) = (&self.view, &self.files, &self.shape);
+        let View { index, tables, newest, .. } = &self.view;
+        let shape = &self.shape;
         let log = StoredLog {
-            vfs,
+            vfs: &self.files.as_vfs(),
             shape,
             segments: &self.facts.segments[..=*newest],
             index,
@@ -190,8 +191,8 @@ impl Backup {
 type Copies = BTreeMap<(GroupId, Index), (Name, EntryRef)>;
 
 /// If an entry is corrupt, looks for a copy elsewhere in its segment, such as in a duplicate frame. `copies` is filled once.
-fn use_intact_copy<F: File>(
-    window: &mut Window<'_, F>,
+fn use_intact_copy(
+    window: &mut Window<'_>,
     stored: &mut StoredEntry,
     copies: &mut Option<Copies>,
     shape: &Shape,
@@ -235,8 +236,8 @@ fn placeholder(
 
 /// The entry table of a segment, or `None` if it has no footer. A corrupt table is rebuilt from the frames, with an empty row
 /// for each entry whose frame is destroyed too.
-pub(super) fn entry_table<V: Vfs>(
-    file: &V::File,
+pub(super) fn entry_table(
+    file: &DynFile,
     fact: &SegmentFact,
     shape: &Shape,
 ) -> Result<Option<Vec<EntryRef>>> {
@@ -249,7 +250,7 @@ pub(super) fn entry_table<V: Vfs>(
     if let Some(table) = table.map_err(Error::io("read", file_name(fact.id)))? {
         return Ok(Some(table));
     }
-    let scan = fact.walk_to::<V>(file, shape, trailer.position)?;
+    let scan = fact.walk_to(file, shape, trailer.position)?;
     let mut found = BTreeMap::new();
     for part in scan.into_iter().flat_map(|scan| parts(scan, trailer.position, trailer.cut.into())) {
         if let Part::Frame(frame) = part

@@ -14,7 +14,7 @@ use crate::snapshot::DIR as SNAPSHOTS;
 use crate::sync::{Mutex, lock};
 use crate::types::error::{Error, Result};
 use crate::vfs::bad_sectors::read_small_or_fill;
-use crate::vfs::{Access, File, Vfs, read_or_fill, refused};
+use crate::vfs::{Access, DynVfs, File, Vfs, read_or_fill, refused};
 
 type Read = dyn Fn(&mut [u8], u64) -> io::Result<()> + Send + Sync;
 
@@ -124,13 +124,13 @@ type Open = dyn Fn(&str) -> io::Result<Arc<dyn File>> + Send + Sync;
 pub(crate) struct Source(Arc<Open>);
 
 impl Source {
-    pub(crate) fn of<V: Vfs>(vfs: &V) -> Self {
+    pub(crate) fn of(vfs: &DynVfs) -> Self {
         Self::with_substitutes(vfs, |_| None)
     }
 
     /// A source in which `substitute` may replace the contents of a file.
-    pub(crate) fn with_substitutes<V: Vfs>(
-        vfs: &V,
+    pub(crate) fn with_substitutes(
+        vfs: &DynVfs,
         substitute: impl Fn(&str) -> Option<Vec<u8>> + Send + Sync + 'static,
     ) -> Self {
         let (vfs, last) = (vfs.clone(), Mutex::new(None::<(String, Arc<dyn File>)>));
@@ -162,7 +162,7 @@ impl Source {
 }
 
 /// Opens a store's file. A snapshot file may have only one sector, which then reads as corrupt if it is bad.
-fn open<V: Vfs>(vfs: &V, path: &str) -> io::Result<Arc<dyn File>> {
+fn open(vfs: &DynVfs, path: &str) -> io::Result<Arc<dyn File>> {
     let file = Arc::new(vfs.open(path, Access::Read)?);
     if !path.starts_with(SNAPSHOTS) {
         return Ok(file);
@@ -193,6 +193,10 @@ impl Deref for Files {
 }
 
 impl Files {
+    pub(crate) fn as_vfs(&self) -> DynVfs {
+        DynVfs::new(self.clone())
+    }
+
     pub(super) fn insert(&mut self, path: &str, file: BackupFile) {
         Arc::make_mut(&mut self.0).insert(path.to_owned(), file);
     }

@@ -11,8 +11,7 @@ use seawall_format::mirror::{NAME, Role};
 use super::Backup;
 use crate::mirror::vfs::role_file;
 use crate::types::error::{Error, Result};
-use crate::vfs::os::OsVfs;
-use crate::vfs::{Access, Vfs};
+use crate::vfs::{Access, DynVfs};
 
 impl Backup {
     /// As [`Backup::of`], but the directory may also be one member of a mirror. Checkpoints and restores of it are ordinary,
@@ -22,7 +21,7 @@ impl Backup {
     /// # Errors
     /// [`Error::MemberBehind`] if the member is being resynced.
     pub fn of_member(dir: impl AsRef<Path>) -> Result<Self> {
-        Self::of_directory(OsVfs::at(dir), true)
+        Self::of_directory(DynVfs::at(dir.as_ref()), true)
     }
 
     /// Why the backup may lack acknowledged writes, if it was taken from a member of a mirror.
@@ -33,7 +32,7 @@ impl Backup {
 }
 
 /// Why a directory may be behind the other member of its mirror. `None` if it is not, or is not a member.
-pub(crate) fn caveat<V: Vfs>(vfs: &V) -> Result<Option<&'static str>> {
+pub(crate) fn caveat(vfs: &DynVfs) -> Result<Option<&'static str>> {
     let file = match vfs.open(NAME, Access::Read) {
         Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(None),
         file => file.map_err(Error::io("open", NAME))?,

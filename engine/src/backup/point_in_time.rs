@@ -159,8 +159,8 @@ impl Backup {
         let files = older.chain(newer).map(|(path, file)| (path.clone(), file.clone()));
         let files = Files::from(files.collect::<BTreeMap<_, _>>());
         let segments = files.keys().filter_map(|path| parse_name(path));
-        let found =
-            Self::assemble(&Source::of(&files), segments, end, &Default::default(), None)?.without_holes()?;
+        let found = Self::assemble(&Source::of(&files.as_vfs()), segments, end, &Default::default(), None)?
+            .without_holes()?;
         if found.snapshots().any(|digest| !files.contains_key(&FileName::Manifest(digest).path())) {
             return Err(absent("a snapshot from that time was replaced before a backup copied it"));
         }
@@ -176,7 +176,7 @@ impl Backup {
     fn boundaries(&self, fact: &SegmentFact) -> Result<Vec<Boundary>> {
         let walked = match fact.scan {
             Some(_) => None,
-            None => fact.walk::<Files>(&self.files[&file_name(fact.id)], &self.shape)?,
+            None => fact.walk(&self.files[&file_name(fact.id)], &self.shape)?,
         };
         let scan = fact.scan.as_ref().or(walked.as_ref()).filter(|scan| scan.state_header.is_some());
         let Some(scan) = scan else { return Ok(Vec::new()) };

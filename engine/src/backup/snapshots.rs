@@ -16,7 +16,7 @@ use super::files::{Files, Source};
 use super::{Backup, BackupFile};
 use crate::recovery::{View, owned};
 use crate::snapshot::SnapshotFault;
-use crate::snapshot::reader::SnapshotReader;
+use crate::snapshot::reader::RawSnapshotReader;
 use crate::types::error::{Error, Result};
 use crate::types::report::Lost;
 
@@ -66,7 +66,7 @@ fn manifest(
     digest: Digest,
     (id, group): (GroupId, &Group),
 ) -> Result<Option<Manifest>> {
-    match SnapshotReader::open(files, identity, digest) {
+    match RawSnapshotReader::open(&files.as_vfs(), identity, digest) {
         Ok(reader) => {
             let is_own = (reader.group(), reader.incarnation()) == (id, group.incarnation);
             Ok(is_own.then_some(reader.manifest))
@@ -93,7 +93,7 @@ impl Backup {
     /// Whether the backup has an intact manifest with this digest.
     pub(crate) fn has_manifest(&self, digest: Digest) -> bool {
         self.view.report.lost.is_empty()
-            || SnapshotReader::open(&self.files, &self.shape.identity, digest).is_ok()
+            || RawSnapshotReader::open(&self.files.as_vfs(), &self.shape.identity, digest).is_ok()
     }
 
     /// The chunks of all snapshots, each once.

@@ -2,7 +2,6 @@
 //!
 //! A store is recognised by its identity file, not by its path. That covers both members of a mirror, and any path to them.
 
-use std::any::Any;
 use std::path::{Component, Path, PathBuf};
 
 use seawall_format::segment::parse_name;
@@ -11,8 +10,7 @@ use seawall_format::types::Identity;
 use crate::inspect::identify;
 use crate::metadata::identity;
 use crate::types::error::{Error, Result};
-use crate::vfs::Vfs;
-use crate::vfs::os::OsVfs;
+use crate::vfs::DynVfs;
 
 /// Checks that a directory, which need not exist, is neither a store nor inside one. Follows symbolic links and `..`.
 /// Call it before you write a backup's [files](super::Backup::files) there.
@@ -24,25 +22,25 @@ pub fn refuse_inside_store(dir: impl AsRef<Path>) -> Result<()> {
 }
 
 /// Refuses a directory of the real file system that is below a directory of this store.
-pub(crate) fn refuse_inside<V: Vfs>(target: &V, source: &Identity) -> Result<()> {
-    let Some(target) = (target as &dyn Any).downcast_ref::<OsVfs>() else { return Ok(()) };
+pub(crate) fn refuse_inside(target: &DynVfs, source: &Identity) -> Result<()> {
+    let Some(target) = target.as_os() else { return Ok(()) };
     refuse(affected(target.root()).iter().flat_map(|dir| dir.ancestors().skip(1)), |found| found == source)
 }
 
 /// Refuses a directory of the real file system that is `source` or is below it, even if `source` has lost its identity file.
-pub(crate) fn refuse_within<T: Vfs, V: Vfs>(target: &T, source: &V) -> Result<()> {
-    let paths =
-        |vfs: &dyn Any| vfs.downcast_ref::<OsVfs>().map(|vfs| affected(vfs.root())).unwrap_or_default();
+pub(crate) fn refuse_within(target: &DynVfs, source: &DynVfs) -> Result<()> {
+    let paths = |vfs: &DynVfs| vfs.as_os().map(|vfs| affected(vfs.root())).unwrap_or_default();
     let store = paths(source).pop().filter(|store| paths(target).iter().any(|dir| dir.starts_with(store)));
     store.map_or(Ok(()), |store| Err(Error::InsideStore { store }))
 }
 
 fn refuse<'a>(mut dirs: impl Iterator<Item = &'a Path>, is_source: impl Fn(&Identity) -> bool) -> Result<()> {
     let store = dirs.find(|dir| {
+        let vfs = DynVfs::at(dir);
+        // An operator may have saved a copy of the identity file here, so segments are required too.
         dir.join(identity::NAME).is_file()
-// An operator may have saved a copy of that file here.
-&& OsVfs::at(dir).list("").is_ok_and(|names| names.iter().any(|name| parse_name(name).is_some()))
-            && identify(&OsVfs::at(dir)).is_ok_and(|found| is_source(&found.shape.identity))
+            && vfs.list("").is_ok_and(|names| names.iter().any(|name| parse_name(name).is_some()))
+            && identify(&vfs).is_ok_and(|found| is_source(&found.shape.identity))
     });
     store.map_or(Ok(()), |store| Err(Error::InsideStore { store: store.to_owned() }))
 }

@@ -13,7 +13,6 @@ use crate::admission::MissingSpace;
 use crate::log::{LogTail, Segments, len_for_overwrites};
 use crate::sync::{Condvar, Mutex, lock};
 use crate::types::error::Result;
-use crate::vfs::Vfs;
 
 /// What the background threads sleep on. All three condition variables belong to the queue's mutex.
 pub(super) struct Signals {
@@ -89,7 +88,7 @@ impl SpaceRequest {
 
 impl State {
     /// The length to which the segments of an idle store can shrink.
-    pub(crate) fn shortest_segment<V: Vfs>(&self, segments: &Segments<V>) -> u64 {
+    pub(crate) fn shortest_segment(&self, segments: &Segments) -> u64 {
         let for_records =
             len_for_overwrites(&segments.shape, self.groups.iter().map(|(_, group)| &group.state));
         self.admission.shortest_segment(segments).max(for_records)
@@ -123,7 +122,7 @@ impl State {
     }
 }
 
-impl<V: Vfs> CommitQueue<V> {
+impl CommitQueue {
     /// Wakes the background threads that a write has made work for. `previous` is the end of the log before that write.
     pub(super) fn note_progress(&self, state: &mut State, previous: LogTail) {
         let tail = state.admission.tail();

@@ -82,7 +82,7 @@ pub(super) struct InFlight {
     /// Its length in the segment, or zero until the write has returned.
     pub(super) span: u64,
     pub(super) is_synced: bool,
-    /// The application holds it as a [`Flush`](super::Flush), and may never sync it.
+    /// The application holds it as a [`Flush`](crate::Flush), and may never sync it.
     pub(super) by_application: bool,
     /// When its write began. `None` once its write or fsync has returned without making it durable.
     pub(super) started: Option<Instant>,

@@ -13,7 +13,6 @@ use seawall_format::types::{Outcome, Position};
 use super::gate::Gate;
 use super::policy::{self, BatchingPolicy};
 use super::{CommitQueue, Guard, State};
-use crate::vfs::Vfs;
 
 impl State {
     /// The gate of the frame that holds `position`, or `None` if its outcome is already known.
@@ -30,7 +29,7 @@ impl State {
     }
 }
 
-impl<V: Vfs> CommitQueue<V> {
+impl CommitQueue {
     /// Waits for the outcome of `position`, and commits its frame on this thread if the frame has no leader yet.
     pub(crate) fn wait(self: &Arc<Self>, position: Position) -> Outcome {
         let mut state = self.lock();
@@ -216,7 +215,7 @@ mod tests {
         let submit = |index, bytes| {
             let mut batch = WriteBatch::new();
             batch.append(GroupId(1), Entry::command(index, 1, vec![7; bytes]));
-            engine.write(batch).unwrap()
+            engine.raw.write(batch).unwrap()
         };
         let (hold_driver, held) = mpsc::sync_channel(0);
         submit(1, 1).signal(move |_| held.iter().for_each(drop));

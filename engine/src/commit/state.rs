@@ -15,7 +15,6 @@ use crate::log::Log;
 use crate::state::submit::{SubmittedGroup, SubmittedGroups, ValidatedBatch};
 use crate::types::error::{Error, Result};
 use crate::types::options::Options;
-use crate::vfs::Vfs;
 
 /// Frames whose outcome is known but not yet delivered, in position order.
 pub(super) type Completed = SmallVec<[(Box<Frame>, Outcome); 1]>;
@@ -52,7 +51,7 @@ pub(crate) struct Validation<'a> {
 }
 
 impl State {
-    pub(super) fn new<V: Vfs>(log: &Log<V>, longest: Space, losses: Losses, options: &Options) -> Self {
+    pub(super) fn new(log: &Log, longest: Space, losses: Losses, options: &Options) -> Self {
         Self {
             groups: log.groups.iter().map(|(id, group)| (*id, SubmittedGroup::new(group.clone()))).collect(),
             frames: Frames::after(log.position),

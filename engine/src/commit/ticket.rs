@@ -11,20 +11,18 @@ use seawall_format::types::{Outcome, Position};
 use super::gate::Gate;
 use super::{Callback, CommitQueue, Guard};
 use crate::sync::{Mutex, lock};
-use crate::vfs::Vfs;
-use crate::vfs::os::OsVfs;
 
 /// A batch that has just been queued. The submission's critical section lasts until one of the two methods is called.
-pub(crate) struct Accepted<'a, V: Vfs> {
-    pub(super) queue: &'a Arc<CommitQueue<V>>,
+pub(crate) struct Accepted<'a> {
+    pub(super) queue: &'a Arc<CommitQueue>,
     pub(super) state: Guard<'a>,
 }
 
-impl<V: Vfs> Accepted<'_, V> {
+impl Accepted<'_> {
     #[inline]
-    pub(crate) fn ticket(mut self) -> Ticket<V> {
+    pub(crate) fn ticket(mut self) -> RawTicket {
         let position = self.state.frames.submitted;
-        Ticket { queue: self.queue.clone(), position, gate: self.state.gate(position) }
+        RawTicket { queue: self.queue.clone(), position, gate: self.state.gate(position) }
     }
 
     #[inline]
@@ -35,34 +33,21 @@ impl<V: Vfs> Accepted<'_, V> {
     }
 }
 
-/// A receipt for a submitted batch, which yields its [`Outcome`].
-///
-/// The batch can be read at once, but a crash may lose it until the outcome is [`Outcome::Durable`]. To get the outcome,
-/// block with [`wait`](Ticket::wait), poll with [`outcome`](Ticket::outcome), register a callback with
-/// [`on_durable`](Ticket::on_durable), or `.await` the ticket.
-///
-/// Dropping a ticket does not cancel the batch: a background thread commits it. That thread does not exist with
-/// [`Driver::Caller`](crate::Driver::Caller), where the application has to wait for a ticket or call
-/// [`Engine::begin_flush`](crate::Engine::begin_flush).
+/// The implementation of [`Ticket`](crate::Ticket), which documents its methods.
 #[must_use = "a crash may lose the batch until the ticket's outcome is `Durable`"]
-pub struct Ticket<V: Vfs = OsVfs> {
-    pub(super) queue: Arc<CommitQueue<V>>,
+pub(crate) struct RawTicket {
+    pub(super) queue: Arc<CommitQueue>,
     position: Position,
     /// `None` if the outcome was known from the start, or if dropping the ticket must not wake the driver.
     gate: Option<Arc<Gate>>,
 }
 
-impl<V: Vfs> Ticket<V> {
-    /// The log position of the batch's last record. The batch is durable once the log is durable up to here.
-    #[must_use]
-    pub fn position(&self) -> Position {
+impl RawTicket {
+    pub(crate) fn position(&self) -> Position {
         self.position
     }
 
-    /// Returns the outcome, or `None` while the batch is in flight. Never blocks on the disk. Polling makes a background
-    /// thread commit the batch; with [`Driver::Caller`](crate::Driver::Caller) the application must flush it.
-    #[must_use]
-    pub fn outcome(&self) -> Option<Outcome> {
+    pub(crate) fn outcome(&self) -> Option<Outcome> {
         let state = self.queue.lock();
         let outcome = state.outcome(self.position);
         if self.position > state.frames.written {
@@ -71,42 +56,26 @@ impl<V: Vfs> Ticket<V> {
         outcome
     }
 
-    /// Blocks until the outcome is known. The calling thread may itself write and fsync the batch, together with those of
-    /// other threads (group commit).
-    #[must_use]
-    pub fn wait(&self) -> Outcome {
+    pub(crate) fn wait(&self) -> Outcome {
         match &self.gate {
             Some(gate) => self.queue.wait_at(gate, self.position),
             None => self.queue.wait(self.position),
         }
     }
 
-    /// Blocks until the outcome is known, or returns `None` after the timeout `most`. The batch may still become durable
-    /// after that. The calling thread does no I/O, so with [`Driver::Caller`](crate::Driver::Caller) another thread must
-    /// flush the batch.
-    #[must_use]
-    pub fn wait_for(&self, most: Duration) -> Option<Outcome> {
+    pub(crate) fn wait_for(&self, most: Duration) -> Option<Outcome> {
         self.queue.wait_for(self.position, most)
     }
 
-    /// Calls `callback` once with the outcome, whether or not that is `Durable`.
-    ///
-    /// Callbacks run on the store's delivery thread, in position order and with no lock held, so they may block or use the
-    /// engine. A panic is caught and counted. With [`Driver::Caller`](crate::Driver::Caller) this is [`Ticket::signal`].
-    pub fn on_durable(self, callback: impl FnOnce(Outcome) + Send + 'static) {
+    pub(crate) fn on_durable(self, callback: impl FnOnce(Outcome) + Send + 'static) {
         self.register(callback, false);
     }
 
-    /// Like [`Ticket::on_durable`], but runs `callback` on the thread that completes the batch, which saves a thread switch.
-    /// It must not block, because that delays later batches. Use it to wake a task or to send on a channel.
-    pub fn signal(self, callback: impl FnOnce(Outcome) + Send + 'static) {
+    pub(crate) fn signal(self, callback: impl FnOnce(Outcome) + Send + 'static) {
         self.register(callback, true);
     }
 
-    /// Drops the ticket without starting an fsync, so that the batch can share the fsync of a later one. Use it for writes
-    /// that are not urgent, such as a commit index. If no other fsync is requested, the store starts one within 20 ms,
-    /// except with [`Driver::Caller`](crate::Driver::Caller).
-    pub fn defer(mut self) {
+    pub(crate) fn defer(mut self) {
         if self.gate.take().is_some() {
             self.queue.defer();
         }
@@ -118,7 +87,7 @@ impl<V: Vfs> Ticket<V> {
     }
 }
 
-impl<V: Vfs> Drop for Ticket<V> {
+impl Drop for RawTicket {
     fn drop(&mut self) {
         if self.gate.take().is_some_and(|gate| !gate.has_leader()) {
             self.queue.wake_driver(self.queue.lock());
@@ -132,7 +101,7 @@ enum Slot {
     Ready(Outcome),
 }
 
-/// The future of an awaited [`Ticket`]. It works on any executor. Dropping it does not cancel the batch.
+/// The future of an awaited [`Ticket`](crate::Ticket). It works on any executor. Dropping it does not cancel the batch.
 #[must_use = "a crash may lose the batch until this future yields `Durable`"]
 pub struct TicketFuture(Arc<Mutex<Slot>>);
 
@@ -149,7 +118,7 @@ impl Future for TicketFuture {
     }
 }
 
-impl<V: Vfs> IntoFuture for Ticket<V> {
+impl IntoFuture for RawTicket {
     type Output = Outcome;
     type IntoFuture = TicketFuture;
 
@@ -180,7 +149,7 @@ mod tests {
         for group in 0..3 {
             let mut batch = WriteBatch::new();
             batch.create_group(GroupId(group));
-            let ticket = engine.write(batch).unwrap();
+            let ticket = engine.raw.write(batch).unwrap();
             let (queue, position) = (ticket.queue.clone(), ticket.position);
             ticket.defer();
             let mut state = queue.lock();
@@ -199,7 +168,7 @@ mod tests {
             Engine::open_in(vfs, Options { driver: Driver::Caller, ..Options::default() }).unwrap();
         let mut batch = WriteBatch::new();
         batch.create_group(GroupId(1));
-        let ticket = engine.write(batch).unwrap();
+        let ticket = engine.raw.write(batch).unwrap();
         assert_eq!(ticket.wait_for(Duration::from_millis(1)), None);
         let frame = &ticket.queue.lock().frames.queued[0];
         assert!(frame.inline_callbacks.is_empty() && frame.callbacks.is_empty());

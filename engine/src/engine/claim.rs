@@ -5,15 +5,14 @@ use std::sync::Arc;
 
 use seawall_format::types::GroupId;
 
-use super::Engine;
+use super::RawEngine;
 use crate::sync::{Mutex, lock};
 use crate::types::error::{Error, Result};
-use crate::vfs::Vfs;
 
 /// The groups that are claimed.
 pub(super) type Claims = Arc<Mutex<BTreeSet<GroupId>>>;
 
-/// An advisory lock on a group, returned by [`Engine::claim`]. Dropping it releases the group.
+/// An advisory lock on a group, returned by [`Engine::claim`](crate::Engine::claim). Dropping it releases the group.
 #[must_use = "the claim is released when this is dropped"]
 #[derive(Debug)]
 pub struct Claim {
@@ -21,15 +20,8 @@ pub struct Claim {
     group: GroupId,
 }
 
-impl<V: Vfs> Engine<V> {
-    /// Claims a group for one Raft instance, so that two instances with the same id cannot share a log by mistake.
-    ///
-    /// Nothing is written. The claim is on the id and survives removal of the group, so guard the instance's batches with
-    /// [`WriteBatch::expect_incarnation`](crate::WriteBatch::expect_incarnation).
-    ///
-    /// # Errors
-    /// [`Error::GroupInUse`] if the group is already claimed.
-    pub fn claim(&self, group: GroupId) -> Result<Claim> {
+impl RawEngine {
+    pub(crate) fn claim(&self, group: GroupId) -> Result<Claim> {
         let claims = self.claims.clone();
         if !lock(&claims).insert(group) {
             return Err(Error::GroupInUse { group });

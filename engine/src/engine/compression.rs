@@ -8,18 +8,17 @@ use std::sync::{Arc, OnceLock};
 
 use seawall_format::envelope::Dictionary;
 
-use super::{Engine, Shared};
+use super::{RawEngine, Shared};
 use crate::log::compression::{self, Codec, Compression, CompressionWorker, EntryFilter, Samples, train};
 use crate::metadata::identity::Feature;
 use crate::state::submit::WriteBatch;
 use crate::sync::{Mutex, lock};
 use crate::types::error::{Error, Result};
 use crate::types::options::Driver;
-use crate::vfs::Vfs;
 
 /// The compression state of a handle.
 #[derive(Default)]
-pub(super) struct Compressor {
+pub(crate) struct Compressor {
     is_on: AtomicBool,
     /// Set if the identity file has a dictionary.
     codec: OnceLock<Arc<Codec>>,
@@ -41,7 +40,7 @@ impl Compressor {
 
     /// What decodes stored entries. Call this after the entry has been found, as the store may get a dictionary at any time.
     #[inline]
-    pub(super) fn codec(&self) -> Option<&Codec> {
+    pub(crate) fn codec(&self) -> Option<&Codec> {
         self.codec.get().map(|codec| &**codec)
     }
 
@@ -56,16 +55,8 @@ impl Compressor {
     }
 }
 
-impl<V: Vfs> Engine<V> {
-    /// Sets how this handle compresses the entries that are written from now on, like
-    /// [`Builder::compression`](crate::Builder::compression). Stored entries are not changed.
-    ///
-    /// Turning compression on [enables](Engine::enable_feature) [`Feature::CompressedEntries`], which cannot be undone. On
-    /// a full disk that is postponed, and entries are stored as they are meanwhile.
-    ///
-    /// # Errors
-    /// An I/O error poisons the handle.
-    pub fn set_compression(&self, compression: Compression) -> Result<()> {
+impl RawEngine {
+    pub(crate) fn set_compression(&self, compression: Compression) -> Result<()> {
         let compressor = &self.shared.compressor;
         if compression != Compression::None {
             unless_short_of_resources(match compressor.codec() {
@@ -77,9 +68,7 @@ impl<V: Vfs> Engine<V> {
         Ok(())
     }
 
-    /// How this handle compresses new entries.
-    #[must_use]
-    pub fn compression(&self) -> Compression {
+    pub(crate) fn compression(&self) -> Compression {
         if self.shared.compressor.is_on.load(Ordering::Relaxed) {
             Compression::Zstd
         } else {

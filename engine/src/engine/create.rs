@@ -9,7 +9,7 @@ use seawall_format::segment::{Header, Seal, file_name, spare_name};
 use seawall_format::timeline::UNKNOWN;
 use seawall_format::types::{Identity, SegmentId};
 
-use crate::backup::directory::{add_snapshot_dir, claim, clear};
+use crate::engine::directory::{add_snapshot_dir, claim, clear};
 use crate::log::file_cache::FileCache;
 use crate::log::preallocate::{sync_handle, zero_fill};
 use crate::log::{InitialState, Log, start_segment};
@@ -19,40 +19,36 @@ use crate::metadata::identity;
 use crate::types::error::{Error, Result};
 use crate::types::options::{CreateOptions, RESERVED_SEGMENTS};
 use crate::vfs::os::{FileSystemKind, file_system_kind};
-use crate::vfs::{File, Vfs, write_all_at};
+use crate::vfs::write::write_all_at;
+use crate::vfs::{DynFile, DynVfs, File};
 
 const DOING: &str = "creating a store";
 
 /// Creates an empty store. It is durable on return.
-pub(crate) fn create<V: Vfs>(vfs: &V, options: &CreateOptions, feature_bits: u32) -> Result<Identity> {
+pub(crate) fn create(vfs: &DynVfs, options: &CreateOptions, feature_bits: u32) -> Result<Identity> {
     let (_lock, identity) = unnamed(vfs, options, feature_bits)?;
     vfs.rename(identity::NEW_NAME, identity::NAME).map_err(Error::io("rename", identity::NAME))?;
     sync_names(vfs)?;
     Ok(identity)
 }
 
-fn sync_names(vfs: &impl Vfs) -> Result<()> {
+fn sync_names(vfs: &DynVfs) -> Result<()> {
     vfs.sync_dir("").map_err(Error::io("sync", "the directory"))
 }
 
 /// Creates everything except the identity file's final name. Returns that file, locked.
-pub(crate) fn unnamed<V: Vfs>(
-    vfs: &V,
+pub(crate) fn unnamed(
+    vfs: &DynVfs,
     options: &CreateOptions,
     feature_bits: u32,
-) -> Result<(V::File, Identity)> {
+) -> Result<(DynFile, Identity)> {
     options.check()?;
     let file = claim(vfs, DOING)?;
     let identity = write_files(vfs, &file, options, feature_bits).inspect_err(|_| clear(vfs))?;
     Ok((file, identity))
 }
 
-fn write_files<V: Vfs>(
-    vfs: &V,
-    file: &V::File,
-    options: &CreateOptions,
-    feature_bits: u32,
-) -> Result<Identity> {
+fn write_files(vfs: &DynVfs, file: &DynFile, options: &CreateOptions, feature_bits: u32) -> Result<Identity> {
     let store = match options.seed {
         Some(seed) => seed,
         None => vfs.entropy().map_err(Error::io("read", "entropy"))?,
@@ -61,7 +57,7 @@ fn write_files<V: Vfs>(
     let (identity, first) = (shape.identity, Header::first(&shape));
     let bytes = identity::encode(&shape, if options.replacement { identity::REPLACEMENT } else { 0 });
     let bytes = seawall_format::identity::with_features(&bytes, feature_bits);
-    let written = write_all_at::<V>(file, &bytes, 0).and_then(|()| file.sync_all());
+    let written = write_all_at(file, &bytes, 0).and_then(|()| file.sync_all());
     written.map_err(Error::space(DOING, identity::NEW_NAME))?;
     sync_names(vfs)?;
 

@@ -5,32 +5,20 @@
 
 use std::sync::atomic::Ordering;
 
-use super::{Engine, Shared};
+use super::{RawEngine, Shared};
 use crate::metadata::identity::Feature;
 use crate::types::error::{Error, Result};
-use crate::vfs::Vfs;
 
-impl<V: Vfs> Engine<V> {
-    /// Whether the store has a format feature.
-    #[must_use]
-    pub fn has_feature(&self, feature: Feature) -> bool {
+impl RawEngine {
+    pub(crate) fn has_feature(&self, feature: Feature) -> bool {
         self.features.load(Ordering::Acquire) & feature.bit() != 0
     }
 
-    /// The format features that the store has.
-    #[must_use]
-    pub fn features(&self) -> Vec<Feature> {
+    pub(crate) fn features(&self) -> Vec<Feature> {
         Feature::all_in(self.features.load(Ordering::Acquire))
     }
 
-    /// Enables a format feature. Durable on return, and atomic in a crash.
-    ///
-    /// This cannot be undone: from now on, a release that does not know the feature refuses the store with
-    /// [`Error::UnsupportedFeature`](crate::Error::UnsupportedFeature).
-    ///
-    /// # Errors
-    /// `NoSpace` and `OutOfDescriptors` leave the feature disabled. An I/O error poisons the handle.
-    pub fn enable_feature(&self, feature: Feature) -> Result<()> {
+    pub(crate) fn enable_feature(&self, feature: Feature) -> Result<()> {
         if self.has_feature(feature) { Ok(()) } else { self.make_feature_durable(feature) }
     }
 

@@ -4,18 +4,14 @@ use std::time::Duration;
 
 use seawall_format::types::Position;
 
-use super::{Engine, Shared};
+use super::{RawEngine, Shared};
 use crate::log::Urgency;
 use crate::log::preallocate::SHARED_BLOCKS;
 use crate::types::error::{Error, Result};
 use crate::types::options::{Driver, RESERVED_SEGMENTS};
-use crate::vfs::Vfs;
 
-impl<V: Vfs> Engine<V> {
-    /// Runs maintenance: recycles unused segments, refills the reserve, deletes unreferenced snapshots and, if no write is
-    /// in flight, persists the durable watermark. With [`Driver::Caller`], it also does one segment rewrite if one is due,
-    /// and one step of a mirror's repair or resync. [`Error::NoSpace`] changes nothing; an I/O error poisons the handle.
-    pub fn maintain(&self) -> Result<()> {
+impl RawEngine {
+    pub(crate) fn maintain(&self) -> Result<()> {
         if let (Some(mirror), Driver::Caller) = (&self.mirror, self.shared.options.driver) {
             mirror.maintain();
         }
@@ -31,16 +27,7 @@ impl<V: Vfs> Engine<V> {
         self.shared.background.maintain(RESERVED_SEGMENTS, Urgency::AtOnce).and(merged.map(drop))
     }
 
-    /// Returns preallocated disk space: seals the active segment, and replaces it and the reserve with the shortest segments.
-    /// They grow again with use. [`Engine::merge`] can then shrink the sealed segment.
-    ///
-    /// With [`Driver::Threads`], an [idle](crate::MergePolicy::age) store does both by itself. This does nothing if segments
-    /// have a fixed size, and stops early if a batch is submitted. It seals up to two segments, which count against
-    /// [`unarchived_segments`](crate::Options::unarchived_segments).
-    ///
-    /// # Errors
-    /// [`Error::NoSpace`] if the disk has no room for one more segment. An I/O error poisons the handle.
-    pub fn shrink(&self) -> Result<()> {
+    pub(crate) fn shrink(&self) -> Result<()> {
         self.shared.background.shrink()
     }
 
@@ -70,51 +57,31 @@ impl<V: Vfs> Engine<V> {
         }
     }
 
-    /// Calls `callback` from a watchdog thread, once for each stall, with the duration of the stall so far.
-    ///
-    /// A stall is a write and fsync of a frame that takes `limit` or longer, or a batch that waits that long while
-    /// preallocation makes no progress. `limit` is at least 1 ms, and time during which the process was paused does not
-    /// count. A typical callback steps down as leader and calls [`Engine::abandon`]. It lives as long as the engine, so it
-    /// must hold at most a `Weak` reference to it.
-    ///
-    /// # Errors
-    /// Fails if the thread cannot be started.
-    pub fn on_stall(&self, limit: Duration, callback: impl FnMut(Duration) + Send + 'static) -> Result<()> {
+    pub(crate) fn on_stall(&self, limit: Duration, callback: Box<dyn FnMut(Duration) + Send>) -> Result<()> {
         self.shared
             .background
             .on_stall(limit, callback)
             .map_err(Error::io("start", "the stall watchdog thread"))
     }
 
-    /// Poisons the handle without waiting for the disk, which may never respond. Dropping the handle then does not block.
-    ///
-    /// Unacknowledged batches complete at once as `Unknown` or `NotDurable`, and writers that wait for space get an error.
-    /// Only a thread that is stuck in a system call stays blocked. The store stays locked until that call returns and the
-    /// last ticket is dropped, or until the process exits, so a late write cannot reach a reopened store.
-    pub fn abandon(&self) {
+    pub(crate) fn abandon(&self) {
         self.shared.queue.abandon();
         self.mirror.as_deref().inspect(|mirror| mirror.abandon());
     }
 
-    /// Calls [`Engine::abandon`] on the first [stall](Engine::on_stall) of `limit`, and then `callback` with its duration.
-    ///
-    /// The Raft library then sees a storage error and stops leading. The watchdog also covers [`Engine::close`]. It does
-    /// not cover dropping the handle, which waits for the disk.
-    ///
-    /// # Errors
-    /// Fails if the watchdog thread cannot be started.
-    pub fn abandon_on_stall(
+    pub(crate) fn abandon_on_stall(
         &self,
         limit: Duration,
-        callback: impl FnOnce(Duration) + Send + 'static,
+        callback: Box<dyn FnOnce(Duration) + Send>,
     ) -> Result<()> {
         let (queue, mirror, mut callback) = (self.shared.queue.clone(), self.mirror.clone(), Some(callback));
-        self.on_stall(limit, move |since| {
+        let abandon = move |since| {
             if let Some(callback) = callback.take() {
                 queue.abandon();
                 mirror.as_deref().inspect(|mirror| mirror.abandon());
                 callback(since);
             }
-        })
+        };
+        self.on_stall(limit, Box::new(abandon))
     }
 }

@@ -13,13 +13,13 @@ use super::Shared;
 use crate::metadata::audit_log::{Act, Event};
 use crate::recovery::owned;
 use crate::snapshot::SnapshotFault;
-use crate::snapshot::reader::SnapshotReader;
+use crate::snapshot::reader::RawSnapshotReader;
 use crate::sync::lock;
 use crate::types::error::{Error, Observer, Result};
 use crate::types::report::Lost;
-use crate::vfs::{Access, Vfs};
+use crate::vfs::Access;
 
-impl<V: Vfs> Shared<V> {
+impl Shared {
     /// Records a corrupt entry. Returns the loss unless it was known, or the entry is gone by now.
     pub(super) fn record_corrupt(&self, group: GroupId, index: Index) -> Result<Option<Lost>> {
         let Ok(term) = self.source(group, index).map(|source| source.name().0.term) else { return Ok(None) };
@@ -97,7 +97,7 @@ impl<V: Vfs> Shared<V> {
     }
 
     /// Calls [`Shared::recheck`] for as long as the store is open.
-    pub(super) fn corruption_observer(self: &Arc<Self>) -> Observer {
+    pub(crate) fn corruption_observer(self: &Arc<Self>) -> Observer {
         let shared = Arc::downgrade(self);
         Arc::new(move |error| drop(shared.upgrade().inspect(|shared| shared.recheck(error))))
     }
@@ -105,7 +105,7 @@ impl<V: Vfs> Shared<V> {
     /// Reads the data that an error calls corrupt, and records what is. The error alone is no proof: it may concern a copy,
     /// or a file that has been recycled since.
     #[cold]
-    pub(super) fn recheck(&self, error: &Error) {
+    pub(crate) fn recheck(&self, error: &Error) {
         match error {
             Error::Damaged { file, .. } => {
                 parse_name(file).into_iter().for_each(|id| self.recheck_segment(id))
@@ -145,14 +145,14 @@ impl<V: Vfs> Shared<V> {
 
     /// Reads every manifest, and each of its chunks that `suspects` selects or that is missing. Returns whether a current
     /// snapshot is corrupt.
-    pub(super) fn recheck_snapshot_files(&self, suspects: impl Fn(FileName) -> bool) -> bool {
+    pub(crate) fn recheck_snapshot_files(&self, suspects: impl Fn(FileName) -> bool) -> bool {
         let (vfs, identity) = (&self.segments.vfs, &self.segments.shape.identity);
         let snapshots: Vec<_> =
             self.queue.read(|state| owned(state.groups.iter().map(|(id, g)| (*id, &g.state))).collect());
         let is_suspect = |name: FileName| suspects(name) || vfs.open(&name.path(), Access::Read).is_err();
         let mut is_corrupt = false;
         for (group, digest, index) in snapshots {
-            let read = SnapshotReader::open(vfs, identity, digest).and_then(|reader| {
+            let read = RawSnapshotReader::open(vfs, identity, digest).and_then(|reader| {
                 let mut chunks =
                     reader.chunks().iter().filter(|chunk| is_suspect(FileName::Chunk(chunk.hash)));
                 chunks.try_for_each(|chunk| reader.read_chunk(chunk).map(drop))

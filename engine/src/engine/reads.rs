@@ -9,34 +9,27 @@ use std::ops::{ControlFlow, Range};
 use seawall_format::types::{Entry, EntryView, GroupId, Index, LeaderTag, LogId, Position, Term};
 use smallvec::SmallVec;
 
-use super::Engine;
+use super::RawEngine;
 use super::submitted::{Buffers, EntrySource, finder};
 use crate::commit::State;
 use crate::sync::lock;
 use crate::types::error::{Error, Result};
-use crate::vfs::Vfs;
 
 /// The number of entries that are looked up under one acquisition of the lock.
 const ROUND: u64 = 1024;
 
 /// The locations of a range of entries at one instant.
-struct EntryLocations<V: Vfs> {
+struct EntryLocations {
     /// The last record that may have replaced entries of the group.
     cut: Option<Position>,
     /// Runs of adjacent entries, each with the location of its first entry.
-    runs: SmallVec<[(Range<u64>, EntrySource<V>); 1]>,
+    runs: SmallVec<[(Range<u64>, EntrySource); 1]>,
     /// The error for the first entry that was not found, if any.
     end: Result<()>,
 }
 
-impl<V: Vfs> Engine<V> {
-    /// Reads a range of entries, or the longest prefix of it that fits in `max_bytes`, but at least one entry. Each entry
-    /// counts as its payload plus [`Entry::OVERHEAD`], so the limit also bounds the number of empty entries.
-    ///
-    /// # Errors
-    /// [`Error::Compacted`] or [`Error::PastEnd`] for an index outside the log. [`Error::Damaged`] for a corrupt entry,
-    /// which is added to [`Engine::lost`] and blocks its group until it is repaired.
-    pub fn read(&self, group: GroupId, range: Range<Index>, max_bytes: u64) -> Result<Vec<Entry>> {
+impl RawEngine {
+    pub(crate) fn read(&self, group: GroupId, range: Range<Index>, max_bytes: u64) -> Result<Vec<Entry>> {
         let mut entries = Vec::new();
         let compressor = &self.shared.compressor;
         let mut buffers = Buffers::new(&self.shared, &range);
@@ -87,16 +80,11 @@ impl<V: Vfs> Engine<V> {
         Ok(entries)
     }
 
-    /// Calls `each` for the entries of a range until it breaks, reusing one buffer instead of allocating for each entry.
-    /// Entries are looked up 1,024 at a time, so a concurrent truncation or compaction can end the scan with an error.
-    ///
-    /// # Errors
-    /// Like [`Engine::read`]. `each` has then been called for the preceding entries.
-    pub fn scan(
+    pub(crate) fn scan(
         &self,
         group: GroupId,
         range: Range<Index>,
-        mut each: impl FnMut(EntryView<'_>) -> ControlFlow<()>,
+        each: &mut dyn FnMut(EntryView<'_>) -> ControlFlow<()>,
     ) -> Result<()> {
         let compressor = &self.shared.compressor;
         let mut buffers = Buffers::new(&self.shared, &range);
@@ -129,18 +117,16 @@ impl<V: Vfs> Engine<V> {
         Ok(())
     }
 
-    /// Makes [`Engine::read`] and [`Engine::scan`] copy from memory mappings of sealed segments, until this handle is closed.
-    /// That saves two system calls for each random read. Checksums are verified as before.
-    ///
-    /// **If the disk fails a read, or another process truncates a segment, the process is killed by `SIGBUS`**, where it
-    /// would otherwise get an error. Deleted segments are also freed in one step instead of gradually, which can delay an
-    /// fsync on a disk that discards blocks. This has no effect on a mirrored store, or on systems other than Linux.
-    pub fn enable_mapped_reads(&self) {
+    pub(crate) fn enable_mapped_reads(&self) {
         self.shared.segments.cache.allow_mapping();
     }
 
-    /// Like [`Engine::read`], but clamps the range to the entries that the log has. The result may be empty.
-    pub fn read_present(&self, group: GroupId, range: Range<Index>, max_bytes: u64) -> Result<Vec<Entry>> {
+    pub(crate) fn read_present(
+        &self,
+        group: GroupId,
+        range: Range<Index>,
+        max_bytes: u64,
+    ) -> Result<Vec<Entry>> {
         loop {
             let status = self.group(group)?;
             let present = range.start.max(status.first)..range.end.min(status.last.index.next());
@@ -152,7 +138,7 @@ impl<V: Vfs> Engine<V> {
         }
     }
 
-    fn view(&self, state: &State, group: GroupId, range: Range<Index>) -> EntryLocations<V> {
+    fn view(&self, state: &State, group: GroupId, range: Range<Index>) -> EntryLocations {
         let mut find = finder(&self.shared, state, group);
         let cut = state.groups.get(group).map(|line| line.cut);
         let (mut runs, mut at) = (SmallVec::new(), range.start);
@@ -181,8 +167,7 @@ impl<V: Vfs> Engine<V> {
         read
     }
 
-    /// The term of an entry in the log, or of the last compacted entry.
-    pub fn term(&self, group: GroupId, index: Index) -> Result<Term> {
+    pub(crate) fn term(&self, group: GroupId, index: Index) -> Result<Term> {
         let purged = self.shared.queue.read(|state| state.groups.get(group).map(|g| g.state.purged));
         let purged = purged.ok_or(Error::UnknownGroup { group })?;
         if index == purged.index {
@@ -191,8 +176,7 @@ impl<V: Vfs> Engine<V> {
         self.entry_id(group, index).map(|(id, _)| id.term)
     }
 
-    /// The log id and leader tag of an entry. The payload is not read, so this also works if the payload is corrupt.
-    pub fn entry_id(&self, group: GroupId, index: Index) -> Result<(LogId, LeaderTag)> {
+    pub(crate) fn entry_id(&self, group: GroupId, index: Index) -> Result<(LogId, LeaderTag)> {
         Ok(self.shared.source(group, index)?.name())
     }
 }

@@ -22,17 +22,17 @@ use crate::recovery::SegmentDamage;
 use crate::recovery::remnants::remnants;
 use crate::state::index::Location;
 use crate::types::error::{Error, Result};
-use crate::vfs::{Access, Vfs};
+use crate::vfs::{Access, DynFile};
 
 /// A peer's copies of entries, by group and index.
-pub(super) type Offers<'a> = BTreeMap<(GroupId, Index), &'a Entry>;
+pub(crate) type Offers<'a> = BTreeMap<(GroupId, Index), &'a Entry>;
 
 /// Beyond this many corrupt ranges in a segment, one quarantine file holds them all.
 const MAX_COPIES: usize = 16;
 
 /// The outcome of a rebuild.
 #[derive(Default)]
-pub(super) struct Rebuilt {
+pub(crate) struct Rebuilt {
     /// Whether the segment was replaced.
     pub is_replaced: bool,
     /// The corrupt entries that are now intact.
@@ -51,14 +51,14 @@ struct LocalCopies {
     are_needed_elsewhere: bool,
 }
 
-impl<V: Vfs> Shared<V> {
+impl Shared {
     /// Rebuilds a sealed segment if that repairs an entry, or leaves no damage. Reads the whole segment.
-    pub(super) fn rebuild(&self, id: SegmentId, offers: &Offers<'_>, proof: Proof) -> Result<Rebuilt> {
+    pub(crate) fn rebuild(&self, id: SegmentId, offers: &Offers<'_>, proof: Proof) -> Result<Rebuilt> {
         // A rebuild drops stale frames, which may be the only copies of those entries that a crash would leave.
         self.background.keep_newest_entries()?;
         self.segments.restore_name(id, &self.audit_log).inspect_err(|e| self.poison_on(e))?;
         let (mut rebuilt, mut has_written) = (Rebuilt::default(), false);
-        let mut plan = |reader: &SegmentReader<V>, trailer: &Trailer, runs: &[Run]| {
+        let mut plan = |reader: &SegmentReader, trailer: &Trailer, runs: &[Run]| {
             let damage = self.find_damage(reader, trailer)?;
             if damage.ranges.is_empty() {
                 return Ok(None);
@@ -110,7 +110,7 @@ impl<V: Vfs> Shared<V> {
     }
 
     /// Rebuilds a segment from what is intact in it. If that cannot be done now, the damage stays and is not an error.
-    pub(super) fn try_rebuild(&self, id: SegmentId, offers: &Offers<'_>) -> Result<Rebuilt> {
+    pub(crate) fn try_rebuild(&self, id: SegmentId, offers: &Offers<'_>) -> Result<Rebuilt> {
         // Most segments are intact, so look first without the locks, which a slow rewrite may hold.
         let Some(reader) = self.segments.catalog().sealed.get(&id).cloned() else {
             return Ok(Rebuilt::default());
@@ -152,7 +152,7 @@ impl<V: Vfs> Shared<V> {
     /// Whether the members of a mirror have different bytes in a segment.
     pub(super) fn do_copies_differ(&self, id: SegmentId) -> bool {
         let Some(reader) = self.segments.catalog().sealed.get(&id).cloned() else { return false };
-        let hash = |file: &V::File| {
+        let hash = |file: &DynFile| {
             let mut window = Window::up_to(file, self.segments.shape.longest()).ok()?;
             window.get(0, usize::MAX).ok().map(blake3::hash)
         };
@@ -160,14 +160,14 @@ impl<V: Vfs> Shared<V> {
         matches!(hashes[..], [first, second] if first != second)
     }
 
-    fn find_damage(&self, reader: &SegmentReader<V>, trailer: &Trailer) -> Result<SegmentDamage> {
-        SegmentDamage::find::<V>(&*reader.file()?, trailer, &self.segments.shape, reader.cached.checksums())
+    fn find_damage(&self, reader: &SegmentReader, trailer: &Trailer) -> Result<SegmentDamage> {
+        SegmentDamage::find(&*reader.file()?, trailer, &self.segments.shape, reader.cached.checksums())
     }
 
     /// Finds the entries in a damaged segment's frames, also beyond the reach of a scan.
     fn local_copies(
         &self,
-        reader: &SegmentReader<V>,
+        reader: &SegmentReader,
         trailer: &Trailer,
         damage: &SegmentDamage,
     ) -> Result<LocalCopies> {
@@ -201,7 +201,7 @@ impl<V: Vfs> Shared<V> {
     /// Finds a substitute for each live entry that cannot be read: a local copy first, then an offer.
     fn substitutes(
         &self,
-        reader: &SegmentReader<V>,
+        reader: &SegmentReader,
         runs: &[Run],
         damage: &SegmentDamage,
         local: &LocalCopies,
@@ -256,7 +256,7 @@ impl<V: Vfs> Shared<V> {
     /// caller has compared, identify it: that is Raft's Log Matching property.
     fn verify_offer(
         &self,
-        reader: &SegmentReader<V>,
+        reader: &SegmentReader,
         name: Name,
         checksum: u32,
         offer: &Entry,
@@ -281,7 +281,7 @@ impl<V: Vfs> Shared<V> {
     }
 
     /// Quarantines a lost segment that was moved back into a mirror member which reads do not use.
-    fn keep_returned_copies(&self, reader: &SegmentReader<V>, trailer: &Trailer) -> Result<()> {
+    fn keep_returned_copies(&self, reader: &SegmentReader, trailer: &Trailer) -> Result<()> {
         if trailer.lost == 0 {
             return Ok(());
         }
@@ -297,7 +297,7 @@ impl<V: Vfs> Shared<V> {
     /// Quarantines the ranges and writes the audit events. Returns the quarantine files.
     fn record_rebuild<'a>(
         &self,
-        reader: &SegmentReader<V>,
+        reader: &SegmentReader,
         mut ranges: Vec<Range<u64>>,
         has_other_entries: bool,
         from_peer: impl Iterator<Item = &'a (GroupId, Index)>,

@@ -2,32 +2,20 @@
 
 use seawall_format::types::GroupId;
 
-use super::Engine;
+use super::RawEngine;
 use crate::commit::State;
 use crate::metadata::identity::Feature;
 use crate::state::submit::WriteBatch;
 use crate::types::error::{Error, Result};
-use crate::vfs::Vfs;
 
-impl<V: Vfs> Engine<V> {
-    /// The value of an [application record](WriteBatch::put_record), including writes that are not durable yet.
-    ///
-    /// # Errors
-    /// [`Error::UnknownGroup`].
-    pub fn record(&self, group: GroupId, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>> {
-        let key = key.as_ref();
+impl RawEngine {
+    pub(crate) fn record(&self, group: GroupId, key: &[u8]) -> Result<Option<Vec<u8>>> {
         let find = |state: &State| Some(state.groups.get(group)?.state.records.get(key).cloned());
         let value = self.shared.queue.read(find).ok_or(Error::UnknownGroup { group })?;
         Ok(value.map(|value| value.to_vec()))
     }
 
-    /// The keys and values of the [application records](WriteBatch::put_record) whose keys start with `prefix`, in
-    /// ascending order of key. They are read at one instant, and include writes that are not durable yet.
-    ///
-    /// # Errors
-    /// [`Error::UnknownGroup`].
-    pub fn records(&self, group: GroupId, prefix: impl AsRef<[u8]>) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
-        let prefix = prefix.as_ref();
+    pub(crate) fn records(&self, group: GroupId, prefix: &[u8]) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
         let find = |state: &State| {
             let found = state.groups.get(group)?.state.records.with_prefix(prefix);
             Some(found.map(|(key, value)| (key.to_vec(), value.to_vec())).collect())

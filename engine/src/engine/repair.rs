@@ -9,7 +9,7 @@ use seawall_format::types::{Digest, Entry, GroupId, SegmentId, SnapshotOwner};
 
 use super::rebuild::Offers;
 use super::submitted::EntrySource;
-use super::{Engine, Shared};
+use super::{RawEngine, Shared};
 use crate::log::repair::{Need, Patch, Proof, Tables};
 use crate::metadata::audit_log::{Act, Event};
 use crate::metadata::quarantine;
@@ -20,7 +20,7 @@ use crate::state::index::Location;
 use crate::sync::lock;
 use crate::types::error::{Error, Result};
 use crate::types::report::{Lost, RecoveryReport, Repair};
-use crate::vfs::{Access, Vfs};
+use crate::vfs::Access;
 
 /// The corrupt entries among those that were offered.
 #[derive(Default)]
@@ -35,30 +35,17 @@ struct RepairPlan<'a> {
     refusal: Option<Error>,
 }
 
-impl<V: Vfs> Engine<V> {
-    /// Replaces a corrupt entry with a peer's copy. Returns `false` if the stored entry is intact. Durable on return.
-    ///
-    /// The copy is accepted only if its identity and checksum are those of the acknowledged entry. If the entry's frame was
-    /// destroyed, the checksum is lost, and Raft's Log Matching property identifies the copy by its index, term and leader.
-    /// **The peer must be trusted**: the checksum is a CRC-32, which detects accidents but is easy to forge. If peers may
-    /// lie, verify the entry yourself or install a snapshot.
-    ///
-    /// The corrupt bytes are kept in `quarantine/`. The entry's whole segment is copied, so repair several entries in one
-    /// call of [`Engine::repair_range`] or [`Engine::repair_all`]. Other groups keep writing meanwhile. With its last corrupt
-    /// entry, the segment loses all its other damage.
-    pub fn repair(&self, group: GroupId, entry: &Entry) -> Result<bool> {
-        self.repair_all([(group, entry)]).map(|repaired| repaired > 0)
+impl RawEngine {
+    pub(crate) fn repair(&self, group: GroupId, entry: &Entry) -> Result<bool> {
+        self.repair_all(&[(group, entry)]).map(|repaired| repaired > 0)
     }
 
-    /// As [`Engine::repair_all`], for entries of one group.
-    pub fn repair_range(&self, group: GroupId, entries: &[Entry]) -> Result<u64> {
-        self.repair_all(entries.iter().map(|entry| (group, entry)))
+    pub(crate) fn repair_range(&self, group: GroupId, entries: &[Entry]) -> Result<u64> {
+        self.repair_all(&Vec::from_iter(entries.iter().map(|entry| (group, entry))))
     }
 
-    /// As [`Engine::repair`] for each entry, but copies each affected segment only once. Returns how many entries were
-    /// corrupt. If an entry is refused, those before it are still repaired.
-    pub fn repair_all<'a>(&self, entries: impl IntoIterator<Item = (GroupId, &'a Entry)>) -> Result<u64> {
-        self.repair_with(&Vec::from_iter(entries), Proof::Checksum)
+    pub(crate) fn repair_all(&self, entries: &[(GroupId, &Entry)]) -> Result<u64> {
+        self.repair_with(entries, Proof::Checksum)
     }
 
     pub(crate) fn repair_with(&self, entries: &[(GroupId, &Entry)], proof: Proof) -> Result<u64> {
@@ -120,12 +107,7 @@ impl<V: Vfs> Engine<V> {
         }
     }
 
-    /// Repairs what needs no peer, and returns what is still [lost](Engine::lost). Durable on return.
-    ///
-    /// A corrupt entry is taken from a duplicate frame or the frame that a recovery copied, or is found without a corrupt
-    /// entry table. If that fails and an intact snapshot covers the entry, **the log is compacted** up to it.
-    /// Call this while the group's Raft instance is stopped.
-    pub fn repair_locally(&self) -> Result<Vec<Lost>> {
+    pub(crate) fn repair_locally(&self) -> Result<Vec<Lost>> {
         let mut segments = BTreeSet::new();
         for lost in self.lost() {
             let Lost::Entries { group, from, to, .. } = lost else { continue };
@@ -164,7 +146,7 @@ impl<V: Vfs> Engine<V> {
         };
         let Some(upto) = status.lost.iter().filter_map(covered).max() else { return Ok(()) };
         if snapshot.owner == SnapshotOwner::Owned {
-            let read_all = |reader: crate::SnapshotReader<V>| {
+            let read_all = |reader: crate::snapshot::reader::RawSnapshotReader| {
                 reader
                     .chunks()
                     .iter()
@@ -224,15 +206,7 @@ impl<V: Vfs> Engine<V> {
         RepairPlan { refusal: examined.err(), ..plan }
     }
 
-    /// Replaces a corrupt or missing chunk of a group's snapshot with a peer's copy, as [`SnapshotReader::read_chunk`]
-    /// returns it. Returns `false` if the stored chunk is intact. Durable on return.
-    ///
-    /// [`SnapshotReader::damaged_chunks`] lists what to fetch. The copy is accepted only if the manifest lists its hash.
-    /// The corrupt file is kept in `quarantine/`. A lost manifest cannot be repaired this way: install a snapshot.
-    ///
-    /// [`SnapshotReader::damaged_chunks`]: crate::SnapshotReader::damaged_chunks
-    /// [`SnapshotReader::read_chunk`]: crate::SnapshotReader::read_chunk
-    pub fn repair_chunk(&self, group: GroupId, raw: &[u8]) -> Result<bool> {
+    pub(crate) fn repair_chunk(&self, group: GroupId, raw: &[u8]) -> Result<bool> {
         let repaired =
             self.restore_chunk(group, raw).and_then(|done| self.shared.recheck_snapshots().map(|()| done));
         repaired.inspect_err(|e| self.shared.poison_on(e))
@@ -265,7 +239,7 @@ impl<V: Vfs> Engine<V> {
     }
 }
 
-impl<V: Vfs> Shared<V> {
+impl Shared {
     /// Unblocks the groups whose snapshots are intact again. Chunks are shared, so any snapshot that is written or
     /// received may have replaced the corrupt file of another.
     pub(super) fn recheck_snapshots(&self) -> Result<()> {
@@ -290,7 +264,7 @@ impl<V: Vfs> Shared<V> {
     }
 
     /// As [`Shared::recheck_snapshots`], after a call that has succeeded whatever this finds.
-    pub(super) fn try_recheck_snapshots(&self) {
+    pub(crate) fn try_recheck_snapshots(&self) {
         if let Err(e) = self.recheck_snapshots() {
             tracing::warn!(%e, "corrupt snapshots were not checked again");
         }

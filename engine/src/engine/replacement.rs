@@ -11,13 +11,12 @@ use std::time::Duration;
 use memchr::memmem::Finder;
 use seawall_format::types::{Entry, GroupId, Identity, Vote, VoteKey};
 
-use super::Engine;
+use super::RawEngine;
 use super::rebuild::Offers;
-use crate::commit::Ticket;
+use crate::commit::RawTicket;
 use crate::state::submit::{Op, SubmittedGroups, WriteBatch};
 use crate::sync::{Mutex, lock};
 use crate::types::error::{Error, Result};
-use crate::vfs::Vfs;
 
 pub(super) type Replacement = Mutex<Attempt>;
 
@@ -37,38 +36,8 @@ impl Default for Attempt {
     }
 }
 
-impl<V: Vfs> Engine<V> {
-    /// The token that the cluster must commit next before a group of a [replacement](crate::CreateOptions::replacement) can
-    /// rejoin. Returns `None` once the group has rejoined. Do not start its Raft instance before that. A token is valid
-    /// only for this handle.
-    ///
-    /// Propose any command that contains these ASCII bytes unchanged, pass the committed entries to [`Engine::catch_up`],
-    /// and call this again. No entry from before the loss can contain a token, so a quorum that commits one has superseded
-    /// all votes and acknowledgements of the lost store. Two tokens are needed: `docs/design/recovery.md` explains why.
-    /// The idea is the nonce in Liskov and Cowling, "Viewstamped Replication Revisited", 2012, section 4.3.
-    ///
-    /// ```
-    /// # use seawall::{CreateOptions, Engine, Entry, GroupId, Options, Vote};
-    /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let (dir, group) = (tempfile::tempdir()?, GroupId(1));
-    /// # let usual = CreateOptions { segment_bytes: 1 << 20, ..CreateOptions::new(1, 1) };
-    /// # let commit_at_peers = |token: String, from: seawall::Index| [Entry::command(from.0, 3, token.into_bytes())];
-    /// Engine::create(&dir, &CreateOptions { replacement: true, ..usual })?;
-    /// let (engine, _) = Engine::open(&dir, Options::default())?;
-    /// engine.create_group(group)?;
-    /// assert!(engine.save_vote(group, Vote::new(4, 0, [])).is_err());
-    ///
-    /// while let Some(token) = engine.rejoin_token(group)? {
-    ///     let committed = commit_at_peers(token, engine.group(group)?.last.index.next());
-    ///     engine.catch_up(group, &committed, |entry| Vote::new(entry.id.term.0, 0, []))?;
-    /// }
-    /// engine.save_vote(group, Vote::new(4, 0, []))?;
-    /// # Ok(()) }
-    /// ```
-    ///
-    /// # Errors
-    /// [`Error::UnknownGroup`].
-    pub fn rejoin_token(&self, group: GroupId) -> Result<Option<String>> {
+impl RawEngine {
+    pub(crate) fn rejoin_token(&self, group: GroupId) -> Result<Option<String>> {
         let Some((attempt, [first, second])) = self.tokens(group)? else { return Ok(None) };
         failpoint!(OneToken, return Ok(Some(second)));
         Ok(Some(if lock(attempt).seen.contains(&first) { second } else { first }))
@@ -84,31 +53,12 @@ impl<V: Vfs> Engine<V> {
         Ok(Some((attempt, [1, 2].map(token))))
     }
 
-    /// Appends a peer's entries to a recovering group. The peer must know that they are **committed**. Durable on return.
-    /// If the peer has compacted its log, install its snapshot first.
-    ///
-    /// The group rejoins at the entry that contains its last [token](Engine::rejoin_token). `vote` must return the vote
-    /// under which that entry was written. Later entries are ignored, as are all entries for a group that is not
-    /// recovering.
-    ///
-    /// # Errors
-    /// Like [`Engine::append`], and [`Error::StaleVote`] if the vote is below the entry's term. Some of the entries may
-    /// have been stored: resume after [`GroupStatus::last`](crate::GroupStatus::last), as after a crash.
-    pub fn catch_up(&self, group: GroupId, committed: &[Entry], vote: impl Fn(&Entry) -> Vote) -> Result<()> {
-        self.catch_up_encoded(group, committed, |at| &committed[at].data, vote)
-    }
-
-    /// Like [`Engine::catch_up`], for entries whose payloads are compressed or encrypted. Tokens are searched in
-    /// `plain(i)`, which is the decoded content of `committed[i]`.
-    ///
-    /// # Errors
-    /// As [`Engine::catch_up`].
-    pub fn catch_up_encoded<'a>(
+    pub(crate) fn catch_up_encoded<'a>(
         &self,
         group: GroupId,
         committed: &[Entry],
-        plain: impl Fn(usize) -> &'a [u8],
-        vote: impl Fn(&Entry) -> Vote,
+        plain: &dyn Fn(usize) -> &'a [u8],
+        vote: &dyn Fn(&Entry) -> Vote,
     ) -> Result<()> {
         self.submit_catch_up(group, committed, plain, vote)?
             .map_or(Ok(()), |ticket| self.await_durable(&ticket))
@@ -119,9 +69,9 @@ impl<V: Vfs> Engine<V> {
         &self,
         group: GroupId,
         committed: &[Entry],
-        plain: impl Fn(usize) -> &'a [u8],
-        vote: impl Fn(&Entry) -> Vote,
-    ) -> Result<Option<Ticket<V>>> {
+        plain: &dyn Fn(usize) -> &'a [u8],
+        vote: &dyn Fn(&Entry) -> Vote,
+    ) -> Result<Option<RawTicket>> {
         // Read this before the tokens, which prove nothing about a group that is recreated afterwards.
         let incarnation = self.group(group)?.incarnation;
         let Some((attempt, [first, second])) = self.tokens(group)? else { return Ok(None) };
@@ -165,16 +115,17 @@ impl<V: Vfs> Engine<V> {
         Ok(Some(ticket))
     }
 
-    /// For an application without a supervisor, which would learn from the peers whether a group is new.
-    ///
-    /// Creates a group of which this node has never been a member, and which therefore needs no recovery. Durable on
-    /// return. In a [replacement](crate::CreateOptions::replacement), the group is usable at once and starts with an empty
-    /// vote of term 0 and rank 0. In any other store, this is the same as [`Engine::create_group`].
-    ///
-    /// # Errors
-    /// [`Error::GroupExists`], even if the existing group is recovering, or any error of a write.
-    pub fn create_new_group(&self, group: GroupId) -> Result<()> {
+    pub(crate) fn create_new_group(&self, group: GroupId) -> Result<()> {
         self.commit_batch(self.new_group_batch(group))
+    }
+
+    pub(crate) fn skip_catch_up(&self, group: GroupId) -> Result<()> {
+        if !self.group(group)?.recovering {
+            return Ok(());
+        }
+        let mut batch = WriteBatch::new();
+        batch.push(group, Op::Vouch).vote(group, Vote::new(0, 0, []));
+        self.commit_batch(batch)
     }
 
     pub(crate) fn new_group_batch(&self, group: GroupId) -> WriteBatch {

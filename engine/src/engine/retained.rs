@@ -6,17 +6,16 @@ use std::ops::RangeInclusive;
 use seawall_format::record::{Item, Name};
 use seawall_format::types::{Entry, GroupId, Index};
 
-use super::Engine;
+use super::RawEngine;
 use crate::log::window::Window;
 use crate::recovery::remnants::remnants;
 use crate::types::error::{Error, Result};
-use crate::vfs::Vfs;
 
 fn has_index(item: &Item, index: Index) -> bool {
     (item.name.id.index..item.end()).contains(&index)
 }
 
-impl<V: Vfs> Engine<V> {
+impl RawEngine {
     /// The retained runs of entries that continue the log. There are none once the catch-up has replaced one of them.
     fn retained_suffix(&self, group: GroupId) -> Vec<Item> {
         let mut items = self.shared.segments.catalog().retained.of(group).to_vec();

@@ -7,13 +7,12 @@ use std::time::Duration;
 use seawall_format::types::{GroupId, Index, SegmentId};
 
 use super::rebuild::Offers;
-use super::{Engine, Shared};
+use super::{RawEngine, Shared};
 use crate::commit::State;
 use crate::recovery::has_damaged_frames;
 use crate::sync::lock;
 use crate::types::error::{Error, Result};
 use crate::types::report::Lost;
-use crate::vfs::Vfs;
 
 /// The progress of a scrub pass: the remaining groups in reverse order, and the next index in the current group.
 /// The structure of the segments comes before the entries of all groups, and the snapshots come after them.
@@ -27,7 +26,7 @@ pub(super) struct Scrub {
     next_chunk: usize,
 }
 
-/// The result of one call of [`Engine::scrub`].
+/// The result of one call of [`Engine::scrub`](crate::Engine::scrub).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Scrubbed {
     /// Bytes of entries and snapshot chunks that passed verification.
@@ -40,27 +39,16 @@ pub struct Scrubbed {
     pub wrapped: bool,
 }
 
-impl<V: Vfs> Engine<V> {
-    /// The acknowledged data that is corrupt or missing, as found by recovery, a scrub or a read. Empty for a healthy
-    /// store.
-    #[must_use]
-    pub fn lost(&self) -> Vec<Lost> {
+impl RawEngine {
+    pub(crate) fn lost(&self) -> Vec<Lost> {
         self.shared.queue.read(|state| state.losses.all().iter().cloned().collect())
     }
 
-    /// Verifies the checksums of about `max_bytes` of entries and snapshots, continuing where the previous call stopped.
-    ///
-    /// Corruption is added to [`Engine::lost`] and to the audit log, and blocks its group. Call this as often as the
-    /// disk can afford. It reads through the page cache: cached bytes are read from the disk again only if they fail
-    /// verification.
-    ///
-    /// A pass begins with the frames and footers of the sealed segments, and rebuilds each segment whose damage needs no
-    /// peer. A segment is read in one call, which may therefore exceed `max_bytes` by its size.
-    pub fn scrub(&self, max_bytes: u64) -> Result<Scrubbed> {
+    pub(crate) fn scrub(&self, max_bytes: u64) -> Result<Scrubbed> {
         self.shared.scrub(max_bytes).map(|(done, _)| done)
     }
 
-    pub(super) fn scrub_in_background(&self, bytes_per_second: u64, rest_per_group: Duration) -> Result<()> {
+    pub(crate) fn scrub_in_background(&self, bytes_per_second: u64, rest_per_group: Duration) -> Result<()> {
         if self.is_scrubbed.swap(true, Ordering::Relaxed) {
             return Ok(());
         }
@@ -76,7 +64,7 @@ impl<V: Vfs> Engine<V> {
     }
 }
 
-impl<V: Vfs> Shared<V> {
+impl Shared {
     /// Also returns the bytes that were read to check the structure of segments.
     fn scrub(self: &Arc<Self>, mut max_bytes: u64) -> Result<(Scrubbed, u64)> {
         let (mut done, mut segment_bytes) = (Scrubbed::default(), 0);
@@ -138,7 +126,7 @@ impl<V: Vfs> Shared<V> {
         };
         let reader = catalog.reader.clone();
         drop(catalog);
-        let is_damaged = has_damaged_frames::<V>(&*reader.file()?, written, reader.cached.checksums());
+        let is_damaged = has_damaged_frames(&*reader.file()?, written, reader.cached.checksums());
         let is_active = self.segments.catalog().active == written.header.segment;
         if is_active && is_damaged.map_err(Error::io("read", &reader.path))? {
             tracing::warn!(path = reader.path, "sealing the active segment, because a frame is damaged");

@@ -21,18 +21,18 @@ use crate::sync::{Mutex, Process, unwound};
 use crate::types::error::{Error, Result};
 use crate::types::options::Options;
 use crate::types::report::Lost;
-use crate::vfs::Vfs;
+use crate::vfs::DynFile;
 
 /// Owned by the engine. Snapshot readers and the mirror's thread hold weak references to it.
-pub(super) struct Shared<V: Vfs> {
-    pub(super) queue: Arc<CommitQueue<V>>,
-    pub(super) background: Arc<Background<V>>,
-    pub(super) segments: Arc<Segments<V>>,
-    pub(super) audit_log: Arc<AuditLog<V>>,
-    pub(super) options: Options,
+pub(crate) struct Shared {
+    pub(crate) queue: Arc<CommitQueue>,
+    pub(crate) background: Arc<Background>,
+    pub(crate) segments: Arc<Segments>,
+    pub(crate) audit_log: Arc<AuditLog>,
+    pub(crate) options: Options,
     /// The capacity of the longest segment that this store may have.
     pub(super) space: Space,
-    pub(super) snapshots: Arc<Mutex<ChunkUse>>,
+    pub(crate) snapshots: Arc<Mutex<ChunkUse>>,
     /// Chunks that a read found corrupt, and that have not been verified since.
     pub(super) suspect_chunks: Mutex<BTreeSet<Digest>>,
     /// Corrupt entries that a read has found and the next scrub has yet to report.
@@ -42,18 +42,18 @@ pub(super) struct Shared<V: Vfs> {
     /// Whether a group of the store has had a supervisor.
     pub(super) is_supervised: std::sync::atomic::AtomicBool,
     pub(super) process: Process,
-    pub(super) store_lock: Arc<StoreLock<V>>,
-    pub(super) compressor: Compressor,
+    pub(super) store_lock: Arc<StoreLock>,
+    pub(crate) compressor: Compressor,
 }
 
-impl<V: Vfs> Shared<V> {
+impl Shared {
     pub(super) fn start(
-        log: Log<V>,
+        log: Log,
         options: Options,
         space: Space,
         losses: Losses,
         (mut snapshots, suspect_chunks): (ChunkUse, BTreeSet<Digest>),
-        locked: V::File,
+        locked: DynFile,
         dictionary: Option<Dictionary>,
     ) -> Result<Arc<Self>> {
         let (segments, audit_log) = (log.segments.clone(), log.audit_log.clone());
@@ -107,7 +107,7 @@ impl<V: Vfs> Shared<V> {
     }
 
     /// Seals the active segment, first preallocating what the queued frames need. Returns the last sealed position.
-    pub(super) fn seal(&self) -> Result<Position> {
+    pub(crate) fn seal(&self) -> Result<Position> {
         loop {
             let request = match self.queue.try_seal(Rotation::UnlessEmpty)? {
                 ControlFlow::Break(sealed) => return Ok(sealed),
@@ -121,7 +121,7 @@ impl<V: Vfs> Shared<V> {
         self.queue.check_writable()
     }
 
-    pub(super) fn poison_on(&self, error: &Error) {
+    pub(crate) fn poison_on(&self, error: &Error) {
         self.queue.poison_on(error);
     }
 }

@@ -12,22 +12,21 @@ use seawall_format::types::{Digest, GroupId, Incarnation, LogId, Outcome, Snapsh
 use crate::metadata::audit_log::{Act, AuditLog, Event};
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::snapshot::builder::SnapshotBuilder;
-use crate::snapshot::reader::SnapshotReader;
+use crate::snapshot::reader::RawSnapshotReader;
 use crate::snapshot::usage::RepairAudit;
 use crate::snapshot::{SnapshotFault, SnapshotIo, SnapshotSpec, collect};
 use crate::state::submit::SubmittedGroup;
 use crate::state::submit::{Op, WriteBatch};
 use crate::sync::lock;
 use crate::types::error::{Error, OverloadReason, Result};
-use crate::vfs::Vfs;
 
 use super::throttle::Stopwatch;
-use super::{Engine, Shared};
+use super::{RawEngine, Shared};
 
-/// Streams a snapshot to disk, chunk by chunk, through [`io::Write`]. Created by [`Engine::snapshot_writer`].
-pub struct SnapshotWriter<'a, V: Vfs> {
-    engine: &'a Engine<V>,
-    builder: SnapshotBuilder<V>,
+/// The implementation of [`SnapshotWriter`](crate::SnapshotWriter), which documents its methods.
+pub(crate) struct RawSnapshotWriter<'a> {
+    engine: &'a RawEngine,
+    builder: SnapshotBuilder,
     group: GroupId,
     /// The group may be removed and created again before the snapshot is finished.
     incarnation: Incarnation,
@@ -62,14 +61,8 @@ impl Drop for WriterSlot {
     }
 }
 
-impl<V: Vfs> SnapshotWriter<'_, V> {
-    /// Copies everything from `reader` into the snapshot, and returns the number of bytes. This is faster than
-    /// [`io::copy`], because the worker threads take turns reading, and each compresses the chunk that it has read.
-    ///
-    /// # Errors
-    /// Any error of `write` or of the reader. After a reader's error, `flush` succeeds and the snapshot has the bytes read
-    /// so far.
-    pub fn read_from(&mut self, reader: impl io::Read + Send) -> io::Result<u64> {
+impl RawSnapshotWriter<'_> {
+    pub(crate) fn read_from(&mut self, reader: &mut (dyn io::Read + Send)) -> io::Result<u64> {
         let read = self.builder.read_from(reader);
         // The reader may be another snapshot's reader. Its errors must not poison this store.
         read.inspect_err(|e| {
@@ -79,9 +72,7 @@ impl<V: Vfs> SnapshotWriter<'_, V> {
         })
     }
 
-    /// Publishes a snapshot of the local state machine. Its log id must be that of an entry in the log. The snapshot is
-    /// durable on return, and the log can then be compacted up to it.
-    pub fn publish(self) -> Result<SnapshotPointer> {
+    pub(crate) fn publish(self) -> Result<SnapshotPointer> {
         let (watch, bytes) = (self.place.1, self.builder.len());
         let pointer = self.finish(Op::Snapshot)?;
         metrics::histogram!("seawall_publish_seconds").record(watch.elapsed());
@@ -89,9 +80,7 @@ impl<V: Vfs> SnapshotWriter<'_, V> {
         Ok(pointer)
     }
 
-    /// Installs a snapshot from a leader, and updates the log in the same atomic step. Durable on return. If the log has
-    /// the snapshot's last entry, later entries are kept. Otherwise the log is emptied, and continues after the snapshot.
-    pub fn install(self) -> Result<SnapshotPointer> {
+    pub(crate) fn install(self) -> Result<SnapshotPointer> {
         let _span = tracing::info_span!("install", group = self.group.0, index = self.id.index.0).entered();
         let (watch, bytes) = (Stopwatch::start(), self.builder.len());
         count_install(self.finish(Op::Install), watch, bytes)
@@ -108,7 +97,7 @@ impl<V: Vfs> SnapshotWriter<'_, V> {
     }
 }
 
-impl<V: Vfs> RepairAudit for Weak<AuditLog<V>> {
+impl RepairAudit for Weak<AuditLog> {
     fn before_repair(&self, path: &str) -> io::Result<()> {
         let event = Event::new(Act::Mended, format!("{path}: from a new snapshot"), 0..0);
         self.upgrade().ok_or(Error::Closed).and_then(|log| log.note(event)).map_err(io::Error::other)
@@ -138,14 +127,14 @@ pub(super) fn count_failure(error: &Error) {
     metrics::counter!("snapshot_install_failures", "reason" => reason).increment(1);
 }
 
-impl<V: Vfs> Shared<V> {
+impl Shared {
     fn pointer(&self, group: GroupId) -> Result<(Option<SnapshotPointer>, Incarnation)> {
         let of = |g: &SubmittedGroup| (g.state.snapshot.map(|(_, pointer)| pointer), g.state.incarnation);
         self.queue.read(|state| state.groups.get(group).map(of)).ok_or(Error::UnknownGroup { group })
     }
 
     /// A reader that records the corruption that it finds.
-    pub(super) fn snapshot_reader(self: &Arc<Self>, group: GroupId) -> Result<SnapshotReader<V>> {
+    pub(super) fn snapshot_reader(self: &Arc<Self>, group: GroupId) -> Result<RawSnapshotReader> {
         loop {
             let digest = self.pointer(group)?.0.map(|pointer| pointer.digest).unwrap_or(Digest([0; 32]));
             let shared = Arc::downgrade(self);
@@ -165,29 +154,24 @@ impl<V: Vfs> Shared<V> {
     }
 
     /// A reader that records no corruption.
-    pub(super) fn open_snapshot(&self, group: GroupId) -> Result<SnapshotReader<V>> {
+    pub(super) fn open_snapshot(&self, group: GroupId) -> Result<RawSnapshotReader> {
         let (pointer, incarnation) = self.pointer(group)?;
         let pointer =
             pointer.filter(|p| p.owner == SnapshotOwner::Owned).ok_or(Error::NoSnapshot { group })?;
         let (vfs, identity) = (&self.segments.vfs, &self.segments.shape.identity);
-        let reader = SnapshotReader::open_pinned(vfs, identity, pointer.digest, &self.snapshots)?;
+        let reader = RawSnapshotReader::open_pinned(vfs, identity, pointer.digest, &self.snapshots)?;
         reader.check_incarnation(incarnation)?;
         Ok(reader)
     }
 }
 
-impl<V: Vfs> Engine<V> {
-    /// Starts a snapshot of a group whose last included entry is `id`. It has no effect until it is published or installed,
-    /// which fails with [`Error::StaleHandle`] if the group was removed and created again meanwhile.
-    ///
-    /// # Errors
-    /// [`Error::Overloaded`] if 64 writers are unfinished. (Only the first four get worker threads.)
-    pub fn snapshot_writer(
+impl RawEngine {
+    pub(crate) fn snapshot_writer(
         &self,
         group: GroupId,
         id: LogId,
         membership: &[u8],
-    ) -> Result<SnapshotWriter<'_, V>> {
+    ) -> Result<RawSnapshotWriter<'_>> {
         let incarnation = self.group(group)?.incarnation;
         let (place, threads) = WriterSlot::take(&self.writers)?;
         self.try_end_stale_offers();
@@ -199,17 +183,14 @@ impl<V: Vfs> Engine<V> {
         let builder = SnapshotBuilder::new(vfs, spec, options.zstd_level, options.chunk_bytes, known);
         let builder = builder.map_err(Error::io("start", SNAPSHOTS))?;
         let builder = builder.on_threads(if threads { options.packing_threads() } else { 0 });
-        Ok(SnapshotWriter { engine: self, builder, group, incarnation, id, place })
+        Ok(RawSnapshotWriter { engine: self, builder, group, incarnation, id, place })
     }
 
-    /// The pointer to a group's snapshot.
-    pub fn snapshot(&self, group: GroupId) -> Result<Option<SnapshotPointer>> {
+    pub(crate) fn snapshot(&self, group: GroupId) -> Result<Option<SnapshotPointer>> {
         Ok(self.group(group)?.snapshot)
     }
 
-    /// A reader of a group's owned snapshot. It keeps returning that snapshot, even if the snapshot is replaced or the
-    /// group removed meanwhile. Corruption that it finds is added to [`Engine::lost`] and blocks the group.
-    pub fn snapshot_reader(&self, group: GroupId) -> Result<SnapshotReader<V>> {
+    pub(crate) fn snapshot_reader(&self, group: GroupId) -> Result<RawSnapshotReader> {
         self.shared.snapshot_reader(group)
     }
 
@@ -281,7 +262,7 @@ impl<V: Vfs> Engine<V> {
     }
 }
 
-impl<V: Vfs> std::io::Write for SnapshotWriter<'_, V> {
+impl std::io::Write for RawSnapshotWriter<'_> {
     fn write(&mut self, buf: &[u8]) -> std::io::Result<usize> {
         self.builder.write(buf).inspect_err(|e| self.engine.doubt(e))
     }
@@ -295,7 +276,7 @@ impl<V: Vfs> std::io::Write for SnapshotWriter<'_, V> {
 mod tests {
     use super::*;
     use crate::vfs::mem::MemVfs;
-    use crate::{CreateOptions, Index, Lost, Options, Store};
+    use crate::{CreateOptions, Engine, Index, Lost, Options, Store};
 
     /// An earlier release could store such a pointer.
     #[test]
@@ -305,9 +286,11 @@ mod tests {
         let open = || Engine::open_in(vfs.clone(), Options::default()).unwrap().0;
         let engine = open();
         engine.create_group(group).unwrap();
-        let stale = engine.snapshot_writer(group, id, b"").unwrap();
+        let stale = engine.raw.snapshot_writer(group, id, b"").unwrap();
         engine.remove_group(group).and_then(|()| engine.create_group(group)).unwrap();
-        SnapshotWriter { incarnation: engine.group(group).unwrap().incarnation, ..stale }.install().unwrap();
+        RawSnapshotWriter { incarnation: engine.group(group).unwrap().incarnation, ..stale }
+            .install()
+            .unwrap();
         engine.close().unwrap();
 
         let lost = [Lost::SnapshotPointer { group, index: Index(5) }];

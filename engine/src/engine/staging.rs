@@ -9,13 +9,13 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use seawall_format::types::Epoch;
 
-use super::Engine;
-use crate::inspect::Store;
+use super::RawEngine;
+use crate::inspect::RawStore;
 use crate::metadata::{audit_log, identity};
 use crate::recovery::{self, Conditions, Examined};
 use crate::types::error::{Error, Result};
 use crate::types::options::Options;
-use crate::vfs::os::OsVfs;
+use crate::vfs::DynVfs;
 
 struct Migration {
     source: PathBuf,
@@ -47,23 +47,23 @@ impl Staging {
 
     /// If the source has cut a write that may have been acknowledged, makes the closed copy wait for its peers as the source would.
     pub fn inherit_cut(source: &Path, copy: &Path) -> Result<()> {
-        if !audit_log::has_unconfirmed_cut(&Store::evidence(source)?) {
+        if !audit_log::has_unconfirmed_cut(&RawStore::evidence(&DynVfs::at(source))?) {
             return Ok(());
         }
-        let (engine, _) = Engine::open(copy, Options::default())?;
+        let (engine, _) = RawEngine::open_in(DynVfs::at(copy), &Options::default())?;
         engine.record_possible_cut()?;
         engine.close()
     }
 
-    pub(super) fn contains(dir: &Path) -> bool {
+    pub(crate) fn contains(dir: &Path) -> bool {
         directories().keys().any(|staging| dir.starts_with(staging))
     }
 
-    pub(super) fn is_source(dir: &Path) -> bool {
+    pub(crate) fn is_source(dir: &Path) -> bool {
         directories().values().any(|it| dir.starts_with(&it.source))
     }
 
-    pub(super) fn forbid_records(dir: &Path) {
+    pub(crate) fn forbid_records(dir: &Path) {
         for (staging, migration) in directories().iter_mut() {
             migration.allows_records &= !dir.starts_with(staging);
         }
@@ -74,13 +74,13 @@ impl Staging {
     }
 
     /// Whether a store that is created there only shows the node's id, and is then replaced by a copy of the existing one.
-    pub(super) fn extends_store(dir: &Path) -> bool {
+    pub(crate) fn extends_store(dir: &Path) -> bool {
         directories().iter().any(|(staging, it)| it.extends_store && dir.starts_with(staging))
     }
 
     /// Fails if the guard file refuses the copy. Any other error is left to the open.
-    pub(super) fn check(dir: &Path, conditions: Conditions<'_>) -> Result<()> {
-        let vfs = OsVfs::at(dir);
+    pub(crate) fn check(dir: &Path, conditions: Conditions<'_>) -> Result<()> {
+        let vfs = DynVfs::at(dir);
         let checked = identity::lock(&vfs).and_then(|(_lock, found)| {
             let look = recovery::read(&vfs, &found, conditions)?;
             if look.facts.epoch == Epoch(1) {

@@ -4,16 +4,12 @@ use std::sync::atomic::Ordering;
 
 use seawall_format::types::GroupId;
 
-use super::{Engine, Shared};
+use super::{RawEngine, Shared};
 use crate::state::generation::stale_groups;
 use crate::types::error::Result;
-use crate::vfs::Vfs;
 
-impl<V: Vfs> Engine<V> {
-    /// The groups that a peer has shown to have forgotten votes or entries, in ascending order. They keep their data, and their
-    /// supervisors do not run Raft until they have caught up. [Recovering](crate::GroupStatus::recovering) groups are not included.
-    #[must_use]
-    pub fn stale_groups(&self) -> Vec<GroupId> {
+impl RawEngine {
+    pub(crate) fn stale_groups(&self) -> Vec<GroupId> {
         self.shared
             .queue
             .read(|state| stale_groups(state.groups.iter().map(|(id, group)| (*id, &group.state))))

@@ -4,26 +4,21 @@ use std::collections::BTreeMap;
 
 use seawall_format::types::GroupId;
 
-use super::{Engine, Shared};
+use super::{MirrorControl, RawEngine, Shared};
 use crate::commit::State;
-use crate::mirror::MirrorControl;
 use crate::state::submit::SubmittedGroup;
 use crate::types::error::{Error, Result};
 use crate::types::status::{GroupStatus, Status};
-use crate::vfs::Vfs;
 
-impl<V: Vfs> Engine<V> {
-    /// The ids of all groups, in ascending order.
-    #[must_use]
-    pub fn groups(&self) -> Vec<GroupId> {
+impl RawEngine {
+    pub(crate) fn groups(&self) -> Vec<GroupId> {
         let mut groups: Vec<_> =
             self.shared.queue.read(|state| state.groups.iter().map(|(id, _)| *id).collect());
         groups.sort_unstable();
         groups
     }
 
-    /// The state of a group, including writes that are not durable yet.
-    pub fn group(&self, group: GroupId) -> Result<GroupStatus> {
+    pub(crate) fn group(&self, group: GroupId) -> Result<GroupStatus> {
         let status = |state: &State| Some(self.group_status(state, group, state.groups.get(group)?));
         self.shared.queue.read(status).ok_or(Error::UnknownGroup { group })
     }
@@ -44,9 +39,7 @@ impl<V: Vfs> Engine<V> {
         }
     }
 
-    /// The current status of the store. This also works on a poisoned handle.
-    #[must_use]
-    pub fn status(&self) -> Status {
+    pub(crate) fn status(&self) -> Status {
         let Shared { queue, background, segments, store_lock, .. } = &*self.shared;
         let mut groups = Vec::new();
         let mut status = queue.read(|state| {

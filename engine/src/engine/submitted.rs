@@ -18,7 +18,6 @@ use crate::log::reader::ReadBuffers;
 use crate::state::index::Location;
 use crate::state::submit::RecordLookup;
 use crate::types::error::{Error, Result};
-use crate::vfs::Vfs;
 
 pub(super) fn check_bounds(group: GroupId, g: &Group, index: Index) -> Result<()> {
     if index < g.first() {
@@ -31,12 +30,12 @@ pub(super) fn check_bounds(group: GroupId, g: &Group, index: Index) -> Result<()
 }
 
 /// The location of an entry, which is in its stored form there.
-pub(super) enum EntrySource<V: Vfs> {
+pub(super) enum EntrySource {
     Memory(Entry),
-    Disk(Arc<SegmentReader<V>>, Location),
+    Disk(Arc<SegmentReader>, Location),
 }
 
-impl<V: Vfs> EntrySource<V> {
+impl EntrySource {
     pub(super) fn name(&self) -> (LogId, LeaderTag) {
         match self {
             EntrySource::Memory(entry) => (entry.id, entry.leader),
@@ -53,7 +52,7 @@ impl<V: Vfs> EntrySource<V> {
     }
 
     /// The locations of this entry and the next ones, which have these indexes, unless it is in memory.
-    fn on_disk(&self, indexes: Range<u64>) -> impl Iterator<Item = (&SegmentReader<V>, Location)> {
+    fn on_disk(&self, indexes: Range<u64>) -> impl Iterator<Item = (&SegmentReader, Location)> {
         let mut next = match self {
             EntrySource::Memory(_) => None,
             EntrySource::Disk(reader, location) => Some((&**reader, *location)),
@@ -120,7 +119,7 @@ pub(super) struct Buffers {
 
 impl Buffers {
     #[inline]
-    pub(super) fn new<V: Vfs>(shared: &Shared<V>, range: &Range<Index>) -> Self {
+    pub(super) fn new(shared: &Shared, range: &Range<Index>) -> Self {
         let mut ahead = ReadBuffers::for_application(&shared.segments.cache);
         // With two entries, the first has been read before the other could be announced.
         if range.end.0.saturating_sub(range.start.0) > 2 {
@@ -131,10 +130,10 @@ impl Buffers {
 
     /// If the last read has waited for the disk, prefetches the rest of its run and the later runs.
     #[inline]
-    pub(super) fn prefetch_if_cold<V: Vfs>(
+    pub(super) fn prefetch_if_cold(
         &mut self,
-        (rest, source): (Range<u64>, &EntrySource<V>),
-        later: &[(Range<u64>, EntrySource<V>)],
+        (rest, source): (Range<u64>, &EntrySource),
+        later: &[(Range<u64>, EntrySource)],
         max_bytes: u64,
     ) {
         if self.ahead.is_prefetch_due() {
@@ -146,10 +145,7 @@ impl Buffers {
 
 /// Reads the entry that `find` locates. Its segment may be recycled or rewritten between the lookup and the read, so
 /// corruption is reported only if a second lookup returns the same location.
-pub(super) fn read_found<V: Vfs>(
-    compressor: &Compressor,
-    find: impl Fn() -> Result<EntrySource<V>>,
-) -> Result<Entry> {
+pub(super) fn read_found(compressor: &Compressor, find: impl Fn() -> Result<EntrySource>) -> Result<Entry> {
     let mut source = find()?;
     loop {
         let read = source.read(compressor);
@@ -165,11 +161,11 @@ pub(super) fn read_found<V: Vfs>(
 
 /// Returns a function that locates an entry of a group, along with the last index that [`EntrySource::step`] can reach from it.
 /// The function locks the segment catalog on first need, and holds the lock until it is dropped.
-pub(super) fn finder<V: Vfs>(
-    shared: &Shared<V>,
+pub(super) fn finder(
+    shared: &Shared,
     state: &State,
     group: GroupId,
-) -> impl FnMut(Index) -> Result<(EntrySource<V>, Index)> {
+) -> impl FnMut(Index) -> Result<(EntrySource, Index)> {
     let (line, mut catalog) = (state.groups.get(group), None);
     let poisoned = || state.check_poison().err().map(Err);
     move |index| {
@@ -195,8 +191,8 @@ pub(super) fn finder<V: Vfs>(
     }
 }
 
-impl<V: Vfs> Shared<V> {
-    pub(super) fn source(&self, group: GroupId, index: Index) -> Result<EntrySource<V>> {
+impl Shared {
+    pub(super) fn source(&self, group: GroupId, index: Index) -> Result<EntrySource> {
         Ok(self.queue.read(|state| finder(self, state, group)(index))?.0)
     }
 
@@ -211,20 +207,20 @@ fn nowhere(group: GroupId, index: Index) -> ! {
 }
 
 /// Gives batch validation access to the records of earlier batches.
-pub(super) struct EarlierRecords<'a, V: Vfs> {
-    pub(super) shared: &'a Shared<V>,
+pub(super) struct EarlierRecords<'a> {
+    pub(super) shared: &'a Shared,
     pub(super) frames: &'a Frames,
 }
 
-impl<V: Vfs> EarlierRecords<'_, V> {
+impl EarlierRecords<'_> {
     /// Locates an entry that must exist: validation asks only for such entries, and only on a healthy handle.
-    fn known(&self, group: GroupId, index: Index) -> EntrySource<V> {
+    fn known(&self, group: GroupId, index: Index) -> EntrySource {
         let found = self.shared.segments.catalog().locate(group, index);
         found.map_or_else(|| nowhere(group, index), |(reader, location)| EntrySource::Disk(reader, location))
     }
 }
 
-impl<V: Vfs> RecordLookup for EarlierRecords<'_, V> {
+impl RecordLookup for EarlierRecords<'_> {
     fn pending(&self, position: Position) -> &Record {
         self.frames.record(position)
     }
@@ -238,6 +234,6 @@ impl<V: Vfs> RecordLookup for EarlierRecords<'_, V> {
     }
 
     fn decode(&self, entry: Entry) -> Result<Entry> {
-        EntrySource::<V>::Memory(entry).read(&self.shared.compressor)
+        EntrySource::Memory(entry).read(&self.shared.compressor)
     }
 }

@@ -10,8 +10,8 @@ use seawall_format::record::Kind;
 use seawall_format::timeline::Lineage;
 use seawall_format::types::{Digest, GroupId, Incarnation, Index, LogId, Position};
 
-use super::Engine;
-use crate::commit::{State, Ticket};
+use super::RawEngine;
+use crate::commit::{RawTicket, State};
 use crate::metadata::audit_log::{Act, CUT_CONFIRMED, CUT_POSSIBLE, Event};
 use crate::metadata::peer_files::PeerFiles;
 use crate::recovery::HISTORY_KEY;
@@ -22,7 +22,7 @@ use crate::sync::{MutexGuard, lock};
 use crate::types::error::{Error, Result};
 use crate::types::options::Driver;
 use crate::types::report::Lost;
-use crate::vfs::Vfs;
+use crate::vfs::DynVfs;
 
 /// The scrub rate of a supervised store that has none of its own, in bytes per second.
 const SCRUB_RATE: u64 = 1 << 20;
@@ -54,7 +54,7 @@ fn lost_in(state: &State, log: GroupId, snapshots: GroupId) -> Vec<Lost> {
     state.losses.of(log).chain(state.losses.of(snapshots).filter(|_| snapshots != log)).cloned().collect()
 }
 
-impl<V: Vfs> Engine<V> {
+impl RawEngine {
     /// The state that the supervisors of all groups share.
     pub(crate) fn supervision<T: Any + Send + Sync>(&self, create: impl FnOnce() -> T) -> Arc<T> {
         let shared = lock(&self.supervision).get_or_insert_with(|| Arc::new(create())).clone();
@@ -107,7 +107,7 @@ impl<V: Vfs> Engine<V> {
     }
 
     /// Waits for a write, unless it can share its fsync with the same write of many other groups.
-    pub(crate) fn await_or_defer(&self, ticket: Ticket<V>) -> Result<()> {
+    pub(crate) fn await_or_defer(&self, ticket: RawTicket) -> Result<()> {
         if self.is_driven_by_caller() || self.has_few_groups() {
             return self.await_durable(&ticket);
         }
@@ -161,7 +161,7 @@ impl<V: Vfs> Engine<V> {
     /// An error does not poison the handle, because no acknowledgement depends on these files.
     pub(crate) fn update_peer_files(
         &self,
-        update: impl FnOnce(&V, &mut PeerFiles) -> Result<()>,
+        update: impl FnOnce(&DynVfs, &mut PeerFiles) -> Result<()>,
     ) -> Result<()> {
         let _metadata = self.shared.store_lock.guard_metadata();
         self.shared.check_writable()?;
@@ -223,7 +223,7 @@ impl<V: Vfs> Engine<V> {
     pub(crate) fn watch(
         &self,
         stall_timeout: Duration,
-        on_stall: impl FnOnce(Duration) + Send + 'static,
+        on_stall: Box<dyn FnOnce(Duration) + Send>,
     ) -> Result<()> {
         if self.shared.options.driver == Driver::Caller || self.is_watched.swap(true, Ordering::Relaxed) {
             return Ok(());
@@ -268,7 +268,7 @@ impl<V: Vfs> Engine<V> {
         self.shared.segments.catalog().index.live_bytes()
     }
 
-    /// Like [`Engine::repair_chunk`], for a chunk as [`SnapshotSender::chunk`](crate::SnapshotSender::chunk) returns it.
+    /// Like [`Engine::repair_chunk`](crate::Engine::repair_chunk), for a chunk as [`SnapshotSender::chunk`](crate::SnapshotSender::chunk) returns it.
     pub(crate) fn repair_sent_chunk(&self, group: GroupId, sent: &[u8]) -> Result<bool> {
         let reader = self.shared.open_snapshot(group)?;
         let listed = |hash: Digest| reader.chunks().iter().find(|part| part.hash == hash).copied();

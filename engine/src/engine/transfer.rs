@@ -2,7 +2,7 @@
 //!
 //! A transfer starts with an *offer* of a manifest. A group has at most one offer; a new one references its chunks before
 //! the old one releases them. Offers are limited in number, chunks, bytes and idle time. The group does not change until
-//! [`Received`] is installed, and a later offer cannot delete its files.
+//! [`Received`](crate::Received) is installed, and a later offer cannot delete its files.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,19 +16,17 @@ use seawall_format::types::{Digest, GroupId, Incarnation, Index, SnapshotPointer
 
 use super::snapshots::{count_failure, count_install};
 use super::throttle::{Stopwatch, Throttle};
-use super::{Engine, Shared};
+use super::{RawEngine, Shared};
 use crate::commit::State;
 use crate::snapshot::builder::SnapshotBuilder;
 use crate::snapshot::incoming::{Incoming, Sample};
-use crate::snapshot::reader::SnapshotReader;
+use crate::snapshot::reader::RawSnapshotReader;
 use crate::snapshot::usage::most_bytes;
 use crate::snapshot::wire::{self, Refusal};
 use crate::snapshot::{DIR as SNAPSHOTS, SnapshotSpec, collect};
 use crate::state::submit::Op;
 use crate::sync::{Mutex, lock};
 use crate::types::error::{Error, OverloadReason, Result};
-use crate::vfs::Vfs;
-use crate::vfs::os::OsVfs;
 
 /// The maximum number of concurrent incoming transfers.
 const MAX_OFFERS: usize = 64;
@@ -37,46 +35,34 @@ const MAX_OFFERS: usize = 64;
 const FULL_DISK_PAUSE: Duration = Duration::from_secs(60);
 const RECEIVING: &str = "receiving a snapshot";
 
-/// Serves the manifest and the chunks of a snapshot to peers. It keeps no state about a peer, so a new sender can resume a
-/// transfer after a restart. It can be shared between threads.
+/// The implementation of [`SnapshotSender`](crate::SnapshotSender), which documents its methods.
 #[derive(Debug)]
-pub struct SnapshotSender<V: Vfs = OsVfs> {
-    reader: SnapshotReader<V>,
+pub(crate) struct RawSnapshotSender {
+    reader: RawSnapshotReader,
     parts: Vec<ChunkRef>,
     throttle: Option<Arc<Throttle>>,
 }
 
-/// Creates a sender without a rate limit, for example from the reader of a read-only [`Store`](crate::Store).
-impl<V: Vfs> From<SnapshotReader<V>> for SnapshotSender<V> {
-    fn from(reader: SnapshotReader<V>) -> Self {
+impl From<RawSnapshotReader> for RawSnapshotSender {
+    fn from(reader: RawSnapshotReader) -> Self {
         Self { parts: reader.manifest.distinct(), reader, throttle: None }
     }
 }
 
-impl<V: Vfs> SnapshotSender<V> {
-    /// The snapshot's group, log id and membership.
-    #[must_use]
-    pub fn spec(&self) -> &SnapshotSpec {
+impl RawSnapshotSender {
+    pub(crate) fn spec(&self) -> &SnapshotSpec {
         self.reader.spec()
     }
 
-    /// The distinct chunks, ordered by hash.
-    #[must_use]
-    pub fn chunks(&self) -> &[ChunkRef] {
+    pub(crate) fn chunks(&self) -> &[ChunkRef] {
         &self.parts
     }
 
-    /// The encoded manifest, for [`SnapshotReceiver::offer`]. Its size is about 36 bytes per chunk, plus the membership.
-    #[must_use]
-    pub fn manifest(&self) -> Vec<u8> {
+    pub(crate) fn manifest(&self) -> Vec<u8> {
         self.reader.manifest.encode()
     }
 
-    /// A verified chunk in its stored, compressed form, for [`SnapshotReceiver::put`]. Blocks for the rate limit.
-    ///
-    /// # Errors
-    /// [`Refusal::ForeignChunk`] if the snapshot has no such chunk, or [`Error::Snapshot`] if the local copy is corrupt.
-    pub fn chunk(&self, hash: Digest) -> Result<Vec<u8>> {
+    pub(crate) fn chunk(&self, hash: Digest) -> Result<Vec<u8>> {
         let at = self.parts.binary_search_by_key(&hash, |part| part.hash);
         let at =
             at.map_err(|_| Error::Transfer { group: self.reader.group(), refusal: Refusal::ForeignChunk })?;
@@ -87,63 +73,41 @@ impl<V: Vfs> SnapshotSender<V> {
     }
 }
 
-/// Receives a peer's snapshot for one group: call `offer`, `put` or `put_all` with the missing chunks, `finish` and `install`.
-///
-/// The store keeps the state of the transfer, even across restarts, so you can create a receiver for each message, on any
-/// thread. Every call blocks. If the group is removed and created again, calls fail with [`Refusal::OtherIncarnation`].
-pub struct SnapshotReceiver<'a, V: Vfs = OsVfs> {
-    engine: &'a Engine<V>,
+/// The implementation of [`SnapshotReceiver`](crate::SnapshotReceiver), which documents its methods.
+pub(crate) struct RawSnapshotReceiver<'a> {
+    engine: &'a RawEngine,
     group: GroupId,
     /// `None` if the group did not exist yet.
     incarnation: Option<Incarnation>,
 }
 
-/// A complete snapshot that has been received but not installed. It stays installable even if another is offered.
+/// The implementation of [`Received`](crate::Received), which documents its methods.
 #[derive(Debug)]
 #[must_use = "nothing changes before it is installed"]
-pub struct Received<V: Vfs = OsVfs> {
-    reader: SnapshotReader<V>,
+pub(crate) struct RawReceived {
+    reader: RawSnapshotReader,
     digest: Digest,
 }
 
-impl<V: Vfs> Received<V> {
-    /// The snapshot's group, log id and membership.
-    #[must_use]
-    pub fn spec(&self) -> &SnapshotSpec {
+impl RawReceived {
+    pub(crate) fn spec(&self) -> &SnapshotSpec {
         self.reader.spec()
     }
 }
 
-impl<V: Vfs> SnapshotReceiver<'_, V> {
-    /// Starts or resumes a transfer, and returns the chunks that the store is missing. Durable on return.
-    ///
-    /// A different manifest replaces the previous offer, and the chunks that they share are kept. It may be an older
-    /// snapshot, because a new leader may have no other. Existing chunks are verified once per manifest and open.
-    ///
-    /// # Errors
-    /// [`Error::Transfer`], [`Error::StaleSnapshot`], or [`Error::Overloaded`] if other incoming transfers use up the
-    /// limits. [`Error::NoSpace`] if the group's last transfer has filled the disk within a minute, and this one would too.
-    pub fn offer(&self, manifest: &[u8]) -> Result<Vec<ChunkRef>> {
+impl RawSnapshotReceiver<'_> {
+    pub(crate) fn offer(&self, manifest: &[u8]) -> Result<Vec<ChunkRef>> {
         let offered = self.examine(manifest).and_then(|(digest, manifest)| self.begin(digest, manifest));
         let missing = offered
             .and_then(|incoming| self.with_descriptors(|| incoming.missing()).map_err(|e| self.failed(e)));
         missing.and_then(|parts| self.check_space(&parts).map(|()| parts)).inspect_err(count_failure)
     }
 
-    /// Verifies and stores a chunk. Returns `false` if it was already stored. Durable on return. Blocks for the rate limit.
-    ///
-    /// # Errors
-    /// After [`Error::Transfer`], the transfer can continue. [`Error::NoSpace`] cancels it, to free the space for the log.
-    pub fn put(&self, chunk: &[u8]) -> Result<bool> {
+    pub(crate) fn put(&self, chunk: &[u8]) -> Result<bool> {
         self.put_batch(&[chunk]).map(|new| new > 0)
     }
 
-    /// Like [`put`](Self::put) for several chunks, whose writes overlap and share a sync of the directory. Returns how many
-    /// were not stored yet. Durable on return, so receive the next batch meanwhile.
-    ///
-    /// # Errors
-    /// Like `put`. If a chunk is refused, the others have still been stored.
-    pub fn put_all(&self, chunks: &[impl AsRef<[u8]>]) -> Result<usize> {
+    pub(crate) fn put_all(&self, chunks: &[&[u8]]) -> Result<usize> {
         if self.engine.transfers.throttle.is_none() {
             return self.put_batch(chunks);
         }
@@ -160,7 +124,7 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
         refused.map_or(Ok(new), Err)
     }
 
-    fn put_batch(&self, chunks: &[impl AsRef<[u8]>]) -> Result<usize> {
+    fn put_batch(&self, chunks: &[&[u8]]) -> Result<usize> {
         self.engine.check_unpoisoned()?;
         let refuse = |refusal: Refusal| {
             metrics::counter!("seawall_transfer_refused_chunks", "reason" => refusal.reason()).increment(1);
@@ -173,7 +137,7 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
         let mut verified = Vec::new();
         let mut bytes = 0;
         let mut refused = None;
-        for chunk in chunks.iter().map(AsRef::as_ref) {
+        for chunk in chunks {
             match wire::chunk(chunk, |hash| incoming.part(hash)) {
                 Ok(checked) => {
                     verified.push(checked);
@@ -192,18 +156,12 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
         refused.map_or(Ok(new), Err)
     }
 
-    /// Makes all files of the offered snapshot durable. Raft can then decide whether to [install](Self::install) it.
-    ///
-    /// # Errors
-    /// [`Refusal::Incomplete`] if chunks are missing, or [`Refusal::NotOffered`] if this is not the latest offer.
-    pub fn finish(&self, manifest: &[u8]) -> Result<Received<V>> {
+    pub(crate) fn finish(&self, manifest: &[u8]) -> Result<RawReceived> {
         let received = self.examine(manifest).and_then(|(digest, _)| self.seal(digest));
         received.inspect(|_| self.engine.shared.try_recheck_snapshots()).inspect_err(count_failure)
     }
 
-    /// Atomically replaces the group's snapshot and membership and updates its log, like
-    /// [`SnapshotWriter::install`](crate::SnapshotWriter::install). Durable on return.
-    pub fn install(&self, received: Received<V>) -> Result<SnapshotPointer> {
+    pub(crate) fn install(&self, received: RawReceived) -> Result<SnapshotPointer> {
         let (&Self { engine, group, .. }, id, watch) = (self, received.spec().id, Stopwatch::start());
         let _span = tracing::info_span!("install", group = group.0, index = id.index.0).entered();
         let point = || {
@@ -224,9 +182,7 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
         count_install(installed, watch, received.reader.len())
     }
 
-    /// Cancels the transfer, if any, and frees its space without waiting for
-    /// [`max_incoming_idle`](crate::Options::max_incoming_idle). This is not durable: the offer may reappear after a crash.
-    pub fn cancel(&self) {
+    pub(crate) fn cancel(&self) {
         if self.check_not_stale().is_ok() {
             self.engine.end_offers(|incoming| incoming.manifest.spec.group == self.group);
         }
@@ -263,9 +219,9 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
         Ok((Digest::of(&manifest.encode()), manifest))
     }
 
-    fn begin(&self, digest: Digest, manifest: Manifest) -> Result<OfferGuard<V>> {
-        let Engine { shared, transfers, .. } = self.engine;
-        let is_replaced = |old: &Incoming<V>| old.manifest.spec.group == self.group && old.digest != digest;
+    fn begin(&self, digest: Digest, manifest: Manifest) -> Result<OfferGuard> {
+        let RawEngine { shared, transfers, .. } = self.engine;
+        let is_replaced = |old: &Incoming| old.manifest.spec.group == self.group && old.digest != digest;
         // Keep the previous offer from expiring, so that this one can reuse its chunks.
         let _last = lock(&transfers.offers).get(&self.group).map(Offer::at_work);
         self.engine.end_offers(|_| false);
@@ -292,7 +248,7 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
     }
 
     /// Checks an offer against the limits, together with the offers of the other groups.
-    fn admit(&self, offers: &BTreeMap<GroupId, Offer<V>>, manifest: &Manifest) -> Result<()> {
+    fn admit(&self, offers: &BTreeMap<GroupId, Offer>, manifest: &Manifest) -> Result<()> {
         let (size, limit) = (most_bytes(manifest), self.engine.shared.options.max_incoming_bytes);
         if size > limit {
             return Err(self.refuse(Refusal::TooLarge { size, limit }));
@@ -322,8 +278,8 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
         Ok(())
     }
 
-    fn seal(&self, digest: Digest) -> Result<Received<V>> {
-        let Engine { shared, transfers, .. } = self.engine;
+    fn seal(&self, digest: Digest) -> Result<RawReceived> {
+        let RawEngine { shared, transfers, .. } = self.engine;
         let (vfs, known) = (&shared.segments.vfs, &shared.snapshots);
         let offered = self.offered().ok().filter(|(incoming, _)| incoming.digest == digest);
         let (incoming, since) = offered.ok_or(self.refuse(Refusal::NotOffered))?;
@@ -342,13 +298,13 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
         };
         let sealed = builder.and_then(SnapshotBuilder::finish).map_err(|e| self.failed(e))?;
         assert_eq!(sealed.digest, digest, "the sealed manifest is the one that was offered");
-        let reader = SnapshotReader::open_pinned(vfs, &self.engine.identity(), digest, known);
+        let reader = RawSnapshotReader::open_pinned(vfs, &self.engine.identity(), digest, known);
         collect::discard(vfs, known, digest).map_err(Error::io("clean up", SNAPSHOTS))?;
         metrics::histogram!("seawall_transfer_seconds").record(since.elapsed());
-        Ok(Received { reader: reader?, digest })
+        Ok(RawReceived { reader: reader?, digest })
     }
 
-    fn offered(&self) -> std::result::Result<(OfferGuard<V>, Stopwatch), Refusal> {
+    fn offered(&self) -> std::result::Result<(OfferGuard, Stopwatch), Refusal> {
         self.check_not_stale()?;
         let offers = lock(&self.engine.transfers.offers);
         let offer = offers.get(&self.group).and_then(|offer| Some((offer.at_work(), offer.since?)));
@@ -377,20 +333,20 @@ impl<V: Vfs> SnapshotReceiver<'_, V> {
     }
 }
 
-struct Offer<V: Vfs> {
-    incoming: Arc<Incoming<V>>,
+struct Offer {
+    incoming: Arc<Incoming>,
     /// Started when this handle made the offer durable.
     since: Option<Stopwatch>,
     /// Restarted whenever a call finishes using the offer.
     idle: Arc<Mutex<Stopwatch>>,
 }
 
-impl<V: Vfs> Offer<V> {
-    fn new(incoming: Incoming<V>) -> Self {
+impl Offer {
+    fn new(incoming: Incoming) -> Self {
         Self { incoming: Arc::new(incoming), since: None, idle: Arc::new(Mutex::new(Stopwatch::start())) }
     }
 
-    fn at_work(&self) -> OfferGuard<V> {
+    fn at_work(&self) -> OfferGuard {
         OfferGuard(self.incoming.clone(), self.idle.clone())
     }
 
@@ -401,26 +357,26 @@ impl<V: Vfs> Offer<V> {
 }
 
 /// Keeps an offer from expiring while a call uses it.
-struct OfferGuard<V: Vfs>(Arc<Incoming<V>>, Arc<Mutex<Stopwatch>>);
+struct OfferGuard(Arc<Incoming>, Arc<Mutex<Stopwatch>>);
 
-impl<V: Vfs> Deref for OfferGuard<V> {
-    type Target = Incoming<V>;
+impl Deref for OfferGuard {
+    type Target = Incoming;
 
-    fn deref(&self) -> &Incoming<V> {
+    fn deref(&self) -> &Incoming {
         &self.0
     }
 }
 
-impl<V: Vfs> Drop for OfferGuard<V> {
+impl Drop for OfferGuard {
     fn drop(&mut self) {
         *lock(&self.1) = Stopwatch::start();
     }
 }
 
 /// The transfers of one handle.
-pub(super) struct Transfers<V: Vfs> {
+pub(super) struct Transfers {
     /// Lock order: before the commit queue and the snapshot table. Appends never wait for this lock.
-    offers: Mutex<BTreeMap<GroupId, Offer<V>>>,
+    offers: Mutex<BTreeMap<GroupId, Offer>>,
     throttle: Option<Arc<Throttle>>,
     /// What the transfers that have recently filled the disk had received by then.
     out_of_space: Mutex<BTreeMap<GroupId, (Sample, Stopwatch)>>,
@@ -429,8 +385,8 @@ pub(super) struct Transfers<V: Vfs> {
     pub(super) pointing: Mutex<()>,
 }
 
-impl<V: Vfs> Transfers<V> {
-    pub(super) fn new(shared: &Shared<V>) -> Self {
+impl Transfers {
+    pub(super) fn new(shared: &Shared) -> Self {
         let resumed = Incoming::resumed(&shared.segments.vfs, &shared.snapshots);
         let offers = resumed.map(|incoming| (incoming.manifest.spec.group, Offer::new(incoming))).collect();
         let throttle = shared.options.transfer_bytes_per_second.map(|rate| Arc::new(Throttle::new(rate)));
@@ -449,29 +405,23 @@ impl<V: Vfs> Transfers<V> {
     }
 }
 
-impl<V: Vfs> Engine<V> {
-    /// Creates a sender for a group's snapshot. Its files are kept while the sender exists, even if a newer one is
-    /// published.
-    pub fn snapshot_sender(&self, group: GroupId) -> Result<SnapshotSender<V>> {
-        Ok(SnapshotSender {
+impl RawEngine {
+    pub(crate) fn snapshot_sender(&self, group: GroupId) -> Result<RawSnapshotSender> {
+        Ok(RawSnapshotSender {
             throttle: self.transfers.throttle.clone(),
             ..self.snapshot_reader(group)?.into()
         })
     }
 
-    /// Creates a receiver for a peer's snapshot of a group.
-    #[must_use]
-    pub fn snapshot_receiver(&self, group: GroupId) -> SnapshotReceiver<'_, V> {
-        SnapshotReceiver {
+    pub(crate) fn snapshot_receiver(&self, group: GroupId) -> RawSnapshotReceiver<'_> {
+        RawSnapshotReceiver {
             engine: self,
             group,
             incarnation: self.group(group).ok().map(|status| status.incarnation),
         }
     }
 
-    /// The snapshots that have been offered but neither installed nor cancelled, ordered by group.
-    #[must_use]
-    pub fn incoming_snapshots(&self) -> Vec<SnapshotSpec> {
+    pub(crate) fn incoming_snapshots(&self) -> Vec<SnapshotSpec> {
         lock(&self.transfers.offers).values().map(|offer| offer.incoming.manifest.spec.clone()).collect()
     }
 
@@ -480,7 +430,7 @@ impl<V: Vfs> Engine<V> {
         self.end_offers(|_| false);
     }
 
-    /// Like [`Engine::end_stale_offers`], but does not wait for the lock. Returns whether any offer was cancelled.
+    /// Like [`RawEngine::end_stale_offers`], but does not wait for the lock. Returns whether any offer was cancelled.
     #[cold]
     pub(super) fn try_end_stale_offers(&self) -> bool {
         self.check_unpoisoned().is_ok()
@@ -489,17 +439,13 @@ impl<V: Vfs> Engine<V> {
 
     /// Cancels the matching offers and the stale ones. A poisoned handle leaves them for the next open, as the disk may be
     /// hung.
-    fn end_offers(&self, is_meant: impl Fn(&Incoming<V>) -> bool) {
+    fn end_offers(&self, is_meant: impl Fn(&Incoming) -> bool) {
         if self.check_unpoisoned().is_ok() {
             self.end_among(&mut lock(&self.transfers.offers), is_meant);
         }
     }
 
-    fn end_among(
-        &self,
-        offers: &mut BTreeMap<GroupId, Offer<V>>,
-        is_meant: impl Fn(&Incoming<V>) -> bool,
-    ) -> bool {
+    fn end_among(&self, offers: &mut BTreeMap<GroupId, Offer>, is_meant: impl Fn(&Incoming) -> bool) -> bool {
         let before = offers.len();
         offers.retain(|_, offer| {
             let (is_left, incoming) = (offer.is_left(self.shared.options.max_incoming_idle), &offer.incoming);

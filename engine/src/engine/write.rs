@@ -7,33 +7,23 @@ use seawall_format::types::{
 };
 
 use super::submitted::EarlierRecords;
-use super::{Engine, Shared, replacement};
+use super::{RawEngine, Shared, replacement};
 use crate::admission::{self, MissingSpace};
-use crate::commit::{Accepted, Flush, State, Submission, Ticket, Validation};
+use crate::commit::{Accepted, RawFlush, RawTicket, State, Submission, Validation};
 use crate::metadata::identity::Feature;
 use crate::state::submit::{Op, WriteBatch, examine};
 use crate::types::error::{Error, Result};
-use crate::vfs::Vfs;
 
-impl<V: Vfs> Engine<V> {
-    /// Submits a batch without waiting for an fsync. It is readable on return, and durable when the ticket reports it.
-    ///
-    /// A batch that is invalid, too large or over the in-flight limit ([`Error::Overloaded`]) is rejected as a whole. A
-    /// batch waits for the disk only if no suitable segment is preallocated, if it has the store's first
-    /// [application record](WriteBatch::put_record), or if it completes the samples for [compression](crate::Builder::compression).
-    pub fn write(&self, mut batch: WriteBatch) -> Result<Ticket<V>> {
+impl RawEngine {
+    pub(crate) fn write(&self, mut batch: WriteBatch) -> Result<RawTicket> {
         Ok(self.submit(&mut batch)?.ticket())
     }
 
-    /// Whether a batch is within the size limits. If not, writing it always fails with [`Error::TooLarge`].
-    #[must_use]
-    pub fn fits(&self, batch: &WriteBatch) -> bool {
+    pub(crate) fn fits(&self, batch: &WriteBatch) -> bool {
         admission::check_size(batch, &self.shared.space, &self.shared.options).is_ok()
     }
 
-    /// Combines [`Engine::write`] and [`Ticket::on_durable`], which is cheaper when many small batches are in flight.
-    /// Returns the position of the batch's last record. The callback is not called if the batch is rejected.
-    pub fn write_then(
+    pub(crate) fn write_then(
         &self,
         mut batch: WriteBatch,
         callback: impl FnOnce(Outcome) + Send + 'static,
@@ -41,8 +31,7 @@ impl<V: Vfs> Engine<V> {
         Ok(self.submit(&mut batch)?.on_durable(callback))
     }
 
-    /// Like [`Engine::write`], but waits up to `timeout` for the in-flight limit, and then fails with [`Error::TimedOut`].
-    pub fn write_timeout(&self, mut batch: WriteBatch, timeout: Duration) -> Result<Ticket<V>> {
+    pub(crate) fn write_timeout(&self, mut batch: WriteBatch, timeout: Duration) -> Result<RawTicket> {
         // `None` if the deadline overflows, which means no timeout.
         let deadline = Instant::now().checked_add(timeout);
         loop {
@@ -58,14 +47,12 @@ impl<V: Vfs> Engine<V> {
         }
     }
 
-    /// Writes all queued batches as one frame, which the caller must then sync. Returns `None` if nothing is queued or
-    /// [`Options::max_syncs_in_flight`](crate::Options::max_syncs_in_flight) flushes are already in progress.
-    pub fn begin_flush(&self) -> Result<Option<Flush<V>>> {
+    pub(crate) fn begin_flush(&self) -> Result<Option<RawFlush>> {
         self.shared.queue.begin_flush()
     }
 
     /// Queues a batch. Fails at once on the in-flight limit, leaving the batch intact, but waits for disk space.
-    fn submit(&self, batch: &mut WriteBatch) -> Result<Accepted<'_, V>> {
+    fn submit(&self, batch: &mut WriteBatch) -> Result<Accepted<'_>> {
         let Shared { queue, background, segments, space, options, .. } = &*self.shared;
         admission::check_size(batch, space, options)?;
         if self.shared.compressor.is_active() && !batch.is_encoded() {
@@ -123,18 +110,15 @@ impl<V: Vfs> Engine<V> {
             .inspect_err(count_regression)
     }
 
-    /// Creates a group. Durable on return. In a [replacement](crate::CreateOptions::replacement), it starts out as recovering.
-    pub fn create_group(&self, group: GroupId) -> Result<()> {
+    pub(crate) fn create_group(&self, group: GroupId) -> Result<()> {
         self.durably(group, Op::Create)
     }
 
-    /// Removes a group with its log, vote, snapshot and application records. Durable on return.
-    pub fn remove_group(&self, group: GroupId) -> Result<()> {
+    pub(crate) fn remove_group(&self, group: GroupId) -> Result<()> {
         self.durably(group, Op::Remove).inspect(|()| self.end_stale_offers())
     }
 
-    /// Appends entries as one atomic batch: see [`WriteBatch::append`]. Durable on return.
-    pub fn append(&self, group: GroupId, entries: &[Entry]) -> Result<()> {
+    pub(crate) fn append(&self, group: GroupId, entries: &[Entry]) -> Result<()> {
         let mut batch = WriteBatch::with_capacity(entries.len());
         for entry in entries {
             batch.append(group, entry.clone());
@@ -142,45 +126,38 @@ impl<V: Vfs> Engine<V> {
         self.commit_batch(batch)
     }
 
-    /// Stores a vote: see [`WriteBatch::vote`]. Durable on return.
-    pub fn save_vote(&self, group: GroupId, vote: Vote) -> Result<()> {
+    pub(crate) fn save_vote(&self, group: GroupId, vote: Vote) -> Result<()> {
         self.durably(group, Op::Vote(vote.into()))
     }
 
-    /// Advances the commit index. Durable on return.
-    pub fn commit(&self, group: GroupId, index: Index) -> Result<()> {
+    pub(crate) fn commit(&self, group: GroupId, index: Index) -> Result<()> {
         self.durably(group, Op::Commit(index))
     }
 
-    /// Removes the entries at `from` and above, which must be uncommitted. Durable on return.
-    pub fn truncate_suffix(&self, group: GroupId, from: Index) -> Result<()> {
+    pub(crate) fn truncate_suffix(&self, group: GroupId, from: Index) -> Result<()> {
         self.durably(group, Op::Truncate(from))
     }
 
-    /// Removes the entries up to and including `upto`, which a snapshot must cover, and recycles the segments that are no
-    /// longer needed. Durable on return. Once the log is compacted regularly, segments that stay in the pool are recycled in
-    /// the background.
-    pub fn compact_prefix(&self, group: GroupId, upto: Index) -> Result<()> {
+    pub(crate) fn compact_prefix(&self, group: GroupId, upto: Index) -> Result<()> {
         let _span = tracing::debug_span!("compact", group = group.0, upto = upto.0).entered();
         self.durably(group, Op::Compact(upto))
     }
 
-    /// Records a snapshot that the application stores itself, so that the log can be compacted. Durable on return.
-    pub fn record_external_snapshot(&self, group: GroupId, id: LogId, digest: Digest) -> Result<()> {
+    pub(crate) fn record_external_snapshot(&self, group: GroupId, id: LogId, digest: Digest) -> Result<()> {
         self.durably(group, Op::Snapshot(SnapshotPointer { id, owner: SnapshotOwner::External, digest }))
     }
 
-    pub(super) fn durably(&self, group: GroupId, op: Op) -> Result<()> {
+    pub(crate) fn durably(&self, group: GroupId, op: Op) -> Result<()> {
         let mut batch = WriteBatch::new();
         batch.push(group, op);
         self.commit_batch(batch)
     }
 
-    pub(super) fn commit_batch(&self, batch: WriteBatch) -> Result<()> {
+    pub(crate) fn commit_batch(&self, batch: WriteBatch) -> Result<()> {
         self.await_durable(&self.write(batch)?)
     }
 
-    pub(crate) fn await_durable(&self, ticket: &Ticket<V>) -> Result<()> {
+    pub(crate) fn await_durable(&self, ticket: &RawTicket) -> Result<()> {
         let outcome = ticket.wait();
         if outcome == Outcome::Durable {
             self.tidy(ticket.position());

@@ -4,21 +4,16 @@ use seawall_format::application::{Change, DELETE, PUT};
 use seawall_format::record::Name;
 use seawall_format::types::{GroupId, LogId};
 
-use super::{DumpRecord, Proof, Store};
+use super::{DumpRecord, Proof, RawStore};
 use crate::types::error::Result;
-use crate::vfs::Vfs;
 
-impl<V: Vfs> Store<V> {
-    /// The value of an [application record](crate::WriteBatch::put_record) when the store was opened. It may be
-    /// outdated if the [report](Store::report) lists a loss.
-    pub fn record(&self, group: GroupId, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>> {
-        Ok(self.known(group)?.records.get(key.as_ref()).map(|value| value.to_vec()))
+impl RawStore {
+    pub(crate) fn record(&self, group: GroupId, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        Ok(self.known(group)?.records.get(key).map(|value| value.to_vec()))
     }
 
-    /// The keys and values of the application records whose keys start with `prefix`, in ascending order of key, like
-    /// [`Engine::records`](crate::Engine::records). [`Store::records`] lists the log instead.
-    pub fn group_records(&self, group: GroupId, prefix: impl AsRef<[u8]>) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
-        let found = self.known(group)?.records.with_prefix(prefix.as_ref());
+    pub(crate) fn group_records(&self, group: GroupId, prefix: &[u8]) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
+        let found = self.known(group)?.records.with_prefix(prefix);
         Ok(found.map(|(key, value)| (key.to_vec(), value.to_vec())).collect())
     }
 }

@@ -3,20 +3,17 @@
 //! This needs only the identity file, so it works on a store that cannot be opened. Corrupt segments and snapshots are
 //! reported as gaps. Memberships are listed as stored: working out the current one is left to the caller.
 
-use std::path::Path;
-
 use seawall_format::record::Kind;
 use seawall_format::types::{Digest, GroupId, Incarnation, LogId, Position};
 use serde::Serialize;
 
-use super::{Proof, Records, Store, identify};
+use super::{Proof, RawRecords, RawStore, identify};
 use crate::metadata::audit_log::{self, Evidence};
 use crate::snapshot::DIR as SNAPSHOTS;
-use crate::snapshot::reader::SnapshotReader;
+use crate::snapshot::reader::RawSnapshotReader;
 use crate::types::error::{Error, Result};
 use crate::types::report::Lost;
-use crate::vfs::Vfs;
-use crate::vfs::os::OsVfs;
+use crate::vfs::DynVfs;
 
 /// Where a membership is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -49,39 +46,12 @@ pub struct Membership {
     pub data: Vec<u8>,
 }
 
-impl Store<OsVfs> {
-    /// The audit log of the store in a directory: see [`Store::evidence_in`].
-    pub fn evidence(dir: impl AsRef<Path>) -> Result<Evidence> {
-        Self::evidence_in(&OsVfs::at(dir))
-    }
-
-    /// The memberships of the store in a directory: see [`Store::memberships_in`].
-    pub fn memberships(dir: impl AsRef<Path>) -> Result<Vec<Membership>> {
-        Self::memberships_in(&OsVfs::at(dir))
-    }
-
-    /// Like [`Store::memberships`], and also returns an error for each part of the store that cannot be read and may have
-    /// held more.
-    pub fn memberships_and_gaps(dir: impl AsRef<Path>) -> Result<(Vec<Membership>, Vec<Error>)> {
-        Self::list_memberships(&OsVfs::at(dir))
-    }
-}
-
-impl<V: Vfs> Store<V> {
-    /// The audit log, which records changes to stored data other than appends. This works even if the store cannot be
-    /// opened. Corruption of the audit log is reported in the result.
-    pub fn evidence_in(vfs: &V) -> Result<Evidence> {
+impl RawStore {
+    pub(crate) fn evidence(vfs: &DynVfs) -> Result<Evidence> {
         audit_log::read(vfs, &identify(vfs)?.shape.identity.store)
     }
 
-    /// Lists the memberships of all snapshots, then those of all entries in log order. This works even if the store cannot
-    /// be opened, but no entry is then reported as durable. What cannot be read is skipped:
-    /// see [`Store::memberships_and_gaps`].
-    pub fn memberships_in(vfs: &V) -> Result<Vec<Membership>> {
-        Ok(Self::list_memberships(vfs)?.0)
-    }
-
-    fn list_memberships(vfs: &V) -> Result<(Vec<Membership>, Vec<Error>)> {
+    pub(crate) fn list_memberships(vfs: &DynVfs) -> Result<(Vec<Membership>, Vec<Error>)> {
         let identified = identify(vfs)?;
         let shape = identified.shape;
         let (mut found, mut gaps) = (Vec::new(), Vec::new());
@@ -90,7 +60,7 @@ impl<V: Vfs> Store<V> {
             _ => Err(Error::io("list", SNAPSHOTS)(e)),
         })?;
         for digest in names.iter().filter_map(|n| Digest::parse(n.strip_suffix(".manifest")?)) {
-            let Ok(reader) = SnapshotReader::open(vfs, &shape.identity, digest) else { continue };
+            let Ok(reader) = RawSnapshotReader::open(vfs, &shape.identity, digest) else { continue };
             found.push(Membership {
                 source: MembershipSource::Snapshot,
                 group: reader.group(),
@@ -102,8 +72,8 @@ impl<V: Vfs> Store<V> {
             });
         }
         found.sort_by_key(|m| (m.group, m.incarnation, m.id.index));
-        let opened = Self::open_read_only_in(vfs.clone());
-        let records = Records::new(vfs, &identified, opened.as_ref().ok().map(|(store, _)| store))?;
+        let opened = Self::open(vfs);
+        let records = RawRecords::new(vfs, &identified, opened.as_ref().ok().map(|(store, _)| store))?;
         let records = records.filter_map(|record| record.map_err(|e| gaps.push(e)).ok());
         for record in records.filter(|record| record.kind == Kind::Membership.name()) {
             found.push(Membership {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::contents::{self, GAP, NO_DATA, Part};
 use super::{
-    DumpRecord, Proof, Records, Store, application, codec_of, identify, is_moving, scan_until_stable,
+    DumpRecord, Proof, RawRecords, RawStore, application, codec_of, identify, is_moving, scan_until_stable,
 };
 
 use seawall_format::frame::Frame;
@@ -20,11 +20,11 @@ use crate::metadata::identity::IdentityFile;
 use crate::recovery::facts;
 use crate::recovery::scan::{holds, places};
 use crate::types::error::{Error, Result};
-use crate::vfs::{Access, File, Vfs};
+use crate::vfs::{Access, DynFile, DynVfs, File};
 
 /// A segment that is being listed.
-pub(super) struct OpenSegment<V: Vfs> {
-    file: V::File,
+pub(super) struct OpenSegment {
+    file: DynFile,
     header: Header,
     parts: VecDeque<Part>,
     /// The position up to which invalid data is corruption, and not a torn write or a write in progress.
@@ -33,11 +33,11 @@ pub(super) struct OpenSegment<V: Vfs> {
     is_decodable: bool,
 }
 
-impl<V: Vfs> Records<V> {
+impl RawRecords {
     /// `opened` is `None` if the store cannot be opened.
-    pub(super) fn new(vfs: &V, identified: &IdentityFile, opened: Option<&Store<V>>) -> Result<Self> {
+    pub(super) fn new(vfs: &DynVfs, identified: &IdentityFile, opened: Option<&RawStore>) -> Result<Self> {
         let names = vfs.list("").map_err(Error::io("list", "."))?;
-        let report = opened.map(Store::report);
+        let report = opened.map(RawStore::report);
         Ok(Self {
             vfs: vfs.clone(),
             identified: identified.clone(),
@@ -54,8 +54,8 @@ impl<V: Vfs> Records<V> {
     }
 
     /// Scans a segment. A gap counts only if two scans agree, because a concurrent writer may be changing the file.
-    fn open(&mut self, id: SegmentId) -> Result<Option<OpenSegment<V>>> {
-        let gaps = |found: &Option<OpenSegment<V>>| {
+    fn open(&mut self, id: SegmentId) -> Result<Option<OpenSegment>> {
+        let gaps = |found: &Option<OpenSegment>| {
             let parts = found.iter().flat_map(|found| &found.parts);
             parts
                 .filter_map(|part| if let Part::Gap(bytes) = part { Some((bytes.start, None)) } else { None })
@@ -64,7 +64,7 @@ impl<V: Vfs> Records<V> {
         scan_until_stable(|| self.open_once(id), gaps)
     }
 
-    fn open_once(&mut self, id: SegmentId) -> Result<Option<OpenSegment<V>>> {
+    fn open_once(&mut self, id: SegmentId) -> Result<Option<OpenSegment>> {
         let (path, shape) = (file_name(id), self.identified.shape);
         let is_newest = self.newest == Some(id);
         let known = if is_newest { self.watermark } else { self.cut_of(id).unwrap_or(Position(0)) };
@@ -72,10 +72,10 @@ impl<V: Vfs> Records<V> {
             Err(e) if is_moving(&e) => return Ok(None),
             other => other.map_err(Error::io("open", &path))?,
         };
-        let mut fact = facts::scan_with::<V>(&file, id, &shape, known, false, self.identified.checksums())?;
+        let mut fact = facts::scan_with(&file, id, &shape, known, false, self.identified.checksums())?;
         let trailer = fact.footer.as_ref().map(|footer| footer.trailer);
         let scan = match trailer {
-            Some(trailer) => fact.walk_to::<V>(&file, &shape, trailer.position)?,
+            Some(trailer) => fact.walk_to(&file, &shape, trailer.position)?,
             None => fact.scan.take(),
         };
         if is_replaced(&file, &path) {
@@ -122,7 +122,7 @@ impl<V: Vfs> Records<V> {
     }
 
     /// Makes the records of the segment's next part ready, and keeps the segment if it may have more.
-    fn advance(&mut self, mut segment: OpenSegment<V>) -> Result<()> {
+    fn advance(&mut self, mut segment: OpenSegment) -> Result<()> {
         let path = file_name(segment.header.segment);
         let listed = match segment.parts.pop_front() {
             None => return Ok(()),
@@ -148,7 +148,7 @@ impl<V: Vfs> Records<V> {
         Ok(())
     }
 
-    fn read(&self, segment: &OpenSegment<V>, frame: &Frame) -> std::io::Result<Vec<DumpRecord>> {
+    fn read(&self, segment: &OpenSegment, frame: &Frame) -> std::io::Result<Vec<DumpRecord>> {
         let (header, salt) = (&frame.header, segment.header.place().salt());
         let end = u64::from(header.offset + header.frame_len);
         let mut window = Window::up_to(&segment.file, end)?.accepting(self.identified.checksums());
@@ -176,7 +176,7 @@ impl<V: Vfs> Records<V> {
     }
 }
 
-impl<V: Vfs> OpenSegment<V> {
+impl OpenSegment {
     /// Lists the records of the frame at `offset` as corrupt, or as unproven if it may be torn.
     fn without_payloads(&self, first: Position, offset: u32, items: &[Item]) -> Vec<DumpRecord> {
         let list = |(name, position): (Name, u64)| DumpRecord {
@@ -204,7 +204,7 @@ fn is_replaced(file: &impl File, path: &str) -> bool {
     file.is_named(path).is_ok_and(|is_named| !is_named)
 }
 
-impl<V: Vfs> Iterator for Records<V> {
+impl Iterator for RawRecords {
     type Item = Result<DumpRecord>;
 
     fn next(&mut self) -> Option<Self::Item> {

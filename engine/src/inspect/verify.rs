@@ -26,9 +26,9 @@ use crate::recovery::facts::{SegmentFact, StoreScan, gather};
 use crate::recovery::scan::{holds, is_stand_in, places};
 use crate::recovery::{self, Repairable, Verdict, owned};
 use crate::snapshot::DIR as SNAPSHOTS;
-use crate::snapshot::reader::{SnapshotReader, SnapshotVerifier};
+use crate::snapshot::reader::{RawSnapshotReader, SnapshotVerifier};
 use crate::types::error::{Error, Result};
-use crate::vfs::{Access, File, Vfs, read_checked};
+use crate::vfs::{Access, DynFile, DynVfs, File, read_checked};
 
 /// This many apparent envelopes in a row with one marker are no coincidence.
 const ENVELOPES: u32 = 3;
@@ -37,10 +37,10 @@ const ENVELOPES: u32 = 3;
 type Verified = (VerifyReport, BTreeSet<Alarm<(String, u64, String)>>);
 
 /// Verifies all files once, including the snapshots of `groups`.
-pub(super) fn verify_in<V: Vfs>(vfs: &V, shape: &Shape, groups: &Groups) -> Result<Verified> {
+pub(super) fn verify_in(vfs: &DynVfs, shape: &Shape, groups: &Groups) -> Result<Verified> {
     let mut out = VerifyReport::default();
     let file = vfs.open(identity::NAME, Access::Read).map_err(Error::io("open", identity::NAME))?;
-    let identified = identity::read::<V>(&file)?;
+    let identified = identity::read(&file)?;
     if identified.mend.is_some() {
         let what = "a copy of the identity is damaged".into();
         out.damage.push(Damage { file: identity::NAME.into(), from: 0, to: identity::FILE_LEN as u64, what });
@@ -88,7 +88,7 @@ pub(super) fn verify_in<V: Vfs>(vfs: &V, shape: &Shape, groups: &Groups) -> Resu
         out.snapshots += 1;
         let pointer = groups[&group].snapshot.map(|(position, _)| position);
         let incarnation = *incarnations.entry(digest).or_insert_with(|| {
-            SnapshotReader::open(vfs, &shape.identity, digest).ok().map(|reader| reader.incarnation())
+            RawSnapshotReader::open(vfs, &shape.identity, digest).ok().map(|reader| reader.incarnation())
         });
         if let Some(found) = incarnation.filter(|found| *found != groups[&group].incarnation) {
             let what = format!(
@@ -119,7 +119,7 @@ pub(super) fn verify_in<V: Vfs>(vfs: &V, shape: &Shape, groups: &Groups) -> Resu
 }
 
 /// Reports a whole file as corrupt. The range is empty if the file is missing.
-fn whole_file<V: Vfs>(vfs: &V, file: &str, what: String) -> Damage {
+fn whole_file(vfs: &DynVfs, file: &str, what: String) -> Damage {
     let len = vfs.open(file, Access::Read).and_then(|file| file.len()).unwrap_or(0);
     Damage { file: file.to_owned(), from: 0, to: len, what }
 }
@@ -127,8 +127,8 @@ fn whole_file<V: Vfs>(vfs: &V, file: &str, what: String) -> Damage {
 /// The corrupt ranges of one segment.
 type Findings = Vec<(Range<u64>, String)>;
 
-struct SegmentVerifier<'a, V: Vfs> {
-    look: &'a StoreScan<V>,
+struct SegmentVerifier<'a> {
+    look: &'a StoreScan,
     shape: &'a Shape,
     /// Without a clean verdict from recovery, no damage can be attributed to a crash.
     verdict: Option<&'a Verdict>,
@@ -137,7 +137,7 @@ struct SegmentVerifier<'a, V: Vfs> {
     unknown_marker: ([u8; MARKER_LEN], u32),
 }
 
-impl<V: Vfs> SegmentVerifier<'_, V> {
+impl SegmentVerifier<'_> {
     fn verify_all(mut self, out: &mut VerifyReport) -> Result<()> {
         let segments = &self.look.facts.segments;
         let count = self.verdict.map_or(segments.len(), |verdict| verdict.newest + 1);
@@ -173,7 +173,7 @@ impl<V: Vfs> SegmentVerifier<'_, V> {
         let mut decode =
             |at: EntryRef, stored: &[u8]| suspects.extend((!self.decodes(stored)).then_some(at.offset));
         let scan = match trailer {
-            Some(trailer) => fact.visit::<V>(&file, shape, trailer.position, Some(&mut decode))?,
+            Some(trailer) => fact.visit(&*file, shape, trailer.position, Some(&mut decode))?,
             None => fact.scan.clone(),
         };
         let Some(scan) = scan else {
@@ -238,7 +238,7 @@ impl<V: Vfs> SegmentVerifier<'_, V> {
     /// Verifies the records that the scan has not, and any entry that the entry table has in another place than the frames.
     fn verify_payloads(
         &mut self,
-        file: &V::File,
+        file: &DynFile,
         fact: &SegmentFact,
         header: &Header,
         frames: &[Frame],

@@ -7,8 +7,7 @@ use seawall_format::frame::{self, Place, Probe};
 use seawall_format::mend;
 use seawall_format::types::{Entry, Epoch, GroupId, LogId, SegmentId};
 
-use crate::engine::Engine;
-use crate::inspect::Store;
+use crate::handles::{Engine, Store};
 use crate::types::error::Error;
 use crate::types::options::{Driver, Options};
 use crate::vfs::mem::{Content, Image, MemVfs};

@@ -1,6 +1,6 @@
 //! A bounded cache of open file handles for sealed segments.
 //!
-//! At most [`Vfs::OPEN_FILES`] handles are cached, with second-chance eviction. No lock is held during I/O.
+//! At most `Vfs::OPEN_FILES` handles are cached, with second-chance eviction. No lock is held during I/O.
 //!
 //! Segment names are never reused, so reopening by name finds the same segment, a repaired or rewritten
 //! version of it, or nothing. A reader keeps its handle, and reads the same file until that file is reused or
@@ -17,37 +17,37 @@ use std::sync::{Arc, OnceLock, Weak};
 use seawall_format::legacy::Checksums;
 
 use crate::sync::{Mutex, lock};
-use crate::vfs::{Access, File, Mapping, OutOfDescriptors, Vfs};
+use crate::vfs::{Access, DynFile, DynVfs, File, Mapping, OutOfDescriptors};
 
 /// The open handles of a store's segments.
-pub(crate) struct FileCache<V: Vfs> {
-    pub vfs: V,
+pub(crate) struct FileCache {
+    pub vfs: DynVfs,
     /// The payload checksums that the segments may contain.
     checksums: Checksums,
     /// The eviction queue, oldest first.
-    open: Mutex<VecDeque<Weak<CachedFile<V>>>>,
+    open: Mutex<VecDeque<Weak<CachedFile>>>,
     /// Whether reads may map segments. Never cleared.
     allows_mapping: AtomicBool,
 }
 
 /// A file that is opened on demand.
-pub(crate) struct CachedFile<V: Vfs> {
-    cache: Arc<FileCache<V>>,
+pub(crate) struct CachedFile {
+    cache: Arc<FileCache>,
     path: String,
-    file: Mutex<Option<Arc<V::File>>>,
+    file: Mutex<Option<Arc<DynFile>>>,
     used: AtomicBool,
     /// Holds `None` if the file cannot be mapped.
     mapping: OnceLock<Option<Box<dyn Mapping>>>,
 }
 
-impl<V: Vfs> FileCache<V> {
+impl FileCache {
     #[must_use]
-    pub(crate) fn new(vfs: &V) -> Arc<Self> {
+    pub(crate) fn new(vfs: &DynVfs) -> Arc<Self> {
         Self::accepting(vfs, Checksums::Current)
     }
 
     /// Like [`FileCache::new`], for a store that may contain these payload checksums.
-    pub(crate) fn accepting(vfs: &V, checksums: Checksums) -> Arc<Self> {
+    pub(crate) fn accepting(vfs: &DynVfs, checksums: Checksums) -> Arc<Self> {
         Arc::new(Self { vfs: vfs.clone(), checksums, open: Mutex::default(), allows_mapping: false.into() })
     }
 
@@ -60,7 +60,7 @@ impl<V: Vfs> FileCache<V> {
     }
 
     /// Calls [`File::release`] for a segment that has left the catalog, unless a reader may have mapped it.
-    pub(crate) fn release(&self, file: &V::File) {
+    pub(crate) fn release(&self, file: &DynFile) {
         failpoint!(MappedFileTruncated, return file.release());
         if !self.allows_mapping() {
             file.release();
@@ -69,12 +69,12 @@ impl<V: Vfs> FileCache<V> {
 
     /// Registers a file without opening it.
     #[must_use]
-    pub(crate) fn hold(self: &Arc<Self>, path: String) -> Arc<CachedFile<V>> {
+    pub(crate) fn hold(self: &Arc<Self>, path: String) -> Arc<CachedFile> {
         self.with(path, None)
     }
 
     /// Opens an existing file now. It is reopened on demand after eviction.
-    pub(crate) fn find(self: &Arc<Self>, path: String) -> io::Result<Arc<CachedFile<V>>> {
+    pub(crate) fn find(self: &Arc<Self>, path: String) -> io::Result<Arc<CachedFile>> {
         let file = Arc::new(self.make_way(|| self.vfs.open(&path, Access::Read))?);
         let cached = self.with(path, Some(file));
         self.keep(&cached);
@@ -83,11 +83,11 @@ impl<V: Vfs> FileCache<V> {
 
     /// Wraps a handle that is never evicted.
     #[must_use]
-    pub(crate) fn pin(self: &Arc<Self>, path: String, file: Arc<V::File>) -> Arc<CachedFile<V>> {
+    pub(crate) fn pin(self: &Arc<Self>, path: String, file: Arc<DynFile>) -> Arc<CachedFile> {
         self.with(path, Some(file))
     }
 
-    fn with(self: &Arc<Self>, path: String, file: Option<Arc<V::File>>) -> Arc<CachedFile<V>> {
+    fn with(self: &Arc<Self>, path: String, file: Option<Arc<DynFile>>) -> Arc<CachedFile> {
         Arc::new(CachedFile {
             cache: self.clone(),
             path,
@@ -98,9 +98,8 @@ impl<V: Vfs> FileCache<V> {
     }
 
     /// Adds a newly opened file to the queue, and evicts another if the cache is full.
-    fn keep(&self, cached: &Arc<CachedFile<V>>) {
-        const { assert!(V::OPEN_FILES > 0, "reading needs at least one open file") };
-        self.close_down_to(V::OPEN_FILES - 1);
+    fn keep(&self, cached: &Arc<CachedFile>) {
+        self.close_down_to(self.vfs.max_open_files() - 1);
         lock(&self.open).push_back(Arc::downgrade(cached));
     }
 
@@ -129,7 +128,7 @@ impl<V: Vfs> FileCache<V> {
     }
 }
 
-impl<V: Vfs> CachedFile<V> {
+impl CachedFile {
     #[must_use]
     pub(crate) fn path(&self) -> &str {
         &self.path
@@ -139,7 +138,7 @@ impl<V: Vfs> CachedFile<V> {
         self.cache.checksums
     }
 
-    /// The same file on each mirror member; see [`Vfs::copies`].
+    /// The same file on each mirror member; see [`Vfs::copies`](crate::vfs::Vfs::copies).
     pub(crate) fn copies(&self) -> impl Iterator<Item = Arc<Self>> {
         self.cache
             .vfs
@@ -169,7 +168,7 @@ impl<V: Vfs> CachedFile<V> {
     }
 
     /// Returns a handle to the file, which stays valid after eviction.
-    pub(crate) fn open(self: &Arc<Self>) -> io::Result<Arc<V::File>> {
+    pub(crate) fn open(self: &Arc<Self>) -> io::Result<Arc<DynFile>> {
         if let Some(file) = &*lock(&self.file) {
             self.used.store(true, Ordering::Relaxed);
             return Ok(file.clone());
@@ -190,6 +189,7 @@ mod tests {
     use std::sync::atomic::AtomicUsize;
 
     use super::*;
+    use crate::vfs::Vfs;
     use crate::vfs::mem::{Call, CallKind, Fault, MemVfs};
     use crate::vfs::write_all_at;
 
@@ -203,11 +203,11 @@ mod tests {
         opens
     }
 
-    type Files = Vec<Arc<CachedFile<MemVfs>>>;
+    type Files = Vec<Arc<CachedFile>>;
 
-    fn cache() -> (MemVfs, Arc<FileCache<MemVfs>>, Files) {
+    fn cache() -> (MemVfs, Arc<FileCache>, Files) {
         let vfs = MemVfs::new();
-        let cache = FileCache::new(&vfs);
+        let cache = FileCache::new(&vfs.erased());
         let names: Vec<String> = (0..4).map(|n| format!("file {n}")).collect();
         for name in &names {
             write_all_at::<MemVfs>(&vfs.create(name).unwrap(), name.as_bytes(), 0).unwrap();
@@ -238,8 +238,8 @@ mod tests {
         vfs.remove("file 0").unwrap();
         let mut read = [0; 6];
         assert_eq!(reads.read_at(&mut read, 0).unwrap(), 6);
-        assert_eq!(files[0].open().unwrap_err().kind(), io::ErrorKind::NotFound);
-        let open = |file: &Arc<CachedFile<MemVfs>>| lock(&file.file).is_some();
+        assert_eq!(files[0].open().map(drop).unwrap_err().kind(), io::ErrorKind::NotFound);
+        let open = |file: &Arc<CachedFile>| lock(&file.file).is_some();
         assert_eq!(files.iter().filter(|file| open(file)).count(), MemVfs::OPEN_FILES);
         drop(files);
         assert!(lock(&cache.open).iter().all(|cached| cached.upgrade().is_none()));
@@ -258,6 +258,6 @@ mod tests {
         // With nothing open there is nothing to close.
         let (vfs, _, files) = cache();
         counted(&vfs, Some(Fault::Errno(ENFILE)));
-        assert!(OutOfDescriptors::carried(&files[1].open().unwrap_err()).is_some());
+        assert!(OutOfDescriptors::carried(&files[1].open().map(drop).unwrap_err()).is_some());
     }
 }

@@ -24,7 +24,7 @@ pub(crate) fn unknown_version(error: &std::io::Error) -> Option<u32> {
 }
 
 /// Reads the trailer of a file; `None` unless it is that of this segment. An unknown format version is an error.
-pub fn read_trailer(file: &impl File, place: &Place) -> std::io::Result<Option<Trailer>> {
+pub fn read_trailer(file: &dyn File, place: &Place) -> std::io::Result<Option<Trailer>> {
     let len = file.len()?;
     let Some(at) = len.checked_sub(TrailerBytes::LEN as u64) else { return Ok(None) };
     let mut raw = [0; TrailerBytes::LEN];
@@ -41,7 +41,7 @@ const ROWS: u64 = 1024;
 /// Passes a table's rows to `take`, reading them in batches. Returns the table's CRC, or `None` as soon as
 /// `take` rejects a row.
 fn read_rows<const LEN: usize>(
-    file: &impl File,
+    file: &dyn File,
     part: Range<u64>,
     seed: u32,
     mut take: impl FnMut(&[u8; LEN]) -> bool,
@@ -63,13 +63,13 @@ fn read_rows<const LEN: usize>(
 }
 
 /// Reads a run table. `None` if it fails its checksum, a run is invalid, or two runs share entries.
-pub fn read_runs(file: &impl File, trailer: &Trailer, place: &Place) -> std::io::Result<Option<Vec<Run>>> {
+pub fn read_runs(file: &dyn File, trailer: &Trailer, place: &Place) -> std::io::Result<Option<Vec<Run>>> {
     Ok(read_tagged_runs(file, trailer, place)?.map(|(runs, _)| runs))
 }
 
 /// Like [`read_runs`], and also returns the highest dictionary tag of the rows.
 pub(crate) fn read_tagged_runs(
-    file: &impl File,
+    file: &dyn File,
     trailer: &Trailer,
     place: &Place,
 ) -> std::io::Result<Option<(Vec<Run>, DictionaryTag)>> {
@@ -88,7 +88,7 @@ pub(crate) fn read_tagged_runs(
 
 /// Reads an entry table. `None` if it fails its checksum, or if entries overlap or lie outside the frames.
 pub fn read_table(
-    file: &impl File,
+    file: &dyn File,
     trailer: &Trailer,
     place: &Place,
 ) -> std::io::Result<Option<Vec<EntryRef>>> {

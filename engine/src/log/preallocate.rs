@@ -14,10 +14,11 @@ use super::file_cache::FileCache;
 use crate::metadata::audit_log;
 use crate::metadata::highwater;
 use crate::types::error::{Error, Result};
-use crate::vfs::{Access, File, OutOfDescriptors, PAGE, Vfs, write_all_at};
+use crate::vfs::write::write_all_at;
+use crate::vfs::{Access, DynFile, DynVfs, File, OutOfDescriptors, PAGE};
 
 /// A preallocated segment whose name is durable.
-pub(crate) struct Preallocated<V: Vfs> {
+pub(crate) struct Preallocated {
     pub name: String,
     pub len: u64,
     /// Whether its length is known to be durable. That of a spare found at open may be only in the cache.
@@ -25,20 +26,20 @@ pub(crate) struct Preallocated<V: Vfs> {
     /// It was a segment since the open, so the page cache holds it in pieces of the size of its frames.
     pub is_recycled: bool,
     /// Its handles, if it is open.
-    pub opened: Option<SegmentHandles<V>>,
+    pub opened: Option<SegmentHandles>,
 }
 
-impl<V: Vfs> Preallocated<V> {
+impl Preallocated {
     pub(crate) fn found(name: String, len: u64) -> Self {
         Self { name, len, settled: false, is_recycled: false, opened: None }
     }
 }
 
 /// A spare that a rotation has taken.
-pub(crate) struct NextSegment<V: Vfs> {
+pub(crate) struct NextSegment {
     pub name: String,
     pub len: u64,
-    pub opened: SegmentHandles<V>,
+    pub opened: SegmentHandles,
 }
 
 /// Evicts the zeros of a segment that is about to get small frames. The kernel caches a large write in large folios. A
@@ -56,16 +57,16 @@ pub(crate) fn drop_zeros(file: &impl File, len: u64, unit: u32) {
 }
 
 /// The handles of a segment, opened before it is written.
-pub(crate) struct SegmentHandles<V: Vfs> {
+pub(crate) struct SegmentHandles {
     /// For rotation and sealing.
-    pub file: Arc<V::File>,
+    pub file: Arc<DynFile>,
     /// For the first flushes. Each must be opened before the writes that it syncs, to see their errors.
-    pub free: Vec<Arc<V::File>>,
+    pub free: Vec<Arc<DynFile>>,
 }
 
-impl<V: Vfs> SegmentHandles<V> {
+impl SegmentHandles {
     /// Opens the main handle and the flush handles.
-    pub(crate) fn of(cache: &FileCache<V>, path: &str, sync_handles: u32) -> Result<Self> {
+    pub(crate) fn of(cache: &FileCache, path: &str, sync_handles: u32) -> Result<Self> {
         let open = || sync_handle(cache, path);
         let free = (0..sync_handles).map(|_| open()).collect::<Result<_>>()?;
         Ok(Self { file: open()?, free })
@@ -73,7 +74,7 @@ impl<V: Vfs> SegmentHandles<V> {
 }
 
 /// Opens a read-write handle to a segment.
-pub(crate) fn sync_handle<V: Vfs>(cache: &FileCache<V>, path: &str) -> Result<Arc<V::File>> {
+pub(crate) fn sync_handle(cache: &FileCache, path: &str) -> Result<Arc<DynFile>> {
     let file = cache.make_way(|| cache.vfs.open(path, Access::ReadWrite));
     Ok(Arc::new(file.map_err(Error::io("open", path))?))
 }
@@ -102,27 +103,27 @@ type How<'a> = &'a dyn Fn(u64) -> Zeros;
 const PIECE: u64 = 1 << 20;
 
 /// Creates and syncs a zero-filled file. Its name is not durable yet.
-pub(crate) fn zero_fill<V: Vfs>(vfs: &V, path: &str, size: u64) -> Result<()> {
+pub(crate) fn zero_fill(vfs: &DynVfs, path: &str, size: u64) -> Result<()> {
     create_zeros(vfs, path, size, &|_| Zeros::Written)
 }
 
-fn create_zeros<V: Vfs>(vfs: &V, path: &str, size: u64, how: How<'_>) -> Result<()> {
+fn create_zeros(vfs: &DynVfs, path: &str, size: u64, how: How<'_>) -> Result<()> {
     let file = vfs.create(path).map_err(Error::space(PREPARING, path))?;
-    write_zeros::<V>(&file, size, how).map_err(|e| {
+    write_zeros(&file, size, how).map_err(|e| {
         drop(vfs.remove(path));
         Error::space(PREPARING, path)(e)
     })
 }
 
 /// Zero-fills and syncs a sparse spare. If the disk is full, the file stays sparse.
-pub(crate) fn fill_holes<V: Vfs>(vfs: &V, path: &str, size: u64) -> Result<()> {
+pub(crate) fn fill_holes(vfs: &DynVfs, path: &str, size: u64) -> Result<()> {
     let file = vfs.open(path, Access::ReadWrite).map_err(Error::io("open", path))?;
-    write_zeros::<V>(&file, size, &|_| Zeros::Written).map_err(Error::space(PREPARING, path))
+    write_zeros(&file, size, &|_| Zeros::Written).map_err(Error::space(PREPARING, path))
 }
 
 const PREPARING: &str = "preallocating a segment";
 
-fn write_zeros<V: Vfs>(file: &V::File, size: u64, how: How<'_>) -> io::Result<()> {
+fn write_zeros(file: &DynFile, size: u64, how: How<'_>) -> io::Result<()> {
     let zeros = vec![0; usize::try_from(size.min(PIECE)).expect("small")];
     let mut at = 0;
     while at < size {
@@ -133,7 +134,7 @@ fn write_zeros<V: Vfs>(file: &V::File, size: u64, how: How<'_>) -> io::Result<()
             _ => PIECE,
         };
         let n = usize::try_from(piece.min(size - at)).expect("small");
-        write_all_at::<V>(file, &zeros[..n], at)?;
+        write_all_at(file, &zeros[..n], at)?;
         if how == Zeros::Spread {
             file.begin_sync(at, n as u64);
         } else if at + piece < size {
@@ -146,7 +147,7 @@ fn write_zeros<V: Vfs>(file: &V::File, size: u64, how: How<'_>) -> io::Result<()
 }
 
 /// Creates a spare at `path`, and syncs the directory.
-pub(crate) fn prepare<V: Vfs>(vfs: &V, path: &str, size: u64, how: How<'_>) -> Result<()> {
+pub(crate) fn prepare(vfs: &DynVfs, path: &str, size: u64, how: How<'_>) -> Result<()> {
     match vfs.remove(path) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(Error::io("remove", path)(e)),
         _ => {}
@@ -161,7 +162,7 @@ pub(crate) const SHARED_BLOCKS: &str = "the reserve shares blocks with a copy of
 
 /// Unshares the blocks of these segments and of the small files that are overwritten in place. Returns
 /// `false` if that fails for another reason than a missing file or a lack of file descriptors.
-pub(crate) fn unshare<V: Vfs>(vfs: &V, segments: impl IntoIterator<Item = String>) -> bool {
+pub(crate) fn unshare(vfs: &DynVfs, segments: impl IntoIterator<Item = String>) -> bool {
     let names = [highwater::NAME, audit_log::NAME].map(String::from).into_iter().chain(segments);
     let failures = names.filter_map(|name| vfs.unshare_blocks(&name).err());
     failures.filter(|e| e.kind() != io::ErrorKind::NotFound && OutOfDescriptors::carried(e).is_none()).count()
@@ -170,7 +171,7 @@ pub(crate) fn unshare<V: Vfs>(vfs: &V, segments: impl IntoIterator<Item = String
 
 /// Makes a file's length durable, even if an earlier fsync of it failed: changing the length and changing it
 /// back forces the file system to write it again. Neither frees nor allocates blocks.
-pub(crate) fn sync_length<V: Vfs>(file: &V::File, path: &str, size: u64) -> Result<()> {
+pub(crate) fn sync_length(file: &DynFile, path: &str, size: u64) -> Result<()> {
     let set = file.set_len(size + 1).and_then(|()| file.set_len(size)).and_then(|()| file.sync_all());
     set.map_err(Error::io("sync the length of", path))
 }
@@ -192,13 +193,13 @@ mod tests {
             seen.lock().unwrap().push((call.kind, call.bytes));
             None
         })));
-        zero_fill(&vfs, "spare", 5 << 19).unwrap();
+        zero_fill(&vfs.erased(), "spare", 5 << 19).unwrap();
         let write = |bytes| (CallKind::Write, bytes);
         let sync = (CallKind::SyncData, 0);
         let written = [write(1 << 20), sync, write(1 << 20), sync, write(1 << 19), (CallKind::SyncAll, 0)];
         assert_eq!(calls.lock().unwrap()[1..], written);
         calls.lock().unwrap().clear();
-        create_zeros(&vfs, "spread", 2 << 16, &|_| Zeros::Spread).unwrap();
+        create_zeros(&vfs.erased(), "spread", 2 << 16, &|_| Zeros::Spread).unwrap();
         assert_eq!(calls.lock().unwrap()[1..], [write(1 << 16), write(1 << 16), (CallKind::SyncAll, 0)]);
     }
 }

@@ -27,7 +27,8 @@ use crate::metadata::quarantine;
 use crate::state::index::Location;
 use crate::sync::AbortableGuard;
 use crate::types::error::{Error, Result};
-use crate::vfs::{Access, File, Vfs, read_checked, tell_misread, write_all_at};
+use crate::vfs::write::write_all_at;
+use crate::vfs::{Access, DynFile, DynVfs, File, read_checked, tell_misread};
 
 /// The temporary name of the repaired copy.
 pub(crate) const NEW_NAME: &str = "repair.new";
@@ -74,7 +75,7 @@ pub(crate) enum Need<'a> {
 #[derive(Default)]
 pub(crate) struct Tables(BTreeMap<SegmentId, Option<Vec<EntryRef>>>);
 
-impl<V: Vfs> Segments<V> {
+impl Segments {
     /// Keeps merges and other repairs from replacing a sealed segment.
     pub(crate) fn exclude_merges(&self) -> Result<AbortableGuard<'_>> {
         alone(&self.replace_lock)
@@ -83,7 +84,7 @@ impl<V: Vfs> Segments<V> {
     /// Checks a peer's copy against the entry at `location`.
     pub(crate) fn examine<'a>(
         &self,
-        reader: &SegmentReader<V>,
+        reader: &SegmentReader,
         location: &Location,
         entry: &'a Entry,
         proof: Proof,
@@ -136,7 +137,7 @@ impl<V: Vfs> Segments<V> {
     /// the repair would overwrite. `None` if the table is corrupt.
     fn place(
         &self,
-        reader: &SegmentReader<V>,
+        reader: &SegmentReader,
         location: &Location,
         tables: &mut Tables,
     ) -> Result<Option<EntryRef>> {
@@ -165,7 +166,7 @@ impl<V: Vfs> Segments<V> {
     pub(crate) fn repair(
         &self,
         _no_merge: &AbortableGuard<'_>,
-        audit_log: &AuditLog<V>,
+        audit_log: &AuditLog,
         segment: SegmentId,
         patches: &[Patch<'_>],
     ) -> Result<bool> {
@@ -202,7 +203,7 @@ impl<V: Vfs> Segments<V> {
     /// Replaces a sealed segment with a patched copy. `false` if the segment was recycled meanwhile.
     pub(crate) fn replace(
         &self,
-        reader: &SegmentReader<V>,
+        reader: &SegmentReader,
         segment: SegmentId,
         patches: &[Patch<'_>],
     ) -> Result<bool> {
@@ -233,7 +234,7 @@ impl<V: Vfs> Segments<V> {
     }
 
     /// Gives a sealed segment a file again if it was deleted from outside: a copy if it is still open, or else an empty one.
-    pub(crate) fn restore_name(&self, segment: SegmentId, audit_log: &AuditLog<V>) -> Result<()> {
+    pub(crate) fn restore_name(&self, segment: SegmentId, audit_log: &AuditLog) -> Result<()> {
         let _no_merge = self.exclude_merges()?;
         let _no_recycling = alone(&self.spares_lock)?;
         let Some(reader) = self.catalog().sealed.get(&segment).cloned() else { return Ok(()) };
@@ -252,7 +253,7 @@ impl<V: Vfs> Segments<V> {
     }
 
     /// Copies a segment from its open handle to its name. Another file there is quarantined if it fits. Durable on return.
-    pub(crate) fn write_back(&self, segment: &SegmentReader<V>, audit_log: &AuditLog<V>) -> Result<()> {
+    pub(crate) fn write_back(&self, segment: &SegmentReader, audit_log: &AuditLog) -> Result<()> {
         let vfs = &self.vfs;
         let path = &segment.path;
         let file = segment.file()?;
@@ -281,7 +282,7 @@ impl<V: Vfs> Segments<V> {
 }
 
 /// Removes the temporary file of an interrupted attempt, if there is one.
-pub(crate) fn remove_leftover<V: Vfs>(vfs: &V, name: &str) -> Result<()> {
+pub(crate) fn remove_leftover(vfs: &DynVfs, name: &str) -> Result<()> {
     match vfs.remove(name) {
         Err(e) if e.kind() != ErrorKind::NotFound => Err(Error::io("remove", name)(e)),
         _ => Ok(()),
@@ -290,17 +291,17 @@ pub(crate) fn remove_leftover<V: Vfs>(vfs: &V, name: &str) -> Result<()> {
 
 /// Replaces a file that no writer has open with a copy of itself. The copy has a durable name, and no other hard link.
 /// After `NoSpace` the file is unchanged.
-pub(crate) fn replace_with_copy<V: Vfs>(vfs: &V, path: &str) -> Result<()> {
+pub(crate) fn replace_with_copy(vfs: &DynVfs, path: &str) -> Result<()> {
     replace_with_copy_of(vfs, path, &vfs.open(path, Access::Again).map_err(Error::io("open", path))?)
 }
 
 /// Like [`replace_with_copy`], from an open file that need not have that name.
-fn replace_with_copy_of<V: Vfs>(vfs: &V, path: &str, old: &V::File) -> Result<()> {
+fn replace_with_copy_of(vfs: &DynVfs, path: &str, old: &DynFile) -> Result<()> {
     let dir = path.rsplit_once('/').map_or("", |(dir, _)| dir);
     let new_name = if dir.is_empty() { NEW_NAME.to_owned() } else { format!("{path}.part") };
     remove_leftover(vfs, &new_name)?;
     let new = vfs.create(&new_name).map_err(Error::space(DOING, &new_name))?;
-    if let Err(e) = copy::<V>(path, old, &new).and_then(|()| new.sync_all()) {
+    if let Err(e) = copy(path, old, &new).and_then(|()| new.sync_all()) {
         drop(remove_leftover(vfs, &new_name));
         return Err(Error::space(DOING, path)(e));
     }
@@ -308,22 +309,22 @@ fn replace_with_copy_of<V: Vfs>(vfs: &V, path: &str, old: &V::File) -> Result<()
     vfs.sync_dir(dir).map_err(Error::io("sync the directory for", path))
 }
 
-fn write_copy<V: Vfs>(
-    vfs: &V,
-    reader: &SegmentReader<V>,
+fn write_copy(
+    vfs: &DynVfs,
+    reader: &SegmentReader,
     patches: &[Patch<'_>],
     trailer: Option<Trailer>,
 ) -> Result<()> {
     let file = vfs.create(NEW_NAME).map_err(Error::space(DOING, NEW_NAME))?;
-    copy::<V>(&reader.path, &*reader.file()?, &file).map_err(Error::space(DOING, &reader.path))?;
+    copy(&reader.path, &*reader.file()?, &file).map_err(Error::space(DOING, &reader.path))?;
     let patch = || {
         for Patch { stored, at, .. } in patches {
             assert_eq!(stored.len(), at.len as usize, "a repair has the length of what was acknowledged");
-            write_all_at::<V>(&file, stored, u64::from(at.offset))?;
+            write_all_at(&file, stored, u64::from(at.offset))?;
         }
         if let Some(trailer) = &trailer {
             let end = file.len()? - TrailerBytes::LEN as u64;
-            write_all_at::<V>(&file, &trailer.encode(reader.salt), end)?;
+            write_all_at(&file, &trailer.encode(reader.salt), end)?;
         }
         file.sync_all()
     };
@@ -332,13 +333,13 @@ fn write_copy<V: Vfs>(
 
 /// Copies a file that may be corrupt elsewhere too, so checksums cannot verify the copy. Instead, two
 /// consecutive reads must agree, or a transient misread would become permanent.
-fn copy<V: Vfs>(path: &str, from: &V::File, to: &V::File) -> std::io::Result<()> {
+fn copy(path: &str, from: &DynFile, to: &DynFile) -> std::io::Result<()> {
     let mut window = Window::new(from)?;
     let mut at = 0;
     while at < window.file_len() {
         while window.was_misread(at, PIECE)? {}
         let piece = window.get(at, PIECE)?;
-        write_all_at::<V>(to, piece, at)?;
+        write_all_at(to, piece, at)?;
         at += piece.len() as u64;
         // Sync each piece, so that a concurrent append's fsync waits for at most one.
         if at < window.file_len() {
@@ -359,9 +360,9 @@ mod tests {
         for len in [0, 1, PIECE, 2 * PIECE + 7] {
             let vfs = MemVfs::new();
             let bytes: Vec<u8> = (0..len).map(|n| (n % 251) as u8).collect();
-            let [from, to] = ["from", "to"].map(|name| vfs.create(name).unwrap());
-            write_all_at::<MemVfs>(&from, &bytes, 0).unwrap();
-            copy::<MemVfs>("from", &from, &to).unwrap();
+            let [from, to] = ["from", "to"].map(|name| vfs.erased().create(name).unwrap());
+            write_all_at(&from, &bytes, 0).unwrap();
+            copy("from", &from, &to).unwrap();
             assert!(vfs.image().read("to").unwrap() == bytes, "{len} bytes");
         }
     }

@@ -20,7 +20,6 @@ use crate::sync::{Mutex, lock};
 use crate::types::error::{Error, Result};
 use crate::types::options::MergePolicy;
 use crate::types::status::MergeStatus;
-use crate::vfs::Vfs;
 
 mod choose;
 mod live_bytes;
@@ -46,8 +45,8 @@ pub(crate) trait RewritePacer {
 }
 
 /// A sealed segment with live entries.
-struct SourceSegment<V: Vfs> {
-    reader: Arc<SegmentReader<V>>,
+struct SourceSegment {
+    reader: Arc<SegmentReader>,
     trailer: Trailer,
     entries: u64,
     is_pinned: bool,
@@ -71,16 +70,16 @@ impl From<Error> for Interruption {
 }
 
 /// Rewrites the sparse segments of a store.
-pub(crate) struct Merger<V: Vfs> {
-    segments: Arc<Segments<V>>,
+pub(crate) struct Merger {
+    segments: Arc<Segments>,
     shape: Shape,
-    weighed: Mutex<BTreeMap<SegmentId, LiveSize<V>>>,
+    weighed: Mutex<BTreeMap<SegmentId, LiveSize>>,
     decays: Mutex<BTreeMap<SegmentId, DropRate>>,
     status: Mutex<MergeStatus>,
 }
 
-impl<V: Vfs> Merger<V> {
-    pub(crate) fn new(segments: Arc<Segments<V>>, shape: Shape) -> Self {
+impl Merger {
+    pub(crate) fn new(segments: Arc<Segments>, shape: Shape) -> Self {
         Self {
             segments,
             shape,
@@ -149,8 +148,8 @@ impl<V: Vfs> Merger<V> {
 
     fn merge_one(
         &self,
-        all: &[SourceSegment<V>],
-        weighed: &mut BTreeMap<SegmentId, LiveSize<V>>,
+        all: &[SourceSegment],
+        weighed: &mut BTreeMap<SegmentId, LiveSize>,
         policy: &MergePolicy,
         pace: &mut dyn RewritePacer,
     ) -> Attempt<bool> {
@@ -219,7 +218,7 @@ impl<V: Vfs> Merger<V> {
     }
 }
 
-impl<V: Vfs> SourceSegment<V> {
+impl SourceSegment {
     fn unreadable(&self) -> impl Fn(Error) -> Interruption {
         |e| Interruption::Unreadable(self.trailer.segment, e)
     }

@@ -27,7 +27,7 @@ use crate::sync::{AbortableGuard, AbortableLock, Mutex, MutexGuard, lock};
 use crate::types::error::{Error, Result};
 use crate::types::options::SEGMENTS_KEPT;
 use crate::vfs::bad_sectors::{fails_on_bad_sector, remap};
-use crate::vfs::{File, Vfs};
+use crate::vfs::{DynFile, DynVfs, File};
 
 mod headroom;
 mod policy;
@@ -43,26 +43,26 @@ use zero_fill::Traffic;
 pub(crate) use zero_fill::Urgency;
 
 /// Dead segments, each with the position of the record that emptied it.
-type Dead<V> = Vec<(SegmentId, Position, Arc<SegmentReader<V>>)>;
+type Dead = Vec<(SegmentId, Position, Arc<SegmentReader>)>;
 
 /// How many dead segments one round of recycling takes from the catalog.
 const ROUND: usize = SEGMENTS_KEPT + 2;
 
 /// The segments of a store and the locations of their entries.
-pub(crate) struct Catalog<V: Vfs> {
+pub(crate) struct Catalog {
     /// Entry locations, as of the last record written.
     pub index: Index,
     /// The active segment. During a rotation it changes only once the new segment's headers are durable.
     pub active: SegmentId,
     /// The active segment's reader.
-    pub reader: Arc<SegmentReader<V>>,
+    pub reader: Arc<SegmentReader>,
     /// File handles to the active segment that no fsync is using. They are opened before any write, because an
     /// fsync may not report a writeback error that occurred before its handle was opened.
-    pub free: Vec<Arc<V::File>>,
+    pub free: Vec<Arc<DynFile>>,
     /// Sealed segments, and one that is being sealed.
-    pub sealed: BTreeMap<SegmentId, Arc<SegmentReader<V>>>,
+    pub sealed: BTreeMap<SegmentId, Arc<SegmentReader>>,
     /// Preallocated segments, shortest first.
-    spares: Vec<Preallocated<V>>,
+    spares: Vec<Preallocated>,
     pub policy: PoolPolicy,
     /// The segment that the last rotation sealed, and the length of the spare that it took.
     pub taken: Option<(SegmentId, u64)>,
@@ -94,7 +94,7 @@ pub(crate) struct Written {
     pub position: Position,
 }
 
-impl<V: Vfs> Catalog<V> {
+impl Catalog {
     /// Takes over the index and the spares that recovery found. `min_segment_len` is the minimum length of a spare.
     pub(crate) fn begin(&mut self, index: Index, spares: Vec<(String, u64)>, min_segment_len: u64) {
         assert!(self.spares.is_empty(), "recovery's files are adopted once");
@@ -114,11 +114,7 @@ impl<V: Vfs> Catalog<V> {
 
     /// Where an entry can be read.
     #[must_use]
-    pub(crate) fn locate(
-        &self,
-        group: GroupId,
-        index: EntryIndex,
-    ) -> Option<(Arc<SegmentReader<V>>, Location)> {
+    pub(crate) fn locate(&self, group: GroupId, index: EntryIndex) -> Option<(Arc<SegmentReader>, Location)> {
         let location = self.index.locate(group, index)?;
         let reader = match &location {
             Location::Active(..) => self.reader.clone(),
@@ -186,7 +182,7 @@ impl<V: Vfs> Catalog<V> {
         &mut self,
         sources: &[SegmentId],
         runs: &[segment::Run],
-        reader: Arc<SegmentReader<V>>,
+        reader: Arc<SegmentReader>,
     ) {
         let (id, others) = sources.split_last().expect("a rewrite has a source segment");
         self.index.merged(sources, runs);
@@ -199,7 +195,7 @@ impl<V: Vfs> Catalog<V> {
     }
 
     /// Removes and returns the oldest segments that can be recycled.
-    fn take_dead(&mut self, durable: Position) -> Dead<V> {
+    fn take_dead(&mut self, durable: Position) -> Dead {
         failpoint!(RecycledBeforeDurable, let durable = Position(u64::MAX));
         let due: Vec<_> = self.due(durable).take(ROUND).collect();
         if !due.is_empty() {
@@ -223,7 +219,7 @@ impl<V: Vfs> Catalog<V> {
     }
 
     /// Takes the longest open spare. Its name stays reserved until [`Catalog::release_name`].
-    pub(crate) fn take_spare(&mut self) -> Option<NextSegment<V>> {
+    pub(crate) fn take_spare(&mut self) -> Option<NextSegment> {
         let at = self.spares.iter().rposition(|spare| spare.opened.is_some())?;
         let Preallocated { name, len, settled, opened, .. } = self.spares.remove(at);
         assert!(settled, "a length is durable before a byte is written");
@@ -239,7 +235,7 @@ impl<V: Vfs> Catalog<V> {
     }
 
     /// Adds a spare whose name is durable.
-    pub(crate) fn add(&mut self, spare: Preallocated<V>) {
+    pub(crate) fn add(&mut self, spare: Preallocated) {
         self.release_name(&spare.name);
         assert!(self.spares.iter().all(|other| other.name != spare.name), "file names are unique");
         self.spares.insert(self.spares.partition_point(|other| other.len <= spare.len), spare);
@@ -261,20 +257,20 @@ pub(super) fn alone(right: &AbortableLock) -> Result<AbortableGuard<'_>> {
 }
 
 /// The segment state that the writer, readers and background work share.
-pub(crate) struct Segments<V: Vfs> {
-    pub vfs: V,
-    pub cache: Arc<FileCache<V>>,
+pub(crate) struct Segments {
+    pub vfs: DynVfs,
+    pub cache: Arc<FileCache>,
     /// The store's fixed geometry and identity.
     pub shape: Shape,
     /// The space that is left free for the next snapshot.
     pub headroom: Headroom,
     /// Set once the compression dictionary is known to be durable.
     dictionary_tag: OnceLock<DictionaryTag>,
-    high_water: Arc<HighWaterFile<V>>,
+    high_water: Arc<HighWaterFile>,
     epoch: Epoch,
     /// How many file handles to open for each segment, so that concurrent fsyncs each have their own.
     sync_handles: u32,
-    catalog: Mutex<Catalog<V>>,
+    catalog: Mutex<Catalog>,
     /// Held while segments are preallocated or recycled.
     pub(super) spares_lock: AbortableLock,
     pub(super) rewrite_lock: AbortableLock,
@@ -285,12 +281,12 @@ pub(crate) struct Segments<V: Vfs> {
     moved: Mutex<Instant>,
 }
 
-impl<V: Vfs> Segments<V> {
+impl Segments {
     pub(crate) fn new(
-        cache: Arc<FileCache<V>>,
+        cache: Arc<FileCache>,
         shape: Shape,
-        active: &Active<V>,
-        high_water: Arc<HighWaterFile<V>>,
+        active: &Active,
+        high_water: Arc<HighWaterFile>,
         sync_handles: u32,
     ) -> Result<Self> {
         let reader = active.reader.clone();
@@ -350,7 +346,7 @@ impl<V: Vfs> Segments<V> {
     }
 
     /// Locks the catalog. Never hold the guard during I/O.
-    pub(crate) fn catalog(&self) -> MutexGuard<'_, Catalog<V>> {
+    pub(crate) fn catalog(&self) -> MutexGuard<'_, Catalog> {
         lock(&self.catalog)
     }
 
@@ -433,11 +429,11 @@ impl<V: Vfs> Segments<V> {
             let Some((path, len, settled, is_recycled)) = next else { return Ok(()) };
             let opened = self.open_spare(&path, len, is_recycled)?;
             if !settled {
-                sync_length::<V>(&opened.file, &path, len)?;
+                sync_length(&opened.file, &path, len)?;
             }
             // A spare that was just created has no bad sectors.
             if (is_recycled || !settled) && fails_on_bad_sector(self.shape.unit) {
-                remap::<V>(&opened.file, 0..len).map_err(Error::io("check the sectors of", &path))?;
+                remap(&opened.file, 0..len).map_err(Error::io("check the sectors of", &path))?;
             }
             self.note_progress();
             let mut catalog = self.catalog();
@@ -546,10 +542,10 @@ impl<V: Vfs> Segments<V> {
     fn retire(
         &self,
         id: SegmentId,
-        sealed: &SegmentReader<V>,
-        file: &V::File,
-        coming: &[Preallocated<V>],
-    ) -> Result<Option<Preallocated<V>>> {
+        sealed: &SegmentReader,
+        file: &DynFile,
+        coming: &[Preallocated],
+    ) -> Result<Option<Preallocated>> {
         assert_ne!(id, self.catalog().active, "the active segment is never recycled");
         let path = segment::file_name(id);
         let len = file.len().map_err(Error::io("stat", &path))?;

@@ -16,7 +16,8 @@ use seawall_format::state::Checkpoint;
 use super::file_cache::FileCache;
 use super::{Active, SegmentReader};
 use crate::types::error::{Error, Result};
-use crate::vfs::{Vfs, write_all_at};
+use crate::vfs::DynFile;
+use crate::vfs::write::write_all_at;
 
 /// The contents of a state header.
 pub(crate) struct InitialState {
@@ -38,12 +39,12 @@ impl InitialState {
 }
 
 /// Writes the header and state header of a segment whose name is durable, without syncing.
-pub(crate) fn start_segment<V: Vfs>(
-    cache: &Arc<FileCache<V>>,
-    file: Arc<V::File>,
+pub(crate) fn start_segment(
+    cache: &Arc<FileCache>,
+    file: Arc<DynFile>,
     header: Header,
     InitialState { encoded: state, groups, manifest, room }: InitialState,
-) -> Result<Active<V>> {
+) -> Result<Active> {
     assert_eq!(space::fault(header.size, header.unit), None, "the segment size is valid");
     assert!(header.cut <= header.recovered_to, "rewritten records follow the cut");
     assert!(header.previous < header.segment, "a segment has a higher number than the one before");
@@ -69,14 +70,14 @@ pub(crate) fn start_segment<V: Vfs>(
     let read = Header::decode(&start, header.segment, &header.identity);
     assert_eq!(read, HeaderFact::Ours(header), "the encoded bytes pass the decoder's checks");
     start.extend_from_slice(&first.bytes);
-    write_all_at::<V>(&file, &start, 0).map_err(fail)?;
+    write_all_at(&*file, &start, 0).map_err(fail)?;
     first.make_twin(place.salt());
     let mut offset = header.unit + first.header.twin;
     // Returns the offset after the frame.
     let write = |frame: &Encoded, offset: u32| {
         let end = offset + frame.header.frame_len;
         assert!(u64::from(end) <= header.size, "a state header fits a segment");
-        write_all_at::<V>(&file, &frame.bytes, offset.into()).map(|()| end).map_err(fail)
+        write_all_at(&*file, &frame.bytes, offset.into()).map(|()| end).map_err(fail)
     };
     offset = write(&first, offset)?;
     if let Some(parts) = parts {

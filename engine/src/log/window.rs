@@ -21,8 +21,8 @@ const LOOKS: usize = 3;
 pub(crate) type Visitor<'a> = &'a mut dyn FnMut(EntryRef, &[u8]);
 
 /// A read-ahead view of a file.
-pub struct Window<'a, F> {
-    pub(crate) file: &'a F,
+pub struct Window<'a> {
+    pub(crate) file: &'a dyn File,
     len: u64,
     start: u64,
     bytes: Vec<u8>,
@@ -37,14 +37,14 @@ pub struct Window<'a, F> {
     pub(crate) recent: Option<&'a (Position, Vec<Item>)>,
 }
 
-impl<'a, F: File> Window<'a, F> {
+impl<'a> Window<'a> {
     /// A view of the whole file.
-    pub fn new(file: &'a F) -> io::Result<Self> {
+    pub fn new(file: &'a dyn File) -> io::Result<Self> {
         Self::up_to(file, u64::MAX)
     }
 
     /// A view of at most the first `most` bytes of the file.
-    pub fn up_to(file: &'a F, most: u64) -> io::Result<Self> {
+    pub fn up_to(file: &'a dyn File, most: u64) -> io::Result<Self> {
         let (len, checksums) = (file.len()?.min(most), Checksums::Current);
         Ok(Self {
             file,

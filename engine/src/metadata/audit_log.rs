@@ -21,7 +21,8 @@ use seawall_format::types::Epoch;
 use crate::sync::{Mutex, lock};
 use crate::types::error::{Error, Result};
 use crate::vfs::bad_sectors::remap;
-use crate::vfs::{Access, File, Vfs, is_full, read_checked, read_or_fill, write_all_at};
+use crate::vfs::write::write_all_at;
+use crate::vfs::{Access, DynFile, DynVfs, File, is_full, read_checked, read_or_fill};
 
 mod findings;
 
@@ -49,12 +50,12 @@ pub(crate) fn has_unconfirmed_cut(log: &Evidence) -> bool {
 }
 
 /// Reads the audit log. Corruption is described in the result, and is not an error.
-pub fn read<V: Vfs>(vfs: &V, store: &[u8; 16]) -> Result<Evidence> {
+pub(crate) fn read(vfs: &DynVfs, store: &[u8; 16]) -> Result<Evidence> {
     look(vfs, store, &mut Vec::new())
 }
 
 /// Like [`read`], and adds the offsets of transient misreads to `misread`.
-pub(crate) fn look<V: Vfs>(vfs: &V, store: &[u8; 16], misread: &mut Vec<u64>) -> Result<Evidence> {
+pub(crate) fn look(vfs: &DynVfs, store: &[u8; 16], misread: &mut Vec<u64>) -> Result<Evidence> {
     let file = match vfs.open(NAME, Access::Read) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(missing()),
         other => other.map_err(Error::io("open", NAME))?,
@@ -77,15 +78,15 @@ fn missing() -> Evidence {
 }
 
 /// The audit log, open for appending from any thread.
-pub(crate) struct AuditLog<V: Vfs> {
-    vfs: V,
+pub(crate) struct AuditLog {
+    vfs: DynVfs,
     store: [u8; 16],
     epoch: Epoch,
     newest: AtomicU64,
     is_incomplete: AtomicBool,
     has_unconfirmed_cut: AtomicBool,
     /// Held while an event is written and synced. The file is `None` while there is no space to create it.
-    end: Mutex<(Option<V::File>, AppendState)>,
+    end: Mutex<(Option<DynFile>, AppendState)>,
 }
 
 /// The state that the next event continues from.
@@ -100,20 +101,20 @@ struct AppendState {
     findings: Findings,
 }
 
-impl<V: Vfs> AuditLog<V> {
+impl AuditLog {
     /// Creates the file. Its first event syncs it, and the caller syncs the directory.
-    pub(crate) fn create(vfs: &V, store: &[u8; 16], epoch: Epoch) -> io::Result<Self> {
+    pub(crate) fn create(vfs: &DynVfs, store: &[u8; 16], epoch: Epoch) -> io::Result<Self> {
         Ok(Self::after(vfs, Some(Self::zero_fill(vfs)?), store, epoch, 0, AppendState::default()))
     }
 
-    fn zero_fill(vfs: &V) -> io::Result<V::File> {
+    fn zero_fill(vfs: &DynVfs) -> io::Result<DynFile> {
         let file = vfs.create(NAME)?;
-        write_all_at::<V>(&file, &vec![0; usize::try_from(FILE_LEN).expect("small")], 0)?;
+        write_all_at(&file, &vec![0; usize::try_from(FILE_LEN).expect("small")], 0)?;
         Ok(file)
     }
 
     /// Replaces what is left of the file by an empty one with a durable name. `None` if there is no space for it.
-    fn recreate(vfs: &V) -> io::Result<Option<V::File>> {
+    fn recreate(vfs: &DynVfs) -> io::Result<Option<DynFile>> {
         let remove = || match vfs.remove(NAME) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed,
@@ -128,7 +129,7 @@ impl<V: Vfs> AuditLog<V> {
     /// Opens the file to append after `found`, or recreates it durably if it is missing. `reached` is the
     /// highest sequence number ever used.
     pub(crate) fn open(
-        vfs: &V,
+        vfs: &DynVfs,
         store: &[u8; 16],
         epoch: Epoch,
         found: &Evidence,
@@ -143,7 +144,7 @@ impl<V: Vfs> AuditLog<V> {
             return Ok(with(Self::recreate(vfs)?, AppendState { findings, ..AppendState::default() }));
         }
         let file = vfs.open(NAME, Access::ReadWrite)?;
-        remap::<V>(&file, 0..FILE_LEN)?;
+        remap(&file, 0..FILE_LEN)?;
         assert_eq!(found.events.len(), found.slots.len(), "each event has one raw slot");
         let numbers = found.events.iter().map(|noted| noted.sequence);
         let unsettled: Vec<_> = numbers.zip(found.slots.iter().copied()).collect();
@@ -160,8 +161,8 @@ impl<V: Vfs> AuditLog<V> {
     }
 
     fn after(
-        vfs: &V,
-        file: Option<V::File>,
+        vfs: &DynVfs,
+        file: Option<DynFile>,
         store: &[u8; 16],
         epoch: Epoch,
         newest: u64,
@@ -217,7 +218,7 @@ impl<V: Vfs> AuditLog<V> {
         withdrawal.map_or(Ok(()), |event| self.note_locked(file, end, &event))
     }
 
-    fn note_locked(&self, file: &mut Option<V::File>, end: &mut AppendState, event: &Event) -> Result<()> {
+    fn note_locked(&self, file: &mut Option<DynFile>, end: &mut AppendState, event: &Event) -> Result<()> {
         if self.append(file, end, event).map_err(Error::space(DOING, NAME))? {
             return Ok(());
         }
@@ -231,7 +232,7 @@ impl<V: Vfs> AuditLog<V> {
     }
 
     /// Returns `false` if there is no space.
-    fn append(&self, file: &mut Option<V::File>, end: &mut AppendState, event: &Event) -> io::Result<bool> {
+    fn append(&self, file: &mut Option<DynFile>, end: &mut AppendState, event: &Event) -> io::Result<bool> {
         if file.is_none() {
             *file = Self::recreate(&self.vfs)?;
         }
@@ -258,7 +259,7 @@ impl<V: Vfs> AuditLog<V> {
         self.write_event(file, end, event)
     }
 
-    fn write_event(&self, file: &V::File, end: &mut AppendState, event: &Event) -> io::Result<bool> {
+    fn write_event(&self, file: &DynFile, end: &mut AppendState, event: &Event) -> io::Result<bool> {
         let noted = Noted { sequence: self.newest() + 1, epoch: self.epoch, event: event.clone() };
         let raw = encode(&noted, &self.store, &end.head);
         if !Self::write(file, &[(noted.sequence, raw)])? {
@@ -272,10 +273,10 @@ impl<V: Vfs> AuditLog<V> {
     }
 
     /// Writes slots into both rings and syncs them. Returns `false` if a write finds no space.
-    fn write(file: &V::File, slots: &[(u64, Slot)]) -> io::Result<bool> {
+    fn write(file: &DynFile, slots: &[(u64, Slot)]) -> io::Result<bool> {
         let written = slots.iter().try_for_each(|(sequence, slot)| {
-            write_all_at::<V>(file, slot, place(*sequence))?;
-            write_all_at::<V>(file, slot, SECOND_RING + place(*sequence))
+            write_all_at(file, slot, place(*sequence))?;
+            write_all_at(file, slot, SECOND_RING + place(*sequence))
         });
         match written {
             Err(e) if is_full(&e) => return Ok(false),
@@ -291,13 +292,14 @@ mod tests {
     use seawall_format::layout::Field;
 
     use super::*;
+    use crate::vfs::Vfs;
     use crate::vfs::mem::MemVfs;
 
     const STORE: [u8; 16] = *b"evidence's store";
 
-    fn audit_log(events: u64) -> (MemVfs, AuditLog<MemVfs>) {
+    fn audit_log(events: u64) -> (MemVfs, AuditLog) {
         let vfs = MemVfs::new();
-        let audit_log = AuditLog::create(&vfs, &STORE, Epoch(3)).unwrap();
+        let audit_log = AuditLog::create(&vfs.erased(), &STORE, Epoch(3)).unwrap();
         (1..=events)
             .for_each(|n| audit_log.note(Event::new(Act::Cut, format!("number {n}"), n..n + 9)).unwrap());
         (vfs, audit_log)
@@ -308,15 +310,15 @@ mod tests {
         let file = vfs.open(NAME, Access::ReadWrite).unwrap();
         let mut byte = [0];
         read_or_fill(&file, &mut byte, at).unwrap();
-        write_all_at::<MemVfs>(&file, &[byte[0] ^ 1 << bit], at).unwrap();
-        read(vfs, &STORE).unwrap()
+        write_all_at(&file, &[byte[0] ^ 1 << bit], at).unwrap();
+        read(&vfs.erased(), &STORE).unwrap()
     }
 
     #[test]
     fn events_are_read_back_and_the_oldest_is_overwritten() {
         for events in [0, 1, 5, SLOTS - 1, SLOTS, SLOTS + 1, 3 * SLOTS + 7] {
             let (vfs, _) = audit_log(events);
-            let found = read(&vfs, &STORE).unwrap();
+            let found = read(&vfs.erased(), &STORE).unwrap();
             assert_eq!(found.fault(events), None, "{events}");
             assert_eq!(found.newest(), events);
             assert_eq!(found.events.len() as u64, events.min(SLOTS));
@@ -344,30 +346,30 @@ mod tests {
         assert!(found.fault(5).is_some_and(|what| what.contains("gone")));
         // The high-water file's event number reveals an older copy of the whole file.
         let (older, _) = audit_log(4);
-        let found = read(&older, &STORE).unwrap();
+        let found = read(&older.erased(), &STORE).unwrap();
         assert!(found.fault(4).is_none() && found.fault(5).is_some());
-        assert!(read(&MemVfs::new(), &STORE).unwrap().missing);
-        assert_eq!(read(&older, b"some other store").unwrap().events, []);
+        assert!(read(&MemVfs::new().erased(), &STORE).unwrap().missing);
+        assert_eq!(read(&older.erased(), b"some other store").unwrap().events, []);
     }
 
     #[test]
     fn numbering_continues_after_missing_events_or_a_missing_file() {
         let (vfs, audit_log) = audit_log(3);
         drop(audit_log);
-        let found = read(&vfs, &STORE).unwrap();
-        let next = AuditLog::open(&vfs, &STORE, Epoch(4), &found, 5).unwrap();
+        let found = read(&vfs.erased(), &STORE).unwrap();
+        let next = AuditLog::open(&vfs.erased(), &STORE, Epoch(4), &found, 5).unwrap();
         next.note(Event::new(Act::Mended, "after", 0..1)).unwrap();
         next.note(Event::new(Act::Mended, "and on", 0..1)).unwrap();
-        let found = read(&vfs, &STORE).unwrap();
+        let found = read(&vfs.erased(), &STORE).unwrap();
         assert_eq!((found.fault(7), found.newest(), found.events.len()), (None, 8, 6));
         assert!(Findings::of(&found, 8).suspects("any file"), "the missing events may have been findings");
         vfs.remove(NAME).unwrap();
-        let found = read(&vfs, &STORE).unwrap();
-        AuditLog::open(&vfs, &STORE, Epoch(5), &found, 8)
+        let found = read(&vfs.erased(), &STORE).unwrap();
+        AuditLog::open(&vfs.erased(), &STORE, Epoch(5), &found, 8)
             .unwrap()
             .note(Event::new(Act::Cut, "", 0..0))
             .unwrap();
-        let found = read(&vfs, &STORE).unwrap();
+        let found = read(&vfs.erased(), &STORE).unwrap();
         assert_eq!((found.fault(8), found.newest(), found.events.len()), (None, 10, 2));
     }
 
@@ -377,8 +379,8 @@ mod tests {
         drop(audit_log);
         let found = damaged(&vfs, Slot::LEN as u64 + 9, 0);
         assert_eq!(found.fault(4), Some("a copy of an event, from the other"));
-        let next = AuditLog::open(&vfs, &STORE, Epoch(4), &found, 4).unwrap();
+        let next = AuditLog::open(&vfs.erased(), &STORE, Epoch(4), &found, 4).unwrap();
         next.note(Event::new(Act::Mended, NAME, 0..FILE_LEN)).unwrap();
-        assert_eq!(read(&vfs, &STORE).unwrap().fault(5), None);
+        assert_eq!(read(&vfs.erased(), &STORE).unwrap().fault(5), None);
     }
 }

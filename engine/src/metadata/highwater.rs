@@ -21,15 +21,16 @@ use seawall_format::types::Position;
 use crate::sync::{Mutex, lock};
 use crate::types::error::{Error, Result};
 use crate::vfs::bad_sectors::remap;
-use crate::vfs::{Access, File, Vfs, is_full, read_checked, read_or_fill, write_all_at};
+use crate::vfs::write::write_all_at;
+use crate::vfs::{Access, DynFile, DynVfs, File, is_full, read_checked, read_or_fill};
 
 /// Reads the file; `None` if it is missing or neither slot is valid.
-pub fn read<V: Vfs>(vfs: &V, store: &[u8; 16]) -> Result<Option<HighWater>> {
+pub(crate) fn read(vfs: &DynVfs, store: &[u8; 16]) -> Result<Option<HighWater>> {
     look(vfs, store, &mut Vec::new())
 }
 
 /// Like [`read`], and adds the offsets of transient misreads to `misread`.
-pub(crate) fn look<V: Vfs>(vfs: &V, store: &[u8; 16], misread: &mut Vec<u64>) -> Result<Option<HighWater>> {
+pub(crate) fn look(vfs: &DynVfs, store: &[u8; 16], misread: &mut Vec<u64>) -> Result<Option<HighWater>> {
     let file = match vfs.open(NAME, Access::Read) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
         other => other.map_err(Error::io("open", NAME))?,
@@ -56,7 +57,7 @@ pub(crate) struct Extras {
 }
 
 /// Reads what was stored with `high`.
-pub(crate) fn extras<V: Vfs>(vfs: &V, store: &[u8; 16], high: &HighWater) -> Result<Extras> {
+pub(crate) fn extras(vfs: &DynVfs, store: &[u8; 16], high: &HighWater) -> Result<Extras> {
     let file = vfs.open(NAME, Access::Read).map_err(Error::io("open", NAME))?;
     let mut raw = vec![0; file.len().map_err(Error::io("stat", NAME))?.min(FILE_LEN) as usize];
     read_or_fill(&file, &mut raw, 0).map_err(Error::io("read", NAME))?;
@@ -67,9 +68,9 @@ pub(crate) fn extras<V: Vfs>(vfs: &V, store: &[u8; 16], high: &HighWater) -> Res
 }
 
 /// The open file. Any thread may raise it, in any order, and it never moves back.
-pub(crate) struct HighWaterFile<V: Vfs> {
+pub(crate) struct HighWaterFile {
     /// `None` if there was no space to create it.
-    file: Option<V::File>,
+    file: Option<DynFile>,
     store: [u8; 16],
     stamp: Stamp,
     /// What this handle has synced to each slot.
@@ -84,9 +85,9 @@ pub(crate) enum Slots {
     One,
 }
 
-impl<V: Vfs> HighWaterFile<V> {
+impl HighWaterFile {
     /// Creates and syncs the file. The caller syncs the directory.
-    pub(crate) fn create(vfs: &V, store: &[u8; 16], high: &HighWater) -> io::Result<Self> {
+    pub(crate) fn create(vfs: &DynVfs, store: &[u8; 16], high: &HighWater) -> io::Result<Self> {
         let file = Self {
             file: Some(Self::create_blank(vfs)?),
             store: *store,
@@ -99,18 +100,18 @@ impl<V: Vfs> HighWaterFile<V> {
 
     /// Opens the file for writing. The next raise always writes. A missing file is created without a valid slot, because
     /// what recovery has read may be only in the page cache. The caller syncs the directory.
-    pub(crate) fn open_or_create(vfs: &V, store: &[u8; 16], stamp: Stamp) -> io::Result<Self> {
+    pub(crate) fn open_or_create(vfs: &DynVfs, store: &[u8; 16], stamp: Stamp) -> io::Result<Self> {
         let file = match vfs.open(NAME, Access::ReadWrite) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => match Self::create_blank(vfs) {
                 Err(e) if is_full(&e) => None,
                 file => Some(file?),
             },
-            file => Some(file.and_then(|file| remap::<V>(&file, 0..FILE_LEN).map(|()| file))?),
+            file => Some(file.and_then(|file| remap(&file, 0..FILE_LEN).map(|()| file))?),
         };
         Ok(Self { file, store: *store, stamp, reached: Mutex::default() })
     }
 
-    fn create_blank(vfs: &V) -> io::Result<V::File> {
+    fn create_blank(vfs: &DynVfs) -> io::Result<DynFile> {
         let file = vfs.create(NAME)?;
         file.set_len(FILE_LEN).map(|()| file)
     }
@@ -162,7 +163,7 @@ impl<V: Vfs> HighWaterFile<V> {
             if reached[slot] == high {
                 continue;
             }
-            let write = |raw: &[u8]| write_all_at::<V>(file, raw, slot as u64 * SECOND_SLOT);
+            let write = |raw: &[u8]| write_all_at(file, raw, slot as u64 * SECOND_SLOT);
             // With small blocks the record headers may need a new one, and the slot can do without them.
             match write(&whole)
                 .or_else(|e| if is_full(&e) { write(&with_headers(&History::default())) } else { Err(e) })
@@ -191,11 +192,11 @@ mod tests {
     fn a_full_disk_costs_only_the_record_headers() {
         let (vfs, store, mut history) = (MemVfs::new(), b"high-water store", History::default());
         let high = |position| HighWater { position: Position(position), ..HighWater::default() };
-        let file = HighWaterFile::create(&vfs, store, &high(1)).unwrap();
+        let file = HighWaterFile::create(&vfs.erased(), store, &high(1)).unwrap();
         vfs.set_capacity(Some(0));
         history.push(0, Position(2), &[1; 3000]);
         file.raise(&high(2), &history, Slots::Both).unwrap();
-        assert_eq!(read(&vfs, store).unwrap(), Some(high(2)));
+        assert_eq!(read(&vfs.erased(), store).unwrap(), Some(high(2)));
     }
 
     #[test]
@@ -207,7 +208,7 @@ mod tests {
             [0, SECOND_SLOT as usize]
                 .map(|at| HighWater::decode(raw[at..].first_chunk().unwrap(), store).unwrap().position.0)
         };
-        let file = HighWaterFile::create(&vfs, store, &high(1)).unwrap();
+        let file = HighWaterFile::create(&vfs.erased(), store, &high(1)).unwrap();
         for (position, slots) in [(2, [2, 1]), (3, [2, 3]), (4, [4, 3])] {
             file.raise(&high(position), &History::default(), Slots::One).unwrap();
             assert_eq!(positions(), slots);
@@ -226,12 +227,12 @@ mod tests {
             evidence,
         };
         let vfs = MemVfs::new();
-        let file = HighWaterFile::create(&vfs, store, &high(100, 3)).unwrap();
+        let file = HighWaterFile::create(&vfs.erased(), store, &high(100, 3)).unwrap();
         for (raised, reached) in
             [(high(200, 2), high(200, 3)), (high(150, 4), high(200, 4)), (high(1, 1), high(200, 4))]
         {
             file.raise(&raised, &History::default(), Slots::Both).unwrap();
-            assert_eq!(read(&vfs, store).unwrap(), Some(reached));
+            assert_eq!(read(&vfs.erased(), store).unwrap(), Some(reached));
         }
     }
 }

@@ -18,7 +18,8 @@ use seawall_format::segment::parse_name;
 use seawall_format::types::Shape;
 
 use crate::types::error::{Error, Result};
-use crate::vfs::{Access, File, Vfs, read_checked, read_or_fill, write_all_at};
+use crate::vfs::write::write_all_at;
+use crate::vfs::{Access, DynFile, DynVfs, File, read_checked, read_or_fill};
 
 /// How often to yield to a racing process before concluding that a lock is held or a file is abandoned.
 const TURNS: usize = 200;
@@ -155,23 +156,23 @@ impl IdentityFile {
 }
 
 /// Reads both copies.
-pub fn read<V: Vfs>(file: &V::File) -> Result<IdentityFile> {
+pub fn read(file: &dyn File) -> Result<IdentityFile> {
     let mut misread = Vec::new();
     let is_whole = |found: &Result<IdentityFile>| found.as_ref().is_ok_and(|found| found.mend.is_none());
     let found = read_checked(file, 0..FILE_LEN as u64, &mut misread, is_whole, || {
-        read_padded::<V>(file).map(|(raw, len)| identify(&raw, len))
+        read_padded(file).map(|(raw, len)| identify(&raw, len))
     })?;
     found.map(|found| IdentityFile { misread, ..found })
 }
 
 /// The bytes that the file should have.
-pub(crate) fn read_whole<V: Vfs>(file: &V::File) -> Result<Vec<u8>> {
-    let (raw, len) = read_padded::<V>(file)?;
+pub(crate) fn read_whole(file: &DynFile) -> Result<Vec<u8>> {
+    let (raw, len) = read_padded(file)?;
     Ok(identify(&raw, len)?.mend.unwrap_or(raw))
 }
 
 /// The file's bytes, padded with zeros, and its length.
-fn read_padded<V: Vfs>(file: &V::File) -> Result<(Vec<u8>, usize)> {
+fn read_padded(file: &dyn File) -> Result<(Vec<u8>, usize)> {
     let mut raw = vec![0; FILE_LEN];
     let len = file.len().map_err(Error::io("stat", NAME))?;
     let len = usize::try_from(len).unwrap_or(FILE_LEN).min(FILE_LEN);
@@ -252,7 +253,7 @@ fn identify(raw: &[u8], len: usize) -> Result<IdentityFile> {
 }
 
 /// Opens and locks the identity file, and only then reads it.
-pub(crate) fn lock<V: Vfs>(vfs: &V) -> Result<(V::File, IdentityFile)> {
+pub(crate) fn lock(vfs: &DynVfs) -> Result<(DynFile, IdentityFile)> {
     let file = match vfs.open(NAME, Access::ReadWrite) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Err(missing(vfs)),
         other => other.map_err(Error::io("open", NAME))?,
@@ -264,7 +265,7 @@ pub(crate) fn lock<V: Vfs>(vfs: &V) -> Result<(V::File, IdentityFile)> {
     if !file.is_named(NAME).map_err(Error::io("stat", NAME))? {
         return Err(Error::Locked);
     }
-    let identified = read::<V>(&file).map_err(|e| beside_segments(vfs, e))?;
+    let identified = read(&file).map_err(|e| beside_segments(vfs, e))?;
     if identified.unknown_to_write != 0 {
         return Err(Error::UnsupportedFeature { file: NAME.into(), bits: identified.unknown_to_write });
     }
@@ -272,7 +273,7 @@ pub(crate) fn lock<V: Vfs>(vfs: &V) -> Result<(V::File, IdentityFile)> {
 }
 
 /// Reports an unrecognised identity file as corruption if the directory has segments.
-pub(crate) fn beside_segments<V: Vfs>(vfs: &V, error: Error) -> Error {
+pub(crate) fn beside_segments(vfs: &DynVfs, error: Error) -> Error {
     let has_segments = || vfs.list("").is_ok_and(|names| names.iter().any(|n| parse_name(n).is_some()));
     match error {
         Error::NotAStore { .. } if has_segments() => {
@@ -283,7 +284,7 @@ pub(crate) fn beside_segments<V: Vfs>(vfs: &V, error: Error) -> Error {
 }
 
 /// Why a directory without an identity is not a store.
-pub(crate) fn missing<V: Vfs>(vfs: &V) -> Error {
+pub(crate) fn missing(vfs: &DynVfs) -> Error {
     let names = match vfs.list("") {
         Ok(names) => names,
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
@@ -302,7 +303,7 @@ pub(crate) fn missing<V: Vfs>(vfs: &V) -> Error {
 
 /// The error for a directory with only `IDENTITY.new`: `Locked` if creation is in progress, else
 /// `CreationIncomplete`.
-pub(crate) fn unfinished<V: Vfs>(vfs: &V) -> Error {
+pub(crate) fn unfinished(vfs: &DynVfs) -> Error {
     for _ in 0..TURNS {
         let seen = vfs.open(NEW_NAME, Access::Read).and_then(|file| Ok((file.try_lock()?, file.is_empty()?)));
         match seen {
@@ -319,7 +320,7 @@ pub(crate) fn unfinished<V: Vfs>(vfs: &V) -> Error {
 }
 
 /// Locks a new identity file until it is closed. Retries, because [`unfinished`] takes the lock briefly.
-pub(crate) fn lock_new<V: Vfs>(file: &V::File) -> Result<()> {
+pub(crate) fn lock_new(file: &DynFile) -> Result<()> {
     for _ in 0..TURNS {
         if file.try_lock().map_err(Error::io("lock", NEW_NAME))? {
             return Ok(());
@@ -329,9 +330,9 @@ pub(crate) fn lock_new<V: Vfs>(file: &V::File) -> Result<()> {
     Err(Error::Locked)
 }
 
-pub(crate) fn mend<V: Vfs>(file: &V::File, whole: &[u8]) -> Result<()> {
+pub(crate) fn mend(file: &DynFile, whole: &[u8]) -> Result<()> {
     let old_len = file.len().map_err(Error::io("stat", NAME))?;
-    write_all_at::<V>(file, whole, 0).map_err(Error::space("repairing the identity file", NAME))?;
+    write_all_at(file, whole, 0).map_err(Error::space("repairing the identity file", NAME))?;
     // A repair that is only in the page cache would hide the damage from the next open.
     file.sync_all().map_err(|e| {
         file.forget(0, FILE_LEN as u64);
@@ -344,9 +345,9 @@ pub(crate) fn mend<V: Vfs>(file: &V::File, whole: &[u8]) -> Result<()> {
 /// misread. Does nothing to other stores.
 ///
 /// Every open repeats it: after a failed fsync or a kill, the file can look upgraded although the disk has the old bytes.
-pub(crate) fn upgrade<V: Vfs>(file: &V::File, identified: &IdentityFile) -> Result<()> {
+pub(crate) fn upgrade(file: &DynFile, identified: &IdentityFile) -> Result<()> {
     for (offset, copy) in &identified.upgrade {
-        let written = write_all_at::<V>(file, copy, *offset).and_then(|()| file.sync_data());
+        let written = write_all_at(file, copy, *offset).and_then(|()| file.sync_data());
         written.map_err(Error::space("upgrading the identity", NAME))?;
     }
     Ok(())
@@ -362,60 +363,61 @@ pub(crate) fn extended(whole: &[u8], bits: u32, dictionary: Option<&Dictionary>)
 
 /// Replaces the identity file with one that also has `feature` and `dictionary`, and returns the new file with the lock on
 /// it. The caller holds the lock on `old`, and must [`sync_name`] before it relies on either.
-pub(crate) fn replace<V: Vfs>(
-    vfs: &V,
-    old: &V::File,
+pub(crate) fn replace(
+    vfs: &DynVfs,
+    old: &DynFile,
     feature: Feature,
     dictionary: Option<&Dictionary>,
-) -> Result<V::File> {
+) -> Result<DynFile> {
     replace_with(vfs, old, "enabling a format feature", |whole| extended(whole, feature.bit(), dictionary))
 }
 
 /// Like [`replace`], to set or clear [`STALE`].
-pub(crate) fn set_stale<V: Vfs>(vfs: &V, old: &V::File, is_stale: bool) -> Result<V::File> {
+pub(crate) fn set_stale(vfs: &DynVfs, old: &DynFile, is_stale: bool) -> Result<DynFile> {
     replace_with(vfs, old, "recording whether the store is stale", |whole| Ok(with_stale(whole, is_stale)))
 }
 
 /// Durably marks the store as a replacement, so that its groups without a vote are recovering. Returns the new file with
 /// the lock on it. The file is replaced even if it has the mark, because an earlier directory sync may have failed.
-pub(crate) fn mark_as_replacement<V: Vfs>(
-    vfs: &V,
-    old: &V::File,
+pub(crate) fn mark_as_replacement(
+    vfs: &DynVfs,
+    old: &DynFile,
     found: &IdentityFile,
-) -> Result<(V::File, IdentityFile)> {
-    upgrade::<V>(old, found)?;
+) -> Result<(DynFile, IdentityFile)> {
+    upgrade(old, found)?;
     let file = replace_with(vfs, old, "starting a catch-up", |whole| Ok(as_replacement(whole)))?;
     sync_name(vfs)?;
-    read::<V>(&file).map(|found| (file, found))
+    read(&file).map(|found| (file, found))
 }
 
-fn replace_with<V: Vfs>(
-    vfs: &V,
-    old: &V::File,
+fn replace_with(
+    vfs: &DynVfs,
+    old: &DynFile,
     doing: &'static str,
     change: impl FnOnce(&[u8]) -> Result<Vec<u8>>,
-) -> Result<V::File> {
-    let whole = change(&read_whole::<V>(old)?)?;
+) -> Result<DynFile> {
+    let whole = change(&read_whole(old)?)?;
     match vfs.remove(NEW_NAME) {
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(Error::io("remove", NEW_NAME)(e)),
         _ => {}
     }
     let file = vfs.create(NEW_NAME).map_err(Error::space(doing, NEW_NAME))?;
-    lock_new::<V>(&file)?;
-    write_all_at::<V>(&file, &whole, 0).map_err(Error::space(doing, NEW_NAME))?;
+    lock_new(&file)?;
+    write_all_at(&file, &whole, 0).map_err(Error::space(doing, NEW_NAME))?;
     file.sync_all().map_err(Error::space(doing, NEW_NAME))?;
     vfs.rename(NEW_NAME, NAME).map_err(Error::io("rename to", NAME))?;
     Ok(file)
 }
 
 /// Makes what [`replace`] did durable.
-pub(crate) fn sync_name<V: Vfs>(vfs: &V) -> Result<()> {
+pub(crate) fn sync_name(vfs: &DynVfs) -> Result<()> {
     vfs.sync_dir("").map_err(Error::io("sync the directory for", NAME))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::vfs::Vfs;
     use crate::vfs::mem::MemVfs;
     use seawall_format::types::Identity;
 
@@ -429,10 +431,10 @@ mod tests {
         };
         let half = legacy_half(&with_features(&encode(&shape, 0), LEGACY_CHECKSUMS)).unwrap();
         let vfs = MemVfs::new();
-        write_all_at::<MemVfs>(&Vfs::create(&vfs, NAME).unwrap(), &half.repeat(2), 0).unwrap();
-        let (file, found) = lock(&vfs).unwrap();
+        write_all_at(&Vfs::create(&vfs, NAME).unwrap(), &half.repeat(2), 0).unwrap();
+        let (file, found) = lock(&vfs.erased()).unwrap();
         assert!(found.needs_upgrade);
-        let (_, marked) = mark_as_replacement(&vfs, &file, &found).unwrap();
+        let (_, marked) = mark_as_replacement(&vfs.erased(), &file, &found).unwrap();
         assert_eq!(
             (marked.is_replacement, marked.checksums(), marked.mend),
             (true, Checksums::CurrentOrLegacy, None)

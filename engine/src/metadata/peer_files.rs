@@ -9,7 +9,8 @@ use seawall_format::checksum::crc;
 use seawall_format::types::Identity;
 
 use crate::types::error::{Error, Result};
-use crate::vfs::{Access, File, Vfs, read_or_fill, write_all_at};
+use crate::vfs::write::write_all_at;
+use crate::vfs::{Access, DynVfs, File, read_or_fill};
 
 pub(crate) const STORES: &str = "PEERS";
 pub(crate) const GROUPS: &str = "PEER_GROUPS";
@@ -39,7 +40,7 @@ impl PeerFiles {
         Self { stores: file(STORES), groups: file(GROUPS) }
     }
 
-    pub(crate) fn read(vfs: &impl Vfs, identity: &Identity) -> Result<Self> {
+    pub(crate) fn read(vfs: &DynVfs, identity: &Identity) -> Result<Self> {
         let mut files = Self::empty(identity);
         for file in [&mut files.stores, &mut files.groups] {
             file.read(vfs).map_err(Error::io("read", file.name))?;
@@ -49,7 +50,7 @@ impl PeerFiles {
 }
 
 impl PeerFile {
-    fn read(&mut self, vfs: &impl Vfs) -> io::Result<()> {
+    fn read(&mut self, vfs: &DynVfs) -> io::Result<()> {
         let file = match vfs.open(self.name, Access::Read) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),
             file => file?,
@@ -74,7 +75,7 @@ impl PeerFile {
     }
 
     /// Durable on return. After an error, the next call writes the same slot again in full.
-    pub(crate) fn write<V: Vfs>(&mut self, vfs: &V, content: &[u8]) -> Result<()> {
+    pub(crate) fn write(&mut self, vfs: &DynVfs, content: &[u8]) -> Result<()> {
         let sequence = self.sequence.wrapping_add(1);
         let body = [&sequence.to_le_bytes(), content].concat();
         let header = [crc(self.seed, &body), body.len() as u32].map(u32::to_le_bytes);
@@ -85,7 +86,7 @@ impl PeerFile {
         Ok(())
     }
 
-    fn write_slot<V: Vfs>(&mut self, vfs: &V, slot: u64, bytes: &[u8]) -> io::Result<()> {
+    fn write_slot(&mut self, vfs: &DynVfs, slot: u64, bytes: &[u8]) -> io::Result<()> {
         let file = match vfs.open(self.name, Access::ReadWrite) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
                 self.is_name_durable = false;
@@ -96,10 +97,10 @@ impl PeerFile {
         let len = file.len()?;
         let missing = (2 * bytes.len() as u64).saturating_sub(len);
         if missing > 0 {
-            write_all_at::<V>(&file, &vec![0; missing as usize], len)?;
+            write_all_at(&file, &vec![0; missing as usize], len)?;
         }
         for (page, number) in bytes.chunks(PAGE).zip((slot..).step_by(2)) {
-            write_all_at::<V>(&file, page, number * PAGE as u64)?;
+            write_all_at(&file, page, number * PAGE as u64)?;
         }
         file.sync_data()?;
         if !self.is_name_durable {
@@ -113,12 +114,13 @@ impl PeerFile {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::vfs::Vfs;
     use crate::vfs::mem::MemVfs;
 
     const OWNER: Identity = Identity { cluster: 1, node: 1, store: [1; 16] };
 
     fn reopen(vfs: &MemVfs) -> PeerFile {
-        PeerFiles::read(vfs, &OWNER).unwrap().stores
+        PeerFiles::read(&vfs.erased(), &OWNER).unwrap().stores
     }
 
     fn written(contents: &[&[u8]]) -> MemVfs {
@@ -126,7 +128,7 @@ mod tests {
         vfs.track();
         vfs.create_root().unwrap();
         for content in contents {
-            reopen(&vfs).write(&vfs, content).unwrap();
+            reopen(&vfs).write(&vfs.erased(), content).unwrap();
             assert_eq!(reopen(&MemVfs::from_image(vfs.durable_image())).content, *content);
         }
         vfs
@@ -145,8 +147,11 @@ mod tests {
     fn an_update_needs_no_space_and_another_store_ignores_it() {
         let vfs = written(&[b"first"]);
         vfs.set_capacity(Some(0));
-        reopen(&vfs).write(&vfs, b"second").unwrap();
+        reopen(&vfs).write(&vfs.erased(), b"second").unwrap();
         assert_eq!(reopen(&vfs).content, b"second");
-        assert_eq!(PeerFiles::read(&vfs, &Identity { store: [2; 16], ..OWNER }).unwrap().stores.content, b"");
+        assert_eq!(
+            PeerFiles::read(&vfs.erased(), &Identity { store: [2; 16], ..OWNER }).unwrap().stores.content,
+            b""
+        );
     }
 }

@@ -7,7 +7,8 @@ use std::ops::Range;
 
 use crate::types::error::{Error, Result};
 use crate::vfs::bad_sectors::read_small_or_fill;
-use crate::vfs::{Access, File, Vfs, write_all_at};
+use crate::vfs::write::write_all_at;
+use crate::vfs::{Access, DynFile, DynVfs, File};
 
 /// The directory's name.
 pub const DIR: &str = "quarantine";
@@ -17,7 +18,7 @@ const DOING: &str = "quarantining corrupt bytes";
 
 /// Durably copies a range of a file, up to its end, into the quarantine, and returns the copy's path. An
 /// identical copy is reused, and a failed one is removed.
-pub(crate) fn keep<V: Vfs>(vfs: &V, path: &str, file: &V::File, bytes: Range<u64>) -> Result<String> {
+pub(crate) fn keep(vfs: &DynVfs, path: &str, file: &DynFile, bytes: Range<u64>) -> Result<String> {
     match vfs.create_dir(DIR) {
         Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
         Err(e) => return Err(Error::space(DOING, DIR)(e)),
@@ -52,7 +53,7 @@ fn windows(bytes: &Range<u64>) -> impl Iterator<Item = Range<u64>> {
 }
 
 /// Returns fewer bytes if the file has shrunk meanwhile. A resync changes the lengths of a mirror member's files.
-fn read<V: Vfs>(vfs: &V, file: &V::File, bytes: Range<u64>) -> io::Result<Vec<u8>> {
+fn read(vfs: &DynVfs, file: &DynFile, bytes: Range<u64>) -> io::Result<Vec<u8>> {
     let mut raw = vec![0; usize::try_from(bytes.end - bytes.start).expect("a window is small")];
     let Err(error) = read_small_or_fill(vfs, file, &mut raw, bytes.start) else { return Ok(raw) };
     match file.len().map(|len| len.max(bytes.start)) {
@@ -63,16 +64,16 @@ fn read<V: Vfs>(vfs: &V, file: &V::File, bytes: Range<u64>) -> io::Result<Vec<u8
     }
 }
 
-fn fill<V: Vfs>(vfs: &V, into: &V::File, file: &V::File, bytes: &Range<u64>) -> io::Result<()> {
+fn fill(vfs: &DynVfs, into: &DynFile, file: &DynFile, bytes: &Range<u64>) -> io::Result<()> {
     windows(bytes).try_for_each(|window| {
         let at = window.start - bytes.start;
-        write_all_at::<V>(into, &read(vfs, file, window)?, at)
+        write_all_at(into, &read(vfs, file, window)?, at)
     })
 }
 
 /// Whether `copy` already holds these bytes. If so, makes it durable, because an earlier open may have died
 /// first.
-fn is_copy<V: Vfs>(vfs: &V, copy: &str, file: &V::File, bytes: &Range<u64>) -> io::Result<bool> {
+fn is_copy(vfs: &DynVfs, copy: &str, file: &DynFile, bytes: &Range<u64>) -> io::Result<bool> {
     let kept = vfs.open(copy, Access::ReadWrite)?;
     if kept.len()? != bytes.end - bytes.start {
         return Ok(false);
@@ -84,7 +85,7 @@ fn is_copy<V: Vfs>(vfs: &V, copy: &str, file: &V::File, bytes: &Range<u64>) -> i
             return Ok(false);
         }
         // Rewrite it: after a failed sync, the bytes may exist only in the page cache.
-        write_all_at::<V>(&kept, &raw, from)?;
+        write_all_at(&kept, &raw, from)?;
     }
     kept.sync_all()?;
     Ok(true)
@@ -99,9 +100,9 @@ mod tests {
     fn a_file_that_has_shrunk_is_copied_up_to_its_new_end() {
         for old_len in [6, WINDOW + 1] {
             let vfs = MemVfs::new();
-            let [file, copy] = ["file", "copy"].map(|name| vfs.create(name).unwrap());
-            write_all_at::<MemVfs>(&file, b"bytes", 0).unwrap();
-            fill(&vfs, &copy, &file, &(0..old_len)).unwrap();
+            let [file, copy] = ["file", "copy"].map(|name| vfs.erased().create(name).unwrap());
+            write_all_at(&file, b"bytes", 0).unwrap();
+            fill(&vfs.erased(), &copy, &file, &(0..old_len)).unwrap();
             assert_eq!(vfs.image().read("copy").unwrap(), b"bytes");
         }
     }

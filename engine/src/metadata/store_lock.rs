@@ -7,18 +7,18 @@ use seawall_format::envelope::Dictionary;
 use crate::metadata::identity::{self, Feature};
 use crate::sync::{Mutex, MutexGuard, lock};
 use crate::types::error::{Error, Result};
-use crate::vfs::{File, Vfs};
+use crate::vfs::{DynFile, DynVfs, File};
 
-pub(crate) struct StoreLock<V: Vfs> {
+pub(crate) struct StoreLock {
     /// `None` once the lock is released.
-    file: Mutex<Option<Arc<V::File>>>,
+    file: Mutex<Option<Arc<DynFile>>>,
     metadata: Mutex<()>,
     /// The content of the locked file, once [`StoreLock::restore_identity`] has read it.
     content: Mutex<Option<Vec<u8>>>,
 }
 
-impl<V: Vfs> StoreLock<V> {
-    pub(crate) fn new(file: V::File) -> Self {
+impl StoreLock {
+    pub(crate) fn new(file: DynFile) -> Self {
         Self { file: Mutex::new(Some(file.into())), metadata: Mutex::default(), content: Mutex::default() }
     }
 
@@ -37,21 +37,21 @@ impl<V: Vfs> StoreLock<V> {
     }
 
     /// Replaces the identity file with one that has `feature`, and moves the lock there. Hold the metadata guard.
-    pub(crate) fn add_feature(&self, vfs: &V, feature: Feature) -> Result<()> {
+    pub(crate) fn add_feature(&self, vfs: &DynVfs, feature: Feature) -> Result<()> {
         self.replace(vfs, |old| identity::replace(vfs, old, feature, None))
     }
 
     /// Like [`StoreLock::add_feature`], for the compression dictionary and its feature.
-    pub(crate) fn add_dictionary(&self, vfs: &V, dictionary: &Dictionary) -> Result<()> {
+    pub(crate) fn add_dictionary(&self, vfs: &DynVfs, dictionary: &Dictionary) -> Result<()> {
         self.replace(vfs, |old| identity::replace(vfs, old, Feature::CompressedEntries, Some(dictionary)))
     }
 
     /// Like [`StoreLock::add_feature`], to set or clear the bit of a stale store.
-    pub(crate) fn set_stale(&self, vfs: &V, is_stale: bool) -> Result<()> {
+    pub(crate) fn set_stale(&self, vfs: &DynVfs, is_stale: bool) -> Result<()> {
         self.replace(vfs, |old| identity::set_stale(vfs, old, is_stale))
     }
 
-    fn replace(&self, vfs: &V, successor: impl FnOnce(&V::File) -> Result<V::File>) -> Result<()> {
+    fn replace(&self, vfs: &DynVfs, successor: impl FnOnce(&DynFile) -> Result<DynFile>) -> Result<()> {
         let old = lock(&self.file).clone().ok_or(Error::Closed)?;
         let new = successor(&old)?;
         *lock(&self.file) = Some(new.into());
@@ -64,9 +64,9 @@ impl<V: Vfs> StoreLock<V> {
     pub(crate) fn restore_identity(&self) -> Result<bool> {
         let file = lock(&self.file).clone().ok_or(Error::Closed)?;
         let mut content = lock(&self.content);
-        match (identity::read_whole::<V>(&file), &*content) {
+        match (identity::read_whole(&file), &*content) {
             (Err(Error::Damaged { .. } | Error::NotAStore { .. }), Some(whole)) => {
-                return identity::mend::<V>(&file, whole).map(|()| true);
+                return identity::mend(&file, whole).map(|()| true);
             }
             (Ok(whole), None) => *content = Some(whole),
             _ => {}

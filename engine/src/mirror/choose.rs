@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use seawall_format::mirror::{Badge, Role};
 use seawall_format::types::{Epoch, Position};
 
-use crate::mirror::types::{Side, SideFault, SideOut};
+use crate::types::mirror::{Side, SideFault, SideOut};
 
 /// Leaves out a member that has nothing that the other lacks.
 fn spared(member: Side, fault: SideFault) -> Option<SideOut> {

@@ -15,33 +15,33 @@ use crate::metadata::highwater;
 use crate::metadata::identity;
 use crate::metadata::peer_files;
 use crate::metadata::quarantine;
-use crate::mirror::types::SideFault;
 use crate::mirror::vfs::{journal, role_file};
 use crate::recovery::facts::{BACKUP, LOST_AND_FOUND};
 use crate::snapshot;
-use crate::vfs::{Access, File, PAGE, Vfs};
+use crate::types::mirror::SideFault;
+use crate::vfs::{Access, DynFile, DynVfs, File, PAGE};
 
 /// The socket that `seawall-monitor` creates in the first directory, also while that is an empty mount point.
 const MONITOR_SOCKET: &str = "monitor.sock";
 
 /// A member's badge and its locked `MIRROR` file, or the reason that it has none.
-pub(super) type Claimed<V> = Result<(Badge, <V as Vfs>::File), SideFault>;
+pub(super) type Claimed = Result<(Badge, DynFile), SideFault>;
 
 fn fault(error: io::Error) -> SideFault {
     if error.kind() == ErrorKind::NotFound { SideFault::Missing } else { (&error).into() }
 }
 
-fn lock<V: Vfs>(file: &V::File) -> Result<(), SideFault> {
+fn lock(file: &DynFile) -> Result<(), SideFault> {
     let is_ours = file.try_lock().map_err(fault)? && file.is_named(NAME).map_err(fault)?;
     if is_ours { Ok(()) } else { Err(SideFault::Locked) }
 }
 
 /// Locks a member and reads its badge.
-pub(super) fn claim<V: Vfs>(vfs: &V) -> Claimed<V> {
+pub(super) fn claim(vfs: &DynVfs) -> Claimed {
     let names = vfs.list("").map_err(fault)?;
     if names.iter().any(|name| name == NAME) {
         let file = vfs.open(NAME, Access::ReadWrite).map_err(fault)?;
-        lock::<V>(&file)?;
+        lock(&file)?;
         // The last writer may have died before syncing it. If this fails, later calls will fail too.
         drop(file.sync_data());
         // A failed sync can leave a badge in the page cache that the disk does not have.
@@ -55,23 +55,23 @@ pub(super) fn claim<V: Vfs>(vfs: &V) -> Claimed<V> {
 }
 
 /// Whether a directory holds any part of a store or a checkpoint.
-pub(super) fn has_store_files<V: Vfs>(vfs: &V) -> Result<bool, SideFault> {
+pub(super) fn has_store_files(vfs: &DynVfs) -> Result<bool, SideFault> {
     let (tree, names) = (tree(vfs).map_err(fault)?, vfs.list("").map_err(fault)?);
     let is_marked = names.iter().any(|name| name == BACKUP);
     Ok(is_marked || !tree.files.is_empty() || !tree.kept.is_empty())
 }
 
 /// Writes the first badge into an existing directory. Durable on return.
-pub(super) fn bind<V: Vfs>(vfs: &V, badge: Badge) -> Claimed<V> {
+pub(super) fn bind(vfs: &DynVfs, badge: Badge) -> Claimed {
     let file = match vfs.create(NAME) {
         Err(e) if e.kind() == ErrorKind::AlreadyExists => vfs.open(NAME, Access::ReadWrite),
         made => made,
     };
     let file = file.map_err(fault)?;
-    lock::<V>(&file)?;
+    lock(&file)?;
     // Sync the names first, including the directory's own: a valid badge implies that they are durable.
     let named = vfs.create_root().and_then(|()| vfs.sync_dir(""));
-    named.and_then(|()| role_file::write::<V>(&file, &badge)).map_err(fault)?;
+    named.and_then(|()| role_file::write(&file, &badge)).map_err(fault)?;
     Ok((badge, file))
 }
 
@@ -91,7 +91,7 @@ impl Tree {
     }
 }
 
-pub(super) fn tree<V: Vfs>(vfs: &V) -> io::Result<Tree> {
+pub(super) fn tree(vfs: &DynVfs) -> io::Result<Tree> {
     let small = [
         identity::NAME,
         identity::NEW_NAME,

@@ -13,13 +13,13 @@ use super::claim::{is_set_aside, tree};
 use super::patches::header_of;
 use super::refused;
 use crate::metadata::identity::{self, IdentityFile};
-use crate::mirror::types::SideFault;
 use crate::recovery::facts::{Facts, SegmentFact};
 use crate::recovery::scan::Scan;
 use crate::recovery::{self, Conditions, Examined};
 use crate::types::error::{Error, Result};
+use crate::types::mirror::SideFault;
 use crate::types::report::Lost;
-use crate::vfs::Vfs;
+use crate::vfs::DynVfs;
 
 /// One member, as an unmirrored open would find it.
 pub(super) struct InspectedMember {
@@ -37,7 +37,7 @@ pub(super) struct InspectedMember {
 }
 
 impl InspectedMember {
-    pub(super) fn of<V: Vfs>(vfs: &V, badge: &Badge, conditions: Conditions<'_>) -> Result<Self> {
+    pub(super) fn of(vfs: &DynVfs, badge: &Badge, conditions: Conditions<'_>) -> Result<Self> {
         let (_, found) = identity::lock(vfs)?;
         if found.shape.identity.store != badge.store {
             return Err(refused(badge.side, SideFault::Foreign));
@@ -45,11 +45,7 @@ impl InspectedMember {
         Self::of_locked(vfs, &found, conditions)
     }
 
-    pub(super) fn of_locked<V: Vfs>(
-        vfs: &V,
-        found: &IdentityFile,
-        conditions: Conditions<'_>,
-    ) -> Result<Self> {
+    pub(super) fn of_locked(vfs: &DynVfs, found: &IdentityFile, conditions: Conditions<'_>) -> Result<Self> {
         let look = recovery::read(vfs, found, conditions)?;
         let examined = recovery::examine(&look, found);
         let mut files = tree(vfs).map_err(Error::io("list", "."))?.files;

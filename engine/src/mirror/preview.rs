@@ -8,11 +8,11 @@ use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::mirror::types::Side;
 use crate::mirror::vfs::journal::{Rollback, join};
 use crate::sync::{Mutex, lock};
+use crate::types::mirror::Side;
 use crate::vfs::bad_sectors::{SECTOR, read_noting_bad};
-use crate::vfs::{Access, File, Vfs, read_exact_at, read_or_fill, refused};
+use crate::vfs::{Access, DynFile, DynVfs, File, FileSystem, read_exact_at, read_or_fill, refused};
 
 /// What a repair changes of one file.
 #[derive(Clone)]
@@ -27,27 +27,27 @@ pub(super) struct Overlay {
 type Repairs = Vec<(Side, Overlay)>;
 
 #[derive(Clone)]
-pub(super) struct Preview<V> {
+pub(super) struct Preview {
     member: Side,
-    own: V,
-    other: V,
+    own: DynVfs,
+    other: DynVfs,
     rollback: Arc<Rollback>,
     repairs: Arc<Mutex<BTreeMap<String, Repairs>>>,
 }
 
-pub(super) struct PreviewFile<F> {
+struct PreviewFile {
     member: Side,
     /// `None` if the whole file comes from the other member.
-    own: Option<F>,
+    own: Option<DynFile>,
     /// The other member's copy, if a repair needs it.
-    other: Option<F>,
+    other: Option<DynFile>,
     repairs: Repairs,
     own_len: u64,
     len: u64,
 }
 
-impl<V: Vfs> Preview<V> {
-    pub(super) fn of_both(members: &[V; 2], rollbacks: [Arc<Rollback>; 2]) -> [Self; 2] {
+impl Preview {
+    pub(super) fn of_both(members: &[DynVfs; 2], rollbacks: [Arc<Rollback>; 2]) -> [Self; 2] {
         let repairs = Arc::default();
         Side::BOTH.map(|member| Self {
             member,
@@ -59,7 +59,7 @@ impl<V: Vfs> Preview<V> {
     }
 
     /// Opens a file as the rollback leaves it, and returns its length.
-    fn open_own(&self, path: &str, access: Access) -> io::Result<(Option<V::File>, u64)> {
+    fn open_own(&self, path: &str, access: Access) -> io::Result<(Option<DynFile>, u64)> {
         let (own, most) = match self.rollback.files.get(path) {
             _ if self.rollback.added.contains(path) => return Err(ErrorKind::NotFound.into()),
             Some((now, recorded)) => (self.own.open(now, Access::Again)?, *recorded),
@@ -77,13 +77,15 @@ fn overlays(repairs: &Repairs, member: Side) -> impl Iterator<Item = &Overlay> {
     repairs.iter().filter(move |(of, _)| *of == member).map(|(_, overlay)| overlay)
 }
 
-impl<V: Vfs> Vfs for Preview<V> {
-    type File = PreviewFile<V::File>;
-
-    const PIECE: usize = V::PIECE;
+impl FileSystem for Preview {
+    fn piece_bytes(&self) -> usize {
+        self.own.piece_bytes()
+    }
 
     /// A repaired file takes two descriptors.
-    const OPEN_FILES: usize = V::OPEN_FILES.div_ceil(2);
+    fn max_open_files(&self) -> usize {
+        self.own.max_open_files().div_ceil(2)
+    }
 
     fn list(&self, dir: &str) -> io::Result<Vec<String>> {
         let mut names = BTreeSet::from_iter(self.own.list(dir)?);
@@ -100,7 +102,7 @@ impl<V: Vfs> Vfs for Preview<V> {
         Ok(names.into_iter().collect())
     }
 
-    fn open(&self, path: &str, access: Access) -> io::Result<Self::File> {
+    fn open(&self, path: &str, access: Access) -> io::Result<DynFile> {
         let member = self.member;
         let repairs = lock(&self.repairs).get(path).cloned().unwrap_or_default();
         let is_repaired = overlays(&repairs, member).next().is_some();
@@ -115,7 +117,7 @@ impl<V: Vfs> Vfs for Preview<V> {
         let len = overlays(&repairs, member).fold(own_len, |len, overlay| {
             overlay.parts.iter().map(|part| part.end).fold(overlay.len.unwrap_or(len), u64::max)
         });
-        Ok(PreviewFile { member, own, other, repairs, own_len, len })
+        Ok(DynFile::new(PreviewFile { member, own, other, repairs, own_len, len }))
     }
 
     fn available_space(&self) -> io::Result<u64> {
@@ -125,7 +127,7 @@ impl<V: Vfs> Vfs for Preview<V> {
     refused! {
         create_root() -> ();
         create_dir(&str) -> ();
-        create(&str) -> Self::File;
+        create(&str) -> DynFile;
         rename(&str, &str) -> ();
         remove(&str) -> ();
         sync_dir(&str) -> ();
@@ -138,7 +140,7 @@ fn index_in(buf: &[u8], start: u64, offset: u64) -> usize {
     usize::try_from(offset.saturating_sub(start)).map_or(buf.len(), |at| at.min(buf.len()))
 }
 
-impl<F: File> PreviewFile<F> {
+impl PreviewFile {
     /// Whether a sector is between the first and the last byte that the repairs change.
     fn is_repaired(&self, sector: u64) -> bool {
         let parts = || overlays(&self.repairs, self.member).flat_map(|overlay| &overlay.parts);
@@ -186,7 +188,7 @@ impl<F: File> PreviewFile<F> {
     }
 }
 
-impl<F: File> File for PreviewFile<F> {
+impl File for PreviewFile {
     fn len(&self) -> io::Result<u64> {
         Ok(self.len)
     }

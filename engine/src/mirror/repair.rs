@@ -20,13 +20,14 @@ use super::{MirrorWorker, Take};
 use crate::log::repair::remove_leftover;
 use crate::metadata::audit_log::{Act, Event};
 use crate::metadata::{identity, quarantine};
-use crate::mirror::types::Side;
 use crate::mirror::vfs::dir::Dir;
 use crate::mirror::vfs::journal::parent;
 use crate::mirror::vfs::queues::Kind;
 use crate::snapshot::parse_path;
+use crate::types::mirror::Side;
 use crate::vfs::bad_sectors::{completed_from, read_small_or_fill, remap};
-use crate::vfs::{Access, File, OutOfDescriptors, Vfs, read_or_fill, write_all_at};
+use crate::vfs::write::write_all_at;
+use crate::vfs::{Access, DynFile, DynVfs, File, OutOfDescriptors, read_or_fill};
 
 /// An upper bound on the length of a chunk file.
 const CHUNK_FILE_BYTES: u64 = 65 << 20;
@@ -69,12 +70,12 @@ pub(super) fn read_up_to(file: &impl File, offset: u64, len: usize) -> io::Resul
 }
 
 /// Opens and reads a file. Returns no bytes unless it is a segment, a snapshot file or the identity.
-pub(super) fn read<V: Vfs>(
-    vfs: &V,
+pub(super) fn read(
+    vfs: &DynVfs,
     path: &str,
     shape: &Shape,
     past_the_cache: bool,
-) -> io::Result<(V::File, Vec<u8>)> {
+) -> io::Result<(DynFile, Vec<u8>)> {
     let most = match (parse_name(path), parse_path(path)) {
         (Some(_), _) => shape.longest() + 1,
         (_, Some(_)) => CHUNK_FILE_BYTES.max(MAX_MANIFEST_BYTES),
@@ -93,8 +94,8 @@ pub(super) fn read<V: Vfs>(
 }
 
 /// Whether no sector of a snapshot file can be read, although the disk is online. Such a file counts as empty.
-pub(super) fn is_unreadable<V: Vfs>(vfs: &V, path: &str) -> bool {
-    let is_bad = |file: V::File| {
+pub(super) fn is_unreadable(vfs: &DynVfs, path: &str) -> bool {
+    let is_bad = |file: DynFile| {
         read_or_fill(&file, &mut [0], 0).is_err() && read_small_or_fill(vfs, &file, &mut [0], 0).is_ok()
     };
     parse_path(path).is_some() && vfs.open(path, Access::Again).is_ok_and(is_bad)
@@ -148,8 +149,8 @@ impl PlannedRepair {
     }
 
     /// Whether the bytes are unchanged since they were read, and are not a chunk that is still being written.
-    fn is_due<V: Vfs>(&self, dir: &Dir<V>) -> bool {
-        let is_as_read = |file: V::File| {
+    fn is_due(&self, dir: &Dir) -> bool {
+        let is_as_read = |file: DynFile| {
             self.parts
                 .iter()
                 .all(|(at, bad, good)| read_up_to(&file, *at, good.len()).is_ok_and(|now| now == *bad))
@@ -161,7 +162,7 @@ impl PlannedRepair {
     }
 
     /// Applies the repair durably. With `keeps_copy`, returns the path of the quarantined bytes if the file had any.
-    pub(super) fn apply<V: Vfs>(&self, vfs: &V, keeps_copy: bool) -> io::Result<Option<String>> {
+    pub(super) fn apply(&self, vfs: &DynVfs, keeps_copy: bool) -> io::Result<Option<String>> {
         if is_unreadable(vfs, &self.path) {
             remove_leftover(vfs, &self.path).map_err(io::Error::other)?;
         }
@@ -178,9 +179,9 @@ impl PlannedRepair {
         let copy =
             (keeps_copy && old_len > 0).then(|| quarantine::keep(vfs, &name, &file, self.span.clone()));
         let copy = copy.transpose().map_err(io::Error::other)?;
-        remap::<V>(&file, self.span.clone())?;
+        remap(&file, self.span.clone())?;
         self.len.map_or(Ok(()), |len| file.set_len(len))?;
-        self.parts.iter().try_for_each(|(at, _, good)| write_all_at::<V>(&file, good, *at))?;
+        self.parts.iter().try_for_each(|(at, _, good)| write_all_at(&file, good, *at))?;
         file.sync_all().inspect_err(|_| {
             // Only the cache has the repair now, and it would hide the damage from the next attempt.
             file.forget(self.span.start, self.span.end - self.span.start);
@@ -192,7 +193,7 @@ impl PlannedRepair {
 }
 
 /// The contents of a file after repairs from `members`, without writing to them. `None` if they repair nothing.
-pub(crate) fn read_repaired<V: Vfs>(vfs: &V, members: &[V], path: &str, shape: &Shape) -> Option<Vec<u8>> {
+pub(crate) fn read_repaired(vfs: &DynVfs, members: &[DynVfs], path: &str, shape: &Shape) -> Option<Vec<u8>> {
     let mut bytes = match read(vfs, path, shape, false) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Vec::new(),
         own => own.ok()?.1,
@@ -215,7 +216,7 @@ pub(crate) fn read_repaired<V: Vfs>(vfs: &V, members: &[V], path: &str, shape: &
     is_repaired.then_some(bytes)
 }
 
-impl<V: Vfs> MirrorWorker<V> {
+impl MirrorWorker {
     /// Compares both copies of every file, while both members are in service.
     pub(super) fn compare_all(&self) -> io::Result<()> {
         let mut files = std::collections::BTreeSet::new();

@@ -22,25 +22,26 @@ use super::choose::outdates;
 use super::claim::{Tree, bind, claim, has_store_files, is_set_aside, tree};
 use super::repair::{is_unreadable, read_up_to};
 use crate::metadata::{identity, quarantine};
-use crate::mirror::types::{Side, SideFault};
 use crate::mirror::vfs::dir::{Dir, WritableFiles};
 use crate::mirror::vfs::queues::Kind;
 use crate::mirror::vfs::unless;
 use crate::snapshot::parse_path;
 use crate::sync::lock;
-use crate::vfs::{Access, File, OutOfDescriptors, Unusual, Vfs, write_all_at};
+use crate::types::mirror::{Side, SideFault};
+use crate::vfs::write::write_all_at;
+use crate::vfs::{Access, DynFile, DynVfs, File, OutOfDescriptors, Unusual};
 
 /// Bytes that are compared, written and synced at once.
 const PIECE: usize = 1 << 20;
 
 /// A file that is being copied: its name and handle on the source, and its handle on the target.
-struct FileCopy<F> {
-    from: OnceLock<(String, Arc<F>)>,
+struct FileCopy {
+    from: OnceLock<(String, Arc<DynFile>)>,
     /// With whether the rollback journal needed the file unchanged when it was opened.
-    to: OnceLock<(F, bool)>,
+    to: OnceLock<(DynFile, bool)>,
 }
 
-impl<V: Vfs> MirrorWorker<V> {
+impl MirrorWorker {
     /// Locks a member that is out of service, and makes it follow the other's calls.
     pub(super) fn begin(&self, member: Side, is_new: bool) -> io::Result<()> {
         let stream = &self.stream;
@@ -174,7 +175,7 @@ impl<V: Vfs> MirrorWorker<V> {
 }
 
 /// Locks the directory now at a member's path, if it may be overwritten. Returns its badge.
-fn reclaim<V: Vfs>(dir: &Dir<V>, copy: Badge, is_new: bool) -> Result<Badge, SideFault> {
+fn reclaim(dir: &Dir, copy: Badge, is_new: bool) -> Result<Badge, SideFault> {
     let mut claimed = claim(&dir.vfs);
     if matches!(claimed, Err(SideFault::Locked)) {
         // The lock may be our own, from the member's previous period of service.
@@ -201,7 +202,7 @@ fn reclaim<V: Vfs>(dir: &Dir<V>, copy: Badge, is_new: bool) -> Result<Badge, Sid
 
 /// Creates and removes files so that a member has the `wanted` names, and opens those that the other has
 /// open.
-fn align<V: Vfs>(dir: &Dir<V>, wanted: &Tree, written: &WritableFiles<V>) -> io::Result<()> {
+fn align(dir: &Dir, wanted: &Tree, written: &WritableFiles) -> io::Result<()> {
     let found = tree(&dir.vfs)?;
     for path in found.files.difference(&wanted.files) {
         if !is_set_aside(path) {
@@ -224,7 +225,7 @@ fn align<V: Vfs>(dir: &Dir<V>, wanted: &Tree, written: &WritableFiles<V>) -> io:
 
 /// Opens a file that the resync will overwrite. One that must not be written, such as a file that a checkpoint shares by a
 /// hard link, is replaced by an empty one.
-fn open_target<V: Vfs>(dir: &Dir<V>, path: &str) -> io::Result<V::File> {
+fn open_target(dir: &Dir, path: &str) -> io::Result<DynFile> {
     match dir.vfs.open(path, Access::ReadWrite) {
         Err(e) if e.get_ref().is_some_and(|inner| inner.is::<Unusual>()) => {
             dir.remove(path)?;
@@ -234,10 +235,10 @@ fn open_target<V: Vfs>(dir: &Dir<V>, path: &str) -> io::Result<V::File> {
     }
 }
 
-impl<F: File> FileCopy<F> {
+impl FileCopy {
     /// On the source, picks and opens the next file. On the target (`gets`), which runs later, opens the same
     /// one.
-    fn open<V: Vfs<File = F>>(&self, dir: &Dir<V>, gets: Side) -> io::Result<()> {
+    fn open(&self, dir: &Dir, gets: Side) -> io::Result<()> {
         if dir.member != gets {
             let Some(path) = lock(&dir.uncopied).pop_first() else { return Ok(()) };
             let file = dir.open_to_copy(&path)?;
@@ -249,7 +250,7 @@ impl<F: File> FileCopy<F> {
         Ok(())
     }
 
-    fn files(&self) -> (&F, &F) {
+    fn files(&self) -> (&DynFile, &DynFile) {
         (&self.from.get().expect("the source is open").1, &self.to.get().expect("the target is open").0)
     }
 
@@ -271,13 +272,7 @@ impl<F: File> FileCopy<F> {
     }
 
     /// Copies a piece, durably; `false` after the last.
-    fn copy<V: Vfs<File = F>>(
-        &self,
-        source: &V,
-        dir: &Dir<V>,
-        offset: u64,
-        is_solid: bool,
-    ) -> io::Result<bool> {
+    fn copy(&self, source: &DynVfs, dir: &Dir, offset: u64, is_solid: bool) -> io::Result<bool> {
         // The file was removed on both members meanwhile, and this descriptor now refers to what a rollback needs.
         if self.recorded_name().is_some_and(|path| dir.was_moved(path)) {
             return Ok(false);
@@ -308,7 +303,7 @@ impl<F: File> FileCopy<F> {
             };
             let third = (again()? != bytes).then(again).transpose()?;
             before_change()?;
-            write_all_at::<V>(to, third.as_ref().unwrap_or(&bytes), offset)?;
+            write_all_at(to, third.as_ref().unwrap_or(&bytes), offset)?;
             to.sync_data()?;
         }
         if left <= PIECE {

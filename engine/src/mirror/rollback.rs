@@ -13,13 +13,13 @@ use seawall_format::segment::is_spare;
 
 use super::MirrorWorker;
 use super::claim::{is_set_aside, tree};
-use crate::mirror::types::Side;
 use crate::mirror::vfs::dir::Dir;
 use crate::mirror::vfs::journal::{discard, read_resync_log, sync_dirs, write_resync_log};
 use crate::sync::lock;
-use crate::vfs::{Access, File, OutOfDescriptors, Vfs};
+use crate::types::mirror::Side;
+use crate::vfs::{Access, DynVfs, File, OutOfDescriptors};
 
-impl<V: Vfs> MirrorWorker<V> {
+impl MirrorWorker {
     /// Changes the badge of a member from `found` to `copy`, after recording the state that it has.
     pub(super) fn become_copy(&self, found: Badge, copy: Badge) -> io::Result<()> {
         let member = copy.side;
@@ -64,26 +64,26 @@ impl<V: Vfs> MirrorWorker<V> {
 }
 
 /// The length of a file; `None` if it cannot be opened or was removed meanwhile.
-fn length<V: Vfs>(vfs: &V, path: &str) -> io::Result<Option<u64>> {
+fn length(vfs: &DynVfs, path: &str) -> io::Result<Option<u64>> {
     match vfs.open(path, Access::Again).and_then(|file| file.len()) {
         Err(e) if OutOfDescriptors::carried(&e).is_some() => Err(e),
         len => Ok(len.ok()),
     }
 }
 
-fn bytes<V: Vfs>(vfs: &V) -> io::Result<u64> {
+fn bytes(vfs: &DynVfs) -> io::Result<u64> {
     let found = tree(vfs)?;
     found.files.iter().chain(&found.kept).map(|path| Ok(length(vfs, path)?.unwrap_or(0))).sum()
 }
 
-fn discard_all<V: Vfs>(dir: &Dir<V>) -> io::Result<()> {
+fn discard_all(dir: &Dir) -> io::Result<()> {
     let found = tree(&dir.vfs)?;
     discard(&dir.vfs, &found.kept)?;
     sync_dirs(&dir.vfs, &found.dirs)
 }
 
 /// Writes the journal of a member: for its present files, or for those that an interrupted resync has recorded.
-fn record<V: Vfs>(dir: &Dir<V>, found: &Badge, copy: &Badge) -> io::Result<()> {
+fn record(dir: &Dir, found: &Badge, copy: &Badge) -> io::Result<()> {
     let (vfs, present) = (&dir.vfs, tree(&dir.vfs)?);
     let files = if let Some(earlier) = read_resync_log(vfs, found)? {
         // The earlier process may have died before it synced the kept files' names.

@@ -7,13 +7,13 @@ use std::io;
 
 use seawall_format::segment::{file_name, parse_name};
 
-use crate::vfs::{Access, File, Unusual, Vfs};
+use crate::vfs::{Access, DynVfs, File, Unusual};
 
 /// The active segment, and its successor during a rotation.
 const UNSEALED_SEGMENTS: usize = 2;
 
 /// After a successful return, a scan sees only names and frames that survive a power loss.
-pub(super) fn sync_tail<V: Vfs>(vfs: &V) -> io::Result<()> {
+pub(super) fn sync_tail(vfs: &DynVfs) -> io::Result<()> {
     let mut segments: Vec<_> = vfs.list("")?.iter().filter_map(|name| parse_name(name)).collect();
     segments.sort_unstable();
     for id in segments.into_iter().rev().take(UNSEALED_SEGMENTS) {

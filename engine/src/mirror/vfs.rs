@@ -1,4 +1,4 @@
-//! A [`Vfs`] that mirrors a store across two directories, its members (`Side` in the code).
+//! A file system that mirrors a store across two directories, its members (`Side` in the code).
 //!
 //! Calls that change files go to both members in one order (see `stream`). Reads go to a member that has
 //! completed every acknowledged call, and fall back to the other if they fail or hang (see `reads`). Opening
@@ -12,9 +12,10 @@ use seawall_format::mirror::{NAME, Side};
 
 use seawall_format::segment::parse_name;
 
-use crate::mirror::types::SideFault;
 use crate::sync::{Mutex, lock};
-use crate::vfs::{Access, File, Vfs, write_all_at};
+use crate::types::mirror::SideFault;
+use crate::vfs::write::write_all_at;
+use crate::vfs::{Access, DynFile, DynVfs, File, FileSystem};
 
 pub(crate) mod dir;
 mod handle;
@@ -31,40 +32,50 @@ use queues::Kind;
 use reads::ReadCall;
 use stream::Stream;
 
-/// The file system of a mirrored store, created by
-/// [`Engine::open_mirrored_in`](crate::Engine::open_mirrored_in).
+/// The file system of a mirrored store.
 #[derive(Clone)]
-pub struct Mirrored<V: Vfs> {
-    stream: Arc<Stream<V>>,
-    names: Arc<Mutex<Names<V>>>,
-    /// In a result of [`Vfs::copies`], the only member that is read.
-    only: Option<Arc<Dir<V>>>,
+pub(super) struct MirrorVfs {
+    stream: Arc<Stream>,
+    names: Arc<Mutex<Names>>,
+    /// In a result of [`FileSystem::copies`], the only member that is read.
+    only: Option<Arc<Dir>>,
     /// Whether a checkpoint from before the store became a mirror may have hard links to files of the first member.
     has_links: bool,
+    /// The constants of the members, which have the same type.
+    piece_bytes: usize,
+    max_open_files: usize,
 }
 
 /// An open file of a mirrored store.
-pub struct MirroredFile<V: Vfs> {
-    vfs: Mirrored<V>,
-    handle: Arc<Handle<V>>,
+pub(super) struct MirrorFile {
+    vfs: MirrorVfs,
+    handle: Arc<Handle>,
 }
 
-impl<V: Vfs> Mirrored<V> {
-    pub(crate) fn new(stream: Arc<Stream<V>>, has_links: bool) -> Self {
-        Self { stream, names: Arc::new(Mutex::new(Names::new())), only: None, has_links }
+impl MirrorVfs {
+    pub(crate) fn new(stream: Arc<Stream>, has_links: bool) -> Self {
+        let first = stream.dir(Side::First);
+        Self {
+            stream,
+            names: Arc::new(Mutex::new(Names::new())),
+            only: None,
+            has_links,
+            piece_bytes: first.vfs.piece_bytes(),
+            max_open_files: first.vfs.max_open_files(),
+        }
     }
 
     /// Runs a read-only call on one member, and on the other if that fails.
     fn look<T: Send + 'static>(
         &self,
         path: &str,
-        ask: impl Fn(&Dir<V>) -> io::Result<T> + Send + Sync + 'static,
+        ask: impl Fn(&Dir) -> io::Result<T> + Send + Sync + 'static,
     ) -> io::Result<T> {
         if let Some(dir) = &self.only {
             return ask(dir);
         }
         let (one, other) = self.stream.readable();
-        let (member, ask): (_, ReadCall<V, T>) = (one.member, Arc::new(ask));
+        let (member, ask): (_, ReadCall<T>) = (one.member, Arc::new(ask));
         self.stream.read_either(one, ask.clone()).or_else(|error| {
             // A missing file has usually been removed, so don't wait for the other member to catch up.
             let may_wait = error.kind() != ErrorKind::NotFound;
@@ -81,7 +92,7 @@ impl<V: Vfs> Mirrored<V> {
         })
     }
 
-    fn change(&self, path: &str, run: fn(&Dir<V>, &str) -> io::Result<()>) -> io::Result<()> {
+    fn change(&self, path: &str, run: fn(&Dir, &str) -> io::Result<()>) -> io::Result<()> {
         let path = path.to_owned();
         self.stream.call(Kind::Other, move |dir| run(dir, &path))
     }
@@ -90,7 +101,7 @@ impl<V: Vfs> Mirrored<V> {
     fn change_names(
         &self,
         paths: &[&str],
-        run: impl Fn(&Dir<V>) -> io::Result<()> + Send + Sync + 'static,
+        run: impl Fn(&Dir) -> io::Result<()> + Send + Sync + 'static,
     ) -> io::Result<()> {
         let handles = lock(&self.names).begin_change(paths);
         let (detached, lives) = (detach(&handles, paths), self.stream.lives());
@@ -106,17 +117,13 @@ impl<V: Vfs> Mirrored<V> {
         changed
     }
 
-    fn writable(
-        &self,
-        path: &str,
-        open: fn(&Dir<V>, &str) -> io::Result<V::File>,
-    ) -> io::Result<MirroredFile<V>> {
+    fn writable(&self, path: &str, open: fn(&Dir, &str) -> io::Result<DynFile>) -> io::Result<DynFile> {
         let handle = Handle::new(path, Access::ReadWrite);
-        let file = MirroredFile { vfs: self.clone(), handle: handle.clone() };
+        let file = MirrorFile { vfs: self.clone(), handle: handle.clone() };
         self.stream.call(Kind::Open, move |dir| {
             open(dir, &handle.path).map(|file| dir.attach(&handle, &handle.path, file))
         })?;
-        Ok(file)
+        Ok(DynFile::new(file))
     }
 }
 
@@ -125,12 +132,14 @@ pub(crate) fn unless(kind: ErrorKind, done: io::Result<()>) -> io::Result<()> {
     done.or_else(|error| if error.kind() == kind { Ok(()) } else { Err(error) })
 }
 
-impl<V: Vfs> Vfs for Mirrored<V> {
-    type File = MirroredFile<V>;
+impl FileSystem for MirrorVfs {
+    fn piece_bytes(&self) -> usize {
+        self.piece_bytes
+    }
 
-    const PIECE: usize = V::PIECE;
-
-    const OPEN_FILES: usize = V::OPEN_FILES;
+    fn max_open_files(&self) -> usize {
+        self.max_open_files
+    }
 
     /// Both roots already exist.
     fn create_root(&self) -> io::Result<()> {
@@ -150,18 +159,18 @@ impl<V: Vfs> Vfs for Mirrored<V> {
         Ok(names)
     }
 
-    fn create(&self, path: &str) -> io::Result<Self::File> {
+    fn create(&self, path: &str) -> io::Result<DynFile> {
         self.writable(path, Dir::create)
     }
 
-    fn open(&self, path: &str, access: Access) -> io::Result<Self::File> {
+    fn open(&self, path: &str, access: Access) -> io::Result<DynFile> {
         if access == Access::ReadWrite {
             return self.writable(path, Dir::open_for_writing);
         }
         let handle = lock(&self.names).handle(path, access);
         let opened = handle.clone();
         self.look(path, move |dir| opened.on(dir).map(drop))?;
-        Ok(MirroredFile { vfs: self.clone(), handle })
+        Ok(DynFile::new(MirrorFile { vfs: self.clone(), handle }))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -182,7 +191,7 @@ impl<V: Vfs> Vfs for Mirrored<V> {
     /// The larger of the members' free space. A member that fills up is taken out of service, and the other
     /// continues.
     fn available_space(&self) -> io::Result<u64> {
-        let (ask, lives) = (|dir: &Dir<V>| dir.vfs.available_space(), self.stream.lives());
+        let (ask, lives) = (|dir: &Dir| dir.vfs.available_space(), self.stream.lives());
         let members = Side::BOTH.into_iter().filter(|member| lives[*member].is_some());
         let answers =
             members.filter_map(|member| self.stream.read_or_give_up(self.stream.dir(member), Arc::new(ask)));
@@ -201,7 +210,7 @@ impl<V: Vfs> Vfs for Mirrored<V> {
     /// It changes no byte, so it bypasses the stream like a read, and does not wait for a member that hangs.
     fn unshare_blocks(&self, path: &str) -> io::Result<()> {
         let path = path.to_owned();
-        let ask: ReadCall<V, _> = Arc::new(move |dir: &Dir<V>| Ok(dir.vfs.unshare_blocks(&path)));
+        let ask: ReadCall<_> = Arc::new(move |dir: &Dir| Ok(dir.vfs.unshare_blocks(&path)));
         let members = self.stream.answering().into_iter();
         let each = members.filter_map(|dir| self.stream.read_or_give_up(dir, ask.clone()));
         each.fold(Ok(()), Result::and)
@@ -211,19 +220,19 @@ impl<V: Vfs> Vfs for Mirrored<V> {
         self.look("", |dir| dir.vfs.entropy())
     }
 
-    fn copies(&self, path: &str) -> Vec<Self> {
+    fn copies(&self, path: &str) -> Vec<DynVfs> {
         self.stream.suspect(path);
         // The only intact copy may still be queued.
         self.stream.await_lagging();
-        let alone = |dir| Self { only: Some(dir), ..self.clone() };
+        let alone = |dir| DynVfs::of(Self { only: Some(dir), ..self.clone() });
         self.stream.answering().into_iter().map(alone).collect()
     }
 }
 
-impl<V: Vfs> MirroredFile<V> {
+impl MirrorFile {
     fn look<T: Send + 'static>(
         &self,
-        ask: impl Fn(&V::File) -> io::Result<T> + Clone + Send + Sync + 'static,
+        ask: impl Fn(&DynFile) -> io::Result<T> + Clone + Send + Sync + 'static,
     ) -> io::Result<T> {
         let handle = self.handle.clone();
         let ask_member = ask.clone();
@@ -237,7 +246,7 @@ impl<V: Vfs> MirroredFile<V> {
     fn change(
         &self,
         kind: Kind,
-        run: impl Fn(&V::File) -> io::Result<()> + Send + Sync + 'static,
+        run: impl Fn(&DynFile) -> io::Result<()> + Send + Sync + 'static,
     ) -> io::Result<()> {
         assert_eq!(self.handle.access, Access::ReadWrite, "a read-only handle must not write");
         let handle = self.handle.clone();
@@ -254,14 +263,14 @@ impl<V: Vfs> MirroredFile<V> {
     }
 }
 
-impl<V: Vfs> MirroredFile<V> {
+impl MirrorFile {
     /// Takes a member out of service if only its file was deleted or replaced, because no open would find its later writes.
     fn put_out_displaced(&self, path: &str) {
         let stream = &self.vfs.stream;
         let (one, other) = stream.readable();
         let handle = self.handle.clone();
         let name = path.to_owned();
-        let is_named: ReadCall<V, bool> = Arc::new(move |dir| handle.on(dir)?.is_named(&name));
+        let is_named: ReadCall<bool> = Arc::new(move |dir| handle.on(dir)?.is_named(&name));
         let has_name = stream.read_or_give_up(one.clone(), is_named.clone());
         // A lagging member is worth waiting for only if it may have the last copy.
         let lagging = || (has_name == Some(false)).then(|| stream.caught_up(one.member.other()))?;
@@ -275,7 +284,7 @@ impl<V: Vfs> MirroredFile<V> {
     }
 }
 
-impl<V: Vfs> File for MirroredFile<V> {
+impl File for MirrorFile {
     fn len(&self) -> io::Result<u64> {
         self.look(File::len)
     }
@@ -311,7 +320,7 @@ impl<V: Vfs> File for MirroredFile<V> {
         let (one, other) = self.vfs.stream.readable();
         for dir in other.into_iter().chain([one]) {
             let Some(file) = self.handle.open_on(&dir) else { continue };
-            let forget = move |_: &Dir<V>| {
+            let forget = move |_: &Dir| {
                 file.forget(offset, len);
                 Ok(())
             };
@@ -327,7 +336,7 @@ impl<V: Vfs> File for MirroredFile<V> {
         let len = slices.iter().map(|slice| slice.len()).sum();
         let mut bytes = Vec::with_capacity(len);
         slices.iter().for_each(|slice| bytes.extend_from_slice(slice));
-        self.change(Kind::Write(len as u64), move |file| write_all_at::<V>(file, &bytes, offset))?;
+        self.change(Kind::Write(len as u64), move |file| write_all_at(file, &bytes, offset))?;
         Ok(len)
     }
 
@@ -357,7 +366,7 @@ impl<V: Vfs> File for MirroredFile<V> {
         }
         let ((one, other), handle) = (stream.readable(), self.handle.clone());
         let first = other.into_iter().chain([one]).find(|dir| dir.member == Side::First);
-        let ask = move |dir: &Dir<V>| handle.on(dir)?.is_shared();
+        let ask = move |dir: &Dir| handle.on(dir)?.is_shared();
         Ok(first.and_then(|dir| stream.read_or_give_up(dir, Arc::new(ask))).unwrap_or(true))
     }
 
@@ -371,7 +380,7 @@ impl<V: Vfs> File for MirroredFile<V> {
             self.put_out_displaced(path);
         }
         let (handle, name) = (self.handle.clone(), path.to_owned());
-        let named = move |dir: &Dir<V>| {
+        let named = move |dir: &Dir| {
             handle.on(dir)?.is_named(&name)?.then_some(true).ok_or(ErrorKind::NotFound.into())
         };
         self.vfs.look(path, named).or_else(|e| unless(ErrorKind::NotFound, Err(e)).map(|()| false))

@@ -33,7 +33,7 @@ use crate::snapshot::{DIR as SNAPSHOTS, SnapshotFault, SnapshotSpec, collect, in
 use crate::types::error::{Error, Result};
 use crate::types::report::{Lost, Misread, RecoveryReport, Repair};
 use crate::vfs::bad_sectors::{fails_on_bad_sector, remap};
-use crate::vfs::{Access, File, Vfs, tell_misread};
+use crate::vfs::{Access, DynFile, DynVfs, File, tell_misread};
 
 mod audit;
 mod last_copies;
@@ -57,8 +57,8 @@ const SPARSE: &str = "preallocated segments had holes, as after a sparse copy: u
                       rebuilt, votes may also fail on a full disk";
 
 /// The result of a writable open.
-pub(crate) struct Recovered<V: Vfs> {
-    pub log: Log<V>,
+pub(crate) struct Recovered {
+    pub log: Log,
     pub report: RecoveryReport,
     /// Losses that block a single group.
     pub blocking: Vec<Lost>,
@@ -69,13 +69,13 @@ pub(crate) struct Recovered<V: Vfs> {
 }
 
 /// Applies the plan. Everything that it returns is durable. `lock` is the locked identity file.
-pub(crate) fn apply<V: Vfs>(
-    vfs: &V,
-    (lock, identified): (&V::File, &IdentityFile),
-    look: &StoreScan<V>,
+pub(crate) fn apply(
+    vfs: &DynVfs,
+    (lock, identified): (&DynFile, &IdentityFile),
+    look: &StoreScan,
     plan: Plan,
     conditions: Conditions<'_>,
-) -> Result<Recovered<V>> {
+) -> Result<Recovered> {
     let Plan { mut verdict, blocking, begins_catch_up, .. } = plan;
     let damaged = std::mem::take(&mut verdict.damaged);
     if begins_catch_up {
@@ -91,7 +91,7 @@ pub(crate) fn apply<V: Vfs>(
     if is_upgraded && identified.mend.is_some() {
         keep_copy(vfs, identity::NAME, lock, IDENTITY, &mut verdict.report)?;
     }
-    identity::upgrade::<V>(lock, identified)?;
+    identity::upgrade(lock, identified)?;
     let (log, mut report) =
         continue_in_new_segment(vfs, look, verdict, blocking.is_empty(), shape, conditions)?;
     if let Some(whole) = &identified.mend {
@@ -101,7 +101,7 @@ pub(crate) fn apply<V: Vfs>(
         }
         log.audit_log.note(Event::new(Act::Mended, format!("{}: {what}", identity::NAME), IDENTITY))?;
         report.repaired.push(Repair { file: identity::NAME.into(), what });
-        if if_space(identity::mend::<V>(lock, whole))?.is_none() {
+        if if_space(identity::mend(lock, whole))?.is_none() {
             postpone(identity::NAME, &mut report);
         }
     } else if !report.clean {
@@ -141,14 +141,14 @@ pub(crate) fn apply<V: Vfs>(
 }
 
 /// Continues the log in a new segment, then seals or recycles the old ones.
-fn continue_in_new_segment<V: Vfs>(
-    vfs: &V,
-    look: &StoreScan<V>,
+fn continue_in_new_segment(
+    vfs: &DynVfs,
+    look: &StoreScan,
     mut verdict: Verdict,
     is_healthy: bool,
     shape: &Shape,
     Conditions { options, guard, .. }: Conditions<'_>,
-) -> Result<(Log<V>, RecoveryReport)> {
+) -> Result<(Log, RecoveryReport)> {
     let facts = &look.facts;
     let old = &facts.segments[verdict.newest];
     verdict.report.warn((!facts.sparse.is_empty()).then_some(SPARSE));
@@ -201,7 +201,7 @@ fn continue_in_new_segment<V: Vfs>(
     drop_zeros(&*file, size, shape.unit);
     // A bad sector may be why the last attempt did not finish this segment.
     if reused.is_some() || fails_on_bad_sector(shape.unit) {
-        remap::<V>(&file, 0..size).map_err(Error::io("write", file_name(segment)))?;
+        remap(&file, 0..size).map_err(Error::io("write", file_name(segment)))?;
     }
     let active =
         start_segment(&look.cache, file, header, initial_state(facts, &verdict, stamp, space(size)))?;
@@ -226,12 +226,7 @@ fn continue_in_new_segment<V: Vfs>(
 
 /// Syncs the new segment, and only then seals or recycles the segments that it replaces. `reused` is the
 /// unfinished segment whose file it took over, if any.
-fn replace<V: Vfs>(
-    log: &Log<V>,
-    look: &StoreScan<V>,
-    verdict: &mut Verdict,
-    reused: Option<usize>,
-) -> Result<()> {
+fn replace(log: &Log, look: &StoreScan, verdict: &mut Verdict, reused: Option<usize>) -> Result<()> {
     let Verdict { newest, watermark, unsealed, unfinished, report, .. } = verdict;
     let (facts, vfs, id) = (&look.facts, &log.segments.vfs, log.active.header.segment);
     assert!(!unfinished.contains(newest), "the newest segment is not reused");
@@ -261,7 +256,7 @@ fn replace<V: Vfs>(
 }
 
 /// Pins segments until they are archived. On a full disk nothing is pinned, or repeated restarts would use up the reserve.
-fn pins<V: Vfs>(vfs: &V, most: u32, active: &Header) -> Pins {
+fn pins(vfs: &DynVfs, most: u32, active: &Header) -> Pins {
     let mut pins = Pins::new(most, active.segment);
     let is_full = most > 0 && !vfs.available_space().is_ok_and(|free| free >= active.size);
     failpoint!(BackupPinsEndAtOpen, let is_full = true);

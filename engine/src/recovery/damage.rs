@@ -17,7 +17,7 @@ use crate::log::Written;
 use crate::log::footer;
 use crate::log::window::Window;
 use crate::types::error::{Error, Result};
-use crate::vfs::{PAGE, Vfs, read_checked};
+use crate::vfs::{DynFile, PAGE, read_checked};
 
 /// The condition of a sealed segment.
 pub(crate) struct SegmentDamage {
@@ -33,15 +33,15 @@ pub(crate) struct SegmentDamage {
 
 impl SegmentDamage {
     /// Reads the whole segment that was sealed with `trailer`.
-    pub(crate) fn find<V: Vfs>(
-        file: &V::File,
+    pub(crate) fn find(
+        file: &DynFile,
         trailer: &Trailer,
         shape: &Shape,
         checksums: Checksums,
     ) -> Result<Self> {
         let Trailer { store, segment, epoch, position, .. } = *trailer;
-        let mut fact = facts::scan_with::<V>(file, segment, shape, position, false, checksums)?;
-        let scan = fact.scan.take().map_or_else(|| fact.walk::<V>(file, shape), |scan| Ok(Some(scan)))?;
+        let mut fact = facts::scan_with(file, segment, shape, position, false, checksums)?;
+        let scan = fact.scan.take().map_or_else(|| fact.walk(file, shape), |scan| Ok(Some(scan)))?;
         let (place, [part, _, state]) = (Place { store, segment, epoch, unit: shape.unit }, trailer.parts());
         let is_longer = fact.len > (state.end + TrailerBytes::LEN as u64).next_multiple_of(PAGE);
         let is_cut_off = fact.len < part.end;
@@ -74,8 +74,8 @@ impl SegmentDamage {
 }
 
 /// Whether the written part of the active segment is damaged anywhere but in the payloads of entries.
-pub(crate) fn has_damaged_frames<V: Vfs>(
-    file: &V::File,
+pub(crate) fn has_damaged_frames(
+    file: &DynFile,
     written: Written,
     checksums: Checksums,
 ) -> std::io::Result<bool> {
@@ -88,7 +88,7 @@ pub(crate) fn has_damaged_frames<V: Vfs>(
             && scan.from_twin.is_empty()
             && scan.rebuilt.is_empty()
     };
-    Ok(!scan::<V>(&mut window, &HeaderFact::Ours(header), &header, position)?.is_some_and(is_intact))
+    Ok(!scan(&mut window, &HeaderFact::Ours(header), &header, position)?.is_some_and(is_intact))
 }
 
 /// The corrupt ranges before the footer. Frames beyond the seal are a torn tail, or copies that recovery has made obsolete.

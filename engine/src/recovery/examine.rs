@@ -9,7 +9,7 @@ use super::{Conditions, Verdict, check_snapshots, check_suspects, decide};
 use crate::metadata::identity::{self, IdentityFile};
 use crate::types::error::{Error, Result};
 use crate::types::report::{Lost, Misread};
-use crate::vfs::Vfs;
+use crate::vfs::DynVfs;
 
 /// All that `accept` needs.
 pub(crate) struct Examined {
@@ -20,11 +20,7 @@ pub(crate) struct Examined {
 }
 
 /// Reads the facts of a store whose identity file is locked.
-pub(crate) fn read<V: Vfs>(
-    vfs: &V,
-    identity: &IdentityFile,
-    conditions: Conditions<'_>,
-) -> Result<StoreScan<V>> {
+pub(crate) fn read(vfs: &DynVfs, identity: &IdentityFile, conditions: Conditions<'_>) -> Result<StoreScan> {
     let shape = &identity.shape;
     conditions.options.check_expected(&shape.identity)?;
     let mut look = gather(vfs, shape, identity.checksums())?;
@@ -39,7 +35,7 @@ pub(crate) fn read<V: Vfs>(
 }
 
 /// Derives the verdict, and checks the snapshots that it refers to.
-pub(crate) fn examine<V: Vfs>(look: &StoreScan<V>, identity: &IdentityFile) -> Result<Examined> {
+pub(crate) fn examine(look: &StoreScan, identity: &IdentityFile) -> Result<Examined> {
     let vfs = &look.cache.vfs;
     let facts = &look.facts;
     let shape = &identity.shape;

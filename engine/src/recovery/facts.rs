@@ -28,7 +28,7 @@ use crate::metadata::quarantine;
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::types::error::{Error, Result};
 use crate::types::report::Misread;
-use crate::vfs::{Access, File, Vfs, read_checked};
+use crate::vfs::{Access, DynFile, DynVfs, File, read_checked};
 
 mod duplicates;
 pub(crate) mod junctions;
@@ -101,15 +101,15 @@ impl Facts {
 }
 
 /// The facts of a store, and its segment files for further reads.
-pub(crate) struct StoreScan<V: Vfs> {
-    pub cache: Arc<FileCache<V>>,
+pub(crate) struct StoreScan {
+    pub cache: Arc<FileCache>,
     /// The file of each segment, in the order of `facts.segments`.
-    pub files: Vec<Arc<CachedFile<V>>>,
+    pub files: Vec<Arc<CachedFile>>,
     pub facts: Facts,
 }
 
-impl<V: Vfs> StoreScan<V> {
-    pub(crate) fn file(&self, at: usize) -> Result<Arc<V::File>> {
+impl StoreScan {
+    pub(crate) fn file(&self, at: usize) -> Result<Arc<DynFile>> {
         self.files[at].open().map_err(Error::io("open", self.files[at].path()))
     }
 
@@ -122,7 +122,7 @@ impl<V: Vfs> StoreScan<V> {
             if next.previous == fact.id && !next.is_merged() && scan.position < next.cut {
                 let (file, fact) = (self.file(at - 1)?, &mut self.facts.segments[at - 1]);
                 fact.known_durable = fact.known_durable.max(next.cut);
-                fact.scan = fact.walk::<V>(&file, shape)?;
+                fact.scan = fact.walk(&*file, shape)?;
             }
         }
         Ok(())
@@ -138,7 +138,7 @@ impl<V: Vfs> StoreScan<V> {
             if fact.scan.is_some() && next.is_none_or(|next| next.previous != fact.id || next.is_merged()) {
                 let file = self.file(at)?;
                 file.forget(0, fact.len);
-                self.facts.segments[at].scan = fact.walk::<V>(&file, shape)?;
+                self.facts.segments[at].scan = fact.walk(&*file, shape)?;
             }
         }
         Ok(())
@@ -154,7 +154,7 @@ impl<V: Vfs> StoreScan<V> {
         let file = self.file(at)?;
         let fact = &mut self.facts.segments[at];
         fact.recent = recent.filter(|_| !differ(fact.stamp().timeline, self.facts.high_stamp.timeline));
-        fact.scan = fact.walk::<V>(&file, shape)?;
+        fact.scan = fact.walk(&*file, shape)?;
         Ok(())
     }
 
@@ -176,7 +176,7 @@ impl<V: Vfs> StoreScan<V> {
             let mut unidentified = scan.gaps.iter().flat_map(|gap| &gap.unidentified);
             scan.position >= watermark && unidentified.all(|range| range.end <= end.next())
         };
-        if let Some(scan) = fact.walk_to::<V>(&file, shape, watermark)?.filter(is_identified) {
+        if let Some(scan) = fact.walk_to(&*file, shape, watermark)?.filter(is_identified) {
             fact.known_durable = watermark;
             fact.scan = Some(scan);
         }
@@ -188,7 +188,7 @@ impl<V: Vfs> StoreScan<V> {
         for at in junctions::segments_to_scan(&self.facts.segments) {
             let file = self.file(at)?;
             let fact = &mut self.facts.segments[at];
-            let scan = fact.walk_to::<V>(&file, shape, fact.end().unwrap_or_default())?;
+            let scan = fact.walk_to(&*file, shape, fact.end().unwrap_or_default())?;
             fact.hints = scan.map(|scan| Hints::of(&scan).into());
         }
         Ok(())
@@ -206,7 +206,7 @@ impl<V: Vfs> StoreScan<V> {
                 && fact.stamp.timeline == UNKNOWN
             {
                 self.facts.segments[newest].stamp =
-                    fact.find_stamp::<V>(&*self.file(newest)?, &scan.header, shape)?;
+                    fact.find_stamp(&*self.file(newest)?, &scan.header, shape)?;
             }
             return Ok(());
         };
@@ -221,7 +221,7 @@ impl<V: Vfs> StoreScan<V> {
                 && fact.stamp().timeline == UNKNOWN
                 && !is_rewritten
             {
-                self.facts.segments[at].stamp = fact.find_stamp::<V>(&*self.file(at)?, &header, shape)?;
+                self.facts.segments[at].stamp = fact.find_stamp(&*self.file(at)?, &header, shape)?;
             }
         }
         Ok(())
@@ -239,7 +239,7 @@ impl<V: Vfs> StoreScan<V> {
                 // All its frames were synced before the trailer.
                 fact.known_durable = fact.known_durable.max(trailer.position);
                 fact.state = if part.is_empty() {
-                    fact.walk::<V>(&file, shape)?.and_then(|scan| {
+                    fact.walk(&*file, shape)?.and_then(|scan| {
                         let state = scan.state_at(trailer.position);
                         failpoint!(SealedStateNotReplayed, let state = scan.state_at(scan.header.cut));
                         fact.manifest = scan.state_header.and_then(|header| header.manifest);
@@ -256,7 +256,7 @@ impl<V: Vfs> StoreScan<V> {
                 if fact.state.is_none() {
                     (fact.footer, fact.bad_footer) = (None, Some(trailer));
                     fact.corrupt_payloads.clear();
-                    fact.scan = fact.walk::<V>(&file, shape)?;
+                    fact.scan = fact.walk(&*file, shape)?;
                 }
             }
             if is_complete(&self.facts.segments[at]) {
@@ -289,7 +289,7 @@ pub(crate) const BACKUP: &str = "BACKUP";
 pub(crate) const LOST_AND_FOUND: &str = "lost+found";
 
 /// Reads the facts of every file in the directory.
-pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape, checksums: Checksums) -> Result<StoreScan<V>> {
+pub(crate) fn gather(vfs: &DynVfs, shape: &Shape, checksums: Checksums) -> Result<StoreScan> {
     let (cache, mut files) = (FileCache::accepting(vfs, checksums), Vec::new());
     let (mut in_high, mut in_audit_log) = <(Vec<u64>, Vec<u64>)>::default();
     let mut facts = Facts {
@@ -308,14 +308,14 @@ pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape, checksums: Checksums) -> Re
     let names = vfs.list("").map_err(Error::io("list", "."))?;
     let ids: Vec<_> = names.iter().filter_map(|name| parse_name(name)).collect();
     // Prefetch in batches: enough to overlap the reads, and few enough to stay in the file cache.
-    for ids in ids.chunks(V::OPEN_FILES.div_ceil(4)) {
+    for ids in ids.chunks(vfs.max_open_files().div_ceil(4)) {
         let some = ids.iter().map(|id| begin_scan(&cache, *id, shape)).collect::<Result<Vec<_>>>()?;
         for (&id, cached) in ids.iter().zip(some) {
             let own = facts.high.filter(|high| high.segment == id);
             let known_durable = own.map_or(Position(0), |high| high.position);
             let file = cached.open().map_err(Error::io("open", cached.path()))?;
             let fact =
-                scan_with::<V>(&file, id, shape, known_durable, findings.suspects(cached.path()), checksums)?;
+                scan_with(&*file, id, shape, known_durable, findings.suspects(cached.path()), checksums)?;
             facts.epoch = fact.known_header().map_or(facts.epoch, |h| h.epoch.max(facts.epoch));
             // An unfinished file may be renamed to a higher number, but never to a lower one.
             if let HeaderFact::Recycled(from) = fact.header
@@ -355,7 +355,7 @@ pub(crate) fn gather<V: Vfs>(vfs: &V, shape: &Shape, checksums: Checksums) -> Re
 }
 
 /// Opens a segment, and prefetches its header and trailer.
-fn begin_scan<V: Vfs>(cache: &Arc<FileCache<V>>, id: SegmentId, shape: &Shape) -> Result<Arc<CachedFile<V>>> {
+fn begin_scan(cache: &Arc<FileCache>, id: SegmentId, shape: &Shape) -> Result<Arc<CachedFile>> {
     let (name, unit) = (file_name(id), u64::from(shape.unit));
     let cached = cache.find(name.clone()).map_err(Error::io("open", &name))?;
     let file = cached.open().map_err(Error::io("open", &name))?;
@@ -365,7 +365,7 @@ fn begin_scan<V: Vfs>(cache: &Arc<FileCache<V>>, id: SegmentId, shape: &Shape) -
 }
 
 /// Classifies a preallocated segment as usable, sparse or unusable.
-fn scan_spare<V: Vfs>(vfs: &V, name: String, shape: &Shape, facts: &mut Facts) -> Result<()> {
+fn scan_spare(vfs: &DynVfs, name: String, shape: &Shape, facts: &mut Facts) -> Result<()> {
     let file = match vfs.open(&name, Access::Read) {
         // Another user created it by running a command on the store. It cannot be used.
         Err(e) if e.kind() == io::ErrorKind::PermissionDenied => {

@@ -24,7 +24,6 @@ use seawall_format::types::{Epoch, Position};
 
 use crate::log::window::Window;
 use crate::vfs::bad_sectors::SECTOR;
-use crate::vfs::{File, Vfs};
 
 mod gaps;
 mod hints;
@@ -172,8 +171,8 @@ impl Scan {
 
 /// Scans a segment. `fact` is its decoded header; if that is invalid, the epoch is taken from the frames.
 /// Returns `None` if there is neither a header nor a frame of this segment.
-pub fn scan<V: Vfs>(
-    window: &mut Window<'_, V::File>,
+pub fn scan(
+    window: &mut Window<'_>,
     fact: &HeaderFact,
     template: &Header,
     known_durable: Position,
@@ -187,7 +186,7 @@ pub fn scan<V: Vfs>(
         },
     };
     assert_eq!(header.unit, unit, "all segments of a store have one alignment unit");
-    let mut walk = Walk::<V> {
+    let mut walk = Walk {
         window,
         place: header.place(),
         salt: header.place().salt(),
@@ -225,7 +224,7 @@ pub fn scan<V: Vfs>(
 }
 
 /// The epoch of the first valid frame header that belongs to this segment.
-fn find_epoch(window: &mut Window<'_, impl File>, template: &Header) -> io::Result<Option<Epoch>> {
+fn find_epoch(window: &mut Window<'_>, template: &Header) -> io::Result<Option<Epoch>> {
     let mut at = template.unit;
     while u64::from(at) < window.file_len() {
         let raw = window.get(u64::from(at), template.unit as usize)?;
@@ -277,8 +276,8 @@ impl TrailingFrames {
     }
 }
 
-struct Walk<'a, 'b, V: Vfs> {
-    window: &'a mut Window<'b, V::File>,
+struct Walk<'a, 'b> {
+    window: &'a mut Window<'b>,
     place: Place,
     salt: u64,
     /// Whether position and chain value are known. Without a segment header, the state header supplies them.
@@ -292,7 +291,7 @@ struct Walk<'a, 'b, V: Vfs> {
     is_header_zero: bool,
 }
 
-impl<V: Vfs> Walk<'_, '_, V> {
+impl Walk<'_, '_> {
     /// Accepts the next frame or its duplicate. Returns `false` at the end of the scan.
     fn step(&mut self) -> io::Result<bool> {
         let at = self.scan.offset;

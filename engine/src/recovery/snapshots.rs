@@ -11,16 +11,16 @@ use seawall_format::snapshot::FileName;
 use seawall_format::types::{Digest, GroupId, Index, Shape, SnapshotOwner};
 
 use super::facts::Facts;
-use crate::snapshot::reader::SnapshotReader;
+use crate::snapshot::reader::RawSnapshotReader;
 use crate::snapshot::{DIR as SNAPSHOTS, SnapshotFault};
 use crate::types::error::{Error, Result};
 use crate::types::report::{Lost, Misread};
-use crate::vfs::Vfs;
+use crate::vfs::DynVfs;
 
 /// Returns the snapshots whose manifest is corrupt or belongs to another incarnation of the group, or that lack a chunk.
 /// Notes in `misread` where a manifest was wrong on the first read.
-pub(crate) fn check_snapshots<V: Vfs>(
-    vfs: &V,
+pub(crate) fn check_snapshots(
+    vfs: &DynVfs,
     shape: &Shape,
     groups: &Groups,
     has_directory: bool,
@@ -41,10 +41,12 @@ pub(crate) fn check_snapshots<V: Vfs>(
         let names: &Vec<String> = names.as_ref().expect("just listed");
         let there = |hash: &Digest| names.binary_search(&format!("{hash}.chunk")).is_ok();
         if let Entry::Vacant(unknown) = complete.entry(digest) {
-            unknown.insert(intact(SnapshotReader::open(vfs, &shape.identity, digest))?.and_then(|reader| {
-                misread.extend(Misread::all(&FileName::Manifest(digest).path(), &reader.misread));
-                reader.chunks().iter().all(|c| there(&c.hash)).then(|| reader.incarnation())
-            }));
+            unknown.insert(intact(RawSnapshotReader::open(vfs, &shape.identity, digest))?.and_then(
+                |reader| {
+                    misread.extend(Misread::all(&FileName::Manifest(digest).path(), &reader.misread));
+                    reader.chunks().iter().all(|c| there(&c.hash)).then(|| reader.incarnation())
+                },
+            ));
         }
         if complete[&digest] != Some(groups[&group].incarnation) {
             lost.push(Lost::SnapshotPointer { group, index });
@@ -55,8 +57,8 @@ pub(crate) fn check_snapshots<V: Vfs>(
 
 /// Adds to `lost` the snapshots with a chunk that the audit log lists as corrupt and that still is. Returns the listed
 /// chunks that did not verify.
-pub(crate) fn check_suspects<V: Vfs>(
-    vfs: &V,
+pub(crate) fn check_suspects(
+    vfs: &DynVfs,
     facts: &Facts,
     shape: &Shape,
     groups: &Groups,
@@ -80,8 +82,8 @@ pub(crate) fn check_suspects<V: Vfs>(
 
 /// Reads the suspects among the chunks of each snapshot, up to the first that is corrupt. Returns the snapshots that have
 /// one, and the suspects that verified.
-pub(crate) fn check_chunks<V: Vfs>(
-    vfs: &V,
+pub(crate) fn check_chunks(
+    vfs: &DynVfs,
     shape: &Shape,
     groups: &Groups,
     suspects: &BTreeSet<Digest>,
@@ -90,7 +92,7 @@ pub(crate) fn check_chunks<V: Vfs>(
     for (group, digest, index) in
         owned(groups.iter().map(|(id, g)| (*id, g))).filter(|_| !suspects.is_empty())
     {
-        let Some(reader) = intact(SnapshotReader::open(vfs, &shape.identity, digest))? else { continue };
+        let Some(reader) = intact(RawSnapshotReader::open(vfs, &shape.identity, digest))? else { continue };
         for part in reader.chunks().iter().filter(|part| suspects.contains(&part.hash)) {
             if !verified.contains(&part.hash) && intact(reader.read_chunk(part))?.is_none() {
                 lost.push(Lost::SnapshotPointer { group, index });

@@ -13,12 +13,11 @@ use std::time::Duration;
 use seawall_format::checksum::mix;
 use seawall_format::types::{Digest, GroupId, Identity, Index};
 
-use crate::engine::Engine;
+use crate::engine::RawEngine;
 use crate::recovery::HISTORY_KEY;
 use crate::state::submit::WriteBatch;
 use crate::sync::{Mutex, lock};
 use crate::types::error::Result;
-use crate::vfs::Vfs;
 
 /// The first leader's first entry. Both Raft libraries use index 1 for the initial membership.
 pub(super) const FIRST_ENTRY: Index = Index(2);
@@ -44,16 +43,16 @@ impl History {
         hash.0.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes)).max(DIVERGED + 1)
     }
 
-    fn field<V: Vfs>(engine: &Engine<V>, group: GroupId, nth: usize) -> Option<u64> {
+    fn field(engine: &RawEngine, group: GroupId, nth: usize) -> Option<u64> {
         let value = engine.record(group, HISTORY_KEY).ok()??;
         value.get(8 * nth..)?.first_chunk().map(|bytes| u64::from_le_bytes(*bytes))
     }
 
-    pub(super) fn founded_at<V: Vfs>(engine: &Engine<V>, group: GroupId) -> Option<Index> {
+    pub(super) fn founded_at(engine: &RawEngine, group: GroupId) -> Option<Index> {
         Self::field(engine, group, 1).map(Index)
     }
 
-    pub(super) fn id<V: Vfs>(&self, engine: &Engine<V>, group: GroupId) -> Option<u64> {
+    pub(super) fn id(&self, engine: &RawEngine, group: GroupId) -> Option<u64> {
         self.in_memory().or_else(|| Self::field(engine, group, 0))
     }
 
@@ -61,18 +60,13 @@ impl History {
         *lock(&self.id)
     }
 
-    pub(super) fn has_diverged<V: Vfs>(&self, engine: &Engine<V>, group: GroupId) -> bool {
+    pub(super) fn has_diverged(&self, engine: &RawEngine, group: GroupId) -> bool {
         self.id(engine, group) == Some(DIVERGED)
     }
 
     /// Takes `offered` unless the replica has an id, and returns the id. Submits its record if that has not succeeded yet,
     /// which is then durable before any later entry.
-    pub(super) fn adopt<V: Vfs>(
-        &self,
-        engine: &Engine<V>,
-        group: GroupId,
-        offered: Option<u64>,
-    ) -> Option<u64> {
+    pub(super) fn adopt(&self, engine: &RawEngine, group: GroupId, offered: Option<u64>) -> Option<u64> {
         let stored = Self::field(engine, group, 0);
         let id = {
             let mut own = lock(&self.id);
@@ -88,7 +82,7 @@ impl History {
     }
 
     /// Returns the id. If the replica has none and `chooses`, it draws one.
-    pub(super) fn settle<V: Vfs>(&self, engine: &Engine<V>, group: GroupId, chooses: bool) -> Option<u64> {
+    pub(super) fn settle(&self, engine: &RawEngine, group: GroupId, chooses: bool) -> Option<u64> {
         let draw = || {
             let open = mix(Self::id_of(engine.identity()), engine.timeline());
             Some(mix(open, engine.group(group).ok()?.incarnation.0).max(DIVERGED + 1))
@@ -97,7 +91,7 @@ impl History {
         self.adopt(engine, group, Some(id))
     }
 
-    pub(super) fn mark_diverged<V: Vfs>(&self, engine: &Engine<V>, group: GroupId) {
+    pub(super) fn mark_diverged(&self, engine: &RawEngine, group: GroupId) {
         *lock(&self.id) = Some(DIVERGED);
         if let Err(e) = Self::store(engine, group, &[DIVERGED]) {
             tracing::warn!(%e, "the store could not record that its history has diverged");
@@ -105,12 +99,12 @@ impl History {
     }
 
     /// Writes the record. Durable on return.
-    pub(crate) fn store<V: Vfs>(engine: &Engine<V>, group: GroupId, fields: &[u64]) -> Result<()> {
+    pub(crate) fn store(engine: &RawEngine, group: GroupId, fields: &[u64]) -> Result<()> {
         engine.await_durable(&engine.write_timeout(Self::batch(group, fields), Duration::MAX)?)
     }
 
     /// Submits records that are then durable before any later entry.
-    pub(super) fn submit<V: Vfs>(&self, engine: &Engine<V>, batch: WriteBatch) -> Result<()> {
+    pub(super) fn submit(&self, engine: &RawEngine, batch: WriteBatch) -> Result<()> {
         let ticket = engine.write(batch)?;
         if self.is_on_runtime.load(Ordering::Relaxed) && !engine.is_driven_by_caller() {
             ticket.defer();

@@ -34,12 +34,12 @@ use super::core::{Doubt, GroupCore, StoreCore, Urgency};
 use super::pages::Pages;
 pub use super::pages::{Assembled, Assembly, ENTRY_BUDGET_BYTES, Envelope, MAX_MESSAGE_BYTES};
 pub use super::window::{Window, entries_per_call};
-use super::{Fault, Replica, Role, Summary};
-use crate::engine::{Engine, Stopwatch};
+use super::{Fault, RawReplica, Role, Summary};
+pub use crate::engine::RawEngine;
+use crate::engine::Stopwatch;
 use crate::state::submit::{Op, WriteBatch};
 use crate::sync::{Mutex, lock};
 use crate::types::error::Error;
-use crate::vfs::Vfs;
 pub use adoption::{Adoption, Continuation};
 use facts::Cache;
 pub use inheritance::inherit;
@@ -67,7 +67,7 @@ struct Store {
 }
 
 impl Store {
-    fn of<V: Vfs>(engine: &Engine<V>) -> Arc<Self> {
+    fn of(engine: &RawEngine) -> Arc<Self> {
         engine.supervision(|| {
             let doubt = engine.has_unconfirmed_cut().then_some(Doubt::Cut);
             let doubt = doubt.or((!engine.was_closed()).then_some(Doubt::Crash));
@@ -90,28 +90,23 @@ impl Store {
 }
 
 /// The one value of an adapter's own that all groups of a store share.
-pub fn adapter_state<T: Default + Any + Send + Sync, V: Vfs>(engine: &Engine<V>) -> Arc<T> {
+pub fn adapter_state<T: Default + Any + Send + Sync>(engine: &RawEngine) -> Arc<T> {
     let state = Store::of(engine).adapter.get_or_init(|| Arc::new(T::default())).clone();
     state.downcast().unwrap_or_default()
 }
 
 /// Whether the store has no threads, so that an adapter should start none either.
-pub fn is_driven_by_caller<V: Vfs>(engine: &Engine<V>) -> bool {
+pub fn is_driven_by_caller(engine: &RawEngine) -> bool {
     engine.is_driven_by_caller()
 }
 
 /// Whether the store has ever had to catch up.
-pub fn is_replacement<V: Vfs>(engine: &Engine<V>) -> bool {
+pub fn is_replacement(engine: &RawEngine) -> bool {
     engine.is_replacement()
 }
 
 /// For a peer's repair: the entries of a range that a recovering group retains beyond its log. Touches the disk if there are any.
-pub fn retained_entries<V: Vfs>(
-    engine: &Engine<V>,
-    group: GroupId,
-    from: u64,
-    to: u64,
-) -> Result<Vec<Entry>, Error> {
+pub fn retained_entries(engine: &RawEngine, group: GroupId, from: u64, to: u64) -> Result<Vec<Entry>, Error> {
     let from = from.max(engine.group(group)?.last.index.next().0);
     engine.read_retained(group, from..=to, ENTRY_BUDGET_BYTES as u64)
 }
@@ -123,7 +118,7 @@ pub fn rewind_snapshot(batch: &mut WriteBatch, group: GroupId, id: LogId, digest
 }
 
 /// Pauses the scrub of a store without threads. A simulation's small store then keeps damage unnoticed, as a large one does.
-pub fn pause_scrub<V: Vfs>(engine: &Engine<V>, is_paused: bool) {
+pub fn pause_scrub(engine: &RawEngine, is_paused: bool) {
     Store::of(engine).is_scrub_paused.store(is_paused, Ordering::Relaxed);
 }
 
@@ -140,21 +135,21 @@ struct State {
 }
 
 /// One group under the store's supervisor.
-pub struct Supervised<V: Vfs> {
+pub struct Supervised {
     state: Mutex<State>,
     /// Held while the record of the sightings is updated. Nothing waits for it.
     sightings_turn: Mutex<()>,
     store: Arc<Store>,
-    replica: Arc<Replica<V>>,
+    replica: Arc<RawReplica>,
     incarnation: Incarnation,
     /// The last index when the supervision began.
     initial_last: u64,
     node: u64,
 }
 
-impl<V: Vfs> Supervised<V> {
+impl Supervised {
     /// `node` is the number that stands for this node in configurations.
-    pub fn new(replica: Arc<Replica<V>>, incarnation: Incarnation, node: u64, library: Library) -> Self {
+    pub fn new(replica: Arc<RawReplica>, incarnation: Incarnation, node: u64, library: Library) -> Self {
         let state = State {
             core: GroupCore::new(replica.log, node, library),
             cache: Cache::default(),
@@ -178,7 +173,7 @@ impl<V: Vfs> Supervised<V> {
         }
     }
 
-    pub fn replica(&self) -> &Replica<V> {
+    pub fn replica(&self) -> &RawReplica {
         &self.replica
     }
 
@@ -189,7 +184,7 @@ impl<V: Vfs> Supervised<V> {
 
     /// Returns whether the store has taken the record. Otherwise a later step or probe tries again.
     fn submit_record(&self, key: &[u8], value: Vec<u8>) -> bool {
-        let Replica { engine, log, history, .. } = &*self.replica;
+        let RawReplica { engine, log, history, .. } = &*self.replica;
         let mut batch = WriteBatch::new();
         batch.expect_incarnation(*log, self.incarnation).put_record(*log, key, value);
         history
@@ -458,7 +453,7 @@ impl<V: Vfs> Supervised<V> {
     }
 }
 
-impl<V: Vfs> Drop for Supervised<V> {
+impl Drop for Supervised {
     fn drop(&mut self) {
         self.withdraw();
     }

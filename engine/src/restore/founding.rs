@@ -1,4 +1,4 @@
-//! [`Founding`]: makes the first store of a new cluster from the stores that are left of an old one.
+//! [`RawFounding`]: makes the first store of a new cluster from the stores that are left of an old one.
 //!
 //! `survey` reads what each source has. For each Raft group, `agreement` decides which of those entries belong to the most
 //! advanced log, `plan` chooses a snapshot and an intact copy of each later entry, and `records` chooses what is not replicated.
@@ -13,79 +13,45 @@ mod records;
 mod report;
 mod survey;
 
-use std::path::Path;
 use std::sync::Arc;
 
 use seawall_format::types::{GroupId, Index};
 
-use super::salvage::{Salvage, audit};
-use crate::backup::Backup;
-use crate::backup::directory::check_unused;
-use crate::engine::Engine;
+use super::salvage::{RawSalvage, audit};
+use crate::engine::RawEngine;
+use crate::engine::directory::check_unused;
 use crate::metadata::audit_log::{Act, Event};
 use crate::replica::history::History;
 use crate::types::error::{Error, Result};
 use crate::types::salvage_report::{SalvageReport, SalvagedGroup};
-use crate::vfs::Vfs;
-use crate::vfs::os::OsVfs;
+use crate::vfs::DynVfs;
 use plan::Plan;
 use survey::Survivor;
 
-/// The sources of a new cluster, for when the old one has lost its quorum for good. Pass it to an adapter's `found`.
-///
-/// Each group gets the most advanced log of any source, including entries that were never committed. The new cluster lacks what
-/// the old one acknowledged without these nodes, so [add](Founding::and) all stores that are left. No source is ever changed,
-/// and each stays locked until this value is dropped.
+/// Appends a group's new membership.
+type SetMembers<'a> = Box<dyn FnMut(&Arc<RawEngine>, GroupId) -> Result<()> + 'a>;
+
+/// The implementation of [`Founding`](crate::Founding), which documents its methods.
 #[derive(Debug)]
-pub struct Founding<V: Vfs = OsVfs>(Vec<Survivor<V>>);
+pub(crate) struct RawFounding(Vec<Survivor>);
 
-impl Founding<OsVfs> {
-    /// Takes the stopped store, checkpoint, salvaged store or mirror member in `dir`. `cluster` is the id of the new cluster,
-    /// and must differ from the old one.
-    ///
-    /// # Errors
-    /// As [`Salvage::of`].
-    pub fn of(dir: impl AsRef<Path>, cluster: u64) -> Result<Self> {
-        Self::of_vfs(OsVfs::at(dir), cluster)
-    }
-
-    /// Like [`Founding::of`], for a backup, such as a restore point of an archive.
-    pub fn of_backup(backup: &Backup, cluster: u64) -> Result<Founding<impl Vfs + use<>>> {
-        Founding::of_vfs(backup.files.clone(), cluster)
-    }
-}
-
-impl<V: Vfs> Founding<V> {
-    /// Like [`Founding::of`], on any file system.
-    pub fn of_vfs(vfs: V, cluster: u64) -> Result<Self> {
-        let source = Survivor::new(Salvage::of_vfs(vfs)?.new_cluster(cluster));
+impl RawFounding {
+    pub(crate) fn of(vfs: DynVfs, cluster: u64) -> Result<Self> {
+        let source = Survivor::new(RawSalvage::of(vfs)?.new_cluster(cluster));
         Ok(Self(vec![source]))
     }
 
-    /// Adds the sources of `other`. An entry or a snapshot chunk that is corrupt or missing in one source is taken from another.
-    ///
-    /// The order matters only for what belongs to one node. A state machine or snapshot that the application keeps must be that
-    /// of the **first** source, and entries that only another node's state covers count as lost. A group's application records
-    /// are those of the first source that has the group. A loss is accepted only if both foundings accept it.
-    #[must_use]
-    pub fn and(mut self, other: Self) -> Self {
+    pub(crate) fn and(mut self, other: Self) -> Self {
         self.0.extend(other.0);
         self
     }
 
-    /// Allows a new store that lacks data of which no source has a usable copy. The audit log records the loss.
-    #[must_use]
-    pub fn accept_loss(mut self) -> Self {
+    pub(crate) fn accept_loss(mut self) -> Self {
         self.0.iter_mut().for_each(|source| source.salvage.accepts_loss = true);
         self
     }
 
-    /// Reads and verifies the sources, and writes nothing. The report's `source` is the first one.
-    ///
-    /// # Errors
-    /// [`Error::InvalidOption`] if the sources differ in their cluster, history, committed entries or codec, or in the id
-    /// of the new cluster.
-    pub fn dry_run(&self) -> Result<SalvageReport> {
+    pub(crate) fn dry_run(&self) -> Result<SalvageReport> {
         Ok(report::of(&self.0, &self.plans()?))
     }
 
@@ -103,19 +69,11 @@ impl<V: Vfs> Founding<V> {
         plan::all(&self.0)
     }
 
-    /// For adapters: writes the store of `node` into a missing or empty directory. Durable on return.
-    ///
-    /// `set_members` is called for each Raft group, when its log is complete and none of it is committed. It must append the new
-    /// membership under a new term. It must not replace a snapshot, or keep a handle of the engine.
-    ///
-    /// # Errors
-    /// As [`Founding::dry_run`] and [`Salvage::write_to`]. After a crash, the directory is unchanged or complete, or opening it
-    /// fails with [`Error::CreationIncomplete`].
-    pub fn write_in<T: Vfs>(
+    pub(crate) fn write_in(
         &self,
-        vfs: &T,
+        vfs: &DynVfs,
         node: u64,
-        mut set_members: impl FnMut(&Arc<Engine<T>>, GroupId) -> Result<()>,
+        mut set_members: SetMembers<'_>,
     ) -> Result<SalvageReport> {
         self.0.iter().try_for_each(|source| source.salvage.check_target(vfs))?;
         let plans = self.plans()?;
@@ -147,6 +105,8 @@ impl<V: Vfs> Founding<V> {
                 loader.commit(*group, last)?;
                 History::store(engine, *group, &[history, last.0])?;
             }
+            // It holds a handle of the engine, which could not be closed otherwise.
+            drop(set_members);
             let new = engine.identity().cluster;
             let nodes: Vec<_> = self.0.iter().map(|it| it.identity().node.to_string()).collect();
             let text = format!(

@@ -1,4 +1,4 @@
-//! [`Salvage`]: makes a new store from what is left of a damaged one.
+//! [`RawSalvage`]: makes a new store from what is left of a damaged one.
 //!
 //! `source` locks and identifies the store, `replay` rebuilds its state across any gaps, `prefix` decides how much of each log
 //! can be trusted, and `copy` verifies that data while it writes it. Invariants:
@@ -18,100 +18,52 @@ use std::path::Path;
 
 use seawall_format::types::GroupId;
 
-use crate::backup::directory::check_unused;
 use crate::backup::target;
-use crate::engine::restore::{AUDITED_LOSSES, Loader, NewStore, options_like};
+use crate::engine::directory::check_unused;
 use crate::metadata::audit_log::{Act, Event};
 use crate::metadata::identity::Feature;
+use crate::restore::loader::{AUDITED_LOSSES, Loader, NewStore, options_like};
 use crate::types::error::{Error, Result};
 use crate::types::options::CreateOptions;
 use crate::types::salvage_report::SalvageReport;
-use crate::vfs::Vfs;
-use crate::vfs::os::OsVfs;
+use crate::vfs::DynVfs;
 use replay::Remains;
 use source::Source;
 
-/// A damaged store, from which a new one can be made with each group's snapshot and longest intact log.
-///
-/// By default the new store is a [replacement](CreateOptions::replacement): it keeps only committed entries, and votes once it
-/// has caught up with its peers. If no peer is left, use [`Salvage::new_cluster`]. The damaged store is never changed, and
-/// stays locked until this value is dropped.
-///
-/// ```
-/// # use seawall::{CreateOptions, Engine, Entry, GroupId, Options, Salvage};
-/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let home = tempfile::tempdir()?;
-/// # let (damaged, new) = (home.path().join("damaged"), home.path().join("new"));
-/// # Engine::create(&damaged, &CreateOptions::new(1, 1))?;
-/// let salvage = Salvage::of(&damaged)?.new_cluster(2);
-/// for group in salvage.dry_run(&|_, _| ())?.groups {
-///     println!("group {} keeps {:?} and loses {:?}", group.group, group.kept, group.lost);
-/// }
-/// salvage.accept_loss().write_to(&new, &|_, _| ())?;
-/// let (engine, _) = Engine::open(&new, Options { expect: Some((2, 1)), ..Options::default() })?;
-/// # Ok(()) }
-/// ```
-pub struct Salvage<V: Vfs = OsVfs> {
-    pub(super) source: Source<V>,
+/// The implementation of [`Salvage`](crate::Salvage), which documents its methods.
+pub(crate) struct RawSalvage {
+    pub(super) source: Source,
     pub(super) remains: Remains,
     pub(super) new_cluster: Option<u64>,
     pub(super) accepts_loss: bool,
 }
 
-impl Salvage<OsVfs> {
-    /// Locks the store, checkpoint or mirror member in `dir`, and reads its metadata.
-    ///
-    /// # Errors
-    /// [`Error::Locked`] if the store is running, [`Error::NotAStore`], [`Error::MixedStores`], and [`Error::Damaged`] if the
-    /// identity file and all segment headers are destroyed. [`Error::Corrupt`] if the newest segment and the high-water file are
-    /// from different pasts.
-    pub fn of(dir: impl AsRef<Path>) -> Result<Self> {
-        Self::of_vfs(OsVfs::at(dir))
-    }
-}
-
-impl<V: Vfs> Salvage<V> {
-    /// Like [`Salvage::of`], on any file system.
-    pub fn of_vfs(vfs: V) -> Result<Self> {
+impl RawSalvage {
+    pub(crate) fn of(vfs: DynVfs) -> Result<Self> {
         let (source, facts) = Source::open(vfs)?;
         let remains = Remains::of(&source, facts)?;
         Ok(Self { source, remains, new_cluster: None, accepts_loss: false })
     }
 
-    /// Makes a store that is writable at once, and also keeps votes, application records and uncommitted entries. It gets
-    /// this cluster id, which must differ from the old one, so that [`Options::expect`](crate::Options::expect) keeps it out of
-    /// the old cluster. Its node must never talk to that cluster again.
-    #[must_use]
-    pub fn new_cluster(self, cluster: u64) -> Self {
+    pub(crate) fn new_cluster(self, cluster: u64) -> Self {
         Self { new_cluster: Some(cluster), ..self }
     }
 
-    /// Allows a new store that lacks data. The loss is recorded in its audit log.
-    #[must_use]
-    pub fn accept_loss(self) -> Self {
+    pub(crate) fn accept_loss(self) -> Self {
         Self { accepts_loss: true, ..self }
     }
 
-    /// Reads and verifies all that would be kept, and writes nothing. `progress` is called with the amount of work done and
-    /// the total.
-    pub fn dry_run(&self, progress: &dyn Fn(u64, u64)) -> Result<SalvageReport> {
+    pub(crate) fn dry_run(&self, progress: &dyn Fn(u64, u64)) -> Result<SalvageReport> {
         self.check_cluster()?;
-        self.copy::<V>(None, progress)
+        self.copy(None, progress)
     }
 
-    /// Writes the new store into a missing or empty directory. Durable on return. Unless a loss is
-    /// [accepted](Salvage::accept_loss), this starts with a dry run, and therefore reads the source twice.
-    ///
-    /// # Errors
-    /// [`Error::LossNotAccepted`], [`Error::InsideStore`] and [`Error::NotEmpty`]. After an error or a crash, the directory is
-    /// unchanged, or opening it fails with [`Error::CreationIncomplete`].
-    pub fn write_to(&self, dir: impl AsRef<Path>, progress: &dyn Fn(u64, u64)) -> Result<SalvageReport> {
-        crate::engine::create::refuse_network(dir.as_ref())?;
-        self.write_in(&OsVfs::at(dir), progress)
+    pub(crate) fn write_to(&self, dir: &Path, progress: &dyn Fn(u64, u64)) -> Result<SalvageReport> {
+        crate::engine::create::refuse_network(dir)?;
+        self.write_in(&DynVfs::at(dir), progress)
     }
 
-    /// Like [`Salvage::write_to`], on any file system.
-    pub fn write_in<T: Vfs>(&self, vfs: &T, progress: &dyn Fn(u64, u64)) -> Result<SalvageReport> {
+    pub(crate) fn write_in(&self, vfs: &DynVfs, progress: &dyn Fn(u64, u64)) -> Result<SalvageReport> {
         self.check_cluster()?;
         self.check_target(vfs)?;
         // A directory that is not empty is refused below, without reading the source first.
@@ -127,7 +79,7 @@ impl<V: Vfs> Salvage<V> {
         Ok(written.expect("the store was loaded"))
     }
 
-    pub(super) fn check_target<T: Vfs>(&self, vfs: &T) -> Result<()> {
+    pub(super) fn check_target(&self, vfs: &DynVfs) -> Result<()> {
         target::refuse_within(vfs, &self.source.vfs)?;
         target::refuse_inside(vfs, &self.source.shape.identity)
     }
@@ -166,14 +118,14 @@ impl<V: Vfs> Salvage<V> {
     }
 }
 
-impl<V: Vfs> std::fmt::Debug for Salvage<V> {
+impl std::fmt::Debug for RawSalvage {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Salvage").field("source", &self.source.shape.identity).finish_non_exhaustive()
     }
 }
 
 /// Records the salvage and its losses, as kinds of event that every release can read.
-pub(super) fn audit<V: Vfs>(loader: &Loader<'_, V>, report: &SalvageReport) -> Result<()> {
+pub(super) fn audit(loader: &Loader<'_>, report: &SalvageReport) -> Result<()> {
     let of_groups = report.groups.iter().filter_map(|group| {
         let (from, to) = group.lost.clone()?.into_inner();
         let committed = match &group.lost_committed {

@@ -23,7 +23,7 @@ use crate::snapshot::usage::{BLOCK, ChunkUse};
 use crate::snapshot::writer::{Packer, Writer, Writers};
 use crate::snapshot::{SnapshotSpec, graver};
 use crate::sync::{Mutex, lock};
-use crate::vfs::Vfs;
+use crate::vfs::DynVfs;
 
 mod pull;
 
@@ -44,11 +44,11 @@ pub(crate) struct SealedSnapshot {
 }
 
 /// Takes a snapshot's bytes through [`io::Write`]. Dropping it unfinished removes its files.
-pub(crate) struct SnapshotBuilder<V: Vfs> {
+pub(crate) struct SnapshotBuilder {
     spec: SnapshotSpec,
     chunk_bytes: usize,
     known: Arc<Mutex<ChunkUse>>,
-    writer: Arc<Writer<V>>,
+    writer: Arc<Writer>,
     packer: Packer,
     /// The number of worker threads, which start with the first full chunk.
     threads: usize,
@@ -64,13 +64,13 @@ pub(crate) struct SnapshotBuilder<V: Vfs> {
     failure: String,
 }
 
-impl<V: Vfs> SnapshotBuilder<V> {
+impl SnapshotBuilder {
     /// A builder of an empty snapshot. Makes no file.
     ///
     /// # Errors
     /// `InvalidInput` if the membership or the chunk size is beyond the format's bounds.
     pub(crate) fn new(
-        vfs: V,
+        vfs: DynVfs,
         spec: SnapshotSpec,
         zstd_level: Option<i32>,
         chunk_bytes: u32,
@@ -103,7 +103,11 @@ impl<V: Vfs> SnapshotBuilder<V> {
 
     /// Creates a builder that already has a manifest's chunks. They must be synced, and held during this
     /// call.
-    pub(crate) fn of_synced(vfs: V, manifest: &Manifest, known: Arc<Mutex<ChunkUse>>) -> io::Result<Self> {
+    pub(crate) fn of_synced(
+        vfs: DynVfs,
+        manifest: &Manifest,
+        known: Arc<Mutex<ChunkUse>>,
+    ) -> io::Result<Self> {
         let mut builder = Self::new(vfs, manifest.spec.clone(), None, manifest.chunk_bytes, known)?;
         manifest.chunks.iter().for_each(|part| builder.writer.share(FileName::Chunk(part.hash)));
         (builder.chunks, builder.total) = (manifest.chunks.clone(), manifest.total);
@@ -152,7 +156,7 @@ impl<V: Vfs> SnapshotBuilder<V> {
         let bytes = manifest.encode();
         let digest = Digest::of(&bytes);
         let identity = self.spec.identity;
-        let read = |vfs: &V| read_manifest(vfs, &identity, digest).map(drop);
+        let read = |vfs: &DynVfs| read_manifest(vfs, &identity, digest).map(drop);
         self.writer.in_batch(|batch| batch.place(FileName::Manifest(digest), || Ok(&bytes), read))?;
         self.writer.sync_names()?;
 
@@ -242,7 +246,7 @@ impl<V: Vfs> SnapshotBuilder<V> {
     }
 }
 
-impl<V: Vfs> io::Write for SnapshotBuilder<V> {
+impl io::Write for SnapshotBuilder {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.check_unspent()?;
         let taken = bytes.len().min(self.chunk_bytes - self.buffered());
@@ -259,7 +263,7 @@ impl<V: Vfs> io::Write for SnapshotBuilder<V> {
     }
 }
 
-impl<V: Vfs> Drop for SnapshotBuilder<V> {
+impl Drop for SnapshotBuilder {
     fn drop(&mut self) {
         if !self.spent {
             self.abandon();

@@ -14,7 +14,7 @@ use crate::snapshot::load::read_manifest;
 use crate::snapshot::usage::ChunkUse;
 use crate::snapshot::{DIR, SnapshotFault, SnapshotIo};
 use crate::sync::{Mutex, lock};
-use crate::vfs::{OutOfDescriptors, Vfs, tell_misread};
+use crate::vfs::{DynVfs, OutOfDescriptors, tell_misread};
 
 /// The result of [`sweep`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub(crate) struct SweepResult {
 
 /// Builds the reference counts. `live` has one digest for each durable pointer. Unreadable manifests are
 /// listed in [`ChunkUse::faults`].
-pub(crate) fn load<V: Vfs>(vfs: &V, identity: &Identity, live: &[Digest]) -> ChunkUse {
+pub(crate) fn load(vfs: &DynVfs, identity: &Identity, live: &[Digest]) -> ChunkUse {
     let mut table = ChunkUse::default();
     for &digest in live {
         // Read each manifest only once.
@@ -52,8 +52,8 @@ pub(crate) fn load<V: Vfs>(vfs: &V, identity: &Identity, live: &[Digest]) -> Chu
 ///
 /// # Errors
 /// If `hold` fails, or if listing or removing fails.
-pub(crate) fn sweep<V: Vfs>(
-    vfs: &V,
+pub(crate) fn sweep(
+    vfs: &DynVfs,
     table: &mut ChunkUse,
     hold: impl FnOnce(&[String], &mut ChunkUse) -> io::Result<()>,
 ) -> io::Result<SweepResult> {
@@ -93,7 +93,7 @@ pub(crate) fn sweep<V: Vfs>(
 ///
 /// # Panics
 /// If the snapshot is unknown.
-pub(crate) fn retire<V: Vfs>(vfs: &V, known: &Mutex<ChunkUse>, digest: Digest) -> io::Result<()> {
+pub(crate) fn retire(vfs: &DynVfs, known: &Mutex<ChunkUse>, digest: Digest) -> io::Result<()> {
     let mut table = lock(known);
     let unneeded = table.unpoint(digest);
     left_over(remove_all(vfs, &unneeded).and_then(|()| resume(vfs, &mut table)))
@@ -106,14 +106,14 @@ pub(crate) fn retire<V: Vfs>(vfs: &V, known: &Mutex<ChunkUse>, digest: Digest) -
 ///
 /// # Panics
 /// If no builder of this process sealed it.
-pub(crate) fn discard<V: Vfs>(vfs: &V, known: &Mutex<ChunkUse>, digest: Digest) -> io::Result<()> {
+pub(crate) fn discard(vfs: &DynVfs, known: &Mutex<ChunkUse>, digest: Digest) -> io::Result<()> {
     let mut table = lock(known);
     let names = table.names_of(digest);
     left_over(release_all(vfs, &mut table, &names).and_then(|()| resume(vfs, &mut table)))
 }
 
 /// Retries the manifests that the open could not read, and counts those that are now intact.
-pub(crate) fn reload<V: Vfs>(vfs: &V, identity: &Identity, known: &Mutex<ChunkUse>) -> io::Result<()> {
+pub(crate) fn reload(vfs: &DynVfs, identity: &Identity, known: &Mutex<ChunkUse>) -> io::Result<()> {
     let unreadable = lock(known).unreadable();
     for digest in unreadable {
         if let Ok((manifest, _)) = read_manifest(vfs, identity, digest) {
@@ -124,7 +124,7 @@ pub(crate) fn reload<V: Vfs>(vfs: &V, identity: &Identity, known: &Mutex<ChunkUs
 }
 
 /// Once no live manifest is unreadable, removes the chunks that were kept because they might belong to one.
-fn resume<V: Vfs>(vfs: &V, table: &mut ChunkUse) -> io::Result<()> {
+fn resume(vfs: &DynVfs, table: &mut ChunkUse) -> io::Result<()> {
     if !table.is_sweep_due() {
         return Ok(());
     }
@@ -144,13 +144,13 @@ fn left_over(removed: io::Result<()>) -> io::Result<()> {
 }
 
 /// Releases holds, and removes the files that become unused.
-pub(super) fn release_all<V: Vfs>(vfs: &V, table: &mut ChunkUse, names: &[FileName]) -> io::Result<()> {
+pub(super) fn release_all(vfs: &DynVfs, table: &mut ChunkUse, names: &[FileName]) -> io::Result<()> {
     let unneeded: Vec<_> = names.iter().copied().filter(|name| table.release(*name, false)).collect();
     remove_all(vfs, &unneeded)
 }
 
 /// Tries to remove each of the files; returns the first error.
-fn remove_all<V: Vfs>(vfs: &V, names: &[FileName]) -> io::Result<()> {
+fn remove_all(vfs: &DynVfs, names: &[FileName]) -> io::Result<()> {
     let mut result = Ok(());
     for name in names {
         result = result.and(remove(vfs, &name.path()));
@@ -158,7 +158,7 @@ fn remove_all<V: Vfs>(vfs: &V, names: &[FileName]) -> io::Result<()> {
     result
 }
 
-fn remove<V: Vfs>(vfs: &V, path: &str) -> io::Result<()> {
+fn remove(vfs: &DynVfs, path: &str) -> io::Result<()> {
     match vfs.remove(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(SnapshotIo::named(path, error)),
         _ => Ok(()),

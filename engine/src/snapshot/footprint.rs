@@ -7,13 +7,13 @@ use std::io;
 
 use crate::snapshot::usage::{ChunkUse, Footprint, blocks};
 use crate::sync::Mutex;
-use crate::vfs::{Access, File, Vfs};
+use crate::vfs::{Access, DynVfs, File};
 
 /// Measures snapshots, largest first, while `matters` accepts their upper bound. Returns the new largest
 /// size, or `None` if nothing was measured. Never waits for the table's lock, which may be held during slow
 /// removals.
-pub(crate) fn measure_largest<V: Vfs>(
-    vfs: &V,
+pub(crate) fn measure_largest(
+    vfs: &DynVfs,
     known: &Mutex<ChunkUse>,
     matters: impl Fn(u64) -> bool,
 ) -> Option<u64> {

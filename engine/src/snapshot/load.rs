@@ -13,11 +13,11 @@ use seawall_format::types::{Digest, Identity};
 
 use crate::snapshot::SnapshotFault;
 use crate::vfs::bad_sectors::read_small_or_fill;
-use crate::vfs::{Access, File, Vfs, read_checked, tell_misread};
+use crate::vfs::{Access, DynVfs, File, read_checked, tell_misread};
 
 /// Reads and verifies a manifest. Also returns the offsets of transient misreads.
-pub(super) fn read_manifest<V: Vfs>(
-    vfs: &V,
+pub(super) fn read_manifest(
+    vfs: &DynVfs,
     identity: &Identity,
     digest: Digest,
 ) -> Result<(Manifest, Vec<u64>), SnapshotFault> {
@@ -25,8 +25,8 @@ pub(super) fn read_manifest<V: Vfs>(
 }
 
 /// Like [`read_manifest`], for a manifest or an offer.
-pub(super) fn read_manifest_as<V: Vfs>(
-    vfs: &V,
+pub(super) fn read_manifest_as(
+    vfs: &DynVfs,
     identity: &Identity,
     name: FileName,
 ) -> Result<(Manifest, Vec<u64>), SnapshotFault> {
@@ -34,16 +34,16 @@ pub(super) fn read_manifest_as<V: Vfs>(
 }
 
 /// Reads a file. If that fails, tries each mirror member.
-fn in_any_copy<V: Vfs, T>(
-    vfs: &V,
+fn in_any_copy<T>(
+    vfs: &DynVfs,
     name: FileName,
-    mut read: impl FnMut(&V) -> Result<T, SnapshotFault>,
+    mut read: impl FnMut(&DynVfs) -> Result<T, SnapshotFault>,
 ) -> Result<T, SnapshotFault> {
     read(vfs).or_else(|fault| vfs.copies(&name.path()).iter().find_map(|copy| read(copy).ok()).ok_or(fault))
 }
 
-fn read_manifest_in<V: Vfs>(
-    vfs: &V,
+fn read_manifest_in(
+    vfs: &DynVfs,
     identity: &Identity,
     name: FileName,
 ) -> Result<(Manifest, Vec<u64>), SnapshotFault> {
@@ -78,8 +78,8 @@ pub(super) struct Scratch {
 }
 
 /// Reads a chunk into `scratch.raw` and verifies it.
-pub(super) fn load_chunk<V: Vfs>(
-    vfs: &V,
+pub(super) fn load_chunk(
+    vfs: &DynVfs,
     store: &[u8; 16],
     part: &ChunkRef,
     scratch: &mut Scratch,
@@ -95,8 +95,8 @@ pub(super) fn load_chunk<V: Vfs>(
 }
 
 /// As [`load_chunk`], but does not fall back to a mirror member that is behind. After an error `scratch` is not to be used.
-pub(super) fn load_unchecked_on_error<V: Vfs>(
-    vfs: &V,
+pub(super) fn load_unchecked_on_error(
+    vfs: &DynVfs,
     store: &[u8; 16],
     part: &ChunkRef,
     scratch: &mut Scratch,

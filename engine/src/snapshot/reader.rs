@@ -15,15 +15,14 @@ use crate::snapshot::read_ahead::Prefetcher;
 use crate::snapshot::usage::ChunkUse;
 use crate::snapshot::{SnapshotFault, SnapshotSpec};
 use crate::sync::{Mutex, lock};
-use crate::vfs::{Vfs, tell_misread};
+use crate::vfs::{DynVfs, tell_misread};
 
 /// Records a fault that a reader found.
 pub(crate) type FaultObserver = Box<dyn Fn(&SnapshotFault) + Send + Sync>;
 
-/// Streams a snapshot through [`io::Read`], or without a copy through [`io::BufRead`]. Each chunk is verified
-/// before it is returned. A read error wraps a [`SnapshotFault`] and does not advance the reader.
-pub struct SnapshotReader<V: Vfs> {
-    vfs: V,
+/// The implementation of [`SnapshotReader`](crate::SnapshotReader), which documents its methods.
+pub(crate) struct RawSnapshotReader {
+    vfs: DynVfs,
     pub(crate) manifest: Manifest,
     /// The number of read-ahead threads to start at the first read.
     threads: usize,
@@ -37,15 +36,11 @@ pub struct SnapshotReader<V: Vfs> {
     pub(crate) misread: Vec<u64>,
     observer: Option<AssertUnwindSafe<FaultObserver>>,
     /// Keeps the snapshot's files until the reader is dropped.
-    _pin: Option<Pin<V>>,
+    _pin: Option<Pin>,
 }
 
-impl<V: Vfs> SnapshotReader<V> {
-    /// Opens the snapshot with this digest, and verifies its manifest.
-    ///
-    /// # Errors
-    /// If the manifest is missing, unreadable, corrupt, too new or from another store.
-    pub fn open(vfs: &V, identity: &Identity, digest: Digest) -> Result<Self, SnapshotFault> {
+impl RawSnapshotReader {
+    pub(crate) fn open(vfs: &DynVfs, identity: &Identity, digest: Digest) -> Result<Self, SnapshotFault> {
         let (manifest, misread) = read_manifest(vfs, identity, digest)?;
         Ok(Self {
             vfs: vfs.clone(),
@@ -61,19 +56,12 @@ impl<V: Vfs> SnapshotReader<V> {
         })
     }
 
-    /// Loads and verifies chunks ahead of the reader on this many threads. Each uses memory for three chunks.
-    #[must_use]
-    pub fn on_threads(self, threads: usize) -> Self {
+    pub(crate) fn on_threads(self, threads: usize) -> Self {
         Self { threads, ..self }
     }
 
-    /// Like [`open`](Self::open), but keeps the files until the reader is dropped, even if the snapshot is
-    /// replaced.
-    ///
-    /// # Errors
-    /// Those of [`open`](Self::open), and `Missing` if the snapshot is no longer referenced.
-    pub fn open_pinned(
-        vfs: &V,
+    pub(crate) fn open_pinned(
+        vfs: &DynVfs,
         identity: &Identity,
         digest: Digest,
         known: &Arc<Mutex<ChunkUse>>,
@@ -98,27 +86,19 @@ impl<V: Vfs> SnapshotReader<V> {
         }
     }
 
-    /// The last entry that the snapshot covers.
-    #[must_use]
-    pub fn id(&self) -> LogId {
+    pub(crate) fn id(&self) -> LogId {
         self.manifest.spec.id
     }
 
-    /// The group that the snapshot belongs to.
-    #[must_use]
-    pub fn group(&self) -> GroupId {
+    pub(crate) fn group(&self) -> GroupId {
         self.manifest.spec.group
     }
 
-    /// The group's incarnation, which distinguishes it from removed groups with the same ID.
-    #[must_use]
-    pub fn incarnation(&self) -> Incarnation {
+    pub(crate) fn incarnation(&self) -> Incarnation {
         self.manifest.spec.incarnation
     }
 
-    /// The membership at the last covered entry.
-    #[must_use]
-    pub fn membership(&self) -> &[u8] {
+    pub(crate) fn membership(&self) -> &[u8] {
         &self.manifest.spec.membership
     }
 
@@ -131,37 +111,25 @@ impl<V: Vfs> SnapshotReader<V> {
         Err(SnapshotFault::of(Flaw::Foreign("a snapshot of a group that was removed"), &path))
     }
 
-    /// The snapshot's uncompressed length in bytes.
-    #[must_use]
-    pub fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         self.manifest.total
     }
 
-    /// Whether the snapshot's length is zero.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.manifest.total == 0
     }
 
-    /// The snapshot's metadata.
-    #[must_use]
-    pub fn spec(&self) -> &SnapshotSpec {
+    pub(crate) fn spec(&self) -> &SnapshotSpec {
         &self.manifest.spec
     }
 
-    /// The chunks, in order.
-    #[must_use]
-    pub fn chunks(&self) -> &[ChunkRef] {
+    pub(crate) fn chunks(&self) -> &[ChunkRef] {
         &self.manifest.chunks
     }
 }
 
-impl<V: Vfs> SnapshotReader<V> {
-    /// Reads and verifies one chunk, and returns its uncompressed bytes.
-    ///
-    /// # Errors
-    /// If the chunk's file is missing, unreadable or invalid.
-    pub fn read_chunk(&self, part: &ChunkRef) -> Result<Vec<u8>, SnapshotFault> {
+impl RawSnapshotReader {
+    pub(crate) fn read_chunk(&self, part: &ChunkRef) -> Result<Vec<u8>, SnapshotFault> {
         let mut scratch = Scratch::default();
         load_chunk(&self.vfs, &self.manifest.spec.identity.store, part, &mut scratch)
             .inspect_err(|fault| self.report(fault))?;
@@ -175,9 +143,7 @@ impl<V: Vfs> SnapshotReader<V> {
         Ok(part.file(store, &stored))
     }
 
-    /// Reads every chunk and lists those that are damaged.
-    #[must_use]
-    pub fn damaged_chunks(&self) -> Vec<(ChunkRef, SnapshotFault)> {
+    pub(crate) fn damaged_chunks(&self) -> Vec<(ChunkRef, SnapshotFault)> {
         let damaged = self.damaged_of(&mut BTreeMap::new());
         damaged.iter().for_each(|(_, fault)| self.report(fault));
         damaged
@@ -197,8 +163,8 @@ impl<V: Vfs> SnapshotReader<V> {
 }
 
 /// The stored bytes of a chunk, verified.
-pub(crate) fn stored_chunk<V: Vfs>(
-    vfs: &V,
+pub(crate) fn stored_chunk(
+    vfs: &DynVfs,
     store: &[u8; 16],
     part: &ChunkRef,
 ) -> Result<Vec<u8>, SnapshotFault> {
@@ -206,7 +172,7 @@ pub(crate) fn stored_chunk<V: Vfs>(
     load_chunk(vfs, store, part, &mut scratch).map(|()| scratch.stored)
 }
 
-impl<V: Vfs> SnapshotReader<V> {
+impl RawSnapshotReader {
     /// Loads the next chunk, on this thread if no other one does.
     fn load_next(&mut self) -> Result<(), SnapshotFault> {
         let chunks = &self.manifest.chunks[self.next..];
@@ -235,7 +201,7 @@ impl<V: Vfs> SnapshotReader<V> {
     }
 }
 
-impl<V: Vfs> io::Read for SnapshotReader<V> {
+impl io::Read for RawSnapshotReader {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         if out.is_empty() {
             return Ok(0);
@@ -249,7 +215,7 @@ impl<V: Vfs> io::Read for SnapshotReader<V> {
 }
 
 /// Returns the rest of the current chunk without copying it.
-impl<V: Vfs> io::BufRead for SnapshotReader<V> {
+impl io::BufRead for RawSnapshotReader {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
         while self.given == self.scratch.raw.len() && self.next < self.manifest.chunks.len() {
             self.given = 0;
@@ -264,7 +230,7 @@ impl<V: Vfs> io::BufRead for SnapshotReader<V> {
     }
 }
 
-impl<V: Vfs> std::fmt::Debug for SnapshotReader<V> {
+impl std::fmt::Debug for RawSnapshotReader {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("SnapshotReader").field("manifest", &self.manifest).finish_non_exhaustive()
     }
@@ -279,48 +245,39 @@ pub(crate) struct SnapshotVerifier(Known);
 
 impl SnapshotVerifier {
     /// Lists a snapshot's damaged files. If the manifest is damaged, the chunks cannot be checked.
-    pub(crate) fn verify<V: Vfs>(
-        &mut self,
-        vfs: &V,
-        identity: &Identity,
-        digest: Digest,
-    ) -> Vec<SnapshotFault> {
-        match SnapshotReader::open(vfs, identity, digest) {
+    pub(crate) fn verify(&mut self, vfs: &DynVfs, identity: &Identity, digest: Digest) -> Vec<SnapshotFault> {
+        match RawSnapshotReader::open(vfs, identity, digest) {
             Ok(reader) => reader.damaged_of(&mut self.0).into_iter().map(|(_, fault)| fault).collect(),
             Err(fault) => vec![fault],
         }
     }
 }
 
-pub(crate) fn verify_chunk<V: Vfs>(
-    vfs: &V,
-    identity: &Identity,
-    part: &ChunkRef,
-) -> Result<(), SnapshotFault> {
+pub(crate) fn verify_chunk(vfs: &DynVfs, identity: &Identity, part: &ChunkRef) -> Result<(), SnapshotFault> {
     load_chunk(vfs, &identity.store, part, &mut Scratch::default())
 }
 
 /// Lists the damaged files of one snapshot.
-pub fn verify<V: Vfs>(vfs: &V, identity: &Identity, digest: Digest) -> Vec<SnapshotFault> {
+pub(crate) fn verify(vfs: &DynVfs, identity: &Identity, digest: Digest) -> Vec<SnapshotFault> {
     SnapshotVerifier::default().verify(vfs, identity, digest)
 }
 
 /// A reader's hold on the files of a snapshot.
-struct Pin<V: Vfs> {
-    vfs: V,
+struct Pin {
+    vfs: DynVfs,
     names: Vec<FileName>,
     known: Arc<Mutex<ChunkUse>>,
 }
 
-impl<V: Vfs> Pin<V> {
-    fn take(vfs: &V, digest: Digest, known: &Arc<Mutex<ChunkUse>>) -> Option<Self> {
+impl Pin {
+    fn take(vfs: &DynVfs, digest: Digest, known: &Arc<Mutex<ChunkUse>>) -> Option<Self> {
         let mut table = lock(known);
         let names = table.hold(digest).then(|| table.names_of(digest))?;
         Some(Self { vfs: vfs.clone(), names, known: Arc::clone(known) })
     }
 }
 
-impl<V: Vfs> Drop for Pin<V> {
+impl Drop for Pin {
     fn drop(&mut self) {
         let mut table = lock(&self.known);
         if !table.closed.load(Ordering::Acquire) {

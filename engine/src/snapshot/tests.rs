@@ -15,9 +15,10 @@ use seawall_format::types::{Digest, GroupId, Identity, Incarnation, LogId};
 
 use super::builder::{SealedSnapshot, SnapshotBuilder};
 use super::collect::{SweepResult, load, sweep};
-use super::reader::{SnapshotReader, verify};
+use super::reader::{RawSnapshotReader, verify};
 use super::usage::ChunkUse;
 use super::{DIR, SnapshotFault, SnapshotSpec};
+use crate::vfs::DynVfs;
 use crate::vfs::Vfs;
 use crate::vfs::mem::{CallKind, Fault, Image, MemVfs};
 use crate::vfs::os::OsVfs;
@@ -66,8 +67,8 @@ fn text(len: usize) -> Vec<u8> {
     (0u32..).flat_map(|n| format!("{:>32}", n / 3).into_bytes()).take(len).collect()
 }
 
-fn builder<V: Vfs>(vfs: &V, known: &Known, index: u64, level: Option<i32>) -> SnapshotBuilder<V> {
-    SnapshotBuilder::new(vfs.clone(), spec(index), level, CHUNK, Arc::clone(known)).unwrap()
+fn builder<V: Vfs>(vfs: &V, known: &Known, index: u64, level: Option<i32>) -> SnapshotBuilder {
+    SnapshotBuilder::new(DynVfs::new(vfs.clone()), spec(index), level, CHUNK, Arc::clone(known)).unwrap()
 }
 
 fn seal<V: Vfs>(vfs: &V, known: &Known, index: u64, bytes: &[u8]) -> io::Result<SealedSnapshot> {
@@ -92,7 +93,7 @@ fn published(bytes: &[u8]) -> (MemVfs, Known, Digest) {
 
 fn read<V: Vfs>(vfs: &V, digest: Digest) -> io::Result<Vec<u8>> {
     let mut out = Vec::new();
-    SnapshotReader::open(vfs, &WHO, digest)?.read_to_end(&mut out)?;
+    RawSnapshotReader::open(&DynVfs::new(vfs.clone()), &WHO, digest)?.read_to_end(&mut out)?;
     Ok(out)
 }
 
@@ -133,7 +134,7 @@ fn power_loss(vfs: &MemVfs) -> MemVfs {
 
 /// Sweeps the disk as an open does that finds these snapshot pointers.
 fn swept(vfs: &MemVfs, live: &[Digest]) -> SweepResult {
-    sweep(vfs, &mut load(vfs, &WHO, live), |_, _| Ok(())).unwrap()
+    sweep(&vfs.erased(), &mut load(&vfs.erased(), &WHO, live), |_, _| Ok(())).unwrap()
 }
 
 fn files(image: &Image) -> Vec<&str> {
@@ -152,8 +153,8 @@ fn every_size_round_trips_and_survives_a_power_loss() {
 
             let after = power_loss(&vfs);
             assert_eq!(read(&after, sealed.digest).unwrap(), bytes, "{len} bytes");
-            assert_eq!(verify(&after, &WHO, sealed.digest), []);
-            let reader = SnapshotReader::open(&after, &WHO, sealed.digest).unwrap();
+            assert_eq!(verify(&after.erased(), &WHO, sealed.digest), []);
+            let reader = RawSnapshotReader::open(&after.erased(), &WHO, sealed.digest).unwrap();
             assert_eq!(
                 (reader.id(), reader.group(), reader.len()),
                 (LogId::new(10, 3), GroupId(5), len as u64)
@@ -175,7 +176,7 @@ fn a_real_directory_works_too() {
         builder.write_all(&bytes).unwrap();
         let digest = builder.finish().unwrap().digest;
         assert_eq!(read(&vfs, digest).unwrap(), bytes);
-        assert_eq!(verify(&vfs, &WHO, digest), []);
+        assert_eq!(verify(&DynVfs::at(dir.path()), &WHO, digest), []);
     }
 }
 
@@ -185,7 +186,7 @@ fn incompressible_chunks_are_stored_uncompressed() {
         let stored = |bytes: &[u8], level| {
             let (vfs, known) = (disk(), Known::default());
             let builder =
-                SnapshotBuilder::new(vfs.clone(), spec(1), level, 4096, Arc::clone(&known)).unwrap();
+                SnapshotBuilder::new(vfs.erased(), spec(1), level, 4096, Arc::clone(&known)).unwrap();
             let mut builder = builder.on_threads(threads);
             builder.write_all(bytes).unwrap();
             let digest = builder.finish().unwrap().digest;
@@ -211,7 +212,7 @@ fn equal_chunks_are_stored_once() {
         vfs.take_trace().steps.iter().filter(|step| format!("{:?}", step.op).starts_with("Write")).count();
     assert_eq!(writes, 2, "one new chunk and a manifest");
     assert_eq!(vfs.image().files.len(), 5);
-    assert_eq!(verify(&vfs, &WHO, first), []);
+    assert_eq!(verify(&vfs.erased(), &WHO, first), []);
     assert_eq!(read(&power_loss(&vfs), second).unwrap(), [noise(64, 2), noise(64, 3)].concat());
 }
 
@@ -255,7 +256,7 @@ fn a_spec_beyond_the_bounds_is_refused() {
         (0, (64 << 20) + 1, false),
     ] {
         let spec = SnapshotSpec { membership: vec![1; len], ..spec(1) };
-        let made = SnapshotBuilder::new(vfs.clone(), spec, None, chunk_bytes, Arc::clone(&known));
+        let made = SnapshotBuilder::new(vfs.erased(), spec, None, chunk_bytes, Arc::clone(&known));
         assert_eq!(
             made.map(drop).map_err(|e| e.kind()),
             if fits { Ok(()) } else { Err(io::ErrorKind::InvalidInput) }

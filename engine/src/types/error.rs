@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use seawall_format::types::{GroupId, Identity, Index, LogId, Outcome, Term, VoteKey};
 
-use crate::mirror::types::{Side, SideFault};
 use crate::snapshot::SnapshotFault;
 use crate::snapshot::wire::Refusal;
+use crate::types::mirror::{Side, SideFault};
 use crate::types::report::{Lost, RecoveryReport};
 use crate::types::salvage_report::SalvageReport;
 use crate::vfs::{OutOfDescriptors, Unusual, is_full};

@@ -7,8 +7,8 @@ use seawall_format::lengths::halved;
 use seawall_format::space::{self, Space};
 use seawall_format::types::{Epoch, GroupId, Identity, Index, Shape};
 
-use crate::mirror::types::Mirror;
 use crate::types::error::{Error, Result};
+use crate::types::mirror::Mirror;
 
 /// Preallocated segments that ordinary entries cannot use: one for the next recovery, one for the unfinished frame that it
 /// may rewrite, and two in which control records alternate on a full disk.

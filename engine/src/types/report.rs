@@ -5,7 +5,7 @@ use std::fmt;
 use seawall_format::types::{Epoch, GroupId, Index, Position, SegmentId, Term};
 use serde::Serialize;
 
-use crate::mirror::types::SideOut;
+use crate::types::mirror::SideOut;
 
 /// The name in [`Lost::File`] if a store has no usable segment.
 pub(crate) const EVERY_SEGMENT: &str = "every segment";

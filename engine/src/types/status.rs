@@ -8,7 +8,7 @@ use seawall_format::types::{
 };
 use serde::Serialize;
 
-use crate::mirror::types::MirrorStatus;
+use crate::types::mirror::MirrorStatus;
 use crate::types::report::Lost;
 
 /// The state of one group.

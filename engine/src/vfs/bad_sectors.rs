@@ -9,7 +9,8 @@ use std::ops::Range;
 
 use seawall_format::identity;
 
-use super::{Access, File, Vfs, read_exact_at, write_all_at};
+use super::write::write_all_at;
+use super::{Access, DynFile, DynVfs, File, read_exact_at};
 
 /// The unit in which the page cache fails a read.
 pub(crate) const SECTOR: u64 = super::PAGE;
@@ -26,14 +27,14 @@ fn is_media_error(error: &io::Error) -> bool {
 
 /// Like [`read_exact_at`], but fills in bad sectors. The caller must verify what it uses.
 #[inline]
-pub(crate) fn read_or_fill(file: &(impl File + ?Sized), buf: &mut [u8], offset: u64) -> io::Result<()> {
+pub(crate) fn read_or_fill(file: &dyn File, buf: &mut [u8], offset: u64) -> io::Result<()> {
     read_noting_bad(file, buf, offset, &mut |_| ())
 }
 
 /// Like [`read_or_fill`], and calls `bad` with the offset of each bad sector.
 #[inline]
 pub(crate) fn read_noting_bad(
-    file: &(impl File + ?Sized),
+    file: &dyn File,
     buf: &mut [u8],
     offset: u64,
     bad: &mut dyn FnMut(u64),
@@ -45,16 +46,16 @@ pub(crate) fn read_noting_bad(
 }
 
 /// Like [`read_or_fill`], for a file that may have no other sector. The identity file then shows that the disk is online.
-pub(crate) fn read_small_or_fill<V: Vfs>(
-    vfs: &V,
-    file: &V::File,
+pub(crate) fn read_small_or_fill(
+    vfs: &DynVfs,
+    file: &DynFile,
     buf: &mut [u8],
     offset: u64,
 ) -> io::Result<()> {
     let Err(e) = read_or_fill(file, buf, offset) else { return Ok(()) };
     // Either copy of the identity may be bad or cut off.
     let is_online =
-        |identity: V::File| [0, SECTOR].into_iter().any(|at| has_readable_neighbour(&identity, at));
+        |identity: DynFile| [0, SECTOR].into_iter().any(|at| has_readable_neighbour(&identity, at));
     let is_bad = is_media_error(&e)
         && [identity::NAME, identity::NEW_NAME]
             .iter()
@@ -66,7 +67,7 @@ pub(crate) fn read_small_or_fill<V: Vfs>(
 /// Returns whether there is a bad sector. If not, the error was transient, and the caller reports it.
 #[cold]
 fn read_each_sector(
-    file: &(impl File + ?Sized),
+    file: &dyn File,
     mut buf: &mut [u8],
     mut offset: u64,
     bad: &mut dyn FnMut(u64),
@@ -96,7 +97,7 @@ fn read_each_sector(
     Ok(has_bad)
 }
 
-fn has_readable_neighbour(file: &(impl File + ?Sized), sector: u64) -> bool {
+fn has_readable_neighbour(file: &dyn File, sector: u64) -> bool {
     let around =
         NEIGHBOURS.into_iter().flat_map(|n| [sector.checked_sub(n * SECTOR), Some(sector + n * SECTOR)]);
     let last = file.len().ok().and_then(|len| len.checked_sub(1)).map(|last| last / SECTOR * SECTOR);
@@ -115,13 +116,13 @@ pub(crate) fn fails_on_bad_sector(unit: u32) -> bool {
 /// Overwrites the bad sectors that a range touches, which makes the disk remap them. A write of less than a sector would
 /// fail there, because the kernel has to read the rest.
 #[track_caller]
-pub(crate) fn remap<V: Vfs>(file: &V::File, bytes: Range<u64>) -> io::Result<()> {
+pub(crate) fn remap(file: &DynFile, bytes: Range<u64>) -> io::Result<()> {
     let (len, mut bad) = (file.len()?, Vec::new());
     for at in (bytes.start / SECTOR * SECTOR..bytes.end.min(len)).step_by(SECTOR as usize) {
         read_noting_bad(file, &mut [0], at, &mut |sector| bad.push(sector))?;
     }
     for at in bad {
-        write_all_at::<V>(file, &[FILLER; SECTOR as usize][..SECTOR.min(len - at) as usize], at)?;
+        write_all_at(file, &[FILLER; SECTOR as usize][..SECTOR.min(len - at) as usize], at)?;
     }
     Ok(())
 }

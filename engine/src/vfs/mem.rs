@@ -59,6 +59,11 @@ impl MemVfs {
         Self { disk: Disk::from_image(image), ..Self::default() }
     }
 
+    #[cfg(test)]
+    pub(crate) fn erased(&self) -> super::DynVfs {
+        super::DynVfs::new(self.clone())
+    }
+
     /// Returns an independent copy; see [`Disk::copy`].
     #[must_use]
     pub fn copy(&self) -> Self {

@@ -10,18 +10,18 @@ use std::path::Path;
 
 use super::{Access, Unusual};
 
-mod dispatch;
 mod kind;
 #[cfg(all(target_os = "linux", not(seawall_portable)))]
 mod linux;
+mod native;
 mod portable;
 
-pub use dispatch::{OsFile, OsVfs};
 pub use kind::{FileSystemKind, file_system_kind};
 #[cfg(all(target_os = "linux", not(seawall_portable)))]
-pub(crate) use linux::{DirFile, OsDir};
+use linux::{DirFile, OsDir};
+pub use native::{OsFile, OsVfs};
 #[cfg(any(not(target_os = "linux"), seawall_portable))]
-pub(crate) use portable::{PortableFile as DirFile, PortableVfs as OsDir};
+use portable::{PortableFile as DirFile, PortableVfs as OsDir};
 pub use portable::{PortableFile, PortableVfs};
 
 #[cfg(not(any(unix, windows)))]

@@ -172,7 +172,7 @@ fn adjacent_segments_link_to_each_other() {
     let segments: Vec<_> = names.iter().filter_map(|name| parse_name(name)).collect();
     let fact = |id| {
         let file = vfs.open(&file_name(id), Access::Read).unwrap();
-        look::<MemVfs>(&file, id, &shape, Position(0), false).unwrap()
+        look(&file, id, &shape, Position(0), false).unwrap()
     };
     assert!(segments.len() > 10, "{segments:?}");
     for pair in segments.windows(2) {
@@ -215,7 +215,7 @@ fn a_corrupt_vote_is_recovered_from_its_duplicate_frame() {
         assert_eq!(Store::open_read_only_in(vfs.clone()).unwrap().0.verify().unwrap().damage, []);
         if !marked {
             // A frame above the durable watermark is copied to the new segment, and the old segment ends before it.
-            let fact = look::<MemVfs>(&file, parse_name(&name).unwrap(), &shape, Position(0), false).unwrap();
+            let fact = look(&file, parse_name(&name).unwrap(), &shape, Position(0), false).unwrap();
             assert_eq!(u64::from(fact.trailer().unwrap().cut), first);
         }
     }

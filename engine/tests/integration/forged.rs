@@ -43,7 +43,7 @@ fn newest(vfs: &MemVfs, shape: &Shape) -> SegmentFact {
     let names = vfs.list("").unwrap();
     let name = names.iter().rfind(|name| parse_name(name).is_some()).unwrap();
     let file = vfs.open(name, Access::Read).unwrap();
-    look::<MemVfs>(&file, parse_name(name).unwrap(), shape, Position(0), false).unwrap()
+    look(&file, parse_name(name).unwrap(), shape, Position(0), false).unwrap()
 }
 
 /// Returns a store with one frame per batch above the durable watermark, and the position of the first such record.

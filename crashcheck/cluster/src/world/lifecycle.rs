@@ -132,7 +132,7 @@ impl World {
             Err(_) if !context.is_alive() => return,
             Err(error) => return self.handle_refusal(&context, &error),
         };
-        pause_scrub(application.engine(), self.is_scrub_paused);
+        pause_scrub(application.engine().raw(), self.is_scrub_paused);
         let how = if context.is_supervised { "" } else { " without a supervisor" };
         self.env.trace(format_args!("node {id} starts{how}: tail {:?}, lost {:?}", report.tail, report.lost));
         let process = Process { context, application };

@@ -37,7 +37,7 @@ impl World {
                 self.wait(LATE_SCRUB_DELAY).await;
                 self.env.trace("the scrub arrives");
                 self.is_scrub_paused = false;
-                self.env.processes().iter().for_each(|it| pause_scrub(it.application.engine(), false));
+                self.env.processes().iter().for_each(|it| pause_scrub(it.application.engine().raw(), false));
             }
             self.wait(SCRUB_TIME).await;
         }

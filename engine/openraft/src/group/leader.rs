@@ -19,31 +19,31 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(250);
 /// Raft does nothing while it waits. It then runs for this many times as long, so that slow calls cannot cause one election after another.
 const REST_FACTOR: u32 = 20;
 
-struct State<V: Vfs> {
-    core: Weak<Supervised<V>>,
+struct State {
+    core: Weak<Supervised>,
     /// The term and the leader of the last entry that Raft has appended.
     last: Option<(u64, u64)>,
     may_wait_from: Option<Instant>,
 }
 
 /// The log's link to its supervisor, if it has one.
-pub(crate) struct LeaderRecorder<V: Vfs>(Mutex<State<V>>);
+pub(crate) struct LeaderRecorder(Mutex<State>);
 
-impl<V: Vfs> LeaderRecorder<V> {
+impl LeaderRecorder {
     pub(super) fn new() -> Self {
         Self(Mutex::new(State { core: Weak::new(), last: None, may_wait_from: None }))
     }
 
-    fn state(&self) -> MutexGuard<'_, State<V>> {
+    fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn attach(&self, core: &Arc<Supervised<V>>) {
+    pub(crate) fn attach(&self, core: &Arc<Supervised>) {
         self.state().core = Arc::downgrade(core);
     }
 
     /// The supervisor, unless the previous append had the same leadership.
-    fn core_if_new(&self, id: Id) -> Option<Arc<Supervised<V>>> {
+    fn core_if_new(&self, id: Id) -> Option<Arc<Supervised>> {
         let mut state = self.state();
         let leadership = (id.term, id.node);
         if state.last.replace(leadership) == Some(leadership) { None } else { state.core.upgrade() }

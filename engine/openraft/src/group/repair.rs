@@ -100,6 +100,6 @@ impl<V: Vfs> Group<V> {
             let (term, node) = voter(Id::of(entry));
             Ballot { term, node, committed: false, step: self.first_step() }.stored(false)
         };
-        deferred::catch_up(&self.engine, self.id, &committed, |at| &plain[at], vote).map_err(io_error)
+        deferred::catch_up(self.engine.raw(), self.id, &committed, &|at| &plain[at], &vote).map_err(io_error)
     }
 }

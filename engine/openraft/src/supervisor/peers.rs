@@ -82,7 +82,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
     pub(super) async fn answer_probe(&self, probe: Vec<u8>) -> io::Result<Vec<u8>> {
         let caller = Description::decode(probe)?;
         self.refresh();
-        let (own, is_admitted) = if Supervised::<V>::has_question(&caller.summary) {
+        let (own, is_admitted) = if Supervised::has_question(&caller.summary) {
             let summary = caller.summary.clone();
             self.blocking(move |core| core.on_request(&summary)).await??
         } else {

@@ -76,7 +76,7 @@ pub(super) struct State<R: Handle> {
 }
 
 pub(super) struct Shared<R: Handle, V: Vfs> {
-    pub(super) core: Arc<Supervised<V>>,
+    pub(super) core: Arc<Supervised>,
     pub(super) group: Arc<Group<V>>,
     pub(super) id: R::NodeId,
     leader_tag: u64,
@@ -90,7 +90,7 @@ pub(super) struct Shared<R: Handle, V: Vfs> {
 
 /// Hides corruption from Raft until it is dropped.
 pub(super) struct Shield<'a, V: Vfs> {
-    core: &'a Supervised<V>,
+    core: &'a Supervised,
     group: &'a Group<V>,
 }
 
@@ -234,7 +234,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
     /// Runs a method of the core that touches the disk.
     pub(super) async fn blocking<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Supervised<V>) -> T + Send + 'static,
+        work: impl FnOnce(&Supervised) -> T + Send + 'static,
     ) -> io::Result<T> {
         let core = self.core.clone();
         blocking::run(&self.group.engine, Lane::Maintenance, move || work(&core)).await

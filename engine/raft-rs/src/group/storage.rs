@@ -150,7 +150,7 @@ impl<V: Vfs> Group<V> {
         let applied = match &self.external {
             _ if is_known => stored,
             Some(application) if self.founded_at > 0 => application.installed_index()?,
-            _ if self.founded_at > 0 || is_replacement(&self.engine) => 0,
+            _ if self.founded_at > 0 || is_replacement(self.engine.raw()) => 0,
             _ => stored,
         };
         if applied < stored {

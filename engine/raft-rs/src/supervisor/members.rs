@@ -42,7 +42,7 @@ pub(super) fn stored<V: Vfs>(group: &Group<V>) -> raft::Result<Vec<Configuration
     };
     let applied = group.applied()?;
     let mut all = with_later(group, of(applied, &conf))?;
-    if conf.voters.len().is_multiple_of(2) && first_members::hold_at(&group.engine, group.id, applied) {
+    if conf.voters.len().is_multiple_of(2) && first_members::hold_at(group.engine.raw(), group.id, applied) {
         all[0].index = applied.min(first_members::INDEX);
     }
     Ok(all)

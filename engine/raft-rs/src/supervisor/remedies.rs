@@ -112,7 +112,8 @@ impl<V: Vfs> Supervisor<V> {
     pub(super) fn store_committed(&self, entries: &[seawall::Entry]) -> Result<u64> {
         let group = &self.group;
         let vote = |entry: &seawall::Entry| Vote::new(entry.id.term.0, 0, []);
-        deferred::catch_up(&group.engine, group.id, entries, |at| &entries[at].data, vote).map_err(failed)?;
+        deferred::catch_up(group.engine.raw(), group.id, entries, &|at| &entries[at].data, &vote)
+            .map_err(failed)?;
         let status = group.status()?;
         // Raft assumes that the log it starts with is durable.
         if !status.recovering {

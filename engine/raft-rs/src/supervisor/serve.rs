@@ -97,7 +97,7 @@ impl<V: Vfs> Supervisor<V> {
             }
         })?;
         if answer.len() < 3 * min_entries {
-            for entry in retained_entries(&self.group.engine, self.group.id, from, to).map_err(failed)? {
+            for entry in retained_entries(self.group.engine.raw(), self.group.id, from, to).map_err(failed)? {
                 answer.extend([field(entry.id.index.0), field(entry.id.term.0), entry.data.to_vec()]);
             }
         }

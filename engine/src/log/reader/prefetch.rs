@@ -9,7 +9,7 @@ use std::ops::Range;
 use super::{Block, ReadBuffers, SegmentReader};
 use crate::state::index::Location;
 use crate::types::error::Result;
-use crate::vfs::{File, PAGE, Vfs, resize_for_read};
+use crate::vfs::{File, PAGE, resize_for_read};
 
 /// The most entries and bytes that are announced at a time.
 const MAX_ENTRIES: usize = 1024;
@@ -39,12 +39,7 @@ impl Prefetch {
 
 impl Block {
     /// Reads a range, and notes whether that has waited for the disk.
-    pub(super) fn read_watching<V: Vfs>(
-        &mut self,
-        of: &SegmentReader<V>,
-        offset: u64,
-        len: usize,
-    ) -> Result<()> {
+    pub(super) fn read_watching(&mut self, of: &SegmentReader, offset: u64, len: usize) -> Result<()> {
         let file = of.file()?;
         resize_for_read(&mut self.bytes, len);
         if !file.read_cached(&mut self.bytes, offset) {
@@ -69,12 +64,12 @@ impl ReadBuffers {
 
     /// Announces the first of the entries that the caller will read next, about `max_bytes` at most.
     #[cold]
-    pub(crate) fn prefetch<'r, V: Vfs>(
+    pub(crate) fn prefetch<'r>(
         &mut self,
-        upcoming: impl Iterator<Item = (&'r SegmentReader<V>, Location)>,
+        upcoming: impl Iterator<Item = (&'r SegmentReader, Location)>,
         max_bytes: u64,
     ) {
-        let mut extents: Vec<(&SegmentReader<V>, Range<u64>)> = Vec::new();
+        let mut extents: Vec<(&SegmentReader, Range<u64>)> = Vec::new();
         let mut left = max_bytes.min(MAX_BYTES);
         let mut count = 0;
         for (reader, location) in upcoming.take(MAX_ENTRIES) {

@@ -8,14 +8,13 @@ use seawall_format::segment::{ENTRY_LEN, RUN_LEN};
 
 use super::{Attempt, Merger, RewritePacer, SourceSegment};
 use crate::log::reader::{ReadBuffers, SegmentReader};
-use crate::vfs::Vfs;
 
 /// An unreadable segment is retried after this many rounds, or sooner if it changes.
 const RETRY: u32 = 60;
 
-pub(super) struct LiveSize<V: Vfs> {
+pub(super) struct LiveSize {
     /// Identifies the file that was measured. A repair or rewrite replaces the reader.
-    pub(super) reader: Weak<SegmentReader<V>>,
+    pub(super) reader: Weak<SegmentReader>,
     /// The number of live entries at that time, their total size, and the largest.
     pub(super) entries: u64,
     pub(super) weight: u64,
@@ -24,13 +23,13 @@ pub(super) struct LiveSize<V: Vfs> {
     pub(super) failed: Option<(String, u32)>,
 }
 
-impl<V: Vfs> LiveSize<V> {
+impl LiveSize {
     /// A lower bound on the size of the entries that are still live.
-    pub(super) fn least(&self, now: &SourceSegment<V>) -> u64 {
+    pub(super) fn least(&self, now: &SourceSegment) -> u64 {
         self.weight.saturating_sub((self.entries - now.entries) * self.heaviest)
     }
 
-    pub(super) fn still_holds(&self, now: &SourceSegment<V>) -> bool {
+    pub(super) fn still_holds(&self, now: &SourceSegment) -> bool {
         self.reader.as_ptr() == Arc::as_ptr(&now.reader)
             && match &self.failed {
                 Some((_, rounds)) => self.entries == now.entries && *rounds < RETRY,
@@ -39,13 +38,9 @@ impl<V: Vfs> LiveSize<V> {
     }
 }
 
-impl<V: Vfs> Merger<V> {
+impl Merger {
     /// Measures a segment's live entries from its entry table.
-    pub(super) fn weigh(
-        &self,
-        source: &SourceSegment<V>,
-        pace: &mut dyn RewritePacer,
-    ) -> Attempt<LiveSize<V>> {
+    pub(super) fn weigh(&self, source: &SourceSegment, pace: &mut dyn RewritePacer) -> Attempt<LiveSize> {
         let (mut weight, mut heaviest, mut ahead) = (0, 0, ReadBuffers::default());
         for run in self.live_runs(source)? {
             for n in 0..run.count {

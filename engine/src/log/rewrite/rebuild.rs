@@ -16,7 +16,6 @@ use super::{Interruption, Merger, RewritePacer, SourceSegment};
 use crate::log::reader::SegmentReader;
 use crate::log::segments::alone;
 use crate::types::error::{Error, Result};
-use crate::vfs::Vfs;
 
 /// What a rewrite stores for an entry that it cannot read.
 #[derive(Clone)]
@@ -30,17 +29,17 @@ pub(crate) enum Substitute {
 pub(crate) type Substitutes = BTreeMap<(GroupId, Index), Substitute>;
 
 /// Decides from a segment and its live runs whether to rebuild it, and with which substitutes.
-pub(crate) type RebuildPlanner<'a, V> =
-    &'a mut dyn FnMut(&SegmentReader<V>, &Trailer, &[Run]) -> Result<Option<Substitutes>>;
+pub(crate) type RebuildPlanner<'a> =
+    &'a mut dyn FnMut(&SegmentReader, &Trailer, &[Run]) -> Result<Option<Substitutes>>;
 
-impl<V: Vfs> Merger<V> {
+impl Merger {
     /// Rebuilds a sealed segment if `plan` asks for that. No repair or rewrite runs from the call of `plan` until the
     /// result is durable. Returns whether the segment was replaced.
     pub(crate) fn rebuild(
         &self,
         id: SegmentId,
         pace: &mut dyn RewritePacer,
-        plan: RebuildPlanner<'_, V>,
+        plan: RebuildPlanner<'_>,
     ) -> Result<bool> {
         let _no_rewrite = alone(&self.segments.rewrite_lock)?;
         let no_repair = alone(&self.segments.replace_lock)?;

@@ -12,7 +12,7 @@ use crate::log::reader::SegmentReader;
 use crate::sync::lock;
 use crate::types::error::Error;
 use crate::types::options::MergePolicy;
-use crate::vfs::{Vfs, read_checked, tell_misread};
+use crate::vfs::{read_checked, tell_misread};
 
 /// A segment is dying if, at the current rate, its entries will be gone within this many quarter segments.
 const SOON: u64 = 32;
@@ -46,9 +46,9 @@ impl DropRate {
     }
 }
 
-impl<V: Vfs> Merger<V> {
+impl Merger {
     /// The sealed segments with live entries. Empty if their total size is within `policy.dead_bytes`.
-    pub(super) fn sources(&self, policy: &MergePolicy, pace: &dyn RewritePacer) -> Vec<SourceSegment<V>> {
+    pub(super) fn sources(&self, policy: &MergePolicy, pace: &dyn RewritePacer) -> Vec<SourceSegment> {
         let (is_busy, quarter) = (pace.since_rotation() < policy.age, pace.quarter());
         let (catalog, mut decays) = (self.segments.catalog(), lock(&self.decays));
         decays.retain(|id, _| catalog.index.is_live(*id));
@@ -57,7 +57,7 @@ impl<V: Vfs> Merger<V> {
         let unsealed =
             newest_first.find(|(id, reader)| reader.trailer.is_none() && catalog.index.is_live(**id));
         let old = catalog.sealed.range(unsealed.map_or(SegmentId(0), |(id, _)| *id)..catalog.active);
-        let source = |(id, reader): (&SegmentId, &Arc<SegmentReader<V>>)| {
+        let source = |(id, reader): (&SegmentId, &Arc<SegmentReader>)| {
             let (entries, trailer) = (catalog.index.live_entries(*id)?, reader.trailer?);
             let decay =
                 decays.entry(*id).or_insert(DropRate { quarter, entries, is_fast: true, is_awaited: None });
@@ -93,7 +93,7 @@ impl<V: Vfs> Merger<V> {
 
     /// How many entries of a dying segment will stay live, or 0 while many are left. Compaction drops the
     /// oldest entries first, so an entry stays if its group has older entries in a segment that is not dying.
-    pub(super) fn left_to_slow_groups(&self, source: &SourceSegment<V>, all: &[SourceSegment<V>]) -> u64 {
+    pub(super) fn left_to_slow_groups(&self, source: &SourceSegment, all: &[SourceSegment]) -> u64 {
         let each = self.len(&source.trailer) / u64::from(source.trailer.entries.max(1));
         if each * source.entries > self.shape.size / LAST_FEW {
             return 0;
@@ -114,7 +114,7 @@ impl<V: Vfs> Merger<V> {
 
     /// The live parts of a segment's runs; some may be dropped concurrently. Reads the segment's run table,
     /// because searching the index would hold its lock across all groups.
-    pub(super) fn live_runs(&self, source: &SourceSegment<V>) -> Attempt<Vec<Run>> {
+    pub(super) fn live_runs(&self, source: &SourceSegment) -> Attempt<Vec<Run>> {
         let SourceSegment { reader, trailer, .. } = source;
         let Trailer { store, segment, epoch, .. } = *trailer;
         let place = Place { store, segment, epoch, unit: self.shape.unit };

@@ -21,19 +21,19 @@ use crate::log::segments::alone;
 use crate::state::index::Location;
 use crate::sync::AbortableGuard;
 use crate::types::error::{Error, Result};
-use crate::vfs::Vfs;
+use crate::vfs::DynFile;
 
 /// Sorts runs by group and index, so that adjacent runs from different sources coalesce.
 fn order(run: &Run) -> (GroupId, u64) {
     (run.name.group, run.name.id.index.0)
 }
 
-impl<V: Vfs> Merger<V> {
+impl Merger {
     /// Rewrites adjacent segments. Returns the bytes written, or `None` if that must wait or is no longer
     /// needed.
     pub(super) fn merge(
         &self,
-        sources: &[&SourceSegment<V>],
+        sources: &[&SourceSegment],
         pace: &mut dyn RewritePacer,
     ) -> Attempt<Option<u64>> {
         let last = sources.last().expect("a rewrite has a source segment");
@@ -50,8 +50,8 @@ impl<V: Vfs> Merger<V> {
     /// holds against repairs.
     pub(super) fn replace_sources(
         &self,
-        sources: &[&SourceSegment<V>],
-        mut runs: Vec<(&SourceSegment<V>, Run)>,
+        sources: &[&SourceSegment],
+        mut runs: Vec<(&SourceSegment, Run)>,
         rebuild: Option<(&Substitutes, &AbortableGuard<'_>)>,
         pace: &mut dyn RewritePacer,
     ) -> Attempt<Option<u64>> {
@@ -81,9 +81,9 @@ impl<V: Vfs> Merger<V> {
     /// Writes and syncs the output, which takes the number and end position of the last source.
     fn write(
         &self,
-        file: V::File,
-        sources: &[&SourceSegment<V>],
-        runs: &[(&SourceSegment<V>, Run)],
+        file: DynFile,
+        sources: &[&SourceSegment],
+        runs: &[(&SourceSegment, Run)],
         substitutes: Option<&Substitutes>,
         pace: &mut dyn RewritePacer,
     ) -> Attempt<(Trailer, Vec<Run>)> {
@@ -150,7 +150,7 @@ impl<V: Vfs> Merger<V> {
     /// pinned. A pin does not stop a rebuild, which a blocked group may be waiting for.
     fn publish(
         &self,
-        sources: &[&SourceSegment<V>],
+        sources: &[&SourceSegment],
         trailer: Trailer,
         runs: &[Run],
         is_rebuild: bool,
@@ -188,7 +188,7 @@ impl<V: Vfs> Merger<V> {
     }
 }
 
-impl<V: Vfs> SourceSegment<V> {
+impl SourceSegment {
     fn location(&self, run: &Run, n: u32) -> Location {
         Location::Sealed(run.name.at(n), self.trailer.segment, run.start + n)
     }

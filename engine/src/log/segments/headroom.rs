@@ -14,7 +14,6 @@ use super::{Catalog, Segments};
 use crate::types::error::{Error, Result};
 use crate::types::options::RESERVED_SEGMENTS;
 use crate::types::status::SpaceStatus;
-use crate::vfs::Vfs;
 
 /// The next snapshot may be larger than the last by this fraction of it,
 const SNAPSHOT_GROWTH: u64 = 4;
@@ -136,7 +135,7 @@ fn with_urgent_segment(headroom: u64, min_segment_len: u64) -> u64 {
     if headroom == 0 { 0 } else { headroom.saturating_add(min_segment_len) }
 }
 
-impl<V: Vfs> Catalog<V> {
+impl Catalog {
     fn log_size(&self) -> LogSize {
         let active = self.taken.map_or(0, |(_, len)| len);
         let surplus: u64 =
@@ -150,7 +149,7 @@ impl<V: Vfs> Catalog<V> {
     }
 }
 
-impl<V: Vfs> Segments<V> {
+impl Segments {
     /// Refuses a new segment of `len` bytes that would take the headroom.
     pub(crate) fn check_headroom(&self, len: u64, priority: Priority) -> Result<()> {
         let log = self.catalog().log_size();

@@ -17,7 +17,6 @@ use super::{Catalog, Priority, Segments, alone};
 use crate::log::preallocate::{Preallocated, SegmentHandles, drop_zeros, prepare, unshare};
 use crate::types::error::{Error, Result};
 use crate::types::options::RESERVED_SEGMENTS;
-use crate::vfs::Vfs;
 
 /// The reserve takes at most this fraction of the log's disk space, unless a batch cannot do with less.
 const DISK_SHARE: u64 = 4;
@@ -34,7 +33,7 @@ pub(crate) fn len_for_overwrites<'a>(shape: &Shape, groups: impl Iterator<Item =
     shape.shortest(|len| Space::of(shape, len, u64::MAX).fits(&all))
 }
 
-impl<V: Vfs> Catalog<V> {
+impl Catalog {
     /// The lengths of the prepared segments, in the order in which they are taken.
     pub(crate) fn spare_lengths(&self) -> impl Iterator<Item = u64> {
         self.spares.iter().rev().map(|spare| spare.len)
@@ -48,7 +47,7 @@ impl<V: Vfs> Catalog<V> {
     }
 
     /// The spares, counting those in `coming`.
-    pub(super) fn spares_with(&self, coming: &[Preallocated<V>]) -> Spares {
+    pub(super) fn spares_with(&self, coming: &[Preallocated]) -> Spares {
         let longest = self.spares.iter().chain(coming).map(|spare| spare.len).max().unwrap_or(0);
         Spares { count: self.spares.len() + coming.len(), longest }
     }
@@ -58,10 +57,10 @@ impl<V: Vfs> Catalog<V> {
     }
 }
 
-impl<V: Vfs> Segments<V> {
+impl Segments {
     /// Preallocates a spare. Its name is reserved until it is added to the catalog. The caller holds
     /// `spares_lock`.
-    pub(super) fn make_spare(&self, len: u64, pace: Urgency, priority: Priority) -> Result<Preallocated<V>> {
+    pub(super) fn make_spare(&self, len: u64, pace: Urgency, priority: Priority) -> Result<Preallocated> {
         self.check_headroom(len, priority)?;
         let name = self.catalog().reserve_name();
         let prepared = prepare(&self.vfs, &name, len, &self.zeros(len, pace));
@@ -71,7 +70,7 @@ impl<V: Vfs> Segments<V> {
     }
 
     /// Opens a spare's handles, and prepares the page cache for the frames that it is likely to get.
-    pub(super) fn open_spare(&self, name: &str, len: u64, is_recycled: bool) -> Result<SegmentHandles<V>> {
+    pub(super) fn open_spare(&self, name: &str, len: u64, is_recycled: bool) -> Result<SegmentHandles> {
         let open = || SegmentHandles::of(&self.cache, name, self.sync_handles);
         let replace =
             || prepare(&self.vfs, name, len, &self.zeros(len, Urgency::AtOnce)).and_then(|()| open());
@@ -138,7 +137,7 @@ impl<V: Vfs> Segments<V> {
     }
 
     /// Adds a spare, and deletes the shortest one if that is shorter and the reserve is complete.
-    fn exchange(&self, mut longer: Preallocated<V>) -> Result<()> {
+    fn exchange(&self, mut longer: Preallocated) -> Result<()> {
         let opening = alone(&self.opening)?;
         let len = longer.len;
         // A rotation may take a spare meanwhile, but no other thread opens one.
@@ -181,7 +180,7 @@ impl<V: Vfs> Segments<V> {
 
     /// Whether an unused file of this length should become a spare, counting those in `coming`.
     #[must_use]
-    pub(crate) fn wants(&self, len: u64, coming: &[Preallocated<V>]) -> bool {
+    pub(crate) fn wants(&self, len: u64, coming: &[Preallocated]) -> bool {
         let catalog = self.catalog();
         let (policy, spares) = (&catalog.policy, catalog.spares_with(coming));
         let is_long_enough = len >= policy.min_segment_len;
@@ -232,7 +231,7 @@ impl<V: Vfs> Segments<V> {
         gone.map_or(Ok(false), |spare| self.delete(&spare).map(|()| true))
     }
 
-    fn delete(&self, spare: &Preallocated<V>) -> Result<()> {
+    fn delete(&self, spare: &Preallocated) -> Result<()> {
         match self.vfs.remove(&spare.name) {
             Err(e) if e.kind() == ErrorKind::NotFound => Ok(()),
             removed => removed.map_err(Error::io("remove", &spare.name)),

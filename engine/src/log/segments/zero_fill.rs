@@ -13,7 +13,6 @@ use super::Segments;
 use crate::log::preallocate::Zeros;
 use crate::sync::thread;
 use crate::types::options::RESERVED_SEGMENTS;
-use crate::vfs::Vfs;
 
 /// From this average payload on, frames count as large.
 const LARGE: usize = 16 << 10;
@@ -103,7 +102,7 @@ struct Piece {
     blocks_others: bool,
 }
 
-impl<V: Vfs> Segments<V> {
+impl Segments {
     /// Returns a callback that waits until the next piece of a `len`-byte spare is due, and says how to fill
     /// it.
     pub(super) fn zeros(&self, len: u64, pace: Urgency) -> impl Fn(u64) -> Zeros {
@@ -117,7 +116,7 @@ impl<V: Vfs> Segments<V> {
                     let catalog = self.catalog();
                     (catalog.traffic, catalog.spares.len() >= RESERVED_SEGMENTS)
                 };
-                if traffic.waiting > 0 || traffic.payload >= V::PIECE {
+                if traffic.waiting > 0 || traffic.payload >= self.vfs.piece_bytes() {
                     return Zeros::Allocated;
                 }
                 let (written, is_idle) = (written as f64 / len as f64, idle_at.get() == Some(traffic.frames));

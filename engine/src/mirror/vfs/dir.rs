@@ -13,7 +13,8 @@ use super::handle::Handle;
 use super::journal::{kept_name, parent, publish};
 use super::{role_file, unless};
 use crate::sync::{Mutex, lock};
-use crate::vfs::{Access, File, Vfs, read_or_fill, write_all_at};
+use crate::vfs::write::write_all_at;
+use crate::vfs::{Access, DynFile, DynVfs, File, read_or_fill};
 
 /// Bytes that are copied at once.
 const PIECE: u64 = 1 << 20;
@@ -28,25 +29,25 @@ pub(crate) struct JournalState {
 }
 
 /// Files that are open for writing, each with the name that it has now.
-pub(crate) type WritableFiles<V> = Vec<(Weak<Handle<V>>, String)>;
+pub(crate) type WritableFiles = Vec<(Weak<Handle>, String)>;
 
 /// A member's directory during one period of service.
-pub(crate) struct Dir<V: Vfs> {
+pub(crate) struct Dir {
     pub member: Side,
-    pub vfs: V,
+    pub vfs: DynVfs,
     /// Counts how often the member has joined. A handle from an earlier period may refer to another file.
     pub life: u64,
     /// Its locked `MIRROR` file.
-    pub lock: Mutex<Option<Arc<V::File>>>,
-    pub written: Mutex<WritableFiles<V>>,
+    pub lock: Mutex<Option<Arc<DynFile>>>,
+    pub written: Mutex<WritableFiles>,
     /// The current names of its files that a resync has not yet copied to the other member.
     pub uncopied: Mutex<BTreeSet<String>>,
     /// The files that it keeps for a rollback while it is resynchronised.
     pub recorded: Mutex<JournalState>,
 }
 
-impl<V: Vfs> Dir<V> {
-    pub(crate) fn new(member: Side, vfs: V, life: u64, locked: Option<Arc<V::File>>) -> Arc<Self> {
+impl Dir {
+    pub(crate) fn new(member: Side, vfs: DynVfs, life: u64, locked: Option<Arc<DynFile>>) -> Arc<Self> {
         let (written, uncopied, recorded) = Default::default();
         Arc::new(Self { member, vfs, life, lock: Mutex::new(locked), written, uncopied, recorded })
     }
@@ -54,7 +55,7 @@ impl<V: Vfs> Dir<V> {
     /// Writes its badge. Durable on return.
     pub(crate) fn write_role(&self, badge: &Badge) -> io::Result<()> {
         assert_eq!(badge.side, self.member, "the badge belongs to another member");
-        role_file::write::<V>(&*self.role_file()?, badge)?;
+        role_file::write(&*self.role_file()?, badge)?;
         if badge.role != Role::Copy {
             *lock(&self.recorded) = JournalState::default();
         }
@@ -67,7 +68,7 @@ impl<V: Vfs> Dir<V> {
     }
 
     /// Its locked `MIRROR` file, which is created again if it was deleted from outside.
-    fn role_file(&self) -> io::Result<Arc<V::File>> {
+    fn role_file(&self) -> io::Result<Arc<DynFile>> {
         let file = lock(&self.lock).clone().expect("a member is locked before it is written");
         if file.is_named(NAME)? {
             return Ok(file);
@@ -80,18 +81,18 @@ impl<V: Vfs> Dir<V> {
         Ok(file)
     }
 
-    pub(crate) fn create(&self, path: &str) -> io::Result<V::File> {
+    pub(crate) fn create(&self, path: &str) -> io::Result<DynFile> {
         self.vacate(path)?;
         self.vfs.create(path)
     }
 
-    pub(crate) fn open_for_writing(&self, path: &str) -> io::Result<V::File> {
+    pub(crate) fn open_for_writing(&self, path: &str) -> io::Result<DynFile> {
         self.keep_by_copy(path)?;
         self.vfs.open(path, Access::ReadWrite)
     }
 
     /// Registers this member's handle of a file that is open for writing.
-    pub(crate) fn attach(&self, handle: &Arc<Handle<V>>, path: &str, file: V::File) {
+    pub(crate) fn attach(&self, handle: &Arc<Handle>, path: &str, file: DynFile) {
         handle.keep(self, file);
         let mut written = lock(&self.written);
         written.retain(|(handle, _)| handle.strong_count() > 0);
@@ -103,7 +104,7 @@ impl<V: Vfs> Dir<V> {
     }
 
     /// Opens a file for reading. One that was deleted from outside can still be read while it is open for writing.
-    pub(crate) fn open_to_copy(&self, path: &str) -> io::Result<Arc<V::File>> {
+    pub(crate) fn open_to_copy(&self, path: &str) -> io::Result<Arc<DynFile>> {
         self.vfs.open(path, Access::Again).map(Arc::new).or_else(|e| {
             let written = lock(&self.written).clone();
             let mut handles =
@@ -180,7 +181,7 @@ impl<V: Vfs> Dir<V> {
             (0..len.div_ceil(PIECE)).map(|n| n * PIECE).try_for_each(|at| {
                 piece.resize(usize::try_from(PIECE.min(len - at)).expect("a piece is small"), 0);
                 read_or_fill(&from, &mut piece, at).inspect_err(|_| is_unreadable = true)?;
-                write_all_at::<V>(to, &piece, at)?;
+                write_all_at(to, &piece, at)?;
                 to.sync_data()
             })
         });

@@ -9,48 +9,48 @@ use std::sync::{Arc, Weak};
 
 use super::dir::Dir;
 use crate::sync::{Mutex, lock};
-use crate::vfs::{Access, Vfs};
+use crate::vfs::{Access, DynFile};
 
 /// The descriptors of one file.
-pub(crate) struct Handle<V: Vfs> {
+pub(crate) struct Handle {
     /// The name by which it was opened.
     pub path: String,
     pub access: Access,
-    state: Mutex<HandleState<V::File>>,
+    state: Mutex<HandleState>,
 }
 
-struct HandleState<F> {
+struct HandleState {
     /// The descriptor on each member, with the [`Dir::life`] in which it was opened.
-    files: [Option<(u64, Arc<F>)>; 2],
+    files: [Option<(u64, Arc<DynFile>)>; 2],
     /// The name may refer to another file by now.
     is_detached: bool,
 }
 
-impl<F> HandleState<F> {
+impl HandleState {
     fn is_open(&self) -> bool {
         self.files.iter().any(Option::is_some)
     }
 }
 
-impl<V: Vfs> Handle<V> {
+impl Handle {
     pub(crate) fn new(path: &str, access: Access) -> Arc<Self> {
         let state = Mutex::new(HandleState { files: [None, None], is_detached: false });
         Arc::new(Self { path: path.to_owned(), access, state })
     }
 
-    pub(super) fn keep(&self, dir: &Dir<V>, file: V::File) {
+    pub(super) fn keep(&self, dir: &Dir, file: DynFile) {
         let before = lock(&self.state).files[dir.member].replace((dir.life, Arc::new(file)));
         drop(before);
     }
 
     /// Its descriptor on a member, if it is open there.
-    pub(crate) fn open_on(&self, dir: &Dir<V>) -> Option<Arc<V::File>> {
+    pub(crate) fn open_on(&self, dir: &Dir) -> Option<Arc<DynFile>> {
         let state = lock(&self.state);
         state.files[dir.member].as_ref().filter(|(life, _)| *life == dir.life).map(|(_, file)| file.clone())
     }
 
     /// Its descriptor on a member, opened now if necessary. `NotFound` if the name no longer identifies the file.
-    pub(crate) fn on(&self, dir: &Dir<V>) -> io::Result<Arc<V::File>> {
+    pub(crate) fn on(&self, dir: &Dir) -> io::Result<Arc<DynFile>> {
         if let Some(file) = self.open_on(dir) {
             return Ok(file);
         } else if self.access == Access::ReadWrite {
@@ -70,7 +70,7 @@ impl<V: Vfs> Handle<V> {
     }
 
     /// Any descriptor that it has.
-    pub(crate) fn anywhere(&self) -> Option<Arc<V::File>> {
+    pub(crate) fn anywhere(&self) -> Option<Arc<DynFile>> {
         lock(&self.state).files.iter().flatten().map(|(_, file)| file.clone()).next()
     }
 
@@ -81,7 +81,7 @@ impl<V: Vfs> Handle<V> {
     }
 
     /// Opens a detached handle on a member that is about to change the name, so that the file stays readable on both.
-    pub(super) fn open_before_change(&self, dir: &Dir<V>) {
+    pub(super) fn open_before_change(&self, dir: &Dir) {
         if self.open_on(dir).is_none()
             && let Ok(file) = dir.vfs.open(&self.path, Access::Again)
         {
@@ -91,18 +91,18 @@ impl<V: Vfs> Handle<V> {
 }
 
 /// The read-only handles of a mirror, and the names that are being changed.
-pub(super) struct Names<V: Vfs> {
-    handles: Vec<Weak<Handle<V>>>,
+pub(super) struct Names {
+    handles: Vec<Weak<Handle>>,
     changing: Vec<String>,
 }
 
-impl<V: Vfs> Names<V> {
+impl Names {
     pub(super) fn new() -> Self {
         Self { handles: Vec::new(), changing: Vec::new() }
     }
 
     /// A read-only handle that is not open yet.
-    pub(super) fn handle(&mut self, path: &str, access: Access) -> Arc<Handle<V>> {
+    pub(super) fn handle(&mut self, path: &str, access: Access) -> Arc<Handle> {
         let handle = Handle::new(path, access);
         if self.changing.iter().any(|name| name == path) {
             handle.detach();
@@ -117,7 +117,7 @@ impl<V: Vfs> Names<V> {
     }
 
     /// Starts a change of these names. Returns every live handle, so that the caller drops them outside the lock.
-    pub(super) fn begin_change(&mut self, paths: &[&str]) -> Vec<Arc<Handle<V>>> {
+    pub(super) fn begin_change(&mut self, paths: &[&str]) -> Vec<Arc<Handle>> {
         self.changing.extend(paths.iter().map(|path| (*path).to_owned()));
         self.handles.iter().filter_map(Weak::upgrade).collect()
     }
@@ -131,7 +131,7 @@ impl<V: Vfs> Names<V> {
 }
 
 /// Detaches the handles that have one of these names. Returns those that each member should open before it changes them.
-pub(super) fn detach<V: Vfs>(handles: &[Arc<Handle<V>>], paths: &[&str]) -> Vec<Weak<Handle<V>>> {
+pub(super) fn detach(handles: &[Arc<Handle>], paths: &[&str]) -> Vec<Weak<Handle>> {
     let affected = handles.iter().filter(|handle| paths.contains(&handle.path.as_str()));
     affected.filter(|handle| handle.detach()).map(Arc::downgrade).collect()
 }

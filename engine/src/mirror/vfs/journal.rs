@@ -15,7 +15,8 @@ use std::io::{self, ErrorKind};
 use seawall_format::mirror::{Badge, JOURNAL, Journal, Role, SUFFIX};
 
 use super::unless;
-use crate::vfs::{Access, File, Vfs, read_exact_at, write_all_at};
+use crate::vfs::write::write_all_at;
+use crate::vfs::{Access, DynFile, DynVfs, File, read_exact_at};
 
 /// Enough for two million files.
 const MAX_JOURNAL_BYTES: u64 = 256 << 20;
@@ -39,10 +40,10 @@ pub(crate) fn join(dir: &str, name: &str) -> String {
 }
 
 /// Creates or replaces a file atomically. Durable on return.
-pub(super) fn publish<V: Vfs>(
-    vfs: &V,
+pub(super) fn publish(
+    vfs: &DynVfs,
     path: &str,
-    fill: impl FnOnce(&V::File) -> io::Result<()>,
+    fill: impl FnOnce(&DynFile) -> io::Result<()>,
 ) -> io::Result<()> {
     let unfinished = join(parent(path), &kept_name("NEW"));
     unless(ErrorKind::NotFound, vfs.remove(&unfinished))?;
@@ -54,7 +55,7 @@ pub(super) fn publish<V: Vfs>(
 }
 
 /// The journal of a member with this badge, if it has a valid one.
-pub(crate) fn read_resync_log<V: Vfs>(vfs: &V, badge: &Badge) -> io::Result<Option<Journal>> {
+pub(crate) fn read_resync_log(vfs: &DynVfs, badge: &Badge) -> io::Result<Option<Journal>> {
     if badge.role != Role::Copy {
         return Ok(None);
     }
@@ -67,12 +68,12 @@ pub(crate) fn read_resync_log<V: Vfs>(vfs: &V, badge: &Badge) -> io::Result<Opti
     Ok(Journal::decode(&raw).filter(|journal| journal.is_valid_for(badge)))
 }
 
-pub(crate) fn write_resync_log<V: Vfs>(vfs: &V, journal: &Journal) -> io::Result<()> {
-    publish(vfs, JOURNAL, |file| write_all_at::<V>(file, &journal.encode(), 0))
+pub(crate) fn write_resync_log(vfs: &DynVfs, journal: &Journal) -> io::Result<()> {
+    publish(vfs, JOURNAL, |file| write_all_at(file, &journal.encode(), 0))
 }
 
 /// Removes the journal and then the kept files. The caller syncs the directories.
-pub(crate) fn discard<V: Vfs>(vfs: &V, kept: &BTreeSet<String>) -> io::Result<()> {
+pub(crate) fn discard(vfs: &DynVfs, kept: &BTreeSet<String>) -> io::Result<()> {
     if kept.contains(JOURNAL) {
         vfs.remove(JOURNAL)?;
         vfs.sync_dir("")?;
@@ -81,7 +82,7 @@ pub(crate) fn discard<V: Vfs>(vfs: &V, kept: &BTreeSet<String>) -> io::Result<()
 }
 
 /// Syncs the member's directory and these subdirectories.
-pub(crate) fn sync_dirs<V: Vfs>(vfs: &V, subdirs: &[String]) -> io::Result<()> {
+pub(crate) fn sync_dirs(vfs: &DynVfs, subdirs: &[String]) -> io::Result<()> {
     vfs.sync_dir("")?;
     subdirs.iter().try_for_each(|dir| vfs.sync_dir(dir))
 }
@@ -114,7 +115,7 @@ impl Rollback {
     }
 
     /// Restores the files. Durable on return.
-    pub(crate) fn apply<V: Vfs>(&self, vfs: &V, subdirs: &[String]) -> io::Result<()> {
+    pub(crate) fn apply(&self, vfs: &DynVfs, subdirs: &[String]) -> io::Result<()> {
         self.added.iter().try_for_each(|path| vfs.remove(path))?;
         for (path, (now, recorded)) in &self.files {
             if now != path {

@@ -17,9 +17,8 @@ use std::sync::{Arc, OnceLock, Weak};
 use seawall_format::mirror::{Badge, Role};
 
 use super::dir::Dir;
-use crate::mirror::types::{MirrorMode, Side, SideFault};
 use crate::sync::{Mutex, lock};
-use crate::vfs::Vfs;
+use crate::types::mirror::{MirrorMode, Side, SideFault};
 
 /// The kinds of call that the rule distinguishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,18 +53,18 @@ const CALL_BYTES: u64 = 256;
 /// A queued open keeps a file open, so this many of them reach the lag limit.
 const MAX_OPENS: u64 = 256;
 
-pub(crate) type Run<V> = Box<dyn Fn(&Dir<V>) -> io::Result<()> + Send + Sync>;
+pub(crate) type Run = Box<dyn Fn(&Dir) -> io::Result<()> + Send + Sync>;
 
-pub(super) struct Task<V: Vfs> {
+pub(super) struct Task {
     pub number: u64,
-    pub run: Run<V>,
+    pub run: Run,
     kind: Kind,
     weight: u64,
     succeeded: [OnceLock<bool>; 2],
     errors: Mutex<[Option<io::Error>; 2]>,
 }
 
-impl<V: Vfs> Task<V> {
+impl Task {
     fn on(&self, member: Side) -> Option<bool> {
         self.succeeded[member].get().copied()
     }
@@ -89,24 +88,24 @@ pub(crate) enum Phase {
 }
 
 /// One member and its queue. A running call stays at the front.
-pub(super) struct MemberQueue<V: Vfs> {
-    pub dir: Arc<Dir<V>>,
+pub(super) struct MemberQueue {
+    pub dir: Arc<Dir>,
     pub phase: Phase,
     /// Why it was last taken out of service.
     pub fault: SideFault,
-    pub queue: VecDeque<Arc<Task<V>>>,
+    pub queue: VecDeque<Arc<Task>>,
     pub bytes: u64,
     pub busy: bool,
     /// The number of calls that have returned.
     pub steps: u64,
 }
 
-impl<V: Vfs> MemberQueue<V> {
-    pub(super) fn new(dir: Arc<Dir<V>>, phase: Phase, fault: SideFault) -> Self {
+impl MemberQueue {
+    pub(super) fn new(dir: Arc<Dir>, phase: Phase, fault: SideFault) -> Self {
         Self { dir, phase, fault, queue: VecDeque::new(), bytes: 0, busy: false, steps: 0 }
     }
 
-    fn push(&mut self, task: &Arc<Task<V>>) {
+    fn push(&mut self, task: &Arc<Task>) {
         self.bytes += task.weight;
         self.queue.push_back(task.clone());
     }
@@ -120,7 +119,7 @@ impl<V: Vfs> MemberQueue<V> {
         self.queue.front().is_some_and(|task| task.on(self.dir.member).is_some())
     }
 
-    fn owes(&self, task: &Arc<Task<V>>) -> bool {
+    fn owes(&self, task: &Arc<Task>) -> bool {
         let least = if task.kind.only().is_some() { Phase::Attached } else { Phase::Joining };
         self.phase >= least
             && task.on(self.dir.member).is_none()
@@ -140,8 +139,8 @@ pub(super) enum NextStep {
 /// In mode `Either`, if callers run the calls themselves, the members take turns to lead for this many calls.
 const TURN: u64 = 8;
 
-pub(super) struct MemberQueues<V: Vfs> {
-    pub queues: [MemberQueue<V>; 2],
+pub(super) struct MemberQueues {
+    pub queues: [MemberQueue; 2],
     pub mode: MirrorMode,
     pub max_lag_bytes: u64,
     pub store: [u8; 16],
@@ -150,14 +149,14 @@ pub(super) struct MemberQueues<V: Vfs> {
     pub issued: u64,
     pub answered: u64,
     /// The latest write of an `Alone` badge. No call is answered until it completes.
-    pub fence: Option<Arc<Task<V>>>,
+    pub fence: Option<Arc<Task>>,
     /// For each member, a read that exceeded the timeout. It is alive until that read returns.
     pub overdue: [Weak<()>; 2],
     /// Why the mirror has stopped making calls.
     pub stopped: Option<String>,
 }
 
-impl<V: Vfs> MemberQueues<V> {
+impl MemberQueues {
     pub(super) fn is_in(&self, member: Side) -> bool {
         self.queues[member].phase == Phase::In
     }
@@ -166,7 +165,7 @@ impl<V: Vfs> MemberQueues<V> {
         self.overdue[member].strong_count() > 0
     }
 
-    pub(super) fn issue(&mut self, kind: Kind, run: Run<V>) -> Arc<Task<V>> {
+    pub(super) fn issue(&mut self, kind: Kind, run: Run) -> Arc<Task> {
         self.issued += 1;
         let weight = match kind {
             Kind::Write(bytes) => CALL_BYTES + bytes,
@@ -183,20 +182,20 @@ impl<V: Vfs> MemberQueues<V> {
         task
     }
 
-    pub(super) fn issue_role(&mut self, member: Side, role: Role) -> Arc<Task<V>> {
+    pub(super) fn issue_role(&mut self, member: Side, role: Role) -> Arc<Task> {
         let badge = Badge { store: self.store, generation: self.generation, side: member, role };
         self.issue(Kind::Badge(member), Box::new(move |dir| dir.write_role(&badge)))
     }
 
     /// The call that a member may start now.
-    pub(super) fn next(&self, member: Side) -> Option<&Arc<Task<V>>> {
+    pub(super) fn next(&self, member: Side) -> Option<&Arc<Task>> {
         let lane = &self.queues[member];
         let may = self.stopped.is_none() && lane.phase != Phase::Out && !lane.busy && !lane.is_halted();
         lane.queue.front().filter(|_| may)
     }
 
     /// Records the result of a member's first call.
-    pub(super) fn finish(&mut self, member: Side, task: &Arc<Task<V>>, result: io::Result<()>) {
+    pub(super) fn finish(&mut self, member: Side, task: &Arc<Task>, result: io::Result<()>) {
         if self.queues[member].phase == Phase::Out {
             return;
         }
@@ -235,7 +234,7 @@ impl<V: Vfs> MemberQueues<V> {
     }
 
     /// Queues a call that has completed on the other member for a rejoining one.
-    fn forward(&mut self, member: Side, task: &Arc<Task<V>>) {
+    fn forward(&mut self, member: Side, task: &Arc<Task>) {
         let lane = &mut self.queues[member];
         let is_following = lane.phase == Phase::Following;
         // Nothing relies on it yet, so a later sync can replace an earlier one. This lets it catch up.
@@ -296,7 +295,7 @@ impl<V: Vfs> MemberQueues<V> {
         }
     }
 
-    fn is_awaited(&self, member: Side, task: &Task<V>) -> bool {
+    fn is_awaited(&self, member: Side, task: &Task) -> bool {
         let lane = &self.queues[member];
         self.role(member) == Role::Awaited
             || lane.phase == Phase::Joining
@@ -304,7 +303,7 @@ impl<V: Vfs> MemberQueues<V> {
             || task.kind == Kind::Barrier
     }
 
-    pub(super) fn answer(&mut self, task: &Arc<Task<V>>) -> NextStep {
+    pub(super) fn answer(&mut self, task: &Arc<Task>) -> NextStep {
         if let Some(why) = &self.stopped {
             return NextStep::Done(Err(io::Error::other(why.clone())));
         }

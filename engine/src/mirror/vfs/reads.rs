@@ -10,16 +10,15 @@ use std::sync::{Arc, Weak};
 
 use super::dir::Dir;
 use super::stream::Stream;
-use crate::mirror::types::{Side, SideFault};
 use crate::sync::{mpsc, unwound};
-use crate::vfs::Vfs;
+use crate::types::mirror::{Side, SideFault};
 
 /// A read-only call that either member can answer.
-pub(super) type ReadCall<V, T> = Arc<dyn Fn(&Dir<V>) -> io::Result<T> + Send + Sync>;
+pub(super) type ReadCall<T> = Arc<dyn Fn(&Dir) -> io::Result<T> + Send + Sync>;
 
 type Reply<T> = (Side, io::Result<T>);
 
-impl<V: Vfs> Stream<V> {
+impl Stream {
     /// Runs a read on a pool thread. The returned reference is alive until the read has returned.
     fn begin_read<T: Send + 'static>(
         &self,
@@ -38,11 +37,7 @@ impl<V: Vfs> Stream<V> {
     }
 
     /// Asks one member, and gives up after the timeout.
-    pub(super) fn read_or_give_up<T: Send + 'static>(
-        &self,
-        dir: Arc<Dir<V>>,
-        ask: ReadCall<V, T>,
-    ) -> Option<T> {
+    pub(super) fn read_or_give_up<T: Send + 'static>(&self, dir: Arc<Dir>, ask: ReadCall<T>) -> Option<T> {
         let member = dir.member;
         if self.steps_if_replaceable(member).is_none() {
             return ask(&dir).ok();
@@ -63,8 +58,8 @@ impl<V: Vfs> Stream<V> {
     /// slow member has completed no call meanwhile, the slow member is taken out of service.
     pub(super) fn read_either<T: Send + 'static>(
         self: &Arc<Self>,
-        dir: Arc<Dir<V>>,
-        ask: ReadCall<V, T>,
+        dir: Arc<Dir>,
+        ask: ReadCall<T>,
     ) -> io::Result<T> {
         let slow = dir.member;
         let Some(steps) = self.steps_if_replaceable(slow) else { return ask(&dir) };

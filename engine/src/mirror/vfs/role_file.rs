@@ -8,7 +8,8 @@ use seawall_format::layout::Field;
 use seawall_format::mirror::{Badge, SLOTS, SlotBytes};
 
 use crate::vfs::bad_sectors::remap;
-use crate::vfs::{File, Vfs, read_checked, read_or_fill, write_all_at};
+use crate::vfs::write::write_all_at;
+use crate::vfs::{DynFile, File, read_checked, read_or_fill};
 
 fn slots(file: &impl File) -> io::Result<[Option<Badge>; 2]> {
     let [first, second] = SLOTS.map(|at| {
@@ -35,13 +36,13 @@ pub(super) fn is_intact(file: &impl File) -> io::Result<bool> {
 }
 
 /// Writes both slots. Durable on return.
-pub(crate) fn write<V: Vfs>(file: &V::File, badge: &Badge) -> io::Result<()> {
+pub(crate) fn write(file: &DynFile, badge: &Badge) -> io::Result<()> {
     let [first, second] = slots(file)?.map(|slot| slot.map(|badge| badge.generation));
     if first.is_none() || second.is_none() {
-        remap::<V>(file, 0..u64::MAX)?;
+        remap(file, 0..u64::MAX)?;
     }
     let order = if second < first { [SLOTS[1], SLOTS[0]] } else { SLOTS };
     order
         .into_iter()
-        .try_for_each(|at| write_all_at::<V>(file, &badge.encode(), at).and_then(|()| file.sync_data()))
+        .try_for_each(|at| write_all_at(file, &badge.encode(), at).and_then(|()| file.sync_data()))
 }

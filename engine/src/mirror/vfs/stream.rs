@@ -14,15 +14,15 @@ use seawall_format::mirror::{Badge, Role};
 use super::dir::Dir;
 use super::pool::Pool;
 use super::queues::{Kind, MemberQueue, MemberQueues, NextStep, Phase, Run, Task};
-use crate::mirror::types::{Mirror, MirrorStatus, Side, SideFault, SideOut};
 use crate::sync::{Condvar, Mutex, MutexGuard, Process, Worker, lock, unwound};
-use crate::vfs::Vfs;
+use crate::types::mirror::{Mirror, MirrorStatus, Side, SideFault, SideOut};
+use crate::vfs::DynVfs;
 
-type Guard<'a, V> = MutexGuard<'a, MemberQueues<V>>;
+type Guard<'a> = MutexGuard<'a, MemberQueues>;
 
 /// The ordered stream of calls to both members.
-pub(crate) struct Stream<V: Vfs> {
-    queues: Mutex<MemberQueues<V>>,
+pub(crate) struct Stream {
+    queues: Mutex<MemberQueues>,
     /// `work` wakes each member's thread, `moved` wakes callers, and `troubled` wakes the maintenance thread.
     work: [Condvar; 2],
     moved: Condvar,
@@ -35,14 +35,9 @@ pub(crate) struct Stream<V: Vfs> {
     process: Process,
 }
 
-impl<V: Vfs> Stream<V> {
+impl Stream {
     /// Creates a stream that continues from the newest badge of either member.
-    pub(crate) fn new(
-        dirs: [Arc<Dir<V>>; 2],
-        newest: &Badge,
-        options: &Mirror,
-        has_threads: bool,
-    ) -> Arc<Self> {
+    pub(crate) fn new(dirs: [Arc<Dir>; 2], newest: &Badge, options: &Mirror, has_threads: bool) -> Arc<Self> {
         let queues = Mutex::new(MemberQueues {
             queues: dirs.map(|dir| MemberQueue::new(dir, Phase::In, SideFault::Behind)),
             mode: options.mode,
@@ -86,7 +81,7 @@ impl<V: Vfs> Stream<V> {
     }
 
     /// Runs a member's next call, without holding the lock.
-    fn step<'a>(&'a self, mut queues: Guard<'a, V>, member: Side) -> Guard<'a, V> {
+    fn step<'a>(&'a self, mut queues: Guard<'a>, member: Side) -> Guard<'a> {
         let task = queues.next(member).expect("a task is ready").clone();
         let dir = queues.queues[member].dir.clone();
         queues.queues[member].busy = true;
@@ -108,8 +103,8 @@ impl<V: Vfs> Stream<V> {
     }
 
     /// Applies `change`, and wakes the threads that it affects.
-    fn change<T>(&self, queues: &mut MemberQueues<V>, change: impl FnOnce(&mut MemberQueues<V>) -> T) -> T {
-        let classify = |queues: &MemberQueues<V>| {
+    fn change<T>(&self, queues: &mut MemberQueues, change: impl FnOnce(&mut MemberQueues) -> T) -> T {
+        let classify = |queues: &MemberQueues| {
             (queues.queues.each_ref().map(|lane| lane.phase), queues.stopped.is_some())
         };
         let before = classify(queues);
@@ -127,7 +122,7 @@ impl<V: Vfs> Stream<V> {
     }
 
     /// Waits until a member may have made progress. With `may_go`, a timeout takes the member out of service.
-    fn attend<'a>(&'a self, queues: Guard<'a, V>, member: Side, may_go: bool) -> Guard<'a, V> {
+    fn attend<'a>(&'a self, queues: Guard<'a>, member: Side, may_go: bool) -> Guard<'a> {
         if !self.has_threads
             && let Some(member) =
                 [member, member.other()].into_iter().find(|member| queues.next(*member).is_some())
@@ -137,7 +132,7 @@ impl<V: Vfs> Stream<V> {
         if !may_go {
             return self.moved.wait(queues).unwrap_or_else(PoisonError::into_inner);
         }
-        let progress = |queues: &MemberQueues<V>| {
+        let progress = |queues: &MemberQueues| {
             (queues.queues[member].steps, queues.queues[member].phase, queues.stopped.is_some())
         };
         let before = progress(&queues);
@@ -150,7 +145,7 @@ impl<V: Vfs> Stream<V> {
         queues
     }
 
-    fn wait(&self, issue: impl FnOnce(&mut MemberQueues<V>) -> Option<Arc<Task<V>>>) -> io::Result<()> {
+    fn wait(&self, issue: impl FnOnce(&mut MemberQueues) -> Option<Arc<Task>>) -> io::Result<()> {
         if !self.process.is_this() {
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, "a forked child cannot write"));
         }
@@ -174,12 +169,12 @@ impl<V: Vfs> Stream<V> {
     pub(crate) fn call(
         &self,
         kind: Kind,
-        run: impl Fn(&Dir<V>) -> io::Result<()> + Send + Sync + 'static,
+        run: impl Fn(&Dir) -> io::Result<()> + Send + Sync + 'static,
     ) -> io::Result<()> {
         self.call_boxed(kind, Box::new(run))
     }
 
-    fn call_boxed(&self, kind: Kind, run: Run<V>) -> io::Result<()> {
+    fn call_boxed(&self, kind: Kind, run: Run) -> io::Result<()> {
         self.wait(|queues| Some(queues.issue(kind, run)))
     }
 
@@ -188,7 +183,7 @@ impl<V: Vfs> Stream<V> {
     pub(crate) fn ask<T: Send + 'static>(
         &self,
         member: Side,
-        run: impl Fn(&Dir<V>) -> io::Result<T> + Send + Sync + 'static,
+        run: impl Fn(&Dir) -> io::Result<T> + Send + Sync + 'static,
     ) -> io::Result<T> {
         let answer = Arc::new(Mutex::new(None));
         let given = answer.clone();
@@ -203,7 +198,7 @@ impl<V: Vfs> Stream<V> {
 
     /// A member that has completed every answered call, and the other if it has too. The one with the shorter
     /// queue comes first, because it is less likely to be hung.
-    pub(super) fn readable(&self) -> (Arc<Dir<V>>, Option<Arc<Dir<V>>>) {
+    pub(super) fn readable(&self) -> (Arc<Dir>, Option<Arc<Dir>>) {
         let mut queues = lock(&self.queues);
         loop {
             let rank = |member: &Side| {
@@ -241,7 +236,7 @@ impl<V: Vfs> Stream<V> {
     }
 
     /// Waits until a member has completed every call answered so far. `None` if it never will.
-    pub(super) fn caught_up(&self, member: Side) -> Option<Arc<Dir<V>>> {
+    pub(super) fn caught_up(&self, member: Side) -> Option<Arc<Dir>> {
         let mut queues = lock(&self.queues);
         let answered = queues.answered;
         while queues.is_in(member) && !queues.has_done(member, answered) && queues.stopped.is_none() {
@@ -262,10 +257,9 @@ impl<V: Vfs> Stream<V> {
     }
 
     /// The members that are locked and not known to be hung, however far behind they are. One that is current comes first.
-    pub(crate) fn answering(&self) -> Vec<Arc<Dir<V>>> {
-        let answers = |lane: &&MemberQueue<V>| {
-            lane.phase > Phase::Out || (!lane.busy && lock(&lane.dir.lock).is_some())
-        };
+    pub(crate) fn answering(&self) -> Vec<Arc<Dir>> {
+        let answers =
+            |lane: &&MemberQueue| lane.phase > Phase::Out || (!lane.busy && lock(&lane.dir.lock).is_some());
         let queues = lock(&self.queues);
         let hangs = |member| !queues.is_in(member) && queues.is_overdue(member);
         let mut dirs: Vec<_> = queues
@@ -284,7 +278,7 @@ impl<V: Vfs> Stream<V> {
         lock(&self.queues).queues.each_ref().map(|lane| (lane.phase == Phase::In).then_some(lane.dir.life))
     }
 
-    pub(crate) fn dir(&self, member: Side) -> Arc<Dir<V>> {
+    pub(crate) fn dir(&self, member: Side) -> Arc<Dir> {
         lock(&self.queues).queues[member].dir.clone()
     }
 
@@ -303,7 +297,7 @@ impl<V: Vfs> Stream<V> {
 
     /// Starts a new period of service for a member that is out, keeping its lock. Returns the generation, or
     /// `None` if an earlier call is still running or the stream has stopped.
-    pub(crate) fn take(&self, member: Side, vfs: V) -> Option<u64> {
+    pub(crate) fn take(&self, member: Side, vfs: DynVfs) -> Option<u64> {
         let mut queues = lock(&self.queues);
         let (generation, is_stopped) = (queues.generation, queues.stopped.is_some());
         let lane = &mut queues.queues[member];
@@ -321,7 +315,7 @@ impl<V: Vfs> Stream<V> {
 
     /// Makes a member run `first`, and then every later call. Must be called from within a call on the other
     /// member.
-    pub(crate) fn follow(&self, member: Side, first: Run<V>) {
+    pub(crate) fn follow(&self, member: Side, first: Run) {
         self.change(&mut lock(&self.queues), |queues| {
             if queues.queues[member].phase == Phase::Attached {
                 queues.queues[member].phase = Phase::Following;
@@ -368,7 +362,7 @@ impl<V: Vfs> Stream<V> {
     }
 
     /// Writes a badge of the next generation to each member in turn, unless one is out of service by then.
-    fn say(&self, first: Side, role: fn(&MemberQueues<V>, Side) -> Role) -> io::Result<()> {
+    fn say(&self, first: Side, role: fn(&MemberQueues, Side) -> Role) -> io::Result<()> {
         [first, first.other()].into_iter().try_for_each(|member| {
             self.wait(|queues| {
                 queues.queues.iter().all(|lane| lane.phase >= Phase::Joining).then(|| {
@@ -390,8 +384,7 @@ impl<V: Vfs> Stream<V> {
             drop(self.say(Side::Second, |_, _| Role::Closed));
         }
         self.stop();
-        let is_busy =
-            |queues: &mut MemberQueues<V>| !was_stopped && queues.queues.iter().any(|lane| lane.busy);
+        let is_busy = |queues: &mut MemberQueues| !was_stopped && queues.queues.iter().any(|lane| lane.busy);
         drop(self.moved.wait_timeout_while(lock(&self.queues), self.patience, is_busy));
     }
 
@@ -418,8 +411,8 @@ impl<V: Vfs> Stream<V> {
     /// Waits until there is maintenance to do, and then for `pause`. Returns `false` once the stream has
     /// stopped.
     pub(crate) fn await_trouble(&self, pause: Duration) -> bool {
-        let goes_on = |queues: &mut MemberQueues<V>| queues.stopped.is_none();
-        let is_calm = |queues: &mut MemberQueues<V>| {
+        let goes_on = |queues: &mut MemberQueues| queues.stopped.is_none();
+        let is_calm = |queues: &mut MemberQueues| {
             goes_on(queues)
                 && Side::BOTH.iter().all(|member| queues.is_in(*member))
                 && lock(&self.suspects).is_empty()
@@ -433,7 +426,7 @@ impl<V: Vfs> Stream<V> {
     pub(crate) fn status(&self, healed: u64) -> MirrorStatus {
         let queues = lock(&self.queues);
         let absent = queues.queues.iter().find(|lane| lane.phase != Phase::In);
-        let left = |lane: &MemberQueue<V>| lock(&queues.queues[lane.dir.member.other()].dir.uncopied).len();
+        let left = |lane: &MemberQueue| lock(&queues.queues[lane.dir.member.other()].dir.uncopied).len();
         MirrorStatus {
             mode: queues.mode,
             out: absent.map(|lane| SideOut {

@@ -13,7 +13,7 @@ use crate::recovery::facts::{Facts, SegmentFact, StoreScan};
 use crate::recovery::verdict::Unsealed;
 use crate::types::error::{Error, Result};
 use crate::types::report::{Lost, RecoveryReport, Tail};
-use crate::vfs::{Access, File, Vfs};
+use crate::vfs::{Access, DynFile, DynVfs, File};
 
 /// The caveat of an open that skipped or postponed something for lack of space.
 const DISK_FULL: &str = "the disk is full: damaged bytes were not copied to quarantine/, an event is missing from \
@@ -47,10 +47,10 @@ pub(super) fn postpone(file: &str, report: &mut RecoveryReport) {
 }
 
 /// Copies damaged bytes to the quarantine if there is space, and reports the outcome.
-pub(super) fn keep_copy<V: Vfs>(
-    vfs: &V,
+pub(super) fn keep_copy(
+    vfs: &DynVfs,
     path: &str,
-    file: &V::File,
+    file: &DynFile,
     bytes: Range<u64>,
     report: &mut RecoveryReport,
 ) -> Result<()> {
@@ -64,19 +64,14 @@ pub(super) fn keep_copy<V: Vfs>(
     Ok(())
 }
 
-pub(super) fn open_audit_log<V: Vfs>(
-    vfs: &V,
-    facts: &Facts,
-    shape: &Shape,
-    epoch: Epoch,
-) -> Result<AuditLog<V>> {
+pub(super) fn open_audit_log(vfs: &DynVfs, facts: &Facts, shape: &Shape, epoch: Epoch) -> Result<AuditLog> {
     let name = audit_log::NAME;
     let found = &facts.evidence;
     let reached = facts.audit_log_reached();
     if !found.missing && found.newest() != reached {
         // A failed open may have recreated the file, and left its length only in the page cache.
         let file = vfs.open(name, Access::ReadWrite).map_err(Error::io("open", name))?;
-        sync_length::<V>(&file, name, audit_log::FILE_LEN)?;
+        sync_length(&file, name, audit_log::FILE_LEN)?;
     }
     let audit_log = AuditLog::open(vfs, &shape.identity.store, epoch, found, reached);
     let audit_log = audit_log.map_err(Error::space("opening", name))?;
@@ -85,7 +80,7 @@ pub(super) fn open_audit_log<V: Vfs>(
 }
 
 /// Quarantines the [`SMALL`] files that this open will recreate.
-pub(super) fn keep_small_files<V: Vfs>(vfs: &V, report: &mut RecoveryReport) -> Result<()> {
+pub(super) fn keep_small_files(vfs: &DynVfs, report: &mut RecoveryReport) -> Result<()> {
     for name in SMALL {
         if report.repaired.iter().all(|repair| repair.file != name) {
             continue;
@@ -101,10 +96,10 @@ pub(super) fn keep_small_files<V: Vfs>(vfs: &V, report: &mut RecoveryReport) -> 
 }
 
 /// Records the torn tail and each repair in the audit log, and quarantines the corrupt bytes of segments.
-pub(super) fn audit_and_quarantine<V: Vfs>(
-    vfs: &V,
-    audit_log: &AuditLog<V>,
-    look: &StoreScan<V>,
+pub(super) fn audit_and_quarantine(
+    vfs: &DynVfs,
+    audit_log: &AuditLog,
+    look: &StoreScan,
     unsealed: &[Unsealed],
     report: &mut RecoveryReport,
 ) -> Result<()> {
@@ -151,10 +146,10 @@ fn begins_catch_up(report: &RecoveryReport) -> bool {
 
 /// Quarantines the gaps of a segment, and records those that lost more than entries. Records after such a gap may be
 /// discarded, so they are kept too.
-fn audit_gaps<V: Vfs>(
-    vfs: &V,
-    audit_log: &AuditLog<V>,
-    look: &StoreScan<V>,
+fn audit_gaps(
+    vfs: &DynVfs,
+    audit_log: &AuditLog,
+    look: &StoreScan,
     old: &Unsealed,
     report: &mut RecoveryReport,
 ) -> Result<()> {

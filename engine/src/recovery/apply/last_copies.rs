@@ -14,18 +14,14 @@ use crate::metadata::quarantine;
 use crate::recovery::facts::StoreScan;
 use crate::recovery::remnants::remnants;
 use crate::recovery::verdict::Verdict;
-use crate::snapshot::reader::SnapshotReader;
+use crate::snapshot::reader::RawSnapshotReader;
 use crate::snapshot::{DIR as SNAPSHOTS, judged};
 use crate::types::error::{Error, Result};
 use crate::types::report::{Lost, RecoveryReport};
-use crate::vfs::{Access, Vfs};
+use crate::vfs::{Access, DynVfs};
 
 /// Keeps the unused segments that have an intact entry with the name of a corrupt one. Even another past may have the same entry.
-pub(super) fn keep_unused_segments<V: Vfs>(
-    look: &StoreScan<V>,
-    verdict: &mut Verdict,
-    shape: &Shape,
-) -> Result<()> {
+pub(super) fn keep_unused_segments(look: &StoreScan, verdict: &mut Verdict, shape: &Shape) -> Result<()> {
     let corrupt: BTreeMap<_, _> =
         verdict.corrupt_payloads.iter().map(|it| ((it.name.group, it.name.id.index), it.name)).collect();
     let is_needed =
@@ -44,8 +40,8 @@ pub(super) fn keep_unused_segments<V: Vfs>(
 }
 
 /// Keeps the older snapshots of each group whose snapshot is lost. A salvage can start from them.
-pub(super) fn keep_older_snapshots<V: Vfs>(
-    vfs: &V,
+pub(super) fn keep_older_snapshots(
+    vfs: &DynVfs,
     identity: &Identity,
     report: &mut RecoveryReport,
 ) -> Result<()> {
@@ -58,7 +54,7 @@ pub(super) fn keep_older_snapshots<V: Vfs>(
     for &name in &present {
         let FileName::Manifest(digest) = name else { continue };
         let opened =
-            judged(SnapshotReader::open(vfs, identity, digest)).map_err(Error::io("read", name.path()))?;
+            judged(RawSnapshotReader::open(vfs, identity, digest)).map_err(Error::io("read", name.path()))?;
         let Ok(snapshot) = opened else { continue };
         let is_successor = |lost: &Lost| matches!(*lost, Lost::SnapshotPointer { group, index } if group == snapshot.group() && snapshot.id().index < index);
         if report.lost.iter().any(is_successor) {

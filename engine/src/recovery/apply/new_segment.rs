@@ -24,10 +24,10 @@ use crate::types::error::{Error, Result};
 use crate::types::options::RESERVED_SEGMENTS;
 use crate::types::report::Misread;
 use crate::vfs::bad_sectors::remap;
-use crate::vfs::{Access, File, Vfs};
+use crate::vfs::{Access, DynVfs, File};
 
 /// Draws the epoch and the timeline id of this open.
-pub(super) fn new_timeline<V: Vfs>(vfs: &V, facts: &Facts) -> (Epoch, u64) {
+pub(super) fn new_timeline(vfs: &DynVfs, facts: &Facts) -> (Epoch, u64) {
     /// Between one and two times this many epochs are skipped if the last one is unknown.
     const STRIDE: u64 = 1000;
     let random = match vfs.entropy().map(u128::from_le_bytes) {
@@ -43,14 +43,14 @@ pub(super) fn new_timeline<V: Vfs>(vfs: &V, facts: &Facts) -> (Epoch, u64) {
 
 /// Returns to the reserve each spare that an interrupted [`sync_length`] has left one byte too long. If it were deleted, its
 /// space might be taken before another one is prepared.
-pub(crate) fn trim_spares<V: Vfs>(vfs: &V, facts: &mut Facts, shape: &Shape) -> Result<()> {
+pub(crate) fn trim_spares(vfs: &DynVfs, facts: &mut Facts, shape: &Shape) -> Result<()> {
     for name in facts.stunted.clone().into_iter().filter(|name| is_spare(name)) {
         let Ok(file) = vfs.open(&name, Access::ReadWrite) else { continue };
         let len = file.len().map_err(Error::io("stat", &name))?.saturating_sub(1);
         if !shape.has_length(len) {
             continue;
         }
-        sync_length::<V>(&file, &name, len)?;
+        sync_length(&file, &name, len)?;
         if !file.has_hole().map_err(Error::io("stat", &name))? {
             facts.stunted.retain(|other| *other != name);
             facts.preallocated.push((name, len));
@@ -72,8 +72,8 @@ pub(super) fn min_spare_len(facts: &Facts, verdict: &Verdict, shape: &Shape) -> 
 }
 
 /// Marks one unneeded segment from a crashed open, of at least `least` bytes, as unfinished so that its file is reused.
-pub(super) fn reclaim_leftover<V: Vfs>(
-    look: &StoreScan<V>,
+pub(super) fn reclaim_leftover(
+    look: &StoreScan,
     verdict: &mut Verdict,
     least: u64,
     shape: &Shape,
@@ -92,7 +92,7 @@ pub(super) fn reclaim_leftover<V: Vfs>(
 }
 
 /// Whether an unfinished segment can be reused as a preallocated one: it has a valid length and no holes.
-pub(super) fn is_whole<V: Vfs>(look: &StoreScan<V>, at: usize, shape: &Shape) -> Result<bool> {
+pub(super) fn is_whole(look: &StoreScan, at: usize, shape: &Shape) -> Result<bool> {
     let SegmentFact { id, len, .. } = look.facts.segments[at];
     let has_hole = || look.file(at)?.has_hole().map_err(Error::io("stat", file_name(id)));
     Ok(shape.has_length(len) && !has_hole()?)
@@ -101,9 +101,9 @@ pub(super) fn is_whole<V: Vfs>(look: &StoreScan<V>, at: usize, shape: &Shape) ->
 /// Creates the new segment by durably renaming a file of at least `least` bytes. In order of preference, that is an
 /// unfinished segment, the shortest preallocated file, a sparse one with its holes filled, or a new zero-filled file.
 /// Returns the index of the unfinished segment, if one was used, and the file's length.
-pub(super) fn create_segment_file<V: Vfs>(
-    vfs: &V,
-    look: &StoreScan<V>,
+pub(super) fn create_segment_file(
+    vfs: &DynVfs,
+    look: &StoreScan,
     unfinished: &[usize],
     spares: &mut Vec<(String, u64)>,
     (id, least): (SegmentId, u64),
@@ -138,7 +138,7 @@ pub(super) fn create_segment_file<V: Vfs>(
         },
     };
     let open = || vfs.open(&from, Access::ReadWrite).map_err(Error::io("open", &from));
-    match open().and_then(|file| sync_length::<V>(&file, &from, size)) {
+    match open().and_then(|file| sync_length(&file, &from, size)) {
         // Another user created this file by running a command on the store. It holds no data, so recreate it.
         Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::PermissionDenied => {
             prepare(vfs, &from, size, &|_| Zeros::Written)?;
@@ -173,7 +173,7 @@ pub(super) fn initial_state(facts: &Facts, verdict: &Verdict, stamp: Stamp, spac
 }
 
 /// Rewrites the frames above the durable watermark into the new segment. Records keep their positions.
-pub(super) fn rewrite<V: Vfs>(log: &mut Log<V>, look: &StoreScan<V>, verdict: &mut Verdict) -> Result<()> {
+pub(super) fn rewrite(log: &mut Log, look: &StoreScan, verdict: &mut Verdict) -> Result<()> {
     let Verdict { newest, above, watermark, report, .. } = verdict;
     let fact = &look.facts.segments[*newest];
     let path = file_name(fact.id);
@@ -191,12 +191,12 @@ pub(super) fn rewrite<V: Vfs>(log: &mut Log<V>, look: &StoreScan<V>, verdict: &m
         }
         // A large frame is written in pieces that may end inside a sector.
         let at = u64::from(encoded.header.offset);
-        let pieces = if encoded.header.frame_len as usize > V::PIECE {
+        let pieces = if encoded.header.frame_len as usize > log.segments.vfs.piece_bytes() {
             at..at + u64::from(encoded.header.span())
         } else {
             0..0
         };
-        remap::<V>(&file, pieces)
+        remap(&file, pieces)
             .and_then(|()| log.put(encoded, &records, &file))
             .map_err(Error::io("write", &reader.path))?;
         assert_eq!(log.position, frame.header.last(), "a record keeps its position");

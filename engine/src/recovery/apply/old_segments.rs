@@ -18,7 +18,8 @@ use crate::recovery::facts::{Facts, SegmentFact, StoreScan};
 use crate::recovery::verdict::Unsealed;
 use crate::types::error::{Error, Result};
 use crate::vfs::bad_sectors::remap;
-use crate::vfs::{Access, File, Vfs, read_or_fill, write_all_at};
+use crate::vfs::write::write_all_at;
+use crate::vfs::{Access, DynFile, DynVfs, File, read_or_fill};
 
 /// The outcome of [`reseal`].
 pub(super) enum NewFooter {
@@ -34,12 +35,7 @@ pub(super) type Resealed = BTreeMap<usize, NewFooter>;
 
 /// Writes a segment's missing footer, which indexes the frames before the offset `ending.cut`, and truncates the file after
 /// it. The tables are synced before the trailer is written, so a valid trailer never describes torn tables.
-pub(super) fn reseal<V: Vfs>(
-    log: &Log<V>,
-    look: &StoreScan<V>,
-    old: &Unsealed,
-    next: SegmentId,
-) -> Result<NewFooter> {
+pub(super) fn reseal(log: &Log, look: &StoreScan, old: &Unsealed, next: SegmentId) -> Result<NewFooter> {
     let fact = &look.facts.segments[old.at];
     {
         let mut catalog = log.segments.catalog();
@@ -71,10 +67,10 @@ pub(super) fn reseal<V: Vfs>(
         look.files[old.at].close();
     }
     let file = log.segments.vfs.open(&path, Access::ReadWrite).map_err(Error::io("open", &path))?;
-    let write = |file: &V::File| {
+    let write = |file: &DynFile| {
         if !matches!(fact.header, HeaderFact::Ours(_)) {
-            remap::<V>(file, 0..1)?;
-            write_all_at::<V>(file, &fact.stamp().after_header(header), 0)?;
+            remap(file, 0..1)?;
+            write_all_at(file, &fact.stamp().after_header(header), 0)?;
         }
         let (tables, last) = bytes.split_at(bytes.len() - TrailerBytes::LEN);
         let len = at + bytes.len() as u64;
@@ -83,10 +79,10 @@ pub(super) fn reseal<V: Vfs>(
         if fact.bad_footer.is_some() && !old.has_corrupt_footer {
             tables.resize(tables.len().max(fact.len.saturating_sub(at) as usize), 0);
         }
-        remap::<V>(file, at..len.max(at + tables.len() as u64))?;
-        write_all_at::<V>(file, &tables, at)?;
+        remap(file, at..len.max(at + tables.len() as u64))?;
+        write_all_at(file, &tables, at)?;
         file.sync_data()?;
-        write_all_at::<V>(file, last, len - last.len() as u64)?;
+        write_all_at(file, last, len - last.len() as u64)?;
         file.set_len(len)?;
         file.sync_all()
     };
@@ -101,9 +97,9 @@ pub(super) fn reseal<V: Vfs>(
 }
 
 /// Adds the old segments to the catalog as sealed, and marks those without live entries as dead.
-pub(super) fn adopt<V: Vfs>(
-    log: &Log<V>,
-    look: &StoreScan<V>,
+pub(super) fn adopt(
+    log: &Log,
+    look: &StoreScan,
     resealed: &Resealed,
     segments: impl IntoIterator<Item = usize>,
     watermark: Position,
@@ -132,7 +128,7 @@ pub(super) fn adopt<V: Vfs>(
 /// Completes interrupted segment rewrites. If the sources still exist, the rename of the output may be only
 /// in the page cache, so it is repeated before they are recycled. Without space for that, they stay until a
 /// later open.
-pub(super) fn finish_merges<V: Vfs>(log: &Log<V>, facts: &Facts) -> Result<()> {
+pub(super) fn finish_merges(log: &Log, facts: &Facts) -> Result<()> {
     failpoint!(MergedNameBelieved, return Ok(()));
     for header in facts.segments.iter().filter_map(SegmentFact::known_header) {
         let sources = header.previous..header.segment;
@@ -174,7 +170,7 @@ fn last_repairs(facts: &Facts, was_closed: bool) -> BTreeSet<&str> {
 
 /// Replaces each file that the last run repaired with a copy. If that run's directory sync failed, only the cache has the
 /// repaired file under its name, and no later sync changes that. Returns an event for each copy that does not fit.
-pub(super) fn repeat_renames<V: Vfs>(look: &StoreScan<V>, was_closed: bool) -> Result<Vec<Event>> {
+pub(super) fn repeat_renames(look: &StoreScan, was_closed: bool) -> Result<Vec<Event>> {
     let mut postponed = Vec::new();
     let facts = &look.facts;
     for path in last_repairs(facts, was_closed) {
@@ -183,7 +179,7 @@ pub(super) fn repeat_renames<V: Vfs>(look: &StoreScan<V>, was_closed: bool) -> R
             .iter()
             .zip(&facts.segments)
             .find(|(file, fact)| file.path() == path && fact.footer.is_some());
-        let is_readable = |file: V::File| read_or_fill(&file, &mut [0], 0).is_ok();
+        let is_readable = |file: DynFile| read_or_fill(&file, &mut [0], 0).is_ok();
         let is_chunk = || {
             crate::snapshot::parse_path(path).is_some()
                 && look.cache.vfs.open(path, Access::Again).is_ok_and(is_readable)
@@ -200,7 +196,7 @@ pub(super) fn repeat_renames<V: Vfs>(look: &StoreScan<V>, was_closed: bool) -> R
 
 /// Removes spares that are sparse or shorter than `min_segment_len`. This runs late, so that sparse spares are reported
 /// again if the open fails.
-pub(super) fn remove_sparse<V: Vfs>(vfs: &V, facts: &Facts, min_segment_len: u64) -> Result<()> {
+pub(super) fn remove_sparse(vfs: &DynVfs, facts: &Facts, min_segment_len: u64) -> Result<()> {
     for (name, _) in
         facts.sparse.iter().chain(facts.preallocated.iter().filter(|(_, len)| *len < min_segment_len))
     {
@@ -214,9 +210,9 @@ pub(super) fn remove_sparse<V: Vfs>(vfs: &V, facts: &Facts, min_segment_len: u64
 }
 
 /// Turns unfinished segments into spares, or removes them.
-pub(super) fn clear_unfinished<V: Vfs>(
-    log: &Log<V>,
-    look: &StoreScan<V>,
+pub(super) fn clear_unfinished(
+    log: &Log,
+    look: &StoreScan,
     unfinished: &[usize],
     reused: Option<usize>,
 ) -> Result<()> {

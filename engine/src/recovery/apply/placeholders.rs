@@ -27,7 +27,6 @@ use crate::recovery::remnants::remnants;
 use crate::types::error::{Error, Result};
 use crate::types::options::RESERVED_SEGMENTS;
 use crate::types::report::{RecoveryReport, Repair};
-use crate::vfs::Vfs;
 
 const DOING: &str = "replacing a lost segment";
 const WHAT: &str = "the list of its entries, from the log manifest";
@@ -35,11 +34,7 @@ const WHAT: &str = "the list of its entries, from the log manifest";
 type Copies = BTreeMap<(GroupId, Index), Record>;
 
 /// Writes the placeholders of a plan. Durable on return. Returns a report with what was repaired and quarantined.
-pub(crate) fn add_placeholders<V: Vfs>(
-    look: &StoreScan<V>,
-    plan: Plan,
-    shape: &Shape,
-) -> Result<RecoveryReport> {
+pub(crate) fn add_placeholders(look: &StoreScan, plan: Plan, shape: &Shape) -> Result<RecoveryReport> {
     let vfs = &look.cache.vfs;
     let facts = &look.facts;
     let mut verdict = plan.verdict;
@@ -101,8 +96,8 @@ pub(crate) fn add_placeholders<V: Vfs>(
 
 /// The intact copies of these sorted entries in the segments before the newest, and in files with a wrong name. Also
 /// returns the files that have any.
-fn find_copies<V: Vfs>(
-    look: &StoreScan<V>,
+fn find_copies(
+    look: &StoreScan,
     newest: usize,
     items: &[Item],
     lineage: &Lineage,
@@ -145,8 +140,8 @@ fn find_copies<V: Vfs>(
 }
 
 /// Writes and syncs segment `id` under its temporary name. Returns `false` if the entries cannot be those of one segment.
-fn write<V: Vfs>(
-    look: &StoreScan<V>,
+fn write(
+    look: &StoreScan,
     id: SegmentId,
     items: &[Item],
     copies: &Copies,

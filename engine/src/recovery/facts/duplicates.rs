@@ -8,13 +8,12 @@ use seawall_format::types::{SegmentId, Shape};
 
 use super::{SegmentFact, StoreScan, is_complete, scan_with};
 use crate::types::error::Result;
-use crate::vfs::Vfs;
 
-impl<V: Vfs> StoreScan<V> {
+impl StoreScan {
     pub(crate) fn verify_duplicated(&mut self, shape: &Shape) -> Result<()> {
         for at in duplicated(&self.facts.segments) {
             let SegmentFact { id, known_durable, checksums, .. } = self.facts.segments[at];
-            let verified = scan_with::<V>(&*self.file(at)?, id, shape, known_durable, true, checksums)?;
+            let verified = scan_with(&*self.file(at)?, id, shape, known_durable, true, checksums)?;
             self.facts.segments[at].corrupt_payloads = verified.corrupt_payloads;
         }
         Ok(())

@@ -19,7 +19,7 @@ use crate::log::footer;
 use crate::log::window::{Visitor, Window};
 use crate::recovery::scan::{Hints, Scan, corrupt_payloads, scan};
 use crate::types::error::{Error, Result};
-use crate::vfs::{File, Vfs, read_checked, read_or_fill};
+use crate::vfs::{File, read_checked, read_or_fill};
 
 /// Stands for any timeline of a release without stamps. It differs from each real id, because those are odd.
 const EARLIER_RELEASE: u64 = 2;
@@ -105,8 +105,8 @@ impl SegmentFact {
     }
 
     /// Reads the stamp from the state header or, if that is destroyed, the timeline from a frame.
-    pub(crate) fn find_stamp<V: Vfs>(&self, file: &V::File, header: &Header, shape: &Shape) -> Result<Stamp> {
-        let state = self.walk::<V>(file, shape)?.and_then(|scan| scan.state_header);
+    pub(crate) fn find_stamp(&self, file: &dyn File, header: &Header, shape: &Shape) -> Result<Stamp> {
+        let state = self.walk(file, shape)?.and_then(|scan| scan.state_header);
         if let Some(state) = state.filter(|state| !state.groups.is_empty()) {
             return Ok(state.manifest.map_or(Stamp::new(EARLIER_RELEASE, false), |it| it.stamp));
         }
@@ -163,11 +163,11 @@ impl SegmentFact {
     }
 
     /// Reads the state that a clean close wrote to the footer.
-    pub fn sealed_state<F: File>(&self, file: &F) -> Result<Option<Groups>> {
+    pub fn sealed_state(&self, file: &dyn File) -> Result<Option<Groups>> {
         Ok(self.encoded_state(file)?.and_then(|raw| control::decode(&raw)))
     }
 
-    pub(super) fn encoded_state<F: File>(&self, file: &F) -> Result<Option<Vec<u8>>> {
+    pub(super) fn encoded_state(&self, file: &dyn File) -> Result<Option<Vec<u8>>> {
         let (Some(footer), Some(header)) = (&self.footer, self.known_header()) else { return Ok(None) };
         let [_, _, part] = footer.trailer.parts();
         let raw = read_part(file, self.id, part)?;
@@ -176,7 +176,7 @@ impl SegmentFact {
     }
 
     /// Verifies the footer's entry table and state, and describes the first that is corrupt.
-    pub fn footer_fault<F: File>(&self, file: &F) -> Result<Option<&'static str>> {
+    pub fn footer_fault(&self, file: &dyn File) -> Result<Option<&'static str>> {
         let (Some(footer), Some(header)) = (&self.footer, self.known_header()) else { return Ok(None) };
         let table = footer::read_table(file, &footer.trailer, &header.place());
         if table.map_err(Error::io("read", file_name(self.id)))?.is_none() {
@@ -187,24 +187,19 @@ impl SegmentFact {
     }
 
     /// Scans the segment's frames, ignoring its footer.
-    pub fn walk<V: Vfs>(&self, file: &V::File, shape: &Shape) -> Result<Option<Scan>> {
-        self.walk_to::<V>(file, shape, Position(0))
+    pub fn walk(&self, file: &dyn File, shape: &Shape) -> Result<Option<Scan>> {
+        self.walk_to(file, shape, Position(0))
     }
 
     /// Like [`SegmentFact::walk`], when the segment is also known to be durable up to `durable`.
-    pub(crate) fn walk_to<V: Vfs>(
-        &self,
-        file: &V::File,
-        shape: &Shape,
-        durable: Position,
-    ) -> Result<Option<Scan>> {
-        self.visit::<V>(file, shape, durable, None)
+    pub(crate) fn walk_to(&self, file: &dyn File, shape: &Shape, durable: Position) -> Result<Option<Scan>> {
+        self.visit(file, shape, durable, None)
     }
 
     /// Like [`SegmentFact::walk_to`], with a visitor of the entries.
-    pub(crate) fn visit<'a, V: Vfs>(
+    pub(crate) fn visit<'a>(
         &'a self,
-        file: &'a V::File,
+        file: &'a dyn File,
         shape: &Shape,
         durable: Position,
         visitor: Option<Visitor<'a>>,
@@ -215,7 +210,7 @@ impl SegmentFact {
             Window::up_to(file, self.most(shape)).map_err(Error::io("read", file_name(self.id)))?;
         (window.visitor, window.recent) = (visitor, self.recent.as_ref());
         let known_durable = self.known_durable.max(durable);
-        let walked = scan::<V>(&mut window.accepting(self.checksums), &self.header, &template, known_durable);
+        let walked = scan(&mut window.accepting(self.checksums), &self.header, &template, known_durable);
         failpoint!(ReadErrorIsEnd if walked.is_err(), return Ok(None));
         walked.map_err(Error::io("read", file_name(self.id)))
     }
@@ -223,19 +218,19 @@ impl SegmentFact {
 
 /// Reads the facts of one segment file. `known_durable` is a position in it that is known to be durable. If `suspect`
 /// is set, every entry of a sealed segment is verified.
-pub fn look<V: Vfs>(
-    file: &V::File,
+pub fn look(
+    file: &dyn File,
     id: SegmentId,
     shape: &Shape,
     known_durable: Position,
     suspect: bool,
 ) -> Result<SegmentFact> {
-    scan_with::<V>(file, id, shape, known_durable, suspect, Checksums::Current)
+    scan_with(file, id, shape, known_durable, suspect, Checksums::Current)
 }
 
 /// Like [`look`], in a store that may contain these payload checksums.
-pub(crate) fn scan_with<V: Vfs>(
-    file: &V::File,
+pub(crate) fn scan_with(
+    file: &dyn File,
     id: SegmentId,
     shape: &Shape,
     known_durable: Position,
@@ -291,7 +286,7 @@ pub(crate) fn scan_with<V: Vfs>(
         None => Error::io("read", &name)(e),
     })?;
     if fact.footer.is_none() {
-        fact.scan = fact.walk::<V>(file, shape)?;
+        fact.scan = fact.walk(file, shape)?;
     }
     if let Some((footer, header)) = incomplete.zip(header) {
         let is_whole = |scan: &Scan| {
@@ -306,7 +301,7 @@ pub(crate) fn scan_with<V: Vfs>(
 }
 
 /// Accepts a footer whose entry table may be corrupt, and checks each row by itself.
-fn use_run_table<F: File>(fact: &mut SegmentFact, file: &F, footer: FooterFact, salt: u64) -> Result<()> {
+fn use_run_table(fact: &mut SegmentFact, file: &dyn File, footer: FooterFact, salt: u64) -> Result<()> {
     let [part, ..] = footer.trailer.parts();
     let mut table: Vec<_> =
         read_part(file, fact.id, part)?.as_chunks().0.iter().map(EntryRef::decode).collect();
@@ -324,8 +319,8 @@ fn use_run_table<F: File>(fact: &mut SegmentFact, file: &F, footer: FooterFact, 
     Ok(())
 }
 
-pub(crate) fn read_header<F: File>(
-    file: &F,
+pub(crate) fn read_header(
+    file: &dyn File,
     name: &str,
     len: u64,
     id: SegmentId,
@@ -334,8 +329,8 @@ pub(crate) fn read_header<F: File>(
     read_start(file, name, len, id, shape).map(|(header, _)| header)
 }
 
-fn read_start<F: File>(
-    file: &F,
+fn read_start(
+    file: &dyn File,
     name: &str,
     len: u64,
     id: SegmentId,
@@ -354,7 +349,7 @@ fn read_start<F: File>(
 }
 
 /// A substitute for a lost header, if the trailer is valid. It has the form of a rewritten segment's, which promises no state.
-fn header_from_trailer<F: File>(fact: &SegmentFact, file: &F, shape: &Shape) -> Result<Option<Header>> {
+fn header_from_trailer(fact: &SegmentFact, file: &dyn File, shape: &Shape) -> Result<Option<Header>> {
     let Some(at) = fact.len.checked_sub(TrailerBytes::LEN as u64) else { return Ok(None) };
     let raw = read_part(file, fact.id, at..fact.len)?.try_into().expect("the length of a trailer");
     Ok(Trailer::claimed_epoch(&raw).and_then(|epoch| {
@@ -368,9 +363,9 @@ fn header_from_trailer<F: File>(fact: &SegmentFact, file: &F, shape: &Shape) -> 
 
 /// Reads the trailer and the run table. If the segment is known to have corrupt entries, verifies every
 /// entry. Returns the footer instead of accepting it if the header or the entry table is corrupt.
-fn read_footer<F: File>(
+fn read_footer(
     fact: &mut SegmentFact,
-    file: &F,
+    file: &dyn File,
     header: &Header,
     suspect: bool,
 ) -> io::Result<Option<FooterFact>> {
@@ -401,9 +396,9 @@ fn read_footer<F: File>(
     Ok(None)
 }
 
-fn verify_entries<F: File>(
+fn verify_entries(
     fact: &mut SegmentFact,
-    file: &F,
+    file: &dyn File,
     footer: &FooterFact,
     table: &[EntryRef],
     salt: u64,
@@ -416,7 +411,7 @@ fn verify_entries<F: File>(
     Ok(())
 }
 
-fn read_part<F: File>(file: &F, id: SegmentId, part: std::ops::Range<u64>) -> Result<Vec<u8>> {
+fn read_part(file: &dyn File, id: SegmentId, part: std::ops::Range<u64>) -> Result<Vec<u8>> {
     // The trailer is valid, so its parts lie within the file, and the file is no longer than a segment.
     let mut raw = vec![0; usize::try_from(part.end - part.start).expect("within a segment")];
     read_or_fill(file, &mut raw, part.start).map_err(Error::io("read", file_name(id)))?;

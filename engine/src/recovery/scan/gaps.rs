@@ -18,7 +18,6 @@ use seawall_format::segment::Header;
 use seawall_format::types::Position;
 
 use super::{TrailingFrame, Walk, start_of};
-use crate::vfs::Vfs;
 
 /// The number of valid frame headers, from the start of a gap, whose frames are asked to identify its records.
 pub(super) const WITNESSES: usize = 32;
@@ -106,7 +105,7 @@ pub(crate) fn identify<'a>(
     found
 }
 
-impl<V: Vfs> Walk<'_, '_, V> {
+impl Walk<'_, '_> {
     /// Handles an offset with no usable frame. Returns whether the scan continues.
     pub(super) fn bridge(&mut self) -> io::Result<bool> {
         let (at, first) = (self.scan.offset, self.scan.position.next());

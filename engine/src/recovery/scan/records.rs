@@ -12,15 +12,11 @@ use seawall_format::types::{GroupId, Position};
 use super::{RecordEvicted, Stopped};
 use crate::log::window::Window;
 use crate::state::transition;
-use crate::vfs::{File, forget_around};
+use crate::vfs::forget_around;
 
 /// Reads and verifies a frame's records in order to rewrite them. The rewrite computes new checksums, which
 /// would hide a misread.
-pub(crate) fn whole_records<F: File>(
-    window: &mut Window<'_, F>,
-    frame: &Frame,
-    salt: u64,
-) -> io::Result<Vec<Record>> {
+pub(crate) fn whole_records(window: &mut Window<'_>, frame: &Frame, salt: u64) -> io::Result<Vec<Record>> {
     let read = |(name, at): (Name, EntryRef)| {
         if !holds(window, &name, at, salt)? {
             return Err(io::Error::new(io::ErrorKind::InvalidData, RecordEvicted));
@@ -31,12 +27,7 @@ pub(crate) fn whole_records<F: File>(
 }
 
 /// Whether a record passes its checksum, re-reading it if necessary. On success its bytes are in the buffer.
-pub(crate) fn holds<F: File>(
-    window: &mut Window<'_, F>,
-    name: &Name,
-    at: EntryRef,
-    salt: u64,
-) -> io::Result<bool> {
+pub(crate) fn holds(window: &mut Window<'_>, name: &Name, at: EntryRef, salt: u64) -> io::Result<bool> {
     let offset = u64::from(at.offset);
     let len = at.len as usize;
     let checksums = window.checksums;
@@ -99,8 +90,8 @@ pub(super) fn control_len(item: &Item) -> Option<u32> {
 }
 
 /// Returns the entries that fail their checksum.
-pub(crate) fn corrupt_payloads<F: File>(
-    window: &mut Window<'_, F>,
+pub(crate) fn corrupt_payloads(
+    window: &mut Window<'_>,
     entries: impl Iterator<Item = (Name, EntryRef)>,
     salt: u64,
 ) -> io::Result<Vec<(Name, EntryRef)>> {

@@ -8,10 +8,9 @@ use seawall_format::types::Entry;
 
 use super::{ENTRY_BUDGET_BYTES, Outcome, STEP_BYTES, Supervised};
 use crate::sync::lock;
-use crate::vfs::Vfs;
 
-pub struct Adoption<'a, V: Vfs> {
-    supervised: &'a Supervised<V>,
+pub struct Adoption<'a> {
+    supervised: &'a Supervised,
     /// The next entries must continue this log's entry at this index.
     matched: u64,
     commit: u64,
@@ -31,9 +30,9 @@ pub enum Continuation<'a> {
     End(Outcome),
 }
 
-impl<V: Vfs> Supervised<V> {
+impl Supervised {
     /// Begins to follow a peer's log up to `last`.
-    pub fn adoption(&self, peer: u64, last: u64) -> Adoption<'_, V> {
+    pub fn adoption(&self, peer: u64, last: u64) -> Adoption<'_> {
         let core = &mut lock(&self.state).core;
         let commit = core.raise_commit(0);
         let peer_commit = core.summary_of(peer).map_or(0, |peer| peer.commit);
@@ -49,7 +48,7 @@ impl<V: Vfs> Supervised<V> {
     }
 }
 
-impl<V: Vfs> Adoption<'_, V> {
+impl Adoption<'_> {
     /// The entries to fetch next, or the outcome. The last continuation must have been stored.
     pub fn wanted(&mut self) -> Result<RangeInclusive<u64>, Outcome> {
         self.commit = lock(&self.supervised.state).core.raise_commit(self.matched.min(self.peer_commit));

@@ -6,30 +6,31 @@ use std::time::Duration;
 
 use seawall_format::types::{Entry, GroupId, Vote};
 
-use crate::engine::Engine;
+#[cfg(doc)]
+use crate::Engine;
+use crate::engine::RawEngine;
 use crate::state::submit::WriteBatch;
 use crate::types::error::Result;
-use crate::vfs::Vfs;
 
 /// Like [`Engine::create_group`].
-pub fn create_group<V: Vfs>(engine: &Engine<V>, group: GroupId) -> Result<()> {
+pub fn create_group(engine: &RawEngine, group: GroupId) -> Result<()> {
     let mut batch = WriteBatch::new();
     batch.create_group(group);
     engine.await_or_defer(engine.write_timeout(batch, Duration::MAX)?)
 }
 
 /// Like [`Engine::create_new_group`].
-pub fn create_new_group<V: Vfs>(engine: &Engine<V>, group: GroupId) -> Result<()> {
+pub fn create_new_group(engine: &RawEngine, group: GroupId) -> Result<()> {
     engine.await_or_defer(engine.write_timeout(engine.new_group_batch(group), Duration::MAX)?)
 }
 
 /// Like [`Engine::catch_up_encoded`].
-pub fn catch_up<'a, V: Vfs>(
-    engine: &Engine<V>,
+pub fn catch_up<'a>(
+    engine: &RawEngine,
     group: GroupId,
     committed: &[Entry],
-    plain: impl Fn(usize) -> &'a [u8],
-    vote: impl Fn(&Entry) -> Vote,
+    plain: &dyn Fn(usize) -> &'a [u8],
+    vote: &dyn Fn(&Entry) -> Vote,
 ) -> Result<()> {
     engine
         .submit_catch_up(group, committed, plain, vote)?

@@ -10,9 +10,8 @@ use crate::replica::extension::{Extension, Possession, Question};
 use crate::replica::greeting::{Greeting, GroupList};
 use crate::replica::{Role, Summary};
 use crate::sync::lock;
-use crate::vfs::Vfs;
 
-impl<V: Vfs> Supervised<V> {
+impl Supervised {
     fn current_facts(&self) -> io::Result<Facts> {
         let facts = self.facts(&mut lock(&self.state)).map_err(io::Error::other)?;
         facts.ok_or_else(|| io::Error::other("the group has been removed from the store"))

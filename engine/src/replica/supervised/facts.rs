@@ -14,7 +14,6 @@ use crate::state::generation::Generation;
 use crate::sync::lock;
 use crate::types::error::{Error, Result};
 use crate::types::report::Lost;
-use crate::vfs::Vfs;
 
 /// The term of the last committed entry, which an idle group need not look up again.
 #[derive(Default)]
@@ -28,7 +27,7 @@ fn id_of(id: LogId, leader: LeaderTag) -> EntryId {
     EntryId { index: id.index.0, term: id.term.0, leader }
 }
 
-impl<V: Vfs> Supervised<V> {
+impl Supervised {
     /// `None` if the group has been removed. The last entry's leader is filled in only while Raft is stopped.
     pub(super) fn facts(&self, state: &mut State) -> std::result::Result<Option<Facts>, Fault> {
         let replica = &*self.replica;

@@ -5,10 +5,9 @@
 
 use seawall_format::types::{GroupId, Index, LogId};
 
-use crate::engine::Engine;
+use crate::engine::RawEngine;
 use crate::state::submit::WriteBatch;
 use crate::types::error::Result;
-use crate::vfs::Vfs;
 
 /// The index of the first membership.
 pub const INDEX: u64 = 1;
@@ -19,7 +18,7 @@ fn encode(id: LogId) -> Vec<u8> {
 }
 
 /// Whether a group of a supervised store is known to have its first membership at an index.
-pub fn hold_at<V: Vfs>(engine: &Engine<V>, group: GroupId, index: u64) -> bool {
+pub fn hold_at(engine: &RawEngine, group: GroupId, index: u64) -> bool {
     let Ok(status) = engine.group(group) else { return false };
     let purged = status.purged;
     let is_recorded = || engine.record(group, KEY).is_ok_and(|value| value == Some(encode(purged)));
@@ -29,7 +28,7 @@ pub fn hold_at<V: Vfs>(engine: &Engine<V>, group: GroupId, index: u64) -> bool {
 }
 
 /// Compacts the log up to an index at which the first membership [holds](hold_at), and records that. Durable on return.
-pub fn compact<V: Vfs>(engine: &Engine<V>, group: GroupId, upto: Index) -> Result<()> {
+pub fn compact(engine: &RawEngine, group: GroupId, upto: Index) -> Result<()> {
     let last = LogId { index: upto, term: engine.term(group, upto)? };
     let mut batch = WriteBatch::new();
     batch.compact_prefix(group, upto).put_record(group, KEY, encode(last));

@@ -10,9 +10,8 @@ use crate::replica::history::FIRST_ENTRY;
 use crate::replica::leaderships::{self, Leadership, UNCOMMITTED};
 use crate::replica::{Fault, Role, Summary};
 use crate::sync::lock;
-use crate::vfs::Vfs;
 
-impl<V: Vfs> Supervised<V> {
+impl Supervised {
     fn leaderships(&self) -> Vec<Leadership> {
         let record = self.replica.engine.record(self.replica.log, leaderships::KEY);
         leaderships::decode(&record.ok().flatten().unwrap_or_default())

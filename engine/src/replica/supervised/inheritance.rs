@@ -9,9 +9,9 @@ use std::time::Duration;
 use seawall_format::types::{Epoch, GroupId};
 
 use super::stores::{decode, known_stores, update};
-use crate::engine::Engine;
+use crate::engine::RawEngine;
 use crate::engine::staging::Staging;
-use crate::inspect::Store;
+use crate::inspect::RawStore;
 use crate::metadata::peer_files::PeerFiles;
 use crate::recovery::HISTORY_KEY;
 use crate::replica::core::{KnownGroups, Predecessor};
@@ -21,13 +21,13 @@ use crate::state::generation::{GENERATION_KEY, Generation};
 use crate::state::submit::WriteBatch;
 use crate::types::error::{Error, Result};
 use crate::types::options::Options;
-use crate::vfs::os::OsVfs;
+use crate::vfs::DynVfs;
 
 const KEPT_TIMELINES: usize = 32;
 const KEPT_PREDECESSORS: usize = 32;
 
 struct Source {
-    store: Store,
+    store: RawStore,
     epoch: Epoch,
     files: PeerFiles,
     generation: u64,
@@ -45,7 +45,7 @@ pub fn inherit(source: &Path, copy: &Path) -> Result<()> {
     if source.supervised.is_empty() && source.files.stores.content.is_empty() {
         return Ok(());
     }
-    let (engine, _) = Engine::open(copy, Options::default())?;
+    let (engine, _) = RawEngine::open_in(DynVfs::at(copy), &Options::default())?;
     // A store that gains a group keeps its own generation.
     let own = super::stores::load_registry(&engine);
     let has_run = own.generation() > 0 || !own.stores.marks.is_empty();
@@ -83,8 +83,9 @@ pub fn inherit(source: &Path, copy: &Path) -> Result<()> {
 
 impl Source {
     fn read(dir: &Path) -> Result<Self> {
-        let (store, report) = Store::open_read_only(dir)?;
-        let files = PeerFiles::read(&OsVfs::at(dir), &store.identity())?;
+        let vfs = DynVfs::at(dir);
+        let (store, report) = RawStore::open(&vfs)?;
+        let files = PeerFiles::read(&vfs, &store.identity())?;
         let mut generation = decode::<KnownGroups>(&files.groups).generation;
         let mut supervised = Vec::new();
         for group in store.groups() {
@@ -108,7 +109,7 @@ impl Source {
     }
 
     /// In a store that gains a group, the same id may belong to another one.
-    fn is_original_of(&self, group: GroupId, copy: &Engine) -> Result<bool> {
+    fn is_original_of(&self, group: GroupId, copy: &RawEngine) -> Result<bool> {
         let Ok(copied) = copy.group(group) else { return Ok(false) };
         let history = copy.record(group, HISTORY_KEY)?;
         Ok(copied.last == self.store.group(group)?.last
@@ -124,7 +125,7 @@ impl Source {
         Ok(self.must_catch_up(group)? || history.is_some_and(|it| it.starts_with(&DIVERGED.to_le_bytes())))
     }
 
-    fn records_for(&self, group: GroupId, copy: &Engine, generation: u64) -> Result<WriteBatch> {
+    fn records_for(&self, group: GroupId, copy: &RawEngine, generation: u64) -> Result<WriteBatch> {
         let old = sightings::replica_id(
             History::id_of(self.store.identity()),
             self.store.group(group)?.incarnation,

@@ -6,9 +6,8 @@ use crate::replica::Summary;
 use crate::replica::history::FIRST_ENTRY;
 use crate::replica::sightings::{self, Sighting};
 use crate::sync::lock;
-use crate::vfs::Vfs;
 
-impl<V: Vfs> Supervised<V> {
+impl Supervised {
     pub(super) fn replica_id(&self) -> u32 {
         sightings::replica_id(lock(&self.store.core).registry.own.store, self.incarnation)
     }

@@ -13,7 +13,6 @@ use crate::state::submit::WriteBatch;
 use crate::sync::{Mutex, lock};
 use crate::types::error::{Error, Result};
 use crate::types::report::Lost;
-use crate::vfs::Vfs;
 
 /// Copies are stored at once when this many bytes of them are waiting.
 const MAX_COPY_BYTES: usize = 64 << 20;
@@ -26,7 +25,7 @@ pub(super) struct SharedRepair {
     left: Mutex<BTreeSet<Lost>>,
 }
 
-impl<V: Vfs> Supervised<V> {
+impl Supervised {
     /// Reports the result of `Remedy::ReadLog`, and an index that is known to be committed.
     pub fn on_log_read(&self, configurations: Vec<Configuration>, applied: u64) {
         configurations.last().inspect(|newest| self.warn_of_other_id(newest));
@@ -94,7 +93,8 @@ impl<V: Vfs> Supervised<V> {
             engine.entry_id(*group, *index).is_ok_and(|(id, _)| id == entry.id)
         });
         while !copies.is_empty() {
-            match engine.repair_all(copies.iter().map(|((group, _), entry)| (*group, entry))) {
+            match engine.repair_all(&Vec::from_iter(copies.iter().map(|((group, _), entry)| (*group, entry))))
+            {
                 Err(
                     Error::RepairMismatch { group: refused, .. } | Error::Conflict { group: refused, .. },
                 ) if copies.keys().any(|(group, _)| *group == refused) => {

@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{Store, Supervised};
-use crate::engine::Engine;
+use crate::engine::RawEngine;
 use crate::metadata::guard::Progress;
 use crate::metadata::peer_files::PeerFile;
 use crate::replica::core::{Facts, KnownStores, Registry, Urgency};
@@ -19,7 +19,7 @@ use crate::state::generation::{GENERATION_KEY, Generation};
 use crate::state::submit::{Op, WriteBatch};
 use crate::sync::lock;
 use crate::types::error::Result;
-use crate::vfs::Vfs;
+use crate::vfs::DynVfs;
 
 /// What overrides a group's record of its generation, until that has been updated.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub(super) enum Unrecorded {
 
 impl Unrecorded {
     /// For a group whose supervision begins.
-    pub(super) fn of<V: Vfs>(engine: &Engine<V>, group: GroupId) -> Option<Self> {
+    pub(super) fn of(engine: &RawEngine, group: GroupId) -> Option<Self> {
         let vitals = engine.vitals(group, group).ok()?;
         if !engine.is_replacement() || vitals.generation.is_some() {
             None
@@ -53,7 +53,7 @@ pub(super) fn decode<T: DeserializeOwned + Default>(file: &PeerFile) -> T {
 /// Writes a file unless it has this content.
 pub(super) fn update<T: Serialize + Default + PartialEq>(
     file: &mut PeerFile,
-    vfs: &impl Vfs,
+    vfs: &DynVfs,
     value: &T,
 ) -> Result<()> {
     let content = serde_json::to_vec(value).expect("numbers can be serialized");
@@ -64,7 +64,7 @@ pub(super) fn update<T: Serialize + Default + PartialEq>(
     Ok(())
 }
 
-pub(super) fn generation_of<V: Vfs>(engine: &Engine<V>, group: GroupId) -> Generation {
+pub(super) fn generation_of(engine: &RawEngine, group: GroupId) -> Generation {
     Generation::decode(engine.record(group, GENERATION_KEY).ok().flatten().as_deref())
 }
 
@@ -80,7 +80,7 @@ pub(super) fn known_stores(file: &PeerFile, lineage: &Lineage, epoch: Epoch) -> 
     KnownStores { epoch: epoch.0, ..known }
 }
 
-pub(super) fn load_registry<V: Vfs>(engine: &Engine<V>) -> Registry {
+pub(super) fn load_registry(engine: &RawEngine) -> Registry {
     let mut registry = Registry::default();
     let files = engine.peer_files();
     registry.groups = decode(&files.groups);
@@ -110,14 +110,14 @@ pub(super) fn load_registry<V: Vfs>(engine: &Engine<V>) -> Registry {
 }
 
 /// Whether a group is known to need a catch-up, although it is not [recovering](crate::GroupStatus::recovering).
-pub fn is_stale<V: Vfs>(engine: &Engine<V>, group: GroupId) -> bool {
+pub fn is_stale(engine: &RawEngine, group: GroupId) -> bool {
     generation_of(engine, group).is_stale
         || (engine.does_guard_object() && engine.group(group).is_ok_and(|it| !it.recovering))
 }
 
 impl Store {
     /// Keeps earlier releases from writing to the store for as long as a group is stale.
-    pub(super) fn update_stale_mark<V: Vfs>(&self, engine: &Engine<V>) {
+    pub(super) fn update_stale_mark(&self, engine: &RawEngine) {
         if (self.may_be_stale.swap(false, Ordering::SeqCst) || engine.is_marked_stale())
             && let Err(error) = engine.update_stale_mark()
         {
@@ -126,7 +126,7 @@ impl Store {
         }
     }
 
-    pub(super) fn save_peers<V: Vfs>(&self, engine: &Engine<V>, least: Urgency) {
+    pub(super) fn save_peers(&self, engine: &RawEngine, least: Urgency) {
         if lock(&self.core).registry.urgency < least {
             return;
         }
@@ -150,7 +150,7 @@ impl Store {
     }
 }
 
-impl<V: Vfs> Supervised<V> {
+impl Supervised {
     /// Whether [`Self::save_peers`] has anything to do.
     pub fn has_new_peers(&self) -> bool {
         lock(&self.store.core).registry.urgency == Urgency::Now
@@ -268,13 +268,13 @@ mod tests {
     use crate::replica::greeting::GroupList;
     use crate::replica::leaderships::{self, Leadership};
     use crate::replica::sightings::{self, Sighting};
-    use crate::vfs::os::OsVfs;
+    use crate::vfs::DynVfs;
 
     #[test]
     fn the_golden_peer_files_read_back_until_an_earlier_release_has_run() {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden-peers");
         let owner = Identity { cluster: 3, node: 4, store: *b"golden-store-one" };
-        let files = PeerFiles::read(&OsVfs::at(&dir), &owner).unwrap();
+        let files = PeerFiles::read(&DynVfs::at(&dir), &owner).unwrap();
         let mark = Mark { store: 11, generation: 1, epoch: 3, timeline: 77, position: 90 };
         let predecessors = vec![Predecessor { store: 12, generation: 4, timelines: vec![[2, 66, 30]] }];
         let stores =

@@ -7,7 +7,6 @@ use std::time::Duration;
 use super::{Configuration, Supervised};
 use crate::replica::Summary;
 use crate::sync::lock;
-use crate::vfs::Vfs;
 
 /// How long an application may take to start Raft before it is reminded of the next step.
 const START_TIME: Duration = Duration::from_secs(10);
@@ -34,7 +33,7 @@ impl Default for Warnings {
     }
 }
 
-impl<V: Vfs> Supervised<V> {
+impl Supervised {
     fn warn(&self, once: &Once, text: std::fmt::Arguments<'_>) {
         once.call_once(|| tracing::warn!(group = self.replica.log.0, "{text}"));
     }

@@ -5,12 +5,11 @@ use std::ops::RangeInclusive;
 
 use seawall_format::types::{GroupId, Index, LogId};
 
-use super::{Founding, snapshot_group};
+use super::{RawFounding, snapshot_group};
 use crate::types::error::{Error, Result};
 use crate::types::salvage_report::{SalvageReport, SalvagedGroup};
-use crate::vfs::os::OsVfs;
 
-/// The result of [`Founding::compare`].
+/// The result of [`Founding::compare`](crate::Founding::compare).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Comparison {
@@ -21,15 +20,8 @@ pub struct Comparison {
     pub lost: BTreeMap<GroupId, RangeInclusive<Index>>,
 }
 
-impl Founding<OsVfs> {
-    /// Chooses among the [dry runs](Founding::dry_run) of several candidates. As in an election, the log whose last entry has
-    /// the highest term and then the highest index is ahead. The best candidate is ahead in the most groups.
-    ///
-    /// A founding from the best alone does not know what the others have. Combine them with [`Founding::and`].
-    ///
-    /// # Errors
-    /// [`Error::InvalidOption`] if there is no candidate, or they belong to different clusters or histories.
-    pub fn compare(candidates: &[SalvageReport]) -> Result<Comparison> {
+impl RawFounding {
+    pub(crate) fn compare(candidates: &[SalvageReport]) -> Result<Comparison> {
         if candidates
             .first()
             .is_none_or(|first| candidates.iter().any(|it| it.source.cluster != first.source.cluster))

@@ -9,14 +9,13 @@ use super::plan::{Piece, Plan, Snapshot};
 use super::survey::{Survivor, find_chunk};
 use crate::backup::BackupFile;
 use crate::backup::entries::Wanted;
-use crate::engine::restore::{Loader, NewStore};
 use crate::log::compression::Codec;
 use crate::metadata::identity::Feature;
+use crate::restore::loader::{Loader, NewStore};
 use crate::types::error::{Error, Result};
-use crate::vfs::Vfs;
 
 /// A store that can hold the data of every source.
-pub(super) fn new_store<V: Vfs>(sources: &[Survivor<V>], node: u64) -> NewStore {
+pub(super) fn new_store(sources: &[Survivor], node: u64) -> NewStore {
     let mut store = sources[0].salvage.new_store();
     for other in sources[1..].iter().map(|source| source.salvage.new_store()) {
         if other.options.segment_bytes > store.options.segment_bytes {
@@ -31,10 +30,10 @@ pub(super) fn new_store<V: Vfs>(sources: &[Survivor<V>], node: u64) -> NewStore 
     store
 }
 
-pub(super) fn load<V: Vfs, T: Vfs>(
-    loader: &Loader<'_, T>,
+pub(super) fn load(
+    loader: &Loader<'_>,
     store: &NewStore,
-    sources: &[Survivor<V>],
+    sources: &[Survivor],
     plans: &[Plan],
 ) -> Result<()> {
     loader.reserve(plans.iter().map(|plan| plan.state.weight()).sum())?;
@@ -66,10 +65,10 @@ pub(super) fn load<V: Vfs, T: Vfs>(
 }
 
 /// Every store trains its own dictionary, so the entries of all sources but one are compressed again.
-fn copy_entries<V: Vfs, T: Vfs>(
-    loader: &Loader<'_, T>,
+fn copy_entries(
+    loader: &Loader<'_>,
     dictionary: Option<&Dictionary>,
-    source: &Survivor<V>,
+    source: &Survivor,
     wanted: Vec<Wanted>,
 ) -> Result<()> {
     let own = source.salvage.source.dictionary.as_ref();

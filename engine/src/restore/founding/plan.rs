@@ -12,7 +12,6 @@ use super::survey::{Holding, StoredSnapshot, Stretch, Survivor, find_chunk};
 use super::{invalid_sources, records, snapshot_group};
 use crate::types::error::{Error, Result};
 use crate::types::salvage_report::LossCause;
-use crate::vfs::Vfs;
 
 /// The openraft adapter keeps the leader of the last purged entry in the digest. It replaces this one, which has no leader,
 /// when it has read the snapshot's metadata.
@@ -88,7 +87,7 @@ struct Copies<'a> {
 }
 
 /// The plans of all engine groups, in ascending order.
-pub(super) fn all<V: Vfs>(sources: &[Survivor<V>]) -> Result<Vec<Plan>> {
+pub(super) fn all(sources: &[Survivor]) -> Result<Vec<Plan>> {
     let mut groups: BTreeSet<_> = sources.iter().flat_map(|it| it.remains().groups.keys().copied()).collect();
     let mut plans = Vec::new();
     while let Some(group) = groups.pop_first() {
@@ -100,7 +99,7 @@ pub(super) fn all<V: Vfs>(sources: &[Survivor<V>]) -> Result<Vec<Plan>> {
 }
 
 /// Only the openraft adapter reserves the number of a snapshot group. Another application may keep a log there.
-fn may_have_snapshot_group<V: Vfs>(sources: &[Survivor<V>], log: GroupId) -> bool {
+fn may_have_snapshot_group(sources: &[Survivor], log: GroupId) -> bool {
     sources.iter().all(|source| {
         pointer_of(source, log)
             .is_none_or(|it| it.owner == SnapshotOwner::External || it.digest == LOST_DIGEST)
@@ -108,12 +107,12 @@ fn may_have_snapshot_group<V: Vfs>(sources: &[Survivor<V>], log: GroupId) -> boo
     })
 }
 
-fn pointer_of<V: Vfs>(source: &Survivor<V>, group: GroupId) -> Option<SnapshotPointer> {
+fn pointer_of(source: &Survivor, group: GroupId) -> Option<SnapshotPointer> {
     source.group(group)?.snapshot.map(|(_, pointer)| pointer)
 }
 
 /// The plan of a log and, if it `is_paired`, that of its snapshot group.
-fn plan_raft_group<V: Vfs>(sources: &[Survivor<V>], group: GroupId, is_paired: bool) -> Result<Vec<Plan>> {
+fn plan_raft_group(sources: &[Survivor], group: GroupId, is_paired: bool) -> Result<Vec<Plan>> {
     let state = records::merge(sources, group)?;
     let mut copies = Copies::default();
     for (at, source) in sources.iter().enumerate() {
@@ -189,7 +188,7 @@ impl<'a> Copies<'a> {
         }
     }
 
-    fn add_log<V: Vfs>(&mut self, source: &'a Survivor<V>, at: usize, id: GroupId) -> Result<()> {
+    fn add_log(&mut self, source: &'a Survivor, at: usize, id: GroupId) -> Result<()> {
         let Some(group) = source.group(id) else { return Ok(()) };
         let holding = &source.survey()?[&id];
         self.holdings.push((at, holding));
@@ -208,9 +207,9 @@ impl<'a> Copies<'a> {
         Ok(())
     }
 
-    fn add_snapshots<V: Vfs>(
+    fn add_snapshots(
         &mut self,
-        sources: &[Survivor<V>],
+        sources: &[Survivor],
         at: usize,
         log: GroupId,
         is_in_snapshot_group: bool,
@@ -304,7 +303,7 @@ impl<'a> Copies<'a> {
     }
 }
 
-fn is_repairable<V: Vfs>(sources: &[Survivor<V>], snapshot: &StoredSnapshot) -> Result<bool> {
+fn is_repairable(sources: &[Survivor], snapshot: &StoredSnapshot) -> Result<bool> {
     for chunk in &snapshot.unreadable {
         if find_chunk(sources, chunk)?.is_none() {
             return Ok(false);

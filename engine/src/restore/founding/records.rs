@@ -20,7 +20,6 @@ use crate::recovery::{HISTORY_KEY, survives_replacement};
 use crate::replica::leaderships;
 use crate::types::error::Result;
 use crate::types::report::Lost;
-use crate::vfs::Vfs;
 
 const OLD_HISTORY: &[u8] = b"seawall/history/";
 const ENCODING: &[u8] = b"seawall/openraft/encoding";
@@ -30,7 +29,7 @@ const RAFT_RS: &[u8] = b"seawall/raft/";
 const DIVERGED: [u8; 8] = [0; 8];
 
 /// A group with nothing but the vote and the records. Some source must have it.
-pub(super) fn merge<V: Vfs>(sources: &[Survivor<V>], id: GroupId) -> Result<Group> {
+pub(super) fn merge(sources: &[Survivor], id: GroupId) -> Result<Group> {
     check_agreement(sources, id)?;
     let copies = || sources.iter().filter_map(|source| source.group(id));
     let first = copies().next().expect("a source has the group");
@@ -57,7 +56,7 @@ pub(super) fn merge<V: Vfs>(sources: &[Survivor<V>], id: GroupId) -> Result<Grou
     Ok(merged)
 }
 
-fn check_agreement<V: Vfs>(sources: &[Survivor<V>], id: GroupId) -> Result<()> {
+fn check_agreement(sources: &[Survivor], id: GroupId) -> Result<()> {
     let mut histories = BTreeSet::new();
     let mut encodings = BTreeSet::new();
     let mut leaders = Vec::new();
@@ -92,7 +91,7 @@ pub(super) fn history(group: &Group) -> Option<[u8; 8]> {
 }
 
 /// Whether a source has a group, and has lost no change to its records.
-pub(super) fn are_intact<V: Vfs>(source: &Survivor<V>, group: GroupId) -> bool {
+pub(super) fn are_intact(source: &Survivor, group: GroupId) -> bool {
     let remains = source.remains();
     source.group(group).is_some()
         && remains.is_state_complete()
@@ -100,7 +99,7 @@ pub(super) fn are_intact<V: Vfs>(source: &Survivor<V>, group: GroupId) -> bool {
 }
 
 /// Whether any source has records in a group that another node cannot supply.
-pub(super) fn are_local<V: Vfs>(sources: &[Survivor<V>], id: GroupId) -> bool {
+pub(super) fn are_local(sources: &[Survivor], id: GroupId) -> bool {
     let copies = sources.iter().filter_map(|source| source.group(id));
     copies.flat_map(|group| group.records.with_prefix(b"")).any(|(key, _)| !survives_replacement(key))
 }

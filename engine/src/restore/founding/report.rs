@@ -11,12 +11,11 @@ use super::{records, snapshot_group};
 use crate::types::caveat;
 use crate::types::report::Lost;
 use crate::types::salvage_report::{SalvageReport, SalvagedGroup};
-use crate::vfs::Vfs;
 
 const FIRST_SOURCE: &str = "a state machine or snapshot that the application keeps must be that of the first source; \
                             if a snapshot is reported as lost, put the source that has it first";
 
-pub(super) fn of<V: Vfs>(sources: &[Survivor<V>], plans: &[Plan]) -> SalvageReport {
+pub(super) fn of(sources: &[Survivor], plans: &[Plan]) -> SalvageReport {
     let mut lost = BTreeSet::new();
     for (at, source) in sources.iter().enumerate() {
         let own = source.remains().lost.iter();
@@ -55,14 +54,14 @@ fn of_group(plan: &Plan) -> SalvagedGroup {
     }
 }
 
-fn has_local_state<V: Vfs>(sources: &[Survivor<V>], id: GroupId) -> bool {
+fn has_local_state(sources: &[Survivor], id: GroupId) -> bool {
     let unpaired = sources.iter().filter(|source| source.group(snapshot_group(id)).is_none());
     let mut pointers = unpaired.filter_map(|source| source.group(id)?.snapshot);
     records::are_local(sources, id) || pointers.any(|(_, pointer)| pointer.owner == SnapshotOwner::External)
 }
 
 /// Whether the other sources make up for something that the one at `at` has lost.
-fn is_harmless<V: Vfs>(sources: &[Survivor<V>], at: usize, lost: &Lost, plans: &[Plan]) -> bool {
+fn is_harmless(sources: &[Survivor], at: usize, lost: &Lost, plans: &[Plan]) -> bool {
     let source = &sources[at];
     let has_records = |group: GroupId| {
         let is_first = sources[..at].iter().all(|earlier| earlier.group(group).is_none());
@@ -86,7 +85,7 @@ fn is_harmless<V: Vfs>(sources: &[Survivor<V>], at: usize, lost: &Lost, plans: &
     }
 }
 
-fn continues_after_gaps<V: Vfs>(source: &Survivor<V>, id: GroupId) -> bool {
+fn continues_after_gaps(source: &Survivor, id: GroupId) -> bool {
     let remains = source.remains();
     match source.group(id).and_then(|group| remains.locate(id, group.last.index)) {
         Some((_, place)) => remains.gaps.last().is_none_or(|gap| *gap <= place),

@@ -10,18 +10,17 @@ use seawall_format::types::{GroupId, Identity, Index, SnapshotPointer};
 
 use super::agreement::{Chain, Span, Standing};
 use crate::backup::entries::Wanted;
-use crate::restore::salvage::Salvage;
+use crate::restore::salvage::RawSalvage;
 use crate::restore::salvage::prefix::{Commits, Link};
 use crate::restore::salvage::replay::Remains;
 use crate::restore::salvage::source::intact;
-use crate::snapshot::reader::{SnapshotReader, stored_chunk};
+use crate::snapshot::reader::{RawSnapshotReader, stored_chunk};
 use crate::types::error::Result;
 use crate::types::salvage_report::LossCause;
-use crate::vfs::Vfs;
 
 /// A source. It is locked, so it is surveyed only once.
-pub(super) struct Survivor<V: Vfs> {
-    pub salvage: Salvage<V>,
+pub(super) struct Survivor {
+    pub salvage: RawSalvage,
     survey: OnceLock<BTreeMap<GroupId, Holding>>,
 }
 
@@ -54,8 +53,8 @@ fn continues(earlier: &Span, later: &Span) -> bool {
     earlier.has_leader_of(later) && earlier.last.next() == later.first
 }
 
-impl<V: Vfs> Survivor<V> {
-    pub(super) fn new(salvage: Salvage<V>) -> Self {
+impl Survivor {
+    pub(super) fn new(salvage: RawSalvage) -> Self {
         Self { salvage, survey: OnceLock::new() }
     }
 
@@ -114,7 +113,7 @@ impl<V: Vfs> Survivor<V> {
     }
 
     fn chains(&self, id: GroupId, group: &Group, commits: &mut Commits) -> Result<Vec<Chain>> {
-        let Salvage { source, remains, .. } = &self.salvage;
+        let RawSalvage { source, remains, .. } = &self.salvage;
         let runs = remains.index.sealed_runs(id);
         let mut chains = Vec::<Chain>::new();
         let mut spans = Vec::<Span>::new();
@@ -183,7 +182,7 @@ impl<V: Vfs> Survivor<V> {
     fn snapshots(&self, id: GroupId, group: &Group) -> Result<Vec<StoredSnapshot>> {
         let mut snapshots = Vec::new();
         for pointer in self.remains().stored_snapshots(id, group) {
-            let opened = SnapshotReader::open(&self.salvage.source.vfs, &self.identity(), pointer.digest);
+            let opened = RawSnapshotReader::open(&self.salvage.source.vfs, &self.identity(), pointer.digest);
             let Some(reader) = intact(opened)? else { continue };
             let unreadable: Vec<_> = reader.damaged_chunks().into_iter().map(|(chunk, _)| chunk).collect();
             let is_intact = unreadable.is_empty();
@@ -196,14 +195,14 @@ impl<V: Vfs> Survivor<V> {
     }
 }
 
-impl<V: Vfs> std::fmt::Debug for Survivor<V> {
+impl std::fmt::Debug for Survivor {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.salvage.fmt(f)
     }
 }
 
 /// The stored bytes of a chunk, from any source that has them intact. A failed read is an error only if none has.
-pub(super) fn find_chunk<V: Vfs>(sources: &[Survivor<V>], chunk: &ChunkRef) -> Result<Option<Vec<u8>>> {
+pub(super) fn find_chunk(sources: &[Survivor], chunk: &ChunkRef) -> Result<Option<Vec<u8>>> {
     let mut outcome = Ok(None);
     for source in sources {
         match intact(stored_chunk(&source.salvage.source.vfs, &source.identity().store, chunk)) {

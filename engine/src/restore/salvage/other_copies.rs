@@ -12,7 +12,7 @@ use crate::log::window::Window;
 use crate::recovery::facts::SegmentFact;
 use crate::recovery::remnants::remnants;
 use crate::types::error::{Error, Result};
-use crate::vfs::{Access, Vfs};
+use crate::vfs::Access;
 
 /// The entries that have been read from such segments, and that the index has in `home`.
 #[derive(Default)]
@@ -24,9 +24,9 @@ pub(super) struct OtherCopies {
 
 impl OtherCopies {
     /// An intact copy of an entry that cannot be read in segment `home`, if the log manifest shows that it is of this past.
-    pub(super) fn find<V: Vfs>(
+    pub(super) fn find(
         &mut self,
-        source: &Source<V>,
+        source: &Source,
         remains: &Remains,
         name: &Name,
         home: SegmentId,
@@ -41,12 +41,7 @@ impl OtherCopies {
         Ok(self.records.remove(&key).and_then(|record| record.entry()))
     }
 
-    fn read_segments_with<V: Vfs>(
-        &mut self,
-        source: &Source<V>,
-        remains: &Remains,
-        name: &Name,
-    ) -> Result<()> {
+    fn read_segments_with(&mut self, source: &Source, remains: &Remains, name: &Name) -> Result<()> {
         let Some(lineage) = remains.base.and_then(|at| lineage_through(&remains.segments[at])) else {
             return Ok(());
         };

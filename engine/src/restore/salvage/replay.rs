@@ -29,12 +29,12 @@ use crate::recovery::scan::{Scan, holds, places};
 use crate::recovery::stale::stale;
 use crate::recovery::{self, still_retained};
 use crate::snapshot::DIR as SNAPSHOTS;
-use crate::snapshot::reader::SnapshotReader;
+use crate::snapshot::reader::RawSnapshotReader;
 use crate::state::index::{Index as EntryIndex, SealedRun};
 use crate::state::transition;
 use crate::types::error::{Error, Result};
 use crate::types::report::{Lost, MIXED_PASTS};
-use crate::vfs::{Access, File, Vfs};
+use crate::vfs::{Access, File};
 
 /// A segment, and an offset in it.
 pub(crate) type Place = (SegmentId, u32);
@@ -69,8 +69,8 @@ pub(crate) struct Remains {
 }
 
 impl Remains {
-    pub(super) fn of<V: Vfs>(source: &Source<V>, mut facts: Facts) -> Result<Self> {
-        let (count, reported) = segments_in_service::<V>(source, &facts)?;
+    pub(super) fn of(source: &Source, mut facts: Facts) -> Result<Self> {
+        let (count, reported) = segments_in_service(source, &facts)?;
         let files = select_segments(source, &mut facts.segments, count)?;
         remove_other_pasts(&mut facts.segments);
         let base = facts.segments.iter().rposition(|fact| state_of(fact).is_some());
@@ -169,9 +169,9 @@ impl Remains {
 
     /// Indexes a segment that has no footer, and applies its records to the state if `replays`. Returns the position up to
     /// which it was acknowledged.
-    fn add_frames<V: Vfs>(
+    fn add_frames(
         &mut self,
-        source: &Source<V>,
+        source: &Source,
         fact: &SegmentFact,
         next: Option<&SegmentFact>,
         end: Option<Position>,
@@ -229,12 +229,7 @@ impl Remains {
     }
 
     /// Completes the index of a segment that has no footer. `manifest` is that of a later one.
-    fn seal<V: Vfs>(
-        &mut self,
-        source: &Source<V>,
-        fact: &SegmentFact,
-        manifest: Option<&LogManifest>,
-    ) -> Result<()> {
+    fn seal(&mut self, source: &Source, fact: &SegmentFact, manifest: Option<&LogManifest>) -> Result<()> {
         if let Some(manifest) = manifest {
             for (name, at) in before_truncation(source, fact, &self.path(fact.id), manifest)? {
                 self.index.push(&name, [at]);
@@ -328,7 +323,7 @@ impl Remains {
     }
 
     /// Lists the manifests, because a pointer to one may be lost. So may a group that was created after `start`.
-    fn add_manifests<V: Vfs>(&mut self, source: &Source<V>, start: Position) -> Result<()> {
+    fn add_manifests(&mut self, source: &Source, start: Position) -> Result<()> {
         let names = match source.vfs.list(SNAPSHOTS) {
             Err(e) if e.kind() == ErrorKind::NotFound => Vec::new(),
             names => names.map_err(Error::io("list", SNAPSHOTS))?,
@@ -336,7 +331,7 @@ impl Remains {
         let is_complete = self.is_state_complete();
         for name in names {
             let Some(FileName::Manifest(digest)) = FileName::parse(&name) else { continue };
-            let opened = SnapshotReader::open(&source.vfs, &source.shape.identity, digest);
+            let opened = RawSnapshotReader::open(&source.vfs, &source.shape.identity, digest);
             let Some(reader) = intact(opened)? else { continue };
             let (group, incarnation) = (reader.group(), reader.incarnation());
             if !is_complete && incarnation.0 > start.0 {
@@ -352,7 +347,7 @@ impl Remains {
 }
 
 /// The number of segments, without the last ones whose start a crash interrupted, and the losses that recovery reports.
-fn segments_in_service<V: Vfs>(source: &Source<V>, facts: &Facts) -> Result<(usize, Vec<Lost>)> {
+fn segments_in_service(source: &Source, facts: &Facts) -> Result<(usize, Vec<Lost>)> {
     let mut lost = match recovery::decide(facts, &source.shape) {
         // Only the operator knows which past is the cluster's, and the other one's entries must not pass as committed.
         Ok(verdict) if is_high_water_foreign(facts, &facts.segments[verdict.newest]) => {
@@ -384,7 +379,7 @@ fn segments_in_service<V: Vfs>(source: &Source<V>, facts: &Facts) -> Result<(usi
 }
 
 /// Whether a damaged segment is known to start where the newest surviving state ends.
-fn continues_last_state<V: Vfs>(source: &Source<V>, facts: &Facts, at: usize) -> bool {
+fn continues_last_state(source: &Source, facts: &Facts, at: usize) -> bool {
     let epoch =
         |fact: &SegmentFact| Some(fact.known_header().or(fact.scan.as_ref().map(|scan| &scan.header))?.epoch);
     let Some(base) = facts.segments[..=at].iter().rfind(|fact| state_of(fact).is_some()) else {
@@ -400,7 +395,7 @@ fn continues_last_state<V: Vfs>(source: &Source<V>, facts: &Facts, at: usize) ->
 }
 
 /// Whether the last segment has frames of an open that the high-water file never saw, and no lineage to connect the two.
-fn ends_in_unknown_open<V: Vfs>(source: &Source<V>, facts: &Facts) -> Result<bool> {
+fn ends_in_unknown_open(source: &Source, facts: &Facts) -> Result<bool> {
     let Some((last, high)) = facts.segments.last().zip(facts.high) else { return Ok(false) };
     let was_in_service = |scan: &Scan| scan.was_live() || high.segment == last.id;
     let Some(scan) = last.scan.as_ref().filter(|scan| scan.state_header.is_none() && was_in_service(scan))
@@ -409,13 +404,13 @@ fn ends_in_unknown_open<V: Vfs>(source: &Source<V>, facts: &Facts) -> Result<boo
     };
     let path = file_name(last.id);
     let file = source.vfs.open(&path, Access::Read).map_err(Error::io("open", &path))?;
-    let timeline = last.find_stamp::<V>(&file, &scan.header, &source.shape)?.timeline;
+    let timeline = last.find_stamp(&file, &scan.header, &source.shape)?.timeline;
     Ok(high.segment <= last.id && differ(timeline, facts.high_stamp.timeline))
 }
 
 /// Keeps the first `count` segments, and adds those with wrong names. Returns the file numbers of these.
-fn select_segments<V: Vfs>(
-    source: &Source<V>,
+fn select_segments(
+    source: &Source,
     segments: &mut Vec<SegmentFact>,
     count: usize,
 ) -> Result<BTreeMap<SegmentId, SegmentId>> {

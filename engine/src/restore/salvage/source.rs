@@ -17,15 +17,15 @@ use crate::recovery::facts::{Facts, gather};
 use crate::snapshot::SnapshotFault;
 use crate::types::caveat;
 use crate::types::error::{Error, Result};
-use crate::vfs::{Access, File, Vfs, read_or_fill};
+use crate::vfs::{Access, DynFile, DynVfs, File, read_or_fill};
 
 const IDENTITY_LOST: &str = "IDENTITY is destroyed, so the store was identified by its segment headers";
 const ROLE_LOST: &str =
     "this is a member of a mirror, and its role is unknown; the other member may have more";
 
 /// A store that no writer can open while this value exists.
-pub(crate) struct Source<V: Vfs> {
-    pub vfs: V,
+pub(crate) struct Source {
+    pub vfs: DynVfs,
     pub shape: Shape,
     /// The format features that the store has or, without its identity file, may have.
     pub features: u32,
@@ -36,11 +36,11 @@ pub(crate) struct Source<V: Vfs> {
     pub caveat: Option<&'static str>,
     /// The tags of the dictionary that the segments refer to.
     tags: BTreeSet<DictionaryTag>,
-    _locks: Vec<V::File>,
+    _locks: Vec<DynFile>,
 }
 
-impl<V: Vfs> Source<V> {
-    pub(super) fn open(vfs: V) -> Result<(Self, Facts)> {
+impl Source {
+    pub(super) fn open(vfs: DynVfs) -> Result<(Self, Facts)> {
         let locks = [identity::NAME, seawall_format::mirror::NAME].map(|name| lock(&vfs, name).transpose());
         let locks = locks.into_iter().flatten().collect::<Result<_>>()?;
         let identified = match identify(&vfs) {
@@ -98,7 +98,7 @@ impl<V: Vfs> Source<V> {
 }
 
 /// Takes a writer's lock, if its file exists.
-fn lock<V: Vfs>(vfs: &V, name: &str) -> Result<Option<V::File>> {
+fn lock(vfs: &DynVfs, name: &str) -> Result<Option<DynFile>> {
     let file = match vfs.open(name, Access::Read) {
         Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(None),
         file => file.map_err(Error::io("open", name))?,
@@ -109,7 +109,7 @@ fn lock<V: Vfs>(vfs: &V, name: &str) -> Result<Option<V::File>> {
 }
 
 /// The valid segment headers, and the length of the longest segment. Fails unless the headers and the identity file all belong to one store.
-fn headers<V: Vfs>(vfs: &V, identified: Option<Identity>) -> Result<(Vec<Header>, u64)> {
+fn headers(vfs: &DynVfs, identified: Option<Identity>) -> Result<(Vec<Header>, u64)> {
     let mut owner = identified.map(|identity| (identity, identity::NAME.to_owned()));
     let mut headers = Vec::new();
     let mut longest = 0;

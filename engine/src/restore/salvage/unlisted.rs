@@ -13,11 +13,11 @@ use crate::log::window::Window;
 use crate::recovery::facts::{SegmentFact, scan_with};
 use crate::recovery::remnants::{header_at, remnants};
 use crate::types::error::{Error, Result};
-use crate::vfs::{Access, Vfs};
+use crate::vfs::Access;
 
 /// The listed segments that are only in files with other numbers, each with that number.
-pub(super) fn misnamed<V: Vfs>(
-    source: &Source<V>,
+pub(super) fn misnamed(
+    source: &Source,
     segments: &[SegmentFact],
     lineage: &Lineage,
 ) -> Result<Vec<(SegmentFact, SegmentId)>> {
@@ -33,18 +33,15 @@ pub(super) fn misnamed<V: Vfs>(
         {
             let path = file_name(fact.id);
             let file = source.vfs.open(&path, Access::Read).map_err(Error::io("open", &path))?;
-            found.push((
-                scan_with::<V>(&file, id, &source.shape, Position(0), false, fact.checksums)?,
-                fact.id,
-            ));
+            found.push((scan_with(&file, id, &source.shape, Position(0), false, fact.checksums)?, fact.id));
         }
     }
     Ok(found)
 }
 
 /// The live and intact entries of the frame in which a truncated segment ends.
-pub(super) fn before_truncation<V: Vfs>(
-    source: &Source<V>,
+pub(super) fn before_truncation(
+    source: &Source,
     fact: &SegmentFact,
     path: &str,
     manifest: &LogManifest,

@@ -15,21 +15,20 @@ use super::SnapshotBuilder;
 use crate::snapshot::graver;
 use crate::snapshot::writer::Packer;
 use crate::sync::{Mutex, lock, unwound};
-use crate::vfs::Vfs;
 
 /// The most that a turn reads beyond one chunk. Bytes after its last cut are copied twice, so long turns copy
 /// less.
 const MOST_BEYOND: u64 = 3 << 20;
 
 /// The state that one thread holds at a time.
-struct InputState<'a, V: Vfs, R> {
-    builder: &'a mut SnapshotBuilder<V>,
+struct InputState<'a, R> {
+    builder: &'a mut SnapshotBuilder,
     reader: R,
     /// Set once the reader has ended or failed.
     end: Option<io::Result<()>>,
 }
 
-impl<V: Vfs, R: Read> InputState<'_, V, R> {
+impl<R: Read> InputState<'_, R> {
     /// Reads until the builder's buffer holds `bytes` bytes or the reader ends.
     fn fill(&mut self, bytes: usize) {
         let (room, buffer) = (bytes - self.builder.buffered(), &mut self.builder.buffer);
@@ -62,7 +61,7 @@ impl<V: Vfs, R: Read> InputState<'_, V, R> {
     }
 }
 
-impl<V: Vfs> SnapshotBuilder<V> {
+impl SnapshotBuilder {
     /// Reads `reader` to its end and returns the byte count. The builder stays usable if the reader fails.
     pub(crate) fn read_from(&mut self, reader: impl Read + Send) -> io::Result<u64> {
         self.check_unspent()?;

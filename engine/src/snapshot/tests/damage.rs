@@ -22,10 +22,10 @@ fn refused(image: &Image, digest: Digest, file: &str, changed: &[u8], good: &[u8
     let mut image = image.clone();
     image.files.insert(file.to_owned(), Content::from_bytes(changed));
     let vfs = MemVfs::from_image(image);
-    let faults = verify(&vfs, &WHO, digest);
+    let faults = verify(&vfs.erased(), &WHO, digest);
     assert_eq!(faults.iter().map(SnapshotFault::file).collect::<Vec<_>>(), [file], "{faults:?}");
     let mut given = Vec::new();
-    let error = SnapshotReader::open(&vfs, &WHO, digest)
+    let error = RawSnapshotReader::open(&vfs.erased(), &WHO, digest)
         .map_err(io::Error::from)
         .and_then(|mut reader| reader.read_to_end(&mut given))
         .expect_err("damage must not be read");
@@ -82,7 +82,7 @@ fn an_oversized_manifest_is_rejected_by_its_length() {
     let file = vfs.open(&format!("{DIR}/{digest}.manifest"), Access::ReadWrite).unwrap();
     let fault = |len| {
         file.set_len(len).unwrap();
-        verify(&vfs, &WHO, digest)[0].to_string()
+        verify(&vfs.erased(), &WHO, digest)[0].to_string()
     };
     let [longest, longer] = [0, 1].map(|more| fault(MAX_MANIFEST_BYTES + more).contains("longer than any"));
     assert_eq!((longest, longer), (false, true));
@@ -94,7 +94,7 @@ fn a_missing_file_is_reported() {
         let mut image = image.clone();
         image.files.remove(file);
         let vfs = MemVfs::from_image(image);
-        assert_eq!(verify(&vfs, &WHO, digest), [SnapshotFault::Missing { file: file.to_owned() }]);
+        assert_eq!(verify(&vfs.erased(), &WHO, digest), [SnapshotFault::Missing { file: file.to_owned() }]);
         assert_eq!(read(&vfs, digest).unwrap_err().kind(), io::ErrorKind::NotFound);
     });
 }
@@ -105,7 +105,7 @@ fn verify_reports_all_corrupt_chunks_in_one_pass() {
     let mut image = vfs.image();
     let chunks: Vec<_> = image.files.keys().filter(|file| file.ends_with("chunk")).cloned().collect();
     chunks.iter().for_each(|file| image.put(file, b"bad"));
-    let faults = verify(&MemVfs::from_image(image), &WHO, digest);
+    let faults = verify(&MemVfs::from_image(image).erased(), &WHO, digest);
     assert_eq!(faults.iter().map(SnapshotFault::file).collect::<Vec<_>>(), chunks);
 }
 
@@ -147,14 +147,14 @@ fn unknown_magic_newer_version_and_corruption_are_distinguished() {
 }
 
 /// A manifest with a changed header and matching checksums.
-fn forged(change: impl FnOnce(&mut [u8])) -> Result<SnapshotReader<MemVfs>, SnapshotFault> {
+fn forged(change: impl FnOnce(&mut [u8])) -> Result<RawSnapshotReader, SnapshotFault> {
     let (vfs, _, digest) = published(&noise(100, 1));
     let mut image = vfs.image();
     let mut bytes = image.read(&format!("{DIR}/{digest}.manifest")).unwrap();
     change(&mut bytes);
     let digest = mend::manifest(&mut bytes);
     image.put(&format!("{DIR}/{digest}.manifest"), &bytes);
-    SnapshotReader::open(&MemVfs::from_image(image), &WHO, digest)
+    RawSnapshotReader::open(&MemVfs::from_image(image).erased(), &WHO, digest)
 }
 
 #[test]

@@ -14,10 +14,10 @@ fn shared() -> (MemVfs, Known, Digest, Vec<u8>) {
 /// After a failed build nothing is there but the older snapshot, and a new attempt succeeds.
 fn nothing_changed(vfs: &MemVfs, known: &Known, older: Digest, before: &Image, newer: &[u8]) {
     assert_eq!(files(&vfs.image()), files(before));
-    assert_eq!(verify(&power_loss(vfs), &WHO, older), []);
+    assert_eq!(verify(&power_loss(vfs).erased(), &WHO, older), []);
     let digest = publish(vfs, known, 2, newer);
     assert_eq!(read(&power_loss(vfs), digest).unwrap(), newer);
-    assert_eq!(verify(&power_loss(vfs), &WHO, older), []);
+    assert_eq!(verify(&power_loss(vfs).erased(), &WHO, older), []);
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn any_call_that_fails_once_changes_nothing() {
                     assert!(matches!(kind, CallKind::Open | CallKind::Len | CallKind::Read), "{kind:?}");
                     assert_eq!(sealed.repaired.len(), 1);
                     assert_eq!(read(&power_loss(&vfs), sealed.digest).unwrap(), newer);
-                    assert_eq!(verify(&power_loss(&vfs), &WHO, older), []);
+                    assert_eq!(verify(&power_loss(&vfs).erased(), &WHO, older), []);
                 }
                 Err(error) => {
                     let inner = error.get_ref().and_then(|e| e.downcast_ref::<SnapshotIo>()).expect("named");
@@ -146,7 +146,7 @@ fn short_and_interrupted_writes_are_resumed() {
     let digest = publish(&vfs, &known, 2, &newer);
     assert_eq!(read(&vfs, digest).unwrap(), newer);
     vfs.set_faults(None);
-    assert_eq!(verify(&power_loss(&vfs), &WHO, digest), []);
+    assert_eq!(verify(&power_loss(&vfs).erased(), &WHO, digest), []);
 }
 
 #[test]
@@ -167,7 +167,7 @@ fn a_failed_builder_stays_failed() {
 #[test]
 fn a_read_error_fails_that_read_only() {
     let (vfs, known, older, _) = shared();
-    let mut reader = SnapshotReader::open_pinned(&vfs, &WHO, older, &known).unwrap();
+    let mut reader = RawSnapshotReader::open_pinned(&vfs.erased(), &WHO, older, &known).unwrap();
     let mut first = [0; 64];
     reader.read_exact(&mut first).unwrap();
     fail_all(&vfs, CallKind::Read, Fault::Errno(EIO));
@@ -186,9 +186,9 @@ fn leftover_chunks_of_a_dead_process_are_rewritten() {
         assert_eq!(vfs.image().files.len(), 3);
 
         // A new process starts without a reboot, so the page cache is unchanged.
-        let mut table = load(&vfs, &WHO, &[]);
+        let mut table = load(&vfs.erased(), &WHO, &[]);
         if is_swept {
-            assert_eq!(sweep(&vfs, &mut table, |_, _| Ok(())).unwrap().removed, 3);
+            assert_eq!(sweep(&vfs.erased(), &mut table, |_, _| Ok(())).unwrap().removed, 3);
             assert_eq!(files(&vfs.image()), [""; 0]);
         }
         let known = Arc::new(Mutex::new(table));

@@ -16,10 +16,10 @@ fn retiring_a_snapshot_keeps_shared_chunks() {
     let (vfs, known, first) = published(&parts(&[1, 2, 2]));
     let second = publish(&vfs, &known, 2, &parts(&[2, 3]));
     assert_eq!(known.lock().unwrap().chunk_count(Digest::of(&noise(64, 2))), 2);
-    retire(&vfs, &known, first).unwrap();
+    retire(&vfs.erased(), &known, first).unwrap();
     assert_eq!(vfs.image().files.len(), 3, "a manifest and its two chunks");
     assert_eq!(read(&power_loss(&vfs), second).unwrap(), parts(&[2, 3]));
-    retire(&vfs, &known, second).unwrap();
+    retire(&vfs.erased(), &known, second).unwrap();
     assert_eq!(files(&vfs.image()), [""; 0]);
     let after = power_loss(&vfs);
     swept(&after, &[]);
@@ -35,7 +35,7 @@ fn a_manifest_with_many_pointers_is_read_once() {
         count.fetch_add(usize::from(call.kind == CallKind::Open), Ordering::Relaxed);
         None
     })));
-    let table = load(&vfs, &WHO, &[digest; 200]);
+    let table = load(&vfs.erased(), &WHO, &[digest; 200]);
     assert_eq!((table.pointers(digest), opened.load(Ordering::Relaxed)), (200, 1));
 }
 
@@ -43,9 +43,9 @@ fn a_manifest_with_many_pointers_is_read_once() {
 fn files_are_kept_until_the_last_pointer_is_retired() {
     let (vfs, known, digest) = published(&parts(&[1]));
     assert_eq!(publish(&vfs, &known, 1, &parts(&[1])), digest);
-    retire(&vfs, &known, digest).unwrap();
+    retire(&vfs.erased(), &known, digest).unwrap();
     assert_eq!(read(&vfs, digest).unwrap(), parts(&[1]));
-    retire(&vfs, &known, digest).unwrap();
+    retire(&vfs.erased(), &known, digest).unwrap();
     assert_eq!(files(&vfs.image()), [""; 0]);
 }
 
@@ -53,7 +53,7 @@ fn files_are_kept_until_the_last_pointer_is_retired() {
 fn a_snapshot_may_be_retired_before_its_pointer_is_registered() {
     let (vfs, known, shared) = published(&parts(&[1, 2]));
     let sealed = seal(&vfs, &known, 2, &parts(&[2, 3])).unwrap().digest;
-    retire(&vfs, &known, sealed).unwrap();
+    retire(&vfs.erased(), &known, sealed).unwrap();
     known.lock().unwrap().point(sealed);
     assert_eq!((known.lock().unwrap().pointers(sealed), vfs.image().files.len()), (0, 5));
     // A later pointer to the same snapshot is not mistaken for the retired one.
@@ -69,8 +69,8 @@ fn chunks_of_unpublished_snapshots_are_not_collected() {
     let sealed = seal(&vfs, &known, 2, &parts(&[2, 3])).unwrap().digest;
     let mut building = builder(&vfs, &known, 3, None);
     building.write_all(&parts(&[1, 4])).unwrap();
-    retire(&vfs, &known, older).unwrap();
-    assert_eq!(verify(&vfs, &WHO, sealed), []);
+    retire(&vfs.erased(), &known, older).unwrap();
+    assert_eq!(verify(&vfs.erased(), &WHO, sealed), []);
     let third = building.finish().unwrap().digest;
     known.lock().unwrap().point(third);
     known.lock().unwrap().point(sealed);
@@ -89,24 +89,24 @@ fn an_unfinished_builder_leaves_nothing() {
     drop(dropped);
     assert_eq!(vfs.image(), before);
     let sealed = seal(&vfs, &known, 2, &parts(&[2, 3])).unwrap();
-    discard(&vfs, &known, sealed.digest).unwrap();
+    discard(&vfs.erased(), &known, sealed.digest).unwrap();
     assert_eq!(vfs.image(), before);
-    assert_eq!(verify(&vfs, &WHO, older), []);
+    assert_eq!(verify(&vfs.erased(), &WHO, older), []);
 }
 
 #[test]
 fn a_pinned_reader_outlives_a_retirement() {
     let (vfs, known, digest) = published(&parts(&[1, 2, 3]));
-    let mut reader = SnapshotReader::open_pinned(&vfs, &WHO, digest, &known).unwrap();
+    let mut reader = RawSnapshotReader::open_pinned(&vfs.erased(), &WHO, digest, &known).unwrap();
     let mut first = [0; 64];
     reader.read_exact(&mut first).unwrap();
-    retire(&vfs, &known, digest).unwrap();
+    retire(&vfs.erased(), &known, digest).unwrap();
     let mut rest = Vec::new();
     reader.read_to_end(&mut rest).unwrap();
     assert_eq!([&first[..], &rest].concat(), parts(&[1, 2, 3]));
     drop(reader);
     assert_eq!(files(&vfs.image()), [""; 0]);
-    let gone = SnapshotReader::open_pinned(&vfs, &WHO, digest, &known).unwrap_err();
+    let gone = RawSnapshotReader::open_pinned(&vfs.erased(), &WHO, digest, &known).unwrap_err();
     assert!(matches!(gone, SnapshotFault::Missing { .. }));
 }
 
@@ -137,17 +137,17 @@ fn a_sweep_removes_our_left_overs_and_nothing_else() {
         image.put(&format!("{DIR}/{other}"), b"theirs");
     }
     let vfs = disk_of(image);
-    let mut table = load(&vfs, &WHO, &[live]);
-    let swept = sweep(&vfs, &mut table, |_, _| Ok(())).unwrap();
+    let mut table = load(&vfs.erased(), &WHO, &[live]);
+    let swept = sweep(&vfs.erased(), &mut table, |_, _| Ok(())).unwrap();
     assert_eq!(swept, SweepResult { removed: 4 + 2, unknown: others.clone(), missing: vec![] });
     let mut after = vfs.image();
     for other in &others {
         assert!(after.files.remove(&format!("{DIR}/{other}")).is_some());
     }
     assert_eq!(after, before);
-    assert_eq!(sweep(&vfs, &mut table, |_, _| Ok(())).unwrap().removed, 0);
+    assert_eq!(sweep(&vfs.erased(), &mut table, |_, _| Ok(())).unwrap().removed, 0);
     // The loaded table has the same reference counts as the one that built the snapshot.
-    retire(&vfs, &Mutex::new(table), live).unwrap();
+    retire(&vfs.erased(), &Mutex::new(table), live).unwrap();
     assert_eq!(vfs.image().files.len(), others.len());
 }
 
@@ -169,21 +169,21 @@ fn chunks_stay_while_a_live_manifest_is_damaged() {
     image.put(&format!("{DIR}/{left_over}.manifest"), b"of no pointer");
     image.put(&format!("{DIR}/{chunk}.chunk.part"), b"half");
     let vfs = disk_of(image);
-    let mut table = load(&vfs, &WHO, &[bad, good]);
+    let mut table = load(&vfs.erased(), &WHO, &[bad, good]);
     assert_eq!((table.faults().len(), table.pointers(bad)), (1, 1));
     assert_eq!(
-        sweep(&vfs, &mut table, |_, _| Ok(())).unwrap(),
+        sweep(&vfs.erased(), &mut table, |_, _| Ok(())).unwrap(),
         SweepResult { removed: 2, ..SweepResult::default() }
     );
     let known = Arc::new(Mutex::new(table));
-    retire(&vfs, &known, good).unwrap();
+    retire(&vfs.erased(), &known, good).unwrap();
     assert_eq!(vfs.image().files.keys().filter(|name| name.ends_with("chunk")).count(), 3);
 
     // The leader sends the snapshot again, which repairs the manifest and therefore the snapshot.
     let sealed = seal(&vfs, &known, 1, &parts(&[1, 2])).unwrap();
     assert_eq!((sealed.digest, sealed.repaired), (bad, vec![format!("{DIR}/{bad}.manifest")]));
     known.lock().unwrap().point(bad);
-    retire(&vfs, &known, bad).unwrap();
+    retire(&vfs.erased(), &known, bad).unwrap();
     let after = power_loss(&vfs);
     assert_eq!(read(&after, bad).unwrap(), parts(&[1, 2]));
     assert_eq!(swept(&after, &[bad]).removed, 1, "the third chunk is now unreferenced");
@@ -195,9 +195,9 @@ fn a_rebuilt_snapshot_survives_when_its_old_pointer_is_retired_first() {
     let mut image = vfs.image();
     image.put(&format!("{DIR}/{digest}.manifest"), b"bad");
     let vfs = MemVfs::from_image(image);
-    let known = Arc::new(Mutex::new(load(&vfs, &WHO, &[digest])));
+    let known = Arc::new(Mutex::new(load(&vfs.erased(), &WHO, &[digest])));
     assert_eq!(seal(&vfs, &known, 1, &parts(&[1, 2])).unwrap().digest, digest);
-    retire(&vfs, &known, digest).unwrap();
+    retire(&vfs.erased(), &known, digest).unwrap();
     known.lock().unwrap().point(digest);
     assert_eq!(read(&vfs, digest).unwrap(), parts(&[1, 2]));
 }
@@ -211,7 +211,7 @@ fn a_damaged_live_chunk_is_not_shared_but_repaired() {
     *bytes.last_mut().unwrap() ^= 1;
     image.put(&path, &bytes);
     let vfs = disk_of(image);
-    let known = Arc::new(Mutex::new(load(&vfs, &WHO, &[older])));
+    let known = Arc::new(Mutex::new(load(&vfs.erased(), &WHO, &[older])));
 
     // A failed repair leaves the corrupt file in place, because it belongs to the older snapshot.
     fail_all(&vfs, CallKind::Rename, Fault::Errno(EIO));
@@ -223,7 +223,7 @@ fn a_damaged_live_chunk_is_not_shared_but_repaired() {
     let sealed = seal(&vfs, &known, 2, &parts(&[2, 3])).unwrap();
     assert_eq!(sealed.repaired, [path]);
     let after = power_loss(&vfs);
-    assert_eq!(verify(&after, &WHO, older), []);
+    assert_eq!(verify(&after.erased(), &WHO, older), []);
     assert_eq!(read(&after, sealed.digest).unwrap(), parts(&[2, 3]));
 }
 
@@ -231,7 +231,7 @@ fn a_damaged_live_chunk_is_not_shared_but_repaired() {
 fn a_failed_removal_is_swept_at_the_next_open() {
     let (vfs, known, digest) = published(&parts(&[1, 2]));
     fail_all(&vfs, CallKind::Remove, Fault::Errno(EIO));
-    let error = retire(&vfs, &known, digest).unwrap_err();
+    let error = retire(&vfs.erased(), &known, digest).unwrap_err();
     assert!(error.to_string().starts_with(&format!("{DIR}/{digest}.manifest")), "{error}");
     vfs.set_faults(None);
     assert_eq!(swept(&disk_of(vfs.image()), &[]).removed, 3);
@@ -240,5 +240,5 @@ fn a_failed_removal_is_swept_at_the_next_open() {
 #[test]
 #[should_panic(expected = "needed file")]
 fn retiring_an_unknown_snapshot_panics() {
-    let _ = retire(&disk(), &Known::default(), Digest([1; 32]));
+    let _ = retire(&disk().erased(), &Known::default(), Digest([1; 32]));
 }

@@ -46,7 +46,7 @@ fn the_files_do_not_depend_on_the_thread_count() {
             assert_eq!(pull_on(&pulled, &Known::default(), threads, bytes).unwrap(), expected);
             assert_eq!(pulled.durable_image().files, alone.durable_image().files);
             for threads in [1, 2, 5] {
-                let reader = SnapshotReader::open(&vfs, &WHO, expected.digest).unwrap();
+                let reader = RawSnapshotReader::open(&vfs.erased(), &WHO, expected.digest).unwrap();
                 let mut back = Vec::new();
                 reader.on_threads(threads).read_to_end(&mut back).unwrap();
                 assert_eq!(back, bytes, "{threads} threads, {len} bytes");
@@ -65,7 +65,9 @@ fn read_from_resumes_after_an_error_with_the_same_chunks_as_write() {
     }
     let bytes = noise(300_000, 3);
     let [mut written, mut pulled] = [0, 3].map(|threads| {
-        SnapshotBuilder::new(disk(), spec(2), None, 32 << 10, Known::default()).unwrap().on_threads(threads)
+        SnapshotBuilder::new(disk().erased(), spec(2), None, 32 << 10, Known::default())
+            .unwrap()
+            .on_threads(threads)
     });
     written.write_all(&bytes).unwrap();
     let (first, rest) = bytes.split_at(200_001);
@@ -109,7 +111,7 @@ fn a_thread_syncs_its_files_before_it_waits_for_those_of_another() {
     let (done, ends) = std::sync::mpsc::channel();
     for order in [[1, 2], [2, 1]] {
         let (writer, both, done) =
-            (Writer::new(vfs.clone(), WHO.store, known.clone()), both.clone(), done.clone());
+            (Writer::new(vfs.erased(), WHO.store, known.clone()), both.clone(), done.clone());
         let [own, other] = order.map(|n| FileName::Chunk(Digest([n; 32])));
         std::thread::spawn(move || {
             done.send(writer.in_batch(|batch| {
@@ -141,9 +143,9 @@ fn a_thread_that_panics_releases_its_files() {
     let names = [1, 2].map(|n| FileName::Chunk(Digest([n; 32])));
     for at in 0.. {
         let (vfs, known) = (disk(), Known::default());
-        let writer = Writer::new(vfs.clone(), WHO.store, known.clone());
+        let writer = Writer::new(vfs.erased(), WHO.store, known.clone());
         vfs.set_faults(Some(Arc::new(move |call| (call.number == at).then(|| panic!("in a call")))));
-        let place = |batch: &mut SyncBatch<'_, _>| {
+        let place = |batch: &mut SyncBatch<'_>| {
             names.iter().try_for_each(|name| batch.place(*name, || Ok(b"bytes"), |_| Ok(())))
         };
         if crate::sync::unwound(|| writer.in_batch(place)).is_ok() {
@@ -209,7 +211,7 @@ fn fail_each_call(seal: fn(&MemVfs, &Known) -> io::Result<SealedSnapshot>) {
         if let Err(error) = result {
             assert!(error.to_string().starts_with(DIR), "{error}");
             assert_eq!(files(&vfs.image()), files(&before), "a failed {kind:?} left a file");
-            assert_eq!(verify(&power_loss(&vfs), &WHO, older), []);
+            assert_eq!(verify(&power_loss(&vfs).erased(), &WHO, older), []);
             failed += 1;
         }
         if kind != CallKind::SyncDir {
@@ -227,11 +229,11 @@ fn a_missing_chunk_is_reported_after_all_earlier_chunks_are_read() {
     let (vfs, _, digest) = published(&noise(64 * 9, 1));
     for damaged in 0..9 {
         let mut image = vfs.image();
-        let reader = SnapshotReader::open(&vfs, &WHO, digest).unwrap();
+        let reader = RawSnapshotReader::open(&vfs.erased(), &WHO, digest).unwrap();
         let path = format!("{DIR}/{}.chunk", reader.chunks()[damaged].hash);
         image.files.remove(&path).unwrap();
         let broken = MemVfs::from_image(image);
-        let mut reader = SnapshotReader::open(&broken, &WHO, digest).unwrap().on_threads(2);
+        let mut reader = RawSnapshotReader::open(&broken.erased(), &WHO, digest).unwrap().on_threads(2);
         let mut given = Vec::new();
         for _ in 0..2 {
             let error = reader.read_to_end(&mut given).unwrap_err();
@@ -288,7 +290,7 @@ fn chunks_are_synced_and_read_concurrently() {
     let digest = seal_on(&vfs, &known, 2, &sample()).unwrap().digest;
     assert!(written.0.lock().unwrap().1, "the second chunk waited for the first one's sync");
     vfs.set_faults(None);
-    let reader = SnapshotReader::open(&vfs, &WHO, digest).unwrap();
+    let reader = RawSnapshotReader::open(&vfs.erased(), &WHO, digest).unwrap();
     let read = meet(&vfs, CallKind::Read);
     let mut back = Vec::new();
     reader.on_threads(2).read_to_end(&mut back).unwrap();
@@ -310,7 +312,11 @@ fn with_worker_threads_the_caller_does_no_io_on_full_chunks() {
     let bytes = noise(64 * 9, 1);
     let digest = seal_on(&vfs, &known, 2, &bytes).unwrap().digest;
     let mut back = Vec::new();
-    SnapshotReader::open(&vfs, &WHO, digest).unwrap().on_threads(2).read_to_end(&mut back).unwrap();
+    RawSnapshotReader::open(&vfs.erased(), &WHO, digest)
+        .unwrap()
+        .on_threads(2)
+        .read_to_end(&mut back)
+        .unwrap();
     assert_eq!(back, bytes);
     assert_eq!(*touched.lock().unwrap(), []);
 }

@@ -12,7 +12,7 @@ fn a_trailer_counts_the_entries_that_are_left_to_repair() {
     let sealed = vfs.list("").unwrap().into_iter().find(|name| name.ends_with(".seg")).unwrap();
     let left = || {
         let (file, id) = (vfs.open(&sealed, Access::Read).unwrap(), segment::parse_name(&sealed).unwrap());
-        let fact = look::<MemVfs>(&file, id, &shape, Position(0), false).unwrap();
+        let fact = look(&file, id, &shape, Position(0), false).unwrap();
         (fact.trailer().unwrap().lost, fact.len)
     };
     let (counted, len) = left();

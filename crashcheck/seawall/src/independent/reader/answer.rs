@@ -123,7 +123,7 @@ pub(super) fn frame(bytes: &[u8], place: &Place, at: u32) -> String {
 
 pub(super) fn identity(vfs: &FaultyVfs) -> String {
     let file = vfs.open(identity::NAME, Access::Read).expect("the case has the file");
-    match read_identity::<FaultyVfs>(&file) {
+    match read_identity(&file) {
         Ok(found) => {
             let s = found.shape;
             let i = found.shape.identity;
@@ -194,10 +194,9 @@ pub(super) fn segment(vfs: &FaultyVfs, name: &str, shape: &Shape) -> String {
     let file = vfs.open(name, Access::Read).expect("the case has the segment");
     let high = read_high_water(vfs, &shape.identity.store).ok().flatten();
     let durable = high.filter(|high| high.segment == id).map_or(Position(0), |high| high.position);
-    let looked = look::<FaultyVfs>(&file, id, shape, durable, false).and_then(|mut fact| {
+    let looked = look(&file, id, shape, durable, false).and_then(|mut fact| {
         let text = ends(&fact, &file)?;
-        let scan =
-            fact.scan.take().map_or_else(|| fact.walk::<FaultyVfs>(&file, shape), |scan| Ok(Some(scan)));
+        let scan = fact.scan.take().map_or_else(|| fact.walk(&file, shape), |scan| Ok(Some(scan)));
         Ok((text, scan?))
     });
     match looked {

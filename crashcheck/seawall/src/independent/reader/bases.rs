@@ -114,7 +114,7 @@ impl BaseStores {
         let vfs = MemVfs::from_image(image.clone());
         let file =
             vfs.open(identity::NAME, Access::Read).map_err(|e| format!("a store without identity: {e}"))?;
-        let shape = read_identity::<MemVfs>(&file).map_err(|e| format!("a store's identity: {e}"))?.shape;
+        let shape = read_identity(&file).map_err(|e| format!("a store's identity: {e}"))?.shape;
         for (file, content) in &image.files {
             let bytes = content.to_bytes();
             let place = mend::claimed_place(&bytes).filter(|place| parse_name(file) == Some(place.segment));

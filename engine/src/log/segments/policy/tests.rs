@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use super::*;
-use crate::CreateOptions;
+use crate::types::options::CreateOptions;
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;

@@ -10,19 +10,21 @@ use std::time::Duration;
 
 use seawall_format::types::Identity;
 
-use super::Engine;
-use super::staging::Staging;
+#[cfg(doc)]
+use crate::Engine;
+use crate::engine::RawEngine;
+use crate::engine::staging::Staging;
 use crate::log::compression::Compression;
 use crate::metadata::guard::Guard;
 use crate::metadata::identity::{self, Feature, Release};
-use crate::mirror::types::Side;
+use crate::mirror::Places;
 use crate::recovery::Conditions;
 use crate::types::error::{Error, Result};
 use crate::types::options::{CreateOptions, Options};
 use crate::types::report::RecoveryReport;
-use crate::vfs::os::OsVfs;
-use crate::vfs::{Access, Mirrored, Vfs};
+use crate::vfs::{Access, DynVfs};
 
+const LOG_TARGET: &str = "seawall::engine::builder";
 const NO_GUARD: &str = "no guard file can be written next to the store, so a rollback would go unnoticed; choose a place for one";
 const GUARD_INSIDE: &str =
     "the guard file is inside the store and would be rolled back with it; move it elsewhere";
@@ -60,13 +62,6 @@ pub struct Builder {
     /// An open compares the store with the guard file, and leaves its updates to the caller.
     only_checks_guard: bool,
     supervised: bool,
-}
-
-impl Engine<OsVfs> {
-    /// A [`Builder`] with the default settings.
-    pub fn builder() -> Builder {
-        Builder::default()
-    }
 }
 
 impl Builder {
@@ -185,9 +180,7 @@ impl Builder {
         Self { guard_file: self.guard_file.clone().or_else(default), ..self.clone() }
     }
 
-    /// Creates an empty store, like [`Engine::create`]. A crash never leaves the store without its features.
-    pub fn create(&self, dir: impl AsRef<Path>, options: &CreateOptions) -> Result<Identity> {
-        let dir = dir.as_ref();
+    pub(crate) fn create_at(&self, dir: &Path, options: &CreateOptions) -> Result<Identity> {
         if !options.allow_any_file_system {
             crate::engine::create::refuse_network(dir)?;
         }
@@ -196,11 +189,10 @@ impl Builder {
         }
         self.with_guard_for(dir)
             .without_guard_if(Staging::extends_store(dir))
-            .create_in(&OsVfs::at(dir), options)
+            .create_raw(&DynVfs::at(dir), options)
     }
 
-    /// Like [`Builder::create`], on any file system.
-    pub fn create_in<V: Vfs>(&self, vfs: &V, options: &CreateOptions) -> Result<Identity> {
+    pub(crate) fn create_raw(&self, vfs: &DynVfs, options: &CreateOptions) -> Result<Identity> {
         let this = Self { feature_bits: self.feature_bits | self.new_feature_bits, ..self.clone() };
         this.check()?;
         // A directory that holds a store is refused below, with advice of its own.
@@ -212,9 +204,7 @@ impl Builder {
         crate::engine::create::create(vfs, options, this.needed_feature_bits())
     }
 
-    /// Opens a store for writing, like [`Engine::open`].
-    pub fn open(&self, dir: impl AsRef<Path>) -> Result<(Engine, RecoveryReport)> {
-        let dir = dir.as_ref();
+    pub(crate) fn open_at(&self, dir: &Path) -> Result<(RawEngine, RecoveryReport)> {
         let this = self.with_guard_for(dir);
         let lacks_guard = self.supervised && this.guard_file.is_none();
         if Staging::extends_store(dir)
@@ -224,17 +214,17 @@ impl Builder {
         }
         let this = this.without_guard_if(Staging::contains(dir));
         let (engine, mut report) = match &this.options.mirror {
-            None => this.open_in(OsVfs::at(dir))?,
+            None => this.open_raw(DynVfs::at(dir))?,
             Some(mirror) => this.open_checked(this.guard()?, |conditions| {
-                Engine::open_both([dir, &mirror.dir], conditions)
+                RawEngine::open_both([dir, &mirror.dir], conditions)
             })?,
         };
         if this.has_guard_in(dir) || this.options.mirror.as_ref().is_some_and(|it| this.has_guard_in(&it.dir))
         {
-            tracing::warn!("{GUARD_INSIDE}");
+            tracing::warn!(target: LOG_TARGET, "{GUARD_INSIDE}");
             report.warn(Some(GUARD_INSIDE));
         } else if lacks_guard {
-            tracing::warn!("{NO_GUARD}");
+            tracing::warn!(target: LOG_TARGET, "{NO_GUARD}");
             report.warn(Some(NO_GUARD));
         }
         Ok((engine, report))
@@ -249,46 +239,41 @@ impl Builder {
         guard.zip(dir.canonicalize().ok()).is_some_and(|(guard, dir)| guard.starts_with(dir))
     }
 
-    /// Like [`Builder::open`], on any file system.
-    pub fn open_in<V: Vfs>(&self, vfs: V) -> Result<(Engine<V>, RecoveryReport)> {
+    pub(crate) fn open_raw(&self, vfs: DynVfs) -> Result<(RawEngine, RecoveryReport)> {
         self.open_guarded(self.guard()?, vfs)
     }
 
-    pub(super) fn open_guarded<V: Vfs>(
+    pub(crate) fn open_guarded(
         &self,
-        guard: Option<Guard<impl Vfs>>,
-        vfs: V,
-    ) -> Result<(Engine<V>, RecoveryReport)> {
+        guard: Option<Guard>,
+        vfs: DynVfs,
+    ) -> Result<(RawEngine, RecoveryReport)> {
         self.open_checked(guard, |conditions| {
-            Engine::open_plain(vfs, Conditions { may_catch_up: self.catch_up_after_loss, ..conditions })
+            RawEngine::open_plain(vfs, Conditions { may_catch_up: self.catch_up_after_loss, ..conditions })
         })
     }
 
-    /// Opens a mirrored store on any file system, like [`Engine::open_mirrored_in`].
-    pub fn open_mirrored_in<V: Vfs>(
-        &self,
-        members: impl Fn(Side) -> V + Send + Sync + 'static,
-    ) -> Result<(Engine<Mirrored<V>>, RecoveryReport)> {
+    pub(crate) fn open_mirrored_raw(&self, members: Places) -> Result<(RawEngine, RecoveryReport)> {
         self.open_mirror_guarded(self.guard()?, members)
     }
 
-    pub(super) fn open_mirror_guarded<V: Vfs>(
+    pub(crate) fn open_mirror_guarded(
         &self,
-        guard: Option<Guard<impl Vfs>>,
-        members: impl Fn(Side) -> V + Send + Sync + 'static,
-    ) -> Result<(Engine<Mirrored<V>>, RecoveryReport)> {
-        self.open_checked(guard, |conditions| Engine::open_over(Box::new(members), |both| both, conditions))
+        guard: Option<Guard>,
+        members: Places,
+    ) -> Result<(RawEngine, RecoveryReport)> {
+        self.open_checked(guard, |conditions| RawEngine::open_over(members, conditions))
     }
 
     fn guard(&self) -> Result<Option<Guard>> {
         self.guard_file.as_deref().map(Guard::at).transpose()
     }
 
-    fn open_checked<V: Vfs>(
+    fn open_checked(
         &self,
-        guard: Option<Guard<impl Vfs>>,
-        open: impl FnOnce(Conditions<'_>) -> Result<(Engine<V>, RecoveryReport)>,
-    ) -> Result<(Engine<V>, RecoveryReport)> {
+        guard: Option<Guard>,
+        open: impl FnOnce(Conditions<'_>) -> Result<(RawEngine, RecoveryReport)>,
+    ) -> Result<(RawEngine, RecoveryReport)> {
         self.check()?;
         let records = guard.as_ref().map(|guard| &guard.records);
         let (mut engine, report) = open(Conditions { guard: records, ..Conditions::of(&self.options) })?;
@@ -310,7 +295,7 @@ impl Builder {
         Err(Error::InvalidOption { option: "readable_by", why })
     }
 
-    fn configure<V: Vfs>(&self, opened: (Engine<V>, RecoveryReport)) -> Result<(Engine<V>, RecoveryReport)> {
+    fn configure(&self, opened: (RawEngine, RecoveryReport)) -> Result<(RawEngine, RecoveryReport)> {
         let (engine, _) = &opened;
         engine.set_snapshot_headroom(self.snapshot_headroom);
         engine.set_max_snapshot_headroom(self.max_snapshot_headroom.unwrap_or(u64::MAX));

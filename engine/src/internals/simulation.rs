@@ -5,14 +5,16 @@ use std::io;
 
 use seawall_format::types::Position;
 
-use super::{Builder, Engine};
+use crate::builder::Builder;
+use crate::handles::Engine;
+use crate::handles::builder::erase_places;
 use crate::log::Urgency;
 use crate::metadata::guard::Guard;
-use crate::mirror::types::Side;
 use crate::types::error::Result;
+use crate::types::mirror::Side;
 use crate::types::options::{MergePolicy, RESERVED_SEGMENTS};
 use crate::types::report::RecoveryReport;
-use crate::vfs::{Access, Mirrored, Vfs, os};
+use crate::vfs::{Access, DynVfs, Mirrored, Vfs, os};
 
 /// The name of a simulated guard file in its directory.
 pub const GUARD_FILE: &str = "GUARD";
@@ -22,37 +24,37 @@ pub const SHARED: &str = os::SHARED;
 /// Makes an engine without threads leave for [`run_maintenance`] what it would leave for the maintenance thread, so that it
 /// writes in the order of [`Driver::Threads`](crate::Driver::Threads).
 pub fn defer_maintenance<V: Vfs>(engine: &Engine<V>) {
-    engine.shared.queue.simulate_maintainer();
+    engine.raw.shared.queue.simulate_maintainer();
 }
 
 /// Runs one round of the maintenance thread, if one was requested. Zero-filling is not paced.
 pub fn run_maintenance<V: Vfs>(engine: &Engine<V>) -> Result<()> {
-    let Some(needs_successor) = engine.shared.queue.pending_maintenance() else { return Ok(()) };
-    engine.shared.background.maintain(RESERVED_SEGMENTS + usize::from(needs_successor), Urgency::AtOnce)
+    let Some(needs_successor) = engine.raw.shared.queue.pending_maintenance() else { return Ok(()) };
+    engine.raw.shared.background.maintain(RESERVED_SEGMENTS + usize::from(needs_successor), Urgency::AtOnce)
 }
 
 /// Runs one round of the rewrite thread.
 pub fn run_rewrite<V: Vfs>(engine: &Engine<V>, policy: &MergePolicy) -> Result<()> {
-    engine.shared.background.rewrite(policy).map(drop)
+    engine.raw.shared.background.rewrite(policy).map(drop)
 }
 
 /// Runs one step of the thread that repairs and resyncs a mirror.
 pub fn run_mirror<V: Vfs>(engine: &Engine<V>) {
-    engine.mirror.as_deref().inspect(|mirror| mirror.maintain());
+    engine.raw.mirror.as_deref().inspect(|mirror| mirror.maintain());
 }
 
 /// Runs one round of the thread that updates the guard file.
 pub fn run_guard<V: Vfs>(engine: &Engine<V>) -> Result<()> {
-    engine.record_progress.as_ref().map_or(Ok(()), |record| record())
+    engine.raw.record_progress.as_ref().map_or(Ok(()), |record| record())
 }
 
-fn guard_in<V: Vfs>(dir: Option<V>) -> Result<Option<Guard<V>>> {
-    dir.map(|dir| Guard::read(dir, GUARD_FILE, GUARD_FILE.into())).transpose()
+fn guard_in<V: Vfs>(dir: Option<V>) -> Result<Option<Guard>> {
+    dir.map(|dir| Guard::read(DynVfs::new(dir), GUARD_FILE, GUARD_FILE.into())).transpose()
 }
 
 /// Like [`Builder::open_in`], with a guard file in `guard_dir`.
 pub fn open<V: Vfs>(builder: &Builder, guard_dir: Option<V>, vfs: V) -> Result<(Engine<V>, RecoveryReport)> {
-    builder.open_guarded(guard_in(guard_dir)?, vfs)
+    builder.open_guarded(guard_in(guard_dir)?, DynVfs::new(vfs)).map(Engine::with_report)
 }
 
 /// Like [`Builder::open_mirrored_in`], with a guard file in `guard_dir`.
@@ -61,7 +63,7 @@ pub fn open_mirrored<V: Vfs>(
     guard_dir: Option<V>,
     members: impl Fn(Side) -> V + Send + Sync + 'static,
 ) -> Result<(Engine<Mirrored<V>>, RecoveryReport)> {
-    builder.open_mirror_guarded(guard_in(guard_dir)?, members)
+    builder.open_mirror_guarded(guard_in(guard_dir)?, erase_places(members)).map(Engine::with_report)
 }
 
 /// Like [`Engine::checkpoint`]. `share` creates [`SHARED`] in both directories, or returns `false` to have every file copied.
@@ -71,7 +73,7 @@ pub fn checkpoint<V: Vfs>(
     share: impl Fn() -> io::Result<bool>,
     hard_link: impl Fn(&str) -> bool,
 ) -> Result<Position> {
-    engine.checkpoint_in(to, share, hard_link)
+    engine.raw.checkpoint_in(&DynVfs::new(to.clone()), &share, &hard_link)
 }
 
 /// Applies the real file system's rule for opening a file that has several hard links.

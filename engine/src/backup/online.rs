@@ -1,6 +1,6 @@
 //! Online backups: choose a consistent point in the log, and pin the files that are needed to copy it.
 //!
-//! Appends are blocked only while that point is read from memory. `crate::backup` selects and writes the bytes.
+//! Appends are blocked only while that point is read from memory. The other modules here select and write the bytes.
 
 use std::cell::OnceCell;
 use std::io;
@@ -10,54 +10,42 @@ use std::sync::Arc;
 use seawall_format::snapshot::FileName;
 use seawall_format::types::{Outcome, Position, SegmentId, Shape};
 
-use super::Engine;
-use super::rebuild::Offers;
 use crate::backup::copy::Target;
 use crate::backup::files::Source;
 use crate::backup::{Backup, Bookmark, LogEnd, Purpose, target};
+use crate::engine::RawEngine;
+use crate::engine::rebuild::Offers;
 use crate::log::Segments;
 use crate::log::repair::remove_leftover;
 use crate::metadata::identity;
 use crate::mirror::read_repaired;
-use crate::snapshot::reader::SnapshotReader;
+use crate::snapshot::reader::RawSnapshotReader;
 use crate::types::error::{Error, Result};
 use crate::types::report::Lost;
-use crate::vfs::os::{OsVfs, SHARED};
-use crate::vfs::{Access, Vfs};
+use crate::vfs::os::SHARED;
+use crate::vfs::{Access, DynVfs};
 
-impl Engine<OsVfs> {
-    /// Copies the store into a missing or empty directory while writes continue, and returns the last position in the copy.
-    /// The copy includes everything submitted before the call. It is verified, and durable on return.
-    ///
-    /// On the same file system, sealed segments and snapshots are hard-linked and never modified. Such a checkpoint does
-    /// not protect against a disk failure. Read it with [`Store`](crate::Store), or restore it with [`Backup::write_to`].
-    ///
-    /// A corrupt entry or snapshot does not fail the checkpoint. Every open of the checkpoint reports it, so open it
-    /// before you delete older ones. [`Engine::lost`] lists it only until this store has repaired or replaced it.
-    ///
-    /// # Errors
-    /// An error in the target directory does not affect this store. Opening a partial copy fails with
-    /// [`Error::CreationIncomplete`]. Returns [`Error::InsideStore`] if `dir` is inside this store's directory.
-    pub fn checkpoint(&self, dir: impl AsRef<Path>) -> Result<Position> {
-        let (own, to) = (&self.shared.segments.vfs, OsVfs::at(dir));
+impl RawEngine {
+    pub(crate) fn checkpoint(&self, dir: &Path) -> Result<Position> {
+        let to = DynVfs::at(dir);
         target::refuse_inside(&to, &self.shape.identity)?;
-        self.checkpoint_in(&to, || own.share_with(&to), |path| own.link(path, &to))
+        // A mirror cannot share its files, because it repairs them in place.
+        let dirs = self.shared.segments.vfs.as_os().zip(to.as_os());
+        let share = || dirs.map_or(Ok(false), |(own, to)| own.share_with(to));
+        self.checkpoint_in(&to, &share, &|path| dirs.is_some_and(|(own, to)| own.link(path, to)))
     }
-}
 
-impl<V: Vfs> Engine<V> {
     /// Writes a checkpoint. `share` marks both directories before the first hard link, and returns whether they can have links.
-    pub(super) fn checkpoint_in<T: Vfs>(
+    pub(crate) fn checkpoint_in(
         &self,
-        to: &T,
-        share: impl Fn() -> io::Result<bool>,
-        hard_link: impl Fn(&str) -> bool,
+        to: &DynVfs,
+        share: &dyn Fn() -> io::Result<bool>,
+        hard_link: &dyn Fn(&str) -> bool,
     ) -> Result<Position> {
         let shares = OnceCell::new();
         let link = |path: &str| {
             if shares.get().is_none() {
-                let agreed =
-                    self.mark_as_shared(&share)?.map_err(Error::io("sync the directory for", SHARED));
+                let agreed = self.mark_as_shared(share)?.map_err(Error::io("sync the directory for", SHARED));
                 let agreed = agreed.inspect_err(|e| self.shared.poison_on(e))?;
                 shares.get_or_init(|| agreed);
             }
@@ -83,9 +71,7 @@ impl<V: Vfs> Engine<V> {
         })
     }
 
-    /// Waits until everything submitted is durable, and returns a consistent view of the store. Its files are pinned until
-    /// the backup or the engine is dropped, or the disk fills up. Writing the backup may fail after that: take a new one.
-    pub fn backup(&self) -> Result<Backup> {
+    pub(crate) fn backup(&self) -> Result<Backup> {
         let backup = self.pin_backup()?;
         if !backup.view.has_holes() {
             return Ok(backup);
@@ -123,7 +109,7 @@ impl<V: Vfs> Engine<V> {
         let of = move |source: &Source| {
             let mut backup = Backup::assemble(source, sealed.iter().copied(), end, &recent, None)?;
             // A full disk releases the pins. Entries may then be missing from the backup only.
-            let has_all = |it: Arc<Segments<V>>| sealed.iter().all(|id| it.catalog().sealed.contains_key(id));
+            let has_all = |it: Arc<Segments>| sealed.iter().all(|id| it.catalog().sealed.contains_key(id));
             if !store.upgrade().is_some_and(has_all) {
                 backup = backup.without_holes()?;
             }
@@ -150,7 +136,7 @@ impl<V: Vfs> Engine<V> {
             }
         }
         let hold = |digest| {
-            SnapshotReader::open_pinned(&segments.vfs, &self.shape.identity, digest, &shared.snapshots)
+            RawSnapshotReader::open_pinned(&segments.vfs, &self.shape.identity, digest, &shared.snapshots)
         };
         let readable = backup.snapshots().filter(|digest| backup.has_manifest(*digest));
         let held = readable.map(hold).collect::<std::result::Result<Vec<_>, _>>()?;
@@ -161,21 +147,14 @@ impl<V: Vfs> Engine<V> {
         Ok(backup)
     }
 
-    /// Reports that a backup is durable in an archive. This [unpins](crate::Options::unarchived_segments) all of its
-    /// segments except the last.
-    pub fn mark_archived(&self, backup: &Bookmark) {
+    pub(crate) fn mark_archived(&self, backup: &Bookmark) {
         let last = SegmentId(backup.segment);
         failpoint!(BackupUnpinsTooMuch, let last = last.next());
         self.shared.segments.catalog().pins.archived(last);
         self.shared.queue.request_maintenance();
     }
 
-    /// Seals the active segment, unless it is empty, and starts a new one. Returns the last sealed position, which covers
-    /// everything submitted before the call. The file keeps its size until it is recycled. Backups do not require this.
-    ///
-    /// # Errors
-    /// [`Error::NoSpace`], with nothing changed, if a new segment would have to come from the reserve.
-    pub fn seal_now(&self) -> Result<Position> {
+    pub(crate) fn seal_now(&self) -> Result<Position> {
         let submitted = self.shared.queue.read(|state| state.frames.submitted);
         self.await_position(submitted)?;
         self.shared.seal()
@@ -193,8 +172,8 @@ impl<V: Vfs> Engine<V> {
 
 /// The backup of a mirror. If it is corrupt, retries read each member by itself. The last combines the intact parts of both,
 /// and only that one carries corruption over.
-fn of_mirror<V: Vfs>(
-    vfs: V,
+fn of_mirror(
+    vfs: DynVfs,
     shape: Shape,
     of: impl Fn(&Source) -> Result<Backup> + Send + Sync + 'static,
 ) -> Result<Backup> {
@@ -203,12 +182,12 @@ fn of_mirror<V: Vfs>(
         backup.has_alternative = true;
         Some(backup)
     };
-    let members = move |vfs: &V, of: &dyn Fn(&Source) -> Result<Backup>| -> Vec<_> {
+    let members = move |vfs: &DynVfs, of: &dyn Fn(&Source) -> Result<Backup>| -> Vec<_> {
         let each = vfs.copies(identity::NAME).into_iter().map(|member| of(&Source::of(&member)));
         // The last frames of a member that lags look destroyed.
         each.filter_map(intact).filter(Backup::has_all_frames).collect()
     };
-    let combined = move |vfs: &V, of: &dyn Fn(&Source) -> Result<Backup>| {
+    let combined = move |vfs: &DynVfs, of: &dyn Fn(&Source) -> Result<Backup>| {
         let members = vfs.copies(identity::NAME);
         // Reads through the mirror may switch between two copies of different lengths.
         let base = members

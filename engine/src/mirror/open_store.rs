@@ -1,43 +1,38 @@
 //! Compares the files of a returning mirror member with the open store, and takes the entries that only that member has.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Weak};
 
-use seawall_format::record::Record;
-use seawall_format::segment::{Header, HeaderFact, file_name, parse_name};
-use seawall_format::timeline::{differ, id_of_segment};
-use seawall_format::types::{Entry, SegmentId};
+use seawall_format::segment::{file_name, parse_name};
+use seawall_format::types::SegmentId;
 
-use super::{Engine, Shared};
-use crate::log::SegmentReader;
-use crate::log::reader::ReadBuffers;
+use super::{OpenStore, Take};
+use crate::engine::{RawEngine, Shared};
 use crate::log::repair::Proof;
 use crate::metadata::identity;
-use crate::mirror::{OpenStore, Take};
-use crate::recovery::remnants::{Remnant, remnants};
+use crate::recovery::remnants::remnants;
 use crate::sync::lock;
 use crate::types::error::{Error, Result};
-use crate::vfs::{Access, Vfs};
+use crate::vfs::Access;
 
 /// An open store, for as long as it is open.
-pub(super) struct StoreForResync<V: Vfs> {
-    shared: Weak<Shared<V>>,
+pub(super) struct StoreForResync {
+    shared: Weak<Shared>,
     features: Arc<AtomicU32>,
     is_replacement: bool,
 }
 
-impl<V: Vfs> StoreForResync<V> {
-    pub(super) fn of(engine: &Engine<V>) -> Self {
+impl StoreForResync {
+    pub(super) fn of(engine: &RawEngine) -> Self {
         Self {
             shared: Arc::downgrade(&engine.shared),
             features: engine.features.clone(),
-            is_replacement: engine.replacement.is_some(),
+            is_replacement: engine.is_replacement(),
         }
     }
 }
 
-impl<V: Vfs> OpenStore for StoreForResync<V> {
+impl OpenStore for StoreForResync {
     fn usable_part(&self, path: &str, bytes: &[u8]) -> Option<Take> {
         let shared = self.shared.upgrade()?;
         let is_current = if let Some(id) = parse_name(path) {
@@ -99,59 +94,5 @@ impl<V: Vfs> OpenStore for StoreForResync<V> {
             )?;
         }
         Ok(shared.corrupt_among(&found)?.is_empty())
-    }
-}
-
-impl<V: Vfs> Shared<V> {
-    /// Whether the stamp in these bytes of a segment is that of an abandoned past.
-    pub(super) fn is_of_other_timeline(&self, id: SegmentId, bytes: &[u8]) -> bool {
-        let shape = &self.segments.shape;
-        let HeaderFact::Ours(header) =
-            Header::decode(&bytes[..bytes.len().min(shape.unit as usize)], id, &shape.identity)
-        else {
-            return false;
-        };
-        let own = self.segments.catalog().lineage.timeline(header.epoch);
-        own.is_some_and(|own| differ(own.id, id_of_segment(bytes, &header)))
-    }
-
-    /// Those of the copies whose entry is live and corrupt on the member in service, by its segment there.
-    pub(super) fn corrupt_among<'a>(
-        &self,
-        copies: &'a [Remnant<'a>],
-    ) -> Result<BTreeMap<SegmentId, Vec<&'a Remnant<'a>>>> {
-        let mut corrupt = BTreeMap::<_, Vec<_>>::new();
-        let mut by_name: Option<SegmentReader<V>> = None;
-        let mut buffers = ReadBuffers::default();
-        for copy in copies {
-            let found = self.segments.catalog().locate(copy.name.group, copy.name.id.index);
-            let Some((reader, location)) = found.filter(|(_, at)| at.name().has_leader_of(&copy.name)) else {
-                continue;
-            };
-            let segment = parse_name(&reader.path).expect("the name of a segment");
-            // Open the file by its name, because a cached handle still reads one that was deleted.
-            by_name.take_if(|last| last.path != reader.path || last.trailer != reader.trailer);
-            let reader = by_name.get_or_insert_with(|| SegmentReader {
-                entries: reader.entries.clone(),
-                ..SegmentReader::new(
-                    self.segments.cache.hold(reader.path.clone()),
-                    reader.salt,
-                    reader.trailer,
-                )
-            });
-            match reader.read_ahead(&location, &mut buffers) {
-                Err(Error::Damaged { .. }) => corrupt.entry(segment).or_default().push(copy),
-                read => drop(read?),
-            }
-        }
-        Ok(corrupt)
-    }
-
-    pub(super) fn decode(&self, copy: &Remnant<'_>) -> Option<Entry> {
-        let data = self
-            .compressor
-            .codec()
-            .map_or(Some(copy.stored.into()), |codec| codec.decode(copy.stored.into()))?;
-        Record { name: copy.name, data }.entry()
     }
 }

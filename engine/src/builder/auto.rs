@@ -8,8 +8,9 @@ use std::path::Path;
 use seawall_format::segment::{is_spare, parse_name};
 use seawall_format::types::SegmentId;
 
-use super::{Builder, Engine, Guard};
-use crate::backup::directory::{check_unused, clear};
+use super::{Builder, Guard};
+use crate::engine::RawEngine;
+use crate::engine::directory::{check_unused, clear};
 use crate::engine::guard::GuardHold;
 use crate::engine::staging::Staging;
 use crate::metadata::{audit_log, highwater, identity};
@@ -18,56 +19,48 @@ use crate::snapshot;
 use crate::types::error::{Error, Result};
 use crate::types::options::CreateOptions;
 use crate::types::report::RecoveryReport;
-use crate::vfs::os::OsVfs;
-use crate::vfs::{Access, Vfs};
+use crate::vfs::{Access, DynVfs};
 
-type Opened<V> = (Engine<V>, RecoveryReport);
+const LOG_TARGET: &str = "seawall::engine::builder::auto";
+
+type Opened = (RawEngine, RecoveryReport);
 
 impl Builder {
-    /// Opens a node's store, and creates it first if the directory is missing or empty. Use it at every start of a node whose
-    /// groups all run under an adapter's supervisor, and give those the members as seeds, this node included.
-    ///
-    /// A new store cannot vote. Its groups catch up if the cluster exists, and begin one only if **all** seeds answer that they are
-    /// empty. An old copy opens too, and catches up. `options.replacement` is ignored.
-    ///
-    /// # Errors
-    /// [`Error::WrongIdentity`] for the store of another node or cluster, and as [`Builder::create`] and [`Builder::open`].
-    pub fn open_auto(&self, dir: impl AsRef<Path>, options: &CreateOptions) -> Result<Opened<OsVfs>> {
-        let dir = dir.as_ref();
+    pub(crate) fn open_auto_at(&self, dir: &Path, options: &CreateOptions) -> Result<Opened> {
         if Staging::is_source(dir) {
             // No supervisor will run on it, and the copy would not inherit the guard file's objection.
             return self
                 .clone()
                 .adjust_options(|it| it.expect = Some((options.cluster, options.node)))
-                .open(dir);
+                .open_at(dir);
         }
         let this = Self { supervised: false, ..self.with_guard_for(dir) };
         if self.supervised && this.guard_file.is_none() {
             tracing::warn!(
+                target: LOG_TARGET,
                 "no guard file can be written next to the store, so only its peers can notice an old or missing one"
             );
         }
-        let create = |builder: &Self, options: &CreateOptions| builder.create(dir, options).map(drop);
-        let is_unused = |dir: &Path| !dir.exists() || check_unused(&OsVfs::at(dir)).is_ok();
+        let create = |builder: &Self, options: &CreateOptions| builder.create_at(dir, options).map(drop);
+        let is_unused = |dir: &Path| !dir.exists() || check_unused(&DynVfs::at(dir)).is_ok();
         if this.options.mirror.as_ref().is_some_and(|mirror| is_unused(dir) && is_unused(&mirror.dir)) {
             create(&this.without_guard_if(true), &CreateOptions { replacement: true, ..options.clone() })?;
         }
-        this.start(&OsVfs::at(dir), options, create, |builder| builder.open(dir))
+        this.start(&DynVfs::at(dir), options, create, |builder| builder.open_at(dir))
     }
 
-    /// Like [`Builder::open_auto`], on any file system.
-    pub fn open_auto_in<V: Vfs>(&self, vfs: V, options: &CreateOptions) -> Result<Opened<V>> {
-        let create = |builder: &Self, options: &CreateOptions| builder.create_in(&vfs, options).map(drop);
-        self.start(&vfs, options, create, |builder| builder.open_in(vfs.clone()))
+    pub(crate) fn open_auto_raw(&self, vfs: DynVfs, options: &CreateOptions) -> Result<Opened> {
+        let create = |builder: &Self, options: &CreateOptions| builder.create_raw(&vfs, options).map(drop);
+        self.start(&vfs, options, create, |builder| builder.open_raw(vfs.clone()))
     }
 
-    fn start<V: Vfs>(
+    fn start(
         &self,
-        vfs: &V,
+        vfs: &DynVfs,
         options: &CreateOptions,
         create: impl Fn(&Self, &CreateOptions) -> Result<()>,
-        open: impl Fn(&Self) -> Result<Opened<V>>,
-    ) -> Result<Opened<V>> {
+        open: impl Fn(&Self) -> Result<Opened>,
+    ) -> Result<Opened> {
         let guard = self.guard().inspect_err(warn_of_guard).ok().flatten();
         let is_readable = guard.as_ref().is_some_and(|guard| !guard.records.is_empty());
         let guarded = Self { only_checks_guard: true, ..self.without_guard_if(!is_readable) }
@@ -95,7 +88,7 @@ impl Builder {
     }
 }
 
-impl<V: Vfs> Engine<V> {
+impl RawEngine {
     fn hold_guard(&mut self, mut guard: Guard, is_refused: bool) {
         let other_store = guard.records.of_other_store(&self.identity());
         let objects = is_refused || other_store.is_some();
@@ -108,11 +101,11 @@ impl<V: Vfs> Engine<V> {
 }
 
 fn warn_of_guard(error: &Error) {
-    tracing::warn!(%error, "doing without the guard file");
+    tracing::warn!(target: LOG_TARGET, %error, "doing without the guard file");
 }
 
 /// Removes what an interrupted creation has left. An unfinished restore or founding has opened its store, and is kept.
-fn clear_if_never_opened<V: Vfs>(vfs: &V) {
+fn clear_if_never_opened(vfs: &DynVfs) {
     let Ok(file) = vfs.open(identity::NEW_NAME, Access::ReadWrite) else { return };
     let is_from_creation = |name: &String| {
         [identity::NEW_NAME, highwater::NAME, audit_log::NAME, LOST_AND_FOUND].contains(&name.as_str())
@@ -120,9 +113,7 @@ fn clear_if_never_opened<V: Vfs>(vfs: &V) {
             || parse_name(name) == Some(SegmentId(1))
             || (name == snapshot::DIR && vfs.list(name).is_ok_and(|files| files.is_empty()))
     };
-    if identity::lock_new::<V>(&file).is_ok()
-        && vfs.list("").is_ok_and(|all| all.iter().all(is_from_creation))
-    {
+    if identity::lock_new(&file).is_ok() && vfs.list("").is_ok_and(|all| all.iter().all(is_from_creation)) {
         clear(vfs);
     }
 }

@@ -9,10 +9,10 @@ use crate::metadata::identity::{self, NAME, NEW_NAME};
 use crate::recovery::facts::LOST_AND_FOUND;
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::types::error::{Error, Result};
-use crate::vfs::{Access, File, Vfs};
+use crate::vfs::{Access, DynFile, DynVfs, File};
 
 /// Checks that a directory is empty, or holds only what [`clear`] leaves. Returns whether it has the new identity file.
-pub(crate) fn check_unused<V: Vfs>(vfs: &V) -> Result<bool> {
+pub(crate) fn check_unused(vfs: &DynVfs) -> Result<bool> {
     let mut names = vfs.list("").map_err(Error::io("list", "the directory"))?;
     names.retain(|name| name != LOST_AND_FOUND);
     let Some(first) = names.first() else { return Ok(false) };
@@ -26,7 +26,7 @@ pub(crate) fn check_unused<V: Vfs>(vfs: &V) -> Result<bool> {
 }
 
 /// Returns the new identity file, empty and locked.
-pub(crate) fn claim<V: Vfs>(vfs: &V, doing: &'static str) -> Result<V::File> {
+pub(crate) fn claim(vfs: &DynVfs, doing: &'static str) -> Result<DynFile> {
     vfs.create_root().map_err(Error::io("create", "the directory"))?;
     let file =
         match if check_unused(vfs)? { vfs.open(NEW_NAME, Access::ReadWrite) } else { vfs.create(NEW_NAME) } {
@@ -35,7 +35,7 @@ pub(crate) fn claim<V: Vfs>(vfs: &V, doing: &'static str) -> Result<V::File> {
             }
             file => file.map_err(Error::space(doing, NEW_NAME))?,
         };
-    identity::lock_new::<V>(&file)?;
+    identity::lock_new(&file)?;
     // Another process may have had the lock in between.
     check_unused(vfs)?;
     if !file.is_empty().map_err(Error::io("stat", NEW_NAME))? {
@@ -45,7 +45,7 @@ pub(crate) fn claim<V: Vfs>(vfs: &V, doing: &'static str) -> Result<V::File> {
 }
 
 /// Creates the snapshot directory, unless a failed attempt has.
-pub(crate) fn add_snapshot_dir<V: Vfs>(vfs: &V, doing: &'static str) -> Result<()> {
+pub(crate) fn add_snapshot_dir(vfs: &DynVfs, doing: &'static str) -> Result<()> {
     match vfs.create_dir(SNAPSHOTS) {
         Err(e) if e.kind() == ErrorKind::AlreadyExists => Ok(()),
         created => created.map_err(Error::space(doing, SNAPSHOTS)),
@@ -53,7 +53,7 @@ pub(crate) fn add_snapshot_dir<V: Vfs>(vfs: &V, doing: &'static str) -> Result<(
 }
 
 /// Frees the space of an unfinished directory, but keeps the file that marks it as unfinished.
-pub(crate) fn clear<V: Vfs>(vfs: &V) {
+pub(crate) fn clear(vfs: &DynVfs) {
     let Ok(names) = vfs.list("") else { return };
     let inner = vfs.list(SNAPSHOTS).unwrap_or_default().into_iter().map(|name| format!("{SNAPSHOTS}/{name}"));
     for path in
