@@ -317,7 +317,7 @@ fn module_data(file: &File) -> Option<(Image, Vec<u64>)> {
     for relocation in relocations.chunks_exact(24) {
         let index = word(relocation, 0)?.wrapping_sub(section.address()) / 8;
         let is_relative = matches!(
-            u32::try_from(word(relocation, 8)?),
+            u32::try_from(word(relocation, 8)?).map(object::elf::RelocationType),
             Ok(object::elf::R_X86_64_RELATIVE | object::elf::R_AARCH64_RELATIVE)
         );
         if let Some(pointer) = words.get_mut(usize::try_from(index).ok()?).filter(|_| is_relative) {
