@@ -177,8 +177,7 @@ impl Segments {
         }
         for run in runs {
             let bytes = run[0].bytes().start..run[run.len() - 1].bytes().end;
-            let kept =
-                reader.file().and_then(|file| quarantine::keep(&self.vfs, &reader.path, &*file, bytes));
+            let kept = reader.file().and_then(|file| quarantine::keep(&self.vfs, &reader.path, &file, bytes));
             if kept.is_err() && !self.catalog().sealed.contains_key(&segment) {
                 return Ok(false);
             }

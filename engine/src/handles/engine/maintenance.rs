@@ -25,7 +25,7 @@ impl<V: Vfs> Engine<V> {
     /// the caller holds a flush that removes entries.
     ///
     /// # Errors
-    /// [`Error::NoSpace`](crate::Error::NoSpace) changes nothing. A failed write or fsync poisons the handle. An unreadable segment, or a disk
+    /// [`Error::NoSpace`] changes nothing. A failed write or fsync poisons the handle. An unreadable segment, or a disk
     /// that is known to be too full, is reported in [`MergeStatus::held`] instead.
     pub fn merge(&self, policy: &MergePolicy) -> Result<MergeStatus> {
         self.raw.merge(policy)

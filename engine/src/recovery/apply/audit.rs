@@ -133,7 +133,7 @@ pub(super) fn audit_and_quarantine(
         };
         if let Some(old) = segment.filter(|_| !bytes.is_empty()) {
             let file = look.file(old.at)?;
-            keep_copy(vfs, &repair.file, &*file, bytes.clone(), report)?;
+            keep_copy(vfs, &repair.file, &file, bytes.clone(), report)?;
         }
         audit_log.note(Event::new(Act::Mended, format!("{}: {}", repair.file, repair.what), bytes))?;
     }

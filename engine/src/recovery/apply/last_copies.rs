@@ -33,7 +33,7 @@ pub(super) fn keep_unused_segments(look: &StoreScan, verdict: &mut Verdict, shap
         let mut window = Window::up_to(&*file, fact.most(shape)).map_err(Error::io("read", &path))?;
         let bytes = window.get(0, usize::MAX).map_err(Error::io("read", &path))?;
         if remnants(bytes, fact.id, shape, fact.checksums).iter().any(|copy| is_needed(&copy.name)) {
-            verdict.report.quarantined.push(quarantine::keep(&look.cache.vfs, &path, &*file, 0..fact.len)?);
+            verdict.report.quarantined.push(quarantine::keep(&look.cache.vfs, &path, &file, 0..fact.len)?);
         }
     }
     Ok(())

@@ -80,9 +80,9 @@ pub(crate) fn add_placeholders(look: &StoreScan, plan: Plan, shape: &Shape) -> R
             bytes.end = facts.segments[at].len;
             let file = look.file(at)?;
             if retains_entries || needed_elsewhere.contains(&id) || facts.segments[at].footer.is_some() {
-                verdict.report.quarantined.push(quarantine::keep(vfs, &path, &*file, bytes.clone())?);
+                verdict.report.quarantined.push(quarantine::keep(vfs, &path, &file, bytes.clone())?);
             } else {
-                keep_copy(vfs, &path, &*file, bytes.clone(), &mut verdict.report)?;
+                keep_copy(vfs, &path, &file, bytes.clone(), &mut verdict.report)?;
             }
         }
         audit_log.note(Event::new(Act::Mended, format!("{path}: {WHAT}"), bytes))?;
