@@ -14,7 +14,7 @@ use crate::types::error::Result;
 use crate::types::mirror::Side;
 use crate::types::options::{MergePolicy, RESERVED_SEGMENTS};
 use crate::types::report::RecoveryReport;
-use crate::vfs::{Access, DynVfs, Mirrored, Vfs, os};
+use crate::vfs::{Access, DynVfs, Vfs, os};
 
 /// The name of a simulated guard file in its directory.
 pub const GUARD_FILE: &str = "GUARD";
@@ -57,12 +57,12 @@ pub fn open<V: Vfs>(builder: &Builder, guard_dir: Option<V>, vfs: V) -> Result<(
     builder.open_guarded(guard_in(guard_dir)?, DynVfs::new(vfs)).map(Engine::with_report)
 }
 
-/// Like [`Builder::open_mirrored_in`], with a guard file in `guard_dir`.
+/// Like [`Builder::open_mirrored_in`], with a guard file in `guard_dir`. The handle has the same type as that of [`open`].
 pub fn open_mirrored<V: Vfs>(
     builder: &Builder,
     guard_dir: Option<V>,
     members: impl Fn(Side) -> V + Send + Sync + 'static,
-) -> Result<(Engine<Mirrored<V>>, RecoveryReport)> {
+) -> Result<(Engine<V>, RecoveryReport)> {
     builder.open_mirror_guarded(guard_in(guard_dir)?, erase_places(members)).map(Engine::with_report)
 }
 

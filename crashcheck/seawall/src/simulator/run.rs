@@ -3,13 +3,11 @@
 use std::time::Duration;
 
 use crashcheck_core::subject::Violation;
-use seawall::vfs::Mirrored;
 
 use super::coverage::Coverage;
 use super::known::class_of;
 use super::life::Life;
-use super::machine::Volume;
-use super::world::{Layout, World};
+use super::world::World;
 use crate::inject;
 use crate::oracle::{Check, Finding};
 use crate::panics::{quiet_result, within};
@@ -58,11 +56,7 @@ pub fn narrate(life: &Life) -> Lived {
 /// Like [`run`], but on this thread, and so without a time limit.
 #[must_use]
 pub fn run_here(life: &Life) -> Lived {
-    if life.config.mirror().is_some() {
-        live::<Mirrored<Volume>>(life, false)
-    } else {
-        live::<Volume>(life, false)
-    }
+    live(life, false)
 }
 
 /// Runs a life on this thread. Returns the number of states that its probes checked, or its failure and how to replay it.
@@ -85,13 +79,12 @@ impl From<Finding> for Violation {
 fn watched(life: &Life, is_narrated: bool) -> Lived {
     let life = life.clone();
     let bug = inject::current();
-    let live = if life.config.mirror().is_some() { live::<Mirrored<Volume>> } else { live::<Volume> };
     within(HANG, move || inject::with(bug, || live(&life, is_narrated)))
         .unwrap_or_else(|text| Lived { finding: Some(Check::Panic.found(text)), ..Lived::default() })
 }
 
-fn live<L: Layout>(life: &Life, is_narrated: bool) -> Lived {
-    let mut world = World::<L>::new(&life.config, is_narrated);
+fn live(life: &Life, is_narrated: bool) -> Lived {
+    let mut world = World::new(&life.config, is_narrated);
     let finding = quiet_result(|| world.live(&life.steps).err()).unwrap_or_else(|panic| {
         // The engine may still hold its locks, so dropping it could panic again.
         std::mem::forget(world.engine.take());

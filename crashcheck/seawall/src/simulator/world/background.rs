@@ -3,13 +3,14 @@
 use seawall::internals::simulation;
 use seawall::{Engine, MergePolicy};
 
-use super::{Flow, Layout, World};
+use super::{Flow, World};
+use crate::simulator::machine::Volume;
 use crate::simulator::step::Job;
 
 /// A step of the mirror's thread copies one file, and a small store has about three times this many.
 const MIRROR_STEPS: usize = 4;
 
-pub(super) fn run_job<L: Layout>(engine: &Engine<L>, job: Job) -> seawall::Result<()> {
+pub(super) fn run_job(engine: &Engine<Volume>, job: Job) -> seawall::Result<()> {
     match job {
         Job::Maintenance => simulation::run_maintenance(engine),
         // The default policy tolerates more garbage than a life writes.
@@ -22,7 +23,7 @@ pub(super) fn run_job<L: Layout>(engine: &Engine<L>, job: Job) -> seawall::Resul
     }
 }
 
-impl<L: Layout> World<L> {
+impl World {
     pub(super) fn run_job(&mut self, job: Job) -> Flow {
         let may_fail = job == Job::Guard && self.ledger.is_guard_damaged;
         self.attempt("the background job", |engine| {

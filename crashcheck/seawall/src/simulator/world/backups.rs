@@ -5,7 +5,7 @@ use seawall::internals::simulation;
 use seawall::{Driver, Engine, Error, Options, Store};
 use seawall_format::segment::parse_name;
 
-use super::{Flow, Layout, Stop, World};
+use super::{Flow, Stop, World};
 use crate::oracle::{Check, Damage, Excuse, Fact, Finding, Ledger, State, StoreRecord, properties};
 use crate::simulator::machine::Volume;
 
@@ -15,7 +15,7 @@ pub(super) struct Checkpoint {
     pub store: StoreRecord,
 }
 
-impl<L: Layout> World<L> {
+impl World {
     pub(super) fn take_checkpoint(&mut self, linked: bool) -> Flow {
         let engine = self.engine();
         let own = self.machine.volume(&self.dirs[0]).0;

@@ -3,11 +3,11 @@
 use crashcheck_core::image::{Content, Image, PAGE, bytes_of};
 use seawall::Side;
 
-use super::{Layout, World};
+use super::World;
 use crate::oracle::{Census, Finding, properties};
 use crate::simulator::step::FileKind;
 
-impl<L: Layout> World<L> {
+impl World {
     /// The copies that the engine can use.
     pub(super) fn census(&mut self) -> Census {
         self.census_with_cache(self.machine.disk.image())

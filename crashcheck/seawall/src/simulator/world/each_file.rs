@@ -2,7 +2,7 @@
 //!
 //! A state that took many steps to reach then meets several faults, and the life goes on without any of them.
 
-use super::{Flow, Layout, World};
+use super::{Flow, World};
 use crate::simulator::step::{FileKind, Step};
 
 /// The files that are tried, by kind and rank.
@@ -15,7 +15,7 @@ const FILES: [(FileKind, u8); 6] = [
     (FileKind::Snapshot, 0),
 ];
 
-impl<L: Layout> World<L> {
+impl World {
     pub(super) fn on_each_file(&mut self, mut fault: Step) -> Flow {
         note!(self, "this hits each of several files, on copies of the machine");
         for target in FILES {

@@ -3,7 +3,7 @@
 use seawall::internals::read_evidence;
 use seawall::{Act, Event, Side, Store};
 
-use super::{Flow, Layout, Stop, World, completed};
+use super::{Flow, Stop, World, completed};
 use crate::list;
 use crate::oracle::{Check, Fact, Finding, properties};
 use crate::simulator::config::Setting;
@@ -13,7 +13,7 @@ use crate::simulator::step::{FileKind, Step};
 /// One remedy can uncover the need for another, as a restart does for a missing file.
 const ROUNDS: usize = 6;
 
-impl<L: Layout> World<L> {
+impl World {
     pub(super) fn recover(&mut self) -> Result<(), Finding> {
         if let Some(story) = &mut self.story {
             story.push("Then the faults stop.".into());

@@ -5,7 +5,7 @@ use std::ops::Range;
 use crashcheck_core::image::{Content, PAGE};
 use seawall::Side;
 
-use super::{Layout, World};
+use super::World;
 use crate::oracle::{BAD_SECTOR, Damage, StoreRecord};
 use crate::random::Random;
 use crate::simulator::step::{FileKind, Harm, Place, Spot};
@@ -55,7 +55,7 @@ fn read(content: &Content, bytes: Range<u64>) -> Vec<u8> {
     buffer
 }
 
-impl<L: Layout> World<L> {
+impl World {
     pub(super) fn dir_at(&self, place: Place) -> Option<String> {
         match place {
             Place::First => Some(self.dir(Side::First).to_owned()),

@@ -4,12 +4,12 @@ use seawall::{Lost, Salvage};
 use seawall_format::segment::{file_name, parse_name};
 use seawall_format::types::SegmentId;
 
-use super::{Flow, Layout, World, completed};
+use super::{Flow, World, completed};
 use crate::oracle::{Check, Damage, Finding, properties};
 use crate::simulator::hook::lose_power;
 use crate::simulator::step::Comeback;
 
-impl<L: Layout> World<L> {
+impl World {
     pub(super) fn mislay(&mut self, mask: u8, comeback: Comeback, is_disk_full: bool) -> Flow {
         // Only a running store is known to have no unfinished segment after its newest.
         if self.dirs.len() == 2 || self.is_damaged() || self.calls_fail() || self.engine.is_none() {

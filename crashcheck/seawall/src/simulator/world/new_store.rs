@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use crashcheck_core::image::Content;
 use seawall::{CreateOptions, Engine, Error, Index, Position, Salvage, Store};
 
-use super::{Flow, Layout, Stop, World};
+use super::{Flow, Stop, World};
 use crate::observe::observe;
 use crate::oracle::{Census, Check, Damage, Excuse, Fact, Finding, Ledger, State, StoreRecord, properties};
 use crate::simulator::config::Setting;
@@ -13,7 +13,7 @@ use crate::simulator::hook::lose_power;
 use crate::simulator::machine::Volume;
 use crate::simulator::step::Place;
 
-impl<L: Layout> World<L> {
+impl World {
     pub(super) fn set_up(&mut self) -> Result<(), Finding> {
         self.guard_dir = self.config.has(Setting::Guard).then(|| self.machine.new_directory("guard"));
         let Some(released) = self.config.released_store() else { return self.create_store(false) };

@@ -10,27 +10,28 @@ use seawall_testkit::operations::write_batch;
 
 use super::background::run_job;
 use super::work::describe;
-use super::{Flow, Layout, Stop, World, completed};
+use super::{Flow, Stop, World, completed};
 use crate::oracle::{Act, Check};
 use crate::random::Random;
+use crate::simulator::machine::Volume;
 use crate::simulator::step::{Job, Size, Step};
 
 const MAX_STEPS: u8 = 32;
 
 /// What the application holds while it does not wait. Frames are numbered for the story.
-struct Pipeline<L: Layout> {
+struct Pipeline {
     random: Random,
     steps: VecDeque<Step>,
     /// What is left of the current step.
     planned: VecDeque<Vec<Act>>,
     /// One for each of the ledger's pending versions.
-    tickets: VecDeque<Ticket<L>>,
+    tickets: VecDeque<Ticket<Volume>>,
     frames: u32,
-    written: Vec<(u32, Flush<L>)>,
-    synced: Vec<(u32, Synced<L>)>,
+    written: Vec<(u32, Flush<Volume>)>,
+    synced: Vec<(u32, Synced<Volume>)>,
 }
 
-impl<L: Layout> Pipeline<L> {
+impl Pipeline {
     fn has_work(&self) -> bool {
         !self.steps.is_empty() || !self.planned.is_empty()
     }
@@ -55,7 +56,7 @@ fn draw_work(random: &mut Random) -> Vec<Step> {
     }
 }
 
-impl<L: Layout> World<L> {
+impl World {
     pub(super) fn pipeline(&mut self, steps: u8, seed: u8, close: bool) -> Flow {
         if self.ledger.live().groups.is_empty() {
             self.work(Step::CreateGroup)?;
@@ -86,7 +87,7 @@ impl<L: Layout> World<L> {
     }
 
     /// Draws one event. An error in a flush poisons the engine, which the tickets and the end of the step report.
-    fn advance(&mut self, pipeline: &mut Pipeline<L>) -> Flow {
+    fn advance(&mut self, pipeline: &mut Pipeline) -> Flow {
         let engine = self.engine();
         match pipeline.random.below(13) {
             0..4 if pipeline.has_work() => self.submit_next(pipeline)?,
@@ -125,7 +126,7 @@ impl<L: Layout> World<L> {
         Ok(())
     }
 
-    fn submit_next(&mut self, pipeline: &mut Pipeline<L>) -> Flow {
+    fn submit_next(&mut self, pipeline: &mut Pipeline) -> Flow {
         let engine = self.engine();
         if pipeline.planned.is_empty()
             && let Some(step) = pipeline.steps.pop_front()
@@ -155,7 +156,7 @@ impl<L: Layout> World<L> {
     }
 
     /// Enters the outcomes that the tickets report into the ledger. Returns whether a batch became durable.
-    fn collect_outcomes(&mut self, pipeline: &mut Pipeline<L>) -> Flow<bool> {
+    fn collect_outcomes(&mut self, pipeline: &mut Pipeline) -> Flow<bool> {
         let tickets = &mut pipeline.tickets;
         let before = self.ledger.store.acked;
         while let Some(ticket) = tickets.front().filter(|it| it.outcome() == Some(Outcome::Durable)) {

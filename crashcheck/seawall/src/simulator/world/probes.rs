@@ -1,6 +1,6 @@
 //! Runs [probes](Probe). They accept no excuse: each injects only faults that must cost nothing.
 
-use super::{Layout, World};
+use super::World;
 use crate::oracle::{Check, Finding};
 use crate::simulator::config::Setting;
 use crate::simulator::step::Step;
@@ -15,7 +15,7 @@ mod transfer;
 pub use backup::Span;
 use fork::Origin;
 
-impl<L: Layout> World<L> {
+impl World {
     /// Runs the step with this number if it is a probe.
     pub(super) fn probe(&mut self, steps: &[Step], number: usize) -> Result<(), Finding> {
         let Step::Probe(probe) = steps[number] else { return Ok(()) };

@@ -3,13 +3,13 @@
 use seawall::{Engine, Entry, Error, GroupId, Lost, SideFault, SnapshotOwner};
 use seawall_testkit::observe::View;
 
-use super::{Flow, Layout, Stop, World, completed};
+use super::{Flow, Stop, World, completed};
 use crate::oracle::{Check, Damage, Directory, Fact, Group, Snapshot, What, properties};
 use crate::simulator::application::{acts, elected_by};
 use crate::simulator::config::Setting;
 use crate::simulator::step::Size;
 
-impl<L: Layout> World<L> {
+impl World {
     pub(super) fn scrub(&mut self) -> Flow {
         let lost = self.attempt("the scrub", |engine| engine.scrub(u64::MAX))?.lost;
         Check::FalseAlarm

@@ -5,7 +5,7 @@ use seawall::backup::{Backup, Purpose};
 use seawall::internals::simulation;
 use seawall::{Engine, Salvage, Side};
 
-use super::{Flow, Layout, Stop, World};
+use super::{Flow, Stop, World};
 use crate::oracle::{Check, Damage, Directory, StoreRecord};
 use crate::simulator::step::{Command, FileKind, Place};
 
@@ -19,7 +19,7 @@ pub(super) struct SavedCopy {
     step: u64,
 }
 
-impl<L: Layout> World<L> {
+impl World {
     pub(super) fn save_copy(&mut self) {
         let members = Side::BOTH.map(|side| self.machine.read(self.dir(side)));
         self.copies.truncate(MAX_COPIES - 1);

@@ -5,7 +5,7 @@ use seawall_testkit::fixtures::receive;
 use seawall_testkit::operations::{write_batch, write_snapshot};
 
 use super::background::run_job;
-use super::{Flow, Layout, Stop, World};
+use super::{Flow, Stop, World};
 use crate::list;
 use crate::oracle::{Act, Check, Excuse, Fact, What, properties};
 use crate::simulator::application::{acts, invalid_batches};
@@ -14,7 +14,7 @@ use crate::simulator::step::{Job, Size, Step};
 
 const MAX_BURST: u8 = 32;
 
-impl<L: Layout> World<L> {
+impl World {
     pub(super) fn work(&mut self, step: Step) -> Flow {
         for batch in self.application.plan(self.ledger.live(), step) {
             let group = batch[0].group;
@@ -75,7 +75,7 @@ impl<L: Layout> World<L> {
     pub(super) fn submit(
         &mut self,
         batches: &[Vec<Act>],
-        call: impl FnOnce(&Engine<L>) -> seawall::Result<()>,
+        call: impl FnOnce(&Engine<Volume>) -> seawall::Result<()>,
     ) -> Flow {
         note!(self, "{}", describe(&batches.concat()));
         for batch in batches {
@@ -166,7 +166,7 @@ impl<L: Layout> World<L> {
 }
 
 /// Writes a batch. The job runs between the write and the fsync.
-fn write_durably<L: Layout>(engine: &Engine<L>, batch: &[Act], overlap: Option<Job>) -> seawall::Result<()> {
+fn write_durably(engine: &Engine<Volume>, batch: &[Act], overlap: Option<Job>) -> seawall::Result<()> {
     let ticket = engine.write(write_batch(batch))?;
     if let Some(job) = overlap {
         let flush = engine.begin_flush()?;

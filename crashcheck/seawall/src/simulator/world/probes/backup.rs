@@ -5,7 +5,6 @@ use seawall::Side;
 use seawall::backup::Backup;
 
 use super::fork::{Fork, Origin};
-use crate::simulator::machine::Volume;
 use crate::simulator::step::probe::BackupProbe;
 use crate::violation::{Judged, must};
 
@@ -33,7 +32,7 @@ pub(super) fn run(origin: &Origin<'_>, probe: BackupProbe) -> Judged<u64> {
     }
 }
 
-impl Fork<Volume> {
+impl Fork {
     fn backup(&self) -> Judged<Backup> {
         must("backup", self.engine().backup())
     }

@@ -4,7 +4,6 @@
 //! then stays on one disk across restarts, which lets a probe record that disk and install its own faults.
 
 use std::collections::VecDeque;
-use std::marker::PhantomData;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
@@ -18,7 +17,8 @@ use crate::simulator::config::{Config, Setting};
 use crate::simulator::dir::Dir;
 use crate::simulator::machine::Volume;
 use crate::simulator::step::Step;
-use crate::simulator::world::{Flow, Layout, World, completed};
+use crate::simulator::world::start::open_store;
+use crate::simulator::world::{Flow, World, completed};
 use crate::violation::{Judged, false_alarm, must};
 
 /// The most steps that a fork takes from after its probe.
@@ -40,7 +40,7 @@ impl Origin<'_> {
     }
 
     /// Returns a fork whose node may be stopped.
-    pub(super) fn replay<L: Layout>(&self) -> Judged<Fork<L>> {
+    pub(super) fn replay(&self) -> Judged<Fork> {
         let mut world = World::new(&self.config, false);
         world.set_up()?;
         for step in self.past {
@@ -53,13 +53,13 @@ impl Origin<'_> {
     }
 
     /// Returns a fork whose node is running.
-    pub(super) fn fork<L: Layout>(&self) -> Judged<Fork<L>> {
+    pub(super) fn fork(&self) -> Judged<Fork> {
         let mut fork = self.replay()?;
         fork.start().map(|()| fork)
     }
 
     /// Returns a running node with the same configuration and another, empty store.
-    pub(super) fn stranger<L: Layout>(&self, cluster: u64, node: u64) -> Judged<Fork<L>> {
+    pub(super) fn stranger(&self, cluster: u64, node: u64) -> Judged<Fork> {
         let mut world = World::new(&self.config, false);
         let dir = world.machine.new_directory("store");
         let options = CreateOptions { seed: Some([7; 16]), ..self.config.create_options(cluster, node) };
@@ -77,8 +77,8 @@ impl Origin<'_> {
 }
 
 /// A copy of a life, which runs the work and the restarts after the probe one operation at a time.
-pub(super) struct Fork<L: Layout> {
-    pub world: World<L>,
+pub(super) struct Fork {
+    pub world: World,
     pub steps: VecDeque<Step>,
     /// What is left of the current step.
     batches: VecDeque<Vec<Act>>,
@@ -87,8 +87,8 @@ pub(super) struct Fork<L: Layout> {
     pub positions: Vec<Position>,
 }
 
-impl<L: Layout> Fork<L> {
-    fn of(world: World<L>, future: &[Step]) -> Self {
+impl Fork {
+    fn of(world: World, future: &[Step]) -> Self {
         let steps = future.iter().copied().take(MAX_FUTURE).collect();
         Self { world, steps, batches: VecDeque::new(), states: Vec::new(), positions: Vec::new() }
     }
@@ -101,11 +101,11 @@ impl<L: Layout> Fork<L> {
         Ok(())
     }
 
-    pub(super) fn engine(&self) -> &Engine<L> {
+    pub(super) fn engine(&self) -> &Engine<Volume> {
         self.world.engine.as_ref().expect("the node is running")
     }
 
-    pub(super) fn take_engine(&mut self) -> Engine<L> {
+    pub(super) fn take_engine(&mut self) -> Engine<Volume> {
         self.world.engine.take().and_then(Arc::into_inner).expect("only the world holds the engine")
     }
 
@@ -118,17 +118,16 @@ impl<L: Layout> Fork<L> {
         self.world.ledger.acked()
     }
 
-    pub(super) fn paths(&self) -> Paths<L> {
+    pub(super) fn paths(&self) -> Paths {
         Paths {
             config: self.world.config.clone(),
             dirs: Side::BOTH.map(|side| self.world.dir(side).to_owned()),
             entropy: Arc::new(AtomicU64::new(1 << 32)),
-            layout: PhantomData,
         }
     }
 
     /// Runs something of the world that must complete.
-    pub(super) fn strictly(&mut self, step: impl FnOnce(&mut World<L>) -> Flow) -> Judged {
+    pub(super) fn strictly(&mut self, step: impl FnOnce(&mut World) -> Flow) -> Judged {
         completed(step(&mut self.world))?
             .ok_or_else(|| false_alarm(format!("a step is interrupted: {}", self.world.last_error)))
     }
@@ -203,14 +202,13 @@ impl<L: Layout> Fork<L> {
 }
 
 /// Finds and opens a fork's store on any copy of its disk.
-pub(super) struct Paths<L> {
+pub(super) struct Paths {
     pub config: Config,
     pub dirs: [String; 2],
     entropy: Arc<AtomicU64>,
-    layout: PhantomData<fn() -> L>,
 }
 
-impl<L: Layout> Paths<L> {
+impl Paths {
     pub(super) fn at(&self, side: Side, path: &str) -> String {
         format!("{}/{path}", self.dirs[side])
     }
@@ -223,13 +221,13 @@ impl<L: Layout> Paths<L> {
         &self,
         disk: &Disk,
         go_on_with: Option<Side>,
-    ) -> seawall::Result<(Engine<L>, RecoveryReport)> {
+    ) -> seawall::Result<(Engine<Volume>, RecoveryReport)> {
         let members = Side::BOTH.map(|side| self.volume(disk, side));
-        L::open_store(&self.config.builder(go_on_with), None, Box::new(move |side| members[side].clone()))
+        open_store(&self.config, go_on_with, None, Box::new(move |side| members[side].clone()))
     }
 
     /// Opens a store that must recover without an alarm.
-    pub(super) fn recover(&self, disk: &Disk) -> Judged<Engine<L>> {
+    pub(super) fn recover(&self, disk: &Disk) -> Judged<Engine<Volume>> {
         let (engine, report) = must("open", self.open(disk, None))?;
         must("open", if report.is_alarm() { Err(report) } else { Ok(engine) })
     }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use crashcheck_core::disk::{Call, Disk};
 use crashcheck_core::image::{Image, PAGE};
-use seawall::vfs::Mirrored;
 use seawall::{Engine, Side, Store};
 
 use super::fork::{Fork, Origin, Paths};
@@ -20,8 +19,6 @@ use crate::violation::{Judged, ensure, holds, must, silent};
 mod crashes;
 mod members;
 mod resync;
-
-type Pair = Mirrored<Volume>;
 
 /// Returns the number of states checked.
 pub(super) fn run(origin: &Origin<'_>, probe: MirrorProbe) -> Judged<u64> {
@@ -44,7 +41,7 @@ pub(super) fn run(origin: &Origin<'_>, probe: MirrorProbe) -> Judged<u64> {
 }
 
 /// Returns a fork whose members are in sync, and whose future has a write but no restart.
-fn paired(origin: &Origin<'_>) -> Judged<Fork<Pair>> {
+fn paired(origin: &Origin<'_>) -> Judged<Fork> {
     let mut fork = origin.fork()?;
     if side_out(fork.engine()).is_some() {
         must("resync", fork.engine().resync())?;
@@ -55,12 +52,12 @@ fn paired(origin: &Origin<'_>) -> Judged<Fork<Pair>> {
     Ok(fork)
 }
 
-fn side_out(engine: &Engine<Pair>) -> Option<Side> {
+fn side_out(engine: &Engine<Volume>) -> Option<Side> {
     engine.status().mirror?.out.map(|out| out.side)
 }
 
 /// Runs the fork's future while every call on one member fails.
-fn outage(fork: &mut Fork<Pair>, side: Side) -> Judged {
+fn outage(fork: &mut Fork, side: Side) -> Judged {
     fork.paths().kill(&fork.disk(), side);
     fork.advance(usize::MAX)?;
     must("maintain", fork.engine().maintain())?;
@@ -78,7 +75,7 @@ fn harm(disk: &Disk, path: &str, sector: Option<usize>) -> Judged {
 }
 
 /// The path of a chunk of some group's snapshot.
-fn live_chunk(engine: &Engine<Pair>) -> Option<String> {
+fn live_chunk(engine: &Engine<Volume>) -> Option<String> {
     let first = |id| Some(engine.snapshot_reader(id).ok()?.chunks().first()?.hash);
     engine
         .groups()
@@ -87,7 +84,7 @@ fn live_chunk(engine: &Engine<Pair>) -> Option<String> {
         .map(|hash| seawall_format::snapshot::FileName::Chunk(hash).path())
 }
 
-impl Paths<Pair> {
+impl Paths {
     /// Fails every call on one member.
     fn kill(&self, disk: &Disk, side: Side) {
         let dir = self.dirs[side].clone();
@@ -97,7 +94,7 @@ impl Paths<Pair> {
     }
 
     /// Takes a member out of service without writing to the log.
-    fn degrade(&self, disk: &Disk, engine: &Engine<Pair>, side: Side) -> Judged {
+    fn degrade(&self, disk: &Disk, engine: &Engine<Volume>, side: Side) -> Judged {
         self.kill(disk, side);
         let resynced = engine.resync();
         disk.set_faults(None);
@@ -126,7 +123,7 @@ impl Paths<Pair> {
     }
 
     /// Resynchronises and closes, then checks that both members have the same files and each durably holds `state` (P34).
-    fn ends_alike(&self, engine: Engine<Pair>, disk: &Disk, state: &State) -> Judged {
+    fn ends_alike(&self, engine: Engine<Volume>, disk: &Disk, state: &State) -> Judged {
         disk.track();
         must("resync", engine.resync())?;
         must("close", engine.close())?;

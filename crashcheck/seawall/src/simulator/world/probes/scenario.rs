@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::slice::Iter;
 
-use seawall::vfs::Mirrored;
 use seawall::{Engine, GroupId, Lost, Side, SnapshotOwner, Store};
 use seawall_format::snapshot::FileName;
 
@@ -19,7 +18,6 @@ use crate::simulator::config::{Config, Setting};
 use crate::simulator::machine::Volume;
 use crate::simulator::step::probe::{Action, Probe};
 use crate::simulator::step::{Job, Size, Step};
-use crate::simulator::world::Layout;
 use crate::violation::{Judged, ensure, must, silent, sum_cases};
 
 mod cost;
@@ -38,22 +36,22 @@ use handles::{Borrowed, HeldHandle, Owned};
 const GROUPS: [GroupId; 3] = [GroupId(1), GroupId(2), GroupId(3)];
 
 /// What a scenario keeps across restarts.
-struct Scenario<V: Layout> {
-    fork: Fork<V>,
+struct Scenario {
+    fork: Fork,
     disks: Disks,
     damage: Damage,
     selected: GroupId,
     /// Counts restarts. A handle from before one may fail, but must not return wrong data.
     restarts: u64,
-    owned: Vec<HeldHandle<Owned<V>>>,
+    owned: Vec<HeldHandle<Owned>>,
     comparisons: u64,
 }
 
 /// One open engine, and the handles that borrow it.
-struct Running<'a, V: Layout> {
-    engine: &'a Engine<V>,
-    scenario: &'a mut Scenario<V>,
-    borrowed: Vec<HeldHandle<Borrowed<'a, V>>>,
+struct Running<'a> {
+    engine: &'a Engine<Volume>,
+    scenario: &'a mut Scenario,
+    borrowed: Vec<HeldHandle<Borrowed<'a>>>,
     /// The manifest that each group was offered last.
     offered: BTreeMap<GroupId, Vec<u8>>,
 }
@@ -68,14 +66,10 @@ pub(super) fn supports(config: &Config) -> bool {
 
 /// Returns the number of states checked.
 pub(super) fn run(origin: &Origin<'_>) -> Judged<u64> {
-    if origin.config.mirror().is_some() {
-        Scenario::<Mirrored<Volume>>::run(origin)
-    } else {
-        Scenario::<Volume>::run(origin)
-    }
+    Scenario::run(origin)
 }
 
-impl<V: Layout> Scenario<V> {
+impl Scenario {
     fn run(origin: &Origin<'_>) -> Judged<u64> {
         // An open decides the outcome of any batch that a crash has interrupted.
         let mut fork = if origin.past.is_empty() { origin.replay()? } else { origin.fork()? };
@@ -142,7 +136,7 @@ impl<V: Layout> Scenario<V> {
     }
 }
 
-impl<V: Layout> Running<'_, V> {
+impl Running<'_> {
     fn state(&self) -> &State {
         self.scenario.fork.state()
     }

@@ -10,7 +10,7 @@ use crashcheck_core::subject::Violation;
 use seawall::vfs::mem::{Call, Content, Image, MemVfs, PAGE};
 use seawall::{Error, Side};
 
-use super::{Fork, Origin, Volume};
+use super::{Fork, Origin};
 use crate::difference::difference;
 use crate::observe::observe;
 use crate::options::open;
@@ -22,7 +22,7 @@ use crate::simulator::step::probe::{MAX_MIXES, Sample};
 use crate::violation::{Judged, ensure, holds, must, p22, sum_cases};
 
 /// Runs one operation, if any is left. Returns the images before each of its calls, and the one after it.
-fn instants(fork: &mut Fork<Volume>) -> Judged<Option<Vec<Image>>> {
+fn instants(fork: &mut Fork) -> Judged<Option<Vec<Image>>> {
     let (disk, paths, (sender, seen)) = (fork.disk(), fork.paths(), mpsc::channel());
     fork.disk().set_faults(Some(Arc::new(move |_: &Call| sender.send(disk.image()).ok().and(None))));
     let advanced = fork.advance(1);
@@ -33,7 +33,7 @@ fn instants(fork: &mut Fork<Volume>) -> Judged<Option<Vec<Image>>> {
 }
 
 /// Runs all operations, and returns the image for each of the fork's states.
-fn images(fork: &mut Fork<Volume>) -> Judged<Vec<Image>> {
+fn images(fork: &mut Fork) -> Judged<Vec<Image>> {
     let mut images = vec![fork.image()];
     while fork.advance(1)? {
         images.push(fork.image());
@@ -145,7 +145,7 @@ pub struct Span {
 impl Span {
     /// The longest span from the origin that has at most `most` mixes.
     fn longest(origin: &Origin<'_>, each_call: bool, most: u64) -> Judged<Self> {
-        let mut fork = origin.fork::<Volume>()?;
+        let mut fork = origin.fork()?;
         let Image { dirs, files, .. } = fork.image();
         let mut versions = Versions(files.into_iter().map(|(name, it)| (name, vec![Some(it)])).collect());
         while let Some(images) = instants(&mut fork)? {

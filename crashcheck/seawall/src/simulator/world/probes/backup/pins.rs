@@ -10,7 +10,7 @@ use seawall::vfs::read_exact_at;
 use seawall::{Error, Side};
 use seawall_format::segment::parse_name;
 
-use super::{Fork, Origin, Volume};
+use super::{Fork, Origin};
 use crate::crash_states::crashes;
 use crate::restored::restores;
 use crate::simulator::config::Setting;
@@ -18,7 +18,7 @@ use crate::simulator::step::{Job, Step};
 use crate::violation::{Judged, ensure, holds, must};
 
 /// Copies a backup into memory and reports it to the store as archived.
-fn archive(fork: &Fork<Volume>) -> Judged<(Backup, Bookmark)> {
+fn archive(fork: &Fork) -> Judged<(Backup, Bookmark)> {
     let backup = fork.backup()?;
     let keep = |(path, file): (&String, &BackupFile)| {
         let mut bytes = vec![0; file.bytes() as usize];
@@ -95,18 +95,17 @@ pub(super) fn bounded(origin: &Origin<'_>) -> Judged<u64> {
         return Ok(0);
     }
     let mut pinned = origin.with(Setting::PinTwo).fork()?;
-    let mut free = origin.fork::<Volume>()?;
+    let mut free = origin.fork()?;
     pinned.steps.retain(|step| !is_rewrite(step));
     free.steps = pinned.steps.clone();
     let (_, bookmark) = archive(&pinned)?;
-    let ids = |fork: &Fork<Volume>| Vec::from_iter(fork.image().files.keys().filter_map(|it| parse_name(it)));
+    let ids = |fork: &Fork| Vec::from_iter(fork.image().files.keys().filter_map(|it| parse_name(it)));
     let mut unarchived = Vec::from_iter(ids(&pinned).pop());
     while pinned.advance(1)? && free.advance(1)? {
         let newest = unarchived.last().copied();
         unarchived.extend(ids(&pinned).into_iter().filter(|id| Some(*id) > newest));
-        let segments = |it: &Fork<Volume>| {
-            must("maintain", it.engine().maintain()).map(|()| it.engine().status().segments)
-        };
+        let segments =
+            |it: &Fork| must("maintain", it.engine().maintain()).map(|()| it.engine().status().segments);
         let with = segments(&pinned)?;
         let without = segments(&free)?;
         ensure(with <= without + 2, "P42", || format!("{with} segments with 2 pins, and {without} without"))?;
@@ -120,7 +119,7 @@ pub(super) fn bounded(origin: &Origin<'_>) -> Judged<u64> {
 /// Checks that votes succeed on a full disk under both kinds of pin, and across restarts (P17).
 pub(super) fn full(origin: &Origin<'_>) -> Judged<u64> {
     const VOTE: Step = Step::Elect { group: 0, same_term: false, replaced: 0, entries: 0 };
-    let mut fork = origin.with(Setting::PinAll).fork::<Volume>()?;
+    let mut fork = origin.with(Setting::PinAll).fork()?;
     if fork.state().groups.is_empty() {
         return Ok(0);
     }

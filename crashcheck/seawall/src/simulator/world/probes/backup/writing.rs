@@ -10,7 +10,7 @@ use seawall::backup::{Backup, Purpose};
 use seawall::vfs::mem::{Call, CallKind, Image, MemVfs};
 use seawall::{Error, Side, Store};
 
-use super::{Origin, Volume};
+use super::Origin;
 use crate::crash_states::crashes;
 use crate::inject::FaultyVfs;
 use crate::options::open;
@@ -24,7 +24,7 @@ fn inspect(image: Image) -> seawall::Result<Store<FaultyVfs>> {
 }
 
 pub(super) fn crashed(origin: &Origin<'_>, purpose: Purpose) -> Judged<u64> {
-    let mut fork = origin.fork::<Volume>()?;
+    let mut fork = origin.fork()?;
     let disk = MemVfs::new();
     let backup = fork.backup()?;
     // A restart releases a backup's pins.
@@ -45,7 +45,7 @@ pub(super) fn crashed(origin: &Origin<'_>, purpose: Purpose) -> Judged<u64> {
 }
 
 pub(super) fn failing(origin: &Origin<'_>, purpose: Purpose) -> Judged<u64> {
-    let fork = origin.fork::<Volume>()?;
+    let fork = origin.fork()?;
     let backup = fork.backup()?;
     for failing in 0.. {
         let disk = MemVfs::new();
@@ -74,7 +74,7 @@ pub(super) fn failing(origin: &Origin<'_>, purpose: Purpose) -> Judged<u64> {
 pub(super) fn concurrent(origin: &Origin<'_>, operations: usize) -> Judged<u64> {
     let limit = origin.max_forks() as u64;
     for case in 0..limit {
-        let fork = origin.fork::<Volume>()?;
+        let fork = origin.fork()?;
         let disk = MemVfs::new();
         let can_remove = case % 2 == 0;
         let source = fork.disk();
@@ -107,7 +107,7 @@ pub(super) fn concurrent(origin: &Origin<'_>, operations: usize) -> Judged<u64> 
 }
 
 pub(super) fn corrupted(origin: &Origin<'_>, purpose: Purpose) -> Judged<u64> {
-    let fork = origin.fork::<Volume>()?;
+    let fork = origin.fork()?;
     let backup = fork.backup()?;
     let source = fork.disk();
     let mut cases = 0;

@@ -10,7 +10,7 @@ use crashcheck_core::subject::Checked;
 use crashcheck_core::trace::{Op, Trace};
 use seawall::{Error, Side};
 
-use super::{Origin, Pair, Paths, side_out};
+use super::{Origin, Paths, side_out};
 use crate::crash_states::{Crash, explore_steps};
 use crate::oracle::State;
 use crate::simulator::step::probe::Sample;
@@ -56,7 +56,7 @@ pub(super) fn outages(origin: &Origin<'_>, failing: Failing, operations: u8, cal
 
 /// A recorded future, with a marker after each operation.
 struct Recording {
-    paths: Paths<Pair>,
+    paths: Paths,
     trace: Trace,
     /// Whether it begins with the open that makes the store a mirror.
     is_new: bool,

@@ -7,13 +7,14 @@ use std::slice::from_ref;
 use crashcheck_core::disk::Disk;
 use seawall::{Engine, Error, Side, SideFault};
 
-use super::{Origin, Pair, Paths, harm, live_chunk, outage, paired, side_out};
+use super::{Origin, Paths, harm, live_chunk, outage, paired, side_out};
+use crate::simulator::machine::Volume;
 use crate::simulator::step::probe::{Condition, MemberFault, Sample};
-use crate::simulator::world::Layout;
 
+use crate::simulator::world::start::open_store;
 use crate::violation::{Judged, ensure, holds, must, sum_cases};
 
-impl Paths<Pair> {
+impl Paths {
     /// Checks that an open fails with this fault and changes nothing.
     fn refuses(&self, disk: &Disk, member: Option<Side>, wanted: &SideFault) -> Judged {
         let before = disk.image();
@@ -27,7 +28,7 @@ impl Paths<Pair> {
     }
 
     /// Opens without one member, and checks that this is reported and that its directory is not modified.
-    fn leaves_alone(&self, disk: &Disk, side: Side) -> Judged<Engine<Pair>> {
+    fn leaves_alone(&self, disk: &Disk, side: Side) -> Judged<Engine<Volume>> {
         let before = self.extract(&disk.image(), side);
         let (engine, report) = must("open", self.open(disk, Some(side.other())))?;
         ensure(report.is_alarm(), "P33", || format!("the open reports {report}"))?;
@@ -41,7 +42,7 @@ impl Paths<Pair> {
         let copy = Disk::from_image(disk.image());
         let members = Side::BOTH.map(|it| self.volume(if it == side { disk } else { &copy }, it));
         let members = Box::new(move |side: Side| members[side].clone());
-        let opened = Pair::open_store(&self.config.builder(None), None, members).map(drop);
+        let opened = open_store(&self.config, None, None, members).map(drop);
         ensure(matches!(opened, Err(Error::Locked)), "P19", || format!("a second open returns {opened:?}"))
     }
 }
@@ -81,7 +82,7 @@ pub(super) fn fault(origin: &Origin<'_>, side: Side, fault: MemberFault) -> Judg
             paths.ends_alike(must("open", paths.open(&disk, Some(other)))?.0, &disk, fork.state())
         }
         MemberFault::Foreign => {
-            let foreign = origin.stranger::<Pair>(fork.world.cluster, fork.world.node)?;
+            let foreign = origin.stranger(fork.world.cluster, fork.world.node)?;
             must("resync", foreign.engine().resync())?;
             let disk = paths.replaced(&early, side, &foreign.paths().extract(&foreign.disk().image(), side));
             paths.refuses(&disk, None, &SideFault::Foreign)?;

@@ -9,8 +9,9 @@ use seawall::Side::{First, Second};
 use seawall::{Engine, Error};
 use seawall_format::mirror::NAME as ROLE_FILE;
 
-use super::{Origin, Pair, Paths, harm, live_chunk, outage, paired};
+use super::{Origin, Paths, harm, live_chunk, outage, paired};
 use crate::crash_states::crashes;
+use crate::simulator::machine::Volume;
 use crate::simulator::step::Outage;
 use crate::simulator::step::probe::{Resync, Sample};
 use crate::violation::{Judged, ensure, holds, must, sum_cases};
@@ -79,7 +80,7 @@ pub(super) fn single_errors(origin: &Origin<'_>, sample: Sample) -> Judged<u64> 
 }
 
 /// Fails the given call among those that modify the second member, and returns the number of such calls.
-fn fail_once(paths: &Paths<Pair>, store: &Image, chunk: &str, failing: usize) -> Judged<usize> {
+fn fail_once(paths: &Paths, store: &Image, chunk: &str, failing: usize) -> Judged<usize> {
     let disk = paths.joined([store, &Image::default()]);
     let calls = Arc::new(AtomicUsize::new(0));
     let counted = calls.clone();
@@ -93,7 +94,7 @@ fn fail_once(paths: &Paths<Pair>, store: &Image, chunk: &str, failing: usize) ->
         };
         fault.filter(|_| call.path.starts_with(&dir) && counted.fetch_add(1, Relaxed) == failing)
     });
-    let ends_durable = |engine: &Engine<Pair>, what: &str| {
+    let ends_durable = |engine: &Engine<Volume>, what: &str| {
         must("resync", engine.resync().or_else(|_| engine.resync()))?;
         let first = paths.extract(&disk.image(), First);
         let second = paths.extract(&disk.durable_image(), Second);

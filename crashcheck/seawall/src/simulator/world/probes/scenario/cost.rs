@@ -3,8 +3,8 @@
 //! A budget is linear in the data that the operation handles: its payload, one segment, or the store. The constants are
 //! generous. The aim is to catch work that is repeated for each entry or group, not to measure.
 
+use super::Running;
 use super::disks::SEGMENT_BYTES;
-use super::{Layout, Running};
 use crate::violation::{Judged, ensure};
 
 /// Frame headers, padding, and the footer and state header of a rotation.
@@ -104,7 +104,7 @@ impl Budget {
     }
 }
 
-impl<V: Layout> Running<'_, V> {
+impl Running<'_> {
     /// Runs an operation, and fails if it exceeds its budget.
     pub(super) fn metered<T>(&mut self, budget: Budget, operation: impl FnOnce() -> T) -> Judged<T> {
         let lag = self.engine.status().mirror.map_or([0; 2], |mirror| mirror.lag_bytes);

@@ -10,7 +10,7 @@ use seawall_format::snapshot::FileName;
 
 use super::cost::Budget;
 use super::disks::SEGMENT_BYTES;
-use super::{Layout, Running, Scenario};
+use super::{Running, Scenario};
 use crate::options::CHUNK;
 use crate::oracle::{State, What};
 use crate::simulator::step::probe::SnapshotHarm;
@@ -71,7 +71,7 @@ fn invert(disk: &Disk, path: &str, places: impl Fn(&[u8]) -> Vec<usize>) -> Judg
     places(&bytes).into_iter().try_for_each(flip)
 }
 
-impl<V: Layout> Scenario<V> {
+impl Scenario {
     /// Corrupts the manifest or the last chunk of a group's snapshot, while the store is closed.
     pub(super) fn corrupt_snapshot(&mut self, harm: SnapshotHarm) -> Judged {
         let snapshot =
@@ -97,7 +97,7 @@ impl<V: Layout> Scenario<V> {
     }
 }
 
-impl<V: Layout> Running<'_, V> {
+impl Running<'_> {
     /// Gives the group an intact snapshot on every disk, for [`Scenario::corrupt_snapshot`].
     pub(super) fn prepare_snapshot_damage(&mut self, id: GroupId) -> Judged {
         if self.group(id).snapshot.is_none() || self.scenario.damage.snapshots.contains_key(&id) {

@@ -12,10 +12,11 @@ use seawall::{
 };
 use seawall_testkit::operations::add_to_batch;
 
+use super::Running;
 use super::cost::Budget;
 use super::steps::snapshot_of;
-use super::{Layout, Running};
 use crate::oracle::{Act, State, What};
+use crate::simulator::machine::Volume;
 use crate::simulator::step::Size;
 use crate::simulator::step::probe::Handle;
 use crate::violation::{Judged, ensure, must, silent};
@@ -37,20 +38,20 @@ struct Origin {
 }
 
 /// A handle that borrows the engine, and so ends with it.
-pub(super) enum Borrowed<'a, V: Layout> {
+pub(super) enum Borrowed<'a> {
     /// It has been given all bytes of the snapshot.
-    Writer(Box<SnapshotWriter<'a, V>>, Act),
+    Writer(Box<SnapshotWriter<'a, Volume>>, Act),
     /// It has been given the offer, and no chunk yet.
-    Receiver(SnapshotReceiver<'a, V>, SentSnapshot),
+    Receiver(SnapshotReceiver<'a, Volume>, SentSnapshot),
 }
 
 /// A handle that can outlive the engine.
-pub(super) enum Owned<V: Layout> {
+pub(super) enum Owned {
     /// With the content that it must return.
-    Reader(Box<SnapshotReader<V>>, Vec<u8>),
+    Reader(Box<SnapshotReader<Volume>>, Vec<u8>),
     /// With the chunks that it returned at first.
-    Sender(Box<SnapshotSender<V>>, Vec<Vec<u8>>),
-    Received(Box<Received<V>>, Act),
+    Sender(Box<SnapshotSender<Volume>>, Vec<Vec<u8>>),
+    Received(Box<Received<Volume>>, Act),
     /// Plain data, which applies to whichever group has its id when it is written.
     Batch(WriteBatch, Vec<Act>),
     /// A batch that expects its group's incarnation.
@@ -67,20 +68,20 @@ pub(super) struct SentSnapshot {
 }
 
 impl SentSnapshot {
-    fn of<V: Layout>(fork: &super::Fork<V>, act: Act) -> seawall::Result<Self> {
+    fn of(fork: &super::Fork, act: Act) -> seawall::Result<Self> {
         let peer = fork.world.peer_with(&act)?;
         let sender = peer.snapshot_sender(act.group)?;
         Ok(Self { act, manifest: sender.manifest(), chunks: chunks_of(&sender)? })
     }
 
     /// Sends the chunks to a receiver that has the offer.
-    fn deliver<V: Layout>(&self, receiver: &SnapshotReceiver<'_, V>) -> seawall::Result<Received<V>> {
+    fn deliver(&self, receiver: &SnapshotReceiver<'_, Volume>) -> seawall::Result<Received<Volume>> {
         self.chunks.iter().try_for_each(|chunk| receiver.put(chunk).map(drop))?;
         receiver.finish(&self.manifest)
     }
 }
 
-fn chunks_of<V: Layout>(sender: &SnapshotSender<V>) -> seawall::Result<Vec<Vec<u8>>> {
+fn chunks_of(sender: &SnapshotSender<Volume>) -> seawall::Result<Vec<Vec<u8>>> {
     sender.chunks().iter().map(|chunk| sender.chunk(chunk.hash)).collect()
 }
 
@@ -89,7 +90,7 @@ fn is_refusal(error: &Error) -> bool {
     matches!(error, Error::StaleHandle { .. } | Error::UnknownGroup { .. } | Error::Transfer { .. })
 }
 
-impl<'a, V: Layout> Running<'a, V> {
+impl<'a> Running<'a> {
     fn origin(&self, group: GroupId) -> Origin {
         let incarnation = self.state().groups.get(&group).and_then(|group| group.incarnation);
         Origin { group, incarnation, restarts: self.scenario.restarts }
@@ -100,7 +101,7 @@ impl<'a, V: Layout> Running<'a, V> {
     }
 
     /// Offers the group a snapshot from a peer.
-    fn offer(&mut self, act: Act) -> Judged<(SnapshotReceiver<'a, V>, SentSnapshot)> {
+    fn offer(&mut self, act: Act) -> Judged<(SnapshotReceiver<'a, Volume>, SentSnapshot)> {
         let group = act.group;
         let shipment = must("the peer", SentSnapshot::of(&self.scenario.fork, act))?;
         let receiver = self.engine.snapshot_receiver(group);
@@ -147,7 +148,7 @@ impl<'a, V: Layout> Running<'a, V> {
         Ok(())
     }
 
-    fn open_owned(&mut self, group: GroupId, kind: Handle, size: Size) -> Judged<Option<Owned<V>>> {
+    fn open_owned(&mut self, group: GroupId, kind: Handle, size: Size) -> Judged<Option<Owned>> {
         let engine = self.engine;
         if matches!(kind, Handle::Reader | Handle::Sender)
             && (self.group(group).snapshot.is_none() || self.scenario.damage.blocks(group))
@@ -189,7 +190,7 @@ impl<'a, V: Layout> Running<'a, V> {
     fn claim(&self, group: GroupId) -> Judged<Option<Claim>> {
         let now = self.origin(group);
         let claim = self.engine.claim(group).ok();
-        let is_claim = |held: &&HeldHandle<Owned<V>>| {
+        let is_claim = |held: &&HeldHandle<Owned>| {
             matches!(&held.handle, Owned::Claim(claim) if claim.group() == group)
                 && held.origin.restarts == now.restarts
         };
@@ -212,7 +213,7 @@ impl<'a, V: Layout> Running<'a, V> {
         Ok(())
     }
 
-    fn use_borrowed(&mut self, handle: Borrowed<'a, V>, origin: Origin) -> Judged {
+    fn use_borrowed(&mut self, handle: Borrowed<'a>, origin: Origin) -> Judged {
         match handle {
             Borrowed::Writer(writer, act) => {
                 let result =
@@ -230,7 +231,7 @@ impl<'a, V: Layout> Running<'a, V> {
         }
     }
 
-    fn use_owned(&mut self, handle: Owned<V>, origin: Origin) -> Judged {
+    fn use_owned(&mut self, handle: Owned, origin: Origin) -> Judged {
         let engine = self.engine;
         let group = origin.group;
         let is_old = self.scenario.restarts != origin.restarts;

@@ -13,8 +13,9 @@ use std::time::Duration;
 use seawall::vfs::mem::{Call, CallKind, Fault};
 use seawall::{Engine, Entry, Error, GroupId};
 
-use super::{Layout, Running};
+use super::Running;
 use crate::oracle::Group;
+use crate::simulator::machine::Volume;
 use crate::simulator::step::probe::{Method, Pauses};
 use crate::violation::{Judged, ensure, silent};
 
@@ -73,7 +74,7 @@ impl Reader {
     }
 
     /// Checks that reads of the groups match the model.
-    fn check<V: Layout>(self, engine: &Engine<V>, groups: &[(GroupId, Group)]) -> Judged {
+    fn check(self, engine: &Engine<Volume>, groups: &[(GroupId, Group)]) -> Judged {
         let Self { method, failing, .. } = self;
         match self.first_difference(engine, groups) {
             // The failing member may be the only one that has the file open.
@@ -85,9 +86,9 @@ impl Reader {
         }
     }
 
-    fn first_difference<V: Layout>(
+    fn first_difference(
         self,
-        engine: &Engine<V>,
+        engine: &Engine<Volume>,
         groups: &[(GroupId, Group)],
     ) -> seawall::Result<Option<String>> {
         if let Method::Scrub = self.method {
@@ -117,7 +118,7 @@ impl Reader {
     }
 }
 
-impl<V: Layout> Running<'_, V> {
+impl Running<'_> {
     /// Runs `step` while a second thread reads the intact groups other than `changed`.
     pub(super) fn overlapped(
         &mut self,

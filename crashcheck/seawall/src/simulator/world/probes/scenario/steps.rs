@@ -6,9 +6,9 @@ use seawall::backup::{Backup, Purpose};
 use seawall::{Error, GroupId, Index, LogId, MergePolicy, Outcome, SnapshotPointer, Store, WriteBatch};
 use seawall_testkit::operations::{refusal, write_batch, write_snapshot};
 
+use super::Running;
 use super::cost::Budget;
 use super::disks::Disks;
-use super::{Layout, Running};
 use crate::difference::difference;
 use crate::observe::observe;
 use crate::oracle::{Act, Group, Snapshot, State, What, properties};
@@ -20,7 +20,7 @@ use crate::violation::{Judged, ensure, must, silent};
 /// The ids of the many small groups.
 const MANY_GROUPS: std::ops::Range<u64> = 100..124;
 
-impl<V: Layout> Running<'_, V> {
+impl Running<'_> {
     pub(super) fn group(&self, id: GroupId) -> &Group {
         &self.state().groups[&id]
     }

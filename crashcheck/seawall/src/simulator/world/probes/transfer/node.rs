@@ -76,7 +76,7 @@ pub(super) struct Progress {
 }
 
 pub(super) struct Node {
-    pub fork: Fork<Volume>,
+    pub fork: Fork,
     pub groups: Vec<GroupId>,
     pub progress: Progress,
     /// What was acknowledged at the start of the recording and at each marker.
@@ -87,7 +87,7 @@ pub(super) struct Node {
 
 impl Node {
     /// A node with at least two groups.
-    pub(super) fn new(mut fork: Fork<Volume>) -> Judged<Self> {
+    pub(super) fn new(mut fork: Fork) -> Judged<Self> {
         // An interrupted step of the life may have left an offer or retired files.
         fork.state().groups.keys().for_each(|id| fork.engine().snapshot_receiver(*id).cancel());
         must("maintain", fork.engine().maintain())?;
@@ -98,11 +98,11 @@ impl Node {
     }
 
     /// Gives an empty store one group.
-    pub(super) fn with_group(mut fork: Fork<Volume>, group: GroupId) -> Judged<Self> {
+    pub(super) fn with_group(mut fork: Fork, group: GroupId) -> Judged<Self> {
         fork.write(&[Act::new(group, What::Create(None))]).map(|()| Self::recording(fork))
     }
 
-    fn recording(fork: Fork<Volume>) -> Self {
+    fn recording(fork: Fork) -> Self {
         fork.disk().record();
         let groups = fork.state().groups.keys().copied().collect();
         let marks = vec![(fork.world.ledger.store.acked, Progress::default())];
