@@ -260,6 +260,23 @@ fn the_layering_has_no_cycles() {
 }
 
 #[test]
+fn the_architecture_page_has_the_size_of_the_core() {
+    let is_core = |path: &str| match path.strip_prefix("engine/src/").and_then(layer) {
+        Some((name, _)) => CORE.iter().any(|(modules, _)| modules.split(' ').next() == Some(name)),
+        None => path.starts_with("engine/format/src/"),
+    };
+    let lines: usize = sources()
+        .iter()
+        .filter(|source| is_core(&source.path) && !source.path.contains("/tests"))
+        .map(|source| source.code.lines().filter(|line| !line.trim().is_empty()).count())
+        .sum();
+    let page = include_str!("../../docs/design/architecture.md");
+    let (_, rest) = page.split_once("The core has about ").expect("the sentence");
+    let stated: usize = rest.split(' ').next().unwrap().replace(',', "").parse().unwrap();
+    assert!(stated.abs_diff(lines) <= lines / 20, "the page says {stated} lines, and there are {lines}");
+}
+
+#[test]
 fn restricted_words_appear_only_in_allowed_files() {
     let sources = sources();
     for rule in RULES {

@@ -1,4 +1,4 @@
-//! Tests of the public API, in one binary so that the generic engine is compiled once.
+//! Tests of the public API, in one binary so that they are linked once.
 //!
 //! Tests that change the state of their process have binaries of their own.
 
@@ -16,6 +16,7 @@ mod founding;
 mod full_disk_open;
 mod growth;
 mod guard;
+mod handles;
 mod io_errors;
 mod limits;
 mod mapped;
