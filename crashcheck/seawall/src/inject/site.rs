@@ -11,6 +11,9 @@ const SOURCES: [(&str, &str); 5] = [
     ("recovery/apply/old_segments.rs", include_str!("../../../../engine/src/recovery/apply/old_segments.rs")),
 ];
 
+/// Writes go through these functions, which continue after a short write.
+const WRITE_HELPERS: [&str; 3] = ["write_all_at(", "write_slices_at(", "write_parts_at("];
+
 /// A place in the engine's source that calls the file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Site {
@@ -61,8 +64,20 @@ pub(crate) fn locate<'t>(text: &'t str, line: u32, call: &str) -> (&'t str, usiz
         line.split("fn ").nth(1).filter(|_| !line.trim_start().starts_with("//"))?.split(['(', '<']).next()
     };
     let start = above.iter().rposition(|line| begins(line).is_some()).unwrap_or_default();
-    // Writes go through helpers that continue after a short write.
-    let written = |line: &str| call == "write_at" && line.contains("write_") && line.contains("_at::<");
-    let calls = above[start..].iter().filter(|line| line.contains(&format!("{call}(")) || written(line));
+    let written = |line: &str| call == "write_at" && WRITE_HELPERS.iter().any(|it| line.contains(it));
+    let calls =
+        above.iter().skip(start + 1).filter(|line| line.contains(&format!("{call}(")) || written(line));
     (above.get(start).and_then(|line| begins(line)).unwrap_or_default(), calls.count())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn calls_are_counted_within_the_body_of_their_function() {
+        let text = "fn remove(vfs: &DynVfs) {\nvfs.remove(a);\n}\nfn put() {\nwrite_parts_at(a);\nwrite_all_at(b);\n}";
+        assert_eq!(locate(text, 2, "remove"), ("remove", 1));
+        assert_eq!(locate(text, 6, "write_at"), ("put", 2));
+    }
 }
