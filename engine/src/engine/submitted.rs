@@ -66,7 +66,7 @@ impl EntrySource {
     }
 
     /// Borrows the entry. Its payload may be in one of the buffers.
-    #[inline]
+    #[inline(always)]
     pub(super) fn view<'a>(
         &'a self,
         compressor: &Compressor,

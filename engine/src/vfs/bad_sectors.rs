@@ -27,14 +27,14 @@ fn is_media_error(error: &io::Error) -> bool {
 
 /// Like [`read_exact_at`], but fills in bad sectors. The caller must verify what it uses.
 #[inline]
-pub(crate) fn read_or_fill(file: &dyn File, buf: &mut [u8], offset: u64) -> io::Result<()> {
+pub(crate) fn read_or_fill(file: &(impl File + ?Sized), buf: &mut [u8], offset: u64) -> io::Result<()> {
     read_noting_bad(file, buf, offset, &mut |_| ())
 }
 
 /// Like [`read_or_fill`], and calls `bad` with the offset of each bad sector.
 #[inline]
 pub(crate) fn read_noting_bad(
-    file: &dyn File,
+    file: &(impl File + ?Sized),
     buf: &mut [u8],
     offset: u64,
     bad: &mut dyn FnMut(u64),
@@ -67,7 +67,7 @@ pub(crate) fn read_small_or_fill(
 /// Returns whether there is a bad sector. If not, the error was transient, and the caller reports it.
 #[cold]
 fn read_each_sector(
-    file: &dyn File,
+    file: &(impl File + ?Sized),
     mut buf: &mut [u8],
     mut offset: u64,
     bad: &mut dyn FnMut(u64),
@@ -97,7 +97,7 @@ fn read_each_sector(
     Ok(has_bad)
 }
 
-fn has_readable_neighbour(file: &dyn File, sector: u64) -> bool {
+fn has_readable_neighbour(file: &(impl File + ?Sized), sector: u64) -> bool {
     let around =
         NEIGHBOURS.into_iter().flat_map(|n| [sector.checked_sub(n * SECTOR), Some(sector + n * SECTOR)]);
     let last = file.len().ok().and_then(|len| len.checked_sub(1)).map(|last| last / SECTOR * SECTOR);
