@@ -24,6 +24,7 @@ use crate::types::options::{CreateOptions, Options};
 use crate::types::report::RecoveryReport;
 use crate::vfs::{Access, DynVfs};
 
+/// Log filters of applications match this released name.
 const LOG_TARGET: &str = "seawall::engine::builder";
 const NO_GUARD: &str = "no guard file can be written next to the store, so a rollback would go unnoticed; choose a place for one";
 const GUARD_INSIDE: &str =
@@ -62,6 +63,16 @@ pub struct Builder {
     /// An open compares the store with the guard file, and leaves its updates to the caller.
     only_checks_guard: bool,
     supervised: bool,
+}
+
+impl RawEngine {
+    /// Opens a directory of the real file system, together with its mirror if the options have one.
+    pub(crate) fn open(dir: &Path, options: &Options) -> Result<(Self, RecoveryReport)> {
+        match &options.mirror {
+            None => Self::open_in(DynVfs::at(dir), options),
+            Some(second) => Self::open_both([dir, &second.dir], Conditions::of(options)),
+        }
+    }
 }
 
 impl Builder {

@@ -1,4 +1,4 @@
-//! The public handles, which are the only code with the file system as a type parameter.
+//! The public handles, which have the file system as a type parameter. The code below them has none.
 //!
 //! Each is a thin wrapper: it erases the types of its arguments, and calls a `Raw` type that has no parameter. An application
 //! therefore compiles only these wrappers, and the engine is compiled once, in this crate. A method's contract is documented

@@ -130,7 +130,7 @@ struct Pin {
     log_bytes: u64,
 }
 
-/// The implementation of [`Replica`](crate::Replica), which documents its methods.
+/// The implementation of [`Replica`], which documents its methods.
 #[doc(hidden)]
 pub struct RawReplica {
     /// Declared before the engine so that it is dropped first: releasing a snapshot's files needs the engine.

@@ -145,7 +145,7 @@ pub trait Vfs: Clone + Send + Sync + 'static {
     /// next.
     const PIECE: usize;
 
-    /// The maximum number of sealed segments that are kept open for reading.
+    /// The maximum number of sealed segments that are kept open for reading. Zero counts as one.
     const OPEN_FILES: usize;
 
     /// Creates the store's directory if it is missing, and makes its directory entry durable.
@@ -196,8 +196,8 @@ pub trait Vfs: Clone + Send + Sync + 'static {
     /// Sixteen random bytes for the unique id of a new store.
     fn entropy(&self) -> io::Result<[u8; 16]>;
 
-    /// For a mirror, returns each member as a file system to read from after `path` was found corrupt, and schedules `path`
-    /// for repair. A member may be behind, so use only data that passes its checksum.
+    /// A file system that keeps redundant copies returns each as one to read from after `path` was found corrupt, and schedules
+    /// `path` for repair. A copy may be behind, so use only data that passes its checksum.
     fn copies(&self, _path: &str) -> Vec<Self> {
         Vec::new()
     }

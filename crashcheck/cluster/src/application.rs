@@ -4,6 +4,7 @@ use std::any::Any;
 use std::sync::Arc;
 
 use seawall::replica::Fault;
+use seawall::replica::supervised::{is_stale, raw};
 use seawall::vfs::mem::MemVfs;
 use seawall::{
     Builder, CreateOptions, Engine, Founding, GroupId, GroupStatus, Index, RecoveryReport, SalvageReport,
@@ -54,7 +55,7 @@ impl Process {
     }
 
     pub(crate) fn is_stale(&self, group: u64) -> bool {
-        seawall::replica::supervised::is_stale(self.application.engine().raw(), GroupId(group))
+        is_stale(raw(self.application.engine()), GroupId(group))
     }
 
     pub(crate) fn term(&self, group: u64, index: u64) -> Option<u64> {

@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 
 use seawall::Engine;
-use seawall::replica::supervised::is_driven_by_caller;
+use seawall::replica::supervised::{is_driven_by_caller, raw};
 use seawall::vfs::Vfs;
 
 use crate::group::Group;
@@ -24,7 +24,7 @@ pub(crate) async fn run<T: Send + 'static, V: Vfs>(
     lane: Lane,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {
-    if is_driven_by_caller(engine.raw()) {
+    if is_driven_by_caller(raw(engine)) {
         return Ok(work());
     }
     let threads = StoreState::of(engine).lanes[lane as usize].clone();

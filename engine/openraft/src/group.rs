@@ -21,8 +21,8 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
-use seawall::replica::supervised::deferred;
-use seawall::replica::{RawReplica, Replica};
+use seawall::replica::RawReplica;
+use seawall::replica::supervised::{deferred, raw};
 use seawall::vfs::Vfs;
 use seawall::{
     Claim, Digest, Engine, Entry, EntryKind, Error, GroupId, GroupStatus, Incarnation, Index, LeaderTag,
@@ -122,9 +122,9 @@ pub(crate) fn cast<A: 'static, B: 'static>(value: A) -> Option<B> {
 fn create<V: Vfs>(engine: &Engine<V>, id: GroupId, part: Part) -> Result<()> {
     // A snapshot group never votes, so in a replacement store it has nothing to catch up with.
     match if part == Part::Snapshots {
-        deferred::create_new_group(engine.raw(), id)
+        deferred::create_new_group(raw(engine), id)
     } else {
-        deferred::create_group(engine.raw(), id)
+        deferred::create_group(raw(engine), id)
     } {
         Err(Error::GroupExists { .. }) if part == Part::Snapshots => match engine.skip_catch_up(id) {
             // The catch-up of the log does this, once the snapshot is repaired.
@@ -193,7 +193,7 @@ impl<V: Vfs> Group<V> {
             node_ids: NodeIds::default(),
             codec: None,
             staged: Mutex::default(),
-            replica: Replica::new(engine, GroupId(group), GroupId(group | SNAPSHOTS)).into_raw().into(),
+            replica: RawReplica::of(engine, GroupId(group), GroupId(group | SNAPSHOTS)).into(),
             watch: Watch::default(),
             leader_recorder: LeaderRecorder::new(),
             own_snapshots: OnceLock::new(),

@@ -9,7 +9,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seawall::replica::supervised::{ENTRY_BUDGET_BYTES, Window, retained_entries};
+use seawall::replica::supervised::{ENTRY_BUDGET_BYTES, Window, raw, retained_entries};
 use seawall::vfs::Vfs;
 use seawall::{Digest, Entry, Index, SnapshotReceiver};
 use serde::de::DeserializeOwned;
@@ -303,7 +303,7 @@ impl<V: Vfs> Group<V> {
             }
             if entries.len() < 2 && may_skip && caller == Caller::Paged {
                 entries.extend(
-                    retained_entries(self.engine.raw(), self.id, from.0, to.0 - 1).map_err(io_error)?,
+                    retained_entries(raw(&self.engine), self.id, from.0, to.0 - 1).map_err(io_error)?,
                 );
             }
             Ok(entries)

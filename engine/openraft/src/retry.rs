@@ -6,7 +6,7 @@
 use std::io;
 use std::time::Duration;
 
-use seawall::replica::supervised::is_driven_by_caller;
+use seawall::replica::supervised::{is_driven_by_caller, raw};
 use seawall::vfs::{OutOfDescriptors, Vfs};
 use seawall::{Engine, Error, SnapshotFault};
 
@@ -80,7 +80,7 @@ pub(crate) fn retry_blocking<T, V: Vfs>(
         match attempt() {
             Ok(value) => return Ok(value),
             // Such a store has no thread that could free space meanwhile.
-            Err(error) if error.kind() == io::ErrorKind::StorageFull && is_driven_by_caller(engine.raw()) => {
+            Err(error) if error.kind() == io::ErrorKind::StorageFull && is_driven_by_caller(raw(engine)) => {
                 return Err(error);
             }
             Err(error) => std::thread::sleep(backoff.next_delay(error)?),

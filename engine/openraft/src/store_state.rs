@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use seawall::Engine;
-use seawall::replica::supervised::adapter_state;
+use seawall::replica::supervised::{adapter_state, raw};
 use seawall::vfs::Vfs;
 use tokio::sync::Semaphore;
 
@@ -35,7 +35,7 @@ impl Default for StoreState {
 
 impl StoreState {
     pub(crate) fn of<V: Vfs>(engine: &Engine<V>) -> Arc<Self> {
-        adapter_state(engine.raw())
+        adapter_state(raw(engine))
     }
 
     pub(crate) fn is_closing(&self) -> bool {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use raft::Result;
 use raft::eraftpb::{ConfState, Snapshot};
-use seawall::replica::supervised::{deferred, first_members};
+use seawall::replica::supervised::{deferred, first_members, raw};
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
 use seawall::{
@@ -93,7 +93,7 @@ impl<V: Vfs> Group<V> {
         let id = GroupId(id);
         let claim = Arc::new(engine.claim(id)?);
         if engine.group(id).is_err() {
-            match deferred::create_group(engine.raw(), id) {
+            match deferred::create_group(raw(engine), id) {
                 Ok(()) | Err(Error::GroupExists { .. }) => {}
                 Err(e) => return Err(e),
             }
@@ -311,9 +311,9 @@ impl<V: Vfs> Group<V> {
         }
         // With an odd number of voters, no decision depends on the record. A full disk may refuse it.
         let is_recorded = upto > status.purged.index.0
-            && first_members::hold_at(self.engine.raw(), self.id, upto)
+            && first_members::hold_at(raw(&self.engine), self.id, upto)
             && self.initial_configuration(&status).is_ok_and(|conf| conf.voters.len().is_multiple_of(2))
-            && first_members::compact(self.engine.raw(), self.id, Index(upto)).is_ok();
+            && first_members::compact(raw(&self.engine), self.id, Index(upto)).is_ok();
         if is_recorded { Ok(()) } else { self.compact_log(Index(upto)) }
     }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use seawall::GroupStatus;
 use seawall::replica::supervised::{Directive, Library, Outcome, Step, Supervised};
-use seawall::replica::{Fault, Replica, Role};
+use seawall::replica::{Fault, RawReplica, Role};
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
 
@@ -114,7 +114,7 @@ impl<V: Vfs> Supervisor<V> {
     /// [`Fault::WrongNode`].
     #[must_use]
     pub fn new(group: &Group<V>, node: u64) -> Self {
-        let replica = Arc::new(Replica::new(&group.engine, group.id, group.id).into_raw());
+        let replica = Arc::new(RawReplica::of(&group.engine, group.id, group.id));
         let core = Supervised::new(replica, group.incarnation, node, Library::RaftRs);
         core.observe_unsaved(
             group.resumed.as_ref().map(|(applied, _)| *applied).filter(|applied| *applied > 0),

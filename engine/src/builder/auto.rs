@@ -21,6 +21,7 @@ use crate::types::options::CreateOptions;
 use crate::types::report::RecoveryReport;
 use crate::vfs::{Access, DynVfs};
 
+/// Log filters of applications match this released name.
 const LOG_TARGET: &str = "seawall::engine::builder::auto";
 
 type Opened = (RawEngine, RecoveryReport);

@@ -36,7 +36,6 @@ const FULL_DISK_PAUSE: Duration = Duration::from_secs(60);
 const RECEIVING: &str = "receiving a snapshot";
 
 /// The implementation of [`SnapshotSender`](crate::SnapshotSender), which documents its methods.
-#[derive(Debug)]
 pub(crate) struct RawSnapshotSender {
     reader: RawSnapshotReader,
     parts: Vec<ChunkRef>,
@@ -46,6 +45,16 @@ pub(crate) struct RawSnapshotSender {
 impl From<RawSnapshotReader> for RawSnapshotSender {
     fn from(reader: RawSnapshotReader) -> Self {
         Self { parts: reader.manifest.distinct(), reader, throttle: None }
+    }
+}
+
+impl std::fmt::Debug for RawSnapshotSender {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SnapshotSender")
+            .field("reader", &self.reader)
+            .field("parts", &self.parts)
+            .field("throttle", &self.throttle)
+            .finish()
     }
 }
 
@@ -82,11 +91,16 @@ pub(crate) struct RawSnapshotReceiver<'a> {
 }
 
 /// The implementation of [`Received`](crate::Received), which documents its methods.
-#[derive(Debug)]
 #[must_use = "nothing changes before it is installed"]
 pub(crate) struct RawReceived {
     reader: RawSnapshotReader,
     digest: Digest,
+}
+
+impl std::fmt::Debug for RawReceived {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Received").field("reader", &self.reader).field("digest", &self.digest).finish()
+    }
 }
 
 impl RawReceived {

@@ -142,13 +142,6 @@ impl<V: Vfs> Engine<V> {
         self.raw.close()
     }
 
-    /// For the adapters' calls to `replica::supervised`. This may change in any release.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn raw(&self) -> &RawEngine {
-        &self.raw
-    }
-
     pub(super) fn new(raw: Arc<RawEngine>) -> Self {
         Self { raw, vfs: PhantomData }
     }

@@ -114,7 +114,6 @@ impl<V: Vfs> fmt::Debug for Salvage<V> {
 /// Each group gets the most advanced log of any source, including entries that were never committed. The new cluster lacks what
 /// the old one acknowledged without these nodes, so [add](Founding::and) all stores that are left. No source is ever changed,
 /// and each stays locked until this value is dropped.
-#[derive(Debug)]
 pub struct Founding<V: Vfs = OsVfs> {
     raw: RawFounding,
     vfs: Erased<V>,
@@ -202,5 +201,11 @@ impl<V: Vfs> Founding<V> {
             set_members(handle.get_or_insert_with(|| Arc::new(Engine::new(raw.clone()))), group)
         };
         self.raw.write_in(&DynVfs::new(vfs.clone()), node, Box::new(set_members))
+    }
+}
+
+impl<V: fmt::Debug + Vfs> fmt::Debug for Founding<V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.raw.fmt(f)
     }
 }

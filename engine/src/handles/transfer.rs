@@ -1,5 +1,6 @@
 //! The handles of a snapshot transfer between stores. The application provides the transport.
 
+use std::fmt;
 use std::marker::PhantomData;
 
 use seawall_format::types::{Digest, SnapshotPointer};
@@ -16,7 +17,6 @@ use seawall_format::snapshot::ChunkRef;
 
 /// Serves the manifest and the chunks of a snapshot to peers. It keeps no state about a peer, so a new sender can resume a
 /// transfer after a restart. It can be shared between threads.
-#[derive(Debug)]
 pub struct SnapshotSender<V: Vfs = OsVfs> {
     raw: RawSnapshotSender,
     vfs: Erased<V>,
@@ -126,7 +126,6 @@ impl<'a, V: Vfs> SnapshotReceiver<'a, V> {
 }
 
 /// A complete snapshot that has been received but not installed. It stays installable even if another is offered.
-#[derive(Debug)]
 #[must_use = "nothing changes before it is installed"]
 pub struct Received<V: Vfs = OsVfs> {
     raw: RawReceived,
@@ -142,5 +141,17 @@ impl<V: Vfs> Received<V> {
     #[must_use]
     pub fn spec(&self) -> &SnapshotSpec {
         self.raw.spec()
+    }
+}
+
+impl<V: fmt::Debug + Vfs> fmt::Debug for SnapshotSender<V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.raw.fmt(f)
+    }
+}
+
+impl<V: fmt::Debug + Vfs> fmt::Debug for Received<V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.raw.fmt(f)
     }
 }

@@ -18,14 +18,6 @@ use crate::vfs::DynVfs;
 use crate::vfs::os::OsVfs;
 
 impl RawEngine {
-    /// Opens a directory of the real file system, together with its mirror if the options have one.
-    pub(crate) fn open(dir: &Path, options: &Options) -> Result<(Self, RecoveryReport)> {
-        match &options.mirror {
-            None => Self::open_in(DynVfs::at(dir), options),
-            Some(second) => Self::open_both([dir, &second.dir], Conditions::of(options)),
-        }
-    }
-
     pub(crate) fn open_both(dirs: [&Path; 2], conditions: Conditions<'_>) -> Result<(Self, RecoveryReport)> {
         let dirs = dirs.map(|dir| OsVfs::at(dir).root().to_owned());
         let first = &dirs[Side::First];

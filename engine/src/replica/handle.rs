@@ -1,4 +1,4 @@
-//! [`Replica`], the public handle. Like those in `handles`, it is a thin wrapper.
+//! [`Replica`], the public handle. Like those in `handles`, it is a thin wrapper. The adapters get the `Raw` types here.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -8,6 +8,7 @@ use std::time::Duration;
 use seawall_format::types::{Digest, GroupId, Index};
 
 use super::{Fault, Members, RawReplica, Role, Summary};
+use crate::engine::RawEngine;
 use crate::handles::{Engine, Erased};
 use crate::types::error::Result;
 use crate::types::report::Lost;
@@ -24,7 +25,7 @@ impl<V: Vfs> Replica<V> {
     /// The replica whose log and snapshot are in these groups of the engine, which may be the same.
     #[must_use]
     pub fn new(engine: &Arc<Engine<V>>, log: GroupId, snapshots: GroupId) -> Self {
-        Self { raw: RawReplica::new(engine.raw.clone(), engine.clone(), log, snapshots), vfs: PhantomData }
+        Self { raw: RawReplica::of(engine, log, snapshots), vfs: PhantomData }
     }
 
     /// Scrubs the store, at 1 MiB/s unless it has a [rate](crate::Builder::scrub_rate), and
@@ -120,17 +121,22 @@ impl<V: Vfs> Replica<V> {
     pub fn repair_chunk(&self, chunk: &[u8]) -> Result<()> {
         self.raw.repair_chunk(chunk)
     }
-
-    /// For the adapters' calls to [`supervised`](super::supervised). This may change in any release.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn into_raw(self) -> RawReplica {
-        self.raw
-    }
 }
 
 impl<V: Vfs> fmt::Debug for Replica<V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.raw.fmt(f)
     }
+}
+
+impl RawReplica {
+    /// Like [`Replica::new`].
+    pub fn of<V: Vfs>(engine: &Arc<Engine<V>>, log: GroupId, snapshots: GroupId) -> Self {
+        Self::new(engine.raw.clone(), engine.clone(), log, snapshots)
+    }
+}
+
+/// The engine behind a handle. This is not a method, because that could shadow one of an application's own traits.
+pub fn raw<V: Vfs>(engine: &Engine<V>) -> &RawEngine {
+    &engine.raw
 }

@@ -31,6 +31,7 @@ use seawall_format::types::{
 pub use super::configuration::Configuration;
 pub use super::core::{Directive, Library, Obstacle, Outcome, RaftState, Remedy, Step};
 use super::core::{Doubt, GroupCore, StoreCore, Urgency};
+pub use super::handle::raw;
 use super::pages::Pages;
 pub use super::pages::{Assembled, Assembly, ENTRY_BUDGET_BYTES, Envelope, MAX_MESSAGE_BYTES};
 pub use super::window::{Window, entries_per_call};

@@ -32,7 +32,6 @@ use survey::Survivor;
 type SetMembers<'a> = Box<dyn FnMut(&Arc<RawEngine>, GroupId) -> Result<()> + 'a>;
 
 /// The implementation of [`Founding`](crate::Founding), which documents its methods.
-#[derive(Debug)]
 pub(crate) struct RawFounding(Vec<Survivor>);
 
 impl RawFounding {
@@ -117,6 +116,12 @@ impl RawFounding {
             loader.audit(Event::new(Act::Created, text, 0..0)).map(|()| Vec::new())
         })?;
         Ok(report)
+    }
+}
+
+impl std::fmt::Debug for RawFounding {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Founding").field(&self.0).finish()
     }
 }
 

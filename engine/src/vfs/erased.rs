@@ -1,7 +1,7 @@
 //! A file system and a file whose types are erased.
 //!
 //! The public handles convert their [`Vfs`] to a [`DynVfs`] when a store is opened. Everything below them has no type
-//! parameter, and is therefore compiled once, in this crate. The cost is a virtual call for each system call.
+//! parameter, and is therefore compiled once, in this crate. The cost is one or two virtual calls for each system call.
 
 use std::any::Any;
 use std::io::{self, IoSlice};

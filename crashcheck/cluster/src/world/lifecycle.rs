@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seawall::backup::{Backup, Purpose};
-use seawall::replica::supervised::pause_scrub;
+use seawall::replica::supervised::{pause_scrub, raw};
 use seawall::vfs::mem::MemVfs;
 use seawall::{
     Builder, Compression, CreateOptions, Driver, Engine, Error, ErrorKind, Feature, Founding, GroupId,
@@ -132,7 +132,7 @@ impl World {
             Err(_) if !context.is_alive() => return,
             Err(error) => return self.handle_refusal(&context, &error),
         };
-        pause_scrub(application.engine().raw(), self.is_scrub_paused);
+        pause_scrub(raw(application.engine()), self.is_scrub_paused);
         let how = if context.is_supervised { "" } else { " without a supervisor" };
         self.env.trace(format_args!("node {id} starts{how}: tail {:?}, lost {:?}", report.tail, report.lost));
         let process = Process { context, application };

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use seawall::replica::supervised::pause_scrub;
+use seawall::replica::supervised::{pause_scrub, raw};
 
 use super::World;
 use crate::env::lock;
@@ -37,7 +37,7 @@ impl World {
                 self.wait(LATE_SCRUB_DELAY).await;
                 self.env.trace("the scrub arrives");
                 self.is_scrub_paused = false;
-                self.env.processes().iter().for_each(|it| pause_scrub(it.application.engine().raw(), false));
+                self.env.processes().iter().for_each(|it| pause_scrub(raw(it.application.engine()), false));
             }
             self.wait(SCRUB_TIME).await;
         }

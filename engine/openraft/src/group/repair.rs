@@ -4,7 +4,7 @@ use std::io;
 use std::ops::Range;
 use std::time::Duration;
 
-use seawall::replica::supervised::deferred;
+use seawall::replica::supervised::{deferred, raw};
 use seawall::vfs::Vfs;
 use seawall::{Entry, Error, Lost, WriteBatch};
 
@@ -100,6 +100,6 @@ impl<V: Vfs> Group<V> {
             let (term, node) = voter(Id::of(entry));
             Ballot { term, node, committed: false, step: self.first_step() }.stored(false)
         };
-        deferred::catch_up(self.engine.raw(), self.id, &committed, &|at| &plain[at], &vote).map_err(io_error)
+        deferred::catch_up(raw(&self.engine), self.id, &committed, &|at| &plain[at], &vote).map_err(io_error)
     }
 }

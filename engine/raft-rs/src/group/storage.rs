@@ -16,7 +16,7 @@ use std::ops::{ControlFlow, Range, RangeInclusive};
 
 use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
-use seawall::replica::supervised::is_replacement;
+use seawall::replica::supervised::{is_replacement, raw};
 use seawall::vfs::Vfs;
 use seawall::{Engine, EntryKind, EntryView, GroupId, GroupStatus, Index, Lost, SnapshotSpec};
 
@@ -150,7 +150,7 @@ impl<V: Vfs> Group<V> {
         let applied = match &self.external {
             _ if is_known => stored,
             Some(application) if self.founded_at > 0 => application.installed_index()?,
-            _ if self.founded_at > 0 || is_replacement(self.engine.raw()) => 0,
+            _ if self.founded_at > 0 || is_replacement(raw(&self.engine)) => 0,
             _ => stored,
         };
         if applied < stored {

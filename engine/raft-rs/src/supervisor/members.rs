@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 
 use raft::eraftpb::{ConfChangeType, ConfState};
-use seawall::replica::supervised::{Configuration, first_members};
+use seawall::replica::supervised::{Configuration, first_members, raw};
 use seawall::vfs::Vfs;
 use seawall::{EntryKind, Lost};
 
@@ -42,7 +42,7 @@ pub(super) fn stored<V: Vfs>(group: &Group<V>) -> raft::Result<Vec<Configuration
     };
     let applied = group.applied()?;
     let mut all = with_later(group, of(applied, &conf))?;
-    if conf.voters.len().is_multiple_of(2) && first_members::hold_at(group.engine.raw(), group.id, applied) {
+    if conf.voters.len().is_multiple_of(2) && first_members::hold_at(raw(&group.engine), group.id, applied) {
         all[0].index = applied.min(first_members::INDEX);
     }
     Ok(all)

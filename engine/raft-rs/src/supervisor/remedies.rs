@@ -5,7 +5,7 @@ use std::ops::{ControlFlow, RangeInclusive};
 use raft::Result;
 use raft::eraftpb::Entry;
 use seawall::replica::Role;
-use seawall::replica::supervised::{Continuation, Outcome, Remedy, deferred};
+use seawall::replica::supervised::{Continuation, Outcome, Remedy, deferred, raw};
 use seawall::vfs::Vfs;
 use seawall::{Error, Index, LogId, Lost, Vote, WriteBatch};
 
@@ -112,7 +112,7 @@ impl<V: Vfs> Supervisor<V> {
     pub(super) fn store_committed(&self, entries: &[seawall::Entry]) -> Result<u64> {
         let group = &self.group;
         let vote = |entry: &seawall::Entry| Vote::new(entry.id.term.0, 0, []);
-        deferred::catch_up(group.engine.raw(), group.id, entries, &|at| &entries[at].data, &vote)
+        deferred::catch_up(raw(&group.engine), group.id, entries, &|at| &entries[at].data, &vote)
             .map_err(failed)?;
         let status = group.status()?;
         // Raft assumes that the log it starts with is durable.

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use raft::eraftpb::Snapshot;
-use seawall::replica::supervised::{ENTRY_BUDGET_BYTES, Envelope, retained_entries};
+use seawall::replica::supervised::{ENTRY_BUDGET_BYTES, Envelope, raw, retained_entries};
 use seawall::replica::{Role, Summary};
 use seawall::vfs::Vfs;
 use seawall::{Digest, Index};
@@ -97,7 +97,7 @@ impl<V: Vfs> Supervisor<V> {
             }
         })?;
         if answer.len() < 3 * min_entries {
-            for entry in retained_entries(self.group.engine.raw(), self.group.id, from, to).map_err(failed)? {
+            for entry in retained_entries(raw(&self.group.engine), self.group.id, from, to).map_err(failed)? {
                 answer.extend([field(entry.id.index.0), field(entry.id.term.0), entry.data.to_vec()]);
             }
         }

@@ -59,6 +59,7 @@ impl fmt::Debug for OsFile {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl Vfs for OsVfs {
     type File = OsFile;
 
@@ -72,6 +73,10 @@ impl Vfs for OsVfs {
 
     fn open(&self, path: &str, access: Access) -> io::Result<OsFile> {
         self.0.open(path, access).map(OsFile)
+    }
+
+    fn copies(&self, path: &str) -> Vec<Self> {
+        self.0.copies(path).into_iter().map(Self).collect()
     }
 
     forward!(Vfs);
