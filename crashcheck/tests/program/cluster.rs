@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::os::unix::net::UnixStream;
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 
 use serde_json::{Value, json};
 
@@ -255,6 +255,10 @@ pub(crate) fn nodes_join_network_namespaces() {
 }
 
 pub(crate) fn ordinary_user_keeps_ids_and_modes() {
+    let probe = ["--reuid=65534", "--regid=65534", "--clear-groups", "unshare", "-rm", "true"];
+    if finish(Command::new("setpriv").args(probe)).code != 0 {
+        return crate::skip("ordinary users cannot use user namespaces here");
+    }
     let fixture = Fixture::new();
     fixture.open_to_all();
     fs::copy(CRASHCHECK, fixture.path("crashcheck")).unwrap();
