@@ -17,8 +17,8 @@ jobs:
     container:
       image: rust:1.95-bookworm
     steps:
-      - uses: actions/checkout@v4
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/checkout@v7
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
@@ -38,15 +38,18 @@ jobs:
       # Block mode and calibration mount file systems on loop devices, over FUSE.
       options: --privileged --init --volume /dev:/dev
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           # The public face is compared with that of the last tag.
           fetch-depth: 0
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      # Ubuntu 24.04 restricts them, and the tests that need them would be skipped. A privileged container can change the host's setting.
+      - name: Allow user namespaces
+        run: echo 0 >/proc/sys/kernel/apparmor_restrict_unprivileged_userns
       - uses: Swatinem/rust-cache@v2
         with:
           key: gate
@@ -56,7 +59,7 @@ jobs:
       - run: .ci/run
       - name: Keep the fault test's timeline
         if: always()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: fault-test
           path: target/chaos.html
@@ -79,7 +82,7 @@ jobs:
     env:
       RUSTUP_TOOLCHAIN: "1.95"
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       # raft-rs brings a protoc that does not run on Apple silicon, and accepts only version 3.
       - if: runner.os == 'macOS'

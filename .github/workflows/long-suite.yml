@@ -6,6 +6,8 @@ on:
     inputs:
       seed:
         description: The seed to replay. Leave it empty to draw a new one.
+  # The release workflow runs the suite on the tagged commit.
+  workflow_call:
 permissions:
   contents: read
 jobs:
@@ -15,7 +17,7 @@ jobs:
       steps: ${{ steps.list.outputs.steps }}
       seed: ${{ steps.draw.outputs.seed }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - id: list
         run: echo "steps=$(tools/scripts/long-suite --list | jq -cRn '[inputs]')" >>"$GITHUB_OUTPUT"
       - id: draw
@@ -34,15 +36,19 @@ jobs:
       # Block mode and calibration mount file systems on loop devices, over FUSE.
       options: --privileged --init --volume /dev:/dev
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           # Some checks build earlier releases.
           fetch-depth: 0
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
-      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      # Some steps clone the checkout, which git checks under the path of its .git directory.
+      - run: git config --global --add safe.directory '*'
+      # Ubuntu 24.04 restricts them, and the tests that need them would be skipped. A privileged container can change the host's setting.
+      - name: Allow user namespaces
+        run: echo 0 >/proc/sys/kernel/apparmor_restrict_unprivileged_userns
       - run: .ci/run setup
       - name: Install the packages that only the long suite needs
         env:
@@ -59,7 +65,7 @@ jobs:
           SUITE_SEED: ${{ inputs.seed || needs.list.outputs.seed }}
       - name: Keep the fault test's timeline
         if: always()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: fault-test-${{ matrix.step }}
           path: target/chaos-*.html

@@ -36,7 +36,7 @@ runs:
         INPUT_RATCHET: ${{ inputs.ratchet }}
         INPUT_OPTIONS: ${{ inputs.options }}
     - if: ${{ !cancelled() && steps.test.outputs.reports }}
-      uses: actions/upload-artifact@v4
+      uses: actions/upload-artifact@v7
       with:
         name: ${{ inputs.artifact }}
         path: ${{ steps.test.outputs.reports }}
