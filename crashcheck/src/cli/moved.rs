@@ -127,7 +127,7 @@ pub(super) fn hand_over(words: &[OsString]) -> anyhow::Result<Exit> {
     }
     Err(Missing(format!(
         "this command has moved to {PROGRAM}, which is neither next to crashcheck nor on the PATH: run \
-         `cargo install --path crashcheck/seawall` in a checkout of seawall, then try again"
+         `cargo install --locked --path crashcheck/seawall` in a checkout of seawall, then try again"
     ))
     .into())
 }

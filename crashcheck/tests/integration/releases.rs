@@ -278,7 +278,7 @@ fn installed(home: &Fixture) -> Command {
 #[test]
 fn moved_commands_hand_over_to_seawall_check() {
     let home = Fixture::new();
-    finish(installed(&home).arg("engine")).ends(4).prints("cargo install --path crashcheck/seawall");
+    finish(installed(&home).arg("engine")).ends(4).prints("cargo install --locked --path crashcheck/seawall");
     script(&home, "data/seawall-check", "echo from the PATH");
     assert_eq!(finish(installed(&home).arg("kill")).ends(0).out, "from the PATH\n");
 
