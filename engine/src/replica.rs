@@ -1,5 +1,8 @@
 //! The parts of a self-repairing node that do not depend on its Raft library.
 //!
+//! **The supervisor is experimental.** Tests still find faults under which it silently loses acknowledged writes. Its API
+//! and stored data stay compatible.
+//!
 //! Applications use the `Supervisor` of an adapter, which is built on this module. A [`Replica`] is one node's copy of one
 //! Raft group, and describes itself to its peers in a [`Summary`]. Nothing here sends a message or starts Raft. Methods that
 //! return a `Result` may block on the disk.

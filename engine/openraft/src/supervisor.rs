@@ -43,6 +43,9 @@ const RAFT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Runs one Raft group, and repairs its store. `R` is openraft's `Raft`. Create it with `Log::supervisor`; a clone is the same
 /// supervisor.
 ///
+/// **The supervisor is experimental.** Tests still find faults under which it silently loses acknowledged writes. Its API
+/// and stored data stay compatible.
+///
 /// | Event | What it does |
 /// | --- | --- |
 /// | Corruption | Repairs what it can locally, fetches the rest from any member that has it, and restarts Raft if necessary |

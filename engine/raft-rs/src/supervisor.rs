@@ -38,6 +38,9 @@ const PREPARE_STEPS: u32 = 10;
 
 /// Keeps one group of one node healthy: repairs it, lets a replacement catch up, and watches the disk and the peers.
 ///
+/// **The supervisor is experimental.** Tests still find faults under which it silently loses acknowledged writes. Its API
+/// and stored data stay compatible.
+///
 /// The application provides one RPC, answers it with [`serve`](Self::serve), and calls [`step`](Self::step) about once a
 /// second. The supervisors of one store share their work and their calls. All methods may be called from any thread. The peers are trusted, as they are in Raft.
 ///

@@ -21,6 +21,9 @@ pub enum MirrorMode {
 
 /// A second copy of the store, ideally on another device: see [`Options::mirror`](crate::Options::mirror).
 ///
+/// **The mirror is experimental.** Its recovery rules still change as tests find new combinations of faults. Its API and
+/// stored data stay compatible.
+///
 /// The first open with a mirror binds the directory to the store and fills it in the background. After that, neither member
 /// can be opened for writing as a plain store.
 ///

@@ -232,7 +232,7 @@ pub struct Options {
     pub max_incoming_idle: Duration,
     /// The rate limit for snapshot chunks, sent and received together, in compressed bytes. The default is no limit.
     pub transfer_bytes_per_second: Option<std::num::NonZeroU64>,
-    /// A second copy of the store in another directory. The default is `None`.
+    /// A second copy of the store in another directory. The default is `None`. The [`Mirror`] is **experimental**.
     pub mirror: Option<Mirror>,
 }
 
