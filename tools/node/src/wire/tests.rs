@@ -30,8 +30,9 @@ fn round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> T {
 #[test]
 fn released_requests_and_replies_keep_their_encoding() {
     check_exchanges("ea81978", &[0, 1, 2, 3, 4, 5, 6, 7]);
-    // It does not send `TakeSnapshot`.
+    // These do not send `TakeSnapshot` while they serve.
     check_exchanges("8781872", &[0, 1, 2, 3, 4, 5, 7]);
+    check_exchanges("61b2db1", &[0, 1, 2, 3, 4, 5, 7]);
 }
 
 /// `expected_kinds` are the variants of [`Request`] that the release sends.
@@ -72,7 +73,7 @@ fn check_exchanges(release: &str, expected_kinds: &[u8]) {
 
 #[test]
 fn a_released_handshake_is_valid() {
-    for release in ["ea81978", "8781872"] {
+    for release in ["ea81978", "8781872", "61b2db1"] {
         let [challenge, hello, verdict] = &released(release, "wire/handshake.txt")[0];
         let Hello { cluster, callee, nonce, proof } = round_trip(hello);
         let (peers, nonces) = (Peers::new(cluster, callee, b""), [round_trip(challenge), nonce]);
@@ -82,4 +83,14 @@ fn a_released_handshake_is_valid() {
             round_trip::<Result<[u8; 32], String>>(verdict).unwrap()
         );
     }
+}
+
+#[test]
+fn a_released_inquiry_is_valid_and_its_introduction_keeps_its_encoding() {
+    let [challenge, hello, _, introduction] = &released("61b2db1", "wire/introduction.txt")[0];
+    let Hello { cluster, callee, nonce, proof } = round_trip(hello);
+    assert_eq!([cluster, callee], [UNKNOWN; 2]);
+    assert_eq!(Peers::new(1, 1, b"").proof("caller", callee, [round_trip(challenge), nonce]), proof);
+    let Introduction { id, cluster, has_data } = round_trip(introduction);
+    assert_eq!((id, cluster, has_data), (3, 1, true));
 }

@@ -1,8 +1,8 @@
 //! The flags and the data of each release since ea81978, and clusters that mix a release with this build.
 //!
 //! Each archive was written by its release's own build, and never changes. It holds the output of `--help`, the store and
-//! guard file of a node that was killed, and messages between nodes, which a unit test reads. That of 8781872 also holds
-//! the store of a cluster that was founded from that node.
+//! guard file of a node that was killed, and messages between nodes, which a unit test reads. From 8781872 on it also
+//! holds the store of a cluster that was founded from that node.
 
 use std::fs;
 use std::process::Command;
@@ -16,9 +16,10 @@ struct Release {
     has_found: bool,
 }
 
-const RELEASES: [Release; 2] = [
+const RELEASES: [Release; 3] = [
     Release { name: "ea81978", archive_hash: "c6c89021841c817e", has_found: false },
     Release { name: "8781872", archive_hash: "8ef6b571d0459956", has_found: true },
+    Release { name: "61b2db1", archive_hash: "e875e72951141fbe", has_found: true },
 ];
 
 fn unpacked(release: Release) -> Cluster {
