@@ -5,6 +5,9 @@
 //!
 //! That of 8781872 also holds the store of "birch" with a corrupt entry, what its supervisor exchanged with amber's, and
 //! entries of a custom codec in both forms in which they travel.
+//!
+//! Release 61b2db1 has changed only what supervisors exchange. Its archive holds every summary that those two nodes sent while
+//! birch sought a repair, birch's requests, amber's store, and the replies from that store.
 
 use std::future::{pending, ready};
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -18,6 +21,7 @@ use openraft::type_config::alias::{
 };
 use openraft::{Config, Raft, RaftLogReader, RaftSnapshotBuilder};
 use openraft_0_10 as openraft;
+use seawall::replica::Summary;
 use seawall_openraft::v0_10::{Log, Snapshots};
 use seawall_openraft::{Codec, Intent, Node, Supervisor};
 use tokio::sync::Notify;
@@ -35,6 +39,8 @@ struct Release {
 const UNSUPERVISED: Release =
     Release { name: "ea81978", archive_hash: "82721892e1df689c", sends_scope: false };
 const SUPERVISED: Release = Release { name: "8781872", archive_hash: "4d10b1ebc98dd705", sends_scope: true };
+const EXTENDED: Release = Release { name: "61b2db1", archive_hash: "df6ca42481c2d0b7", sends_scope: true };
+/// The releases whose archives have a rejoin and a snapshot transfer.
 const RELEASES: [Release; 2] = [UNSUPERVISED, SUPERVISED];
 
 struct Released(tempfile::TempDir);
@@ -172,7 +178,7 @@ impl RaftStateMachine<Types> for NoMachine {
     }
 }
 
-/// A message without the last field of its summary, which that release neither sends nor reads.
+/// A message without the last field of its summary, which 8781872 neither sends nor reads, and which differs in each open.
 fn without_extension(message: &[u8]) -> Vec<u8> {
     let Some(start) = message.windows(8).position(|bytes| bytes == br#"{"node":"#) else {
         return message.into();
@@ -199,9 +205,8 @@ async fn run_until(
     }
 }
 
-#[tokio::test]
-async fn a_supervisor_answers_a_released_one() {
-    let released = Released::unpack(SUPERVISED);
+/// The supervisor of "amber", ready to answer.
+async fn stopped_peer(released: &Released) -> Supervisor<Raft<Types, NoMachine>> {
     let (log, _) = released.open("peer", Intent::Restart, "amber");
     let supervisor = log.supervisor("amber".into(), |token| token);
     // It has read its membership by the time that it calls a peer.
@@ -211,12 +216,36 @@ async fn a_supervisor_answers_a_released_one() {
         None
     };
     run_until(&supervisor, &called, answer).await;
+    supervisor
+}
 
+#[tokio::test]
+async fn a_supervisor_answers_a_released_one() {
+    let released = Released::unpack(SUPERVISED);
+    let supervisor = stopped_peer(&released).await;
     let [probe, reply] = released.exchanges("probe-stopped", 1).remove(0);
     assert_eq!(without_extension(&supervisor.serve(probe).await.unwrap()), reply);
     // It cannot take a snapshot without Raft. A request that it could not decode would be `InvalidData`.
     let [request, _] = released.exchanges("take-snapshot", 1).remove(0);
     assert_eq!(supervisor.serve(request).await.unwrap_err().kind(), io::ErrorKind::Other);
+}
+
+#[tokio::test]
+async fn a_supervisor_answers_a_released_one_that_seeks_a_repair() {
+    let released = Released::unpack(EXTENDED);
+    let supervisor = stopped_peer(&released).await;
+    for [request, reply] in released.exchanges("repair", 3) {
+        assert_eq!(without_extension(&supervisor.serve(request).await.unwrap()), without_extension(&reply));
+    }
+}
+
+#[test]
+fn released_summaries_keep_their_encoding() {
+    let released = Released::unpack(EXTENDED);
+    for summary in fs::read_to_string(released.0.path().join("summaries.txt")).unwrap().lines() {
+        let encoded = Summary::decode(summary.as_bytes()).expect(summary).encode();
+        assert_eq!(str::from_utf8(&encoded).unwrap(), summary);
+    }
 }
 
 /// It asks only if the reply to its probe shows a running peer that has committed the entry, and has no snapshot of it yet.

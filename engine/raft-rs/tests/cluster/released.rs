@@ -1,7 +1,10 @@
-//! The messages between the supervisors of release 8781872.
+//! The messages between the supervisors of each release since 8781872.
 //!
-//! The archive was written by that release's own build, and never changes. Each of its directories holds the stores of a
-//! leader and of a stopped node, and the requests and replies of that node's next steps.
+//! Each archive was written by its release's own build, and never changes. In that of 8781872, each directory holds the stores
+//! of a leader and of a stopped node, and the requests and replies of that node's next steps.
+//!
+//! That of 61b2db1 is from the catch-up of a replacement, with an entry that takes two pages. It holds every summary that was
+//! sent, the replacement's requests to the leader, the leader's store, and the replies from that store without Raft.
 
 use std::fs;
 use std::path::Path;
@@ -9,11 +12,20 @@ use std::sync::{Arc, Mutex};
 
 use raft::eraftpb::{ConfState, Entry, Snapshot};
 use raft::{Config, GetEntriesContext, RawNode, StateRole, Storage};
+use seawall::replica::Summary;
+use seawall::replica::supervised::{Assembled, Assembly};
 use seawall::{Engine, GroupId, Index, Options};
 use seawall_raft::{Action, ExternalSnapshots, Group, Running, Supervisor};
 use seawall_testkit::files;
 
-const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/8781872.tar.gz");
+#[derive(Clone, Copy)]
+struct Release {
+    name: &'static str,
+    archive_hash: &'static str,
+}
+
+const UNPAGED: Release = Release { name: "8781872", archive_hash: "da134e2efb686dc0" };
+const PAGED: Release = Release { name: "61b2db1", archive_hash: "2b7bfa977a78a645" };
 const STATE: &[u8] = b"state";
 
 /// A state machine that keeps its own snapshots.
@@ -40,10 +52,11 @@ impl ExternalSnapshots for Machine {
     }
 }
 
-fn unpack(scenario: &str) -> tempfile::TempDir {
-    assert_eq!(blake3::hash(&fs::read(ARCHIVE).unwrap()).to_hex()[..16], *"da134e2efb686dc0");
+fn unpack(release: Release, scenario: &str) -> tempfile::TempDir {
+    let archive = format!("{}/tests/released/{}.tar.gz", env!("CARGO_MANIFEST_DIR"), release.name);
+    assert_eq!(blake3::hash(&fs::read(&archive).unwrap()).to_hex()[..16], *release.archive_hash);
     let all = tempfile::tempdir().unwrap();
-    files::unpack(ARCHIVE, all.path());
+    files::unpack(&archive, all.path());
     let dir = tempfile::tempdir().unwrap();
     files::copy_tree(&all.path().join(scenario), dir.path());
     dir
@@ -61,7 +74,7 @@ fn entries_after_snapshot(group: &Group) -> raft::Result<Vec<Entry>> {
     group.entries(4, group.last_index()? + 1, None, GetEntriesContext::empty(false))
 }
 
-/// A message without the last field of its summary, which that release neither sends nor reads.
+/// A message without the last field of its summary, which 8781872 neither sends nor reads, and which differs in each open.
 fn without_extension(message: &[u8]) -> Vec<u8> {
     let len = u32::from_le_bytes(message[1..5].try_into().unwrap());
     let (summary, rest) = message[5..].split_at(len as usize);
@@ -72,6 +85,12 @@ fn without_extension(message: &[u8]) -> Vec<u8> {
 /// A request without its summary.
 fn body(request: &[u8]) -> &[u8] {
     &request[5 + u32::from_le_bytes(request[1..5].try_into().unwrap()) as usize..]
+}
+
+/// The requests and their replies, in order.
+fn exchanges(dir: &Path) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let read = |nth, side| fs::read(dir.join(format!("{nth}.{side}"))).ok();
+    (0..).map_while(|nth| read(nth, "request").zip(read(nth, "reply"))).collect()
 }
 
 /// Checks that each node sends the released bytes when it receives the other's. Returns the leader's next action.
@@ -85,8 +104,7 @@ fn replay(dir: &Path, leader: &Group, stopped: &Group) -> Action {
     let step_leader = || callee.step(Some(Running::of(&raw)), |_, _| None).unwrap();
     assert!(matches!(step_leader(), Action::Continue));
 
-    let read = |nth, side| fs::read(dir.join(format!("{nth}.{side}"))).ok();
-    let exchanges: Vec<_> = (0..).map_while(|nth| read(nth, "request").zip(read(nth, "reply"))).collect();
+    let exchanges = exchanges(dir);
     for (nth, (request, reply)) in exchanges.iter().enumerate() {
         assert_eq!(without_extension(&callee.serve(request)), *reply, "reply {nth}");
     }
@@ -111,7 +129,7 @@ fn replay(dir: &Path, leader: &Group, stopped: &Group) -> Action {
 
 #[test]
 fn a_replacement_fetches_chunks_and_entries_and_proposes_its_token() {
-    let dir = unpack("replacement");
+    let dir = unpack(UNPAGED, "replacement");
     let [leader, stopped] = open(dir.path());
     let action = replay(dir.path(), &leader, &stopped);
     assert!(matches!(&action, Action::Propose(token) if token.starts_with(b"rejoin-2-")), "{action:?}");
@@ -121,7 +139,7 @@ fn a_replacement_fetches_chunks_and_entries_and_proposes_its_token() {
 
 #[test]
 fn a_replacement_fetches_the_snapshot_of_an_application() {
-    let dir = unpack("external");
+    let dir = unpack(UNPAGED, "external");
     let machine = Arc::new(Machine::default());
     let [leader, stopped] =
         open(dir.path()).map(|group| group.with_external_snapshots(machine.clone()).unwrap());
@@ -132,11 +150,52 @@ fn a_replacement_fetches_the_snapshot_of_an_application() {
 /// Entries 4 and 6 are corrupt, and the leader has committed another entry 6.
 #[test]
 fn a_repair_fetches_one_entry_and_truncates_another() {
-    let dir = unpack("repair");
+    let dir = unpack(UNPAGED, "repair");
     let [leader, stopped] = open(dir.path());
     for index in [4, 6] {
         stopped.engine().read(GroupId(3), Index(index)..Index(index + 1), u64::MAX).unwrap_err();
     }
     assert!(matches!(replay(dir.path(), &leader, &stopped), Action::Continue));
     assert_eq!(entries_after_snapshot(&stopped).unwrap(), entries_after_snapshot(&leader).unwrap()[..2]);
+}
+
+#[test]
+fn released_summaries_keep_their_encoding() {
+    let dir = unpack(PAGED, "catch-up");
+    for released in fs::read_to_string(dir.path().join("summaries.txt")).unwrap().lines() {
+        let encoded = Summary::decode(released.as_bytes()).expect(released).encode();
+        assert_eq!(str::from_utf8(&encoded).unwrap(), released);
+    }
+}
+
+/// Joins the pages of each reply. Checks that every further page was requested as this build would.
+fn whole_replies(exchanges: &[(Vec<u8>, Vec<u8>)]) -> Vec<Vec<u8>> {
+    let mut assembly = Assembly::default();
+    let mut replies = Vec::new();
+    for (nth, (_, response)) in exchanges.iter().enumerate() {
+        match assembly.add(response.clone()).unwrap() {
+            Assembled::Reply(reply) => replies.push(without_extension(&reply)),
+            Assembled::Next(request) => assert_eq!(request, exchanges[nth + 1].0),
+        }
+    }
+    replies
+}
+
+#[test]
+fn a_released_replacement_gets_the_same_replies_in_pages() {
+    let dir = unpack(PAGED, "catch-up");
+    let (engine, _) = Engine::open(dir.path().join("leader"), Options::default()).unwrap();
+    let supervisor = Supervisor::new(&Group::open(&Arc::new(engine), 9).unwrap(), 4);
+    drop(supervisor.step(None, |_, _| None).unwrap());
+
+    let released = exchanges(dir.path());
+    let served: Vec<_> =
+        released.iter().map(|(request, _)| (request.clone(), supervisor.serve(request))).collect();
+    let expected = whole_replies(&released);
+    assert!(expected.len() < released.len(), "no reply has several pages");
+    let replies = whole_replies(&served);
+    assert_eq!(replies.len(), expected.len());
+    for (nth, (reply, expected)) in replies.iter().zip(&expected).enumerate() {
+        assert!(reply == expected, "reply {nth} differs");
+    }
 }
