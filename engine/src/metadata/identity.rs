@@ -52,11 +52,14 @@ pub enum Release {
     CommitEa81978,
     /// Commit 8781872, version 0.1.1. It knows the same features as [`Release::CommitEa81978`].
     Commit8781872,
+    /// Commit 61b2db1, version 0.1.2. It knows the same features as [`Release::CommitEa81978`].
+    Commit61b2db1,
 }
 
 impl Release {
     /// All of them, oldest first.
-    pub const ALL: &[Self] = &[Self::Commit7ededbd, Self::CommitEa81978, Self::Commit8781872];
+    pub const ALL: &[Self] =
+        &[Self::Commit7ededbd, Self::CommitEa81978, Self::Commit8781872, Self::Commit61b2db1];
 
     /// The abbreviated commit hash that identifies the release.
     #[must_use]
@@ -65,6 +68,7 @@ impl Release {
             Self::Commit7ededbd => "7ededbd",
             Self::CommitEa81978 => "ea81978",
             Self::Commit8781872 => "8781872",
+            Self::Commit61b2db1 => "61b2db1",
         }
     }
 
@@ -73,7 +77,7 @@ impl Release {
     pub fn supports(self, feature: Feature) -> bool {
         let known = match self {
             Self::Commit7ededbd => 0,
-            Self::CommitEa81978 | Self::Commit8781872 => {
+            Self::CommitEa81978 | Self::Commit8781872 | Self::Commit61b2db1 => {
                 EXACT_PAYLOADS | LEGACY_CHECKSUMS | APPLICATION_RECORDS | COMPRESSED_ENTRIES
             }
         };

@@ -45,6 +45,13 @@ pub fn save(dir: &Path, files: &Files) -> Result<()> {
     Ok(())
 }
 
+/// A temporary copy of the files below a directory.
+pub fn copy_of(dir: &Path) -> Result<tempfile::TempDir> {
+    let copy = tempfile::tempdir()?;
+    save(copy.path(), &load(dir)?)?;
+    Ok(copy)
+}
+
 /// Records the states that the next reader may find.
 pub fn expect(case: &Path, states: &[String]) -> Result<()> {
     Ok(fs::write(case.join(EXPECTED), states.join(OR))?)

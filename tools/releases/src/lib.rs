@@ -2,8 +2,8 @@
 //!
 //! A case is a directory with the data and a file `EXPECTED`, in which the last writer described what it stored. This
 //! package is also compiled against every released commit, so it may only use the API of the oldest one. The exceptions
-//! are `version.rs`, of which release 948f855 has its own, `features.rs`, which is left out before ea81978, and
-//! `recovery.rs`, which is left out before 8781872.
+//! are `version.rs`, of which release 948f855 has its own, `features.rs`, which is left out before ea81978,
+//! `recovery.rs`, which is left out before 8781872, and `peers.rs` and `timelines.rs`, which are left out before 61b2db1.
 
 mod adapter_openraft;
 mod adapter_raft;
@@ -11,9 +11,13 @@ pub mod case;
 mod crashes;
 #[cfg(feature = "since-ea81978")]
 mod features;
+#[cfg(feature = "since-61b2db1")]
+mod peers;
 #[cfg(feature = "since-8781872")]
 mod recovery;
 pub mod store;
+#[cfg(feature = "since-61b2db1")]
+mod timelines;
 mod version;
 pub mod workload;
 
@@ -52,5 +56,7 @@ pub fn kinds() -> impl Iterator<Item = Kind> {
     let kinds = kinds.chain(features::KINDS.iter().copied());
     #[cfg(feature = "since-8781872")]
     let kinds = kinds.chain(recovery::KINDS.iter().copied());
+    #[cfg(feature = "since-61b2db1")]
+    let kinds = kinds.chain(timelines::KINDS.iter().chain(peers::KINDS).copied());
     kinds
 }

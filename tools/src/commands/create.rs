@@ -33,7 +33,7 @@ pub(crate) struct Args {
     /// Replace a node's lost store: each group must catch up with its peers before it votes again.
     #[arg(long)]
     replacement: bool,
-    /// Use only format features that this release can read, so that the node can be rolled back to it (7ededbd, ea81978 or 8781872).
+    /// Use only format features that this release can read, so that the node can be rolled back to it (7ededbd, ea81978, 8781872 or 61b2db1).
     #[arg(long, value_name = "RELEASE", value_parser = release)]
     readable_by: Option<Release>,
     /// Print one JSON object instead of text.

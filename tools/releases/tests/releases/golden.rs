@@ -11,6 +11,7 @@ const HASHES: &[(&str, &str)] = &[
     ("7ededbd", "6bee8a6343395d2c305f43581c4c27f2aab7d1bcb0a5545ba15ebf21a617935a"),
     ("ea81978", "61af6b284c29c8c2988e5a56a3bb37615ef2a02bb729ff6266f816d26c4c3f9a"),
     ("8781872", "4da1eaf908ad07d2350b0451eea37504aa689fdb687ca5240030f5afdba00242"),
+    ("61b2db1", "ae8740bf68c8f9b7b56a128bb8d401648c773473e67f83facb4e78a3f00beb8e"),
 ];
 
 fn releases() -> Vec<&'static str> {
