@@ -40,6 +40,14 @@ const RENAMED: &[(&str, &str)] = &[
     ("seawall::error::", "seawall::types::error::"),
     ("seawall::options::", "seawall::types::options::"),
     ("seawall::report::", "seawall::types::report::"),
+    ("seawall::engine::Engine", "seawall::handles::engine::Engine"),
+    ("seawall::engine::builder::", "seawall::builder::"),
+    ("seawall::engine::snapshots::", "seawall::handles::snapshot::"),
+    ("seawall::engine::transfer::", "seawall::handles::transfer::"),
+    ("seawall::inspect::Records", "seawall::handles::store::Records"),
+    ("seawall::snapshot::reader::", "seawall::handles::snapshot::"),
+    ("seawall::replica::founding::Founding", "seawall::handles::restore::Founding"),
+    ("seawall::restore::founding::Founding", "seawall::handles::restore::Founding"),
 ];
 
 /// Separates an item from its members.
