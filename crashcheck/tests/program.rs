@@ -3,11 +3,10 @@
 //! With a role in its environment it acts as a workload or checker. Otherwise it runs each case against the real
 //! `crashcheck`. Without root and `/dev/fuse` the cases are counted as ignored.
 
-use std::cell::Cell;
 use std::env;
 use std::process::ExitCode;
 
-use libtest_mimic::{Arguments, Completion, Trial};
+use program::harness::{self, Case, skip};
 
 mod common;
 
@@ -27,6 +26,7 @@ mod program {
     pub(crate) mod fuzz;
     pub(crate) mod go;
     pub(crate) mod hardening;
+    pub(crate) mod harness;
     pub(crate) mod interpreters;
     pub(crate) mod ipc;
     pub(crate) mod isolation;
@@ -58,8 +58,8 @@ macro_rules! cases {
     };
 }
 
-/// A case that is missing here is reported as dead code.
-const CASES: &[(&str, fn())] = cases![
+/// The cases that run concurrently. A case that is in neither list is reported as dead code.
+const PARALLEL: &[Case] = cases![
     advice::names_only_options_of_the_subcommand,
     basics::rename_without_sync_is_found,
     basics::file_sync_alone_can_lose_the_rename,
@@ -74,7 +74,6 @@ const CASES: &[(&str, fn())] = cases![
     basics::lookup_is_an_acknowledgement,
     basics::changes_by_the_checker_are_undone,
     basics::persistent_checker_gives_the_same_result,
-    basics::broken_checker_is_a_harness_error,
     basics::same_seed_gives_the_same_states,
     basics::state_is_replayed,
     basics::recording_over_a_limit_is_not_measured,
@@ -89,8 +88,6 @@ const CASES: &[(&str, fn())] = cases![
     basics::program_may_be_inside_the_directory,
     basics::kill_leaves_nothing_behind,
     causes::every_needed_sync_is_named_and_no_other,
-    causes::cause_is_unconfirmed_when_time_runs_out,
-    causes::timeout_confirms_nothing,
     causes::unanswered_question_confirms_nothing,
     causes::acknowledgements_are_never_reordered,
     causes::torn_page_gets_advice_for_pages,
@@ -101,7 +98,6 @@ const CASES: &[(&str, fn())] = cases![
     causes::torn_write_does_not_hide_a_sync_with_the_same_message,
     causes::flaky_checker_is_its_own_verdict,
     causes::random_directories_match_the_baseline,
-    causes::short_budget_is_announced,
     causes::narrow_races_and_incomplete_profiles_are_labelled,
     circumstances::checker_has_the_users_umask,
     circumstances::message_of_a_checker_is_no_timeout,
@@ -154,7 +150,6 @@ const CASES: &[(&str, fn())] = cases![
     controls::repair_of_a_torn_state_is_explored,
     corruption::checksums_pass_and_their_absence_is_found,
     corruption::case_is_written_to_a_directory,
-    corruption::crashes_and_hangs_are_not_refusals,
     corruption::finding_must_repeat_between_right_controls,
     corruption::server_that_exits_refuses_and_one_that_is_killed_crashes,
     corruption::no_wrapper_hides_the_crash_of_a_server,
@@ -168,7 +163,6 @@ const CASES: &[(&str, fn())] = cases![
     forged_recordings::modes_grant_nothing,
     forged_recordings::second_recorder_is_refused,
     fuzz::finds_the_minimal_program,
-    fuzz::broken_adapter_is_not_a_finding,
     go::call_sites_in_every_kind_of_build,
     go::call_sites_through_cgo,
     hardening::needed_directories_are_not_mounted_over,
@@ -192,7 +186,6 @@ const CASES: &[(&str, fn())] = cases![
     isolation::mounts_in_temporary_directories_stay_visible,
     isolation::unrelated_mount_may_go_away,
     isolation::missing_overlay_is_reported,
-    kills::kill_at_any_moment_leaves_nothing_behind,
     kills::orphan_does_not_ask_to_be_traced,
     metadata::states_have_what_the_program_saw,
     metadata::changes_apply_from_their_crash_point,
@@ -205,7 +198,6 @@ const CASES: &[(&str, fn())] = cases![
     mount::stops_all_nodes_at_once,
     mount::takes_several_directories,
     mount::hangs_syncs_and_flips_bits,
-    mount::injects_errors_and_fills_the_disk,
     mount::reacts_to_signals_and_renames,
     negative_controls::pass_names_the_control_that_was_caught,
     negative_controls::pass_names_a_control_that_was_missed,
@@ -233,8 +225,6 @@ const CASES: &[(&str, fn())] = cases![
     ordinary_user::missing_user_namespaces_are_explained,
     output_limits::checker_that_does_not_read_times_out,
     output_limits::unsolicited_answer_is_rejected,
-    output_limits::checker_output_is_bounded,
-    output_limits::program_output_is_bounded,
     ptrace::records_the_same_steps_as_fuse,
     ptrace::records_concurrent_threads,
     ptrace::finds_mapped_writes_by_comparison,
@@ -273,17 +263,11 @@ const CASES: &[(&str, fn())] = cases![
     servers::finding_keeps_the_output,
     servers::each_state_has_its_own_network,
     servers::refusal_to_start_fails_the_state,
-    servers::listening_before_recovery_is_not_a_start,
-    servers::server_that_does_not_start_is_reported,
     servers::daemon_is_reported,
-    servers::ignored_sigterm_is_reported,
-    servers::hanging_client_is_reported,
     servers::dying_server_is_reported,
     servers::reply_before_the_sync_is_found,
     sparse_files::holes_take_no_memory,
     sparse_files::limit_counts_all_data,
-    stopped::time_limit_keeps_the_recording,
-    stopped::signal_keeps_the_recording,
     subjects::run_without_privileges,
     subjects::die_with_crashcheck,
     unmapping::concurrent_unmapping_is_recorded,
@@ -295,27 +279,37 @@ const CASES: &[(&str, fn())] = cases![
     verdicts::generated_programs_get_their_verdicts,
 ];
 
-thread_local! {
-    /// Why the current case could not run, if so.
-    static SKIPPED: Cell<Option<String>> = const { Cell::new(None) };
-}
-
-/// Marks the current case as ignored.
-pub(crate) fn skip(why: &str) {
-    SKIPPED.set(Some(why.to_owned()));
-}
+/// The cases that run alone. `kills` inspects the machine's loop devices. The others give crashcheck a time limit of a
+/// few seconds or less, within which some work must get done.
+const ALONE: &[Case] = cases![
+    basics::broken_checker_is_a_harness_error,
+    causes::cause_is_unconfirmed_when_time_runs_out,
+    causes::short_budget_is_announced,
+    causes::timeout_confirms_nothing,
+    corruption::crashes_and_hangs_are_not_refusals,
+    fuzz::broken_adapter_is_not_a_finding,
+    kills::kill_at_any_moment_leaves_nothing_behind,
+    mount::injects_errors_and_fills_the_disk,
+    output_limits::checker_output_is_bounded,
+    output_limits::program_output_is_bounded,
+    servers::hanging_client_is_reported,
+    servers::ignored_sigterm_is_reported,
+    servers::listening_before_recovery_is_not_a_start,
+    servers::server_that_does_not_start_is_reported,
+    stopped::signal_keeps_the_recording,
+    stopped::time_limit_keeps_the_recording,
+];
 
 fn main() -> ExitCode {
-    if let Some(role) = env::args().nth(1).filter(|_| env::var_os(common::ROLE).is_some()) {
-        return program::roles::play(&role);
+    let mut arguments = env::args().skip(1);
+    match arguments.next() {
+        Some(role) if env::var_os(common::ROLE).is_some() => program::roles::play(&role),
+        Some(option) if option == harness::RUN_CASE => {
+            let wanted = arguments.next().expect("the name of a case follows");
+            let (_, case) =
+                PARALLEL.iter().chain(ALONE).find(|(name, _)| *name == wanted).expect("the case exists");
+            harness::run_case(*case)
+        }
+        _ => harness::run(PARALLEL, ALONE),
     }
-    let trials = CASES.iter().map(|&(name, case)| {
-        Trial::ignorable_test(name, move || {
-            common::missing_for_mounting().map_or_else(case, skip);
-            Ok(SKIPPED.take().map_or(Completion::Completed, Completion::ignored_with))
-        })
-    });
-    // Cases run one at a time, because some copy and execute programs, and others inspect the machine's loop devices.
-    let arguments = Arguments { test_threads: Some(1), ..Arguments::from_args() };
-    libtest_mimic::run(&arguments, trials.collect()).exit_code()
 }
