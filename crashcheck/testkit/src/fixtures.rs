@@ -7,6 +7,7 @@ use std::fs;
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
+use memchr::memmem;
 use seawall::backup::{Backup, Purpose};
 use seawall::vfs::mem::{Image, MemVfs};
 use seawall::vfs::{Access, Mirrored, Vfs, write_all_at};
@@ -282,7 +283,7 @@ pub fn edit(image: &mut Image, name: &str, change: impl FnOnce(&mut Vec<u8>)) {
 
 /// The first file that holds these bytes, and their offset in it.
 pub fn locate(image: &Image, bytes: &[u8]) -> (String, usize) {
-    let offset = |name| image.read(name)?.windows(bytes.len()).position(|window| window == bytes);
+    let offset = |name| memmem::find(&image.read(name)?, bytes);
     image.files.keys().find_map(|name| Some((name.clone(), offset(name)?))).expect("the bytes are stored")
 }
 
@@ -306,7 +307,7 @@ pub fn corrupt_image(image: &mut Image, bytes: &[u8]) {
 
 /// Flips a bit at the end of the first copy of these bytes in each file. Returns how many files had a copy.
 pub fn corrupt_each_file(image: &mut Image, bytes: &[u8]) -> usize {
-    let offset = |name| image.read(name)?.windows(bytes.len()).position(|window| window == bytes);
+    let offset = |name| memmem::find(&image.read(name)?, bytes);
     let found: Vec<_> = image.files.keys().filter_map(|name| Some((name.clone(), offset(name)?))).collect();
     found.iter().for_each(|(name, at)| edit(image, name, |content| content[at + bytes.len() - 1] ^= 1));
     found.len()
@@ -314,9 +315,7 @@ pub fn corrupt_each_file(image: &mut Image, bytes: &[u8]) -> usize {
 
 /// Like [`corrupt`], for the only file below a directory that holds these bytes. Returns its path.
 pub fn corrupt_dir(dir: &Path, bytes: &[u8]) -> PathBuf {
-    let find = |(name, content): (String, Vec<u8>)| {
-        Some((dir.join(name), content.windows(bytes.len()).position(|window| window == bytes)?))
-    };
+    let find = |(name, content): (String, Vec<u8>)| Some((dir.join(name), memmem::find(&content, bytes)?));
     let found: Vec<_> = read_tree(dir).into_iter().filter_map(find).collect();
     let [(path, at)] = found.try_into().expect("one file holds the bytes");
     let mut file = fs::File::options().write(true).open(&path).unwrap();

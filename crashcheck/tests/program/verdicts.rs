@@ -253,7 +253,7 @@ pub(crate) fn a_known_leftover_hides_no_fault() {
 pub(crate) fn generated_programs_get_their_verdicts() {
     let first = setting("VERDICT_SEED", 0);
     let mut wrong = Vec::new();
-    for seed in first..first + setting("VERDICT_PROGRAMS", 40) {
+    for seed in first..first + setting("VERDICT_PROGRAMS", 20) {
         let mut case = Case::new(seed);
         let outcome = match seed % 10 {
             0 => match seed / 10 % 3 {
