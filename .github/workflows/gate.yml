@@ -57,13 +57,6 @@ jobs:
             .
             tools/node
       - run: .ci/run
-      - name: Keep the fault test's timeline
-        if: always()
-        uses: actions/upload-artifact@v7
-        with:
-          name: fault-test
-          path: target/chaos.html
-          if-no-files-found: ignore
       # The oldest Rust that is supported, and a dry run of publishing.
       - run: tools/scripts/check-crates
         if: github.ref_type != 'tag' # a release does this itself
