@@ -149,7 +149,7 @@ impl<V: Vfs> Supervisor<V> {
         self
     }
 
-    /// Starts the scrub and the stall watchdog, as [`Replica::watch`] does. The first step does this with a timeout of one
+    /// Starts the scrub and the stall watchdog, as [`Replica::watch`](seawall::replica::Replica::watch) does. The first step does this with a timeout of one
     /// minute, so call it earlier for another timeout, or to be notified while the loop is stuck in the disk.
     ///
     /// # Errors

@@ -13,7 +13,7 @@ use crate::snapshot::reader::RawSnapshotReader;
 use crate::snapshot::usage::ChunkUse;
 use crate::snapshot::{SnapshotFault, SnapshotSpec};
 use crate::sync::Mutex;
-use crate::types::error::Error;
+use crate::types::error;
 use crate::vfs::{DynVfs, Vfs};
 use seawall_format::snapshot::ChunkRef;
 
@@ -27,7 +27,9 @@ impl<'a, V: Vfs> SnapshotWriter<'a, V> {
     pub(super) fn new(raw: RawSnapshotWriter<'a>) -> Self {
         Self { raw, vfs: PhantomData }
     }
+}
 
+impl<V: Vfs> SnapshotWriter<'_, V> {
     /// Copies everything from `reader` into the snapshot, and returns the number of bytes. This is faster than
     /// [`io::copy`], because the worker threads take turns reading, and each compresses the chunk that it has read.
     ///
@@ -40,13 +42,13 @@ impl<'a, V: Vfs> SnapshotWriter<'a, V> {
 
     /// Publishes a snapshot of the local state machine. Its log id must be that of an entry in the log. The snapshot is
     /// durable on return, and the log can then be compacted up to it.
-    pub fn publish(self) -> Result<SnapshotPointer, Error> {
+    pub fn publish(self) -> error::Result<SnapshotPointer> {
         self.raw.publish()
     }
 
     /// Installs a snapshot from a leader, and updates the log in the same atomic step. Durable on return. If the log has
     /// the snapshot's last entry, later entries are kept. Otherwise the log is emptied, and continues after the snapshot.
-    pub fn install(self) -> Result<SnapshotPointer, Error> {
+    pub fn install(self) -> error::Result<SnapshotPointer> {
         self.raw.install()
     }
 }

@@ -74,7 +74,9 @@ impl<'a, V: Vfs> SnapshotReceiver<'a, V> {
     pub(super) fn new(raw: RawSnapshotReceiver<'a>) -> Self {
         Self { raw, vfs: PhantomData }
     }
+}
 
+impl<V: Vfs> SnapshotReceiver<'_, V> {
     /// Starts or resumes a transfer, and returns the chunks that the store is missing. Durable on return.
     ///
     /// A different manifest replaces the previous offer, and the chunks that they share are kept. It may be an older
