@@ -308,7 +308,7 @@ impl<V: Vfs> Supervisor<V> {
     }
 
     /// The index to pass to [`Group::compact`] if a snapshot covers the log up to `wanted`. It is lower while a member is
-    /// catching up, within the bounds of [`Replica::compaction_limit`].
+    /// catching up, within the bounds of [`Replica::compaction_limit`](seawall::replica::Replica::compaction_limit).
     #[must_use]
     pub fn compaction_limit(&self, wanted: u64) -> u64 {
         self.core.compaction_limit(wanted).max(self.must_compact_to().unwrap_or(0)).min(wanted)
