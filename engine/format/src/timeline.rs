@@ -18,7 +18,8 @@ use crate::types::{Epoch, Position, SegmentId};
 /// The id of the timeline of a file without a stamp.
 pub const UNKNOWN: u64 = 0;
 /// A lineage keeps this many of the newest timelines even if they have no segment left.
-const RECENT: usize = 32;
+#[doc(hidden)]
+pub const RECENT: usize = 32;
 
 /// Whether two ids prove that their timelines differ. Only their low halves count, because a frame has no more.
 #[must_use]
@@ -234,7 +235,13 @@ impl Lineage {
             let (_, dropped) = self.extents.pop_first().expect("there is an extent");
             self.first_segment = dropped.last.next();
         }
-        if let Some(old) = self.timelines.keys().nth_back(RECENT.min(most)) {
+        self.forget_timelines(RECENT.min(most));
+    }
+
+    /// Keeps the newest `recent` timelines, and those that have a segment.
+    #[doc(hidden)]
+    pub fn forget_timelines(&mut self, recent: usize) {
+        if let Some(old) = self.timelines.keys().nth_back(recent) {
             self.first_epoch = self.first_epoch.max(Epoch(old.0 + 1));
         }
         let in_use: BTreeSet<_> = self.extents.values().map(|extent| extent.epoch).collect();

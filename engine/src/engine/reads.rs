@@ -12,11 +12,14 @@ use smallvec::SmallVec;
 use super::RawEngine;
 use super::submitted::{Buffers, EntrySource, finder};
 use crate::commit::State;
+use crate::failpoints::capacity;
 use crate::sync::lock;
 use crate::types::error::{Error, Result};
 
 /// The number of entries that are looked up under one acquisition of the lock.
-const ROUND: u64 = 1024;
+fn round() -> u64 {
+    capacity("entries of a read round", 1..=1024) as u64
+}
 
 /// The locations of a range of entries at one instant.
 struct EntryLocations {
@@ -37,7 +40,7 @@ impl RawEngine {
         let mut at = range.start;
         let mut first_cut = None;
         'view: while at < range.end {
-            let to = Index(range.end.0.min(at.0.saturating_add(ROUND)));
+            let to = Index(range.end.0.min(at.0.saturating_add(round())));
             let EntryLocations { cut, runs, end } =
                 self.shared.queue.read(|state| self.view(state, group, at..to));
             if max_bytes == u64::MAX && cut != *first_cut.get_or_insert(cut) {
@@ -90,7 +93,7 @@ impl RawEngine {
         let mut buffers = Buffers::new(&self.shared, &range);
         let mut at = range.start;
         while at < range.end {
-            let to = Index(range.end.0.min(at.0.saturating_add(ROUND)));
+            let to = Index(range.end.0.min(at.0.saturating_add(round())));
             let EntryLocations { runs, end, .. } =
                 self.shared.queue.read(|state| self.view(state, group, at..to));
             at = to;

@@ -33,6 +33,15 @@ pub fn run_maintenance<V: Vfs>(engine: &Engine<V>) -> Result<()> {
     engine.raw.shared.background.maintain(RESERVED_SEGMENTS + usize::from(needs_successor), Urgency::AtOnce)
 }
 
+/// Does what the driver thread does when `mark_when_idle` has passed, and then runs the maintenance thread.
+pub fn run_timer<V: Vfs>(engine: &Engine<V>) -> Result<()> {
+    let queue = &engine.raw.shared.queue;
+    if queue.read(|state| state.frames.is_idle()) {
+        queue.request_maintenance();
+    }
+    run_maintenance(engine)
+}
+
 /// Runs one round of the rewrite thread.
 pub fn run_rewrite<V: Vfs>(engine: &Engine<V>, policy: &MergePolicy) -> Result<()> {
     engine.raw.shared.background.rewrite(policy).map(drop)

@@ -15,6 +15,7 @@ use seawall_format::state::Checkpoint;
 
 use super::file_cache::FileCache;
 use super::{Active, SegmentReader};
+use crate::failpoints::capacity;
 use crate::types::error::{Error, Result};
 use crate::vfs::DynFile;
 use crate::vfs::write::write_all_at;
@@ -58,6 +59,8 @@ pub(crate) fn start_segment(
         }
         control::encode(&groups)
     });
+    let spare = capacity("manifest bytes", 100..=(room as usize).saturating_sub(state.len()));
+    let room = room.min((state.len() + spare) as u64);
     let state = manifest.add_to(state, room);
     let (path, place) = (segment::file_name(header.segment), header.place());
     let fail = |e| Error::Io { doing: "write the start of", path: path.clone(), source: e };

@@ -32,6 +32,8 @@ struct History {
     has_offer: bool,
     /// Whether the identity file was last written with a dictionary.
     has_dictionary: bool,
+    /// Whether the directory that is being filled has the marker of a checkpoint.
+    is_checkpoint: bool,
 }
 
 pub(super) fn forget_history() {
@@ -67,6 +69,13 @@ pub(super) fn omits(bug: Bug, site: Site, name: &str) -> bool {
             }
             Bug::SnapshotDataNotSynced => syncs_snapshot(".chunk"),
             Bug::WindowSyncsLastOnly => syncs_snapshot(".chunk") && name != history.chunk,
+            Bug::PutAllSyncsLastOnly => {
+                syncs_snapshot(".chunk") && history.has_offer && name != history.chunk
+            }
+            Bug::RewriteFooterNotSynced => at("log/rewrite/output.rs", "sync_all"),
+            Bug::CheckpointSnapshotsNotSynced => {
+                at("backup/copy.rs", "sync_dir") && name == "snapshots" && history.is_checkpoint
+            }
             Bug::TransferOfferNotSynced => syncs_snapshot(".offer"),
             Bug::ManifestNotSynced => syncs_snapshot(".manifest"),
             Bug::SnapshotDirNotSynced => at("snapshot/writer.rs", "sync_dir"),
@@ -141,6 +150,7 @@ impl History {
         } else if name == identity::NEW_NAME && bytes.len() == identity::FILE_LEN {
             self.has_dictionary = identity::dictionary(bytes).is_some();
         }
+        self.is_checkpoint = name == "BACKUP" || (self.is_checkpoint && name != identity::NEW_NAME);
         let before = if bytes.starts_with(&frame::MAGIC) { 0 } else { self.frame_bytes };
         self.frame_bytes = before + bytes.len();
         before

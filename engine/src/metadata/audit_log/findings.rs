@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::{Act, Event, Evidence, SLOTS};
+use crate::failpoints::capacity;
 
 /// The text of the finding that stands for all files, and of the repair that withdraws it.
 const ALL_FILES: &str = "all files";
@@ -53,7 +54,7 @@ impl Findings {
 
     /// A finding that must be written before any other event follows the one numbered `newest`.
     pub(super) fn due(&self, newest: u64) -> Option<Event> {
-        if self.0.len() > MAX_FILES {
+        if self.0.len() > capacity("files with findings", 1..=MAX_FILES) {
             return Some(Event::new(Act::Found, ALL_FILES, 0..0));
         }
         let (sequence, event) = self.0.values().min_by_key(|(sequence, _)| *sequence)?;
