@@ -5,6 +5,7 @@
 //! model, or return a [`Finding`]. The oracle uses the format crate's decoders, but none of the engine's decisions.
 
 mod census;
+mod damage;
 mod excuse;
 mod finding;
 mod ledger;
@@ -13,6 +14,7 @@ mod segment;
 
 pub(crate) use census::BAD_SECTOR;
 pub use census::{Census, Directory, SegmentCache};
+pub use damage::{DamagedFile, Origin, OutdatedFile};
 pub use excuse::Excuse;
 pub use finding::{Check, Fact, Finding};
 pub use ledger::{Damage, Ledger, StoreRecord, VersionId};

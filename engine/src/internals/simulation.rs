@@ -9,6 +9,7 @@ use crate::builder::Builder;
 use crate::handles::Engine;
 use crate::handles::builder::erase_places;
 use crate::log::Urgency;
+use crate::metadata::audit_log::{Act, Event};
 use crate::metadata::guard::Guard;
 use crate::types::error::Result;
 use crate::types::mirror::Side;
@@ -55,6 +56,11 @@ pub fn run_mirror<V: Vfs>(engine: &Engine<V>) {
 /// Runs one round of the thread that updates the guard file.
 pub fn run_guard<V: Vfs>(engine: &Engine<V>) -> Result<()> {
     engine.raw.record_progress.as_ref().map_or(Ok(()), |record| record())
+}
+
+/// Writes an audit event that has no consequences, and so advances the ring.
+pub fn note_misread<V: Vfs>(engine: &Engine<V>) -> Result<()> {
+    engine.raw.shared.audit_log.note(Event::new(Act::Misread, "no file", 0..0))
 }
 
 fn guard_in<V: Vfs>(dir: Option<V>) -> Result<Option<Guard>> {

@@ -3,6 +3,7 @@
 //! A census depends only on the bytes, so it needs no account of how faults, repairs and copies have combined. Where it
 //! is unsure, it counts a copy as missing. That can excuse the engine, but cannot accuse it.
 
+mod damage;
 mod obstacles;
 
 use std::collections::BTreeMap;
@@ -178,6 +179,15 @@ impl Member {
         })
     }
 
+    fn entry(&self, group: GroupId, entry: &Entry) -> Option<&[u8]> {
+        let home = self.home_of(group, entry)?;
+        let in_frame = || home.record_of(group, entry)?.1.payload.as_ref();
+        let stored = home.frameless.get(&(group, entry.id.index)).or_else(in_frame)?.as_slice();
+        // Another past may have an entry with the same id.
+        let is_compressed = envelope::unwrap(stored).is_some() && envelope::matches(stored, &entry.data);
+        (is_compressed || *stored == *entry.data).then_some(stored)
+    }
+
     fn manifest(&self, digest: Digest) -> Option<Manifest> {
         Manifest::decode(&self.directory.files.get(&FileName::Manifest(digest).path())?.to_bytes(), &digest)
             .ok()
@@ -216,6 +226,17 @@ impl Census {
         self.members.iter().filter(|member| member.counts)
     }
 
+    /// Without a mirror, both sides are the only directory.
+    fn member(&self, side: Side) -> &Member {
+        &self.members[usize::from(side == Side::Second) % self.members.len()]
+    }
+
+    /// Whether it is of two directories.
+    #[must_use]
+    pub fn is_mirror(&self) -> bool {
+        self.members.len() == 2
+    }
+
     /// Stops counting the copies on a mirror member that cannot be read.
     pub fn exclude(&mut self, side: Side) {
         self.members[usize::from(side == Side::Second)].counts = false;
@@ -251,14 +272,7 @@ impl Census {
     /// The stored form of an entry, if it is intact where it belongs.
     #[must_use]
     pub fn entry(&self, group: GroupId, entry: &Entry) -> Option<&[u8]> {
-        self.counted().find_map(|member| {
-            let home = member.home_of(group, entry)?;
-            let in_frame = || home.record_of(group, entry)?.1.payload.as_ref();
-            let stored = home.frameless.get(&(group, entry.id.index)).or_else(in_frame)?.as_slice();
-            // Another past may have an entry with the same id.
-            let is_compressed = envelope::unwrap(stored).is_some() && envelope::matches(stored, &entry.data);
-            (is_compressed || *stored == *entry.data).then_some(stored)
-        })
+        self.counted().find_map(|member| member.entry(group, entry))
     }
 
     /// Whether the copy of an entry may be in a segment of another past, where nothing shows that it is the same entry.
@@ -352,7 +366,7 @@ impl Census {
     /// Whether the other member of a mirror has a later segment, to which nothing on this one refers.
     #[must_use]
     pub fn lacks_later_segment(&self, side: Side) -> bool {
-        self.members.iter().any(|other| other.newest > self.members[usize::from(side == Side::Second)].newest)
+        self.members.iter().any(|other| other.newest > self.member(side).newest)
     }
 
     /// Whether the newest segment was put back, and no high-water file contradicts it. That is a rollback of the whole store.

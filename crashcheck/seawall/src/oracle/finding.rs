@@ -22,6 +22,10 @@ pub enum Check {
     WrongBytes,
     /// A group that has forgotten its votes accepted a vote or an entry.
     SecondVote,
+    /// One result has entries that were never in the log together.
+    SplicedRead,
+    /// The durable watermark on disk does not cover what it was promised to.
+    WatermarkNotSaved,
     /// Two ways of reading the same store disagree.
     ReadersDisagree,
     /// An error or an alarm that no fault explains.
@@ -51,6 +55,8 @@ impl Check {
             Self::SilentLoss | Self::WrongState => "P1",
             Self::TruncatedEntry => "P3",
             Self::AbandonedPast | Self::WrongBytes => "P4",
+            Self::SplicedRead => "P50",
+            Self::WatermarkNotSaved => "P15",
             Self::SecondVote => "P31",
             Self::ReadersDisagree => "P43",
             Self::FalseAlarm => "P12",

@@ -6,9 +6,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use seawall::vfs::mem::Content;
-use seawall::{Entry, GroupId, Index, Position, Side};
+use seawall::{Entry, Epoch, GroupId, Index, Position, Side};
 use seawall_testkit::model::{Act, Group, Refusal, State};
+
+use super::damage::{DamagedFile, OutdatedFile};
 
 /// About 250 MB. A generated life needs a small part of that.
 const MAX_SIZE: usize = 2_000_000;
@@ -66,8 +67,20 @@ pub struct StoreRecord {
     pub damage: Damage,
     /// Their number, without those of a store that this one was restored from.
     pub faults: u32,
-    /// The names and contents of the files that were put back and may still be there.
-    pub outdated: Vec<(String, Content)>,
+    /// The files that a fault has changed, until an open or a repair leaves no trace of it.
+    pub damaged: Vec<DamagedFile>,
+    /// The files that were put back and may still be there.
+    pub outdated: Vec<OutdatedFile>,
+    /// The numbers of the copies that were taken on the way to this store, since it last gave up any write.
+    pub copies: Vec<u64>,
+    /// The epoch of its last successful open.
+    pub epoch: Epoch,
+    /// Whether a mirror member's role record was ever put back.
+    pub has_old_role: bool,
+    /// Whether this release has opened it, and so owes it a log manifest.
+    pub has_manifest: bool,
+    /// The position that the engine has promised to cover with its high-water file, unless a fault has hit that since.
+    pub promised: Position,
     /// Whether a file or a mirror member was ever put back.
     pub is_mixed: bool,
     /// Whether a file was ever put back from a past that it had abandoned.
@@ -90,7 +103,21 @@ impl StoreRecord {
     /// Whether a file of this name was put back, and may still be there.
     #[must_use]
     pub fn is_outdated(&self, name: &str) -> bool {
-        self.outdated.iter().any(|(outdated, _)| outdated == name)
+        self.outdated.iter().any(|file| file.name == name)
+    }
+
+    /// Whether a fault has changed this file, and no open or repair has found it intact since.
+    #[must_use]
+    pub fn was_damaged(&self, name: &str) -> bool {
+        self.damaged.iter().any(|file| file.name == name)
+    }
+
+    /// Records what a fault or a slip has done to a file.
+    pub fn add_damaged(&mut self, file: DamagedFile) {
+        if file.name == seawall_format::highwater::NAME {
+            self.promised = Position(0);
+        }
+        self.damaged.push(file);
     }
 
     /// Records a media fault.
@@ -108,6 +135,8 @@ pub struct Ledger {
     size: usize,
     /// The store that the node uses now.
     pub store: StoreRecord,
+    /// Whether there is a guard file.
+    pub has_guard: bool,
     /// The newest version that the guard file is known to have recorded.
     pub guarded: Option<VersionId>,
     /// The id of the store that had that version.
@@ -125,6 +154,7 @@ impl Ledger {
             versions: vec![first],
             size: 0,
             store,
+            has_guard: false,
             guarded: None,
             guarded_store: [0; 16],
             is_guard_damaged: false,
@@ -138,6 +168,7 @@ impl Ledger {
             versions: self.versions.clone(),
             size: self.size,
             store,
+            has_guard: false,
             guarded: None,
             guarded_store: [0; 16],
             is_guard_damaged: false,
@@ -230,6 +261,29 @@ impl Ledger {
         self.ancestors(without)
             .find_map(|id| self.acked_at(id))
             .filter(|_| has_it(self.newest()) && self.ancestors(without).any(has_it))
+    }
+
+    /// Whether the store has no application records, and the records after a position only vote, append, commit and truncate.
+    #[must_use]
+    pub fn has_only_raft_changes_after(&self, position: Position) -> bool {
+        let shape = |id: VersionId| -> Vec<_> {
+            let groups = self.state(id).groups.iter();
+            groups
+                .map(|(id, it)| (*id, it.purged, it.snapshot.as_ref().map(|snapshot| snapshot.id)))
+                .collect()
+        };
+        let live = shape(self.newest());
+        let has_records = |id| self.state(id).groups.values().any(|group| !group.records.is_empty());
+        let is_before = |id: &VersionId| self.acked_at(*id).is_some_and(|at| at <= position);
+        let Some(before) = self.past().find(is_before) else { return false };
+        !self.all().any(has_records) && self.past().take_while(|id| *id >= before).all(|id| shape(id) == live)
+    }
+
+    /// The position of the oldest acknowledged batch that an earlier version lacks.
+    #[must_use]
+    pub fn first_after(&self, version: VersionId) -> Option<Position> {
+        let later = self.ancestors(self.store.acked).take_while(|id| *id > version);
+        later.filter_map(|id| self.acked_at(id)).last()
     }
 
     /// Whether a group has to catch up before it may vote.

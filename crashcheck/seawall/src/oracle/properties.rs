@@ -2,10 +2,14 @@
 
 mod availability;
 mod contents;
+mod errors;
 mod open;
 mod rebuilt;
+mod refusal;
 
-pub use availability::{last_copies, loss, losses_are_live, refusal};
-pub use contents::{contents, earlier_version, outline, unchanged};
-pub use open::{Opened, opened};
+pub use availability::{last_copies, loss};
+pub use contents::{contents, earlier_version, one_log, outline, unchanged};
+pub use errors::{error, losses_are_real, names_damaged_file, unread};
+pub use open::{Opened, opened, watermark};
 pub use rebuilt::{restored, salvaged};
+pub use refusal::{Ground, Remedy, grounds, refusal};

@@ -46,6 +46,8 @@ pub(super) struct Remains {
     pub needs_dictionary: bool,
     /// By position.
     pub records: BTreeMap<u64, Record>,
+    /// Whether an entry among them has no intact payload.
+    pub has_corrupt_entry: bool,
     /// The position of the last record of each entry.
     entries: BTreeMap<(GroupId, Index), u64>,
     pub trailer: Option<Trailer>,
@@ -83,6 +85,7 @@ impl Remains {
         let entries = remains.records.iter().filter(|(_, record)| record.name.kind.is_entry());
         remains.entries =
             entries.map(|(at, record)| ((record.name.group, record.name.id.index), *at)).collect();
+        remains.has_corrupt_entry = remains.entries.values().any(|at| remains.records[at].payload.is_none());
         remains.add_footer(bytes, &place);
         remains
     }

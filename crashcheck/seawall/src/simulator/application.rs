@@ -12,10 +12,11 @@ use super::step::{Fit, Size, Step};
 use crate::oracle::{Act, Group, Snapshot, State, What};
 use crate::random::{content, payload};
 
-/// With more groups, or more bytes in a batch, the smallest segments would refuse some steps.
-const MAX_GROUPS: usize = 5;
+/// With more bytes in a batch, the smallest segments would refuse most steps.
 const MAX_BATCH_BYTES: usize = 2_400;
 const MAX_BATCH_ENTRIES: u8 = 12;
+/// Such a frame takes other paths through group commit, and is longer than the reach of repeated record headers.
+const LARGE_FRAME: usize = 70_000;
 const MAX_RECORD_BYTES: u8 = 40;
 const WORDS: [&str; 8] = ["order ", "shipped ", "pending ", "customer ", "parcel ", "invoice ", "to ", "of "];
 
@@ -101,13 +102,13 @@ impl Application {
         vec![batch]
     }
 
-    fn serial(&mut self) -> u64 {
+    pub(super) fn serial(&mut self) -> u64 {
         self.serial += 1;
         self.serial
     }
 
     fn create_group(&mut self, state: &State) -> Vec<Vec<Act>> {
-        if state.groups.len() >= MAX_GROUPS {
+        if state.groups.len() >= self.config.max_groups() {
             return Vec::new();
         }
         let lowest = if self.config.has(Setting::CatchUp) { self.highest_group.max(100) + 1 } else { 1 };
@@ -188,8 +189,9 @@ impl Application {
         let indexes = (from.0..).take(count.min(MAX_BATCH_ENTRIES).into());
         let mut bytes = 0;
         let fits = |entry: &Entry| {
+            let is_first = bytes == 0;
             bytes += entry.data.len();
-            bytes <= MAX_BATCH_BYTES
+            is_first || bytes <= MAX_BATCH_BYTES
         };
         indexes
             .map(|index| self.entry(id, leader, Index(index), size))
@@ -210,7 +212,14 @@ impl Application {
         let id = LogId { index, term };
         let new = || {
             let kind = if serial.is_multiple_of(7) { EntryKind::Membership } else { EntryKind::Command };
-            let random = payload(serial, bytes_of(size));
+            let has_room =
+                !self.config.has(Setting::FixedSegments) && !self.config.has(Setting::GrowingSegments);
+            let len = if size == Size::Huge && has_room && serial.is_multiple_of(4) {
+                LARGE_FRAME
+            } else {
+                bytes_of(size)
+            };
+            let random = payload(serial, len);
             Entry { id, leader, kind, data: if size == Size::Text { text(&random) } else { random }.into() }
         };
         self.sent.entry((group, id, leader)).or_insert_with(new).clone()
@@ -266,6 +275,7 @@ fn bytes_of(size: Size) -> usize {
         Size::Medium => 300,
         Size::Text => 1_100,
         Size::Large => 1_900,
+        Size::Huge => 9_000,
     }
 }
 

@@ -55,6 +55,10 @@ pub enum Setting {
     CompressedChunks,
     /// What the budgets of a scenario assume: small segments have 64 KiB, and only a step rewrites them.
     Budgets,
+    /// The store starts with 24 groups, unless a release wrote it.
+    ManyGroups,
+    /// The life runs on real threads and files. It has no faults and no mirror, and is not deterministic.
+    RealThreads,
 }
 
 impl Config {
@@ -74,6 +78,8 @@ impl Config {
             (&[NoThreads], 15),
             (&[OneLeaderPerTerm], 30),
             (&[LazyReads], 50),
+            (&[ManyGroups], 4),
+            (&[RealThreads], 1),
         ];
         if random.below(5) == 0 { Self::default() } else { Self::with_odds(ODDS, random) }
     }
@@ -90,6 +96,11 @@ impl Config {
     #[must_use]
     pub fn has(&self, setting: Setting) -> bool {
         self.0.contains(&setting)
+    }
+
+    /// The most groups that the application creates.
+    pub(super) fn max_groups(&self) -> usize {
+        if self.has(Setting::ManyGroups) && self.released_store().is_none() { 24 } else { 5 }
     }
 
     /// The mode of the mirror, if there is one.
@@ -127,6 +138,8 @@ impl Config {
     pub(super) fn create_options(&self, cluster: u64, node: u64) -> CreateOptions {
         let (unit, small) = if self.has(Setting::SmallUnit) { (512, 24 << 10) } else { (4096, 56 << 10) };
         let small = if self.has(Setting::Budgets) { 64 << 10 } else { small };
+        // The state of all groups must fit a small part of a segment.
+        let small = if self.has(Setting::ManyGroups) { 128 << 10 } else { small };
         let default = CreateOptions { unit, ..CreateOptions::new(cluster, node) };
         let factor = self.0.iter().find_map(|setting| match setting {
             Setting::FixedSegments => Some(1),

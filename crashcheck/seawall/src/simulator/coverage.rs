@@ -26,6 +26,10 @@ pub struct Coverage {
     pub outcomes: Counts,
     /// How often the oracle accepted a loss or an error for each reason.
     pub excuses: BTreeMap<Excuse, u64>,
+    /// The opens of damaged stores that succeeded, and in which a refusal would have been a finding.
+    pub strict_opens: u64,
+    /// The others, by the excuse that a refusal would have had.
+    pub lenient_opens: BTreeMap<Excuse, u64>,
     /// For a feature, fault or remedy, the lives in which each fault or remedy came after it.
     pub pairs: BTreeMap<&'static str, Counts>,
 }
@@ -70,6 +74,8 @@ impl Coverage {
         add_counts(&mut self.remedies, other.remedies);
         add_counts(&mut self.outcomes, other.outcomes);
         add_counts(&mut self.excuses, other.excuses);
+        self.strict_opens += other.strict_opens;
+        add_counts(&mut self.lenient_opens, other.lenient_opens);
         for (earlier, counts) in other.pairs {
             add_counts(self.pairs.entry(earlier).or_default(), counts);
         }

@@ -1,5 +1,6 @@
 //! Presents one directory of a simulated disk as a store's file system, with the real one's rules for hard links.
 
+use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,6 +12,32 @@ use seawall::vfs::{Access, File, Mapping, Vfs};
 
 use crate::inject::Reresolve;
 use crate::random::Random;
+
+thread_local! {
+    static OTHER_THREAD: Cell<Option<Box<dyn FnMut()>>> = const { Cell::new(None) };
+}
+
+/// Runs `read`, and `other` before each read of a file, as if another thread ran there.
+pub(super) fn interleave<T>(other: impl FnMut() + 'static, read: impl FnOnce() -> T) -> T {
+    /// A panic must not leave `other` to the next life on this thread.
+    struct Reset;
+    impl Drop for Reset {
+        fn drop(&mut self) {
+            OTHER_THREAD.set(None);
+        }
+    }
+    OTHER_THREAD.set(Some(Box::new(other)));
+    let _reset = Reset;
+    read()
+}
+
+/// Lets the other thread of [`interleave`] run, unless this is that thread.
+pub(super) fn between_reads() {
+    if let Some(mut other) = OTHER_THREAD.take() {
+        other();
+        OTHER_THREAD.set(Some(other));
+    }
+}
 
 /// A top-level directory of a simulated disk.
 #[derive(Clone)]
@@ -113,7 +140,6 @@ macro_rules! forward {
 impl File for DirFile {
     forward! {
         len() -> io::Result<u64>;
-        read_at(buf: &mut [u8], offset: u64) -> io::Result<usize>;
         forget(offset: u64, len: u64);
         map() -> Option<Box<dyn Mapping>>;
         write_at(buf: &[u8], offset: u64) -> io::Result<usize>;
@@ -125,6 +151,11 @@ impl File for DirFile {
         try_lock() -> io::Result<bool>;
         is_shared() -> io::Result<bool>;
         has_hole() -> io::Result<bool>;
+    }
+
+    fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        between_reads();
+        self.file.read_at(buf, offset)
     }
 
     fn is_named(&self, path: &str) -> io::Result<bool> {

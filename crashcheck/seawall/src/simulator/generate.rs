@@ -3,6 +3,8 @@
 //! Each life switches off a random part of the kinds of step, of file and of media fault, and favours some of the others.
 //! Rare combinations appear only when the common steps are absent (swarm testing: Groce et al., ISSTA 2012).
 
+mod episodes;
+
 use strum::VariantArray;
 
 use super::config::{Config, Setting};
@@ -21,7 +23,19 @@ pub fn life(seed: u64) -> Life {
     let mut generator = Generator::new(random, &config, weight);
     focus.inspect(|kinds| generator.favour(kinds));
     generator.has_sequels = generator.random.below(3) > 0;
-    Life { config, steps: generator.steps(length) }
+    let mut steps = generator.steps(length);
+    for _ in 0..generator.random.below(4) {
+        // An early episode meets a store that other faults have not yet ruined.
+        let at = 1 + generator.random.index(steps.len()).min(generator.random.index(steps.len()));
+        steps.splice(at..at, episodes::draw(&mut generator));
+    }
+    if config.has(Setting::ManyGroups) {
+        steps.splice(0..0, vec![Step::CreateGroup; config.max_groups()]);
+    }
+    if generator.flag() {
+        steps.insert(1, generator.step(Kind::Capacities));
+    }
+    Life { config, steps }
 }
 
 /// Draws the steps of one of the operator's procedures. Each needs several of them in a row, which is otherwise rare.
@@ -64,15 +78,16 @@ fn sequels(kind: Kind, is_mirrored: bool) -> &'static [&'static [Kind]] {
 pub fn weight(kind: Kind) -> usize {
     use Kind::*;
     match kind {
-        Probe => 0,
+        Probe | Capacities => 0,
         Append | Run => 16,
         Elect | Interrupt => 10,
         Commit | CatchUp | Seal | Corrupt => 6,
         Batch | Snapshot | Compact | Record | Resync | FixDisks => 4,
         Pipeline | Close | Kill | PowerLoss | Start | Overlap | Repair | Outage | SaveCopy | Checkpoint => 3,
-        Install | CreateGroup | Read | Maintain | Scrub | PutBackFile | OnEachFile => 2,
-        Burst | Invalid | RemoveGroup | Shrink | FillDisk | NewDisk | GoOnWith | Restore | Salvage
-        | PutBackDirectory | CopyFromCheckpoint | Mislay | Repeat => 1,
+        Install | CreateGroup | Read | ReadDuringWrites | Drop | Maintain | Scrub | PutBackFile
+        | OnEachFile => 2,
+        Burst | ElectAll | FillAuditLog | Invalid | RemoveGroup | Shrink | FillDisk | NewDisk | GoOnWith
+        | Restore | Salvage | PutBackDirectory | CopyFromCheckpoint | Mislay | Repeat => 1,
     }
 }
 
@@ -106,8 +121,13 @@ impl Generator {
         };
         let kinds: Vec<_> =
             Kind::VARIANTS.iter().filter(applies).map(|kind| (*kind, weight(*kind))).collect();
-        let jobs =
-            [(Job::Maintenance, 4), (Job::Rewrite, 2), (Job::Mirror, 6 * mirror), (Job::Guard, 2 * guard)];
+        let jobs = [
+            (Job::Maintenance, 4),
+            (Job::Timer, 3),
+            (Job::Rewrite, 2),
+            (Job::Mirror, 6 * mirror),
+            (Job::Guard, 2 * guard),
+        ];
         let places =
             [(Place::First, 8), (Place::Second, 8 * mirror), (Place::Checkpoint, 2), (Place::Guard, guard)];
         let files = [
@@ -171,6 +191,13 @@ impl Generator {
             Kind::Elect => {
                 Step::Elect { group, same_term: self.flag(), replaced: self.small(4), entries: self.small(4) }
             }
+            Kind::ElectAll => Step::ElectAll { same_term: self.flag(), replaced: self.small(2) },
+            Kind::ReadDuringWrites => {
+                Step::ReadDuringWrites { group, reader: self.any(), seed: self.random.byte() }
+            }
+            Kind::Capacities => Step::Capacities { seed: self.random.byte() },
+            Kind::FillAuditLog => Step::FillAuditLog { events: 16 + self.small(6) },
+            Kind::Drop => Step::Drop,
             Kind::Commit => Step::Commit { group, lag: self.small(3) },
             Kind::Pipeline => Step::Pipeline {
                 steps: 2 + self.small(3),

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use crashcheck_core::subject::Violation;
+use seawall::internals::shrink_capacities;
 
+use super::config::Setting;
 use super::coverage::Coverage;
 use super::known::class_of;
 use super::life::Life;
@@ -85,11 +87,19 @@ fn watched(life: &Life, is_narrated: bool) -> Lived {
 
 fn live(life: &Life, is_narrated: bool) -> Lived {
     let mut world = World::new(&life.config, is_narrated);
-    let finding = quiet_result(|| world.live(&life.steps).err()).unwrap_or_else(|panic| {
+    let mut live = || {
+        if life.config.has(Setting::RealThreads) {
+            world.live_on_threads(&life.steps)
+        } else {
+            world.live(&life.steps)
+        }
+    };
+    let finding = quiet_result(|| live().err()).unwrap_or_else(|panic| {
         // The engine may still hold its locks, so dropping it could panic again.
         std::mem::forget(world.engine.take());
         Some(Check::Panic.found(panic))
     });
+    shrink_capacities(None);
     let finding = finding.map(|finding| world.with_circumstances(finding)).or_else(|| world.survived.pop());
     world.survived.retain(|earlier| class_of(earlier) != finding.as_ref().and_then(class_of));
     Lived {

@@ -26,6 +26,8 @@ pub enum Step {
     Invalid { group: u8 },
     /// Votes for a new leader, which replaces some uncommitted entries with its own.
     Elect { group: u8, same_term: bool, replaced: u8, entries: u8 },
+    /// An `Elect` in every group.
+    ElectAll { same_term: bool, replaced: u8 },
     /// Commits all entries but the last `lag`.
     Commit { group: u8, lag: u8 },
     /// One batch that appends to every group and raises its commit index.
@@ -37,16 +39,22 @@ pub enum Step {
     Snapshot { group: u8, external: bool, size: Size },
     /// Compacts up to the snapshot, but keeps some of the entries that it covers.
     Compact { group: u8, kept: u8 },
-    /// Installs a leader's snapshot, through a writer or a transfer.
+    /// Installs a leader's snapshot, through a writer or a transfer. Every other transfer uses `put_all`.
     Install { group: u8, fit: Fit, transfer: bool },
     /// Sets an application record, sometimes in one batch with an entry. With 1 it is empty, and with 0 it is deleted.
     Record { group: u8, key: u8, bytes: u8 },
-    /// Does nothing if there are five groups.
+    /// Does nothing if there are five groups, or 24 with `ManyGroups`.
     CreateGroup,
     RemoveGroup { group: u8 },
     Seal,
     /// Reads every entry and snapshot.
     Read,
+    /// Reads a group's log while new leaders replace its end. The seed draws their writes, and the reads that they precede.
+    ReadDuringWrites { group: u8, reader: Reader, seed: u8 },
+    /// From now on, the seed shrinks the engine's internal capacities.
+    Capacities { seed: u8 },
+    /// Writes harmless events into the audit log, whose ring has 64 slots.
+    FillAuditLog { events: u8 },
 
     /// Runs one round of a background thread.
     Run(Job),
@@ -60,6 +68,8 @@ pub enum Step {
     /// Kills the node if it is running, and opens the store.
     Start,
     Close,
+    /// Drops the handle without closing it.
+    Drop,
     Kill,
     /// The seed decides which unsynced writes are lost, torn or kept.
     PowerLoss { seed: u8 },
@@ -119,12 +129,14 @@ macro_rules! choices {
 }
 
 choices! {
-    /// The size of a payload. `Text` is also compressible.
-    Size { Small, Medium, Large, Text }
+    /// The size of a payload. `Text` is also compressible. A `Huge` entry is alone in its batch, and takes many sectors.
+    Size { Small, Medium, Large, Text, Huge }
+    /// A way of reading entries.
+    Reader { Whole, ByteLimit, Scan, ReadOnlyStore }
     /// How a leader's snapshot relates to the log.
     Fit { Ahead, Matching, Conflicting }
-    /// A background thread.
-    Job { Maintenance, Rewrite, Mirror, Guard }
+    /// A background thread. `Timer` is what the driver thread does each second.
+    Job { Maintenance, Rewrite, Mirror, Guard, Timer }
     /// A store's directory. Without a mirror, both mean the only one.
     Member { First, Second }
     /// A directory.

@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
-use seawall::Position;
+use seawall::{Position, Side, SnapshotOwner};
 use seawall_format::mirror::{self, Role};
 use seawall_format::segment::file_name;
+use seawall_testkit::model::Group;
 
 use super::{Census, Directory, Member};
 use crate::oracle::excuse::Excuse;
-use crate::oracle::ledger::Ledger;
-use crate::oracle::segment::Remains;
+use crate::oracle::ledger::{Damage, Ledger, StoreRecord};
+use crate::oracle::segment::{Record, Remains};
 
 impl Census {
     /// Returns why no engine could establish the store's state and identify its entries, if there is a reason.
@@ -40,10 +41,67 @@ impl Census {
         of_state.or_else(|| {
             let mut groups = ledger.allowed().flat_map(|version| &ledger.state(version).groups);
             let is_identified = |id, entry| self.counted().any(|member| member.home_of(id, entry).is_some());
-            let are_all =
-                groups.all(|(id, group)| group.entries.values().all(|entry| is_identified(*id, entry)));
-            (!are_all).then_some(Excuse::SegmentLost)
+            // This release promises a log manifest that names every entry, whatever the state header really holds.
+            let is_lost = !ledger.store.has_manifest
+                && !groups.all(|(id, group)| group.entries.values().all(|entry| is_identified(*id, entry)));
+            is_lost.then_some(Excuse::SegmentLost)
         })
+    }
+
+    /// Whether a catch-up can replace all that the newest segment has lost: votes, and records that nothing identifies.
+    #[must_use]
+    pub fn can_catch_up(&self, ledger: &Ledger) -> bool {
+        let [member] = &self.members[..] else { return false };
+        let is_of_records = matches!(
+            self.obstacle(ledger),
+            Some(Excuse::ControlRecordLost | Excuse::UnidentifiedRecords | Excuse::UnreadableTail)
+        );
+        let newest = member.newest.and_then(|id| member.segments.get(&id)).filter(|_| is_of_records);
+        let Some((segment, start)) = newest.and_then(|it| Some((it, it.start?))) else { return false };
+        let is_beyond_peers = |record: &Record| {
+            record.name.kind.wants_twin() && !record.name.is_vote() && record.payload.is_none()
+        };
+        let is_damaged = |at: &u64| segment.records.get(at).is_none_or(|record| record.payload.is_none());
+        let intact = (start.0 + 1..).find(is_damaged).map_or(start, |at| Position(at - 1));
+        let has_snapshot = |group: &Group| {
+            let owned = group.snapshot.as_ref().filter(|it| it.owner == SnapshotOwner::Owned);
+            owned.is_none_or(|it| it.digest.is_some_and(|digest| self.snapshot(digest).is_some()))
+        };
+        !segment.records.values().any(is_beyond_peers)
+            && ledger.has_only_raft_changes_after(intact)
+            && ledger.acked().groups.values().all(has_snapshot)
+    }
+
+    /// Whether a mirror member that the operator has chosen has a state of its own.
+    #[must_use]
+    pub fn can_run_alone(&self, side: Side, store: &StoreRecord) -> bool {
+        let member = self.member(side);
+        if store.held[side].is_none() || store.may_lack_rollback || store.is_rolled_back {
+            return false;
+        }
+        if !self.has_damage_on(side, store) && member.role != Some(Role::Copy) {
+            return true;
+        }
+        // A rollback needs the journal and the previous files, which the census does not know.
+        if member.role.is_none_or(|role| role == Role::Copy) {
+            return store.damage == Damage::None;
+        }
+        let of_segments = member.last_segments().map(|segment| segment.watermark.max(segment.recovered_to));
+        let end = of_segments.chain(member.high_water.map(|it| it.position)).max().unwrap_or_default();
+        let lacks_dictionary =
+            !member.has_dictionary && member.segments.values().any(|it| it.needs_dictionary);
+        member.identity.is_some()
+            && store.has_manifest
+            && !lacks_dictionary
+            && !member.directory.has_unreadable_file()
+            && state_obstacle(&[member], end).is_none()
+    }
+
+    /// Whether one mirror member has recorded that it runs alone, and the other does not contradict it.
+    #[must_use]
+    pub fn has_leading_member(&self, store: &StoreRecord) -> bool {
+        let leads = |side: Side| self.is_alone(side) && !store.diverged[side] && !self.is_alone(side.other());
+        Side::BOTH.into_iter().any(leads)
     }
 
     /// Whether a crash has left proof that a destroyed record was durable, but nothing that identifies or replaces it. The proof

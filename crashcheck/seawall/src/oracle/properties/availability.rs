@@ -1,54 +1,11 @@
 //! Checks that the engine gives up only what has no intact copy, and never destroys the last one.
 
-use seawall::{Entry, Error, GroupId, Lost, SideFault, SnapshotOwner};
+use seawall::{Entry, GroupId, Lost, SnapshotOwner};
 
 use crate::oracle::census::Census;
 use crate::oracle::excuse::Excuse;
 use crate::oracle::finding::{Check, Fact, Finding};
 use crate::oracle::ledger::{Damage, Ledger};
-
-/// Checks the failure of an open, a checkpoint or a restore during which no system call failed.
-pub fn refusal(ledger: &Ledger, census: &Census, error: &Error) -> Result<Excuse, Finding> {
-    let store = &ledger.store;
-    let is_by_guard = matches!(error, Error::RolledBack { .. } | Error::Guard { .. });
-    let is_epoch_behind = matches!(error, Error::RolledBack { what: "epoch", .. });
-    let obstacle = census.obstacle(ledger);
-    let excuse = match store.damage {
-        _ if ledger.is_guard_damaged && matches!(error, Error::Guard { .. } | Error::Io { .. }) => {
-            Some(Excuse::GuardLost)
-        }
-        _ if store.is_rolled_back && is_by_guard => Some(Excuse::OutdatedFile),
-        _ if !store.outdated.is_empty() => Some(Excuse::OutdatedFile),
-        // A role record that was put back stays behind, even once its member has run alone.
-        _ if store.is_mixed && matches!(error, Error::Mirror { fault: SideFault::Stale, .. }) => {
-            Some(Excuse::OutdatedFile)
-        }
-        // The operator's choice of a member can leave two that each ran alone.
-        _ if store.diverged.contains(&true) && matches!(error, Error::Mirror { .. }) => {
-            Some(Excuse::MemberInDoubt)
-        }
-        Damage::None => None,
-        Damage::OneSector if obstacle.is_some() && census.has_bare_watermark() => {
-            Some(Excuse::UnidentifiedRecords)
-        }
-        // The guard file is a watermark that identifies no record, and a crash can leave one valid role record.
-        Damage::OneSector => obstacle.filter(|it| is_by_guard || *it == Excuse::MemberInDoubt),
-        // Without a high-water file, only the guard may show that the newest segment is gone.
-        Damage::More if is_epoch_behind && !census.has_high_water() => Some(Excuse::StateLost),
-        Damage::More => obstacle,
-    };
-    excuse.ok_or_else(|| {
-        let is_guard_behind = is_by_guard && ledger.guarded.is_none();
-        let check = if store.damage == Damage::None && !is_guard_behind {
-            Check::FalseAlarm
-        } else {
-            Check::NeedlessRefusal
-        };
-        check
-            .found(format!("refused, although all that is needed has an intact copy: {error}"))
-            .with_if(is_by_guard, Fact::Guard)
-    })
-}
 
 /// Checks a loss that is left after every local remedy.
 pub fn loss(ledger: &Ledger, census: &Census, lost: &Lost) -> Result<Excuse, Finding> {
@@ -78,20 +35,6 @@ pub(super) fn is_superseded(ledger: &Ledger, census: &Census, group: GroupId, en
         .position_of(group, entry)
         .zip(ledger.dropped_at(group, entry))
         .is_some_and(|(copy, dropped)| copy <= dropped)
-}
-
-/// Checks that a group is not blocked by entries that it has discarded (P44).
-pub fn losses_are_live(ledger: &Ledger, losses: &[Lost]) -> Result<(), Finding> {
-    let is_live =
-        |group, index| ledger.acked().groups.get(group).is_some_and(|it| it.entries.contains_key(index));
-    for lost in losses {
-        if let Lost::Entries { group, from, to, .. } = lost {
-            Check::NeedlessLoss.ensure(is_live(group, from) && is_live(group, to), || {
-                format!("the store waits for {lost}, but has discarded some of them")
-            })?;
-        }
-    }
-    Ok(())
 }
 
 /// Checks that whatever may be needed after an automatic step, and had an intact copy before it, still has one (P45).

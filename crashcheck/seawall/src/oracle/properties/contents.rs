@@ -107,6 +107,24 @@ pub fn contents(ledger: &Ledger, view: &impl View) -> Result<Vec<(Lost, String)>
     Ok(unread)
 }
 
+/// Checks that the result of one read is a part of a log that the group had in one of these versions (P50).
+pub fn one_log(
+    ledger: &Ledger,
+    mut versions: impl Iterator<Item = VersionId>,
+    group: GroupId,
+    read: &[Entry],
+) -> Result<(), Finding> {
+    let has_all = |version| {
+        let log = ledger.state(version).groups.get(&group);
+        read.iter().all(|entry| log.and_then(|it| it.entries.get(&entry.id.index)) == Some(entry))
+    };
+    let is_consecutive = read.is_sorted_by(|entry, next| entry.id.index.next() == next.id.index);
+    Check::SplicedRead.ensure(is_consecutive && versions.any(has_all), || {
+        let ids = crate::list(read, ", ", |entry| entry.id.to_string());
+        format!("one read of group {group} returns entries that were never in its log together: {ids}")
+    })
+}
+
 fn has_snapshot(view: &impl View, group: GroupId, wanted: &Snapshot) -> anyhow::Result<bool> {
     let mut reader = view.snapshot_reader(group)?;
     let mut content = Vec::new();

@@ -78,6 +78,12 @@ fn continue_ledger(ledger: &mut Ledger, census: &Census, open: &Opened<'_>) -> R
     check_guard(ledger, open, version)?;
     excuses.extend(std::mem::take(&mut ledger.store.is_rolled_back).then_some(Excuse::UnguardedRollback));
 
+    // The store may use segment numbers and positions again, so an earlier copy may now be of another past.
+    if !excuses.is_empty() || is_catch_up || open.chosen.is_some() || report.epoch <= ledger.store.epoch {
+        ledger.store.copies.clear();
+    }
+    ledger.store.epoch = report.epoch;
+    ledger.store.promised = ledger.store.promised.min(report.position);
     if let Some(out) = &report.side_out {
         let has_dropped_batches = ledger.allowed().next() != Some(version);
         ledger.store.diverged[out.side] |= has_dropped_batches || ledger.store.diverged[out.side.other()];
@@ -217,8 +223,11 @@ fn excuse_for(
         return Ok(Some(Excuse::SplitMirror));
     }
     let is_abandoned = ledger.acked_at(version).is_some() && ledger.past().all(|past| past != version);
-    let has_all_that_is_left = report.position >= census.intact_end().max(census.watermark());
-    if is_damaged && has_all_that_is_left && !is_abandoned {
+    let watermark = census.watermark().max(store.promised);
+    let has_all_that_is_left = report.position >= census.intact_end().max(watermark);
+    // The reported position is the engine's own claim, so the ledger has to confirm it.
+    let is_covered = ledger.first_after(version).is_some_and(|lost| lost <= watermark);
+    if is_damaged && has_all_that_is_left && !is_covered && !is_abandoned {
         return Ok(Some(Excuse::AboveWatermark));
     }
     // Putting back the newest files of another past can amount to putting back all of it. Reads detect a mixture.
@@ -240,9 +249,17 @@ fn excuse_for(
         "{}; frames are intact up to position {} and a watermark proves {}, but the open reports {report}",
         changes(ledger, open),
         census.intact_end(),
-        census.watermark()
+        watermark
     );
-    Err(check.found(text).with_if(report.position < census.watermark(), Fact::BelowWatermark))
+    Err(check.found(text).with_if(report.position < watermark, Fact::BelowWatermark))
+}
+
+/// Checks that a power loss would leave the watermark that the engine has promised (P15).
+pub fn watermark(ledger: &Ledger, durable: &Census) -> Result<(), Finding> {
+    let promised = ledger.store.promised;
+    Check::WatermarkNotSaved.ensure(durable.watermark() >= promised, || {
+        format!("position {promised} had to be covered, but the durable watermark is {}", durable.watermark())
+    })
 }
 
 /// Checks that a store that can vote is not older than its guard file.

@@ -6,7 +6,7 @@ use crashcheck_core::image::{Content, PAGE};
 use seawall::Side;
 
 use super::World;
-use crate::oracle::{BAD_SECTOR, Damage, StoreRecord};
+use crate::oracle::{BAD_SECTOR, Damage, DamagedFile, OutdatedFile, StoreRecord};
 use crate::random::Random;
 use crate::simulator::step::{FileKind, Harm, Place, Spot};
 
@@ -95,14 +95,21 @@ impl World {
         self.coverage.fault(harm.into());
         let is_outdated = matches!(harm, Harm::LostWrite | Harm::MisdirectedWrite)
             && matches!(kind, FileKind::Identity | FileKind::Role);
-        let harmed = self.machine.read(&victim.dir).files.remove_entry(&victim.name);
+        let after = self.machine.read(&victim.dir).files.remove(&victim.name);
         let add_to = |store: &mut StoreRecord| {
             store.add_fault(damage);
-            let was_outdated = store
-                .outdated
-                .iter()
-                .any(|(name, content)| *name == victim.name && *content == victim.content);
-            store.outdated.extend(harmed.clone().filter(|_| is_outdated || was_outdated));
+            let name = victim.name.clone();
+            let outdated =
+                store.outdated.iter().find(|it| it.name == name && it.content == victim.content).cloned();
+            if let Some(content) = after.clone().filter(|_| is_outdated || outdated.is_some()) {
+                let origin = outdated.and_then(|it| it.origin).filter(|_| !is_outdated);
+                store.outdated.push(OutdatedFile { name: name.clone(), content, origin, is_accepted: false });
+            }
+            store.add_damaged(DamagedFile {
+                name,
+                before: Some(victim.content.clone()),
+                after: after.clone(),
+            });
         };
         self.ledger.is_guard_damaged |= place == Place::Guard;
         if is_linked || matches!(place, Place::First | Place::Second) {

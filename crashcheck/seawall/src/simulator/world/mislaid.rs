@@ -5,7 +5,7 @@ use seawall_format::segment::{file_name, parse_name};
 use seawall_format::types::SegmentId;
 
 use super::{Flow, World, completed};
-use crate::oracle::{Check, Damage, Finding, properties};
+use crate::oracle::{Check, Damage, DamagedFile, Finding, properties};
 use crate::simulator::hook::lose_power;
 use crate::simulator::step::Comeback;
 
@@ -32,6 +32,11 @@ impl World {
         for (name, number) in names.iter().zip(ids[0].0 + 50..) {
             note!(self, "{dir}/{name} is mislaid");
             self.machine.put_file(&dir, name, None);
+            self.ledger.store.add_damaged(DamagedFile {
+                name: name.clone(),
+                before: files.get(name).cloned(),
+                after: None,
+            });
             if comeback == Comeback::Misnamed {
                 self.machine.put_file(&dir, &file_name(SegmentId(number)), files.get(name));
             }

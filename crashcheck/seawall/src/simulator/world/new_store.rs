@@ -7,6 +7,7 @@ use seawall::{CreateOptions, Engine, Error, Index, Position, Salvage, Store};
 
 use super::{Flow, Stop, World};
 use crate::observe::observe;
+use crate::oracle::properties::Remedy;
 use crate::oracle::{Census, Check, Damage, Excuse, Fact, Finding, Ledger, State, StoreRecord, properties};
 use crate::simulator::config::Setting;
 use crate::simulator::hook::lose_power;
@@ -102,6 +103,7 @@ impl World {
             inherited: if store.identity().store == origin.id { origin.inherited } else { Position(0) },
             loaded: if store.identity().store == origin.id { origin.loaded } else { store.report().position },
             peers,
+            damaged: if origin.damage > Damage::None { origin.damaged } else { Vec::new() },
             ..StoreRecord::default()
         };
         self.ledger.continue_from(version, store.report().position);
@@ -147,7 +149,7 @@ impl World {
         match if self.calls_fail() {
             Ok(Excuse::FailedCall)
         } else {
-            properties::refusal(source, census, error)
+            properties::refusal(source, census, Remedy::None, error)
         } {
             Ok(excuse) => self.excuse(excuse),
             Err(finding) => {

@@ -115,8 +115,10 @@ impl World {
             }
             12 if pipeline.has_frames() => {
                 note!(self, "maintenance runs");
-                if pipeline.random.below(2) == 0 {
-                    drop(self.call(|| run_job(&engine, Job::Rewrite))?);
+                for job in [Job::Rewrite, Job::Guard, Job::Timer] {
+                    if pipeline.random.below(2) == 0 {
+                        drop(self.call(|| run_job(&engine, job))?);
+                    }
                 }
                 drop(self.call(|| engine.maintain())?);
                 self.suppose_power_loss(pipeline.random.byte())?;

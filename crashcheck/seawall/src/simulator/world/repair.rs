@@ -120,6 +120,9 @@ impl World {
             }
             self.coverage.remedy("Repair");
         }
+        if self.engine().lost().is_empty() {
+            self.forget_replaced_files();
+        }
         Ok(())
     }
 

@@ -3,10 +3,10 @@
 use crashcheck_core::image::Content;
 use seawall::backup::{Backup, Purpose};
 use seawall::internals::simulation;
-use seawall::{Engine, Salvage, Side};
+use seawall::{Engine, Position, Salvage, Side};
 
 use super::{Flow, Stop, World};
-use crate::oracle::{Check, Damage, Directory, StoreRecord};
+use crate::oracle::{Check, Damage, DamagedFile, Directory, Origin, OutdatedFile, StoreRecord};
 use crate::simulator::step::{Command, FileKind, Place};
 
 const MAX_COPIES: usize = 4;
@@ -16,18 +16,23 @@ const MAX_COPIES: usize = 4;
 pub(super) struct SavedCopy {
     members: [Directory; 2],
     store: StoreRecord,
+    /// The step at which it was taken, which is also its number.
     step: u64,
+    /// Whether it holds only what was durable, and no unfinished open.
+    is_settled: bool,
 }
 
 impl World {
     pub(super) fn save_copy(&mut self) {
         let members = Side::BOTH.map(|side| self.machine.read(self.dir(side)));
         self.copies.truncate(MAX_COPIES - 1);
-        self.copies.push_front(SavedCopy {
-            members,
-            store: self.ledger.store.clone(),
-            step: self.coverage.steps,
-        });
+        let step = self.coverage.steps;
+        let is_durable = |side: Side| self.machine.footprint(self.dir(side)).1 == members[side];
+        let is_settled = !self.is_opening
+            && self.ledger.store.pending.is_empty()
+            && Side::BOTH.into_iter().all(is_durable);
+        self.ledger.store.copies.push(step);
+        self.copies.push_front(SavedCopy { members, store: self.ledger.store.clone(), step, is_settled });
     }
 
     pub(super) fn put_back_file(&mut self, copy: u8, side: Side, kind: FileKind, nth: u8) {
@@ -41,9 +46,10 @@ impl World {
         let Some((copy, name, content)) = candidates.cycle().nth(copy.into()) else { return };
         let origin = copy.store.clone();
         let step = copy.step;
+        let number = copy.is_settled.then_some(step);
         self.slip("PutBackFile");
         note!(self, "{}/{name} is put back as it was at step {step}", self.dir(side));
-        self.put_outdated(side, name, content, &origin);
+        self.put_outdated(side, name, content, &origin, number);
     }
 
     /// A checkpoint's newest segment has a closing footer, which must not make the store look cleanly closed there.
@@ -56,7 +62,7 @@ impl World {
         let was_intact = self.dirs.len() == 1 && !self.is_damaged();
         self.slip("CopyFromCheckpoint");
         note!(self, "{}/{name} is copied from the checkpoint", self.dirs[0]);
-        self.put_outdated(Side::First, name.clone(), content.clone(), &origin);
+        self.put_outdated(Side::First, name.clone(), content.clone(), &origin, None);
         let Some(store) = self.open_durable(&self.dirs[0]).ok().filter(|_| was_intact) else { return Ok(()) };
         let report = store.report();
         let is_honest = report.position >= self.ledger.store.position || !report.clean || report.is_alarm();
@@ -64,7 +70,15 @@ impl World {
             .ensure(is_honest, || format!("the store seems to have been closed at {report}"))?)
     }
 
-    fn put_outdated(&mut self, side: Side, name: String, content: Content, origin: &StoreRecord) {
+    /// `copy` is the number of the copy, if that holds nothing that the store can have lost in a crash.
+    fn put_outdated(
+        &mut self,
+        side: Side,
+        name: String,
+        content: Content,
+        origin: &StoreRecord,
+        copy: Option<u64>,
+    ) {
         let is_abandoned = self.ledger.past().all(|version| version != origin.acked);
         self.ledger.store.has_other_past |= is_abandoned && origin.id == self.ledger.store.id;
         if (is_abandoned || origin.diverged[side])
@@ -74,27 +88,38 @@ impl World {
             self.ledger.store.diverged[side] |=
                 matches!(FileKind::of(&name), FileKind::Segment | FileKind::HighWater);
         }
+        let before = self.machine.read(self.dir(side)).files.remove(&name);
         self.machine.put_file(self.dir(side), &name, Some(&content));
+        self.ledger.store.add_damaged(DamagedFile {
+            name: name.clone(),
+            before,
+            after: Some(content.clone()),
+        });
+        self.ledger.store.has_old_role |= FileKind::of(&name) == FileKind::Role;
         self.ledger.store.damage = Damage::More;
         self.ledger.store.is_mixed = true;
         // An entry that had been lost before the catch-up began may come back, and the saved copy still has it.
         if FileKind::of(&name) == FileKind::Segment {
             self.ledger.store.unanswered.clear();
         }
-        self.ledger.store.outdated.push((name, content));
+        let copy = copy.filter(|_| origin.id == self.ledger.store.id && !origin.diverged[side]);
+        let origin = copy.map(|copy| Origin { copy, version: origin.acked });
+        self.ledger.store.outdated.push(OutdatedFile { name, content, origin, is_accepted: false });
     }
 
     /// Removes the segments that were put back into a store without a mirror, as a refused open advises.
     pub(super) fn take_out_segments(&mut self) -> Flow {
         self.forget_replaced_files();
-        let outdated = self.ledger.store.outdated.iter().map(|(name, _)| name.clone());
+        let outdated = self.ledger.store.outdated.iter().map(|file| file.name.clone());
         let names: Vec<_> = outdated.filter(|name| FileKind::of(name) == FileKind::Segment).collect();
         if names.is_empty() || self.dirs.len() == 2 {
             return Err(Stop::Interrupted);
         }
         for name in names {
             note!(self, "the operator takes out {name}");
+            let before = self.machine.read(&self.dirs[0]).files.remove(&name);
             self.machine.put_file(&self.dirs[0], &name, None);
+            self.ledger.store.add_damaged(DamagedFile { name, before, after: None });
         }
         self.coverage.remedy("TakeOut");
         Ok(())
@@ -121,13 +146,14 @@ impl World {
         store.damage = Damage::More;
         store.is_mixed = true;
         store.diverged[side] = true;
-        store.outdated.extend(
-            copy.members[side]
-                .files
-                .clone()
-                .into_iter()
-                .filter(|(name, _)| matches!(FileKind::of(name), FileKind::Role | FileKind::HighWater)),
-        );
+        store.has_old_role = true;
+        store.promised = Position(0);
+        store.damaged.extend(copy.store.damaged);
+        for (name, content) in copy.members[side].files.clone() {
+            if matches!(FileKind::of(&name), FileKind::Role | FileKind::HighWater) {
+                store.outdated.push(OutdatedFile { name, content, origin: None, is_accepted: false });
+            }
+        }
     }
 
     /// Gives a stopped node another directory with these files.
@@ -147,14 +173,16 @@ impl World {
         self.coverage.fault(name);
     }
 
-    /// A file that was put back stops being an excuse once it has been replaced or deleted.
+    /// A file stops being an excuse once it has been repaired, replaced or deleted.
     pub(super) fn forget_replaced_files(&mut self) {
-        if !self.ledger.store.outdated.is_empty() {
+        if self.is_damaged() {
             let census = self.census();
-            self.ledger
-                .store
-                .outdated
-                .retain(|(name, content)| census.directories().any(|it| it.files.get(name) == Some(content)));
+            let durable = self.census_of(self.machine.disk.durable_image());
+            let store = &mut self.ledger.store;
+            store.outdated.retain(|file| census.has_file(file, None));
+            store
+                .damaged
+                .retain(|file| census.directories().chain(durable.directories()).any(|it| file.is_in(it)));
         }
     }
 

@@ -1,6 +1,7 @@
 //! Hands the application's batches and snapshots to the engine, and reads them back.
 
-use seawall::{Engine, Entry, Error, GroupId, Outcome, Vote};
+use seawall::vfs::Vfs;
+use seawall::{Engine, Entry, Error, GroupId, Outcome, Received, SnapshotSender, Vote};
 use seawall_testkit::fixtures::receive;
 use seawall_testkit::operations::{write_batch, write_snapshot};
 
@@ -46,6 +47,11 @@ impl World {
             .try_for_each(|_| self.work(Step::Append { group, entries: 2, size: Size::Text }))
     }
 
+    pub(super) fn elect_all(&mut self, same_term: bool, replaced: u8) -> Flow {
+        let groups = self.ledger.live().groups.len() as u8;
+        (0..groups).try_for_each(|group| self.work(Step::Elect { group, same_term, replaced, entries: 1 }))
+    }
+
     pub(super) fn try_invalid(&mut self, rank: u8) -> Flow {
         let engine = self.engine();
         let batches = invalid_batches(self.ledger.live(), rank);
@@ -61,6 +67,7 @@ impl World {
     /// Writes one batch or snapshot, and waits until it is durable.
     pub(super) fn write(&mut self, batch: &[Act]) -> Flow {
         let overlap = self.overlap.take();
+        let earlier = self.ledger.store.position;
         self.submit(&[batch.to_vec()], |engine| match batch {
             [act] if act.what.is_written() => write_snapshot(engine, act, || ()).map(drop),
             // This method also reclaims the space, or asks the maintenance thread to.
@@ -68,7 +75,9 @@ impl World {
                 engine.compact_prefix(*group, *upto)
             }
             _ => write_durably(engine, batch, overlap),
-        })
+        })?;
+        let has_run_timer = overlap == Some(Job::Timer) && !batch[0].what.is_written();
+        if has_run_timer { self.promise_watermark(earlier) } else { Ok(()) }
     }
 
     /// Makes a call that writes these batches in order, and that returns once they are durable.
@@ -109,8 +118,13 @@ impl World {
         let fails = |e| Stop::from(Check::FalseAlarm.found(format!("a healthy peer fails: {e}")));
         let peer = self.peer_with(&batch[0]).map_err(fails)?;
         let sender = peer.snapshot_sender(group).map_err(fails)?;
+        let is_batched = self.application.serial().is_multiple_of(2);
         self.submit(&[batch], |engine| {
-            let received = receive(engine, group, &sender)?;
+            let received = if is_batched {
+                receive_at_once(engine, group, &sender)?
+            } else {
+                receive(engine, group, &sender)?
+            };
             engine.snapshot_receiver(group).install(received).map(drop)
         })
     }
@@ -135,10 +149,16 @@ impl World {
         let ledger = self.ledger.clone();
         let unread = self.call(|| properties::contents(&ledger, &*engine))??;
         let Some((lost, error)) = unread.first() else { return Ok(()) };
-        let text = format!("{lost} cannot be read: {error}");
-        Check::FalseAlarm.ensure(self.has_failed || self.is_damaged(), || text.clone())?;
-        note!(self, "{text}");
-        self.excuse(if self.is_damaged() { Excuse::ReportedDamage } else { Excuse::FailedCall });
+        note!(self, "{lost} cannot be read: {error}");
+        if self.has_failed {
+            self.excuse(Excuse::FailedCall);
+            return Ok(());
+        }
+        let census = self.census_for_scan();
+        for (lost, error) in &unread {
+            properties::unread(&self.ledger, &census, lost, error)?;
+        }
+        self.excuse(Excuse::ReportedDamage);
         Ok(())
     }
 
@@ -165,8 +185,24 @@ impl World {
     }
 }
 
+fn receive_at_once(
+    engine: &Engine<Volume>,
+    group: GroupId,
+    sender: &SnapshotSender<Volume>,
+) -> seawall::Result<Received<Volume>> {
+    let receiver = engine.snapshot_receiver(group);
+    let missing = receiver.offer(&sender.manifest())?;
+    let chunks: Vec<_> = missing.iter().map(|chunk| sender.chunk(chunk.hash)).collect::<Result<_, _>>()?;
+    receiver.put_all(&chunks)?;
+    receiver.finish(&sender.manifest())
+}
+
 /// Writes a batch. The job runs between the write and the fsync.
-fn write_durably(engine: &Engine<Volume>, batch: &[Act], overlap: Option<Job>) -> seawall::Result<()> {
+pub(super) fn write_durably<V: Vfs>(
+    engine: &Engine<V>,
+    batch: &[Act],
+    overlap: Option<Job>,
+) -> seawall::Result<()> {
     let ticket = engine.write(write_batch(batch))?;
     if let Some(job) = overlap {
         let flush = engine.begin_flush()?;

@@ -1,0 +1,54 @@
+//! The files that a fault or a slip has changed. Each record holds only as long as the file still shows that change.
+
+use seawall::vfs::mem::Content;
+
+use super::census::Directory;
+use super::ledger::VersionId;
+
+/// A file that a media fault has hit, or that was put back.
+#[derive(Clone, Debug)]
+pub struct DamagedFile {
+    /// Its path within the store.
+    pub name: String,
+    /// Its contents before the fault, if it existed.
+    pub before: Option<Content>,
+    /// Its contents after the fault, unless it was deleted.
+    pub after: Option<Content>,
+}
+
+impl DamagedFile {
+    /// Whether a directory still has any part of the change. A resync or a checkpoint may have copied it there.
+    #[must_use]
+    pub fn is_in(&self, directory: &Directory) -> bool {
+        let now = directory.files.get(&self.name);
+        let (Some(before), Some(after), Some(now)) = (&self.before, &self.after, now) else {
+            return now == self.after.as_ref();
+        };
+        let page = |content: &Content, number| content.pages.get(number).cloned().flatten();
+        let is_kept = |number| page(now, number) == page(after, number);
+        let is_cut = after.len < before.len && now.len < before.len;
+        is_cut || now == after || before.pages.differing(&after.pages).into_iter().any(is_kept)
+    }
+}
+
+/// A file from an earlier time, or from another past.
+#[derive(Clone, Debug)]
+pub struct OutdatedFile {
+    /// Its path within the store.
+    pub name: String,
+    /// What was put back.
+    pub content: Content,
+    /// Where it comes from. `None` if the file may hold writes that the store never kept.
+    pub origin: Option<Origin>,
+    /// Whether an open has succeeded with it. A later one has no new reason to object.
+    pub is_accepted: bool,
+}
+
+/// A copy of a store.
+#[derive(Clone, Copy, Debug)]
+pub struct Origin {
+    /// Its number among all copies of the life.
+    pub copy: u64,
+    /// The version that it has.
+    pub version: VersionId,
+}

@@ -1,0 +1,120 @@
+//! Decides whether an open, a checkpoint or a restore may fail.
+//!
+//! The grounds for a refusal follow from the ledger and the census alone. The error must then fit one of them.
+
+use seawall::{Error, Lost, Side};
+use seawall_format::segment::parse_name;
+use seawall_format::{highwater, identity, mirror};
+
+use crate::oracle::census::Census;
+use crate::oracle::damage::OutdatedFile;
+use crate::oracle::excuse::Excuse;
+use crate::oracle::finding::{Check, Fact, Finding};
+use crate::oracle::ledger::{Damage, Ledger};
+
+/// What a command is allowed to do about a loss.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Remedy {
+    /// Only what every open does.
+    None,
+    /// It may let groups catch up.
+    CatchUp,
+    /// It uses this mirror member alone.
+    Member(Side),
+}
+
+/// A reason to refuse a store.
+#[derive(Clone, Copy, Debug)]
+pub struct Ground {
+    /// Its line in the fault model.
+    pub excuse: Excuse,
+    /// Whether an error is about it.
+    fits: fn(&Error) -> bool,
+}
+
+/// Lists the reasons for which a store may be refused. If there is none, any refusal is a finding.
+#[must_use]
+pub fn grounds(ledger: &Ledger, census: &Census, remedy: Remedy) -> Vec<Ground> {
+    let store = &ledger.store;
+    let mut grounds = Vec::new();
+    let mut add = |applies: bool, excuse, fits| grounds.extend(applies.then_some(Ground { excuse, fits }));
+    if let Remedy::Member(side) = remedy {
+        add(!census.can_run_alone(side, store), Excuse::MemberInDoubt, |_| true);
+    }
+    add(ledger.is_guard_damaged, Excuse::GuardLost, |e| matches!(e, Error::Guard { .. } | Error::Io { .. }));
+    add(store.is_rolled_back && ledger.has_guard, Excuse::OutdatedFile, is_by_guard);
+    for file in
+        store.outdated.iter().filter(|file| !file.is_accepted && census.has_file(file, remedy_side(remedy)))
+    {
+        add(contradicts(ledger, file), Excuse::OutdatedFile, |_| true);
+    }
+    if matches!(remedy, Remedy::Member(_)) {
+        return grounds;
+    }
+    // A role record that was put back stays behind, even once its member has run alone. And the operator's choice of a
+    // member can leave two that each ran alone.
+    let is_of_mirror = |e: &Error| matches!(e, Error::Mirror { .. });
+    add(store.has_old_role && census.is_mirror(), Excuse::OutdatedFile, is_of_mirror);
+    add(
+        store.diverged.contains(&true) && !census.has_leading_member(store),
+        Excuse::MemberInDoubt,
+        is_of_mirror,
+    );
+    if store.damage == Damage::None {
+        return grounds;
+    }
+    // Without a high-water file, only the guard may show that the newest segment is gone.
+    add(ledger.has_guard && !census.has_high_water(), Excuse::StateLost, is_by_guard);
+    let Some(obstacle) = census.obstacle(ledger) else { return grounds };
+    // One sector must not cost more than entries (P13). But a crash can leave one valid role record, or a watermark that
+    // identifies no record. The guard file is such a watermark too.
+    let is_survivable = (remedy == Remedy::CatchUp && census.can_catch_up(ledger))
+        || (store.damage == Damage::OneSector
+            && obstacle != Excuse::MemberInDoubt
+            && !census.has_bare_watermark());
+    match obstacle {
+        _ if is_survivable => add(ledger.has_guard, obstacle, is_by_guard),
+        Excuse::ControlRecordLost | Excuse::UnidentifiedRecords | Excuse::UnreadableTail => {
+            add(true, obstacle, is_about_records)
+        }
+        _ => add(true, obstacle, |_| true),
+    }
+    grounds
+}
+
+fn remedy_side(remedy: Remedy) -> Option<Side> {
+    if let Remedy::Member(side) = remedy { Some(side) } else { None }
+}
+
+/// Whether a file that was put back contradicts the others, so that only the operator knows which are wanted. An earlier
+/// copy of the store's own log does not: it merely lacks data, which the census counts.
+fn contradicts(ledger: &Ledger, file: &OutdatedFile) -> bool {
+    let is_of_log = parse_name(&file.name).is_some() || file.name == highwater::NAME;
+    let is_own = file.origin.is_some_and(|origin| {
+        ledger.store.copies.contains(&origin.copy) && ledger.past().any(|past| past == origin.version)
+    });
+    !is_own && (is_of_log || file.name == identity::NAME || file.name == mirror::NAME)
+}
+
+fn is_by_guard(error: &Error) -> bool {
+    matches!(error, Error::RolledBack { .. } | Error::Guard { .. })
+}
+
+/// Whether an error is about more than entries and snapshots, which a peer can supply.
+fn is_about_records(error: &Error) -> bool {
+    let Error::Corrupt { report } = error else { return true };
+    !report.lost.iter().all(|lost| matches!(lost, Lost::Entries { .. }))
+}
+
+/// Checks the failure of a command during which no system call failed.
+pub fn refusal(ledger: &Ledger, census: &Census, remedy: Remedy, error: &Error) -> Result<Excuse, Finding> {
+    let ground = grounds(ledger, census, remedy).into_iter().find(|ground| (ground.fits)(error));
+    ground.map(|ground| ground.excuse).ok_or_else(|| {
+        let is_guard_behind = is_by_guard(error) && ledger.guarded.is_none();
+        let is_intact = ledger.store.damage == Damage::None && !matches!(remedy, Remedy::Member(_));
+        let check = if is_intact && !is_guard_behind { Check::FalseAlarm } else { Check::NeedlessRefusal };
+        check
+            .found(format!("refused, although all that is needed has an intact copy: {error}"))
+            .with_if(is_by_guard(error), Fact::Guard)
+    })
+}
