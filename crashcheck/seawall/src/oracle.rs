@@ -11,11 +11,13 @@ mod finding;
 mod ledger;
 pub mod properties;
 mod segment;
+mod timelines;
 
 pub(crate) use census::BAD_SECTOR;
 pub use census::{Census, Directory, SegmentCache};
-pub use damage::{DamagedFile, Origin, OutdatedFile};
+pub use damage::{DamagedFile, OutdatedFile};
 pub use excuse::Excuse;
 pub use finding::{Check, Fact, Finding};
 pub use ledger::{Damage, Ledger, StoreRecord, VersionId};
 pub use seawall_testkit::model::*;
+pub use timelines::Point;

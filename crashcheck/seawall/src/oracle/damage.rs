@@ -3,7 +3,6 @@
 use seawall::vfs::mem::Content;
 
 use super::census::Directory;
-use super::ledger::VersionId;
 
 /// A file that a media fault has hit, or that was put back.
 #[derive(Clone, Debug)]
@@ -38,17 +37,6 @@ pub struct OutdatedFile {
     pub name: String,
     /// What was put back.
     pub content: Content,
-    /// Where it comes from. `None` if the file may hold writes that the store never kept.
-    pub origin: Option<Origin>,
     /// Whether an open has succeeded with it. A later one has no new reason to object.
     pub is_accepted: bool,
-}
-
-/// A copy of a store.
-#[derive(Clone, Copy, Debug)]
-pub struct Origin {
-    /// Its number among all copies of the life.
-    pub copy: u64,
-    /// The version that it has.
-    pub version: VersionId,
 }

@@ -6,10 +6,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use seawall::{Entry, Epoch, GroupId, Index, Position, Side};
+use seawall::{Entry, GroupId, Index, Position, Side};
 use seawall_testkit::model::{Act, Group, Refusal, State};
 
 use super::damage::{DamagedFile, OutdatedFile};
+use super::timelines::Timelines;
 
 /// About 250 MB. A generated life needs a small part of that.
 const MAX_SIZE: usize = 2_000_000;
@@ -71,10 +72,10 @@ pub struct StoreRecord {
     pub damaged: Vec<DamagedFile>,
     /// The files that were put back and may still be there.
     pub outdated: Vec<OutdatedFile>,
-    /// The numbers of the copies that were taken on the way to this store, since it last gave up any write.
-    pub copies: Vec<u64>,
-    /// The epoch of its last successful open.
-    pub epoch: Epoch,
+    /// The opens that lead to its present.
+    pub timelines: Timelines,
+    /// Whether it has been put back or restored since the last of them, whose later writes are thus abandoned.
+    pub is_rewound: bool,
     /// Whether a mirror member's role record was ever put back.
     pub has_old_role: bool,
     /// Whether this release has opened it, and so owes it a log manifest.
@@ -143,6 +144,8 @@ pub struct Ledger {
     pub guarded_store: [u8; 16],
     /// Whether the guard file has had a media fault.
     pub is_guard_damaged: bool,
+    /// Whether no open has accepted it since.
+    pub may_refuse_guard: bool,
 }
 
 impl Ledger {
@@ -158,6 +161,7 @@ impl Ledger {
             guarded: None,
             guarded_store: [0; 16],
             is_guard_damaged: false,
+            may_refuse_guard: false,
         }
     }
 
@@ -172,6 +176,7 @@ impl Ledger {
             guarded: None,
             guarded_store: [0; 16],
             is_guard_damaged: false,
+            may_refuse_guard: false,
         }
     }
 

@@ -12,4 +12,4 @@ pub use contents::{contents, earlier_version, one_log, outline, unchanged};
 pub use errors::{error, losses_are_real, names_damaged_file, unread};
 pub use open::{Opened, opened, watermark};
 pub use rebuilt::{restored, salvaged};
-pub use refusal::{Ground, Remedy, grounds, refusal};
+pub use refusal::{Attempt, Ground, grounds, refusal};

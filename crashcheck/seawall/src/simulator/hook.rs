@@ -3,6 +3,7 @@
 //! A crash in the middle of a call takes a copy of the disk. The engine then finishes that call on the old disk, which is
 //! thrown away together with the call's result.
 
+use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash};
 
 use crashcheck_core::disk::{Call, CallKind, Disk, Fate, Fault, SyncFailure};
@@ -33,7 +34,8 @@ pub(super) struct Trap {
 pub(super) struct Incidents {
     /// The trap that was hit, and its system call.
     pub hit: Option<(Effect, Call)>,
-    pub has_failed: bool,
+    /// The directories in which a call has failed.
+    pub failed_in: BTreeSet<String>,
     pub lacked_space: bool,
     pub lacked_descriptor: bool,
     /// Whether the trap has returned `EIO`, because its own failure does not apply to the call.
@@ -56,6 +58,8 @@ pub(super) struct Hook {
     pub loses_names: Option<String>,
     /// Whether such a sync has failed.
     pub has_lost_names: bool,
+    /// Whether the disk had an unreadable sector when the engine was called.
+    pub has_bad_sector: bool,
     pub incidents: Incidents,
     /// Covers every call so far.
     pub digest: DefaultHasher,
@@ -68,7 +72,12 @@ impl Hook {
         }
         (call.kind, &call.path, call.offset, call.bytes).hash(&mut self.digest);
         let fault = self.spring_trap(call).or_else(|| self.outage_fault(call));
-        self.incidents.has_failed |= matches!(fault, Some(Fault::Errno(_) | Fault::FailSync(_)));
+        // A short write can end inside a bad sector, which the disk then cannot complete.
+        let is_short =
+            matches!(fault, Some(Fault::ShortWrite(_) | Fault::ShortRead(_))) && self.has_bad_sector;
+        if is_short || matches!(fault, Some(Fault::Errno(_) | Fault::FailSync(_))) {
+            self.incidents.failed_in.insert(top_directory(call).to_owned());
+        }
         self.has_lost_names |= call.kind == CallKind::SyncDir && matches!(fault, Some(Fault::FailSync(_)));
         self.incidents.lacked_space |= fault == Some(Fault::Errno(ENOSPC));
         self.incidents.lacked_descriptor |= fault == Some(Fault::Errno(EMFILE));

@@ -68,6 +68,7 @@ impl Machine {
 
     /// Runs a call of the engine with the faults in effect.
     pub(super) fn run<T>(&self, call: impl FnOnce() -> T) -> (T, Incidents) {
+        self.hook().has_bad_sector = !self.disk.bad_sectors().is_empty();
         self.hook().is_on = true;
         let result = call();
         let mut hook = self.hook();

@@ -43,9 +43,21 @@ impl Census {
         side.map_or_else(|| self.members.iter().any(has_it), |side| has_it(self.member(side)))
     }
 
-    /// The names of the segments in which an entry lives.
-    pub fn homes(&self, group: GroupId, entry: &Entry) -> impl Iterator<Item = String> {
-        self.members.iter().filter_map(move |member| member.home_of(group, entry)).map(|it| file_name(it.id))
+    /// Whether this is the newest segment, and has a closing footer. A checkpoint's says that the store may have gone on.
+    #[must_use]
+    pub fn is_end_of_backup(&self, name: &str) -> bool {
+        let mut newest = self.members.iter().filter_map(|member| member.segments.values().next_back());
+        newest.any(|segment| segment.has_final_state && file_name(segment.id) == name)
+    }
+
+    /// Whether each member in service has an entry, in a file that has not been damaged since the last repair.
+    #[must_use]
+    pub fn is_untouched(&self, group: GroupId, entry: &Entry, store: &StoreRecord) -> bool {
+        let has_it = |member: &Member| {
+            member.entry(group, entry).is_some()
+                && member.home_of(group, entry).is_some_and(|home| !store.was_damaged(&file_name(home.id)))
+        };
+        self.in_service().next().is_some() && self.in_service().all(has_it)
     }
 
     /// The members that a running store reads from.

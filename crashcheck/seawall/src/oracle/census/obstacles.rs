@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use seawall::{Position, Side, SnapshotOwner};
+use seawall::{GroupId, Position, Side, SnapshotOwner};
 use seawall_format::mirror::{self, Role};
-use seawall_format::segment::file_name;
+use seawall_format::segment::{file_name, parse_name};
+use seawall_format::types::SegmentId;
 use seawall_testkit::model::Group;
 
 use super::{Census, Directory, Member};
@@ -12,10 +13,29 @@ use crate::oracle::excuse::Excuse;
 use crate::oracle::ledger::{Damage, Ledger, StoreRecord};
 use crate::oracle::segment::{Record, Remains};
 
+impl Member {
+    /// The newest segment, apart from those that a crash has left without a start and that no fault has hit.
+    fn newest_started(&self, store: &StoreRecord) -> Option<SegmentId> {
+        let is_unfinished = |id: &SegmentId| {
+            let name = file_name(*id);
+            self.segments.get(id).is_some_and(|segment| segment.start.is_none() && segment.trailer.is_none())
+                && self.high_water.is_some_and(|it| it.segment < *id)
+                && !store.was_damaged(&name)
+        };
+        (0..=self.newest?.0).rev().map(SegmentId).find(|id| !is_unfinished(id))
+    }
+}
+
 impl Census {
     /// Returns why no engine could establish the store's state and identify its entries, if there is a reason.
     #[must_use]
     pub fn obstacle(&self, ledger: &Ledger) -> Option<Excuse> {
+        self.obstacle_up_to(ledger.store.position, ledger)
+    }
+
+    /// The same for a reader that knows only of `known`, and of the watermarks in the files.
+    #[must_use]
+    pub fn obstacle_up_to(&self, known: Position, ledger: &Ledger) -> Option<Excuse> {
         let Some(witnesses) = self.witnesses() else { return Some(Excuse::MemberInDoubt) };
         // Without any role record, what a resync has created looks like another program's directory.
         if ledger.store.held != [None; 2]
@@ -36,8 +56,8 @@ impl Census {
         if witnesses.iter().any(|set| set.iter().all(|member| self.has_lost_a_later_open(member))) {
             return Some(Excuse::StateLost);
         }
-        let end = ledger.store.position.max(self.watermark());
-        let of_state = witnesses.iter().find_map(|members| state_obstacle(members, end));
+        let end = known.max(self.watermark());
+        let of_state = witnesses.iter().find_map(|members| state_obstacle(members, end, &ledger.store));
         of_state.or_else(|| {
             let mut groups = ledger.allowed().flat_map(|version| &ledger.state(version).groups);
             let is_identified = |id, entry| self.counted().any(|member| member.home_of(id, entry).is_some());
@@ -63,13 +83,29 @@ impl Census {
         };
         let is_damaged = |at: &u64| segment.records.get(at).is_none_or(|record| record.payload.is_none());
         let intact = (start.0 + 1..).find(is_damaged).map_or(start, |at| Position(at - 1));
-        let has_snapshot = |group: &Group| {
-            let owned = group.snapshot.as_ref().filter(|it| it.owner == SnapshotOwner::Owned);
-            owned.is_none_or(|it| it.digest.is_some_and(|digest| self.snapshot(digest).is_some()))
-        };
-        !segment.records.values().any(is_beyond_peers)
+        // The frames that a recovery copied belong to the start of the segment.
+        intact >= segment.recovered_to
+            && !segment.records.values().any(is_beyond_peers)
             && ledger.has_only_raft_changes_after(intact)
-            && ledger.acked().groups.values().all(has_snapshot)
+            && ledger.acked().groups.values().all(|group| self.has_snapshot_of(group))
+    }
+
+    /// Whether an open may have to keep bytes or write placeholders, for which the reserve has no space (P23).
+    #[must_use]
+    pub fn needs_space(&self, ledger: &Ledger) -> bool {
+        let is_whole = |(id, group): (&GroupId, &Group)| {
+            let is_identified = |entry| self.counted().any(|member| member.home_of(*id, entry).is_some());
+            self.has_snapshot_of(group) && group.entries.values().all(is_identified)
+        };
+        let is_cut = self.intact_end() < ledger.store.position.max(self.watermark());
+        is_cut
+            || ledger.store.outdated.iter().any(|file| !file.is_accepted)
+            || !ledger.acked().groups.iter().all(is_whole)
+    }
+
+    fn has_snapshot_of(&self, group: &Group) -> bool {
+        let owned = group.snapshot.as_ref().filter(|it| it.owner == SnapshotOwner::Owned);
+        owned.is_none_or(|it| it.digest.is_some_and(|digest| self.snapshot(digest).is_some()))
     }
 
     /// Whether a mirror member that the operator has chosen has a state of its own.
@@ -94,7 +130,14 @@ impl Census {
             && store.has_manifest
             && !lacks_dictionary
             && !member.directory.has_unreadable_file()
-            && state_obstacle(&[member], end).is_none()
+            && state_obstacle(&[member], end, store).is_none()
+    }
+
+    /// Whether a fault has hit a segment from the newest one with a state on, so that a later open may have left no trace.
+    #[must_use]
+    pub fn may_lack_last_open(&self, store: &StoreRecord) -> bool {
+        let newest = self.counted().filter_map(|member| member.last_segments().next()).map(|it| it.id).min();
+        !self.has_high_water() && store.damaged.iter().any(|file| parse_name(&file.name) >= newest)
     }
 
     /// Whether one mirror member has recorded that it runs alone, and the other does not contradict it.
@@ -166,8 +209,8 @@ impl Census {
 }
 
 /// Returns why the newest segment of these members does not give the state at `end`.
-fn state_obstacle(members: &[&Member], end: Position) -> Option<Excuse> {
-    let Some(newest) = members.iter().filter_map(|member| member.newest).max() else {
+fn state_obstacle(members: &[&Member], end: Position, store: &StoreRecord) -> Option<Excuse> {
+    let Some(newest) = members.iter().filter_map(|member| member.newest_started(store)).max() else {
         return Some(Excuse::StateLost);
     };
     // A rewritten segment holds only entries.

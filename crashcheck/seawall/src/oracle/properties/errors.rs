@@ -1,6 +1,6 @@
 //! Checks that an error of a running store names a file, an entry or a snapshot that is damaged now.
 
-use seawall::{Entry, Error, GroupId, Lost};
+use seawall::{Error, Lost};
 
 use crate::oracle::census::Census;
 use crate::oracle::excuse::Excuse;
@@ -60,13 +60,9 @@ pub fn losses_are_real(ledger: &Ledger, census: &Census, losses: &[Lost]) -> Res
 fn is_harmed(ledger: &Ledger, census: &Census, lost: &Lost) -> bool {
     let store = &ledger.store;
     let Some(model) = lost.group().and_then(|id| ledger.acked().groups.get(&id)) else { return false };
-    let is_entry_harmed = |group: GroupId, entry: &Entry| {
-        census.entry(group, entry).is_none()
-            || census.homes(group, entry).any(|name| store.was_damaged(&name))
-    };
     match lost {
         Lost::Entries { group, from, to, .. } => {
-            model.entries.range(from..=to).any(|(_, entry)| is_entry_harmed(*group, entry))
+            model.entries.range(from..=to).any(|(_, entry)| !census.is_untouched(*group, entry, store))
         }
         Lost::SnapshotPointer { .. } => {
             model.snapshot.as_ref().and_then(|it| it.digest).is_some_and(|digest| {

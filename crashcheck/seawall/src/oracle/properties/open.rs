@@ -78,11 +78,6 @@ fn continue_ledger(ledger: &mut Ledger, census: &Census, open: &Opened<'_>) -> R
     check_guard(ledger, open, version)?;
     excuses.extend(std::mem::take(&mut ledger.store.is_rolled_back).then_some(Excuse::UnguardedRollback));
 
-    // The store may use segment numbers and positions again, so an earlier copy may now be of another past.
-    if !excuses.is_empty() || is_catch_up || open.chosen.is_some() || report.epoch <= ledger.store.epoch {
-        ledger.store.copies.clear();
-    }
-    ledger.store.epoch = report.epoch;
     ledger.store.promised = ledger.store.promised.min(report.position);
     if let Some(out) = &report.side_out {
         let has_dropped_batches = ledger.allowed().next() != Some(version);

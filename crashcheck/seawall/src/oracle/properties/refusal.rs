@@ -2,7 +2,7 @@
 //!
 //! The grounds for a refusal follow from the ledger and the census alone. The error must then fit one of them.
 
-use seawall::{Error, Lost, Side};
+use seawall::{Error, Lost, Position, Side};
 use seawall_format::segment::parse_name;
 use seawall_format::{highwater, identity, mirror};
 
@@ -10,16 +10,19 @@ use crate::oracle::census::Census;
 use crate::oracle::damage::OutdatedFile;
 use crate::oracle::excuse::Excuse;
 use crate::oracle::finding::{Check, Fact, Finding};
-use crate::oracle::ledger::{Damage, Ledger};
+use crate::oracle::ledger::{Damage, Ledger, StoreRecord};
+use crate::oracle::timelines::Point;
 
-/// What a command is allowed to do about a loss.
+/// What may be refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Remedy {
-    /// Only what every open does.
-    None,
-    /// It may let groups catch up.
+pub enum Attempt {
+    /// A checkpoint, a restore or a salvage.
+    Copy,
+    /// An ordinary open.
+    Open,
+    /// An open that may let groups catch up.
     CatchUp,
-    /// It uses this mirror member alone.
+    /// An open of this mirror member alone.
     Member(Side),
 }
 
@@ -34,21 +37,23 @@ pub struct Ground {
 
 /// Lists the reasons for which a store may be refused. If there is none, any refusal is a finding.
 #[must_use]
-pub fn grounds(ledger: &Ledger, census: &Census, remedy: Remedy) -> Vec<Ground> {
+pub fn grounds(ledger: &Ledger, census: &Census, attempt: Attempt) -> Vec<Ground> {
     let store = &ledger.store;
     let mut grounds = Vec::new();
     let mut add = |applies: bool, excuse, fits| grounds.extend(applies.then_some(Ground { excuse, fits }));
-    if let Remedy::Member(side) = remedy {
+    if let Attempt::Member(side) = attempt {
         add(!census.can_run_alone(side, store), Excuse::MemberInDoubt, |_| true);
     }
-    add(ledger.is_guard_damaged, Excuse::GuardLost, |e| matches!(e, Error::Guard { .. } | Error::Io { .. }));
+    add(ledger.has_guard && ledger.may_refuse_guard, Excuse::GuardLost, |e| {
+        matches!(e, Error::Guard { .. } | Error::Io { .. })
+    });
     add(store.is_rolled_back && ledger.has_guard, Excuse::OutdatedFile, is_by_guard);
     for file in
-        store.outdated.iter().filter(|file| !file.is_accepted && census.has_file(file, remedy_side(remedy)))
+        store.outdated.iter().filter(|file| !file.is_accepted && census.has_file(file, chosen(attempt)))
     {
-        add(contradicts(ledger, file), Excuse::OutdatedFile, |_| true);
+        add(contradicts(store, file) || census.is_end_of_backup(&file.name), Excuse::OutdatedFile, |_| true);
     }
-    if matches!(remedy, Remedy::Member(_)) {
+    if matches!(attempt, Attempt::Member(_)) {
         return grounds;
     }
     // A role record that was put back stays behind, even once its member has run alone. And the operator's choice of a
@@ -64,11 +69,13 @@ pub fn grounds(ledger: &Ledger, census: &Census, remedy: Remedy) -> Vec<Ground> 
         return grounds;
     }
     // Without a high-water file, only the guard may show that the newest segment is gone.
-    add(ledger.has_guard && !census.has_high_water(), Excuse::StateLost, is_by_guard);
-    let Some(obstacle) = census.obstacle(ledger) else { return grounds };
+    add(ledger.has_guard && census.may_lack_last_open(store), Excuse::StateLost, is_by_guard);
+    // Frames above every watermark look like a torn write to an open, unless a guard file has recorded them.
+    let known = if attempt == Attempt::Copy || ledger.has_guard { store.position } else { Position(0) };
+    let Some(obstacle) = census.obstacle_up_to(known, ledger) else { return grounds };
     // One sector must not cost more than entries (P13). But a crash can leave one valid role record, or a watermark that
     // identifies no record. The guard file is such a watermark too.
-    let is_survivable = (remedy == Remedy::CatchUp && census.can_catch_up(ledger))
+    let is_survivable = (attempt == Attempt::CatchUp && census.can_catch_up(ledger))
         || (store.damage == Damage::OneSector
             && obstacle != Excuse::MemberInDoubt
             && !census.has_bare_watermark());
@@ -82,18 +89,24 @@ pub fn grounds(ledger: &Ledger, census: &Census, remedy: Remedy) -> Vec<Ground> 
     grounds
 }
 
-fn remedy_side(remedy: Remedy) -> Option<Side> {
-    if let Remedy::Member(side) = remedy { Some(side) } else { None }
+fn chosen(attempt: Attempt) -> Option<Side> {
+    if let Attempt::Member(side) = attempt { Some(side) } else { None }
 }
 
 /// Whether a file that was put back contradicts the others, so that only the operator knows which are wanted. An earlier
 /// copy of the store's own log does not: it merely lacks data, which the census counts.
-fn contradicts(ledger: &Ledger, file: &OutdatedFile) -> bool {
-    let is_of_log = parse_name(&file.name).is_some() || file.name == highwater::NAME;
-    let is_own = file.origin.is_some_and(|origin| {
-        ledger.store.copies.contains(&origin.copy) && ledger.past().any(|past| past == origin.version)
-    });
-    !is_own && (is_of_log || file.name == identity::NAME || file.name == mirror::NAME)
+fn contradicts(store: &StoreRecord, file: &OutdatedFile) -> bool {
+    let bytes = file.content.to_bytes();
+    let end = Point::end_of(&file.name, &bytes, store);
+    let is_own = |end| store.timelines.lead_through(end) && !store.is_rewound;
+    match file.name.as_str() {
+        mirror::NAME => true,
+        identity::NAME => !bytes.windows(store.id.len()).any(|id| id == store.id),
+        // Another store's slots count as corrupt ones.
+        highwater::NAME if end.is_none() => bytes.windows(store.id.len()).any(|id| id == store.id),
+        name if name == highwater::NAME || parse_name(name).is_some() => !end.is_some_and(is_own),
+        _ => false,
+    }
 }
 
 fn is_by_guard(error: &Error) -> bool {
@@ -107,11 +120,11 @@ fn is_about_records(error: &Error) -> bool {
 }
 
 /// Checks the failure of a command during which no system call failed.
-pub fn refusal(ledger: &Ledger, census: &Census, remedy: Remedy, error: &Error) -> Result<Excuse, Finding> {
-    let ground = grounds(ledger, census, remedy).into_iter().find(|ground| (ground.fits)(error));
+pub fn refusal(ledger: &Ledger, census: &Census, attempt: Attempt, error: &Error) -> Result<Excuse, Finding> {
+    let ground = grounds(ledger, census, attempt).into_iter().find(|ground| (ground.fits)(error));
     ground.map(|ground| ground.excuse).ok_or_else(|| {
         let is_guard_behind = is_by_guard(error) && ledger.guarded.is_none();
-        let is_intact = ledger.store.damage == Damage::None && !matches!(remedy, Remedy::Member(_));
+        let is_intact = ledger.store.damage == Damage::None && !matches!(attempt, Attempt::Member(_));
         let check = if is_intact && !is_guard_behind { Check::FalseAlarm } else { Check::NeedlessRefusal };
         check
             .found(format!("refused, although all that is needed has an intact copy: {error}"))

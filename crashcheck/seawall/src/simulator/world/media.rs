@@ -99,11 +99,10 @@ impl World {
         let add_to = |store: &mut StoreRecord| {
             store.add_fault(damage);
             let name = victim.name.clone();
-            let outdated =
-                store.outdated.iter().find(|it| it.name == name && it.content == victim.content).cloned();
-            if let Some(content) = after.clone().filter(|_| is_outdated || outdated.is_some()) {
-                let origin = outdated.and_then(|it| it.origin).filter(|_| !is_outdated);
-                store.outdated.push(OutdatedFile { name: name.clone(), content, origin, is_accepted: false });
+            let was_outdated =
+                store.outdated.iter().any(|it| it.name == name && it.content == victim.content);
+            if let Some(content) = after.clone().filter(|_| is_outdated || was_outdated) {
+                store.outdated.push(OutdatedFile { name: name.clone(), content, is_accepted: false });
             }
             store.add_damaged(DamagedFile {
                 name,
@@ -112,6 +111,8 @@ impl World {
             });
         };
         self.ledger.is_guard_damaged |= place == Place::Guard;
+        self.ledger.may_refuse_guard |= place == Place::Guard;
+        self.has_lost_reserve |= kind == FileKind::Other;
         if is_linked || matches!(place, Place::First | Place::Second) {
             add_to(&mut self.ledger.store);
         }

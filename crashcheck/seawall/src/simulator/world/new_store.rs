@@ -3,11 +3,11 @@
 use std::ops::RangeInclusive;
 
 use crashcheck_core::image::Content;
-use seawall::{CreateOptions, Engine, Error, Index, Position, Salvage, Store};
+use seawall::{CreateOptions, Engine, Error, Index, Position, Salvage, Side, Store};
 
 use super::{Flow, Stop, World};
 use crate::observe::observe;
-use crate::oracle::properties::Remedy;
+use crate::oracle::properties::Attempt;
 use crate::oracle::{Census, Check, Damage, Excuse, Fact, Finding, Ledger, State, StoreRecord, properties};
 use crate::simulator::config::Setting;
 use crate::simulator::hook::lose_power;
@@ -93,6 +93,7 @@ impl World {
         self.node = store.identity().node;
         let mut peers = self.ledger.state(origin.acked).groups.clone();
         peers.extend(origin.peers);
+        let is_same_store = store.identity().store == origin.id;
         let version = self.ledger.add(origin.acked, state);
         self.ledger.store = StoreRecord {
             id: store.identity().store,
@@ -100,13 +101,18 @@ impl World {
             is_replacement: origin.is_replacement,
             damage: origin.damage,
             is_mixed: origin.is_mixed && origin.damage > Damage::None,
-            inherited: if store.identity().store == origin.id { origin.inherited } else { Position(0) },
-            loaded: if store.identity().store == origin.id { origin.loaded } else { store.report().position },
+            inherited: if is_same_store { origin.inherited } else { Position(0) },
+            loaded: if is_same_store { origin.loaded } else { store.report().position },
             peers,
+            timelines: if is_same_store { origin.timelines } else { Default::default() },
+            is_rewound: true,
             damaged: if origin.damage > Damage::None { origin.damaged } else { Vec::new() },
             ..StoreRecord::default()
         };
         self.ledger.continue_from(version, store.report().position);
+        if !is_same_store {
+            self.begin_timeline(Side::First, store.report().position);
+        }
         if takes_copies {
             self.copies.truncate(1);
             self.save_copy();
@@ -149,7 +155,7 @@ impl World {
         match if self.calls_fail() {
             Ok(Excuse::FailedCall)
         } else {
-            properties::refusal(source, census, Remedy::None, error)
+            properties::refusal(source, census, Attempt::Copy, error)
         } {
             Ok(excuse) => self.excuse(excuse),
             Err(finding) => {
@@ -223,8 +229,8 @@ impl World {
             Place::Checkpoint => {
                 return self.checkpoint.as_ref().map(|it| (it.dir.clone(), it.store.clone()));
             }
-            Place::Second => seawall::Side::Second,
-            Place::First | Place::Guard => seawall::Side::First,
+            Place::Second => Side::Second,
+            Place::First | Place::Guard => Side::First,
         };
         let side = if self.census().is_alone(side.other()) { side.other() } else { side };
         let store = &self.ledger.store;

@@ -48,6 +48,7 @@ impl World {
         self.attempt("the resync", Engine::resync)?;
         note!(self, "the resync succeeds");
         self.coverage.remedy("Resync");
+        self.ledger.store.has_old_role = false;
         if !self.census().has_roles() {
             return Err(Check::NotRepaired
                 .found("a member has no role record")

@@ -6,7 +6,7 @@ use seawall::internals::simulation;
 use seawall::{Engine, Position, Salvage, Side};
 
 use super::{Flow, Stop, World};
-use crate::oracle::{Check, Damage, DamagedFile, Directory, Origin, OutdatedFile, StoreRecord};
+use crate::oracle::{Check, Damage, DamagedFile, Directory, OutdatedFile, StoreRecord};
 use crate::simulator::step::{Command, FileKind, Place};
 
 const MAX_COPIES: usize = 4;
@@ -16,23 +16,18 @@ const MAX_COPIES: usize = 4;
 pub(super) struct SavedCopy {
     members: [Directory; 2],
     store: StoreRecord,
-    /// The step at which it was taken, which is also its number.
     step: u64,
-    /// Whether it holds only what was durable, and no unfinished open.
-    is_settled: bool,
 }
 
 impl World {
     pub(super) fn save_copy(&mut self) {
         let members = Side::BOTH.map(|side| self.machine.read(self.dir(side)));
         self.copies.truncate(MAX_COPIES - 1);
-        let step = self.coverage.steps;
-        let is_durable = |side: Side| self.machine.footprint(self.dir(side)).1 == members[side];
-        let is_settled = !self.is_opening
-            && self.ledger.store.pending.is_empty()
-            && Side::BOTH.into_iter().all(is_durable);
-        self.ledger.store.copies.push(step);
-        self.copies.push_front(SavedCopy { members, store: self.ledger.store.clone(), step, is_settled });
+        self.copies.push_front(SavedCopy {
+            members,
+            store: self.ledger.store.clone(),
+            step: self.coverage.steps,
+        });
     }
 
     pub(super) fn put_back_file(&mut self, copy: u8, side: Side, kind: FileKind, nth: u8) {
@@ -46,10 +41,9 @@ impl World {
         let Some((copy, name, content)) = candidates.cycle().nth(copy.into()) else { return };
         let origin = copy.store.clone();
         let step = copy.step;
-        let number = copy.is_settled.then_some(step);
         self.slip("PutBackFile");
         note!(self, "{}/{name} is put back as it was at step {step}", self.dir(side));
-        self.put_outdated(side, name, content, &origin, number);
+        self.put_outdated(side, name, content, &origin);
     }
 
     /// A checkpoint's newest segment has a closing footer, which must not make the store look cleanly closed there.
@@ -62,7 +56,7 @@ impl World {
         let was_intact = self.dirs.len() == 1 && !self.is_damaged();
         self.slip("CopyFromCheckpoint");
         note!(self, "{}/{name} is copied from the checkpoint", self.dirs[0]);
-        self.put_outdated(Side::First, name.clone(), content.clone(), &origin, None);
+        self.put_outdated(Side::First, name.clone(), content.clone(), &origin);
         let Some(store) = self.open_durable(&self.dirs[0]).ok().filter(|_| was_intact) else { return Ok(()) };
         let report = store.report();
         let is_honest = report.position >= self.ledger.store.position || !report.clean || report.is_alarm();
@@ -70,15 +64,7 @@ impl World {
             .ensure(is_honest, || format!("the store seems to have been closed at {report}"))?)
     }
 
-    /// `copy` is the number of the copy, if that holds nothing that the store can have lost in a crash.
-    fn put_outdated(
-        &mut self,
-        side: Side,
-        name: String,
-        content: Content,
-        origin: &StoreRecord,
-        copy: Option<u64>,
-    ) {
+    fn put_outdated(&mut self, side: Side, name: String, content: Content, origin: &StoreRecord) {
         let is_abandoned = self.ledger.past().all(|version| version != origin.acked);
         self.ledger.store.has_other_past |= is_abandoned && origin.id == self.ledger.store.id;
         if (is_abandoned || origin.diverged[side])
@@ -102,9 +88,7 @@ impl World {
         if FileKind::of(&name) == FileKind::Segment {
             self.ledger.store.unanswered.clear();
         }
-        let copy = copy.filter(|_| origin.id == self.ledger.store.id && !origin.diverged[side]);
-        let origin = copy.map(|copy| Origin { copy, version: origin.acked });
-        self.ledger.store.outdated.push(OutdatedFile { name, content, origin, is_accepted: false });
+        self.ledger.store.outdated.push(OutdatedFile { name, content, is_accepted: false });
     }
 
     /// Removes the segments that were put back into a store without a mirror, as a refused open advises.
@@ -139,7 +123,8 @@ impl World {
             note!(self, "the node now uses {}, a copy from step {}", self.dir(side), copy.step);
         }
         let Some(side) = member else {
-            self.ledger.store = StoreRecord { is_rolled_back: true, ..copy.store };
+            self.ledger.store = StoreRecord { is_rolled_back: true, is_rewound: true, ..copy.store };
+            self.has_lost_reserve = true;
             return self.application.abandon_past(self.ledger.live());
         };
         let store = &mut self.ledger.store;
@@ -151,7 +136,7 @@ impl World {
         store.damaged.extend(copy.store.damaged);
         for (name, content) in copy.members[side].files.clone() {
             if matches!(FileKind::of(&name), FileKind::Role | FileKind::HighWater) {
-                store.outdated.push(OutdatedFile { name, content, origin: None, is_accepted: false });
+                store.outdated.push(OutdatedFile { name, content, is_accepted: false });
             }
         }
     }
