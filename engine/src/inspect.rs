@@ -282,7 +282,7 @@ impl RawStore {
     }
 
     pub(crate) fn read(&self, group: GroupId, range: Range<Index>, max_bytes: u64) -> Result<Vec<Entry>> {
-        self.or_anew(|store| store.read_here(group, range.clone(), max_bytes))
+        self.or_anew(|store| store.read_here(self, group, range.clone(), max_bytes))
     }
 
     /// Runs `call`. If it finds corruption or an I/O error, reopens the store and repeats it until two attempts agree.
@@ -299,11 +299,22 @@ impl RawStore {
         )
     }
 
-    fn read_here(&self, group: GroupId, range: Range<Index>, max_bytes: u64) -> Result<Vec<Entry>> {
+    /// Reads the entries of `opened`, which is this view of the store or an earlier one.
+    fn read_here(
+        &self,
+        opened: &Self,
+        group: GroupId,
+        range: Range<Index>,
+        max_bytes: u64,
+    ) -> Result<Vec<Entry>> {
         let mut entries: Vec<Entry> = Vec::new();
         let mut bytes = 0_u64;
         for index in range.start.0..range.end.0 {
             let location = self.locate(group, Index(index))?;
+            // A caller that reads in pages would continue one leader's entries with those of the next.
+            if !std::ptr::eq(self, opened) && opened.locate(group, Index(index))?.name() != location.name() {
+                return Err(Error::LogChanged { group, index: Index(index) });
+            }
             let reader = match &location {
                 Location::Sealed(_, segment, _) => &self.sealed[segment],
                 Location::Active(..) => &self.newest,

@@ -5,3 +5,4 @@ pub(crate) mod group_map;
 pub(crate) mod index;
 pub(crate) mod submit;
 pub(crate) mod transition;
+pub(crate) mod truncations;

@@ -16,7 +16,7 @@ Exit codes:
   2  invalid arguments
   3  refused: not a store; the target directory is not empty; the store is locked, belongs to another node
      or needs a newer release; no monitor is running; the archive is empty or belongs to another store;
-     a snapshot was rejected or is incomplete
+     a snapshot was rejected or is incomplete; a writer replaced the entries that were being read
   4  I/O error";
 
 /// An exit code; see [`HELP`].
@@ -199,6 +199,9 @@ fn advice(dir: &Path, error: &Error) -> (Exit, String) {
             (Exit::Refused, "the chunks received so far are kept; `seawall snapshot cancel` deletes them")
         }
         Error::NoSnapshot { .. } => (Exit::Usage, "`seawall snapshot list` shows which groups have one"),
+        Error::LogChanged { .. } => {
+            (Exit::Refused, "run the command again, or on a copy from `seawall checkpoint`")
+        }
         Error::IsBackup => (Exit::Refused, "use `seawall restore` to create a store from it"),
         Error::Recovering { .. } => (Exit::Refused, "start the node so that it can catch up with its peers"),
         _ => (Exit::Refused, "run `seawall status` on the directory to inspect it"),

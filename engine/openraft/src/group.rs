@@ -333,6 +333,13 @@ impl<V: Vfs> Group<V> {
                 break;
             }
         }
+        // Raft may have replaced the log between two of these reads.
+        for entry in &entries {
+            let index = entry.id.index;
+            if self.engine.entry_id(self.id, index).map_err(io_error)? != (entry.id, entry.leader) {
+                return Err(io_error(Error::LogChanged { group: self.id, index }));
+            }
+        }
         Ok(entries)
     }
 

@@ -128,7 +128,7 @@ pub fn is_recoverable(error: &Error) -> bool {
 pub(crate) fn failed(e: seawall::Error) -> Error {
     Error::Store(match e {
         seawall::Error::Compacted { .. } => StorageError::Compacted,
-        seawall::Error::PastEnd { .. } => StorageError::Unavailable,
+        seawall::Error::PastEnd { .. } | seawall::Error::LogChanged { .. } => StorageError::Unavailable,
         seawall::Error::StaleSnapshot { .. } => StorageError::SnapshotOutOfDate,
         other => StorageError::Other(Box::new(other)),
     })

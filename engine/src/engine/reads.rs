@@ -1,12 +1,16 @@
 //! Reads of a group's log, concurrent with appends, truncations and compactions.
 //!
-//! A read without a byte limit returns the whole range as of one instant. Entries are looked up in rounds to keep the lock
-//! hold time short, and the read restarts if entries were replaced between rounds. An entry that is removed between its
-//! lookup and the disk read is reported as missing, never as corrupt.
+//! Every result is part of one log that the group had. Entries are looked up in rounds to keep the lock hold time short, and
+//! each round checks that the entries before it are still in the log. Otherwise a new leader could replace them between two
+//! rounds, and the result would continue the old leader's entries with its own.
+//!
+//! An entry that is removed between its lookup and the disk read is reported as missing, never as corrupt.
 
 use std::ops::{ControlFlow, Range};
 
-use seawall_format::types::{Entry, EntryView, GroupId, Index, LeaderTag, LogId, Position, Term};
+use seawall_format::types::{
+    Entry, EntryView, GroupId, Incarnation, Index, LeaderTag, LogId, Position, Term,
+};
 use smallvec::SmallVec;
 
 use super::RawEngine;
@@ -16,56 +20,146 @@ use crate::failpoints::capacity;
 use crate::sync::lock;
 use crate::types::error::{Error, Result};
 
-/// The number of entries that are looked up under one acquisition of the lock.
-fn round() -> u64 {
-    capacity("entries of a read round", 1..=1024) as u64
+/// How often a read starts before it gives up. From the second attempt on it has only one round, and fails only if its
+/// entries are replaced and their segment is recycled meanwhile.
+const ATTEMPTS: usize = 16;
+
+/// How much is looked up under one acquisition of the lock.
+#[derive(Clone, Copy)]
+enum Rounds {
+    /// A fixed number of entries.
+    Short,
+    /// Like `Short` for committed entries. Those that can be truncated are looked up together, up to a number of runs.
+    Scan,
+    /// This many entries.
+    Of(u64),
 }
 
 /// The locations of a range of entries at one instant.
 struct EntryLocations {
-    /// The last record that may have replaced entries of the group.
-    cut: Option<Position>,
     /// Runs of adjacent entries, each with the location of its first entry.
     runs: SmallVec<[(Range<u64>, EntrySource); 1]>,
     /// The error for the first entry that was not found, if any.
     end: Result<()>,
 }
 
+/// A group at the time of a round.
+#[derive(Clone, Copy)]
+struct Seen {
+    incarnation: Incarnation,
+    commit: Index,
+    position: Position,
+}
+
+/// Walks over a range of one log.
+struct Cursor<'a> {
+    engine: &'a RawEngine,
+    group: GroupId,
+    /// The entries that have not been looked up.
+    rest: Range<Index>,
+    rounds: Rounds,
+    seen: Option<Seen>,
+}
+
+impl<'a> Cursor<'a> {
+    fn new(engine: &'a RawEngine, group: GroupId, range: Range<Index>, rounds: Rounds) -> Self {
+        Self { engine, group, rest: range, rounds, seen: None }
+    }
+
+    fn next_round(&mut self) -> Result<Option<EntryLocations>> {
+        if self.rest.is_empty() {
+            return Ok(None);
+        }
+        self.engine.shared.queue.read(|state| self.look_up(state)).map(Some)
+    }
+
+    fn look_up(&mut self, state: &State) -> Result<EntryLocations> {
+        let Range { start, end } = self.rest;
+        let line = &state.groups.get(self.group).ok_or(Error::UnknownGroup { group: self.group })?.state;
+        let short = start.0.saturating_add(capacity("entries of a read round", 1..=1024) as u64);
+        let (end, max_runs) = match self.rounds {
+            Rounds::Scan if short > line.commit.0 => (end, capacity("runs of a scan round", 1..=8192)),
+            Rounds::Scan | Rounds::Short => (end.min(Index(short)), usize::MAX),
+            Rounds::Of(entries) => (end.min(Index(start.0.saturating_add(entries))), usize::MAX),
+        };
+        let mut find = finder(&self.engine.shared, state, self.group);
+        let mut found = EntryLocations { runs: SmallVec::new(), end: Ok(()) };
+        let mut at = start;
+        while at < end && found.runs.len() < max_runs {
+            match find(at) {
+                Ok((source, last)) => {
+                    assert!(at <= last, "a run holds the entry that was asked for");
+                    let next = last.next().min(end);
+                    found.runs.push((at.0..next.0, source));
+                    at = next;
+                }
+                Err(e) if at == start => return Err(e),
+                Err(e) => {
+                    found.end = Err(e);
+                    break;
+                }
+            }
+        }
+        if !self.is_unchanged(state, start) {
+            return Err(Error::LogChanged { group: self.group, index: start });
+        }
+        self.rest.start = at;
+        self.seen = Some(Seen {
+            incarnation: line.incarnation,
+            commit: line.commit,
+            position: state.frames.submitted,
+        });
+        Ok(found)
+    }
+
+    /// Whether no entry below `end` has been replaced since the last round.
+    fn is_unchanged(&self, state: &State, end: Index) -> bool {
+        let Some(seen) = self.seen else { return true };
+        state.groups.get(self.group).is_some_and(|line| {
+            line.state.incarnation == seen.incarnation
+                && (end <= seen.commit.next() || !line.truncations.may_have_removed(seen.position, end))
+        })
+    }
+
+    /// Reads an entry of this round that has failed its checksum. Its segment may have been recycled, whereas real
+    /// corruption shows again after a new lookup.
+    #[cold]
+    fn read_again(&self, index: Index) -> Result<Entry> {
+        let entry = self.engine.entry(self.group, index)?;
+        let is_same = self.engine.shared.queue.read(|state| self.is_unchanged(state, index.next()));
+        if is_same { Ok(entry) } else { Err(Error::LogChanged { group: self.group, index }) }
+    }
+}
+
 impl RawEngine {
     pub(crate) fn read(&self, group: GroupId, range: Range<Index>, max_bytes: u64) -> Result<Vec<Entry>> {
+        let mut rounds = Rounds::Short;
+        let mut attempt = 1;
+        loop {
+            match self.try_read(Cursor::new(self, group, range.clone(), rounds), max_bytes) {
+                Err(Error::LogChanged { .. }) if attempt < ATTEMPTS => attempt += 1,
+                read => return read,
+            }
+            // The most entries that fit, and the one that shows that the limit is reached.
+            rounds = Rounds::Of(max_bytes / Entry::OVERHEAD + 2);
+        }
+    }
+
+    fn try_read(&self, mut cursor: Cursor<'_>, max_bytes: u64) -> Result<Vec<Entry>> {
         let mut entries = Vec::new();
         let compressor = &self.shared.compressor;
-        let mut buffers = Buffers::new(&self.shared, &range);
+        let mut buffers = Buffers::new(&self.shared, &cursor.rest);
         let mut left = max_bytes;
-        let mut at = range.start;
-        let mut first_cut = None;
-        'view: while at < range.end {
-            let to = Index(range.end.0.min(at.0.saturating_add(round())));
-            let EntryLocations { cut, runs, end } =
-                self.shared.queue.read(|state| self.view(state, group, at..to));
-            if max_bytes == u64::MAX && cut != *first_cut.get_or_insert(cut) {
-                entries.clear();
-                (at, first_cut) = (range.start, None);
-                continue;
-            }
-            at = to;
+        while let Some(EntryLocations { runs, end }) = cursor.next_round()? {
             let mut runs = runs.into_iter();
             while let Some((mut indexes, mut source)) = runs.next() {
                 while let Some(index) = indexes.next().map(Index) {
                     let entry = match source.take(compressor, &mut buffers) {
-                        // The segment may have been recycled. Real corruption shows again after a new lookup.
-                        Err(Error::Damaged { .. }) => match self.entry(group, index) {
-                            // The entry was replaced concurrently.
-                            Ok(now) if max_bytes == u64::MAX && (now.id, now.leader) != source.name() => {
-                                entries.clear();
-                                (at, first_cut) = (range.start, None);
-                                continue 'view;
-                            }
-                            now => {
-                                failpoint!(DamageEndsRead if matches!(now, Err(Error::Damaged { .. })), return Ok(entries));
-                                now?
-                            }
-                        },
+                        Err(Error::Damaged { .. }) => {
+                            let again = cursor.read_again(index);
+                            failpoint!(DamageEndsRead if matches!(again, Err(Error::Damaged { .. })), return Ok(entries));
+                            again?
+                        }
                         entry => entry?,
                     };
                     let size = entry.cost();
@@ -89,22 +183,38 @@ impl RawEngine {
         range: Range<Index>,
         each: &mut dyn FnMut(EntryView<'_>) -> ControlFlow<()>,
     ) -> Result<()> {
+        let mut attempt = 1;
+        loop {
+            match self.try_scan(Cursor::new(self, group, range.clone(), Rounds::Scan), each) {
+                // Only a scan that has not passed on an entry can start again.
+                Err(Error::LogChanged { index, .. }) if index == range.start && attempt < ATTEMPTS => {
+                    attempt += 1
+                }
+                scanned => return scanned,
+            }
+        }
+    }
+
+    fn try_scan(
+        &self,
+        mut cursor: Cursor<'_>,
+        each: &mut dyn FnMut(EntryView<'_>) -> ControlFlow<()>,
+    ) -> Result<()> {
         let compressor = &self.shared.compressor;
-        let mut buffers = Buffers::new(&self.shared, &range);
-        let mut at = range.start;
-        while at < range.end {
-            let to = Index(range.end.0.min(at.0.saturating_add(round())));
-            let EntryLocations { runs, end, .. } =
-                self.shared.queue.read(|state| self.view(state, group, at..to));
-            at = to;
+        let mut buffers = Buffers::new(&self.shared, &cursor.rest);
+        'round: while let Some(EntryLocations { runs, end }) = cursor.next_round()? {
             let mut runs = runs.into_iter();
             while let Some((mut indexes, mut source)) = runs.next() {
                 while let Some(index) = indexes.next().map(Index) {
                     let flow = match source.view(compressor, &mut buffers) {
-                        // A new lookup distinguishes a recycled segment from corruption.
                         Err(Error::Damaged { .. }) => {
-                            let Entry { id, leader, kind, data } = self.entry(group, index)?;
-                            each(EntryView { id, leader, kind, data: &data })
+                            let Entry { id, leader, kind, data } = cursor.read_again(index)?;
+                            if each(EntryView { id, leader, kind, data: &data }).is_break() {
+                                return Ok(());
+                            }
+                            // The other locations in this segment are outdated too.
+                            cursor.rest.start = index.next();
+                            continue 'round;
                         }
                         view => each(view?),
                     };
@@ -139,23 +249,6 @@ impl RawEngine {
                 other => return other,
             }
         }
-    }
-
-    fn view(&self, state: &State, group: GroupId, range: Range<Index>) -> EntryLocations {
-        let mut find = finder(&self.shared, state, group);
-        let cut = state.groups.get(group).map(|line| line.cut);
-        let (mut runs, mut at) = (SmallVec::new(), range.start);
-        while at < range.end {
-            match find(at) {
-                Ok((source, last)) => {
-                    assert!(at <= last, "a run holds the entry that was asked for");
-                    runs.push((at.0..last.next().min(range.end).0, source));
-                    at = last.next();
-                }
-                Err(e) => return EntryLocations { cut, runs, end: Err(e) },
-            }
-        }
-        EntryLocations { cut, runs, end: Ok(()) }
     }
 
     /// Reads one entry, and records it as lost if it is corrupt.

@@ -107,8 +107,10 @@ impl<V: Vfs> Store<V> {
     }
 
     /// Reads a range of entries, or the longest prefix of it that fits in `max_bytes`, but at least one entry. Each entry
-    /// counts as its payload plus [`Entry::OVERHEAD`]. If a writer has recycled a segment since the open, the read uses the
-    /// store's current state, in which the entries may have been compacted or truncated.
+    /// counts as its payload plus [`Entry::OVERHEAD`].
+    ///
+    /// All reads return the log that the open found. If a writer has removed or replaced entries and recycled their segment,
+    /// reading them fails with [`Error::Compacted`], [`Error::PastEnd`], [`Error::UnknownGroup`] or [`Error::LogChanged`].
     pub fn read(&self, group: GroupId, range: Range<Index>, max_bytes: u64) -> Result<Vec<Entry>> {
         self.raw.read(group, range, max_bytes)
     }

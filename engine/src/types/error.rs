@@ -591,6 +591,14 @@ pub enum Error {
         /// What it shows, and what to do.
         why: &'static str,
     },
+    /// A concurrent writer has replaced entries, so the read cannot continue in the log that it began in.
+    #[error("group {group}: entries were replaced while the log was read up to index {index}; read it again")]
+    LogChanged {
+        /// The group.
+        group: GroupId,
+        /// The first index that was not read.
+        index: Index,
+    },
 }
 
 impl From<SnapshotFault> for Error {

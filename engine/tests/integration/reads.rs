@@ -2,14 +2,15 @@
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
 use seawall::vfs::mem::{CallKind, MemVfs};
 use seawall::{
-    CreateOptions, Engine, Entry, EntryView, Error, GroupId, Index, LogId, Options, Outcome, WriteBatch,
+    CreateOptions, Engine, Entry, EntryView, Error, GroupId, Index, LogId, Options, Outcome, Store,
+    WriteBatch,
 };
 use seawall_testkit::faults::Inject;
-use seawall_testkit::fixtures::{G, Log, compact_to, durably, segments_of, with_group};
+use seawall_testkit::fixtures::{G, Log, compact_to, durably, segments_of, with_group, without_threads};
 
 fn fresh() -> Engine<MemVfs> {
     on_disk().1
@@ -136,6 +137,105 @@ fn a_read_detects_a_truncation_that_follows_a_rejected_one() {
     let entries = engine.read(G, Index(1)..Index(1031), u64::MAX).unwrap();
     vfs.set_faults(None);
     assert_eq!(entries.iter().filter(|entry| entry.id.term.0 == 2).count(), 11);
+}
+
+/// Replaces the log from `first` on with entries up to `last`. They have one term, so only the payload tells logs apart.
+fn rewrite(engine: &Engine<MemVfs>, first: u64, last: u64, payload: u8) {
+    let mut batch = WriteBatch::new();
+    batch.truncate_suffix(G, Index(first));
+    for index in first..=last {
+        batch.append(G, Entry::command(index, 1, [payload]));
+    }
+    durably(engine, &batch);
+}
+
+fn with_entries(count: u64) -> (MemVfs, Arc<Engine<MemVfs>>) {
+    let (vfs, engine) = with_group(&segments_of(4 << 20), without_threads());
+    rewrite(&engine, 1, count, 0);
+    (vfs, Arc::new(engine))
+}
+
+#[test]
+fn a_read_returns_one_log_even_if_every_attempt_is_overtaken() {
+    for limit in [1 << 20, u64::MAX] {
+        let (vfs, engine) = with_entries(1100);
+        let (writer, leaders) = (engine.clone(), AtomicU8::new(0));
+        vfs.watch(move |call| {
+            if call.kind == CallKind::Read {
+                let leader = leaders.fetch_add(1, Ordering::Relaxed) + 1;
+                assert!(leader < 50, "the read does not end");
+                rewrite(&writer, 1, 1100, leader);
+            }
+        });
+        let entries = engine.read(G, Index(1)..Index(1101), limit).unwrap();
+        vfs.set_faults(None);
+        assert_eq!(entries.len(), 1100);
+        assert!(entries.iter().all(|entry| entry.data == entries[0].data), "limit {limit}");
+    }
+}
+
+#[test]
+fn a_scan_stays_in_one_log_or_fails() {
+    type Change = fn(&Engine<MemVfs>);
+    let recreate: Change = |engine| {
+        durably(engine, WriteBatch::new().remove_group(G).create_group(G));
+        rewrite(engine, 1, 9000, 1);
+    };
+    let many_tails: Change = |engine| (1..9).for_each(|payload| rewrite(engine, 8999, 9000, payload));
+    // The length of the log, what happens during the first callback, the entries scanned, and how many of them are new.
+    let cases: [(u64, Change, usize, usize); 5] = [
+        (2000, |engine| rewrite(engine, 1, 2000, 1), 2000, 0),
+        (9000, |engine| rewrite(engine, 8192, 9000, 1), 8192, 0),
+        (9000, |engine| rewrite(engine, 8193, 9000, 1), 9000, 808),
+        (9000, many_tails, 9000, 2),
+        (9000, recreate, 8192, 0),
+    ];
+    for (len, change, scanned, new) in cases {
+        let (_, engine) = with_entries(len);
+        let mut payloads = Vec::new();
+        let result = engine.scan(G, Index(1)..Index(len + 1), |entry| {
+            if payloads.is_empty() {
+                change(&engine);
+            }
+            payloads.push(entry.data[0]);
+            ControlFlow::Continue(())
+        });
+        assert_eq!(
+            (payloads.len(), payloads.iter().filter(|payload| **payload != 0).count()),
+            (scanned, new)
+        );
+        match result {
+            Ok(()) => assert_eq!(scanned as u64, len),
+            Err(e) => assert!(matches!(e, Error::LogChanged { index: Index(8193), .. }), "{e}"),
+        }
+    }
+}
+
+#[test]
+fn a_scan_does_not_continue_with_the_entries_that_replace_a_recycled_segment() {
+    let (_, engine) = with_group(&segments_of(16 << 10), without_threads());
+    replace(&engine, 1);
+    let mut terms = Vec::new();
+    let result = engine.scan(G, Index(1)..Index(9), |entry| {
+        for term in (2..200).filter(|_| terms.is_empty()) {
+            replace(&engine, term);
+        }
+        terms.push(entry.id.term.0);
+        ControlFlow::Continue(())
+    });
+    assert_eq!(terms, [1]);
+    assert!(matches!(result, Err(Error::LogChanged { index: Index(2), .. })), "{result:?}");
+}
+
+#[test]
+fn a_read_only_store_returns_only_the_log_that_it_opened() {
+    let (vfs, engine) = with_group(&segments_of(16 << 10), without_threads());
+    replace(&engine, 1);
+    let (store, _) = Store::open_read_only_in(vfs).unwrap();
+    assert_eq!(store.read(G, Index(1)..Index(5), u64::MAX).unwrap(), LOG.entries(1..5));
+    (2..200).for_each(|term| replace(&engine, term));
+    let rest = store.read(G, Index(5)..Index(9), u64::MAX);
+    assert!(matches!(rest, Err(Error::LogChanged { index: Index(5), .. })), "{rest:?}");
 }
 
 #[test]

@@ -229,11 +229,20 @@ impl<V: Vfs> Group<V> {
         let status = self.status()?;
         let (mut next, last) =
             (Index(*range.start()).max(status.first), Index(*range.end()).min(status.last.index));
+        let mut previous: Option<seawall::LogId> = None;
         while next <= last {
+            let before_gap = previous;
             let scanned = self.engine.scan(self.id, next..last.next(), |entry| {
                 next = entry.id.index.next();
+                previous = Some(entry.id);
                 each(entry)
             });
+            // A peer is served on another thread than raft's, which may have replaced the log between two scans.
+            if let Some(id) = before_gap
+                && self.engine.term(self.id, id.index).map_err(failed)? != id.term
+            {
+                return Err(failed(seawall::Error::LogChanged { group: self.id, index: id.index.next() }));
+            }
             match scanned {
                 Err(seawall::Error::Damaged { .. }) => next = next.next(),
                 scanned => return scanned.map_err(failed),

@@ -15,9 +15,12 @@ impl<V: Vfs> Engine<V> {
     /// Reads a range of entries, or the longest prefix of it that fits in `max_bytes`, but at least one entry. Each entry
     /// counts as its payload plus [`Entry::OVERHEAD`], so the limit also bounds the number of empty entries.
     ///
+    /// The result is part of one log that the group had: if a concurrent truncation replaces entries, the read starts again.
+    ///
     /// # Errors
     /// [`Error::Compacted`] or [`Error::PastEnd`] for an index outside the log. [`Error::Damaged`] for a corrupt entry,
-    /// which is added to [`Engine::lost`] and blocks its group until it is repaired.
+    /// which is added to [`Engine::lost`] and blocks its group until it is repaired. [`Error::LogChanged`] if the entries
+    /// were replaced and their segment recycled during each of 16 attempts.
     pub fn read(&self, group: GroupId, range: Range<Index>, max_bytes: u64) -> Result<Vec<Entry>> {
         self.raw.read(group, range, max_bytes)
     }
@@ -28,10 +31,14 @@ impl<V: Vfs> Engine<V> {
     }
 
     /// Calls `each` for the entries of a range until it breaks, reusing one buffer instead of allocating for each entry.
-    /// Entries are looked up 1,024 at a time, so a concurrent truncation or compaction can end the scan with an error.
+    ///
+    /// The entries are part of one log that the group had. A scan cannot take back what it has passed to `each`, so it ends
+    /// with an error if it cannot continue in that log. Up to 8,192 uncommitted entries are looked up together, and remain
+    /// readable after a truncation until their segment is recycled.
     ///
     /// # Errors
-    /// Like [`Engine::read`]. `each` has then been called for the preceding entries.
+    /// Like [`Engine::read`], and [`Error::LogChanged`] after a concurrent truncation. `each` has then been called for the
+    /// preceding entries.
     pub fn scan(
         &self,
         group: GroupId,

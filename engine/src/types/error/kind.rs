@@ -8,7 +8,8 @@ use crate::snapshot::wire::Refusal;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ErrorKind {
-    /// A resource is busy or exhausted, or a snapshot transfer must resend something. Back off and try again.
+    /// A resource is busy or exhausted, a writer has overtaken a read, or a snapshot transfer must resend something. Back off
+    /// and try again.
     Retry,
     /// The call was rejected because of its arguments or the group's state, and the store is unharmed. This is usually a
     /// bug in the caller, but a read can also lose a race with a compaction, and a peer can send an outdated snapshot.
@@ -41,6 +42,7 @@ impl Error {
             },
             Self::Locked
             | Self::MemberBehind
+            | Self::LogChanged { .. }
             | Self::Overloaded { .. }
             | Self::TimedOut { .. }
             | Self::NoSpace { .. }
