@@ -44,9 +44,22 @@ fn leaves_cut_unconfirmed(event: &Event) -> Option<bool> {
     }
 }
 
-/// Whether a write was cut, and the log has not been compared with the peers' since.
+/// The events after the last one that is lost or overwritten, newest first.
+fn newest_events(log: &Evidence) -> impl Iterator<Item = &Noted> {
+    let numbered = log.events.iter().rev().zip((1..=log.newest()).rev());
+    let is_next = |(noted, number): &(&Noted, u64)| noted.sequence == *number && !log.gone.contains(number);
+    numbered.take_while(is_next).map(|(noted, _)| noted)
+}
+
+/// Whether it reaches back to the creation of the store. Otherwise the absence of an event proves nothing.
+pub(crate) fn has_all_events(log: &Evidence) -> bool {
+    newest_events(log).any(|noted| noted.sequence == 1)
+}
+
+/// Whether a write was cut, or may have been, and the log has not been compared with the peers' since.
 pub(crate) fn has_unconfirmed_cut(log: &Evidence) -> bool {
-    log.events.iter().rev().find_map(|noted| leaves_cut_unconfirmed(&noted.event)) == Some(true)
+    // A node cuts a write, and restarts after 64 repairs while a peer is still absent. It must go on waiting for that peer.
+    newest_events(log).find_map(|noted| leaves_cut_unconfirmed(&noted.event)).unwrap_or(!has_all_events(log))
 }
 
 /// Reads the audit log. Corruption is described in the result, and is not an error.
@@ -137,7 +150,7 @@ impl AuditLog {
     ) -> io::Result<Self> {
         let (newest, findings) = (found.newest().max(reached), Findings::of(found, reached));
         let with = |file, end| Self {
-            has_unconfirmed_cut: has_unconfirmed_cut(found).into(),
+            has_unconfirmed_cut: (has_unconfirmed_cut(found) || found.newest() < reached).into(),
             ..Self::after(vfs, file, store, epoch, newest, end)
         };
         if found.missing {
@@ -371,6 +384,32 @@ mod tests {
             .unwrap();
         let found = read(&vfs.erased(), &STORE).unwrap();
         assert_eq!((found.fault(8), found.newest(), found.events.len()), (None, 10, 2));
+    }
+
+    #[test]
+    fn a_cut_counts_as_unconfirmed_unless_the_events_show_otherwise() {
+        let cut = Event::new(Act::Cut, CUT_POSSIBLE, 0..0);
+        let confirmation = Event::new(Act::Mended, CUT_CONFIRMED, 0..0);
+        // The last relevant event, the number of later ones, how many more are lost, and the result.
+        let cases = [
+            (None, 5, 0, false),
+            (Some(&cut), 5, 0, true),
+            (Some(&confirmation), 5, 0, false),
+            (Some(&cut), SLOTS, 0, true),
+            (Some(&confirmation), 5, 1, true),
+        ];
+        for (event, later, lost, expected) in cases {
+            let (vfs, audit_log) = audit_log(1);
+            let others = (0..later).map(|_| Event::new(Act::Misread, "", 0..0));
+            event.cloned().into_iter().chain(others).for_each(|event| audit_log.note(event).unwrap());
+            let reached = audit_log.newest() + lost;
+            for epoch in [4, 5] {
+                let found = read(&vfs.erased(), &STORE).unwrap();
+                let next = AuditLog::open(&vfs.erased(), &STORE, Epoch(epoch), &found, reached).unwrap();
+                assert_eq!(next.has_unconfirmed_cut(), expected, "{event:?}, {later} later, {lost} lost");
+                next.note(Event::new(Act::Mended, NAME, 0..0)).unwrap();
+            }
+        }
     }
 
     #[test]
