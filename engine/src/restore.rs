@@ -3,4 +3,5 @@
 mod backup;
 pub(crate) mod founding;
 mod loader;
+mod omitted;
 pub(crate) mod salvage;

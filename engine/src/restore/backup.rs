@@ -20,7 +20,8 @@ use crate::vfs::DynVfs;
 #[cfg(doc)]
 use crate::{Engine, Error};
 
-use super::loader::{AUDITED_LOSSES, Loader, NewStore, options_like};
+use super::loader::{Loader, NewStore, options_like};
+use super::omitted::{self, Omitted};
 
 impl Backup {
     /// Writes the backup into a missing or empty directory, and returns its last position. Durable on return. `progress` is
@@ -28,7 +29,8 @@ impl Backup {
     ///
     /// A corrupt entry, or a corrupt or missing snapshot file, is not an error. It is logged, every open of the new directory
     /// reports it in [`RecoveryReport::lost`](crate::RecoveryReport::lost), and its group is blocked until it is
-    /// [repaired](Engine::repair). A replacement's log may instead end before a corrupt entry, and catch up from there.
+    /// [repaired](Engine::repair). A replacement's log may instead end before a corrupt entry, and catch up from there. Its audit
+    /// log then records the omitted entries as [`Act::Cut`].
     ///
     /// # Errors
     /// [`Error::InsideStore`] changes nothing. After any other error, the space of the partial copy is freed, and opening
@@ -72,12 +74,21 @@ impl Backup {
             features: old.features,
             dictionary: old.dictionary,
         };
-        new.write(vfs, |loader| self.load(loader, progress))
+        let omitted = match old.is_replacement {
+            true => Omitted::read(&self.files.as_vfs(), &self.shape.identity, &self.view.groups),
+            false => Omitted::default(),
+        };
+        new.write(vfs, |loader| self.load(loader, &omitted, progress))
     }
 
     /// Writes all groups, then all snapshots, then all entries, then the commit indexes. Returns the entries that were
-    /// written as placeholders.
-    fn load(&self, loader: &Loader<'_>, progress: &dyn Fn(u64, u64)) -> Result<Vec<CorruptEntry>> {
+    /// written as placeholders. `omitted` is what the backup lacks because it is of a replacement itself.
+    fn load(
+        &self,
+        loader: &Loader<'_>,
+        omitted: &Omitted,
+        progress: &dyn Fn(u64, u64),
+    ) -> Result<Vec<CorruptEntry>> {
         let groups = &self.view.groups;
         let wanted = || groups.iter().map(|(id, group)| (*id, kept_entries(group)));
         let entries: u64 =
@@ -110,14 +121,13 @@ impl Backup {
         })?;
         let missing = wanted().filter_map(|(group, range)| {
             let from = loader.new.group(group).ok()?.last.index.next();
-            range.contains(&from).then(|| (group, from, *range.end()))
-        });
-        for (group, from, to) in missing.take(AUDITED_LOSSES) {
+            let to = omitted.entries.get(&group).map_or(*range.end(), |(_, to)| *to.max(range.end()));
             let text = format!(
                 "entries {from} to {to} of group {group}, because the first is destroyed; the catch-up fetches them"
             );
-            loader.audit(Event { group, index: from, ..Event::new(Act::Cut, text, 0..0) })?;
-        }
+            (from <= to).then(|| Event { group, index: from, ..Event::new(Act::Cut, text, 0..0) })
+        });
+        omitted::audit(loader, missing, !omitted.in_doubt.is_empty())?;
         wanted().try_for_each(|(group, range)| loader.commit(group, *range.end())).map(|()| corrupt)
     }
 }

@@ -26,9 +26,6 @@ use crate::types::error::{Error, Result};
 use crate::types::options::{CreateOptions, Driver, Options};
 use crate::vfs::{DynFile, DynVfs, read_exact_at};
 
-/// The most losses that get an audit event of their own. The audit log holds 64 events.
-pub(crate) const AUDITED_LOSSES: usize = 16;
-
 /// The options for a store with the owner and the geometry of another.
 pub(crate) fn options_like(shape: &Shape) -> CreateOptions {
     CreateOptions {

@@ -22,9 +22,11 @@ use crate::backup::target;
 use crate::engine::directory::check_unused;
 use crate::metadata::audit_log::{Act, Event};
 use crate::metadata::identity::Feature;
-use crate::restore::loader::{AUDITED_LOSSES, Loader, NewStore, options_like};
+use crate::restore::loader::{Loader, NewStore, options_like};
+use crate::restore::omitted::{self, Omitted, SALVAGE_LOST, UNCOMMITTED};
 use crate::types::error::{Error, Result};
 use crate::types::options::CreateOptions;
+use crate::types::report::Lost;
 use crate::types::salvage_report::SalvageReport;
 use crate::vfs::DynVfs;
 use replay::Remains;
@@ -41,7 +43,11 @@ pub(crate) struct RawSalvage {
 impl RawSalvage {
     pub(crate) fn of(vfs: DynVfs) -> Result<Self> {
         let (source, facts) = Source::open(vfs)?;
-        let remains = Remains::of(&source, facts)?;
+        let mut remains = Remains::of(&source, facts)?;
+        if source.is_replacement {
+            let omitted = Omitted::read(&source.vfs, &source.shape.identity, &remains.groups);
+            remains.lost.extend(omitted.into_losses());
+        }
         Ok(Self { source, remains, new_cluster: None, accepts_loss: false })
     }
 
@@ -130,7 +136,7 @@ pub(super) fn audit(loader: &Loader<'_>, report: &SalvageReport) -> Result<()> {
         let (from, to) = group.lost.clone()?.into_inner();
         let committed = match &group.lost_committed {
             Some(range) => format!("committed up to {}", range.end()),
-            None => "not known to be committed".into(),
+            None => UNCOMMITTED.into(),
         };
         Some((Some(group.group), format!("entries {from} to {to} of group {}, {committed}", group.group)))
     });
@@ -141,8 +147,12 @@ pub(super) fn audit(loader: &Loader<'_>, report: &SalvageReport) -> Result<()> {
             format!("records that may have truncated entries {from} to {to} of group {}", group.group),
         ))
     });
+    // Lost state may cost every group its vote and its records, so those must not displace the entries.
+    let (of_state, others): (Vec<_>, Vec<_>) =
+        report.lost.iter().partition(|lost| matches!(lost, Lost::Vote { .. } | Lost::GroupEvent { .. }));
+    let describe = |lost: &&Lost| (lost.group(), lost.to_string());
     let losses =
-        report.lost.iter().map(|lost| (lost.group(), lost.to_string())).chain(of_groups).chain(unconfirmed);
+        others.iter().map(describe).chain(of_groups).chain(unconfirmed).chain(of_state.iter().map(describe));
     let (store, cluster) = (u128::from_be_bytes(report.source.store), report.source.cluster);
     let outcome = match losses.clone().count() {
         0 => "without loss".into(),
@@ -150,8 +160,9 @@ pub(super) fn audit(loader: &Loader<'_>, report: &SalvageReport) -> Result<()> {
     };
     let text = format!("salvaged from store {store:032x} of cluster {cluster}; {outcome}");
     loader.audit(Event::new(Act::Created, text, 0..0))?;
-    losses.take(AUDITED_LOSSES).try_for_each(|(group, what)| {
-        let event = Event::new(Act::Cut, format!("salvage lost {what}"), 0..0);
-        loader.audit(Event { group: group.unwrap_or(GroupId(0)), ..event })
-    })
+    let events = losses.map(|(group, what)| {
+        let event = Event::new(Act::Cut, format!("{SALVAGE_LOST}{what}"), 0..0);
+        Event { group: group.unwrap_or(GroupId(0)), ..event }
+    });
+    omitted::audit(loader, events, false)
 }

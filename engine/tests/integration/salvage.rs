@@ -16,6 +16,8 @@ use seawall_testkit::fixtures::{
     newest_segment, noise, open_intact, read_tree, small_chunks, staged, with_group, written_from,
 };
 
+mod inherited;
+
 const NEW_CLUSTER: u64 = 9;
 const SECTOR: usize = 4096;
 
@@ -203,7 +205,7 @@ fn each_fault_costs_only_what_follows_it_in_its_group() {
         ),
         ("the truncation's segment", |image| remove(image, 1), [(4, 11, 10, Some(Missing)), whole[1]], 0),
         ("a segment", |image| remove(image, 2), [(7, 11, 10, Some(Missing)), (6, 12, 10, Some(Missing))], 0),
-        ("the newest segment", |image| remove(image, 3), [(10, 0, 0, None), (9, 0, 0, None)], 2),
+        ("the newest segment", |image| remove(image, 3), [(10, 0, 0, None), (9, 0, 0, None)], 6),
     ];
     for (what, damage, expected, other_losses) in cases {
         let mut image = history(false);
@@ -465,33 +467,6 @@ fn the_source_is_read_about_once_and_progress_reaches_its_total() {
     assert!(read.load(Relaxed) < size + size / 5, "{read:?} of {size} bytes");
     let steps = steps.into_inner();
     assert!(steps.is_sorted() && steps.len() > 200 && steps.last() == Some(&(200, 200)));
-}
-
-#[test]
-fn an_open_keeps_an_older_snapshot_while_the_current_one_is_lost() {
-    let (vfs, engine) = with_group(&small(), small_chunks());
-    append(&engine, G, 1..=6, 1);
-    publish(&engine, G, LogId::new(2, 1));
-    engine.compact_prefix(G, Index(2)).unwrap();
-    let older = vfs.image().files.into_iter().filter(|(path, _)| path.starts_with("snapshots/"));
-    publish(&engine, G, LogId::new(5, 1));
-    engine.close().unwrap();
-    let mut image = vfs.image();
-    image.files.retain(|path, _| !path.starts_with("snapshots/"));
-    image.files.extend(older);
-    let vfs = MemVfs::from_image(image);
-    vfs.set_capacity(Some(0));
-    assert!(matches!(Engine::open_in(vfs.clone(), small_chunks()), Err(Error::NoSpace { .. })));
-    vfs.set_capacity(None);
-    let (engine, report) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
-    engine.close().unwrap();
-    let mut image = vfs.image();
-    for copy in report.quarantined {
-        let name = copy.replace("quarantine/snapshots-", "snapshots/").replace("-00000000-0.bytes", "");
-        image.files.insert(name, image.files[&copy].clone());
-    }
-    let (_, to) = salvage(&image, Some(NEW_CLUSTER));
-    assert!(entries(&store(&to), G) == LOG.entries(3..=6));
 }
 
 /// The dry run of a founding from a log with these terms. It is committed up to entry 3, and compacted up to entry 2.

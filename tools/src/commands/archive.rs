@@ -170,7 +170,7 @@ impl Args {
                     super::owner::warn_if_locked_out(&target.to, &target.to);
                 }
                 let after_loss = after_lossy_restore(archive, &target.to);
-                written(out, &target.to, position, purpose, &after_loss, self.json)
+                target.exit(written(out, &target.to, position, purpose, &after_loss, self.json)?)
             }
         }
     }
@@ -235,7 +235,7 @@ const AFTER_REPAIR: &str = "the new point needs none of them; `seawall archive v
 fn after_lossy_restore(archive: &Path, restored: &Path) -> String {
     format!(
         "run `seawall archive verify {}`. If it names damaged objects, run `push --repair` on the original store and restore \
-         again. An earlier point (`--position`) may also have the data. Otherwise, {}",
+         again. An earlier position (`--position`) may also be whole. Otherwise, {}",
         shell([archive]),
         repair_or_salvage(restored)
     )

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use crashcheck_console::escape::{path, word};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use seawall::backup::{Backup, Purpose};
-use seawall::{Act, Error, Lost, Position, Store};
+use seawall::{Act, Error, Event, Lost, Position, Store};
 
 use crate::exit::{Exit, Failure, repair_or_salvage};
 use crate::print::{MAX_LINES, abridged};
@@ -51,9 +51,26 @@ pub(super) struct Target {
     /// of a cluster forget their later votes and acknowledged entries, and can diverge.
     #[arg(long)]
     keep_votes: bool,
+    /// Exit with 0 even if the new store lacks entries or a snapshot. It is written in either case.
+    #[arg(long)]
+    accept_loss: bool,
 }
 
 impl Target {
+    /// The exit code of a restore that was written.
+    pub(super) fn exit(&self, has_loss: bool) -> Result<Exit, Failure> {
+        if !has_loss || self.accept_loss {
+            return Ok(Exit::Ok);
+        }
+        let what =
+            format!("{}: it was written, but lacks data that had been acknowledged", self.to.display());
+        Err(Failure::new(
+            Exit::Damage,
+            what,
+            "use it as it is, or remove it; `--accept-loss` makes this exit with 0",
+        ))
+    }
+
     pub(super) fn purpose(&self) -> Purpose {
         if !self.keep_votes {
             return Purpose::Replacement;
@@ -69,23 +86,25 @@ impl Target {
 
 impl Checkpoint {
     pub(crate) fn run(&self, out: &mut impl Write) -> Result<Exit, Failure> {
-        copy(out, &self.dir, &self.to, Purpose::Checkpoint, &self.output)
+        copy(out, &self.dir, &self.to, Purpose::Checkpoint, &self.output).map(|_| Exit::Ok)
     }
 }
 
 impl Restore {
     pub(crate) fn run(&self, out: &mut impl Write) -> Result<Exit, Failure> {
-        copy(out, &self.from, &self.target.to, self.target.purpose(), &self.output)
+        let has_loss = copy(out, &self.from, &self.target.to, self.target.purpose(), &self.output)?;
+        self.target.exit(has_loss)
     }
 }
 
+/// Returns whether the copy lacks anything.
 fn copy(
     out: &mut impl Write,
     from: &Path,
     to: &Path,
     purpose: Purpose,
     output: &Output,
-) -> Result<Exit, Failure> {
+) -> Result<bool, Failure> {
     let backup = source(from)?;
     let position = backup.write_to(to, purpose, &progress(output.quiet)).map_err(|e| {
         let is_of_source =
@@ -124,6 +143,7 @@ pub(super) fn failure(dir: &Path, error: Error) -> Failure {
 pub(super) const OUTSIDE: &str = "nothing was changed; run it again with another target";
 
 /// Reports what kind of directory was written, and any data that it lacks. `after_loss` is the next step in that case.
+/// Returns whether it lacks any.
 pub(super) fn written(
     out: &mut impl Write,
     to: &Path,
@@ -131,13 +151,18 @@ pub(super) fn written(
     purpose: Purpose,
     after_loss: &str,
     json: bool,
-) -> Result<Exit, Failure> {
+) -> Result<bool, Failure> {
     let (store, report) = Store::open_read_only(to).map_err(|e| Failure::store(to, e))?;
     // A replacement's log ends before an entry that no peer could repair in it. Only its audit log records that.
     let events =
         Store::evidence(to).map_err(|e| Failure::store(to, e))?.events.into_iter().map(|noted| noted.event);
-    let omitted: Vec<_> =
-        events.filter(|it| purpose == Purpose::Replacement && it.act == Act::Cut).map(|it| it.text).collect();
+    // An exact copy has the events of its source, which may be such a replacement.
+    let is_omission = |event: &Event| {
+        let is_recovering = || store.group(event.group).is_ok_and(|group| group.recovering);
+        event.act == Act::Cut && (purpose == Purpose::Replacement || (event.index.0 > 0 && is_recovering()))
+    };
+    let omitted: Vec<_> = events.filter(is_omission).map(|event| event.text).collect();
+    let has_loss = !omitted.is_empty() || !report.lost.is_empty();
     if json {
         let mut answer = serde_json::json!({ "position": position });
         if !report.lost.is_empty() {
@@ -147,7 +172,7 @@ pub(super) fn written(
             answer["omitted"] = serde_json::json!(omitted);
         }
         crate::print::json(out, &answer)?;
-        return Ok(Exit::Ok);
+        return Ok(has_loss);
     }
     let meaning = match purpose {
         Purpose::Checkpoint => {
@@ -166,15 +191,15 @@ pub(super) fn written(
         let entries: u64 = groups.map(|group| group.last.index.0 - group.purged.index.0).sum();
         writeln!(
             out,
-            "it has {entries} entries after its snapshots, and none that is not known to be committed"
+            "it has {entries} entries after its snapshots, but no votes, application records or entries that may be uncommitted"
         )?;
     }
     abridged(out, MAX_LINES, omitted.iter().map(|text| format!("LOST: {}", word(text))))?;
     list_lost(out, &report.lost)?;
-    if !omitted.is_empty() || !report.lost.is_empty() {
+    if has_loss {
         writeln!(out, "next: {after_loss}")?;
     }
-    Ok(Exit::Ok)
+    Ok(has_loss)
 }
 
 /// Reports the data that a backup lacks.

@@ -159,7 +159,10 @@ fn table(out: &mut impl Write, report: &SalvageReport) -> std::io::Result<()> {
     let lost = report.lost.iter().map(|lost| format!("LOST: {}", word(&lost.to_string())));
     abridged(out, OTHER_LOSSES, lost.chain(unconfirmed))?;
     if is_tail_unknown {
-        writeln!(out, "?: any group may have appended, committed or truncated entries in those records")?;
+        writeln!(
+            out,
+            "?: any group may have voted, or changed its entries or application records, in those records"
+        )?;
     }
     report.caveat.map_or(Ok(()), |caveat| writeln!(out, "warning: {caveat}"))
 }

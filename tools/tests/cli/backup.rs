@@ -1,5 +1,8 @@
 //! The output and exit codes of `checkpoint`, `restore` and `archive`.
 
+use seawall::{Engine, GroupId, Index};
+use seawall_testkit::fixtures::without_threads;
+
 use crate::Bench;
 
 #[test]
@@ -28,14 +31,15 @@ fn a_backup_of_a_corrupt_store_reports_the_loss_and_holds_the_rest() {
     bench.damage(b"a needle");
     let lost = "LOST: entries 1 to 1 of group 1";
     let restored = [("append @/node --group 2", 0, "through index 2"), ("append @/node", 3, "data loss")];
-    bench.check(&[("checkpoint @/store @/copy", 0, lost), ("restore @/copy @/node --keep-votes", 0, lost)]);
+    bench.check(&[("checkpoint @/store @/copy", 0, lost), ("restore @/copy @/node --keep-votes", 1, lost)]);
     bench.check(&restored);
     if cfg!(feature = "archive") {
         std::fs::remove_dir_all(bench.dir.path().join("node")).unwrap();
         bench.check(&[
             ("archive push @/store @/archive", 0, lost),
             ("archive push @/store @/archive --json", 0, "\"lost\":[{"),
-            ("archive restore @/archive @/node --keep-votes", 0, lost),
+            ("archive restore @/archive @/node --keep-votes", 1, lost),
+            ("archive restore @/archive @/accepted --keep-votes --accept-loss", 0, lost),
         ]);
         bench.check(&restored);
     }
@@ -80,7 +84,7 @@ fn a_restore_from_a_damaged_archive_advises_the_repair_that_recovers_everything(
         }
     }
     bench.check(&[
-        ("archive restore @/archive @/copy --checkpoint", 0, "run `push --repair`"),
+        ("archive restore @/archive @/copy --checkpoint", 1, "run `push --repair`"),
         ("archive verify @/archive", 1, "fails its hash"),
         ("archive push @/store @/archive --repair", 0, "point"),
         ("archive restore @/archive @/whole --checkpoint", 0, ""),
@@ -134,10 +138,28 @@ fn a_restore_of_a_corrupt_copy_reports_the_loss() {
     bench.check(&[("append @/store --group 2", 0, "")]);
     bench.damage(b"a needle");
     bench.check(&[
-        ("restore @/store @/node --keep-votes", 0, "LOST: entries 1 to 1 of group 1"),
-        ("restore @/store @/other --keep-votes --json", 0, "\"lost\":[{"),
+        ("restore @/store @/node --keep-votes", 1, "LOST: entries 1 to 1 of group 1"),
+        ("restore @/store @/other --keep-votes --json", 1, "\"lost\":[{"),
+        ("restore @/store @/accepted --keep-votes --accept-loss", 0, "LOST: entries 1 to 1 of group 1"),
         ("read @/node --group 2", 0, "more"),
         ("verify @/node", 1, "DAMAGED"),
+    ]);
+}
+
+#[test]
+fn a_replacement_that_lacks_committed_entries_fails_each_later_copy_until_the_loss_is_accepted() {
+    let bench = Bench::with_lines("first\n");
+    let lost = bench.files_with("seg");
+    let engine = Engine::open(bench.store(), without_threads()).unwrap().0;
+    engine.commit(GroupId(1), Index(1)).and_then(|()| engine.close()).unwrap();
+    lost.iter().filter(|path| path.exists()).for_each(|path| std::fs::remove_file(path).unwrap());
+    let lost = "LOST: entries 1 to 1 of group 1";
+    bench.check(&[
+        ("restore @/store @/node", 1, lost),
+        ("restore @/store @/accepted --accept-loss", 0, lost),
+        ("restore @/node @/second --json", 1, "\"omitted\":["),
+        ("restore @/node @/exact --keep-votes", 1, lost),
+        ("salvage @/node @/alone --new-cluster 8", 1, "LOST: entry 1 of group 1"),
     ]);
 }
 
