@@ -33,6 +33,7 @@ use crate::types::report::{Lost, RecoveryReport};
 use crate::vfs::DynVfs;
 
 mod check;
+mod complete;
 pub(crate) mod copy;
 pub(crate) mod entries;
 pub(crate) mod files;

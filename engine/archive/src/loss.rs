@@ -9,13 +9,13 @@ use crate::point::{List, ListCache, Record};
 use crate::{Archive, Error, Result};
 
 impl Archive {
-    /// Whether a restore of the point would report a loss.
+    /// Whether the point by itself lacks anything.
     pub(crate) fn has_loss(&self, record: &Record) -> Result<bool> {
         if let Some(recorded) = record.has_loss {
             return Ok(recorded);
         }
         let list = self.files_of(record, &mut ListCache::new())?;
-        let found = self.read_point(record, None, |backup| {
+        let found = self.read_point(record, |backup| {
             backup.check_lost()?;
             let is_untagged = |path: &String| list.get(path).is_some_and(|listed| listed.tag.is_none());
             let mut files = backup.files().iter().filter(|(path, _)| is_untagged(path));

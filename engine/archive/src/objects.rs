@@ -110,8 +110,13 @@ impl Objects {
     }
 
     /// Locks the archive's directory until the result is dropped. `None` if there is no directory, or `lock` fails.
-    pub(crate) fn lock<E>(&self, lock: fn(&File) -> std::result::Result<(), E>) -> Option<DirectoryLock> {
-        File::open(self.dir()?).ok().filter(|dir| lock(dir).is_ok()).map(DirectoryLock)
+    pub(crate) fn lock<E>(
+        &self,
+        lock: fn(&File) -> std::result::Result<(), E>,
+    ) -> Result<Option<DirectoryLock>> {
+        // A push that went on without the lock for lack of a descriptor would let a prune delete the blocks that it reuses.
+        let dir = self.dir().map(File::open).transpose()?;
+        Ok(dir.filter(|dir| lock(dir).is_ok()).map(DirectoryLock))
     }
 
     pub(crate) fn get(&self, name: &str) -> Result<Option<Vec<u8>>> {
@@ -232,5 +237,18 @@ impl Requests {
             self.sent += ended.map_err(io::Error::other)??;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_that_cannot_be_opened_is_not_taken_for_one_without_locks() {
+        let home = tempfile::tempdir().unwrap();
+        let storage = Arc::new(object_store::memory::InMemory::new());
+        let objects = Objects::new(storage, Some(home.path().join("missing").into())).unwrap();
+        assert!(objects.lock(File::lock_shared).is_err());
     }
 }

@@ -143,7 +143,7 @@ impl Archive {
 
     /// Whether it is known that no push is running.
     fn is_idle(&self) -> bool {
-        self.objects.lock(File::try_lock).is_some()
+        self.objects.lock(File::try_lock).is_ok_and(|lock| lock.is_some())
     }
 
     fn commit_fence(&self, plan: &Plan) -> Result<()> {
@@ -155,7 +155,7 @@ impl Archive {
     /// `LATEST` is first, because readers do without it. The removed points follow, and count as missing until the fence
     /// exists. A push could still reuse a block, so blocks are last, and are deleted only while pushes are locked out.
     fn commit_on_full_disk(&self, retention: &Retention) -> Result<Plan> {
-        let lock = self.objects.lock(File::lock);
+        let lock = self.objects.lock(File::lock)?;
         let plan = self.plan(retention, lock.is_some())?;
         let points = plan.pruned.removed.iter().map(|number| name(*number));
         let blocks = plan.blocks.iter().filter(|_| lock.is_some()).cloned();

@@ -78,7 +78,7 @@ impl Archive {
 
     fn add(&self, backup: &Backup, repairs: bool) -> Result<Pushed> {
         self.objects.dir().map_or(Ok(()), seawall::backup::refuse_inside_store)?;
-        let _pushing = self.objects.lock(File::lock_shared);
+        let _pushing = self.objects.lock(File::lock_shared)?;
         let mut attempts = 1..ATTEMPTS;
         loop {
             match self.add_once(backup, repairs) {

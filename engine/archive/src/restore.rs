@@ -2,8 +2,9 @@
 //!
 //! Each block is checked against its hash, and the engine then validates the files like any backup. A corrupt block of a
 //! segment or a snapshot is passed on anyway, because the engine's checksums narrow the damage down to entries or chunks.
+//! A file that the store had lost by the time of a push is taken from another point.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,15 +15,15 @@ use seawall::vfs::Vfs;
 
 use crate::blocks::Block;
 use crate::objects::Objects;
-use crate::point::{ListCache, Record};
+use crate::point::{List, ListCache, Record};
 use crate::{Archive, Error, Result};
 
 impl Archive {
     /// Restores the store as of a position, or of the newest point, into a missing or empty directory. Returns the position
     /// that was reached, which may differ because batches that were synced together are [not split](Backup::rewind).
     ///
-    /// A corrupt entry or snapshot chunk does not fail the restore. It is logged, every open of the directory reports it, and
-    /// its group is blocked until it is repaired: see [`Backup::write_to`].
+    /// A file that the point lacks or has corrupt is [taken from another point](Backup::completed_from). If none has it, the
+    /// restore does not fail. The loss is logged, and the new directory records it: see [`Backup::write_to`].
     pub fn restore(
         &self,
         position: Option<Position>,
@@ -53,39 +54,69 @@ impl Archive {
         call: impl FnOnce(&Backup) -> Result<T>,
     ) -> Result<T> {
         let (record, earlier) = self.retry_if_pruned(|| self.around(position), |_| true)?;
-        self.read_point(&record, position.zip(earlier.as_ref()), call)
+        let fetcher = Fetcher::new(&self.objects);
+        let read = || {
+            let backup = self.completed(&record, &fetcher)?;
+            let Some((position, earlier)) = position.zip(earlier.as_ref()) else { return call(&backup) };
+            let files = match earlier.has_loss {
+                Some(true) => self.completed(earlier, &fetcher)?.files().clone(),
+                _ => fetcher.files(earlier, self.files_of(earlier, &mut ListCache::new())?, false),
+            };
+            call(&backup.rewind(position, &earlier.bookmark, &files)?)
+        };
+        fetcher.explain(earlier.as_ref().unwrap_or(&record), read())
     }
 
-    /// Calls `call` with the backup in a point. `rewound` is an earlier position, and the point before it.
+    /// Calls `call` with the backup in a point, as it was pushed.
     pub(crate) fn read_point<T>(
         &self,
         record: &Record,
-        rewound: Option<(Position, &Record)>,
         call: impl FnOnce(&Backup) -> Result<T>,
     ) -> Result<T> {
-        let fetcher = Arc::new(Fetcher {
-            objects: self.objects.clone(),
-            failed: Mutex::default(),
-            passed_on: Mutex::default(),
-        });
-        let oldest_needed = rewound.map_or(record, |(_, earlier)| earlier).number;
-        let read = || -> Result<T> {
-            let backup = Backup::from_files(self.files(record, &fetcher)?)?;
-            if backup.position().0 != record.position {
-                let (file, what) = (crate::point::name(record.number), "its log ends at another position");
-                return Err(seawall::Error::Damaged { file, offset: 0, what }.into());
-            }
-            match rewound {
-                Some((position, earlier)) => {
-                    call(&backup.rewind(position, &earlier.bookmark, &self.files(earlier, &fetcher)?)?)
-                }
-                None => call(&backup),
-            }
+        let fetcher = Fetcher::new(&self.objects);
+        let read = || call(&fetcher.backup(record, self.files_of(record, &mut ListCache::new())?)?);
+        fetcher.explain(record, read())
+    }
+
+    /// The backup in a point, with what other points have of the files that it lacks or has corrupt.
+    fn completed(&self, record: &Record, fetcher: &Arc<Fetcher>) -> Result<Backup> {
+        let mut lists = ListCache::new();
+        let own = self.files_of(record, &mut lists)?;
+        // A push gives a tag only to a file that it has verified.
+        let verified: BTreeSet<_> =
+            own.iter().filter(|(_, it)| it.tag.is_some()).map(|it| it.0.clone()).collect();
+        let is_whole = |backup: &Backup| {
+            let mut others = backup.files().iter().filter(|(path, _)| !verified.contains(*path));
+            backup.check_lost().is_ok() && others.all(|(path, file)| backup.check(path, file).is_ok())
         };
-        match read().map_err(|e| fetcher.cause_of(e)) {
-            Err(damage @ Error::Damaged { .. }) => self.objects.check_kept(oldest_needed).and(Err(damage)),
-            result => result,
+        let mut backup = fetcher.backup(record, own)?;
+        if record.has_loss == Some(false) || is_whole(&backup) {
+            return Ok(backup);
         }
+        let mut tried = BTreeSet::new();
+        for other in self.records()?.rev() {
+            let (other, mut list) =
+                match other.and_then(|it| Ok((it.clone(), self.files_of(&it, &mut lists)?))) {
+                    Err(Error::Damaged { .. } | Error::Unsupported { .. }) => continue,
+                    found => found?,
+                };
+            // A chunk is not wanted before its manifest is found, so it is offered until the backup has one of that name.
+            let is_missing_chunk =
+                |path: &String| path.ends_with(".chunk") && !backup.files().contains_key(path);
+            list.retain(|path, listed| {
+                other.number != record.number
+                    && !verified.contains(path)
+                    && (is_missing_chunk(path) || tried.insert((path.clone(), listed.blocks.0.clone())))
+            });
+            if let Some(completed) = backup.completed_from(&fetcher.files(&other, list, true))? {
+                tracing::warn!(point = record.number, from = other.number, "took files from another point");
+                backup = completed;
+                if is_whole(&backup) {
+                    break;
+                }
+            }
+        }
+        Ok(backup)
     }
 
     /// The point at a position, or else the one after it and the one before.
@@ -110,18 +141,6 @@ impl Archive {
         }
         Err(absent(&later.ok_or(Error::Empty)??))
     }
-
-    fn files(&self, record: &Record, fetcher: &Arc<Fetcher>) -> Result<BTreeMap<String, BackupFile>> {
-        let (cache, mut files) = (Arc::default(), BTreeMap::new());
-        for (path, listed) in self.files_of(record, &mut ListCache::new())? {
-            let (fetcher, point, name) = (fetcher.clone(), record.number, path.clone());
-            files.insert(
-                path,
-                listed.blocks.file(Arc::clone(&cache), move |_, block| fetcher.fetch(point, &name, block)),
-            );
-        }
-        Ok(files)
-    }
 }
 
 /// A blocked group writes nothing, so a corrupt point often has the position of an intact one. `earlier` is newest first.
@@ -143,13 +162,45 @@ struct Fetcher {
 }
 
 impl Fetcher {
-    fn fetch(&self, point: u64, path: &str, block: &Block) -> io::Result<Vec<u8>> {
+    fn new(objects: &Arc<Objects>) -> Arc<Self> {
+        Arc::new(Self { objects: objects.clone(), failed: Mutex::default(), passed_on: Mutex::default() })
+    }
+
+    fn backup(self: &Arc<Self>, record: &Record, list: List) -> Result<Backup> {
+        let backup = Backup::from_files(self.files(record, list, false))?;
+        if backup.position().0 != record.position {
+            let (file, what) = (crate::point::name(record.number), "its log ends at another position");
+            return Err(seawall::Error::Damaged { file, offset: 0, what }.into());
+        }
+        Ok(backup)
+    }
+
+    /// The listed files of a point. If they `are_optional`, no damage to their blocks is an error.
+    fn files(
+        self: &Arc<Self>,
+        record: &Record,
+        list: List,
+        are_optional: bool,
+    ) -> BTreeMap<String, BackupFile> {
+        let (cache, mut files) = (Arc::default(), BTreeMap::new());
+        for (path, listed) in list {
+            let (fetcher, point, name) = (self.clone(), record.number, path.clone());
+            let fetch = move |_, block: &Block| fetcher.fetch(point, &name, block, are_optional);
+            files.insert(path, listed.blocks.file(Arc::clone(&cache), fetch));
+        }
+        files
+    }
+
+    fn fetch(&self, point: u64, path: &str, block: &Block, is_optional: bool) -> io::Result<Vec<u8>> {
         let error = match self.objects.block(block) {
             Ok(bytes) => return Ok(bytes),
             Err(e) => e,
         };
-        let remains =
-            if matches!(error, Error::Damaged { .. }) { self.remains(point, path, block) } else { Ok(None) };
+        let remains = match error {
+            Error::Damaged { .. } if is_optional => Ok(Some(vec![0; block.len])),
+            Error::Damaged { .. } => self.remains(point, path, block),
+            _ => Ok(None),
+        };
         let (slot, error, bytes) = match remains {
             Ok(Some(bytes)) => (&self.passed_on, error, Some(bytes)),
             Ok(None) => (&self.failed, error, None),
@@ -170,6 +221,14 @@ impl Fetcher {
         }
         let bytes = self.objects.get(&block.path())?.filter(|bytes| bytes.len() == block.len);
         Ok(bytes.or_else(|| is_snapshot.then(|| vec![0; block.len])))
+    }
+
+    /// Replaces an error of the engine by its cause. `oldest` is the oldest point that was needed.
+    fn explain<T>(&self, oldest: &Record, result: Result<T>) -> Result<T> {
+        match result.map_err(|e| self.cause_of(e)) {
+            Err(damage @ Error::Damaged { .. }) => self.objects.check_kept(oldest.number).and(Err(damage)),
+            result => result,
+        }
     }
 
     fn cause_of(&self, error: Error) -> Error {

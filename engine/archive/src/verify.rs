@@ -24,7 +24,8 @@ pub struct Verified {
     pub damage: BTreeMap<String, &'static str>,
     /// The numbers of the points that a concurrent prune removed.
     pub pruned: Vec<u64>,
-    /// The numbers of the points that were pushed with corrupt entries or snapshots. A restore blocks those groups.
+    /// The numbers of the points that were pushed with corrupt entries or snapshots. A restore blocks those groups,
+    /// unless another point has the files.
     pub corrupt: Vec<u64>,
 }
 

@@ -209,7 +209,7 @@ impl Backup {
     }
 
     /// The live entries that are corrupt in a copy of a segment.
-    fn corrupt_entries(&self, copy: &SegmentFact) -> impl Iterator<Item = Name> {
+    pub(super) fn corrupt_entries(&self, copy: &SegmentFact) -> impl Iterator<Item = Name> {
         let is_live = |name: &Name| match self.view.index.locate(name.group, name.id.index) {
             Some(Location::Sealed(found, segment, _)) => (found, segment) == (*name, copy.id),
             other => other.is_some_and(|found| found.name() == name),

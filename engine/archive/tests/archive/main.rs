@@ -3,6 +3,7 @@
 mod corrupt_store;
 #[path = "../../examples/round_trip/history.rs"]
 mod history;
+mod other_points;
 mod prune;
 mod storage;
 mod transfer;

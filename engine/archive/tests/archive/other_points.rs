@@ -1,0 +1,123 @@
+//! A restore takes the files that its point lacks from other points of the same past.
+
+use seawall::backup::{Backup, Purpose};
+use seawall::vfs::Vfs;
+use seawall::vfs::mem::{Image, MemVfs};
+use seawall::{Index, LogId, Lost, Position, Store};
+use seawall_archive::Archive;
+use seawall_testkit::fixtures::{
+    G, Log, corrupt_image, edit, locate, names_ending, noise, open_intact, segments_of, small_chunks, staged,
+    verified, with_group,
+};
+
+use crate::empty;
+
+const LOG: Log = Log::text(100);
+
+/// Appends and commits entries in a segment of their own.
+fn extended(store: &Image, log: Log, indexes: std::ops::RangeInclusive<u64>, draws: usize) -> Image {
+    let vfs = MemVfs::from_image(store.clone());
+    // The simulated entropy is a counter.
+    (0..draws).for_each(|_| drop(vfs.entropy()));
+    let engine = open_intact(&vfs, small_chunks());
+    log.append(&engine, indexes.clone());
+    engine.commit(G, Index(*indexes.end())).and_then(|()| engine.seal_now()).unwrap();
+    engine.close().unwrap();
+    vfs.image()
+}
+
+/// A store with a snapshot, entries 2 to 4 in one segment, and 5 and 6 in another.
+fn first_state() -> Image {
+    let (vfs, engine) = with_group(&segments_of(64 << 10), small_chunks());
+    LOG.append(&engine, 1..=1);
+    staged(&engine, G, LogId::new(1, 1), b"", &noise(1, 3000)).publish().unwrap();
+    engine.close().unwrap();
+    extended(&extended(&vfs.image(), LOG, 2..=4, 0), LOG, 5..=6, 0)
+}
+
+fn push(archive: &Archive, store: &Image) -> Position {
+    let backup = Backup::of_vfs(MemVfs::from_image(store.clone())).unwrap();
+    archive.push_backup(&backup).unwrap().point.position
+}
+
+fn restored(archive: &Archive, position: Option<Position>, purpose: Purpose) -> MemVfs {
+    let vfs = MemVfs::new();
+    archive.restore_in(position, &vfs, purpose).unwrap();
+    vfs
+}
+
+fn assert_restores(archive: &Archive, position: Option<Position>, last: u64) {
+    for purpose in [Purpose::Checkpoint, Purpose::Original, Purpose::Replacement] {
+        let store = verified(restored(archive, position, purpose));
+        assert!(store.read(G, Index(2)..Index(last + 1), u64::MAX).unwrap() == LOG.entries(2..=last));
+    }
+}
+
+fn segment_of(store: &Image, index: u64) -> String {
+    locate(store, &LOG.entry(index).data).0
+}
+
+type Harm = fn(&mut Image);
+
+const HARMS: [(&str, Harm); 7] = [
+    ("a missing segment", |store| drop(store.files.remove(&segment_of(store, 3)))),
+    ("an empty segment", |store| edit(store, &segment_of(store, 3), Vec::clear)),
+    ("a short segment", |store| {
+        let (name, at) = locate(store, &LOG.entry(3).data);
+        edit(store, &name, |bytes| bytes.truncate(at));
+    }),
+    ("a corrupt entry", |store| corrupt_image(store, &LOG.entry(3).data)),
+    ("a missing chunk", |store| drop(store.files.remove(&names_ending(store, ".chunk")[0]))),
+    ("a short chunk", |store| edit(store, &names_ending(store, ".chunk")[0], |bytes| bytes.truncate(9))),
+    ("a missing manifest", |store| drop(store.files.remove(&names_ending(store, ".manifest")[0]))),
+];
+
+fn harmed(store: &Image, harm: Harm) -> Image {
+    let mut store = store.clone();
+    harm(&mut store);
+    store
+}
+
+#[test]
+fn an_earlier_point_supplies_a_file() {
+    let first = first_state();
+    let second = extended(&first, LOG, 7..=7, 0);
+    let third = extended(&second, LOG, 8..=8, 0);
+    for (what, harm) in HARMS {
+        println!("{what}");
+        let (archive, _) = empty();
+        push(&archive, &first);
+        // A push reuses the files of the point before it, so that point must lack them.
+        push(&archive, &harmed(&harmed(&second, HARMS[0].1), HARMS[6].1));
+        let position = push(&archive, &harmed(&third, harm));
+        assert_restores(&archive, None, 8);
+        assert_restores(&archive, Some(Position(position.0 - 2)), 7);
+    }
+}
+
+#[test]
+fn a_later_point_supplies_a_file() {
+    let first = first_state();
+    for (what, harm) in HARMS {
+        println!("{what}");
+        let (archive, _) = empty();
+        let position = push(&archive, &harmed(&first, harm));
+        push(&archive, &extended(&first, LOG, 7..=7, 0));
+        assert_restores(&archive, Some(position), 6);
+    }
+}
+
+#[test]
+fn a_segment_of_another_past_is_not_taken() {
+    let first = first_state();
+    let abandoned = extended(&first, Log::text(90), 7..=7, 1);
+    let mut current = extended(&extended(&first, LOG, 7..=7, 2), LOG, 8..=8, 0);
+    let name = segment_of(&current, 7);
+    assert!(current.files.remove(&name).is_some() && abandoned.files.contains_key(&name));
+    // Without the segment in which the first push ended, the archive cannot tell that the store was rolled back.
+    let (archive, _) = empty();
+    push(&archive, &abandoned);
+    push(&archive, &current);
+    let (_, report) = Store::open_read_only_in(restored(&archive, None, Purpose::Original)).unwrap();
+    assert_eq!(report.lost, [Lost::Entries { group: G, from: Index(7), to: Index(7), term: None }]);
+}
