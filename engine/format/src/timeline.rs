@@ -15,6 +15,11 @@ use crate::segment::{Header, HeaderBytes};
 use crate::state::take_bounded;
 use crate::types::{Epoch, Position, SegmentId};
 
+mod compare;
+
+#[doc(hidden)]
+pub use compare::{Comparison, Point, compare_ids};
+
 /// The id of the timeline of a file without a stamp.
 pub const UNKNOWN: u64 = 0;
 /// A lineage keeps this many of the newest timelines even if they have no segment left.
@@ -24,7 +29,7 @@ pub const RECENT: usize = 32;
 /// Whether two ids prove that their timelines differ. Only their low halves count, because a frame has no more.
 #[must_use]
 pub fn differ(one: u64, other: u64) -> bool {
-    one as u32 != other as u32 && one != UNKNOWN && other != UNKNOWN
+    compare_ids(one, other) == Comparison::Forked
 }
 
 /// The timeline of a segment's bytes: that of its stamp, or else the first tag in a valid frame header.
@@ -167,21 +172,17 @@ impl Lineage {
     /// Whether the record that an open wrote at `position` provably does not lead to the present.
     #[must_use]
     pub fn has_abandoned(&self, epoch: Epoch, id: u64, position: Position) -> bool {
-        let listed = self.timeline(epoch);
-        if epoch >= self.first_epoch {
-            return listed.is_none_or(|it| differ(it.id, id) || position > it.end);
-        }
-        // The end of an older timeline is not recorded, or was taken from whichever of its segments were left. The next end bounds it.
-        let next = self.timelines.range(self.first_epoch..).next();
-        listed.is_some_and(|it| differ(it.id, id)) || next.is_some_and(|(_, next)| position > next.end)
+        matches!(
+            self.compare(Point { epoch, timeline: id, position }),
+            Comparison::Ahead | Comparison::Forked
+        )
     }
 
     /// Whether an epoch is too old to be listed or has no id, and later opens have written records.
     #[must_use]
     pub fn has_forgotten(&self, epoch: Epoch) -> bool {
         let is_unknown = epoch < self.first_epoch || self.timeline(epoch).is_some_and(|it| it.id == UNKNOWN);
-        let ends = self.timelines.range(self.first_epoch.max(epoch)..).map(|(_, timeline)| timeline.end);
-        is_unknown && ends.clone().min() < ends.max()
+        is_unknown && self.has_written_since(epoch)
     }
 
     fn extent_of(&self, id: SegmentId) -> Option<(SegmentId, Extent)> {
@@ -193,6 +194,37 @@ impl Lineage {
     #[must_use]
     pub fn epoch_of(&self, id: SegmentId) -> Option<Epoch> {
         self.extent_of(id).map(|(_, extent)| extent.epoch)
+    }
+
+    /// The number from which on every segment is listed. It is 0 unless the lineage was trimmed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn first_segment(&self) -> SegmentId {
+        self.first_segment
+    }
+
+    /// Adds what this lineage omits from `older`, which is that of an earlier segment of the same past.
+    #[doc(hidden)]
+    pub fn extend_back(&mut self, older: &Self, segment: SegmentId) {
+        for (epoch, timeline) in older.timelines.range(..self.first_epoch) {
+            self.timelines.entry(*epoch).or_insert(*timeline);
+        }
+        // Otherwise neither lists the segments in between.
+        if segment < self.first_segment {
+            return;
+        }
+        for (first, extent) in older.extents.range(..self.first_segment) {
+            if self.timelines.contains_key(&extent.epoch) {
+                let last = extent.last.min(SegmentId(self.first_segment.0 - 1));
+                self.extents.insert(*first, Extent { last, ..*extent });
+            }
+        }
+        self.first_segment = self.first_segment.min(older.first_segment);
+    }
+
+    /// The length of the longer of its two lists.
+    pub(crate) fn len(&self) -> usize {
+        self.extents.len().max(self.timelines.len())
     }
 
     /// Whether the store is known not to have this segment.

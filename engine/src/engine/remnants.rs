@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use seawall_format::record::Record;
 use seawall_format::segment::{Header, HeaderFact, parse_name};
-use seawall_format::timeline::{differ, id_of_segment};
+use seawall_format::timeline::{Comparison, id_of_segment};
 use seawall_format::types::{Entry, SegmentId};
 
 use super::Shared;
@@ -22,8 +22,12 @@ impl Shared {
         else {
             return false;
         };
-        let own = self.segments.catalog().lineage.timeline(header.epoch);
-        own.is_some_and(|own| differ(own.id, id_of_segment(bytes, &header)))
+        let timeline = id_of_segment(bytes, &header);
+        match self.segments.catalog().lineage.compare_open(header.epoch, timeline) {
+            Comparison::Forked | Comparison::Ahead => true,
+            // That does not make the copy usable: its trailer or its chain values must still match the store's.
+            Comparison::Same | Comparison::Behind | Comparison::Unknown => false,
+        }
     }
 
     /// Those of the copies whose entry is live and corrupt on the member in service, by its segment there.

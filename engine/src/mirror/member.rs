@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use seawall_format::mirror::Badge;
 use seawall_format::segment::Trailer;
-use seawall_format::timeline::{UNKNOWN, differ, id_of_segment};
+use seawall_format::timeline::{Comparison, UNKNOWN, compare_ids, id_of_segment};
 use seawall_format::types::{Position, SegmentId, Shape};
 
 use super::choose::Reach;
@@ -119,7 +119,11 @@ impl InspectedMember {
         let high = self.facts.high.filter(|high| high.epoch == header.epoch).map(|_| self.facts.high_stamp);
         let stamps = high.into_iter().chain(own.map(SegmentFact::stamp)).map(|stamp| stamp.timeline);
         let recorded = listed.map(|timeline| timeline.id).into_iter().chain(stamps).find(|id| *id != UNKNOWN);
-        recorded.is_some_and(|recorded| differ(recorded, id_of_segment(copy, &header)))
+        match compare_ids(id_of_segment(copy, &header), recorded.unwrap_or(UNKNOWN)) {
+            Comparison::Forked | Comparison::Ahead => true,
+            // That does not make the copy usable: the manifest or the chain values must still vouch for what it supplies.
+            Comparison::Same | Comparison::Behind | Comparison::Unknown => false,
+        }
     }
 
     /// The last position of its log, if that is known.
@@ -127,7 +131,8 @@ impl InspectedMember {
         self.newest()?.end()
     }
 
-    /// Whether it shows that a record or a segment which the other lacks has been durable.
+    /// Whether it shows that a record or a segment which the other lacks has been durable. If the other's disk was reverted to an
+    /// image, its role still says that every write waited for it, and only this shows otherwise.
     pub(super) fn proves_more_than(&self, other: &Self) -> bool {
         self.newest().into_iter().chain(self.facts.segments.last()).any(|last| {
             let scan = last.scan.as_ref();

@@ -15,7 +15,7 @@ use seawall_format::legacy::Checksums;
 use seawall_format::merged::RECOVERED_TO;
 use seawall_format::segment::{Header, HeaderFact, Seal, Trailer, TrailerBytes, parse_name};
 use seawall_format::snapshot::{ChunkBytes, ChunkHeader, FileName, Manifest};
-use seawall_format::timeline::{UNKNOWN, differ, id_of_segment};
+use seawall_format::timeline::{Comparison, UNKNOWN, compare_ids, id_of_segment};
 use seawall_format::types::{SegmentId, Shape};
 
 use crate::metadata::identity;
@@ -120,10 +120,7 @@ fn of_segment(id: SegmentId, shape: &Shape, damaged: &[u8], other: &[u8], take: 
             && !is_shared(&part)
     };
     let timelines = [damaged, other].map(|bytes| id_of_segment(bytes, &header));
-    if differ(timelines[0], timelines[1])
-        || sound.iter().any(conflicts)
-        || (!is_current && !sound.iter().any(|part| is_shared(&part)))
-    {
+    if sound.iter().any(conflicts) || (!is_current && !sound.iter().any(|part| is_shared(&part))) {
         return None;
     }
     // An interrupted open can repeat the header of a segment that has no stamp, but it accepts no batch. A state header
@@ -132,8 +129,13 @@ fn of_segment(id: SegmentId, shape: &Shape, damaged: &[u8], other: &[u8], take: 
         frame_header(&header, damaged, part.start)
             .is_some_and(|it| it.kind == FrameKind::Batch || timelines != [UNKNOWN; 2])
     };
-    let has_same_writer = !header.is_merged()
-        && (!timelines.contains(&UNKNOWN) || sound.iter().filter(is_shared).any(shows_writer));
+    let has_same_writer = match compare_ids(timelines[0], timelines[1]) {
+        Comparison::Forked | Comparison::Ahead => return None,
+        // One open may rewrite a segment several times.
+        _ if header.is_merged() => false,
+        Comparison::Same | Comparison::Behind => true,
+        Comparison::Unknown => sound.iter().filter(is_shared).any(shows_writer),
+    };
     let listed = entries_without_frame(&header, &parts, [damaged, other]);
     parts.extend(intact_parts_of_corrupt_frames(&header, &parts, [damaged, other]));
     parts.extend(listed);

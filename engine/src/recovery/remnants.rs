@@ -11,7 +11,7 @@ use seawall_format::legacy::Checksums;
 use seawall_format::log_manifest::LogManifest;
 use seawall_format::record::Name;
 use seawall_format::segment::{EntryRef, Header, HeaderFact, Run, Trailer};
-use seawall_format::timeline::{Lineage, Stamp, UNKNOWN};
+use seawall_format::timeline::{Comparison, Lineage, Point, Stamp, UNKNOWN};
 use seawall_format::types::{Epoch, Position, SegmentId, Shape};
 
 use super::scan::places;
@@ -31,8 +31,12 @@ pub(crate) struct Remnant<'a> {
 impl Remnant<'_> {
     /// Whether it was written on the way to the present. An abandoned past may have other bytes under the same name.
     pub(crate) fn belongs_to(&self, lineage: &Lineage) -> bool {
-        lineage.timeline(self.epoch).is_some()
-            && !lineage.has_abandoned(self.epoch, self.timeline, self.position)
+        match lineage.compare(Point { epoch: self.epoch, timeline: self.timeline, position: self.position }) {
+            Comparison::Same | Comparison::Behind => true,
+            Comparison::Forked | Comparison::Ahead => false,
+            // An earlier release has no ids, so its epoch must suffice. An epoch that is no longer listed proves nothing.
+            Comparison::Unknown => lineage.timeline(self.epoch).is_some(),
+        }
     }
 }
 

@@ -1,6 +1,8 @@
 //! What two nodes report to each other about their stores. It is a part of each summary's extension.
 
 use seawall_format::checksum::mix;
+use seawall_format::timeline::Point;
+use seawall_format::types::{Epoch, Position};
 use serde::{Deserialize, Serialize};
 
 /// Keeps a list of groups well below the size of a message.
@@ -23,6 +25,10 @@ impl Mark {
     /// Identifies one open of one copy of the store.
     pub(crate) fn open(&self) -> u64 {
         mix(self.store, self.timeline)
+    }
+
+    pub(crate) fn point(&self) -> Point {
+        Point { epoch: Epoch(self.epoch), timeline: self.timeline, position: Position(self.position) }
     }
 }
 

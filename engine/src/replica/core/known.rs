@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use seawall_format::timeline::{Lineage, differ};
+use seawall_format::timeline::{Comparison, Lineage};
 use seawall_format::types::{Epoch, Position};
 use serde::{Deserialize, Serialize};
 
@@ -27,9 +27,14 @@ impl KnownStores {
     /// Records where the earlier opens of a store have ended, while its lineage still lists them.
     pub(crate) fn end_meetings(&mut self, lineage: &Lineage) {
         for meeting in self.meetings.values_mut().filter(|it| it.position == UNKNOWN_END) {
-            let timeline =
-                lineage.timeline(Epoch(meeting.epoch)).filter(|it| !differ(it.id, meeting.timeline));
-            meeting.position = timeline.map_or(UNKNOWN_END, |it| it.end.0);
+            let epoch = Epoch(meeting.epoch);
+            meeting.position = match lineage.compare_open(epoch, meeting.timeline) {
+                Comparison::Same | Comparison::Behind | Comparison::Unknown => {
+                    lineage.timeline(epoch).map_or(UNKNOWN_END, |it| it.end.0)
+                }
+                // The file is from another copy of the store, and this one's end says nothing about that open.
+                Comparison::Forked | Comparison::Ahead => UNKNOWN_END,
+            };
         }
     }
 
@@ -54,15 +59,16 @@ pub(crate) struct Predecessor {
 }
 
 impl Predecessor {
-    /// Whether that store would not have been stale because of a mark.
-    pub(super) fn accounts_for(&self, mark: &Mark) -> bool {
-        mark.generation < self.generation || (mark.generation == self.generation && self.has_passed(mark))
-    }
-
     /// Whether its past includes a mark, whatever the generation.
     pub(crate) fn has_passed(&self, mark: &Mark) -> bool {
-        mark.store == self.store
-            && !self.lineage().has_abandoned(Epoch(mark.epoch), mark.timeline, Position(mark.position))
+        let lineage = self.lineage();
+        match lineage.compare(mark.point()) {
+            _ if mark.store != self.store => false,
+            Comparison::Same | Comparison::Behind => true,
+            Comparison::Forked | Comparison::Ahead => false,
+            // The node may have run on another copy back then. Only a crash loop explains so many opens since.
+            Comparison::Unknown => !lineage.has_written_since(Epoch(mark.epoch)),
+        }
     }
 
     pub(super) fn lineage(&self) -> Lineage {

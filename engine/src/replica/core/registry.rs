@@ -6,10 +6,11 @@
 //!   on an unmounted volume can retire the real one.
 //! - A node uses a peer only after that peer has reported reaching this very copy.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use seawall_format::timeline::Lineage;
-use seawall_format::types::{Epoch, Position};
+use seawall_format::timeline::{Comparison, Lineage};
+use seawall_format::types::Epoch;
 
 use super::known::{KnownGroups, KnownStores, UNKNOWN_END};
 use crate::replica::greeting::{Greeting, Mark, Reached, Recollection};
@@ -207,22 +208,47 @@ impl Registry {
         }
     }
 
+    /// Whether nothing shows that a mark lies outside the past of this store and generation.
     pub(super) fn continues(&self, mark: &Mark) -> bool {
-        let own = &self.own;
-        if mark.store != own.store || mark.generation != own.generation {
-            false
-        } else if mark.epoch >= own.epoch {
-            mark.timeline == own.timeline && mark.position <= own.position
-        } else {
-            !self.lineage.has_abandoned(Epoch(mark.epoch), mark.timeline, Position(mark.position))
+        match self.lineage_for(mark).compare(mark.point()) {
+            _ if mark.store != self.own.store || mark.generation != self.own.generation => false,
+            Comparison::Forked | Comparison::Ahead => false,
+            // A peer that was away for many opens has such a mark. `is_past` decides whether to believe it.
+            Comparison::Same | Comparison::Behind | Comparison::Unknown => true,
         }
     }
 
-    /// Whether a mark is from before the opens that its store's lineage lists, as after a crash loop.
-    fn is_forgotten(&self, mark: &Mark) -> bool {
-        match self.stores.predecessors.iter().find(|it| it.store == mark.store) {
-            Some(predecessor) => predecessor.lineage().has_forgotten(Epoch(mark.epoch)),
-            None => self.lineage.has_forgotten(Epoch(mark.epoch)),
+    /// The part of this store's past that decides about a mark. The running open ends at its watermark.
+    fn lineage_for(&self, mark: &Mark) -> Cow<'_, Lineage> {
+        let own = self.own.point();
+        if mark.epoch < self.own.epoch {
+            return Cow::Borrowed(&self.lineage);
+        }
+        let mut lineage = Lineage::since(own.epoch);
+        lineage.set_timeline(own.epoch, own.timeline, own.position);
+        Cow::Owned(lineage)
+    }
+
+    /// Whether the mark that a peer remembers is one that this store, or one that it was migrated from, has passed.
+    fn is_past(&self, peer: u64, mark: &Mark) -> bool {
+        let predecessors = &self.stores.predecessors;
+        let (lineage, is_accounted_for) = match predecessors.iter().find(|it| it.store == mark.store) {
+            Some(it) => (Cow::Owned(it.lineage()), mark.generation == it.generation),
+            None => {
+                let is_own = mark.store == self.own.store && mark.generation == self.own.generation;
+                (self.lineage_for(mark), is_own)
+            }
+        };
+        match lineage.compare(mark.point()) {
+            // A store that was found stale has already caught up with its earlier generations.
+            _ if predecessors.iter().any(|it| mark.generation < it.generation) => true,
+            _ if !is_accounted_for => false,
+            Comparison::Same | Comparison::Behind => true,
+            Comparison::Forked | Comparison::Ahead => false,
+            // The peer may have met another copy. That is ruled out only by a crash loop, or by this store's own last meeting.
+            Comparison::Unknown => {
+                !lineage.has_written_since(Epoch(mark.epoch)) || self.stores.may_have_sent(peer, mark)
+            }
         }
     }
 
@@ -234,10 +260,7 @@ impl Registry {
     }
 
     fn judge(&mut self, peer: u64, mark: &Mark) {
-        let may_be_past =
-            self.continues(mark) || self.stores.predecessors.iter().any(|it| it.accounts_for(mark));
-        let is_past = may_be_past && (!self.is_forgotten(mark) || self.stores.may_have_sent(peer, mark));
-        if mark.generation < self.generation() || is_past {
+        if mark.generation < self.generation() || self.is_past(peer, mark) {
             return;
         }
         let seen = if mark.store == self.own.store {
