@@ -25,18 +25,20 @@ pub(super) fn by_badges(found: &[Result<Badge, SideFault>; 2], trusted: Side) ->
     let is_swapped = |member: &Side| found[*member].as_ref().is_ok_and(|badge| badge.side != *member);
     let other = trusted.other();
     let (one, two) = match (&found[trusted], &found[other]) {
-        // It is unknown which of the two stores is intended.
+        // Another node's disk was mounted here. Either store may be the intended one, and a resync would erase the other.
         (Ok(one), Ok(two)) if one.store != two.store => return missed(other, SideFault::Foreign),
         _ if is_swapped(&other) => return missed(other, SideFault::Swapped),
         _ if is_swapped(&trusted) => return missed(trusted, SideFault::Swapped),
         (Err(fault), Err(_)) => return missed(trusted, fault.clone()),
-        // In any mode, the unreadable member may have continued alone.
+        // If this member was unplugged, the unreadable one may have acknowledged writes alone and then failed. Only the role
+        // `Alone` rules that out.
         (Ok(one), Err(fault)) | (Err(fault), Ok(one)) => {
             let out = if one.role == Role::Alone { spared } else { missed };
             return out(one.side.other(), fault.clone());
         }
         (Ok(one), Ok(two)) => (one, two),
     };
+    // An operator went on with one member while the other, which had run alone, was away. Each has writes of its own.
     if (one.role, two.role) == (Role::Alone, Role::Alone) {
         return missed(other, SideFault::Diverged);
     }
@@ -46,6 +48,7 @@ pub(super) fn by_badges(found: &[Result<Badge, SideFault>; 2], trusted: Side) ->
     {
         return spared(out.side, SideFault::Behind);
     }
+    // One disk was reverted to an image. The other is not alone, so it may rely on writes that the reverted one has lost.
     let (stale, _) = pairs.iter().find(|(this, that)| outdates(that, this))?;
     missed(stale.side, SideFault::Stale)
 }
@@ -87,6 +90,7 @@ pub(super) fn by_reach(reaches: &[Result<Reach, SideFault>; 2], roles: [Role; 2]
     let ahead = if reach(Side::Second) > reach(Side::First) { Side::Second } else { Side::First };
     let behind = ahead.other();
     match &reaches[behind] {
+        // Writes were acknowledged before this member had them, so the last ones may be only on the one that cannot be opened.
         Err(fault) if roles[ahead] == Role::Trailing => missed(behind, fault.clone()),
         Err(fault) => spared(behind, fault.clone()),
         // The other member cannot repair a loss that both have.
@@ -94,6 +98,7 @@ pub(super) fn by_reach(reaches: &[Result<Reach, SideFault>; 2], roles: [Role; 2]
             spared(behind, SideFault::Behind)
         }
         Ok(reach) if !reach.is_intact() => spared(behind, SideFault::Damaged),
+        // After a crash, equal logs may still differ in unsynced files, so only a clean close spares the resync.
         Ok(_) if roles == [Role::Closed; 2] && reaches[ahead] == reaches[behind] => None,
         Ok(_) => spared(behind, SideFault::Behind),
     }

@@ -35,8 +35,10 @@ impl MirrorWorker {
     /// Whether a member's disk is full, and would have room for the store if the member kept nothing else.
     fn fits_only_once(&self, member: Side) -> io::Result<bool> {
         let (free, used) =
-            self.stream.ask(member, |dir| Ok((dir.vfs.available_space()?, bytes(&dir.vfs)?)))?;
-        Ok(free < self.shape.longest() && free + used >= bytes(&self.stream.dir(member.other()).vfs)?)
+            self.stream.ask(member, |dir| Ok((dir.vfs.available_space()?, bytes(&dir.vfs, 0)?)))?;
+        // If the other member has a file that cannot be opened, this one's previous state may hold the last copy of it.
+        let needed = bytes(&self.stream.dir(member.other()).vfs, u64::MAX)?;
+        Ok(free < self.shape.longest() && free + used >= needed)
     }
 
     /// Removes a member's rollback files once it is in service. Each removal is a separate call, so writes
@@ -71,9 +73,18 @@ fn length(vfs: &DynVfs, path: &str) -> io::Result<Option<u64>> {
     }
 }
 
-fn bytes(vfs: &DynVfs) -> io::Result<u64> {
+/// The total length of a member's files. One that cannot be opened counts as `unknown` bytes, unless it was removed meanwhile.
+fn bytes(vfs: &DynVfs, unknown: u64) -> io::Result<u64> {
     let found = tree(vfs)?;
-    found.files.iter().chain(&found.kept).map(|path| Ok(length(vfs, path)?.unwrap_or(0))).sum()
+    found.files.iter().chain(&found.kept).try_fold(0_u64, |sum, path| {
+        let len = match vfs.open(path, Access::Again).and_then(|file| file.len()) {
+            Ok(len) => len,
+            Err(e) if e.kind() == io::ErrorKind::NotFound => 0,
+            Err(e) if OutOfDescriptors::carried(&e).is_some() => return Err(e),
+            Err(_) => unknown,
+        };
+        Ok(sum.saturating_add(len))
+    })
 }
 
 fn discard_all(dir: &Dir) -> io::Result<()> {
@@ -108,4 +119,24 @@ fn record(dir: &Dir, found: &Badge, copy: &Badge) -> io::Result<()> {
     let untouched = tree(vfs)?.rollback(&journal).untouched();
     lock(&dir.recorded).untouched = untouched;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::vfs::Vfs;
+    use crate::vfs::code::EACCES;
+    use crate::vfs::mem::{CallKind, Fault, MemVfs};
+
+    #[test]
+    fn a_file_that_cannot_be_opened_is_not_taken_for_an_empty_one() {
+        let vfs = MemVfs::new();
+        vfs.create_root().unwrap();
+        Vfs::create(&vfs, "HIGHWATER").unwrap().set_len(7).unwrap();
+        assert_eq!(bytes(&vfs.erased(), u64::MAX).unwrap(), 7);
+        vfs.set_faults(Some(Arc::new(|call| (call.kind == CallKind::Open).then_some(Fault::Errno(EACCES)))));
+        assert_eq!(bytes(&vfs.erased(), u64::MAX).unwrap(), u64::MAX);
+    }
 }

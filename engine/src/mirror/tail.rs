@@ -17,12 +17,22 @@ pub(super) fn sync_tail(vfs: &DynVfs) -> io::Result<()> {
     let mut segments: Vec<_> = vfs.list("")?.iter().filter_map(|name| parse_name(name)).collect();
     segments.sort_unstable();
     for id in segments.into_iter().rev().take(UNSEALED_SEGMENTS) {
-        let file = match vfs.open(&file_name(id), Access::ReadWrite) {
-            // The store never writes such a file. It may be a sealed segment that a checkpoint shares.
-            Err(e) if e.get_ref().is_some_and(|inner| inner.is::<Unusual>()) => continue,
-            file => file?,
+        let open = |access| vfs.open(&file_name(id), access);
+        let is_unusual = |e: &io::Error| e.get_ref().is_some_and(|inner| inner.is::<Unusual>());
+        // A file with a second link cannot be opened for writing, but `cp -l` after the kill may have linked the active segment.
+        let (file, is_shared) = match open(Access::ReadWrite) {
+            Err(e) if is_unusual(&e) => match open(Access::Read) {
+                // It is not a regular file, and the scan reports that.
+                Err(e) if is_unusual(&e) => continue,
+                file => (file?, true),
+            },
+            file => (file?, false),
         };
-        let synced = file.sync_data();
+        let synced = match file.sync_data() {
+            // Windows syncs only through a writable handle. The file is then most likely a sealed segment of a checkpoint.
+            Err(e) if is_shared && e.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+            synced => synced,
+        };
         // This or an earlier fsync may have failed, and left clean pages that the disk does not have.
         file.forget(0, file.len()?);
         synced?;
