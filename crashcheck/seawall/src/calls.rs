@@ -119,6 +119,8 @@ this matters only after two faults: a deleted role record, and a power loss befo
     mirror/vfs/dir.rs role_file sync_dir
 the same directory is synced for the new segment, and after an earlier crash the next open writes the placeholders again
     recovery/apply/placeholders.rs add_placeholders sync_dir
+this matters only after three faults: a kill before a new segment is synced, a damaged older one, and a power loss
+    recovery/apply/placeholders.rs sync_newest sync_data
 the next open sweeps what is left
     snapshot/collect.rs remove remove";
 

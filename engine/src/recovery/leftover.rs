@@ -12,8 +12,14 @@ pub(super) fn leftovers(facts: &Facts, verdict: &Verdict) -> Vec<usize> {
     // The high-water file is raised to a segment after that segment is durable, and before it takes any batch.
     let Some(durable) = facts.high.map(|high| high.segment) else { return Vec::new() };
     let is_superseded = |fact: &SegmentFact| fact.id < durable;
+    // If placeholders have taken that segment's place, a later one that was never used has the only durable state.
+    let has_durable_state = facts
+        .segments
+        .iter()
+        .any(|fact| fact.id == durable && fact.known_header().is_some_and(|header| !header.is_merged()));
     let was_never_used = |fact: &SegmentFact| {
-        fact.id > durable
+        has_durable_state
+            && fact.id > durable
             && fact.trailer().is_none()
             && fact.scan.as_ref().is_some_and(|scan| !scan.was_live())
     };

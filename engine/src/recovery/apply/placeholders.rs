@@ -5,6 +5,7 @@
 //! that is skipped, if the new segment has all that the file can supply.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 
 use seawall_format::merged::{ENTRY_WEIGHT, Merged, NEW_NAME, RECOVERED_TO, RUN_WEIGHT};
 use seawall_format::record::{Item, Name, Record};
@@ -24,9 +25,11 @@ use crate::recovery::accept::Plan;
 use crate::recovery::facts::{SegmentFact, StoreScan};
 use crate::recovery::missing::ending_of;
 use crate::recovery::remnants::remnants;
+use crate::recovery::scan::{RecordEvicted, Scan};
 use crate::types::error::{Error, Result};
 use crate::types::options::RESERVED_SEGMENTS;
 use crate::types::report::{RecoveryReport, Repair};
+use crate::vfs::{Access, File};
 
 const DOING: &str = "replacing a lost segment";
 const WHAT: &str = "the list of its entries, from the log manifest";
@@ -41,6 +44,7 @@ pub(crate) fn add_placeholders(look: &StoreScan, plan: Plan, shape: &Shape) -> R
     let manifest = facts.segments[verdict.newest].manifest().expect("it has named the entries");
     let lineage = &manifest.lineage;
     let retains_entries = plan.begins_catch_up || !manifest.retained.is_empty();
+    sync_newest(look, verdict.newest, shape)?;
     keep_small_files(vfs, &mut verdict.report)?;
     let audit_log = open_audit_log(vfs, facts, shape, Epoch(facts.epoch.0 + 1))?;
     // Find all copies first, because a segment may hold entries that another one gets.
@@ -92,6 +96,28 @@ pub(crate) fn add_placeholders(look: &StoreScan, plan: Plan, shape: &Shape) -> R
         verdict.report.repaired.push(Repair { file: path, what: WHAT });
     }
     Ok(verdict.report)
+}
+
+/// Makes the newest state durable, unless something proves that it is. After a kill in a rotation or an open it may be only
+/// cached, and a segment with placeholders has no state that could take its place.
+fn sync_newest(look: &StoreScan, newest: usize, shape: &Shape) -> Result<()> {
+    let fact = &look.facts.segments[newest];
+    let is_durable = fact.trailer().is_some()
+        || fact.scan.as_ref().is_some_and(Scan::was_live)
+        || look.facts.high.is_some_and(|high| high.segment >= fact.id);
+    if is_durable {
+        return Ok(());
+    }
+    let path = file_name(fact.id);
+    let file = look.cache.vfs.open(&path, Access::ReadWrite).map_err(Error::io("open", &path))?;
+    let synced = file.sync_data();
+    // This or an earlier fsync may have failed, and left clean pages that the disk does not have.
+    file.forget(0, fact.len);
+    synced.map_err(Error::io("sync", &path))?;
+    if fact.walk(&file, shape)?.is_some_and(|scan| scan.is_complete()) {
+        return Ok(());
+    }
+    Err(Error::io("read", &path)(io::Error::new(io::ErrorKind::InvalidData, RecordEvicted)))
 }
 
 /// The intact copies of these sorted entries in the segments before the newest, and in files with a wrong name. Also
