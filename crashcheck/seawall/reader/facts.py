@@ -39,6 +39,8 @@ class Segment:
         self.place = None
         self._stamp = self._manifest = None
         self._walk = self._state = None
+        # Whether its log manifest, even when completed, does not name all live entries of older segments.
+        self.omits_entries = False
         if self.kind in (NEWER, FOREIGN):
             raise Refused(self.kind)
         if self.kind == OURS:
@@ -146,6 +148,12 @@ class Segment:
             other._manifest = other.walk() and other.walk().manifest
         elif crc(self.place.salt, raw) == self.trailer.checks[2]:
             other._manifest = log_manifest.of_state(raw)
+        return other
+
+    def with_whole_manifest(self, manifest, omits_entries):
+        """The same file, with a log manifest that older segments have completed."""
+        other = copy(self)
+        other._manifest, other.omits_entries = manifest, omits_entries
         return other
 
     def without_footer(self):

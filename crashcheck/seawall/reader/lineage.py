@@ -16,8 +16,14 @@ class Standing(Enum):
     """How a segment before the newest relates to the lineage."""
 
     LISTED = auto()
+    UNCONFIRMED = auto()
     UNLISTED = auto()
+    UNRELATED = auto()
     FOREIGN = auto()
+
+    def is_used(self) -> bool:
+        """Whether the reader takes entries from the segment."""
+        return self in (Standing.LISTED, Standing.UNCONFIRMED)
 
 
 def _timeline_in_frames(segment: Segment, epoch: int) -> int:
@@ -58,6 +64,8 @@ def standing(segment: Segment, manifest: LogManifest | None, log_end: int | None
             return Standing.FOREIGN
         if lineage.has_abandoned(header.epoch, segment.stamp().timeline, position):
             return Standing.FOREIGN
+        if header.epoch not in lineage.timelines:
+            return Standing.UNRELATED if lineage.excludes(segment.id) else Standing.UNCONFIRMED
     return Standing.UNLISTED if lineage.excludes(segment.id) else Standing.LISTED
 
 

@@ -87,6 +87,14 @@ class Lineage:
         """Whether the store is known not to have this segment."""
         return segment >= self.first_segment and self.epoch_of(segment) is None
 
+    def extend_back(self, older: "Lineage", segment: int) -> None:
+        """Adds what this lineage omits from that of an earlier segment of the same past."""
+        self.timelines = {epoch: it for epoch, it in older.timelines.items() if epoch < self.first_epoch} | self.timelines
+        if segment >= self.first_segment:
+            omitted = (it for it in older.extents if it.first < self.first_segment and it.epoch in self.timelines)
+            self.extents = [it._replace(last=min(it.last, self.first_segment - 1)) for it in omitted] + self.extents
+            self.first_segment = min(self.first_segment, older.first_segment)
+
     def has_abandoned(self, epoch: int, timeline: int, position: int) -> bool:
         """Whether the record that an open wrote at `position` provably does not lead to the present."""
         listed = self.timelines.get(epoch)
@@ -160,6 +168,29 @@ def _spans(cursor: Any) -> list[Span]:
     return [Span.of(item) for item in items]
 
 
+def _packed(body: Any) -> list[Span]:
+    """Returns the packed live entries that follow in a manifest's body, or none if they are missing or malformed."""
+    spans: list[Span] = []
+    tags: list[bytes] = []
+    try:
+        cursor = untyped_coding.Cursor(body.take(body.number()))
+        while cursor.at < len(cursor.data):
+            group, incarnation, index, leaders = (cursor.number() for _ in range(4))
+            term = 0
+            for _ in range(leaders):
+                count, step, tag = (cursor.number() for _ in range(3))
+                term = (term + step) % 2**64
+                if tag == len(tags):
+                    tags.append(bytes(cursor.take(cursor.number())))
+                if tag >= len(tags) or len(tags[tag]) > 16 or not 0 < count <= LOW or index + count > coding.END:
+                    return []
+                spans.append(Span(group, incarnation, term, tags[tag], index, index + count))
+                index += count
+    except Bad:
+        return []
+    return spans
+
+
 def of_state(state: bytes) -> LogManifest | None:
     """Returns the manifest in an encoded state, if it has a well-formed one."""
     cursor = untyped_coding.Cursor(state)
@@ -173,6 +204,7 @@ def of_state(state: bytes) -> LogManifest | None:
         if stamp is None:
             return None
         manifest = LogManifest(stamp, _lineage(body), _spans(body), _spans(body))
+        manifest.entries = manifest.entries or _packed(body)
     except Bad:
         return None
     is_ordered = all((a.group, a.end) <= (b.group, b.first) for a, b in pairwise(manifest.entries))

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 from coding import END
 from gaps import STAND_IN
 from lineage import Segment
-from log_manifest import Span
+from log_manifest import LogManifest, Span
 from records import COMMIT, MEMBERSHIP, TRUNCATE
 
 # Replacing an entry takes a truncation and another entry.
@@ -52,7 +52,7 @@ def _runs(segment: Segment) -> list[Run]:
 
 
 def junctions(segments: list[Segment]) -> Iterator[Junction]:
-    """Yields the junctions of a store without a log manifest."""
+    """Yields the junctions of a store, whether or not a log manifest settles them."""
     # Each group's runs that are not wholly truncated, with the number of records that were gone by then.
     logs: dict[tuple[int, int], list[tuple[Run, int]]] = {}
     gone = end = 0
@@ -101,10 +101,18 @@ def _is_committed(scan: Any, span: Span, index: int) -> bool:
     return commit >= index
 
 
-def find(segments: list[Segment], newest: Segment, sealed_state: dict[int, Any] | None, entries: Any) -> set[tuple[int, int]]:
+def _unnamed(manifest: LogManifest, newest: Segment, entries: Any) -> Iterator[tuple[int, int]]:
+    """Yields the entries in older segments that precede their group's first item in the manifest."""
+    for group, of_group in entries.groups.items():
+        front = next((span.first for span in manifest.entries if span.group == group), END)
+        yield from ((group, index) for index, entry in of_group.items() if index < front and entry.segment < newest.id)
+
+
+def find(segments: list[Segment], newest: Segment, sealed_state: dict[int, Any] | None, entries: Any, has_holes: bool) -> set[tuple[int, int]]:
     """Returns the group and index of each entry in `entries` that was replaced, or may have been."""
     manifest = newest.manifest()
-    found = [] if manifest else list(junctions(segments))
+    found = list(junctions(segments)) if not manifest or newest.omits_entries else []
+    found = [it for it in found if not (manifest and manifest.entry(it.after.span.group, it.after.span.first - 1))]
     to_scan = {it.before.segment for it in found if it.is_within_term()}
     to_scan |= {it.after.segment for it in found if not it.is_within_term() and it.after.step == 0}
     scans = {it.id: it.up_to_trailer().walk() if it.footer and it.id in to_scan else it.scan() for it in segments}
@@ -120,4 +128,6 @@ def find(segments: list[Segment], newest: Segment, sealed_state: dict[int, Any] 
         entry = entries.get(before.span.group, index)
         if entry and entry.segment == before.segment and not _is_committed(scans[before.segment], before.span, index):
             stale.add((before.span.group, index))
+    if manifest and has_holes:
+        stale |= set(_unnamed(manifest, newest, entries))
     return {(group, index) for group, index in stale if not (manifest and manifest.entry(group, index))}

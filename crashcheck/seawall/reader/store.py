@@ -12,6 +12,7 @@ import files
 import gaps
 import lineage
 import log_manifest
+import omitted
 import segments
 import snapshots
 import stale
@@ -152,19 +153,20 @@ class Look:
             raise Refused("corrupt", self)
         self._check_dictionary()
         self._identify_tail()
+        self.segments[self.newest] = omitted.complete(self.segments[: self.newest + 1], self.sealed_state)
         self.manifest = self.segments[self.newest].manifest()
         standings = {segment: lineage.standing(segment, self.manifest) for segment in self.segments[: self.newest]}
-        listed = [s for s, it in standings.items() if it is Standing.LISTED]
+        listed = [s for s, it in standings.items() if it.is_used()]
         filled = [s for s in listed if not (self.manifest and s.footer and _has_only_placeholders(s))]
         missing = self._take_log(filled)
-        within_log = [s for s in listed if lineage.standing(s, self.manifest, self.position) is Standing.LISTED]
+        within_log = [s for s in listed if lineage.standing(s, self.manifest, self.position).is_used()]
         if within_log != listed:
             missing = self._take_log(within_log)
         elif missing and filled != listed:
             missing = self._take_log(listed)
         # The sources of a rewritten segment can stand in for it.
         if missing and Standing.UNLISTED in standings.values():
-            missing = self._take_log([s for s, it in standings.items() if it is Standing.LISTED or (it is Standing.UNLISTED and s.footer)])
+            missing = self._take_log([s for s, it in standings.items() if it.is_used() or (it is Standing.UNLISTED and s.footer)])
         self._must_reach()
         self._check_pasts(bool(missing))
         self._look_at_evidence()
@@ -226,7 +228,8 @@ class Look:
         self.index.settle(self.groups)
         self.groups = self.after
         lowest = self._lowest_above()
-        return [("entries", *hole, None) for hole in self.index.holes(self.groups, lowest)] + self._lost_stale(lowest)
+        holes = [("entries", *hole, None) for hole in self.index.holes(self.groups, lowest)]
+        return holes + self._lost_stale(lowest, bool(holes))
 
     def _take_older(self, older):
         for at, segment in enumerate(older):
@@ -375,10 +378,10 @@ class Look:
         self.index.settle(self.groups)
         self._check_snapshots()
 
-    def _lost_stale(self, lowest):
+    def _lost_stale(self, lowest, has_holes):
         """The entries of each group up to the last live one that is stale."""
         last = {}
-        for id_, index in sorted(stale.find(self.segments, self.segments[self.newest], self.sealed_state, self.index)):
+        for id_, index in sorted(stale.find(self.segments, self.segments[self.newest], self.sealed_state, self.index, has_holes)):
             group = self.groups.get(id_)
             if group is None or self.index.incarnation(id_) != group.incarnation:
                 continue

@@ -63,8 +63,9 @@ def item(span, kind=COMMAND):
     return varints(kind, span.group, span.incarnation, span.first, span.term) + sized(span.leader) + varints(span.end - span.first)
 
 
-def body(first_epoch=1, first_segment=0, timelines=((2, OLD, 12),), extents=((2, 3, 2),), entries=b"", retained=b""):
-    """Encodes a manifest. The defaults describe the golden store."""
+def body(first_epoch=1, first_segment=0, timelines=((2, OLD, 12),), extents=((2, 3, 2),), entries=None, retained=b""):
+    """Encodes a manifest. The defaults describe the golden store, and name only the live entry of group A."""
+    entries = item(Span(A, 1, 2, b"leader-4", 2, 3)) if entries is None else entries
     out = stamp(NEW, 0) + varints(first_epoch, first_segment, len(timelines))
     out += b"".join(varints(epoch) + struct.pack("<Q", id_) + varints(end) for epoch, id_, end in timelines)
     out += varints(len(extents)) + b"".join(varints(*extent) for extent in extents)
@@ -135,6 +136,12 @@ class Decoding(unittest.TestCase):
         self.assertEqual(log_manifest.of_state(encoded), expected)
         self.assertEqual([expected.entry(A, index) for index in range(1, 5)], [None, live, live, None])
         self.assertEqual(state(encoded)[A].vote, (3, 2, 77, b"node four"))
+
+    def test_packed_entries_replace_an_empty_list(self):
+        block = varints(A, 1, 10, 2, 10, 1, 0) + sized(b"") + varints(5, 1, 1) + sized(b"ab")
+        expected = [Span(A, 1, 1, b"", 10, 20), Span(A, 1, 2, b"ab", 20, 25)]
+        self.assertEqual(log_manifest.of_state(state_with(body(entries=b"") + sized(block))).entries, expected)
+        self.assertEqual(log_manifest.of_state(state_with(body(entries=b"") + sized(block[:-1]))).entries, [])
 
     def test_a_malformed_manifest_counts_as_none(self):
         span = Span(A, 1, 2, b"", 2, 3)
@@ -254,7 +261,8 @@ class ReplacedEntries(unittest.TestCase):
         self.assertEqual(losses(golden(), run(1, 1, b"x"), gone=1), [])
         self.assertEqual(losses(golden(), run(1, 1, b"y"), gone=2), [])
         self.assertEqual(losses(golden(), run(1, 0, b"x"), gone=2), [])
-        self.assertEqual(losses(with_manifest(), run(1, 1, b"x"), gone=2), [])
+        self.assertEqual(losses(with_manifest(entries=item(Span(B, 2, 1, b"x", 1, 2))), run(1, 1, b"x"), gone=2), [])
+        self.assertEqual(losses(with_manifest(), run(1, 1, b"x"), gone=2), [("entries", B, 1, 1, None)])
 
     def test_a_committed_entry_is_not_in_doubt(self):
         for index, is_stale in [(2, False), (3, True)]:

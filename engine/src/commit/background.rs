@@ -91,7 +91,7 @@ impl State {
     pub(crate) fn shortest_segment(&self, segments: &Segments) -> u64 {
         let for_records =
             len_for_overwrites(&segments.shape, self.groups.iter().map(|(_, group)| &group.state));
-        self.admission.shortest_segment(segments).max(for_records)
+        self.admission.shortest_segment(segments).max(for_records).max(segments.len_for_manifest())
     }
 
     /// Takes the maintenance request, if there is one, and returns whether the active segment needs a successor.
@@ -239,9 +239,10 @@ impl CommitQueue {
     pub(crate) fn lower_segment_size(&self, sealed: Position) -> Option<u64> {
         let mut state =
             Some(self.lock()).filter(|state| state.frames.is_idle() && state.frames.submitted == sealed)?;
+        let shortest = state.shortest_segment(&self.segments);
         let min_segment_len = {
             let policy = &mut self.segments.catalog().policy;
-            policy.min_segment_len = policy.min_segment_len.min(state.shortest_segment(&self.segments));
+            policy.min_segment_len = policy.min_segment_len.min(shortest);
             policy.forget_growth();
             policy.min_segment_len
         };

@@ -78,7 +78,7 @@ fn write_files(vfs: &DynVfs, file: &DynFile, options: &CreateOptions, feature_bi
     sync_names(vfs)?;
     let cache = FileCache::new(vfs);
     let segment = sync_handle(&cache, &file_name(first.segment))?;
-    let active = start_segment(&cache, segment, first, InitialState::empty(UNKNOWN))?;
+    let active = start_segment(&cache, segment, first, InitialState::empty(UNKNOWN), 0)?;
     Log::new(shape, cache, active, 0, high, audit_log)?.seal(Seal::Closed, SegmentId(0))?;
     Ok(identity)
 }

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use seawall_format::record::Item;
+use seawall_format::record::{Item, Name};
 use seawall_format::segment::Run;
 use seawall_format::types::{GroupId, SegmentId};
 
@@ -29,7 +29,15 @@ impl Retained {
     /// Keeps a segment if its runs hold a retained entry.
     pub(crate) fn note_segment(&mut self, id: SegmentId, runs: impl Iterator<Item = Run>) {
         for run in runs {
-            if self.of(run.name.group).iter().any(|item| overlaps(&run, item)) {
+            let items = self.of(run.name.group);
+            // A trimmed log manifest omits the last retained entries, which may have no other copy either.
+            let may_follow = items.last().is_some_and(|last| {
+                let Name { incarnation, id, .. } = run.name;
+                incarnation == last.name.incarnation
+                    && id.term >= last.name.id.term
+                    && run.last() >= last.end()
+            });
+            if may_follow || items.iter().any(|item| overlaps(&run, item)) {
                 self.segments.entry(id).or_default().insert(run.name.group);
             }
         }
@@ -62,5 +70,33 @@ impl Retained {
         self.entries.remove(&group);
         self.segments.retain(|_, groups| !(groups.remove(&group) && groups.is_empty()));
         released
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use seawall_format::record::Kind;
+    use seawall_format::types::{Incarnation, LeaderTag, LogId};
+
+    use super::*;
+
+    #[test]
+    fn entries_that_a_trimmed_manifest_may_have_omitted_keep_their_segment() {
+        let name = |index, term| Name {
+            kind: Kind::Command,
+            group: GroupId(1),
+            incarnation: Incarnation(1),
+            id: LogId::new(index, term),
+            leader: LeaderTag::NONE,
+        };
+        let mut retained = Retained::default();
+        retained.add([Item { name: name(10, 2), sizes: Vec::new(), count: 5 }]);
+        for (segment, index, term, is_kept) in
+            [(1, 5, 1, false), (2, 15, 1, false), (3, 10, 2, true), (4, 15, 3, true)]
+        {
+            let run = Run { name: name(index, term), count: 5, start: 0, step: 0 };
+            retained.note_segment(SegmentId(segment), [run].into_iter());
+            assert_eq!(retained.holds(SegmentId(segment)), is_kept, "segment {segment}");
+        }
     }
 }

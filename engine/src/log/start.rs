@@ -12,6 +12,7 @@ use seawall_format::parts::Parts;
 use seawall_format::segment::{self, Header, HeaderFact};
 use seawall_format::space::{self, FooterBound, Space};
 use seawall_format::state::Checkpoint;
+use seawall_format::types::Shape;
 
 use super::file_cache::FileCache;
 use super::{Active, SegmentReader};
@@ -26,8 +27,6 @@ pub(crate) struct InitialState {
     pub encoded: Vec<u8>,
     pub groups: usize,
     pub manifest: LogManifest,
-    /// The most bytes that the state and the manifest may take together.
-    pub room: u64,
 }
 
 impl InitialState {
@@ -35,16 +34,24 @@ impl InitialState {
     pub(crate) fn empty(timeline: u64) -> Self {
         let mut manifest = LogManifest::default();
         manifest.stamp.timeline = timeline;
-        Self { encoded: control::encode(&Groups::new()), groups: 0, manifest, room: 0 }
+        Self { encoded: control::encode(&Groups::new()), groups: 0, manifest }
+    }
+
+    /// The shortest segment that holds the state and the whole manifest, even after that has grown by a quarter.
+    pub(crate) fn segment_len(&self, shape: &Shape) -> u64 {
+        let bytes = (self.encoded.len() + self.manifest.packed_len() * 5 / 4) as u64;
+        shape.shortest(|len| Space::of(shape, len, u64::MAX).state() >= bytes)
     }
 }
 
-/// Writes the header and state header of a segment whose name is durable, without syncing.
+/// Writes the header and state header of a segment whose name is durable, without syncing. The state and the manifest may
+/// take `room` bytes together.
 pub(crate) fn start_segment(
     cache: &Arc<FileCache>,
     file: Arc<DynFile>,
     header: Header,
-    InitialState { encoded: state, groups, manifest, room }: InitialState,
+    InitialState { encoded: state, groups, manifest }: InitialState,
+    room: u64,
 ) -> Result<Active> {
     assert_eq!(space::fault(header.size, header.unit), None, "the segment size is valid");
     assert!(header.cut <= header.recovered_to, "rewritten records follow the cut");

@@ -45,7 +45,8 @@ use audit::{audit_and_quarantine, if_space, keep_copy, keep_small_files, open_au
 use last_copies::{keep_older_snapshots, keep_unused_segments};
 pub(crate) use new_segment::trim_spares;
 use new_segment::{
-    create_segment_file, initial_state, min_spare_len, new_timeline, reclaim_leftover, rewrite,
+    create_segment_file, initial_state, len_with_manifest, min_spare_len, new_timeline, reclaim_leftover,
+    rewrite, room,
 };
 use old_segments::{
     NewFooter, Resealed, adopt, clear_unfinished, finish_merges, remove_sparse, repeat_renames, reseal,
@@ -179,11 +180,14 @@ fn continue_in_new_segment(
     audit_and_quarantine(vfs, &audit_log, look, &verdict.unsealed, &mut verdict.report)?;
     let weight = verdict.state_size_bound();
     let space = |len| Space::of(shape, len, u64::MAX);
-    let min_segment_len = min_spare_len(facts, &verdict, shape);
+    let state = initial_state(facts, &verdict, stamp);
+    let for_manifest = state.segment_len(shape);
+    let min_segment_len = min_spare_len(facts, &verdict, for_manifest, shape);
     let above = &verdict.above[..];
     failpoint!(RecoveryTakesShortest, let above = &[]);
     let least =
         shape.shortest(|len| len >= min_segment_len && space(len).with_state(weight).holds_again(above));
+    let least = len_with_manifest(look, &verdict, &state, least, shape);
     let mut spares: Vec<_> =
         facts.preallocated.iter().filter(|(_, len)| *len >= min_segment_len).cloned().collect();
     let segment = facts.segments.last().expect("there is at least one segment").id.next();
@@ -203,8 +207,7 @@ fn continue_in_new_segment(
     if reused.is_some() || fails_on_bad_sector(shape.unit) {
         remap(&file, 0..size).map_err(Error::io("write", file_name(segment)))?;
     }
-    let active =
-        start_segment(&look.cache, file, header, initial_state(facts, &verdict, stamp, space(size)))?;
+    let active = start_segment(&look.cache, file, header, state, room(&verdict, space(size)))?;
     let mut log = Log::new(*shape, look.cache.clone(), active, options.max_syncs_in_flight, high, audit_log)?;
     // A tag on disk proves that the dictionary is durable.
     if let Some(tag) = facts.dictionary_tags().next() {
@@ -219,6 +222,7 @@ fn continue_in_new_segment(
     log.segments.catalog().pins = pins;
     rewrite(&mut log, look, &mut verdict)?;
     replace(&log, look, &mut verdict, reused)?;
+    log.segments.make_room_for_manifest(for_manifest)?;
     verdict.report.epoch = epoch;
     assert_eq!(verdict.report.position, log.position, "the log ends at the reported position");
     Ok((log, verdict.report))

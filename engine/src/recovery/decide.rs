@@ -8,12 +8,12 @@ use seawall_format::control::Groups;
 use seawall_format::frame::Frame;
 use seawall_format::record::{Item, Kind};
 use seawall_format::segment::{Ending, EntryRef, HeaderFact, Seal, file_name};
-use seawall_format::types::{Position, SegmentId, Shape};
+use seawall_format::types::{LeaderTag, Position, SegmentId, Shape};
 
 use super::facts::{Facts, SegmentFact};
 use super::lineage::{Standing, beyond_the_log, end_of, is_from_checkpoint, is_high_water_foreign, standing};
 use super::lost;
-use super::missing::{Placeholders, missing, placeholders, with_returned};
+use super::missing::{Placeholders, missing, placeholders, unnamed, with_returned};
 use super::repairs::{self, Repairable};
 use super::scan::{Scan, Stopped, items, replay, start_of};
 use super::verdict::{Unsealed, Verdict};
@@ -26,6 +26,9 @@ use crate::types::report::{EVERY_SEGMENT, Lost, MIXED_PASTS, MaybeAcked, Recover
 
 const FROM_CHECKPOINT: &str =
     "the newest segment was copied from a checkpoint, and lacks whatever the store wrote after that";
+
+const UNCONFIRMED: &str = "the log manifest was too long for its segment, so nothing confirms the oldest entries; if a \
+    segment file was lost or copied in, replace this node";
 
 /// What is known about a segment that may be the newest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,22 +122,23 @@ pub(crate) fn decide(facts: &Facts, shape: &Shape) -> Result<Verdict> {
     };
     // A lost segment that has come back makes placeholders unnecessary, also those under another number.
     let is_unfilled = |at: usize| lineage.is_some() && facts.segments[at].has_only_placeholders();
-    let (mut verdict, mut missing) = recover(&|at| standings[at] == Standing::Listed && !is_unfilled(at));
+    let (mut verdict, mut missing) = recover(&|at| standings[at].is_used() && !is_unfilled(at));
     let foreign = if lineage.is_none() { beyond_the_log(facts, &verdict) } else { Vec::new() };
     foreign.iter().for_each(|at| standings[*at] = Standing::Foreign);
     if !foreign.is_empty() || (!missing.is_empty() && (0..newest).any(is_unfilled)) {
-        (verdict, missing) = recover(&|at| standings[at] == Standing::Listed);
+        (verdict, missing) = recover(&|at| standings[at].is_used());
     }
     // The sources of a rewritten segment can stand in for it, as in a restore to a point in time.
     if !missing.is_empty() && standings.contains(&Standing::Unlisted) {
         (verdict, missing) = recover(&|at| match standings[at] {
             Standing::Unlisted => facts.segments[at].footer.is_some(),
-            other => other == Standing::Listed,
+            other => other.is_used(),
         });
     }
     check_successor(facts, &mut verdict);
     check_high_water(facts, &mut verdict);
     check_pasts(facts, &standings, !missing.is_empty(), &mut verdict);
+    check_omissions(facts, &standings, &mut verdict);
     if let Some(what) = facts.evidence.fault(facts.audit_log_reached()) {
         verdict.report.repaired.push(Repair { file: audit_log::NAME.into(), what });
     }
@@ -330,7 +334,8 @@ fn newest_segment(facts: &Facts, verdict: &mut Verdict) {
     if verdict.watermark > scan.position {
         verdict.report.lost.push(Lost::Unnamed { from: scan.position.next(), to: verdict.watermark });
     }
-    // Acknowledged frames may be in that sector, unless it belongs to the footer.
+    // A vote was acknowledged in the last frame, and its sector went bad after the crash. Only a sector of the footer is known
+    // to hold no such frame.
     let is_footer = (fact.len < scan.header.size && scan.known_durable == scan.position)
         || u64::from(scan.offset + scan.header.unit) >= fact.len
         || fact.bad_footer.is_some_and(|trailer| trailer.position == scan.position);
@@ -394,7 +399,7 @@ fn check_successor(facts: &Facts, verdict: &mut Verdict) {
 fn check_high_water(facts: &Facts, verdict: &mut Verdict) {
     let report = &mut verdict.report;
     if facts.high.is_none() {
-        // Without the high-water file, nothing proves that this is the end of the log.
+        // The newest segment may have been lost together with the high-water file, so this need not be the end of the log.
         report.repaired.push(Repair { file: highwater::NAME.into(), what: "both slots, from the log" });
         let ends = MaybeAcked { above: report.position, observed: report.position };
         report.maybe_acked.get_or_insert(ends);
@@ -433,6 +438,19 @@ fn check_pasts(facts: &Facts, standings: &[Standing], lacks_entries: bool, verdi
         verdict.report.lost.push(Lost::File { name });
         verdict.report.warn(Some(MIXED_PASTS));
     }
+}
+
+/// Warns of live entries that nothing contradicts, but that a trimmed manifest cannot confirm either. An intact store has such
+/// entries too, so it is not refused.
+fn check_omissions(facts: &Facts, standings: &[Standing], verdict: &mut Verdict) {
+    let has_unknown_past = facts
+        .segments
+        .iter()
+        .zip(standings)
+        .any(|(fact, standing)| *standing == Standing::Unconfirmed && verdict.index.is_live(fact.id));
+    // Without tags a term has one leader, and the terms that later segments record confirm the entries.
+    let has_unknown_leader = unnamed(facts, verdict).any(|name| name.leader != LeaderTag::NONE);
+    verdict.report.warn((has_unknown_past || has_unknown_leader).then_some(UNCONFIRMED));
 }
 
 #[cfg(test)]

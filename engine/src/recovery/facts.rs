@@ -14,7 +14,7 @@ use seawall_format::legacy::Checksums;
 use seawall_format::log_manifest::LogManifest;
 use seawall_format::record::Item;
 use seawall_format::segment::{Header, HeaderFact, file_name, is_spare, parse_name};
-use seawall_format::timeline::{Stamp, UNKNOWN, differ};
+use seawall_format::timeline::{Comparison, Stamp, UNKNOWN, compare_ids};
 use seawall_format::types::{Epoch, Position, SegmentId, Shape};
 
 use super::scan::{Hints, Scan};
@@ -32,6 +32,7 @@ use crate::vfs::{Access, DynFile, DynVfs, File, read_checked};
 
 mod duplicates;
 pub(crate) mod junctions;
+mod omitted;
 mod segment;
 
 pub(crate) use segment::{FooterFact, read_header, scan_with};
@@ -153,7 +154,12 @@ impl StoreScan {
         let Some(at) = self.facts.segments.iter().position(is_needy) else { return Ok(()) };
         let file = self.file(at)?;
         let fact = &mut self.facts.segments[at];
-        fact.recent = recent.filter(|_| !differ(fact.stamp().timeline, self.facts.high_stamp.timeline));
+        fact.recent = match compare_ids(fact.stamp().timeline, self.facts.high_stamp.timeline) {
+            // A high-water file of an abandoned past would put its own names on this past's destroyed frames.
+            Comparison::Forked | Comparison::Ahead => None,
+            // An earlier release has no ids, and the file's store and segment number must then suffice.
+            Comparison::Same | Comparison::Behind | Comparison::Unknown => recent,
+        };
         fact.scan = fact.walk(&*file, shape)?;
         Ok(())
     }
@@ -183,7 +189,7 @@ impl StoreScan {
         Ok(())
     }
 
-    /// In a store without a log manifest, scans the sealed segments whose footers leave open whether entries were replaced.
+    /// Scans the sealed segments whose footers leave open whether entries were replaced, if no log manifest says so.
     fn read_hints(&mut self, shape: &Shape) -> Result<()> {
         for at in junctions::segments_to_scan(&self.facts.segments) {
             let file = self.file(at)?;
@@ -349,6 +355,7 @@ pub(crate) fn gather(vfs: &DynVfs, shape: &Shape, checksums: Checksums) -> Resul
     look.read_states(shape)?;
     look.rescan_without_cut(shape)?;
     look.identify_tail(extras.recent, shape)?;
+    look.complete_manifest(shape)?;
     look.read_hints(shape)?;
     look.read_missing_stamps(shape)?;
     Ok(look)

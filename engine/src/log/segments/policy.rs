@@ -77,6 +77,9 @@ pub(crate) struct PoolPolicy {
     /// The log rotates, and a thread will trim the pool when that stops.
     is_busy: bool,
     longest_gap: Duration,
+    /// The segment length that the last log manifest needed, and the changes of leader that the log had then.
+    manifest_len: u64,
+    leader_changes: usize,
 }
 
 impl PoolPolicy {
@@ -90,7 +93,20 @@ impl PoolPolicy {
             cycles: [0; 8],
             is_busy: false,
             longest_gap,
+            manifest_len: 0,
+            leader_changes: 0,
         }
+    }
+
+    pub(super) fn note_manifest(&mut self, len: u64, leader_changes: usize) {
+        self.manifest_len = len;
+        self.leader_changes = leader_changes;
+    }
+
+    /// The segment length that the next log manifest is likely to need. It is 0 once most of the leaders are compacted away.
+    #[must_use]
+    pub(super) fn len_for_manifest(&self, leader_changes: usize) -> u64 {
+        if 2 * leader_changes < self.leader_changes { 0 } else { self.manifest_len }
     }
 
     /// Raises the target length to at least `bytes`, up to the full segment size.

@@ -107,6 +107,29 @@ impl Segments {
         }
     }
 
+    /// Raises the minimum segment size to `len`, which the next log manifest needs. Without ample space, that manifest is
+    /// trimmed instead, because votes, compactions and restarts must go on.
+    pub(crate) fn make_room_for_manifest(&self, len: u64) -> Result<()> {
+        let mut catalog = self.catalog();
+        let leader_changes = catalog.index.leader_changes();
+        catalog.policy.note_manifest(len, leader_changes);
+        let is_long_enough = len <= catalog.policy.min_segment_len;
+        drop(catalog);
+        if is_long_enough || self.would_crowd_disk(len) {
+            return Ok(());
+        }
+        match self.raise_min_segment_len(len, Urgency::Unlikely, Priority::Normal) {
+            Err(Error::NoSpace { .. } | Error::OutOfDescriptors { .. }) => Ok(()),
+            raised => raised,
+        }
+    }
+
+    /// The length below which an idle store must not shrink its segments, because of the log manifest.
+    pub(crate) fn len_for_manifest(&self) -> u64 {
+        let catalog = self.catalog();
+        catalog.policy.len_for_manifest(catalog.index.leader_changes())
+    }
+
     /// Replaces every spare that is shorter than `min_segment_len`. After an error, the old minimum still applies and the
     /// reserve is intact.
     pub(crate) fn raise_min_segment_len(

@@ -59,8 +59,9 @@ pub(crate) fn trim_spares(vfs: &DynVfs, facts: &mut Facts, shape: &Shape) -> Res
     Ok(())
 }
 
-/// The minimum length of a spare. It holds the state and, if the reserve is that long already, an overwrite of all records.
-pub(super) fn min_spare_len(facts: &Facts, verdict: &Verdict, shape: &Shape) -> u64 {
+/// The minimum length of a spare. It holds the state and, if the reserve is that long already, an overwrite of all records
+/// and the log manifest.
+pub(super) fn min_spare_len(facts: &Facts, verdict: &Verdict, for_manifest: u64, shape: &Shape) -> u64 {
     let weight = verdict.state_size_bound();
     let for_state = shape.shortest(|len| Space::of(shape, len, u64::MAX).state() >= weight);
     // With an incomplete reserve, the newest segment must stay long enough to be reused.
@@ -68,7 +69,7 @@ pub(super) fn min_spare_len(facts: &Facts, verdict: &Verdict, shape: &Shape) -> 
         .known_header()
         .filter(|_| facts.preallocated.len() < RESERVED_SEGMENTS);
     let lengths = facts.preallocated.iter().map(|(_, len)| *len).chain(newest.map(|header| header.size));
-    lengths.fold(len_for_overwrites(shape, verdict.after.values()), u64::min).max(for_state)
+    lengths.fold(len_for_overwrites(shape, verdict.after.values()).max(for_manifest), u64::min).max(for_state)
 }
 
 /// Marks one unneeded segment from a crashed open, of at least `least` bytes, as unfinished so that its file is reused.
@@ -152,24 +153,40 @@ pub(super) fn create_segment_file(
     Ok((whole, size))
 }
 
-/// The state header of a new segment with this space. The manifest gets the room that the copied frames leave.
-pub(super) fn initial_state(facts: &Facts, verdict: &Verdict, stamp: Stamp, space: Space) -> InitialState {
+/// The contents of the new segment's state header.
+pub(super) fn initial_state(facts: &Facts, verdict: &Verdict, stamp: Stamp) -> InitialState {
     let lineage = lineage::recovered(facts, verdict);
     let leaders = verdict.index.leaders();
     // That bug matters only if the manifest has no room for them.
     failpoint!(TailHeadersOverwritten, let leaders = Vec::new());
     let manifest = LogManifest::new(stamp, lineage, leaders, verdict.retained.items());
+    InitialState { encoded: control::encode(&verdict.groups), groups: verdict.groups.len(), manifest }
+}
+
+/// The length that the new segment needs for the whole manifest and the copied frames, if a spare has it or there is space for
+/// a new file. Otherwise `least`, which suffices with a trimmed manifest.
+pub(super) fn len_with_manifest(
+    look: &StoreScan,
+    verdict: &Verdict,
+    state: &InitialState,
+    least: u64,
+    shape: &Shape,
+) -> u64 {
+    let bytes = (state.encoded.len() + state.manifest.packed_len()) as u64;
+    let len = shape.shortest(|len| len >= least && room(verdict, Space::of(shape, len, u64::MAX)) >= bytes);
+    let has_spare = look.facts.preallocated.iter().any(|(_, spare)| *spare >= len);
+    let has_space = || look.cache.vfs.available_space().is_ok_and(|free| free / 2 >= len);
+    if len == least || has_spare || has_space() { len } else { least }
+}
+
+/// The bytes that the copied frames leave for the state and the manifest, in a segment with this space.
+pub(super) fn room(verdict: &Verdict, space: Space) -> u64 {
     let weight = verdict.state_size_bound();
     let mut extra = space.state().saturating_sub(weight);
     while extra > 0 && !space.with_state(weight + extra).holds_again(&verdict.above) {
         extra /= 2;
     }
-    InitialState {
-        encoded: control::encode(&verdict.groups),
-        groups: verdict.groups.len(),
-        manifest,
-        room: weight + extra,
-    }
+    weight + extra
 }
 
 /// Rewrites the frames above the durable watermark into the new segment. Records keep their positions.

@@ -1,12 +1,14 @@
 //! Finds the places where a group's log changes its leader across records that are gone. Does no I/O.
 //!
 //! Those records were usually recycled. But they may also have been lost, and have replaced the entries before them. A log
-//! manifest settles that, so this matters only in a store that an earlier release wrote last.
+//! manifest settles that, so this matters only for the entries that none names.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use seawall_format::segment::Run;
+use seawall_format::types::Index;
 
+use super::omitted::omits_entries;
 use super::{SegmentFact, is_complete};
 
 /// Replacing an entry takes a truncation and another entry.
@@ -25,12 +27,13 @@ impl Junction {
     }
 }
 
-/// The junctions of a store, or none if its newest state has a log manifest.
+/// The junctions of a store that follow an entry which the newest log manifest does not name.
 pub(crate) fn find(segments: &[SegmentFact]) -> Vec<Junction> {
-    let newest = segments.iter().rfind(|fact| is_complete(fact));
-    if newest.is_none_or(|fact| fact.manifest().is_some()) {
+    let Some(newest) = segments.iter().rfind(|fact| is_complete(fact)) else { return Vec::new() };
+    if newest.manifest().is_some() && !omits_entries(newest) {
         return Vec::new();
     }
+    let is_named = |group, index| newest.manifest().is_some_and(|it| it.entry(group, index).is_some());
     let mut junctions = Vec::new();
     // Each group's runs that are not wholly truncated, with the number of records that were gone by then.
     let mut logs = BTreeMap::<_, Vec<((usize, Run), u64)>>::new();
@@ -46,6 +49,7 @@ pub(crate) fn find(segments: &[SegmentFact]) -> Vec<Junction> {
                 && gone - gone_before >= RECORDS_TO_REPLACE
                 && before.1.last().next() >= run.name.id.index
                 && !before.1.name.has_leader_of(&run.name)
+                && !is_named(run.name.group, Index(run.name.id.index.0 - 1))
             {
                 junctions.push(Junction { before, after: (at, run) });
             }

@@ -13,7 +13,7 @@ use seawall_format::log_manifest::LogManifest;
 use seawall_format::record::{Item, Kind, Name, Record};
 use seawall_format::segment::{EntryRef, file_name};
 use seawall_format::snapshot::FileName;
-use seawall_format::timeline::differ;
+use seawall_format::timeline::{Comparison, compare_ids};
 use seawall_format::types::{
     Digest, GroupId, Incarnation, Index, Position, SegmentId, SnapshotOwner, SnapshotPointer,
 };
@@ -386,8 +386,14 @@ fn continues_last_state(source: &Source, facts: &Facts, at: usize) -> bool {
         return !source.is_replacement;
     };
     if epoch(base) == epoch(&facts.segments[at]) {
-        facts.high.is_none_or(|high| Some(high.epoch) != epoch(base))
-            || !differ(base.stamp().timeline, facts.high_stamp.timeline)
+        match compare_ids(base.stamp().timeline, facts.high_stamp.timeline) {
+            // If both have the same epoch, that state is of another past than the damaged segment may be.
+            Comparison::Forked | Comparison::Ahead => {
+                facts.high.is_none_or(|high| Some(high.epoch) != epoch(base))
+            }
+            // Without ids, the epoch is all that an earlier release has recorded.
+            Comparison::Same | Comparison::Behind | Comparison::Unknown => true,
+        }
     } else {
         // An open seals the segment that it continues, and changes the state without a record if it begins a catch-up.
         base.trailer().is_some() && !source.is_replacement
@@ -405,7 +411,11 @@ fn ends_in_unknown_open(source: &Source, facts: &Facts) -> Result<bool> {
     let path = file_name(last.id);
     let file = source.vfs.open(&path, Access::Read).map_err(Error::io("open", &path))?;
     let timeline = last.find_stamp(&file, &scan.header, &source.shape)?.timeline;
-    Ok(high.segment <= last.id && differ(timeline, facts.high_stamp.timeline))
+    Ok(match compare_ids(timeline, facts.high_stamp.timeline) {
+        Comparison::Forked | Comparison::Ahead => high.segment <= last.id,
+        // Without ids, the salvage goes on, and reports the lost state.
+        Comparison::Same | Comparison::Behind | Comparison::Unknown => false,
+    })
 }
 
 /// Keeps the first `count` segments, and adds those with wrong names. Returns the file numbers of these.
@@ -433,7 +443,9 @@ fn select_segments(
 fn remove_other_pasts(segments: &mut Vec<SegmentFact>) {
     let Some(base) = segments.iter().rfind(|fact| state_of(fact).is_some()) else { return };
     let (id, lineage) = (base.id, base.manifest().map(|manifest| manifest.lineage.clone()));
-    segments.retain(|fact| fact.id >= id || standing(fact, lineage.as_ref()) != Standing::Foreign);
+    segments.retain(|fact| {
+        fact.id >= id || !matches!(standing(fact, lineage.as_ref()), Standing::Foreign | Standing::Unrelated)
+    });
 }
 
 /// The position before the first frame of a later open whose header is lost. Frames beyond it are copies, or were abandoned.

@@ -1,4 +1,4 @@
-//! Describes the sealed entries by their leaders, as the log manifest does, and compares the index with such a description.
+//! Describes the entries by their leaders, as the log manifest does, and compares the index with such a description.
 
 use seawall_format::record::{Item, Kind, Name};
 use seawall_format::types::{GroupId, Index as EntryIndex};
@@ -22,17 +22,40 @@ impl GroupIndex {
             }
         }
     }
+
+    fn describe_active(&self, items: &mut Vec<Item>) {
+        for run in &self.active {
+            let name = Name { kind: Kind::Command, ..run.name };
+            match items.last_mut() {
+                Some(last)
+                    if last.name.goes_on_with(last.count, &name)
+                        && last.count.checked_add(run.count).is_some() =>
+                {
+                    last.count += run.count
+                }
+                _ => items.push(Item { name, sizes: Vec::new(), count: run.count }),
+            }
+        }
+    }
 }
 
 impl Index {
-    /// All sealed entries, ordered by group and index, with one item for each leader.
+    /// All entries, ordered by group and index, with one item for each leader.
     pub(crate) fn leaders(&self) -> Vec<Item> {
         let mut items = Vec::new();
-        self.groups.ascending().for_each(|(_, group)| group.describe(EntryIndex(0), &mut items));
+        for (_, group) in self.groups.ascending() {
+            group.describe(EntryIndex(0), &mut items);
+            group.describe_active(&mut items);
+        }
         items
     }
 
-    /// The same for one group, from an index on.
+    /// How often the leader changes in the sealed entries of all groups.
+    pub(crate) fn leader_changes(&self) -> usize {
+        self.groups.iter().map(|(_, group)| group.leader_changes.len()).sum()
+    }
+
+    /// The items for the sealed entries of one group, from an index on.
     pub(crate) fn leaders_from(&self, group: GroupId, from: EntryIndex) -> Vec<Item> {
         let mut items = Vec::new();
         self.groups.get(group).inspect(|group| group.describe(from, &mut items));
