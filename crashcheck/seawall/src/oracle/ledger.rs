@@ -66,7 +66,9 @@ pub struct StoreRecord {
     pub unanswered: Vec<GroupId>,
     /// The media faults so far.
     pub damage: Damage,
-    /// Their number, without those of a store that this one was restored from.
+    /// Whether the restore or the salvage that wrote it may have left data out. A later salvage reports that again.
+    pub lacks_data: bool,
+    /// The number of media faults, without those of a store that this one was restored from.
     pub faults: u32,
     /// The files that a fault has changed, until an open or a repair leaves no trace of it.
     pub damaged: Vec<DamagedFile>,
@@ -78,8 +80,8 @@ pub struct StoreRecord {
     pub is_rewound: bool,
     /// Whether a mirror member's role record was ever put back.
     pub has_old_role: bool,
-    /// Whether this release has opened it, and so owes it a log manifest.
-    pub has_manifest: bool,
+    /// Whether this release has opened it, and has always had room for the whole log manifest.
+    pub has_whole_manifest: bool,
     /// The position that the engine has promised to cover with its high-water file, unless a fault has hit that since.
     pub promised: Position,
     /// Whether a file or a mirror member was ever put back.

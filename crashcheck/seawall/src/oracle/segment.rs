@@ -9,10 +9,12 @@ use seawall_format::envelope::DictionaryTag;
 use seawall_format::frame::{self, FrameKind, Place};
 use seawall_format::layout::Field;
 use seawall_format::legacy::Checksums;
+use seawall_format::log_manifest::LogManifest;
 use seawall_format::mend;
 use seawall_format::merged::RECOVERED_TO;
 use seawall_format::record::{Item, Name};
 use seawall_format::segment::{EntryRef, Header, Run, Trailer};
+use seawall_format::state::Checkpoint;
 use seawall_format::types::SegmentId;
 
 /// The offset of the fields of a segment header, after its magic number, version and length.
@@ -36,6 +38,8 @@ pub(super) struct Remains {
     pub start: Option<Position>,
     /// The last position that a recovery copied into it, according to that state header.
     pub recovered_to: Position,
+    /// The log manifest in that state header, unless it has none or is split into parts.
+    pub manifest: Option<LogManifest>,
     /// The first and last position of each frame that has an entirely intact copy.
     pub frames: BTreeMap<u64, u64>,
     /// The chain value before each position at which a frame starts or ends.
@@ -99,6 +103,8 @@ impl Remains {
                 let payload = &bytes[frame.payload_offset as usize..][..header.payload_len as usize];
                 // The parts of a large state follow in frames of the same kind.
                 if let Some((state, _)) = StateHeader::decode(payload).filter(|_| self.start.is_none()) {
+                    let fields = Checkpoint::around(state.previous, state.recovered_to, &[]).len();
+                    self.manifest = LogManifest::of_state(&payload[fields..]);
                     self.recovered_to = state.recovered_to;
                 }
                 self.start = Some(header.mark);

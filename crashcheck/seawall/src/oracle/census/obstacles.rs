@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use seawall::{GroupId, Position, Side, SnapshotOwner};
+use seawall::{Entry, GroupId, Position, Side, SnapshotOwner};
 use seawall_format::mirror::{self, Role};
 use seawall_format::segment::{file_name, parse_name};
 use seawall_format::types::SegmentId;
@@ -58,14 +58,27 @@ impl Census {
         }
         let end = known.max(self.watermark());
         let of_state = witnesses.iter().find_map(|members| state_obstacle(members, end, &ledger.store));
-        of_state.or_else(|| {
-            let mut groups = ledger.allowed().flat_map(|version| &ledger.state(version).groups);
-            let is_identified = |id, entry| self.counted().any(|member| member.home_of(id, entry).is_some());
-            // This release promises a log manifest that names every entry, whatever the state header really holds.
-            let is_lost = !ledger.store.has_manifest
-                && !groups.all(|(id, group)| group.entries.values().all(|entry| is_identified(*id, entry)));
-            is_lost.then_some(Excuse::SegmentLost)
-        })
+        of_state.or_else(|| (!self.identifies_all(ledger)).then_some(Excuse::SegmentLost))
+    }
+
+    /// Whether a segment or the log manifest identifies each live entry. A manifest that had room is taken to be complete,
+    /// whatever the engine really wrote.
+    fn identifies_all(&self, ledger: &Ledger) -> bool {
+        let is_named = |member: &Member, group, entry: &Entry| {
+            let manifest = member.last_segments().next().and_then(|segment| segment.manifest.as_ref());
+            // The list of segments is trimmed only after the oldest entries.
+            let first = ledger.live().groups.get(&group).map_or(entry.id.index, |it| it.first);
+            manifest.is_some_and(|it| {
+                [first, entry.id.index].iter().all(|index| it.entry(group, *index).is_some())
+            })
+        };
+        let is_identified = |group, entry| {
+            self.counted()
+                .any(|member| member.home_of(group, entry).is_some() || is_named(member, group, entry))
+        };
+        let mut groups = ledger.allowed().flat_map(|version| &ledger.state(version).groups);
+        ledger.store.has_whole_manifest
+            || groups.all(|(id, group)| group.entries.values().all(|entry| is_identified(*id, entry)))
     }
 
     /// Whether a catch-up can replace all that the newest segment has lost: votes, and records that nothing identifies.
@@ -127,7 +140,7 @@ impl Census {
         let lacks_dictionary =
             !member.has_dictionary && member.segments.values().any(|it| it.needs_dictionary);
         member.identity.is_some()
-            && store.has_manifest
+            && (store.has_whole_manifest || store.damaged.is_empty())
             && !lacks_dictionary
             && !member.directory.has_unreadable_file()
             && state_obstacle(&[member], end, store).is_none()

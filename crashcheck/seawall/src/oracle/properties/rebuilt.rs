@@ -92,13 +92,16 @@ fn salvaged_from(
     is_replacement: bool,
 ) -> Result<Option<Excuse>, Finding> {
     let is_tail_gone = census.is_tail_gone(&source.store);
+    // A loss from before the store existed explains nothing that it has acknowledged.
+    let is_inherited = source.store.lacks_data && source.store.damage == Damage::None;
+    let has_lost_records = !report.lost.is_empty() && !is_inherited;
     for reported in &report.groups {
         let id = reported.group;
         let group =
             seen.groups.get(&id).ok_or_else(|| Check::WrongState.found(format!("group {id} is missing")))?;
         Check::SecondVote
             .ensure(!is_replacement || group.vote.is_none(), || format!("group {id} keeps its vote"))?;
-        check_kept(source, reported, group, is_tail_gone || !report.lost.is_empty())?;
+        check_kept(source, reported, group, is_tail_gone || has_lost_records)?;
         let first_lost =
             reported.lost.as_ref().filter(|_| reported.cause == Some(LossCause::Corrupt) && !is_tail_gone);
         let first_lost = first_lost.and_then(|lost| source.live().groups.get(&id)?.entries.get(lost.start()));
@@ -111,7 +114,7 @@ fn salvaged_from(
         }
     }
     let is_forced = |group: &SalvagedGroup| group.cause.is_some_and(|cause| cause != LossCause::Uncommitted);
-    let is_alarm = !report.lost.is_empty() || report.groups.iter().any(is_forced);
+    let is_alarm = has_lost_records || report.groups.iter().any(is_forced);
     Check::FalseAlarm.ensure(!is_alarm || source.store.damage > Damage::None, || format!("{report:?}"))?;
 
     let is_accounted_for = |(reported, (id, group)): (&SalvagedGroup, (&GroupId, &Group))| {
@@ -123,7 +126,7 @@ fn salvaged_from(
     let is_complete = source.allowed().map(|version| &source.state(version).groups).any(|groups| {
         groups.len() == report.groups.len() && report.groups.iter().zip(groups).all(is_accounted_for)
     });
-    if is_complete || !report.lost.is_empty() {
+    if is_complete || has_lost_records {
         return Ok(report.has_loss().then_some(Excuse::AcceptedLoss));
     }
     Check::SilentLoss

@@ -91,6 +91,8 @@ impl World {
             self.ledger.guarded = None;
         }
         self.node = store.identity().node;
+        // The damage may have destroyed a record of this store, which the previous one did not need.
+        self.ledger.may_refuse_guard = self.ledger.is_guard_damaged;
         let mut peers = self.ledger.state(origin.acked).groups.clone();
         peers.extend(origin.peers);
         let is_same_store = store.identity().store == origin.id;
@@ -104,6 +106,7 @@ impl World {
             inherited: if is_same_store { origin.inherited } else { Position(0) },
             loaded: if is_same_store { origin.loaded } else { store.report().position },
             peers,
+            lacks_data: origin.lacks_data || origin.damage > Damage::None,
             timelines: if is_same_store { origin.timelines } else { Default::default() },
             is_rewound: true,
             damaged: if origin.damage > Damage::None { origin.damaged } else { Vec::new() },
@@ -218,7 +221,12 @@ impl World {
             dir,
             &store,
             state,
-            StoreRecord { is_replacement: !new_cluster, damage: Damage::None, ..origin },
+            StoreRecord {
+                is_replacement: !new_cluster,
+                damage: Damage::None,
+                lacks_data: report.has_loss(),
+                ..origin
+            },
         );
         Ok(())
     }

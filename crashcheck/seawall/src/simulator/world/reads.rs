@@ -79,7 +79,13 @@ pub(super) fn read<V: seawall::vfs::Vfs>(
 
 /// Whether an error says that the log has changed under the reader.
 pub(super) fn is_overtaken(error: &Error) -> bool {
-    matches!(error, Error::Compacted { .. } | Error::PastEnd { .. } | Error::UnknownGroup { .. })
+    matches!(
+        error,
+        Error::LogChanged { .. }
+            | Error::Compacted { .. }
+            | Error::PastEnd { .. }
+            | Error::UnknownGroup { .. }
+    )
 }
 
 impl World {
