@@ -19,7 +19,7 @@ const CORE: &[Layer] = &[
     ("snapshot", "sync vfs"),
     ("types", "sync vfs snapshot"),
     // No file is opened here.
-    ("state", "types"),
+    ("state", "sync types"),
     ("metadata", "sync vfs types"),
     // The only one that writes segments.
     ("log", "sync vfs types state metadata"),
@@ -38,7 +38,10 @@ const ABOVE_CORE: &[Layer] = &[
     ("mirror", "sync vfs mirror/vfs snapshot types metadata log recovery engine"),
     ("backup", "sync vfs snapshot types state metadata log recovery inspect engine mirror mirror/vfs"),
     ("replica", "sync vfs snapshot types state metadata log recovery inspect engine"),
-    ("restore", "vfs snapshot types state metadata log recovery inspect admission engine backup replica"),
+    (
+        "restore",
+        "sync vfs snapshot types state metadata log recovery inspect admission engine backup replica",
+    ),
     ("builder", "vfs snapshot types metadata log recovery engine mirror"),
     (
         "handles replica/handle",

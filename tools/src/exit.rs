@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::io;
+use std::io::ErrorKind::{InvalidData, IsADirectory, NotADirectory};
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -159,6 +160,12 @@ fn advice(dir: &Path, error: &Error) -> (Exit, String) {
         // `verify` cannot read a store that has lost its state or its identity.
         Error::Corrupt { .. } => return (Exit::Damage, repair_or_salvage(dir)),
         Error::Damaged { file, .. } if file == "IDENTITY" => return (Exit::Damage, repair_or_salvage(dir)),
+        // Those three kinds mean that the path has the wrong file type.
+        Error::Snapshot { fault: SnapshotFault::Unreadable { kind, .. } }
+            if ![InvalidData, IsADirectory, NotADirectory].contains(kind) =>
+        {
+            (Exit::Io, "check the permissions and the file system, then retry")
+        }
         Error::Damaged { .. } | Error::Snapshot { .. } => return (Exit::Damage, list_damage(dir)),
         Error::MixedStores { .. } => {
             (Exit::Refused, "copy the files of one store into a new directory, and salvage that")

@@ -163,7 +163,8 @@ impl Shared {
             }
             Ok(scrub.next_chunk >= reader.chunks().len())
         });
-        if !matches!(is_finished, Ok(false)) {
+        // A lack of descriptors passes, so the next call tries this snapshot again.
+        if !matches!(is_finished, Ok(false) | Err(Error::OutOfDescriptors { .. })) {
             scrub.snapshots.pop();
             scrub.next_chunk = 0;
         }

@@ -159,10 +159,11 @@ impl<V: Vfs> Store<V> {
     }
 
     /// Lists the memberships of all snapshots, then those of all entries in log order. This works even if the store cannot
-    /// be opened, but no entry is then reported as durable. What cannot be read is skipped:
-    /// see [`Store::memberships_and_gaps`].
+    /// be opened, but no entry is then reported as durable. What cannot be read is skipped, unless the cause is a lack of
+    /// file descriptors: see [`Store::memberships_and_gaps`].
     pub fn memberships_in(vfs: &V) -> Result<Vec<Membership>> {
-        Ok(RawStore::list_memberships(&DynVfs::new(vfs.clone()))?.0)
+        let (found, gaps) = RawStore::list_memberships(&DynVfs::new(vfs.clone()))?;
+        gaps.into_iter().find(|gap| matches!(gap, Error::OutOfDescriptors { .. })).map_or(Ok(found), Err)
     }
 }
 

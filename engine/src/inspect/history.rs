@@ -60,7 +60,14 @@ impl RawStore {
             _ => Err(Error::io("list", SNAPSHOTS)(e)),
         })?;
         for digest in names.iter().filter_map(|n| Digest::parse(n.strip_suffix(".manifest")?)) {
-            let Ok(reader) = RawSnapshotReader::open(vfs, &shape.identity, digest) else { continue };
+            let reader = match RawSnapshotReader::open(vfs, &shape.identity, digest) {
+                Ok(reader) => reader,
+                // A corrupt manifest is reported below, if a group needs it.
+                Err(fault) => {
+                    gaps.extend(fault.corrupt_file().is_none().then(|| fault.into()));
+                    continue;
+                }
+            };
             found.push(Membership {
                 source: MembershipSource::Snapshot,
                 group: reader.group(),

@@ -67,18 +67,20 @@ impl RawRecords {
     fn open_once(&mut self, id: SegmentId) -> Result<Option<OpenSegment>> {
         let (path, shape) = (file_name(id), self.identified.shape);
         let is_newest = self.newest == Some(id);
-        let known = if is_newest { self.watermark } else { self.cut_of(id).unwrap_or(Position(0)) };
+        let known = if is_newest { Ok(Some(self.watermark)) } else { self.cut_of(id) };
         let file = match self.vfs.open(&path, Access::Read) {
             Err(e) if is_moving(&e) => return Ok(None),
             other => other.map_err(Error::io("open", &path))?,
         };
-        let mut fact = facts::scan_with(&file, id, &shape, known, false, self.identified.checksums())?;
+        let watermark = known.as_ref().ok().copied().flatten().unwrap_or(Position(0));
+        let mut fact = facts::scan_with(&file, id, &shape, watermark, false, self.identified.checksums())?;
         let trailer = fact.footer.as_ref().map(|footer| footer.trailer);
         let scan = match trailer {
             Some(trailer) => fact.walk_to(&file, &shape, trailer.position)?,
-            None => fact.scan.take(),
+            // Without a footer, only the successor shows that invalid frames at the end were acknowledged.
+            None => known.map(|_| fact.scan.take())?,
         };
-        if is_replaced(&file, &path) {
+        if is_replaced(&file, &path)? {
             return Err(Error::io("read", &path)(std::io::ErrorKind::NotFound.into()));
         }
         let Some(mut scan) = scan else {
@@ -110,15 +112,20 @@ impl RawRecords {
     }
 
     /// The last position of a segment according to its successor's header.
-    fn cut_of(&self, id: SegmentId) -> Option<Position> {
-        let next = *self.segments.last()?;
-        let file = self.vfs.open(&file_name(next), Access::Read).ok()?;
-        match facts::read_header(&file, &file_name(next), file.len().ok()?, next, &self.identified.shape)
-            .ok()?
-        {
-            HeaderFact::Ours(header) if header.previous == id && !header.is_merged() => Some(header.cut),
+    fn cut_of(&self, id: SegmentId) -> Result<Option<Position>> {
+        let Some(&next) = self.segments.last() else { return Ok(None) };
+        let path = file_name(next);
+        let file = match self.vfs.open(&path, Access::Read) {
+            Err(e) if is_moving(&e) => return Ok(None),
+            other => other.map_err(Error::io("open", &path))?,
+        };
+        let len = file.len().map_err(Error::io("stat", &path))?;
+        Ok(match facts::read_header(&file, &path, len, next, &self.identified.shape) {
+            Ok(HeaderFact::Ours(header)) if header.previous == id && !header.is_merged() => Some(header.cut),
+            Err(e @ Error::Io { .. }) => return Err(e),
+            // What is wrong with the successor is reported when it is listed.
             _ => None,
-        }
+        })
     }
 
     /// Makes the records of the segment's next part ready, and keeps the segment if it may have more.
@@ -136,7 +143,7 @@ impl RawRecords {
         };
         let is_intact =
             listed.as_ref().is_ok_and(|all| all.iter().all(|record| record.state != Proof::Damaged));
-        if !is_intact && is_replaced(&segment.file, &path) {
+        if !is_intact && is_replaced(&segment.file, &path)? {
             // A writer has recycled or rewritten the segment. Continue with the file that has its name now, if any.
             self.segments.push(segment.header.segment);
             return Ok(());
@@ -200,8 +207,8 @@ impl OpenSegment {
     }
 }
 
-fn is_replaced(file: &impl File, path: &str) -> bool {
-    file.is_named(path).is_ok_and(|is_named| !is_named)
+fn is_replaced(file: &impl File, path: &str) -> Result<bool> {
+    Ok(!file.is_named(path).map_err(Error::io("stat", path))?)
 }
 
 impl Iterator for RawRecords {

@@ -25,8 +25,8 @@ use crate::metadata::identity;
 use crate::recovery::facts::{SegmentFact, StoreScan, gather};
 use crate::recovery::scan::{holds, is_stand_in, places};
 use crate::recovery::{self, Repairable, Verdict, owned};
-use crate::snapshot::DIR as SNAPSHOTS;
 use crate::snapshot::reader::{RawSnapshotReader, SnapshotVerifier};
+use crate::snapshot::{DIR as SNAPSHOTS, SnapshotFault};
 use crate::types::error::{Error, Result};
 use crate::vfs::{Access, DynFile, DynVfs, File, read_checked};
 
@@ -47,19 +47,29 @@ pub(super) fn verify_in(vfs: &DynVfs, shape: &Shape, groups: &Groups) -> Result<
     }
     let look = gather(vfs, shape, identified.checksums())?;
     let facts = &look.facts;
-    let decided = recovery::decide(facts, shape).ok();
+    let (decided, refusal) = match recovery::decide(facts, shape) {
+        Ok(verdict) => (Some(verdict), None),
+        Err(e) => (None, Some(e)),
+    };
     if let Some(what) = facts.evidence.fault(facts.audit_log_reached()) {
         let what = what.into();
         out.damage.push(Damage { file: audit_log::NAME.into(), from: 0, to: audit_log::FILE_LEN, what });
     }
-    if let Some(e) = vfs.list(SNAPSHOTS).err().filter(|e| facts.has_snapshots && !is_moving(e)) {
-        out.damage.push(Damage { file: SNAPSHOTS.into(), from: 0, to: 0, what: e.to_string() });
+    match vfs.list(SNAPSHOTS) {
+        Err(e) if !facts.has_snapshots || is_moving(&e) => {}
+        Err(e) if is_wrong_type(e.kind()) => {
+            out.damage.push(Damage { file: SNAPSHOTS.into(), from: 0, to: 0, what: e.to_string() });
+        }
+        listed => drop(listed.map_err(Error::io("list", SNAPSHOTS))?),
     }
     out.segments = facts.segments.len() as u64;
     let lost = decided.as_ref().and_then(|verdict| verdict.report.lost.first());
     let (verdict, codec) = (decided.as_ref().filter(|_| lost.is_none()), codec_of(identify(vfs)?));
     SegmentVerifier { look: &look, shape, verdict, codec, unknown_marker: Default::default() }
         .verify_all(&mut out)?;
+    if let Some(refusal) = refusal.filter(|_| out.damage.is_empty()) {
+        return Err(refusal);
+    }
     // A missing or outdated file has no corrupt bytes.
     if let Some(lost) = lost.filter(|_| out.damage.is_empty()) {
         let homes = decided.iter().flat_map(|verdict| verdict.placeholders.keys());
@@ -79,6 +89,11 @@ pub(super) fn verify_in(vfs: &DynVfs, shape: &Shape, groups: &Groups) -> Result<
             what: format!("the store has lost {lost}{cause}"),
         });
     }
+    verify_snapshots(vfs, shape, groups, out)
+}
+
+/// Completes a report with the snapshots of `groups`.
+fn verify_snapshots(vfs: &DynVfs, shape: &Shape, groups: &Groups, mut out: VerifyReport) -> Result<Verified> {
     let alarm = |damage: &Damage, at| ((damage.file.clone(), damage.from, damage.what.clone()), at);
     let mut alarms: BTreeSet<_> = out.damage.iter().map(|damage| alarm(damage, None)).collect();
     // Read and report a snapshot only once, even if two pointers refer to it.
@@ -87,9 +102,14 @@ pub(super) fn verify_in(vfs: &DynVfs, shape: &Shape, groups: &Groups) -> Result<
     for (group, digest, _) in owned(groups.iter().map(|(id, g)| (*id, g))) {
         out.snapshots += 1;
         let pointer = groups[&group].snapshot.map(|(position, _)| position);
-        let incarnation = *incarnations.entry(digest).or_insert_with(|| {
-            RawSnapshotReader::open(vfs, &shape.identity, digest).ok().map(|reader| reader.incarnation())
-        });
+        let incarnation = match incarnations.get(&digest) {
+            Some(known) => *known,
+            None => match RawSnapshotReader::open(vfs, &shape.identity, digest) {
+                Ok(reader) => Some(reader.incarnation()),
+                Err(fault) => check_is_damage(&fault).map(|()| None)?,
+            },
+        };
+        incarnations.insert(digest, incarnation);
         if let Some(found) = incarnation.filter(|found| *found != groups[&group].incarnation) {
             let what = format!(
                 "the snapshot of group {group} belongs to incarnation {} of it, which was removed",
@@ -105,7 +125,7 @@ pub(super) fn verify_in(vfs: &DynVfs, shape: &Shape, groups: &Groups) -> Result<
         }
         let mut first = None;
         for fault in seen.verify(vfs, &shape.identity, digest) {
-            recovery::unknown_format(&fault).map_or(Ok(()), Err)?;
+            check_is_damage(&fault)?;
             let damage = whole_file(vfs, fault.file(), fault.to_string());
             alarms.insert(alarm(&damage, pointer));
             first.get_or_insert_with(|| damage.clone());
@@ -116,6 +136,19 @@ pub(super) fn verify_in(vfs: &DynVfs, shape: &Shape, groups: &Groups) -> Result<
         known.insert(digest, first);
     }
     Ok((out, alarms))
+}
+
+/// Whether an error is that of a path with the wrong file type; see [`Unusual`](crate::vfs::Unusual).
+fn is_wrong_type(kind: io::ErrorKind) -> bool {
+    matches!(kind, io::ErrorKind::InvalidData | io::ErrorKind::IsADirectory | io::ErrorKind::NotADirectory)
+}
+
+/// Fails for a fault that says nothing about the file's contents: a failed call, or a newer format.
+fn check_is_damage(fault: &SnapshotFault) -> Result<()> {
+    match fault {
+        SnapshotFault::Unreadable { kind, .. } if !is_wrong_type(*kind) => Err(fault.clone().into()),
+        _ => recovery::unknown_format(fault).map_or(Ok(()), Err),
+    }
 }
 
 /// Reports a whole file as corrupt. The range is empty if the file is missing.

@@ -278,12 +278,13 @@ pub(crate) fn lock(vfs: &DynVfs) -> Result<(DynFile, IdentityFile)> {
 
 /// Reports an unrecognised identity file as corruption if the directory has segments.
 pub(crate) fn beside_segments(vfs: &DynVfs, error: Error) -> Error {
-    let has_segments = || vfs.list("").is_ok_and(|names| names.iter().any(|n| parse_name(n).is_some()));
-    match error {
-        Error::NotAStore { .. } if has_segments() => {
+    let Error::NotAStore { .. } = error else { return error };
+    match vfs.list("") {
+        Ok(names) if names.iter().any(|name| parse_name(name).is_some()) => {
             Error::Damaged { file: NAME.into(), offset: 0, what: "the identity file is not recognisable" }
         }
-        other => other,
+        Ok(_) => error,
+        Err(e) => Error::io("list", ".")(e),
     }
 }
 

@@ -3,17 +3,23 @@
 
 use std::fs::OpenOptions;
 use std::io::{self, BufWriter, Read, Write};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
+use seawall::backup::{Backup, Purpose};
 use seawall::vfs::Vfs;
-use seawall::vfs::mem::{CallKind, MemVfs};
+use seawall::vfs::mem::{CallKind, Fault, MemVfs};
 use seawall::vfs::os::OsVfs;
 use seawall::{
-    CreateOptions, Driver, Engine, Entry, Error, Index, LogId, Options, OverloadReason, SnapshotFault,
+    CreateOptions, Driver, Engine, Entry, Error, Index, LogId, Options, OverloadReason, Salvage,
+    SnapshotFault, Store,
 };
-use seawall_testkit::faults::{EIO, ENOSPC, Inject};
-use seawall_testkit::fixtures::{G, Log, segments_of, staged};
+use seawall_testkit::faults::{EIO, EMFILE, ENOSPC, Inject};
+use seawall_testkit::fixtures::{G, Log, corrupt, locate, names_ending, segments_of, staged};
 
 const LAST: u64 = 60;
+/// Unlike `EIO`, this is never taken for a bad sector.
+const EACCES: Fault = Fault::Errno(13);
 
 fn options(driver: Driver) -> Options {
     Options { driver, zstd_level: None, chunk_bytes: 4096, ..Options::default() }
@@ -193,4 +199,125 @@ impl Vfs for WithoutEntropy {
     fn entropy(&self) -> io::Result<[u8; 16]> {
         Err(io::ErrorKind::Unsupported.into())
     }
+}
+
+/// What a new store holds.
+fn contents(vfs: MemVfs) -> String {
+    let (store, report) = Store::open_read_only_in(vfs).unwrap();
+    let group = store.group(G).unwrap();
+    format!(
+        "{:?} {:?} {:?} {:?}",
+        group.last,
+        group.snapshot.map(|it| it.id),
+        report.lost,
+        store.verify().unwrap().damage
+    )
+}
+
+/// Runs a task once for each of its opens and listings, with that call failing.
+#[test]
+fn a_failed_open_changes_no_verdict() {
+    type Task = fn(&MemVfs) -> seawall::Result<String>;
+    let tasks: [(&str, Task); 8] = [
+        ("verify", |vfs| {
+            let (store, report) = Store::open_read_only_in(vfs.clone())?;
+            Ok(format!("{report:?} {:?}", store.verify()?))
+        }),
+        ("records", |vfs| {
+            let records = Store::open_read_only_in(vfs.clone())?.0.records()?;
+            Ok(format!("{:?}", records.collect::<seawall::Result<Vec<_>>>()?))
+        }),
+        ("memberships", |vfs| Ok(format!("{:?}", Store::memberships_in(vfs)?))),
+        ("open and scrub", |vfs| {
+            let (engine, report) = Engine::open_in(vfs.clone(), options(Driver::Caller))?;
+            Ok(format!("{:?} {:?} {:?}", report.lost, report.repaired, engine.scrub(u64::MAX)?))
+        }),
+        ("salvage", |vfs| {
+            let new = MemVfs::new();
+            let report =
+                Salvage::of_vfs(vfs.clone())?.new_cluster(2).accept_loss().write_in(&new, &|_, _| ())?;
+            Ok(format!("{:?} {}", report.groups, contents(new)))
+        }),
+        ("checkpoint", |vfs| {
+            let new = MemVfs::new();
+            Backup::of_vfs(vfs.clone())?.write_in(&new, Purpose::Checkpoint, &|_, _| ())?;
+            Ok(contents(new))
+        }),
+        ("restore", |vfs| {
+            let new = MemVfs::new();
+            Backup::of_vfs(vfs.clone())?.write_in(&new, Purpose::Replacement, &|_, _| ())?;
+            Ok(contents(new))
+        }),
+        ("online backup", |vfs| {
+            let new = MemVfs::new();
+            let (engine, _) = Engine::open_in(vfs.clone(), options(Driver::Caller))?;
+            engine.backup()?.write_in(&new, Purpose::Checkpoint, &|_, _| ())?;
+            Ok(contents(new))
+        }),
+    ];
+    let healthy = MemVfs::new();
+    reopened(&healthy, Driver::Caller).close().unwrap();
+    let damaged = healthy.copy();
+    Vfs::remove(&damaged, &names_ending(&damaged.image(), ".chunk")[0]).unwrap();
+    let mut wrong = Vec::new();
+    for ((name, task), store) in tasks.into_iter().flat_map(|task| [(task, &healthy), (task, &damaged)]) {
+        let expected = task(&store.copy()).unwrap();
+        // An inspection repeats what it finds, so the failure also has to last.
+        for (fault, is_lasting) in [(EMFILE, false), (EMFILE, true), (EACCES, true)] {
+            // That list is documented to skip what cannot be read.
+            if (name, fault) == ("memberships", EACCES) {
+                continue;
+            }
+            for nth in 0.. {
+                let (vfs, calls) = (store.copy(), Arc::new(AtomicU64::new(0)));
+                let (counted, failing) = (calls.clone(), OnceLock::new());
+                vfs.fail(fault, move |call| {
+                    if !matches!(call.kind, CallKind::Open | CallKind::List) {
+                        return false;
+                    }
+                    let is_nth = counted.fetch_add(1, Ordering::SeqCst) == nth;
+                    let is_first = is_nth && failing.set(call.path.clone()).is_ok();
+                    is_first || (is_lasting && failing.get() == Some(&call.path))
+                });
+                match task(&vfs) {
+                    Ok(found) if found == expected => {}
+                    Err(Error::Io { .. } | Error::OutOfDescriptors { .. } | Error::Poisoned { .. }) => {}
+                    Err(Error::Snapshot { fault: SnapshotFault::Unreadable { .. } }) => {}
+                    other => {
+                        wrong.push(format!("{name}, call {nth}, {fault:?}, lasting {is_lasting}: {other:?}"))
+                    }
+                }
+                if calls.load(Ordering::SeqCst) <= nth {
+                    break;
+                }
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn a_scrub_returns_to_a_snapshot_that_it_could_not_open() {
+    let vfs = MemVfs::new();
+    let engine = reopened(&vfs, Driver::Caller);
+    corrupt(&vfs, &[9; 100]);
+    vfs.fail(EMFILE, |call| call.kind == CallKind::Open && call.path.ends_with(".chunk"));
+    assert!(matches!(engine.scrub(u64::MAX), Err(Error::OutOfDescriptors { .. })));
+    vfs.set_faults(None);
+    assert_eq!(engine.scrub(u64::MAX).unwrap().lost.len(), 1);
+}
+
+#[test]
+fn an_unreadable_predecessor_of_a_lost_snapshot_is_not_deleted() {
+    let vfs = MemVfs::new();
+    let engine = reopened(&vfs, Driver::Caller);
+    let older = names_ending(&vfs.image(), ".manifest").remove(0);
+    let _sender = engine.snapshot_sender(G).unwrap();
+    staged(&engine, G, LogId::new(2, 1), b"", b"the newer state").publish().unwrap();
+    let killed = MemVfs::from_image(vfs.image());
+    Vfs::remove(&killed, &locate(&killed.image(), b"the newer state").0).unwrap();
+    let unreadable = older.clone();
+    killed.fail(EACCES, move |call| call.kind == CallKind::Open && call.path == unreadable);
+    Engine::open_in(killed.clone(), options(Driver::Caller)).map(drop).unwrap_err();
+    assert!(killed.image().files.contains_key(&older));
 }

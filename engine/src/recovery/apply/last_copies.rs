@@ -15,7 +15,7 @@ use crate::recovery::facts::StoreScan;
 use crate::recovery::remnants::remnants;
 use crate::recovery::verdict::Verdict;
 use crate::snapshot::reader::RawSnapshotReader;
-use crate::snapshot::{DIR as SNAPSHOTS, judged};
+use crate::snapshot::{DIR as SNAPSHOTS, SnapshotFault};
 use crate::types::error::{Error, Result};
 use crate::types::report::{Lost, RecoveryReport};
 use crate::vfs::{Access, DynVfs};
@@ -53,9 +53,12 @@ pub(super) fn keep_older_snapshots(
     let mut needed = BTreeSet::new();
     for &name in &present {
         let FileName::Manifest(digest) = name else { continue };
-        let opened =
-            judged(RawSnapshotReader::open(vfs, identity, digest)).map_err(Error::io("read", name.path()))?;
-        let Ok(snapshot) = opened else { continue };
+        let snapshot = match RawSnapshotReader::open(vfs, identity, digest) {
+            // It may be intact, and the open would go on to delete it.
+            Err(fault @ SnapshotFault::Unreadable { .. }) => return Err(fault.into()),
+            Err(_) => continue,
+            Ok(snapshot) => snapshot,
+        };
         let is_successor = |lost: &Lost| matches!(*lost, Lost::SnapshotPointer { group, index } if group == snapshot.group() && snapshot.id().index < index);
         if report.lost.iter().any(is_successor) {
             needed.insert(name);
