@@ -5,7 +5,7 @@
 //! in `policy`, and the calls that background threads make are in `background`. Only this module takes the mutex.
 //!
 //! - One thread writes at a time, but fsyncs may overlap. A batch is durable when the fsync of its frame and those of all
-//!   earlier frames have succeeded.
+//!   earlier frames have succeeded, and the files still have their names (`names`).
 //! - The first failed write or fsync poisons the queue, as does a panic in one of them or under the mutex. Batches that
 //!   were written are then `Unknown`, the others `NotDurable`, and no further batch becomes `Durable`.
 //! - Every callback is called once, in position order, with no lock held.
@@ -26,6 +26,7 @@ use crate::state::submit::{BatchSize, SubmittedGroups};
 use crate::sync::{Condvar, Mutex, MutexGuard, lock};
 use crate::types::error::{Error, Result};
 use crate::types::options::{Driver, Options};
+use crate::vfs::DynFile;
 
 mod background;
 mod callbacks;
@@ -34,6 +35,7 @@ mod flush;
 mod frames;
 mod gate;
 mod leader;
+mod names;
 mod policy;
 mod state;
 mod ticket;
@@ -71,7 +73,9 @@ pub(crate) struct CommitQueue {
     /// Callbacks that never block. They run on the thread that completes their frame.
     inline_callbacks: Mutex<Delivery>,
     /// Keeps an abandoned store locked until the last thread, flush and ticket has dropped the queue.
-    _store_lock: Arc<StoreLock>,
+    store_lock: Arc<StoreLock>,
+    /// The copy of the active segment, if that has lost its name.
+    written_back: Mutex<Option<DynFile>>,
 }
 
 /// The result of a submission that was not refused.
@@ -99,7 +103,8 @@ impl CommitQueue {
             options,
             callbacks: Mutex::new(Delivery::threaded()),
             inline_callbacks: Mutex::new(Delivery::inline()),
-            _store_lock: held,
+            store_lock: held,
+            written_back: Mutex::default(),
         }
     }
 
@@ -146,6 +151,11 @@ impl CommitQueue {
     ) -> T {
         let state = &mut *self.lock();
         update(&mut state.losses, &state.groups, state.frames.durable)
+    }
+
+    /// Whether the queue is healthy, and has made more durable than the high-water file shows.
+    pub(crate) fn needs_watermark(&self) -> bool {
+        self.read(|state| state.poison.is_none() && state.has_stale_watermark())
     }
 
     /// Fails if the queue is poisoned or closed.

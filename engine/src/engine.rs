@@ -4,6 +4,7 @@
 //! write passes through `admission` (limits), `submit` (validation), `commit` (group commit) and `log` (files).
 
 use std::any::Any;
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize};
 
@@ -103,8 +104,15 @@ impl RawEngine {
     pub(crate) fn open_plain(vfs: DynVfs, conditions: Conditions<'_>) -> Result<(Self, RecoveryReport)> {
         conditions.options.check()?;
         let _span = tracing::info_span!("open").entered();
+        let directory = match vfs.lock_root() {
+            Err(e) if e.kind() == ErrorKind::WouldBlock => return Err(Error::Locked),
+            directory => directory,
+        };
+        // This has the better error for a directory that is missing or cannot be read.
         let (lock, found) = identity::lock(&vfs)?;
+        let directory = directory.map_err(Error::io("lock", "."))?;
         let (engine, report) = Self::open_locked(vfs, lock, &found, conditions)?;
+        engine.shared.store_lock.keep_directory(directory);
         engine.restore_records_feature()?;
         Ok((engine, report))
     }
@@ -179,7 +187,6 @@ impl RawEngine {
         drained?;
         background.remove_retired_snapshots()?;
         queue.seal_closed()?;
-        background.restore_at_shutdown()?;
         queue.trim_segments()?;
         self.update_guard();
         self.mirror.as_deref().inspect(|mirror| mirror.closed());

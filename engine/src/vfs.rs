@@ -15,6 +15,7 @@ use std::ops::Range;
 pub(crate) mod bad_sectors;
 #[cfg(test)]
 pub(crate) mod code;
+pub(crate) mod descriptors;
 mod erased;
 mod forward;
 #[cfg(feature = "mem")]
@@ -145,7 +146,8 @@ pub trait Vfs: Clone + Send + Sync + 'static {
     /// next.
     const PIECE: usize;
 
-    /// The maximum number of sealed segments that are kept open for reading. Zero counts as one.
+    /// The maximum number of sealed segments that are kept open for reading. Zero counts as one. On Linux, it is
+    /// capped at a quarter of the descriptor limit.
     const OPEN_FILES: usize;
 
     /// Creates the store's directory if it is missing, and makes its directory entry durable.
@@ -186,6 +188,12 @@ pub trait Vfs: Clone + Send + Sync + 'static {
     /// never share blocks or always copy on write.
     fn unshare_blocks(&self, _path: &str) -> io::Result<()> {
         Ok(())
+    }
+
+    /// Takes an exclusive lock on the store's directory, which lasts until the returned handle is closed. Fails with
+    /// `WouldBlock` if the lock is taken. Returns `None` if directories cannot be locked here.
+    fn lock_root(&self) -> io::Result<Option<Self::File>> {
+        Ok(None)
     }
 
     /// A warning for the operator, if this file system cannot give the guarantees that the engine relies on.
@@ -296,8 +304,13 @@ pub trait File: Send + Sync + 'static {
         Ok(false)
     }
 
-    /// Whether `path` still refers to this file's inode.
+    /// Whether `path` still refers to this file's inode. The engine calls this after each fsync of the log.
     fn is_named(&self, path: &str) -> io::Result<bool>;
+
+    /// Like [`File::is_named`], for a file that had this name. To be cheaper, it may overlook that the file has been renamed.
+    fn may_be_named(&self, path: &str) -> io::Result<bool> {
+        self.is_named(path)
+    }
 }
 
 /// A read-only memory mapping of a file. It shows later writes to the file, so its bytes can only be copied.

@@ -1,15 +1,17 @@
-//! A store needs few file descriptors, regardless of its size.
+//! A store needs few file descriptors, regardless of its size, and never takes that of a standard stream.
 #![cfg(target_os = "linux")]
 
 use std::ops::ControlFlow;
+use std::os::fd::{FromRawFd, OwnedFd};
 use std::path::Path;
 use std::process::Command;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use seawall::backup::{Backup, Purpose};
 use seawall::vfs::os::OsVfs;
-use seawall::{CreateOptions, Engine, Index, LogId, Options};
+use seawall::{CreateOptions, Engine, Error, Index, LogId, Options, Salvage, Store};
 use seawall_testkit::fixtures::{
-    G, Log, compact_to, dir_with_group, durably, open_intact_dir, verified, without_threads,
+    G, Log, compact_to, dir_with_group, durably, open_intact_dir, staged, verified, without_threads,
 };
 
 /// The environment variable that gives a child process its task and directory.
@@ -91,6 +93,63 @@ fn live(home: &Path) {
     engine.close().unwrap();
 }
 
+/// Whatever works under one descriptor limit works under each higher one, and nothing is called damage.
+fn try_limits(home: &Path, most: u64) {
+    let dir = home.join("store");
+    let engine = dir_with_group(&dir, &small(), without_threads());
+    for index in 1..=30 {
+        engine.append(G, &[Log::text(100).entry(index)]).and_then(|()| engine.seal_now()).unwrap();
+    }
+    staged(&engine, G, LogId::new(1, 1), b"", b"state").publish().unwrap();
+    engine.close().unwrap();
+    let new = home.join("new");
+    let tasks: [(&str, &dyn Fn() -> seawall::Result<()>); 4] = [
+        ("verify", &|| Store::open_read_only(&dir)?.0.verify().map(|found| assert_eq!(found.damage, []))),
+        ("salvage", &|| Salvage::of(&dir)?.new_cluster(2).write_to(&new, &|_, _| ()).map(drop)),
+        ("checkpoint", &|| Backup::of(&dir)?.write_to(&new, Purpose::Checkpoint, &|_, _| ()).map(drop)),
+        ("scrub", &|| {
+            Engine::open(&dir, without_threads())?.0.scrub(u64::MAX).map(|it| assert_eq!(it.lost, []))
+        }),
+    ];
+    let limits = getrlimit(Resource::Nofile);
+    for (name, task) in tasks {
+        let mut has_worked = false;
+        for limit in 3..most {
+            setrlimit(Resource::Nofile, Rlimit { current: Some(limit), ..limits }).unwrap();
+            let result = task();
+            setrlimit(Resource::Nofile, limits).unwrap();
+            match result {
+                Ok(()) => has_worked = true,
+                Err(e @ (Error::OutOfDescriptors { .. } | Error::Io { .. })) => {
+                    assert!(!has_worked, "{name} fails under a limit of {limit}: {e}");
+                }
+                Err(e) => panic!("{name} under a limit of {limit}: {e}"),
+            }
+            if new.exists() {
+                std::fs::remove_dir_all(&new).unwrap();
+            }
+        }
+        assert!(has_worked, "{name}");
+    }
+}
+
+/// Closes the standard streams before a store is created, and again while it is open.
+fn without_standard_streams(home: &Path) {
+    // SAFETY: nothing in this process owns these descriptors, and it exits without using them.
+    #[expect(unsafe_code, reason = "there is no safe way to close a standard stream")]
+    let close_streams = || (0..3).for_each(|fd| drop(unsafe { OwnedFd::from_raw_fd(fd) }));
+    let is_of_store =
+        |fd| std::fs::read_link(format!("/proc/self/fd/{fd}")).is_ok_and(|it| it.starts_with(home));
+    close_streams();
+    let engine = dir_with_group(home, &small(), without_threads());
+    if (0..3).any(is_of_store) {
+        std::process::exit(1);
+    }
+    close_streams();
+    append(&engine, || segments(home) < 5);
+    std::process::exit((0..3).any(is_of_store).into());
+}
+
 /// The child process: runs the parent's task under the given descriptor limit.
 #[test]
 fn child() {
@@ -103,8 +162,15 @@ fn child() {
     match task {
         "build" => build(home.as_ref()),
         "live" => live(home.as_ref()),
+        "limits" => try_limits(home.as_ref(), most),
+        "streams" => without_standard_streams(home.as_ref()),
         other => panic!("{other}"),
     }
+}
+
+/// Uses an in-memory file system if there is one: the thousands of fsyncs are not under test.
+fn fast_directory() -> tempfile::TempDir {
+    tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap()
 }
 
 fn run(task: &str, home: &Path) {
@@ -120,13 +186,20 @@ fn run(task: &str, home: &Path) {
 
 #[test]
 fn a_store_of_many_segments_needs_few_descriptors() {
-    // Use an in-memory file system if there is one: the thousands of fsyncs are not under test.
-    let shm = Path::new("/dev/shm");
     for most in [1024, 256] {
-        let home = if shm.is_dir() { tempfile::tempdir_in(shm) } else { tempfile::tempdir() };
-        let home = home.unwrap();
+        let home = fast_directory();
         run(&format!("build {most}"), home.path());
         assert!(segments(home.path()) >= SEGMENTS);
         run(&format!("live {most}"), home.path());
     }
+}
+
+#[test]
+fn a_higher_descriptor_limit_never_makes_a_task_fail() {
+    run("limits 48", fast_directory().path());
+}
+
+#[test]
+fn no_file_gets_the_descriptor_of_a_closed_standard_stream() {
+    run("streams 1024", tempfile::tempdir().unwrap().path());
 }

@@ -88,6 +88,7 @@ fn golden_store() -> MemVfs {
     staged(&engine, a, LogId::new(1, 2), b"members: 4", &[7; 600]).publish().unwrap();
     engine.compact_prefix(a, Index(1)).unwrap();
     engine.record_external_snapshot(b, LogId::new(2, 1), Digest([9; 32])).unwrap();
+    engine.abandon();
     drop(engine);
     let (engine, _) = Engine::open_in(vfs.clone(), options()).unwrap();
     engine.append(a, &[Entry::command(3, 3, *b"after a crash")]).unwrap();

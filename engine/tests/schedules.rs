@@ -362,7 +362,6 @@ fn an_early_acknowledgement_is_found() {
 
 /// Wake-ups that only start or shorten a timed wait. Shuttle has no timeouts, so it cannot detect their loss.
 const OF_TIMERS: &[(&str, &str)] = &[
-    ("commit/flush.rs complete", "an idle store is marked"),
     ("commit/leader.rs defer", "a deferred batch is synced"),
     ("commit/background.rs note_quarter", "a merge begins within a second"),
 ];

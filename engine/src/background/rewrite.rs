@@ -123,8 +123,8 @@ impl Background {
                 if has_dead {
                     self.queue.request_maintenance();
                 }
-                if let Err(e) = self.restore_active() {
-                    tracing::error!(%e, "a deleted or replaced segment is not written back yet");
+                if self.queue.check_writable().and_then(|()| self.queue.check_names()).is_err() {
+                    return;
                 }
                 // A busy store does not need this, because it soon overwrites its reserve.
                 let is_unshared = self.segments.unshare();

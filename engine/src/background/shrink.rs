@@ -73,7 +73,7 @@ impl Background {
     }
 
     /// Returns the last sealed position, or `None` if batches are waiting for the segment that the rotation would take.
-    pub(super) fn rotate(&self, when: Rotation) -> Result<Option<Position>> {
+    fn rotate(&self, when: Rotation) -> Result<Option<Position>> {
         let (durable, mut needed) =
             (self.queue.read(|state| state.frames.durable), (RESERVED_SEGMENTS + 1, 1));
         loop {

@@ -87,7 +87,7 @@ impl RawEngine {
         let (shared, segments) = (&self.shared, &self.shared.segments);
         let submitted = shared.queue.read(|state| state.frames.submitted);
         self.await_position(submitted)?;
-        shared.background.restore_active()?;
+        shared.queue.check_names()?;
         // A lost snapshot file may have been put back.
         shared.try_recheck_snapshots();
         let everything = segments.without_recycling(|| segments.catalog().pins.hold(SegmentId(u64::MAX)))?;

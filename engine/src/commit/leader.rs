@@ -153,7 +153,7 @@ impl CommitQueue {
             } else if is_healthy && state.has_deferred {
                 self.wait_for_deferred(state)
             } else {
-                self.idle(state)
+                self.recover(self.driver.wait(state))
             };
         }
     }
@@ -168,25 +168,6 @@ impl CommitQueue {
         state.needs_driver |= state.frames.written < seen;
         state.has_deferred = state.frames.submitted > seen;
         state
-    }
-
-    /// Sleeps until there is work. After `mark_when_idle` without any, requests that the durable watermark be saved to disk.
-    fn idle<'a>(&'a self, state: Guard<'a>) -> Guard<'a> {
-        let is_stale = state.poison.is_none() && state.has_stale_watermark();
-        let Some(timeout) = self.options.mark_when_idle.filter(|_| is_stale) else {
-            return self.recover(self.driver.wait(state));
-        };
-        let seen = (state.frames.submitted, state.frames.durable);
-        // A zero timeout would make this thread spin.
-        let timeout = timeout.max(Duration::from_millis(1));
-        let Ok((state, waited)) = self.driver.wait_timeout(state, timeout) else { return self.lock() };
-        if !waited.timed_out() || seen != (state.frames.submitted, state.frames.durable) {
-            return state;
-        }
-        drop(state);
-        // Leave the write to the maintenance thread: its fsync may hang, and the driver must stay free for callbacks.
-        self.request_maintenance();
-        self.lock()
     }
 }
 

@@ -24,7 +24,9 @@ impl RawEngine {
         // Rewrite first, because that frees space on a full disk.
         let policy = self.shared.options.merge.filter(|_| self.shared.options.driver == Driver::Caller);
         let merged = policy.map_or(Ok(false), |policy| self.shared.background.rewrite(&policy));
-        self.shared.background.maintain(RESERVED_SEGMENTS, Urgency::AtOnce).and(merged.map(drop))
+        let maintained = self.shared.background.maintain(RESERVED_SEGMENTS, Urgency::AtOnce);
+        let saved = self.shared.background.save_watermark();
+        maintained.and(saved).and(merged).map(drop)
     }
 
     pub(crate) fn shrink(&self) -> Result<()> {

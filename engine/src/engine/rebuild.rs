@@ -55,7 +55,7 @@ impl Shared {
     /// Rebuilds a sealed segment if that repairs an entry, or leaves no damage. Reads the whole segment.
     pub(crate) fn rebuild(&self, id: SegmentId, offers: &Offers<'_>, proof: Proof) -> Result<Rebuilt> {
         // A rebuild drops stale frames, which may be the only copies of those entries that a crash would leave.
-        self.background.keep_newest_entries()?;
+        self.queue.check_names()?;
         self.segments.restore_name(id, &self.audit_log).inspect_err(|e| self.poison_on(e))?;
         let (mut rebuilt, mut has_written) = (Rebuilt::default(), false);
         let mut plan = |reader: &SegmentReader, trailer: &Trailer, runs: &[Run]| {

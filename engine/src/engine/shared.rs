@@ -61,9 +61,8 @@ impl Shared {
         let snapshots = Arc::new(Mutex::new(snapshots));
         let store_lock = Arc::new(StoreLock::new(locked));
         let queue = Arc::new(CommitQueue::new(log, space, losses, options.clone(), store_lock.clone()));
-        let background = queue.read_log(|log| {
-            Background::new(queue.clone(), log, snapshots.clone(), store_lock.clone(), &options)
-        })?;
+        let background =
+            queue.read_log(|log| Background::new(queue.clone(), log, snapshots.clone(), &options))?;
         let shared = Self {
             queue,
             background: Arc::new(background),
@@ -84,11 +83,15 @@ impl Shared {
         shared.background.on_corruption(shared.corruption_observer());
         shared.background.note_snapshot_sizes();
         let started = shared.background.start().map_err(Error::io("start", "the background threads"));
+        let period = shared.options.mark_when_idle;
+        let started =
+            started.and_then(|()| period.map_or(Ok(()), |period| shared.background.start_timer(period)));
         started.inspect_err(|_| shared.shut_down())?;
         Ok(shared)
     }
 
-    /// Completes all outstanding batches, joins the threads and unlocks the store. A forked child has none of these.
+    /// Completes all outstanding batches, joins the threads, saves the watermark and unlocks the store. A forked child
+    /// does none of this.
     pub(super) fn shut_down(&self) {
         if !self.process.is_this() {
             return;
@@ -98,8 +101,11 @@ impl Shared {
             return;
         }
         self.background.join();
-        if let Ok(Err(e)) = unwound(|| self.background.restore_at_shutdown()) {
-            tracing::error!(%e, "a deleted or replaced segment was not written back");
+        // Even a poisoned handle checks, because it may have the last copy of the active segment.
+        if self.queue.check_names().is_ok()
+            && let Ok(Err(e)) = unwound(|| self.background.save_watermark())
+        {
+            tracing::error!(%e, "the durable watermark was not saved");
         }
         self.queue.end_delivery();
         drop(self.store_lock.guard_metadata());

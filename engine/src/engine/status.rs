@@ -69,7 +69,7 @@ impl RawEngine {
             }
         });
         // The system call and the sorting happen without the queue's lock.
-        status.removed = !store_lock.is_in_place();
+        status.removed = store_lock.is_removed();
         status.mirror = self.mirror.as_deref().map(MirrorControl::status);
         status.groups = groups.into_iter().collect();
         status

@@ -260,7 +260,7 @@ impl RawEngine {
     }
 
     pub(crate) fn is_deleted(&self) -> bool {
-        !self.shared.store_lock.is_in_place()
+        self.shared.store_lock.is_removed()
     }
 
     /// The bytes of all entries that are not compacted.

@@ -34,12 +34,9 @@ pub fn run_maintenance<V: Vfs>(engine: &Engine<V>) -> Result<()> {
     engine.raw.shared.background.maintain(RESERVED_SEGMENTS + usize::from(needs_successor), Urgency::AtOnce)
 }
 
-/// Does what the driver thread does when `mark_when_idle` has passed, and then runs the maintenance thread.
+/// Does what the timer thread does when `mark_when_idle` has passed, and then runs the maintenance thread.
 pub fn run_timer<V: Vfs>(engine: &Engine<V>) -> Result<()> {
-    let queue = &engine.raw.shared.queue;
-    if queue.read(|state| state.frames.is_idle()) {
-        queue.request_maintenance();
-    }
+    engine.raw.shared.background.on_timer()?;
     run_maintenance(engine)
 }
 

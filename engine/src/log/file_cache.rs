@@ -17,6 +17,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use seawall_format::legacy::Checksums;
 
 use crate::sync::{Mutex, lock};
+use crate::vfs::descriptors::{self, HandleCache};
 use crate::vfs::{Access, DynFile, DynVfs, File, Mapping, OutOfDescriptors};
 
 /// The open handles of a store's segments.
@@ -48,7 +49,14 @@ impl FileCache {
 
     /// Like [`FileCache::new`], for a store that may contain these payload checksums.
     pub(crate) fn accepting(vfs: &DynVfs, checksums: Checksums) -> Arc<Self> {
-        Arc::new(Self { vfs: vfs.clone(), checksums, open: Mutex::default(), allows_mapping: false.into() })
+        let cache = Arc::new(Self {
+            vfs: vfs.clone(),
+            checksums,
+            open: Mutex::default(),
+            allows_mapping: false.into(),
+        });
+        descriptors::register(&cache);
+        cache
     }
 
     pub(crate) fn allow_mapping(&self) {
@@ -125,6 +133,12 @@ impl FileCache {
         }
         drop(open);
         closed.len()
+    }
+}
+
+impl HandleCache for FileCache {
+    fn close_all(&self) -> usize {
+        self.close_down_to(0)
     }
 }
 

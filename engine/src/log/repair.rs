@@ -248,11 +248,19 @@ impl Segments {
         if reader.file().is_err() {
             return self.vfs.create(path).map(drop).map_err(Error::space(DOING, path));
         }
-        self.write_back(&reader, audit_log)
+        self.write_back(&reader, NEW_NAME, audit_log)?;
+        reader.cached.close();
+        Ok(())
     }
 
-    /// Copies a segment from its open handle to its name. Another file there is quarantined if it fits. Durable on return.
-    pub(crate) fn write_back(&self, segment: &SegmentReader, audit_log: &AuditLog) -> Result<()> {
+    /// Copies a segment from its open handle to its name, through a `temporary` file. Another file there is quarantined if
+    /// it fits. Durable on return.
+    pub(crate) fn write_back(
+        &self,
+        segment: &SegmentReader,
+        temporary: &str,
+        audit_log: &AuditLog,
+    ) -> Result<()> {
         let vfs = &self.vfs;
         let path = &segment.path;
         let file = segment.file()?;
@@ -274,9 +282,7 @@ impl Segments {
         tracing::warn!(path, "another program deleted or replaced an open segment, so it is written back");
         // The event also makes the next open repeat the rename, in case its sync fails.
         audit_log.note(Event::new(Act::Mended, format!("{path}: from the open file"), 0..len))?;
-        replace_with_copy_of(vfs, path, &file)?;
-        segment.cached.close();
-        Ok(())
+        replace_with_copy_of(vfs, path, temporary, &file)
     }
 }
 
@@ -291,20 +297,25 @@ pub(crate) fn remove_leftover(vfs: &DynVfs, name: &str) -> Result<()> {
 /// Replaces a file that no writer has open with a copy of itself. The copy has a durable name, and no other hard link.
 /// After `NoSpace` the file is unchanged.
 pub(crate) fn replace_with_copy(vfs: &DynVfs, path: &str) -> Result<()> {
-    replace_with_copy_of(vfs, path, &vfs.open(path, Access::Again).map_err(Error::io("open", path))?)
+    let new_name = if path.contains('/') { format!("{path}.part") } else { NEW_NAME.to_owned() };
+    replace_with_copy_of(
+        vfs,
+        path,
+        &new_name,
+        &vfs.open(path, Access::Again).map_err(Error::io("open", path))?,
+    )
 }
 
 /// Like [`replace_with_copy`], from an open file that need not have that name.
-fn replace_with_copy_of(vfs: &DynVfs, path: &str, old: &DynFile) -> Result<()> {
+fn replace_with_copy_of(vfs: &DynVfs, path: &str, new_name: &str, old: &DynFile) -> Result<()> {
     let dir = path.rsplit_once('/').map_or("", |(dir, _)| dir);
-    let new_name = if dir.is_empty() { NEW_NAME.to_owned() } else { format!("{path}.part") };
-    remove_leftover(vfs, &new_name)?;
-    let new = vfs.create(&new_name).map_err(Error::space(DOING, &new_name))?;
+    remove_leftover(vfs, new_name)?;
+    let new = vfs.create(new_name).map_err(Error::space(DOING, new_name))?;
     if let Err(e) = copy(path, old, &new).and_then(|()| new.sync_all()) {
-        drop(remove_leftover(vfs, &new_name));
+        drop(remove_leftover(vfs, new_name));
         return Err(Error::space(DOING, path)(e));
     }
-    vfs.rename(&new_name, path).map_err(Error::io("rename to", path))?;
+    vfs.rename(new_name, path).map_err(Error::io("rename to", path))?;
     vfs.sync_dir(dir).map_err(Error::io("sync the directory for", path))
 }
 

@@ -75,8 +75,6 @@ pub(crate) struct Catalog {
     pub dropped: Position,
     /// Snapshots whose files await deletion, each with the position of the record that replaced or removed it.
     pub retired: Vec<(Position, Digest)>,
-    /// Sealed segments that only their open handle reaches, because another program deleted or replaced the file.
-    pub displaced: Vec<SegmentId>,
     pub pins: Pins,
     pub retained: Retained,
     /// The sealed segments that have not been recycled, and their timelines.
@@ -266,7 +264,7 @@ pub(crate) struct Segments {
     pub headroom: Headroom,
     /// Set once the compression dictionary is known to be durable.
     dictionary_tag: OnceLock<DictionaryTag>,
-    high_water: Arc<HighWaterFile>,
+    pub high_water: Arc<HighWaterFile>,
     epoch: Epoch,
     /// How many file handles to open for each segment, so that concurrent fsyncs each have their own.
     sync_handles: u32,
@@ -307,7 +305,6 @@ impl Segments {
             dead: BTreeMap::new(),
             dropped: Position(0),
             retired: Vec::new(),
-            displaced: Vec::new(),
             pins: Pins::default(),
             retained: Retained::default(),
             lineage,

@@ -121,6 +121,11 @@ impl HighWaterFile {
         lock(&self.reached).contains(&HighWater::default())
     }
 
+    /// `None` if there was no space to create it.
+    pub(crate) fn file(&self) -> Option<&DynFile> {
+        self.file.as_ref()
+    }
+
     /// The highest position that this handle has made durable.
     pub(crate) fn position(&self) -> Position {
         let reached = lock(&self.reached);

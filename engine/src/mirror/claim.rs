@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
+use std::sync::Arc;
 
 use seawall_format::mirror::{Badge, Journal, NAME};
 use seawall_format::segment::{is_spare, parse_name};
@@ -36,8 +37,17 @@ fn lock(file: &DynFile) -> Result<(), SideFault> {
     if is_ours { Ok(()) } else { Err(SideFault::Locked) }
 }
 
+/// Keeps out a second writer even if the `MIRROR` file is replaced.
+fn lock_directory(vfs: &DynVfs) -> Result<Option<Arc<DynFile>>, SideFault> {
+    match vfs.lock_root() {
+        Err(e) if e.kind() == ErrorKind::WouldBlock => Err(SideFault::Locked),
+        locked => Ok(locked.map_err(fault)?.map(Arc::new)),
+    }
+}
+
 /// Locks a member and reads its badge.
 pub(super) fn claim(vfs: &DynVfs) -> Claimed {
+    let directory = lock_directory(vfs)?;
     let names = vfs.list("").map_err(fault)?;
     if names.iter().any(|name| name == NAME) {
         let file = vfs.open(NAME, Access::ReadWrite).map_err(fault)?;
@@ -47,7 +57,7 @@ pub(super) fn claim(vfs: &DynVfs) -> Claimed {
         // A failed sync can leave a badge in the page cache that the disk does not have.
         file.forget(0, file.len().map_err(fault)?.next_multiple_of(PAGE));
         if let Some(badge) = role_file::read(&file).map_err(fault)? {
-            return Ok((badge, file));
+            return Ok((badge, file.holding(directory)));
         }
     }
     let is_empty = names.iter().all(|name| [NAME, LOST_AND_FOUND, MONITOR_SOCKET].contains(&name.as_str()));
@@ -63,6 +73,7 @@ pub(super) fn has_store_files(vfs: &DynVfs) -> Result<bool, SideFault> {
 
 /// Writes the first badge into an existing directory. Durable on return.
 pub(super) fn bind(vfs: &DynVfs, badge: Badge) -> Claimed {
+    let directory = lock_directory(vfs)?;
     let file = match vfs.create(NAME) {
         Err(e) if e.kind() == ErrorKind::AlreadyExists => vfs.open(NAME, Access::ReadWrite),
         made => made,
@@ -72,7 +83,7 @@ pub(super) fn bind(vfs: &DynVfs, badge: Badge) -> Claimed {
     // Sync the names first, including the directory's own: a valid badge implies that they are durable.
     let named = vfs.create_root().and_then(|()| vfs.sync_dir(""));
     named.and_then(|()| role_file::write(&file, &badge)).map_err(fault)?;
-    Ok((badge, file))
+    Ok((badge, file.holding(directory)))
 }
 
 /// A member's store files, without its badge.

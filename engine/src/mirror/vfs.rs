@@ -220,6 +220,11 @@ impl FileSystem for MirrorVfs {
         self.look("", |dir| dir.vfs.entropy())
     }
 
+    /// On each member's own thread, which saves the hand-off of a read.
+    fn syncs_check_names(&self) -> bool {
+        true
+    }
+
     fn copies(&self, path: &str) -> Vec<DynVfs> {
         self.stream.suspect(path);
         // The only intact copy may still be queued.
@@ -246,12 +251,12 @@ impl MirrorFile {
     fn change(
         &self,
         kind: Kind,
-        run: impl Fn(&DynFile) -> io::Result<()> + Send + Sync + 'static,
+        run: impl Fn(&Dir, &DynFile) -> io::Result<()> + Send + Sync + 'static,
     ) -> io::Result<()> {
         assert_eq!(self.handle.access, Access::ReadWrite, "a read-only handle must not write");
         let handle = self.handle.clone();
         self.vfs.stream.call(kind, move |dir| match handle.open_on(dir) {
-            Some(file) => run(&file),
+            Some(file) => run(dir, &file),
             // The file had been removed before this member rejoined.
             None => Ok(()),
         })
@@ -259,7 +264,11 @@ impl MirrorFile {
 
     fn sync(&self, all: bool) -> io::Result<()> {
         let kind = Kind::Sync { handle: Arc::as_ptr(&self.handle).addr(), all };
-        self.change(kind, move |file| if all { file.sync_all() } else { file.sync_data() })
+        let handle = self.handle.clone();
+        self.change(kind, move |dir, file| {
+            if all { file.sync_all() } else { file.sync_data() }?;
+            dir.check_name(&handle, file)
+        })
     }
 }
 
@@ -336,12 +345,12 @@ impl File for MirrorFile {
         let len = slices.iter().map(|slice| slice.len()).sum();
         let mut bytes = Vec::with_capacity(len);
         slices.iter().for_each(|slice| bytes.extend_from_slice(slice));
-        self.change(Kind::Write(len as u64), move |file| write_all_at(file, &bytes, offset))?;
+        self.change(Kind::Write(len as u64), move |_, file| write_all_at(file, &bytes, offset))?;
         Ok(len)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.change(Kind::Write(0), move |file| file.set_len(len))
+        self.change(Kind::Write(0), move |_, file| file.set_len(len))
     }
 
     fn sync_data(&self) -> io::Result<()> {
@@ -383,6 +392,18 @@ impl File for MirrorFile {
         let named = move |dir: &Dir| {
             handle.on(dir)?.is_named(&name)?.then_some(true).ok_or(ErrorKind::NotFound.into())
         };
-        self.vfs.look(path, named).or_else(|e| unless(ErrorKind::NotFound, Err(e)).map(|()| false))
+        let ask = || {
+            self.vfs
+                .look(path, named.clone())
+                .or_else(|e| unless(ErrorKind::NotFound, Err(e)).map(|()| false))
+        };
+        match ask() {
+            // The engine would stop, although a lagging member, which was not asked, may have the file.
+            Ok(false) if self.handle.access == Access::ReadWrite => {
+                self.vfs.stream.await_lagging();
+                ask()
+            }
+            answer => answer,
+        }
     }
 }

@@ -206,9 +206,10 @@ pub struct Options {
     pub max_in_flight_entries: u64,
     /// The maximum number of concurrent fsyncs of the log. The default is 2.
     pub max_syncs_in_flight: u32,
-    /// Persists the durable watermark after an idle time of one to two such periods, so that a later crash leaves no entries in
-    /// [`maybe_acked`](crate::RecoveryReport::maybe_acked). This costs two small writes and fsyncs, which do not block
-    /// appends. The default is 500 ms. It needs [`Driver::Threads`]; otherwise call `maintain`.
+    /// The period at which the durable watermark is saved in the high-water file if it has advanced, whether the store is
+    /// idle or busy. Damage to the end of the log can pass for a torn write only in what was acknowledged since. A save costs
+    /// two small writes and fsyncs, which do not block appends. The default is 500 ms. It needs [`Driver::Threads`];
+    /// otherwise call `maintain` as often. Dropping the engine saves the watermark in any case.
     pub mark_when_idle: Option<Duration>,
     /// How many of the newest sealed segments stay pinned, even across restarts, until they are
     /// [archived](crate::Engine::archived). The default is 0, for a store without an archive. Older segments, and all of

@@ -90,7 +90,8 @@ pub struct Status {
     /// The duration of the longest current wait for the disk: a write or fsync of a frame by the engine itself, or a batch
     /// that waits for preallocation.
     pub stalled: Option<Duration>,
-    /// The store's files or directory were deleted while it was open. All data is lost when this handle is dropped.
+    /// The store's identity file or directory was deleted or replaced while it was open. The handle acknowledges nothing
+    /// more, and what only its open files hold is lost when it is dropped.
     pub removed: bool,
     /// The error that poisoned the handle.
     pub poison: Option<String>,

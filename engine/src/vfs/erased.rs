@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::os::OsVfs;
-use super::{Access, File, Mapping, Vfs, forward};
+use super::{Access, File, Mapping, Vfs, descriptors, forward};
 
 /// [`Vfs`] in a form that can be a trait object. The methods have the same contracts.
 pub(crate) trait FileSystem: Any + Send + Sync {
@@ -44,6 +44,15 @@ pub(crate) trait FileSystem: Any + Send + Sync {
     fn copies(&self, _path: &str) -> Vec<DynVfs> {
         Vec::new()
     }
+
+    fn lock_root(&self) -> io::Result<Option<DynFile>> {
+        Ok(None)
+    }
+
+    /// Whether the sync of a segment itself fails with `NotFound` if the file has lost its name.
+    fn syncs_check_names(&self) -> bool {
+        false
+    }
 }
 
 /// Implements [`FileSystem`] for a [`Vfs`].
@@ -56,7 +65,7 @@ impl<V: Vfs> FileSystem for Adapter<V> {
     }
 
     fn max_open_files(&self) -> usize {
-        V::OPEN_FILES.max(1)
+        V::OPEN_FILES.min(descriptors::share_of_cache()).max(1)
     }
 
     fn create(&self, path: &str) -> io::Result<DynFile> {
@@ -69,6 +78,14 @@ impl<V: Vfs> FileSystem for Adapter<V> {
 
     fn copies(&self, path: &str) -> Vec<DynVfs> {
         self.0.copies(path).into_iter().map(DynVfs::new).collect()
+    }
+
+    fn lock_root(&self) -> io::Result<Option<DynFile>> {
+        Ok(self.0.lock_root()?.map(DynFile::new))
+    }
+
+    fn syncs_check_names(&self) -> bool {
+        false
     }
 
     forward!(Vfs);
@@ -115,6 +132,18 @@ impl DynFile {
     pub(crate) fn new(file: impl File) -> Self {
         Self(Box::new(file))
     }
+
+    /// Keeps another handle, and so its lock, for as long as this one.
+    pub(crate) fn holding(self, other: Option<Arc<Self>>) -> Self {
+        Self::new(Holding(self, other))
+    }
+}
+
+struct Holding(DynFile, #[expect(dead_code, reason = "it is only dropped")] Option<Arc<DynFile>>);
+
+#[deny(clippy::missing_trait_methods)]
+impl File for Holding {
+    forward!(File);
 }
 
 #[deny(clippy::missing_trait_methods)]

@@ -40,6 +40,7 @@ macro_rules! forward {
             is_shared() -> io::Result<bool>;
             has_hole() -> io::Result<bool>;
             is_named(path: &str) -> io::Result<bool>;
+            may_be_named(path: &str) -> io::Result<bool>;
         }
     };
     ($($name:ident($($argument:ident: $type:ty),*) $(-> $result:ty)?;)*) => {$(

@@ -8,7 +8,7 @@ use std::fs::DirBuilder;
 use std::io;
 use std::path::Path;
 
-use super::{Access, Unusual};
+use super::{Access, File, Unusual, descriptors};
 
 mod kind;
 #[cfg(all(target_os = "linux", not(seawall_portable)))]
@@ -55,6 +55,62 @@ pub(crate) fn check_links(name: &str, access: Access, is_marked: impl FnOnce() -
     }
 }
 
+/// Locks an open directory. Some network file systems cannot, and there the lock on the identity file has to do.
+fn lock_directory<F: File>(directory: F) -> io::Result<Option<F>> {
+    match directory.try_lock() {
+        Ok(true) => Ok(Some(directory)),
+        Ok(false) => Err(io::ErrorKind::WouldBlock.into()),
+        Err(_) => Ok(None),
+    }
+}
+
+/// Makes a call that opens a file or directory. Every such call of both backends goes through here.
+fn opening<T>(open: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    occupy_standard_streams()?;
+    descriptors::with_room(open)
+}
+
+/// Opens `/dev/null` in place of each standard stream that is closed, as SQLite does. Otherwise the next file would get its
+/// descriptor, and a line that the application logs would overwrite the start of a segment. Moving the file to a higher
+/// descriptor afterwards would race with such a write.
+#[cfg(unix)]
+fn occupy_standard_streams() -> io::Result<()> {
+    use std::os::fd::{AsFd, AsRawFd};
+
+    let (input, output, error) = (io::stdin(), io::stdout(), io::stderr());
+    for stream in [input.as_fd(), output.as_fd(), error.as_fd()] {
+        if is_closed(stream) {
+            let null = std::fs::File::open("/dev/null").map_err(|e| {
+                io::Error::other(format!(
+                    "a standard stream is closed, and /dev/null cannot take its place: {e}"
+                ))
+            })?;
+            // Another thread may have been faster.
+            if null.as_raw_fd() <= error.as_raw_fd() {
+                std::mem::forget(null);
+            }
+        }
+    }
+    Ok(())
+}
+
+#[cfg(target_os = "linux")]
+fn is_closed(stream: std::os::fd::BorrowedFd<'_>) -> bool {
+    rustix::io::fcntl_getfd(stream) == Err(rustix::io::Errno::BADF)
+}
+
+#[cfg(all(unix, not(target_os = "linux")))]
+fn is_closed(stream: std::os::fd::BorrowedFd<'_>) -> bool {
+    const EBADF: i32 = 9;
+    stream.try_clone_to_owned().is_err_and(|e| e.raw_os_error() == Some(EBADF))
+}
+
+/// A new handle never becomes a standard stream.
+#[cfg(windows)]
+fn occupy_standard_streams() -> io::Result<()> {
+    Ok(())
+}
+
 /// Creates a store's directory and any missing parents, and calls `sync` for each directory that may have a new entry.
 fn create_durably(path: &Path, mut sync: impl FnMut(&Path) -> io::Result<()>) -> io::Result<()> {
     // `/` has no parent, so sync it instead.
@@ -90,7 +146,7 @@ fn private_directory() -> DirBuilder {
 #[cfg(unix)]
 fn random_bytes() -> io::Result<[u8; 16]> {
     let mut bytes = [0; 16];
-    io::Read::read_exact(&mut std::fs::File::open("/dev/urandom")?, &mut bytes)?;
+    io::Read::read_exact(&mut opening(|| std::fs::File::open("/dev/urandom"))?, &mut bytes)?;
     Ok(bytes)
 }
 

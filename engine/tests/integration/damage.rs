@@ -602,8 +602,7 @@ fn a_crash_during_rotation_is_not_a_clean_shutdown() {
 /// A restart loop does not push older events out of the audit log.
 #[test]
 fn a_retried_recovery_logs_each_audit_event_once() {
-    let (vfs, engine) = one_group(small_chunks());
-    drop(engine);
+    let (vfs, _engine) = one_group(small_chunks());
     let mut image = vfs.image();
     corrupt_image(&mut image, &LOG.entry(5).data);
     let newest = newest_segment(&image);

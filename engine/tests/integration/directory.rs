@@ -1,10 +1,12 @@
-//! A store in a real directory: hard links, foreign and emptied files, and concurrent creations.
+//! A store in a real directory: hard links, foreign, emptied and replaced files, and concurrent creations.
 
 use std::fs;
 use std::path::Path;
 
-use seawall::{CreateOptions, Engine, Error, Index, Store};
-use seawall_testkit::fixtures::{G, Log, compact_to, dir_with_group, open_intact_dir, without_threads};
+use seawall::{CreateOptions, Engine, Error, Index, Mirror, MirrorMode, Options, Store, Vote};
+use seawall_testkit::fixtures::{
+    G, Log, compact_to, dir_with_group, open_intact_dir, read_tree, stored, without_threads,
+};
 
 const LOG: Log = Log::text(2000);
 
@@ -69,4 +71,80 @@ fn exactly_one_concurrent_creation_succeeds() {
     assert!(refusals.iter().all(|e| matches!(e, Error::Locked | Error::NotEmpty { .. })), "{refusals:?}");
     assert_eq!(results.len() - refusals.len(), 1);
     drop(open_intact_dir(&dir, without_threads()));
+}
+
+/// Gives each file a new inode with these contents, as unpacking an archive does.
+#[cfg(unix)]
+fn unpack(dir: &Path, files: impl IntoIterator<Item = (String, Vec<u8>)>) {
+    fs::create_dir_all(dir.join("snapshots")).unwrap();
+    for (name, bytes) in files {
+        fs::write(dir.join("new"), bytes).unwrap();
+        fs::rename(dir.join("new"), dir.join(name)).unwrap();
+    }
+}
+
+#[cfg(unix)]
+fn replace(dir: &Path, ending: &str) {
+    unpack(dir, read_tree(dir).into_iter().filter(|(name, _)| name.ends_with(ending)));
+}
+
+#[cfg(unix)]
+#[test]
+fn a_handle_that_has_lost_a_name_acknowledges_nothing_more() {
+    let changes: [fn(&Path); 6] = [
+        |dir| replace(dir, "IDENTITY"),
+        |dir| replace(dir, "HIGHWATER"),
+        |dir| replace(dir, ".seg"),
+        |dir| replace(dir, ""),
+        |dir| fs::remove_file(dir.join("HIGHWATER")).unwrap(),
+        |dir| {
+            let files = read_tree(dir);
+            fs::rename(dir, dir.with_extension("old")).unwrap();
+            unpack(dir, files);
+        },
+    ];
+    for (nth, change) in changes.into_iter().enumerate() {
+        let home = tempfile::tempdir().unwrap();
+        let dir = home.path().join("store");
+        let engine = dir_with_group(&dir, &small(), without_threads());
+        LOG.append(&engine, 1..=3);
+        change(&dir);
+        assert!(engine.save_vote(G, Vote::new(2, 0, [])).is_err(), "change {nth}");
+        drop(engine);
+        assert!(stored(&Engine::open(&dir, without_threads()).unwrap().0, G) == LOG.entries(1..=3));
+    }
+}
+
+#[cfg(unix)]
+#[test]
+fn an_older_copy_that_is_unpacked_over_an_open_store_loses_nothing() {
+    let home = tempfile::tempdir().unwrap();
+    let engine = dir_with_group(&home, &small(), without_threads());
+    let older = read_tree(home.path());
+    LOG.append(&engine, 1..=3);
+    unpack(home.path(), older);
+    engine.maintain().unwrap_err();
+    drop(engine);
+    assert!(stored(&Engine::open(&home, without_threads()).unwrap().0, G) == LOG.entries(1..=3));
+}
+
+#[cfg(unix)]
+#[test]
+fn replacing_the_lock_file_admits_no_second_writer() {
+    for is_mirrored in [false, true] {
+        let home = tempfile::tempdir().unwrap();
+        let dirs = ["first", "second"].map(|name| home.path().join(name));
+        create_with_entries(&dirs[0]);
+        fs::create_dir(&dirs[1]).unwrap();
+        let options = Options {
+            mirror: is_mirrored.then(|| Mirror::new(&dirs[1], MirrorMode::Both)),
+            ..without_threads()
+        };
+        let (engine, _) = Engine::open(&dirs[0], options.clone()).unwrap();
+        dirs.iter().for_each(|dir| replace(dir, if is_mirrored { "MIRROR" } else { "IDENTITY" }));
+        assert!(matches!(Engine::open(&dirs[0], options.clone()), Err(Error::Locked)));
+        assert_eq!(Store::open_read_only(&dirs[0]).unwrap().0.group(G).unwrap().last.index, Index(3));
+        drop(engine);
+        assert!(stored(&Engine::open(&dirs[0], options).unwrap().0, G) == LOG.entries(1..=3));
+    }
 }

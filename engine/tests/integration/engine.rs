@@ -196,6 +196,7 @@ fn a_corrupt_vote_is_recovered_from_its_duplicate_frame() {
             engine.maintain().unwrap();
         }
         let shape = shape_of(&engine);
+        engine.abandon();
         drop(engine);
         let (name, at) = locate(&vfs.image(), &vote.data);
         let (file, at) = (vfs.open(&name, Access::ReadWrite).unwrap(), at as u64);
@@ -226,6 +227,7 @@ fn a_corrupt_vote_is_recovered_from_its_duplicate_frame() {
 fn recovery_rewrites_records_above_the_watermark() {
     let (vfs, engine) = fresh();
     engine.append(G, &[LOG.entry(1), LOG.entry(2), LOG.entry(3)]).unwrap();
+    engine.abandon();
     drop(engine);
     let (_, report) = Engine::open_in(vfs, small_chunks()).unwrap();
     assert_eq!(report.rewritten, 3);

@@ -205,6 +205,7 @@ fn space_amplification_is_reported_whether_or_not_anything_is_merged() {
         engine.append(FAST, &fast).unwrap();
     }
     engine.truncate_suffix(FAST, Index(1)).unwrap();
+    engine.abandon();
     drop(engine);
     let options = Options { merge: None, ..without_threads() };
     let (engine, _) = Engine::open_in(disk, options).unwrap();

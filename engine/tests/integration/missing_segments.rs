@@ -1,6 +1,7 @@
 //! Sealed segments go missing, and come back in the ways that an operator would try.
 
 use std::io::Write;
+use std::time::Duration;
 
 use seawall::backup::Purpose;
 use seawall::vfs::mem::{Image, MemVfs};
@@ -8,6 +9,7 @@ use seawall::vfs::{File, Vfs};
 use seawall::{
     CreateOptions, Engine, GroupId, Index, LogId, Mirror, MirrorMode, Options, Store, Vote, WriteBatch,
 };
+use seawall_testkit::faults::within;
 use seawall_testkit::fixtures::{
     G, Log, OTHER, compact_to, corrupt, durably, edit, locate, names_ending, repair_lost, segments_of,
     stored, with_group, without_threads, written_from,
@@ -183,12 +185,13 @@ fn a_segment_from_before_a_rewrite_supplies_an_entry_whose_corruption_is_not_kno
     assert_whole(&open(&MemVfs::from_image(mixed)));
 }
 
-/// Deletes the active segment or replaces it with an earlier copy, between two appends. Returns its name.
+/// Deletes the active segment or replaces it with an earlier copy, after ten entries. Returns its name.
 fn displace_active(vfs: &MemVfs, engine: &Engine<MemVfs>, is_replaced: bool) -> String {
     vfs.track();
     engine.append(G, &LOG.entries(1..=5)).unwrap();
     let (name, _) = locate(&vfs.image(), &LOG.entry(1).data);
     let copy = vfs.read(&name).unwrap();
+    engine.append(G, &LOG.entries(6..=10)).unwrap();
     if is_replaced {
         let file = Vfs::create(vfs, "copy").unwrap();
         file.write_at(&copy, 0).and_then(|_| file.sync_all()).unwrap();
@@ -196,42 +199,53 @@ fn displace_active(vfs: &MemVfs, engine: &Engine<MemVfs>, is_replaced: bool) -> 
     } else {
         Vfs::remove(vfs, &name).unwrap();
     }
-    engine.append(G, &LOG.entries(6..=10)).unwrap();
     name
 }
 
 #[test]
-fn an_active_segment_that_is_deleted_or_replaced_is_written_back() {
-    let endings: [fn(Engine<MemVfs>) -> seawall::Result<()>; 6] = [
-        Engine::close,
-        |_dropped| Ok(()),
-        // An abandoned engine writes nothing when it is dropped.
-        |engine| engine.maintain().map(|()| engine.abandon()),
-        |engine| engine.backup().map(|_| engine.abandon()),
-        |engine| engine.seal_now().and_then(|_| engine.maintain()).map(|()| engine.abandon()),
-        |engine| engine.seal_now().and_then(|_| engine.close()),
+fn an_active_segment_that_is_deleted_or_replaced_stops_the_store_and_is_written_back() {
+    type Call = fn(&Engine<MemVfs>) -> seawall::Result<()>;
+    let calls: [Call; 5] = [
+        |engine| engine.save_vote(G, Vote::new(2, 0, [])),
+        Engine::maintain,
+        |engine| engine.backup().map(drop),
+        |engine| engine.seal_now().map(drop),
+        // This one rotates.
+        |engine| engine.append(G, &Log::text(15_000).entries(11..=11)),
     ];
-    for (end, is_replaced) in endings.into_iter().flat_map(|end| [(end, false), (end, true)]) {
+    let cases = calls.into_iter().enumerate().flat_map(|call| [(call, false), (call, true)]);
+    for ((nth, call), is_replaced) in cases {
         let (vfs, engine) = with_group(&segments_of(64 << 10), without_threads());
+        engine.create_group(OTHER).unwrap();
+        Log::text(15_000).of(OTHER).append(&engine, 1..=3);
         displace_active(&vfs, &engine, is_replaced);
-        end(engine).unwrap();
+        let error = call(&engine).unwrap_err();
+        assert!(error.to_string().contains("deleted or replaced"), "call {nth}: {error}");
+        assert!(engine.save_vote(G, Vote::new(3, 0, [])).is_err());
+        // The process may be killed as soon as the call has failed.
         let image = vfs.durable_image();
         assert_eq!(image.files.keys().any(|name| name.starts_with("quarantine/")), is_replaced);
-        assert!(stored(&open(&MemVfs::from_image(image)), G) == LOG.entries(1..=10));
+        assert!(stored(&open(&MemVfs::from_image(image)), G).starts_with(&LOG.entries(1..=10)), "call {nth}");
     }
 }
 
 #[test]
-fn a_store_that_is_never_idle_writes_its_active_segment_back() {
-    let (vfs, engine) = with_group(&segments_of(16 << 20), Options::default());
+fn a_displaced_segment_is_written_back_by_a_close_or_a_drop() {
+    for end in [|engine: Engine<MemVfs>| drop(engine.close().unwrap_err()), drop] {
+        let (vfs, engine) = with_group(&segments_of(64 << 10), without_threads());
+        displace_active(&vfs, &engine, true);
+        end(engine);
+        assert!(stored(&open(&MemVfs::from_image(vfs.durable_image())), G) == LOG.entries(1..=10));
+    }
+}
+
+#[test]
+fn an_idle_store_writes_its_active_segment_back() {
+    let (vfs, engine) = with_group(&segments_of(64 << 10), Options::default());
     let name = displace_active(&vfs, &engine, false);
-    let is_back = (2..300).any(|term| {
-        engine.save_vote(G, Vote::new(term, 0, [])).unwrap();
-        std::thread::sleep(std::time::Duration::from_millis(100));
-        vfs.durable_image().files.contains_key(&name)
-    });
+    assert!(within(Duration::from_secs(120), || vfs.durable_image().files.contains_key(&name)));
     drop(engine);
-    assert!(is_back && stored(&open(&vfs), G) == LOG.entries(1..=10));
+    assert!(stored(&open(&vfs), G) == LOG.entries(1..=10));
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! Restarts on a full disk, which must not use up the reserve, and I/O errors during an open.
+//! Restarts on a full disk, which must not use up the reserve, I/O errors during an open, and the
+//! watermark that a store leaves for the next open.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -6,7 +7,7 @@ use std::time::Duration;
 
 use seawall::vfs::mem::{CallKind, Fault, MemVfs, SyncFailure};
 use seawall::vfs::{Access, File, Vfs};
-use seawall::{CreateOptions, Driver, Engine, Entry, Error, Index, Options, Outcome, Vote};
+use seawall::{CreateOptions, Driver, Engine, Entry, Error, Index, Options, Outcome, Position, Status, Vote};
 use seawall_testkit::faults::{EIO, Inject, within};
 use seawall_testkit::fixtures::{
     G, Log, aligned_segments_of, flip, open_intact, with_group, without_threads,
@@ -222,4 +223,46 @@ fn one_caveat_does_not_hide_another() {
     vfs.set_capacity(Some(0));
     let caveat = Engine::open_in(vfs, without_threads()).unwrap().1.caveat.unwrap();
     assert!(caveat.contains("holes") && caveat.contains("the disk is full"), "{caveat}");
+}
+
+/// The position in the high-water file that a power loss would leave.
+fn saved_watermark(vfs: &MemVfs, store: &[u8; 16]) -> Position {
+    let after_crash = MemVfs::from_image(vfs.durable_image());
+    seawall::internals::read_high_water(&after_crash, store).unwrap().unwrap().position
+}
+
+#[test]
+fn a_store_that_is_never_idle_saves_its_watermark() {
+    for driver in [Driver::Threads, Driver::Caller] {
+        let options =
+            Options { driver, mark_when_idle: Some(Duration::from_millis(1)), ..Options::default() };
+        let vfs = prepared();
+        vfs.track();
+        let engine = open_intact(&vfs, options);
+        let log = Log::text(10);
+        let first = engine.write(log.batch([1])).unwrap();
+        let flush = engine.begin_flush().unwrap().unwrap();
+        // This batch stays queued, because nobody waits for it.
+        let _queued = engine.write(log.batch([2])).unwrap();
+        flush.sync().acknowledge().unwrap();
+        assert_eq!(first.wait(), Outcome::Durable);
+        if driver == Driver::Caller {
+            engine.maintain().unwrap();
+        }
+        let Status { identity, durable, submitted, .. } = engine.status();
+        assert!(durable < submitted);
+        assert!(within(Duration::from_secs(60), || saved_watermark(&vfs, &identity.store) == durable));
+    }
+}
+
+#[test]
+fn a_drop_saves_the_watermark() {
+    let vfs = prepared();
+    vfs.track();
+    let engine = open_intact(&vfs, without_threads());
+    Log::text(10).append(&engine, 1..=3);
+    let Status { identity, durable, .. } = engine.status();
+    assert!(saved_watermark(&vfs, &identity.store) < durable);
+    drop(engine);
+    assert_eq!(saved_watermark(&vfs, &identity.store), durable);
 }

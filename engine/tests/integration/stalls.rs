@@ -278,7 +278,7 @@ fn a_hung_watermark_save_does_not_delay_callbacks() {
     while reached() < engine.status().durable {
         std::thread::yield_now();
     }
-    let stalled = disk.hang(|call| call.path == "HIGHWATER");
+    let stalled = disk.hang(|call| call.path == "HIGHWATER" && call.kind != CallKind::IsNamed);
     engine.create_group(OTHER).unwrap();
     let marks = stalled.wait();
     let (done, answered) = mpsc::channel();

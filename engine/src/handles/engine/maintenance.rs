@@ -13,8 +13,8 @@ use crate::vfs::Vfs;
 use crate::{Driver, Error};
 
 impl<V: Vfs> Engine<V> {
-    /// Runs maintenance: recycles unused segments, refills the reserve, deletes unreferenced snapshots and, if no write is
-    /// in flight, persists the durable watermark. With [`Driver::Caller`], it also does one segment rewrite if one is due,
+    /// Runs maintenance: recycles unused segments, refills the reserve, deletes unreferenced snapshots and
+    /// persists the durable watermark. With [`Driver::Caller`], it also does one segment rewrite if one is due,
     /// and one step of a mirror's repair or resync. [`Error::NoSpace`] changes nothing; an I/O error poisons the handle.
     pub fn maintain(&self) -> Result<()> {
         self.raw.maintain()

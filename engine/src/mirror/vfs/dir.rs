@@ -8,6 +8,7 @@ use std::io::{self, ErrorKind};
 use std::sync::{Arc, Weak};
 
 use seawall_format::mirror::{Badge, NAME, Role, Side};
+use seawall_format::segment::parse_name;
 
 use super::handle::Handle;
 use super::journal::{kept_name, parent, publish};
@@ -73,7 +74,8 @@ impl Dir {
         if file.is_named(NAME)? {
             return Ok(file);
         }
-        let file = Arc::new(self.vfs.create(NAME)?);
+        // The old handle holds the lock on the directory.
+        let file = Arc::new(self.vfs.create(NAME)?.holding(Some(file)));
         file.try_lock()?.then_some(()).ok_or(ErrorKind::ResourceBusy)?;
         self.vfs.sync_dir("")?;
         let deleted = lock(&self.lock).replace(file.clone());
@@ -97,6 +99,20 @@ impl Dir {
         let mut written = lock(&self.written);
         written.retain(|(handle, _)| handle.strong_count() > 0);
         written.push((Arc::downgrade(handle), path.to_owned()));
+    }
+
+    /// Fails if a segment that is open for writing was deleted or replaced from outside, because no open would find its data.
+    pub(super) fn check_name(&self, handle: &Arc<Handle>, file: &DynFile) -> io::Result<()> {
+        let is_it = |(other, name): &&(Weak<Handle>, String)| {
+            other.as_ptr() == Arc::as_ptr(handle) && parse_name(name).is_some()
+        };
+        let name = lock(&self.written).iter().find(is_it).map(|(_, name)| name.clone());
+        match name {
+            Some(name) if !file.is_named(&name)? => {
+                Err(io::Error::new(ErrorKind::NotFound, format!("{name} was deleted or replaced")))
+            }
+            _ => Ok(()),
+        }
     }
 
     pub(crate) fn is_written(&self, path: &str) -> bool {

@@ -5,21 +5,23 @@
 #![expect(unsafe_code, reason = "sync_file_range, FIEMAP and mappings have no safe wrapper")]
 
 use std::fs;
-use std::io;
+use std::io::{self, Read};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use rustix::process::{Pid, getpid};
+use seawall_format::identity;
+use seawall_format::types::Identity;
 
-use super::{FileSystemKind, create_durably, forked_child, plain, random_bytes};
+use super::{FileSystemKind, create_durably, forked_child, lock_directory, opening, plain, random_bytes};
 use crate::vfs::{Access, File, Mapping, Vfs};
 
 mod dir_handle;
 mod mapping;
 
-use dir_handle::DirHandle;
+use dir_handle::{DirHandle, Inode};
 
 /// One directory, which is opened once.
 #[derive(Clone, Debug)]
@@ -55,6 +57,22 @@ impl Root {
         Ok(dir)
     }
 
+    /// Whether the directory has been moved, and a copy of the store has taken its place. A restart would open that copy
+    /// without noticing what it lacks.
+    fn is_superseded(&self) -> io::Result<bool> {
+        let there = match Inode::at_path(&self.path.join(".")) {
+            Ok(there) => there,
+            // The directory was only renamed, or the process has changed its root or given up a privilege since the open.
+            Err(e) if is_missing(&e) || e.kind() == io::ErrorKind::PermissionDenied => return Ok(false),
+            Err(e) => return Err(e),
+        };
+        if there.id == Inode::of(self.dir()?.as_fd())?.id {
+            return Ok(false);
+        }
+        let other = identity_in(&DirHandle::open(&self.path)?)?;
+        Ok(other.is_some() && other == identity_in(self.dir()?)?)
+    }
+
     fn check_owner(&self) -> io::Result<()> {
         if getpid() == self.owner { Ok(()) } else { Err(forked_child()) }
     }
@@ -74,16 +92,40 @@ impl OsDir {
 
     /// The device that holds the directory.
     pub(super) fn device(&self) -> io::Result<u64> {
-        Ok(self.root.own()?.inode(".")?.0)
+        Ok(self.root.own()?.inode(".")?.id.0)
     }
 
     pub(super) fn link(&self, path: &str, other: &Self) -> io::Result<()> {
         self.root.own()?.link(plain(path), other.root.own()?)
     }
 
-    fn opened(&self, file: io::Result<std::os::fd::OwnedFd>) -> io::Result<DirFile> {
-        Ok(DirFile { file: fs::File::from(file?), root: self.root.clone(), locked: AtomicBool::new(false) })
+    fn opened(&self, file: std::os::fd::OwnedFd, access: Access) -> DirFile {
+        DirFile {
+            file: file.into(),
+            root: self.root.clone(),
+            access,
+            id: OnceLock::new(),
+            locked: false.into(),
+        }
     }
+}
+
+/// The identity of the store in a directory, if it has a valid one.
+fn identity_in(dir: &DirHandle) -> io::Result<Option<Identity>> {
+    let file = match dir.file(identity::NAME, Access::Again) {
+        Err(e) if is_missing(&e) => return Ok(None),
+        file => fs::File::from(file?),
+    };
+    let mut bytes = Vec::new();
+    file.take(identity::FILE_LEN as u64).read_to_end(&mut bytes)?;
+    Ok(bytes.chunks_exact(identity::SECOND_COPY).find_map(|copy| match identity::decode(copy) {
+        identity::Copy::Good { shape, .. } => Some(shape.identity),
+        _ => None,
+    }))
+}
+
+fn is_missing(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
 }
 
 fn kind_of_open(dir: &DirHandle) -> io::Result<FileSystemKind> {
@@ -93,7 +135,7 @@ fn kind_of_open(dir: &DirHandle) -> io::Result<FileSystemKind> {
 /// Syncs a directory outside the store.
 fn sync_directory(dir: &Path) -> io::Result<()> {
     let directory = i32::try_from(rustix::fs::OFlags::DIRECTORY.bits()).expect("a flag of open(2)");
-    fs::File::options().read(true).custom_flags(directory).open(dir)?.sync_all()
+    opening(|| fs::File::options().read(true).custom_flags(directory).open(dir))?.sync_all()
 }
 
 impl Vfs for OsDir {
@@ -127,12 +169,12 @@ impl Vfs for OsDir {
     }
 
     fn create(&self, path: &str) -> io::Result<DirFile> {
-        self.opened(self.root.own()?.create(plain(path)))
+        Ok(self.opened(self.root.own()?.create(plain(path))?, Access::ReadWrite))
     }
 
     fn open(&self, path: &str, access: Access) -> io::Result<DirFile> {
         let dir = if access == Access::ReadWrite { self.root.own()? } else { self.root.dir()? };
-        self.opened(dir.file(plain(path), access))
+        Ok(self.opened(dir.file(plain(path), access)?, access))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -149,6 +191,10 @@ impl Vfs for OsDir {
 
     fn available_space(&self) -> io::Result<u64> {
         self.root.dir()?.available_space()
+    }
+
+    fn lock_root(&self) -> io::Result<Option<DirFile>> {
+        lock_directory(self.opened(self.root.dir()?.directory("")?, Access::Read))
     }
 
     fn caveat(&self) -> io::Result<Option<&'static str>> {
@@ -190,7 +236,7 @@ fn cache_may_differ(file: &fs::File, bytes: std::ops::Range<u64>) -> io::Result<
 
     let mut options = fs::File::options();
     options.read(true).custom_flags(rustix::fs::OFlags::DIRECT.bits().cast_signed());
-    let direct = options.open(by_descriptor(file))?;
+    let direct = opening(|| options.open(by_descriptor(file)))?;
     let (start, end) = (bytes.start / PAGE * PAGE, bytes.end.min(file.metadata()?.len()));
     let small = |n: u64| usize::try_from(n).expect("64-bit");
     let piece = small(end.saturating_sub(start).clamp(1, 1 << 20).next_multiple_of(PAGE));
@@ -266,6 +312,9 @@ fn next_extent(file: &fs::File, range: std::ops::Range<u64>) -> io::Result<Optio
 pub(crate) struct DirFile {
     file: fs::File,
     root: Arc<Root>,
+    access: Access,
+    /// Its [`Inode::id`], if it is writable. An overlay file system can change that of a read-only file.
+    id: OnceLock<(u64, u64)>,
     locked: AtomicBool,
 }
 
@@ -374,7 +423,8 @@ impl File for DirFile {
         const PIECE: u64 = 4 << 20;
         let Some(about) = self.file.metadata().ok().filter(|about| about.nlink() == 0) else { return };
         // This handle may be read-only, so reopen the file. The last close frees whatever is left.
-        let Ok(file) = fs::File::options().write(true).open(by_descriptor(&self.file)) else { return };
+        let reopen = || fs::File::options().write(true).open(by_descriptor(&self.file));
+        let Ok(file) = opening(reopen) else { return };
         let _ = (1..about.len().div_ceil(PIECE)).rev().try_for_each(|pieces| file.set_len(pieces * PIECE));
     }
 
@@ -421,13 +471,27 @@ impl File for DirFile {
         }
     }
 
+    /// A writable file has also lost its name if a copy of the store has taken the place of its directory.
     fn is_named(&self, path: &str) -> io::Result<bool> {
-        let mine = self.file.metadata()?;
+        let is_writable = self.access == Access::ReadWrite;
+        let id = self.id.get().copied().map_or_else(|| Inode::of(&self.file).map(|inode| inode.id), Ok)?;
+        if is_writable {
+            self.id.get_or_init(|| id);
+            // Usually one system call confirms both the directory and the name.
+            if Inode::at_path(&self.root.path.join(plain(path))).is_ok_and(|found| found.id == id) {
+                return Ok(true);
+            }
+        }
         match self.root.dir()?.inode(plain(path)) {
-            Ok(named) => Ok((mine.dev(), mine.ino()) == named),
-            Err(e) if matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(false),
+            Ok(found) => Ok(found.id == id && !(is_writable && self.root.is_superseded()?)),
+            Err(e) if is_missing(&e) => Ok(false),
             Err(e) => Err(e),
         }
+    }
+
+    /// The link count takes less than half as long as looking up a name.
+    fn may_be_named(&self, _path: &str) -> io::Result<bool> {
+        Ok(Inode::of(&self.file)?.links > 0)
     }
 }
 
@@ -450,11 +514,8 @@ mod tests {
         assert_eq!(file.write_at(b"mine", 0).unwrap(), 4);
         assert!(file.try_lock().unwrap());
         let child = forked(&vfs);
-        let shared = DirFile {
-            file: file.file.try_clone().unwrap(),
-            root: child.root.clone(),
-            locked: AtomicBool::new(true),
-        };
+        let shared = child.opened(file.file.try_clone().unwrap().into(), Access::ReadWrite);
+        shared.locked.store(true, Ordering::Relaxed);
         let refused = |result: io::Result<()>| {
             assert_eq!(result.unwrap_err().kind(), io::ErrorKind::PermissionDenied);
         };

@@ -8,7 +8,8 @@ use super::{DirFile, OsDir, SHARED};
 use crate::vfs::{Access, File, Mapping, Vfs, forward};
 
 /// A store's directory on the real file system. The directory is opened once, on first use. Changing the
-/// working directory afterwards does not affect the store, and on Linux neither does renaming the directory.
+/// working directory afterwards does not affect the store, and on Linux neither does renaming the directory, unless
+/// a copy of the store then takes its place.
 ///
 /// On other systems this forwards to [`PortableVfs`](super::PortableVfs), which is for development.
 #[derive(Clone)]
@@ -77,6 +78,10 @@ impl Vfs for OsVfs {
 
     fn copies(&self, path: &str) -> Vec<Self> {
         self.0.copies(path).into_iter().map(Self).collect()
+    }
+
+    fn lock_root(&self) -> io::Result<Option<OsFile>> {
+        Ok(self.0.lock_root()?.map(OsFile))
     }
 
     forward!(Vfs);

@@ -13,8 +13,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use super::{
-    SHARED, a_directory, check_links, create_durably, forked_child, not_a_directory, plain,
-    private_directory, random_bytes,
+    SHARED, a_directory, check_links, create_durably, forked_child, lock_directory, not_a_directory, opening,
+    plain, private_directory, random_bytes,
 };
 use crate::vfs::{Access, File, OutOfDescriptors, Unusual, Vfs};
 
@@ -86,7 +86,7 @@ impl Root {
         if !fs::metadata(&path)?.is_dir() {
             return Err(ErrorKind::NotADirectory.into());
         }
-        let handle = system::open_directory(&path).map_err(OutOfDescriptors::of_opening)?;
+        let handle = opening(|| system::open_directory(&path))?;
         let id = system::id(&handle)?;
         let has_posix_names = system::has_posix_names(&handle)?;
         Ok(self.opened.get_or_init(|| InitialDirectory { path, handle, id, has_posix_names }))
@@ -145,8 +145,8 @@ fn is_missing(error: &io::Error) -> bool {
 }
 
 /// Makes a call that takes a path, and has no effect if it fails. Never use this for a write or a sync.
-fn retried<T>(call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-    retry(call, system::may_be_in_use, std::thread::sleep).map_err(OutOfDescriptors::of_opening)
+fn retried<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    opening(|| retry(&mut call, system::may_be_in_use, std::thread::sleep))
 }
 
 /// Repeats a call with exponential backoff, for about a second, while its error is transient.
@@ -285,6 +285,15 @@ impl Vfs for PortableVfs {
 
     fn available_space(&self) -> io::Result<u64> {
         fs2::available_space(self.root.directory("")?)
+    }
+
+    fn lock_root(&self) -> io::Result<Option<PortableFile>> {
+        // Windows cannot lock a directory.
+        if cfg!(windows) {
+            return Ok(None);
+        }
+        let path = self.root.directory("")?;
+        lock_directory(self.file(retried(|| system::open_directory(&path))?, Access::Read))
     }
 
     fn caveat(&self) -> io::Result<Option<&'static str>> {

@@ -224,6 +224,24 @@ fn a_member_whose_active_segment_is_deleted_or_replaced_gets_it_back() {
 }
 
 #[test]
+fn a_member_acknowledges_nothing_into_a_segment_that_has_lost_its_name() {
+    for sides in [&[Side::First][..], &[Side::Second], &Side::BOTH] {
+        let (disks, engine) = paired(driven(MirrorMode::Both));
+        let last = append(&engine, 2);
+        let (name, _) = locate(&disks[0].image(), &LOG.entry(2).data);
+        sides.iter().for_each(|side| Vfs::remove(&disks[*side], &name).unwrap());
+        let committed = engine.commit(GROUP, Index(last));
+        if let [side] = sides {
+            committed.unwrap();
+            assert_eq!(out(&engine).map(|(member, _)| member), Some(*side));
+        } else {
+            committed.unwrap_err();
+            disks.iter().for_each(|disk| assert_holds(durable(disk), last));
+        }
+    }
+}
+
+#[test]
 fn a_segment_that_both_members_lack_is_not_reported_as_repaired_at_each_open() {
     let (disks, engine) = paired(driven(MirrorMode::Both));
     append(&engine, 20);

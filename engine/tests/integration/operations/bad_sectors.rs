@@ -107,7 +107,9 @@ fn each_bad_sector_costs_what_an_overwritten_one_does() {
 #[test]
 fn an_unreadable_last_frame_is_not_taken_for_a_torn_write() {
     for index in [7, 12] {
-        let (vfs, _) = filled_store();
+        let (vfs, engine) = filled_store();
+        engine.abandon();
+        drop(engine);
         spoil(&vfs, &Log::random(1500).of(OTHER).entry(index).data);
         assert!(matches!(recover(&vfs).unwrap_err()[..], [Lost::Unnamed { .. }]));
         assert!(Backup::of_vfs(vfs).is_err());

@@ -5,21 +5,57 @@
 //! - Only regular files are opened, and opening never blocks. A file with several hard links is never opened
 //!   for writing, so no write can reach a file outside the store.
 //! - If no descriptor is free, nothing has changed and the error says so.
+//! - No file gets the descriptor of a standard stream.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 
-use rustix::fs::{self, AtFlags, FileType, Mode, OFlags};
+use rustix::fs::{self, AtFlags, FileType, Mode, OFlags, StatxFlags};
 use rustix::io::Errno;
 use seawall_format::identity;
 
-use crate::vfs::os::{SHARED, a_directory, check_links, not_a_directory};
+use crate::vfs::os::{SHARED, a_directory, check_links, not_a_directory, opening};
 use crate::vfs::{Access, OutOfDescriptors, Unusual};
 
 const FILE: Mode = Mode::RUSR.union(Mode::WUSR);
 const DIRECTORY: Mode = Mode::RWXU;
 const A_DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::CLOEXEC);
+
+/// What identifies a file, and how many names it has.
+pub(super) struct Inode {
+    /// The device and the inode number.
+    pub id: (u64, u64),
+    pub links: u64,
+}
+
+impl Inode {
+    pub(super) fn of(file: impl AsFd) -> io::Result<Self> {
+        Self::find(file.as_fd(), "".as_ref(), AtFlags::EMPTY_PATH)
+    }
+
+    /// Does not follow a symbolic link in the last component.
+    pub(super) fn at_path(path: &Path) -> io::Result<Self> {
+        Self::find(fs::CWD, path, AtFlags::SYMLINK_NOFOLLOW)
+    }
+
+    /// Asks for no timestamp. Since Linux 6.13 that would make the next write dirty the inode, which slows its fsync by half.
+    #[expect(clippy::useless_conversion, reason = "the widths of the fields differ by system")]
+    fn find(dir: BorrowedFd<'_>, path: &Path, flags: AtFlags) -> io::Result<Self> {
+        match fs::statx(dir, path, flags, StatxFlags::INO | StatxFlags::NLINK) {
+            Ok(stat) => {
+                let device = fs::makedev(stat.stx_dev_major, stat.stx_dev_minor);
+                Ok(Self { id: (device.into(), stat.stx_ino), links: stat.stx_nlink.into() })
+            }
+            // The kernel is older than 4.11, or a seccomp filter forbids the call.
+            Err(Errno::NOSYS) => {
+                let stat = fs::statat(dir, path, flags)?;
+                Ok(Self { id: (stat.st_dev.into(), stat.st_ino.into()), links: stat.st_nlink.into() })
+            }
+            Err(e) => Err(e.into()),
+        }
+    }
+}
 
 /// A directory that is open.
 #[derive(Debug)]
@@ -28,15 +64,15 @@ pub(super) struct DirHandle(OwnedFd);
 impl DirHandle {
     /// Opens a directory. The path itself may be a symbolic link.
     pub(super) fn open(dir: &Path) -> io::Result<Self> {
-        Ok(Self(fs::open(dir, A_DIRECTORY, Mode::empty()).map_err(refused)?))
+        Ok(Self(opening(|| Ok(fs::open(dir, A_DIRECTORY, Mode::empty())?))?))
     }
 
     /// Opens a new descriptor for a subdirectory, or for the directory itself.
     pub(super) fn directory(&self, path: &str) -> io::Result<OwnedFd> {
-        let mut dir = fs::openat(&self.0, ".", A_DIRECTORY, Mode::empty()).map_err(refused)?;
+        let mut dir = opening(|| Ok(fs::openat(&self.0, ".", A_DIRECTORY, Mode::empty())?))?;
         for part in path.split('/').filter(|part| !part.is_empty()) {
             let flags = A_DIRECTORY | OFlags::NOFOLLOW;
-            dir = fs::openat(&dir, part, flags, Mode::empty()).map_err(|e| unusual(&dir, part, e))?;
+            dir = open_in(dir.as_fd(), part, flags)?;
         }
         Ok(dir)
     }
@@ -63,12 +99,16 @@ impl DirHandle {
         let mode = if access == Access::ReadWrite { OFlags::RDWR } else { OFlags::RDONLY };
         let flags = mode | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         self.at(path, |dir, name| {
-            let file = fs::openat(dir, name, flags, Mode::empty()).map_err(|e| unusual(dir, name, e))?;
+            let file = open_in(dir, name, flags)?;
             let stat = fs::fstat(&file)?;
             match FileType::from_raw_mode(stat.st_mode) {
                 FileType::RegularFile if stat.st_nlink <= 1 => Ok(file),
                 FileType::RegularFile => {
-                    check_links(name, access, || self.inode(SHARED).is_ok()).map(|()| file)
+                    let is_marked = match self.inode(SHARED) {
+                        Err(e) if e.kind() == io::ErrorKind::NotFound => false,
+                        marker => marker.map(|_| true)?,
+                    };
+                    check_links(name, access, || is_marked).map(|()| file)
                 }
                 FileType::Directory => Err(a_directory()),
                 _ => Err(Unusual("not a regular file").into()),
@@ -87,7 +127,7 @@ impl DirHandle {
     pub(super) fn create(&self, path: &str) -> io::Result<OwnedFd> {
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         self.at(path, |dir, name| {
-            let file = fs::openat(dir, name, flags, FILE).map_err(refused)?;
+            let file = opening(|| Ok(fs::openat(dir, name, flags, FILE)?))?;
             self.give_away(&file)?;
             Ok(file)
         })
@@ -123,19 +163,15 @@ impl DirHandle {
         self.at(path, |dir, name| Ok(fs::unlinkat(dir, name, AtFlags::empty())?))
     }
 
-    /// The device and inode of a path, without following a symbolic link.
-    pub(super) fn inode(&self, path: &str) -> io::Result<(u64, u64)> {
-        self.at(path, |dir, name| {
-            let stat = fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW)?;
-            #[expect(clippy::useless_conversion, reason = "the width of a device number differs by system")]
-            Ok((stat.st_dev.try_into().unwrap_or(u64::MAX), stat.st_ino.into()))
-        })
+    /// Does not follow a symbolic link.
+    pub(super) fn inode(&self, path: &str) -> io::Result<Inode> {
+        self.at(path, |dir, name| Inode::find(dir, name.as_ref(), AtFlags::SYMLINK_NOFOLLOW))
     }
 
     /// The sorted names in a directory. Invalid UTF-8 is replaced.
     pub(super) fn names(&self, dir: &str) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in fs::Dir::new(self.directory(dir)?).map_err(refused)? {
+        for entry in fs::Dir::new(self.directory(dir)?)? {
             let entry = entry?;
             let name = entry.file_name().to_bytes();
             if ![&b"."[..], b".."].contains(&name) {
@@ -163,6 +199,10 @@ impl DirHandle {
     }
 }
 
+fn open_in(dir: BorrowedFd<'_>, name: &str, flags: OFlags) -> io::Result<OwnedFd> {
+    opening(|| fs::openat(dir, name, flags, Mode::empty()).map_err(|e| unusual(dir, name, e)))
+}
+
 /// Converts an error of opening, and describes the file's type if that was the cause.
 fn unusual(dir: impl AsFd, name: &str, error: Errno) -> io::Error {
     let kind =
@@ -172,11 +212,6 @@ fn unusual(dir: impl AsFd, name: &str, error: Errno) -> io::Error {
         Errno::NOTDIR => not_a_directory(),
         Errno::ISDIR => a_directory(),
         Errno::NXIO => Unusual("not a regular file").into(),
-        other => refused(other),
+        other => other.into(),
     }
-}
-
-/// Converts an error of opening, and recognises a lack of file descriptors.
-fn refused(error: Errno) -> io::Error {
-    OutOfDescriptors::of_opening(error.into())
 }

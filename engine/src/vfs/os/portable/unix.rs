@@ -9,7 +9,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, lchown};
 use std::path::Path;
 
 use super::FileId;
-use crate::vfs::OutOfDescriptors;
+use crate::vfs::os::opening;
 
 /// An open file never blocks a rename or an unlink.
 pub(super) fn may_be_in_use(_error: &io::Error) -> bool {
@@ -71,7 +71,7 @@ pub(super) fn open_directory(path: &Path) -> io::Result<File> {
 }
 
 pub(super) fn sync_directory(path: &Path) -> io::Result<()> {
-    open_directory(path).map_err(OutOfDescriptors::of_opening)?.sync_all()
+    opening(|| open_directory(path))?.sync_all()
 }
 
 /// Syncs a directory above the store, which must be readable.
