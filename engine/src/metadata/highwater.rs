@@ -69,7 +69,7 @@ pub(crate) fn extras(vfs: &DynVfs, store: &[u8; 16], high: &HighWater) -> Result
 
 /// The open file. Any thread may raise it, in any order, and it never moves back.
 pub(crate) struct HighWaterFile {
-    /// `None` if there was no space to create it.
+    /// `None` if there was no space to create or repair it.
     file: Option<DynFile>,
     store: [u8; 16],
     stamp: Stamp,
@@ -106,7 +106,14 @@ impl HighWaterFile {
                 Err(e) if is_full(&e) => None,
                 file => Some(file?),
             },
-            file => Some(file.and_then(|file| remap(&file, 0..FILE_LEN).map(|()| file))?),
+            file => {
+                let file = file?;
+                match remap(&file, 0..FILE_LEN) {
+                    // With small blocks a bad sector may be partly a hole, which cannot be overwritten on a full disk.
+                    Err(_) if vfs.available_space().is_ok_and(|free| free < FILE_LEN) => None,
+                    remapped => remapped.map(|()| Some(file))?,
+                }
+            }
         };
         Ok(Self { file, store: *store, stamp, reached: Mutex::default() })
     }
@@ -121,7 +128,7 @@ impl HighWaterFile {
         lock(&self.reached).contains(&HighWater::default())
     }
 
-    /// `None` if there was no space to create it.
+    /// `None` if there was no space to create or repair it.
     pub(crate) fn file(&self) -> Option<&DynFile> {
         self.file.as_ref()
     }
