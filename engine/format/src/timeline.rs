@@ -143,6 +143,8 @@ pub struct Lineage {
     timelines: BTreeMap<Epoch, Timeline>,
     /// By their first segment.
     extents: BTreeMap<SegmentId, Extent>,
+    /// An epoch whose timeline stays listed however old it is. Only the timeline itself is stored.
+    pinned: Option<Epoch>,
 }
 
 impl Lineage {
@@ -222,9 +224,10 @@ impl Lineage {
         self.first_segment = self.first_segment.min(older.first_segment);
     }
 
-    /// The length of the longer of its two lists.
+    /// The length of the longer of its two lists, in which a pinned timeline counts only if it is alone.
     pub(crate) fn len(&self) -> usize {
-        self.extents.len().max(self.timelines.len())
+        let unpinned = self.timelines.keys().filter(|epoch| Some(**epoch) != self.pinned).count();
+        self.extents.len().max(unpinned).max(self.timelines.len().min(1))
     }
 
     /// Whether the store is known not to have this segment.
@@ -263,6 +266,7 @@ impl Lineage {
 
     /// Keeps the newest `most` ranges of segments, their timelines, and up to `most` recent timelines.
     pub fn trim(&mut self, most: usize) {
+        self.pinned = self.pinned.filter(|_| most > 0);
         while self.extents.len() > most {
             let (_, dropped) = self.extents.pop_first().expect("there is an extent");
             self.first_segment = dropped.last.next();
@@ -270,13 +274,28 @@ impl Lineage {
         self.forget_timelines(RECENT.min(most));
     }
 
-    /// Keeps the newest `recent` timelines, and those that have a segment.
+    /// Keeps the timeline of this epoch when others are forgotten.
+    #[doc(hidden)]
+    pub fn pin(&mut self, epoch: Epoch) {
+        self.pinned = Some(epoch);
+    }
+
+    /// Whether `recent` later timelines have displaced that of this epoch.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_displaced(&self, epoch: Epoch, recent: usize) -> bool {
+        self.timeline(epoch).is_none()
+            && self.timelines.range(self.first_epoch.max(epoch)..).count() >= recent
+    }
+
+    /// Keeps the newest `recent` timelines, the pinned one, and those that have a segment.
     #[doc(hidden)]
     pub fn forget_timelines(&mut self, recent: usize) {
         if let Some(old) = self.timelines.keys().nth_back(recent) {
             self.first_epoch = self.first_epoch.max(Epoch(old.0 + 1));
         }
-        let in_use: BTreeSet<_> = self.extents.values().map(|extent| extent.epoch).collect();
+        let in_use: BTreeSet<_> =
+            self.extents.values().map(|extent| extent.epoch).chain(self.pinned).collect();
         self.timelines.retain(|epoch, _| *epoch >= self.first_epoch || in_use.contains(epoch));
     }
 

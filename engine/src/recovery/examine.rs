@@ -28,6 +28,7 @@ pub(crate) fn read(vfs: &DynVfs, identity: &IdentityFile, conditions: Conditions
         return Err(Error::IsBackup);
     }
     if let Some((epoch, position)) = conditions.guard.and_then(|guard| guard.watermark(&shape.identity)) {
+        look.facts.guarded_epoch = Some(epoch);
         look.raise_watermark(epoch, position, shape)?;
     }
     look.verify_duplicated(shape)?;

@@ -32,7 +32,7 @@ use crate::vfs::{Access, DynFile, DynVfs, File, read_checked};
 
 mod duplicates;
 pub(crate) mod junctions;
-mod omitted;
+pub(crate) mod omitted;
 mod segment;
 
 pub(crate) use segment::{FooterFact, read_header, scan_with};
@@ -66,6 +66,8 @@ pub(crate) struct Facts {
     pub high: Option<HighWater>,
     /// The stamp of the open that wrote that.
     pub high_stamp: Stamp,
+    /// The last open of this store that the guard file records.
+    pub guarded_epoch: Option<Epoch>,
     /// The audit log.
     pub evidence: Evidence,
     /// Transient misreads of the high-water file and the audit log.

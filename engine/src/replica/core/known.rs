@@ -87,3 +87,18 @@ pub(crate) struct KnownGroups {
     pub generation: u64,
     pub lists: BTreeMap<u64, GroupList>,
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_predecessor_has_passed_a_forgotten_open_only_after_a_crash_loop() {
+        let mark = Mark { store: 1, generation: 0, epoch: 2, timeline: 7, position: 5 };
+        for (end, has_passed) in [(5, true), (6, false)] {
+            let predecessor =
+                Predecessor { store: 1, generation: 0, timelines: vec![[41, 3, end], [40, 1, 5]] };
+            assert_eq!(predecessor.has_passed(&mark), has_passed);
+        }
+    }
+}
