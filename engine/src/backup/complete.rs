@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use seawall_format::segment::parse_name;
 use seawall_format::snapshot::FileName;
-use seawall_format::timeline::{UNKNOWN, differ};
+use seawall_format::timeline::Comparison;
 use seawall_format::types::{Position, SegmentId};
 
 use super::files::Files;
@@ -87,10 +87,12 @@ impl Backup {
         let other = scan_with(other, id, &self.shape, Position(0), true, newest.checksums)?;
         // The store may have been restored between the two backups, and have written other entries under the same names.
         let timeline = other.stamp().timeline;
-        let is_of_this_past = other.known_header().is_some_and(|header| header.epoch == epoch)
-            && lineage
-                .timeline(epoch)
-                .is_some_and(|it| ![it.id, timeline].contains(&UNKNOWN) && !differ(it.id, timeline));
+        let is_of_this_past = match lineage.compare_open(epoch, timeline) {
+            Comparison::Same | Comparison::Behind => {
+                other.known_header().is_some_and(|header| header.epoch == epoch)
+            }
+            Comparison::Forked | Comparison::Ahead | Comparison::Unknown => false,
+        };
         Ok(is_of_this_past && own.is_none_or(|own| self.has_all_of(&other, own)))
     }
 
