@@ -112,7 +112,7 @@ def find(segments: list[Segment], newest: Segment, sealed_state: dict[int, Any] 
     """Returns the group and index of each entry in `entries` that was replaced, or may have been."""
     manifest = newest.manifest()
     found = list(junctions(segments)) if not manifest or newest.omits_entries else []
-    found = [it for it in found if not (manifest and manifest.entry(it.after.span.group, it.after.span.first - 1))]
+    found = [it for it in found if not (manifest and (it.is_within_term() or manifest.entry(it.after.span.group, it.after.span.first - 1)))]
     to_scan = {it.before.segment for it in found if it.is_within_term()}
     to_scan |= {it.after.segment for it in found if not it.is_within_term() and it.after.step == 0}
     scans = {it.id: it.up_to_trailer().walk() if it.footer and it.id in to_scan else it.scan() for it in segments}

@@ -262,6 +262,7 @@ class ReplacedEntries(unittest.TestCase):
         self.assertEqual(losses(golden(), run(1, 1, b"y"), gone=2), [])
         self.assertEqual(losses(golden(), run(1, 0, b"x"), gone=2), [])
         self.assertEqual(losses(with_manifest(entries=item(Span(B, 2, 1, b"x", 1, 2))), run(1, 1, b"x"), gone=2), [])
+        # The entry of group A is missing, so one that the manifest omits is stale.
         self.assertEqual(losses(with_manifest(), run(1, 1, b"x"), gone=2), [("entries", B, 1, 1, None)])
 
     def test_a_committed_entry_is_not_in_doubt(self):

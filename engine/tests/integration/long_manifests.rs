@@ -1,6 +1,7 @@
 //! A log manifest outgrows the state header, and a segment is then lost or replaced by one of an abandoned past.
 
 use std::ops::RangeInclusive;
+use std::path::Path;
 
 use seawall::vfs::Vfs;
 use seawall::vfs::mem::{Image, MemVfs, PAGE};
@@ -9,8 +10,8 @@ use seawall::{
     WriteBatch,
 };
 use seawall_testkit::fixtures::{
-    G, OTHER, compact_to, durably, edit, locate, names_ending, open_intact, refusal, segments_of, stored,
-    with_group, without_threads,
+    G, OTHER, compact_to, durably, edit, locate, names_ending, open_intact, read_tree, refusal, repair_lost,
+    segments_of, stored, with_group, without_threads,
 };
 
 /// The segments of this store cannot grow, so its manifests are trimmed, as those of release 61b2db10 were.
@@ -222,4 +223,28 @@ fn a_full_disk_stops_no_vote_or_restart_and_keeps_the_whole_manifest() {
         engine.truncate_suffix(G, Index(200 - start)).and_then(|_| engine.close()).unwrap();
     }
     check_loss_of_all_older_segments(&vfs);
+}
+
+/// `BLESS=1` writes the store if it is missing.
+#[test]
+fn the_golden_packed_manifest_names_the_entries_of_lost_segments() {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden-manifest-packed");
+    let entries: Vec<_> = (1..=90).map(|index| entry(index, index, index % 3, "packed")).collect();
+    if std::env::var_os("BLESS").is_some() && !dir.exists() {
+        let (vfs, engine) = with_group(&fixed(), without_threads());
+        entries.chunks(15).for_each(|batch| engine.append(G, batch).unwrap());
+        engine.close().unwrap();
+        open_intact(&vfs, without_threads()).close().unwrap();
+        std::fs::create_dir(&dir).unwrap();
+        for (name, file) in vfs.image().files.iter().filter(|(name, _)| !name.starts_with("spare-")) {
+            std::fs::write(dir.join(name), file.to_bytes()).unwrap();
+        }
+    }
+    let mut image = Image::default();
+    read_tree(&dir).iter().for_each(|(name, bytes)| image.put(name, bytes));
+    let damaged = without_segment_of(image, "packed 0001");
+    let (engine, report) = Engine::open_in(damaged, without_threads()).unwrap();
+    assert_eq!(report.lost[0], lost_of_term_1(1, 1));
+    repair_lost(&engine, &entries);
+    assert_eq!(stored(&engine, G), entries);
 }

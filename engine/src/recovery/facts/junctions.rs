@@ -51,7 +51,11 @@ pub(crate) fn find(segments: &[SegmentFact]) -> Vec<Junction> {
                 && !before.1.name.has_leader_of(&run.name)
                 && !is_named(run.name.group, Index(run.name.id.index.0 - 1))
             {
-                junctions.push(Junction { before, after: (at, run) });
+                let junction = Junction { before, after: (at, run) };
+                // An intact store has such a doubt whenever a segment between two leaders of a term was recycled. With a trimmed
+                // manifest, the report only warns of it.
+                let is_only_doubt = junction.is_within_term() && newest.manifest().is_some();
+                junctions.extend((!is_only_doubt).then_some(junction));
             }
             log.push(((at, run), gone));
         }

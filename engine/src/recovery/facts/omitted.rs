@@ -115,7 +115,7 @@ pub(super) fn omits_entries(newest: &SegmentFact) -> bool {
 }
 
 /// Whether records may be gone between two segments. They may have replaced entries of the first.
-fn has_gap(fact: &SegmentFact, next: &SegmentFact, lineage: &Lineage) -> bool {
+pub(crate) fn has_gap(fact: &SegmentFact, next: &SegmentFact, lineage: &Lineage) -> bool {
     match next.known_header() {
         // Its positions are synthetic, and its sources are gone for a reason.
         Some(header) if header.is_merged() => {

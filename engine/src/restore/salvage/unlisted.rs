@@ -28,7 +28,7 @@ pub(super) fn misnamed(
     let mut found = Vec::new();
     for fact in segments.iter().filter(|fact| fact.scan.is_none()) {
         if let HeaderFact::Recycled(id) = fact.header
-            && lineage.epoch_of(id).is_some()
+            && !lineage.excludes(id)
             && !is_present(id)
         {
             let path = file_name(fact.id);
