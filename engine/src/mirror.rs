@@ -55,7 +55,10 @@ pub(crate) trait OpenStore: Send + Sync {
     fn take_entries(&self, id: SegmentId, bytes: &[u8]) -> Result<bool>;
 
     /// Reads all of the store's snapshots, and returns whether one is corrupt.
-    fn has_corrupt_snapshot(&self) -> bool;
+    fn has_corrupt_snapshot(&self) -> Result<bool>;
+
+    /// Whether the store is known to need no entry from that member's copy of a segment.
+    fn has_all_entries_of(&self, id: SegmentId) -> Result<bool>;
 }
 
 /// The initial and maximum delays between failed resyncs.

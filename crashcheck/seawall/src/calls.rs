@@ -102,7 +102,9 @@ no sequence has a supervisor: a test in peer_files.rs checks that each update su
 no sequence opens a store of the first release: tools/releases judges each crash state and each failing call of its upgrade
     metadata/identity.rs upgrade sync_data
 on the modelled file systems, syncing a directory also makes its own name durable
-    metadata/quarantine.rs keep sync_dir
+    metadata/quarantine.rs prepare sync_dir
+only an unused file is moved, and the tests in salvage/older_snapshots.rs fail each call of that
+    metadata/quarantine.rs move_in sync_all; metadata/quarantine.rs move_in rename; metadata/quarantine.rs move_in sync_dir; metadata/quarantine.rs move_in sync_dir 2
 this matters only after an open that could neither sync nor remove the copy
     metadata/quarantine.rs is_copy write_at; the error of metadata/quarantine.rs is_copy sync_all
 the next open removes what is left
@@ -129,6 +131,7 @@ const RENAMED: &[(&str, &str)] = &[
     ("metadata/audit_log.rs recreate", "evidence.rs open"),
     ("metadata/audit_log.rs zero_fill", "evidence.rs create"),
     ("metadata/audit_log.rs", "evidence.rs"),
+    ("metadata/quarantine.rs prepare", "quarantine.rs keep"),
     ("metadata/highwater.rs create_blank", "highwater.rs create"),
     ("log/preallocate.rs sync_length", "log/spares.rs settle"),
     ("log/preallocate.rs write_zeros allocate", "log/spares.rs allocate allocate"),

@@ -11,6 +11,7 @@ use seawall_format::checksum::{crc, crc_suffix};
 use seawall_format::legacy::Checksums;
 use seawall_format::record::Name;
 use seawall_format::segment::{EntryRef, file_name};
+use seawall_format::timeline::Lineage;
 use seawall_format::types::{Entry, GroupId, Index, SegmentId, Shape};
 
 use super::Backup;
@@ -19,7 +20,7 @@ use crate::log::footer;
 use crate::log::window::Window;
 use crate::recovery::View;
 use crate::recovery::facts::{FooterFact, SegmentFact};
-use crate::recovery::remnants::remnants;
+use crate::recovery::remnants::{EntryCopy, Search};
 use crate::recovery::scan::{holds, places};
 use crate::state::index::{Index as EntryIndex, Location};
 use crate::types::error::{Error, Result};
@@ -49,10 +50,25 @@ pub(crate) struct StoredEntry {
 
 impl StoredEntry {
     /// The entry with this payload.
-    pub(crate) fn with(&self, data: Arc<[u8]>) -> Entry {
+    fn with(&self, data: Arc<[u8]>) -> Entry {
         let kind = self.name.kind.entry().expect("the index holds entries");
         Entry { id: self.name.id, leader: self.name.leader, kind, data }
     }
+}
+
+/// What is left of an entry.
+pub(crate) enum Payload<'a> {
+    Intact(Entry),
+    /// No file has an intact copy. These are its stored bytes, and the checksums that its segment may have.
+    Corrupt(&'a [u8], Checksums),
+}
+
+/// The other copies of the entries of one segment, as far as they have been searched for.
+#[derive(Default)]
+struct OtherCopies {
+    searched: BTreeSet<SegmentId>,
+    /// Each with the segment that it is in.
+    found: BTreeMap<(GroupId, Index), Vec<(SegmentId, EntryCopy)>>,
 }
 
 /// The segments of a store, and the index of their entries.
@@ -64,16 +80,18 @@ pub(crate) struct StoredLog<'a> {
     pub index: &'a EntryIndex,
     /// The entry tables of the segments that have no footer.
     pub tables: &'a BTreeMap<SegmentId, Vec<EntryRef>>,
+    /// The past that the index describes.
+    pub lineage: Lineage,
     /// The file that holds a segment.
     pub path: &'a dyn Fn(SegmentId) -> String,
 }
 
 impl StoredLog<'_> {
-    /// Calls `visit` with each wanted entry, unverified. Once it returns `false`, the rest of that group is skipped.
+    /// Calls `visit` with each wanted entry. Once it returns `false`, the rest of that group is skipped.
     pub(crate) fn visit(
         &self,
         wanted: impl Iterator<Item = Wanted>,
-        mut visit: impl FnMut(&mut Window<'_>, &StoredEntry) -> Result<bool>,
+        mut visit: impl FnMut(&StoredEntry, Payload<'_>) -> Result<bool>,
     ) -> Result<()> {
         let mut waiting = BTreeMap::<SegmentId, Vec<Wanted>>::new();
         for wanted in wanted.filter(|(_, range)| !range.is_empty()) {
@@ -90,7 +108,8 @@ impl StoredLog<'_> {
             let end = fact.footer.as_ref().map_or(u64::MAX, |footer| footer.trailer.cut.into());
             let window = Window::up_to(&file, end).map_err(Error::io("read", &path))?;
             let mut window = window.accepting(fact.checksums);
-            let mut copies = None;
+            let mut others = OtherCopies::default();
+            let failed = |e| Error::io("read", &path)(e);
             // The next entry of each group in this segment, by offset.
             let mut next = BTreeMap::new();
             loop {
@@ -106,15 +125,56 @@ impl StoredLog<'_> {
                     next.insert((at.offset, name.group), (name, at, *wanted.1.end()));
                 }
                 let Some((_, (name, at, last))) = next.pop_first() else { break };
-                let mut stored = StoredEntry { segment: id, salt, name, at };
-                use_intact_copy(&mut window, &mut stored, &mut copies, self.shape)
-                    .map_err(Error::io("read", &path))?;
-                if visit(&mut window, &stored)? {
+                let stored = StoredEntry { segment: id, salt, name, at };
+                let is_intact = holds(&mut window, &name, at, salt).map_err(failed)?;
+                let bytes = window.get(at.offset.into(), at.len as usize).map_err(failed)?;
+                let entry = if is_intact {
+                    Some(stored.with(bytes.into()))
+                } else {
+                    self.other_copy(&stored, &mut others)?
+                };
+                if visit(&stored, entry.map_or(Payload::Corrupt(bytes, fact.checksums), Payload::Intact))? {
                     advanced.push((name.group, name.id.index.next()..=last));
                 }
             }
         }
         Ok(())
+    }
+
+    /// An intact copy of a corrupt entry: in a duplicate frame, or in another segment, such as a rewrite's source that was put back.
+    fn other_copy(&self, stored: &StoredEntry, others: &mut OtherCopies) -> Result<Option<Entry>> {
+        let StoredEntry { segment: home, name, at, .. } = *stored;
+        let is_wanted = |copy: &Name| {
+            let live = self.locate(&(copy.group, copy.id.index..=copy.id.index));
+            live.is_ok_and(|(segment, at)| segment == home && at.name().has_leader_of(copy))
+        };
+        // A copy in the entry's own segment is of this past, but may have been truncated and replaced under the same name.
+        let is_same = |(segment, copy): &&(SegmentId, EntryCopy)| {
+            *segment != home || at.len == 0 || copy.at.crc == at.crc
+        };
+        let lists_it = |fact: &&SegmentFact| {
+            fact.runs().any(|run| run.name.has_leader_of(&name) && run.number(name.id.index).is_some())
+        };
+        let mut candidates = std::iter::once(self.fact(home)).chain(self.segments.iter().filter(lists_it));
+        loop {
+            let copies = others.found.get(&(name.group, name.id.index));
+            if let Some((_, copy)) = copies.and_then(|copies| copies.iter().rfind(is_same)) {
+                return Ok(copy.record.entry());
+            }
+            let Some(fact) = candidates.find(|fact| others.searched.insert(fact.id)) else { return Ok(None) };
+            let path = (self.path)(fact.id);
+            let file = self.vfs.open(&path, Access::Read).map_err(Error::io("open", &path))?;
+            let search = Search {
+                shape: self.shape,
+                checksums: fact.checksums,
+                lineage: &self.lineage,
+                is_wanted: &is_wanted,
+            };
+            let found = search.in_file(&file, fact.id)?;
+            for copy in found.unproven.into_iter().filter(|_| fact.id == home).chain(found.usable) {
+                others.found.entry(copy.key()).or_default().push((fact.id, copy));
+            }
+        }
     }
 
     /// A segment that the index refers to.
@@ -151,6 +211,7 @@ impl Backup {
             segments: &self.facts.segments[..=*newest],
             index,
             tables,
+            lineage: lineage_through(self.newest()).unwrap_or_default(),
             path: &file_name,
         };
         let (mut corrupt, mut corrupt_segments) = (Vec::new(), BTreeSet::new());
@@ -160,15 +221,12 @@ impl Backup {
             let hole = indexes.find(|at| index.locate(group, Index(*at)).is_none());
             (group, *range.start()..=hole.map_or(*range.end(), |hole| Index(hole - 1)))
         };
-        log.visit(wanted.map(before_hole), |window, stored| {
-            let StoredEntry { segment, salt, name, at } = *stored;
-            let failed = |e| Error::io("read", file_name(segment))(e);
-            let is_intact = holds(window, &name, at, salt).map_err(failed)?;
-            let checksums = window.checksums;
-            let bytes = window.get(at.offset.into(), at.len as usize).map_err(failed)?;
-            if is_intact {
-                return visit(name.group, stored.with(bytes.into())).map(|()| true);
-            }
+        log.visit(wanted.map(before_hole), |stored, payload| {
+            let StoredEntry { segment, name, at, .. } = *stored;
+            let (bytes, checksums) = match payload {
+                Payload::Intact(entry) => return visit(name.group, entry).map(|()| true),
+                Payload::Corrupt(bytes, checksums) => (bytes, checksums),
+            };
             if corrupt_segments.insert(segment) {
                 self.carry_over(damaged(segment, at.offset, "an entry fails its checksum"))?;
             }
@@ -187,33 +245,12 @@ impl Backup {
     }
 }
 
-/// The intact entries of a segment, by group and index.
-type Copies = BTreeMap<(GroupId, Index), (Name, EntryRef)>;
-
-/// If an entry is corrupt, looks for a copy elsewhere in its segment, such as in a duplicate frame. `copies` is filled once.
-fn use_intact_copy(
-    window: &mut Window<'_>,
-    stored: &mut StoredEntry,
-    copies: &mut Option<Copies>,
-    shape: &Shape,
-) -> std::io::Result<()> {
-    let StoredEntry { segment, salt, name, at } = *stored;
-    if holds(window, &name, at, salt)? {
-        return Ok(());
-    }
-    if copies.is_none() {
-        let checksums = window.checksums;
-        let found = remnants(window.get(0, shape.longest() as usize)?, segment, shape, checksums);
-        *copies =
-            Some(found.iter().map(|it| ((it.name.group, it.name.id.index), (it.name, it.at))).collect());
-    }
-    let copy = copies.as_ref().and_then(|copies| copies.get(&(name.group, name.id.index)));
-    if let Some((_, copy)) =
-        copy.filter(|(found, copy)| *found == name && (at.len == 0 || copy.crc == at.crc))
-    {
-        stored.at = *copy;
-    }
-    Ok(())
+/// The timelines that lead to the end of a segment, including its own.
+pub(crate) fn lineage_through(fact: &SegmentFact) -> Option<Lineage> {
+    let epoch = fact.known_header()?.epoch;
+    let mut lineage = fact.manifest().map_or(Lineage::since(epoch), |it| it.lineage.without_segments());
+    lineage.set_timeline(epoch, fact.stamp().timeline, fact.end()?);
+    Some(lineage)
 }
 
 fn damaged(segment: SegmentId, offset: u32, what: &'static str) -> Error {

@@ -111,7 +111,7 @@ impl Shared {
                 parse_name(file).into_iter().for_each(|id| self.recheck_segment(id))
             }
             Error::Snapshot { fault } => {
-                self.recheck_snapshot_files(|name| Some(name) == fault.corrupt_file());
+                drop(self.recheck_snapshot_files(|name| Some(name) == fault.corrupt_file()));
             }
             Error::Corrupt { report } => {
                 for lost in &report.lost {
@@ -119,7 +119,7 @@ impl Shared {
                         (from.0..=to.0).for_each(|index| self.recheck_entry(*group, Index(index)));
                     }
                 }
-                self.recheck_snapshot_files(|_| false);
+                drop(self.recheck_snapshot_files(|_| false));
             }
             _ => {}
         }
@@ -144,13 +144,14 @@ impl Shared {
     }
 
     /// Reads every manifest, and each of its chunks that `suspects` selects or that is missing. Returns whether a current
-    /// snapshot is corrupt.
-    pub(crate) fn recheck_snapshot_files(&self, suspects: impl Fn(FileName) -> bool) -> bool {
+    /// snapshot is corrupt, or the error of a file that could not be read.
+    pub(crate) fn recheck_snapshot_files(&self, suspects: impl Fn(FileName) -> bool) -> Result<bool> {
         let (vfs, identity) = (&self.segments.vfs, &self.segments.shape.identity);
         let snapshots: Vec<_> =
             self.queue.read(|state| owned(state.groups.iter().map(|(id, g)| (*id, &g.state))).collect());
         let is_suspect = |name: FileName| suspects(name) || vfs.open(&name.path(), Access::Read).is_err();
         let mut is_corrupt = false;
+        let mut unreadable = None;
         for (group, digest, index) in snapshots {
             let read = RawSnapshotReader::open(vfs, identity, digest).and_then(|reader| {
                 let mut chunks =
@@ -162,8 +163,9 @@ impl Shared {
                 is_corrupt |= self
                     .queue
                     .read(|state| state.losses.all().contains(&Lost::SnapshotPointer { group, index }));
+                unreadable = unreadable.or(fault.corrupt_file().is_none().then_some(fault));
             }
         }
-        is_corrupt
+        unreadable.filter(|_| !is_corrupt).map_or(Ok(is_corrupt), |fault| Err(fault.into()))
     }
 }

@@ -17,18 +17,14 @@ use crate::log::repair::Proof;
 use crate::log::rewrite::{Substitute, Substitutes};
 use crate::log::window::Window;
 use crate::metadata::audit_log::{Act, Event};
-use crate::metadata::quarantine;
+use crate::metadata::quarantine::{self, Contents, Step};
 use crate::recovery::SegmentDamage;
-use crate::recovery::remnants::remnants;
 use crate::state::index::Location;
 use crate::types::error::{Error, Result};
 use crate::vfs::{Access, DynFile};
 
 /// A peer's copies of entries, by group and index.
 pub(crate) type Offers<'a> = BTreeMap<(GroupId, Index), &'a Entry>;
-
-/// Beyond this many corrupt ranges in a segment, one quarantine file holds them all.
-const MAX_COPIES: usize = 16;
 
 /// The outcome of a rebuild.
 #[derive(Default)]
@@ -85,8 +81,9 @@ impl Shared {
             if rebuilt.entries.is_empty() && !is_cleanup {
                 return Ok(None);
             }
+            let returned = self.returned_copies(reader, trailer)?;
             has_written = true;
-            self.keep_returned_copies(reader, trailer)?;
+            returned.iter().try_for_each(|copy| self.retire(copy, &[quarantine::ALL]).map(drop))?;
             rebuilt.quarantined = self.record_rebuild(
                 reader,
                 damage.ranges,
@@ -136,28 +133,22 @@ impl Shared {
     /// The corrupt entries that a recovery copied into a segment, from the frames that it left in the one before.
     pub(super) fn originals(&self, id: SegmentId) -> Option<Vec<(GroupId, Entry)>> {
         let reader = self.segments.catalog().sealed.range(..id).next_back()?.1.clone();
-
-        let shape = &self.segments.shape;
         let file = reader.file().ok()?;
-        let mut window = Window::up_to(&*file, shape.longest()).ok()?;
-        let bytes = window.get(0, usize::MAX).ok()?;
-        let lineage = self.segments.catalog().lineage.clone();
-        let lives_there = |name: &Name| matches!(self.segments.catalog().index.locate(name.group, name.id.index), Some(Location::Sealed(_, home, _)) if home == id);
-        let mut found = remnants(bytes, parse_name(&reader.path)?, shape, reader.cached.checksums());
-        found.retain(|copy| lives_there(&copy.name) && copy.belongs_to(&lineage));
-        let needed = self.corrupt_among(&found).ok()?.remove(&id)?;
-        Some(needed.into_iter().filter_map(|copy| Some((copy.name.group, self.decode(copy)?))).collect())
+        let mut window = Window::up_to(&*file, self.segments.shape.longest()).ok()?;
+        let found = self.live_copies(window.get(0, usize::MAX).ok()?, parse_name(&reader.path)?);
+        let needed = self.corrupt_among(&found.usable).ok()?.remove(&id)?;
+        Some(needed.into_iter().filter_map(|copy| self.decode(copy)).collect())
     }
 
-    /// Whether the members of a mirror have different bytes in a segment.
-    pub(super) fn do_copies_differ(&self, id: SegmentId) -> bool {
+    /// Whether the members of a mirror have different bytes in a segment, or one of them cannot be read.
+    pub(super) fn may_copies_differ(&self, id: SegmentId) -> bool {
         let Some(reader) = self.segments.catalog().sealed.get(&id).cloned() else { return false };
         let hash = |file: &DynFile| {
             let mut window = Window::up_to(file, self.segments.shape.longest()).ok()?;
             window.get(0, usize::MAX).ok().map(blake3::hash)
         };
-        let hashes: Vec<_> = reader.cached.copies().filter_map(|copy| hash(&*copy.open().ok()?)).collect();
-        matches!(hashes[..], [first, second] if first != second)
+        let hashes: Vec<_> = reader.cached.copies().map(|copy| hash(&*copy.open().ok()?)).collect();
+        matches!(hashes[..], [first, second] if first != second || first.is_none())
     }
 
     fn find_damage(&self, reader: &SegmentReader, trailer: &Trailer) -> Result<SegmentDamage> {
@@ -178,18 +169,12 @@ impl Shared {
         if self.is_of_other_timeline(trailer.segment, bytes) {
             return Ok(LocalCopies::default());
         }
-        let lineage = self.segments.catalog().lineage.clone();
         let mut local = LocalCopies { places: damage.places(), are_needed_elsewhere: false };
-        for copy in remnants(bytes, trailer.segment, shape, reader.cached.checksums()) {
-            let Name { group, id, .. } = copy.name;
-            let live = self.segments.catalog().locate(group, id.index);
-            let Some((home, _)) =
-                live.filter(|(_, at)| at.name().has_leader_of(&copy.name) && copy.belongs_to(&lineage))
-            else {
-                continue;
-            };
+        for copy in self.live_copies(bytes, trailer.segment).usable {
+            let (group, index) = copy.key();
+            let Some((home, _)) = self.segments.catalog().locate(group, index) else { continue };
             if home.path == reader.path {
-                local.places.insert((group, id.index), (copy.name, copy.at));
+                local.places.insert((group, index), (copy.record.name, copy.at));
             } else {
                 local.are_needed_elsewhere |=
                     damage.is_other_file && home.trailer.is_some_and(|it| it.lost > 0);
@@ -215,9 +200,11 @@ impl Shared {
             let key = (name.group, name.id.index);
             let location = Location::Sealed(name, id, row);
             // An offer also replaces an entry that only the other member of a mirror has intact.
-            let read =
-                if offers.contains_key(&key) { reader.read_own(&location) } else { reader.read(&location) };
-            if if_intact(read)?.is_some_and(|entry| self.decodes(&entry)) {
+            let read = match offers.contains_key(&key) {
+                true => if_intact(reader.read_own(&location))?,
+                false => read_from_any_member(reader, &location)?,
+            };
+            if read.is_some_and(|entry| self.decodes(&entry)) {
                 continue;
             }
             let listed = damage.table.as_ref().map(|table| table[row as usize].crc);
@@ -280,18 +267,21 @@ impl Shared {
         Ok(Record { name: offered, data })
     }
 
-    /// Quarantines a lost segment that was moved back into a mirror member which reads do not use.
-    fn keep_returned_copies(&self, reader: &SegmentReader, trailer: &Trailer) -> Result<()> {
-        if trailer.lost == 0 {
-            return Ok(());
-        }
-        for cached in reader.cached.copies() {
+    /// The mirror members' copies of a lost segment that an operator has moved back. Reads may not use that member.
+    fn returned_copies(&self, reader: &SegmentReader, trailer: &Trailer) -> Result<Vec<SegmentReader>> {
+        let mut returned = Vec::new();
+        for cached in (trailer.lost > 0).then(|| reader.cached.copies()).into_iter().flatten() {
             let copy = SegmentReader::new(cached, reader.salt, Some(*trailer));
-            if self.find_damage(&copy, trailer).is_ok_and(|damage| damage.is_other_file) {
-                quarantine::keep(&self.segments.vfs, &reader.path, &*copy.file()?, 0..u64::MAX)?;
+            if if_intact(self.find_damage(&copy, trailer))?.is_some_and(|damage| damage.is_other_file) {
+                returned.push(copy);
             }
         }
-        Ok(())
+        Ok(returned)
+    }
+
+    fn retire(&self, reader: &SegmentReader, ranges: &[Range<u64>]) -> Result<Vec<String>> {
+        let step = Step::Overwrite(&*reader.file()?, ranges);
+        Ok(quarantine::retire(&self.segments.vfs, &reader.path, step, Contents::Needed)?.kept)
     }
 
     /// Quarantines the ranges and writes the audit events. Returns the quarantine files.
@@ -308,12 +298,9 @@ impl Shared {
             || reader.trailer.is_some_and(|trailer| self.segments.catalog().retained.holds(trailer.segment))
         {
             // The new segment has only its own live entries, and the others may have no second copy.
-            ranges = Vec::from_iter(Some(0..u64::MAX));
-        } else if ranges.len() > MAX_COPIES {
-            ranges = vec![span.clone()];
+            ranges = vec![quarantine::ALL];
         }
-        let keep = |bytes| quarantine::keep(&self.segments.vfs, &reader.path, &*reader.file()?, bytes);
-        let copies = ranges.into_iter().map(keep).collect::<Result<_>>()?;
+        let copies = self.retire(reader, &ranges)?;
         // One event for each group, with its first entry, so that a large repair does not push all others out of the log.
         let mut previous = None;
         for &(group, index) in from_peer.filter(|(group, _)| previous.replace(*group) != Some(*group)) {
@@ -328,7 +315,18 @@ impl Shared {
     }
 }
 
-fn if_intact(read: Result<Entry>) -> Result<Option<Entry>> {
+/// An ordinary read ignores a mirror member that fails. But a rebuild replaces that member's file too, so one failed call
+/// would destroy an entry that only it has intact.
+fn read_from_any_member(reader: &SegmentReader, location: &Location) -> Result<Option<Entry>> {
+    if let Some(entry) = if_intact(reader.read(location))? {
+        return Ok(Some(entry));
+    }
+    let members =
+        reader.cached.copies().map(|cached| SegmentReader::new(cached, reader.salt, reader.trailer));
+    members.filter_map(|member| if_intact(member.read_own(location)).transpose()).next().transpose()
+}
+
+fn if_intact<T>(read: Result<T>) -> Result<Option<T>> {
     match read {
         Err(Error::Damaged { .. }) => Ok(None),
         read => read.map(Some),

@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use seawall_format::record::Record;
+use seawall_format::record::{Name, Record};
 use seawall_format::segment::{Header, HeaderFact, parse_name};
 use seawall_format::timeline::{Comparison, id_of_segment};
-use seawall_format::types::{Entry, SegmentId};
+use seawall_format::types::{Entry, GroupId, SegmentId};
 
 use super::Shared;
 use crate::log::SegmentReader;
 use crate::log::reader::ReadBuffers;
-use crate::recovery::remnants::Remnant;
+use crate::recovery::remnants::{EntryCopy, Found, Search};
 use crate::types::error::{Error, Result};
+use crate::types::report::Lost;
 
 impl Shared {
     /// Whether the stamp in these bytes of a segment is that of an abandoned past.
@@ -30,17 +31,30 @@ impl Shared {
         }
     }
 
+    /// The intact copies of live entries in the bytes of a segment.
+    pub(crate) fn live_copies(&self, bytes: &[u8], id: SegmentId) -> Found {
+        let is_wanted = |name: &Name| {
+            let live = self.segments.catalog().index.locate(name.group, name.id.index);
+            live.is_some_and(|at| at.name().has_leader_of(name))
+        };
+        let lineage = self.segments.catalog().lineage.clone();
+        let checksums = self.segments.catalog().reader.cached.checksums();
+        Search { shape: &self.segments.shape, checksums, lineage: &lineage, is_wanted: &is_wanted }
+            .in_bytes(bytes, id)
+    }
+
     /// Those of the copies whose entry is live and corrupt on the member in service, by its segment there.
     pub(crate) fn corrupt_among<'a>(
         &self,
-        copies: &'a [Remnant<'a>],
-    ) -> Result<BTreeMap<SegmentId, Vec<&'a Remnant<'a>>>> {
+        copies: impl IntoIterator<Item = &'a EntryCopy>,
+    ) -> Result<BTreeMap<SegmentId, Vec<&'a EntryCopy>>> {
         let mut corrupt = BTreeMap::<_, Vec<_>>::new();
         let mut by_name: Option<SegmentReader> = None;
         let mut buffers = ReadBuffers::default();
         for copy in copies {
-            let found = self.segments.catalog().locate(copy.name.group, copy.name.id.index);
-            let Some((reader, location)) = found.filter(|(_, at)| at.name().has_leader_of(&copy.name)) else {
+            let name = &copy.record.name;
+            let found = self.segments.catalog().locate(name.group, name.id.index);
+            let Some((reader, location)) = found.filter(|(_, at)| at.name().has_leader_of(name)) else {
                 continue;
             };
             let segment = parse_name(&reader.path).expect("the name of a segment");
@@ -62,11 +76,30 @@ impl Shared {
         Ok(corrupt)
     }
 
-    pub(crate) fn decode(&self, copy: &Remnant<'_>) -> Option<Entry> {
-        let data = self
-            .compressor
-            .codec()
-            .map_or(Some(copy.stored.into()), |codec| codec.decode(copy.stored.into()))?;
-        Record { name: copy.name, data }.entry()
+    /// Whether the store is known to need nothing from another copy of a segment. Reads the entries that it may have.
+    pub(crate) fn has_all_entries_of(&self, id: SegmentId) -> Result<bool> {
+        let catalog = self.segments.catalog();
+        // A rewrite moves entries into a segment with a higher number.
+        let home = catalog.sealed.range(id..).next().map_or(catalog.active, |(id, _)| *id);
+        let runs = catalog.index.runs_in(home, home == catalog.active);
+        drop(catalog);
+        for name in runs.iter().flat_map(|run| (0..run.count).map(|n| run.name.at(n))) {
+            match self.entry_unrecorded(name.group, name.id.index) {
+                Err(Error::Damaged { .. }) => return Ok(false),
+                Err(e @ (Error::Io { .. } | Error::OutOfDescriptors { .. })) => return Err(e),
+                // An entry that was compacted or truncated meanwhile is not needed.
+                Ok(_) | Err(_) => {}
+            }
+        }
+        Ok(self
+            .queue
+            .read(|state| !state.losses.all().iter().any(|lost| matches!(lost, Lost::Entries { .. }))))
+    }
+
+    /// A copy's group and its entry, unless it cannot be decompressed.
+    pub(crate) fn decode(&self, copy: &EntryCopy) -> Option<(GroupId, Entry)> {
+        let Record { name, data } = copy.record.clone();
+        let data = self.compressor.codec().map_or(Some(data.clone()), |codec| codec.decode(data))?;
+        Some((name.group, Record { name, data }.entry()?))
     }
 }

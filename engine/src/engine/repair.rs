@@ -12,7 +12,7 @@ use super::submitted::EntrySource;
 use super::{RawEngine, Shared};
 use crate::log::repair::{Need, Patch, Proof, Tables};
 use crate::metadata::audit_log::{Act, Event};
-use crate::metadata::quarantine;
+use crate::metadata::quarantine::{self, Contents, Step};
 use crate::recovery;
 use crate::snapshot::builder::SnapshotBuilder;
 use crate::snapshot::{DIR as SNAPSHOTS, collect, judged};
@@ -20,7 +20,6 @@ use crate::state::index::Location;
 use crate::sync::lock;
 use crate::types::error::{Error, Result};
 use crate::types::report::{Lost, RecoveryReport, Repair};
-use crate::vfs::Access;
 
 /// The corrupt entries among those that were offered.
 #[derive(Default)]
@@ -79,7 +78,7 @@ impl RawEngine {
                 let offers: Offers<'_> =
                     patches.iter().map(|it| ((it.group, it.entry.id.index), it.entry)).collect();
                 // A patch copies one mirror member's file over both, but a rebuild reads each entry from either.
-                if shared.do_copies_differ(segment) {
+                if shared.may_copies_differ(segment) {
                     plan.rebuilds.entry(segment).or_default().extend(offers);
                     continue;
                 }
@@ -224,11 +223,7 @@ impl RawEngine {
         let Err(fault) = read else { return Ok(false) };
         let vfs = shared.segments.vfs.clone();
         let path = fault.file();
-        match vfs.open(path, Access::Read) {
-            Err(e) if e.kind() == std::io::ErrorKind::NotFound => {}
-            Err(e) => return Err(Error::io("open", path)(e)),
-            Ok(file) => drop(quarantine::keep(&vfs, path, &file, 0..u64::MAX)?),
-        }
+        quarantine::retire(&vfs, path, Step::Replace, Contents::Needed)?;
         let event = Event::new(Act::RestoredChunk, path, 0..u64::from(part.raw_len));
         shared.audit_log.note(Event { group, ..event })?;
         let spec = reader.spec().clone();

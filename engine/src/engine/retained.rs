@@ -7,9 +7,8 @@ use seawall_format::record::{Item, Name};
 use seawall_format::types::{Entry, GroupId, Index};
 
 use super::RawEngine;
-use crate::log::window::Window;
-use crate::recovery::remnants::remnants;
-use crate::types::error::{Error, Result};
+use crate::recovery::remnants::Search;
+use crate::types::error::Result;
 
 fn has_index(item: &Item, index: Index) -> bool {
     (item.name.id.index..item.end()).contains(&index)
@@ -67,15 +66,11 @@ impl RawEngine {
 
         let mut found = BTreeMap::new();
         for (id, reader) in segments {
-            let file = reader.file()?;
-            let mut window =
-                Window::up_to(&*file, self.shape.longest()).map_err(Error::io("read", &reader.path))?;
-            let bytes = window.get(0, usize::MAX).map_err(Error::io("read", &reader.path))?;
-            let copies = remnants(bytes, id, &self.shape, reader.cached.checksums());
-            let wanted = copies.iter().filter(|copy| is_wanted(&copy.name) && copy.belongs_to(&lineage));
-            found.extend(
-                wanted.filter_map(|copy| self.shared.decode(copy)).map(|entry| (entry.id.index, entry)),
-            );
+            let checksums = reader.cached.checksums();
+            let search = Search { shape: &self.shape, checksums, lineage: &lineage, is_wanted: &is_wanted };
+            let copies = search.in_file(&*reader.file()?, id)?.usable;
+            let entries = copies.iter().filter_map(|copy| self.shared.decode(copy));
+            found.extend(entries.map(|(_, entry)| (entry.id.index, entry)));
             keep_first(&mut found, max_bytes);
         }
         Ok(found.into_values().collect())

@@ -19,11 +19,12 @@ use seawall_format::types::{Entry, GroupId, SegmentId};
 
 use super::SegmentReader;
 use super::segments::{Segments, alone};
+use crate::failpoints::capacity;
 use crate::log::compression::Codec;
 use crate::log::footer;
 use crate::log::window::Window;
 use crate::metadata::audit_log::AuditLog;
-use crate::metadata::quarantine;
+use crate::metadata::quarantine::{self, Contents, Step};
 use crate::state::index::Location;
 use crate::sync::AbortableGuard;
 use crate::types::error::{Error, Result};
@@ -34,8 +35,10 @@ use crate::vfs::{Access, DynFile, DynVfs, File, read_checked, tell_misread};
 pub(crate) const NEW_NAME: &str = "repair.new";
 /// Bytes copied at once.
 const PIECE: usize = 1 << 20;
-/// The most quarantine files for one repair of a segment. Beyond that, a file also holds the bytes between entries.
-const MAX_COPIES: usize = 64;
+/// The audit event that spares the next open from repeating the rename of a repair, and so from copying the segment.
+pub(crate) const REPAIR_IS_DURABLE: &str = "its repair is durable";
+/// A shorter segment is cheap to copy, and gets no such event.
+const MAX_REPEATED_BYTES: usize = 256 << 10;
 const DOING: &str = "repairing a segment";
 
 /// A verified copy of a corrupt entry, and where it belongs.
@@ -171,18 +174,14 @@ impl Segments {
         patches: &[Patch<'_>],
     ) -> Result<bool> {
         let Some(reader) = self.catalog().sealed.get(&segment).cloned() else { return Ok(false) };
-        let mut runs: Vec<_> = patches.chunk_by(|a, b| a.bytes().end == b.bytes().start).collect();
-        if runs.len() > MAX_COPIES {
-            runs = patches.chunks(patches.len().div_ceil(MAX_COPIES)).collect();
+        let ranges: Vec<_> = patches.iter().map(Patch::bytes).collect();
+        let retired = reader.file().and_then(|file| {
+            quarantine::retire(&self.vfs, &reader.path, Step::Overwrite(&file, &ranges), Contents::Needed)
+        });
+        if retired.is_err() && !self.catalog().sealed.contains_key(&segment) {
+            return Ok(false);
         }
-        for run in runs {
-            let bytes = run[0].bytes().start..run[run.len() - 1].bytes().end;
-            let kept = reader.file().and_then(|file| quarantine::keep(&self.vfs, &reader.path, &file, bytes));
-            if kept.is_err() && !self.catalog().sealed.contains_key(&segment) {
-                return Ok(false);
-            }
-            kept?;
-        }
+        retired?;
         for patch in patches {
             let (group, index) = (patch.group, patch.entry.id.index);
             audit_log.note(Event {
@@ -193,6 +192,14 @@ impl Segments {
         }
         let is_replaced = self.replace(&reader, segment, patches)?;
         if is_replaced {
+            let most = capacity("bytes of a repair that is repeated", 1..=MAX_REPEATED_BYTES);
+            if reader.trailer.is_some_and(|trailer| trailer.footer as usize > most) {
+                audit_log.note(Event::new(
+                    Act::Mended,
+                    format!("{}: {REPAIR_IS_DURABLE}", reader.path),
+                    0..0,
+                ))?;
+            }
             metrics::counter!("seawall_entries_repaired").increment(patches.len() as u64);
             tracing::warn!(segment = segment.0, entries = patches.len(), "repaired entries");
         }
@@ -253,8 +260,8 @@ impl Segments {
         Ok(())
     }
 
-    /// Copies a segment from its open handle to its name, through a `temporary` file. Another file there is quarantined if
-    /// it fits. Durable on return.
+    /// Copies a segment from its open handle to its name, through a `temporary` file. Another file there is quarantined.
+    /// Durable on return.
     pub(crate) fn write_back(
         &self,
         segment: &SegmentReader,
@@ -265,24 +272,20 @@ impl Segments {
         let path = &segment.path;
         let file = segment.file()?;
         let len = file.len().map_err(Error::io("stat", path))?;
-        let free = vfs.available_space().unwrap_or(u64::MAX);
-        if free < len {
+        if vfs.available_space().is_ok_and(|free| free < len) {
             return Err(Error::NoSpace { doing: "writing back a deleted segment" });
         }
         // A lagging mirror member may still have the file, and its copy may be the better one.
-        let of_member =
-            |e| vfs.copies(path).iter().find_map(|member| member.open(path, Access::Again).ok()).ok_or(e);
-        match vfs.open(path, Access::Again).or_else(of_member) {
-            Ok(other) if other.len().is_ok_and(|other| other < (free - len) / 2) => {
-                quarantine::keep(vfs, path, &other, 0..u64::MAX)?;
-            }
-            Err(e) if e.kind() != ErrorKind::NotFound => return Err(Error::io("open", path)(e)),
-            _ => {}
-        }
+        let of_member = || vfs.copies(path).iter().find_map(|member| member.open(path, Access::Again).ok());
+        let lagging = vfs.open(path, Access::Again).err().and_then(|_| of_member());
+        let step =
+            lagging.as_ref().map_or(Step::Displace, |other| Step::Overwrite(other, &[quarantine::ALL]));
         tracing::warn!(path, "another program deleted or replaced an open segment, so it is written back");
         // The event also makes the next open repeat the rename, in case its sync fails.
         audit_log.note(Event::new(Act::Mended, format!("{path}: from the open file"), 0..len))?;
-        replace_with_copy_of(vfs, path, temporary, &file)
+        replace_with_copy_of(vfs, path, temporary, &file, || {
+            quarantine::retire(vfs, path, step, Contents::Needed).map(drop)
+        })
     }
 }
 
@@ -298,23 +301,23 @@ pub(crate) fn remove_leftover(vfs: &DynVfs, name: &str) -> Result<()> {
 /// After `NoSpace` the file is unchanged.
 pub(crate) fn replace_with_copy(vfs: &DynVfs, path: &str) -> Result<()> {
     let new_name = if path.contains('/') { format!("{path}.part") } else { NEW_NAME.to_owned() };
-    replace_with_copy_of(
-        vfs,
-        path,
-        &new_name,
-        &vfs.open(path, Access::Again).map_err(Error::io("open", path))?,
-    )
+    let old = vfs.open(path, Access::Again).map_err(Error::io("open", path))?;
+    replace_with_copy_of(vfs, path, &new_name, &old, || Ok(()))
 }
 
-/// Like [`replace_with_copy`], from an open file that need not have that name.
-fn replace_with_copy_of(vfs: &DynVfs, path: &str, new_name: &str, old: &DynFile) -> Result<()> {
+/// Like [`replace_with_copy`], from an open file that need not have that name. `before_rename` runs once the copy is durable.
+fn replace_with_copy_of(
+    vfs: &DynVfs,
+    path: &str,
+    new_name: &str,
+    old: &DynFile,
+    before_rename: impl FnOnce() -> Result<()>,
+) -> Result<()> {
     let dir = path.rsplit_once('/').map_or("", |(dir, _)| dir);
     remove_leftover(vfs, new_name)?;
     let new = vfs.create(new_name).map_err(Error::space(DOING, new_name))?;
-    if let Err(e) = copy(path, old, &new).and_then(|()| new.sync_all()) {
-        drop(remove_leftover(vfs, new_name));
-        return Err(Error::space(DOING, path)(e));
-    }
+    let copied = copy(path, old, &new).and_then(|()| new.sync_all()).map_err(Error::space(DOING, path));
+    copied.and_then(|()| before_rename()).inspect_err(|_| drop(remove_leftover(vfs, new_name)))?;
     vfs.rename(new_name, path).map_err(Error::io("rename to", path))?;
     vfs.sync_dir(dir).map_err(Error::io("sync the directory for", path))
 }

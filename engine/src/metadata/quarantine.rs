@@ -1,6 +1,7 @@
-//! The `quarantine/` directory, which keeps copies of corrupt bytes for later analysis.
+//! The `quarantine/` directory, and the decision what goes into it.
 //!
-//! A copy is durable before the original is overwritten. The engine never changes or removes a finished copy.
+//! Every automatic step that removes or overwrites damaged data, or data whose value is in doubt, calls [`retire`] first.
+//! What is kept is durable before that returns. The engine never changes or removes it.
 
 use std::io;
 use std::ops::Range;
@@ -8,30 +9,127 @@ use std::ops::Range;
 use crate::types::error::{Error, Result};
 use crate::vfs::bad_sectors::read_small_or_fill;
 use crate::vfs::write::write_all_at;
-use crate::vfs::{Access, DynFile, DynVfs, File};
+use crate::vfs::{Access, DynFile, DynVfs, File, Unusual};
 
 /// The directory's name.
 pub const DIR: &str = "quarantine";
+/// The range of a whole file.
+pub(crate) const ALL: Range<u64> = 0..u64::MAX;
 /// Bytes copied at once.
 const WINDOW: u64 = 1 << 20;
+/// The most copies for one step. Beyond that, a copy also holds the bytes between two ranges.
+const MAX_COPIES: usize = 64;
 const DOING: &str = "quarantining corrupt bytes";
 
-/// Durably copies a range of a file, up to its end, into the quarantine, and returns the copy's path. An
-/// identical copy is reused, and a failed one is removed.
-pub(crate) fn keep(vfs: &DynVfs, path: &str, file: &DynFile, bytes: Range<u64>) -> Result<String> {
+/// What the caller is about to do to a file.
+#[derive(Clone, Copy)]
+pub(crate) enum Step<'a> {
+    /// Delete it.
+    Delete,
+    /// Rename another file over it, which is durable already and has all that the next open needs.
+    Displace,
+    /// Replace all of it. It may be missing. Until then an open still needs it.
+    Replace,
+    /// Discard these ranges of an open file. The path only names the copies.
+    Overwrite(&'a DynFile, &'a [Range<u64>]),
+}
+
+/// Whether a step may go on if the disk has no space to keep the bytes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Contents {
+    /// Whatever is intact in them is stored elsewhere, and an open must not fail for the sake of the rest.
+    Expendable,
+    /// They may be the last copy of something, or the step can wait for space.
+    Needed,
+}
+
+/// The outcome of [`retire`].
+#[derive(Default)]
+pub(crate) struct Retired {
+    /// The paths in the quarantine.
+    pub kept: Vec<String>,
+    /// Whether nothing was kept because the disk is full. After [`Step::Delete`], the file must then stay where it is.
+    pub lacks_space: bool,
+}
+
+/// Keeps what a step would destroy. Fails with `NoSpace` if the step must wait.
+pub(crate) fn retire(vfs: &DynVfs, path: &str, step: Step<'_>, contents: Contents) -> Result<Retired> {
+    let kept = match step {
+        Step::Delete => move_in(vfs, path),
+        Step::Displace | Step::Replace => match vfs.open(path, Access::Again) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+            file => copy_in(vfs, path, &file.map_err(Error::io("open", path))?, &[ALL]),
+        },
+        Step::Overwrite(file, ranges) => copy_in(vfs, path, file, ranges),
+    };
+    let kept = match (kept, step) {
+        // A copy is preferred, because a crash after the move and before the caller's rename leaves neither file in place.
+        (Err(Error::NoSpace { .. }), Step::Displace) => move_in(vfs, path),
+        (kept, _) => kept,
+    };
+    let may_go_on = contents == Contents::Expendable || matches!(step, Step::Delete);
+    failpoint!(DamageNeedsRoom, let may_go_on = false);
+    match kept {
+        // A node with a full disk and one corrupt footer must still start and vote.
+        Err(Error::NoSpace { .. }) if may_go_on => {
+            tracing::warn!(path, "the disk is full, so nothing of this file was quarantined");
+            Ok(Retired { kept: Vec::new(), lacks_space: true })
+        }
+        kept => Ok(Retired { kept: kept?, lacks_space: false }),
+    }
+}
+
+/// Creates the directory if it is missing, and returns the paths in it.
+fn prepare(vfs: &DynVfs) -> Result<Vec<String>> {
     match vfs.create_dir(DIR) {
         Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
         Err(e) => return Err(Error::space(DOING, DIR)(e)),
         Ok(()) => vfs.sync_dir("").map_err(Error::io("sync the directory for", DIR))?,
     }
-    let taken = vfs.list(DIR).map_err(Error::io("list", DIR))?;
+    Ok(vfs.list(DIR).map_err(Error::io("list", DIR))?.iter().map(|name| format!("{DIR}/{name}")).collect())
+}
+
+/// The paths that the bytes of a file from `start` on may get.
+fn paths_for(path: &str, start: u64) -> impl Iterator<Item = String> {
     let stem = path.replace('/', "-");
+    (0_u64..).map(move |n| format!("{DIR}/{stem}-{start:08x}-{n}.bytes"))
+}
+
+/// Durably renames a file into the quarantine, which needs no space for its data.
+fn move_in(vfs: &DynVfs, path: &str) -> Result<Vec<String>> {
+    let taken = prepare(vfs)?;
+    let kept = paths_for(path, 0).find(|it| !taken.contains(it)).expect("some file name is unused");
+    // Its writer may have been killed before the fsync. A file that a checkpoint shares cannot be opened, and is durable.
+    if let Ok(file) = vfs.open(path, Access::ReadWrite) {
+        file.sync_all().map_err(Error::io("sync", path))?;
+    }
+    vfs.rename(path, &kept).map_err(Error::space(DOING, path))?;
+    // The new name comes first, so that a crash in between cannot leave the file without any.
+    vfs.sync_dir(DIR).map_err(Error::io("sync", DIR))?;
+    let parent = path.rsplit_once('/').map_or("", |(dir, _)| dir);
+    vfs.sync_dir(parent).map_err(Error::io("sync the directory for", path))?;
+    Ok(vec![kept])
+}
+
+/// Durably copies ranges of a file, as far as it has them. Adjacent ranges share a copy.
+fn copy_in(vfs: &DynVfs, path: &str, file: &DynFile, ranges: &[Range<u64>]) -> Result<Vec<String>> {
     let len = file.len().map_err(Error::io("stat", path))?;
-    let bytes = bytes.start..bytes.end.min(len).max(bytes.start);
-    for n in 0.. {
-        let name = format!("{stem}-{:08x}-{n}.bytes", bytes.start);
-        let copy = format!("{DIR}/{name}");
-        if !taken.contains(&name) {
+    let mut ranges: Vec<_> = ranges.iter().map(|it| it.start..it.end.min(len)).collect();
+    ranges.retain(|range| !range.is_empty());
+    ranges.sort_by_key(|range| range.start);
+    let mut runs: Vec<_> = ranges.chunk_by(|range, next| range.end == next.start).collect();
+    if runs.len() > MAX_COPIES {
+        runs = ranges.chunks(ranges.len().div_ceil(MAX_COPIES)).collect();
+    }
+    let span = |run: &[Range<u64>]| run[0].start..run.iter().fold(0, |end, range| range.end.max(end));
+    runs.into_iter().map(|run| keep(vfs, path, file, span(run))).collect()
+}
+
+/// Copies one range, and returns the copy's path. An identical copy is reused, and a failed one is removed.
+fn keep(vfs: &DynVfs, path: &str, file: &DynFile, bytes: Range<u64>) -> Result<String> {
+    let taken = prepare(vfs)?;
+    for copy in paths_for(path, bytes.start) {
+        if !taken.contains(&copy) {
             let into = vfs.create(&copy).map_err(Error::space(DOING, &copy))?;
             let copied = fill(vfs, &into, file, &bytes).and_then(|()| into.sync_all());
             copied.map_err(|e| {
@@ -74,7 +172,11 @@ fn fill(vfs: &DynVfs, into: &DynFile, file: &DynFile, bytes: &Range<u64>) -> io:
 /// Whether `copy` already holds these bytes. If so, makes it durable, because an earlier open may have died
 /// first.
 fn is_copy(vfs: &DynVfs, copy: &str, file: &DynFile, bytes: &Range<u64>) -> io::Result<bool> {
-    let kept = vfs.open(copy, Access::ReadWrite)?;
+    let kept = match vfs.open(copy, Access::ReadWrite) {
+        // A file that was moved here may be shared with a checkpoint.
+        Err(e) if e.get_ref().is_some_and(|inner| inner.is::<Unusual>()) => return Ok(false),
+        kept => kept?,
+    };
     if kept.len()? != bytes.end - bytes.start {
         return Ok(false);
     }

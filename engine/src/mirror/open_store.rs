@@ -10,7 +10,6 @@ use super::{OpenStore, Take};
 use crate::engine::{RawEngine, Shared};
 use crate::log::repair::Proof;
 use crate::metadata::identity;
-use crate::recovery::remnants::remnants;
 use crate::sync::lock;
 use crate::types::error::{Error, Result};
 use crate::vfs::Access;
@@ -62,18 +61,21 @@ impl OpenStore for StoreForResync {
         Some(if is_current { Take::All } else { Take::Gaps })
     }
 
-    fn has_corrupt_snapshot(&self) -> bool {
-        self.shared.upgrade().is_some_and(|shared| shared.recheck_snapshot_files(|_| true))
+    fn has_corrupt_snapshot(&self) -> Result<bool> {
+        self.shared.upgrade().ok_or(Error::Closed)?.recheck_snapshot_files(|_| true)
+    }
+
+    fn has_all_entries_of(&self, id: SegmentId) -> Result<bool> {
+        self.shared.upgrade().ok_or(Error::Closed)?.has_all_entries_of(id)
     }
 
     fn take_entries(&self, id: SegmentId, bytes: &[u8]) -> Result<bool> {
         let shared = self.shared.upgrade().ok_or(Error::Closed)?;
         let segments = &shared.segments;
-        let checksums = segments.catalog().reader.cached.checksums();
-        let found = remnants(bytes, id, &segments.shape, checksums);
-        let needed = shared.corrupt_among(&found)?;
+        let found = shared.live_copies(bytes, id);
+        let needed = shared.corrupt_among(&found.usable)?;
         if needed.is_empty() {
-            return Ok(true);
+            return Ok(shared.corrupt_among(&found.unproven)?.is_empty());
         }
         for (segment, copies) in needed {
             if segment == { segments.catalog().active } {
@@ -83,16 +85,13 @@ impl OpenStore for StoreForResync {
                 }
                 shared.seal()?;
             }
-            let lineage = segments.catalog().lineage.clone();
-            let own = copies.into_iter().filter(|copy| copy.belongs_to(&lineage));
-            let entries: Vec<_> =
-                own.filter_map(|copy| Some((copy.name.group, shared.decode(copy)?))).collect();
+            let entries: Vec<_> = copies.into_iter().filter_map(|copy| shared.decode(copy)).collect();
             shared.rebuild(
                 segment,
                 &entries.iter().map(|(group, entry)| ((*group, entry.id.index), entry)).collect(),
                 Proof::Checksum,
             )?;
         }
-        Ok(shared.corrupt_among(&found)?.is_empty())
+        Ok(shared.corrupt_among(found.all())?.is_empty())
     }
 }

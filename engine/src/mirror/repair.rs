@@ -19,7 +19,8 @@ use super::preview::Overlay;
 use super::{MirrorWorker, Take};
 use crate::log::repair::remove_leftover;
 use crate::metadata::audit_log::{Act, Event};
-use crate::metadata::{identity, quarantine};
+use crate::metadata::identity;
+use crate::metadata::quarantine::{self, Contents, Step};
 use crate::mirror::vfs::dir::Dir;
 use crate::mirror::vfs::journal::parent;
 use crate::mirror::vfs::queues::Kind;
@@ -176,9 +177,9 @@ impl PlannedRepair {
             vfs.sync_dir(parent(&self.path))?;
         }
         let name = format!("{}/{}", self.member, self.path);
-        let copy =
-            (keeps_copy && old_len > 0).then(|| quarantine::keep(vfs, &name, &file, self.span.clone()));
-        let copy = copy.transpose().map_err(io::Error::other)?;
+        let step = Step::Overwrite(&file, std::slice::from_ref(&self.span));
+        let retired = keeps_copy.then(|| quarantine::retire(vfs, &name, step, Contents::Needed));
+        let copy = retired.transpose().map_err(io::Error::other)?.and_then(|mut it| it.kept.pop());
         remap(&file, self.span.clone())?;
         self.len.map_or(Ok(()), |len| file.set_len(len))?;
         self.parts.iter().try_for_each(|(at, _, good)| write_all_at(&file, good, *at))?;

@@ -21,7 +21,8 @@ use super::MirrorWorker;
 use super::choose::outdates;
 use super::claim::{Tree, bind, claim, has_store_files, is_set_aside, tree};
 use super::repair::{is_unreadable, read_up_to};
-use crate::metadata::{identity, quarantine};
+use crate::metadata::identity;
+use crate::metadata::quarantine::{self, Contents, Step};
 use crate::mirror::vfs::dir::{Dir, WritableFiles};
 use crate::mirror::vfs::queues::Kind;
 use crate::mirror::vfs::unless;
@@ -95,7 +96,9 @@ impl MirrorWorker {
         let is_replaced = |path: &String| {
             self.store.usable_part(path, &[]).is_none() && source.vfs.open(path, Access::Again).is_err()
         };
-        if !files.iter().filter(is_data).any(is_replaced) || !self.store.has_corrupt_snapshot() {
+        if !files.iter().filter(is_data).any(is_replaced)
+            || !self.store.has_corrupt_snapshot().map_err(io::Error::other)?
+        {
             return Ok(());
         }
         for path in files.iter().filter(|path| is_data(path) || *path == identity::NAME) {
@@ -107,12 +110,12 @@ impl MirrorWorker {
         Ok(())
     }
 
-    /// Copies a member's file into its own quarantine, and returns the copy's path.
+    /// Copies a member's file into its own quarantine, and returns the copy's path. If the disk is too full, the resync fails.
     fn quarantine(&self, member: Side, path: String) -> io::Result<String> {
         self.stream.ask(member, move |dir| {
-            let file = dir.vfs.open(&path, Access::Again)?;
-            quarantine::keep(&dir.vfs, &format!("{member}/{path}"), &file, 0..u64::MAX)
-                .map_err(io::Error::other)
+            let step = Step::Overwrite(&dir.vfs.open(&path, Access::Again)?, &[quarantine::ALL]);
+            let retired = quarantine::retire(&dir.vfs, &format!("{member}/{path}"), step, Contents::Needed);
+            Ok(retired.map_err(io::Error::other)?.kept.concat())
         })
     }
 
@@ -130,9 +133,10 @@ impl MirrorWorker {
     fn save_last_copies(&self, member: Side, id: SegmentId) -> io::Result<()> {
         let path = file_name(id);
         let bytes = match self.read_copy(member, &path) {
-            // A file that can never be read must not keep the member out of service.
+            // A file that can never be read must not keep the member out of service. But if the error is transient and the
+            // store's own copy of an entry is corrupt, this file has the last one.
             Err(e) if OutOfDescriptors::carried(&e).is_none() => {
-                self.read_copy(member, &path).unwrap_or_default()
+                return self.store.has_all_entries_of(id).map_err(io::Error::other)?.then_some(()).ok_or(e);
             }
             read => read?,
         };

@@ -7,7 +7,7 @@
 //!
 //! Corruption must not prevent an open on a full disk. A quarantine copy that does not fit is skipped, and a
 //! repair that needs new blocks is postponed to a later open. The report's caveat says when either happened.
-//! Only a step that could discard intact entries or a usable snapshot waits for the space to quarantine them.
+//! Only a step that could overwrite intact entries waits for the space to quarantine them.
 
 use std::ops::Range;
 
@@ -28,6 +28,7 @@ use crate::log::{Log, start_segment};
 use crate::metadata::audit_log::{self, Act, Event};
 use crate::metadata::highwater;
 use crate::metadata::identity::{self, IdentityFile};
+use crate::metadata::quarantine::{Contents, Step};
 use crate::snapshot::usage::ChunkUse;
 use crate::snapshot::{DIR as SNAPSHOTS, SnapshotFault, SnapshotSpec, collect, incoming};
 use crate::types::error::{Error, Result};
@@ -41,8 +42,10 @@ mod new_segment;
 mod old_segments;
 mod placeholders;
 
-use audit::{audit_and_quarantine, if_space, keep_copy, keep_small_files, open_audit_log, postpone};
-use last_copies::{keep_older_snapshots, keep_unused_segments};
+use audit::{
+    audit_and_quarantine, audit_findings, if_space, keep_small_files, open_audit_log, postpone, retire,
+};
+use last_copies::{keep_other_snapshots, keep_unused_segments};
 pub(crate) use new_segment::trim_spares;
 use new_segment::{
     create_segment_file, initial_state, len_with_manifest, min_spare_len, new_timeline, reclaim_leftover,
@@ -87,10 +90,13 @@ pub(crate) fn apply(
             .map_err(Error::io("sync", &path))?;
     }
     let shape = &identified.shape;
+    let keep_identity = |report: &mut RecoveryReport| {
+        retire(vfs, identity::NAME, Step::Overwrite(lock, &[IDENTITY]), Contents::Expendable, report)
+    };
     // Upgrading the identity file would overwrite its corrupt copy, so quarantine the file first.
     let is_upgraded = identified.checksums() != Checksums::Current;
     if is_upgraded && identified.mend.is_some() {
-        keep_copy(vfs, identity::NAME, lock, IDENTITY, &mut verdict.report)?;
+        keep_identity(&mut verdict.report)?;
     }
     identity::upgrade(lock, identified)?;
     let (log, mut report) =
@@ -98,7 +104,7 @@ pub(crate) fn apply(
     if let Some(whole) = &identified.mend {
         let what = "a copy of the identity, from the other";
         if !is_upgraded {
-            keep_copy(vfs, identity::NAME, lock, IDENTITY, &mut report)?;
+            keep_identity(&mut report)?;
         }
         log.audit_log.note(Event::new(Act::Mended, format!("{}: {what}", identity::NAME), IDENTITY))?;
         report.repaired.push(Repair { file: identity::NAME.into(), what });
@@ -120,10 +126,11 @@ pub(crate) fn apply(
             g.snapshot.is_none_or(|(_, p)| p.id.index <= spec.id.index && p.digest != digest)
         })
     };
-    collect::sweep(vfs, &mut usage, |listed, usage| {
-        incoming::resume(vfs, &shape.identity, listed, usage, is_wanted)
-    })
-    .map_err(Error::io("sweep", SNAPSHOTS))?;
+    let listed = vfs.list(SNAPSHOTS).map_err(Error::io("list", SNAPSHOTS))?;
+    incoming::resume(vfs, &shape.identity, &listed, &mut usage, is_wanted)
+        .map_err(Error::io("sweep", SNAPSHOTS))?;
+    keep_other_snapshots(vfs, &shape.identity, &listed, &mut usage, &mut report)?;
+    collect::sweep(vfs, &usage).map_err(Error::io("sweep", SNAPSHOTS))?;
     if let Some(Misread { file, offset }) = report.misread.first() {
         // One event covers all misreads, so that they do not push scrub findings out of the audit log.
         let text = format!("{file}: misread once; {} such places", report.misread.len());
@@ -167,17 +174,17 @@ fn continue_in_new_segment(
         vfs.create_dir(SNAPSHOTS).map_err(Error::space("opening", SNAPSHOTS))?;
     }
     let postponed = repeat_renames(look, verdict.report.clean)?;
-    keep_unused_segments(look, &mut verdict, shape)?;
-    keep_older_snapshots(vfs, &shape.identity, &mut verdict.report)?;
     keep_small_files(vfs, &mut verdict.report)?;
     let audit_log = open_audit_log(vfs, facts, shape, epoch)?;
     for event in postponed {
         audit_log.note(event)?;
     }
     audit_log.clear_findings_if(|| is_healthy)?;
+    audit_findings(&audit_log, facts, &verdict)?;
+    let set_aside = keep_unused_segments(look, &mut verdict, shape)?;
     let high = highwater::HighWaterFile::open_or_create(vfs, &shape.identity.store, stamp);
     let high = high.map_err(Error::space("opening", highwater::NAME))?;
-    audit_and_quarantine(vfs, &audit_log, look, &verdict.unsealed, &mut verdict.report)?;
+    audit_and_quarantine(&audit_log, look, &verdict.unsealed, &mut verdict.report)?;
     let weight = verdict.state_size_bound();
     let space = |len| Space::of(shape, len, u64::MAX);
     let state = initial_state(facts, &verdict, stamp);
@@ -193,7 +200,7 @@ fn continue_in_new_segment(
     let segment = facts.segments.last().expect("there is at least one segment").id.next();
     if spares.iter().all(|(_, len)| *len < least) && vfs.available_space().is_ok_and(|free| free / 2 < least)
     {
-        reclaim_leftover(look, &mut verdict, least, shape)?;
+        reclaim_leftover(look, &mut verdict, &set_aside, least, shape)?;
     }
     let (reused, size) =
         create_segment_file(vfs, look, &verdict.unfinished, &mut spares, (segment, least), shape)?;
@@ -221,7 +228,7 @@ fn continue_in_new_segment(
     let pins = pins(vfs, options.unarchived_segments, &header);
     log.segments.catalog().pins = pins;
     rewrite(&mut log, look, &mut verdict)?;
-    replace(&log, look, &mut verdict, reused)?;
+    replace(&log, look, &mut verdict, reused, &set_aside)?;
     log.segments.make_room_for_manifest(for_manifest)?;
     verdict.report.epoch = epoch;
     assert_eq!(verdict.report.position, log.position, "the log ends at the reported position");
@@ -229,8 +236,14 @@ fn continue_in_new_segment(
 }
 
 /// Syncs the new segment, and only then seals or recycles the segments that it replaces. `reused` is the
-/// unfinished segment whose file it took over, if any.
-fn replace(log: &Log, look: &StoreScan, verdict: &mut Verdict, reused: Option<usize>) -> Result<()> {
+/// unfinished segment whose file it took over, if any. The segments that were `set_aside` are left alone.
+fn replace(
+    log: &Log,
+    look: &StoreScan,
+    verdict: &mut Verdict,
+    reused: Option<usize>,
+    set_aside: &[usize],
+) -> Result<()> {
     let Verdict { newest, watermark, unsealed, unfinished, report, .. } = verdict;
     let (facts, vfs, id) = (&look.facts, &log.segments.vfs, log.active.header.segment);
     assert!(!unfinished.contains(newest), "the newest segment is not reused");
@@ -252,7 +265,8 @@ fn replace(log: &Log, look: &StoreScan, verdict: &mut Verdict, reused: Option<us
     for (at, _) in resealed.iter().filter(|(_, footer)| matches!(footer, NewFooter::Postponed(_))) {
         postpone(&file_name(facts.segments[*at].id), report);
     }
-    adopt(log, look, &resealed, (0..facts.segments.len()).filter(|at| !unfinished.contains(at)), *watermark);
+    let adopted = (0..facts.segments.len()).filter(|at| !unfinished.contains(at) && !set_aside.contains(at));
+    adopt(log, look, &resealed, adopted, *watermark);
     finish_merges(log, facts)?;
     log.segments.recycle(log.position)?;
     clear_unfinished(log, look, unfinished, reused)?;

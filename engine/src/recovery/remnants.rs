@@ -1,6 +1,7 @@
-//! Finds the intact entries in the bytes of a segment, however little else of it is left. Does no I/O.
+//! Finds other copies of entries, in a segment of which little else may be left.
 //!
-//! Nothing here says that an entry is live. The caller knows the names that it needs from the log manifest or the index.
+//! Every repair, restore and resync that needs a second copy uses [`Search`], which also decides whether a copy is of this
+//! past. Nothing here says that an entry is live. The caller knows the names that it needs from the log manifest or the index.
 
 use std::collections::BTreeSet;
 
@@ -9,18 +10,75 @@ use seawall_format::control::StateHeader;
 use seawall_format::frame::{self, Frame, HEADER_LEN, Place, Probe};
 use seawall_format::legacy::Checksums;
 use seawall_format::log_manifest::LogManifest;
-use seawall_format::record::Name;
-use seawall_format::segment::{EntryRef, Header, HeaderFact, Run, Trailer};
+use seawall_format::record::{Name, Record};
+use seawall_format::segment::{EntryRef, Header, HeaderFact, Run, Trailer, file_name};
 use seawall_format::timeline::{Comparison, Lineage, Point, Stamp, UNKNOWN};
-use seawall_format::types::{Epoch, Position, SegmentId, Shape};
+use seawall_format::types::{Epoch, GroupId, Index, Position, SegmentId, Shape};
 
 use super::scan::places;
+use crate::log::window::Window;
+use crate::types::error::{Error, Result};
+use crate::vfs::File;
+
+/// A search for intact copies of some entries.
+pub(crate) struct Search<'a> {
+    pub shape: &'a Shape,
+    pub checksums: Checksums,
+    /// The past that a copy must belong to.
+    pub lineage: &'a Lineage,
+    pub is_wanted: &'a dyn Fn(&Name) -> bool,
+}
+
+/// An intact entry as it is stored, and its place in the segment.
+pub(crate) struct EntryCopy {
+    pub record: Record,
+    pub at: EntryRef,
+}
+
+impl EntryCopy {
+    pub(crate) fn key(&self) -> (GroupId, Index) {
+        (self.record.name.group, self.record.name.id.index)
+    }
+}
+
+/// The wanted entries of one segment, in file order. An entry of a duplicated frame may be listed twice.
+#[derive(Default)]
+pub(crate) struct Found {
+    pub usable: Vec<EntryCopy>,
+    /// Those that may be of an abandoned past. They repair nothing by their name alone, but may be the last copy.
+    pub unproven: Vec<EntryCopy>,
+}
+
+impl Found {
+    pub(crate) fn all(&self) -> impl Iterator<Item = &EntryCopy> {
+        self.usable.iter().chain(&self.unproven)
+    }
+}
+
+impl Search<'_> {
+    /// Searches a file that holds segment `id`, or once did.
+    pub(crate) fn in_file(&self, file: &dyn File, id: SegmentId) -> Result<Found> {
+        let failed = |e| Error::io("read", file_name(id))(e);
+        let mut window = Window::up_to(file, self.shape.longest()).map_err(failed)?;
+        Ok(self.in_bytes(window.get(0, usize::MAX).map_err(failed)?, id))
+    }
+
+    pub(crate) fn in_bytes(&self, bytes: &[u8], id: SegmentId) -> Found {
+        let mut found = Found::default();
+        for it in
+            remnants(bytes, id, self.shape, self.checksums).iter().filter(|it| (self.is_wanted)(&it.name))
+        {
+            let list = if it.belongs_to(self.lineage) { &mut found.usable } else { &mut found.unproven };
+            list.push(EntryCopy { record: Record { name: it.name, data: it.stored.into() }, at: it.at });
+        }
+        found
+    }
+}
 
 /// An entry that passes its checksum.
 pub(crate) struct Remnant<'a> {
     pub name: Name,
-    /// Its payload as it is stored.
-    pub stored: &'a [u8],
+    stored: &'a [u8],
     pub at: EntryRef,
     epoch: Epoch,
     timeline: u64,
@@ -42,14 +100,18 @@ impl Remnant<'_> {
 
 /// The intact entries of segment `id`. An entry of a duplicated frame may be listed twice.
 pub(crate) fn remnants<'a>(
-    bytes: &'a [u8],
+    mut bytes: &'a [u8],
     id: SegmentId,
     shape: &Shape,
     checksums: Checksums,
 ) -> Vec<Remnant<'a>> {
     let unit = shape.unit as usize;
     let mut timeline = match Header::decode(&bytes[..bytes.len().min(unit)], id, &shape.identity) {
-        HeaderFact::Ours(header) => Stamp::of_segment(bytes, &header).timeline,
+        HeaderFact::Ours(header) => {
+            // Bytes that were appended from outside would hide the trailer.
+            bytes = &bytes[..bytes.len().min(header.size.max(shape.size) as usize)];
+            Stamp::of_segment(bytes, &header).timeline
+        }
         _ => UNKNOWN,
     };
     let mut found = Vec::new();

@@ -8,7 +8,6 @@
 //! - The target is a replacement or belongs to another cluster, so it cannot vote as if it had lost nothing.
 
 mod copy;
-mod other_copies;
 pub(super) mod prefix;
 pub(super) mod replay;
 pub(super) mod source;

@@ -47,18 +47,13 @@ pub(crate) fn load(vfs: &DynVfs, identity: &Identity, live: &[Digest]) -> ChunkU
     table
 }
 
-/// Removes unreferenced files at open, before any builder exists. `hold` sees the listing first and may keep
-/// files. If a live manifest is unreadable, all chunks are kept, because any of them may belong to it.
+/// Removes unreferenced files at open, before any builder exists. If a live manifest is unreadable, all chunks are kept,
+/// because any of them may belong to it.
 ///
 /// # Errors
-/// If `hold` fails, or if listing or removing fails.
-pub(crate) fn sweep(
-    vfs: &DynVfs,
-    table: &mut ChunkUse,
-    hold: impl FnOnce(&[String], &mut ChunkUse) -> io::Result<()>,
-) -> io::Result<SweepResult> {
+/// If listing or removing fails.
+pub(crate) fn sweep(vfs: &DynVfs, table: &ChunkUse) -> io::Result<SweepResult> {
     let listed = vfs.list(DIR).map_err(|error| SnapshotIo::named(DIR, error))?;
-    hold(&listed, table)?;
     let mut swept = SweepResult::default();
     let mut present = BTreeSet::new();
     for entry in listed {

@@ -134,7 +134,7 @@ fn power_loss(vfs: &MemVfs) -> MemVfs {
 
 /// Sweeps the disk as an open does that finds these snapshot pointers.
 fn swept(vfs: &MemVfs, live: &[Digest]) -> SweepResult {
-    sweep(&vfs.erased(), &mut load(&vfs.erased(), &WHO, live), |_, _| Ok(())).unwrap()
+    sweep(&vfs.erased(), &load(&vfs.erased(), &WHO, live)).unwrap()
 }
 
 fn files(image: &Image) -> Vec<&str> {

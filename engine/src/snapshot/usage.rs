@@ -297,7 +297,7 @@ impl ChunkUse {
     }
 
     /// Holds a name, whether or not its file exists.
-    pub(super) fn want(&mut self, name: FileName) {
+    pub(crate) fn want(&mut self, name: FileName) {
         self.files.entry(name).or_insert(Usage { live: 0, held: 0, content: Content::Damaged }).held += 1;
     }
 
@@ -365,7 +365,7 @@ impl ChunkUse {
         known
     }
 
-    pub(super) fn needs(&self, name: FileName) -> bool {
+    pub(crate) fn needs(&self, name: FileName) -> bool {
         self.files.contains_key(&name)
     }
 
@@ -380,7 +380,7 @@ impl ChunkUse {
     }
 
     /// Whether some live manifest's chunks are not known.
-    pub(super) fn is_incomplete(&self) -> bool {
+    pub(crate) fn is_incomplete(&self) -> bool {
         !self.faults.is_empty()
     }
 

@@ -318,6 +318,8 @@ fn an_unreadable_predecessor_of_a_lost_snapshot_is_not_deleted() {
     Vfs::remove(&killed, &locate(&killed.image(), b"the newer state").0).unwrap();
     let unreadable = older.clone();
     killed.fail(EACCES, move |call| call.kind == CallKind::Open && call.path == unreadable);
-    Engine::open_in(killed.clone(), options(Driver::Caller)).map(drop).unwrap_err();
+    let chunks = names_ending(&killed.image(), ".chunk");
+    Engine::open_in(killed.clone(), options(Driver::Caller)).unwrap().0.close().unwrap();
     assert!(killed.image().files.contains_key(&older));
+    assert_eq!(names_ending(&killed.image(), ".chunk"), chunks);
 }

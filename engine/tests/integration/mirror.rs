@@ -20,6 +20,7 @@ use seawall_testkit::fixtures::{Log, flip, locate, segments_of, snapshot_content
 
 mod degraded_frames;
 mod directories;
+mod failed_reads;
 mod reads;
 mod resync;
 mod whole_files;

@@ -17,6 +17,8 @@ use seawall_testkit::fixtures::{
 };
 
 mod inherited;
+mod last_copies;
+mod older_snapshots;
 
 const NEW_CLUSTER: u64 = 9;
 const SECTOR: usize = 4096;

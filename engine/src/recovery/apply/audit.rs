@@ -1,6 +1,5 @@
 //! Records in the audit log and the quarantine what an open is about to change, as far as the disk has space.
 
-use std::io;
 use std::ops::Range;
 
 use seawall_format::segment::{HeaderFact, file_name};
@@ -8,12 +7,13 @@ use seawall_format::types::{Epoch, Position, Shape};
 
 use crate::log::preallocate::sync_length;
 use crate::metadata::audit_log::{self, Act, AuditLog, Event};
-use crate::metadata::{highwater, quarantine};
+use crate::metadata::highwater;
+use crate::metadata::quarantine::{self, Contents, Step};
 use crate::recovery::facts::{Facts, SegmentFact, StoreScan};
-use crate::recovery::verdict::Unsealed;
+use crate::recovery::verdict::{Unsealed, Verdict};
 use crate::types::error::{Error, Result};
 use crate::types::report::{Lost, RecoveryReport, Tail};
-use crate::vfs::{Access, DynFile, DynVfs, File};
+use crate::vfs::{Access, DynVfs};
 
 /// The caveat of an open that skipped or postponed something for lack of space.
 const DISK_FULL: &str = "the disk is full: damaged bytes were not copied to quarantine/, an event is missing from \
@@ -46,22 +46,30 @@ pub(super) fn postpone(file: &str, report: &mut RecoveryReport) {
     report.warn(Some(DISK_FULL));
 }
 
-/// Copies damaged bytes to the quarantine if there is space, and reports the outcome.
-pub(super) fn keep_copy(
+/// Calls [`quarantine::retire`] and reports the outcome. Returns `false` if the disk was too full.
+pub(super) fn retire(
     vfs: &DynVfs,
     path: &str,
-    file: &DynFile,
+    step: Step<'_>,
+    contents: Contents,
+    report: &mut RecoveryReport,
+) -> Result<bool> {
+    let retired = quarantine::retire(vfs, path, step, contents)?;
+    report.quarantined.extend(retired.kept);
+    report.warn(retired.lacks_space.then_some(DISK_FULL));
+    Ok(!retired.lacks_space)
+}
+
+/// Retires a range of a segment that the open has scanned.
+pub(super) fn retire_range(
+    look: &StoreScan,
+    at: usize,
     bytes: Range<u64>,
+    contents: Contents,
     report: &mut RecoveryReport,
 ) -> Result<()> {
-    match if_space(quarantine::keep(vfs, path, file, bytes))? {
-        Some(copy) => report.quarantined.push(copy),
-        None => {
-            failpoint!(DamageNeedsRoom, return Err(Error::NoSpace { doing: "opening" }));
-            report.warn(Some(DISK_FULL));
-        }
-    }
-    Ok(())
+    let step = Step::Overwrite(&*look.file(at)?, &[bytes]);
+    retire(&look.cache.vfs, &file_name(look.facts.segments[at].id), step, contents, report).map(drop)
 }
 
 pub(super) fn open_audit_log(vfs: &DynVfs, facts: &Facts, shape: &Shape, epoch: Epoch) -> Result<AuditLog> {
@@ -82,14 +90,8 @@ pub(super) fn open_audit_log(vfs: &DynVfs, facts: &Facts, shape: &Shape, epoch: 
 /// Quarantines the [`SMALL`] files that this open will recreate.
 pub(super) fn keep_small_files(vfs: &DynVfs, report: &mut RecoveryReport) -> Result<()> {
     for name in SMALL {
-        if report.repaired.iter().all(|repair| repair.file != name) {
-            continue;
-        }
-        match vfs.open(name, Access::Read) {
-            Err(e) if e.kind() == io::ErrorKind::NotFound => {}
-            Err(e) => return Err(Error::io("open", name)(e)),
-            Ok(file) if file.is_empty().map_err(Error::io("stat", name))? => {}
-            Ok(file) => keep_copy(vfs, name, &file, 0..u64::MAX, report)?,
+        if report.repaired.iter().any(|repair| repair.file == name) {
+            retire(vfs, name, Step::Replace, Contents::Expendable, report)?;
         }
     }
     Ok(())
@@ -97,7 +99,6 @@ pub(super) fn keep_small_files(vfs: &DynVfs, report: &mut RecoveryReport) -> Res
 
 /// Records the torn tail and each repair in the audit log, and quarantines the corrupt bytes of segments.
 pub(super) fn audit_and_quarantine(
-    vfs: &DynVfs,
     audit_log: &AuditLog,
     look: &StoreScan,
     unsealed: &[Unsealed],
@@ -116,13 +117,12 @@ pub(super) fn audit_and_quarantine(
         // These frames may have been acknowledged, and no log keeps their intact entries. So a full disk fails the open.
         let later = fact.scan.iter().flat_map(|scan| &scan.later).map(|frame| frame.header);
         let end = later.map(|header| u64::from(header.offset) + u64::from(header.frame_len)).max();
-        let tail = ending.cut.into()..end.unwrap_or(0).min(fact.len);
-        if begins_catch_up(report) && !tail.is_empty() {
-            report.quarantined.push(quarantine::keep(vfs, &file_name(fact.id), &*look.file(*at)?, tail)?);
+        if begins_catch_up(report) {
+            retire_range(look, *at, ending.cut.into()..end.unwrap_or(0), Contents::Needed, report)?;
         }
     }
     for old in unsealed {
-        audit_gaps(vfs, audit_log, look, old, report)?;
+        audit_gaps(audit_log, look, old, report)?;
     }
     for repair in report.repaired.clone() {
         let segment = unsealed.iter().find(|old| file_name(segments[old.at].id) == repair.file);
@@ -131,11 +131,28 @@ pub(super) fn audit_and_quarantine(
             None if SMALL.contains(&repair.file.as_str()) => 0..u64::MAX,
             None => 0..0,
         };
-        if let Some(old) = segment.filter(|_| !bytes.is_empty()) {
-            let file = look.file(old.at)?;
-            keep_copy(vfs, &repair.file, &file, bytes.clone(), report)?;
+        if let Some(old) = segment {
+            retire_range(look, old.at, bytes.clone(), Contents::Expendable, report)?;
         }
         audit_log.note(Event::new(Act::Mended, format!("{}: {}", repair.file, repair.what), bytes))?;
+    }
+    Ok(())
+}
+
+/// Records the corrupt entries that no later open would look for. This one has read their segments only because an unused
+/// file has copies of their entries, and that file is about to go.
+pub(super) fn audit_findings(audit_log: &AuditLog, facts: &Facts, verdict: &Verdict) -> Result<()> {
+    let looks_intact = |fact: &&SegmentFact| fact.footer.as_ref().is_some_and(|it| it.trailer.lost == 0);
+    for fact in facts.segments.iter().filter(looks_intact).filter(|fact| !fact.corrupt_payloads.is_empty()) {
+        let path = file_name(fact.id);
+        let corrupt = verdict.corrupt_payloads.iter().find(|corrupt| corrupt.segment == fact.id);
+        if let Some(name) = corrupt.map(|corrupt| corrupt.name).filter(|_| !audit_log.suspects(&path)) {
+            audit_log.note(Event {
+                group: name.group,
+                index: name.id.index,
+                ..Event::new(Act::Found, path, 0..0)
+            })?;
+        }
     }
     Ok(())
 }
@@ -147,7 +164,6 @@ fn begins_catch_up(report: &RecoveryReport) -> bool {
 /// Quarantines the gaps of a segment, and records those that lost more than entries. Records after such a gap may be
 /// discarded, so they are kept too.
 fn audit_gaps(
-    vfs: &DynVfs,
     audit_log: &AuditLog,
     look: &StoreScan,
     old: &Unsealed,
@@ -161,11 +177,12 @@ fn audit_gaps(
     let end = if is_cut { scan.offset } else { scan.gaps.last().unwrap_or(first).bytes.end };
     let path = file_name(fact.id);
     let bytes = first.bytes.start.into()..end.into();
-    if is_cut && first.bytes.end < scan.offset && scan.gaps.iter().any(|gap| !gap.unidentified.is_empty()) {
-        // The entries after the gap may have no other copy, so a full disk fails the open.
-        report.quarantined.push(quarantine::keep(vfs, &path, &*look.file(old.at)?, bytes.clone())?);
-    } else if is_cut || first.unidentified.is_empty() {
-        keep_copy(vfs, &path, &*look.file(old.at)?, bytes.clone(), report)?;
+    // A sector with unidentified records is destroyed, so the catch-up drops the intact entries after it. The peers may lack them.
+    let drops_entries =
+        is_cut && first.bytes.end < scan.offset && scan.gaps.iter().any(|gap| !gap.unidentified.is_empty());
+    if is_cut || first.unidentified.is_empty() {
+        let contents = if drops_entries { Contents::Needed } else { Contents::Expendable };
+        retire_range(look, old.at, bytes.clone(), contents, report)?;
     }
     if is_cut {
         let event =

@@ -76,10 +76,11 @@ pub(super) fn min_spare_len(facts: &Facts, verdict: &Verdict, for_manifest: u64,
 pub(super) fn reclaim_leftover(
     look: &StoreScan,
     verdict: &mut Verdict,
+    set_aside: &[usize],
     least: u64,
     shape: &Shape,
 ) -> Result<()> {
-    for at in leftovers(&look.facts, verdict) {
+    for at in leftovers(&look.facts, verdict).into_iter().filter(|at| !set_aside.contains(at)) {
         let SegmentFact { id, len, .. } = look.facts.segments[at];
         // A checkpoint may hold a hard link to the file.
         let is_shared = || look.file(at)?.is_shared().map_err(Error::io("stat", file_name(id)));

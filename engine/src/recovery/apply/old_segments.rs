@@ -11,7 +11,7 @@ use seawall_format::types::{Position, SegmentId};
 use super::audit::if_space;
 use super::new_segment::is_whole;
 use crate::log::preallocate::Preallocated;
-use crate::log::repair::replace_with_copy;
+use crate::log::repair::{REPAIR_IS_DURABLE, replace_with_copy};
 use crate::log::{Log, SegmentReader, Segments};
 use crate::metadata::audit_log::{Act, Event};
 use crate::recovery::facts::{Facts, SegmentFact, StoreScan};
@@ -160,12 +160,17 @@ fn last_repairs(facts: &Facts, was_closed: bool) -> BTreeSet<&str> {
     let last_run = facts.high.map_or(facts.epoch, |high| high.epoch);
     let events =
         facts.evidence.events.iter().filter(|noted| noted.epoch >= last_run).map(|noted| &noted.event);
-    let repairs =
-        events.filter(|event| matches!(event.act, Act::Restored | Act::RestoredChunk | Act::Mended));
-    repairs
-        .filter(|event| !was_closed || event.text.ends_with(RENAME_POSTPONED))
-        .filter_map(|event| event.text.split(':').next())
-        .collect()
+    let mut paths = BTreeSet::new();
+    for event in events.filter(|event| matches!(event.act, Act::Restored | Act::RestoredChunk | Act::Mended))
+    {
+        let (path, what) = event.text.split_once(": ").unwrap_or((&event.text, ""));
+        if what == REPAIR_IS_DURABLE {
+            paths.remove(path);
+        } else if !was_closed || what == RENAME_POSTPONED {
+            paths.insert(path);
+        }
+    }
+    paths
 }
 
 /// Replaces each file that the last run repaired with a copy. If that run's directory sync failed, only the cache has the

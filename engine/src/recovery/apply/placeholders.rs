@@ -13,18 +13,17 @@ use seawall_format::segment::{Header, HeaderFact, Seal, file_name};
 use seawall_format::timeline::Lineage;
 use seawall_format::types::{Epoch, GroupId, Index, Position, SegmentId, Shape};
 
-use super::audit::{keep_copy, keep_small_files, open_audit_log};
+use super::audit::{keep_small_files, open_audit_log, retire_range};
 use crate::log::repair::remove_leftover;
 use crate::log::retained::overlaps;
 use crate::log::rewrite::Substitute;
 use crate::log::rewrite::output::Output;
-use crate::log::window::Window;
 use crate::metadata::audit_log::{Act, Event};
-use crate::metadata::quarantine;
+use crate::metadata::quarantine::Contents;
 use crate::recovery::accept::Plan;
 use crate::recovery::facts::{SegmentFact, StoreScan};
 use crate::recovery::missing::ending_of;
-use crate::recovery::remnants::remnants;
+use crate::recovery::remnants::Search;
 use crate::recovery::scan::{RecordEvicted, Scan};
 use crate::types::error::{Error, Result};
 use crate::types::options::RESERVED_SEGMENTS;
@@ -49,14 +48,13 @@ pub(crate) fn add_placeholders(look: &StoreScan, plan: Plan, shape: &Shape) -> R
     let audit_log = open_audit_log(vfs, facts, shape, Epoch(facts.epoch.0 + 1))?;
     // Find all copies first, because a segment may hold entries that another one gets.
     let mut segments = Vec::new();
-    let mut needed_elsewhere = BTreeSet::new();
+    let mut needed = BTreeSet::new();
     for (id, mut items) in std::mem::take(&mut verdict.placeholders) {
         let has_missing = !items.is_empty();
         let indexed = verdict.index.runs_in(id, false).into_iter();
         items.extend(indexed.map(|run| Item { name: run.name, sizes: Vec::new(), count: run.count }));
         items.sort_by_key(|item| (item.name.group, item.name.id.index));
-        let (copies, sources) = find_copies(look, verdict.newest, &items, lineage, shape)?;
-        needed_elsewhere.extend(sources.into_iter().filter(|source| *source != id));
+        let copies = gather(look, verdict.newest, (id, &items), lineage, shape, &mut needed)?;
         let mut corrupt = verdict.corrupt_payloads.iter().map(|it| (it.name.group, it.name.id.index));
         if has_missing || corrupt.any(|key| copies.contains_key(&key)) {
             segments.push((id, items, copies));
@@ -82,12 +80,11 @@ pub(crate) fn add_placeholders(look: &StoreScan, plan: Plan, shape: &Shape) -> R
         let mut bytes = 0..0;
         if let Ok(at) = facts.segments.binary_search_by_key(&id, |fact| fact.id) {
             bytes.end = facts.segments[at].len;
-            let file = look.file(at)?;
-            if retains_entries || needed_elsewhere.contains(&id) || facts.segments[at].footer.is_some() {
-                verdict.report.quarantined.push(quarantine::keep(vfs, &path, &file, bytes.clone())?);
-            } else {
-                keep_copy(vfs, &path, &file, bytes.clone(), &mut verdict.report)?;
-            }
+            // The new segment has only its own live entries. A file that is cut short may also hold those that a recovering
+            // group retains, and one with a footer has the sizes and checksums that the placeholders lack.
+            let is_needed = retains_entries || needed.contains(&id) || facts.segments[at].footer.is_some();
+            let contents = if is_needed { Contents::Needed } else { Contents::Expendable };
+            retire_range(look, at, bytes.clone(), contents, &mut verdict.report)?;
         }
         audit_log.note(Event::new(Act::Mended, format!("{path}: {WHAT}"), bytes))?;
         vfs.rename(NEW_NAME, &path).map_err(Error::io("rename to", &path))?;
@@ -120,15 +117,16 @@ fn sync_newest(look: &StoreScan, newest: usize, shape: &Shape) -> Result<()> {
     Err(Error::io("read", &path)(io::Error::new(io::ErrorKind::InvalidData, RecordEvicted)))
 }
 
-/// The intact copies of these sorted entries in the segments before the newest, and in files with a wrong name. Also
-/// returns the files that have any.
-fn find_copies(
+/// The intact copies of the sorted entries that go into segment `target`, from the segments before the newest and from files
+/// with a wrong name. Adds to `needed` the files with a copy that their own replacement will not have.
+fn gather(
     look: &StoreScan,
     newest: usize,
-    items: &[Item],
+    (target, items): (SegmentId, &[Item]),
     lineage: &Lineage,
     shape: &Shape,
-) -> Result<(Copies, BTreeSet<SegmentId>)> {
+    needed: &mut BTreeSet<SegmentId>,
+) -> Result<Copies> {
     let from = |name: &Name| {
         &items[items.partition_point(|item| (item.name.group, item.end()) <= (name.group, name.id.index))..]
     };
@@ -147,22 +145,18 @@ fn find_copies(
             })
     };
     let mut copies = Copies::new();
-    let mut sources = BTreeSet::new();
     for (at, fact) in look.facts.segments.iter().enumerate().filter(|(_, fact)| may_hold(fact)) {
         let former = if let HeaderFact::Recycled(former) = fact.header { Some(former) } else { None };
-        let (file, failed) = (look.file(at)?, |e| Error::io("read", file_name(fact.id))(e));
-        let mut window = Window::up_to(&*file, fact.most(shape)).map_err(failed)?;
-        let bytes = window.get(0, usize::MAX).map_err(failed)?;
-        let ids = former.into_iter().chain((at < newest).then_some(fact.id));
-        for found in ids.flat_map(|id| remnants(bytes, id, shape, fact.checksums)) {
-            if is_wanted(&found.name) && found.belongs_to(lineage) {
-                let record = Record { name: found.name, data: found.stored.into() };
-                copies.insert((found.name.group, found.name.id.index), record);
-                sources.insert(fact.id);
+        let search = Search { shape, checksums: fact.checksums, lineage, is_wanted: &is_wanted };
+        for id in former.into_iter().chain((at < newest).then_some(fact.id)) {
+            let found = search.in_file(&*look.file(at)?, id)?;
+            if !found.unproven.is_empty() || (fact.id != target && !found.usable.is_empty()) {
+                needed.insert(fact.id);
             }
+            copies.extend(found.usable.into_iter().map(|copy| (copy.key(), copy.record)));
         }
     }
-    Ok((copies, sources))
+    Ok(copies)
 }
 
 /// Writes and syncs segment `id` under its temporary name. Returns `false` if the entries cannot be those of one segment.

@@ -186,9 +186,9 @@ fn leftover_chunks_of_a_dead_process_are_rewritten() {
         assert_eq!(vfs.image().files.len(), 3);
 
         // A new process starts without a reboot, so the page cache is unchanged.
-        let mut table = load(&vfs.erased(), &WHO, &[]);
+        let table = load(&vfs.erased(), &WHO, &[]);
         if is_swept {
-            assert_eq!(sweep(&vfs.erased(), &mut table, |_, _| Ok(())).unwrap().removed, 3);
+            assert_eq!(sweep(&vfs.erased(), &table).unwrap().removed, 3);
             assert_eq!(files(&vfs.image()), [""; 0]);
         }
         let known = Arc::new(Mutex::new(table));

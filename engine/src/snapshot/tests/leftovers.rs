@@ -23,8 +23,8 @@ fn survives_leftovers() -> bool {
         drop(vfs.open(file, Access::Read).unwrap().sync_data());
     }
 
-    let mut table = load(&vfs.erased(), &WHO, &[]);
-    sweep(&vfs.erased(), &mut table, |_, _| Ok(())).unwrap();
+    let table = load(&vfs.erased(), &WHO, &[]);
+    sweep(&vfs.erased(), &table).unwrap();
     let digest = publish(&vfs, &Arc::new(Mutex::new(table)), 1, &noise(200, 1));
     read(&power_loss(&vfs), digest).is_ok_and(|bytes| bytes == noise(200, 1))
 }

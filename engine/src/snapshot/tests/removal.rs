@@ -137,15 +137,15 @@ fn a_sweep_removes_our_left_overs_and_nothing_else() {
         image.put(&format!("{DIR}/{other}"), b"theirs");
     }
     let vfs = disk_of(image);
-    let mut table = load(&vfs.erased(), &WHO, &[live]);
-    let swept = sweep(&vfs.erased(), &mut table, |_, _| Ok(())).unwrap();
+    let table = load(&vfs.erased(), &WHO, &[live]);
+    let swept = sweep(&vfs.erased(), &table).unwrap();
     assert_eq!(swept, SweepResult { removed: 4 + 2, unknown: others.clone(), missing: vec![] });
     let mut after = vfs.image();
     for other in &others {
         assert!(after.files.remove(&format!("{DIR}/{other}")).is_some());
     }
     assert_eq!(after, before);
-    assert_eq!(sweep(&vfs.erased(), &mut table, |_, _| Ok(())).unwrap().removed, 0);
+    assert_eq!(sweep(&vfs.erased(), &table).unwrap().removed, 0);
     // The loaded table has the same reference counts as the one that built the snapshot.
     retire(&vfs.erased(), &Mutex::new(table), live).unwrap();
     assert_eq!(vfs.image().files.len(), others.len());
@@ -169,12 +169,9 @@ fn chunks_stay_while_a_live_manifest_is_damaged() {
     image.put(&format!("{DIR}/{left_over}.manifest"), b"of no pointer");
     image.put(&format!("{DIR}/{chunk}.chunk.part"), b"half");
     let vfs = disk_of(image);
-    let mut table = load(&vfs.erased(), &WHO, &[bad, good]);
+    let table = load(&vfs.erased(), &WHO, &[bad, good]);
     assert_eq!((table.faults().len(), table.pointers(bad)), (1, 1));
-    assert_eq!(
-        sweep(&vfs.erased(), &mut table, |_, _| Ok(())).unwrap(),
-        SweepResult { removed: 2, ..SweepResult::default() }
-    );
+    assert_eq!(sweep(&vfs.erased(), &table).unwrap(), SweepResult { removed: 2, ..SweepResult::default() });
     let known = Arc::new(Mutex::new(table));
     retire(&vfs.erased(), &known, good).unwrap();
     assert_eq!(vfs.image().files.keys().filter(|name| name.ends_with("chunk")).count(), 3);

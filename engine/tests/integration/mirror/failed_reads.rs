@@ -1,0 +1,87 @@
+//! A read that fails shows nothing about a file, so no step may overwrite the last intact copy on account of it.
+
+use std::sync::atomic::AtomicU64;
+
+use seawall_testkit::faults::EMFILE;
+use seawall_testkit::fixtures::{corrupt, names_ending};
+
+use super::*;
+
+/// Runs `life` once for each selected call of a disk, and makes that call fail. `life` passes the disk to its argument.
+fn with_each_call_failing(fault: Fault, which: fn(&Call) -> bool, life: impl Fn(&dyn Fn(&MemVfs))) {
+    for failing in 0.. {
+        println!("call {failing} fails");
+        let calls = Arc::new(AtomicU64::new(0));
+        life(&|disk| {
+            let calls = calls.clone();
+            disk.fail(fault, move |call| which(call) && calls.fetch_add(1, SeqCst) == failing);
+        });
+        if calls.load(SeqCst) <= failing {
+            return;
+        }
+    }
+}
+
+fn opens_segment(call: &Call) -> bool {
+    call.kind == CallKind::Open && call.path.ends_with(".seg")
+}
+
+fn is_anywhere(disks: &[MemVfs; 2], bytes: &[u8]) -> bool {
+    let mut files = disks.iter().flat_map(|disk| disk.image().files.into_values());
+    files.any(|file| memchr::memmem::find(&file.to_bytes(), bytes).is_some())
+}
+
+#[test]
+fn a_repair_keeps_what_only_one_member_has_intact() {
+    for side in Side::BOTH {
+        with_each_call_failing(EMFILE, opens_segment, |arm| {
+            let (disks, engine) = paired(driven(MirrorMode::Both));
+            engine.append(GROUP, &LOG.entries(1..=3)).unwrap();
+            engine.seal_now().and_then(|_| engine.resync()).unwrap();
+            disks.iter().for_each(|disk| corrupt(disk, &LOG.entry(1).data));
+            corrupt(&disks[side], &LOG.entry(3).data);
+            arm(&disks[side.other()]);
+            drop(engine.repair(GROUP, &LOG.entry(1)));
+            assert!(is_anywhere(&disks, &LOG.entry(3).data));
+        });
+    }
+}
+
+#[test]
+fn a_resync_waits_while_an_unreadable_segment_may_have_the_only_intact_entry() {
+    let (disks, engine) = paired(driven(MirrorMode::Both));
+    append(&engine, 3);
+    engine.seal_now().unwrap();
+    kill(&disks[1]);
+    engine.save_vote(GROUP, Vote::new(2, 0, [])).unwrap();
+    let (name, _) = locate(&disks[0].image(), &LOG.entry(2).data);
+    corrupt(&disks[0], &LOG.entry(2).data);
+    // The cause ends once the resync has passed the point at which it examines the member.
+    let is_examined = AtomicBool::new(false);
+    disks[1].fail(EIO, move |call| {
+        is_examined.fetch_or(call.kind == CallKind::Write, SeqCst);
+        call.kind == CallKind::Read && call.path == name && !is_examined.load(SeqCst)
+    });
+    assert!(engine.resync().is_err());
+    disks[1].set_faults(None);
+    engine.resync().and_then(|()| engine.close()).unwrap();
+    disks.into_iter().for_each(|disk| assert_holds(disk, 3));
+}
+
+#[test]
+fn a_resync_keeps_the_older_log_unless_the_snapshot_is_known_to_be_intact() {
+    let (disks, engine) = paired(driven(MirrorMode::Both));
+    append(&engine, 3);
+    engine.seal_now().unwrap();
+    kill(&disks[1]);
+    staged(&engine, GROUP, LogId::new(3, 1), b"", b"the state").publish().unwrap();
+    engine.compact_prefix(GROUP, Index(3)).and_then(|()| engine.close()).unwrap();
+    disks[1].set_faults(None);
+    flip(&disks[0], &names_ending(&disks[0].image(), ".chunk")[0], 60);
+    let engine = reopen(&disks, None).unwrap();
+    disks[0].fail(EMFILE, |call| call.kind == CallKind::Open && call.path.ends_with(".chunk"));
+    assert!(engine.resync().is_err());
+    disks[0].set_faults(None);
+    engine.resync().unwrap();
+    assert!(is_anywhere(&disks, &LOG.entry(2).data));
+}
