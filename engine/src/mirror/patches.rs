@@ -93,6 +93,7 @@ fn header_from_frames(id: SegmentId, shape: &Shape, bytes: &[u8]) -> Option<Head
 fn of_segment(id: SegmentId, shape: &Shape, damaged: &[u8], other: &[u8], take: Take) -> Option<Patches> {
     let headers = [damaged, other].map(|bytes| header_of(id, shape, bytes));
     let header = match headers {
+        // One member has a segment from before its rewrite. The offsets of the two files have nothing in common.
         [Some(one), Some(two)] if one != two => return None,
         [Some(header), _] | [_, Some(header)] => header,
         [None, None] => {
@@ -111,6 +112,7 @@ fn of_segment(id: SegmentId, shape: &Shape, damaged: &[u8], other: &[u8], take: 
     // A copy with this name may predate a segment rewrite.
     let is_shared = |part: &&Range<usize>| damaged.get((*part).clone()) == other.get((*part).clone());
     let frames_end = |trailer: Option<Trailer>| trailer.map_or(usize::MAX, |trailer| trailer.cut as usize);
+    // Both have a valid frame in one place, with other bytes: one of them was rolled back, and wrote that segment again.
     let conflicts = |part: &Range<usize>| {
         let overlapping = parts
             .get(parts.partition_point(|other| other.end <= part.start))
@@ -147,11 +149,13 @@ fn of_segment(id: SegmentId, shape: &Shape, damaged: &[u8], other: &[u8], take: 
         (None, Take::Gaps | Take::Nothing) => Some(sound.last()?.start),
     };
     let end = match end {
+        // Without timelines, two pasts can share the start of a segment. Only the chain values show where they part.
         Some(end) if !is_current && !has_same_writer => {
             end.min(confirmed_end(&header, trailer, [damaged, other]))
         }
         _ => end.unwrap_or(usize::MAX),
     };
+    // Never overwrite a valid range: if the two copies do differ there, this one may be the last of an acknowledged frame.
     parts.retain(|part| {
         let next = sound.get(sound.partition_point(|sound| sound.end <= part.start));
         let is_other = damaged.get(part.clone()) != other.get(part.clone());

@@ -65,6 +65,7 @@ impl Preview {
             Some((now, recorded)) => (self.own.open(now, Access::Again)?, *recorded),
             None => (self.own.open(path, access)?, u64::MAX),
         };
+        // A crash in a resync may leave a file one byte too long, which would hide its trailer.
         own.len().map(|len| (Some(own), len.min(most)))
     }
 
@@ -154,7 +155,8 @@ impl PreviewFile {
         match (&self.own, &self.other) {
             (Some(own), _) if member == self.member => {
                 let end = index_in(buf, offset, self.own_len);
-                // The reader has to see the error of a bad sector, unless a repair overwrites it.
+                // The reader has to see the error of a bad sector, unless a repair overwrites it. If the log ends in that sector,
+                // filler bytes would pass for a torn write although it may hold an acknowledged frame.
                 let mut stays_bad = self.other.is_none();
                 if !stays_bad {
                     read_noting_bad(own, &mut buf[..end], offset, &mut |sector| {

@@ -89,6 +89,7 @@ pub(super) fn read(
         file.forget(0, len);
     }
     match read_up_to(&file, 0, usize::try_from(len).expect("64-bit")) {
+        // A chunk may have one sector. If that is bad, an error here would take the member out of service at each attempt.
         Err(_) if is_unreadable(vfs, path) => Ok((file, Vec::new())),
         bytes => Ok((file, bytes?)),
     }
@@ -156,6 +157,7 @@ impl PlannedRepair {
                 .iter()
                 .all(|(at, bad, good)| read_up_to(&file, *at, good.len()).is_ok_and(|now| now == *bad))
         };
+        // The writer of a chunk has reached only the other member so far. A repair would race with its own writes.
         let is_unfinished = parse_path(&self.path).is_some() && dir.is_written(&self.path);
         !is_unfinished
             && (dir.vfs.open(&self.path, Access::Again).is_ok_and(is_as_read)
@@ -164,6 +166,7 @@ impl PlannedRepair {
 
     /// Applies the repair durably. With `keeps_copy`, returns the path of the quarantined bytes if the file had any.
     pub(super) fn apply(&self, vfs: &DynVfs, keeps_copy: bool) -> io::Result<Option<String>> {
+        // No sector of it can be read, so there is nothing to quarantine, and a partial write to a bad sector would fail.
         if is_unreadable(vfs, &self.path) {
             remove_leftover(vfs, &self.path).map_err(io::Error::other)?;
         }
@@ -173,7 +176,7 @@ impl PlannedRepair {
         };
         let old_len = file.len()?;
         if old_len == 0 {
-            // It may just have been created.
+            // It may just have been created. A power loss must not take its name once the other member is overwritten.
             vfs.sync_dir(parent(&self.path))?;
         }
         let name = format!("{}/{}", self.member, self.path);
@@ -273,6 +276,7 @@ impl MirrorWorker {
             PlannedRepair::of(member, path, &self.shape, [own, &other], take.unwrap_or(Take::Gaps))
         };
         let damaged = match damaged {
+            // A rewrite or a recycling has replaced the file between the two reads, so the copies are not comparable.
             _ if !named.is_named(path)? => return Ok(false),
             Err(e) if OutOfDescriptors::carried(&e).is_some() => return Err(e),
             Err(e) if e.kind() == io::ErrorKind::NotFound && is_last_copy && plan(&[]).is_some() => {

@@ -46,7 +46,7 @@ impl MirrorWorker {
     /// Locks a member that is out of service, and makes it follow the other's calls.
     pub(super) fn begin(&self, member: Side, is_new: bool) -> io::Result<()> {
         let stream = &self.stream;
-        // Wait until the other member has recorded that it is alone.
+        // Wait until the other member has recorded that it is alone. After a crash, the open would otherwise still need this one.
         stream.barrier()?;
         let generation = stream.take(member, (self.places)(member)).ok_or(ErrorKind::ResourceBusy)?;
         let badge = Badge { store: self.shape.identity.store, generation, side: member, role: Role::Copy };
@@ -55,7 +55,7 @@ impl MirrorWorker {
             stream.put_out(member, fault);
             io::Error::other("the member cannot be used for a resync")
         })?;
-        // Repair the other member from this one before it is overwritten.
+        // An entry may have become corrupt on the other member while it ran alone. This one then has the last intact copy.
         let files = stream.ask(member, |dir| tree(&dir.vfs))?.files;
         failpoint!(MirrorCopiesRot, let files = BTreeSet::<String>::new());
         let mut differing = Vec::new();
@@ -65,6 +65,7 @@ impl MirrorWorker {
             }
         }
         differing.into_iter().try_for_each(|id| self.save_last_copies(member, id))?;
+        // The other member's identity is destroyed, and this one's is too old to replace it. A salvage can still use it.
         if identity::from_bytes(&self.read_copy(member.other(), identity::NAME)?).is_err() {
             let why =
                 "neither member has a current IDENTITY, so the store will not open again: replace the node";
@@ -192,6 +193,7 @@ fn reclaim(dir: &Dir, copy: Badge, is_new: bool) -> Result<Badge, SideFault> {
         Err(SideFault::Foreign) if is_new && !has_store_files(&dir.vfs)? => bind(&dir.vfs, copy)?,
         claimed => claimed?,
     };
+    // The volume that is now mounted at this path may be another store's, the other member, or one that has run alone since.
     if found.store != copy.store {
         return Err(SideFault::Foreign);
     } else if found.side != copy.side {

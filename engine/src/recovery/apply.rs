@@ -83,7 +83,8 @@ pub(crate) fn apply(
     let Plan { mut verdict, blocking, begins_catch_up, .. } = plan;
     let damaged = std::mem::take(&mut verdict.damaged);
     if begins_catch_up {
-        // No record is copied, so the entries above the watermark stay where they are.
+        // No record is copied, so the entries above the watermark stay where they are. After a kill they may be only cached,
+        // and a power loss would take them from under the new segment.
         let path = file_name(look.facts.segments[verdict.newest].id);
         vfs.open(&path, Access::ReadWrite)
             .and_then(|file| file.sync_data())
@@ -117,6 +118,7 @@ pub(crate) fn apply(
     }
     let live: Vec<Digest> = owned(log.groups.ascending()).map(|(_, digest, _)| digest).collect();
     let mut usage = collect::load(vfs, &shape.identity, &live);
+    // A manifest that verified a moment ago fails with `EIO`. That is no corruption, so no group may be blocked for it.
     if let Some(fault) = usage.faults().iter().find(|f| matches!(f, SnapshotFault::Unreadable { .. })) {
         return Err(fault.clone().into());
     }
@@ -179,6 +181,7 @@ fn continue_in_new_segment(
     for event in postponed {
         audit_log.note(event)?;
     }
+    // While a group is blocked, only its finding makes the next open read the corrupt entry in a sealed segment again.
     audit_log.clear_findings_if(|| is_healthy)?;
     audit_findings(&audit_log, facts, &verdict)?;
     let set_aside = keep_unused_segments(look, &mut verdict, shape)?;
@@ -257,6 +260,7 @@ fn replace(
     let needs_high_water = facts.segments.iter().any(|fact| fact.recent.is_some());
     failpoint!(TailHeadersOverwritten, let needs_high_water = false);
     let early = needs_high_water.then(reseal_all).transpose()?;
+    // Before any old segment goes: otherwise the loss of the new one would make an older state look like the newest.
     log.raise_high_water()?;
     let min_segment_len = log.segments.catalog().policy.min_segment_len;
     remove_sparse(vfs, facts, min_segment_len)?;

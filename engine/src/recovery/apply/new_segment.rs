@@ -82,7 +82,7 @@ pub(super) fn reclaim_leftover(
 ) -> Result<()> {
     for at in leftovers(&look.facts, verdict).into_iter().filter(|at| !set_aside.contains(at)) {
         let SegmentFact { id, len, .. } = look.facts.segments[at];
-        // A checkpoint may hold a hard link to the file.
+        // A checkpoint may hold a hard link to the file, and the new frames would overwrite its entries.
         let is_shared = || look.file(at)?.is_shared().map_err(Error::io("stat", file_name(id)));
         if len >= least && is_whole(look, at, shape)? && !is_shared()? {
             verdict.unsealed.retain(|old| old.at != at);
@@ -140,6 +140,7 @@ pub(super) fn create_segment_file(
         },
     };
     let open = || vfs.open(&from, Access::ReadWrite).map_err(Error::io("open", &from));
+    // An earlier fsync of its length may have failed. A power loss would then cut off the frames that are acknowledged in it.
     match open().and_then(|file| sync_length(&file, &from, size)) {
         // Another user created this file by running a command on the store. It holds no data, so recreate it.
         Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::PermissionDenied => {
@@ -149,7 +150,7 @@ pub(super) fn create_segment_file(
     }
     let path = file_name(id);
     vfs.rename(&from, &path).map_err(Error::io("rename to", &path))?;
-    // The name must be durable before any data is written to the file.
+    // The name must be durable before any data is written. A power loss would otherwise turn acknowledged frames into a spare.
     vfs.sync_dir("").map_err(Error::io("sync the directory for", &path))?;
     Ok((whole, size))
 }

@@ -59,7 +59,7 @@ pub(super) fn reseal(log: &Log, look: &StoreScan, old: &Unsealed, next: SegmentI
         (bytes, trailer) = encode(ending.cut);
     }
     let at = u64::from(trailer.footer);
-    // A checkpoint may share the file, and must not change with it.
+    // A checkpoint may share the file. It would get a footer that refers to a segment which it does not have.
     if look.file(old.at)?.is_shared().map_err(Error::io("stat", &path))? {
         if if_space(replace_with_copy(&log.segments.vfs, &path))?.is_none() {
             return Ok(NewFooter::Postponed(footer.entries));

@@ -46,7 +46,7 @@ pub(crate) fn add_placeholders(look: &StoreScan, plan: Plan, shape: &Shape) -> R
     sync_newest(look, verdict.newest, shape)?;
     keep_small_files(vfs, &mut verdict.report)?;
     let audit_log = open_audit_log(vfs, facts, shape, Epoch(facts.epoch.0 + 1))?;
-    // Find all copies first, because a segment may hold entries that another one gets.
+    // Find all copies first. Of two damaged segments, the first may still hold entries that the manifest assigns to the second.
     let mut segments = Vec::new();
     let mut needed = BTreeSet::new();
     for (id, mut items) in std::mem::take(&mut verdict.placeholders) {
