@@ -362,3 +362,36 @@ fn purged(status: &GroupStatus) -> Option<Id> {
     let never = status.purged.index == Index(0) || digest == Some(NEVER);
     (!never).then(|| Id::from_stored(status.purged, &digest.map_or([0; 32], |digest| digest.0)))
 }
+
+#[cfg(test)]
+mod tests {
+    use seawall::WriteBatch;
+    use seawall::vfs::mem::CallKind;
+    use seawall_testkit::faults::{Inject, nth};
+    use seawall_testkit::fixtures::{G, Log, corrupt, locate, segments_of, with_group, without_threads};
+
+    use super::*;
+
+    #[test]
+    fn a_read_that_skips_a_corrupt_entry_does_not_continue_in_another_log() {
+        const LOG: Log = Log::text(100);
+        let (vfs, engine) = with_group(&segments_of(64 << 10), without_threads());
+        let engine = Arc::new(engine);
+        let group = Group::open(&engine, G.0, Part::Log).unwrap();
+        LOG.append(&engine, 1..=4);
+        corrupt(&vfs, &LOG.entry(2).data);
+        let third = locate(&vfs.image(), &LOG.entry(3).data).1 as u64;
+        let is_due = nth(0, move |call| call.kind == CallKind::Read && call.offset == third);
+        vfs.watch(move |call| {
+            if is_due(call) {
+                let mut batch = WriteBatch::new();
+                batch.truncate_suffix(G, Index(1)).join(LOG.term(2).batch(1..=4));
+                engine.write(batch).unwrap().defer();
+            }
+        });
+        let read = group.read_intact(Index(1), Index(5), u64::MAX);
+        vfs.set_faults(None);
+        let error = read.unwrap_err().downcast::<Error>().unwrap();
+        assert!(matches!(error, Error::LogChanged { .. }), "{error}");
+    }
+}

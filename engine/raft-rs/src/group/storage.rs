@@ -323,3 +323,37 @@ pub(super) fn read_entries<V: Vfs>(
 ) -> Result<Vec<Entry>> {
     engine.read(group, range, limit).map_err(failed)?.iter().map(found).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use seawall::WriteBatch;
+    use seawall::vfs::mem::CallKind;
+    use seawall_testkit::faults::{Inject, nth};
+    use seawall_testkit::fixtures::{G, Log, corrupt, segments_of, with_group, without_threads};
+
+    use super::*;
+
+    #[test]
+    fn a_scan_that_skips_a_corrupt_entry_does_not_continue_in_another_log() {
+        const LOG: Log = Log::text(100);
+        let (vfs, engine) = with_group(&segments_of(64 << 10), without_threads());
+        let engine = Arc::new(engine);
+        let group = Group::open(&engine, G.0).unwrap();
+        LOG.append(&engine, 1..=4);
+        corrupt(&vfs, &LOG.entry(2).data);
+        // The finding is recorded at the end of the first scan.
+        let is_due = nth(0, |call| call.kind == CallKind::Write && call.path == "EVIDENCE");
+        vfs.watch(move |call| {
+            if is_due(call) {
+                let mut batch = WriteBatch::new();
+                batch.truncate_suffix(G, Index(1)).join(LOG.term(2).batch(1..=4));
+                engine.write(batch).unwrap().defer();
+            }
+        });
+        let scanned = group.scan_intact(1..=4, |_| ControlFlow::Continue(()));
+        vfs.set_faults(None);
+        assert!(matches!(scanned, Err(raft::Error::Store(raft::StorageError::Unavailable))), "{scanned:?}");
+    }
+}
