@@ -32,7 +32,8 @@ mod write;
 /// A store that is open for writing: one write-ahead log and one snapshot store, shared by any number of Raft groups.
 ///
 /// Share the handle between threads by reference or in an `Arc`. The first failed write or fsync *poisons* it: all later
-/// writes fail with [`Error::Poisoned`] until the store is reopened.
+/// writes fail with [`Error::Poisoned`] until the store is reopened. So does another program that deletes or replaces the
+/// identity file, the high-water file or the active segment.
 pub struct Engine<V: Vfs = OsVfs> {
     /// Other references to it are dropped before this handle, except during a founding, which lends its engine.
     pub(crate) raw: Arc<RawEngine>,

@@ -143,6 +143,7 @@ fn replacing_the_lock_file_admits_no_second_writer() {
         let (engine, _) = Engine::open(&dirs[0], options.clone()).unwrap();
         dirs.iter().for_each(|dir| replace(dir, if is_mirrored { "MIRROR" } else { "IDENTITY" }));
         assert!(matches!(Engine::open(&dirs[0], options.clone()), Err(Error::Locked)));
+        assert!(matches!(seawall::Salvage::of(&dirs[0]), Err(Error::Locked)));
         assert_eq!(Store::open_read_only(&dirs[0]).unwrap().0.group(G).unwrap().last.index, Index(3));
         drop(engine);
         assert!(stored(&Engine::open(&dirs[0], options).unwrap().0, G) == LOG.entries(1..=3));

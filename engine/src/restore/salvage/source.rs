@@ -42,7 +42,8 @@ pub(crate) struct Source {
 impl Source {
     pub(super) fn open(vfs: DynVfs) -> Result<(Self, Facts)> {
         let locks = [identity::NAME, seawall_format::mirror::NAME].map(|name| lock(&vfs, name).transpose());
-        let locks = locks.into_iter().flatten().collect::<Result<_>>()?;
+        let locks =
+            locks.into_iter().chain([lock_directory(&vfs).transpose()]).flatten().collect::<Result<_>>()?;
         let identified = match identify(&vfs) {
             Err(Error::Damaged { .. }) => None,
             // The reads of the segment headers show whether the disk itself has failed.
@@ -106,6 +107,15 @@ fn lock(vfs: &DynVfs, name: &str) -> Result<Option<DynFile>> {
     // A writer that replaces the identity file moves its lock to the new one.
     let is_locked = file.try_lock().and_then(|is_locked| Ok(is_locked && file.is_named(name)?));
     if is_locked.map_err(Error::io("lock", name))? { Ok(Some(file)) } else { Err(Error::Locked) }
+}
+
+/// A running writer still holds this lock if its identity file was deleted.
+fn lock_directory(vfs: &DynVfs) -> Result<Option<DynFile>> {
+    match vfs.lock_root() {
+        Err(e) if e.kind() == ErrorKind::WouldBlock => Err(Error::Locked),
+        Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+        locked => locked.map_err(Error::io("lock", ".")),
+    }
 }
 
 /// The valid segment headers, and the length of the longest segment. Fails unless the headers and the identity file all belong to one store.
