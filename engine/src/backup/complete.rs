@@ -13,6 +13,7 @@ use seawall_format::types::{Position, SegmentId};
 use super::files::Files;
 use super::{Backup, BackupFile};
 use crate::recovery::facts::{SegmentFact, scan_with};
+use crate::recovery::lineage::{Standing, standing};
 use crate::snapshot::reader::RawSnapshotReader;
 use crate::types::error::{Error, Result};
 use crate::types::report::Lost;
@@ -88,8 +89,9 @@ impl Backup {
         // The store may have been restored between the two backups, and have written other entries under the same names.
         let timeline = other.stamp().timeline;
         let is_of_this_past = match lineage.compare_open(epoch, timeline) {
+            // Within one open, a segment may still end after the point to which the store was restored.
             Comparison::Same | Comparison::Behind => {
-                other.known_header().is_some_and(|header| header.epoch == epoch)
+                other.known_header().is_some() && standing(&other, Some(lineage)) == Standing::Listed
             }
             Comparison::Forked | Comparison::Ahead | Comparison::Unknown => false,
         };

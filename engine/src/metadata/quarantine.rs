@@ -26,7 +26,7 @@ const DOING: &str = "quarantining corrupt bytes";
 pub(crate) enum Step<'a> {
     /// Delete it.
     Delete,
-    /// Rename another file over it, which is durable already and has all that the next open needs.
+    /// Rename another file over it, which is durable already. No open needs the old one.
     Displace,
     /// Replace all of it. It may be missing. Until then an open still needs it.
     Replace,

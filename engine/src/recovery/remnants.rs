@@ -76,10 +76,10 @@ impl Search<'_> {
 }
 
 /// An entry that passes its checksum.
-pub(crate) struct Remnant<'a> {
-    pub name: Name,
+struct Remnant<'a> {
+    name: Name,
     stored: &'a [u8],
-    pub at: EntryRef,
+    at: EntryRef,
     epoch: Epoch,
     timeline: u64,
     /// The position of the first record of its frame or, without that, the last of its segment.
@@ -88,7 +88,7 @@ pub(crate) struct Remnant<'a> {
 
 impl Remnant<'_> {
     /// Whether it was written on the way to the present. An abandoned past may have other bytes under the same name.
-    pub(crate) fn belongs_to(&self, lineage: &Lineage) -> bool {
+    fn belongs_to(&self, lineage: &Lineage) -> bool {
         match lineage.compare(Point { epoch: self.epoch, timeline: self.timeline, position: self.position }) {
             Comparison::Same | Comparison::Behind => true,
             Comparison::Forked | Comparison::Ahead => false,
@@ -99,12 +99,7 @@ impl Remnant<'_> {
 }
 
 /// The intact entries of segment `id`. An entry of a duplicated frame may be listed twice.
-pub(crate) fn remnants<'a>(
-    mut bytes: &'a [u8],
-    id: SegmentId,
-    shape: &Shape,
-    checksums: Checksums,
-) -> Vec<Remnant<'a>> {
+fn remnants<'a>(mut bytes: &'a [u8], id: SegmentId, shape: &Shape, checksums: Checksums) -> Vec<Remnant<'a>> {
     let unit = shape.unit as usize;
     let mut timeline = match Header::decode(&bytes[..bytes.len().min(unit)], id, &shape.identity) {
         HeaderFact::Ours(header) => {

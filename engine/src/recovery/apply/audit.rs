@@ -61,7 +61,7 @@ pub(super) fn retire(
 }
 
 /// Retires a range of a segment that the open has scanned.
-pub(super) fn retire_range(
+fn retire_range(
     look: &StoreScan,
     at: usize,
     bytes: Range<u64>,

@@ -13,13 +13,13 @@ use seawall_format::segment::{Header, HeaderFact, Seal, file_name};
 use seawall_format::timeline::Lineage;
 use seawall_format::types::{Epoch, GroupId, Index, Position, SegmentId, Shape};
 
-use super::audit::{keep_small_files, open_audit_log, retire_range};
+use super::audit::{keep_small_files, open_audit_log, retire};
 use crate::log::repair::remove_leftover;
 use crate::log::retained::overlaps;
 use crate::log::rewrite::Substitute;
 use crate::log::rewrite::output::Output;
 use crate::metadata::audit_log::{Act, Event};
-use crate::metadata::quarantine::Contents;
+use crate::metadata::quarantine::{ALL, Contents, Step};
 use crate::recovery::accept::Plan;
 use crate::recovery::facts::{SegmentFact, StoreScan};
 use crate::recovery::missing::ending_of;
@@ -35,6 +35,15 @@ const WHAT: &str = "the list of its entries, from the log manifest";
 
 type Copies = BTreeMap<(GroupId, Index), Record>;
 
+/// The files in which wanted entries were found.
+#[derive(Default)]
+struct Sources {
+    /// Those from which an entry is copied.
+    used: BTreeSet<SegmentId>,
+    /// Those with a copy that their own replacement will not have.
+    needed: BTreeSet<SegmentId>,
+}
+
 /// Writes the placeholders of a plan. Durable on return. Returns a report with what was repaired and quarantined.
 pub(crate) fn add_placeholders(look: &StoreScan, plan: Plan, shape: &Shape) -> Result<RecoveryReport> {
     let vfs = &look.cache.vfs;
@@ -48,13 +57,13 @@ pub(crate) fn add_placeholders(look: &StoreScan, plan: Plan, shape: &Shape) -> R
     let audit_log = open_audit_log(vfs, facts, shape, Epoch(facts.epoch.0 + 1))?;
     // Find all copies first. Of two damaged segments, the first may still hold entries that the manifest assigns to the second.
     let mut segments = Vec::new();
-    let mut needed = BTreeSet::new();
+    let mut sources = Sources::default();
     for (id, mut items) in std::mem::take(&mut verdict.placeholders) {
         let has_missing = !items.is_empty();
         let indexed = verdict.index.runs_in(id, false).into_iter();
         items.extend(indexed.map(|run| Item { name: run.name, sizes: Vec::new(), count: run.count }));
         items.sort_by_key(|item| (item.name.group, item.name.id.index));
-        let copies = gather(look, verdict.newest, (id, &items), lineage, shape, &mut needed)?;
+        let copies = gather(look, verdict.newest, (id, &items), lineage, shape, &mut sources)?;
         let mut corrupt = verdict.corrupt_payloads.iter().map(|it| (it.name.group, it.name.id.index));
         if has_missing || corrupt.any(|key| copies.contains_key(&key)) {
             segments.push((id, items, copies));
@@ -82,9 +91,13 @@ pub(crate) fn add_placeholders(look: &StoreScan, plan: Plan, shape: &Shape) -> R
             bytes.end = facts.segments[at].len;
             // The new segment has only its own live entries. A file that is cut short may also hold those that a recovering
             // group retains, and one with a footer has the sizes and checksums that the placeholders lack.
-            let is_needed = retains_entries || needed.contains(&id) || facts.segments[at].footer.is_some();
+            let is_needed =
+                retains_entries || sources.needed.contains(&id) || facts.segments[at].footer.is_some();
             let contents = if is_needed { Contents::Needed } else { Contents::Expendable };
-            retire_range(look, at, bytes.clone(), contents, &mut verdict.report)?;
+            // After a crash before the rename, the next open must find the file in place to copy its entries again.
+            let in_place = Step::Overwrite(&*look.file(at)?, &[ALL]);
+            let step = if is_needed && !sources.used.contains(&id) { Step::Displace } else { in_place };
+            retire(vfs, &path, step, contents, &mut verdict.report)?;
         }
         audit_log.note(Event::new(Act::Mended, format!("{path}: {WHAT}"), bytes))?;
         vfs.rename(NEW_NAME, &path).map_err(Error::io("rename to", &path))?;
@@ -118,14 +131,14 @@ fn sync_newest(look: &StoreScan, newest: usize, shape: &Shape) -> Result<()> {
 }
 
 /// The intact copies of the sorted entries that go into segment `target`, from the segments before the newest and from files
-/// with a wrong name. Adds to `needed` the files with a copy that their own replacement will not have.
+/// with a wrong name.
 fn gather(
     look: &StoreScan,
     newest: usize,
     (target, items): (SegmentId, &[Item]),
     lineage: &Lineage,
     shape: &Shape,
-    needed: &mut BTreeSet<SegmentId>,
+    sources: &mut Sources,
 ) -> Result<Copies> {
     let from = |name: &Name| {
         &items[items.partition_point(|item| (item.name.group, item.end()) <= (name.group, name.id.index))..]
@@ -151,8 +164,9 @@ fn gather(
         for id in former.into_iter().chain((at < newest).then_some(fact.id)) {
             let found = search.in_file(&*look.file(at)?, id)?;
             if !found.unproven.is_empty() || (fact.id != target && !found.usable.is_empty()) {
-                needed.insert(fact.id);
+                sources.needed.insert(fact.id);
             }
+            sources.used.extend(found.usable.first().map(|_| fact.id));
             copies.extend(found.usable.into_iter().map(|copy| (copy.key(), copy.record)));
         }
     }

@@ -11,7 +11,7 @@ use seawall_format::types::{Position, SegmentId};
 use super::source::Source;
 use crate::log::window::Window;
 use crate::recovery::facts::{SegmentFact, scan_with};
-use crate::recovery::remnants::{header_at, remnants};
+use crate::recovery::remnants::{Search, header_at};
 use crate::types::error::{Error, Result};
 use crate::vfs::Access;
 
@@ -60,9 +60,15 @@ pub(super) fn before_truncation(
     let Some(start) = starts.find(is_cut) else { return Ok(Vec::new()) };
     let is_live =
         |name: &Name| manifest.entry(name.group, name.id.index).is_some_and(|it| it.name.has_leader_of(name));
-    let mut found = remnants(bytes, fact.id, &source.shape, fact.checksums);
-    found.retain(|copy| {
-        copy.at.offset as usize >= start && is_live(&copy.name) && copy.belongs_to(&manifest.lineage)
-    });
-    Ok(found.iter().map(|copy| (copy.name, copy.at)).collect())
+    let search = Search {
+        shape: &source.shape,
+        checksums: fact.checksums,
+        lineage: &manifest.lineage,
+        is_wanted: &is_live,
+    };
+    let found = search.in_bytes(bytes, fact.id).usable.into_iter();
+    Ok(found
+        .filter(|copy| copy.at.offset as usize >= start)
+        .map(|copy| (copy.record.name, copy.at))
+        .collect())
 }

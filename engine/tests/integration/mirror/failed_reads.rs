@@ -2,6 +2,7 @@
 
 use std::sync::atomic::AtomicU64;
 
+use seawall::vfs::File;
 use seawall_testkit::faults::EMFILE;
 use seawall_testkit::fixtures::{corrupt, names_ending};
 
@@ -84,4 +85,25 @@ fn a_resync_keeps_the_older_log_unless_the_snapshot_is_known_to_be_intact() {
     disks[0].set_faults(None);
     engine.resync().unwrap();
     assert!(is_anywhere(&disks, &LOG.entry(2).data));
+}
+
+#[test]
+fn a_repair_keeps_a_lost_segment_that_was_moved_back_into_one_member() {
+    for side in Side::BOTH {
+        with_each_call_failing(EMFILE, opens_segment, |arm| {
+            let (disks, engine) = paired(driven(MirrorMode::Both));
+            append(&engine, 3);
+            engine.seal_now().and_then(|_| engine.close()).unwrap();
+            let (name, _) = locate(&disks[0].image(), &LOG.entry(3).data);
+            let bytes = disks[0].read(&name).unwrap();
+            disks.iter().for_each(|disk| Vfs::remove(disk, &name).unwrap());
+            let engine = reopen(&disks, None).unwrap();
+            engine.resync().unwrap();
+            Vfs::create(&disks[side], "returned").unwrap().write_at(&bytes, 0).unwrap();
+            Vfs::rename(&disks[side], "returned", &name).unwrap();
+            arm(&disks[side]);
+            drop(engine.repair(GROUP, &LOG.entry(1)));
+            assert!(is_anywhere(&disks, &LOG.entry(3).data));
+        });
+    }
 }

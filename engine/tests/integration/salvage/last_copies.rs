@@ -62,3 +62,21 @@ fn an_open_does_not_copy_a_long_segment_whose_repair_is_durable() {
     drop(open_intact(&killed, small_chunks()));
     assert_eq!(copies.try_iter().count(), 0);
 }
+
+#[test]
+fn a_destroyed_segment_makes_way_for_its_placeholders_although_no_copy_fits() {
+    let (vfs, engine) = with_group(&small(), small_chunks());
+    append(&engine, G, 1..=3, 1);
+    engine.seal_now().unwrap();
+    engine.save_vote(G, Vote::new(2, 0, *b"a lost vote")).and_then(|()| engine.maintain()).unwrap();
+    let mut image = vfs.image();
+    (0..2).for_each(|_| corrupt_image(&mut image, b"a lost vote"));
+    // The group is about to retain its uncommitted entries, so the file may not be dropped.
+    let garbage = noise(1, 128 << 10);
+    image.put(&locate(&image, &LOG.entry(1).data).0, &garbage);
+    let vfs = MemVfs::from_image(image);
+    vfs.leave_free(8);
+    let builder = Engine::builder().options(small_chunks()).catch_up_after_loss(true);
+    let (engine, report) = builder.open_in(vfs.clone()).unwrap();
+    assert!(engine.group(G).unwrap().recovering && is_quarantined(&vfs.image(), &garbage), "{report}");
+}
