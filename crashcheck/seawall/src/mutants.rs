@@ -79,6 +79,31 @@ const OF_GAPS: &[Bug] = &[
     Bug::TailHeadersOverwritten,
 ];
 
+/// Bugs that the simulator's default lives must catch.
+const OF_LIVES: &[Bug] = &[
+    Bug::TimelineIgnored,
+    Bug::SeveralHolesRefused,
+    Bug::IdleWatermarkLags,
+    Bug::WatermarkTimerNotStarted,
+    Bug::CatchUpSparesLastGroup,
+    Bug::CatchUpRefusedWithSnapshot,
+    Bug::PutAllSyncsLastOnly,
+    Bug::RewriteFooterNotSynced,
+    Bug::SalvageTrustsGap,
+    Bug::SalvageIgnoresCopy,
+    Bug::CheckpointSnapshotsNotSynced,
+    Bug::MirrorTailNotTaken,
+    Bug::MirrorFilesNotSupplied,
+    Bug::MirrorReadsOneMember,
+    Bug::GuardAcceptsFork,
+    Bug::GuardRecordsWritten,
+    Bug::SealedBeforeData,
+    Bug::TruncationKeepsLastEntry,
+    Bug::EarlierVoteReplacesLost,
+    Bug::TwoLossesRefused,
+    Bug::BlockSpreads,
+];
+
 /// How a bug was found.
 #[derive(Clone, Debug, Serialize)]
 pub struct Kill {
@@ -217,6 +242,7 @@ impl BugSearch {
 
     fn search(&mut self, seed: u64) -> Option<Kill> {
         match self.fault {
+            Fault::Bug(bug) if OF_LIVES.contains(&bug) => return self.preset(Preset::All, seed),
             Fault::Bug(Bug::ResolvedAnew) => return self.moved(),
             Fault::Bug(Bug::GivenUpUnlocked) => return self.stalled(),
             Fault::Bug(Bug::TrailerWithTables) => return self.torn(),
@@ -231,7 +257,7 @@ impl BugSearch {
             Fault::Bug(bug) if bug.name().starts_with("Merge") => {
                 return self.all(sequences(hints::MERGES), 0);
             }
-            Fault::Bug(bug) if bug.name().starts_with("Transfer") => return self.transfer(),
+            Fault::Bug(bug) if bug.name().starts_with("Transfer") => return self.preset(Preset::Transfer, 0),
             Fault::Bug(bug) if OF_GROWTH.contains(&bug) => return self.all(sequences(hints::GROWTH), 0),
             Fault::Bug(bug) if OF_RECORDS.contains(&bug) => {
                 return self.all(sequences(hints::RECORDS), 0);
@@ -285,10 +311,10 @@ impl BugSearch {
         })
     }
 
-    /// Searches in the snapshot transfer test.
-    fn transfer(&mut self) -> Option<Kill> {
+    /// Searches in a preset's lives, from this seed on.
+    fn preset(&mut self, preset: Preset, seed: u64) -> Option<Kill> {
         let end = self.end;
-        self.lives((0..).take_while(|_| Instant::now() <= end).map(|seed| Preset::Transfer.life(seed)))
+        self.lives((seed..).take_while(|_| Instant::now() <= end).map(|seed| preset.life(seed)))
     }
 
     /// Searches in the transient read error test.

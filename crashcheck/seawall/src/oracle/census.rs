@@ -324,6 +324,18 @@ impl Census {
             .any(|(_, record)| record.payload.as_ref().is_some_and(|it| envelope::matches(it, &entry.data)))
     }
 
+    /// Whether any sealed segment lists the entry and has it intact, even one that a rewrite has replaced.
+    #[must_use]
+    pub fn has_sealed_copy(&self, group: GroupId, entry: &Entry) -> bool {
+        let mut sealed = self.counted().flat_map(|it| it.segments.values()).filter(|it| it.runs.is_some());
+        sealed.any(|segment| {
+            let payload = segment.record_of(group, entry).and_then(|(_, record)| record.payload.as_deref());
+            segment.header.is_some()
+                && segment.lists(group, entry, Position(0))
+                && payload == Some(&entry.data)
+        })
+    }
+
     /// Whether a slot of the high-water file is intact.
     #[must_use]
     pub fn has_high_water(&self) -> bool {

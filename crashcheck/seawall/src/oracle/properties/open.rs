@@ -70,6 +70,14 @@ fn continue_ledger(ledger: &mut Ledger, census: &Census, open: &Opened<'_>) -> R
     let is_intact = ledger.store.damage == Damage::None && open.chosen.is_none() && !open.had_failure;
     Check::FalseAlarm.ensure(!(is_intact && report.is_alarm()), || format!("the open reports {report}"))?;
 
+    let has_unidentified = report.lost.iter().any(|lost| matches!(lost, Lost::Unnamed { .. }));
+    let spared = open.outline.groups.keys().find(|id| has_unidentified && !open.recovering.contains(id));
+    if let Some(id) = spared {
+        let text =
+            format!("group {id} need not catch up, although its vote may be among the unidentified records");
+        return Err(Check::SecondVote.found(text).with(Fact::CatchUp));
+    }
+
     let is_catch_up =
         ledger.store.may_catch_up && open.is_replacement && !is_explained_by_put_back(ledger, census, open);
     let cut = if is_catch_up { open.recovering.clone() } else { BTreeSet::new() };
@@ -149,6 +157,11 @@ fn find_version(
         // The groups that were not cut may have lost their last batches.
         None if open.report.position < ledger.store.position && !seen.groups.is_empty() => {
             candidates.min_by_key(|version| ledger.acked_at(*version) != Some(open.report.position))
+        }
+        // Batches whose outcome is unknown can replace entries too.
+        None if is_expected && ledger.store.pending.len() > 1 => {
+            let allowed = candidates.filter(|version| ledger.allowed().any(|it| it == *version));
+            allowed.min_by_key(|version| census.missing_entries(ledger.state(*version)))
         }
         None => candidates.next(),
     };

@@ -1,6 +1,6 @@
 //! Checks the stores that a restore or a salvage makes from another one.
 
-use seawall::{GroupId, Index, LossCause, SalvageReport, SalvagedGroup};
+use seawall::{Entry, GroupId, Index, LossCause, SalvageReport, SalvagedGroup};
 use seawall_format::highwater;
 use seawall_testkit::model::{Group, Snapshot, State};
 
@@ -95,18 +95,24 @@ fn salvaged_from(
     // A loss from before the store existed explains nothing that it has acknowledged.
     let is_inherited = source.store.lacks_data && source.store.damage == Damage::None;
     let has_lost_records = !report.lost.is_empty() && !is_inherited;
+    // Only the newest log manifest shows that another segment is of this past.
+    let is_confirmed =
+        source.store.has_whole_manifest && !source.store.has_other_past && census.obstacle(source).is_none();
+    let has_copy = |id, entry: &Entry| {
+        census.entry(id, entry).is_some() || (is_confirmed && census.has_sealed_copy(id, entry))
+    };
     for reported in &report.groups {
         let id = reported.group;
         let group =
             seen.groups.get(&id).ok_or_else(|| Check::WrongState.found(format!("group {id} is missing")))?;
         Check::SecondVote
             .ensure(!is_replacement || group.vote.is_none(), || format!("group {id} keeps its vote"))?;
-        check_kept(source, reported, group, is_tail_gone || has_lost_records)?;
+        check_kept(source, reported, group, is_tail_gone || (has_lost_records && source.store.is_mixed))?;
         let first_lost =
             reported.lost.as_ref().filter(|_| reported.cause == Some(LossCause::Corrupt) && !is_tail_gone);
         let first_lost = first_lost.and_then(|lost| source.live().groups.get(&id)?.entries.get(lost.start()));
         if let Some(entry) = first_lost
-            .filter(|entry| census.entry(id, entry).is_some() && !is_superseded(source, census, id, entry))
+            .filter(|entry| has_copy(id, entry) && !is_superseded(source, census, id, entry))
             .filter(|entry| !census.may_be_foreign(id, entry, &source.store))
         {
             return Err(Check::NeedlessLoss

@@ -3,11 +3,15 @@
 //! An episode sets up a situation. Its steps are drawn like any others, and the oracle knows nothing about it.
 
 use super::Generator;
-use crate::simulator::step::{FileKind, Harm, Job, Kind, Place, Size, Spot, Step};
+use crate::simulator::step::{FileKind, Harm, Job, Kind, Member, Place, Size, Spot, Step};
 
 pub(super) fn draw(generator: &mut Generator) -> Vec<Step> {
-    let episodes = [destroyed_tail, destroyed_tail, many_leaders, fork];
-    (*generator.random.pick(&episodes))(generator)
+    type Episode = fn(&mut Generator) -> Vec<Step>;
+    const ANY: [Episode; 5] = [destroyed_tail, long_gap, many_leaders, fork, second_copy];
+    const MIRROR: [Episode; 2] = [one_member_damaged, both_tails_damaged];
+    let is_of_mirror = generator.is_mirrored && generator.flag();
+    let episodes: &[Episode] = if is_of_mirror { &MIRROR } else { &ANY };
+    (*generator.random.pick(episodes))(generator)
 }
 
 /// Between one and `most` steps of ordinary work.
@@ -26,19 +30,89 @@ fn in_segment(nth: u8, at: Spot, harm: Harm) -> Step {
     Step::Corrupt { place: Place::First, file: FileKind::Segment, nth, at, harm }
 }
 
+fn start_or_salvage(generator: &mut Generator) -> Step {
+    if generator.random.below(3) == 0 { generator.step(Kind::Salvage) } else { Step::Start }
+}
+
 /// Many sectors near the end of the log are destroyed, with or without a watermark after them.
 fn destroyed_tail(generator: &mut Generator) -> Vec<Step> {
     let mut steps = work(generator, 6);
     let units = 1 + generator.small(5);
-    // Record headers are repeated for 64 KiB, so only a longer run leaves records that nothing identifies.
-    let filler = Step::Append { group: generator.small(2), entries: 1, size: Size::Huge };
-    steps.extend(vec![filler; usize::from(generator.small(3))]);
     let endings: [&[Step]; 4] =
         [&[], &[Step::Run(Job::Timer)], &[Step::Overlap(Job::Timer), Step::Batch], &[Step::Drop]];
     steps.extend(*generator.random.pick(&endings));
     let spared = generator.small(2);
     steps.push(in_segment(0, Spot::Written(units - 1 + spared), Harm::Zeros { units }));
-    steps.push(if generator.random.below(4) == 0 { generator.step(Kind::Salvage) } else { Step::Start });
+    steps.push(start_or_salvage(generator));
+    steps
+}
+
+/// Record headers are repeated for 64 KiB. A longer run of sectors is destroyed, so that nothing identifies its first records.
+fn long_gap(generator: &mut Generator) -> Vec<Step> {
+    let mut steps = vec![Step::Start];
+    steps.extend(work(generator, 4));
+    steps.push(generator.step(Kind::ElectAll));
+    let filler = Step::Append { group: generator.small(2), entries: 1, size: Size::Huge };
+    steps.extend([filler; 6]);
+    steps.push(Step::Run(Job::Timer));
+    let units = 18 + generator.random.byte() % 16;
+    steps.push(in_segment(0, Spot::Written(units - 1 + generator.small(2)), Harm::Zeros { units }));
+    steps.push(start_or_salvage(generator));
+    steps
+}
+
+/// A segment is rewritten, one of its sources comes back, and the new copy of its entries is damaged.
+fn second_copy(generator: &mut Generator) -> Vec<Step> {
+    let mut steps = Vec::new();
+    for _ in 0..3 {
+        steps.extend(work(generator, 2));
+        steps.push(Step::Seal);
+    }
+    steps.extend([Step::SaveCopy, Step::Run(Job::Rewrite), Step::Run(Job::Rewrite)]);
+    steps.push(in_segment(
+        1 + generator.small(1),
+        Spot::Written(generator.small(2)),
+        Harm::FlipBit(generator.random.next() as u16),
+    ));
+    steps.push(Step::PutBackFile {
+        copy: 0,
+        member: Member::First,
+        file: FileKind::Segment,
+        nth: generator.random.byte() % 4,
+    });
+    steps.push(start_or_salvage(generator));
+    steps
+}
+
+fn on_member(generator: &mut Generator, place: Place, nth: u8) -> Step {
+    let flip = Harm::FlipBit(generator.random.next() as u16);
+    let zeros = Harm::Zeros { units: 1 + generator.small(2) };
+    let harm = *generator.random.pick(&[flip, zeros]);
+    Step::Corrupt { place, file: FileKind::Segment, nth, at: Spot::Written(generator.small(3)), harm }
+}
+
+/// A mirror that is in sync has to use the other member's copy.
+fn one_member_damaged(generator: &mut Generator) -> Vec<Step> {
+    let mut steps = vec![Step::FixDisks, Step::Resync];
+    steps.extend(work(generator, 4));
+    let is_sealed = generator.flag();
+    steps.extend(is_sealed.then_some(Step::Seal));
+    let place = *generator.random.pick(&[Place::First, Place::Second]);
+    steps.push(on_member(generator, place, is_sealed.into()));
+    let kind = *generator.random.pick(&[Kind::Read, Kind::Read, Kind::Scrub, Kind::Checkpoint, Kind::Start]);
+    steps.push(generator.step(kind));
+    steps
+}
+
+/// Each member loses other frames at the end of the log, possibly after one of them has dropped out.
+fn both_tails_damaged(generator: &mut Generator) -> Vec<Step> {
+    let mut steps = vec![Step::FixDisks, Step::Resync];
+    steps.extend(work(generator, 6));
+    if generator.flag() {
+        steps.extend([generator.step(Kind::Outage), Step::Batch, Step::FixDisks]);
+    }
+    steps.extend([Place::First, Place::Second].map(|place| on_member(generator, place, 0)));
+    steps.push(Step::Start);
     steps
 }
 
@@ -57,7 +131,7 @@ fn many_leaders(generator: &mut Generator) -> Vec<Step> {
         let harm = *generator.random.pick(&[Harm::Delete, Harm::Delete, Harm::Truncate]);
         steps.push(in_segment(1 + generator.random.byte() % rounds, Spot::Written(generator.small(3)), harm));
     }
-    steps.push(if generator.random.below(4) == 0 { generator.step(Kind::Salvage) } else { Step::Start });
+    steps.push(start_or_salvage(generator));
     steps
 }
 
