@@ -73,7 +73,7 @@ impl Backup {
     }
 
     /// What is lost in a corrupt file.
-    fn lost_in(&self, path: &str, copy: &BackupFile) -> Result<Vec<Lost>> {
+    pub(super) fn lost_in(&self, path: &str, copy: &BackupFile) -> Result<Vec<Lost>> {
         if let Some(known) = parse_name(path).and_then(|id| self.fact(id)) {
             let scanned = self.scan_segment(copy, known, true)?;
             let lost = |Name { group, id, .. }| Lost::Entries {
@@ -209,7 +209,7 @@ impl Backup {
     }
 
     /// The live entries that are corrupt in a copy of a segment.
-    pub(super) fn corrupt_entries(&self, copy: &SegmentFact) -> impl Iterator<Item = Name> {
+    fn corrupt_entries(&self, copy: &SegmentFact) -> impl Iterator<Item = Name> {
         let is_live = |name: &Name| match self.view.index.locate(name.group, name.id.index) {
             Some(Location::Sealed(found, segment, _)) => (found, segment) == (*name, copy.id),
             other => other.is_some_and(|found| found.name() == name),

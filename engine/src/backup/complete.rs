@@ -8,15 +8,18 @@ use std::collections::BTreeMap;
 use seawall_format::segment::parse_name;
 use seawall_format::snapshot::FileName;
 use seawall_format::timeline::Comparison;
-use seawall_format::types::{Position, SegmentId};
+use seawall_format::types::{GroupId, Index, Position, SegmentId};
 
 use super::files::Files;
 use super::{Backup, BackupFile};
-use crate::recovery::facts::{SegmentFact, scan_with};
+use crate::recovery::facts::scan_with;
 use crate::recovery::lineage::{Standing, standing};
 use crate::snapshot::reader::RawSnapshotReader;
 use crate::types::error::{Error, Result};
 use crate::types::report::Lost;
+
+/// The first and the last of consecutive entries of one group.
+type EntryRange = ((GroupId, Index), (GroupId, Index));
 
 impl Backup {
     /// Returns this backup with each file that it lacks, or has corrupt, taken from `others`: the [files](Backup::files) of
@@ -25,34 +28,74 @@ impl Backup {
     /// It reads this backup's copy of each file in `others`, so leave out those that are known to be intact.
     pub fn completed_from(&self, others: &BTreeMap<String, BackupFile>) -> Result<Option<Self>> {
         let mut files = self.files.clone();
-        let mut has_changed = self.take_snapshot_files(others, &mut files);
+        let mut best = match self.take_snapshot_files(others, &mut files) {
+            true => self.with_files(files)?,
+            false => None,
+        };
+        let mut segments = Vec::new();
         for (path, other) in others {
             if let Some(id) = parse_name(path)
                 && self.needs_segment(id, path, other)?
             {
-                files.insert(path, other.clone());
-                has_changed = true;
+                segments.push((path, other));
             }
         }
-        if !has_changed {
-            return Ok(None);
+        if segments.is_empty() {
+            return Ok(best);
         }
-        let completed = match Self::from_files((*files).clone()) {
-            Err(Error::Corrupt { .. }) => return Ok(None),
-            completed => completed?,
-        };
-        // A later rewrite keeps a segment's number, but drops the entries that were compacted since this backup.
-        let is_no_worse =
-            completed.position() == self.position() && completed.lost_entries() <= self.lost_entries();
-        Ok(is_no_worse.then(|| Self { pins: self.pins.clone(), caveat: self.caveat, ..completed }))
+        // Placeholders share the entries of adjacent lost segments in another way than the originals, so those come together.
+        if let Some(all) = best.as_ref().unwrap_or(self).with_segments(&segments)? {
+            return Ok(Some(all));
+        }
+        for segment in segments.chunks(1).filter(|_| segments.len() > 1) {
+            best = best.as_ref().unwrap_or(self).with_segments(segment)?.or(best);
+        }
+        Ok(best)
     }
 
-    fn lost_entries(&self) -> u64 {
-        let count = |lost: &Lost| match lost {
-            Lost::Entries { from, to, .. } => to.next().0 - from.0,
-            _ => 0,
+    /// The backup that these files form, if its log ends where this one's does.
+    fn with_files(&self, files: Files) -> Result<Option<Self>> {
+        let other = match Self::from_files((*files).clone()) {
+            Err(Error::Corrupt { .. }) => return Ok(None),
+            other => other?,
         };
-        self.view.report.lost.iter().map(count).sum()
+        Ok((other.position() == self.position()).then(|| Self {
+            pins: self.pins.clone(),
+            caveat: self.caveat,
+            ..other
+        }))
+    }
+
+    /// This backup with other copies of some segments, unless that loses an entry which it has intact. A copy may be from
+    /// before a rewrite, which gives its number to a file with the entries of several segments.
+    fn with_segments(&self, segments: &[(&String, &BackupFile)]) -> Result<Option<Self>> {
+        let mut files = self.files.clone();
+        segments.iter().for_each(|(path, file)| files.insert(path, (*file).clone()));
+        let Some(other) = self.with_files(files)? else { return Ok(None) };
+        let before = self.lost_entries(segments)?;
+        let was_lost = |(first, last): &EntryRange| {
+            let earlier = &before[..before.partition_point(|(start, _)| start <= first)];
+            earlier.last().is_some_and(|(_, end)| last <= end)
+        };
+        Ok(other.lost_entries(segments)?.iter().all(was_lost).then_some(other))
+    }
+
+    /// The entries that are known to be lost, or are corrupt in its segments with these paths. Ascending and not adjacent.
+    fn lost_entries(&self, segments: &[(&String, &BackupFile)]) -> Result<Vec<EntryRange>> {
+        let mut all = self.view.report.lost.clone();
+        for (path, file) in segments.iter().filter_map(|(path, _)| self.files.get_key_value(*path)) {
+            all.extend(self.lost_in(path, file)?);
+        }
+        all.sort();
+        let mut ranges: Vec<EntryRange> = Vec::new();
+        for lost in all {
+            let Lost::Entries { group, from, to, .. } = lost else { continue };
+            match ranges.last_mut() {
+                Some((_, (of, end))) if *of == group && from <= end.next() => *end = to.max(*end),
+                _ => ranges.push(((group, from), (group, to))),
+            }
+        }
+        Ok(ranges)
     }
 
     /// Returns whether it has taken any.
@@ -75,7 +118,7 @@ impl Backup {
         has_taken
     }
 
-    /// Whether another copy of a segment is better than this backup's own.
+    /// Whether this backup's own copy of a segment is missing or damaged, and another is of the same past.
     fn needs_segment(&self, id: SegmentId, path: &str, other: &BackupFile) -> Result<bool> {
         let newest = self.newest();
         let Some(lineage) = newest.manifest().map(|manifest| &manifest.lineage) else { return Ok(false) };
@@ -88,22 +131,12 @@ impl Backup {
         let other = scan_with(other, id, &self.shape, Position(0), true, newest.checksums)?;
         // The store may have been restored between the two backups, and have written other entries under the same names.
         let timeline = other.stamp().timeline;
-        let is_of_this_past = match lineage.compare_open(epoch, timeline) {
+        Ok(match lineage.compare_open(epoch, timeline) {
             // Within one open, a segment may still end after the point to which the store was restored.
             Comparison::Same | Comparison::Behind => {
                 other.known_header().is_some() && standing(&other, Some(lineage)) == Standing::Listed
             }
             Comparison::Forked | Comparison::Ahead | Comparison::Unknown => false,
-        };
-        Ok(is_of_this_past && own.is_none_or(|own| self.has_all_of(&other, own)))
-    }
-
-    /// Whether `other` has every live entry that is intact in `own`.
-    fn has_all_of(&self, other: &SegmentFact, own: &SegmentFact) -> bool {
-        let is_intact = self.corrupt_entries(other).next().is_none()
-            && other.scan.as_ref().is_none_or(|scan| scan.gaps.is_empty());
-        // A rewrite gives the number of its last source to a file with the entries of all of them.
-        let is_same_file = own.known_header().is_none_or(|header| other.known_header() == Some(header));
-        is_intact && is_same_file && other.end() >= own.end()
+        })
     }
 }

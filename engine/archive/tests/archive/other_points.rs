@@ -3,11 +3,11 @@
 use seawall::backup::{Backup, Purpose};
 use seawall::vfs::Vfs;
 use seawall::vfs::mem::{Image, MemVfs};
-use seawall::{Index, LogId, Lost, Position, Store};
+use seawall::{Engine, Index, LogId, Lost, MergePolicy, Position, Store};
 use seawall_archive::Archive;
 use seawall_testkit::fixtures::{
-    G, Log, corrupt_image, edit, locate, names_ending, noise, open_intact, segments_of, small_chunks, staged,
-    verified, with_group,
+    G, Log, OTHER, corrupt_image, edit, locate, names_ending, noise, open_intact, segments_of, small_chunks,
+    staged, verified, with_group,
 };
 
 use crate::empty;
@@ -120,4 +120,47 @@ fn a_segment_of_another_past_is_not_taken() {
     push(&archive, &current);
     let (_, report) = Store::open_read_only_in(restored(&archive, None, Purpose::Original)).unwrap();
     assert_eq!(report.lost, [Lost::Entries { group: G, from: Index(7), to: Index(7), term: None }]);
+}
+
+#[test]
+fn the_originals_replace_the_placeholders_of_a_store_that_was_opened_since() {
+    let (vfs, engine) = with_group(&segments_of(64 << 10), small_chunks());
+    for indexes in [1..=2, 3..=8, 9..=9] {
+        LOG.append(&engine, indexes);
+        engine.seal_now().unwrap();
+    }
+    engine.commit(G, Index(9)).and_then(|()| engine.close()).unwrap();
+    let first = vfs.image();
+    for (lost, repaired) in [(&[3][..], None), (&[1, 3], None), (&[1, 3], Some(4))] {
+        println!("without the segments of {lost:?}; repaired: {repaired:?}");
+        let (archive, _) = empty();
+        push(&archive, &first);
+        let vfs = MemVfs::from_image(first.clone());
+        lost.iter().for_each(|index| Vfs::remove(&vfs, &segment_of(&first, *index)).unwrap());
+        let (engine, _) = Engine::open_in(vfs.clone(), small_chunks()).unwrap();
+        engine.repair_range(G, &LOG.entries(repaired)).unwrap();
+        engine.create_group(OTHER).and_then(|()| engine.close()).unwrap();
+        push(&archive, &vfs.image());
+        assert_restores(&archive, None, 9);
+    }
+}
+
+#[test]
+fn a_segment_from_before_a_rewrite_costs_no_entry_of_the_rewritten_one() {
+    let (vfs, engine) = with_group(&segments_of(64 << 10), small_chunks());
+    for indexes in [1..=2, 3..=4] {
+        LOG.append(&engine, indexes);
+        engine.seal_now().unwrap();
+    }
+    let (archive, _) = empty();
+    archive.push(&engine).unwrap();
+    engine.merge(&MergePolicy::EAGER).and_then(|_| engine.create_group(OTHER)).unwrap();
+    engine.close().unwrap();
+    let mut store = vfs.image();
+    store.files.retain(|path, _| !path.contains("spare"));
+    assert_eq!(segment_of(&store, 1), segment_of(&store, 4));
+    corrupt_image(&mut store, &LOG.entry(4).data);
+    push(&archive, &store);
+    let (store, _) = Store::open_read_only_in(restored(&archive, None, Purpose::Original)).unwrap();
+    assert!(store.read(G, Index(1)..Index(4), u64::MAX).unwrap() == LOG.entries(1..=3));
 }
