@@ -162,6 +162,7 @@ impl StoredLog<'_> {
                 return Ok(copy.record.entry());
             }
             let Some(fact) = candidates.find(|fact| others.searched.insert(fact.id)) else { return Ok(None) };
+            failpoint!(SalvageIgnoresCopy if fact.id != home, return Ok(None));
             let path = (self.path)(fact.id);
             let file = self.vfs.open(&path, Access::Read).map_err(Error::io("open", &path))?;
             let search = Search {

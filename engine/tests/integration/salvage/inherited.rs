@@ -87,3 +87,15 @@ fn the_votes_and_records_that_lost_state_may_have_held_are_named() {
     assert_eq!(store(&to).group(G).unwrap().vote, None);
     assert!(report.lost.ends_with(&[Lost::Vote { group: G }, Lost::GroupEvent { group: G }]), "{report:?}");
 }
+
+#[test]
+fn uncommitted_entries_are_unconfirmed_if_the_end_of_the_log_is_lost() {
+    let (vfs, engine) = with_group(&small(), small_chunks());
+    append(&engine, G, 1..=3, 1);
+    engine.commit(G, Index(1)).and_then(|()| engine.seal_now()).unwrap();
+    engine.truncate_suffix(G, Index(2)).and_then(|()| engine.close()).unwrap();
+    let mut image = vfs.image();
+    image.files.remove(&newest_segment(&image));
+    let (report, _) = salvage(&image, Some(NEW_CLUSTER));
+    assert_eq!(report.groups[0].unconfirmed, Some(Index(2)..=Index(3)));
+}
