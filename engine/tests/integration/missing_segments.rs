@@ -199,6 +199,7 @@ fn displace_active(vfs: &MemVfs, engine: &Engine<MemVfs>, is_replaced: bool) -> 
     } else {
         Vfs::remove(vfs, &name).unwrap();
     }
+    Vfs::sync_dir(vfs, "").unwrap();
     name
 }
 
