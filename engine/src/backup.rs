@@ -71,7 +71,7 @@ pub enum Purpose {
 pub struct Backup {
     pub(crate) files: Files,
     pub(crate) shape: Shape,
-    facts: Facts,
+    pub(crate) facts: Facts,
     /// Its report lists only losses that block single groups.
     pub(crate) view: View,
     caveat: Option<&'static str>,
@@ -180,8 +180,9 @@ impl Backup {
             && facts.high.is_some_and(|high| (high.segment, high.position) == (end.segment, end.position));
         let mut recent = History::default();
         fact.recent.iter().for_each(|(last, items)| recent.push(0, *last, &encoded(items)));
+        let events = facts.audit_log_reached();
         let (source, known) = (Source::of(vfs), is_exact.then_some(found));
-        Ok(Self { durable, ..Self::assemble(&source, segments.into_iter(), end, &recent, known)? })
+        Ok(Self { durable, ..Self::assemble(&source, segments.into_iter(), end, events, &recent, known)? })
     }
 
     /// Reconstructs a backup from its [files](Backup::files), and validates them as an open would.
@@ -192,11 +193,13 @@ impl Backup {
 
     /// Builds a backup from the segments up to `end` and the other files that a store needs. `recent` holds the
     /// frame headers from the store's high-water file, which may be all that identifies its last frames.
-    /// `known` is the result of scanning exactly these files, if the caller has it.
+    /// `events` is the number of the store's newest audit event, without which a copy of an audit log that has lost its end
+    /// would pass for a complete one. `known` is the result of scanning exactly these files, if the caller has it.
     pub(crate) fn assemble(
         source: &Source,
         segments: impl Iterator<Item = SegmentId>,
         end: LogEnd,
+        events: u64,
         recent: &History,
         known: Option<RecoveryPreview>,
     ) -> Result<Self> {
@@ -217,7 +220,12 @@ impl Backup {
         files.insert(&last, source.file(&last)?.cut_at(end.len));
         let identified = identify(&files.as_vfs())?;
         let shape = identified.shape;
-        let mut high = HighWater { segment: end.segment, position: end.position, ..HighWater::default() };
+        let mut high = HighWater {
+            segment: end.segment,
+            position: end.position,
+            evidence: events,
+            ..HighWater::default()
+        };
         files.insert(highwater::NAME, high_water(&high, recent, Stamp::default(), &shape));
         let RecoveryPreview { facts, mut view, .. } = known
             .map_or_else(|| look(&files.as_vfs(), &shape, identified.checksums()), Ok)?

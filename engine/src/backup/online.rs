@@ -106,8 +106,9 @@ impl RawEngine {
         let sealed: Vec<_> = segments.catalog().sealed.keys().copied().collect();
         let (observer, vfs) = (shared.corruption_observer(), segments.vfs.clone());
         let store = Arc::downgrade(segments);
+        let events = shared.audit_log.newest();
         let of = move |source: &Source| {
-            let mut backup = Backup::assemble(source, sealed.iter().copied(), end, &recent, None)?;
+            let mut backup = Backup::assemble(source, sealed.iter().copied(), end, events, &recent, None)?;
             // A full disk releases the pins. Entries may then be missing from the backup only.
             let has_all = |it: Arc<Segments>| sealed.iter().all(|id| it.catalog().sealed.contains_key(id));
             if !store.upgrade().is_some_and(has_all) {

@@ -159,8 +159,10 @@ impl Backup {
         let files = older.chain(newer).map(|(path, file)| (path.clone(), file.clone()));
         let files = Files::from(files.collect::<BTreeMap<_, _>>());
         let segments = files.keys().filter_map(|path| parse_name(path));
-        let found = Self::assemble(&Source::of(&files.as_vfs()), segments, end, &Default::default(), None)?
-            .without_holes()?;
+        let events = self.facts.audit_log_reached();
+        let found =
+            Self::assemble(&Source::of(&files.as_vfs()), segments, end, events, &Default::default(), None)?
+                .without_holes()?;
         if found.snapshots().any(|digest| !files.contains_key(&FileName::Manifest(digest).path())) {
             return Err(absent("a snapshot from that time was replaced before a backup copied it"));
         }

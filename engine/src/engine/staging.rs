@@ -10,8 +10,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use seawall_format::types::Epoch;
 
 use super::RawEngine;
-use crate::inspect::RawStore;
-use crate::metadata::{audit_log, identity};
+use crate::inspect::identify;
+use crate::metadata::{audit_log, highwater, identity};
 use crate::recovery::{self, Conditions, Examined};
 use crate::types::error::{Error, Result};
 use crate::types::options::Options;
@@ -47,7 +47,10 @@ impl Staging {
 
     /// If the source has cut a write that may have been acknowledged, makes the closed copy wait for its peers as the source would.
     pub fn inherit_cut(source: &Path, copy: &Path) -> Result<()> {
-        if !audit_log::has_unconfirmed_cut(&RawStore::evidence(&DynVfs::at(source))?) {
+        let vfs = DynVfs::at(source);
+        let store = identify(&vfs)?.shape.identity.store;
+        let reached = highwater::read(&vfs, &store)?.map_or(0, |high| high.evidence);
+        if !audit_log::has_unconfirmed_cut(&audit_log::read(&vfs, &store)?, reached) {
             return Ok(());
         }
         let (engine, _) = RawEngine::open_in(DynVfs::at(copy), &Options::default())?;

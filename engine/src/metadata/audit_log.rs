@@ -51,15 +51,23 @@ fn newest_events(log: &Evidence) -> impl Iterator<Item = &Noted> {
     numbered.take_while(is_next).map(|(noted, _)| noted)
 }
 
-/// Whether it reaches back to the creation of the store. Otherwise the absence of an event proves nothing.
-pub(crate) fn has_all_events(log: &Evidence) -> bool {
-    newest_events(log).any(|noted| noted.sequence == 1)
+/// Whether it has every event from the creation of the store to `reached`, the newest that the high-water file records.
+/// Otherwise the absence of an event proves nothing.
+pub(crate) fn has_all_events(log: &Evidence, reached: u64) -> bool {
+    // If the high-water file is lost together with this one, the numbers start at 1 again, with the event of that repair.
+    let is_creation = |noted: &Noted| noted.sequence == 1 && noted.event.act == Act::Created;
+    log.newest() >= reached && newest_events(log).any(is_creation)
 }
 
 /// Whether a write was cut, or may have been, and the log has not been compared with the peers' since.
-pub(crate) fn has_unconfirmed_cut(log: &Evidence) -> bool {
+pub(crate) fn has_unconfirmed_cut(log: &Evidence, reached: u64) -> bool {
+    // An older copy of the file was put back. The events that it lacks may include a cut.
+    if log.newest() < reached {
+        return true;
+    }
     // A node cuts a write, and restarts after 64 repairs while a peer is still absent. It must go on waiting for that peer.
-    newest_events(log).find_map(|noted| leaves_cut_unconfirmed(&noted.event)).unwrap_or(!has_all_events(log))
+    let newest = newest_events(log).find_map(|noted| leaves_cut_unconfirmed(&noted.event));
+    newest.unwrap_or(!has_all_events(log, reached))
 }
 
 /// Reads the audit log. Corruption is described in the result, and is not an error.
@@ -150,7 +158,7 @@ impl AuditLog {
     ) -> io::Result<Self> {
         let (newest, findings) = (found.newest().max(reached), Findings::of(found, reached));
         let with = |file, end| Self {
-            has_unconfirmed_cut: (has_unconfirmed_cut(found) || found.newest() < reached).into(),
+            has_unconfirmed_cut: has_unconfirmed_cut(found, reached).into(),
             ..Self::after(vfs, file, store, epoch, newest, end)
         };
         if found.missing {
@@ -399,7 +407,8 @@ mod tests {
             (Some(&confirmation), 5, 1, true),
         ];
         for (event, later, lost, expected) in cases {
-            let (vfs, audit_log) = audit_log(1);
+            let (vfs, audit_log) = audit_log(0);
+            audit_log.note(Event::new(Act::Created, "created", 0..0)).unwrap();
             let others = (0..later).map(|_| Event::new(Act::Misread, "", 0..0));
             event.cloned().into_iter().chain(others).for_each(|event| audit_log.note(event).unwrap());
             let reached = audit_log.newest() + lost;
@@ -409,6 +418,17 @@ mod tests {
                 assert_eq!(next.has_unconfirmed_cut(), expected, "{event:?}, {later} later, {lost} lost");
                 next.note(Event::new(Act::Mended, NAME, 0..0)).unwrap();
             }
+        }
+    }
+
+    #[test]
+    fn a_log_that_starts_again_does_not_rule_out_a_cut() {
+        let vfs = MemVfs::new();
+        for epoch in [4, 5] {
+            let found = read(&vfs.erased(), &STORE).unwrap();
+            let next = AuditLog::open(&vfs.erased(), &STORE, Epoch(epoch), &found, found.newest()).unwrap();
+            assert!(next.has_unconfirmed_cut(), "epoch {epoch}");
+            next.note(Event::new(Act::Mended, NAME, 0..0)).unwrap();
         }
     }
 

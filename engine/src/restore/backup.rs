@@ -74,8 +74,9 @@ impl Backup {
             features: old.features,
             dictionary: old.dictionary,
         };
+        let reached = self.facts.audit_log_reached();
         let omitted = match old.is_replacement {
-            true => Omitted::read(&self.files.as_vfs(), &self.shape.identity, &self.view.groups),
+            true => Omitted::read(&self.files.as_vfs(), &self.shape.identity, reached, &self.view.groups),
             false => Omitted::default(),
         };
         new.write(vfs, |loader| self.load(loader, &omitted, progress))

@@ -36,13 +36,14 @@ pub(super) struct Omitted {
 
 impl Omitted {
     /// Reads the audit log of a replacement with these groups. One that cannot be read leaves them in doubt.
-    pub(super) fn read(vfs: &DynVfs, identity: &Identity, groups: &Groups) -> Self {
+    /// `reached` is the newest event that the high-water file records.
+    pub(super) fn read(vfs: &DynVfs, identity: &Identity, reached: u64, groups: &Groups) -> Self {
         let log = audit_log::read(vfs, &identity.store).unwrap_or_default();
         let events = log.events.iter().map(|noted| &noted.event).filter(|event| event.act == Act::Cut);
         let is_loss = |text: &str| [SALVAGE_LOST, "entries ", UNLISTED].iter().any(|it| text.starts_with(it));
         let losses: Vec<_> = events.filter(|event| is_loss(&event.text)).collect();
         // Release 61b2db10 did not record that it had left losses out.
-        let mut is_complete = audit_log::has_all_events(&log) && losses.len() < AUDITED_LOSSES;
+        let mut is_complete = audit_log::has_all_events(&log, reached) && losses.len() < AUDITED_LOSSES;
         let recovering = || groups.iter().filter(|(_, group)| group.vote.is_none());
         let log_ends: BTreeMap<_, _> = recovering().map(|(id, group)| (*id, group.last.index)).collect();
         let mut entries = BTreeMap::new();

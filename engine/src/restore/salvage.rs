@@ -42,9 +42,10 @@ pub(crate) struct RawSalvage {
 impl RawSalvage {
     pub(crate) fn of(vfs: DynVfs) -> Result<Self> {
         let (source, facts) = Source::open(vfs)?;
+        let reached = facts.audit_log_reached();
         let mut remains = Remains::of(&source, facts)?;
         if source.is_replacement {
-            let omitted = Omitted::read(&source.vfs, &source.shape.identity, &remains.groups);
+            let omitted = Omitted::read(&source.vfs, &source.shape.identity, reached, &remains.groups);
             remains.lost.extend(omitted.into_losses());
         }
         Ok(Self { source, remains, new_cluster: None, accepts_loss: false })

@@ -99,3 +99,30 @@ fn uncommitted_entries_are_unconfirmed_if_the_end_of_the_log_is_lost() {
     let (report, _) = salvage(&image, Some(NEW_CLUSTER));
     assert_eq!(report.groups[0].unconfirmed, Some(Index(2)..=Index(3)));
 }
+
+#[test]
+fn an_audit_log_that_starts_again_clears_no_group() {
+    let mut image = restored(&without_second_segment(committed(1)));
+    image.files.remove("EVIDENCE");
+    let exact = written_from(&image, Purpose::Original);
+    image.files.remove("HIGHWATER");
+    for vfs in [MemVfs::from_image(image), exact] {
+        Engine::open_in(vfs.clone(), small_chunks()).unwrap().0.close().unwrap();
+        assert_eq!(lost_by_salvage(&vfs.image()), [Lost::Vote { group: G }]);
+    }
+}
+
+#[test]
+fn an_audit_log_that_has_lost_its_newest_events_clears_no_group() {
+    use seawall_format::evidence::{NAME, SECOND_RING, place};
+    let mut image = restored(&without_second_segment(committed(1)));
+    let mut bytes = image.read(NAME).unwrap();
+    for ring in [0, SECOND_RING] {
+        bytes[(ring + place(2)) as usize..(ring + SECOND_RING) as usize].fill(0);
+    }
+    image.put(NAME, &bytes);
+    let exact = written_from(&image, Purpose::Original).image();
+    for image in [restored(&image), exact, image] {
+        assert_eq!(lost_by_salvage(&image), [Lost::Vote { group: G }]);
+    }
+}
