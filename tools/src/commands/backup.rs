@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use crashcheck_console::escape::{path, word};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use seawall::backup::{Backup, Purpose};
-use seawall::{Act, Error, Event, Lost, Position, Store};
+use seawall::{Act, Error, Lost, Position, Salvage, Store};
 
 use crate::exit::{Exit, Failure, repair_or_salvage};
 use crate::print::{MAX_LINES, abridged};
@@ -153,15 +153,7 @@ pub(super) fn written(
     json: bool,
 ) -> Result<bool, Failure> {
     let (store, report) = Store::open_read_only(to).map_err(|e| Failure::store(to, e))?;
-    // A replacement's log ends before an entry that no peer could repair in it. Only its audit log records that.
-    let events =
-        Store::evidence(to).map_err(|e| Failure::store(to, e))?.events.into_iter().map(|noted| noted.event);
-    // An exact copy has the events of its source, which may be such a replacement.
-    let is_omission = |event: &Event| {
-        let is_recovering = || store.group(event.group).is_ok_and(|group| group.recovering);
-        event.act == Act::Cut && (purpose == Purpose::Replacement || (event.index.0 > 0 && is_recovering()))
-    };
-    let omitted: Vec<_> = events.filter(is_omission).map(|event| event.text).collect();
+    let omitted = omitted(to, &store, &report.lost, purpose).map_err(|e| Failure::store(to, e))?;
     let has_loss = !omitted.is_empty() || !report.lost.is_empty();
     if json {
         let mut answer = serde_json::json!({ "position": position });
@@ -200,6 +192,21 @@ pub(super) fn written(
         writeln!(out, "next: {after_loss}")?;
     }
     Ok(has_loss)
+}
+
+/// Describes what a new store lacks besides the losses that an open reports, which are `reported`.
+fn omitted(dir: &Path, store: &Store, reported: &[Lost], purpose: Purpose) -> seawall::Result<Vec<String>> {
+    if purpose == Purpose::Replacement {
+        // Its log ends before an entry that no peer could repair in it. Only its audit log records that.
+        let events = Store::evidence(dir)?.events.into_iter().map(|noted| noted.event);
+        return Ok(events.filter(|event| event.act == Act::Cut).map(|event| event.text).collect());
+    }
+    if !store.groups().into_iter().flat_map(|id| store.group(id)).any(|group| group.recovering) {
+        return Ok(Vec::new());
+    }
+    // The source may be such a replacement, or the result of a salvage. A dry run finds what it has not fetched since.
+    let lost = Salvage::of(dir)?.dry_run(&|_, _| ())?.lost;
+    Ok(lost.iter().filter(|lost| !reported.contains(lost)).map(Lost::to_string).collect())
 }
 
 /// Reports the data that a backup lacks.

@@ -18,6 +18,7 @@ fn a_checkpoint_can_be_read_and_restored_but_not_written() {
         ("append @/copy", 3, "`seawall restore`"),
         ("restore @/copy @/node", 0, "it has 0 entries"),
         ("append @/node", 3, "recovering"),
+        ("restore @/node @/again --keep-votes", 0, "with its votes"),
         ("restore @/copy @/same --keep-votes", 0, "with its votes"),
         ("append @/same", 0, "through index 3"),
     ]);
@@ -158,8 +159,17 @@ fn a_replacement_that_lacks_committed_entries_fails_each_later_copy_until_the_lo
         ("restore @/store @/node", 1, lost),
         ("restore @/store @/accepted --accept-loss", 0, lost),
         ("restore @/node @/second --json", 1, "\"omitted\":["),
-        ("restore @/node @/exact --keep-votes", 1, lost),
+        ("restore @/node @/exact --keep-votes", 1, "LOST: entry 1 of group 1"),
         ("salvage @/node @/alone --new-cluster 8", 1, "LOST: entry 1 of group 1"),
+        ("salvage @/store @/salvaged --accept-loss", 0, ""),
+        ("restore @/salvaged @/third --keep-votes", 1, "LOST: entry 1 of group 1"),
+        ("checkpoint @/salvaged @/copy", 0, "LOST: entry 1 of group 1"),
+    ]);
+    std::fs::remove_file(bench.dir.path().join("node/EVIDENCE")).unwrap();
+    bench.check(&[
+        ("restore @/node @/unaudited --keep-votes", 1, "LOST: the vote of group 1"),
+        ("restore @/node @/unlisted", 1, "LOST: further data"),
+        ("restore @/unlisted @/fourth --keep-votes", 1, "LOST: the vote of group 1"),
     ]);
 }
 
