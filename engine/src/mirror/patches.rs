@@ -58,7 +58,8 @@ pub(super) fn patches(path: &str, shape: &Shape, damaged: &[u8], other: &[u8], t
     }
 }
 
-fn holds(name: FileName, shape: &Shape, bytes: &[u8]) -> bool {
+/// Whether these bytes are an intact copy of a snapshot file.
+pub(super) fn holds(name: FileName, shape: &Shape, bytes: &[u8]) -> bool {
     match name {
         FileName::Manifest(digest) | FileName::Offer(digest) => Manifest::decode(bytes, &digest).is_ok(),
         FileName::Chunk(hash) => bytes.split_at_checked(ChunkBytes::LEN).is_some_and(|(head, stored)| {

@@ -20,7 +20,8 @@ use seawall_format::types::SegmentId;
 use super::MirrorWorker;
 use super::choose::outdates;
 use super::claim::{Tree, bind, claim, has_store_files, is_set_aside, tree};
-use super::repair::{is_unreadable, read_up_to};
+use super::patches::holds;
+use super::repair::{is_unreadable, read, read_up_to};
 use crate::metadata::identity;
 use crate::metadata::quarantine::{self, Contents, Step};
 use crate::mirror::vfs::dir::{Dir, WritableFiles};
@@ -62,6 +63,7 @@ impl MirrorWorker {
         for path in &files {
             if !self.heal(member.other(), path, false)? {
                 differing.extend(parse_name(path));
+                self.check_snapshot_file(member, path)?;
             }
         }
         differing.into_iter().try_for_each(|id| self.save_last_copies(member, id))?;
@@ -88,6 +90,27 @@ impl MirrorWorker {
             Ok(())
         })?;
         stream.ask(member, |_| Ok(()))
+    }
+
+    /// Fails if a member may have the last intact copy of a file of a current snapshot. The repair skips a file if a read of
+    /// either copy fails, which a lack of descriptors is enough for.
+    fn check_snapshot_file(&self, member: Side, path: &str) -> io::Result<()> {
+        let is_needed = || self.store.usable_part(path, &[]).is_some();
+        let Some(name) = parse_path(path).filter(|_| is_needed()) else { return Ok(()) };
+        let is_intact_on = |member| {
+            let (file, bytes) = read(&self.stream.dir(member).vfs, path, &self.shape, false)?;
+            if bytes.is_empty() && file.len()? > 0 {
+                return Err(io::Error::other(format!("{path} cannot be read")));
+            }
+            Ok(holds(name, &self.shape, &bytes))
+        };
+        // The snapshot may have been replaced meanwhile.
+        if is_intact_on(member.other()).unwrap_or(false) || !is_intact_on(member)? || !is_needed() {
+            return Ok(());
+        }
+        Err(io::Error::other(format!(
+            "only this member has an intact copy of {path}, and the repair from it failed"
+        )))
     }
 
     /// Quarantines a member's data if it has some that a snapshot has replaced, and a snapshot is corrupt. A salvage may need it.

@@ -113,3 +113,61 @@ fn a_repair_keeps_a_lost_segment_that_was_moved_back_into_one_member() {
         });
     }
 }
+
+/// A mirror whose degraded second member has the only intact copy of a snapshot file. Also returns its path and contents.
+fn with_last_copy_of(suffix: &str, is_deleted: bool) -> ([MemVfs; 2], Pair, String, Vec<u8>) {
+    let (disks, engine) = paired(driven(MirrorMode::Both));
+    append(&engine, 3);
+    staged(&engine, GROUP, LogId::new(1, 1), b"", b"the state").publish().unwrap();
+    kill(&disks[1]);
+    engine.save_vote(GROUP, Vote::new(2, 0, [])).unwrap();
+    disks[1].set_faults(None);
+    let path = names_ending(&disks[0].image(), suffix).remove(0);
+    let bytes = disks[0].read(&path).unwrap();
+    if is_deleted {
+        Vfs::remove(&disks[0], &path).unwrap();
+    } else {
+        flip(&disks[0], &path, 60);
+    }
+    (disks, engine, path, bytes)
+}
+
+#[test]
+fn a_resync_keeps_the_only_intact_snapshot_file_whichever_read_fails() {
+    let reads = |call: &Call| {
+        matches!(call.kind, CallKind::Open | CallKind::Len | CallKind::Read)
+            && call.path.starts_with("snapshots/")
+    };
+    for (suffix, is_deleted) in
+        [(".chunk", false), (".chunk", true), (".manifest", false), (".manifest", true)]
+    {
+        for (fault, side) in [EMFILE, EIO].into_iter().flat_map(|fault| Side::BOTH.map(|side| (fault, side)))
+        {
+            with_each_call_failing(fault, reads, |arm| {
+                let (disks, engine, path, bytes) = with_last_copy_of(suffix, is_deleted);
+                arm(&disks[side]);
+                drop(engine.resync());
+                assert!(is_anywhere(&disks, &bytes), "{path}, deleted: {is_deleted}, {fault:?} on {side}");
+            });
+        }
+    }
+}
+
+#[test]
+fn an_unreadable_chunk_delays_a_resync_only_if_the_store_needs_it() {
+    for is_needed in [true, false] {
+        let (disks, engine, path, _) = with_last_copy_of(".chunk", false);
+        if !is_needed {
+            flip(&disks[0], &path, 60);
+        }
+        let is_examined = AtomicBool::new(false);
+        disks[1].fail(EIO, move |call| {
+            is_examined.fetch_or(call.kind == CallKind::Write, SeqCst);
+            call.kind == CallKind::Read && call.path == path && !is_examined.load(SeqCst)
+        });
+        assert_eq!(engine.resync().is_err(), is_needed);
+        disks[1].set_faults(None);
+        engine.resync().and_then(|()| engine.close()).unwrap();
+        disks.into_iter().for_each(|disk| assert_holds(disk, 3));
+    }
+}
