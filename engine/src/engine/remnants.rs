@@ -14,6 +14,33 @@ use crate::recovery::remnants::{EntryCopy, Found, Search};
 use crate::types::error::{Error, Result};
 use crate::types::report::Lost;
 
+/// Reads entries from the files that have the segments' names now. If a segment was deleted, the store's cached handle still
+/// reads it, but the other member of a mirror has the only copy that outlasts a restart.
+#[derive(Default)]
+struct ReaderByName {
+    last: Option<SegmentReader>,
+    buffers: ReadBuffers,
+}
+
+impl ReaderByName {
+    /// The segment of an entry that is corrupt or missing there. `None` if it is intact, or was compacted or truncated.
+    fn find_corrupt(&mut self, store: &Shared, name: &Name) -> Result<Option<SegmentId>> {
+        let found = store.segments.catalog().locate(name.group, name.id.index);
+        let Some((cached, location)) = found.filter(|(_, at)| at.name().has_leader_of(name)) else {
+            return Ok(None);
+        };
+        self.last.take_if(|last| last.path != cached.path || last.trailer != cached.trailer);
+        let reader = self.last.get_or_insert_with(|| SegmentReader {
+            entries: cached.entries.clone(),
+            ..SegmentReader::new(store.segments.cache.hold(cached.path.clone()), cached.salt, cached.trailer)
+        });
+        match reader.read_ahead(&location, &mut self.buffers) {
+            Err(Error::Damaged { .. }) => Ok(Some(parse_name(&cached.path).expect("the name of a segment"))),
+            read => read.map(|_| None),
+        }
+    }
+}
+
 impl Shared {
     /// Whether the stamp in these bytes of a segment is that of an abandoned past.
     pub(crate) fn is_of_other_timeline(&self, id: SegmentId, bytes: &[u8]) -> bool {
@@ -49,28 +76,10 @@ impl Shared {
         copies: impl IntoIterator<Item = &'a EntryCopy>,
     ) -> Result<BTreeMap<SegmentId, Vec<&'a EntryCopy>>> {
         let mut corrupt = BTreeMap::<_, Vec<_>>::new();
-        let mut by_name: Option<SegmentReader> = None;
-        let mut buffers = ReadBuffers::default();
+        let mut reader = ReaderByName::default();
         for copy in copies {
-            let name = &copy.record.name;
-            let found = self.segments.catalog().locate(name.group, name.id.index);
-            let Some((reader, location)) = found.filter(|(_, at)| at.name().has_leader_of(name)) else {
-                continue;
-            };
-            let segment = parse_name(&reader.path).expect("the name of a segment");
-            // Open the file by its name, because a cached handle still reads one that was deleted.
-            by_name.take_if(|last| last.path != reader.path || last.trailer != reader.trailer);
-            let reader = by_name.get_or_insert_with(|| SegmentReader {
-                entries: reader.entries.clone(),
-                ..SegmentReader::new(
-                    self.segments.cache.hold(reader.path.clone()),
-                    reader.salt,
-                    reader.trailer,
-                )
-            });
-            match reader.read_ahead(&location, &mut buffers) {
-                Err(Error::Damaged { .. }) => corrupt.entry(segment).or_default().push(copy),
-                read => drop(read?),
+            if let Some(segment) = reader.find_corrupt(self, &copy.record.name)? {
+                corrupt.entry(segment).or_default().push(copy);
             }
         }
         Ok(corrupt)
@@ -83,12 +92,10 @@ impl Shared {
         let home = catalog.sealed.range(id..).next().map_or(catalog.active, |(id, _)| *id);
         let runs = catalog.index.runs_in(home, home == catalog.active);
         drop(catalog);
+        let mut reader = ReaderByName::default();
         for name in runs.iter().flat_map(|run| (0..run.count).map(|n| run.name.at(n))) {
-            match self.entry_unrecorded(name.group, name.id.index) {
-                Err(Error::Damaged { .. }) => return Ok(false),
-                Err(e @ (Error::Io { .. } | Error::OutOfDescriptors { .. })) => return Err(e),
-                // An entry that was compacted or truncated meanwhile is not needed.
-                Ok(_) | Err(_) => {}
+            if reader.find_corrupt(self, &name)?.is_some() {
+                return Ok(false);
             }
         }
         Ok(self

@@ -171,3 +171,21 @@ fn an_unreadable_chunk_delays_a_resync_only_if_the_store_needs_it() {
         disks.into_iter().for_each(|disk| assert_holds(disk, 3));
     }
 }
+
+#[test]
+fn a_resync_waits_while_the_only_copy_of_a_deleted_segment_is_unreadable() {
+    let (disks, engine) = paired(driven(MirrorMode::Both));
+    append(&engine, 3);
+    engine.seal_now().unwrap();
+    kill(&disks[1]);
+    engine.save_vote(GROUP, Vote::new(2, 0, [])).unwrap();
+    // This leaves a handle of the segment in the cache.
+    engine.read(GROUP, Index(1)..Index(4), u64::MAX).unwrap();
+    let (name, _) = locate(&disks[0].image(), &LOG.entry(2).data);
+    Vfs::remove(&disks[0], &name).unwrap();
+    disks[1].fail(EIO, move |call| call.kind == CallKind::Read && call.path == name);
+    assert!(engine.resync().is_err());
+    disks[1].set_faults(None);
+    engine.resync().and_then(|()| engine.close()).unwrap();
+    disks.into_iter().for_each(|disk| assert_holds(disk, 3));
+}
