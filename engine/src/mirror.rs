@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use seawall_format::timeline::Point;
 use seawall_format::types::{SegmentId, Shape};
 
 use crate::engine::MirrorControl;
@@ -59,6 +60,9 @@ pub(crate) trait OpenStore: Send + Sync {
 
     /// Whether the store is known to need no entry from that member's copy of a segment.
     fn has_all_entries_of(&self, id: SegmentId) -> Result<bool>;
+
+    /// Whether the store's past is known not to include this point of that member's log.
+    fn lacks(&self, point: Point) -> Result<bool>;
 }
 
 /// The initial and maximum delays between failed resyncs.

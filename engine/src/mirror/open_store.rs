@@ -4,7 +4,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Weak};
 
 use seawall_format::segment::{file_name, parse_name};
-use seawall_format::types::SegmentId;
+use seawall_format::timeline::{Comparison, Point};
+use seawall_format::types::{Epoch, SegmentId};
 
 use super::{OpenStore, Take};
 use crate::engine::{RawEngine, Shared};
@@ -19,6 +20,7 @@ pub(super) struct StoreForResync {
     shared: Weak<Shared>,
     features: Arc<AtomicU32>,
     is_replacement: bool,
+    epoch: Epoch,
 }
 
 impl StoreForResync {
@@ -27,6 +29,7 @@ impl StoreForResync {
             shared: Arc::downgrade(&engine.shared),
             features: engine.features.clone(),
             is_replacement: engine.is_replacement(),
+            epoch: engine.epoch(),
         }
     }
 }
@@ -67,6 +70,19 @@ impl OpenStore for StoreForResync {
 
     fn has_all_entries_of(&self, id: SegmentId) -> Result<bool> {
         self.shared.upgrade().ok_or(Error::Closed)?.has_all_entries_of(id)
+    }
+
+    fn lacks(&self, point: Point) -> Result<bool> {
+        let shared = self.shared.upgrade().ok_or(Error::Closed)?;
+        let comparison = shared.segments.catalog().lineage.compare(point);
+        Ok(match comparison {
+            Comparison::Forked => true,
+            // The lineage has the end of this open's timeline only as of the last rotation.
+            Comparison::Ahead => point.epoch != self.epoch,
+            Comparison::Same | Comparison::Behind => false,
+            // This is the result for every member that was last written by an earlier release, or many restarts ago.
+            Comparison::Unknown => false,
+        })
     }
 
     fn take_entries(&self, id: SegmentId, bytes: &[u8]) -> Result<bool> {

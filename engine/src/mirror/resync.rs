@@ -15,6 +15,7 @@ use std::sync::{Arc, OnceLock};
 
 use seawall_format::mirror::{Badge, Role};
 use seawall_format::segment::{file_name, parse_name};
+use seawall_format::timeline::Point;
 use seawall_format::types::SegmentId;
 
 use super::MirrorWorker;
@@ -22,13 +23,16 @@ use super::choose::outdates;
 use super::claim::{Tree, bind, claim, has_store_files, is_set_aside, tree};
 use super::patches::holds;
 use super::repair::{is_unreadable, read, read_up_to};
-use crate::metadata::identity;
+use super::supply::scan_segment;
 use crate::metadata::quarantine::{self, Contents, Step};
+use crate::metadata::{highwater, identity};
 use crate::mirror::vfs::dir::{Dir, WritableFiles};
 use crate::mirror::vfs::queues::Kind;
 use crate::mirror::vfs::unless;
+use crate::recovery::facts::SegmentFact;
 use crate::snapshot::parse_path;
 use crate::sync::lock;
+use crate::types::error::Error;
 use crate::types::mirror::{Side, SideFault};
 use crate::vfs::write::write_all_at;
 use crate::vfs::{Access, DynFile, DynVfs, File, OutOfDescriptors, Unusual};
@@ -66,14 +70,22 @@ impl MirrorWorker {
                 self.check_snapshot_file(member, path)?;
             }
         }
-        differing.into_iter().try_for_each(|id| self.save_last_copies(member, id))?;
+        differing.iter().try_for_each(|id| self.save_last_copies(member, *id))?;
         // The other member's identity is destroyed, and this one's is too old to replace it. A salvage can still use it.
         if identity::from_bytes(&self.read_copy(member.other(), identity::NAME)?).is_err() {
             let why =
                 "neither member has a current IDENTITY, so the store will not open again: replace the node";
             return Err(io::Error::other(why));
         }
-        self.save_replaced_data(member, &files)?;
+        // The other member was reverted to an image from when it ran alone, and this one could not be read at the open.
+        if self.has_own_records(member, &differing).map_err(io::Error::other)? {
+            self.quarantine_data(member, &files)?;
+            tracing::error!(
+                "the {member} member of the mirror has writes that the store lacks, and keeps its files in quarantine/"
+            );
+        } else {
+            self.save_replaced_data(member, &files)?;
+        }
         self.become_copy(found, badge)?;
         let weak = Arc::downgrade(stream);
         stream.ask(member.other(), move |dir| {
@@ -116,22 +128,49 @@ impl MirrorWorker {
     /// Quarantines a member's data if it has some that a snapshot has replaced, and a snapshot is corrupt. A salvage may need it.
     fn save_replaced_data(&self, member: Side, files: &BTreeSet<String>) -> io::Result<()> {
         let source = self.stream.dir(member.other());
-        let is_data = |path: &&String| parse_name(path).is_some() || parse_path(path).is_some();
         let is_replaced = |path: &String| {
             self.store.usable_part(path, &[]).is_none() && source.vfs.open(path, Access::Again).is_err()
         };
-        if !files.iter().filter(is_data).any(is_replaced)
+        if !files.iter().filter(|path| is_data(path)).any(is_replaced)
             || !self.store.has_corrupt_snapshot().map_err(io::Error::other)?
         {
             return Ok(());
         }
-        for path in files.iter().filter(|path| is_data(path) || *path == identity::NAME) {
-            self.quarantine(member, path.clone())?;
-        }
+        self.quarantine_data(member, files)?;
         tracing::error!(
             "a snapshot is corrupt; the {member} member of the mirror keeps its older files in quarantine/"
         );
         Ok(())
+    }
+
+    /// Whether one of these segments of a member has records that are not of the store's past.
+    fn has_own_records(&self, member: Side, segments: &[SegmentId]) -> Result<bool, Error> {
+        let vfs = &self.stream.dir(member).vfs;
+        let store = &self.shape.identity.store;
+        let mut has_own = false;
+        for id in segments {
+            match scan_segment(vfs, *id, &self.shape) {
+                Ok((_, fact)) => {
+                    has_own |= end_of_new_records(&fact).map_or(Ok(false), |end| self.store.lacks(end))?;
+                }
+                // A file that can never be read must not keep the member out of service. But if the error is transient, the
+                // file may have the only copy of such records, unless the member's watermark rules that out.
+                Err(e) => {
+                    let Some(high) = highwater::read(vfs, store)? else { return Err(e) };
+                    let timeline = highwater::extras(vfs, store, &high)?.stamp.timeline;
+                    if self.store.lacks(Point { epoch: high.epoch, timeline, position: high.position })? {
+                        return Err(e);
+                    }
+                }
+            }
+        }
+        Ok(has_own)
+    }
+
+    /// Quarantines the files that a salvage of a member needs.
+    fn quarantine_data(&self, member: Side, files: &BTreeSet<String>) -> io::Result<()> {
+        let mut needed = files.iter().filter(|path| is_data(path) || *path == identity::NAME);
+        needed.try_for_each(|path| self.quarantine(member, path.clone()).map(drop))
     }
 
     /// Copies a member's file into its own quarantine, and returns the copy's path. If the disk is too full, the resync fails.
@@ -200,6 +239,17 @@ impl MirrorWorker {
         }
         Ok(())
     }
+}
+
+fn is_data(path: &str) -> bool {
+    parse_name(path).is_some() || parse_path(path).is_some()
+}
+
+/// The end of a segment, unless it only repeats earlier records, as that of an interrupted open or of a rewrite does.
+fn end_of_new_records(fact: &SegmentFact) -> Option<Point> {
+    let header = fact.known_header()?;
+    let position = fact.end().filter(|end| *end > header.recovered_to)?;
+    Some(Point { epoch: header.epoch, timeline: fact.stamp().timeline, position })
 }
 
 /// Locks the directory now at a member's path, if it may be overwritten. Returns its badge.

@@ -3,6 +3,8 @@
 use std::sync::atomic::AtomicU64;
 
 use seawall::vfs::File;
+use seawall::vfs::mem::Image;
+use seawall_format::mirror::Badge;
 use seawall_testkit::faults::EMFILE;
 use seawall_testkit::fixtures::{corrupt, names_ending};
 
@@ -188,4 +190,75 @@ fn a_resync_waits_while_the_only_copy_of_a_deleted_segment_is_unreadable() {
     disks[1].set_faults(None);
     engine.resync().and_then(|()| engine.close()).unwrap();
     disks.into_iter().for_each(|disk| assert_holds(disk, 3));
+}
+
+/// The first disk is reverted to an image from when it ran alone. Only the second has the entries after the third.
+/// With `is_one_later`, the second failed after the first role record that follows its resync.
+fn reverted(restarts: bool, is_one_later: bool) -> [MemVfs; 2] {
+    let (disks, mut engine) = paired(driven(MirrorMode::Both));
+    append(&engine, 2);
+    kill(&disks[1]);
+    append(&engine, 1);
+    let image = disks[0].image();
+    disks[1].set_faults(None);
+    if restarts {
+        drop(engine);
+        engine = reopen(&disks, None).unwrap();
+    }
+    append(&engine, 40);
+    engine.resync().unwrap();
+    drop(engine);
+    let mut later = disks[1].image();
+    if is_one_later {
+        let alone = role_in(&image);
+        let role = Badge { generation: alone.generation + 1, ..role_in(&later) };
+        later.put("MIRROR", &role.encode());
+    }
+    [image, later].map(MemVfs::from_image)
+}
+
+fn role_in(image: &Image) -> Badge {
+    Badge::decode(image.read("MIRROR").unwrap().first_chunk().unwrap()).unwrap()
+}
+
+#[test]
+fn an_open_is_refused_if_a_member_with_a_later_role_record_cannot_be_read() {
+    let disks = reverted(false, true);
+    disks[1].fail(EIO, |call| call.kind == CallKind::Read && call.path != "MIRROR");
+    assert!(matches!(reopen(&disks, None).map(drop), Err(Error::Mirror { side: Side::Second, .. })));
+    assert_eq!(append(&reopen(&disks, Some(Side::First)).unwrap(), 0), 3);
+}
+
+#[test]
+fn a_degraded_mirror_opens_although_its_older_member_cannot_be_read() {
+    let (disks, engine) = paired(driven(MirrorMode::Both));
+    kill(&disks[1]);
+    append(&engine, 3);
+    drop(engine);
+    disks[1].fail(EIO, |call| call.kind == CallKind::Read && call.path != "MIRROR");
+    let engine = reopen(&disks, None).unwrap();
+    disks[1].set_faults(None);
+    engine.resync().unwrap();
+    assert_eq!(names_ending(&disks[1].image(), ".bytes"), [""; 0]);
+}
+
+#[test]
+fn a_resync_keeps_the_later_log_of_a_member_that_was_unreadable_at_the_open() {
+    for restarts in [false, true] {
+        let life = |arm: &dyn Fn(&MemVfs)| {
+            let disks = reverted(restarts, false);
+            kill(&disks[1]);
+            // Each open raises the generation, until the role records no longer reveal the old image.
+            (0..3).for_each(|_| drop(reopen(&disks, None).unwrap()));
+            let engine = reopen(&disks, None).unwrap();
+            disks[1].set_faults(None);
+            arm(&disks[1]);
+            drop(engine.resync());
+            disks[1].set_faults(None);
+            engine.resync().unwrap();
+            assert!([4, 43].into_iter().all(|index| is_anywhere(&disks, &LOG.entry(index).data)));
+        };
+        with_each_call_failing(EIO, opens_segment, life);
+        life(&|disk| disk.fail(EIO, |call| call.kind == CallKind::Read && call.path.ends_with(".seg")));
+    }
 }
