@@ -1,8 +1,10 @@
 //! The start that is the same for a node's whole life. It leaves every decision to the supervisor.
 //!
 //! A missing store is created as a replacement, so the engine refuses votes until the peers have answered. The guard file never
-//! fails the open. If it objects, the store counts as stale, and the file keeps its record until a group has caught up.
+//! fails the open. If it objects or cannot be read, the store counts as stale, and the file keeps its record until a group
+//! has caught up.
 
+use std::io::ErrorKind;
 use std::path::Path;
 
 use seawall_format::segment::{is_spare, parse_name};
@@ -62,7 +64,18 @@ impl Builder {
         create: impl Fn(&Self, &CreateOptions) -> Result<()>,
         open: impl Fn(&Self) -> Result<Opened>,
     ) -> Result<Opened> {
-        let guard = self.guard().inspect_err(warn_of_guard).ok().flatten();
+        let guard = self.guard().inspect_err(warn_of_guard);
+        // The store was put back from an old copy, and the only record of the newer one is corrupt or cannot be read now.
+        let is_unknown = match &guard {
+            Ok(None) => false,
+            Ok(Some(guard)) => guard
+                .records
+                .check_readable((options.cluster, options.node))
+                .inspect_err(warn_of_guard)
+                .is_err(),
+            Err(_) => self.guard_file.as_deref().is_some_and(may_be_file),
+        };
+        let guard = guard.ok().flatten();
         let is_readable = guard.as_ref().is_some_and(|guard| !guard.records.is_empty());
         let guarded = Self { only_checks_guard: true, ..self.without_guard_if(!is_readable) }
             .adjust_options(|it| it.expect = Some((options.cluster, options.node)));
@@ -82,8 +95,10 @@ impl Builder {
             opened => opened?,
         };
         engine.is_automatic = true;
-        if let Some(guard) = guard {
-            engine.hold_guard(guard, is_refused);
+        match guard {
+            Some(guard) => engine.hold_guard(guard, is_refused || is_unknown),
+            None if is_unknown => engine.guard_hold = GuardHold::new(true, None),
+            None => {}
         }
         Ok((engine, report))
     }
@@ -98,6 +113,14 @@ impl RawEngine {
         }
         self.guard_hold = GuardHold::new(objects, other_store);
         drop(self.start_guard(guard).inspect_err(warn_of_guard));
+    }
+}
+
+/// A guard path at which there is no file, such as that of a directory, has recorded nothing.
+fn may_be_file(path: &Path) -> bool {
+    match path.metadata() {
+        Ok(found) => found.is_file(),
+        Err(e) => !matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
     }
 }
 
@@ -116,5 +139,40 @@ fn clear_if_never_opened(vfs: &DynVfs) {
     };
     if identity::lock_new(&file).is_ok() && vfs.list("").is_ok_and(|all| all.iter().all(is_from_creation)) {
         clear(vfs);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_guard_file_that_cannot_be_read_objects_until_a_group_may_vote() {
+        let root = tempfile::tempdir().unwrap();
+        let (dir, file) = (root.path().join("store"), root.path().join("store.guard"));
+        let builder = crate::Engine::builder().supervised();
+        let options = CreateOptions { segment_bytes: 128 << 10, ..CreateOptions::new(7, 1) };
+        let start = || builder.open_auto_at(&dir, &options).unwrap().0;
+        assert!(!start().does_guard_object());
+        for is_store_lost in [false, true] {
+            std::fs::write(&file, [0; 1536]).unwrap();
+            if is_store_lost {
+                std::fs::remove_dir_all(&dir).unwrap();
+            }
+            assert!(start().does_guard_object());
+            let engine = start();
+            assert!(engine.does_guard_object());
+            engine.release_guard().unwrap();
+            drop(engine);
+            assert!(!start().does_guard_object());
+        }
+        std::fs::remove_file(&file).and_then(|()| std::fs::create_dir(&file)).unwrap();
+        assert!(!start().does_guard_object());
+        // Opening a link to itself fails, even for root.
+        #[cfg(unix)]
+        {
+            std::fs::remove_dir(&file).and_then(|()| std::os::unix::fs::symlink(&file, &file)).unwrap();
+            assert!(start().does_guard_object());
+        }
     }
 }
