@@ -6,9 +6,10 @@
 //! both.
 //!
 //! A file that was lost or truncated needs new blocks. On a full disk it stays behind the log, which is safe,
-//! and each later update tries again.
+//! and each later update tries again. A file that could not even be opened waits for [`HighWaterFile::reopen`].
 
 use std::io;
+use std::sync::OnceLock;
 
 use seawall_format::highwater::{FILE_LEN, SECOND_SLOT, SlotBytes};
 pub(crate) use seawall_format::highwater::{HighWater, NAME};
@@ -22,7 +23,7 @@ use crate::sync::{Mutex, lock};
 use crate::types::error::{Error, Result};
 use crate::vfs::bad_sectors::remap;
 use crate::vfs::write::write_all_at;
-use crate::vfs::{Access, DynFile, DynVfs, File, is_full, read_checked, read_or_fill};
+use crate::vfs::{Access, DynFile, DynVfs, File, OutOfDescriptors, is_full, read_checked, read_or_fill};
 
 /// Reads the file; `None` if it is missing or neither slot is valid.
 pub(crate) fn read(vfs: &DynVfs, store: &[u8; 16]) -> Result<Option<HighWater>> {
@@ -69,8 +70,8 @@ pub(crate) fn extras(vfs: &DynVfs, store: &[u8; 16], high: &HighWater) -> Result
 
 /// The open file. Any thread may raise it, in any order, and it never moves back.
 pub(crate) struct HighWaterFile {
-    /// `None` if there was no space to create or repair it.
-    file: Option<DynFile>,
+    /// Unset while there is no space to create or repair it.
+    file: OnceLock<DynFile>,
     store: [u8; 16],
     stamp: Stamp,
     /// What this handle has synced to each slot.
@@ -89,7 +90,7 @@ impl HighWaterFile {
     /// Creates and syncs the file. The caller syncs the directory.
     pub(crate) fn create(vfs: &DynVfs, store: &[u8; 16], high: &HighWater) -> io::Result<Self> {
         let file = Self {
-            file: Some(Self::create_blank(vfs)?),
+            file: Self::create_blank(vfs)?.into(),
             store: *store,
             stamp: Stamp::default(),
             reached: Mutex::default(),
@@ -101,7 +102,30 @@ impl HighWaterFile {
     /// Opens the file for writing. The next raise always writes. A missing file is created without a valid slot, because
     /// what recovery has read may be only in the page cache. The caller syncs the directory.
     pub(crate) fn open_or_create(vfs: &DynVfs, store: &[u8; 16], stamp: Stamp) -> io::Result<Self> {
-        let file = match vfs.open(NAME, Access::ReadWrite) {
+        let file = Self::open_if_space(vfs)?.map_or_else(OnceLock::new, OnceLock::from);
+        Ok(Self { file, store: *store, stamp, reached: Mutex::default() })
+    }
+
+    /// Tries again to get the file, if the disk was too full at the open. The next raise then writes it. This may sync the
+    /// directory, so an append must not call it.
+    pub(crate) fn reopen(&self, vfs: &DynVfs) -> io::Result<()> {
+        if self.file().is_some() {
+            return Ok(());
+        }
+        let _excludes_other_attempts = lock(&self.reached);
+        if self.file().is_some() {
+            return Ok(());
+        }
+        let durable = |file| vfs.sync_dir("").map(|()| _ = self.file.set(file));
+        match Self::open_if_space(vfs).and_then(|file| file.map_or(Ok(()), durable)) {
+            // A close, or a round of maintenance, must not fail for a file that the store has been doing without.
+            Err(e) if OutOfDescriptors::carried(&e).is_some() => Ok(()),
+            reopened => reopened,
+        }
+    }
+
+    fn open_if_space(vfs: &DynVfs) -> io::Result<Option<DynFile>> {
+        Ok(match vfs.open(NAME, Access::ReadWrite) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => match Self::create_blank(vfs) {
                 Err(e) if is_full(&e) => None,
                 file => Some(file?),
@@ -114,8 +138,7 @@ impl HighWaterFile {
                     remapped => remapped.map(|()| Some(file))?,
                 }
             }
-        };
-        Ok(Self { file, store: *store, stamp, reached: Mutex::default() })
+        })
     }
 
     fn create_blank(vfs: &DynVfs) -> io::Result<DynFile> {
@@ -128,9 +151,9 @@ impl HighWaterFile {
         lock(&self.reached).contains(&HighWater::default())
     }
 
-    /// `None` if there was no space to create or repair it.
+    /// `None` while there is no space to create or repair it.
     pub(crate) fn file(&self) -> Option<&DynFile> {
-        self.file.as_ref()
+        self.file.get()
     }
 
     /// The highest position that this handle has made durable.
@@ -170,7 +193,7 @@ impl HighWaterFile {
             raw
         };
         let whole = with_headers(history);
-        let Some(file) = &self.file else { return Ok(()) };
+        let Some(file) = self.file() else { return Ok(()) };
         for slot in if reached[1] < reached[0] { [1, 0] } else { [0, 1] } {
             if reached[slot] == high {
                 continue;

@@ -1,9 +1,13 @@
 //! A damaged store opens on a full disk: with the right state and report, and able to vote, truncate and compact.
 
-use seawall::vfs::mem::{Image, MemVfs};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use seawall::vfs::mem::{CallKind, Image, MemVfs};
 use seawall::vfs::{Access, File, Vfs};
 use seawall::{Act, Engine, GroupId, Index, LogId, Lost, MergePolicy, Options, RecoveryReport, Store, Vote};
-use seawall_testkit::faults::Inject;
+use seawall_testkit::faults::{ENOSPC, Inject};
 use seawall_testkit::fixtures::{
     G, Log, compact_to, corrupt, locate, new_store, open_mirror, segments_of, without_threads,
 };
@@ -211,6 +215,40 @@ fn the_audit_log_is_created_again_once_there_is_space() {
     assert!(engine.repair(G, &log(G).entry(7)).unwrap());
     let acts: Vec<_> = Store::evidence_in(&vfs).unwrap().events.iter().map(|noted| noted.event.act).collect();
     assert!(acts.contains(&Act::Restored), "{acts:?}");
+}
+
+#[test]
+fn the_high_water_file_is_created_again_once_there_is_space() {
+    for is_closed in [false, true] {
+        let vfs = MemVfs::from_image(damaged(&store(true), "HIGHWATER", Damage::Remove));
+        vfs.track();
+        vfs.fail(ENOSPC, |call| call.path == "HIGHWATER" && call.kind == CallKind::Create);
+        let (engine, _) = open(&vfs).unwrap();
+        engine.save_vote(G, Vote::new(2, 0, *b"me")).and_then(|()| engine.maintain()).unwrap();
+        assert!(vfs.read("HIGHWATER").is_err());
+        vfs.set_faults(None);
+        if is_closed { engine.close() } else { engine.maintain() }.unwrap();
+        let (_, report) = open(&MemVfs::from_image(vfs.durable_image())).unwrap();
+        assert_eq!(report.repaired, [], "closed: {is_closed}");
+    }
+}
+
+#[test]
+fn an_idle_store_gets_its_high_water_file_back_without_a_call() {
+    let vfs = MemVfs::from_image(damaged(&store(true), "HIGHWATER", Damage::Remove));
+    let attempts = Arc::new(AtomicU64::new(0));
+    vfs.fail(ENOSPC, move |call| {
+        call.path == "HIGHWATER"
+            && call.kind == CallKind::Create
+            && attempts.fetch_add(1, Ordering::SeqCst) < 20
+    });
+    let options = Options { mark_when_idle: Some(Duration::from_millis(1)), ..Options::default() };
+    let _engine = Engine::open_in(vfs.clone(), options).unwrap();
+    let start = Instant::now();
+    while !vfs.read("HIGHWATER").is_ok_and(|bytes| bytes.starts_with(b"SEAWHIGH")) {
+        assert!(start.elapsed() < Duration::from_secs(30), "the file was not written");
+        std::thread::sleep(Duration::from_millis(1));
+    }
 }
 
 /// The open verifies all entries because the audit log is lost. It cannot record the finding, but
