@@ -48,13 +48,15 @@ impl CommitQueue {
             Ok(Some(name)) => {
                 let cause =
                     format!("{name} was deleted or replaced, or removed under the handle with its directory");
-                // The waiters are woken only after the copy, because the application may exit on their error.
-                self.lock().set_poison(&cause);
+                // An application may exit on the first error of any call, which would interrupt the copy of a file that has no
+                // name. So the poison is set after it. Until then no frame is written, and each fsync's check waits here too.
+                let log = self.log();
                 if let Ok(Err(e)) | Err(e) =
-                    unwound(|| self.keep_acknowledged()).map_err(Error::io("copy", &name))
+                    unwound(|| self.keep_acknowledged(&log)).map_err(Error::io("copy", &name))
                 {
                     tracing::error!(%e, "the active segment is not written back yet; fix that, and then drop the handle");
                 }
+                self.lock().set_poison(&cause);
                 cause
             }
             Err(e) => format!("the names of the store's files cannot be checked: {e}"),
@@ -79,9 +81,8 @@ impl CommitQueue {
         Ok((!has_name).then(|| highwater::NAME.into()))
     }
 
-    /// Copies the active segment back to its name, if it has lost that. The queue is poisoned.
-    fn keep_acknowledged(&self) -> Result<()> {
-        let log = self.log();
+    /// Copies the active segment back to its name, if it has lost that. The caller poisons the queue before it releases the log.
+    fn keep_acknowledged(&self, log: &Log) -> Result<()> {
         let active = self.segments.catalog().reader.clone();
         let mut copy = lock(&self.written_back);
         let is_back = copy.as_ref().is_some_and(|copy| matches!(copy.is_named(&active.path), Ok(true)));
@@ -89,11 +90,11 @@ impl CommitQueue {
             return Ok(());
         }
         let has_lock = self.store_lock.has_name(File::is_named).map_err(Error::io("stat", identity::NAME))?;
-        let _lock = if has_lock { None } else { Some(self.lock_again(&log)?) };
+        let _lock = if has_lock { None } else { Some(self.lock_again(log)?) };
         // If the process is killed during the copy, the next open then reports what an older file lacks.
         let durable = self.read(|state| state.frames.durable);
         let covered = self.segments.cover(durable, durable);
-        self.write_back(&log, &active)?;
+        self.write_back(log, &active)?;
         *copy = self.segments.vfs.open(&active.path, Access::Again).ok();
         covered
     }

@@ -1,10 +1,11 @@
 //! Sealed segments go missing, and come back in the ways that an operator would try.
 
 use std::io::Write;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use seawall::backup::Purpose;
-use seawall::vfs::mem::{Image, MemVfs};
+use seawall::vfs::mem::{CallKind, Image, MemVfs};
 use seawall::vfs::{File, Vfs};
 use seawall::{
     CreateOptions, Engine, GroupId, Index, LogId, Mirror, MirrorMode, Options, Store, Vote, WriteBatch,
@@ -238,6 +239,26 @@ fn a_displaced_segment_is_written_back_by_a_close_or_a_drop() {
         end(engine);
         assert!(stored(&open(&MemVfs::from_image(vfs.durable_image())), G) == LOG.entries(1..=10));
     }
+}
+
+#[test]
+fn no_caller_sees_the_failure_before_the_active_segment_is_written_back() {
+    let (vfs, engine) = with_group(&segments_of(64 << 10), without_threads());
+    displace_active(&vfs, &engine, false);
+    let ticket = engine.write(LOG.batch([11])).unwrap();
+    let ticket = Arc::new(ticket);
+    let outcomes = Arc::new(Mutex::new(Vec::new()));
+    let (polled, seen) = (ticket.clone(), outcomes.clone());
+    vfs.set_faults(Some(Arc::new(move |call| {
+        if call.kind == CallKind::Rename {
+            seen.lock().unwrap().push(polled.outcome());
+        }
+        None
+    })));
+    engine.maintain().unwrap_err();
+    vfs.set_faults(None);
+    assert_eq!(*outcomes.lock().unwrap(), [None]);
+    assert_eq!(ticket.outcome(), Some(seawall::Outcome::NotDurable));
 }
 
 #[test]

@@ -246,7 +246,7 @@ impl Segments {
         Ok(())
     }
 
-    /// Deletes the longest spare of a poisoned store. Returns `false` if only the one for the next open is left.
+    /// Deletes the longest spare of a store that will not rotate again. Returns `false` if only the one for the next open is left.
     pub(crate) fn give_up_spare(&self) -> Result<bool> {
         let _alone = alone(&self.spares_lock)?;
         let _opening = alone(&self.opening)?;
