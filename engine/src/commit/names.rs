@@ -24,8 +24,14 @@ type NameTest = fn(&DynFile, &str) -> io::Result<bool>;
 
 impl CommitQueue {
     /// Fails, and poisons the queue, unless the active segment, the identity file and the high-water file have their names.
-    /// The caller must not hold the log.
+    /// The caller must not hold the log or the right to write.
     pub(crate) fn check_names(&self) -> Result<()> {
+        self.check_names_with(File::is_named).inspect_err(|_| self.publish(self.lock()))
+    }
+
+    /// Like [`CommitQueue::check_names`], for a caller that has the right to write. It publishes the outcomes once it has given
+    /// that up, because a callback that drops the engine on this thread would wait for the write to end.
+    pub(super) fn check_names_while_writing(&self) -> Result<()> {
         self.check_names_with(File::is_named)
     }
 
@@ -34,7 +40,10 @@ impl CommitQueue {
         match synced {
             Ok(()) if self.segments.vfs.syncs_check_names() => Ok(()),
             // No frame depends on the two small files, so the cheaper test is enough until the watermark is saved.
-            Ok(()) => self.check_names_with(File::may_be_named).map_err(io::Error::other),
+            Ok(()) => self
+                .check_names_with(File::may_be_named)
+                .inspect_err(|_| self.publish(self.lock()))
+                .map_err(io::Error::other),
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
                 self.check_names().map_err(io::Error::other).and(Err(e))
             }
@@ -42,6 +51,7 @@ impl CommitQueue {
         }
     }
 
+    /// Sets the poison on failure, but runs no callback.
     fn check_names_with(&self, is_named: NameTest) -> Result<()> {
         let cause = match unwound(|| self.lost_name(is_named)).flatten() {
             Ok(None) => return Ok(()),
@@ -59,9 +69,12 @@ impl CommitQueue {
                 self.lock().set_poison(&cause);
                 cause
             }
-            Err(e) => format!("the names of the store's files cannot be checked: {e}"),
+            Err(e) => {
+                let cause = format!("the names of the store's files cannot be checked: {e}");
+                self.lock().set_poison(&cause);
+                cause
+            }
         };
-        self.poison(&cause);
         Err(Error::Poisoned { cause })
     }
 

@@ -262,6 +262,30 @@ fn no_caller_sees_the_failure_before_the_active_segment_is_written_back() {
 }
 
 #[test]
+fn a_callback_can_drop_the_engine_when_a_rotation_finds_the_segment_deleted() {
+    let (vfs, engine) = with_group(&segments_of(64 << 10), without_threads());
+    engine.create_group(OTHER).unwrap();
+    Log::text(15_000).of(OTHER).append(&engine, 1..=3);
+    displace_active(&vfs, &engine, false);
+    let rotating = engine.write(Log::text(15_000).batch([11])).unwrap();
+    let next = engine.write(LOG.batch([12])).unwrap();
+    next.signal(move |_| drop(engine));
+    let waiter = std::thread::spawn(move || rotating.wait());
+    assert!(within(Duration::from_secs(20), || waiter.is_finished()), "the drop waits for its own thread");
+    assert!(stored(&open(&vfs), G) == LOG.entries(1..=10));
+}
+
+#[test]
+fn a_seal_that_finds_the_segment_deleted_completes_the_queued_batches() {
+    let (vfs, engine) = with_group(&segments_of(64 << 10), without_threads());
+    displace_active(&vfs, &engine, false);
+    let (sender, outcomes) = std::sync::mpsc::channel();
+    engine.write(LOG.batch([11])).unwrap().signal(move |outcome| sender.send(outcome).unwrap());
+    engine.seal_now().unwrap_err();
+    assert!(outcomes.try_recv().is_ok_and(|outcome| outcome != seawall::Outcome::Durable));
+}
+
+#[test]
 fn an_idle_store_writes_its_active_segment_back() {
     let (vfs, engine) = with_group(&segments_of(64 << 10), Options::default());
     let name = displace_active(&vfs, &engine, false);
