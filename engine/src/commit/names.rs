@@ -126,8 +126,13 @@ impl CommitQueue {
     fn write_back(&self, log: &Log, active: &SegmentReader) -> Result<()> {
         // A repair may be using its own temporary file. Recovery reuses or deletes a spare, whatever it holds.
         let temporary = self.segments.catalog().reserve_name();
+        let note = |event| {
+            if let Err(e) = log.audit_log.note(event) {
+                tracing::error!(%e, "the write-back of the active segment is not in the audit log");
+            }
+        };
         loop {
-            match self.segments.write_back(active, &temporary, &log.audit_log) {
+            match self.segments.write_back(active, &temporary, note) {
                 Err(Error::NoSpace { .. }) if self.segments.give_up_spare()? => {}
                 written => return written,
             }

@@ -255,18 +255,19 @@ impl Segments {
         if reader.file().is_err() {
             return self.vfs.create(path).map(drop).map_err(Error::space(DOING, path));
         }
-        self.write_back(&reader, NEW_NAME, audit_log)?;
+        let mut noted = Ok(());
+        self.write_back(&reader, NEW_NAME, |event| noted = audit_log.note(event))?;
         reader.cached.close();
-        Ok(())
+        noted
     }
 
     /// Copies a segment from its open handle to its name, through a `temporary` file. Another file there is quarantined.
-    /// Durable on return.
+    /// Durable on return. `note` records the audit event, and cannot stop the copy: the handle may be all that is left.
     pub(crate) fn write_back(
         &self,
         segment: &SegmentReader,
         temporary: &str,
-        audit_log: &AuditLog,
+        note: impl FnOnce(Event),
     ) -> Result<()> {
         let vfs = &self.vfs;
         let path = &segment.path;
@@ -278,11 +279,12 @@ impl Segments {
         // A lagging mirror member may still have the file, and its copy may be the better one.
         let of_member = || vfs.copies(path).iter().find_map(|member| member.open(path, Access::Again).ok());
         let lagging = vfs.open(path, Access::Again).err().and_then(|_| of_member());
-        let step =
-            lagging.as_ref().map_or(Step::Displace, |other| Step::Overwrite(other, &[quarantine::ALL]));
+        let step = lagging
+            .as_ref()
+            .map_or(Step::DisplaceByLastCopy, |other| Step::Overwrite(other, &[quarantine::ALL]));
         tracing::warn!(path, "another program deleted or replaced an open segment, so it is written back");
         // The event also makes the next open repeat the rename, in case its sync fails.
-        audit_log.note(Event::new(Act::Mended, format!("{path}: from the open file"), 0..len))?;
+        note(Event::new(Act::Mended, format!("{path}: from the open file"), 0..len));
         replace_with_copy_of(vfs, path, temporary, &file, || {
             quarantine::retire(vfs, path, step, Contents::Needed).map(drop)
         })

@@ -28,6 +28,8 @@ pub(crate) enum Step<'a> {
     Delete,
     /// Rename another file over it, which is durable already. No open needs the old one.
     Displace,
+    /// Like `Displace`, where the other file is the last copy of acknowledged writes and is lost if the step fails.
+    DisplaceByLastCopy,
     /// Replace all of it. It may be missing. Until then an open still needs it.
     Replace,
     /// Discard these ranges of an open file. The path only names the copies.
@@ -56,15 +58,21 @@ pub(crate) struct Retired {
 pub(crate) fn retire(vfs: &DynVfs, path: &str, step: Step<'_>, contents: Contents) -> Result<Retired> {
     let kept = match step {
         Step::Delete => move_in(vfs, path),
-        Step::Displace | Step::Replace => match vfs.open(path, Access::Again) {
+        Step::Displace | Step::DisplaceByLastCopy | Step::Replace => match vfs.open(path, Access::Again) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-            file => copy_in(vfs, path, &file.map_err(Error::io("open", path))?, &[ALL]),
+            Err(e) => Err(Error::io("open", path)(e)),
+            Ok(file) => copy_in(vfs, path, &file, &[ALL]),
         },
         Step::Overwrite(file, ranges) => copy_in(vfs, path, file, ranges),
     };
     let kept = match (kept, step) {
         // A copy is preferred, because a crash after the move and before the caller's rename leaves neither file in place.
         (Err(Error::NoSpace { .. }), Step::Displace) => move_in(vfs, path),
+        // A symbolic link or an unreadable file has taken the name of an open segment. It cannot be copied, but it can be moved.
+        (Err(_), Step::DisplaceByLastCopy) => move_in(vfs, path).or_else(|e| {
+            let is_gone = vfs.open(path, Access::Again).is_err_and(|e| e.kind() == io::ErrorKind::NotFound);
+            if is_gone { Ok(Vec::new()) } else { Err(e) }
+        }),
         (kept, _) => kept,
     };
     let may_go_on = contents == Contents::Expendable || matches!(step, Step::Delete);

@@ -130,6 +130,21 @@ fn an_older_copy_that_is_unpacked_over_an_open_store_loses_nothing() {
 
 #[cfg(unix)]
 #[test]
+fn an_active_segment_that_is_replaced_by_a_symbolic_link_is_written_back() {
+    let home = tempfile::tempdir().unwrap();
+    let engine = dir_with_group(&home, &small(), without_threads());
+    LOG.append(&engine, 1..=3);
+    let names = read_tree(home.path()).into_keys();
+    let active = home.path().join(names.filter(|name| name.ends_with(".seg")).max().unwrap());
+    fs::remove_file(&active).unwrap();
+    std::os::unix::fs::symlink("nowhere", &active).unwrap();
+    engine.maintain().unwrap_err();
+    drop(engine);
+    assert!(stored(&Engine::open(&home, without_threads()).unwrap().0, G) == LOG.entries(1..=3));
+}
+
+#[cfg(unix)]
+#[test]
 fn replacing_the_lock_file_admits_no_second_writer() {
     for is_mirrored in [false, true] {
         let home = tempfile::tempdir().unwrap();

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use seawall::backup::Purpose;
-use seawall::vfs::mem::{CallKind, Image, MemVfs};
+use seawall::vfs::mem::{CallKind, Fault, Image, MemVfs};
 use seawall::vfs::{File, Vfs};
 use seawall::{
     CreateOptions, Engine, GroupId, Index, LogId, Mirror, MirrorMode, Options, Store, Vote, WriteBatch,
@@ -283,6 +283,23 @@ fn a_seal_that_finds_the_segment_deleted_completes_the_queued_batches() {
     engine.write(LOG.batch([11])).unwrap().signal(move |outcome| sender.send(outcome).unwrap());
     engine.seal_now().unwrap_err();
     assert!(outcomes.try_recv().is_ok_and(|outcome| outcome != seawall::Outcome::Durable));
+}
+
+#[test]
+fn the_write_back_survives_an_unreadable_replacement_and_a_failing_audit_log() {
+    const EIO: i32 = 5;
+    for kind in [CallKind::Open, CallKind::Write] {
+        let (vfs, engine) = with_group(&segments_of(64 << 10), without_threads());
+        let name = displace_active(&vfs, &engine, true);
+        let failing = if kind == CallKind::Open { name } else { "EVIDENCE".into() };
+        vfs.set_faults(Some(Arc::new(move |call| {
+            (call.kind == kind && call.path == failing).then_some(Fault::Errno(EIO))
+        })));
+        engine.maintain().unwrap_err();
+        let image = vfs.durable_image();
+        assert!(image.files.keys().any(|name| name.starts_with("quarantine/")), "{kind:?}");
+        assert!(stored(&open(&MemVfs::from_image(image)), G) == LOG.entries(1..=10), "{kind:?}");
+    }
 }
 
 #[test]
