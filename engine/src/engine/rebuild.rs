@@ -21,7 +21,7 @@ use crate::metadata::quarantine::{self, Contents, Step};
 use crate::recovery::SegmentDamage;
 use crate::state::index::Location;
 use crate::types::error::{Error, Result};
-use crate::vfs::{Access, DynFile};
+use crate::vfs::DynFile;
 
 /// A peer's copies of entries, by group and index.
 pub(crate) type Offers<'a> = BTreeMap<(GroupId, Index), &'a Entry>;
@@ -115,8 +115,7 @@ impl Shared {
         let is_intact = |trailer| self.find_damage(&reader, &trailer).is_ok_and(|it| it.ranges.is_empty());
         // A rewrite replaces intact files too, so those count only if they are deleted.
         let is_displaced = |trailer: Trailer| {
-            reader.has_lost_its_name()
-                && (trailer.lost > 0 || self.segments.vfs.open(&reader.path, Access::Again).is_err())
+            reader.has_lost_its_name() && (trailer.lost > 0 || reader.cached.probe_name().is_err())
         };
         if reader.trailer.is_none_or(|trailer| is_intact(trailer) && !is_displaced(trailer)) {
             return Ok(Rebuilt::default());

@@ -1,6 +1,7 @@
 //! A bounded cache of open file handles for sealed segments.
 //!
-//! At most `Vfs::OPEN_FILES` handles are cached, with second-chance eviction. No lock is held during I/O.
+//! At most `Vfs::OPEN_FILES` handles are cached, with second-chance eviction. No lock is held during I/O. The handle of a
+//! file that is known to be deleted is its last copy, and is never evicted.
 //!
 //! Segment names are never reused, so reopening by name finds the same segment, a repaired or rewritten
 //! version of it, or nothing. A reader keeps its handle, and reads the same file until that file is reused or
@@ -36,6 +37,8 @@ pub(crate) struct CachedFile {
     cache: Arc<FileCache>,
     path: String,
     file: Mutex<Option<Arc<DynFile>>>,
+    /// The handle of a deleted file, which stands in for `file` after an eviction.
+    last_copy: Mutex<Option<Arc<DynFile>>>,
     used: AtomicBool,
     /// Holds `None` if the file cannot be mapped.
     mapping: OnceLock<Option<Box<dyn Mapping>>>,
@@ -100,6 +103,7 @@ impl FileCache {
             cache: self.clone(),
             path,
             file: Mutex::new(file),
+            last_copy: Mutex::default(),
             used: AtomicBool::new(false),
             mapping: OnceLock::new(),
         })
@@ -174,6 +178,19 @@ impl CachedFile {
     /// Drops the handle, because the name now refers to a copy of the file.
     pub(crate) fn close(&self) {
         lock(&self.file).take();
+        lock(&self.last_copy).take();
+    }
+
+    /// Checks that some file can be opened under the name. If not, and the cached handle has lost that name, the handle is kept
+    /// until [`CachedFile::close`]. Otherwise a lack of descriptors, even in this call, would close it before it is copied.
+    pub(crate) fn probe_name(&self) -> io::Result<()> {
+        let cached = lock(&self.file).clone();
+        let held = cached.or_else(|| lock(&self.last_copy).clone());
+        let found = self.cache.vfs.open(&self.path, Access::Again).map(drop);
+        let last_copy = held.filter(|file| found.is_err() && !matches!(file.is_named(&self.path), Ok(true)));
+        // The earlier handle is closed after the lock is released.
+        let _earlier = std::mem::replace(&mut *lock(&self.last_copy), last_copy);
+        found
     }
 
     /// See [`Mapping::unpin`].
@@ -185,6 +202,9 @@ impl CachedFile {
     pub(crate) fn open(self: &Arc<Self>) -> io::Result<Arc<DynFile>> {
         if let Some(file) = &*lock(&self.file) {
             self.used.store(true, Ordering::Relaxed);
+            return Ok(file.clone());
+        }
+        if let Some(file) = &*lock(&self.last_copy) {
             return Ok(file.clone());
         }
         let cache = &self.cache;

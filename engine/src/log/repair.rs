@@ -245,7 +245,7 @@ impl Segments {
         let _no_recycling = alone(&self.spares_lock)?;
         let Some(reader) = self.catalog().sealed.get(&segment).cloned() else { return Ok(()) };
         let path = &reader.path;
-        if !self.vfs.open(path, Access::Again).is_err_and(|e| e.kind() == ErrorKind::NotFound) {
+        if !reader.cached.probe_name().is_err_and(|e| e.kind() == ErrorKind::NotFound) {
             // A lost segment may have been moved back over its placeholders.
             if reader.trailer.is_some_and(|trailer| trailer.lost > 0) && reader.has_lost_its_name() {
                 reader.cached.close();

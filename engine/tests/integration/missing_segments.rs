@@ -95,6 +95,22 @@ fn a_scrub_finds_a_segment_that_was_moved_back_and_restores_an_open_one_that_was
 }
 
 #[test]
+fn the_handle_of_a_deleted_segment_stays_open_until_it_is_written_back() {
+    let (image, sealed) = filled();
+    let vfs = MemVfs::from_image(image);
+    let engine = open(&vfs);
+    engine.read(G, Index(1)..Index(2), 0).unwrap();
+    Vfs::remove(&vfs, &sealed[0]).unwrap();
+    fill(&vfs);
+    // The scrub cannot copy the first segment yet, and reads more of the others than the cache holds.
+    engine.scrub(u64::MAX).unwrap();
+    vfs.set_capacity(None);
+    engine.scrub(u64::MAX).unwrap();
+    drop(engine);
+    assert_whole(&open(&vfs));
+}
+
+#[test]
 fn the_other_groups_vote_on_a_full_disk() {
     let harms: [fn(&mut Image, &str); 3] = [
         |image, name| drop(image.files.remove(name)),
