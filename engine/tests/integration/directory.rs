@@ -143,6 +143,31 @@ fn an_active_segment_that_is_replaced_by_a_symbolic_link_is_written_back() {
     assert!(stored(&Engine::open(&home, without_threads()).unwrap().0, G) == LOG.entries(1..=3));
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+#[cfg_attr(seawall_portable, ignore = "the portable backend opens files by path")]
+fn only_a_copy_of_the_store_at_its_old_path_stops_a_renamed_store() {
+    let home = tempfile::tempdir().unwrap();
+    let [dir, moved, other] = ["store", "moved", "other"].map(|name| home.path().join(name));
+    Engine::create(&other, &CreateOptions { segment_bytes: 64 << 10, ..CreateOptions::new(1, 2) }).unwrap();
+    let engine = dir_with_group(&dir, &small(), without_threads());
+    fs::rename(&dir, &moved).unwrap();
+
+    // Neither a link to itself nor a directory in place of the identity file can be read.
+    std::os::unix::fs::symlink(&dir, &dir).unwrap();
+    LOG.append(&engine, 1..=2);
+    fs::remove_file(&dir).unwrap();
+    fs::create_dir_all(dir.join("IDENTITY")).unwrap();
+    LOG.append(&engine, 3..=4);
+    fs::remove_dir_all(&dir).unwrap();
+
+    fs::rename(&other, &dir).unwrap();
+    LOG.append(&engine, 5..=6);
+    // As with `cp`, the directory and the file keep their inodes.
+    fs::copy(moved.join("IDENTITY"), dir.join("IDENTITY")).unwrap();
+    engine.save_vote(G, Vote::new(2, 0, [])).unwrap_err();
+}
+
 #[cfg(unix)]
 #[test]
 fn replacing_the_lock_file_admits_no_second_writer() {

@@ -9,14 +9,14 @@ use std::io::{self, Read};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use rustix::process::{Pid, getpid};
 use seawall_format::identity;
 use seawall_format::types::Identity;
 
 use super::{FileSystemKind, create_durably, forked_child, lock_directory, opening, plain, random_bytes};
-use crate::vfs::{Access, File, Mapping, Vfs};
+use crate::vfs::{Access, File, Mapping, OutOfDescriptors, Vfs};
 
 mod dir_handle;
 mod mapping;
@@ -35,6 +35,22 @@ struct Root {
     dir: OnceLock<DirHandle>,
     /// The process that may write. A forked child may not.
     owner: Pid,
+    /// The identity file of another store that was found at `path`, so that it is not read again after each fsync.
+    unrelated: Mutex<Option<FileVersion>>,
+}
+
+/// A file as of its last change. The inode is not enough: `cp` overwrites a file in place, and inode numbers are reused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct FileVersion {
+    inode: (u64, u64),
+    changed: (i64, i64),
+}
+
+impl FileVersion {
+    fn at(path: &Path) -> io::Result<Self> {
+        let about = fs::symlink_metadata(path)?;
+        Ok(Self { inode: (about.dev(), about.ino()), changed: (about.ctime(), about.ctime_nsec()) })
+    }
 }
 
 impl Root {
@@ -59,18 +75,29 @@ impl Root {
 
     /// Whether the directory has been moved, and a copy of the store has taken its place. A restart would open that copy
     /// without noticing what it lacks.
+    ///
+    /// After a `current` link is repointed, the path may lead to anything, and errors there must not stop this store. What
+    /// cannot be read is tried again by the next call.
     fn is_superseded(&self) -> io::Result<bool> {
-        let there = match Inode::at_path(&self.path.join(".")) {
-            Ok(there) => there,
-            // The directory was only renamed, or the process has changed its root or given up a privilege since the open.
-            Err(e) if is_missing(&e) || e.kind() == io::ErrorKind::PermissionDenied => return Ok(false),
-            Err(e) => return Err(e),
-        };
+        let Ok(there) = Inode::at_path(&self.path.join(".")) else { return Ok(false) };
         if there.id == Inode::of(self.dir()?.as_fd())?.id {
             return Ok(false);
         }
-        let other = identity_in(&DirHandle::open(&self.path)?)?;
-        Ok(other.is_some() && other == identity_in(self.dir()?)?)
+        let Ok(version) = FileVersion::at(&self.path.join(identity::NAME)) else { return Ok(false) };
+        let unrelated = || self.unrelated.lock().unwrap_or_else(PoisonError::into_inner);
+        if *unrelated() == Some(version) {
+            return Ok(false);
+        }
+        let Ok(Some(other)) = DirHandle::open(&self.path).and_then(|dir| identity_in(&dir)) else {
+            return Ok(false);
+        };
+        match identity_in(self.dir()?) {
+            Ok(Some(own)) if own == other => return Ok(true),
+            Ok(Some(_)) => *unrelated() = Some(version),
+            Err(e) if OutOfDescriptors::carried(&e).is_none() => return Err(e),
+            Ok(None) | Err(_) => {}
+        }
+        Ok(false)
     }
 
     fn check_owner(&self) -> io::Result<()> {
@@ -81,7 +108,9 @@ impl Root {
 impl OsDir {
     pub(crate) fn at(dir: impl AsRef<Path>) -> Self {
         let path = std::path::absolute(&dir).unwrap_or_else(|_| dir.as_ref().to_path_buf());
-        Self { root: Arc::new(Root { path, dir: OnceLock::new(), owner: getpid() }) }
+        Self {
+            root: Arc::new(Root { path, dir: OnceLock::new(), owner: getpid(), unrelated: Mutex::default() }),
+        }
     }
 
     /// The path that the directory was opened with.
@@ -503,7 +532,9 @@ mod tests {
     fn forked(vfs: &OsDir) -> OsDir {
         let Root { path, .. } = &*vfs.root;
         let dir = OnceLock::from(DirHandle::open(path).unwrap());
-        OsDir { root: Arc::new(Root { path: path.clone(), dir, owner: Pid::INIT }) }
+        OsDir {
+            root: Arc::new(Root { path: path.clone(), dir, owner: Pid::INIT, unrelated: Mutex::default() }),
+        }
     }
 
     #[test]
