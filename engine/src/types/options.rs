@@ -209,7 +209,8 @@ pub struct Options {
     /// The period at which the durable watermark is saved in the high-water file if it has advanced, whether the store is
     /// idle or busy. Damage to the end of the log can pass for a torn write only in what was acknowledged since. A save costs
     /// two small writes and fsyncs, which do not block appends. The default is 500 ms. It needs [`Driver::Threads`];
-    /// otherwise call `maintain` as often. Dropping the engine saves the watermark in any case.
+    /// otherwise call `maintain` as often. Dropping the engine also saves the watermark, even with `None`, unless the store
+    /// is poisoned.
     pub mark_when_idle: Option<Duration>,
     /// How many of the newest sealed segments stay pinned, even across restarts, until they are
     /// [archived](crate::Engine::archived). The default is 0, for a store without an archive. Older segments, and all of

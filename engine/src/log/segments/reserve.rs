@@ -115,11 +115,19 @@ impl Segments {
         catalog.policy.note_manifest(len, leader_changes);
         let is_long_enough = len <= catalog.policy.min_segment_len;
         drop(catalog);
-        if is_long_enough || self.would_crowd_disk(len) {
+        if is_long_enough {
             return Ok(());
         }
-        match self.raise_min_segment_len(len, Urgency::Unlikely, Priority::Normal) {
-            Err(Error::NoSpace { .. } | Error::OutOfDescriptors { .. }) => Ok(()),
+        let raised = if self.would_crowd_disk(len) {
+            Err(Error::NoSpace { doing: "growing the preallocated segments" })
+        } else {
+            self.raise_min_segment_len(len, Urgency::Unlikely, Priority::Normal)
+        };
+        match raised {
+            Err(e @ (Error::NoSpace { .. } | Error::OutOfDescriptors { .. })) => {
+                tracing::warn!(%e, len, "the segments cannot grow, so the log manifest may be trimmed");
+                Ok(())
+            }
             raised => raised,
         }
     }
