@@ -26,8 +26,8 @@ class _Log:
         if self.is_linked and is_adjacent and span.incarnation == self.incarnation and self.lacks_names():
             self.spans.insert(0, span._replace(end=self.spans[0].first) if self.spans else span)
 
-    def shares_entry_with(self, run: Span) -> bool:
-        return any(span.first < run.end and run.first < span.end and span.has_leader_of(run) for span in self.spans)
+    def continues(self, run: Span) -> bool:
+        return any(span.first <= run.end and run.first < span.end and span.has_leader_of(run) for span in self.spans)
 
 
 def _runs(segment: Segment) -> list[Span]:
@@ -55,6 +55,20 @@ def _has_gap(segment: Segment, following: Segment, lineage: Lineage) -> bool:
         return bool(segment.trailer.position < header.cut)
     first, end = segment.id + 1, header.previous or following.id
     return first < end and (first < lineage.first_segment or any(it.first < end and first <= it.last for it in lineage.extents))
+
+
+def is_cut(segment: Segment, segments: list[Segment]) -> bool:
+    """Whether a segment that is not rewritten has unidentified records, or ends before its direct successor begins."""
+    own = segment.known_header()
+    if not own or own.recovered_to == REWRITTEN:
+        return False
+    scan = segment.scan()
+    if scan and any(gap.unidentified for gap in scan.gaps):
+        return True
+    header = next((it.known_header() for it in segments if it.id > segment.id), None)
+    if not header or header.recovered_to == REWRITTEN or header.previous != segment.id:
+        return False
+    return all(it.position < header.cut for it in (segment.trailer, scan) if it)
 
 
 def _incomplete_logs(manifest: LogManifest, newest: Segment, groups: dict[int, Any]) -> dict[int, _Log]:
@@ -104,7 +118,7 @@ def complete(segments: list[Segment], sealed_state: dict[int, Any] | None) -> Se
                 log.is_linked = False
         for run in (run for run in reversed(_runs(segment)) if run.group in logs):
             log = logs[run.group]
-            log.is_linked = log.is_linked or log.shares_entry_with(run)
+            log.is_linked = log.is_linked or log.continues(run)
             log.prepend(run)
         following = segment
     _add_spans(logs, following)

@@ -108,7 +108,7 @@ def _unnamed(manifest: LogManifest, newest: Segment, entries: Any) -> Iterator[t
         yield from ((group, index) for index, entry in of_group.items() if index < front and entry.segment < newest.id)
 
 
-def find(segments: list[Segment], newest: Segment, sealed_state: dict[int, Any] | None, entries: Any, has_holes: bool) -> set[tuple[int, int]]:
+def find(segments: list[Segment], newest: Segment, sealed_state: dict[int, Any] | None, entries: Any, has_lost_records: bool) -> set[tuple[int, int]]:
     """Returns the group and index of each entry in `entries` that was replaced, or may have been."""
     manifest = newest.manifest()
     found = list(junctions(segments)) if not manifest or newest.omits_entries else []
@@ -128,6 +128,6 @@ def find(segments: list[Segment], newest: Segment, sealed_state: dict[int, Any] 
         entry = entries.get(before.span.group, index)
         if entry and entry.segment == before.segment and not _is_committed(scans[before.segment], before.span, index):
             stale.add((before.span.group, index))
-    if manifest and has_holes:
+    if manifest and has_lost_records:
         stale |= set(_unnamed(manifest, newest, entries))
     return {(group, index) for group, index in stale if not (manifest and manifest.entry(group, index))}

@@ -229,7 +229,7 @@ class Look:
         self.groups = self.after
         lowest = self._lowest_above()
         holes = [("entries", *hole, None) for hole in self.index.holes(self.groups, lowest)]
-        return holes + self._lost_stale(lowest, bool(holes))
+        return holes + self._lost_stale(lowest, bool(holes) or any(omitted.is_cut(it, self.segments) for it in older))
 
     def _take_older(self, older):
         for at, segment in enumerate(older):
@@ -314,8 +314,8 @@ class Look:
 
     def _must_reach(self):
         newest = self.segments[self.newest]
-        if newest.footer is not None and (self.segments[-1].id < newest.footer[0].next or newest.footer[0].seal == RECOVERED):
-            self._lose_file(newest.footer[0].next)
+        if newest.trailer is not None and (self.segments[-1].id < newest.trailer.next or newest.trailer.seal == RECOVERED):
+            self._lose_file(newest.trailer.next)
         if self.high is None:
             self.repaired.append(("HIGHWATER", SLOTS))
             self.maybe = self.maybe or (self.position, self.position)
@@ -378,10 +378,10 @@ class Look:
         self.index.settle(self.groups)
         self._check_snapshots()
 
-    def _lost_stale(self, lowest, has_holes):
+    def _lost_stale(self, lowest, has_lost_records):
         """The entries of each group up to the last live one that is stale."""
         last = {}
-        for id_, index in sorted(stale.find(self.segments, self.segments[self.newest], self.sealed_state, self.index, has_holes)):
+        for id_, index in sorted(stale.find(self.segments, self.segments[self.newest], self.sealed_state, self.index, has_lost_records)):
             group = self.groups.get(id_)
             if group is None or self.index.incarnation(id_) != group.incarnation:
                 continue

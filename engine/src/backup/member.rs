@@ -24,10 +24,10 @@ impl Backup {
         Self::of_directory(DynVfs::at(dir.as_ref()), true)
     }
 
-    /// Why the backup may lack acknowledged writes, if it was taken from a member of a mirror.
+    /// Why the backup may lack acknowledged writes: it was taken from a member of a mirror, or nothing confirms some entries.
     #[must_use]
     pub fn caveat(&self) -> Option<&'static str> {
-        self.caveat
+        crate::types::caveat::join(self.caveat, self.view.report.doubt())
     }
 }
 

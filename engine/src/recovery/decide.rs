@@ -22,13 +22,12 @@ use crate::metadata::audit_log;
 use crate::metadata::highwater;
 use crate::state::index::Index;
 use crate::types::error::{Error, Result};
-use crate::types::report::{EVERY_SEGMENT, Lost, MIXED_PASTS, MaybeAcked, RecoveryReport, Repair, Tail};
+use crate::types::report::{
+    EVERY_SEGMENT, Lost, MIXED_PASTS, MaybeAcked, RecoveryReport, Repair, Tail, UNCONFIRMED,
+};
 
 const FROM_CHECKPOINT: &str =
     "the newest segment was copied from a checkpoint, and lacks whatever the store wrote after that";
-
-const UNCONFIRMED: &str = "the log manifest was too long for its segment, so nothing confirms the oldest entries; if a \
-    segment file was lost or copied in, replace this node";
 
 /// What is known about a segment that may be the newest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -385,12 +384,13 @@ fn newest_segment(facts: &Facts, verdict: &mut Verdict) {
 
 /// Reports a missing successor. A footer refers to the next segment only once that file is durable, so it must exist.
 fn check_successor(facts: &Facts, verdict: &mut Verdict) {
-    let Some(footer) = &facts.segments[verdict.newest].footer else { return };
-    let next = footer.trailer.next;
+    // The trailer is written last, so it counts even if the tables before it are corrupt.
+    let Some(trailer) = facts.segments[verdict.newest].trailer() else { return };
+    let next = trailer.next;
     let highest = facts.segments.last().expect("there is at least one segment").id;
     failpoint!(MissingLastUnseen, return);
     // An unfinished segment may have been renamed to a higher number, but a recovery refers only to a complete one.
-    if highest < next || footer.trailer.seal == Seal::Recovered {
+    if highest < next || trailer.seal == Seal::Recovered {
         verdict.report.lost.push(Lost::File { name: file_name(next) });
     }
 }
@@ -449,8 +449,10 @@ fn check_omissions(facts: &Facts, standings: &[Standing], verdict: &mut Verdict)
         .zip(standings)
         .any(|(fact, standing)| *standing == Standing::Unconfirmed && verdict.index.is_live(fact.id));
     // Without tags a term has one leader, and the terms that later segments record confirm the entries.
-    let has_unknown_leader = unnamed(facts, verdict).any(|name| name.leader != LeaderTag::NONE);
-    verdict.report.warn((has_unknown_past || has_unknown_leader).then_some(UNCONFIRMED));
+    let doubtful: Vec<_> = unnamed(facts, verdict).filter(|name| name.leader != LeaderTag::NONE).collect();
+    verdict.report.warn((has_unknown_past || !doubtful.is_empty()).then_some(UNCONFIRMED));
+    // If the next manifest named them, a deposed leader's entries would count as proven from the second open on.
+    doubtful.iter().for_each(|name| verdict.index.leave_unnamed(name.group, name.id.index));
 }
 
 #[cfg(test)]

@@ -48,6 +48,8 @@ struct GroupIndex {
     places: Vec<EntryRef>,
     /// The active segment at the group's last compaction since the open.
     compacted_in: SegmentId,
+    /// The sealed entries below this index are unconfirmed, so no log manifest may name them.
+    named_from: EntryIndex,
 }
 
 impl GroupIndex {

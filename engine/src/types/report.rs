@@ -14,6 +14,10 @@ pub(crate) const EVERY_SEGMENT: &str = "every segment";
 pub(crate) const MIXED_PASTS: &str = "the listed files are present, but they and the newest segment are from different \
     sides of a restore or rollback; first take out whichever were copied into the directory";
 
+/// The caveat of a store with live entries that a trimmed log manifest does not name.
+pub(crate) const UNCONFIRMED: &str = "the log manifest was too long for its segment, so nothing confirms the oldest \
+    entries; if a segment file was lost or copied in, replace this node";
+
 /// The records above the durable watermark. They may have been acknowledged, but nothing on disk proves it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct MaybeAcked {
@@ -238,6 +242,11 @@ pub struct RecoveryReport {
 impl RecoveryReport {
     pub(crate) fn warn(&mut self, caveat: Option<&'static str>) {
         self.caveat = crate::types::caveat::join(self.caveat, caveat);
+    }
+
+    /// The part of the caveat that also applies to any copy of the entries.
+    pub(crate) fn doubt(&self) -> Option<&'static str> {
+        self.caveat.is_some_and(|caveat| caveat.contains(UNCONFIRMED)).then_some(UNCONFIRMED)
     }
 
     /// Whether anything was lost, repaired or quarantined. A crash alone never causes an alarm.

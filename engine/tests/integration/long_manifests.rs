@@ -3,6 +3,7 @@
 use std::ops::RangeInclusive;
 use std::path::Path;
 
+use seawall::backup::Backup;
 use seawall::vfs::Vfs;
 use seawall::vfs::mem::{Image, MemVfs, PAGE};
 use seawall::{
@@ -165,7 +166,10 @@ fn entries_that_no_manifest_names_are_reported_as_unconfirmed() {
     let damaged = without_segment_of(with_broken_chain(&vfs), "elected 0020");
     let (_, report) = Store::open_read_only_in(damaged.clone()).unwrap();
     assert!(report.caveat.unwrap().contains("nothing confirms"));
-    assert!(Salvage::of_vfs(damaged.clone()).unwrap().new_cluster(9).dry_run(&|_, _| ()).unwrap().has_loss());
+    let salvage = Salvage::of_vfs(damaged.clone()).unwrap().new_cluster(9).dry_run(&|_, _| ()).unwrap();
+    assert!(salvage.has_loss());
+    assert_eq!(salvage.caveat, report.caveat);
+    assert_eq!(Backup::of_vfs(damaged.clone()).unwrap().caveat(), report.caveat);
 
     // Once a segment is known to be lost, that doubt is a loss.
     let lost = refusal(Engine::open_in(without_segment_of(damaged.image(), "later 0100"), without_threads()));
@@ -173,6 +177,31 @@ fn entries_that_no_manifest_names_are_reported_as_unconfirmed() {
         lost.contains(&Lost::Entries { group: G, from: Index(1), to: Index(20), term: None }),
         "{lost:?}"
     );
+}
+
+#[test]
+fn an_open_with_room_for_the_manifest_does_not_confirm_entries() {
+    let vfs = with_replaced_entries(&fixed());
+    change_leaders_in_opens(&vfs, 150);
+    let damaged = without_segment_of(with_broken_chain(&vfs), "elected 0020");
+    for _ in 0..3 {
+        let (engine, report) = Engine::open_in(damaged.clone(), without_threads()).unwrap();
+        assert!(report.caveat.unwrap().contains("nothing confirms"));
+        durably(&engine, WriteBatch::new().truncate_suffix(G, Index(22)));
+        engine.close().unwrap();
+    }
+}
+
+#[test]
+fn a_cut_segment_makes_a_loss_of_the_entries_that_no_manifest_names() {
+    let vfs = with_replaced_entries(&fixed());
+    change_leaders_in_opens(&vfs, 150);
+    let mut image = with_broken_chain(&vfs);
+    let (name, offset) = locate(&image, b"elected 0011");
+    // The truncation is in the frame before the entries.
+    edit(&mut image, &name, |bytes| bytes[offset / 512 * 512 - 1024..].fill(0));
+    let lost = refusal(Engine::open_in(MemVfs::from_image(image), without_threads()));
+    assert_eq!(lost, [Lost::Entries { group: G, from: Index(1), to: Index(20), term: None }]);
 }
 
 /// Checks that the newest manifest alone names every entry.

@@ -76,7 +76,7 @@ fn text(
     )?;
     if found.damage.is_empty() && !ok {
         writeln!(out, "recovery would report: {}", word(&report.to_string()))?;
-    } else if let Some(caveat) = report.caveat.filter(|_| !ok) {
+    } else if let Some(caveat) = report.caveat {
         writeln!(out, "warning: {caveat}")?;
     }
     if report.lost.is_empty() && !report.repaired.is_empty() {

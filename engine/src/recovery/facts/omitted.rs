@@ -185,8 +185,8 @@ impl<'a> Logs<'a> {
     fn add_runs(&mut self, runs: &[Run]) {
         for run in runs.iter().rev() {
             let Some(log) = self.0.get_mut(&run.name.group) else { continue };
-            // By Raft's Log Matching property, two logs that share one entry also share all earlier ones.
-            log.is_linked = log.is_linked || log.shares_entry_with(run);
+            // A leader only appends, and by Raft's Log Matching property its entry determines all earlier ones.
+            log.is_linked = log.is_linked || log.continues(run);
             if log.is_linked {
                 log.prepend(run.name, run.count);
             }
@@ -204,10 +204,11 @@ impl Log<'_> {
         self.front().is_none_or(|front| front > self.first)
     }
 
-    fn shares_entry_with(&self, run: &Run) -> bool {
+    /// Whether the leader of a run also wrote a named entry within it or directly after it.
+    fn continues(&self, run: &Run) -> bool {
         let ascending = self.older.iter().rev().chain(self.listed);
         ascending
-            .take_while(|item| item.name.id.index <= run.last())
+            .take_while(|item| item.name.id.index <= run.last().next())
             .any(|item| item.end() > run.name.id.index && item.name.has_leader_of(&run.name))
     }
 

@@ -26,7 +26,7 @@ pub(super) fn of(sources: &[Survivor], plans: &[Plan]) -> SalvageReport {
     }
     let does_order_matter =
         sources.len() > 1 && plans.iter().any(|plan| has_local_state(sources, plan.group));
-    let caveats = sources.iter().map(|it| it.salvage.source.caveat);
+    let caveats = sources.iter().map(|it| it.salvage.caveat());
     SalvageReport {
         source: sources[0].identity(),
         groups: plans.iter().map(of_group).collect(),

@@ -66,11 +66,21 @@ pub(crate) struct Remains {
     pub chunks: u64,
     /// The position of the last record that was applied to the state.
     pub position: Position,
+    /// The warning that nothing confirms some entries.
+    pub doubt: Option<&'static str>,
+}
+
+/// What a recovery finds out about the end of the log.
+struct LogEnd {
+    /// The number of segments, without the last ones whose start a crash interrupted.
+    segments: usize,
+    lost: Vec<Lost>,
+    doubt: Option<&'static str>,
 }
 
 impl Remains {
     pub(super) fn of(source: &Source, mut facts: Facts) -> Result<Self> {
-        let (count, reported) = segments_in_service(source, &facts)?;
+        let LogEnd { segments: count, lost: reported, doubt } = log_end(source, &facts)?;
         let files = select_segments(source, &mut facts.segments, count)?;
         remove_other_pasts(&mut facts.segments);
         let base = facts.segments.iter().rposition(|fact| state_of(fact).is_some());
@@ -78,7 +88,7 @@ impl Remains {
         let mut listed = Vec::new();
         let (start, groups) = base.and_then(|at| state_of(&facts.segments[at])).unzip();
         let (start, groups) = (start.unwrap_or_default(), groups.cloned().unwrap_or_default());
-        let mut remains = Self { files, groups, position: start, ..Self::default() };
+        let mut remains = Self { files, groups, position: start, doubt, ..Self::default() };
         let mut durable = facts.high.map_or(start, |high| high.position);
         for (at, fact) in facts.segments.iter().enumerate() {
             if let Some(manifest) = manifest.filter(|_| Some(at) == base) {
@@ -346,14 +356,16 @@ impl Remains {
     }
 }
 
-/// The number of segments, without the last ones whose start a crash interrupted, and the losses that recovery reports.
-fn segments_in_service(source: &Source, facts: &Facts) -> Result<(usize, Vec<Lost>)> {
+fn log_end(source: &Source, facts: &Facts) -> Result<LogEnd> {
     let mut lost = match recovery::decide(facts, &source.shape) {
         // Only the operator knows which past is the cluster's, and the other one's entries must not pass as committed.
         Ok(verdict) if is_high_water_foreign(facts, &facts.segments[verdict.newest]) => {
             return Err(Error::Corrupt { report: verdict.report.into() });
         }
-        Ok(verdict) => return Ok((verdict.newest + 1, verdict.report.lost)),
+        Ok(verdict) => {
+            let doubt = verdict.report.doubt();
+            return Ok(LogEnd { segments: verdict.newest + 1, lost: verdict.report.lost, doubt });
+        }
         Err(Error::Corrupt { mut report }) if ends_in_unknown_open(source, facts)? => {
             report.lost.push(Lost::File { name: highwater::NAME.into() });
             report.warn(Some(MIXED_PASTS));
@@ -364,7 +376,7 @@ fn segments_in_service(source: &Source, facts: &Facts) -> Result<(usize, Vec<Los
     };
     let is_damaged = |fact: &SegmentFact| lost.contains(&Lost::State { segment: fact.id });
     let Some(at) = facts.segments.iter().position(is_damaged) else {
-        return Ok((facts.segments.len(), lost));
+        return Ok(LogEnd { segments: facts.segments.len(), lost, doubt: None });
     };
     // The replay can do without the state header, but only later frames or a trailer show where the segment ends.
     let (fact, highest) = (&facts.segments[at], facts.segments[facts.segments.len() - 1].id);
@@ -375,7 +387,7 @@ fn segments_in_service(source: &Source, facts: &Facts) -> Result<(usize, Vec<Los
     let next = fact.trailer().map(|trailer| trailer.next).filter(|next| *next > highest);
     let missing = facts.high.map(|high| high.segment).filter(|newest| *newest > fact.id).or(next);
     lost.extend(missing.map(|id| Lost::File { name: file_name(id) }));
-    Ok((at + 1, lost))
+    Ok(LogEnd { segments: at + 1, lost, doubt: None })
 }
 
 /// Whether a damaged segment is known to start where the newest surviving state ends.

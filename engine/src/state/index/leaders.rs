@@ -40,14 +40,21 @@ impl GroupIndex {
 }
 
 impl Index {
-    /// All entries, ordered by group and index, with one item for each leader.
+    /// All confirmed entries, ordered by group and index, with one item for each leader.
     pub(crate) fn leaders(&self) -> Vec<Item> {
         let mut items = Vec::new();
         for (_, group) in self.groups.ascending() {
-            group.describe(EntryIndex(0), &mut items);
+            group.describe(group.named_from, &mut items);
             group.describe_active(&mut items);
         }
         items
+    }
+
+    /// Keeps a group's entries up to `last` out of [`Index::leaders`].
+    pub(crate) fn leave_unnamed(&mut self, group: GroupId, last: EntryIndex) {
+        if let Some(group) = self.groups.get_mut(group) {
+            group.named_from = group.named_from.max(last.next());
+        }
     }
 
     /// How often the leader changes in the sealed entries of all groups.
