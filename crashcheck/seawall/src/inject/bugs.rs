@@ -191,7 +191,7 @@ bugs! {
     TimelineIgnored: "a segment from an abandoned past is used if it has the expected epoch",
     SeveralHolesRefused: "an open is refused if several ranges of entries need placeholders",
     IdleWatermarkLags: "an idle store saves the watermark of its last frame, which does not cover that frame",
-    WatermarkTimerNotStarted: "the driver thread is not woken, so an idle store never saves its watermark",
+    WatermarkTimerNotStarted: "the timer never runs, so only a rotation or a close saves the watermark",
     CatchUpSparesLastGroup: "unidentified records leave the last group its vote",
     CatchUpRefusedWithSnapshot: "a catch-up is refused if any group has a snapshot",
     PutAllSyncsLastOnly: "only the last of several chunks from a peer is synced",

@@ -403,6 +403,12 @@ impl Census {
         self.directories().any(|directory| !directory.bad_sectors.is_empty())
     }
 
+    /// Whether a mirror member's role file has an unreadable sector.
+    #[must_use]
+    pub fn has_bad_role_sector(&self) -> bool {
+        self.directories().any(|directory| directory.bad_sectors.contains_key(mirror::NAME))
+    }
+
     /// The name of a segment that has frames of two pasts. A member in a resync is exempt, because its files are half copied.
     #[must_use]
     pub fn mixed_segment(&self) -> Option<String> {

@@ -32,6 +32,8 @@ pub enum Excuse {
     StateLost,
     /// Nothing identifies some of the live entries.
     SegmentLost,
+    /// A trimmed log manifest omits entries, and a segment is deleted or of another past. The engine has warned of that.
+    Unconfirmed,
     /// Every copy of the identity is destroyed.
     IdentityLost,
     /// Nothing shows that a remaining mirror member has every acknowledged write.

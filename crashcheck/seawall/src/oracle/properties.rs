@@ -8,7 +8,7 @@ mod rebuilt;
 mod refusal;
 
 pub use availability::{last_copies, loss};
-pub use contents::{contents, earlier_version, one_log, outline, unchanged};
+pub use contents::{contents, earlier_version, is_unconfirmed, one_log, outline, unchanged};
 pub use errors::{error, losses_are_real, names_damaged_file, unread};
 pub use open::{Opened, opened, watermark};
 pub use rebuilt::{restored, salvaged};

@@ -9,6 +9,23 @@ use crate::oracle::Excuse;
 /// The names and counts of one kind of event.
 pub type Counts = BTreeMap<&'static str, u64>;
 
+/// A search of this many default lives must reach each of [`OUTCOMES`] and [`REMEDIES`] once in [`RARE`] lives.
+const LONG_RUN: u64 = 2_000;
+const RARE: u64 = 100;
+const OUTCOMES: [&str; 9] = [
+    "clean",
+    "whole tail",
+    "torn tail",
+    "interrupted rotation",
+    "repaired",
+    "groups blocked",
+    "catch-up",
+    "one member",
+    "refused",
+];
+const REMEDIES: [&str; 8] =
+    ["Repair", "Resync", "GoOnWith", "Checkpoint", "Restore", "RestoreWithVotes", "Salvage", "CatchUp"];
+
 /// What one life or many have reached. Its size does not depend on their number.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Coverage {
@@ -65,6 +82,20 @@ impl Coverage {
             .collect()
     }
 
+    /// The outcomes and remedies that a long run of default lives has reached too rarely to say anything about them.
+    #[must_use]
+    pub fn rare(&self, lives: u64) -> Vec<&'static str> {
+        let outcomes = OUTCOMES.map(|name| (name, self.outcomes.get(name)));
+        let remedies = REMEDIES.map(|name| (name, self.remedies.get(name)));
+        let is_rare = |count: Option<&u64>| lives >= LONG_RUN && count.copied().unwrap_or(0) < lives / RARE;
+        outcomes
+            .into_iter()
+            .chain(remedies)
+            .filter(|(_, count)| is_rare(*count))
+            .map(|(name, _)| name)
+            .collect()
+    }
+
     /// Adds what another life has reached.
     pub fn add(&mut self, other: Self) {
         self.steps += other.steps;
@@ -84,4 +115,23 @@ impl Coverage {
 
 fn add_counts<K: Ord>(sum: &mut BTreeMap<K, u64>, counts: BTreeMap<K, u64>) {
     counts.into_iter().for_each(|(name, count)| *sum.entry(name).or_default() += count);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_long_run_must_reach_every_outcome() {
+        let mut reached = Coverage {
+            outcomes: OUTCOMES.map(|name| (name, 20)).into(),
+            remedies: REMEDIES.map(|name| (name, 20)).into(),
+            ..Coverage::default()
+        };
+        assert!(reached.rare(2_000).is_empty());
+        reached.outcomes.insert("catch-up", 19);
+        reached.remedies.remove("Salvage");
+        assert_eq!(reached.rare(2_000), ["catch-up", "Salvage"]);
+        assert!(reached.rare(1_999).is_empty());
+    }
 }

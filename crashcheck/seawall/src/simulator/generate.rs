@@ -98,6 +98,8 @@ pub struct Generator {
     random: Random,
     is_mirrored: bool,
     is_compressed: bool,
+    has_guard: bool,
+    has_records: bool,
     /// Whether a step is often followed by one of its [`sequels`].
     has_sequels: bool,
     /// Each of these lists repeats an item according to its weight in this life.
@@ -158,6 +160,8 @@ impl Generator {
             random,
             is_mirrored: mirror > 0,
             is_compressed: config.has(Setting::Compression),
+            has_guard: guard > 0,
+            has_records: config.has(Setting::Records),
             has_sequels: false,
         }
     }

@@ -11,14 +11,14 @@ use crate::oracle::ledger::StoreRecord;
 
 impl Member {
     /// The files that still show a fault, and the segments that have inherited its effect, as placeholders do.
-    fn damaged_files<'a>(&'a self, store: &'a StoreRecord) -> impl Iterator<Item = String> + 'a {
+    pub(super) fn damaged_files<'a>(&'a self, store: &'a StoreRecord) -> impl Iterator<Item = String> + 'a {
         let hit = store.damaged.iter().filter(|file| file.is_in(&self.directory)).map(|file| &file.name);
         let incomplete = self.segments.values().filter(|segment| segment.has_corrupt_entry);
         hit.chain(self.directory.bad_sectors.keys()).cloned().chain(incomplete.map(|it| file_name(it.id)))
     }
 
     /// Whether a fault has hit the file, as opposed to the entries that were copied into it.
-    fn is_hit(&self, name: &str, store: &StoreRecord) -> bool {
+    pub(super) fn is_hit(&self, name: &str, store: &StoreRecord) -> bool {
         self.directory.bad_sectors.contains_key(name)
             || store.damaged.iter().any(|file| file.name == name && file.is_in(&self.directory))
     }
@@ -61,7 +61,7 @@ impl Census {
     }
 
     /// The members that a running store reads from.
-    fn in_service(&self) -> impl Iterator<Item = &Member> {
+    pub(super) fn in_service(&self) -> impl Iterator<Item = &Member> {
         let has_leader = self.members.iter().any(|member| member.role == Some(Role::Alone));
         self.counted().filter(move |member| !has_leader || member.role == Some(Role::Alone))
     }

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use seawall::vfs::mem::Content;
 use seawall::{Entry, GroupId, Position, Side, SnapshotOwner};
 use seawall_format::mirror::{self, Role};
-use seawall_format::segment::{file_name, parse_name};
+use seawall_format::segment::{file_name, is_spare, parse_name};
 use seawall_format::types::SegmentId;
 use seawall_testkit::model::Group;
 
@@ -23,6 +24,20 @@ impl Member {
                 && !store.was_damaged(&name)
         };
         (0..=self.newest?.0).rev().map(SegmentId).find(|id| !is_unfinished(id))
+    }
+
+    /// Whether an older segment has lost records together with their headers.
+    fn has_short_segment(&self) -> bool {
+        let mut successors = self.segments.values().filter_map(|it| it.header).filter(|it| !it.is_merged());
+        successors.any(|next| {
+            self.segments.get(&next.previous).is_some_and(|segment| {
+                let has_footer =
+                    segment.runs.is_some() && segment.trailer.is_some_and(|it| it.position >= next.cut);
+                let has_all =
+                    |start: Position| (start.0 + 1..=next.cut.0).all(|at| segment.records.contains_key(&at));
+                !segment.is_rewritten() && !has_footer && !segment.start.is_some_and(has_all)
+            })
+        })
     }
 }
 
@@ -63,22 +78,29 @@ impl Census {
 
     /// Whether a segment or the log manifest identifies each live entry. A manifest that had room is taken to be complete,
     /// whatever the engine really wrote.
-    fn identifies_all(&self, ledger: &Ledger) -> bool {
-        let is_named = |member: &Member, group, entry: &Entry| {
-            let manifest = member.last_segments().next().and_then(|segment| segment.manifest.as_ref());
-            // The list of segments is trimmed only after the oldest entries.
-            let first = ledger.live().groups.get(&group).map_or(entry.id.index, |it| it.first);
-            manifest.is_some_and(|it| {
-                [first, entry.id.index].iter().all(|index| it.entry(group, *index).is_some())
+    #[must_use]
+    pub fn identifies_all(&self, ledger: &Ledger) -> bool {
+        if ledger.store.has_whole_manifest {
+            return true;
+        }
+        let manifests = || self.in_service().filter_map(|it| it.last_segments().next()?.manifest.as_ref());
+        // Without names, nothing vouches for the copy on another mirror member.
+        let has_home = |group, entry| self.in_service().all(|member| member.home_of(group, entry).is_some());
+        let groups = || ledger.allowed().flat_map(|version| &ledger.state(version).groups);
+        let lacks_records = groups().any(|(id, group)| group.entries.values().any(|it| !has_home(*id, it)))
+            || self.counted().any(Member::has_short_segment);
+        // A manifest omits only the oldest entries of a group. The lost records may have replaced those, in any group.
+        let is_named = |(id, group): (&GroupId, &Group)| {
+            let is_in_newest = |member: &Member, entry: &Entry| {
+                let newest = member.last_segments().next().map(|it| it.id);
+                member.home_of(*id, entry).is_some_and(|home| newest.is_some_and(|newest| newest <= home.id))
+            };
+            group.entries.values().next().is_none_or(|first| {
+                manifests().any(|it| it.entry(*id, first.id.index).is_some())
+                    || self.in_service().any(|member| is_in_newest(member, first))
             })
         };
-        let is_identified = |group, entry| {
-            self.counted()
-                .any(|member| member.home_of(group, entry).is_some() || is_named(member, group, entry))
-        };
-        let mut groups = ledger.allowed().flat_map(|version| &ledger.state(version).groups);
-        ledger.store.has_whole_manifest
-            || groups.all(|(id, group)| group.entries.values().all(|entry| is_identified(*id, entry)))
+        !lacks_records || groups().all(is_named)
     }
 
     /// Whether a catch-up can replace all that the newest segment has lost: votes, and records that nothing identifies.
@@ -116,6 +138,19 @@ impl Census {
             || !ledger.acked().groups.iter().all(is_whole)
     }
 
+    /// Whether the only directory has two preallocated segments that no fault has hit, and that are as long as any other.
+    #[must_use]
+    pub fn has_spares(&self, store: &StoreRecord) -> bool {
+        let [member] = &self.members[..] else { return false };
+        let files = || member.directory.files.iter();
+        let segments = files().filter(|(name, _)| parse_name(name).is_some() || is_spare(name));
+        let longest = segments.map(|(_, content)| content.len).max();
+        let is_fit = |(name, content): &(&String, &Content)| {
+            is_spare(name) && Some(content.len) == longest && !member.is_hit(name, store)
+        };
+        files().filter(is_fit).count() >= 2
+    }
+
     fn has_snapshot_of(&self, group: &Group) -> bool {
         let owned = group.snapshot.as_ref().filter(|it| it.owner == SnapshotOwner::Owned);
         owned.is_none_or(|it| it.digest.is_some_and(|digest| self.snapshot(digest).is_some()))
@@ -139,8 +174,10 @@ impl Census {
         let end = of_segments.chain(member.high_water.map(|it| it.position)).max().unwrap_or_default();
         let lacks_dictionary =
             !member.has_dictionary && member.segments.values().any(|it| it.needs_dictionary);
+        let newest = member.last_segments().next().map(|segment| segment.id);
+        let is_older_segment = |name: String| parse_name(&name).is_some_and(|id| Some(id) < newest);
         member.identity.is_some()
-            && (store.has_whole_manifest || store.damaged.is_empty())
+            && (store.has_whole_manifest || !member.damaged_files(store).any(is_older_segment))
             && !lacks_dictionary
             && !member.directory.has_unreadable_file()
             && state_obstacle(&[member], end, store).is_none()

@@ -6,12 +6,13 @@
 use std::io::Read;
 
 use seawall::{Entry, GroupId, Index, Lost, SnapshotOwner};
+use seawall_format::segment::parse_name;
 use seawall_testkit::model::{Group, Snapshot, State};
 use seawall_testkit::observe::View;
 
 use crate::difference::difference;
 use crate::oracle::finding::{Check, Fact, Finding};
-use crate::oracle::ledger::{Ledger, VersionId};
+use crate::oracle::ledger::{Ledger, StoreRecord, VersionId};
 
 /// Returns a store's outline, without any I/O.
 pub fn outline(view: &impl View) -> Result<State, Finding> {
@@ -163,4 +164,16 @@ fn was_last_id_reused(ledger: &Ledger, group: GroupId) -> bool {
     };
     let mut earlier = ledger.past_of(group).filter_map(|form| form.entries.get(index));
     earlier.any(|entry| entry.id == last.id && entry.leader != last.leader)
+}
+
+/// Whether a wrong entry is one that no reader can tell from a right one, and the engine has said so.
+#[must_use]
+pub fn is_unconfirmed(store: &StoreRecord, caveat: Option<&str>, finding: &Finding) -> bool {
+    let is_segment_gone = store.damaged.iter().any(|it| it.after.is_none() && parse_name(&it.name).is_some());
+    let has_cause = match finding.check {
+        Check::TruncatedEntry => is_segment_gone || store.has_other_past,
+        Check::AbandonedPast => store.has_other_past,
+        _ => false,
+    };
+    has_cause && !store.has_whole_manifest && caveat.is_some_and(|it| it.contains("nothing confirms"))
 }

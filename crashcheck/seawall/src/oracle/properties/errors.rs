@@ -13,6 +13,10 @@ pub fn error(ledger: &Ledger, census: &Census, error: &Error) -> Option<Excuse> 
         Error::Blocked { group, lost } => lost.group() == Some(*group) && is_harmed(ledger, census, lost),
         Error::Mirror { side, .. } if ledger.store.diverged[*side] => return Some(Excuse::MemberInDoubt),
         Error::Mirror { side, .. } => census.has_damage_on(*side, &ledger.store),
+        // The poison outlasts the copy that puts a deleted segment back.
+        Error::Poisoned { cause } if ledger.store.damaged.iter().any(|file| cause.contains(&file.name)) => {
+            true
+        }
         _ => names_damaged_file(ledger, census, &error.to_string()),
     };
     is_explained.then_some(Excuse::ReportedDamage)

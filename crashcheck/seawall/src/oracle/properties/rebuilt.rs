@@ -1,6 +1,6 @@
 //! Checks the stores that a restore or a salvage makes from another one.
 
-use seawall::{Entry, GroupId, Index, LossCause, SalvageReport, SalvagedGroup};
+use seawall::{Entry, GroupId, Index, LossCause, Lost, SalvageReport, SalvagedGroup};
 use seawall_format::highwater;
 use seawall_testkit::model::{Group, Snapshot, State};
 
@@ -94,7 +94,10 @@ fn salvaged_from(
     let is_tail_gone = census.is_tail_gone(&source.store);
     // A loss from before the store existed explains nothing that it has acknowledged.
     let is_inherited = source.store.lacks_data && source.store.damage == Damage::None;
-    let has_lost_records = !report.lost.is_empty() && !is_inherited;
+    // A group that is catching up has no vote. Once the audit log has wrapped, nothing shows what else it lacks.
+    let is_never_stored = |lost: &Lost| matches!(lost, Lost::Vote { group } if source.is_recovering(*group));
+    let is_doubt = source.store.damage == Damage::None && report.lost.iter().all(is_never_stored);
+    let has_lost_records = !report.lost.is_empty() && !is_inherited && !is_doubt;
     // Only the newest log manifest shows that another segment is of this past.
     let is_confirmed =
         source.store.has_whole_manifest && !source.store.has_other_past && census.obstacle(source).is_none();

@@ -86,6 +86,7 @@ pub fn grounds(ledger: &Ledger, census: &Census, attempt: Attempt) -> Vec<Ground
         }
         _ => add(true, obstacle, |_| true),
     }
+    add(!is_survivable && !census.identifies_all(ledger), Excuse::SegmentLost, |_| true);
     grounds
 }
 
@@ -101,7 +102,11 @@ fn contradicts(store: &StoreRecord, file: &OutdatedFile) -> bool {
     let is_own = |end| store.timelines.lead_through(end) && !store.is_rewound;
     match file.name.as_str() {
         mirror::NAME => true,
-        identity::NAME => !bytes.windows(store.id.len()).any(|id| id == store.id),
+        identity::NAME => {
+            let is_foreign = |copy| matches!(identity::decode(copy), identity::Copy::Good { shape, .. } if shape.identity.store != store.id);
+            !bytes.windows(store.id.len()).any(|id| id == store.id)
+                || bytes.chunks(identity::SECOND_COPY).any(is_foreign)
+        }
         // Another store's slots count as corrupt ones.
         highwater::NAME if end.is_none() => bytes.windows(store.id.len()).any(|id| id == store.id),
         name if name == highwater::NAME || parse_name(name).is_some() => !end.is_some_and(is_own),

@@ -46,12 +46,27 @@ impl World {
         note!(self, "the checkpoint is in {dir}");
         let store = StoreRecord { diverged: [false; 2], ..self.ledger.store.clone() };
         let copy = self.inspect(&dir);
+        if copy.as_ref().is_ok_and(|copy| self.is_unconfirmed(&self.ledger.clone(), copy)) {
+            self.machine.put_files(&dir, &[].into());
+            return Err(Stop::Interrupted);
+        }
         copy.and_then(|copy| holds(self.ledger.of_copy(store.clone()), &copy))
             .map_err(|it| it.with(Fact::Backup))?;
         self.discard_checkpoint();
         self.checkpoint = Some(Checkpoint { dir, store });
         self.coverage.remedy(if linked { "LinkedCheckpoint" } else { "Checkpoint" });
         Ok(())
+    }
+
+    /// Whether a checkpoint has wrong entries and warns of them, so that the operator does not use it.
+    fn is_unconfirmed(&mut self, ledger: &Ledger, copy: &Store<Volume>) -> bool {
+        let is_excused = |it: Finding| properties::is_unconfirmed(&ledger.store, copy.report().caveat, &it);
+        let is_unconfirmed =
+            ledger.store.damage > Damage::None && properties::contents(ledger, copy).is_err_and(is_excused);
+        if is_unconfirmed {
+            self.excuse(Excuse::Unconfirmed);
+        }
+        is_unconfirmed
     }
 
     /// Whether a checkpoint could be opened for writing if it were not marked as one.
@@ -73,6 +88,9 @@ impl World {
         };
         let (mut source, census) = self.source(&from, origin.clone());
         self.require_known_past(&census, &origin)?;
+        if self.inspect(&from).is_ok_and(|copy| self.is_unconfirmed(&source, &copy)) {
+            return Err(Stop::Interrupted);
+        }
         let volume = self.machine.volume(&from);
         let purpose = if keep_votes { Purpose::Original } else { Purpose::Replacement };
         let dir = self.machine.new_directory("store");

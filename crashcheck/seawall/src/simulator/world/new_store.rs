@@ -208,6 +208,10 @@ impl World {
         let store = self.inspect(&dir)?;
         let state = read_all(&store)?;
         let excuse = properties::salvaged(&source, &census, &report, &state, !new_cluster);
+        if excuse.as_ref().is_err_and(|it| properties::is_unconfirmed(&origin, report.caveat, it)) {
+            self.excuse(Excuse::Unconfirmed);
+            return Err(Stop::Interrupted);
+        }
         excuse
             .map_err(|finding| {
                 finding

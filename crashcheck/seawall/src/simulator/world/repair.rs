@@ -109,7 +109,10 @@ impl World {
         {
             census.exclude(out.side);
         }
-        for lost in self.attempt("the local repair", Engine::repair_locally)? {
+        let left = self.attempt("the local repair", Engine::repair_locally)?;
+        // A store whose active segment was deleted can repair nothing until it is restarted.
+        self.check_engine()?;
+        for lost in left {
             if !self.calls_fail() {
                 self.excuse(properties::loss(&self.ledger, &census, &lost)?);
             }
