@@ -64,6 +64,9 @@ def standing(segment: Segment, manifest: LogManifest | None, log_end: int | None
             return Standing.FOREIGN
         if lineage.has_abandoned(header.epoch, segment.stamp().timeline, position):
             return Standing.FOREIGN
+        listed = lineage.timelines.get(header.epoch)
+        if listed and listed.id and listed.end < position:
+            return Standing.UNRELATED if lineage.excludes(segment.id) else Standing.FOREIGN
         if header.epoch not in lineage.timelines:
             return Standing.UNRELATED if lineage.excludes(segment.id) else Standing.UNCONFIRMED
     return Standing.UNLISTED if lineage.excludes(segment.id) else Standing.LISTED

@@ -92,8 +92,11 @@ impl Remnant<'_> {
         match lineage.compare(Point { epoch: self.epoch, timeline: self.timeline, position: self.position }) {
             Comparison::Same | Comparison::Behind => true,
             Comparison::Forked | Comparison::Ahead => false,
-            // An earlier release has no ids, so its epoch must suffice. An epoch that is no longer listed proves nothing.
-            Comparison::Unknown => lineage.timeline(self.epoch).is_some(),
+            // An earlier release has no ids, so its epoch must suffice. An epoch that is no longer listed proves nothing, and
+            // beyond the end of an old timeline may be what that open wrote after a backup which was then restored.
+            Comparison::Unknown => lineage
+                .timeline(self.epoch)
+                .is_some_and(|listed| listed.id == UNKNOWN || self.position <= listed.end),
         }
     }
 }

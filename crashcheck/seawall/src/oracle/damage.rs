@@ -24,7 +24,13 @@ impl DamagedFile {
             return now == self.after.as_ref();
         };
         let page = |content: &Content, number| content.pages.get(number).cloned().flatten();
-        let is_kept = |number| page(now, number) == page(after, number);
+        // The engine writes one repeated byte in place of a sector that it cannot read.
+        let is_filled_in =
+            |number| page(now, number).is_some_and(|bytes| bytes.iter().all(|byte| *byte == bytes[0]));
+        let is_kept = |number| {
+            page(now, number) == page(after, number)
+                || (is_filled_in(number) && page(now, number) != page(before, number))
+        };
         let is_cut = after.len < before.len && now.len < before.len;
         is_cut || now == after || before.pages.differing(&after.pages).into_iter().any(is_kept)
     }

@@ -54,13 +54,22 @@ impl Point {
 
 /// Where each successful open began, oldest first.
 #[derive(Clone, Debug, Default)]
-pub struct Timelines(Vec<Point>);
+pub struct Timelines {
+    opens: Vec<Point>,
+    /// Whether the store has continued a past whose opens are not listed.
+    has_unknown_origin: bool,
+}
 
 impl Timelines {
     /// Adds an open that recovered up to `position`. It abandons any that had come as far in its epoch or segment.
     pub fn begin(&mut self, start: Point, position: Position) {
-        self.0.retain(|earlier| earlier.epoch < start.epoch && earlier.segment < start.segment);
-        self.0.push(Point { position, ..start });
+        self.opens.retain(|earlier| earlier.epoch < start.epoch && earlier.segment < start.segment);
+        self.opens.push(Point { position, ..start });
+    }
+
+    /// Records that the store continues from files that were put back.
+    pub fn forget(&mut self) {
+        *self = Self { opens: Vec::new(), has_unknown_origin: true };
     }
 
     /// Whether the log is known to have passed through a point on its way to the present.
@@ -69,11 +78,11 @@ impl Timelines {
         // The store has had only one past before the first of these opens.
         let is_own = |(at, open): (usize, &Point)| {
             (open.epoch == point.epoch && open.timeline == point.timeline)
-                || (at == 0 && point.epoch < open.epoch)
+                || (at == 0 && point.epoch < open.epoch && !self.has_unknown_origin)
         };
-        let own = self.0.iter().enumerate().position(is_own);
+        let own = self.opens.iter().enumerate().position(is_own);
         own.is_some_and(|own| {
-            self.0[own + 1..]
+            self.opens[own + 1..]
                 .iter()
                 .all(|later| point.segment < later.segment && point.position <= later.position)
         })

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use seawall::vfs::mem::Content;
 use seawall::{Entry, GroupId, Position, Side, SnapshotOwner};
+use seawall_format::highwater;
 use seawall_format::mirror::{self, Role};
 use seawall_format::segment::{file_name, is_spare, parse_name};
 use seawall_format::types::SegmentId;
@@ -129,7 +130,7 @@ impl Census {
     #[must_use]
     pub fn needs_space(&self, ledger: &Ledger) -> bool {
         let is_whole = |(id, group): (&GroupId, &Group)| {
-            let is_identified = |entry| self.counted().any(|member| member.home_of(*id, entry).is_some());
+            let is_identified = |entry| self.in_service().all(|member| member.home_of(*id, entry).is_some());
             self.has_snapshot_of(group) && group.entries.values().all(is_identified)
         };
         let is_cut = self.intact_end() < ledger.store.position.max(self.watermark());
@@ -187,7 +188,8 @@ impl Census {
     #[must_use]
     pub fn may_lack_last_open(&self, store: &StoreRecord) -> bool {
         let newest = self.counted().filter_map(|member| member.last_segments().next()).map(|it| it.id).min();
-        !self.has_high_water() && store.damaged.iter().any(|file| parse_name(&file.name) >= newest)
+        (!self.has_high_water() || store.is_outdated(highwater::NAME))
+            && store.damaged.iter().any(|file| parse_name(&file.name) >= newest)
     }
 
     /// Whether one mirror member has recorded that it runs alone, and the other does not contradict it.

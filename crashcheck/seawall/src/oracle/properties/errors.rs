@@ -12,7 +12,7 @@ pub fn error(ledger: &Ledger, census: &Census, error: &Error) -> Option<Excuse> 
     let is_explained = match error {
         Error::Blocked { group, lost } => lost.group() == Some(*group) && is_harmed(ledger, census, lost),
         Error::Mirror { side, .. } if ledger.store.diverged[*side] => return Some(Excuse::MemberInDoubt),
-        Error::Mirror { side, .. } => census.has_damage_on(*side, &ledger.store),
+        Error::Mirror { side, .. } if census.has_damage_on(*side, &ledger.store) => true,
         // The poison outlasts the copy that puts a deleted segment back.
         Error::Poisoned { cause } if ledger.store.damaged.iter().any(|file| cause.contains(&file.name)) => {
             true
