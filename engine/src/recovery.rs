@@ -45,7 +45,8 @@ pub(crate) use view::{View, view};
 
 use std::collections::BTreeSet;
 
-use seawall_format::types::Digest;
+use seawall_format::log_manifest::LogManifest;
+use seawall_format::types::{Digest, SegmentId};
 
 use crate::log::preallocate::{self, SHARED_BLOCKS};
 use crate::metadata::identity::{self, IdentityFile};
@@ -72,16 +73,29 @@ pub(crate) fn recover(
     identity: &IdentityFile,
     conditions: Conditions<'_>,
 ) -> Result<Opened> {
-    match attempt(vfs, lock, identity, conditions) {
+    match attempt(vfs, lock, identity, conditions, None) {
         Err(Error::Io { source, .. }) if source.get_ref().is_some_and(|e| e.is::<RecordEvicted>()) => {
-            attempt(vfs, lock, identity, conditions)
+            attempt(vfs, lock, identity, conditions, None)
         }
         done => done,
     }
 }
 
-fn attempt(vfs: &DynVfs, lock: &DynFile, found: &IdentityFile, conditions: Conditions<'_>) -> Result<Opened> {
+/// `completed` is the newest segment with its manifest, from before this open wrote placeholders.
+fn attempt(
+    vfs: &DynVfs,
+    lock: &DynFile,
+    found: &IdentityFile,
+    conditions: Conditions<'_>,
+    completed: Option<(SegmentId, LogManifest)>,
+) -> Result<Opened> {
     let mut look = read(vfs, found, conditions)?;
+    // A segment with placeholders has lost its state header, which may have completed a trimmed manifest.
+    if let Some((id, manifest)) = completed
+        && let Some(newest) = look.facts.segments.iter_mut().find(|fact| fact.id == id)
+    {
+        newest.manifest = Some(manifest.into());
+    }
     if look.facts.is_mirror_member {
         return Err(Error::OneSide);
     }
@@ -97,9 +111,11 @@ fn attempt(vfs: &DynVfs, lock: &DynFile, found: &IdentityFile, conditions: Condi
             last_round_had_no_holes: !plan.has_holes,
             ..conditions
         };
+        let newest = &look.facts.segments[plan.verdict.newest];
+        let completed = newest.manifest().map(|manifest| (newest.id, manifest.clone()));
         let mut first = add_placeholders(&look, plan, &found.shape)?;
         drop(look);
-        let mut opened = attempt(vfs, lock, found, next)?;
+        let mut opened = attempt(vfs, lock, found, next, completed)?;
         let report = &mut opened.recovered.report;
         first.repaired.retain(|repair| !report.repaired.contains(repair));
         first.quarantined.retain(|copy| !report.quarantined.contains(copy));

@@ -43,6 +43,11 @@ impl Retained {
         }
     }
 
+    /// Keeps a segment for a group, although no entry of it is known to be retained.
+    pub(crate) fn keep_segment(&mut self, id: SegmentId, group: GroupId) {
+        self.segments.entry(id).or_default().insert(group);
+    }
+
     pub(crate) fn of(&self, group: GroupId) -> &[Item] {
         self.entries.get(&group).map_or(&[], Vec::as_slice)
     }

@@ -194,6 +194,7 @@ fn recover_log(
         ending.position = ending.position.min(verdict.report.position);
     }
     verdict.retain(still_retained(fact, &verdict.after), facts);
+    verdict.retain_unlisted(facts);
     verdict
 }
 

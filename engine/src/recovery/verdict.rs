@@ -92,6 +92,25 @@ impl Verdict {
         }
     }
 
+    /// Keeps the segments with entries beyond the log of a recovering group that retains none. A state header without room for
+    /// any manifest does not say which of them were acknowledged.
+    pub(super) fn retain_unlisted(&mut self, facts: &Facts) {
+        let used = (0..=self.newest).filter(|at| self.is_replacement && !self.ignored.contains(at));
+        for fact in used.map(|at| &facts.segments[at]) {
+            for run in fact.runs() {
+                let id = run.name.group;
+                let is_beyond = |group: &Group| {
+                    group.vote.is_none()
+                        && group.incarnation == run.name.incarnation
+                        && group.last.index < run.last()
+                };
+                if self.after.get(&id).is_some_and(is_beyond) && self.retained.of(id).is_empty() {
+                    self.retained.keep_segment(fact.id, id);
+                }
+            }
+        }
+    }
+
     /// An upper bound on the encoded size of all groups' state, both at the watermark and after the last frame.
     #[must_use]
     pub(crate) fn state_size_bound(&self) -> u64 {

@@ -150,6 +150,8 @@ impl Remains {
         if holds(runs, trailer.runs_crc) {
             self.watermark = self.watermark.max(trailer.position);
             self.runs = runs.as_chunks().0.iter().map(|row| Run::decode(row, trailer.entries)).collect();
+            self.needs_dictionary |=
+                runs.as_chunks().0.iter().any(|row| Run::dictionary_tag(row) != DictionaryTag::NONE);
             self.has_final_state = !state.is_empty() && holds(state, trailer.state_crc);
         }
         let runs = self.runs.iter().flatten().filter(|_| holds(table, trailer.table_crc));

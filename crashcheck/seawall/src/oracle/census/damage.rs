@@ -36,6 +36,12 @@ impl Census {
         self.member(side).damaged_files(store).next().is_some()
     }
 
+    /// Whether a mirror member lacks a file that was deleted.
+    #[must_use]
+    pub fn lacks_file(&self, side: Side, store: &StoreRecord) -> bool {
+        store.damaged.iter().any(|file| file.after.is_none() && file.is_in(&self.member(side).directory))
+    }
+
     /// Whether a file that was put back is still in this member, or in any.
     #[must_use]
     pub fn has_file(&self, file: &OutdatedFile, side: Option<Side>) -> bool {

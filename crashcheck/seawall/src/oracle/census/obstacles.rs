@@ -101,7 +101,8 @@ impl Census {
                     || self.in_service().any(|member| is_in_newest(member, first))
             })
         };
-        !lacks_records || groups().all(is_named)
+        let lists_all_segments = manifests().any(|it| it.lineage.first_segment() == SegmentId(0));
+        !lacks_records || (lists_all_segments && groups().all(is_named))
     }
 
     /// Whether a catch-up can replace all that the newest segment has lost: votes, and records that nothing identifies.
@@ -134,7 +135,11 @@ impl Census {
             self.has_snapshot_of(group) && group.entries.values().all(is_identified)
         };
         let is_cut = self.intact_end() < ledger.store.position.max(self.watermark());
+        // A mirror keeps what it overwrites with the other member's copy.
+        let repairs_member = self.is_mirror() && self.damaged_files(&ledger.store).next().is_some();
         is_cut
+            || repairs_member
+            || self.obstacle(ledger).is_some()
             || ledger.store.outdated.iter().any(|file| !file.is_accepted)
             || !ledger.acked().groups.iter().all(is_whole)
     }

@@ -13,6 +13,8 @@ pub fn error(ledger: &Ledger, census: &Census, error: &Error) -> Option<Excuse> 
         Error::Blocked { group, lost } => lost.group() == Some(*group) && is_harmed(ledger, census, lost),
         Error::Mirror { side, .. } if ledger.store.diverged[*side] => return Some(Excuse::MemberInDoubt),
         Error::Mirror { side, .. } if census.has_damage_on(*side, &ledger.store) => true,
+        // A resync fails if the member in service lacks a file that it should have.
+        Error::Mirror { side, .. } if census.lacks_file(side.other(), &ledger.store) => true,
         // The poison outlasts the copy that puts a deleted segment back.
         Error::Poisoned { cause } if ledger.store.damaged.iter().any(|file| cause.contains(&file.name)) => {
             true
@@ -39,7 +41,10 @@ pub fn unread(ledger: &Ledger, census: &Census, lost: &Lost, message: &str) -> R
             digest.is_some_and(|digest| census.has_readable_snapshot(digest, &ledger.store))
         }
     };
-    Check::FalseAlarm.ensure(!is_intact, || format!("{lost} is intact, but cannot be read: {message}"))?;
+    // Recovery has moved the entry to a later segment, and the earlier copy no longer counts.
+    let is_moved = !census.is_mirror() && names_damaged_file(ledger, census, message);
+    Check::FalseAlarm
+        .ensure(!is_intact || is_moved, || format!("{lost} is intact, but cannot be read: {message}"))?;
     Ok(Excuse::ReportedDamage)
 }
 
