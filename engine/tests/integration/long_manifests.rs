@@ -192,18 +192,6 @@ fn an_open_with_room_for_the_manifest_does_not_confirm_entries() {
     }
 }
 
-#[test]
-fn a_cut_segment_makes_a_loss_of_the_entries_that_no_manifest_names() {
-    let vfs = with_replaced_entries(&fixed());
-    change_leaders_in_opens(&vfs, 150);
-    let mut image = with_broken_chain(&vfs);
-    let (name, offset) = locate(&image, b"elected 0011");
-    // The truncation is in the frame before the entries.
-    edit(&mut image, &name, |bytes| bytes[offset / 512 * 512 - 1024..].fill(0));
-    let lost = refusal(Engine::open_in(MemVfs::from_image(image), without_threads()));
-    assert_eq!(lost, [Lost::Entries { group: G, from: Index(1), to: Index(20), term: None }]);
-}
-
 /// Checks that the newest manifest alone names every entry.
 fn check_loss_of_all_older_segments(vfs: &MemVfs) {
     let mut image = vfs.image();

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use seawall::{Entry, GroupId, Index, Position, Side};
+use seawall::{Entry, GroupId, Index, Lost, Position, Side};
 use seawall_testkit::model::{Act, Group, Refusal, State};
 
 use super::damage::{DamagedFile, OutdatedFile};
@@ -72,6 +72,8 @@ pub struct StoreRecord {
     pub faults: u32,
     /// The files that a fault has changed, until an open or a repair leaves no trace of it.
     pub damaged: Vec<DamagedFile>,
+    /// The losses for which the running store waits, and that a fault explained when it first reported them.
+    pub explained: Vec<Lost>,
     /// The files that were put back and may still be there.
     pub outdated: Vec<OutdatedFile>,
     /// The opens that lead to its present.

@@ -122,6 +122,7 @@ impl Census {
         let intact = (start.0 + 1..).find(is_damaged).map_or(start, |at| Position(at - 1));
         // The frames that a recovery copied belong to the start of the segment.
         intact >= segment.recovered_to
+            && self.identifies_all(ledger)
             && !segment.records.values().any(is_beyond_peers)
             && ledger.has_only_raft_changes_after(intact)
             && ledger.acked().groups.values().all(|group| self.has_snapshot_of(group))
@@ -166,7 +167,7 @@ impl Census {
     #[must_use]
     pub fn can_run_alone(&self, side: Side, store: &StoreRecord) -> bool {
         let member = self.member(side);
-        if store.held[side].is_none() || store.may_lack_rollback || store.is_rolled_back {
+        if store.held[side].is_none() || (store.may_lack_rollback && member.role == Some(Role::Copy)) {
             return false;
         }
         if !self.has_damage_on(side, store) && member.role != Some(Role::Copy) {
@@ -181,9 +182,13 @@ impl Census {
         let lacks_dictionary =
             !member.has_dictionary && member.segments.values().any(|it| it.needs_dictionary);
         let newest = member.last_segments().next().map(|segment| segment.id);
-        let is_older_segment = |name: String| parse_name(&name).is_some_and(|id| Some(id) < newest);
+        let is_incomplete = |id| member.segments.get(&id).is_none_or(|segment| segment.runs.is_none());
+        let lacks_records = |name: String| {
+            parse_name(&name)
+                .is_some_and(|id| Some(id) < newest && (is_incomplete(id) || store.is_outdated(&name)))
+        };
         member.identity.is_some()
-            && (store.has_whole_manifest || !member.damaged_files(store).any(is_older_segment))
+            && (store.has_whole_manifest || !member.damaged_files(store).any(lacks_records))
             && !lacks_dictionary
             && !member.directory.has_unreadable_file()
             && state_obstacle(&[member], end, store).is_none()

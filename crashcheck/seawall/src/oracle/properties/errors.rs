@@ -71,7 +71,9 @@ fn is_harmed(ledger: &Ledger, census: &Census, lost: &Lost) -> bool {
     let Some(model) = lost.group().and_then(|id| ledger.acked().groups.get(&id)) else { return false };
     match lost {
         Lost::Entries { group, from, to, .. } => {
-            model.entries.range(from..=to).any(|(_, entry)| !census.is_untouched(*group, entry, store))
+            let covers = |known: &Lost| matches!(known, Lost::Entries { group: id, from: first, to: last, .. } if id == group && first <= to && from <= last);
+            store.explained.iter().any(covers)
+                || model.entries.range(from..=to).any(|(_, entry)| !census.is_untouched(*group, entry, store))
         }
         Lost::SnapshotPointer { .. } => {
             model.snapshot.as_ref().and_then(|it| it.digest).is_some_and(|digest| {

@@ -48,10 +48,15 @@ pub fn grounds(ledger: &Ledger, census: &Census, attempt: Attempt) -> Vec<Ground
         matches!(e, Error::Guard { .. } | Error::Io { .. })
     });
     add(store.is_rolled_back && ledger.has_guard, Excuse::OutdatedFile, is_by_guard);
-    for file in
-        store.outdated.iter().filter(|file| !file.is_accepted && census.has_file(file, chosen(attempt)))
-    {
-        add(contradicts(store, file) || census.is_end_of_backup(&file.name), Excuse::OutdatedFile, |_| true);
+    // What one mirror member has accepted may contradict the other's past.
+    let is_other_past = chosen(attempt).is_some_and(|side| store.diverged[side]);
+    let unsettled = store.outdated.iter().filter(|file| !file.is_accepted || is_other_past);
+    for file in unsettled.filter(|file| census.has_file(file, chosen(attempt))) {
+        add(
+            is_other_past || contradicts(store, file) || census.is_end_of_backup(&file.name),
+            Excuse::OutdatedFile,
+            |_| true,
+        );
     }
     if matches!(attempt, Attempt::Member(_)) {
         return grounds;

@@ -103,6 +103,7 @@ impl World {
                 store.outdated.iter().any(|it| it.name == name && it.content == victim.content);
             if let Some(content) = after.clone().filter(|_| is_outdated || was_outdated) {
                 store.outdated.push(OutdatedFile { name: name.clone(), content, is_accepted: false });
+                store.has_old_role |= kind == FileKind::Role;
             }
             store.add_damaged(DamagedFile {
                 name,

@@ -94,6 +94,10 @@ impl World {
         if self.dirs.len() == 2 || self.is_damaged() || self.calls_fail() || !self.recovering().is_empty() {
             return Ok(());
         }
+        // After a crash among these batches, two of their states can have the same outline.
+        if self.machine.hook().trap.is_some() {
+            return Ok(());
+        }
         let mut random = Random::new(seed.into());
         self.work(Step::Append { group: rank, entries: 2 + random.byte() % 10, size: Size::Small })?;
         if random.below(2) == 0 {

@@ -163,14 +163,11 @@ impl World {
         if self.is_damaged() {
             let census = self.census();
             let durable = self.census_of(self.machine.disk.durable_image());
-            let is_blocked = self.engine.as_ref().is_some_and(|engine| !engine.lost().is_empty());
             let store = &mut self.ledger.store;
             store.outdated.retain(|file| census.has_file(file, None));
-            // A group stays blocked until a repair, even if the other mirror member has meanwhile supplied its segment.
-            store.damaged.retain(|file| {
-                (is_blocked && FileKind::of(&file.name) == FileKind::Segment)
-                    || census.directories().chain(durable.directories()).any(|it| file.is_in(it))
-            });
+            store
+                .damaged
+                .retain(|file| census.directories().chain(durable.directories()).any(|it| file.is_in(it)));
         }
     }
 
