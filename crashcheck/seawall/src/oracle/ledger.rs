@@ -80,6 +80,8 @@ pub struct StoreRecord {
     pub timelines: Timelines,
     /// Whether it has been put back or restored since the last of them, whose later writes are thus abandoned.
     pub is_rewound: bool,
+    /// Whether another store's preallocated segment was copied in. It keeps that store's header until it is written.
+    pub has_foreign_spare: bool,
     /// Whether a mirror member's role record was ever put back.
     pub has_old_role: bool,
     /// Whether this release has opened it, and has always had room for the whole log manifest.

@@ -4,6 +4,7 @@ use crashcheck_core::image::Content;
 use seawall::backup::{Backup, Purpose};
 use seawall::internals::simulation;
 use seawall::{Engine, Position, Salvage, Side};
+use seawall_format::segment::is_spare;
 
 use super::{Flow, Stop, World};
 use crate::oracle::{Check, Damage, DamagedFile, Directory, OutdatedFile, StoreRecord};
@@ -82,6 +83,7 @@ impl World {
             after: Some(content.clone()),
         });
         self.ledger.store.has_old_role |= FileKind::of(&name) == FileKind::Role;
+        self.ledger.store.has_foreign_spare |= is_spare(&name) && origin.id != self.ledger.store.id;
         self.ledger.store.damage = Damage::More;
         self.ledger.store.is_mixed = true;
         // An entry that had been lost before the catch-up began may come back, and the saved copy still has it.
