@@ -63,7 +63,7 @@ fn lives_have_every_kind_of_step_and_survive_their_text_form() {
         kinds.extend(life.steps.iter().map(Kind::from));
         assert_eq!(life.to_string().parse(), Ok(life));
     }
-    assert_eq!(kinds, Kind::VARIANTS.iter().copied().filter(|kind| generate::weight(*kind) > 0).collect());
+    assert_eq!(kinds, Kind::VARIANTS.iter().copied().filter(|kind| *kind != Kind::Probe).collect());
 }
 
 #[test]

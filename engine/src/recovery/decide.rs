@@ -29,6 +29,9 @@ use crate::types::report::{
 const FROM_CHECKPOINT: &str =
     "the newest segment was copied from a checkpoint, and lacks whatever the store wrote after that";
 
+const END_UNCONFIRMED: &str = "HIGHWATER is lost, so nothing shows that the store was not used again after this close; if \
+    a segment file was lost with it, replace this node";
+
 /// What is known about a segment that may be the newest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Candidate {
@@ -404,6 +407,8 @@ fn check_high_water(facts: &Facts, verdict: &mut Verdict) {
         report.repaired.push(Repair { file: highwater::NAME.into(), what: "both slots, from the log" });
         let ends = MaybeAcked { above: report.position, observed: report.position };
         report.maybe_acked.get_or_insert(ends);
+        // A rotation or a recovery refers to its successor, but a close cannot.
+        report.warn(report.clean.then_some(END_UNCONFIRMED));
     }
     failpoint!(MissingLastUnseen | DamagedStartForgiven, return);
     let high = facts.high.unwrap_or_default();

@@ -246,6 +246,10 @@ impl App {
         self.history.add(Event::Damaged);
         self.record();
         self.kept.push((self.before, Arc::default()));
+        // A handle stops once it has lost this name, so only the next open can repair the file.
+        if (place, harm) == (First("HIGHWATER"), Gone) {
+            self.reopen(false);
+        }
     }
 
     /// Scrubs a corrupt store and returns the entries that are then known to be lost.

@@ -11,7 +11,7 @@ use seawall_format::snapshot::FileName;
 use seawall_format::timeline::Lineage;
 use seawall_format::types::{Identity, Shape};
 
-use super::audit::retire;
+use super::audit::{if_space, retire};
 use crate::metadata::quarantine::{Contents, Step};
 use crate::recovery::facts::StoreScan;
 use crate::recovery::remnants::Search;
@@ -67,8 +67,7 @@ pub(super) fn keep_other_snapshots(
     let names = listed.iter().filter(|_| !groups.is_empty()).filter_map(|name| FileName::parse(name));
     let unused: BTreeSet<_> = names.filter(|name| !usage.needs(*name)).collect();
     let mut needed = BTreeSet::new();
-    // The chunks of a live manifest that is corrupt look unused, and must be in place when a peer repairs it.
-    let mut can_move = !usage.is_incomplete();
+    let mut can_retire = true;
     for &name in &unused {
         let FileName::Manifest(digest) = name else { continue };
         match judged(RawSnapshotReader::open(vfs, identity, digest))
@@ -81,7 +80,7 @@ pub(super) fn keep_other_snapshots(
             // A read error leaves open whose snapshot it is, and which chunks it has.
             Err(fault) if fault.corrupt_file().is_none() => {
                 needed.extend(&unused);
-                can_move = false;
+                can_retire = false;
             }
             Ok(_) | Err(_) => {}
         }
@@ -90,8 +89,11 @@ pub(super) fn keep_other_snapshots(
     let (manifests, chunks): (Vec<FileName>, _) =
         needed.intersection(&unused).partition(|name| matches!(name, FileName::Manifest(_)));
     for name in chunks.into_iter().chain(manifests) {
-        can_move = can_move && retire(vfs, &name.path(), Step::Delete, Contents::Needed, report)?;
-        if !can_move {
+        // The chunks of a live manifest that is corrupt look unused, and must be in place when a peer repairs it.
+        let step = if usage.is_incomplete() { Step::Replace } else { Step::Delete };
+        can_retire =
+            can_retire && if_space(retire(vfs, &name.path(), step, Contents::Needed, report))? == Some(true);
+        if !can_retire {
             usage.want(name);
         }
     }

@@ -2,6 +2,7 @@
 
 use seawall::{Error, Lost};
 
+use super::availability::is_superseded;
 use crate::oracle::census::Census;
 use crate::oracle::excuse::Excuse;
 use crate::oracle::finding::{Check, Finding};
@@ -73,7 +74,9 @@ fn is_harmed(ledger: &Ledger, census: &Census, lost: &Lost) -> bool {
         Lost::Entries { group, from, to, .. } => {
             let covers = |known: &Lost| matches!(known, Lost::Entries { group: id, from: first, to: last, .. } if id == group && first <= to && from <= last);
             store.explained.iter().any(covers)
-                || model.entries.range(from..=to).any(|(_, entry)| !census.is_untouched(*group, entry, store))
+                || model.entries.range(from..=to).any(|(_, entry)| {
+                    !census.is_untouched(*group, entry, store) || is_superseded(ledger, census, *group, entry)
+                })
         }
         Lost::SnapshotPointer { .. } => {
             model.snapshot.as_ref().and_then(|it| it.digest).is_some_and(|digest| {

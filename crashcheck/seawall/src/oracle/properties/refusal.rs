@@ -47,7 +47,9 @@ pub fn grounds(ledger: &Ledger, census: &Census, attempt: Attempt) -> Vec<Ground
     add(ledger.has_guard && ledger.may_refuse_guard, Excuse::GuardLost, |e| {
         matches!(e, Error::Guard { .. } | Error::Io { .. })
     });
-    add(store.has_foreign_spare, Excuse::OutdatedFile, |e| matches!(e, Error::WrongIdentity { .. }));
+    add(store.has_foreign_spare, Excuse::OutdatedFile, |e| {
+        matches!(e, Error::WrongIdentity { .. } | Error::MixedStores { .. })
+    });
     add(store.is_rolled_back && ledger.has_guard, Excuse::OutdatedFile, is_by_guard);
     // What one mirror member has accepted may contradict the other's past.
     let is_other_past = chosen(attempt).is_some_and(|side| store.diverged[side]);
