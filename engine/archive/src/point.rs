@@ -117,6 +117,20 @@ impl Archive {
         self.retry_if_pruned(list, |points: &Vec<_>| points.iter().all(Result::is_ok))
     }
 
+    /// For the `seawall` command: whether `LATEST` is missing or corrupt, so that the loss of the newest points would not show.
+    /// An interrupted first push leaves the same state, so a missing one is not reported as damage.
+    #[doc(hidden)]
+    pub fn is_end_unknown(&self) -> Result<bool> {
+        Ok(self.objects.unless_damaged(LATEST)?.is_none())
+    }
+
+    pub(crate) fn warn_if_end_unknown(&self) -> Result<()> {
+        if self.is_end_unknown()? {
+            tracing::warn!("LATEST is missing or corrupt, so it is unknown whether newer points were lost");
+        }
+        Ok(())
+    }
+
     /// Repeats a read that found damage while points were pruned, because the prune may have deleted what it missed.
     pub(crate) fn retry_if_pruned<T>(
         &self,

@@ -87,6 +87,8 @@ struct Plan {
     blocks: Vec<String>,
     /// Whether point 1 has yet to be replaced by the [`tombstone`].
     needs_tombstone: bool,
+    /// Whether newer points may be lost. `LATEST` is then not written, or the next prune would take their blocks for garbage.
+    is_end_unknown: bool,
 }
 
 /// Replaces point 1 once it is pruned, so that a release without `prune` reports the archive as too new instead of corrupt.
@@ -97,6 +99,8 @@ fn tombstone() -> Vec<u8> {
 impl Archive {
     /// Removes the points that the rule does not keep, and the blocks that no kept point needs. It may run concurrently with
     /// pushes and other prunes. If it is interrupted, every kept point is whole, and the next prune finishes the work.
+    ///
+    /// While `LATEST` is missing or corrupt, blocks that no point lists are kept, because they may belong to a lost point.
     ///
     /// Removing points uses up one point number, and makes the archive [incremental](crate::Format::Incremental) for good.
     ///
@@ -152,14 +156,14 @@ impl Archive {
 
     /// Deletes one object after another until the fence fits, and returns the plan that was committed.
     ///
-    /// `LATEST` is first, because readers do without it. The removed points follow, and count as missing until the fence
-    /// exists. A push could still reuse a block, so blocks are last, and are deleted only while pushes are locked out.
+    /// The removed points are first, and count as missing until the fence exists. A push could still reuse a block, so blocks
+    /// follow only while pushes are locked out. `LATEST` is last, because without it the next prune cannot finish this one.
     fn commit_on_full_disk(&self, retention: &Retention) -> Result<Plan> {
         let lock = self.objects.lock(File::lock)?;
         let plan = self.plan(retention, lock.is_some())?;
         let points = plan.pruned.removed.iter().map(|number| name(*number));
         let blocks = plan.blocks.iter().filter(|_| lock.is_some()).cloned();
-        let mut expendable = [LATEST.to_owned()].into_iter().chain(points).chain(blocks);
+        let mut expendable = points.chain(blocks).chain([LATEST.to_owned()]);
         let mut requests = Requests::new(&self.objects);
         loop {
             match self.commit_fence(&plan) {
@@ -175,7 +179,8 @@ impl Archive {
         if plan.needs_tombstone {
             self.objects.put(&name(1), &tombstone())?;
         }
-        plan.fence.as_ref().map_or(Ok(()), |fence| self.put_latest(fence.number))
+        let fence = plan.fence.as_ref().filter(|_| !plan.is_end_unknown);
+        fence.map_or(Ok(()), |fence| self.put_latest(fence.number))
     }
 
     fn plan(&self, retention: &Retention, is_idle: bool) -> Result<Plan> {
@@ -183,6 +188,7 @@ impl Archive {
     }
 
     fn plan_once(&self, retention: &Retention, is_idle: bool) -> Result<Plan> {
+        let is_end_unknown = self.is_end_unknown()?;
         let numbers = self.objects.numbers()?;
         let newest = self.objects.record(*numbers.last().ok_or(Error::Empty)?)?;
         let stored = self.objects.list(POINTS)?.into_iter();
@@ -221,8 +227,13 @@ impl Archive {
 
         let needed: BTreeSet<_> = needed.iter().map(Block::name).collect();
         let unused = there.iter().filter(|(name, _)| !needed.contains(*name));
-        let unused: Vec<_> =
+        let mut unused: Vec<_> =
             unused.filter_map(|(name, found)| Some((Block::parse(name, 0)?, found.size))).collect();
+        if is_end_unknown {
+            // If the newest point was lost with `LATEST`, a block that no point lists may be the last copy of its entries.
+            let listed = self.block_names_of(&pruned.removed)?;
+            unused.retain(|(block, _)| listed.contains(&block.name()));
+        }
         // Failed pushes alone can fill a disk. Their blocks justify a fence, unless it would restart a push or change the format.
         let has_abandoned = is_idle
             && newest.incremental
@@ -238,7 +249,19 @@ impl Archive {
         let points = stored.keys().filter(|number| (2..first).contains(*number)).map(|number| name(*number));
         let needs_tombstone =
             first > 1 && stored.get(&1).is_none_or(|point| point.size != tombstone().len() as u64);
-        Ok(Plan { pruned, fence, points: points.collect(), blocks, needs_tombstone })
+        Ok(Plan { pruned, fence, points: points.collect(), blocks, needs_tombstone, is_end_unknown })
+    }
+
+    /// The names of the blocks that these points list. Damaged points are skipped.
+    fn block_names_of(&self, points: &[u64]) -> Result<BTreeSet<String>> {
+        let (mut names, mut lists) = (BTreeSet::new(), ListCache::new());
+        for number in points {
+            match self.objects.record(*number).and_then(|record| self.blocks_of(&record, &mut lists)) {
+                Err(Error::Damaged { .. }) => {}
+                blocks => names.extend(blocks?.iter().map(Block::name)),
+            }
+        }
+        Ok(names)
     }
 
     /// The blocks of a point's files and of its list.

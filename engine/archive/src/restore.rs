@@ -54,6 +54,7 @@ impl Archive {
         call: impl FnOnce(&Backup) -> Result<T>,
     ) -> Result<T> {
         let (record, earlier) = self.retry_if_pruned(|| self.around(position), |_| true)?;
+        self.warn_if_end_unknown()?;
         let fetcher = Fetcher::new(&self.objects);
         let read = || {
             let backup = self.completed(&record, &fetcher)?;

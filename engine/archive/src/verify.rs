@@ -49,6 +49,7 @@ impl Archive {
         let mut verifier =
             Verifier { archive: self, backup, intact: BTreeSet::new(), points: BTreeSet::new(), sent: 0 };
         let mut found = self.retry_if_pruned(|| verifier.check_points(), |found| found.damage.is_empty())?;
+        self.warn_if_end_unknown()?;
         let oldest = self.objects.oldest()?;
         found.whole.retain(|number| *number >= oldest);
         found.corrupt.retain(|number| *number >= oldest);

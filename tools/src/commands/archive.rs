@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crashcheck_console::count;
-use crashcheck_console::escape::shell;
+use crashcheck_console::escape::{path, shell};
 use crashcheck_console::values::DIR_OR_URL;
 use seawall::backup::Purpose;
 use seawall::{Lost, Position};
@@ -136,9 +136,8 @@ impl Args {
                 Err(Failure::new(Exit::Damage, what, AFTER_REPAIR))
             }
             What::List { archive } => {
-                let points = Archive::open(archive)
-                    .and_then(|found| found.list())
-                    .map_err(failure(archive, archive))?;
+                let points =
+                    open(archive).and_then(|found| found.list()).map_err(failure(archive, archive))?;
                 for (nth, point) in points.iter().enumerate() {
                     let Ok(point) = point else { continue };
                     self.say(out, point, &line(point, nth == 0))?;
@@ -150,22 +149,21 @@ impl Args {
                     .map_or(Ok(Exit::Ok), Err)
             }
             What::Verify { archive } => {
-                let found = Archive::open(archive)
+                let found = open(archive)
                     .and_then(|found| shown(found).verify())
                     .map_err(failure(archive, archive))?;
                 self.report_verified(out, &found)
             }
             What::Prune { archive, keep, dry_run } => {
                 let prune = if *dry_run { Archive::prune_dry_run } else { Archive::prune };
-                let pruned = Archive::open(archive).and_then(|found| prune(&shown(found), &keep.retention()));
+                let pruned = open(archive).and_then(|found| prune(&shown(found), &keep.retention()));
                 let pruned = pruned.map_err(failure(archive, archive))?;
                 self.say(out, &pruned, &summary(&pruned, *dry_run))
             }
             What::Restore { archive, target, position, checkpoint } => {
                 let purpose = if *checkpoint { Purpose::Checkpoint } else { target.purpose() };
                 let restore = |from| shown(from).restore(position.map(Position), &target.to, purpose);
-                let position =
-                    Archive::open(archive).and_then(restore).map_err(failure(archive, &target.to))?;
+                let position = open(archive).and_then(restore).map_err(failure(archive, &target.to))?;
                 if !checkpoint {
                     super::owner::warn_if_locked_out(&target.to, &target.to);
                 }
@@ -226,6 +224,17 @@ impl Args {
     }
 }
 
+/// Opens an archive, and warns if it may have lost its newest points.
+fn open(location: &Path) -> Result<Archive, Error> {
+    let archive = Archive::open(location)?;
+    if archive.is_end_unknown()? && archive.list().is_ok() {
+        drop(writeln!(std::io::stderr(), "warning: {}: {END_UNKNOWN}", path(location)));
+    }
+    Ok(archive)
+}
+
+const END_UNKNOWN: &str = "LATEST is missing or corrupt, so it is unknown whether newer points were lost. Until a push from the \
+    original store writes it again, `prune` keeps the blocks that no point lists";
 const AFTER_DAMAGE: &str = "`seawall archive verify --json` lists the intact points; `push --repair` restores the blocks that the store still has";
 const AFTER_CORRUPT_PUSH: &str =
     "repair the node from a peer and push again; `prune` can then remove these points";

@@ -231,3 +231,20 @@ fn root_is_told_how_to_give_a_new_store_to_the_owner_of_its_source() {
         bench.check(&[("archive restore @/archive @/node", 0, "chown -R 4711:4712")]);
     }
 }
+
+#[cfg(feature = "archive")]
+#[test]
+fn an_archive_without_latest_is_used_with_a_warning() {
+    let bench = Bench::with_lines("first\n");
+    let push = ("archive push @/store @/archive", 0, "point");
+    bench.check(&[push, ("append @/store", 0, ""), push]);
+    for name in ["archive/points/0000000002", "archive/LATEST"] {
+        std::fs::remove_file(bench.dir.path().join(name)).unwrap();
+    }
+    let unknown = "unknown whether newer points were lost";
+    bench.check(&[
+        ("archive prune @/archive --keep-last 1", 0, "and 0 blocks"),
+        ("archive verify @/archive", 0, unknown),
+        ("archive restore @/archive @/node --keep-votes", 0, unknown),
+    ]);
+}

@@ -272,7 +272,7 @@ fn full(objects: &Arc<InMemory>, deficit: usize, last: usize) -> Archive {
 
 #[test]
 fn a_prune_frees_a_full_disk_even_if_it_is_interrupted_at_any_call() {
-    let (rule, (_, archive, original)) = (Retention::keep_last(2), pushed());
+    let (rule, (engine, archive, original)) = (Retention::keep_last(2), pushed());
     let left = block_bytes(&original) - archive.prune_dry_run(&rule).unwrap().bytes;
     for deficit in [0, 2] {
         for last in 0.. {
@@ -280,8 +280,14 @@ fn a_prune_frees_a_full_disk_even_if_it_is_interrupted_at_any_call() {
             let (pruned, archive) =
                 (full(&objects, deficit, last).prune(&rule), Archive::new(objects.clone()).unwrap());
             let found = archive.verify().unwrap();
-            assert!(found.whole.ends_with(&[3, 4]) && (deficit > 0 || found.damage.is_empty()), "{found:?}");
+            let is_removed =
+                |name: &String| ["points/0000000001", "points/0000000002"].contains(&name.as_str());
+            assert!(found.whole.ends_with(&[3, 4]) && found.damage.keys().all(is_removed), "{found:?}");
             if pruned.is_err() {
+                // The third delete is that of `LATEST`, without which unlisted blocks are kept.
+                if deficit == 2 {
+                    archive.push(&engine).unwrap();
+                }
                 archive.prune(&rule).unwrap();
             }
             assert_eq!(
@@ -374,4 +380,25 @@ fn a_prune_reports_that_no_point_is_intact() {
     assert_eq!([push_and_prune(), push_and_prune()], [(1, true), (2, true)]);
     engine.repair(GroupId(1), &LOG.entry(1)).unwrap();
     assert_eq!(push_and_prune(), (1, false));
+}
+
+#[test]
+fn without_latest_no_prune_removes_the_blocks_of_a_lost_point() {
+    let (engine, archive, home) = pushed_to_dir(&PUSHED[..3]);
+    let blocks = || fs::read_dir(home.path().join("blocks")).unwrap().map(|entry| entry.unwrap().path());
+    let older: Vec<_> = blocks().collect();
+    push_at(&archive, &engine, &[45]);
+    let newest: Vec<_> = blocks().filter(|path| !older.contains(path)).collect();
+    for name in ["points/0000000004", "LATEST"] {
+        fs::remove_file(home.path().join(name)).unwrap();
+    }
+    for (last, removed) in [(3, &[][..]), (2, &[1]), (1, &[2]), (1, &[])] {
+        let pruned = archive.prune(&Retention::keep_last(last)).unwrap();
+        assert_eq!((&pruned.removed[..], pruned.blocks > 0), (removed, !removed.is_empty()));
+        assert!(newest.iter().all(|path| path.exists()), "keep {last}");
+    }
+    assert_eq!(whole(&archive), [41]);
+    archive.push(&engine).unwrap();
+    archive.prune(&Retention::keep_last(1)).unwrap();
+    assert!(!newest.iter().all(|path| path.exists()), "a push ends the doubt");
 }
