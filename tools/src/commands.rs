@@ -27,6 +27,7 @@ use seawall::{Digest, Error, GroupId, GroupStatus, Lost, RecoveryReport, Store};
 use seawall_monitor::Reading;
 
 use crate::exit::{Exit, Failure, list_damage};
+use crate::print::IgnoreClosed;
 
 /// The most entry bytes to request in one read.
 pub(crate) const READ_BYTES: u64 = 1 << 20;
@@ -46,8 +47,8 @@ pub(crate) fn print_from(
 ) -> Result<Exit, Failure> {
     let (store, report) = open_read_only(dir)?;
     match (print(&store), report.lost.iter().find(|lost| affects(lost))) {
-        // The loss may also be why a requested group, entry or snapshot does not exist.
-        (Ok(_) | Err(Failure { exit: Exit::Usage, .. }), Some(lost)) => Err(Failure::new(
+        // The loss may also be why a requested group, entry or snapshot does not exist. A closed pipe must not hide it.
+        (Ok(_) | Err(Failure { exit: Exit::Usage | Exit::Ok, .. }), Some(lost)) => Err(Failure::new(
             Exit::Damage,
             format!(
                 "{}: the store has lost {lost}, so the output may be incomplete or outdated",
@@ -99,7 +100,7 @@ pub(crate) fn group_of(store: &Store, dir: &Path, group: GroupId) -> Result<Grou
 /// Reports a part of the store that a listing skips, and returns the exit code for it. The report goes to standard error,
 /// so that every line of the output keeps its form.
 pub(crate) fn report_gap(dir: &Path, error: Error, out: &mut impl Write) -> Result<Exit, Failure> {
-    out.flush()?;
+    IgnoreClosed(out).flush()?;
     let failure = Failure::store(dir, error).after("the listing has a gap");
     drop(writeln!(std::io::stderr(), "seawall: {failure}"));
     Ok(if failure.exit == Exit::Io { Exit::Io } else { Exit::Damage })

@@ -12,7 +12,7 @@ use seawall::{Error, Refusal, SnapshotFault};
 /// The table of exit codes, as `--help` shows it.
 pub(crate) const HELP: &str = "\
 Exit codes:
-  0  success, or the output pipe was closed early
+  0  success, or the output pipe was closed before a listing found any damage
   1  the store or archive is damaged, or `doctor` found the location unsuitable
   2  invalid arguments
   3  refused: not a store; the target directory is not empty; the store is locked, belongs to another node

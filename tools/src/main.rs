@@ -10,6 +10,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser, Subcommand};
 
 use crate::exit::{Exit, Failure};
+use crate::print::IgnoreClosed;
 
 const EXAMPLES: &str = include_str!("examples.txt");
 
@@ -44,25 +45,26 @@ enum Command {
 }
 
 impl Command {
+    /// A closed pipe ends a listing early. Any other command runs to its end, because its exit code is a verdict.
     fn run(&self, out: &mut impl Write) -> Result<Exit, Failure> {
         match self {
-            Self::Status(args) => args.run(out),
+            Self::Status(args) => args.run(&mut IgnoreClosed(out)),
             Self::Top(args) => args.run(out),
             Self::Metrics(args) => args.run(out),
             Self::Dump(args) => args.run(out),
-            Self::Verify(args) => args.run(out),
-            Self::History(args) => args.run(out),
+            Self::Verify(args) => args.run(&mut IgnoreClosed(out)),
+            Self::History(args) => args.run(&mut IgnoreClosed(out)),
             Self::Read(args) => args.run(out),
             Self::Snapshot(args) => args.run(out),
-            Self::Append(args) => args.run(out),
-            Self::Create(args) => args.run(out),
-            Self::Upgrade(args) => args.run(out),
-            Self::Doctor(args) => args.run(out),
-            Self::Checkpoint(args) => args.run(out),
-            Self::Restore(args) => args.run(out),
-            Self::Salvage(args) => args.run(out),
+            Self::Append(args) => args.run(&mut IgnoreClosed(out)),
+            Self::Create(args) => args.run(&mut IgnoreClosed(out)),
+            Self::Upgrade(args) => args.run(&mut IgnoreClosed(out)),
+            Self::Doctor(args) => args.run(&mut IgnoreClosed(out)),
+            Self::Checkpoint(args) => args.run(&mut IgnoreClosed(out)),
+            Self::Restore(args) => args.run(&mut IgnoreClosed(out)),
+            Self::Salvage(args) => args.run(&mut IgnoreClosed(out)),
             #[cfg(feature = "archive")]
-            Self::Archive(args) => args.run(out),
+            Self::Archive(args) => args.run(&mut IgnoreClosed(out)),
             Self::Generate(args) => match args.run(Cli::command(), EXAMPLES, out) {
                 Err(e) if e.kind() != io::ErrorKind::BrokenPipe => {
                     Err(Failure::new(Exit::Io, e.to_string(), "choose a writable location"))
@@ -80,7 +82,7 @@ fn main() -> ExitCode {
     };
     let mut out = io::BufWriter::new(io::stdout().lock());
     let result = cli.command.run(&mut out).and_then(|exit| {
-        out.flush()?;
+        IgnoreClosed(&mut out).flush()?;
         Ok(exit)
     });
     match result {
@@ -89,7 +91,7 @@ fn main() -> ExitCode {
         Err(failure) => {
             // Output printed so far is valid, and should appear before the error.
             let _ = out.flush();
-            eprintln!("seawall: {failure}");
+            drop(writeln!(io::stderr(), "seawall: {failure}"));
             failure.exit.into()
         }
     }

@@ -32,6 +32,25 @@ impl std::fmt::Display for Data<'_> {
     }
 }
 
+/// Discards output once the reader has closed the pipe, so that a command still reaches its exit code.
+pub(crate) struct IgnoreClosed<W>(pub(crate) W);
+
+impl<W: io::Write> io::Write for IgnoreClosed<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match self.0.write(bytes) {
+            Err(e) if e.kind() == io::ErrorKind::BrokenPipe => Ok(bytes.len()),
+            written => written,
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        match self.0.flush() {
+            Err(e) if e.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+            flushed => flushed,
+        }
+    }
+}
+
 /// Prints a value as one line of JSON.
 pub(crate) fn json(out: &mut impl io::Write, value: &impl Serialize) -> io::Result<()> {
     writeln!(out, "{}", escape::json(value)?)

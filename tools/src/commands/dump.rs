@@ -98,11 +98,17 @@ impl Args {
             {
                 live.next();
             }
-            if self.json {
+            let printed = if self.json {
                 let (key, data) = key_and_data(&record);
-                json(out, &View { record: &record, key: key.map(Key::new), data: Data::new(data) })?;
+                json(out, &View { record: &record, key: key.map(Key::new), data: Data::new(data) })
+                    .map_err(Failure::from)
             } else {
-                line(out, &record)?;
+                line(out, &record)
+            };
+            match printed {
+                // The pipe is closed.
+                Err(Failure { exit: Exit::Ok, .. }) => return Ok(exit),
+                printed => printed?,
             }
         }
         let missed = unlisted.iter().find(|(_, live)| !live.is_empty()).filter(|_| exit == Exit::Ok);

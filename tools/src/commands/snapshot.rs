@@ -20,7 +20,7 @@ use serde_json::json;
 
 use super::{group_of, may_concern, open_read_only, print_from};
 use crate::exit::{Exit, Failure};
-use crate::print::{self, Data};
+use crate::print::{self, Data, IgnoreClosed};
 
 /// The openraft adapter sets this bit in the id of a log to get the group of its snapshots.
 const OPENRAFT_SNAPSHOTS: u64 = 1 << 63;
@@ -120,9 +120,13 @@ impl Args {
         let ok = |()| Exit::Ok;
         match &self.command {
             Command::List { dir, json } => {
-                return print_from(dir, may_hide_snapshot, |store| list(store, dir, *json, out));
+                return print_from(dir, may_hide_snapshot, |store| {
+                    list(store, dir, *json, &mut IgnoreClosed(out))
+                });
             }
-            Command::Verify(report) => return report.place.print(|reader| report.verify(&reader, out)),
+            Command::Verify(report) => {
+                return report.place.print(|reader| report.verify(&reader, &mut IgnoreClosed(out)));
+            }
             Command::Show(report) => return report.place.print(|reader| report.show(&reader, out).map(ok)),
             Command::Read(place) => return place.print(|reader| place.read(reader, out).map(ok)),
             Command::Export { place, only } => {

@@ -94,3 +94,23 @@ fn a_closed_pipe_is_no_error() {
     assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));
     assert_eq!(String::from_utf8_lossy(&output.stderr), "");
 }
+
+#[test]
+fn a_closed_pipe_hides_no_damage() {
+    let bench = Bench::with_lines(&format!("a needle\n{}", "a line\n".repeat(500)));
+    bench.damage(b"a needle");
+    let mut lines = vec!["verify store", "status store", "dump store", "salvage store new --new-cluster 9"];
+    if cfg!(feature = "archive") {
+        bench.check(&[("archive push @/store @/archive", 0, "LOST")]);
+        lines.push("archive verify archive");
+    }
+    // `status` does not read old entries.
+    bench.file("store/HIGHWATER", b"");
+    for line in lines {
+        let (reader, writer) = std::io::pipe().unwrap();
+        drop(reader);
+        let mut command = command(&line.split(' ').collect::<Vec<_>>());
+        command.current_dir(&bench.dir).stderr(writer.try_clone().unwrap()).stdout(writer);
+        assert_eq!(command.status().unwrap().code(), Some(1), "{line}");
+    }
+}
