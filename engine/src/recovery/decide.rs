@@ -23,14 +23,11 @@ use crate::metadata::highwater;
 use crate::state::index::Index;
 use crate::types::error::{Error, Result};
 use crate::types::report::{
-    EVERY_SEGMENT, Lost, MIXED_PASTS, MaybeAcked, RecoveryReport, Repair, Tail, UNCONFIRMED,
+    END_UNCONFIRMED, EVERY_SEGMENT, Lost, MIXED_PASTS, MaybeAcked, RecoveryReport, Repair, Tail, UNCONFIRMED,
 };
 
 const FROM_CHECKPOINT: &str =
     "the newest segment was copied from a checkpoint, and lacks whatever the store wrote after that";
-
-const END_UNCONFIRMED: &str = "HIGHWATER is lost, so nothing shows that the store was not used again after this close; if \
-    a segment file was lost with it, replace this node";
 
 /// What is known about a segment that may be the newest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

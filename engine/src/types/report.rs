@@ -18,6 +18,10 @@ pub(crate) const MIXED_PASTS: &str = "the listed files are present, but they and
 pub(crate) const UNCONFIRMED: &str = "the log manifest was too long for its segment, so nothing confirms the oldest \
     entries; if a segment file was lost or copied in, replace this node";
 
+/// The caveat of a closed store without its high-water file. The segments of later runs may be gone with it.
+pub(crate) const END_UNCONFIRMED: &str = "HIGHWATER is lost, so nothing shows that the store was not used again after this close; if \
+    a segment file was lost with it, replace this node";
+
 /// The records above the durable watermark. They may have been acknowledged, but nothing on disk proves it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct MaybeAcked {
@@ -246,7 +250,8 @@ impl RecoveryReport {
 
     /// The part of the caveat that also applies to any copy of the entries.
     pub(crate) fn doubt(&self) -> Option<&'static str> {
-        self.caveat.is_some_and(|caveat| caveat.contains(UNCONFIRMED)).then_some(UNCONFIRMED)
+        let found = [UNCONFIRMED, END_UNCONFIRMED].map(|doubt| self.caveat?.contains(doubt).then_some(doubt));
+        found.into_iter().fold(None, crate::types::caveat::join)
     }
 
     /// Whether anything was lost, repaired or quarantined. A crash alone never causes an alarm.

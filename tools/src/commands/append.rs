@@ -73,11 +73,15 @@ impl Args {
             (u64::from(options.max_entry_bytes), u64::from(options.max_batch_bytes) / 2);
         let (engine, report) = Engine::open(&self.dir, options).map_err(|e| Failure::store(&self.dir, e))?;
         if report.is_alarm() && report.lost.is_empty() {
-            return Err(Failure::new(
-                Exit::Refused,
-                format!("{}: recovery repaired damage, so nothing was appended", self.dir.display()),
-                "no data was lost, so you can retry; `seawall history` shows the repair",
-            ));
+            let what = format!("{}: recovery repaired damage, so nothing was appended", self.dir.display());
+            let next = if report.caveat.is_some() || report.maybe_acked.is_some() {
+                "it is unknown whether data was lost; check the last index with `seawall status` before you retry"
+            } else {
+                "no data was lost, so you can retry"
+            };
+            let failure =
+                Failure::new(Exit::Refused, what, format!("{next}; `seawall history` shows the repair"));
+            return Err(report.caveat.into_iter().fold(failure, Failure::after));
         }
         if report.lost.iter().any(|lost| super::may_concern(lost, GroupId(self.group))) {
             return Err(Failure::new(

@@ -89,3 +89,20 @@ fn creates_a_store_on_a_new_volume() {
     std::fs::create_dir_all(bench.store().join("lost+found")).unwrap();
     bench.check(&[("append --create @/store", 0, "durable through index 1")]);
 }
+
+#[test]
+fn a_run_that_was_lost_with_the_high_water_file_is_reported_as_unknown() {
+    let bench = Bench::new();
+    bench.check(&[("append @/store --create", 0, "")]);
+    let first_run = bench.files_with("seg");
+    bench.check(&[("append @/store", 0, "through index 2")]);
+    let later = bench.files_with("seg").into_iter().filter(|path| !first_run.contains(path));
+    later.chain([bench.store().join("HIGHWATER")]).for_each(|path| std::fs::remove_file(path).unwrap());
+    let warning = "HIGHWATER is lost, so nothing shows";
+    bench.check(&[
+        ("verify @/store", 1, warning),
+        ("restore @/store @/node --keep-votes", 0, warning),
+        ("salvage @/store --new-cluster 9 --dry-run", 0, warning),
+    ]);
+    bench.run("append", &[], b"").expect_code(3).err_has(warning).err_has("unknown whether data was lost");
+}
