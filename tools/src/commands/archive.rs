@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crashcheck_console::count;
-use crashcheck_console::escape::{path, shell};
+use crashcheck_console::escape::{path, shell, word};
 use crashcheck_console::values::DIR_OR_URL;
-use seawall::backup::Purpose;
-use seawall::{Lost, Position};
+use seawall::backup::{Backup, Purpose};
+use seawall::{Founding, Lost, Position, Store};
 use seawall_archive::{Archive, Error, Format, Point, Pruned, Pushed, Retention, Verified};
 
 use super::backup::{self, OUTSIDE, Target, progress, source, written};
@@ -124,7 +124,7 @@ impl Args {
                 let pushed = Archive::create(archive)
                     .and_then(|to| push(&format.into_iter().fold(shown(to), Archive::with_format), &backup))
                     .map_err(failure(archive, dir))?;
-                self.report_push(out, &pushed, &backup.lost(), dir)?;
+                self.report_push(out, &pushed, &backup, dir)?;
                 if pushed.unrepaired == 0 {
                     return Ok(Exit::Ok);
                 }
@@ -197,7 +197,7 @@ impl Args {
         &self,
         out: &mut impl Write,
         pushed: &Pushed,
-        lost: &[Lost],
+        backup: &Backup,
         dir: &Path,
     ) -> std::io::Result<()> {
         #[derive(serde::Serialize)]
@@ -206,13 +206,23 @@ impl Args {
             pushed: &'a Pushed,
             #[serde(skip_serializing_if = "<[_]>::is_empty")]
             lost: &'a [Lost],
+            #[serde(skip_serializing_if = "<[_]>::is_empty")]
+            omitted: &'a [String],
         }
+        let lost = &backup.lost();
+        // The point is committed, so a failure here does not fail the push.
+        let omitted = &omitted(dir, backup, lost).unwrap_or_else(|e| {
+            let unknown = "it is unknown whether the store lacks committed entries";
+            drop(writeln!(std::io::stderr(), "warning: {}: {unknown}: {}", path(dir), word(&chain(&e))));
+            Vec::new()
+        });
         if self.json {
-            return json(out, &View { pushed, lost });
+            return json(out, &View { pushed, lost, omitted });
         }
         writeln!(out, "{}; sent {} bytes", line(&pushed.point, false), pushed.sent)?;
+        backup::list_omitted(out, omitted)?;
         backup::list_lost(out, lost)?;
-        if !lost.is_empty() {
+        if !lost.is_empty() || !omitted.is_empty() {
             writeln!(out, "next: {}", repair_or_salvage(dir))?;
         }
         Ok(())
@@ -222,6 +232,16 @@ impl Args {
         if self.json { json(out, value) } else { writeln!(out, "{text}") }?;
         Ok(Exit::Ok)
     }
+}
+
+/// Describes what a replacement has yet to fetch, besides the losses that are `reported`.
+fn omitted(dir: &Path, backup: &Backup, reported: &[Lost]) -> seawall::Result<Vec<String>> {
+    if !backup::is_recovering(&Store::open_read_only(dir)?.0) {
+        return Ok(Vec::new());
+    }
+    // A salvage would lock the store, which may be running. This dry run reads only the backup, and takes any other cluster ID.
+    let lost = Founding::of_backup(backup, backup.identity().cluster.wrapping_add(1))?.dry_run()?.lost;
+    Ok(lost.iter().filter(|lost| !reported.contains(lost)).map(Lost::to_string).collect())
 }
 
 /// Opens an archive, and warns if it may have lost its newest points.

@@ -189,7 +189,7 @@ pub(super) fn written(
             "it has {entries} entries after its snapshots, but no votes, application records or entries that may be uncommitted"
         )?;
     }
-    abridged(out, MAX_LINES, omitted.iter().map(|text| format!("LOST: {}", word(text))))?;
+    list_omitted(out, &omitted)?;
     list_lost(out, &report.lost)?;
     if has_loss {
         writeln!(out, "next: {after_loss}")?;
@@ -204,12 +204,21 @@ fn omitted(dir: &Path, store: &Store, reported: &[Lost], purpose: Purpose) -> se
         let events = Store::evidence(dir)?.events.into_iter().map(|noted| noted.event);
         return Ok(events.filter(|event| event.act == Act::Cut).map(|event| event.text).collect());
     }
-    if !store.groups().into_iter().flat_map(|id| store.group(id)).any(|group| group.recovering) {
+    if !is_recovering(store) {
         return Ok(Vec::new());
     }
     // The source may be such a replacement, or the result of a salvage. A dry run finds what it has not fetched since.
     let lost = Salvage::of(dir)?.dry_run(&|_, _| ())?.lost;
     Ok(lost.iter().filter(|lost| !reported.contains(lost)).map(Lost::to_string).collect())
+}
+
+/// Whether a group has yet to catch up with its peers.
+pub(super) fn is_recovering(store: &Store) -> bool {
+    store.groups().into_iter().flat_map(|id| store.group(id)).any(|group| group.recovering)
+}
+
+pub(super) fn list_omitted(out: &mut impl Write, omitted: &[String]) -> std::io::Result<()> {
+    abridged(out, MAX_LINES, omitted.iter().map(|text| format!("LOST: {}", word(text))))
 }
 
 /// Reports the data that a backup lacks.

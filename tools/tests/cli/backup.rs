@@ -165,6 +165,13 @@ fn a_replacement_that_lacks_committed_entries_fails_each_later_copy_until_the_lo
         ("restore @/salvaged @/third --keep-votes", 1, "LOST: entry 1 of group 1"),
         ("checkpoint @/salvaged @/copy", 0, "LOST: entry 1 of group 1"),
     ]);
+    if cfg!(feature = "archive") {
+        let _running = Engine::open(bench.dir.path().join("accepted"), without_threads()).unwrap();
+        bench.check(&[
+            ("archive push @/accepted @/archive", 0, "LOST: entry 1 of group 1"),
+            ("archive push @/salvaged @/other --json", 0, "\"omitted\":[\"entry 1 of group 1"),
+        ]);
+    }
     std::fs::remove_file(bench.dir.path().join("node/EVIDENCE")).unwrap();
     bench.check(&[
         ("restore @/node @/unaudited --keep-votes", 1, "LOST: the vote of group 1"),
