@@ -167,6 +167,10 @@ impl Args {
                 if !checkpoint {
                     super::owner::warn_if_locked_out(&target.to, &target.to);
                 }
+                if purpose == Purpose::Replacement {
+                    let left_out = "any entries not known to be committed were left out";
+                    drop(writeln!(std::io::stderr(), "warning: {left_out}; {}", backup::WITHOUT_PEER));
+                }
                 let after_loss = after_lossy_restore(archive, &target.to);
                 target.exit(written(out, &target.to, position, purpose, &after_loss, self.json)?)
             }

@@ -114,9 +114,40 @@ fn copy(
     if purpose != Purpose::Checkpoint {
         super::owner::warn_if_locked_out(from, to);
     }
+    if purpose == Purpose::Replacement {
+        warn_of_uncommitted(from);
+    }
     // A restored replacement has less to salvage than its source.
     written(out, to, position, purpose, &repair_or_salvage(from), output.json)
 }
+
+/// Warns if a replacement that is restored from this directory leaves out entries.
+fn warn_of_uncommitted(from: &Path) {
+    let dropped = match uncommitted(from) {
+        Ok(0) => return,
+        Ok(1) => "1 entry".to_owned(),
+        Ok(entries) => format!("{entries} entries"),
+        Err(_) => "an unknown number of entries".to_owned(),
+    };
+    drop(writeln!(
+        std::io::stderr(),
+        "warning: left out {dropped} not known to be committed; {WITHOUT_PEER}"
+    ));
+}
+
+/// Counts the entries after each group's commit index and snapshot.
+fn uncommitted(dir: &Path) -> seawall::Result<u64> {
+    let (store, _) = Store::open_read_only(dir)?;
+    let mut entries = 0;
+    for id in store.groups() {
+        let group = store.group(id)?;
+        let covered = group.snapshot.map_or(group.purged.index, |snapshot| snapshot.id.index);
+        entries += group.last.index.0.saturating_sub(group.commit.max(covered).0);
+    }
+    Ok(entries)
+}
+
+pub(super) const WITHOUT_PEER: &str = "if no peer has them, restore again with `--keep-votes`";
 
 /// Opens a store, checkpoint or mirror member as a backup source. Warns if it may lack acknowledged writes.
 pub(super) fn source(dir: &Path) -> Result<Backup, Failure> {

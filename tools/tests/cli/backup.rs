@@ -255,3 +255,20 @@ fn an_archive_without_latest_is_used_with_a_warning() {
         ("archive restore @/archive @/node --keep-votes", 0, unknown),
     ]);
 }
+
+#[test]
+fn a_restore_counts_the_uncommitted_entries_that_it_leaves_out() {
+    let bench = Bench::with_lines("a\nb\nc\n");
+    let engine = Engine::open(bench.store(), without_threads()).unwrap().0;
+    engine.commit(GroupId(1), Index(1)).and_then(|()| engine.close()).unwrap();
+    bench.check(&[
+        ("restore @/store @/node", 0, "left out 2 entries"),
+        ("restore @/store @/other --json", 0, "--keep-votes"),
+    ]);
+    if cfg!(feature = "archive") {
+        bench.check(&[
+            ("archive push @/store @/vault", 0, ""),
+            ("archive restore @/vault @/third", 0, "--keep-votes"),
+        ]);
+    }
+}
