@@ -112,6 +112,10 @@ pub(crate) fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
+/// The next step after a store has stopped acknowledging writes.
+pub(crate) const AFTER_FAILED_WRITE: &str = "fix the disk, or stop the program that deleted or replaced a file of the store; \
+    then check what was stored with `seawall status` before continuing";
+
 /// The next step after some damage was found.
 pub(crate) fn list_damage(dir: &Path) -> String {
     format!("list the damaged byte ranges with `seawall verify {}`", shell([dir]))
@@ -179,14 +183,12 @@ fn advice(dir: &Path, error: &Error) -> (Exit, String) {
         Error::Unusual { .. } => (Exit::Damage, "check the file types and link counts with `ls -lR`"),
         Error::Locked => (
             Exit::Refused,
-            "find the process with `lslocks`; `seawall status` works while the store is locked",
+            "find the process with `lslocks`; a `flock` on the directory also holds the lock, so give that another file; `seawall status` works while the store is locked",
         ),
         Error::Io { .. } => (Exit::Io, "check the path, the permissions and the file system, then retry"),
         Error::NoSpace { .. } => (Exit::Io, "free some space on the file system, then retry"),
         Error::OutOfDescriptors { .. } => (Exit::Io, "`ulimit -n 1024` is enough for any store"),
-        Error::Poisoned { .. } | Error::NotAcknowledged { .. } => {
-            (Exit::Io, "fix the disk, then check what was stored with `seawall status` before continuing")
-        }
+        Error::Poisoned { .. } | Error::NotAcknowledged { .. } => (Exit::Io, AFTER_FAILED_WRITE),
         Error::TooLarge { .. } => (Exit::Usage, "split the input into smaller entries"),
         Error::StateFull { .. } => (Exit::Usage, "remove groups, or create a store with larger segments"),
         Error::InvalidOption { .. } => (Exit::Usage, "change the option; `--help` shows the defaults"),
@@ -198,6 +200,9 @@ fn advice(dir: &Path, error: &Error) -> (Exit, String) {
             "remove the directory, then repeat the interrupted command, such as `seawall create`, `restore` or `salvage`",
         ),
         Error::NotEmpty { .. } => (Exit::Refused, "choose a new or empty directory"),
+        Error::NotAStore { .. } if dir.join("points").is_dir() && dir.join("blocks").is_dir() => {
+            (Exit::Refused, "this is an archive; `seawall archive restore` creates a store from it")
+        }
         Error::NotAStore { .. } => (
             Exit::Refused,
             "check the path; `seawall create` creates a store (add `--replacement` if the node has lost its store)",

@@ -13,7 +13,7 @@ use indicatif::ProgressBar;
 use seawall::{CreateOptions, Engine, Entry, Error, GroupId, Index, Options, Outcome, WriteBatch};
 use seawall_monitor::{Monitor, Recorder, SOCKET};
 
-use crate::exit::{Exit, Failure, repair_or_salvage};
+use crate::exit::{AFTER_FAILED_WRITE, Exit, Failure, repair_or_salvage};
 
 /// Append the lines of FILE or of standard input as entries (writes).
 #[derive(clap::Args)]
@@ -320,11 +320,9 @@ impl<'a> Sink<'a> {
         let outcome = ticket.wait();
         if outcome != Outcome::Durable {
             let state = if outcome == Outcome::Unknown { "may or may not be" } else { "is not" };
-            return Err(Failure::new(
-                Exit::Io,
-                format!("{}: a write failed, and the last batch {state} durable", self.dir.display()),
-                "fix the disk, then check what was stored with `seawall status` before continuing",
-            ));
+            let what = format!("{}: a write failed, and the last batch {state} durable", self.dir.display());
+            let failure = Failure::new(Exit::Io, what, AFTER_FAILED_WRITE);
+            return Err(self.engine.status().poison.as_deref().into_iter().fold(failure, Failure::after));
         }
         self.create = false;
         self.durable = entries.last().map_or(self.durable, |last| last.id.index.0);

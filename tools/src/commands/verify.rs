@@ -79,7 +79,13 @@ fn text(
     } else if let Some(caveat) = report.caveat {
         writeln!(out, "warning: {caveat}")?;
     }
-    if report.lost.is_empty() && !report.repaired.is_empty() {
+    let is_repairable = report.lost.is_empty() && !report.repaired.is_empty();
+    if is_repairable && dir.join("BACKUP").exists() {
+        writeln!(
+            out,
+            "next: take a new checkpoint; if the store is gone, `seawall restore` this one and verify the result"
+        )?;
+    } else if is_repairable {
         writeln!(
             out,
             "next: restart the node, which repairs what it can, then run `seawall verify {}`",

@@ -56,6 +56,7 @@ fn an_archive_is_pushed_to_and_restored() {
         ("archive push @/store @/archive", 0, "point 1"),
         ("append @/store", 0, ""),
         ("archive push @/store @/archive --json", 0, "\"unbroken\":true"),
+        ("restore @/archive @/node", 3, "`seawall archive restore`"),
         ("archive restore @/archive @/node --position 99", 2, "not archived"),
         ("archive restore @/archive @/node", 0, "a replacement"),
         ("archive restore @/archive @/node", 3, "not empty"),

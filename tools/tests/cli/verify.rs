@@ -48,3 +48,11 @@ fn damage_that_an_open_repairs_is_no_reason_to_salvage() {
     let text = bench.run("verify", &[], b"").expect_code(1).out();
     assert!(text.contains("repaired HIGHWATER") && text.contains("next: restart the node"), "{text}");
 }
+
+#[test]
+fn a_damaged_checkpoint_has_no_node_to_restart() {
+    let bench = Bench::with_lines("a\n");
+    bench.check(&[("checkpoint @/store @/copy", 0, "")]);
+    std::fs::remove_file(bench.dir.path().join("copy/HIGHWATER")).unwrap();
+    bench.check(&[("verify @/copy", 1, "next: take a new checkpoint")]);
+}
