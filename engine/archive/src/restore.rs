@@ -216,12 +216,13 @@ impl Fetcher {
     /// What the engine gets in place of a damaged block, if the damage may be confined to single groups.
     fn remains(&self, point: u64, path: &str, block: &Block) -> Result<Option<Vec<u8>>> {
         self.objects.check_kept(point)?;
-        let is_snapshot = path.starts_with("snapshots/");
-        if !is_snapshot && Path::new(path).extension().is_none_or(|extension| extension != "seg") {
+        if !path.starts_with("snapshots/")
+            && Path::new(path).extension().is_none_or(|extension| extension != "seg")
+        {
             return Ok(None);
         }
         let bytes = self.objects.get(&block.path())?.filter(|bytes| bytes.len() == block.len);
-        Ok(bytes.or_else(|| is_snapshot.then(|| vec![0; block.len])))
+        Ok(Some(bytes.unwrap_or_else(|| vec![0; block.len])))
     }
 
     /// Replaces an error of the engine by its cause. `oldest` is the oldest point that was needed.

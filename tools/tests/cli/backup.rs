@@ -273,3 +273,16 @@ fn a_restore_counts_the_uncommitted_entries_that_it_leaves_out() {
         ]);
     }
 }
+
+#[cfg(feature = "archive")]
+#[test]
+fn a_missing_block_costs_only_its_entries() {
+    let bench = Bench::with_lines(&format!("a needle\n{}", "a line\n".repeat(3000)));
+    bench.check(&[("archive push @/store @/archive", 0, "point 1")]);
+    for block in crate::files(&bench.dir.path().join("archive/blocks")) {
+        if std::fs::read(&block).unwrap().windows(8).any(|window| window == b"a needle") {
+            std::fs::remove_file(block).unwrap();
+        }
+    }
+    bench.check(&[("archive restore @/archive @/copy --checkpoint --accept-loss", 0, "LOST: entries 1 to")]);
+}
