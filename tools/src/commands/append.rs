@@ -13,7 +13,7 @@ use indicatif::ProgressBar;
 use seawall::{CreateOptions, Engine, Entry, Error, GroupId, Index, Options, Outcome, WriteBatch};
 use seawall_monitor::{Monitor, Recorder, SOCKET};
 
-use crate::exit::{Exit, Failure, repair_or_salvage};
+use crate::exit::{AFTER_FAILED_WRITE, Exit, Failure, repair_or_salvage};
 
 /// Append the lines of FILE or of standard input as entries (writes).
 #[derive(clap::Args)]
@@ -73,11 +73,15 @@ impl Args {
             (u64::from(options.max_entry_bytes), u64::from(options.max_batch_bytes) / 2);
         let (engine, report) = Engine::open(&self.dir, options).map_err(|e| Failure::store(&self.dir, e))?;
         if report.is_alarm() && report.lost.is_empty() {
-            return Err(Failure::new(
-                Exit::Refused,
-                format!("{}: recovery repaired damage, so nothing was appended", self.dir.display()),
-                "no data was lost, so you can retry; `seawall history` shows the repair",
-            ));
+            let what = format!("{}: recovery repaired damage, so nothing was appended", self.dir.display());
+            let next = if report.caveat.is_some() || report.maybe_acked.is_some() {
+                "it is unknown whether data was lost; check the last index with `seawall status` before you retry"
+            } else {
+                "no data was lost, so you can retry"
+            };
+            let failure =
+                Failure::new(Exit::Refused, what, format!("{next}; `seawall history` shows the repair"));
+            return Err(report.caveat.into_iter().fold(failure, Failure::after));
         }
         if report.lost.iter().any(|lost| super::may_concern(lost, GroupId(self.group))) {
             return Err(Failure::new(
@@ -316,11 +320,9 @@ impl<'a> Sink<'a> {
         let outcome = ticket.wait();
         if outcome != Outcome::Durable {
             let state = if outcome == Outcome::Unknown { "may or may not be" } else { "is not" };
-            return Err(Failure::new(
-                Exit::Io,
-                format!("{}: a write failed, and the last batch {state} durable", self.dir.display()),
-                "fix the disk, then check what was stored with `seawall status` before continuing",
-            ));
+            let what = format!("{}: a write failed, and the last batch {state} durable", self.dir.display());
+            let failure = Failure::new(Exit::Io, what, AFTER_FAILED_WRITE);
+            return Err(self.engine.status().poison.as_deref().into_iter().fold(failure, Failure::after));
         }
         self.create = false;
         self.durable = entries.last().map_or(self.durable, |last| last.id.index.0);

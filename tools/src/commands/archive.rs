@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crashcheck_console::count;
-use crashcheck_console::escape::shell;
+use crashcheck_console::escape::{path, shell, word};
 use crashcheck_console::values::DIR_OR_URL;
-use seawall::backup::Purpose;
-use seawall::{Lost, Position};
+use seawall::backup::{Backup, Purpose};
+use seawall::{Founding, Lost, Position, Store};
 use seawall_archive::{Archive, Error, Format, Point, Pruned, Pushed, Retention, Verified};
 
 use super::backup::{self, OUTSIDE, Target, progress, source, written};
@@ -124,7 +124,7 @@ impl Args {
                 let pushed = Archive::create(archive)
                     .and_then(|to| push(&format.into_iter().fold(shown(to), Archive::with_format), &backup))
                     .map_err(failure(archive, dir))?;
-                self.report_push(out, &pushed, &backup.lost(), dir)?;
+                self.report_push(out, &pushed, &backup, dir)?;
                 if pushed.unrepaired == 0 {
                     return Ok(Exit::Ok);
                 }
@@ -136,9 +136,8 @@ impl Args {
                 Err(Failure::new(Exit::Damage, what, AFTER_REPAIR))
             }
             What::List { archive } => {
-                let points = Archive::open(archive)
-                    .and_then(|found| found.list())
-                    .map_err(failure(archive, archive))?;
+                let points =
+                    open(archive).and_then(|found| found.list()).map_err(failure(archive, archive))?;
                 for (nth, point) in points.iter().enumerate() {
                     let Ok(point) = point else { continue };
                     self.say(out, point, &line(point, nth == 0))?;
@@ -150,24 +149,27 @@ impl Args {
                     .map_or(Ok(Exit::Ok), Err)
             }
             What::Verify { archive } => {
-                let found = Archive::open(archive)
+                let found = open(archive)
                     .and_then(|found| shown(found).verify())
                     .map_err(failure(archive, archive))?;
                 self.report_verified(out, &found)
             }
             What::Prune { archive, keep, dry_run } => {
                 let prune = if *dry_run { Archive::prune_dry_run } else { Archive::prune };
-                let pruned = Archive::open(archive).and_then(|found| prune(&shown(found), &keep.retention()));
+                let pruned = open(archive).and_then(|found| prune(&shown(found), &keep.retention()));
                 let pruned = pruned.map_err(failure(archive, archive))?;
                 self.say(out, &pruned, &summary(&pruned, *dry_run))
             }
             What::Restore { archive, target, position, checkpoint } => {
                 let purpose = if *checkpoint { Purpose::Checkpoint } else { target.purpose() };
                 let restore = |from| shown(from).restore(position.map(Position), &target.to, purpose);
-                let position =
-                    Archive::open(archive).and_then(restore).map_err(failure(archive, &target.to))?;
+                let position = open(archive).and_then(restore).map_err(failure(archive, &target.to))?;
                 if !checkpoint {
                     super::owner::warn_if_locked_out(&target.to, &target.to);
+                }
+                if purpose == Purpose::Replacement {
+                    let left_out = "any entries not known to be committed were left out";
+                    drop(writeln!(std::io::stderr(), "warning: {left_out}; {}", backup::WITHOUT_PEER));
                 }
                 let after_loss = after_lossy_restore(archive, &target.to);
                 target.exit(written(out, &target.to, position, purpose, &after_loss, self.json)?)
@@ -199,7 +201,7 @@ impl Args {
         &self,
         out: &mut impl Write,
         pushed: &Pushed,
-        lost: &[Lost],
+        backup: &Backup,
         dir: &Path,
     ) -> std::io::Result<()> {
         #[derive(serde::Serialize)]
@@ -208,13 +210,23 @@ impl Args {
             pushed: &'a Pushed,
             #[serde(skip_serializing_if = "<[_]>::is_empty")]
             lost: &'a [Lost],
+            #[serde(skip_serializing_if = "<[_]>::is_empty")]
+            omitted: &'a [String],
         }
+        let lost = &backup.lost();
+        // The point is committed, so a failure here does not fail the push.
+        let omitted = &omitted(dir, backup, lost).unwrap_or_else(|e| {
+            let unknown = "it is unknown whether the store lacks committed entries";
+            drop(writeln!(std::io::stderr(), "warning: {}: {unknown}: {}", path(dir), word(&chain(&e))));
+            Vec::new()
+        });
         if self.json {
-            return json(out, &View { pushed, lost });
+            return json(out, &View { pushed, lost, omitted });
         }
         writeln!(out, "{}; sent {} bytes", line(&pushed.point, false), pushed.sent)?;
+        backup::list_omitted(out, omitted)?;
         backup::list_lost(out, lost)?;
-        if !lost.is_empty() {
+        if !lost.is_empty() || !omitted.is_empty() {
             writeln!(out, "next: {}", repair_or_salvage(dir))?;
         }
         Ok(())
@@ -226,6 +238,27 @@ impl Args {
     }
 }
 
+/// Describes what a replacement has yet to fetch, besides the losses that are `reported`.
+fn omitted(dir: &Path, backup: &Backup, reported: &[Lost]) -> seawall::Result<Vec<String>> {
+    if !backup::is_recovering(&Store::open_read_only(dir)?.0) {
+        return Ok(Vec::new());
+    }
+    // A salvage would lock the store, which may be running. This dry run reads only the backup, and takes any other cluster ID.
+    let lost = Founding::of_backup(backup, backup.identity().cluster.wrapping_add(1))?.dry_run()?.lost;
+    Ok(lost.iter().filter(|lost| !reported.contains(lost)).map(Lost::to_string).collect())
+}
+
+/// Opens an archive, and warns if it may have lost its newest points.
+fn open(location: &Path) -> Result<Archive, Error> {
+    let archive = Archive::open(location)?;
+    if archive.is_end_unknown()? && archive.list().is_ok() {
+        drop(writeln!(std::io::stderr(), "warning: {}: {END_UNKNOWN}", path(location)));
+    }
+    Ok(archive)
+}
+
+const END_UNKNOWN: &str = "LATEST is missing or corrupt, so it is unknown whether newer points were lost. Until a push from the \
+    original store writes it again, `prune` keeps the blocks that no point lists";
 const AFTER_DAMAGE: &str = "`seawall archive verify --json` lists the intact points; `push --repair` restores the blocks that the store still has";
 const AFTER_CORRUPT_PUSH: &str =
     "repair the node from a peer and push again; `prune` can then remove these points";

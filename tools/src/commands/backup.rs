@@ -114,14 +114,48 @@ fn copy(
     if purpose != Purpose::Checkpoint {
         super::owner::warn_if_locked_out(from, to);
     }
+    if purpose == Purpose::Replacement {
+        warn_of_uncommitted(from);
+    }
     // A restored replacement has less to salvage than its source.
     written(out, to, position, purpose, &repair_or_salvage(from), output.json)
 }
 
+/// Warns if a replacement that is restored from this directory leaves out entries.
+fn warn_of_uncommitted(from: &Path) {
+    let dropped = match uncommitted(from) {
+        Ok(0) => return,
+        Ok(1) => "1 entry".to_owned(),
+        Ok(entries) => format!("{entries} entries"),
+        Err(_) => "an unknown number of entries".to_owned(),
+    };
+    drop(writeln!(
+        std::io::stderr(),
+        "warning: left out {dropped} not known to be committed; {WITHOUT_PEER}"
+    ));
+}
+
+/// Counts the entries after each group's commit index and snapshot.
+fn uncommitted(dir: &Path) -> seawall::Result<u64> {
+    let (store, _) = Store::open_read_only(dir)?;
+    let mut entries = 0;
+    for id in store.groups() {
+        let group = store.group(id)?;
+        let covered = group.snapshot.map_or(group.purged.index, |snapshot| snapshot.id.index);
+        entries += group.last.index.0.saturating_sub(group.commit.max(covered).0);
+    }
+    Ok(entries)
+}
+
+pub(super) const WITHOUT_PEER: &str = "if no peer has them, restore again with `--keep-votes`";
+
 /// Opens a store, checkpoint or mirror member as a backup source. Warns if it may lack acknowledged writes.
 pub(super) fn source(dir: &Path) -> Result<Backup, Failure> {
     let backup = Backup::of_member(dir).map_err(|e| failure(dir, e))?;
-    if let Some(caveat) = backup.caveat() {
+    // A backup gets a new high-water file, so only the directory's own report shows that it had lost that file.
+    let report = Store::open_read_only(dir).ok().map(|(_, report)| report);
+    let report = report.filter(|report| report.repaired.iter().any(|repair| repair.file == "HIGHWATER"));
+    for caveat in backup.caveat().into_iter().chain(report.and_then(|report| report.caveat)) {
         // Do not fail the backup because standard error is closed.
         drop(writeln!(std::io::stderr(), "warning: {}: {caveat}", path(dir)));
     }
@@ -186,7 +220,7 @@ pub(super) fn written(
             "it has {entries} entries after its snapshots, but no votes, application records or entries that may be uncommitted"
         )?;
     }
-    abridged(out, MAX_LINES, omitted.iter().map(|text| format!("LOST: {}", word(text))))?;
+    list_omitted(out, &omitted)?;
     list_lost(out, &report.lost)?;
     if has_loss {
         writeln!(out, "next: {after_loss}")?;
@@ -201,12 +235,21 @@ fn omitted(dir: &Path, store: &Store, reported: &[Lost], purpose: Purpose) -> se
         let events = Store::evidence(dir)?.events.into_iter().map(|noted| noted.event);
         return Ok(events.filter(|event| event.act == Act::Cut).map(|event| event.text).collect());
     }
-    if !store.groups().into_iter().flat_map(|id| store.group(id)).any(|group| group.recovering) {
+    if !is_recovering(store) {
         return Ok(Vec::new());
     }
     // The source may be such a replacement, or the result of a salvage. A dry run finds what it has not fetched since.
     let lost = Salvage::of(dir)?.dry_run(&|_, _| ())?.lost;
     Ok(lost.iter().filter(|lost| !reported.contains(lost)).map(Lost::to_string).collect())
+}
+
+/// Whether a group has yet to catch up with its peers.
+pub(super) fn is_recovering(store: &Store) -> bool {
+    store.groups().into_iter().flat_map(|id| store.group(id)).any(|group| group.recovering)
+}
+
+pub(super) fn list_omitted(out: &mut impl Write, omitted: &[String]) -> std::io::Result<()> {
+    abridged(out, MAX_LINES, omitted.iter().map(|text| format!("LOST: {}", word(text))))
 }
 
 /// Reports the data that a backup lacks.

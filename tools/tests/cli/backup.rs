@@ -56,6 +56,7 @@ fn an_archive_is_pushed_to_and_restored() {
         ("archive push @/store @/archive", 0, "point 1"),
         ("append @/store", 0, ""),
         ("archive push @/store @/archive --json", 0, "\"unbroken\":true"),
+        ("restore @/archive @/node", 3, "`seawall archive restore`"),
         ("archive restore @/archive @/node --position 99", 2, "not archived"),
         ("archive restore @/archive @/node", 0, "a replacement"),
         ("archive restore @/archive @/node", 3, "not empty"),
@@ -165,6 +166,13 @@ fn a_replacement_that_lacks_committed_entries_fails_each_later_copy_until_the_lo
         ("restore @/salvaged @/third --keep-votes", 1, "LOST: entry 1 of group 1"),
         ("checkpoint @/salvaged @/copy", 0, "LOST: entry 1 of group 1"),
     ]);
+    if cfg!(feature = "archive") {
+        let _running = Engine::open(bench.dir.path().join("accepted"), without_threads()).unwrap();
+        bench.check(&[
+            ("archive push @/accepted @/archive", 0, "LOST: entry 1 of group 1"),
+            ("archive push @/salvaged @/other --json", 0, "\"omitted\":[\"entry 1 of group 1"),
+        ]);
+    }
     std::fs::remove_file(bench.dir.path().join("node/EVIDENCE")).unwrap();
     bench.check(&[
         ("restore @/node @/unaudited --keep-votes", 1, "LOST: the vote of group 1"),
@@ -230,4 +238,51 @@ fn root_is_told_how_to_give_a_new_store_to_the_owner_of_its_source() {
         std::os::unix::fs::chown(bench.dir.path(), Some(4711), Some(4712)).unwrap();
         bench.check(&[("archive restore @/archive @/node", 0, "chown -R 4711:4712")]);
     }
+}
+
+#[cfg(feature = "archive")]
+#[test]
+fn an_archive_without_latest_is_used_with_a_warning() {
+    let bench = Bench::with_lines("first\n");
+    let push = ("archive push @/store @/archive", 0, "point");
+    bench.check(&[push, ("append @/store", 0, ""), push]);
+    for name in ["archive/points/0000000002", "archive/LATEST"] {
+        std::fs::remove_file(bench.dir.path().join(name)).unwrap();
+    }
+    let unknown = "unknown whether newer points were lost";
+    bench.check(&[
+        ("archive prune @/archive --keep-last 1", 0, "and 0 blocks"),
+        ("archive verify @/archive", 0, unknown),
+        ("archive restore @/archive @/node --keep-votes", 0, unknown),
+    ]);
+}
+
+#[test]
+fn a_restore_counts_the_uncommitted_entries_that_it_leaves_out() {
+    let bench = Bench::with_lines("a\nb\nc\n");
+    let engine = Engine::open(bench.store(), without_threads()).unwrap().0;
+    engine.commit(GroupId(1), Index(1)).and_then(|()| engine.close()).unwrap();
+    bench.check(&[
+        ("restore @/store @/node", 0, "left out 2 entries"),
+        ("restore @/store @/other --json", 0, "--keep-votes"),
+    ]);
+    if cfg!(feature = "archive") {
+        bench.check(&[
+            ("archive push @/store @/vault", 0, ""),
+            ("archive restore @/vault @/third", 0, "--keep-votes"),
+        ]);
+    }
+}
+
+#[cfg(feature = "archive")]
+#[test]
+fn a_missing_block_costs_only_its_entries() {
+    let bench = Bench::with_lines(&format!("a needle\n{}", "a line\n".repeat(3000)));
+    bench.check(&[("archive push @/store @/archive", 0, "point 1")]);
+    for block in crate::files(&bench.dir.path().join("archive/blocks")) {
+        if std::fs::read(&block).unwrap().windows(8).any(|window| window == b"a needle") {
+            std::fs::remove_file(block).unwrap();
+        }
+    }
+    bench.check(&[("archive restore @/archive @/copy --checkpoint --accept-loss", 0, "LOST: entries 1 to")]);
 }
