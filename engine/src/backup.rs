@@ -133,6 +133,7 @@ impl Backup {
             match Self::scan_unlocked(&vfs, &identified, false, accepts_member) {
                 Ok(found) if found.view.report.lost.is_empty() || losses(&found) == previous => {
                     let again = move || Self::of_directory(vfs.clone(), accepts_member);
+                    let caveat = crate::types::caveat::join(caveat, found.caveat);
                     return Ok(Self { again: Some(Box::new(again)), caveat, ..found });
                 }
                 // A writer may just have replaced that snapshot. A loss counts when two attempts in a row agree on it.
@@ -181,8 +182,14 @@ impl Backup {
         let mut recent = History::default();
         fact.recent.iter().for_each(|(last, items)| recent.push(0, *last, &encoded(items)));
         let events = facts.audit_log_reached();
+        // The backup gets a new high-water file, so its own report cannot show that the store had lost that.
+        let caveat = report.doubt();
         let (source, known) = (Source::of(vfs), is_exact.then_some(found));
-        Ok(Self { durable, ..Self::assemble(&source, segments.into_iter(), end, events, &recent, known)? })
+        Ok(Self {
+            durable,
+            caveat,
+            ..Self::assemble(&source, segments.into_iter(), end, events, &recent, known)?
+        })
     }
 
     /// Reconstructs a backup from its [files](Backup::files), and validates them as an open would.

@@ -152,10 +152,7 @@ pub(super) const WITHOUT_PEER: &str = "if no peer has them, restore again with `
 /// Opens a store, checkpoint or mirror member as a backup source. Warns if it may lack acknowledged writes.
 pub(super) fn source(dir: &Path) -> Result<Backup, Failure> {
     let backup = Backup::of_member(dir).map_err(|e| failure(dir, e))?;
-    // A backup gets a new high-water file, so only the directory's own report shows that it had lost that file.
-    let report = Store::open_read_only(dir).ok().map(|(_, report)| report);
-    let report = report.filter(|report| report.repaired.iter().any(|repair| repair.file == "HIGHWATER"));
-    for caveat in backup.caveat().into_iter().chain(report.and_then(|report| report.caveat)) {
+    if let Some(caveat) = backup.caveat() {
         // Do not fail the backup because standard error is closed.
         drop(writeln!(std::io::stderr(), "warning: {}: {caveat}", path(dir)));
     }

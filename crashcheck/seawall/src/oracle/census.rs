@@ -426,6 +426,13 @@ impl Census {
         self.members.iter().all(|member| member.role.is_some())
     }
 
+    /// Whether both members of a mirror have recorded that they are in service.
+    #[must_use]
+    pub fn is_in_sync(&self) -> bool {
+        let is_paired = |it: &Member| it.counts && matches!(it.role, Some(Role::Awaited | Role::Closed));
+        self.is_mirror() && self.members.iter().all(is_paired)
+    }
+
     /// Whether a mirror member has recorded that it runs without the other.
     #[must_use]
     pub fn is_alone(&self, side: Side) -> bool {

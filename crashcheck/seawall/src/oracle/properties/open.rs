@@ -31,6 +31,8 @@ pub struct Opened<'a> {
     pub chosen: Option<Side>,
     /// Whether a system call failed during the open.
     pub had_failure: bool,
+    /// Whether the disk is full.
+    pub lacks_space: bool,
 }
 
 impl Opened<'_> {
@@ -78,6 +80,8 @@ fn continue_ledger(ledger: &mut Ledger, census: &Census, open: &Opened<'_>) -> R
         return Err(Check::SecondVote.found(text).with(Fact::CatchUp));
     }
 
+    check_members_are_joined(ledger, census, open)?;
+
     let is_catch_up =
         ledger.store.may_catch_up && open.is_replacement && !is_explained_by_put_back(ledger, census, open);
     let cut = if is_catch_up { open.recovering.clone() } else { BTreeSet::new() };
@@ -104,6 +108,24 @@ fn continue_ledger(ledger: &mut Ledger, census: &Census, open: &Opened<'_>) -> R
     }
     ledger.store.is_replacement |= open.is_replacement;
     Ok(excuses)
+}
+
+/// Checks that a mirror whose members were both in service blocks no entry that one of them has in an intact file (P34).
+fn check_members_are_joined(ledger: &Ledger, census: &Census, open: &Opened<'_>) -> Result<(), Finding> {
+    let store = &ledger.store;
+    let were_in_service = census.is_in_sync() && open.chosen.is_none() && !store.is_mixed;
+    if !were_in_service || open.had_failure || open.lacks_space || !store.has_whole_manifest {
+        return Ok(());
+    }
+    for lost in &open.report.lost {
+        let Lost::Entries { group, from, .. } = lost else { continue };
+        let entry = ledger.acked().groups.get(group).and_then(|it| it.entries.get(from));
+        Check::NeedlessLoss
+            .ensure(!entry.is_some_and(|it| census.has_readable_entry(*group, it, store)), || {
+                format!("the open reports {lost}, but a member of the mirror has it")
+            })?;
+    }
+    Ok(())
 }
 
 /// Whether the store has lost no vote, and only a file that was put back has made its groups recovering.

@@ -9,10 +9,19 @@ use crate::simulator::step::{
 
 pub(super) fn draw(generator: &mut Generator) -> Vec<Step> {
     type Episode = fn(&mut Generator) -> Vec<Step>;
-    let mut episodes: Vec<Episode> =
-        vec![destroyed_tail, destroyed_vote, long_gap, many_leaders, fork, second_copy, failing_repair];
+    let mut episodes: Vec<Episode> = vec![
+        destroyed_tail,
+        destroyed_vote,
+        long_gap,
+        many_leaders,
+        fork,
+        second_copy,
+        failing_repair,
+        interrupted_seal,
+    ];
     if generator.is_mirrored {
-        let of_mirror: [Episode; 3] = [one_member_damaged, both_tails_damaged, degraded_tail];
+        let of_mirror: [Episode; 4] =
+            [one_member_damaged, both_tails_damaged, both_lose_a_segment, degraded_tail];
         episodes.extend(of_mirror.repeat(2));
     }
     if generator.has_guard {
@@ -96,6 +105,25 @@ fn failing_repair(generator: &mut Generator) -> Vec<Step> {
     steps
 }
 
+/// The power fails while a segment is sealed whose footer takes several sectors.
+fn interrupted_seal(generator: &mut Generator) -> Vec<Step> {
+    let append = Step::Append { group: generator.small(2), entries: 12, size: Size::Small };
+    let mut steps = Vec::new();
+    for _ in 0..3 {
+        let effect = Effect::PowerLossAtEach { seed: generator.random.byte() };
+        let interrupt =
+            Step::Interrupt { calls: Calls::Syncs, file: Some(FileKind::Segment), skipped: 0, effect };
+        steps.extend([
+            append,
+            append,
+            append,
+            interrupt,
+            *generator.random.pick(&[Step::Seal, Step::Close, Step::Close]),
+        ]);
+    }
+    steps
+}
+
 /// The whole store is put back as it was between two updates of the guard file.
 fn rollback(generator: &mut Generator) -> Vec<Step> {
     let mut steps = Vec::new();
@@ -149,6 +177,24 @@ fn one_member_damaged(generator: &mut Generator) -> Vec<Step> {
         Kind::Start,
     ]);
     steps.push(generator.step(kind));
+    steps
+}
+
+/// Each member loses another segment.
+fn both_lose_a_segment(generator: &mut Generator) -> Vec<Step> {
+    let mut steps = vec![Step::FixDisks, Step::Resync];
+    steps.extend([Step::Batch, Step::Seal].repeat(2));
+    let first = 1 + generator.small(1);
+    for (place, nth) in [(Place::First, first), (Place::Second, 3 - first)] {
+        steps.push(Step::Corrupt {
+            place,
+            file: FileKind::Segment,
+            nth,
+            at: Spot::Start(0),
+            harm: Harm::Delete,
+        });
+    }
+    steps.push(Step::Start);
     steps
 }
 
