@@ -56,12 +56,13 @@ def evidence(data, store):
     for sequence in range(max(newest - SLOTS + 1, 1), newest + 1):
         at = (sequence - 1) % SLOTS
         own = [event for event in (copies[at], copies[at + SLOTS]) if event and event.sequence == sequence]
+        counts = sequence >= begun and newest - sequence < SLOTS - 1
         if not own:
-            if sequence >= begun:
+            if counts:
                 found.gone.append(sequence)
             before = None
             continue
-        if sequence >= begun and len(own) == 1 and sequence < newest:
+        if counts and len(own) == 1 and sequence < newest:
             found.half.append(sequence)
         if sequence > begun and before is not None and own[0].previous != _hash(before.raw):
             found.gone.append(sequence)

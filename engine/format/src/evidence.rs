@@ -258,8 +258,9 @@ pub fn examine(raw: &[u8], store: &[u8; 16]) -> Evidence {
     let mut out = Evidence::default();
     let mut before: Option<Slot> = None;
     for sequence in newest.saturating_sub(SLOTS - 1).max(1)..=newest {
-        // Losses before the start of the chain were reported at that time.
-        let counts = sequence >= begun;
+        // Losses before the start of the chain were reported at that time. A crash may have torn the next event into the
+        // slots of the oldest.
+        let counts = sequence >= begun && newest - sequence < SLOTS - 1;
         let at = usize::try_from(place(sequence)).expect("small") / SlotBytes::LEN;
         let mut own =
             [&copies[at], &copies[at + half]].into_iter().flatten().filter(|(n, ..)| n.sequence == sequence);

@@ -113,6 +113,7 @@ fn contradicts(store: &StoreRecord, file: &OutdatedFile) -> bool {
         identity::NAME => {
             let is_foreign = |copy| matches!(identity::decode(copy), identity::Copy::Good { shape, .. } if shape.identity.store != store.id);
             !bytes.windows(store.id.len()).any(|id| id == store.id)
+                || has_other_dictionary(store, &bytes)
                 || bytes.chunks(identity::SECOND_COPY).any(is_foreign)
         }
         // Another store's slots count as corrupt ones.
@@ -120,6 +121,17 @@ fn contradicts(store: &StoreRecord, file: &OutdatedFile) -> bool {
         name if name == highwater::NAME || parse_name(name).is_some() => !end.is_some_and(is_own),
         _ => false,
     }
+}
+
+/// Whether an identity file has replaced one with another compression dictionary.
+fn has_other_dictionary(store: &StoreRecord, bytes: &[u8]) -> bool {
+    let tag_of = |bytes: &[u8]| match identity::decode(bytes.get(..identity::SECOND_COPY)?) {
+        identity::Copy::Good { file, .. } => identity::dictionary(&file).map(|it| it.tag()),
+        _ => None,
+    };
+    let replaced = store.damaged.iter().filter(|file| file.name == identity::NAME);
+    let mut tags = replaced.filter_map(|file| tag_of(&file.before.as_ref()?.to_bytes()));
+    tag_of(bytes).is_some_and(|own| tags.any(|tag| tag != own))
 }
 
 fn is_by_guard(error: &Error) -> bool {

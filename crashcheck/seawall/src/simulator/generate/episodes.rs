@@ -17,7 +17,7 @@ pub(super) fn draw(generator: &mut Generator) -> Vec<Step> {
         fork,
         second_copy,
         failing_repair,
-        interrupted_seal,
+        interrupted_close,
     ];
     if generator.is_mirrored {
         let of_mirror: [Episode; 4] =
@@ -105,21 +105,20 @@ fn failing_repair(generator: &mut Generator) -> Vec<Step> {
     steps
 }
 
-/// The power fails while a segment is sealed whose footer takes several sectors.
-fn interrupted_seal(generator: &mut Generator) -> Vec<Step> {
+/// The power fails during a close whose footer takes several sectors.
+fn interrupted_close(generator: &mut Generator) -> Vec<Step> {
     let append = Step::Append { group: generator.small(2), entries: 12, size: Size::Small };
     let mut steps = Vec::new();
     for _ in 0..3 {
         let effect = Effect::PowerLossAtEach { seed: generator.random.byte() };
-        let interrupt =
-            Step::Interrupt { calls: Calls::Syncs, file: Some(FileKind::Segment), skipped: 0, effect };
-        steps.extend([
-            append,
-            append,
-            append,
-            interrupt,
-            *generator.random.pick(&[Step::Seal, Step::Close, Step::Close]),
-        ]);
+        steps.extend([append; 6]);
+        steps.push(Step::Interrupt {
+            calls: Calls::Syncs,
+            file: Some(FileKind::Segment),
+            skipped: 0,
+            effect,
+        });
+        steps.push(Step::Close);
     }
     steps
 }
