@@ -159,7 +159,8 @@ impl RawReplica {
 
     pub fn check(&self) -> std::result::Result<(), Fault> {
         if let Some(cause) = self.engine.poison() {
-            return Err(Fault::Poisoned { cause });
+            // A write may notice a deleted directory before the next round does, and a restart would not help.
+            return Err(if self.engine.is_deleted() { Fault::Deleted } else { Fault::Poisoned { cause } });
         }
         if self.history.has_diverged(&self.engine, self.log) { Err(Fault::OtherHistory) } else { Ok(()) }
     }

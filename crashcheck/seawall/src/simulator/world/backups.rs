@@ -27,7 +27,7 @@ impl World {
         })?;
         if let Err(e) = taken {
             // A write to the store itself may have hit a bad sector.
-            if engine.status().poison.is_some() {
+            if engine.status().poison.is_some() && !matches!(e, Error::Corrupt { .. }) {
                 return Err(self.excuse_error("the checkpoint", &e));
             }
             let census = self.census();
