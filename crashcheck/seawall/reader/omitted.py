@@ -58,14 +58,18 @@ def _has_gap(segment: Segment, following: Segment, lineage: Lineage) -> bool:
 
 
 def is_cut(segment: Segment, segments: list[Segment]) -> bool:
-    """Whether a segment that is not rewritten has unidentified records, or ends before its direct successor begins."""
+    """Whether a segment that is not rewritten has unidentified records, or may end before its successor begins."""
     own = segment.known_header()
     if not own or own.recovered_to == REWRITTEN:
         return False
     scan = segment.scan()
     if scan and any(gap.unidentified for gap in scan.gaps):
         return True
-    header = next((it.known_header() for it in segments if it.id > segment.id), None)
+    later = [it.known_header() for it in segments if it.id > segment.id]
+    known = next(filter(None, later), None)
+    if known and not segment.trailer and (known.recovered_to == REWRITTEN or not scan or scan.position < known.cut):
+        return True
+    header = next(iter(later), None)
     if not header or header.recovered_to == REWRITTEN or header.previous != segment.id:
         return False
     return all(it.position < header.cut for it in (segment.trailer, scan) if it)

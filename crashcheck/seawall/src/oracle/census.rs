@@ -389,11 +389,11 @@ impl Census {
             let with_state = ends.clone().find(|it| it.start.is_some() || it.has_final_state);
             let is_unopposed =
                 member.high_water.is_none() || store.is_rolled_back || store.is_outdated(highwater::NAME);
-            is_unopposed
-                && [ends.next(), with_state]
-                    .into_iter()
-                    .flatten()
-                    .any(|it| store.is_outdated(&file_name(it.id)))
+            // Only a manifest makes the chain values depend on the timeline, and a state without groups has none.
+            let may_continue_old_frames =
+                store.has_abandoned_spare && with_state.is_some_and(|it| it.manifest.is_none());
+            let mut ends = [ends.next(), with_state].into_iter().flatten();
+            may_continue_old_frames || (is_unopposed && ends.any(|it| store.is_outdated(&file_name(it.id))))
         })
     }
 

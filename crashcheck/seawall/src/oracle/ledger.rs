@@ -82,6 +82,8 @@ pub struct StoreRecord {
     pub is_rewound: bool,
     /// Whether another store's preallocated segment was copied in. It keeps that store's header until it is written.
     pub has_foreign_spare: bool,
+    /// Whether a preallocated segment of an abandoned past was copied in. It keeps that past's frames until they are overwritten.
+    pub has_abandoned_spare: bool,
     /// Whether a mirror member's role record was ever put back.
     pub has_old_role: bool,
     /// Whether this release has opened it, and has always had room for the whole log manifest.

@@ -87,7 +87,11 @@ impl Census {
         let manifests = || self.in_service().filter_map(|it| it.last_segments().next()?.manifest.as_ref());
         // Without names, nothing vouches for the copy on another mirror member.
         let has_home = |group, entry| self.in_service().all(|member| member.home_of(group, entry).is_some());
-        let groups = || ledger.allowed().flat_map(|version| &ledger.state(version).groups);
+        // A destroyed tail may have had the compaction after which the segments of an earlier state were recycled.
+        let end = self.intact_end().max(self.watermark());
+        let survivor = ledger.past().find(|version| ledger.acked_at(*version).is_some_and(|at| at <= end));
+        let versions = || ledger.allowed().chain(survivor.filter(|_| self.is_tail_gone(&ledger.store)));
+        let groups = || versions().flat_map(|version| &ledger.state(version).groups);
         let lacks_records = groups().any(|(id, group)| group.entries.values().any(|it| !has_home(*id, it)))
             || self.counted().any(Member::has_short_segment);
         // A manifest omits only the oldest entries of a group. The lost records may have replaced those, in any group.

@@ -84,6 +84,7 @@ impl World {
         });
         self.ledger.store.has_old_role |= FileKind::of(&name) == FileKind::Role;
         self.ledger.store.has_foreign_spare |= is_spare(&name) && origin.id != self.ledger.store.id;
+        self.ledger.store.has_abandoned_spare |= is_spare(&name) && is_abandoned;
         self.ledger.store.damage = Damage::More;
         self.ledger.store.is_mixed = true;
         // An entry that had been lost before the catch-up began may come back, and the saved copy still has it.
