@@ -153,6 +153,8 @@ async fn a_new_member_gets_a_snapshot_and_takes_over_from_a_removed_one() {
     for n in 0..30 {
         cluster.put(1, &n.to_string(), "old").await;
     }
+    // Until the leader has compacted its log, it would send the entries instead.
+    cluster.counted(1, "raft_snapshot_index").await;
     let (mut client, url) = (cluster.client(1).await, format!("http://{}", cluster.address(2, 2380)));
     let id = client.member_add([url.clone()], None).await.unwrap().member().unwrap().id();
     assert_eq!(status(client.member_add([url], None).await.unwrap_err()).code(), Code::FailedPrecondition);
