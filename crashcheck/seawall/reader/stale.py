@@ -108,8 +108,11 @@ def _unnamed(manifest: LogManifest, newest: Segment, entries: Any) -> Iterator[t
         yield from ((group, index) for index, entry in of_group.items() if index < front and entry.segment < newest.id)
 
 
-def find(segments: list[Segment], newest: Segment, sealed_state: dict[int, Any] | None, entries: Any, has_lost_records: bool) -> set[tuple[int, int]]:
-    """Returns the group and index of each entry in `entries` that was replaced, or may have been."""
+def find(segments: list[Segment], newest: Segment, sealed_state: dict[int, Any] | None, entries: Any, lost_up_to: int) -> set[tuple[int, int]]:
+    """Returns the group and index of each entry in `entries` that was replaced, or may have been.
+
+    `lost_up_to` is the last segment that may have lost records, or 0.
+    """
     manifest = newest.manifest()
     found = list(junctions(segments)) if not manifest or newest.omits_entries else []
     found = [it for it in found if not (manifest and (it.is_within_term() or manifest.entry(it.after.span.group, it.after.span.first - 1)))]
@@ -128,6 +131,6 @@ def find(segments: list[Segment], newest: Segment, sealed_state: dict[int, Any] 
         entry = entries.get(before.span.group, index)
         if entry and entry.segment == before.segment and not _is_committed(scans[before.segment], before.span, index):
             stale.add((before.span.group, index))
-    if manifest and has_lost_records:
-        stale |= set(_unnamed(manifest, newest, entries))
+    if manifest and lost_up_to:
+        stale |= {it for it in _unnamed(manifest, newest, entries) if entries.get(*it).segment <= lost_up_to}
     return {(group, index) for group, index in stale if not (manifest and manifest.entry(group, index))}

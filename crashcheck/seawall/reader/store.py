@@ -229,7 +229,8 @@ class Look:
         self.groups = self.after
         lowest = self._lowest_above()
         holes = [("entries", *hole, None) for hole in self.index.holes(self.groups, lowest)]
-        return holes + self._lost_stale(lowest, bool(holes) or any(omitted.is_cut(it, self.segments) for it in older))
+        last_cut = max((it.id for it in older if omitted.is_cut(it, self.segments)), default=0)
+        return holes + self._lost_stale(lowest, self.segments[self.newest].id if holes else last_cut)
 
     def _take_older(self, older):
         for at, segment in enumerate(older):
@@ -378,10 +379,10 @@ class Look:
         self.index.settle(self.groups)
         self._check_snapshots()
 
-    def _lost_stale(self, lowest, has_lost_records):
+    def _lost_stale(self, lowest, lost_up_to):
         """The entries of each group up to the last live one that is stale."""
         last = {}
-        for id_, index in sorted(stale.find(self.segments, self.segments[self.newest], self.sealed_state, self.index, has_lost_records)):
+        for id_, index in sorted(stale.find(self.segments, self.segments[self.newest], self.sealed_state, self.index, lost_up_to)):
             group = self.groups.get(id_)
             if group is None or self.index.incarnation(id_) != group.incarnation:
                 continue

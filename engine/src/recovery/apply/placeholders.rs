@@ -71,12 +71,13 @@ pub(crate) fn add_placeholders(look: &StoreScan, plan: Plan, shape: &Shape) -> R
     }
     // On a full disk, one spare makes room. The others let the store open and vote.
     let mut spare = facts.preallocated.get(RESERVED_SEGMENTS - 1);
-    for (id, items, copies) in segments {
+    for (id, mut items, copies) in segments {
         let path = file_name(id);
         let fits = loop {
             remove_leftover(vfs, NEW_NAME)?;
             match write(look, id, &items, &copies, lineage, shape) {
                 Err(Error::NoSpace { .. }) => remove_leftover(vfs, NEW_NAME)?,
+                Ok(false) if leave_to_earlier(look, &verdict.ignored, id, &mut items) => continue,
                 written => break written?,
             }
             let (name, _) = spare.take().ok_or(Error::NoSpace { doing: DOING })?;
@@ -106,6 +107,35 @@ pub(crate) fn add_placeholders(look: &StoreScan, plan: Plan, shape: &Shape) -> R
         verdict.report.repaired.push(Repair { file: path, what: WHAT });
     }
     Ok(verdict.report)
+}
+
+/// Drops the first entries of each group that the previous segment lists too. Returns whether there were any.
+///
+/// Lost segments get equal shares of placeholders. If one comes back, its last entries may not fit the next one as well.
+fn leave_to_earlier(
+    look: &StoreScan,
+    ignored: &BTreeSet<usize>,
+    id: SegmentId,
+    items: &mut Vec<Item>,
+) -> bool {
+    let mut earlier =
+        look.facts.segments.iter().enumerate().filter(|(at, it)| it.id < id && !ignored.contains(at));
+    let runs = earlier.next_back().and_then(|(_, fact)| fact.footer.as_ref()).map_or(&[][..], |it| &it.runs);
+    let mut has_dropped = false;
+    for run in runs {
+        let Some(at) = items.iter().position(|item| item.name.group == run.name.group) else { continue };
+        let item = &mut items[at];
+        if item.name.has_leader_of(&run.name)
+            && (run.name.id.index..=run.last()).contains(&item.name.id.index)
+        {
+            let shared = (run.last().next().min(item.end()).0 - item.name.id.index.0) as u32;
+            item.name = item.name.at(shared);
+            item.count -= shared;
+            items.retain(|item| item.count > 0);
+            has_dropped = true;
+        }
+    }
+    has_dropped && !items.is_empty()
 }
 
 /// Makes the newest state durable, unless something proves that it is. After a kill in a rotation or an open it may be only

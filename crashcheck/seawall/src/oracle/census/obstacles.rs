@@ -27,17 +27,20 @@ impl Member {
         (0..=self.newest?.0).rev().map(SegmentId).find(|id| !is_unfinished(id))
     }
 
-    /// Whether an older segment has lost records together with their headers.
+    /// Whether an older segment has lost records together with their headers, or its trailer and whatever shows where it ends.
     fn has_short_segment(&self) -> bool {
-        let mut successors = self.segments.values().filter_map(|it| it.header).filter(|it| !it.is_merged());
-        successors.any(|next| {
-            self.segments.get(&next.previous).is_some_and(|segment| {
-                let has_footer =
-                    segment.runs.is_some() && segment.trailer.is_some_and(|it| it.position >= next.cut);
-                let has_all =
-                    |start: Position| (start.0 + 1..=next.cut.0).all(|at| segment.records.contains_key(&at));
-                !segment.is_rewritten() && !has_footer && !segment.start.is_some_and(has_all)
-            })
+        let with_header = self.segments.values().filter_map(|it| Some((it, it.header?)));
+        with_header.clone().zip(with_header.skip(1)).any(|((segment, _), (_, next))| {
+            let has_footer =
+                segment.runs.is_some() && segment.trailer.is_some_and(|it| it.position >= next.cut);
+            let has_all =
+                |start: Position| (start.0 + 1..=next.cut.0).all(|at| segment.records.contains_key(&at));
+            let is_short = !has_footer && !segment.start.is_some_and(has_all);
+            match segment.trailer {
+                _ if segment.is_rewritten() => false,
+                None => next.is_merged() || is_short,
+                Some(_) => !next.is_merged() && next.previous == segment.id && is_short,
+            }
         })
     }
 }
