@@ -1,5 +1,6 @@
 //! The files that a fault or a slip has changed. Each record holds only as long as the file still shows that change.
 
+use crashcheck_core::image::bytes_of;
 use seawall::vfs::mem::Content;
 
 use super::census::Directory;
@@ -27,9 +28,19 @@ impl DamagedFile {
         // The engine writes one repeated byte in place of a sector that it cannot read.
         let is_filled_in =
             |number| page(now, number).is_some_and(|bytes| bytes.iter().all(|byte| *byte == bytes[0]));
+        // A mirror copies only the valid parts of a sector. The rest stays as it is, or as zeros in a file that it restores.
+        let is_left_out = |number| {
+            let pages = [before, after, now].map(|content| page(content, number));
+            let [before, after, now] = pages.each_ref().map(|page| bytes_of(page.as_ref()));
+            let is_zeroed = (0..before.len()).all(|at| before[at] == after[at] || now[at] == 0);
+            let [before, after, now] = [before, after, now].map(|bytes| bytes.as_chunks::<8>().0);
+            is_zeroed
+                || (0..now.len()).any(|at| now[at] == after[at] && now[at] != before[at] && now[at] != [0; 8])
+        };
         let is_kept = |number| {
             page(now, number) == page(after, number)
-                || (is_filled_in(number) && page(now, number) != page(before, number))
+                || ((is_filled_in(number) || is_left_out(number))
+                    && page(now, number) != page(before, number))
         };
         let is_cut = after.len < before.len && now.len < before.len;
         is_cut || now == after || before.pages.differing(&after.pages).into_iter().any(is_kept)

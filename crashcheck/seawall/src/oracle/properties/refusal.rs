@@ -118,7 +118,12 @@ fn contradicts(store: &StoreRecord, file: &OutdatedFile) -> bool {
         }
         // Another store's slots count as corrupt ones.
         highwater::NAME if end.is_none() => bytes.windows(store.id.len()).any(|id| id == store.id),
-        name if name == highwater::NAME || parse_name(name).is_some() => !end.is_some_and(is_own),
+        // A lost write can leave one slot of each past.
+        highwater::NAME => {
+            let slots = bytes.chunks(highwater::SECOND_SLOT as usize);
+            !slots.filter_map(|slot| Point::end_of(highwater::NAME, slot, store)).all(is_own)
+        }
+        name if parse_name(name).is_some() => !end.is_some_and(is_own),
         _ => false,
     }
 }

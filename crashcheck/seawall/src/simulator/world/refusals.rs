@@ -73,13 +73,17 @@ impl World {
     }
 
     /// Whether a failed call or a full disk may have failed an open of this store.
-    fn may_fail_to_open(&self, census: &Census) -> bool {
+    fn may_fail_to_open(&mut self, census: &Census) -> bool {
+        // An open evicts a role record whose fsync has failed.
+        let durable = (self.dirs.len() == 2 && !self.failed_in.is_empty())
+            .then(|| self.census_of(self.machine.disk.durable_image()));
         // A member that runs alone depends on the other's disk only for copies of what it has lost.
         let is_needless = |dir: &String| {
             let side = Side::BOTH.into_iter().find(|side| self.dirs.len() == 2 && self.dir(*side) == dir);
             let chosen = self.ledger.store.chosen;
             side.is_some_and(|side| {
                 census.is_alone(side.other())
+                    && durable.as_ref().is_some_and(|it| it.is_alone(side.other()))
                     && !census.is_alone(side)
                     && chosen != Some(side)
                     && (!census.has_damage_on(side.other(), &self.ledger.store)
@@ -110,10 +114,10 @@ impl World {
             return;
         }
         let cached = self.census_of(before.disk.image());
+        let excuse = self.may_fail_to_open(census).then_some(Excuse::FailedCall);
         let ground = |census| {
             properties::grounds(&self.ledger, census, self.kind_of_open()).first().map(|it| it.excuse)
         };
-        let excuse = self.may_fail_to_open(census).then_some(Excuse::FailedCall);
         match excuse.or_else(|| ground(census)).or_else(|| ground(&cached)) {
             Some(excuse) => *self.coverage.lenient_opens.entry(excuse).or_default() += 1,
             None => self.coverage.strict_opens += 1,
