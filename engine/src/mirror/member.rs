@@ -30,7 +30,7 @@ pub(super) struct InspectedMember {
     newest: Option<usize>,
     /// `None` if it has lost more than entries and snapshots.
     reach: Option<Reach>,
-    /// Whether records are missing, and not only corrupt.
+    /// Whether records are missing, or entries are corrupt.
     pub lacks_records: bool,
     pub lacks_snapshots: bool,
     pub accepted: Result<()>,
@@ -92,7 +92,8 @@ impl InspectedMember {
             facts.segments.iter().filter_map(|fact| fact.scan.as_ref()).any(|scan| !scan.gaps.is_empty());
         self.newest = Some(verdict.newest);
         self.reach = report.lost.iter().all(|lost| matches!(lost, Lost::Entries { .. })).then_some(reach);
-        self.lacks_records = has_gaps || !report.lost.is_empty();
+        // The last frame of a segment may be corrupt together with the footer, which leaves no gap.
+        self.lacks_records = has_gaps || verdict.has_corrupt_entries() || !report.lost.is_empty();
         self.lacks_snapshots = !lost_snapshots.is_empty();
         self.accepted = recovery::accept(verdict, facts, lost_snapshots, found, conditions).map(drop);
     }
