@@ -52,7 +52,8 @@ impl Census {
     /// Whether this is the newest segment, and has a closing footer. A checkpoint's says that the store may have gone on.
     #[must_use]
     pub fn is_end_of_backup(&self, name: &str) -> bool {
-        let mut newest = self.members.iter().filter_map(|member| member.segments.values().next_back());
+        // A crash in a rotation leaves a later segment without a state.
+        let mut newest = self.members.iter().flat_map(Member::last_segments);
         newest.any(|segment| segment.has_final_state && file_name(segment.id) == name)
     }
 

@@ -96,7 +96,7 @@ impl Census {
         let versions = || ledger.allowed().chain(survivor.filter(|_| self.is_tail_gone(&ledger.store)));
         let groups = || versions().flat_map(|version| &ledger.state(version).groups);
         let lacks_records = groups().any(|(id, group)| group.entries.values().any(|it| !has_home(*id, it)))
-            || self.counted().any(Member::has_short_segment);
+            || self.has_unconfirmed_end();
         // A manifest omits only the oldest entries of a group. The lost records may have replaced those, in any group.
         let is_named = |(id, group): (&GroupId, &Group)| {
             let is_in_newest = |member: &Member, entry: &Entry| {
@@ -110,6 +110,12 @@ impl Census {
         };
         let lists_all_segments = manifests().any(|it| it.lineage.first_segment() == SegmentId(0));
         !lacks_records || (lists_all_segments && groups().all(is_named))
+    }
+
+    /// Whether an older segment may have lost its last records, for all that the files show.
+    #[must_use]
+    pub fn has_unconfirmed_end(&self) -> bool {
+        self.counted().any(Member::has_short_segment)
     }
 
     /// Whether a catch-up can replace all that the newest segment has lost: votes, and records that nothing identifies.
@@ -177,7 +183,7 @@ impl Census {
         if store.held[side].is_none() || (store.may_lack_rollback && member.role == Some(Role::Copy)) {
             return false;
         }
-        if !self.has_damage_on(side, store) && member.role != Some(Role::Copy) {
+        if !self.has_damage_on(side, store) && member.role.is_some_and(|role| role != Role::Copy) {
             return true;
         }
         // A rollback needs the journal and the previous files, which the census does not know.

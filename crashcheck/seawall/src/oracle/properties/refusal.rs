@@ -78,14 +78,18 @@ pub fn grounds(ledger: &Ledger, census: &Census, attempt: Attempt) -> Vec<Ground
     }
     // Without a high-water file, only the guard may show that the newest segment is gone.
     add(ledger.has_guard && census.may_lack_last_open(store), Excuse::StateLost, is_by_guard);
-    // Frames above every watermark look like a torn write to an open, unless a guard file has recorded them.
-    let known = if attempt == Attempt::Copy || ledger.has_guard { store.position } else { Position(0) };
+    // One corrupt sector above every watermark looks like a torn write to an open, unless a guard file has recorded it. After
+    // more damage, any trace of an acknowledged record that is gone justifies a refusal.
+    let may_know = attempt == Attempt::Copy || ledger.has_guard || store.damage == Damage::More;
+    let known = if may_know { store.position } else { Position(0) };
     let Some(obstacle) = census.obstacle_up_to(known, ledger) else { return grounds };
     // One sector must not cost more than entries (P13). But a crash can leave one valid role record, or a watermark that
-    // identifies no record. The guard file is such a watermark too.
+    // identifies no record. The guard file is such a watermark too. With a trimmed manifest, only a trailer may show that a
+    // segment is complete.
     let is_survivable = (attempt == Attempt::CatchUp && census.can_catch_up(ledger))
         || (store.damage == Damage::OneSector
             && obstacle != Excuse::MemberInDoubt
+            && (obstacle != Excuse::SegmentLost || !census.has_unconfirmed_end())
             && !census.has_bare_watermark());
     match obstacle {
         _ if is_survivable => add(ledger.has_guard, obstacle, is_by_guard),
