@@ -49,12 +49,9 @@ def _extend(lineage: Lineage, sources: list[Segment]) -> None:
     sources.clear()
 
 
-def _has_gap(segment: Segment, following: Segment, lineage: Lineage) -> bool:
+def _has_gap(segment: Segment, following: Segment) -> bool:
     header = following.known_header()
-    if header.recovered_to != REWRITTEN:
-        return bool(segment.trailer.position < header.cut)
-    first, end = segment.id + 1, header.previous or following.id
-    return first < end and (first < lineage.first_segment or any(it.first < end and first <= it.last for it in lineage.extents))
+    return bool(header.recovered_to == REWRITTEN or segment.trailer.position < header.cut)
 
 
 def is_cut(segment: Segment, segments: list[Segment]) -> bool:
@@ -116,7 +113,7 @@ def complete(segments: list[Segment], sealed_state: dict[int, Any] | None) -> Se
         _add_spans(logs, newest)
     following = newest
     for segment in (it for it in reversed(older) if it.footer and standing(it, manifest).is_used()):
-        if _has_gap(segment, following, lineage):
+        if _has_gap(segment, following):
             _add_spans(logs, following)
             for log in logs.values():
                 log.is_linked = False

@@ -95,7 +95,10 @@ impl StoreScan {
             if fact.footer.is_none() || !standing(fact, Some(lineage)).is_used() {
                 continue;
             }
-            if logs.lack_names() && has_gap(fact, &segments[next], lineage) {
+            // A lost segment replaced an entry, and that entry's placeholder went into an earlier one. The rewritten segment that
+            // has the lost one's number does not show the replacement, and an older manifest still names the deposed leader.
+            let is_rewritten = segments[next].known_header().is_some_and(Header::is_merged);
+            if logs.lack_names() && (is_rewritten || has_gap(fact, &segments[next], lineage)) {
                 logs.cross_gap(self.read_manifest(next, shape)?.as_deref());
             }
             logs.add_runs(fact.footer.as_ref().map_or(&[], |footer| &footer.runs));
