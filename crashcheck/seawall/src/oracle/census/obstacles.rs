@@ -183,6 +183,9 @@ impl Census {
         if store.held[side].is_none() || (store.may_lack_rollback && member.role == Some(Role::Copy)) {
             return false;
         }
+        if !store.has_whole_manifest && member.has_short_segment() {
+            return false;
+        }
         if !self.has_damage_on(side, store) && member.role.is_some_and(|role| role != Role::Copy) {
             return true;
         }
