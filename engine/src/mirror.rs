@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use seawall_format::timeline::Point;
+use seawall_format::timeline::{Comparison, Point};
 use seawall_format::types::{SegmentId, Shape};
 
 use crate::engine::MirrorControl;
@@ -61,8 +61,8 @@ pub(crate) trait OpenStore: Send + Sync {
     /// Whether the store is known to need no entry from that member's copy of a segment.
     fn has_all_entries_of(&self, id: SegmentId) -> Result<bool>;
 
-    /// Whether the store's past is known not to include this point of that member's log.
-    fn lacks(&self, point: Point) -> Result<bool>;
+    /// Compares a point of that member's log with the store's past.
+    fn compare(&self, point: Point) -> Result<Comparison>;
 }
 
 /// The initial and maximum delays between failed resyncs.

@@ -72,17 +72,12 @@ impl OpenStore for StoreForResync {
         self.shared.upgrade().ok_or(Error::Closed)?.has_all_entries_of(id)
     }
 
-    fn lacks(&self, point: Point) -> Result<bool> {
+    fn compare(&self, point: Point) -> Result<Comparison> {
         let shared = self.shared.upgrade().ok_or(Error::Closed)?;
         let comparison = shared.segments.catalog().lineage.compare(point);
-        Ok(match comparison {
-            Comparison::Forked => true,
-            // The lineage has the end of this open's timeline only as of the last rotation.
-            Comparison::Ahead => point.epoch != self.epoch,
-            Comparison::Same | Comparison::Behind => false,
-            // This is the result for every member that was last written by an earlier release, or many restarts ago.
-            Comparison::Unknown => false,
-        })
+        // The lineage has the end of this open's timeline only as of the last rotation.
+        let is_of_this_open = comparison == Comparison::Ahead && point.epoch == self.epoch;
+        Ok(if is_of_this_open { Comparison::Behind } else { comparison })
     }
 
     fn take_entries(&self, id: SegmentId, bytes: &[u8]) -> Result<bool> {

@@ -15,7 +15,7 @@ use std::sync::{Arc, OnceLock};
 
 use seawall_format::mirror::{Badge, Role};
 use seawall_format::segment::{file_name, parse_name};
-use seawall_format::timeline::Point;
+use seawall_format::timeline::{Comparison, Point};
 use seawall_format::types::SegmentId;
 
 use super::MirrorWorker;
@@ -78,13 +78,21 @@ impl MirrorWorker {
             return Err(io::Error::other(why));
         }
         // The other member was reverted to an image from when it ran alone, and this one could not be read at the open.
-        if self.has_own_records(member, &differing).map_err(io::Error::other)? {
-            self.quarantine_data(member, &files)?;
-            tracing::error!(
-                "the {member} member of the mirror has writes that the store lacks, and keeps its files in quarantine/"
-            );
-        } else {
-            self.save_replaced_data(member, &files)?;
+        match self.compare_records(member, &differing).map_err(io::Error::other)? {
+            Comparison::Same | Comparison::Behind => self.save_replaced_data(member, &files)?,
+            Comparison::Ahead | Comparison::Forked => {
+                self.quarantine_data(member, &files)?;
+                tracing::error!(
+                    "the {member} member of the mirror has writes that the store lacks, and keeps its files in quarantine/"
+                );
+            }
+            // The same may have happened more starts ago than the lineage lists.
+            Comparison::Unknown => {
+                self.quarantine_data(member, &files)?;
+                tracing::warn!(
+                    "the {member} member of the mirror is too old to compare with the store, and keeps its files in quarantine/"
+                );
+            }
         }
         self.become_copy(found, badge)?;
         let weak = Arc::downgrade(stream);
@@ -143,28 +151,35 @@ impl MirrorWorker {
         Ok(())
     }
 
-    /// Whether one of these segments of a member has records that are not of the store's past.
-    fn has_own_records(&self, member: Side, segments: &[SegmentId]) -> Result<bool, Error> {
+    /// Compares the records in these segments of a member with the store's past. The newest ones vouch for those before them.
+    fn compare_records(&self, member: Side, segments: &[SegmentId]) -> Result<Comparison, Error> {
         let vfs = &self.stream.dir(member).vfs;
         let store = &self.shape.identity.store;
-        let mut has_own = false;
+        let is_own = |comparison| matches!(comparison, Comparison::Ahead | Comparison::Forked);
+        let mut result = Comparison::Behind;
         for id in segments {
             match scan_segment(vfs, *id, &self.shape) {
                 Ok((_, fact)) => {
-                    has_own |= end_of_new_records(&fact).map_or(Ok(false), |end| self.store.lacks(end))?;
+                    if let Some(end) = end_of_new_records(&fact).filter(|_| !is_own(result)) {
+                        result = self.store.compare(end)?;
+                    }
                 }
                 // A file that can never be read must not keep the member out of service. But if the error is transient, the
                 // file may have the only copy of such records, unless the member's watermark rules that out.
                 Err(e) => {
                     let Some(high) = highwater::read(vfs, store)? else { return Err(e) };
                     let timeline = highwater::extras(vfs, store, &high)?.stamp.timeline;
-                    if self.store.lacks(Point { epoch: high.epoch, timeline, position: high.position })? {
+                    if is_own(self.store.compare(Point {
+                        epoch: high.epoch,
+                        timeline,
+                        position: high.position,
+                    })?) {
                         return Err(e);
                     }
                 }
             }
         }
-        Ok(has_own)
+        Ok(result)
     }
 
     /// Quarantines the files that a salvage of a member needs.

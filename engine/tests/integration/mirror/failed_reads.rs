@@ -262,3 +262,16 @@ fn a_resync_keeps_the_later_log_of_a_member_that_was_unreadable_at_the_open() {
         life(&|disk| disk.fail(EIO, |call| call.kind == CallKind::Read && call.path.ends_with(".seg")));
     }
 }
+
+#[test]
+fn a_resync_keeps_the_log_of_a_member_that_is_too_old_to_compare() {
+    let disks = reverted(true, false);
+    kill(&disks[1]);
+    for _ in 0..40 {
+        append(&reopen(&disks, None).unwrap(), 30);
+    }
+    let engine = reopen(&disks, None).unwrap();
+    disks[1].set_faults(None);
+    engine.resync().unwrap();
+    assert_ne!(names_ending(&disks[1].image(), ".bytes"), [""; 0]);
+}
