@@ -186,6 +186,11 @@ impl RawEngine {
         failpoint!(CloseErrorLost if drained.is_err(), return Ok(()));
         drained?;
         background.remove_retired_snapshots()?;
+        // The open has cut a write, and the disk is too full to record that. After a clean close, a supervisor would no longer
+        // wait for the peers that may have that write.
+        if !self.shared.audit_log.record_dropped_cut()? {
+            return Ok(());
+        }
         queue.seal_closed()?;
         queue.trim_segments()?;
         self.update_guard();

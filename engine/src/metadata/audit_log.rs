@@ -120,6 +120,8 @@ struct AppendState {
     /// twice.
     tried: Vec<Event>,
     findings: Findings,
+    /// The event of a cut that is not in the file, although nothing there shows a gap.
+    dropped_cut: Option<Event>,
 }
 
 impl AuditLog {
@@ -178,7 +180,7 @@ impl AuditLog {
         let of_this =
             found.events.iter().filter(|noted| noted.epoch == epoch && noted.event.act != Act::Found);
         let tried = of_this.map(|noted| noted.event.clone()).collect();
-        Ok(with(Some(file), AppendState { head, unsettled, tried, findings }))
+        Ok(with(Some(file), AppendState { head, unsettled, tried, findings, dropped_cut: None }))
     }
 
     fn after(
@@ -227,6 +229,15 @@ impl AuditLog {
         Ok(())
     }
 
+    /// Writes the event of a cut that was dropped on a full disk. Returns `false` if there is still no space for it.
+    pub(crate) fn record_dropped_cut(&self) -> Result<bool> {
+        let (file, end) = &mut *lock(&self.end);
+        if let Some(event) = end.dropped_cut.clone() {
+            self.note_locked(file, end, &event)?;
+        }
+        Ok(end.dropped_cut.is_none())
+    }
+
     /// Whether the next open will verify this file.
     pub(crate) fn suspects(&self, path: &str) -> bool {
         lock(&self.end).1.findings.suspects(path)
@@ -240,7 +251,11 @@ impl AuditLog {
     }
 
     fn note_locked(&self, file: &mut Option<DynFile>, end: &mut AppendState, event: &Event) -> Result<()> {
-        if self.append(file, end, event).map_err(Error::space(DOING, NAME))? {
+        let is_written = self.append(file, end, event).map_err(Error::space(DOING, NAME))?;
+        if let Some(is_cut) = leaves_cut_unconfirmed(event) {
+            end.dropped_cut = (is_cut && !is_written && file.is_some()).then(|| event.clone());
+        }
+        if is_written {
             return Ok(());
         }
         if matches!(event.act, Act::Created | Act::Restored | Act::RestoredChunk) {

@@ -10,7 +10,7 @@ use seawall::vfs::{Access, File, Vfs};
 use seawall::{CreateOptions, Driver, Engine, Entry, Error, Index, Options, Outcome, Position, Status, Vote};
 use seawall_testkit::faults::{EIO, Inject, within};
 use seawall_testkit::fixtures::{
-    G, Log, aligned_segments_of, flip, open_intact, with_group, without_threads,
+    G, Log, aligned_segments_of, flip, locate, open_intact, with_group, without_threads,
 };
 
 /// A store with a group and its whole reserve.
@@ -265,4 +265,26 @@ fn a_drop_saves_the_watermark() {
     assert!(saved_watermark(&vfs, &identity.store) < durable);
     drop(engine);
     assert_eq!(saved_watermark(&vfs, &identity.store), durable);
+}
+
+/// A supervisor waits for its peers after a recorded cut or a crash, so a cut that is not recorded must look like a crash.
+#[test]
+fn a_close_is_not_clean_while_a_full_disk_has_no_room_for_the_record_of_a_cut() {
+    for is_freed in [false, true] {
+        let vfs = prepared();
+        let engine = open_intact(&vfs, without_threads());
+        engine.append(G, &[Entry::command(1, 1, *b"the last write")]).unwrap();
+        let killed = vfs.copy();
+        let (segment, offset) = locate(&killed.image(), b"the last write");
+        flip(&killed, &segment, offset);
+        let audit_log = killed.open("EVIDENCE", Access::ReadWrite).unwrap();
+        let len = audit_log.len().unwrap();
+        audit_log.set_len(len / 2).and_then(|()| audit_log.set_len(len)).unwrap();
+        killed.set_capacity(Some(0));
+        let (engine, report) = Engine::open_in(killed.clone(), without_threads()).unwrap();
+        assert!(report.maybe_acked.is_some(), "{report}");
+        killed.set_capacity((!is_freed).then_some(0));
+        engine.close().unwrap();
+        assert_eq!(Engine::open_in(killed, without_threads()).unwrap().1.clean, is_freed);
+    }
 }
