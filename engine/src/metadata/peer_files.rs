@@ -61,6 +61,11 @@ impl PeerFile {
         if let Some((sequence, content)) = slots.iter().filter_map(|slot| self.decode(slot)).max() {
             self.sequence = sequence;
             self.content = content.to_vec();
+        } else if bytes.iter().any(|byte| *byte != 0) {
+            tracing::warn!(
+                file = self.name,
+                "the file is corrupt, so this node cannot notice a reverted peer until it has met that peer again"
+            );
         }
         Ok(())
     }
