@@ -204,6 +204,11 @@ impl Shared {
                 false => read_from_any_member(reader, &location)?,
             };
             if read.is_some_and(|entry| self.decodes(&entry)) {
+                // This member has a placeholder, and the other the original segment. The rebuild copies the entry from there.
+                let has_placeholders = reader.trailer.is_some_and(|trailer| trailer.lost > 0);
+                if has_placeholders && if_intact(reader.read_own(&location))?.is_none() {
+                    rebuilt.entries.push(key);
+                }
                 continue;
             }
             let listed = damage.table.as_ref().map(|table| table[row as usize].crc);

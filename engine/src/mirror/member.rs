@@ -30,7 +30,7 @@ pub(super) struct InspectedMember {
     newest: Option<usize>,
     /// `None` if it has lost more than entries and snapshots.
     reach: Option<Reach>,
-    /// Whether records are missing, or entries are corrupt.
+    /// Whether records or the end of a segment are missing, and not only corrupt.
     pub lacks_records: bool,
     pub lacks_snapshots: bool,
     pub accepted: Result<()>,
@@ -93,7 +93,9 @@ impl InspectedMember {
         self.newest = Some(verdict.newest);
         self.reach = report.lost.iter().all(|lost| matches!(lost, Lost::Entries { .. })).then_some(reach);
         // The last frame of a segment may be corrupt together with the footer, which leaves no gap.
-        self.lacks_records = has_gaps || verdict.has_corrupt_entries() || !report.lost.is_empty();
+        let lacks_end = facts.segments[..verdict.newest].iter().any(|fact| fact.footer.is_none())
+            && verdict.has_corrupt_entries();
+        self.lacks_records = has_gaps || lacks_end || !report.lost.is_empty();
         self.lacks_snapshots = !lost_snapshots.is_empty();
         self.accepted = recovery::accept(verdict, facts, lost_snapshots, found, conditions).map(drop);
     }
