@@ -57,6 +57,12 @@ impl Census {
         newest.any(|segment| segment.has_final_state && file_name(segment.id) == name)
     }
 
+    /// Whether the newest segment that is left has a closing footer.
+    #[must_use]
+    pub fn ends_with_final_state(&self) -> bool {
+        self.counted().flat_map(Member::last_segments).any(|segment| segment.has_final_state)
+    }
+
     /// Whether each member in service has an entry, in a file that has not been damaged since the last repair.
     #[must_use]
     pub fn is_untouched(&self, group: GroupId, entry: &Entry, store: &StoreRecord) -> bool {

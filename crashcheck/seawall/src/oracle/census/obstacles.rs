@@ -151,8 +151,11 @@ impl Census {
         let is_cut = self.intact_end() < ledger.store.position.max(self.watermark());
         // A mirror keeps what it overwrites with the other member's copy.
         let repairs_member = self.is_mirror() && self.damaged_files(&ledger.store).next().is_some();
+        // A file that was put back may have the only copy of a corrupt entry, which must be moved before that file goes.
+        let may_take_copies = !ledger.store.outdated.is_empty() && self.missing_entries(ledger.acked()) > 0;
         is_cut
             || repairs_member
+            || may_take_copies
             || self.obstacle(ledger).is_some()
             || ledger.store.outdated.iter().any(|file| !file.is_accepted)
             || !ledger.acked().groups.iter().all(is_whole)

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use seawall::{GroupId, Lost, RecoveryReport, Side, Vote};
+use seawall::{GroupId, Lost, RecoveryReport, Side, Tail, Vote};
 use seawall_format::mirror::NAME as ROLE;
 use seawall_format::{highwater, identity};
 use seawall_testkit::model::State;
@@ -321,7 +321,9 @@ fn begin_catch_up(ledger: &mut Ledger, open: &Opened<'_>, version: VersionId) ->
             ledger.store.peers.insert(*id, whole);
             // The record headers in the high-water file of another past may have truncated its uncommitted entries.
             let may_be_truncated = ledger.store.has_other_past && ledger.store.is_outdated(highwater::NAME);
-            ledger.store.unanswered.extend((!may_be_truncated).then_some(*id));
+            // A torn tail took the vote that ended an earlier catch-up, and is cut like any other.
+            let is_torn = open.report.tail == Tail::Torn && open.report.lost.is_empty();
+            ledger.store.unanswered.extend((!may_be_truncated && !is_torn).then_some(*id));
         }
     }
     ledger.store.is_replacement = true;

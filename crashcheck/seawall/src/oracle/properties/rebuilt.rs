@@ -76,7 +76,7 @@ pub fn salvaged(
         // The record headers in a high-water file continue the log too.
         let is_put_back =
             census.is_state_put_back(&source.store) || source.store.is_outdated(highwater::NAME);
-        let is_last_state = census.is_end_put_back(&source.store) || (is_put_back && !report.lost.is_empty());
+        let is_last_state = census.is_end_put_back(&source.store) || (is_put_back && report.has_loss());
         let is_explained = source.store.is_mixed
             && (finding.check != Check::TruncatedEntry || is_last_state)
             && abandoned.any(explains);

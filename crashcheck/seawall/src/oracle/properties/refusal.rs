@@ -43,6 +43,7 @@ pub fn grounds(ledger: &Ledger, census: &Census, attempt: Attempt) -> Vec<Ground
     let mut add = |applies: bool, excuse, fits| grounds.extend(applies.then_some(Ground { excuse, fits }));
     if let Attempt::Member(side) = attempt {
         add(!census.can_run_alone(side, store), Excuse::MemberInDoubt, |_| true);
+        add(census.is_alone(side) && !census.identifies_all(ledger), Excuse::SegmentLost, |_| true);
     }
     add(ledger.has_guard && ledger.may_refuse_guard, Excuse::GuardLost, |e| {
         matches!(e, Error::Guard { .. } | Error::Io { .. })
@@ -76,8 +77,10 @@ pub fn grounds(ledger: &Ledger, census: &Census, attempt: Attempt) -> Vec<Ground
     if store.damage == Damage::None {
         return grounds;
     }
-    // Without a high-water file, only the guard may show that the newest segment is gone.
-    add(ledger.has_guard && census.may_lack_last_open(store), Excuse::StateLost, is_by_guard);
+    // Without a high-water file, only the guard or a checkpoint's footer may show that the newest segment is gone.
+    let may_lack_last_open = census.may_lack_last_open(store);
+    add(ledger.has_guard && may_lack_last_open, Excuse::StateLost, is_by_guard);
+    add(may_lack_last_open && census.ends_with_final_state(), Excuse::StateLost, is_about_records);
     // One corrupt sector above every watermark looks like a torn write to an open, unless a guard file has recorded it. After
     // more damage, any trace of an acknowledged record that is gone justifies a refusal.
     let may_know = attempt == Attempt::Copy || ledger.has_guard || store.damage == Damage::More;
