@@ -113,6 +113,20 @@ def stores(name: str, **changed: str) -> Instance:
     return Instance(name, "SeawallStores", "P48Current P48One P48Needless", {**constants, **changed})
 
 
+def witness(name: str, **changed: str) -> Instance:
+    """An instance of a group whose witnesses are silent for a while."""
+    constants = {
+        "Nodes": "{1, 2, 3}",
+        "First": "{1, 2, 3}",
+        "Window": "1",
+        "HasRoom": "TRUE",
+        "MaxEntries": "4",
+        "MaxFaults": "1",
+        "Bug": '"none"',
+    }
+    return Instance(name, "SeawallWitness", "P48Witness P48NoSplice P48Intact P48Away", {**constants, **changed})
+
+
 def rejoin(name: str, **changed: str) -> Instance:
     """An instance of a cluster with stale nodes."""
     constants = {
@@ -159,6 +173,9 @@ GATE = [
     repair("repair, a cut write", Candidacies="{11, 12, 23}", MaxCorruptions="0", MaxCuts="1"),
     repair("repair, a corrupt entry and a cut write", MaxCuts="1"),
     stores("stale stores, two peers"),
+    witness("witnesses, a reverted majority", MaxEntries="3", MaxFaults="2"),
+    witness("witnesses, a group that grows", First="{1}"),
+    witness("witnesses, no room for old terms", HasRoom="FALSE", MaxEntries="5"),
     rejoin("stale nodes, a voter is added", First="{1, 2}", Candidacies="{11, 23, 32}", Fragile="{1, 2, 3}"),
     rejoin("stale nodes, a voter is removed", Later="{1, 3}"),
     rejoin("stale nodes, two of three", MaxLosses="2", MaxEntries="1", Candidacies="{11, 12, 22}"),
@@ -210,6 +227,11 @@ def stores_bug(name: str, text: str, **changed: str) -> Bug:
     """An injected bug of the peers' memory of a store."""
     instance = stores(name, Bug=f'"{name}"', **changed)
     return Bug(name, "P48", text, instance.invariants, instance)
+
+
+def witness_bug(name: str, caught_by: str, text: str, **changed: str) -> Bug:
+    """An injected bug of the rules by which one of two histories stops."""
+    return Bug(name, "P48", text, caught_by, witness(name, Bug=f'"{name}"', **changed))
 
 
 def rejoin_bug(name: str, text: str, **changed: str) -> Bug:
@@ -354,6 +376,12 @@ BUGS = [
     stores_bug("CallerRecorded", "a peer records a copy that it has not reached"),
     stores_bug("StaleRecorded", "a store that has not caught up retires the current one"),
     stores_bug("NotAnnounced", "a store that has caught up votes before its peers have recorded it"),
+    witness_bug("GateForgotten", "P48Witness", "a restart lets an old copy vote again"),
+    witness_bug("UnknownAdmits", "P48NoSplice", "histories that cannot be compared agree", HasRoom="FALSE", MaxEntries="5"),
+    witness_bug("OnlyNewestKept", "P48Away", "a member that was merely away has no proof"),
+    witness_bug("HistoriesFirst", "P48Witness P48Intact", "the mark of a peer with another history is ignored"),
+    witness_bug("HeadCount", "P48Intact", "two old copies stop their witness", MaxEntries="3", MaxFaults="2"),
+    witness_bug("SilenceVouches", "P48Witness", "a node that has gone on without its witness does not yield"),
     rejoin_bug("StaleVotes", "a stale node votes"),
     rejoin_bug("TokenOnlyAppended", "a deposed leader's token is accepted", Fragile="{3}"),
     rejoin_bug("OldCommitProves", "a commit from before the loss takes the place of a token", Fragile="{3}"),
