@@ -27,6 +27,7 @@ pub(crate) mod create;
 pub(crate) mod directory;
 mod features;
 mod garbage_collection;
+mod gate;
 pub(crate) mod guard;
 mod maintenance;
 mod mirror_control;
@@ -71,6 +72,7 @@ pub struct RawEngine {
     pub(crate) durable_features: AtomicU32,
     /// The identity file has the bit of a stale store.
     is_marked_stale: AtomicBool,
+    pub(crate) gate: gate::Gate,
     /// The number of unfinished snapshot writers.
     writers: Arc<AtomicUsize>,
     transfers: transfer::Transfers,
@@ -152,6 +154,7 @@ impl RawEngine {
             features: Arc::new(found.features.into()),
             durable_features,
             is_marked_stale: found.is_stale.into(),
+            gate: gate::Gate::default(),
             writers: Arc::default(),
             transfers,
             claims: claim::Claims::default(),
@@ -168,6 +171,7 @@ impl RawEngine {
             was_closed: report.clean,
             supervision: Mutex::default(),
         };
+        engine.hold_stale_groups();
         engine.finish_repairs(&damaged, &mut report)?;
         Ok((engine, report))
     }

@@ -25,6 +25,7 @@ mod sightings;
 mod summary;
 #[doc(hidden)]
 pub mod supervised;
+mod terms;
 mod window;
 
 use std::sync::Arc;
@@ -40,6 +41,7 @@ pub use handle::Replica;
 use history::{FIRST_ENTRY, History};
 pub use objection::Objection;
 pub use summary::{Members, Role, Summary};
+use terms::{Run, Terms};
 
 /// How much the log may grow while compaction waits for a peer.
 const MAX_PINNED_BYTES: u64 = 1 << 30;
@@ -71,8 +73,8 @@ pub enum Fault {
     #[error(
         "the two nodes have different histories: they come from different clusters or foundings, a node was reverted, or the \
          group's id was used again. First check the list of members. Each side may have the only copy of some writes, so \
-         keep all directories. To go on with the side that serves, move the other's directory aside and start it again. \
-         Otherwise stop all nodes, and found a new cluster from the side that is right"
+         keep all directories. Give a node that was reverted its right volume back. To go on with the side that serves, move \
+         the other's directory aside and start it again. Otherwise stop all nodes, and found a new cluster from the side that is right"
     )]
     OtherHistory,
     /// The node cannot be reached at the address that the membership has for it.
@@ -187,6 +189,9 @@ impl RawReplica {
     fn complete(&self, outline: Summary) -> Result<Summary> {
         let status = self.engine.group(self.log)?;
         let commit = status.commit.max(status.purged.index).max(Index(outline.commit));
+        let mut recorded = self.recorded_terms().runs;
+        // A catch-up may have cut the log since.
+        recorded.retain(|(_, last, _)| *last <= commit.0);
         Ok(Summary {
             term: status.vote.map_or(0, |vote| vote.key.term.0),
             commit: commit.0,
@@ -196,14 +201,18 @@ impl RawReplica {
             founded_at: History::founded_at(&self.engine, self.log).map(|index| index.0),
             purged: status.purged.index.0,
             last: status.last.index.0,
-            terms: self.term_runs(status.purged.index.max(Index(1)), commit),
+            terms: terms::join(&self.term_runs(status.purged.index.max(Index(1)), commit), &recorded),
             ..outline
         })
     }
 
-    /// The first index, the last index and the term of the newest runs of entries with one term. A concurrent compaction
-    /// ends the list early.
-    fn term_runs(&self, first: Index, end: Index) -> Vec<(u64, u64, u64)> {
+    fn recorded_terms(&self) -> Terms {
+        let record = self.engine.record(self.log, terms::KEY).ok().flatten();
+        Terms::decode(self.history.id(&self.engine, self.log), &record.unwrap_or_default())
+    }
+
+    /// The newest runs of entries with one term. A concurrent compaction ends the list early.
+    fn term_runs(&self, first: Index, end: Index) -> Vec<Run> {
         let term = |index| self.engine.term(self.log, Index(index)).ok();
         let run_ending_at = |last: u64| {
             let (Term(of_run), mut low, mut high) = (term(last).filter(|_| last >= first.0)?, first.0, last);

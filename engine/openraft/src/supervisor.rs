@@ -20,7 +20,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use seawall::replica::Fault;
-use seawall::replica::supervised::Envelope;
+use seawall::replica::supervised::{Envelope, STALL_TIMEOUT};
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
 use tokio::sync::oneshot;
@@ -36,7 +36,6 @@ use state::{POLL_INTERVAL, Shared};
 
 /// How often the leader looks for the acknowledgements that show which members are running.
 const ACKNOWLEDGEMENT_POLLS: u32 = 10;
-const DEFAULT_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a peer's request waits for a commit, and a failed supervisor for Raft to shut down.
 const RAFT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -215,7 +214,7 @@ impl<R: Handle, V: Vfs> Supervisor<R, V> {
         call: &impl Fn(R::NodeId, R::Node, Vec<u8>) -> F,
         steps: impl Future<Output = io::Result<T>>,
     ) -> io::Result<T> {
-        self.on_stall(DEFAULT_STALL_TIMEOUT, |_| ())?;
+        self.on_stall(STALL_TIMEOUT, |_| ())?;
         self.0.state().has_ended = false;
         let _slot = self.0.group.keep_unsaved_snapshots();
         tokio::select! {

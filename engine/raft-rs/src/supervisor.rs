@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use seawall::GroupStatus;
-use seawall::replica::supervised::{Directive, Library, Outcome, Step, Supervised};
+use seawall::replica::supervised::{Directive, Library, Outcome, STALL_TIMEOUT, Step, Supervised};
 use seawall::replica::{Fault, RawReplica, Role};
 use seawall::vfs::Vfs;
 use seawall::vfs::os::OsVfs;
@@ -31,7 +31,6 @@ use download::Download;
 use serve::Outgoing;
 use session::{Rpc, Session};
 
-const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const STEP_INTERVAL: Duration = Duration::from_secs(1);
 /// For how many steps groups that can start wait for those that cannot.
 const PREPARE_STEPS: u32 = 10;
@@ -149,8 +148,8 @@ impl<V: Vfs> Supervisor<V> {
         self
     }
 
-    /// Starts the scrub and the stall watchdog, as [`Replica::watch`](seawall::replica::Replica::watch) does. The first step does this with a timeout of one
-    /// minute, so call it earlier for another timeout, or to be notified while the loop is stuck in the disk.
+    /// Starts the scrub and the stall watchdog, as [`Replica::watch`](seawall::replica::Replica::watch) does. The first step does this with a timeout of
+    /// 30 s, so call it earlier for another timeout, or to be notified while the loop is stuck in the disk.
     ///
     /// # Errors
     /// If a thread cannot be started.
@@ -342,6 +341,7 @@ impl<V: Vfs> Supervisor<V> {
             if let Err(error) = self.watch(STALL_TIMEOUT, on_stall) {
                 tracing::warn!(%error, "the scrub or the stall watchdog did not start");
             }
+            self.core.warn_if_outgrown(&self.seeds);
             self.core.begin_round();
         }
         let mut requests = self.requests();

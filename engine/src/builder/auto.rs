@@ -7,21 +7,15 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
-use seawall_format::segment::{is_spare, parse_name};
-use seawall_format::types::SegmentId;
-
 use super::{Builder, Guard};
 use crate::engine::RawEngine;
-use crate::engine::directory::{check_unused, clear};
+use crate::engine::directory::{check_unused, clear_if_blank, clear_if_never_opened};
 use crate::engine::guard::GuardHold;
 use crate::engine::staging::Staging;
-use crate::metadata::{audit_log, highwater, identity};
-use crate::recovery::facts::LOST_AND_FOUND;
-use crate::snapshot;
 use crate::types::error::{Error, Result};
 use crate::types::options::CreateOptions;
 use crate::types::report::RecoveryReport;
-use crate::vfs::{Access, DynVfs};
+use crate::vfs::DynVfs;
 
 /// Log filters of applications match this released name.
 const LOG_TARGET: &str = "seawall::engine::builder::auto";
@@ -87,6 +81,13 @@ impl Builder {
                 create(&unguarded, &CreateOptions { replacement: true, ..options.clone() })?;
                 open(&unguarded)?
             }
+            // The node has waited on an empty volume, and the others have founded a new cluster since.
+            Err(Error::WrongIdentity { found, .. })
+                if found.node == options.node && self.options.mirror.is_none() && clear_if_blank(vfs) =>
+            {
+                create(&unguarded, &CreateOptions { replacement: true, ..options.clone() })?;
+                open(&unguarded)?
+            }
             // The guard file's watermark makes a copy of a running store look corrupt.
             Err(Error::RolledBack { .. } | Error::Guard { .. } | Error::Corrupt { .. }) if is_readable => {
                 is_refused = true;
@@ -128,23 +129,37 @@ fn warn_of_guard(error: &Error) {
     tracing::warn!(target: LOG_TARGET, %error, "doing without the guard file");
 }
 
-/// Removes what an interrupted creation has left. An unfinished restore or founding has opened its store, and is kept.
-fn clear_if_never_opened(vfs: &DynVfs) {
-    let Ok(file) = vfs.open(identity::NEW_NAME, Access::ReadWrite) else { return };
-    let is_from_creation = |name: &String| {
-        [identity::NEW_NAME, highwater::NAME, audit_log::NAME, LOST_AND_FOUND].contains(&name.as_str())
-            || is_spare(name)
-            || parse_name(name) == Some(SegmentId(1))
-            || (name == snapshot::DIR && vfs.list(name).is_ok_and(|files| files.is_empty()))
-    };
-    if identity::lock_new(&file).is_ok() && vfs.list("").is_ok_and(|all| all.iter().all(is_from_creation)) {
-        clear(vfs);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_blank_store_gives_way_to_another_cluster() {
+        for (content, is_replaced) in
+            [("nothing", true), ("a vote", false), ("a record", false), ("a file", false)]
+        {
+            let dir = tempfile::tempdir().unwrap();
+            let start = |cluster, node| {
+                let options = CreateOptions { segment_bytes: 128 << 10, ..CreateOptions::new(cluster, node) };
+                crate::Engine::builder().open_auto(dir.path(), &options).map(|(engine, _)| engine)
+            };
+            let engine = start(1, 1).unwrap();
+            let group = crate::GroupId(1);
+            engine.create_new_group(group).unwrap();
+            let mut batch = crate::WriteBatch::new();
+            match content {
+                "a vote" => _ = batch.vote(group, crate::Vote::new(1, 0, [])),
+                "a record" => _ = batch.put_record(group, "key", "value"),
+                "a file" => std::fs::write(dir.path().join("notes"), "mine").unwrap(),
+                _ => {}
+            }
+            drop(engine.write(batch).unwrap());
+            engine.close().unwrap();
+            assert!(matches!(start(2, 2), Err(Error::WrongIdentity { .. })));
+            assert_eq!(start(2, 1).is_ok(), is_replaced, "{content}");
+            assert_eq!(start(1, 1).unwrap().groups().is_empty(), is_replaced, "{content}");
+        }
+    }
 
     #[test]
     fn a_guard_file_that_cannot_be_read_objects_until_a_group_may_vote() {

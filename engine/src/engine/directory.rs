@@ -5,11 +5,21 @@
 
 use std::io::ErrorKind;
 
-use crate::metadata::identity::{self, NAME, NEW_NAME};
+use seawall_format::control::Group;
+use seawall_format::segment::{is_spare, parse_name};
+use seawall_format::types::{Index, SegmentId, Term};
+
+use crate::metadata::identity::{self, IdentityFile, NAME, NEW_NAME};
+use crate::metadata::{audit_log, highwater, peer_files};
 use crate::recovery::facts::LOST_AND_FOUND;
+use crate::recovery::{self, Conditions, survives_replacement};
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::types::error::{Error, Result};
+use crate::types::options::Options;
 use crate::vfs::{Access, DynFile, DynVfs, File};
+
+/// seawall-monitor leaves this in the directory of a node that is killed.
+const MONITOR_SOCKET: &str = "monitor.sock";
 
 /// Checks that a directory is empty, or holds only what [`clear`] leaves. Returns whether it has the new identity file.
 pub(crate) fn check_unused(vfs: &DynVfs) -> Result<bool> {
@@ -61,4 +71,53 @@ pub(crate) fn clear(vfs: &DynVfs) {
     {
         drop(vfs.remove(&path));
     }
+}
+
+/// Removes what an interrupted creation has left. An unfinished restore or founding has opened its store, and is kept.
+pub(crate) fn clear_if_never_opened(vfs: &DynVfs) {
+    let Ok(file) = vfs.open(NEW_NAME, Access::ReadWrite) else { return };
+    let has_only_those = |all: Vec<String>| all.iter().all(|name| is_from_creation(vfs, name));
+    if identity::lock_new(&file).is_ok() && vfs.list("").is_ok_and(has_only_those) {
+        clear(vfs);
+    }
+}
+
+/// Removes a store that has only ever waited for a cluster, and returns whether it did.
+pub(crate) fn clear_if_blank(vfs: &DynVfs) -> bool {
+    let Ok((_lock, found)) = identity::lock(vfs) else { return false };
+    let is_own = |name: &String| {
+        [NAME, peer_files::STORES, peer_files::GROUPS, MONITOR_SOCKET].contains(&name.as_str())
+            || parse_name(name).is_some()
+            || is_from_creation(vfs, name)
+    };
+    let may_go =
+        vfs.list("").is_ok_and(|all| all.iter().all(is_own)) && is_blank(vfs, &found).unwrap_or(false);
+    let is_unnamed = may_go && vfs.rename(NAME, NEW_NAME).and_then(|()| vfs.sync_dir("")).is_ok();
+    if is_unnamed {
+        tracing::info!("replacing an empty store of another cluster");
+        clear(vfs);
+    }
+    is_unnamed
+}
+
+/// Whether it is an intact replacement in which no group has a term, an entry, a snapshot or a record of the application.
+fn is_blank(vfs: &DynVfs, found: &IdentityFile) -> Result<bool> {
+    let look = recovery::read(vfs, found, Conditions::of(&Options::default()))?;
+    let verdict = recovery::examine(&look, found)?.verdict;
+    let is_empty = |group: &Group| {
+        group.last.index == Index(0)
+            && group.snapshot.is_none()
+            && group.vote.as_ref().is_none_or(|(_, vote)| vote.key.term == Term(0))
+            && group.records.with_prefix(b"").all(|(key, _)| survives_replacement(key))
+    };
+    // A group that has lost its vote before any commit keeps its entries outside its log until it has caught up.
+    let has_nothing = verdict.after.values().all(is_empty) && verdict.retained.is_empty();
+    Ok(found.is_replacement && !verdict.report.is_alarm() && has_nothing)
+}
+
+fn is_from_creation(vfs: &DynVfs, name: &str) -> bool {
+    [NEW_NAME, highwater::NAME, audit_log::NAME, LOST_AND_FOUND].contains(&name)
+        || is_spare(name)
+        || parse_name(name) == Some(SegmentId(1))
+        || (name == SNAPSHOTS && vfs.list(name).is_ok_and(|files| files.is_empty()))
 }

@@ -15,6 +15,12 @@ impl RawEngine {
             .read(|state| stale_groups(state.groups.iter().map(|(id, group)| (*id, &group.state))))
     }
 
+    pub(super) fn hold_stale_groups(&self) {
+        for (id, group) in self.stale_groups().into_iter().filter_map(|id| Some((id, self.group(id).ok()?))) {
+            self.gate.add(id, group.incarnation);
+        }
+    }
+
     pub(crate) fn is_marked_stale(&self) -> bool {
         self.is_marked_stale.load(Ordering::SeqCst)
     }

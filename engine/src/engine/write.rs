@@ -105,6 +105,9 @@ impl RawEngine {
         if self.replacement.is_some() {
             replacement::check_recovering(groups, batch)?;
         }
+        if self.gate.holds_any() {
+            self.gate.check(groups, batch)?;
+        }
         let earlier = EarlierRecords { shared: &self.shared, frames };
         examine(groups, &earlier, frames.durable, frames.submitted, batch, draft)
             .inspect_err(count_regression)

@@ -48,6 +48,10 @@ impl Retained {
         self.segments.entry(id).or_default().insert(group);
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.entries.is_empty() && self.segments.is_empty()
+    }
+
     pub(crate) fn of(&self, group: GroupId) -> &[Item] {
         self.entries.get(&group).map_or(&[], Vec::as_slice)
     }

@@ -8,6 +8,7 @@
 //! | `link`, `store` | which group may call a node, and what one call reports about all groups |
 //! | `contacts` | which peers a group probes, and whose messages it uses |
 //! | `registry`, `known` | whether this store is the node's current one, and its only running copy |
+//! | `witness` | what a peer's memory of this store shows, and whether to believe it |
 //! | `rejoin` | when a group of an empty or stale store may vote |
 //! | `review` | whether the peers' histories and memberships let the node go on |
 //! | `repair` | the order of the remedies for corruption, and for a replacement |
@@ -26,6 +27,7 @@ mod replay;
 mod review;
 mod store;
 mod tail;
+mod witness;
 
 mod types;
 
@@ -47,6 +49,7 @@ pub(super) use store::{Doubt, StoreCore};
 use tail::Lag;
 pub(super) use types::{Admission, Damage, Facts};
 pub use types::{Directive, Library, Obstacle, Outcome, RaftState, Remedy, Step};
+pub(super) use witness::{Origin, Testimony};
 
 /// The lack of a quorum is logged once it has lasted for this many seconds.
 const QUORUM_SECONDS: u32 = 10;
@@ -94,8 +97,6 @@ pub(super) struct GroupCore {
     offered_at: Option<u32>,
     /// A peer has seen this node take part with another replica of the group.
     pub(super) had_earlier_replica: bool,
-    /// A caller has shown that this node has begun a second cluster.
-    pub(super) has_yielded: bool,
     /// The next step must hear all peers, even if the group is healthy.
     must_inquire: bool,
     /// The last remedy has read all that a new state machine would be loaded from.
@@ -128,7 +129,6 @@ impl GroupCore {
             contacts: Vec::new(),
             is_listed: false,
             had_earlier_replica: false,
-            has_yielded: false,
             current_in: None,
             offered_at: None,
             must_inquire: false,
@@ -274,10 +274,6 @@ impl GroupCore {
 
     /// What to do next in this step.
     pub(super) fn next(&mut self, store: &mut StoreCore, facts: &Facts) -> Result<Step, Fault> {
-        if self.has_yielded {
-            self.withdraw(store);
-            return Err(Fault::OtherHistory);
-        }
         self.publish(store, facts);
         let is_healthy = self.raft.is_some() && facts.damage.is_none() && !self.is_replaying();
         let step = if is_healthy && !self.must_inquire {
@@ -313,7 +309,7 @@ impl GroupCore {
     fn run(&mut self, store: &mut StoreCore, facts: &Facts) -> Step {
         // The application may have started Raft without waiting for the directive.
         let is_premature =
-            self.must_await_voters(store) || facts.is_stale || store.registry.rival().is_some();
+            self.must_await_voters(store) || facts.is_stale || store.registry.objection().is_some();
         if is_premature || self.is_shutting_down || self.fence > facts.term || self.must_adopt(facts) {
             return Step::Done(Directive::Stop);
         }

@@ -1,27 +1,79 @@
 //! Decides whether two summaries describe the same history. Does no I/O.
 //!
-//! The recorded history ids and leaderships decide. Release 8781872 records no leaderships, so the committed terms and the start
-//! of a founder's log are compared as well.
+//! The recorded history ids, leaderships and terms decide. Release 8781872 records no leaderships, so the start of a founder's log
+//! is compared as well.
 
 use super::history::FIRST_ENTRY;
 use super::leaderships::Leadership;
 use super::summary::Summary;
+use super::terms::Run;
+
+/// The result of comparing two committed logs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Agreement {
+    /// One continues the other, or one is not protected.
+    Same,
+    Different,
+    /// The summaries do not tell, but the log that is ahead still has the entry at which the other ends.
+    LeftToLog,
+    /// The log that is ahead no longer knows what it had where the other ends.
+    Unknown,
+}
 
 impl Summary {
+    pub(super) fn compare(&self, peer: &Self) -> Agreement {
+        let (behind, ahead) = if self.commit <= peer.commit { (self, peer) } else { (peer, self) };
+        match behind.forgotten_to().and(ahead.forgotten_to()) {
+            _ if self.conflicts_with(peer) => Agreement::Different,
+            // An earlier release records no terms.
+            None => Agreement::Same,
+            // An empty log fits any history. A backup or an old copy may be older than any term that was kept for its node.
+            Some(_) if behind.commit < FIRST_ENTRY.0 || behind.is_recovering => Agreement::Same,
+            Some(_) if ahead.has_end_of(behind) => Agreement::Same,
+            // No term is kept for a node that was removed. It takes no part, and must learn of its removal.
+            Some(_)
+                if ahead.members.index >= behind.members.index && !ahead.members.contains(behind.node) =>
+            {
+                Agreement::Same
+            }
+            // The group had no supervisor of this release then, or no room for the record.
+            Some(forgotten_to) if forgotten_to < behind.commit => Agreement::Same,
+            // A new member passes through all old terms as it catches up.
+            Some(_) if ahead.purged <= behind.commit => Agreement::LeftToLog,
+            Some(_) => Agreement::Unknown,
+        }
+    }
+
+    pub(super) fn forgotten_to(&self) -> Option<u64> {
+        self.extension.as_ref()?.forgotten_to
+    }
+
+    /// Whether it has committed the last entry of the other log, or that log's last committed one. A crash can lower the commit index.
+    fn has_end_of(&self, other: &Self) -> bool {
+        let committed = other.terms.first().map(|(_, last, term)| (*last, *term));
+        let written = other.extension.as_ref().map(|it| (it.last.index, it.last.term));
+        let mut ends = committed.into_iter().chain(written);
+        ends.any(|(index, term)| self.terms.iter().any(|(_, last, own)| *own == term && index <= *last))
+    }
+
     pub(super) fn leaderships(&self) -> &[Leadership] {
         self.extension.as_ref().map_or(&[], |extension| &extension.leaderships)
     }
 
-    /// Whether one of its leaderships rules out something that the other has committed.
+    /// Whether one of its leaderships or terms rules out something that the other has committed. Terms never fall.
     fn rules_out(&self, other: &Self) -> bool {
-        self.leaderships().iter().any(|own| {
+        let by_leadership = |own: &Leadership| {
             other.leaderships().iter().any(|theirs| own.contradicts(theirs))
                 || other.terms.iter().any(|&(first, last, term)| own.excludes(first, last, term))
-        })
+        };
+        let by_term = |&(first, _, term): &Run| {
+            other.terms.iter().any(|&(_, their_last, their_term)| their_term < term && first <= their_last)
+        };
+        self.leaderships().iter().any(by_leadership) || self.terms.iter().any(by_term)
     }
 
     fn contradicts(&self, peer: &Self) -> bool {
-        self.rules_out(peer) || peer.rules_out(self) || self.overlaps(peer).any(|is_same| !is_same)
+        self.rules_out(peer) || peer.rules_out(self)
     }
 
     /// For the operator who must choose between two histories.
@@ -39,10 +91,12 @@ impl Summary {
         )
     }
 
-    /// For each range of indexes that both describe, whether they have the same term there.
-    fn overlaps<'a>(&'a self, peer: &'a Self) -> impl Iterator<Item = bool> {
-        let pairs = self.terms.iter().flat_map(|own| peer.terms.iter().map(move |other| (own, other)));
-        pairs.filter(|(a, b)| a.0.max(b.0) <= a.1.min(b.1)).map(|(a, b)| a.2 == b.2)
+    /// Whether both describe the term of some committed index.
+    fn overlaps(&self, peer: &Self) -> bool {
+        let overlaps = |&(first, last, _): &Run| {
+            peer.terms.iter().any(|&(their_first, their_last, _)| first <= their_last && their_first <= last)
+        };
+        self.terms.iter().any(overlaps)
     }
 
     /// Whether the two began with one history, and have since committed different entries at one index. Raft alone never does
@@ -58,8 +112,20 @@ impl Summary {
     /// later counts only if it has no history id and no committed index in common with the founder's.
     fn is_rival_of(&self, other: &Self) -> bool {
         let has_followed = other.last >= FIRST_ENTRY.0 && other.founded_at != self.founded_at;
-        let is_unrelated = || other.history.is_none() && self.overlaps(other).next().is_none();
+        let is_unrelated = || other.history.is_none() && !self.overlaps(other);
         has_followed && self.founded_at.is_some_and(|founded_at| other.purged < founded_at || is_unrelated())
+    }
+
+    /// Whether this node has just begun a cluster of its own, although the other's history has begun elsewhere. A sole voter chooses
+    /// the history id itself, so it cannot be the last to learn it.
+    fn has_begun_apart_from(&self, other: &Self) -> bool {
+        let is_in_first_term = self.purged < FIRST_ENTRY.0 && self.terms.len() <= 2;
+        self.history.is_none()
+            && other.history.is_some()
+            && is_in_first_term
+            && !self.is_recovering
+            && self.members.voters.iter().eq([&self.node])
+            && self.members.voters != other.members.voters
     }
 
     /// Whether the two are different groups of one cluster, which says nothing about their histories.
@@ -75,14 +141,14 @@ impl Summary {
             || self.contradicts(peer)
             || self.is_rival_of(peer)
             || peer.is_rival_of(self)
+            || self.has_begun_apart_from(peer)
+            || peer.has_begun_apart_from(self)
     }
 
     /// A replica takes a peer's history id if it has committed no leader's entry, or has some committed entry in common with it.
     pub(super) fn may_adopt_from(&self, peer: &Self) -> bool {
         !self.conflicts_with(peer)
-            && (self.commit < FIRST_ENTRY.0
-                || self.overlaps(peer).next().is_some()
-                || self.shares_leadership(peer))
+            && (self.commit < FIRST_ENTRY.0 || self.overlaps(peer) || self.shares_leadership(peer))
     }
 
     pub(super) fn shares_leadership(&self, peer: &Self) -> bool {
@@ -126,6 +192,39 @@ mod tests {
                 "{peer:?}"
             );
         }
+    }
+
+    #[test]
+    fn a_log_that_ends_in_a_forgotten_term_is_not_taken_for_the_same_history() {
+        let with = |forgotten_to, terms: &[Run]| {
+            let extension = Extension { forgotten_to, ..Extension::default() };
+            Summary { extension: Some(extension.into()), ..node(1, Role::Follower, terms) }
+        };
+        let ahead = Summary { purged: 89, ..with(Some(80), &[(90, 99, 9), (20, 29, 2)]) };
+        let uncompacted = Summary { purged: 0, ..ahead.clone() };
+        assert_eq!(uncompacted.compare(&with(Some(0), &[(2, 19, 1)])), Agreement::LeftToLog);
+        for (behind, agreement) in [
+            (with(Some(0), &[(2, 25, 2)]), Agreement::Same),
+            (with(Some(0), &[(2, 19, 1)]), Agreement::Unknown),
+            (with(Some(0), &[(2, 30, 2)]), Agreement::Unknown),
+            (with(Some(0), &[(2, 20, 1)]), Agreement::Different),
+            (with(Some(0), &[(15, 15, 3)]), Agreement::Different),
+            (with(Some(0), &[(81, 85, 8)]), Agreement::Same),
+            (with(Some(0), &[]), Agreement::Same),
+            (with(None, &[(2, 19, 1)]), Agreement::Same),
+            (Summary { is_recovering: true, ..with(Some(0), &[(2, 19, 1)]) }, Agreement::Same),
+        ] {
+            assert_eq!([ahead.compare(&behind), behind.compare(&ahead)], [agreement; 2], "{behind:?}");
+        }
+    }
+
+    #[test]
+    fn a_node_that_has_begun_alone_does_not_take_the_history_of_a_cluster_that_calls() {
+        let caller = Summary { history: Some(7), ..node(1, Role::Leader, &[(2, 9, 1)]) };
+        let mut alone = node(4, Role::Leader, &[(2, 2, 1)]);
+        assert!(alone.may_adopt_from(&caller));
+        alone.members.voters = [4].into();
+        assert!(alone.conflicts_with(&caller) && caller.conflicts_with(&alone));
     }
 
     #[test]

@@ -36,6 +36,9 @@ pub(crate) struct Extension {
     pub possession: Option<Possession>,
     pub greeting: Option<Greeting>,
     pub leaderships: Vec<Leadership>,
+    /// The last index whose term the sender has [forgotten](super::terms). Release 61b2db10 records no terms.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub forgotten_to: Option<u64>,
     /// The id of the sender's replica.
     pub replica: Option<u32>,
     /// Each member that the sender has [seen](super::sightings) take part, with the id of that replica.
@@ -53,7 +56,7 @@ pub(crate) struct Extension {
     /// Raft's messages must not be exchanged yet: the group is stale, or does not know whether the receiver has its history.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_barred: bool,
-    /// In a reply: the sender has begun a second cluster in the receiver's place, and will stop.
+    /// In a reply: the sender has another history because it was reverted or has lost its store, and will stop.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub yields: bool,
 }

@@ -6,6 +6,8 @@
 use seawall_format::record::{put_varint, take_varint};
 use serde::{Deserialize, Serialize};
 
+use super::terms::Terms;
+
 /// The record that holds them, as four varints each.
 pub(crate) const KEY: &[u8] = b"seawall/history/leaders";
 /// The index of a leadership that is not known to have committed an entry.
@@ -46,17 +48,20 @@ impl Leadership {
     }
 }
 
-/// The newest of both lists, oldest first. Each has the lowest committed index that is known.
-pub(super) fn merge(own: &[Leadership], others: &[Leadership]) -> Vec<Leadership> {
+/// The newest of both lists, and those that have committed in a recorded term, oldest first. Each has the lowest committed index
+/// that is known.
+pub(super) fn merge(own: &[Leadership], others: &[Leadership], terms: &Terms) -> Vec<Leadership> {
     let mut all = [own, others].concat();
     all.sort_by_key(|it| (it.term, it.leader, !it.has_committed(), it.index));
     all.dedup_by_key(|it| (it.term, it.leader));
+    let mut older = Vec::new();
     while all.len() > KEPT {
         // A series of fruitless elections must not displace those that have committed.
         let fruitless = all[..all.len() - 1].iter().position(|it| !it.has_committed());
-        all.remove(fruitless.unwrap_or(0));
+        older.push(all.remove(fruitless.unwrap_or(0)));
     }
-    all
+    older.retain(|it| it.has_committed() && terms.has_term(it.term));
+    [older, all].concat()
 }
 
 pub(super) fn encode(all: &[Leadership]) -> Vec<u8> {
@@ -84,7 +89,14 @@ mod tests {
         let committed = Vec::from_iter((1..8).map(|term| of(term, 10 * term)));
         let others = Vec::from_iter((5..13).map(|term| of(term, UNCOMMITTED)));
         let expected = [&committed[..], &[of(12, UNCOMMITTED)]].concat();
-        assert_eq!(merge(&committed, &others), expected);
-        assert_eq!(merge(&others, &committed), expected);
+        assert_eq!(merge(&committed, &others, &Terms::default()), expected);
+        assert_eq!(merge(&others, &committed, &Terms::default()), expected);
+    }
+
+    #[test]
+    fn an_old_leadership_is_kept_as_long_as_its_term() {
+        let all = Vec::from_iter((1..20).map(|term| Leadership { index: 10 * term, term, leader: 0, id: 7 }));
+        let terms = Terms { forgotten_to: 29, runs: vec![(30, 39, 3)] };
+        assert_eq!(merge(&all, &[], &terms), [&all[2..3], &all[11..]].concat());
     }
 }

@@ -35,8 +35,13 @@ pub enum Objection {
         /// A peer that reaches the other process.
         peer: u64,
     },
-    /// Other members have lost their stores, and have begun a second cluster.
+    /// Other members were reverted or have lost their stores, and have gone on with another history.
     SecondCluster,
+    /// A caller has seen a later state of this node's store, but has not answered at its own address.
+    Unverified {
+        /// The caller.
+        peer: u64,
+    },
 }
 
 impl fmt::Display for Objection {
@@ -75,8 +80,14 @@ impl fmt::Display for Objection {
             ),
             Self::SecondCluster => write!(
                 f,
-                "other members have lost their stores, and have begun a second cluster. Keep this store, which may have the \
-                 only copy of the first one's data, and found a new cluster from the side that is right"
+                "other members were reverted or have lost their stores, and have begun a second cluster. Keep this store, which \
+                 may have the only copy of the first one's data. Give them their right volumes back, or found a new cluster from \
+                 the side that is right"
+            ),
+            Self::Unverified { peer } => write!(
+                f,
+                "node {peer} reports that this store is an old copy, but does not answer at its address in the membership. Check \
+                 that this node can reach it there, or stop the caller if it is a copy of that node"
             ),
         }
     }

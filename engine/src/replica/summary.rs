@@ -73,7 +73,7 @@ pub struct Summary {
     pub(super) purged: u64,
     /// The last index of its log.
     pub(super) last: u64,
-    /// The first index, the last index and the term of the newest committed runs of entries.
+    /// The first index, the last index and the term of the newest committed runs of entries, and of the recorded ones.
     pub(super) terms: Vec<(u64, u64, u64)>,
     /// The sets of voters of a joint configuration. Empty for any other.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -124,6 +124,10 @@ impl Summary {
 
     pub(super) fn greeting(&self) -> Option<&Greeting> {
         self.extension.as_ref()?.greeting.as_ref()
+    }
+
+    pub(super) fn yields(&self) -> bool {
+        self.extension.as_ref().is_some_and(|extension| extension.yields)
     }
 
     pub(super) fn retains_entries(&self) -> bool {

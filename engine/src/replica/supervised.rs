@@ -51,6 +51,8 @@ use warnings::Warnings;
 
 /// A step stops fetching after this many bytes, so that it returns to the application's loop.
 pub const STEP_BYTES: usize = 16 << 20;
+/// A store whose disk has not responded for this long is abandoned, unless the application chooses otherwise.
+pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The part of the supervisor that all groups of a store share.
 struct Store {
@@ -130,6 +132,8 @@ struct State {
     unattended: Option<Stopwatch>,
     /// The last term in which this node has recorded its own leadership.
     recorded_term: u64,
+    /// The last committed term whose predecessors it has recorded.
+    recorded_commit_term: u64,
     unrecorded: Option<Unrecorded>,
     /// A hash of the members to which the sightings were last reduced.
     sighted_members: u64,
@@ -156,6 +160,7 @@ impl Supervised {
             cache: Cache::default(),
             unattended: None,
             recorded_term: 0,
+            recorded_commit_term: 0,
             unrecorded: Unrecorded::of(&replica.engine, replica.log),
             sighted_members: 0,
         };
@@ -346,7 +351,13 @@ impl Supervised {
         let step = state.core.next(&mut store, &facts);
         drop(store);
         let has_diverged = step == Err(Fault::OtherHistory) && state.core.has_diverged();
+        let is_catching_up = matches!(step, Ok(Step::Try(_))) && !state.core.is_running();
         drop(state);
+        if facts.is_stale {
+            self.replica.engine.gate.set_open(self.replica.log, is_catching_up);
+        } else {
+            self.replica.engine.gate.remove(self.replica.log);
+        }
         if has_diverged {
             self.replica.mark_diverged();
         }
@@ -354,6 +365,7 @@ impl Supervised {
     }
 
     pub fn report(&self, remedy: Remedy, outcome: Outcome) {
+        self.replica.engine.gate.set_open(self.replica.log, false);
         lock(&self.state).core.on_outcome(remedy, outcome);
     }
 
@@ -446,8 +458,11 @@ impl Supervised {
         self.replica.compaction_limit(Index(u64::MAX), &own, &peers).0 < u64::MAX
     }
 
-    /// As [`Replica::compaction_limit`].
+    /// As [`Replica::compaction_limit`]. Touches the disk only to record the end of a term.
     pub fn compaction_limit(&self, wanted: u64) -> u64 {
+        if let Ok(facts) = self.current_facts() {
+            self.record_terms(&facts);
+        }
         let own = self.with(|core, store| core.outline(store));
         let own = Summary { is_low_on_space: self.replica.engine.is_low_on_space(), ..own };
         self.replica.compaction_limit(Index(wanted), &own, &self.peers()).0
@@ -456,6 +471,7 @@ impl Supervised {
 
 impl Drop for Supervised {
     fn drop(&mut self) {
+        self.replica.engine.gate.set_open(self.replica.log, false);
         self.withdraw();
     }
 }

@@ -264,9 +264,10 @@ pub enum Error {
         /// The first of its losses.
         lost: Lost,
     },
-    /// The store replaces a lost one, and the group accepts no votes or entries until it has caught up.
+    /// The store replaces a lost one or is [stale](crate::Engine::stale_groups), and the group accepts no votes or entries until it
+    /// has caught up.
     #[error(
-        "group {group} is recovering from the loss of its store; have the cluster commit its `rejoin_token`, then pass the committed entries to `catch_up`"
+        "group {group} is recovering from the loss of its store; have the cluster commit its `rejoin_token`, then pass the committed entries to `catch_up`. If the store is an old copy, run it under a supervisor"
     )]
     Recovering {
         /// The group.

@@ -27,11 +27,11 @@ pub(crate) enum Encodings {
 impl<V: Vfs> Group<V> {
     /// Repairs whatever the group has lost, with one peer.
     pub(crate) async fn repair_from<T: Types>(self: &Arc<Self>, mut peer: impl Transport) -> io::Result<()> {
-        let copied = async {
-            self.copy_entries::<T>(&mut peer).await?;
-            self.copy_chunks(&mut peer).await
+        let stored = self.copy_entries::<T>(&mut peer).await;
+        let copied = match &stored {
+            Ok(_) => self.copy_chunks(&mut peer).await,
+            Err(_) => Ok(()),
         };
-        let copied = copied.await;
         if !self.lost().is_empty() {
             let repair =
                 |group: &Self| group.replica.repair_locally().map(|()| group.remove_staged_snapshot());
@@ -41,9 +41,16 @@ impl<V: Vfs> Group<V> {
         let Some(lost) = self.lost().into_iter().next() else {
             return self.raise_vote_to_snapshot::<T>().await;
         };
+        // If the copies could not be stored, a snapshot may still fit, and frees the corrupt segment.
+        let not_stored = stored?.err();
         copied?;
-        let remains = |why: &dyn Display| {
-            format!("{lost} could not be repaired ({why}): trigger a snapshot on the peer, and try again")
+        let remains = |why: &dyn Display| match &not_stored {
+            Some(error) => {
+                format!("{lost} could not be repaired: its copy was not stored ({error}), and {why}")
+            }
+            None => {
+                format!("{lost} could not be repaired ({why}): trigger a snapshot on the peer, and try again")
+            }
         };
         self.repair_with_snapshot::<T>(&mut peer).await.map_err(|e| io::Error::new(e.kind(), remains(&e)))?;
         if self.lost().is_empty() {
@@ -111,19 +118,23 @@ impl<V: Vfs> Group<V> {
     }
 
     /// Takes the peer's copies of the corrupt entries that it has intact. Each repair rewrites a segment, so they are stored
-    /// together.
+    /// together. The inner error means that a copy has arrived, but could not be stored.
     pub(crate) async fn copy_entries<T: Types>(
         self: &Arc<Self>,
         peer: &mut impl Transport,
-    ) -> io::Result<()> {
+    ) -> io::Result<io::Result<()>> {
         loop {
             let lost = self.lost_entries();
             let copies = self.fetch_copies::<T>(peer, lost.clone(), Encodings::All).await?;
-            // A copy that does not match the stored checksum is left to a snapshot.
-            let is_stored =
-                !copies.is_empty() && self.blocking(move |group| group.repair(&copies)).await?.is_ok();
-            if !is_stored || self.lost_entries() == lost {
-                return Ok(());
+            if copies.is_empty() {
+                return Ok(Ok(()));
+            }
+            match self.blocking(move |group| group.repair(&copies)).await? {
+                // A copy that does not match the stored checksum is left to a snapshot.
+                Err(error) if is_mismatch(&error) => return Ok(Ok(())),
+                Err(error) => return Ok(Err(error)),
+                Ok(_) if self.lost_entries() == lost => return Ok(Ok(())),
+                Ok(_) => {}
             }
         }
     }
@@ -162,4 +173,10 @@ impl<V: Vfs> Group<V> {
         let meta = self.blocking(move |group| group.snapshot_meta()).await?.ok().flatten();
         Ok(meta.map(|meta| T::snapshot_id(&self.node_ids, &meta)).transpose()?.flatten())
     }
+}
+
+fn is_mismatch(error: &io::Error) -> bool {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    matches!(cause, Some(seawall::Error::RepairMismatch { .. } | seawall::Error::Conflict { .. }))
+        || error.kind() == io::ErrorKind::InvalidInput
 }

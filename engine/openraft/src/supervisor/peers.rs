@@ -90,9 +90,14 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
         };
         // A caller with another history finds that in the reply.
         if is_admitted {
-            self.learn(&caller);
+            let node = caller.summary.node;
+            self.state().status.has_found_cluster |= caller.summary.commit > 0;
+            // The caller may belong to another cluster that once had this address. The node at the known address comes first.
+            if self.addresses_of(node).is_empty() || self.core.is_unreachable(node) {
+                self.learn(&caller);
+            }
             if self.core.should_call_back(&caller.summary) {
-                self.group.watch.probes.push(Probe { node: caller.summary.node, done: None });
+                self.group.watch.probes.push(Probe { node, done: None });
             }
         }
         self.act_on_greeting().await;

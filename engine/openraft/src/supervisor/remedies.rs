@@ -86,7 +86,7 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
                 self.share_copies(&mut self.link(peer, call)?).await?
             }
             Remedy::CopyEntries { peer, .. } => {
-                group.copy_entries::<R::Types>(&mut self.link(peer, call)?).await?
+                group.copy_entries::<R::Types>(&mut self.link(peer, call)?).await??
             }
             Remedy::StoreCopies => self.blocking(Supervised::store_copies).await?.map_err(io_error)?,
             Remedy::CopyChunks { peer } => group.copy_chunks(&mut self.link(peer, call)?).await?,

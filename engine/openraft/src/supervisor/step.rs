@@ -91,6 +91,8 @@ impl<R: Handle, V: Vfs> Shared<R, V> {
             is_due
         };
         if self.core.begin(raft, is_new_second) {
+            let seeds: Vec<_> = self.state().seeds.iter().map(|(id, _)| node_number(id)).collect();
+            self.core.warn_if_outgrown(&seeds);
             self.unless_failed(self.blocking(Supervised::begin_round)).await??;
         }
         if is_new_second {

@@ -179,7 +179,8 @@ impl<V: Vfs> Engine<V> {
     }
 
     /// The groups that a peer has shown to have forgotten votes or entries, in ascending order. They keep their data, and their
-    /// supervisors do not run Raft until they have caught up. [Recovering](crate::GroupStatus::recovering) groups are not included.
+    /// supervisors do not run Raft until they have caught up, and the next open refuses any other vote or entry for them.
+    /// [Recovering](crate::GroupStatus::recovering) groups are not included.
     #[must_use]
     pub fn stale_groups(&self) -> Vec<GroupId> {
         self.raw.stale_groups()

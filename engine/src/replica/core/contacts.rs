@@ -49,6 +49,8 @@ pub(super) struct Contact {
     node: u64,
     /// `None` unless the last probe has found a peer with the same history.
     standing: Option<Standing>,
+    /// The commit index that it has reported last.
+    commit: u64,
     /// It has another history.
     is_refused: bool,
     /// Its Raft messages must wait, although it is not refused.
@@ -71,6 +73,7 @@ impl Contact {
         Self {
             node,
             standing: None,
+            commit: 0,
             is_refused: false,
             is_barred: false,
             is_seed: false,
@@ -182,6 +185,15 @@ impl GroupCore {
             && self.configuration.nodes().all(lacks_it)
     }
 
+    /// The index up to which each other member is known to have committed.
+    pub(crate) fn lowest_commit(&self) -> u64 {
+        if self.configuration.voters.is_empty() {
+            return 0;
+        }
+        let commit_of = |node| self.contacts.iter().find(|it| it.node == node).map_or(0, |it| it.commit);
+        self.configuration.nodes().filter(|node| *node != self.node).map(commit_of).min().unwrap_or(u64::MAX)
+    }
+
     pub(super) fn has_met(&self, node: u64) -> bool {
         self.contacts.iter().any(|contact| contact.node == node && contact.since_confirmed < u32::MAX)
     }
@@ -241,6 +253,7 @@ impl GroupCore {
             });
         contact.standing =
             answer.is_admitted.then(|| answer.summary.as_ref().map_or(Standing::ASSUMED, Standing::of));
+        contact.commit = contact.standing.map_or(contact.commit, |standing| standing.commit);
         if let Some(peer) = answer.admitted().filter(|peer| peer.members.index > own.members.index) {
             peer.members.voters.iter().chain(&peer.members.learners).for_each(|node| self.add_contact(*node));
         }
@@ -308,7 +321,7 @@ impl GroupCore {
     }
 
     pub(crate) fn is_current(&self, store: &StoreCore) -> bool {
-        self.current_in == Some(store.registry.generation()) && store.registry.rival().is_none()
+        self.current_in == Some(store.registry.generation()) && store.registry.objection().is_none()
     }
 
     /// Whether neither store keeps Raft from talking to this peer.

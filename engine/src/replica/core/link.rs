@@ -63,7 +63,7 @@ impl Link {
         self.idle_rounds
     }
 
-    pub(super) fn is_up(&self) -> bool {
+    pub(crate) fn is_up(&self) -> bool {
         !self.is_down
     }
 

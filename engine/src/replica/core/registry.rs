@@ -2,6 +2,7 @@
 //!
 //! - Each probe and reply has the last mark that the sender has recorded of the receiver. A store that does not continue that mark
 //!   is *stale*: it takes a higher generation, in which each of its groups must catch up.
+//! - Only the copy of a peer that answers this node's calls is believed. Any other caller can merely hold the store back for a while.
 //! - A node records only a copy that has answered its own call, and only once that copy may vote. So neither a clone nor the store
 //!   on an unmounted volume can retire the real one.
 //! - A node uses a peer only after that peer has reported reaching this very copy.
@@ -13,10 +14,11 @@ use seawall_format::timeline::{Comparison, Lineage};
 use seawall_format::types::Epoch;
 
 use super::known::{KnownGroups, KnownStores, UNKNOWN_END};
+use crate::replica::Objection;
 use crate::replica::greeting::{Greeting, Mark, Reached, Recollection};
 
-/// Another copy counts as running for this many rounds after a peer last reached it.
-const RIVAL_ROUNDS: u32 = 5;
+/// An objection lasts for this many rounds after the last sign of its cause.
+const OBJECTION_ROUNDS: u32 = 5;
 const MAX_PEERS: usize = 4096;
 
 /// How soon the files must be written.
@@ -57,13 +59,13 @@ pub(crate) struct Registry {
     is_active: bool,
     sequence: u64,
     sessions: BTreeMap<u64, Session>,
-    /// The peer that reaches another copy, and for how many more rounds that counts.
-    rival: Option<(u64, u32)>,
+    /// What holds all groups back without making them stale, and for how many more rounds.
+    objection: Option<(Objection, u32)>,
 }
 
 impl Registry {
     pub(super) fn begin_round(&mut self) {
-        self.rival = self.rival.and_then(|(peer, rounds)| Some((peer, rounds.checked_sub(1)?)));
+        self.objection = self.objection.take().and_then(|(it, rounds)| Some((it, rounds.checked_sub(1)?)));
     }
 
     pub(crate) fn generation(&self) -> u64 {
@@ -105,7 +107,7 @@ impl Registry {
 
     /// A peer that sends no greetings needs no introduction.
     pub(crate) fn is_introduced(&self, node: u64) -> bool {
-        self.rival.is_none() && self.sessions.get(&node).is_none_or(|session| session.is_introduced)
+        self.objection.is_none() && self.sessions.get(&node).is_none_or(|session| session.is_introduced)
     }
 
     /// Like [`Self::is_introduced`], for a peer that sends greetings.
@@ -124,9 +126,27 @@ impl Registry {
         self.sessions.get(&node).is_none_or(|session| session.has_recorded)
     }
 
-    /// The peer that reaches another running copy of this node.
-    pub(crate) fn rival(&self) -> Option<u64> {
-        self.rival.map(|(peer, _)| peer)
+    pub(crate) fn objection(&self) -> Option<&Objection> {
+        self.objection.as_ref().map(|(objection, _)| objection)
+    }
+
+    /// A caller has accused this store, but may be a copy of that node. The store waits unless the node itself has answered.
+    pub(super) fn await_verification(&mut self, peer: u64) {
+        let has_answered = self.session(peer).is_some_and(|session| session.reached.is_some());
+        if !has_answered && !matches!(self.objection(), Some(Objection::Duplicate { .. })) {
+            self.objection = Some((Objection::Unverified { peer }, OBJECTION_ROUNDS));
+        }
+    }
+
+    /// The peer has answered at its address.
+    pub(super) fn end_verification(&mut self, peer: u64) {
+        self.objection.take_if(|(objection, _)| *objection == Objection::Unverified { peer });
+    }
+
+    /// `None` if there are too many peers.
+    fn session(&mut self, node: u64) -> Option<&mut Session> {
+        let has_room = self.sessions.len() < MAX_PEERS || self.sessions.contains_key(&node);
+        has_room.then(|| self.sessions.entry(node).or_default())
     }
 
     /// Whether a caller is the copy that this node knows, or it knows none.
@@ -187,14 +207,12 @@ impl Registry {
         self.sessions.remove(&node);
     }
 
-    /// Takes the greeting of a peer with the same history. Its recollection must be of this node.
+    /// Takes the greeting of a peer with the same history. Its recollection must be of this node, and must have been judged.
     pub(crate) fn on_greeting(&mut self, node: u64, greeting: &Greeting) {
-        if self.sessions.len() >= MAX_PEERS && !self.sessions.contains_key(&node) {
+        if self.session(node).is_none() {
             return;
         }
-        self.sessions.entry(node).or_default();
         if let Some(recollection) = &greeting.recollection {
-            recollection.mark.inspect(|mark| self.judge(node, mark));
             self.note_meeting(node);
             self.update_session(node, greeting, recollection);
             if let Some(list) = recollection.groups.as_ref().filter(|_| self.is_introduced(node)) {
@@ -205,16 +223,6 @@ impl Registry {
         // A new store may still be talking to a seed of another cluster.
         if greeting.is_active && (self.is_active || !self.stores.marks.is_empty()) {
             self.record(node, greeting.mark);
-        }
-    }
-
-    /// Whether nothing shows that a mark lies outside the past of this store and generation.
-    pub(super) fn continues(&self, mark: &Mark) -> bool {
-        match self.lineage_for(mark).compare(mark.point()) {
-            _ if mark.store != self.own.store || mark.generation != self.own.generation => false,
-            Comparison::Forked | Comparison::Ahead => false,
-            // A peer that was away for many opens has such a mark. `is_past` decides whether to believe it.
-            Comparison::Same | Comparison::Behind | Comparison::Unknown => true,
         }
     }
 
@@ -259,10 +267,13 @@ impl Registry {
         }
     }
 
-    fn judge(&mut self, peer: u64, mark: &Mark) {
-        if mark.generation < self.generation() || self.is_past(peer, mark) {
-            return;
-        }
+    /// Whether a mark shows that the node has had another store, or a later state of this one, and has not caught up since.
+    pub(super) fn is_accused_by(&self, peer: u64, mark: &Mark) -> bool {
+        mark.generation >= self.generation() && !self.is_past(peer, mark)
+    }
+
+    /// Makes the store stale because of such a mark.
+    pub(super) fn convict(&mut self, peer: u64, mark: &Mark) {
         let seen = if mark.store == self.own.store {
             "a later state of this store"
         } else {
@@ -293,7 +304,7 @@ impl Registry {
         let (_, baseline) = session.baseline.get_or_insert((open, greeting.sequence));
         if let Some(other) = recollection.reached.filter(|it| it.open != own && it.sequence > *baseline) {
             *baseline = other.sequence;
-            self.rival = Some((node, RIVAL_ROUNDS));
+            self.objection = Some((Objection::Duplicate { peer: node }, OBJECTION_ROUNDS));
             self.sessions.values_mut().for_each(|session| session.is_introduced = false);
             self.groups.lists.clear();
         }

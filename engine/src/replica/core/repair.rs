@@ -315,7 +315,7 @@ impl GroupCore {
             return Ok(Step::Probe { nodes, must_wait: true });
         }
         self.must_inquire = trouble.answers.iter().any(|answer| answer.is_suspicious(&trouble.own));
-        self.review(trouble, store).inspect_err(|_| self.withdraw(store))?;
+        self.review(trouble).inspect_err(|_| self.withdraw(store))?;
 
         let step = match &facts.damage {
             _ if trouble.unfinished.is_some() => wait(Obstacle::InProgress),
@@ -334,8 +334,8 @@ impl GroupCore {
 
     /// The steps of an intact group that is stopped.
     fn prepare(&mut self, trouble: &mut Trouble, store: &mut StoreCore, facts: &Facts) -> Step {
-        if let Some(peer) = store.registry.rival() {
-            return object(Objection::Duplicate { peer });
+        if let Some(objection) = store.registry.objection() {
+            return object(objection.clone());
         } else if trouble.answers().any(Answer::yields) {
             return object(Objection::SecondCluster);
         } else if !facts.must_catch_up() {

@@ -1,9 +1,8 @@
 //! Decides what the peers' histories and memberships mean for this node.
 
 use super::repair::Trouble;
-use super::{Facts, GroupCore, Library, Remedy, Step, StoreCore};
+use super::{Facts, GroupCore, Library, Remedy, Step};
 use crate::replica::Fault;
-use crate::replica::greeting::Mark;
 use crate::replica::history::FIRST_ENTRY;
 use crate::replica::summary::{Role, Summary};
 
@@ -29,54 +28,18 @@ impl Answer {
     }
 
     pub(super) fn yields(&self) -> bool {
-        self.summary
-            .as_ref()
-            .and_then(|peer| peer.extension.as_ref())
-            .is_some_and(|extension| extension.yields)
+        self.summary.as_ref().is_some_and(Summary::yields)
+    }
+
+    /// Whether it is a refusal that counts. That of an old copy does not.
+    fn outvotes(&self) -> bool {
+        !self.is_admitted && self.summary.as_ref().is_some_and(|peer| !peer.yields() && !peer.is_recovering)
     }
 
     /// Whether it may mean that this node must stop.
     pub(super) fn is_suspicious(&self, own: &Summary) -> bool {
         !self.is_admitted || self.admitted().is_some_and(|peer| peer.may_have_removed(own))
     }
-}
-
-impl StoreCore {
-    /// Whether this node has begun a cluster as new, although a voter that it has never met remembers its earlier store.
-    pub(crate) fn must_yield(&self, own: &Summary, refused: &Summary) -> bool {
-        let registry = &self.registry;
-        // A cluster that began with one member has outgrown that list.
-        let is_sole_voter = own.is_quorum([own.node]);
-        // The members of a founded cluster have neither its first entry nor its first leadership.
-        let has_begun = own.founded_at.is_none()
-            && ((own.purged + 1..=own.last).contains(&FIRST_ENTRY.0)
-                || own.leaderships().iter().any(|it| it.index == FIRST_ENTRY.0));
-        mark_of(own.node, refused).is_some_and(|mark| mark.store != registry.own.store)
-            && own.scope == refused.scope
-            && (own.members.voters.contains(&refused.node) || is_sole_voter)
-            && has_begun
-            && !(registry.remembers(refused.node) || registry.has_past())
-    }
-
-    /// Whether this node is the sole voter only because it was reverted to an image from before its group grew. No majority could
-    /// refuse it.
-    pub(crate) fn was_outgrown(&self, own: &Summary, refused: &Summary) -> bool {
-        let registry = &self.registry;
-        let is_later_state = |mark: Mark| {
-            mark.store == registry.own.store
-                && !registry.continues(&Mark { generation: registry.generation(), ..mark })
-        };
-        own.is_quorum([own.node])
-            && own.has_diverged_from(refused)
-            && (own.members.contains(refused.node) || !registry.remembers(refused.node))
-            && !refused.is_quorum([own.node])
-            && mark_of(own.node, refused).is_some_and(is_later_state)
-    }
-}
-
-/// What a peer remembers of a node's store.
-fn mark_of(node: u64, peer: &Summary) -> Option<Mark> {
-    peer.greeting()?.recollection.as_ref().filter(|it| it.node == node)?.mark
 }
 
 impl GroupCore {
@@ -131,11 +94,9 @@ impl GroupCore {
     }
 
     /// Fails if the peers show that this node must stop.
-    pub(super) fn review(&self, trouble: &mut Trouble, store: &StoreCore) -> Result<(), Fault> {
+    pub(super) fn review(&self, trouble: &mut Trouble) -> Result<(), Fault> {
         let own = &trouble.own;
-        let refused = || trouble.answers().filter(|answer| !answer.is_admitted);
-        let is_outvoted = own.is_quorum(refused().filter(|it| !it.yields()).map(|it| it.node));
-        if is_outvoted || refused().flat_map(|it| &it.summary).any(|peer| store.must_yield(own, peer)) {
+        if own.is_quorum(trouble.answers().filter(|answer| answer.outvotes()).map(|answer| answer.node)) {
             return Err(Fault::OtherHistory);
         }
         let earlier = trouble.removed_by.take();

@@ -5,14 +5,15 @@ use std::io;
 use std::time::Duration;
 
 use super::{Envelope, Supervised};
-use crate::replica::core::{Admission, Answer, Facts, Registry};
+use crate::replica::core::{Admission, Answer, Facts, Origin, Registry, Testimony};
+use crate::replica::divergence::Agreement;
 use crate::replica::extension::{Extension, Possession, Question};
 use crate::replica::greeting::{Greeting, GroupList};
 use crate::replica::{Role, Summary};
 use crate::sync::lock;
 
 impl Supervised {
-    fn current_facts(&self) -> io::Result<Facts> {
+    pub(super) fn current_facts(&self) -> io::Result<Facts> {
         let facts = self.facts(&mut lock(&self.state)).map_err(io::Error::other)?;
         facts.ok_or_else(|| io::Error::other("the group has been removed from the store"))
     }
@@ -33,6 +34,7 @@ impl Supervised {
         let position = self.replica.engine.watermark().0;
         let mut extension = Extension {
             leaderships: self.updated_leaderships(&facts),
+            forgotten_to: Some(self.replica.recorded_terms().forgotten_to),
             replica: Some(self.replica_id()),
             sightings: self.sightings().iter().map(|it| (it.node, it.replica)).collect(),
             last: self.with_leader(facts.last),
@@ -96,7 +98,7 @@ impl Supervised {
         summary: Option<Summary>,
         steps: Option<u64>,
     ) -> bool {
-        let Ok(own) = self.summary() else { return false };
+        let Ok(mut own) = self.summary() else { return false };
         if let Some(peer) = summary.as_ref().filter(|peer| own.is_of_sibling(peer)) {
             self.on_failure(
                 node,
@@ -105,13 +107,21 @@ impl Supervised {
             );
             return false;
         }
-        let admission = summary.as_ref().map_or(Admission::Admitted, |peer| self.admit(&own, peer));
+        if let Some(peer) = &summary
+            && self.hear(&mut own, peer, Origin::Reply) == Testimony::Forked
+        {
+            self.log_refusal(name, &own, peer);
+            self.yield_to(peer);
+            return false;
+        }
+        let admission =
+            summary.as_ref().map_or(Admission::Admitted, |peer| self.admit(&own, peer, Origin::Reply));
         let is_admitted = admission != Admission::Refused;
         if admission == Admission::Admitted {
             self.on_greeting(node, summary.as_ref().and_then(Summary::greeting));
             // That may have introduced an empty store, which takes the history id before it takes any entry.
             if let Some(peer) = summary.as_ref().filter(|_| own.is_recovering && own.history.is_none()) {
-                self.admit(&own, peer);
+                self.admit(&own, peer, Origin::Reply);
             }
             if summary.as_ref().is_some_and(|peer| peer.greeting().is_none() && peer.role != Role::Stopped) {
                 lock(&self.store.core).registry.forget(node);
@@ -128,6 +138,13 @@ impl Supervised {
         });
         refused.iter().filter(|_| is_new).for_each(|peer| self.log_refusal(name, &own, peer));
         is_admitted
+    }
+
+    /// Checks what a peer remembers of this store, and updates `own` if that explains why the peer has forgotten its last term.
+    fn hear(&self, own: &mut Summary, peer: &Summary, origin: Origin) -> Testimony {
+        let testimony = lock(&self.store.core).hear(own, peer, origin);
+        own.is_recovering |= testimony == Testimony::Stale && own.compare(peer) == Agreement::Unknown;
+        testimony
     }
 
     /// Returns whether the greeting has a recollection of this node, which has now been checked.
@@ -186,6 +203,11 @@ impl Supervised {
         lock(&self.store.core).link(node).record_latency(latency);
     }
 
+    /// Whether the last call to this node has failed.
+    pub fn is_unreachable(&self, node: u64) -> bool {
+        !lock(&self.store.core).link(node).is_up()
+    }
+
     /// How long a step should wait for this node's reply.
     pub fn timeout(&self, node: u64) -> Duration {
         lock(&self.store.core).timeout(node)
@@ -209,13 +231,19 @@ impl Supervised {
 
     /// Takes the summary in a peer's request. Returns the one for the reply, and whether the peer has the same history.
     pub fn on_request(&self, peer: &Summary) -> io::Result<(Summary, bool)> {
-        let own = self.summary()?;
+        let mut own = self.summary()?;
         self.warn_if_unattended();
         if own.is_of_sibling(peer) {
             self.warn_of_routing(peer);
             return Ok((own, false));
         }
-        let admission = if peer.node == self.node { Admission::Refused } else { self.admit(&own, peer) };
+        let testimony = self.hear(&mut own, peer, Origin::Request);
+        let admission = match testimony {
+            _ if peer.node == self.node || testimony.yields() => Admission::Refused,
+            // If the reply showed its mark as checked, the caller would replace it.
+            Testimony::Unverified { .. } if !own.conflicts_with(peer) => Admission::Undecided,
+            _ => self.admit(&own, peer, Origin::Request),
+        };
         let is_admitted = admission != Admission::Refused;
         let is_checked = admission == Admission::Admitted && self.on_greeting(peer.node, peer.greeting());
         lock(&self.store.core).on_call(peer.node, self.replica.log);
@@ -231,14 +259,13 @@ impl Supervised {
             extension.question = question;
             extension.possession = possession;
             extension.is_barred |= admission == Admission::Undecided;
-            extension.yields = !is_admitted && lock(&self.store.core).must_yield(&own, peer);
-            lock(&self.state).core.has_yielded |= extension.yields;
+            extension.yields = testimony.yields();
             if let Some(request) = peer.greeting().filter(|_| is_checked) {
                 self.answer_greeting(request, extension);
             }
         })?;
-        if !is_admitted && lock(&self.store.core).was_outgrown(&own, peer) {
-            self.replica.mark_diverged();
+        if testimony == Testimony::Forked {
+            self.yield_to(peer);
         }
         Ok((summary, is_admitted))
     }

@@ -1,15 +1,21 @@
-//! Records a group's history id and leaderships, and compares them with a peer's.
+//! Records a group's history id, leaderships and terms, and compares them with a peer's.
 
 use std::fmt::Debug;
 
 use seawall_format::checksum::mix;
+use seawall_format::types::Index;
 
 use super::Supervised;
-use crate::replica::core::{Admission, Facts};
+use crate::replica::core::{Admission, Facts, Origin};
+use crate::replica::divergence::Agreement;
 use crate::replica::history::FIRST_ENTRY;
 use crate::replica::leaderships::{self, Leadership, UNCOMMITTED};
+use crate::replica::terms::{self, Run};
 use crate::replica::{Fault, Role, Summary};
 use crate::sync::lock;
+
+const UNKNOWN_HISTORY: &str = "the node that is behind has been away for too long to compare their histories. Keep its \
+                               directory if it may have the only copy of some writes, and start it with an empty one";
 
 impl Supervised {
     fn leaderships(&self) -> Vec<Leadership> {
@@ -20,7 +26,7 @@ impl Supervised {
     /// Returns whether the record has as many of the newest as fit.
     fn add_leaderships(&self, new: &[Leadership]) -> bool {
         let known = self.leaderships();
-        let mut all = leaderships::merge(&known, new);
+        let mut all = leaderships::merge(&known, new, &self.replica.recorded_terms());
         if all.len() > known.len() && !self.may_record_more() {
             all.drain(..all.len() - known.len());
         }
@@ -36,7 +42,7 @@ impl Supervised {
         };
         let Some(committed) = pending.find_map(with_index) else { return known };
         self.add_leaderships(&[committed]);
-        leaderships::merge(&known, &[committed])
+        leaderships::merge(&known, &[committed], &self.replica.recorded_terms())
     }
 
     /// Whether the leadership of an entry should be recorded before the entry is stored.
@@ -55,7 +61,30 @@ impl Supervised {
         self.add_leaderships(&[Leadership { index, term, leader, id }])
     }
 
-    /// Records what this node has begun as the leader.
+    /// Records those of a log's committed runs that have ended in this one too. Returns whether the record is up to date.
+    fn add_terms(&self, own: &Summary, runs: &[Run], forgotten_to: u64) -> bool {
+        let Some((history, (.., commit_term))) = own.history.zip(own.terms.first()) else { return false };
+        let has_ended = |(_, last, term): &&Run| term < commit_term && *last < own.commit;
+        let ended: Vec<_> = runs.iter().filter(has_ended).copied().collect();
+        let known = self.replica.recorded_terms();
+        let mut all = known.with(&ended, lock(&self.state).core.lowest_commit());
+        all.forgotten_to = all.forgotten_to.max(forgotten_to.min(own.commit));
+        let has_room = || all.runs.len() <= known.runs.len() || self.may_record_more();
+        all == known || (has_room() && self.submit_record(terms::KEY, all.encode(history)))
+    }
+
+    /// Records where the previous term has ended, before a compaction can hide that.
+    pub(super) fn record_terms(&self, facts: &Facts) {
+        if facts.history.is_some()
+            && lock(&self.state).recorded_commit_term != facts.commit_term
+            && let Ok(own) = self.replica.complete(Summary { commit: facts.commit, ..Summary::default() })
+            && self.add_terms(&own, &own.terms, 0)
+        {
+            lock(&self.state).recorded_commit_term = facts.commit_term;
+        }
+    }
+
+    /// Records what this node has begun as the leader, and the terms that have ended.
     pub(super) fn record_history(&self, facts: &mut Facts) {
         let state = lock(&self.state);
         let tag = state.core.leader_tag(facts);
@@ -69,6 +98,7 @@ impl Supervised {
             let chooses = is_first || (tag.is_some() && may_choose);
             facts.history = replica.history.settle(&replica.engine, replica.log, chooses);
         }
+        self.record_terms(facts);
         if let Some(leader) = tag.filter(|_| !is_recorded)
             && let Some(index) = self.first_committed_by(facts, facts.term, leader)
             && self.record_own_leadership(index, facts.term, leader)
@@ -97,11 +127,13 @@ impl Supervised {
     }
 
     /// Compares the histories. From a peer with the same one, it takes what that has recorded.
-    pub(super) fn admit(&self, own: &Summary, peer: &Summary) -> Admission {
-        if own.conflicts_with(peer) {
-            return Admission::Refused;
+    pub(super) fn admit(&self, own: &Summary, peer: &Summary, origin: Origin) -> Admission {
+        match own.compare(peer) {
+            Agreement::Same => {}
+            Agreement::LeftToLog if !self.has_other_term_than(own, peer) => {}
+            Agreement::LeftToLog | Agreement::Different | Agreement::Unknown => return Admission::Refused,
         }
-        let may_be_foreign = self.may_be_foreign(own, peer);
+        let may_be_foreign = self.may_be_foreign(own, peer, origin);
         if !may_be_foreign {
             self.check_for_earlier_replica(own, peer);
         }
@@ -113,6 +145,10 @@ impl Supervised {
             return Admission::Refused;
         }
         self.record_sighting(own, peer);
+        // A snapshot may have taken this node past the end of some terms.
+        if own.history == peer.history {
+            self.add_terms(own, &peer.terms, peer.forgotten_to().unwrap_or(0));
+        }
         // A node that is starting has not compared its last entries yet.
         let has_compared = |summary: &Summary| summary.role != Role::Stopped;
         if has_compared(peer)
@@ -124,13 +160,22 @@ impl Supervised {
         Admission::Admitted
     }
 
-    /// An empty store may have been given a seed of another cluster. It takes nothing from a peer that has not reached it as a member.
-    fn may_be_foreign(&self, own: &Summary, peer: &Summary) -> bool {
+    /// Whether this log is ahead, and has committed another term where the peer's committed entries end.
+    fn has_other_term_than(&self, own: &Summary, peer: &Summary) -> bool {
+        peer.terms.first().is_some_and(|&(_, last, term)| {
+            last <= own.commit
+                && self.replica.engine.term(self.replica.log, Index(last)).is_ok_and(|it| it.0 != term)
+        })
+    }
+
+    /// An empty store may have been given a seed of another cluster, or the address of that cluster's member. It takes nothing from a
+    /// peer until each has reached the other, and the peer has this node as a member.
+    fn may_be_foreign(&self, own: &Summary, peer: &Summary, origin: Origin) -> bool {
         let is_reached = || lock(&self.store.core).registry.was_introduced(peer.node);
         own.is_recovering
             && own.last < FIRST_ENTRY.0
             && peer.greeting().is_some()
-            && !(peer.members.contains(self.node) && is_reached())
+            && !(origin == Origin::Reply && peer.members.contains(self.node) && is_reached())
     }
 
     /// Reports that a peer has other contents in this entry, which stops the group for good. Touches the disk.
@@ -146,12 +191,32 @@ impl Supervised {
         self.replica.mark_diverged();
     }
 
+    /// Stops the group for good, because a witness has shown that it has lost a part of its history. Touches the disk.
+    pub(super) fn yield_to(&self, witness: &Summary) {
+        tracing::error!(
+            peer = witness.node,
+            group = self.replica.log.0,
+            "this node, {}, was reverted or has lost its store, and has gone on without what the peer has seen. It does not take \
+             part again. Keep its directory, which may have the only copy of later writes",
+            self.node
+        );
+        lock(&self.state).core.current_in = None;
+        self.withdraw();
+        self.replica.mark_diverged();
+    }
+
     pub(super) fn log_refusal(&self, name: &dyn Debug, own: &Summary, peer: &Summary) {
+        let reason = match own.compare(peer) {
+            Agreement::Unknown => UNKNOWN_HISTORY.into(),
+            _ if peer.yields() => {
+                format!("it was reverted or has lost its store, so {}", Fault::OtherHistory)
+            }
+            _ => Fault::OtherHistory.to_string(),
+        };
         tracing::warn!(
             peer = ?name,
             group = self.replica.log.0,
-            "refusing a peer: {}. This node has {}. The peer has {}",
-            Fault::OtherHistory,
+            "refusing a peer: {reason}. This node has {}. The peer has {}",
             own.describe_history(),
             peer.describe_history()
         );

@@ -17,6 +17,7 @@ pub(super) struct Warnings {
     unattended: Once,
     other_id: Once,
     full_state: Once,
+    outgrown: Once,
     pub(super) unsaved_peers: Once,
 }
 
@@ -28,6 +29,7 @@ impl Default for Warnings {
             unattended: Once::new(),
             other_id: Once::new(),
             full_state: Once::new(),
+            outgrown: Once::new(),
             unsaved_peers: Once::new(),
         }
     }
@@ -44,6 +46,18 @@ impl Supervised {
              recreated group may go unnoticed; remove groups or records, or migrate to a store with larger segments"
         );
         self.warn(&self.store.warnings.full_state, text);
+    }
+
+    /// If the listed members lose their volumes while the others are down, they begin a second cluster.
+    pub fn warn_if_outgrown(&self, listed: &[u64]) {
+        let voters = self.configuration().members().voters;
+        if listed.contains(&self.node) && voters.iter().any(|voter| !listed.contains(voter)) {
+            let text = format_args!(
+                "the voters are {voters:?}, but this node's list of members has only {listed:?}. Add the others to it, or the \
+                 listed nodes may begin a second cluster if they all lose their volumes"
+            );
+            self.warn(&self.store.warnings.outgrown, text);
+        }
     }
 
     /// Logs a malformed request. Its sender cannot be identified, but logs the failure with this node's name.

@@ -173,8 +173,10 @@ fn a_fork_is_noticed_however_briefly_either_side_has_run() {
         sim.run(delay % 2 * ROUNDS_PER_STEP);
         sim.launch(1, witness, ALL);
         sim.run(3 * ROUNDS_PER_STEP);
-        assert_eq!(sim.members[&1].fault, Some(Fault::OtherHistory), "delay {delay}");
-        assert!(!sim.members[&1].has_started, "delay {delay}");
+        // The reverted node stops if the witness has had time to store its mark, and otherwise the witness does.
+        let has_stopped = |id| sim.members[&id].fault == Some(Fault::OtherHistory);
+        assert_ne!(has_stopped(1), has_stopped(3), "delay {delay}");
+        assert!(!sim.members[&1].state.data.ends_with(&command(2)), "delay {delay}");
     }
 }
 
@@ -287,4 +289,39 @@ fn a_node_that_is_reverted_to_its_time_as_the_sole_voter_stops() {
     sim.run_until("it stops", |sim| sim.members[&1].fault == Some(Fault::OtherHistory));
     sim.kill(1);
     sim.write([4]);
+}
+
+#[test]
+fn a_stale_store_does_not_vote_without_its_supervisor() {
+    let mut sim = Sim::launched(Mode::StoredSnapshots);
+    let image = sim.kill(3);
+    sim.launch(3, image.copy(), ALL);
+    sim.write([1]);
+    sim.run(3 * ROUNDS_PER_STEP);
+    sim.kill(1);
+    sim.launch(3, image, ALL);
+    sim.run(3);
+    let (engine, _) = seawall::Engine::open_in(sim.kill(3).vfs, seawall::Options::default()).unwrap();
+    let mut batch = seawall::WriteBatch::new();
+    batch.vote(GROUP, seawall::Vote::new(100, 0, []));
+    assert!(matches!(engine.write(batch), Err(seawall::Error::Recovering { group: GROUP })));
+}
+
+#[test]
+fn copies_at_other_addresses_do_not_retire_the_originals() {
+    let mut originals = Sim::launched(Mode::StoredSnapshots);
+    let volumes = [1, 2, 3].map(|id| (id, originals.kill(id)));
+    let mut copies = Sim { rounds: originals.rounds, ..Sim::of(originals.mode, []) };
+    volumes.iter().for_each(|(id, volume)| copies.launch(*id, volume.copy(), ALL));
+    copies.run(4 * ROUNDS_PER_STEP);
+    originals.rounds = copies.rounds;
+    volumes.into_iter().for_each(|(id, volume)| originals.launch(id, volume, ALL));
+    for _ in 0..3 {
+        for copy in copies.members.values() {
+            let call = |to, request: &[u8]| Some(originals.members[&to].supervisor.serve(request));
+            drop(copy.supervisor.step(None, call));
+        }
+        originals.run(ROUNDS_PER_STEP);
+    }
+    originals.check_service([0]);
 }
