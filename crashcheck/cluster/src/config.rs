@@ -116,13 +116,17 @@ pub enum Launch {
     Auto,
 }
 
-/// How a majority comes to have another history than a voter that is down.
+/// How a quorum comes to have another history than the voters that are down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fork {
     /// Its machines are reverted to images of one moment.
     RevertedMajority,
     /// The same, and each side stops as soon as it has applied its first write. Only for openraft.
     AfterElections,
+    /// One of its nodes has been down, and the others are reverted to images of that moment.
+    RevertedFollower,
+    /// It consists of the first voters of a group that has grown. They lose their volumes, and begin again.
+    WipedFirstMembers,
     /// It deletes the group, and creates another with the same id.
     ReusedGroupId,
 }

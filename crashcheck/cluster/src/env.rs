@@ -95,17 +95,23 @@ impl Env {
         self.record(|report| *report.excuses.entry(excuse).or_default() += 1);
     }
 
-    /// Ends the run. Raft guarantees nothing once a node has forgotten what it acknowledged, so the run passes if the model
-    /// allows that it has.
+    /// Ends the run with a failure.
     pub(crate) fn fail(&self, kind: Kind, text: impl Display) {
         let failure = Failure { kind, at: self.now(), text: text.to_string() };
-        if lock(&self.lost_tails).iter().any(|tail| tail.excuses(&failure)) {
-            self.excuse(Excuse::AboveWatermark, failure);
-        } else {
-            self.trace(format_args!("FAILED: {failure}"));
-            self.record(|report| report.failure = Some(failure));
-        }
+        self.trace(format_args!("FAILED: {failure}"));
+        self.record(|report| report.failure = Some(failure));
         self.end();
+    }
+
+    /// The same for a failure of one group. Raft guarantees nothing for it while a node has forgotten what it acknowledged, so the
+    /// run passes if the model allows that one has.
+    pub(crate) fn fail_in(&self, group: u64, kind: Kind, text: impl Display) {
+        if lock(&self.lost_tails).iter().any(|tail| tail.excuses(group, kind)) {
+            self.excuse(Excuse::AboveWatermark, format_args!("{kind:?}: {text}"));
+            self.end();
+        } else {
+            self.fail(kind, text);
+        }
     }
 
     /// Freezes the report.

@@ -11,6 +11,8 @@ type Draw = fn(&mut Generator) -> Step;
 
 /// The seeds that end in this digit restore a backup.
 const RESTORE_DIGIT: u64 = 6;
+/// Those that end in this one keep a member away through many elections.
+const ABSENCE_DIGIT: u64 = 1;
 /// Those that end in these digits run on a platform that copies and wipes volumes.
 const PLATFORM_DIGITS: [u64; 2] = [3, 8];
 
@@ -52,6 +54,8 @@ impl Plan {
         let mut generator = Generator { rng, config };
         if seed % 10 == RESTORE_DIGIT {
             generator.add_restore(&mut steps);
+        } else if seed % 10 == ABSENCE_DIGIT {
+            generator.add_absence(&mut steps);
         } else if PLATFORM_DIGITS.contains(&(seed % 10)) {
             generator.add_platform(&mut steps);
         }
@@ -168,6 +172,18 @@ impl Generator {
         steps.splice(backup_at..backup_at, backup);
     }
 
+    fn add_absence(&mut self, steps: &mut Vec<Step>) {
+        let absence = [
+            Step::Retire(self.one()),
+            Step::Elections(self.pick([2, 10, 20, 80])),
+            Step::Snapshot(self.who()),
+            Step::Wait(self.pick([0, 2000])),
+            Step::Start(Who::All),
+        ];
+        let at = self.rng.usize(2..=steps.len());
+        steps.splice(at..at, absence);
+    }
+
     /// Inserts an image and later faults of the platform. Half of the plans get few other faults, so that peers witness more.
     fn add_platform(&mut self, steps: &mut Vec<Step>) {
         self.config.launch = self.pick([Launch::NewIfEmpty, Launch::Auto, Launch::Auto]);
@@ -197,9 +213,16 @@ impl Generator {
             }
         }
         let is_openraft = self.config.framework != Framework::RaftRs;
-        if is_openraft && self.config.fork == Some(Fork::RevertedMajority) && self.rng.bool() {
-            self.config.fork = Some(Fork::AfterElections);
-        }
+        let nodes = self.config.nodes.len() as u64;
+        self.config.fork = match (self.config.fork, self.rng.u8(..3)) {
+            (Some(Fork::RevertedMajority), 0) if is_openraft => Some(Fork::AfterElections),
+            (Some(Fork::RevertedMajority), 1) => Some(Fork::RevertedFollower),
+            (Some(Fork::ReusedGroupId), 1..) if nodes > 1 => {
+                self.config.voters = self.rng.u64(1..nodes);
+                Some(Fork::WipedFirstMembers)
+            }
+            (fork, _) => fork,
+        };
     }
 
     /// Lets the application cause a loss of state, or mistake it for a new group.

@@ -47,6 +47,8 @@ pub enum Kind {
     NeedlessRefusal,
     /// A node takes part although its history differs from the others'.
     ForkUnnoticed,
+    /// Old stores serve although a witness has shown them to be old, or the witness does not serve with the right ones.
+    WitnessIgnored,
     /// The run did not end in real time.
     Hang,
 }
@@ -125,6 +127,8 @@ pub enum Event {
     VolumeReverted,
     MachineCloned,
     HistoryForked,
+    VolumesReturned,
+    LeaderRestarted,
     Founded,
     BitFlipped,
     SectorZeroed,

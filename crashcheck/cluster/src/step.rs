@@ -137,6 +137,8 @@ pub enum Step {
         /// The time until each starts again.
         down_ms: u64,
     },
+    /// Restarts the leader this many times, each time after it has committed a write.
+    Elections(u64),
     /// Kills nodes, which stay down.
     Retire(Who),
     /// Starts nodes that are down.

@@ -14,7 +14,7 @@ impl Context {
     /// Fails the run, unless the process is dead.
     pub(crate) fn fail(&self, kind: Kind, group: u64, text: impl Display) {
         if self.is_alive() {
-            self.env.fail(kind, format_args!("node {}, group {group}: {text}", self.node));
+            self.env.fail_in(group, kind, format_args!("node {}, group {group}: {text}", self.node));
         }
     }
 
@@ -108,7 +108,7 @@ impl Context {
                 }
                 self.env.count(Event::RemovedNodeStopped);
             }
-            End::Fault(Fault::OtherHistory) if self.is_outcast(group) => {}
+            End::Fault(Fault::OtherHistory) if self.is_outcast(group) || self.is_reverted(group) => {}
             End::Fault(Fault::OtherHistory) if self.has_left_in_first_term(group) => {
                 self.env.count(Event::RemovedNodeStopped)
             }

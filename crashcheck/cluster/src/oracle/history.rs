@@ -39,8 +39,10 @@ pub(crate) struct History {
     pub(crate) committed_at: Duration,
     /// The nodes whose recovery may have cut a write, and whose log no supervisor has compared since.
     pub(crate) in_doubt: Nodes,
-    /// The node that still has an abandoned history.
-    pub(crate) outcast: Option<u64>,
+    /// The nodes that still have an abandoned history.
+    pub(crate) outcasts: Nodes,
+    /// The nodes that have lost that history, once its witnesses are back.
+    pub(crate) reverted: Nodes,
     /// When a storage error last ended each node's state machine.
     pub(crate) machine_failures: BTreeMap<u64, Duration>,
     /// The last acknowledged value of each node's application record.
@@ -48,6 +50,13 @@ pub(crate) struct History {
 }
 
 impl History {
+    /// That of a new group.
+    pub(crate) fn of(voters: Nodes) -> Self {
+        let mut history = Self::default();
+        history.begin(voters, 0);
+        history
+    }
+
     /// Begins a new group, or a founded cluster whose log ends at `founded_at`.
     pub(crate) fn begin(&mut self, voters: Nodes, founded_at: u64) {
         self.memberships = vec![Applied { index: 0, at: Duration::ZERO, members: Members::of(voters) }];
@@ -93,7 +102,11 @@ impl Env {
 
 impl Context {
     pub(crate) fn is_outcast(&self, group: u64) -> bool {
-        self.env.history(group, |history| history.outcast == Some(self.node))
+        self.env.history(group, |history| history.outcasts.contains(&self.node))
+    }
+
+    pub(crate) fn is_reverted(&self, group: u64) -> bool {
+        self.env.history(group, |history| history.reverted.contains(&self.node))
     }
 
     pub(crate) fn check_next_index(&self, group: u64, state: State, index: u64) {

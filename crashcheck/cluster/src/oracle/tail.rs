@@ -9,7 +9,7 @@ use seawall::{GroupId, Index};
 use super::copies::Census;
 use crate::application::{Context, Process};
 use crate::env::{Env, lock};
-use crate::report::{Failure, Kind};
+use crate::report::Kind;
 use crate::state::Nodes;
 
 /// The wait for absent peers, less the error of a clock that counts steps.
@@ -24,6 +24,8 @@ pub(crate) struct LostTail {
     pub(crate) group: u64,
     /// The newest lost entry that was acknowledged, or else the first lost entry.
     pub(crate) index: u64,
+    /// The newest entry that the group had acknowledged at that time.
+    pub(crate) acknowledged: u64,
     pub(crate) saw_tear: bool,
     pub(crate) opened_at: Duration,
     /// The last time at which no holder of the entry could be asked.
@@ -35,10 +37,15 @@ pub(crate) struct LostTail {
 }
 
 impl LostTail {
-    pub(crate) fn excuses(&self, failure: &Failure) -> bool {
-        let is_unrelated =
-            matches!(failure.kind, Kind::Hang | Kind::PurgedBeyondSnapshot | Kind::UnsafeRemoval);
-        self.is_excused == Some(true) && !is_unrelated
+    pub(crate) fn excuses(&self, group: u64, kind: Kind) -> bool {
+        let is_unrelated = matches!(kind, Kind::PurgedBeyondSnapshot | Kind::UnsafeRemoval);
+        self.is_excused == Some(true) && group == self.group && !is_unrelated
+    }
+
+    /// Whether the node has applied that index again. The oracle has then compared the entry with what was acknowledged.
+    fn is_made_up(&self, env: &Env) -> bool {
+        let view = env.process(self.node).and_then(|own| own.application.view(self.group));
+        view.is_some_and(|view| view.is_running && view.applied > self.index.max(self.acknowledged))
     }
 
     fn is_held_by(&self, peer: &Process) -> bool {
@@ -87,6 +94,7 @@ impl LostTail {
 pub(crate) fn update(env: &Env) {
     // A panic takes the lock, so it is not held while the nodes are called.
     let mut tails = lock(&env.lost_tails).clone();
+    tails.retain(|tail| !tail.is_made_up(env));
     tails.iter_mut().filter(|tail| tail.is_excused.is_none()).for_each(|tail| tail.update(env));
     *lock(&env.lost_tails) = tails;
 }

@@ -1,16 +1,19 @@
-//! The last check of some runs: a majority goes on with another history while one voter is down, and that voter returns.
+//! The last check of some runs: a quorum goes on with another history while the other voters are down, and those return.
 //!
-//! Nothing can prevent the fork. The voter must stop with its data, and the majority must keep serving.
+//! Nothing can prevent the fork. If the returning nodes have seen a later state of the quorum's stores, the quorum must stop, and
+//! all must serve again with the right volumes. Otherwise the returning node must stop with its data, and the quorum must go on.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::platform::Image;
 use super::{Placement, World};
 use crate::config::Fork;
 use crate::env::lock;
 use crate::oracle::history::History;
 use crate::report::{Event, Kind};
 use crate::state::Nodes;
-use crate::step::Exit;
+use crate::step::{Change, Exit, Step, Who};
 
 /// Long enough for slow calls.
 const MEETING: Duration = Duration::from_secs(10);
@@ -18,10 +21,32 @@ const MEETING: Duration = Duration::from_secs(10);
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// openraft 0.9 syncs each write by itself, so a write in each tick would leave it no time to commit.
 const WRITE_INTERVAL: Duration = Duration::from_millis(100);
+/// More than a summary describes.
+const MAX_ELECTIONS: u64 = 24;
+
+/// What a fork has left behind.
+struct Abandoned {
+    history: History,
+    /// The last index that was acknowledged in it.
+    last: u64,
+    /// The nodes that still have it.
+    absent: Nodes,
+    /// The volumes that the other nodes had at its end, unless they have not changed.
+    volumes: BTreeMap<u64, Image>,
+}
 
 impl World {
     pub(super) async fn check_fork(&mut self, fork: Fork) {
         let group = self.group;
+        if fork == Fork::WipedFirstMembers {
+            // A sole voter has no quorum once it has added an empty store as a voter.
+            for id in &self.all() - &self.env.members(group).voters {
+                for change in [Change::MakeLearner, Change::MakeVoter] {
+                    self.change_membership(id, change).await;
+                    self.settle().await;
+                }
+            }
+        }
         let voters = self.env.members(group).voters;
         let is_intact = self.nodes.values().all(|node| !node.disk.exposure().media_fault);
         let all_vote = voters == self.all() && voters == self.running_members(group);
@@ -30,47 +55,121 @@ impl World {
         if voters.len() < 3 || self.groups.len() > 1 || !all_vote || !is_intact || is_too_slow {
             return;
         }
-        let odd = 1 + self.env.random(1..voters.len() as u64);
-        let others = &voters - &Nodes::from([odd]);
-        self.env.trace(format_args!("> {fork:?} without node {odd}"));
-        let last = match fork {
-            Fork::RevertedMajority | Fork::AfterElections => self.revert_majority(fork, &others).await,
-            Fork::ReusedGroupId => self.reuse_group_id(odd, &others).await,
+        let absent = match fork {
+            Fork::WipedFirstMembers => self.all().split_off(&(self.env.config.voters + 1)),
+            _ => Nodes::from([1 + self.env.random(1..voters.len() as u64)]),
         };
-        self.env.history(group, |history| history.outcast = Some(odd));
-        if fork == Fork::AfterElections {
-            self.stop_after_first_write(&others).await;
-            others.iter().for_each(|id| self.start_soon(*id));
-        }
-        if !self.settle().await {
-            return;
-        }
-        self.env.count(Event::HistoryForked);
-        (0..self.env.random(0..30)).for_each(|_| self.write(group, 20));
-        self.wait(self.env.millis(0..2000)).await;
-        self.start_soon(odd);
-        self.wait(MEETING).await;
-        // On a slow network, each restart runs Raft until a majority has refused it again.
-        let is_running = |world: &Self| {
-            world
-                .env
-                .process(odd)
-                .and_then(|process| process.application.view(group))
-                .is_some_and(|view| view.is_running)
+        self.env.trace(format_args!("> {fork:?} without nodes {absent:?}"));
+        let abandoned = match fork {
+            Fork::RevertedMajority | Fork::AfterElections | Fork::RevertedFollower => {
+                self.revert_quorum(fork, absent).await
+            }
+            Fork::WipedFirstMembers => self.wipe_first_members(absent).await,
+            Fork::ReusedGroupId => self.reuse_group_id(absent).await,
         };
-        let has_stopped = !is_running(self) || self.until(MEETING, |world| !is_running(world)).await;
-        let has_changed = self.stored(odd, group).is_some_and(|status| status.commit.0 > last);
-        if has_changed || !has_stopped {
-            self.env.fail(Kind::ForkUnnoticed, format_args!("node {odd} takes part with another history"));
+        if self.continue_fork(fork, &abandoned).await {
+            self.env.count(Event::HistoryForked);
+            self.end_fork(fork, abandoned).await;
         }
-        self.crash(odd, Exit::Kill, None);
-        self.settle().await;
     }
 
-    /// Returns the last index of the abandoned history.
-    async fn revert_majority(&mut self, fork: Fork, majority: &Nodes) -> u64 {
+    /// Lets the quorum write its own history, and returns whether it serves.
+    async fn continue_fork(&mut self, fork: Fork, abandoned: &Abandoned) -> bool {
+        let group = self.group;
+        self.env.history(group, |history| history.outcasts = abandoned.absent.clone());
+        if fork == Fork::AfterElections {
+            let quorum = &self.all() - &abandoned.absent;
+            self.stop_after_first_write(&quorum).await;
+            quorum.iter().for_each(|id| self.start_soon(*id));
+        }
+        if !self.settle().await {
+            return false;
+        }
+        if fork != Fork::AfterElections && self.env.percent(50) {
+            self.hold_elections(self.env.random(1..MAX_ELECTIONS)).await;
+        }
+        (0..self.env.random(0..30)).for_each(|_| self.write(group, 20));
+        if self.env.percent(50) {
+            self.perform(Step::Snapshot(Who::All)).await;
+        }
+        self.wait(self.env.millis(0..2000)).await;
+        true
+    }
+
+    async fn end_fork(&mut self, fork: Fork, abandoned: Abandoned) {
+        let group = self.group;
+        self.env.history(group, |history| history.reverted = abandoned.volumes.keys().copied().collect());
+        // One witness must be enough. Several may be a quorum, which rightly goes on with the abandoned history.
+        abandoned.absent.iter().take(1).for_each(|id| self.start_soon(*id));
+        self.wait(MEETING).await;
+        let is_running = |world: &Self, id: &u64| {
+            let view = world.env.process(*id).and_then(|process| process.application.view(group));
+            view.is_some_and(|view| view.is_running)
+        };
+        let have_stopped = |world: &Self| !abandoned.volumes.keys().any(|id| is_running(world, id));
+        // A fork that ends just after its elections may leave the witness no time to store a mark.
+        let is_witnessed = match fork {
+            Fork::ReusedGroupId => false,
+            Fork::AfterElections => have_stopped(self),
+            _ => true,
+        };
+        // On a slow network, each restart runs Raft until a majority has refused it again.
+        let is_resolved = |world: &Self| {
+            if is_witnessed {
+                have_stopped(world)
+            } else {
+                !abandoned.absent.iter().any(|id| is_running(world, id))
+            }
+        };
+        let is_resolved = is_resolved(self) || self.until(MEETING, is_resolved).await;
+        let has_changed = |id: &u64| self.stored(*id, group).is_some_and(|it| it.commit.0 > abandoned.last);
+        if let Some(id) = abandoned.absent.iter().copied().find(has_changed) {
+            self.env.fail(Kind::ForkUnnoticed, format_args!("node {id} takes part with another history"));
+        } else if !is_resolved && is_witnessed {
+            self.env.fail(Kind::WitnessIgnored, "nodes run on stores that a witness has shown to be old");
+        } else if !is_resolved {
+            self.env.fail(Kind::ForkUnnoticed, "a node runs although a quorum has another history");
+        } else if is_witnessed {
+            self.return_volumes(abandoned).await;
+        } else {
+            abandoned.absent.iter().for_each(|id| self.crash(*id, Exit::Kill, None));
+            self.settle().await;
+        }
+    }
+
+    /// Requires that the old stores stay out of service without their witnesses, and that the right ones serve again.
+    async fn return_volumes(&mut self, Abandoned { history, absent, volumes, .. }: Abandoned) {
+        let group = self.group;
+        self.all().into_iter().for_each(|id| self.crash(id, Exit::Kill, None));
+        (&self.all() - &absent).into_iter().for_each(|id| self.start_soon(id));
+        let before = self.acknowledged(group);
+        for _ in 0..MEETING.as_secs() {
+            self.write(group, 20);
+            self.wait(Duration::from_secs(1)).await;
+        }
+        if self.acknowledged(group) > before {
+            return self.env.fail(Kind::WitnessIgnored, "old stores serve again after a restart");
+        }
+        self.all().into_iter().for_each(|id| self.crash(id, Exit::Kill, None));
+        self.env.history(group, |current| *current = history);
+        for (id, volume) in &volumes {
+            self.put_image(*id, volume, true);
+            self.node(*id).groups.insert(group, Placement::default());
+        }
+        volumes.keys().chain(&absent).for_each(|id| self.start_soon(*id));
+        if self.settle().await {
+            self.env.count(Event::VolumesReturned);
+        } else {
+            self.env.fail(Kind::WitnessIgnored, "the right volumes are back, but the group does not serve");
+        }
+    }
+
+    /// Reverts all other nodes to images of one moment, except for one that may have been down since then.
+    async fn revert_quorum(&mut self, fork: Fork, absent: Nodes) -> Abandoned {
+        let mut reverted = &self.all() - &absent;
+        let lagging = (fork == Fork::RevertedFollower).then(|| reverted.pop_first()).flatten();
         for id in self.all() {
-            self.crash(id, Exit::Kill, Some(Duration::ZERO));
+            self.crash(id, Exit::Kill, (Some(id) != lagging).then_some(Duration::ZERO));
             self.take_image(id);
         }
         let earlier = self.env.history(self.group, |history| history.clone());
@@ -80,30 +179,55 @@ impl World {
             self.settle().await;
             self.wait(MEETING).await;
         }
-        self.all().into_iter().for_each(|id| self.crash(id, Exit::Kill, None));
-        for id in majority {
-            self.load_image(*id, true);
-            self.start_soon(*id);
-        }
-        self.replace_history(earlier)
+        let abandoned = self.abandon(absent, &reverted, earlier);
+        reverted.iter().for_each(|id| self.load_image(*id, true));
+        reverted.into_iter().chain(lagging).for_each(|id| self.start_soon(id));
+        abandoned
     }
 
-    /// Returns the last index of the abandoned history.
-    async fn reuse_group_id(&mut self, odd: u64, others: &Nodes) -> u64 {
+    /// Gives the first voters empty volumes and their first list of members.
+    async fn wipe_first_members(&mut self, absent: Nodes) -> Abandoned {
         let group = self.group;
+        let first = &self.all() - &absent;
         self.wait(MEETING).await;
-        self.crash(odd, Exit::Kill, None);
-        for id in others {
+        let abandoned = self.abandon(absent, &first, History::of(first.clone()));
+        for id in &first {
+            self.create_store(*id, false);
+            self.nodes[id].disk.expose(|exposure| exposure.amnesia = true);
+            self.set_guard(*id, None);
+            self.node(*id).groups.insert(group, Placement::first(&first));
+            self.start_soon(*id);
+        }
+        abandoned
+    }
+
+    async fn reuse_group_id(&mut self, absent: Nodes) -> Abandoned {
+        let group = self.group;
+        let others = &self.all() - &absent;
+        self.wait(MEETING).await;
+        absent.iter().for_each(|id| self.crash(*id, Exit::Kill, None));
+        for id in &others {
             self.node(*id).groups.entry(group).and_modify(|placement| placement.is_deleted = true);
         }
         self.until(MEETING, |world| others.iter().all(|id| world.nodes[id].groups.is_empty())).await;
-        for id in others {
+        for id in &others {
             let placement = Placement::first(&self.all());
             self.node(*id).groups.insert(group, placement);
         }
-        let mut history = History::default();
-        history.begin(self.all(), 0);
-        self.replace_history(history)
+        self.replace_history(absent, BTreeMap::new(), History::of(self.all()))
+    }
+
+    /// Kills all nodes, keeps the volumes of those that are about to lose them, and goes on with another history.
+    fn abandon(&mut self, absent: Nodes, losers: &Nodes, other: History) -> Abandoned {
+        self.all().into_iter().for_each(|id| self.crash(id, Exit::Kill, None));
+        let volumes = losers.iter().map(|id| (*id, self.image_of(*id))).collect();
+        self.replace_history(absent, volumes, other)
+    }
+
+    fn replace_history(&self, absent: Nodes, volumes: BTreeMap<u64, Image>, other: History) -> Abandoned {
+        let last = self.acknowledged(self.group);
+        let history = self.env.history(self.group, |current| std::mem::replace(current, other));
+        Abandoned { history, last, absent, volumes }
     }
 
     /// Kills these nodes as soon as each has stored that a new write is committed.
@@ -123,11 +247,5 @@ impl World {
             is_done = self.until(WRITE_INTERVAL, |world| nodes.iter().all(|id| has_write(world, id))).await;
         }
         nodes.iter().for_each(|id| self.crash(*id, Exit::Kill, None));
-    }
-
-    fn replace_history(&self, history: History) -> u64 {
-        let last = self.acknowledged(self.group);
-        self.env.history(self.group, |current| *current = history);
-        last
     }
 }

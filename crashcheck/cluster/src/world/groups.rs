@@ -173,6 +173,7 @@ impl World {
         }
         placement.is_current |=
             view.is_running && context.env.now() >= placement.aware_at && (view.applied > 1 || !is_suspect);
+        placement.is_current &= !context.is_reverted(group);
         if placement.is_current && !context.disk.exposure().media_fault && process.is_stale(group) {
             context.fail(Kind::NeedlessRefusal, group, "it counts as stale");
         }

@@ -166,6 +166,7 @@ impl World {
                     node,
                     group,
                     index: self.env.acknowledged(group).clamp(last + 1, durable),
+                    acknowledged: self.env.acknowledged(group),
                     saw_tear,
                     opened_at: self.env.now(),
                     alone_at: self.env.now(),

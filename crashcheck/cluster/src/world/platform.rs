@@ -40,21 +40,29 @@ impl World {
         }
     }
 
-    pub(super) fn take_image(&mut self, id: u64) {
-        let image = Image {
+    pub(super) fn image_of(&mut self, id: u64) -> Image {
+        Image {
             disk: self.nodes[&id].disk.after_kill(),
             guard: self.guard_path(id).and_then(|path| std::fs::read(path).ok()),
             sightings: self.witnesses.note_image(&self.env, id),
-        };
-        self.node(id).image = Some(image);
+        }
     }
 
-    /// Puts the image in place of the volume of a node that is down.
+    pub(super) fn take_image(&mut self, id: u64) {
+        self.node(id).image = Some(self.image_of(id));
+    }
+
+    /// Puts its last image in place of the volume of a node that is down.
     pub(super) fn load_image(&mut self, id: u64, includes_guard: bool) {
-        let Some(image) = self.nodes[&id].image.clone() else { return };
+        if let Some(image) = self.nodes[&id].image.clone() {
+            self.put_image(id, &image, includes_guard);
+        }
+    }
+
+    pub(super) fn put_image(&mut self, id: u64, image: &Image, includes_guard: bool) {
         self.strike(|world| world.node(id).disk = world.nodes[&id].disk.reverted_to(&image.disk));
         self.node(id).disk.free_resources();
-        self.witnesses.set_sightings(id, image.sightings);
+        self.witnesses.set_sightings(id, image.sightings.clone());
         if includes_guard {
             self.set_guard(id, image.guard.as_deref());
         }

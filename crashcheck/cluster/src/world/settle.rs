@@ -180,7 +180,7 @@ impl World {
             }
             Verdict::Failed(kind, why) if is_final => {
                 let state = if serves { "serves" } else { "does not serve" };
-                self.env.fail(kind, format_args!("group {group} {state}, but {why}"));
+                self.env.fail_in(group, kind, format_args!("group {group} {state}, but {why}"));
             }
             Verdict::Failed(..) => {}
         }

@@ -16,6 +16,7 @@ const MAX_GROUPS: u64 = 8;
 /// The state of all groups must fit into the header of a segment.
 const SEGMENT_BYTES_PER_GROUP: u64 = 8 << 10;
 const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_millis(500);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl World {
     /// Performs one step.
@@ -34,6 +35,7 @@ impl World {
                 self.each(who, |world, id| world.request(id, Request::AskForSnapshot))
             }
             Step::Stop { who, exit, when, down_ms } => self.stop(who, exit, when, down_ms).await,
+            Step::Elections(count) => self.hold_elections(count).await,
             Step::Retire(who) => self.each(who, Self::retire),
             Step::Start(who) => self.each(who, Self::start_soon),
             Step::Upgrade => self.upgrade().await,
@@ -135,6 +137,21 @@ impl World {
                 _ => self.crash(id, exit, Some(downtime)),
             }
         }
+    }
+
+    pub(super) async fn hold_elections(&mut self, count: u64) {
+        let group = self.group;
+        for _ in 0..count {
+            self.until(ELECTION_TIMEOUT, |world| world.leader(group).is_some()).await;
+            let before = self.acknowledged(group);
+            self.write(group, 20);
+            self.until(ACKNOWLEDGEMENT_TIMEOUT, |world| world.acknowledged(group) > before).await;
+            self.wait(self.env.millis(0..1500)).await;
+            let Some(leader) = self.leader(group) else { return };
+            self.env.count(Event::LeaderRestarted);
+            self.crash(leader, Exit::Kill, Some(Duration::from_millis(100)));
+        }
+        self.until(ELECTION_TIMEOUT, |world| world.leader(group).is_some()).await;
     }
 
     pub(super) fn start_soon(&mut self, id: u64) {

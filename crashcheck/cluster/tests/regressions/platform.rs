@@ -1,6 +1,6 @@
 //! Nodes that always start in the same way, on volumes that are wiped, reverted and cloned.
 
-use seawall_cluster::{Config, Event, Exit, Fork, Framework, Launch, Step, When, Who};
+use seawall_cluster::{Change, Config, Event, Exit, Fork, Framework, Launch, Step, When, Who};
 
 use super::{OPENRAFT, PAUSE, WRITE, check, check_on, stop};
 
@@ -111,14 +111,58 @@ fn a_founded_cluster_needs_only_a_majority() {
 }
 
 #[test]
-fn a_voter_with_an_abandoned_history_stops_and_the_majority_serves() {
-    for fork in [Fork::RevertedMajority, Fork::ReusedGroupId] {
+fn a_voter_of_a_group_whose_id_was_used_again_stops_and_the_majority_serves() {
+    let configure = |config: &mut Config| {
+        launch(Launch::NewIfEmpty)(config);
+        config.fork = Some(Fork::ReusedGroupId);
+    };
+    check_on(FRAMEWORKS, 3, configure, &[WRITE], Event::HistoryForked);
+}
+
+#[test]
+fn a_reverted_or_wiped_quorum_yields_to_its_witness_until_the_right_volumes_are_back() {
+    for (fork, nodes, voters) in [
+        (Fork::RevertedMajority, 3, 3),
+        (Fork::RevertedFollower, 3, 3),
+        (Fork::WipedFirstMembers, 3, 1),
+        (Fork::WipedFirstMembers, 5, 3),
+    ] {
         let configure = |config: &mut Config| {
-            launch(Launch::NewIfEmpty)(config);
+            launch(Launch::Auto)(config);
             config.fork = Some(fork);
+            config.voters = voters;
         };
-        check_on(FRAMEWORKS, 3, configure, &[WRITE], Event::HistoryForked);
+        check_on(FRAMEWORKS, nodes, configure, &[WRITE], Event::VolumesReturned);
     }
+}
+
+#[test]
+fn a_member_that_was_away_through_many_elections_and_a_compaction_is_admitted() {
+    let steps = [
+        PAUSE,
+        Step::Retire(node(3)),
+        Step::Elections(70),
+        Step::Snapshot(Who::All),
+        PAUSE,
+        Step::Start(node(3)),
+    ];
+    check_on(&[Framework::RaftRs], 3, launch(Launch::Auto), &steps, Event::LeaderRestarted);
+}
+
+#[test]
+fn a_node_that_was_removed_many_elections_ago_is_not_taken_for_another_history() {
+    let steps = [
+        PAUSE,
+        Step::Retire(node(3)),
+        Step::Change(node(3), Change::Remove),
+        Step::Elections(20),
+        Step::Snapshot(Who::All),
+        PAUSE,
+        Step::Start(node(3)),
+        PAUSE,
+        PAUSE,
+    ];
+    check_on(&[Framework::RaftRs], 3, launch(Launch::Auto), &steps, Event::RemovedNodeStopped);
 }
 
 #[test]
