@@ -13,18 +13,26 @@ spec:
     - {name: client, port: 2379}
     - {name: peer, port: 2380}
 ---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: seawall
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app: seawall}
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: seawall
 spec:
   serviceName: seawall
+  # To grow, run `etcdctl member add` with the next pod's address, and then raise this by one.
   replicas: 3
   ordinals: {start: 1}
   # A cluster begins only when all members run.
   podManagementPolicy: Parallel
-  # Gives a restarted member time to rejoin before the next one stops.
-  minReadySeconds: 30
   selector:
     matchLabels: {app: seawall}
   template:
@@ -32,6 +40,12 @@ spec:
       labels: {app: seawall}
     spec:
       securityContext: {runAsUser: 65534, fsGroup: 65534}
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {app: seawall}
       containers:
         - name: node
           image: seawall-node
@@ -44,6 +58,11 @@ spec:
             - --secret-file=/etc/seawall-node/secret
             - --listen-client=0.0.0.0:2379
             - --listen-peer=0.0.0.0:2380
+          # A rolling update stops the next member only when the restarted one serves reads.
+          readinessProbe:
+            httpGet: {path: /readyz, port: 2379}
+            periodSeconds: 5
+            timeoutSeconds: 5
           env:
             - name: ID
               valueFrom:

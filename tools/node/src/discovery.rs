@@ -14,9 +14,9 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::Settings;
 use crate::settings::{DEFAULT_CLUSTER, UNKNOWN, guard_of};
 use crate::wire::{Call, Introduction, Peers};
+use crate::{Settings, storage};
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The other nodes may be starting at the same time.
@@ -67,15 +67,34 @@ impl Replies {
     }
 }
 
-/// The cluster id for a new store.
-pub(crate) async fn cluster(settings: &Settings, listener: &TcpListener) -> anyhow::Result<u64> {
+/// Opens the store with its own cluster id. One that is missing or blank gets that of the seeds, which a founding may have changed.
+pub(crate) async fn open_in_any_cluster(
+    settings: &mut Settings,
+    listener: &TcpListener,
+) -> anyhow::Result<seawall_openraft::Node> {
+    let stored = storage::stored_cluster(settings)?;
+    if let Some(cluster) = stored {
+        let store = storage::open(&Settings { cluster, ..settings.clone() })?;
+        if !storage::is_blank(&store) {
+            settings.cluster = cluster;
+            return Ok(store);
+        }
+    }
+    settings.cluster = cluster(settings, listener, stored).await?;
+    storage::open(settings)
+}
+
+/// The cluster id for a new store, or for a blank one that was created with the id `stored`.
+async fn cluster(settings: &Settings, listener: &TcpListener, stored: Option<u64>) -> anyhow::Result<u64> {
+    // The id of a seed without data is only a guess of its own.
     let known = |replies: &Replies| {
-        let clusters = replies.answered.iter().map(|(_, seed)| seed.cluster);
-        clusters.filter(|cluster| *cluster != UNKNOWN).collect::<BTreeSet<_>>()
+        let seeds = || replies.answered.iter().map(|(_, seed)| seed).filter(|seed| seed.cluster != UNKNOWN);
+        let has_data = seeds().any(|seed| seed.has_data);
+        seeds().filter(|seed| seed.has_data == has_data).map(|seed| seed.cluster).collect::<BTreeSet<_>>()
     };
     let guard_file = settings.guard_file.clone().map_or_else(|| guard_of(&settings.dir), Ok)?;
     // The guard file may be that of a cluster with any id.
-    let has_run = guard_file.exists();
+    let has_run = stored.is_none() && guard_file.exists();
     let is_enough = |replies: &Replies| {
         !known(replies).is_empty()
             || (replies.absent.is_empty() && (!has_run || replies.call.is_some()))
@@ -88,7 +107,12 @@ pub(crate) async fn cluster(settings: &Settings, listener: &TcpListener) -> anyh
         clusters.len() <= 1,
         "the nodes in --members belong to different clusters, {clusters:?}: correct the list, or pass --cluster"
     );
-    Ok(clusters.first().copied().or(replies.call.map(|call| call.cluster)).unwrap_or(DEFAULT_CLUSTER))
+    Ok(clusters
+        .first()
+        .copied()
+        .or(replies.call.map(|call| call.cluster))
+        .or(stored)
+        .unwrap_or(DEFAULT_CLUSTER))
 }
 
 /// Gives each member its id, or leaves it out if a cluster exists and it does not answer.
@@ -172,8 +196,8 @@ async fn ask_all(seeker: &Seeker<'_>, peers: &Peers, of_default: &Peers) -> Repl
             Err(io::Error::other(format!("it is node {:x}", seed.id)))
         } else if differ(seed.cluster, settings.cluster) {
             Err(io::Error::other(format!(
-                "it belongs to cluster {}, and the empty store in {} to cluster {}; if the seed is right, stop this node, \
-                 move that store aside, and check --cluster",
+                "it belongs to cluster {}, and the empty store in {} to cluster {}; if the seed is right, check --cluster, \
+                 and restart this node",
                 seed.cluster,
                 settings.dir.display(),
                 settings.cluster

@@ -53,6 +53,12 @@ impl Service {
         self.node.telemetry.render()
     }
 
+    /// Whether a linearizable read succeeds.
+    pub(crate) async fn can_read(&self) -> bool {
+        self.node.observe(|raft| self.node.live_leader(raft)).flatten().is_some()
+            && self.batcher.read_barrier().await.is_ok()
+    }
+
     pub(crate) fn method(path: &str) -> Result<Method, Status> {
         Ok(match path.strip_prefix("/etcdserverpb.").unwrap_or_default() {
             "KV/Range" => Method::Range,
@@ -145,7 +151,7 @@ impl Service {
             version: env!("CARGO_PKG_VERSION").into(),
             db_size: bytes,
             db_size_in_use: bytes,
-            leader: raft.current_leader.unwrap_or(0),
+            leader: self.node.live_leader(raft).unwrap_or(0),
             raft_index: raft.local_committed.map_or(0, |id| id.index),
             raft_term: raft.vote.leader_id().term(),
             raft_applied_index: raft.last_applied.map_or(0, |id| id.index),

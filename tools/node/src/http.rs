@@ -1,4 +1,4 @@
-//! The server for clients: gRPC calls and `/metrics`, within the limits of `admission`.
+//! The server for clients: gRPC calls, `/metrics` and the health checks, within the limits of `admission`.
 //!
 //! A request is admitted before its body is read, so a refusal is cheap. A response counts until its last byte has been
 //! written to the socket, so a client that never reads cannot use up the memory.
@@ -11,7 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use hyper::{Request, Response};
+use hyper::header::CONTENT_TYPE;
+use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use tokio::net::{TcpListener, TcpStream};
@@ -22,7 +23,7 @@ use tonic::{Code, Status};
 
 use crate::admission::*;
 use crate::etcd::Service;
-use crate::{Refusal, consensus};
+use crate::{Refusal, consensus, health};
 
 const MAX_CONNECTIONS: usize = 512;
 /// A connection is closed if it has unread responses and reads none for one or two of these periods.
@@ -99,6 +100,17 @@ impl Client {
         let (server, (head, body)) = (&self.server, request.into_parts());
         if head.uri.path() == "/metrics" {
             return Ok(Response::new(Body::new(Full::new(self.charged(server.service.metrics().into())))));
+        }
+        let content_type = head.headers.get(CONTENT_TYPE);
+        if !content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc")) {
+            // A refusal in gRPC's form would have the status 200.
+            let (status, text) = match server.requests.try_charge(1) {
+                Ok(_slot) => health::check(&server.service, &head.uri).await,
+                Err(_) => (StatusCode::SERVICE_UNAVAILABLE, "too many requests\n"),
+            };
+            let mut response = Response::new(Body::new(Full::new(self.charged(text.into()))));
+            *response.status_mut() = status;
+            return Ok(response);
         }
         let method = Service::method(head.uri.path())?;
         self.check_unread()?;

@@ -18,6 +18,7 @@ mod descriptors;
 mod discovery;
 mod etcd;
 mod found;
+mod health;
 mod http;
 mod kv;
 mod machine;
@@ -31,8 +32,10 @@ mod wire;
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::storage::RaftLogStorage;
 use seawall_openraft::Intent;
@@ -58,6 +61,8 @@ type Raft = openraft::Raft<Types, machine::Machine>;
 
 /// The store holds one Raft group.
 const GROUP: u64 = 1;
+/// A leader counts as lost after this many heartbeat intervals, which is twice the longest election timeout.
+const SILENT_HEARTBEATS: u64 = 40;
 
 /// The payload of a log entry.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -110,6 +115,10 @@ struct Node {
     call_slots: descriptors::CallSlots,
     supervisor: seawall_openraft::Supervisor<Raft>,
     telemetry: telemetry::Telemetry,
+    /// When a leader's append or snapshot has last arrived.
+    heard_leader_at: Mutex<Instant>,
+    /// Held while the node decides whether to begin a cluster. No supervisor of a peer gets an answer meanwhile.
+    beginning: tokio::sync::Mutex<()>,
 }
 
 impl Node {
@@ -121,6 +130,20 @@ impl Node {
     /// Reads openraft's view of this node, if openraft is running.
     fn observe<T>(&self, read: impl FnOnce(&openraft::RaftMetrics<Types>) -> T) -> Option<T> {
         Some(read(&self.raft()?.metrics().borrow_watched()))
+    }
+
+    /// The leader, if it is still in contact. With pre-votes, openraft goes on reporting the last one after the majority is gone.
+    fn live_leader(&self, raft: &openraft::RaftMetrics<Types>) -> Option<u64> {
+        let leader = raft.current_leader?;
+        let silence = if leader != raft.id {
+            lock(&self.heard_leader_at).elapsed()
+        } else if raft.membership_config.membership().voter_ids().eq([leader]) {
+            Duration::ZERO
+        } else {
+            // A new leader has just heard a quorum of votes.
+            raft.last_quorum_acked.map_or(Duration::ZERO, |at| at.elapsed())
+        };
+        (silence < Duration::from_millis(SILENT_HEARTBEATS * self.settings.heartbeat_ms)).then_some(leader)
     }
 }
 
@@ -152,24 +175,34 @@ async fn run<L: RaftLogStorage<Types>>(
     let call_slots = descriptors::CallSlots::new()?;
     let telemetry = telemetry::Telemetry::install()?;
     let (client_listener, peer_listener) = settings.listen().await?;
-    if settings.intent == Intent::Auto && settings.cluster == settings::UNKNOWN {
-        settings.cluster = match storage::stored_cluster(&settings)? {
-            Some(cluster) => cluster,
-            None => discovery::cluster(&settings, &peer_listener).await?,
-        };
-    }
-    let store = storage::open(&settings)?;
+    let store = if settings.intent == Intent::Auto && settings.cluster == settings::UNKNOWN {
+        discovery::open_in_any_cluster(&mut settings, &peer_listener).await?
+    } else {
+        storage::open(&settings)?
+    };
     let settings = discovery::members(settings, &peer_listener, storage::has_data(&store)).await?;
     let peers = wire::Peers::new(settings.cluster, settings.id, &secret);
     let settings = Settings { quota_bytes: settings.quota_on_disk()?, ..settings };
     let (log, snapshots) = (Log::open(&store, GROUP)?, Snapshots::open(&store, GROUP)?);
     let machine = machine::Machine::new(snapshots.clone());
     let supervisor = log.supervisor(settings.id, Command::Token).with_seeds(settings.seeds());
-    let node =
-        Arc::new(Node { settings, store, log, snapshots, machine, peers, call_slots, supervisor, telemetry });
+    let node = Arc::new(Node {
+        settings,
+        store,
+        log,
+        snapshots,
+        machine,
+        peers,
+        call_slots,
+        supervisor,
+        telemetry,
+        heard_leader_at: Instant::now().into(),
+        beginning: tokio::sync::Mutex::default(),
+    });
     tokio::spawn(network::serve(node.clone(), peer_listener));
     tokio::spawn(http::serve(etcd::Service::new(node.clone()), client_listener));
     tokio::spawn(members::complete_changes(node.clone()));
+    tokio::spawn(members::adopt_ids(node.clone()));
     tokio::spawn(members::publish_client_address(node.clone()));
     tokio::spawn(telemetry::sample_store(node.clone()));
     tokio::select! {

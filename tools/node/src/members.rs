@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::consensus::{self, Failure};
 use crate::machine::CLIENT_ADDRESS;
+use crate::settings::UNKNOWN;
 use crate::{Node, Raft, Types};
 
 /// A learner is promoted when it lacks at most this many entries.
@@ -71,6 +72,39 @@ pub(crate) async fn complete_changes(node: Arc<Node>) {
             drop(raft.change_membership(ChangeMembers::AddVoterIds(promoted), false).await);
         }
     }
+}
+
+/// While this node leads, gives a new member the id with which its node was started. A platform may derive that from a pod's
+/// number, while `member add` draws a random one.
+pub(crate) async fn adopt_ids(node: Arc<Node>) {
+    loop {
+        tokio::time::sleep(10 * CHECK_INTERVAL).await;
+        let Some(raft) = node.raft() else { continue };
+        for (drawn, address) in node.observe(unreached_learners).flatten().unwrap_or_default() {
+            let Ok(found) = node.peers.inquire(&address).await else { continue };
+            let may_join = !found.has_data && [node.settings.cluster, UNKNOWN].contains(&found.cluster);
+            let known = node.observe(|raft| raft.membership_config.membership().get_node(&found.id).cloned());
+            if !may_join || found.id == drawn || known.flatten().is_some_and(|other| other.addr != address) {
+                continue;
+            }
+            // After an error, the next round tries again.
+            if raft.add_learner(found.id, BasicNode::new(&address), false).await.is_ok() {
+                tracing::info!(
+                    "the new member {drawn:x} at {address} has been started as node {:x}",
+                    found.id
+                );
+                drop(raft.change_membership(ChangeMembers::RemoveNodes([drawn].into()), false).await);
+            }
+        }
+    }
+}
+
+/// If this node leads, the learners that have acknowledged nothing, with their addresses.
+fn unreached_learners(raft: &RaftMetrics<Types>) -> Option<Vec<(u64, String)>> {
+    let matched = raft.replication.as_ref()?;
+    let members = raft.membership_config.membership();
+    let unreached = members.non_write_voter_ids().filter(|id| matched.get(id).copied().flatten().is_none());
+    unreached.map(|id| Some((id, members.get_node(&id)?.addr.clone()))).collect()
 }
 
 /// Makes this node's address for clients known to all members, so that each can list it.

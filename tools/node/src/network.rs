@@ -2,7 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use openraft::BasicNode;
@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use crate::machine::Snapshot;
 use crate::messages::{AppendReply, Request};
 use crate::wire::{Connection, decode, encode};
-use crate::{Node, Types, consensus, deadline};
+use crate::{Node, Types, consensus, deadline, lock};
 
 /// openraft suggests one heartbeat interval for an append, which is too short for a busy disk.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -133,6 +133,9 @@ async fn serve_connection(node: &Arc<Node>, mut connection: Connection) -> io::R
 
 async fn answer(node: &Arc<Node>, request: Request) -> anyhow::Result<Bytes> {
     let raft = || node.raft().ok_or_else(|| anyhow::anyhow!("the node is starting or repairing its store"));
+    if matches!(request, Request::Append(_) | Request::Transfer(_)) {
+        *lock(&node.heard_leader_at) = Instant::now();
+    }
     Ok(match request {
         Request::Append(request) => {
             let last = request.last_log_id();
@@ -149,7 +152,10 @@ async fn answer(node: &Arc<Node>, request: Request) -> anyhow::Result<Bytes> {
             let warn = |e: &_| node.peers.warn(format!("refused a part of a snapshot: {e}"));
             encode(&Bytes::from(reply.inspect_err(warn)?))
         }
-        Request::Fetch(request) => encode(&Bytes::from(node.supervisor.serve(request.into()).await?)),
+        Request::Fetch(request) => {
+            drop(node.beginning.lock().await);
+            encode(&Bytes::from(node.supervisor.serve(request.into()).await?))
+        }
         Request::TakeSnapshot => {
             consensus::commit_token(node, String::new()).await?;
             encode(&raft()?.trigger().snapshot().await?)

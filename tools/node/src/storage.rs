@@ -28,6 +28,13 @@ pub(crate) fn has_data(store: &seawall_openraft::Node) -> bool {
     store.engine().group(GroupId(GROUP)).is_ok_and(|log| log.last.index.0 > 1)
 }
 
+/// Whether the store has only ever waited for a cluster.
+pub(crate) fn is_blank(store: &seawall_openraft::Node) -> bool {
+    let engine = store.engine();
+    engine.groups().is_empty()
+        || engine.group(GroupId(GROUP)).is_ok_and(|log| log.recovering && log.last.index.0 == 0)
+}
+
 pub(crate) fn open(settings: &Settings) -> anyhow::Result<seawall_openraft::Node> {
     let Settings { dir, intent, cluster, id, members, guard_file, .. } = settings;
     // A catch-up needs a quorum of the others.
@@ -85,6 +92,7 @@ pub(crate) async fn run<L: RaftLogStorage<Types>>(
             Raft::new(*id, config, Network(node.clone()), wrap_log(node.log.clone()), node.machine.clone())
                 .await?;
         // Every founding member writes the same first entry. This comes before any peer is served.
+        let _beginning = node.beginning.lock().await;
         let (members, is_late) = (node.settings.nodes(), node.supervisor.status().has_found_cluster);
         if !join && !is_late && members.contains_key(id) && !raft.is_initialized().await? {
             raft.initialize(members).await?;

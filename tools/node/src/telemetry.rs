@@ -26,7 +26,11 @@ const SYNC_SECONDS: &str = "seawall_sync_seconds";
 pub(crate) async fn sample_raft(node: &Node) {
     loop {
         let is_running = |raft: &RaftMetrics<Types>| raft.running_state.is_ok();
-        if node.observe(|raft| is_running(raft).then(|| node.telemetry.note_raft(raft))).flatten().is_none() {
+        if node
+            .observe(|raft| is_running(raft).then(|| node.telemetry.note_raft(raft, node.live_leader(raft))))
+            .flatten()
+            .is_none()
+        {
             ["raft_has_leader", "raft_is_leader", "raft_leader"]
                 .into_iter()
                 .for_each(|name| gauge!(name).set(0));
@@ -102,7 +106,7 @@ impl Telemetry {
         latencies.push_front(latency);
     }
 
-    fn note_raft(&self, raft: &RaftMetrics<Types>) {
+    fn note_raft(&self, raft: &RaftMetrics<Types>, leader: Option<u64>) {
         let index =
             |id: Option<openraft::type_config::alias::LogIdOf<Types>>| id.map_or(0.0, |id| id.index as f64);
         gauge!("raft_term").set(raft.current_term as f64);
@@ -110,9 +114,9 @@ impl Telemetry {
         gauge!("raft_applied_index").set(index(raft.last_applied));
         gauge!("raft_snapshot_index").set(index(raft.snapshot));
         gauge!("raft_configuration_version").set(index(*raft.membership_config.log_id()));
-        gauge!("raft_has_leader").set(f64::from(raft.current_leader.is_some()));
-        gauge!("raft_is_leader").set(f64::from(raft.current_leader == Some(raft.id)));
-        gauge!("raft_leader").set(raft.current_leader.unwrap_or(0) as f64);
+        gauge!("raft_has_leader").set(f64::from(leader.is_some()));
+        gauge!("raft_is_leader").set(f64::from(leader == Some(raft.id)));
+        gauge!("raft_leader").set(leader.unwrap_or(0) as f64);
         let (last, changes) = &mut *lock(&self.leaders);
         if let Some(leader) = raft.current_leader.filter(|leader| last.replace(*leader) != Some(*leader)) {
             tracing::info!("node {leader:x} leads in term {}", raft.current_term);

@@ -139,7 +139,7 @@ async fn unusual_transactions_are_judged_as_etcd_does() {
 async fn the_documented_metrics_exist() {
     let cluster = Cluster::running(1, "").await;
     cluster.counted(1, "raft_commit_index").await;
-    let readme = include_str!("../../README.md").split("## Metrics").nth(1).unwrap();
+    let readme = include_str!("../../README.md").split("## Health and metrics").nth(1).unwrap();
     let always = readme.lines().filter(|line| line.starts_with("| `") && !line.contains("first event"));
     let names: Vec<_> =
         always.flat_map(|line| line.split('|').nth(1).unwrap().split('`').skip(1).step_by(2)).collect();

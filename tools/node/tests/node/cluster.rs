@@ -151,14 +151,17 @@ impl Cluster {
         eventually("there is a leader", leader).await as usize
     }
 
+    /// The whole response to a plain HTTP request.
+    pub fn http(&self, n: usize, path: &str) -> Option<String> {
+        let mut stream = std::net::TcpStream::connect(self.address(n, 2379)).ok()?;
+        let mut text = String::new();
+        stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).ok()?;
+        stream.read_to_string(&mut text).ok().map(|_| text)
+    }
+
     /// The sum of the samples that start with this text, or `None` if there is none.
     pub fn metric(&self, n: usize, name: &str) -> Option<f64> {
-        let (mut stream, mut text) =
-            (std::net::TcpStream::connect(self.address(n, 2379)).ok()?, String::new());
-        stream
-            .write_all(b"GET /metrics HTTP/1.0\r\n\r\n")
-            .and_then(|()| stream.read_to_string(&mut text))
-            .ok()?;
+        let text = self.http(n, "/metrics")?;
         let samples = text.lines().filter(|line| line.starts_with(name));
         samples.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).reduce(|a, b| a + b)
     }

@@ -188,10 +188,6 @@ async fn empty_nodes_follow_a_founding_and_never_return_to_the_old_cluster() {
     let (succeeded, output) = crate::operator::found(&cluster, "--from old1 --cluster 2 --id 1 --dir 1");
     assert!(succeeded, "{output}");
     (1..=2).for_each(|n| cluster.start(n, &flags));
-    logged(&cluster, 2, "move that store aside").await;
-    cluster.kill(2);
-    shell(&cluster, "rm -r 2");
-    cluster.start(2, &flags);
     cluster.put(1, "second", "yes").await;
     let is_recorded = async || {
         fs::read_to_string(cluster.store(1).with_extension("guard")).ok().filter(|it| it.contains("[2,1]"))
@@ -249,4 +245,51 @@ async fn a_foreign_guard_file_changes_no_store() {
     shell(&cluster, "rm 1.guard");
     cluster.start(1, AUTO);
     assert_eq!(cluster.get(1, "started").await, b"yes");
+}
+
+#[tokio::test]
+async fn without_a_quorum_a_node_is_not_ready_and_reports_no_leader() {
+    for keeps_leader in [false, true] {
+        let mut cluster = begun(1).await;
+        let leader = cluster.leader(1).await;
+        let survivor = if keeps_leader { leader } else { leader % 3 + 1 };
+        let codes = |cluster: &Cluster| {
+            ["/health", "/readyz", "/livez", "/other"]
+                .map(|path| cluster.http(survivor, path).unwrap()[9..12].to_owned())
+        };
+        eventually("it is ready", async || (codes(&cluster) == ["200", "200", "200", "404"]).then_some(()))
+            .await;
+        (1..=3).filter(|n| *n != survivor).for_each(|n| cluster.kill(n));
+        eventually("it has no leader", async || {
+            cluster.metric(survivor, "raft_has_leader").filter(|it| *it == 0.0)
+        })
+        .await;
+        assert_eq!(codes(&cluster), ["503", "503", "200", "404"]);
+        assert_eq!(cluster.client(survivor).await.status().await.unwrap().leader(), 0);
+    }
+}
+
+#[tokio::test]
+async fn a_new_member_joins_with_the_id_of_its_pod() {
+    let mut cluster = begun(1).await;
+    let mut client = cluster.client(1).await;
+    client.member_add([format!("http://{}", cluster.address(4, 2380))], None).await.unwrap();
+    cluster.start(4, AUTO);
+    let all_vote = async || {
+        let list = client.member_list().await.ok()?;
+        list.members().iter().map(|it| (!it.is_learner()).then_some(it.id())).collect::<Option<Vec<_>>>()
+    };
+    assert_eq!(eventually("the pod votes", all_vote).await, [1, 2, 3, 4]);
+    assert_eq!(cluster.get(4, "first").await, b"yes");
+}
+
+#[tokio::test]
+async fn a_cluster_is_founded_in_a_directory_that_cannot_be_moved() {
+    let mut cluster = begun(1).await;
+    (1..=3).for_each(|n| cluster.kill(n));
+    shell(&cluster, "cp -a 1 saved && find 1 2 3 -mindepth 1 -delete && mkdir 1/lost+found");
+    let (succeeded, output) = crate::operator::found(&cluster, "--from saved --cluster 2 --id 1 --dir 1");
+    assert!(succeeded, "{output}");
+    (1..=3).for_each(|n| cluster.start(n, AUTO));
+    check_keys(&cluster, &["first"]).await;
 }
