@@ -5,6 +5,7 @@ pub(crate) mod context;
 pub mod crash_states;
 pub(crate) mod encoding;
 pub mod file;
+pub(crate) mod found;
 pub(crate) mod ignored;
 pub mod location;
 pub mod metadata;

@@ -26,6 +26,7 @@ mod program {
     pub(crate) mod fuzz;
     pub(crate) mod go;
     pub(crate) mod hardening;
+    pub(crate) mod harmless;
     pub(crate) mod harness;
     pub(crate) mod interpreters;
     pub(crate) mod ipc;
@@ -176,6 +177,12 @@ const PARALLEL: &[Case] = cases![
     hardening::mutated_recording_is_rejected_or_usable,
     hardening::root_commands_are_confined,
     hardening::states_are_written_as_the_checkers_user,
+    harmless::file_moved_into_a_copy_is_kept,
+    harmless::rerun_repeats_no_effect,
+    harmless::rerun_sends_no_signal,
+    harmless::recovery_that_needs_the_network_is_not_accused,
+    harmless::files_saved_during_the_search_are_kept,
+    harmless::recovery_cannot_harm_what_a_link_leads_to,
     interpreters::call_sites_in_debug_rust,
     interpreters::call_sites_in_python,
     interpreters::call_sites_in_node,

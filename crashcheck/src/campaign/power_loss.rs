@@ -28,7 +28,7 @@ use crate::explore::rerun::{Rerun, Reruns};
 use crate::explore::search::picks::Rng;
 use crate::explore::worker::WorkerPool;
 use crate::record::power::{Plan, Power};
-use crate::record::session::{self, End, Recorded};
+use crate::record::session::{self, Backing, End, Recorded};
 use crate::record::several;
 use crate::record::trace_writer::STEP;
 use crate::sandbox::namespaces;
@@ -187,7 +187,7 @@ impl<'m> Machine<'m> {
         let carried: u64 = before.iter().map(|note| STEP + note.text().len() as u64).sum();
         let limit = how.limit.saturating_sub(carried);
         let how = session::Options { power: Some(Arc::clone(power)), limit, ..how.clone() };
-        let recorded = session::record_in(&how, self.dir.clone(), disk, None, self.stop);
+        let recorded = session::record_in(&how, self.dir.clone(), disk, Backing::Temporary, None, self.stop);
         namespaces::unmount(&self.dir);
         self.check_interrupt()?;
         self.recording = Recording { before, ..whole(recorded?)? };

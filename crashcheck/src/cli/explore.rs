@@ -326,7 +326,7 @@ fn compare_with_baseline(
     let whole = options.resume == 0
         && !args.client_only
         && args.ignore.is_empty()
-        && !coverage.lacks_rerun
+        && coverage.rerun_skipped.is_none()
         && explored.next.is_none()
         && !explored.interrupted
         && explored.classes.iter().all(|class| class.has_cause());

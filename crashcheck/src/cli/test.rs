@@ -3,7 +3,7 @@
 //! Without a checker, states must satisfy [`Expect::Files`] and the command must succeed when run on them. The second
 //! check is dropped if the command cannot be rerun even without a crash.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
@@ -20,13 +20,12 @@ use super::report_files::ReportFiles;
 use super::setup::{check_output_dirs, guard, resume, stop_flag};
 use crate::campaign::explore;
 use crate::console::{Exit, Usage, complain, names};
-use crate::escape;
-use crate::explore::checker::CheckerOptions;
+use crate::explain::coverage::Coverage;
 use crate::explore::expect::Expect;
 use crate::record::session::{End, Recorded};
+use crate::sandbox::confinement::{self, CONFINED, Confinement, Refused};
 use crate::sandbox::machine::Need;
-use crate::sandbox::privileges;
-use crate::sandbox::write_limit::{self, WriteLimit, WriteRefused};
+use crate::sandbox::{machine, multi_dir, privileges, temp_dirs};
 use crate::trace::recording::{Origin, Recording};
 use crate::trace::{file, location};
 
@@ -34,6 +33,7 @@ use crate::trace::{file, location};
 const TIME: Duration = Duration::from_secs(60);
 /// How long an unlimited recording may take before the user is told how to end it.
 const QUIET: Duration = Duration::from_secs(10);
+const UNCONFINED: &str = "--unconfined-reruns allows that, and repeats the command's effects";
 
 pub(super) const TEST_HELP: &str = "\
 Without --check or --expect, four things must hold after each crash: a file that was written under a temporary name \
@@ -57,6 +57,9 @@ pub(super) struct TestArgs {
     /// Keep the recording, for explore, replay and show
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
+    /// Without a checker: let the command's reruns reach the network and other files, and so repeat its effects
+    #[arg(long, conflicts_with_all = ["check", "expect", "server"])]
+    unconfined_reruns: bool,
 }
 
 impl TestArgs {
@@ -110,48 +113,76 @@ pub(super) fn test(args: &TestArgs) -> anyhow::Result<Exit> {
         let options = options(checker_options(&args.checker, &recording.origin)?);
         return print_report(&args.search, &search(&scope, &options, &stop)?, &options);
     }
-    let mut options = options(again(args, &recording)?);
-    // A command that was killed would not exit this time either.
-    let can_rerun = end == End::Ended && (method.has_sandbox() || write_limit::has_landlock());
-    if can_rerun {
-        write_limit::set(Some(WriteLimit { outside: recording.metadata.context.outside.clone() }));
-    } else {
-        options.checker.command.clear();
-    }
-    let begun = Instant::now();
-    let attempt = match search(&scope, &options, &stop) {
-        Ok(mut explored) => match explored.0.broken.take() {
-            None => Ok(explored),
-            Some(reason) => Err(format!("even without a crash: {}", escape::word(&reason))),
-        },
-        Err(e) => Err(format!("since {}", escape::word(&e.downcast::<WriteRefused>()?.to_string()))),
+    let files = CheckArgs { expect: Some(Expect::Files), ..args.checker.clone() };
+    let mut options = options(checker_options(&files, &recording.origin)?);
+    options.checker.cwd = Some(recording.origin.cwd.clone());
+    let rerun = match end {
+        End::Ended => prepare_rerun(args, &recording, &dir)?,
+        _ => Err("it was killed, and would not exit this time either".to_owned()),
     };
-    let mut explored = match attempt {
-        Ok(explored) => explored,
-        Err(why) => {
-            options.checker.command.clear();
-            write_limit::set(None);
-            options.time = options.time.map(|time| time.saturating_sub(begun.elapsed()));
-            let explored = search(&scope, &options, &stop)?;
-            complain(&format!(
-                "the command fails when run again with writes limited to the directory, {why}"
-            ))?;
-            explored
-        }
+    let explored = search_with_rerun(rerun, &scope, &mut options, &stop)?;
+    let asked = match explored.1.rerun_skipped {
+        Some(_) => "the command is not run again",
+        None => "the command must succeed when run again",
     };
-    let (_, coverage) = &mut explored;
-    coverage.lacks_rerun = options.checker.command.is_empty();
-    describe_default_check(coverage.lacks_rerun)?;
-    print_report(&args.search, &explored, &options)
-}
-
-fn describe_default_check(lacks_rerun: bool) -> anyhow::Result<()> {
-    let asked =
-        if lacks_rerun { "the command is not run again" } else { "the command must succeed when run again" };
     complain(&format!(
         "no --check: renamed files must be complete, and acknowledged lines and the old or new data of rewritten files must survive; {asked}"
     ))?;
-    Ok(())
+    print_report(&args.search, &explored, &options)
+}
+
+/// Returns the recorded command as a checker, and sets its confinement. The inner error says why it cannot be run again.
+fn prepare_rerun(
+    args: &TestArgs,
+    recording: &Recording,
+    dir: &Path,
+) -> anyhow::Result<Result<Vec<String>, String>> {
+    let Origin { command, parts, .. } = &recording.origin;
+    if args.unconfined_reruns {
+        return Ok(Ok(privileges::confined(args.checker.user, command)));
+    }
+    let mut writable = vec![dir.to_owned()];
+    if !machine::is_plain() {
+        let outside = recording.metadata.context.outside.iter().map(|file| PathBuf::from(names::name(file)));
+        let written = outside.filter_map(|file| file.parent().map(Path::to_owned)).collect();
+        let linked = recording.links(dir, parts).reachable_dirs();
+        writable.extend(temp_dirs::wanted(dir, [multi_dir::above(parts), written, linked].concat()));
+    }
+    let confinement = match Confinement::new(&writable)? {
+        Ok(confinement) => confinement,
+        Err(why) => return Ok(Err(format!("it cannot be confined, because {why}; {UNCONFINED}"))),
+    };
+    let prefix = [CONFINED.to_owned(), serde_json::to_string(&confinement)?];
+    confinement::set(Some(confinement));
+    Ok(Ok(privileges::confined(args.checker.user, &[&prefix[..], command].concat())))
+}
+
+/// Searches with the rerun as the checker. If that fails for a reason other than a crash, searches again without it.
+fn search_with_rerun(
+    rerun: Result<Vec<String>, String>,
+    scope: &explore::Scope,
+    options: &mut explore::Options,
+    stop: &AtomicBool,
+) -> anyhow::Result<(explore::Explored, Coverage)> {
+    let begun = Instant::now();
+    let why = match rerun {
+        Err(why) => why,
+        Ok(command) => {
+            options.checker.command = command;
+            match search(scope, options, stop) {
+                Ok(explored) => match &explored.0.broken {
+                    None => return Ok(explored),
+                    Some(reason) => format!("it fails when run again, even without a crash: {reason}"),
+                },
+                Err(e) => format!("{}, which a rerun may not; {UNCONFINED}", e.downcast::<Refused>()?),
+            }
+        }
+    };
+    options.checker.command.clear();
+    confinement::set(None);
+    options.time = options.time.map(|time| time.saturating_sub(begun.elapsed()));
+    let (explored, coverage) = search(scope, options, stop)?;
+    Ok((explored, Coverage { rerun_skipped: Some(why), ..coverage }))
 }
 
 /// Records the workload. A signal ends only the recording, which is how a command that never exits is stopped.
@@ -175,15 +206,4 @@ fn record(args: &TestArgs, by: RecorderKind, stop: &AtomicBool) -> anyhow::Resul
         complain("exploring what was recorded; another signal stops that too")?;
     }
     Ok(recorded)
-}
-
-/// Uses the recorded command as the checker, in its original working directory.
-fn again(args: &TestArgs, recording: &Recording) -> anyhow::Result<CheckerOptions> {
-    let files = CheckArgs { expect: Some(Expect::Files), ..args.checker.clone() };
-    let command = privileges::confined(args.checker.user, &recording.origin.command);
-    Ok(CheckerOptions {
-        command,
-        cwd: Some(recording.origin.cwd.clone()),
-        ..checker_options(&files, &recording.origin)?
-    })
 }

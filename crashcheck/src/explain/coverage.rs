@@ -77,9 +77,8 @@ pub(crate) struct Coverage {
     pub(crate) seconds_for_verdict: Option<f64>,
     /// The changed files to which no rule of the built-in check of files applies.
     pub(crate) unjudged_files: Vec<String>,
-    /// Whether the default check went without running the command again.
-    #[serde(skip)]
-    pub(crate) lacks_rerun: bool,
+    /// Why the default check went without running the command again, if it did.
+    pub(crate) rerun_skipped: Option<String>,
     /// The objection to a pass that the user has overridden.
     pub(crate) overridden: Option<String>,
     #[serde(flatten)]
@@ -113,6 +112,7 @@ impl Coverage {
         let left_out = [
             (self.crash_points_left_out > 0).then(|| format!("{points} before and after the client's run")),
             (!self.ignored.is_empty()).then(|| format!("changes to {}", self.ignored.join(", "))),
+            self.rerun_skipped.as_ref().map(|why| format!("the command's reruns, since {why}")),
         ];
         let left_out: Vec<String> = left_out.into_iter().flatten().collect();
         if !left_out.is_empty() {

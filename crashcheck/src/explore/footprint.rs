@@ -26,7 +26,7 @@ pub(super) use emptied::with_empty;
 pub(crate) use moves::RefusedMove;
 pub(super) use moves::refused_move;
 pub(super) use observer::observe;
-pub(super) use writes::refused_writes;
+pub(super) use writes::{changes_in, refused_actions};
 
 /// How many distinct footprints are kept. Each new state is compared with all of them.
 const MOST_KEPT: usize = 32;

@@ -23,13 +23,14 @@ use crate::explore::expect::Expect;
 use crate::explore::expect::files::{Files, Rules};
 use crate::explore::footprint::{self, Footprint, RefusedMove};
 use crate::explore::options::Options;
+use crate::sandbox::confinement::Confinement;
 use crate::sandbox::namespaces;
 use crate::sandbox::temp_dirs::{self, TempDirs};
-use crate::sandbox::write_limit::{self, WriteLimit};
-use crate::sandbox::{machine, multi_dir};
+use crate::sandbox::{machine, multi_dir, network};
 use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace, State};
 use crate::trace::recording::{Note, Recording};
 use crate::trace::shared;
+use crate::trace::stash::Linked;
 use crate::trace::state_dir::StateDir;
 
 pub(crate) mod control;
@@ -67,8 +68,8 @@ pub(crate) enum Purpose {
     Observe,
     /// For the renames and links that fail because the state is a mount.
     Moves,
-    /// For the changes that the write limit refuses.
-    Writes,
+    /// For the actions that this confinement refuses.
+    Refusals(Confinement),
     /// As a negative control.
     Control(Control),
 }
@@ -85,8 +86,8 @@ pub(crate) struct Reply {
     pub(crate) opened_changes: bool,
     /// With [`Purpose::Moves`], the directories between which the sandbox kept the checker from moving a file.
     pub(crate) refused_move: Option<RefusedMove>,
-    /// With [`Purpose::Writes`], the directories in which the checker could not change something, as encoded names.
-    pub(crate) refused_writes: BTreeSet<String>,
+    /// With [`Purpose::Refusals`], descriptions of those actions.
+    pub(crate) refused_actions: BTreeSet<String>,
     /// The limit at which the check was ended.
     limit: Option<Limit>,
     /// How long the worker needed.
@@ -101,7 +102,7 @@ impl From<Result<(), Reason>> for Reply {
             read_acks: false,
             opened_changes: false,
             refused_move: None,
-            refused_writes: BTreeSet::new(),
+            refused_actions: BTreeSet::new(),
             limit: None,
             took: Duration::ZERO,
         }
@@ -121,16 +122,16 @@ pub type Answer = anyhow::Result<Option<Result<(), Reason>>>;
 pub fn serve(arguments: &[OsString]) -> anyhow::Result<()> {
     namespaces::die_with_parent()?;
     let given = arguments.first().context("a worker has options")?.as_encoded_bytes();
-    let (options, warns, rules, limit): (Options, bool, Rules, Option<WriteLimit>) =
+    let (options, warns, rules, confinement): (Options, bool, Rules, Option<Confinement>) =
         serde_json::from_slice(given).context("a worker's options")?;
     if arguments.get(1).is_some_and(|word| word == plain::PLAIN) {
         machine::set_plain();
     }
     // Read it first: the mounts made next may hide it, and so may the new `/proc`.
     let (recording, constant) = shared::open(&options.trace)?;
-    let mut worker = Worker::new(&options, &recording, warns, limit.as_ref())?;
-    if machine::is_plain() && limit.is_some() {
-        write_limit::apply_landlock(&options.at).context("limiting writes to the directory")?;
+    let mut worker = Worker::new(&options, &recording, warns, confinement.as_ref())?;
+    if let Some(stash) = arguments.get(2) {
+        worker.protect_files(stash.as_ref(), confinement.is_some())?;
     }
     worker.stage.fill_from(&constant);
     let lines = io::stdin().lock().lines();
@@ -150,15 +151,16 @@ pub fn serve(arguments: &[OsString]) -> anyhow::Result<()> {
                 Purpose::Check => worker.check(&mut point, files.as_mut(), &job.loss).map(Reply::from),
                 Purpose::Observe => worker.observe(&mut point, &job.loss),
                 Purpose::Moves => worker.watch_moves(&mut point, &job.loss),
-                Purpose::Writes => worker.watch_writes(&mut point, &job.loss),
+                Purpose::Refusals(confinement) => worker.watch_refusals(&mut point, &job.loss, confinement),
                 Purpose::Control(control) => worker.control(&micro, files.as_mut(), &job.loss, control),
             };
             let outcome = outcome.and_then(|reply| match reply.result {
                 Err(_) if machine::is_plain() => plain::require_space(&options.at).map(|()| reply),
                 _ => Ok(reply),
             });
-            let limit = worker.checker.take_exceeded_limit();
-            let outcome = outcome.map(|reply| Reply { took: begun.elapsed(), limit, ..reply });
+            let (took, limit) = (begun.elapsed(), worker.checker.take_exceeded_limit());
+            let outcome = outcome.and_then(|reply| worker.sort_out_changes(&mut point, &job).map(|()| reply));
+            let outcome = outcome.map(|reply| Reply { took, limit, ..reply });
             let mut out = io::stdout().lock();
             writeln!(out, "{}", serde_json::to_string(&outcome.map_err(|e| format!("{e:#}")))?)?;
             out.flush()?;
@@ -175,6 +177,10 @@ struct Worker<'w> {
     checker: Checker,
     /// The temporary directories to reset after each state.
     places: Option<TempDirs>,
+    /// Without a sandbox, the copies to reset instead.
+    linked: Linked,
+    /// Whether the checker has run for the current job.
+    has_run: bool,
     /// Whether the warning about inotify watches is still to be printed.
     warns: bool,
     /// The worker itself creates files without one.
@@ -187,7 +193,7 @@ impl<'w> Worker<'w> {
         options: &'w Options,
         recording: &'w Recording,
         warns: bool,
-        limit: Option<&WriteLimit>,
+        confinement: Option<&Confinement>,
     ) -> anyhow::Result<Self> {
         let (dir, user, persistent) = (&options.at, options.checker.user, options.checker.persistent);
         set_no_new_privs().context("setting no_new_privs")?;
@@ -198,7 +204,7 @@ impl<'w> Worker<'w> {
         let (places, states) = if machine::is_plain() {
             (None, plain::enter(dir)?)
         } else {
-            (Some(isolate(options, warns, limit)?), namespaces::mount_states(dir, user)?)
+            (Some(isolate(options, recording, warns, confinement)?), namespaces::mount_states(dir, user)?)
         };
         // From here on, use the working directory: the path could be redirected.
         std::env::set_current_dir(temp_dirs::named(&states)).with_context(|| dir.display().to_string())?;
@@ -210,6 +216,8 @@ impl<'w> Worker<'w> {
             checker: Checker::new(options.checker.clone(), dir)?,
             // A persistent checker may keep files there.
             places: places.filter(|_| !persistent),
+            linked: Linked::default(),
+            has_run: false,
             warns,
             users_umask,
         })
@@ -250,13 +258,20 @@ impl<'w> Worker<'w> {
         Ok(Reply { refused_move, ..Ok(()).into() })
     }
 
-    fn watch_writes(&mut self, point: &mut CrashPoint<'_>, loss: &Loss) -> anyhow::Result<Reply> {
+    fn watch_refusals(
+        &mut self,
+        point: &mut CrashPoint<'_>,
+        loss: &Loss,
+        confinement: &Confinement,
+    ) -> anyhow::Result<Reply> {
         let (acks, history) = self.promises(loss.cut);
-        let states = &self.options.at;
-        let refused_writes = self.on(&point.state(loss), loss, |checker| {
-            footprint::refused_writes(states, || drop(checker.check_afresh(&acks, &history, "control")))
+        let user = self.options.checker.user;
+        let refused_actions = self.on(&point.state(loss), loss, |checker| {
+            footprint::refused_actions(confinement, user, || {
+                drop(checker.check_afresh(&acks, &history, "control"))
+            })
         })?;
-        Ok(Reply { refused_writes, ..Ok(()).into() })
+        Ok(Reply { refused_actions, ..Ok(()).into() })
     }
 
     /// The acknowledgements before a crash point, and the history if an oracle needs it.
@@ -277,6 +292,14 @@ impl<'w> Worker<'w> {
         outcome
     }
 
+    fn show(&mut self, state: &State<'_>, loss: &Loss) -> anyhow::Result<()> {
+        let shown = self.stage.show(state).and_then(|()| self.linked.renew());
+        if shown.is_err() && machine::is_plain() {
+            plain::require_space(&self.options.at)?;
+        }
+        shown.with_context(|| format!("materializing state {loss}"))
+    }
+
     /// Mounts a state, and runs the checker on it.
     fn on<T>(
         &mut self,
@@ -285,11 +308,7 @@ impl<'w> Worker<'w> {
         run: impl FnOnce(&mut Checker) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
         let options = self.options;
-        let shown = self.stage.show(state);
-        if shown.is_err() && machine::is_plain() {
-            plain::require_space(&options.at)?;
-        }
-        shown.with_context(|| format!("materializing state {loss}"))?;
+        self.show(state, loss)?;
         if self.stage.lacks_watches() && std::mem::take(&mut self.warns) {
             let slow =
                 "every state is rebuilt in full, which is slow: raise the sysctl fs.inotify.max_user_watches";
@@ -298,6 +317,7 @@ impl<'w> Worker<'w> {
         still_shown(&options.at)?;
         multi_dir::show(&options.checker.parts, Path::new("."))?;
         let outcome = self.with_users_umask(run);
+        self.has_run = true;
         multi_dir::hide(&options.checker.parts);
         still_shown(&options.at)?;
         if let Some(places) = &mut self.places {
@@ -308,10 +328,21 @@ impl<'w> Worker<'w> {
 }
 
 /// Sets up the namespace of a worker, except for its states.
-fn isolate(options: &Options, warns: bool, limit: Option<&WriteLimit>) -> anyhow::Result<TempDirs> {
+fn isolate(
+    options: &Options,
+    recording: &Recording,
+    warns: bool,
+    confinement: Option<&Confinement>,
+) -> anyhow::Result<TempDirs> {
     namespaces::become_first()?;
     temp_dirs::close_kernel().context("making /proc/sys and /sys read-only")?;
-    let places = TempDirs::of_checker(&options.at, &options.checker.parts, limit)?;
+    // The user's own second command keeps the user's network. Without a private one, a rerun gets no sockets.
+    if confinement.is_some() && options.checker.then.is_none() {
+        let _ = network::enter();
+    }
+    let (dir, parts) = (&options.at, &options.checker.parts);
+    let places =
+        TempDirs::of_checker(dir, parts, &recording.links(dir, parts).reachable_dirs(), confinement)?;
     for (place, why) in places.shared.iter().filter(|_| warns) {
         let (place, why) = (escape::path(place), why.to_string());
         writeln!(

@@ -56,10 +56,17 @@ pub const NEWER: &[i64] = &[452, 463, 466];
 pub const RINGS: &[i64] = numbers!(SYS_io_uring_setup SYS_io_setup);
 
 /// The calls that can open a file for reading, besides `openat2`.
-const OPENS: &[i64] = &[
+pub(super) const OPENS: &[i64] = &[
     libc::SYS_openat,
     #[cfg(target_arch = "x86_64")]
     libc::SYS_open,
+];
+
+/// The calls that remove a file.
+pub(super) const UNLINKS: &[i64] = &[
+    libc::SYS_unlinkat,
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_unlink,
 ];
 
 /// Whether ptrace recording supports this architecture.
@@ -149,15 +156,15 @@ fn compile(calls: Rules, action: SeccompAction) -> anyhow::Result<BpfProgram> {
 /// If it cannot be run.
 pub fn traced(arguments: &[OsString]) -> anyhow::Result<i32> {
     let [starter, stops, program, arguments @ ..] = arguments else { bail!("no command") };
-    let (stops, at_every_open): (Stops, bool) =
+    let (stops, further): (Stops, Vec<i64>) =
         serde_json::from_slice(stops.as_encoded_bytes()).context("no such stops")?;
     // If the tracer died before setting its options, this process would stay stopped forever.
     die_with(starter)?;
     if ptrace::traceme().is_ok() {
         // The tracer sets its options while this is stopped: without them a filtered call would fail.
         raise(Signal::SIGSTOP)?;
-        let opens = at_every_open.then(|| filter(OPENS, SeccompAction::Trace(0))).transpose()?;
-        for filter in stops.filters()?.into_iter().chain(opens) {
+        let further = (!further.is_empty()).then(|| filter(&further, SeccompAction::Trace(0))).transpose()?;
+        for filter in stops.filters()?.into_iter().chain(further) {
             seccompiler::apply_filter(&filter).context("a seccomp filter")?;
         }
     }

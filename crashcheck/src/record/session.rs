@@ -27,6 +27,7 @@ use crate::record::power::Power;
 use crate::record::ptrace::{self, Stops};
 use crate::record::stacks::Sites;
 use crate::record::stacks::walker::Walker;
+use crate::record::syscalls::rescue::{self, Rescue};
 use crate::record::trace_writer::{Onward, Pipe, SharedTrace, Start};
 use crate::record::tracer;
 use crate::sandbox::multi_dir::Part;
@@ -136,7 +137,16 @@ pub(crate) fn record_with(
 ) -> anyhow::Result<Recorded> {
     let dir = directory(&options.dir)?;
     let under = at(&dir).with_context(|| dir.display().to_string())?;
-    record_in(options, dir, &under, events, stop)
+    record_in(options, dir, &under, Backing::Real, events, stop)
+}
+
+/// What the command writes to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Backing {
+    /// The user's directory.
+    Real,
+    /// A copy that is discarded afterwards.
+    Temporary,
 }
 
 /// `under` is the backing directory, which stays reachable whatever happens to its path.
@@ -144,20 +154,26 @@ pub(crate) fn record_in(
     options: &Options,
     dir: PathBuf,
     under: &File,
+    backing: Backing,
     events: Option<io::PipeReader>,
     stop: &AtomicBool,
 ) -> anyhow::Result<Recorded> {
     raise_file_limit();
     let start = read_start(&dir, options.limit)?;
-    let parts = options.parts.iter().map(|part| Ok((part.dir(), at(&dir.join(names::name(&part.name)))?)));
-    let beneath = parts.chain([Ok((dir.clone(), under.try_clone()?))]).collect::<io::Result<_>>()?;
+    let beneath = || {
+        let parts =
+            options.parts.iter().map(|part| Ok((part.dir(), at(&dir.join(names::name(&part.name)))?)));
+        parts.chain([Ok((dir.clone(), under.try_clone()?))]).collect::<io::Result<Vec<_>>>()
+    };
+    let rescue = (backing == Backing::Temporary).then(beneath).transpose()?.map(Rescue::new);
+    let beneath = beneath()?;
     let walker = options.stacks.then(|| Walker::start(Sites::new(beneath)));
     let trace = Arc::new(SharedTrace::new(start, options.limit, walker.transpose()?));
     if let Some(events) = events {
         trace.listen(Pipe::new(events, Onward::Nowhere)?);
     }
     let (end, exit) = match options.calls() {
-        None => on_file_system(options, &dir, under, &trace, stop)?,
+        None => on_file_system(options, &dir, under, &trace, rescue, stop)?,
         Some(stops) => run(options, &trace, stop, |prepare| {
             tracer::start(&options.command, stops, &dir, Arc::clone(&trace), None, prepare)
         })?,
@@ -199,9 +215,23 @@ pub(super) fn on_copy(
         .and_then(|stage| stage.owned_by(owner, false).show(&CrashPoint::at(micro, loss.cut).state(loss)));
     let recorded = laid_out
         .context("materializing the initial state")
-        .and_then(|()| record_in(options, dir.clone(), &states, events, stop));
+        .and_then(|()| record_in(options, dir.clone(), &states, Backing::Temporary, events, stop));
     namespaces::unmount(&dir);
+    // Without ptrace, nothing has kept the originals of the files that were moved into the copy.
+    if options.stops.is_none() && !options.own_temp_dirs {
+        keep_new_files(&dir, &named(&states), &recording.trace)?;
+    }
     recorded
+}
+
+/// Keeps the files that a temporary copy of `dir` has gained since the start of a trace.
+fn keep_new_files(dir: &Path, copy: &Path, start: &Trace) -> anyhow::Result<()> {
+    walk(copy, &mut |found| {
+        if found.meta.is_file() && !start.inos.contains_key(&found.path) {
+            rescue::keep(dir, names::name(&found.path).as_ref(), &found.at)?;
+        }
+        Ok(())
+    })
 }
 
 /// The canonical path of a directory to record.
@@ -225,6 +255,7 @@ fn on_file_system(
     dir: &Path,
     under: &File,
     trace: &Arc<SharedTrace>,
+    rescue: Option<Rescue>,
     stop: &AtomicBool,
 ) -> anyhow::Result<(End, i32)> {
     let how = Supervision {
@@ -248,7 +279,15 @@ fn on_file_system(
     let ended = run(options, trace, stop, |prepare| match stops {
         Some(stops) => {
             let command = [&["/proc/self/exe".into()], &arguments[..]].concat();
-            tracer::start(&command, stops, dir, Arc::clone(trace), options.power.clone(), prepare)
+            tracer::start_with(
+                &command,
+                stops,
+                dir,
+                Arc::clone(trace),
+                options.power.clone(),
+                rescue,
+                prepare,
+            )
         }
         None => Supervised::start(arguments, prepare, |_| ()),
     });

@@ -24,6 +24,7 @@ mod changes;
 mod elsewhere;
 mod mapped;
 mod mounts;
+pub(super) mod rescue;
 mod thread;
 mod with_fuse;
 

@@ -22,6 +22,7 @@ use crate::advice;
 use crate::record::fuse::{MOST_SLOW_SYNCS, SLOW_SYNC};
 use crate::record::power::Power;
 use crate::record::ptrace::{Registers, Stops, TRACED};
+use crate::record::syscalls::rescue::Rescue;
 use crate::record::syscalls::{Calls, Change, Elsewhere, Go};
 use crate::record::trace_writer::SharedTrace;
 use crate::sandbox::namespaces::{ProcessSet, Supervised, starter};
@@ -40,9 +41,22 @@ pub fn start(
     power: Option<Arc<Power>>,
     prepare: impl FnOnce(&mut Command) + Send + 'static,
 ) -> anyhow::Result<Supervised> {
+    start_with(command, stops, dir, trace, power, None, prepare)
+}
+
+/// The same, for a command that may run on a temporary copy of `dir`.
+pub(super) fn start_with(
+    command: &[OsString],
+    stops: Stops,
+    dir: &Path,
+    trace: Arc<SharedTrace>,
+    power: Option<Arc<Power>>,
+    rescue: Option<Rescue>,
+    prepare: impl FnOnce(&mut Command) + Send + 'static,
+) -> anyhow::Result<Supervised> {
     let (command, threads) = (command.to_vec(), ProcessSet::default());
     power.iter().for_each(|power| power.supplies(&threads));
-    let elsewhere = Elsewhere::new(dir, stops, power.clone());
+    let elsewhere = Elsewhere::new(dir, stops, power.clone(), rescue);
     let calls = Calls::new(Arc::clone(&trace), power, stops, dir)?;
     // Only the thread that spawns a program can trace it.
     Supervised::by(threads.clone(), move || {
@@ -107,7 +121,7 @@ impl Tracer {
         traced
             .arg(TRACED)
             .arg(starter()?)
-            .arg(serde_json::to_string(&(stops, elsewhere.watches_reads()))?)
+            .arg(serde_json::to_string(&(stops, elsewhere.further_calls()))?)
             .args(command);
         prepare(&mut traced);
         let child = Pid::from_raw(traced.spawn().context("starting")?.id().cast_signed());

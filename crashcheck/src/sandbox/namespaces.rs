@@ -29,12 +29,13 @@ use nix::unistd::Pid;
 use rustix::thread::CapabilitySet;
 use serde::{Deserialize, Serialize};
 
+use crate::sandbox::confinement::{self, Confinement};
+use crate::sandbox::links::Links;
 use crate::sandbox::multi_dir::{self, Part};
 use crate::sandbox::privileges::{self, Rights};
 use crate::sandbox::temp_dirs::{TempDirs, at};
 use crate::sandbox::user_namespace;
-use crate::sandbox::write_limit::{self, WriteLimit};
-use crate::sandbox::{descendants, ipc, machine};
+use crate::sandbox::{descendants, ipc, machine, network};
 use crashcheck_console::names;
 
 /// The internal subcommand that runs a supervisor.
@@ -312,14 +313,22 @@ pub fn supervise(arguments: &[OsString]) -> anyhow::Result<i32> {
     // Open it now: its path may be in the parent's `/proc`, which the next line hides.
     let acks = std::env::var_os(privileges::ACKS).and_then(|acks| File::open(acks).ok());
     become_first()?;
-    let (how, limit): (Supervision, Option<WriteLimit>) =
+    let (how, confinement): (Supervision, Option<Confinement>) =
         serde_json::from_slice(how.as_encoded_bytes()).context("how to supervise")?;
     if !how.own_temp_dirs {
         // Only a boot depends on this.
         ipc::isolate(!how.is_boot).or_else(|e| if how.is_boot { Err(e) } else { Ok(()) })?;
     }
-    let _places =
-        how.own_temp_dirs.then(|| TempDirs::of_checker(&how.dir, &how.parts, limit.as_ref())).transpose()?;
+    if confinement.is_some() {
+        // Without a private network, the confinement refuses all sockets.
+        let _ = network::enter();
+    }
+    let private_dirs = || {
+        // Only a checker has acknowledgements to read.
+        let linked = if acks.is_some() { Links::in_dir(&how.dir).reachable_dirs() } else { Vec::new() };
+        TempDirs::of_checker(&how.dir, &how.parts, &linked, confinement.as_ref())
+    };
+    let _places = how.own_temp_dirs.then(private_dirs).transpose()?;
     multi_dir::show(&how.parts, &how.dir)?;
     if let Some(cwd) = how.cwd.as_deref().map(names::name) {
         std::env::set_current_dir(&cwd).with_context(|| Path::new(&cwd).display().to_string())?;
@@ -382,7 +391,7 @@ impl Supervision {
     /// # Errors
     /// If there is no /proc, or this cannot be written as JSON.
     pub fn of(&self, command: &[OsString]) -> anyhow::Result<Vec<OsString>> {
-        let how = serde_json::to_string(&(self, write_limit::current()))?;
+        let how = serde_json::to_string(&(self, confinement::current()))?;
         Ok([&[SUPERVISE.into(), starter()?, how.into()], command].concat())
     }
 }

@@ -22,6 +22,7 @@ use rustix::thread::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::sandbox::confinement::{CONFINED, Confinement};
 use crate::sandbox::user_namespace;
 
 /// The internal subcommand that drops privileges and executes a command.
@@ -172,6 +173,7 @@ fn give_up(these: CapabilitySet) -> anyhow::Result<()> {
 #[must_use]
 pub fn own<W: AsRef<OsStr>>(command: &[W]) -> &[W] {
     match command {
+        [_, word, _, _, mark, _, own @ ..] if word.as_ref() == AS && mark.as_ref() == CONFINED => own,
         [_, word, _, _, own @ ..] if word.as_ref() == AS => own,
         command => command,
     }
@@ -191,7 +193,14 @@ fn take_ids(uid: &OsStr, gid: &OsStr) -> anyhow::Result<()> {
 /// # Errors
 /// If it cannot; nothing was run then.
 pub fn step_down(arguments: &[OsString]) -> anyhow::Result<i32> {
-    let [uid, gid, program, arguments @ ..] = arguments else { bail!("no user or no command") };
+    let [uid, gid, rest @ ..] = arguments else { bail!("no user") };
+    let (confinement, rest) = match rest {
+        [mark, how, rest @ ..] if mark == CONFINED => {
+            (Some(serde_json::from_slice::<Confinement>(how.as_encoded_bytes())?), rest)
+        }
+        rest => (None, rest),
+    };
+    let (program, arguments) = rest.split_first().context("no command")?;
     let mut command = Command::new(program);
     command.args(arguments);
     if let Some(acks) = std::env::var_os(ACKS) {
@@ -201,6 +210,7 @@ pub fn step_down(arguments: &[OsString]) -> anyhow::Result<i32> {
         command.env(ACKS, format!("/proc/{}/fd/{copy}", std::process::id()));
     }
     set_no_new_privs().context("setting no_new_privs")?;
+    confinement.iter().try_for_each(Confinement::enter).context("confining the command")?;
     if uid == OWN {
         give_up(CapabilitySet::all().difference(CHECKER))?
     } else {

@@ -11,12 +11,14 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
+use anyhow::Context;
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
+use crate::sandbox::confinement::{self, Confinement};
 use crate::sandbox::multi_dir::{self, Part};
+use crate::sandbox::path_fd::mount_of;
 pub use crate::sandbox::path_fd::{at, named};
-use crate::sandbox::write_limit::WriteLimit;
 use crate::sandbox::{ipc, mount_table};
 
 /// The directories that programs use regardless of `TMPDIR`.
@@ -52,15 +54,10 @@ impl TempDirs {
     pub fn new(shown: &Path, more: Vec<PathBuf>) -> Self {
         // Best effort: few programs use System V IPC.
         let _ = ipc::new_namespace();
-        let named = std::env::var_os("TMPDIR").map(PathBuf::from).filter(|dir| dir.is_absolute());
-        let wanted = USUAL.iter().map(PathBuf::from).chain(named).chain(shown.parent().map(Path::to_owned));
-        let mut wanted: Vec<PathBuf> =
-            wanted.chain(more).filter_map(|place| fs::canonicalize(place).ok()).collect();
-        wanted.sort();
         let mut places = Self { layers: Vec::new(), shared: Vec::new() };
-        for place in wanted {
+        for place in wanted(shown, more) {
             let is_within = places.layers.iter().any(|layer| place.starts_with(&layer.place));
-            if is_within || place.starts_with(shown) || place == Path::new("/") {
+            if is_within {
                 continue;
             }
             match Layer::new(&place) {
@@ -77,16 +74,32 @@ impl TempDirs {
         places
     }
 
-    /// Those of a checker whose states hold these directories. With a limit, everything else becomes read-only.
+    /// Those of a checker whose states hold these directories, and have links to the `linked` ones. With a confinement,
+    /// everything else becomes read-only.
     pub(crate) fn of_checker(
         shown: &Path,
         parts: &[Part],
-        limit: Option<&WriteLimit>,
+        linked: &[PathBuf],
+        confinement: Option<&Confinement>,
     ) -> anyhow::Result<Self> {
-        let Some(limit) = limit else { return Ok(Self::new(shown, multi_dir::above(parts))) };
-        let written = limit.apply_to_mounts(shown)?;
-        // A directory without an overlay is read-only, so checkers cannot affect each other through it.
-        Ok(Self { shared: Vec::new(), ..Self::new(shown, [multi_dir::above(parts), written].concat()) })
+        if let Some(confinement) = confinement {
+            confinement::make_mounts_read_only(shown)?;
+            // A directory without an overlay is read-only, so checkers cannot affect each other through it.
+            return Ok(Self { shared: Vec::new(), ..Self::new(shown, confinement.writable().collect()) });
+        }
+        let more = [&multi_dir::above(parts), linked].concat();
+        let wanted = wanted(shown, more.clone());
+        // An overlay shows the mounts below it as they are.
+        let is_submount = |place: &&PathBuf| {
+            wanted.iter().any(|outer| place.starts_with(outer) && mount_of(place) != mount_of(outer))
+        };
+        linked.iter().filter(is_submount).try_for_each(|place| make_read_only(place))?;
+        let mut places = Self::new(shown, more);
+        let is_unprotected = |(place, _): &mut (PathBuf, io::Error)| {
+            linked.contains(place) && !self::wanted(shown, multi_dir::above(parts)).contains(place)
+        };
+        places.shared.extract_if(.., is_unprotected).try_for_each(|(place, _)| make_read_only(&place))?;
+        Ok(places)
     }
 
     /// Discards all changes. No process may be using the directories, but `shown` may be a mount inside one.
@@ -97,6 +110,30 @@ impl TempDirs {
         ipc::renew();
         self.layers.iter_mut().try_for_each(|layer| layer.renew(shown))
     }
+}
+
+/// The directories to overlay for states in `shown`: the usual ones and `more`. Each comes before those below it.
+pub(crate) fn wanted(shown: &Path, more: Vec<PathBuf>) -> Vec<PathBuf> {
+    let named = std::env::var_os("TMPDIR").map(PathBuf::from).filter(|dir| dir.is_absolute());
+    let usual = USUAL.iter().map(PathBuf::from).chain(named).chain(shown.parent().map(Path::to_owned));
+    let mut wanted: Vec<PathBuf> =
+        usual.chain(more).filter_map(|place| fs::canonicalize(place).ok()).collect();
+    wanted.retain(|place| !place.starts_with(shown) && place != Path::new("/") && place != Path::new("/dev"));
+    wanted.sort();
+    wanted.dedup();
+    wanted
+}
+
+/// Protects a directory that cannot get an overlay.
+fn make_read_only(place: &Path) -> anyhow::Result<()> {
+    let none = None::<&str>;
+    mount(Some(place), place, none, MsFlags::MS_BIND | MsFlags::MS_REC, none)?;
+    let own = mount_table::read()?.into_iter().rfind(|mount| mount.point == place);
+    let kept = own.map_or(MsFlags::empty(), |mount| mount.flags);
+    mount(none, place, none, MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY | kept, none)
+        .with_context(|| {
+            format!("making {} read-only, to which a link in the directory leads", place.display())
+        })
 }
 
 impl Layer {

@@ -3,14 +3,16 @@
 //! The trace alone determines the crash states; the rest serves reports and checkers. What could not be recorded is a
 //! [`Gap`], which rules out a pass.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
 use crate::advice;
-use crate::sandbox::multi_dir::Part;
+use crate::sandbox::links::{Link, Links};
+use crate::sandbox::multi_dir::{self, Part};
 use crate::trace::metadata::Metadata;
-use crashcheck_core::replay::Paths;
+use crashcheck_core::replay::{Paths, take_out};
 use crashcheck_core::trace::{Ino, Op, Trace};
 
 /// A recorded run.
@@ -255,6 +257,31 @@ impl Recording {
             }
         }
         paths
+    }
+
+    /// The symbolic links that any state has, if it is shown at `dir` or at these parts.
+    pub(crate) fn links(&self, dir: &Path, parts: &[Part]) -> Links {
+        let (root, dirs) = match parts {
+            [] => (dir.to_owned(), vec![dir.to_owned()]),
+            _ => (multi_dir::top(parts).unwrap_or_else(|| "/".into()), parts.iter().map(Part::dir).collect()),
+        };
+        let decoded = |text: &str| PathBuf::from(crashcheck_console::names::name(text));
+        let link =
+            |path: &str, target: &str| Link { path: root.join(decoded(path)), target: decoded(target) };
+        let mut current = self.trace.initial.links.clone();
+        let mut links: BTreeSet<Link> = current.iter().map(|(path, target)| link(path, target)).collect();
+        for step in &self.trace.steps {
+            let (to, arrived) = match &step.op {
+                Op::Symlink { path, target } => (path, vec![(String::new(), target.clone())]),
+                Op::Rename { from, to } => (to, take_out(&mut current, from)),
+                _ => continue,
+            };
+            for (rest, target) in arrived {
+                links.insert(link(&format!("{to}{rest}"), &target));
+                current.insert(format!("{to}{rest}"), target);
+            }
+        }
+        Links { dirs, links }
     }
 
     /// Whether anything was changed.

@@ -10,8 +10,8 @@
 //! | `contents` | all in the stash | yes |
 
 use std::fs::{self, DirBuilder, File};
-use std::io::ErrorKind;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -23,18 +23,27 @@ use rustix::process::geteuid;
 
 use crate::sandbox::machine::Need;
 use crate::sandbox::path_fd::{at, mount_of, named};
-use crate::trace::state_dir;
+use crate::sandbox::privileges::Rights;
+use crate::trace::{found, state_dir};
 
+mod ledger;
+mod linked;
 mod moves;
 
+pub(crate) use ledger::{Ledger, Made};
+pub(crate) use linked::Linked;
 use moves::{SavedMetadata, move_entries, sync};
 
 const MOVING: &str = "moving";
 const CONTENTS: &str = "contents";
 /// An empty directory with the metadata of the user's.
 const METADATA: &str = "metadata";
-/// Receives what a later run finds in the user's directory, since the user may have changed it.
+/// Receives what is found in the user's directory and may be the user's own work.
 const FOUND: &str = "found";
+/// The file of the [`Ledger`].
+const LEDGER: &str = "ledger";
+/// Holds the copies of [`Linked`].
+const LINKED: &str = "linked";
 /// How long a run that was just killed may take to clean up.
 const PATIENCE: Duration = Duration::from_secs(5);
 
@@ -94,12 +103,17 @@ pub(crate) fn recover(dir: &Path) -> anyhow::Result<Option<String>> {
     )))
 }
 
+/// Lets the user of a worker's checker, and that worker while it acts as the user, into their parts of a stash.
+pub(crate) fn share(stash: &Path, user: Rights) -> io::Result<()> {
+    [FOUND, LINKED].iter().try_for_each(|dir| chown(stash.join(dir), Some(user.uid), Some(user.gid)))
+}
+
 impl Stash {
     /// Empties a canonical directory. After an error, it is as before.
     pub(crate) fn take(dir: &Path) -> anyhow::Result<Self> {
         let path = choose(dir)?;
         let failed = || format!("cannot move the contents of {} aside to check states there", dir.display());
-        match DirBuilder::new().mode(0o700).create(&path) {
+        match DirBuilder::new().mode(0o711).create(&path) {
             Err(e) if e.kind() == ErrorKind::AlreadyExists => bail!(in_use(dir, &path)),
             created => created.with_context(failed)?,
         }
@@ -131,10 +145,13 @@ impl Stash {
 
     fn fill(&mut self) -> anyhow::Result<()> {
         fcntl_setfd(&self.lock, FdFlags::empty())?;
-        fs::create_dir(self.path.join(FOUND))?;
+        // A checker of another user must reach the linked copies, and nothing else.
+        let create = |name| DirBuilder::new().mode(0o700).create(self.path.join(name));
+        [FOUND, LINKED].into_iter().try_for_each(create)?;
+        File::options().write(true).create_new(true).mode(0o600).open(self.path.join(LEDGER))?;
         fs::create_dir(self.path.join(METADATA))?;
         SavedMetadata::read(&self.dir)?.apply(&self.path.join(METADATA))?;
-        fs::create_dir(self.path.join(MOVING))?;
+        create(MOVING)?;
         self.path.ancestors().take(2).try_for_each(sync)?;
         self.emptied = Some(at(&self.dir)?);
         move_entries(&self.dir, &self.path.join(MOVING))?;
@@ -160,9 +177,7 @@ impl Stash {
     fn restore(&self) -> anyhow::Result<()> {
         if self.path.join(CONTENTS).try_exists()? {
             match (&self.emptied, fs::symlink_metadata(&self.dir)) {
-                (Some(emptied), _) if is_at(emptied, &self.dir) => {
-                    state_dir::remove_entries(&named(emptied))?
-                }
+                (Some(emptied), _) if is_at(emptied, &self.dir) => self.sweep(&named(emptied))?,
                 (_, Ok(meta)) if meta.is_dir() => move_entries(&self.dir, &self.path.join(FOUND))?,
                 _ => fs::create_dir(&self.dir)?,
             }
@@ -179,15 +194,24 @@ impl Stash {
         Ok(())
     }
 
+    /// Empties the user's directory of the last state.
+    fn sweep(&self, dir: &Path) -> anyhow::Result<()> {
+        Ledger::open(&self.path)?.remove_entries(dir, Path::new(""))?;
+        Ok(())
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
     fn remove(&self) -> anyhow::Result<Option<PathBuf>> {
         let found = self.path.join(FOUND);
         let mut kept = None;
         if fs::read_dir(&found).is_ok_and(|mut entries| entries.next().is_some()) {
-            let mut names =
-                (1..=u32::MAX).map(|number| self.path.with_file_name(format!("crashcheck-found-{number}")));
-            let name = names.find(|name| fs::symlink_metadata(name).is_err()).context("no unused name")?;
-            fs::rename(&found, kept.insert(name))?;
+            let base = self.path.parent().context("a stash is in a directory")?;
+            fs::rename(&found, kept.insert(found::create_in(base)?))?;
         }
+        [LEDGER, LINKED].iter().try_for_each(|own| state_dir::remove(&self.path.join(own)))?;
         // Only empty directories are removed, so no file can be lost here.
         fs::read_dir(&self.path)?.try_for_each(|entry| fs::remove_dir(entry?.path()))?;
         fs::remove_dir(&self.path)?;

@@ -15,11 +15,13 @@ use std::sync::Arc;
 
 use nix::sys::inotify::WatchDescriptor;
 
+use crate::sandbox::links::Link;
 use crate::sandbox::privileges::{Acting, Rights};
 use crate::trace::crash_states::State;
 use crate::trace::metadata::Node;
 use crate::trace::recording::{Recording, parent};
 use crate::trace::shared::Constant;
+use crate::trace::stash::{Ledger, Made};
 use crashcheck_console::names;
 use crashcheck_core::body::{Body, Dir, Entry, Listed};
 use crashcheck_core::trace::Ino;
@@ -54,6 +56,10 @@ pub struct StateDir<'r> {
     files: HashMap<Ino, TrackedFile<'r>>,
     /// The files to look at for the next state, besides those that differ between states.
     stale: BTreeSet<Ino>,
+    /// What may be deleted, if this is the user's own directory.
+    pub(crate) ledger: Option<Ledger>,
+    /// The links that get another target, by relative path and own target.
+    pub(crate) redirected: BTreeMap<Link, PathBuf>,
 }
 
 /// A file in the directory. Its contents and metadata are `None` if they are unknown.
@@ -82,6 +88,8 @@ impl<'r> StateDir<'r> {
             dirs: BTreeMap::new(),
             files: HashMap::new(),
             stale: BTreeSet::new(),
+            ledger: None,
+            redirected: BTreeMap::new(),
         })
     }
 
@@ -138,7 +146,10 @@ impl<'r> StateDir<'r> {
         (self.shown, self.files) = Default::default();
         self.dirs = BTreeMap::from([("".into(), None)]);
         let root = self.path("");
-        remove_entries(&root)?;
+        match &mut self.ledger {
+            Some(ledger) => drop(ledger.remove_entries(&root, Path::new(""))?),
+            None => remove_entries(&root)?,
+        }
         self.watcher.add(&root, Target::Dir("".into())).map(drop)
     }
 
@@ -202,7 +213,10 @@ impl<'r> StateDir<'r> {
 
     /// Removes whatever is at a path, and returns the entries of the state that were there or below.
     fn remove(&mut self, path: &str) -> io::Result<Entries> {
-        remove(&self.path(path))?;
+        match &mut self.ledger {
+            Some(ledger) => ledger.remove(&self.root, names::name(path).as_ref())?,
+            None => remove(&self.path(path))?,
+        }
         self.touch_parent(path);
         let below: Arc<str> = format!("{path}/").into();
         let within = self.shown.range(Arc::clone(&below)..).take_while(|(path, _)| path.starts_with(&*below));
@@ -240,7 +254,8 @@ impl<'r> StateDir<'r> {
                 self.dirs.insert(Arc::clone(&path), None);
             }
             Entry::Link(target) => {
-                symlink(names::name(target), &at)?;
+                let link = Link { path: names::name(&path).into(), target: names::name(target).into() };
+                symlink(self.redirected.get(&link).unwrap_or(&link.target), &at)?;
                 let Rights { uid, gid } = self.dir_attributes(parent(&path), cut).owner;
                 if_possible(lchown(&at, Some(uid), Some(gid)))?;
                 self.watcher.add(&at, Target::Link(Arc::clone(&path)))?;
@@ -248,8 +263,17 @@ impl<'r> StateDir<'r> {
             Entry::File(ino) => self.create_file(&path, *ino)?,
         }
         self.touch_parent(&path);
+        self.note_made(&path)?;
         self.shown.insert(path, entry);
         Ok(())
+    }
+
+    /// Adds what is now at a path to the ledger, if there is one.
+    fn note_made(&mut self, path: &str) -> io::Result<()> {
+        let Some(ledger) = &mut self.ledger else { return Ok(()) };
+        let path = PathBuf::from(names::name(path));
+        let meta = fs::symlink_metadata(self.root.join(&path))?;
+        ledger.add(if meta.is_dir() { Made::Dir(path) } else { Made::version(&meta) })
     }
 
     fn create_file(&mut self, path: &Arc<str>, ino: Ino) -> io::Result<()> {
@@ -274,15 +298,24 @@ impl<'r> StateDir<'r> {
         let Some(held) = self.files.get_mut(&ino) else { return Ok(()) };
         let (empty, path) = (Body::default(), || self.root.join(names::name(&held.paths[0])));
         let body = state.body(ino).unwrap_or(&empty);
-        if !held.contents.as_ref().is_some_and(|contents| contents.is(body)) {
+        let wanted = self.policy.of(Node::File(ino), state.cut);
+        let has_contents = held.contents.as_ref().is_some_and(|contents| contents.is(body));
+        if has_contents && held.attributes == Some(wanted) {
+            return Ok(());
+        }
+        if let Some(ledger) = &mut self.ledger {
+            ledger.keep_edit(&self.root, names::name(&held.paths[0]).as_ref())?;
+        }
+        if !has_contents {
             let open = || File::options().read(true).write(true).open(path());
             let file = open().or_else(|_| unlock(&path()).and_then(|()| open()))?;
             let constant = self.constant.into_iter().flat_map(|constant| constant.of(ino));
             held.contents = Some(Contents::write(&file, held.contents.take(), body, constant)?);
-            held.attributes = None;
         }
-        let wanted = self.policy.of(Node::File(ino), state.cut);
-        if held.attributes.replace(wanted) == Some(wanted) { Ok(()) } else { wanted.apply(&path()) }
+        held.attributes = Some(wanted);
+        wanted.apply(&path())?;
+        let path = Arc::clone(&held.paths[0]);
+        self.note_made(&path)
     }
 
     fn dir_attributes(&self, path: &str, cut: usize) -> Attributes<'r> {
@@ -321,7 +354,7 @@ pub(super) fn remove_entries(dir: &Path) -> io::Result<()> {
 }
 
 /// Removes a file or a whole directory, whatever its modes are. It need not exist.
-fn remove(path: &Path) -> io::Result<()> {
+pub(super) fn remove(path: &Path) -> io::Result<()> {
     match fs::symlink_metadata(path) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
         Ok(meta) if meta.is_dir() => match fs::remove_dir_all(path) {

@@ -48,7 +48,7 @@ pub(crate) fn enter() -> io::Result<()> {
 
 /// Runs a script, which may mount, and asserts that it succeeds and leaves no process.
 #[track_caller]
-fn check(script: &str) -> Ran {
+pub(super) fn check(script: &str) -> Ran {
     let fixture = Fixture::new();
     let copy = fixture.path("crashcheck");
     fs::hard_link(CRASHCHECK, &copy).or_else(|_| fs::copy(CRASHCHECK, &copy).map(drop)).unwrap();
@@ -189,7 +189,7 @@ pub(crate) fn recovery_that_writes_outside_is_not_accused() {
         r#"fill; mount -t tmpfs none /mnt
         recovery='if [ -e data/tmp ]; then rm data/tmp; echo recovered >>/mnt/log; fi'
         for run in ./crashcheck "$root"; do
-          $run test --tears 0 --dir data -- sh -ec "$recovery; $synced" 2>said
+          $run test --tears 0 --dir data -- sh -ec "$recovery; $synced" >said
           grep 'after a crash, it changes /mnt' said
           ends 1 $run test --tears 0 --dir data -- sh -ec "$recovery; $unsynced"
           ends 1 $run test --tears 0 --dir data -- sh -ec "mkdir data/lock; $synced; rmdir data/lock"

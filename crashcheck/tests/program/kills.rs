@@ -152,7 +152,7 @@ fn await_a_child(parent: &Child) {
 
 /// An orphan's new parent would become its tracer and never resume it.
 pub(crate) fn orphan_does_not_ask_to_be_traced() {
-    let ran = Fixture::new().run(&["__traced", "0", r#"["Calls", false]"#, "true"]);
+    let ran = Fixture::new().run(&["__traced", "0", r#"["Calls",[]]"#, "true"]);
     assert!(ran.code != 0 && ran.err.contains("the parent process has exited"), "{}", ran.err);
 }
 

@@ -34,7 +34,7 @@ pub(crate) fn finds_a_bug_without_a_checker() {
 pub(crate) fn checks_a_command_that_runs_only_once() {
     let fixture = Fixture::new();
     let ran = test(&fixture, &[], &format!("mkdir data/once && {REPLACE}")).ends(1);
-    ran.err_has("fails when run again").err_has("is not run again").finds("conf is empty", "");
+    ran.out_has("fails when run again").err_has("is not run again").finds("conf is empty", "");
 }
 
 /// `test` accepts the options of `record` and `explore`, and reports as they do.

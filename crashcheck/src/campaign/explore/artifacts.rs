@@ -9,8 +9,8 @@ use crate::console::Missing;
 use crate::escape;
 use crate::explore::options::{Failure, Options};
 use crate::explore::worker::{Purpose, WorkerPool};
+use crate::sandbox::confinement::{self, Refused};
 use crate::sandbox::machine;
-use crate::sandbox::write_limit::{self, WriteRefused};
 use crate::trace::crash_states::{Loss, MicroTrace};
 use crate::trace::recording::Recording;
 use crashcheck_core::profile::Profile;
@@ -22,28 +22,31 @@ pub(super) fn rule_out(
     options: &Options,
     workers: &mut WorkerPool,
 ) -> anyhow::Result<()> {
-    rule_out_write(failure, micro, workers)?;
+    rule_out_confinement(&failure.loss, micro, workers)?;
     rule_out_move(failure, micro, options, workers)
 }
 
-/// A recovery may write outside the directory although the recorded run has not.
-fn rule_out_write(failure: &Failure, micro: &MicroTrace, workers: &mut WorkerPool) -> anyhow::Result<()> {
-    if write_limit::current().is_none() {
-        return Ok(());
-    }
+/// A recovery may reach outside the directory although the recorded run has not.
+pub(super) fn rule_out_confinement(
+    state: &Loss,
+    micro: &MicroTrace,
+    workers: &mut WorkerPool,
+) -> anyhow::Result<()> {
+    let Some(confinement) = confinement::current() else { return Ok(()) };
     let mut refused_in = |loss: Loss| {
-        let reply = workers.ask_all([(loss, Purpose::Writes)])?.pop();
-        anyhow::Ok(reply.map(|reply| reply.refused_writes).unwrap_or_default())
+        let reply = workers.ask_all([(loss, Purpose::Refusals(confinement.clone()))])?.pop();
+        anyhow::Ok(reply.map(|reply| reply.refused_actions))
     };
-    let mut refused = refused_in(failure.loss.clone())?;
+    let Some(mut refused) = refused_in(state.clone())? else { return Ok(()) };
     // The initial and the final state have passed, so the command copes with what is refused there too.
     for cut in [0, micro.steps.len()] {
         if !refused.is_empty() {
-            refused = &refused - &refused_in(Loss { cut, ..Loss::default() })?;
+            refused =
+                &refused - &refused_in(Loss { cut, ..Loss::default() })?.unwrap_or_else(|| refused.clone());
         }
     }
-    if let Some(dir) = refused.pop_first() {
-        bail!(WriteRefused(dir));
+    if let Some(action) = refused.pop_first() {
+        bail!(Refused(action));
     }
     Ok(())
 }

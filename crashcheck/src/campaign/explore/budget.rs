@@ -148,6 +148,9 @@ impl<'r> Run<'r> {
                 break is_done;
             }
         };
+        for class in &diagnosis.classes {
+            artifacts::rule_out_confinement(&class.state, self.micro, &mut self.workers)?;
+        }
         diagnosis.dismissed.iter().for_each(|flake| *counter(self.explored, self.options, flake) -= 1);
         let flakes =
             diagnosis.reruns.map(|later| later.flakes).filter(|later| later.count >= reruns.flakes.count);

@@ -3,11 +3,11 @@
 //! The check accepts a database that does not exist yet, so with a wrong path it would accept every state.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use super::Expect;
 use crate::explore::checker::CheckerOptions;
-use crate::sandbox::multi_dir;
+use crate::sandbox::{links, multi_dir};
 use crate::trace::recording::Recording;
 use crashcheck_console::names;
 use crashcheck_core::image::{Image, bytes_of};
@@ -18,8 +18,6 @@ use crashcheck_core::trace::Op;
 const MAGIC: &[u8] = b"SQLite format 3\0";
 /// The endings of the files through which SQLite changes a database.
 const COMPANIONS: [&str; 3] = ["", "-wal", "-journal"];
-/// The kernel's limit on symbolic links in a path.
-const MOST_LINKS: usize = 40;
 /// How many databases are suggested.
 const MOST_SUGGESTED: usize = 3;
 
@@ -104,25 +102,10 @@ impl Files {
 
     /// The path in the recording to which `given` leads from `root`, unless it leads outside.
     fn resolve(&self, root: &Path, given: &Path) -> Option<String> {
-        let (mut here, mut rest, mut followed) = (root.to_owned(), given.to_owned(), 0);
         let inside = |path: &Path| path.strip_prefix(root).ok().map(|path| names::text(path.as_os_str()));
-        while let Some(first) = rest.components().next() {
-            match first {
-                Component::ParentDir => _ = here.pop(),
-                Component::CurDir => {}
-                first => here.push(first),
-            }
-            rest = rest.components().skip(1).collect();
-            let target = match inside(&here) {
-                Some(path) => self.links.get(&path).map(|target| PathBuf::from(names::name(target))),
-                None => std::fs::read_link(&here).ok(),
-            };
-            if let Some(target) = target.filter(|_| followed < MOST_LINKS) {
-                followed += 1;
-                here.pop();
-                rest = target.join(rest);
-            }
-        }
-        inside(&here)
+        inside(&links::resolve(&root.join(given), |here| match inside(here) {
+            Some(path) => self.links.get(&path).map(|target| PathBuf::from(names::name(target))),
+            None => std::fs::read_link(here).ok(),
+        }))
     }
 }

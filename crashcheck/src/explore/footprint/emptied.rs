@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use nix::libc;
 use rustix::fs::{MemfdFlags, memfd_create};
 
-use super::notify::{Call, intercept};
+use super::notify::{Answer, Call, intercept};
 use super::observer::path;
 use crate::sandbox::privileges::{Acting, Rights};
 
@@ -34,7 +34,8 @@ pub(in crate::explore) fn with_empty<T: Send>(
         })?;
         files.contains(&file).then(|| memfd_create("empty", MemfdFlags::CLOEXEC).ok())?
     };
-    let mut attempts = (0..ATTEMPTS).map(|_| intercept(OPENS, &mut check, substitute));
+    let answer = |call| substitute(call).map_or(Answer::Run, Answer::Descriptor);
+    let mut attempts = (0..ATTEMPTS).map(|_| intercept(OPENS, &mut check, answer));
     Ok(attempts.find_map(Result::transpose).transpose()?)
 }
 

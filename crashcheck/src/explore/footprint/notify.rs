@@ -28,6 +28,16 @@ pub(super) struct Call {
     pub(super) arguments: [u64; 6],
 }
 
+/// What becomes of a call.
+#[derive(Debug)]
+pub(super) enum Answer {
+    Run,
+    /// It does not run, and returns a copy of this descriptor.
+    Descriptor(OwnedFd),
+    /// It does not run, and fails with this error number.
+    Fail(i32),
+}
+
 /// Runs `check`, and passes these calls of its processes to `each`. They must all have ended when it returns. Returns `None` if it cannot be
 /// observed here, or if a signal has cancelled a call that was waiting for `each`. That call may have failed with `EINTR`.
 pub(super) fn listen<T: Send>(
@@ -37,15 +47,15 @@ pub(super) fn listen<T: Send>(
 ) -> io::Result<Option<T>> {
     intercept(calls, check, |call| {
         each(call);
-        None
+        Answer::Run
     })
 }
 
-/// The same, but if `each` returns a descriptor, the call does not run and returns a copy of it.
+/// The same, but `each` decides what becomes of a call.
 pub(super) fn intercept<T: Send>(
     calls: &[i64],
     check: impl FnOnce() -> T + Send,
-    each: impl FnMut(Call) -> Option<OwnedFd>,
+    each: impl FnMut(Call) -> Answer,
 ) -> io::Result<Option<T>> {
     let (done, running) = io::pipe()?;
     let (sender, receiver) = channel();
@@ -88,7 +98,7 @@ impl Listener {
     }
 
     /// Passes each call to `each` and then lets it run, until `done` is readable or closed. Returns whether none was cancelled.
-    fn serve(&self, done: &impl AsFd, mut each: impl FnMut(Call) -> Option<OwnedFd>) -> io::Result<bool> {
+    fn serve(&self, done: &impl AsFd, mut each: impl FnMut(Call) -> Answer) -> io::Result<bool> {
         let mut next_id = None;
         let mut is_complete = true;
         loop {
@@ -110,7 +120,7 @@ impl Listener {
     }
 
     /// Returns the ID of the call, unless it was cancelled.
-    fn pass(&self, each: &mut impl FnMut(Call) -> Option<OwnedFd>) -> io::Result<Option<u64>> {
+    fn pass(&self, each: &mut impl FnMut(Call) -> Answer) -> io::Result<Option<u64>> {
         // A signal may cancel the call at any time. If the thread repeats it, it is reported again.
         let unless_cancelled = |result: i32| match (result, io::Error::last_os_error()) {
             (0.., _) => Ok(true),
@@ -127,18 +137,20 @@ impl Listener {
         let libc::seccomp_data { nr, arch, args, .. } = request.data;
         let number = (arch == ARCH && nr.cast_unsigned() <= NEWEST).then_some(nr.into());
         let mut response = libc::seccomp_notif_resp { id: request.id, val: 0, error: 0, flags: 0 };
-        if let Some(substitute) = each(Call { thread: request.pid, number, arguments: args }) {
-            let srcfd = substitute.as_raw_fd().cast_unsigned();
-            let copy =
-                libc::seccomp_notif_addfd { id: request.id, flags: 0, srcfd, newfd: 0, newfd_flags: 0 };
-            // SAFETY: the kernel only reads one `seccomp_notif_addfd`.
-            let added = unsafe { libc::ioctl(fd, libc::SECCOMP_IOCTL_NOTIF_ADDFD, &raw const copy) };
-            if !unless_cancelled(added)? {
-                return Err(io::ErrorKind::Interrupted.into());
+        match each(Call { thread: request.pid, number, arguments: args }) {
+            Answer::Run => response.flags = libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32,
+            Answer::Fail(errno) => response.error = -errno,
+            Answer::Descriptor(substitute) => {
+                let srcfd = substitute.as_raw_fd().cast_unsigned();
+                let copy =
+                    libc::seccomp_notif_addfd { id: request.id, flags: 0, srcfd, newfd: 0, newfd_flags: 0 };
+                // SAFETY: the kernel only reads one `seccomp_notif_addfd`.
+                let added = unsafe { libc::ioctl(fd, libc::SECCOMP_IOCTL_NOTIF_ADDFD, &raw const copy) };
+                if !unless_cancelled(added)? {
+                    return Err(io::ErrorKind::Interrupted.into());
+                }
+                response.val = added.into();
             }
-            response.val = added.into();
-        } else {
-            response.flags = libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32;
         }
         // SAFETY: the kernel only reads one `seccomp_notif_resp`.
         unless_cancelled(unsafe { libc::ioctl(fd, libc::SECCOMP_IOCTL_NOTIF_SEND, &raw const response) })

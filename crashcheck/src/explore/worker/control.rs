@@ -81,7 +81,8 @@ impl Worker<'_> {
         );
         let changed = self.changed_files(&state);
         let emptied = control.emptied.iter().map(|file| PathBuf::from(names::name(file)));
-        let emptied: Vec<PathBuf> = emptied.filter(|path| path.is_file()).collect();
+        let mut emptied: Vec<PathBuf> = emptied.filter(|path| path.is_file()).collect();
+        emptied.extend(Vec::from_iter(emptied.iter().filter_map(|path| self.linked.copy_of(path))));
         let user = self.options.checker.user;
         // No report shows the server's output for this name.
         let check = |checker: &mut Checker| checker.check_reading(&acks, &history, "control");

@@ -17,13 +17,18 @@ use nix::sys::signal::Signal;
 use seccompiler::SeccompAction;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 
-use super::WORK;
+use super::{Job, Purpose, WORK, Worker};
+use crate::console::complain;
+use crate::escape;
+use crate::explore::footprint;
 use crate::record::ptrace;
+use crate::sandbox::links::Link;
 use crate::sandbox::pipes::wait;
 use crate::sandbox::server::TICK;
 use crate::sandbox::{namespaces, temp_dirs};
+use crate::trace::crash_states::{CrashPoint, Loss};
 use crate::trace::location;
-use crate::trace::stash::Stash;
+use crate::trace::stash::{self, Ledger, Linked, Stash};
 
 /// Follows [`SUPERVISE`](namespaces::SUPERVISE) in the arguments of the supervisor, and the options in those of its worker.
 pub(crate) const PLAIN: &str = "plain";
@@ -61,14 +66,21 @@ pub(crate) fn supervise(arguments: &[OsString]) -> anyhow::Result<i32> {
     adopt_orphans()?;
     let _claim = location::claim(&dir)?;
     let stash = Stash::take(&dir)?;
-    let ran = run_worker(options, &stop);
+    let ran = run_worker(options, &stash, &stop);
     namespaces::end_all_others();
-    stash.put_back()?;
+    if let Some(found) = stash.put_back()? {
+        complain(&format!(
+            "{} changed during the search; what no state contains is now in {}",
+            escape::path(&dir),
+            escape::path(&found)
+        ))?;
+    }
     ran.map(|()| 0)
 }
 
-fn run_worker(options: &OsString, stop: &AtomicBool) -> anyhow::Result<()> {
-    let mut worker = Command::new("/proc/self/exe").arg(WORK).arg(options).arg(PLAIN).spawn()?;
+fn run_worker(options: &OsString, stash: &Stash, stop: &AtomicBool) -> anyhow::Result<()> {
+    let mut worker =
+        Command::new("/proc/self/exe").arg(WORK).arg(options).arg(PLAIN).arg(stash.path()).spawn()?;
     while !stop.load(Ordering::Relaxed) && wait(&mut worker, &mut [], TICK)?.is_none() {}
     Ok(())
 }
@@ -95,6 +107,53 @@ pub(super) fn enter(dir: &Path) -> anyhow::Result<File> {
         let _ = seccompiler::apply_filter(&filter);
     }
     Ok(states)
+}
+
+impl Worker<'_> {
+    /// Protects the files that appear in the directory, and those to which its links lead.
+    pub(super) fn protect_files(&mut self, stash: &Path, is_confined: bool) -> anyhow::Result<()> {
+        self.stage.ledger = Some(Ledger::open(stash).context("the list of crashcheck's own files")?);
+        self.options.checker.user.into_iter().try_for_each(|user| stash::share(stash, user))?;
+        // A confined rerun cannot write outside the directory.
+        if is_confined && self.options.checker.then.is_none() {
+            return Ok(());
+        }
+        let links = self.recording.links(&self.options.at, &[]);
+        self.linked = Linked::new(stash, &links);
+        for link in &links.links {
+            let relative =
+                Link { path: link.path.strip_prefix(&self.options.at)?.to_owned(), ..link.clone() };
+            self.stage.redirected.extend(self.linked.target(link).map(|target| (relative, target)));
+        }
+        Ok(())
+    }
+
+    /// Undoes what a check has changed. If that moves anything aside, the check is repeated under observation, and what
+    /// it changes itself is deleted from then on. The rest may be the user's.
+    pub(super) fn sort_out_changes(&mut self, point: &mut CrashPoint<'_>, job: &Job) -> anyhow::Result<()> {
+        if !std::mem::take(&mut self.has_run) || self.stage.ledger.is_none() {
+            return Ok(());
+        }
+        // A control may lose operations that are durable at its crash point.
+        let loss = match &job.purpose {
+            Purpose::Control(control) if control.without_syncs => {
+                &Loss { cut: job.loss.cut, ..Loss::default() }
+            }
+            _ => &job.loss,
+        };
+        self.show(&point.state(loss), loss)?;
+        if !self.stage.ledger.as_ref().is_some_and(Ledger::has_unclaimed) {
+            return Ok(());
+        }
+        let (options, (acks, history)) = (self.options, self.promises(loss.cut));
+        let changes = self.with_users_umask(|checker| {
+            let check = || drop(checker.check_afresh(&acks, &history, "control"));
+            footprint::changes_in(&options.at, options.checker.user, check)
+        })?;
+        // The next job must not take this run's timeout for its own.
+        self.checker.take_exceeded_limit();
+        Ok(self.stage.ledger.as_mut().map_or(Ok(()), |ledger| ledger.claim(changes))?)
+    }
 }
 
 /// Fails if a full disk may be why the checker has failed.

@@ -18,9 +18,9 @@ use crate::explore::checker::Reason;
 use crate::explore::expect::Expect;
 use crate::explore::expect::files::Rules;
 use crate::explore::options::Options;
+use crate::sandbox::confinement;
 use crate::sandbox::machine;
 use crate::sandbox::namespaces::{SUPERVISE, Supervised};
-use crate::sandbox::write_limit;
 use crate::trace::crash_states::Loss;
 use crate::trace::location::MemoryFile;
 use crate::trace::recording::Recording;
@@ -78,7 +78,7 @@ impl WorkerPool {
         let (results, done) = channel();
         let mut processes = Vec::new();
         for worker in 0..options.jobs {
-            let given = serde_json::to_string(&(options, worker == 0, rules, write_limit::current()))?;
+            let given = serde_json::to_string(&(options, worker == 0, rules, confinement::current()))?;
             let (source, results) = (Arc::clone(&source), results.clone());
             // A single worker keeps to the order of the search, so that its runs are repeatable.
             let pace = (options.jobs > 1).then(|| Arc::clone(&pace));

@@ -11,9 +11,10 @@ use nix::libc;
 use nix::unistd::Pid;
 
 use super::device;
+use super::rescue::Rescue;
 use super::thread::{Thread, descriptor};
 use crate::record::power::Power;
-use crate::record::ptrace::Stops;
+use crate::record::ptrace::{OPENS, Stops, UNLINKS};
 use crate::sandbox::temp_dirs::{at, named};
 use crashcheck_console::names;
 
@@ -32,23 +33,46 @@ pub(in crate::record) struct Elsewhere {
     opening: HashMap<Pid, i32>,
     /// A handle of each file, by device and inode number. It follows the file through renames.
     files: BTreeMap<(u64, u64), File>,
+    /// Set if the program runs on a temporary copy of the directory.
+    rescue: Option<Rescue>,
 }
 
 impl Elsewhere {
-    pub(in crate::record) fn new(dir: &Path, stops: Stops, power: Option<Arc<Power>>) -> Self {
+    pub(in crate::record) fn new(
+        dir: &Path,
+        stops: Stops,
+        power: Option<Arc<Power>>,
+        rescue: Option<Rescue>,
+    ) -> Self {
         let mount = device(dir).ok().filter(|_| stops == Stops::Syncs);
         let restarted = power.filter(|power| !power.survivors.is_empty());
-        Self { dir: dir.to_owned(), mount, restarted, opening: HashMap::new(), files: BTreeMap::new() }
+        Self {
+            dir: dir.to_owned(),
+            mount,
+            restarted,
+            opening: HashMap::new(),
+            files: BTreeMap::new(),
+            rescue,
+        }
+    }
+
+    /// The calls that it must see in addition to those of the recorder.
+    pub(in crate::record) fn further_calls(&self) -> Vec<i64> {
+        let opens = OPENS.iter().filter(|_| self.watches_reads());
+        opens.chain(UNLINKS.iter().filter(|_| self.rescue.is_some())).copied().collect()
     }
 
     /// Whether it must also see the files that are opened only for reading.
-    pub(in crate::record) fn watches_reads(&self) -> bool {
+    fn watches_reads(&self) -> bool {
         self.restarted.is_some()
     }
 
     /// A thread is about to make a call. Returns whether it must stop again when that returns.
     pub(in crate::record) fn begins(&mut self, pid: Pid) -> anyhow::Result<bool> {
         let thread = Thread::stopped(pid)?;
+        if let Some(rescue) = self.rescue.as_mut().filter(|_| thread.call == libc::SYS_unlinkat) {
+            rescue.unlinking(thread)?;
+        }
         let flags = match thread.call {
             libc::SYS_openat => Some(thread.int(2)),
             libc::SYS_openat2 => thread.word(thread.arguments[2]).map(|flags| flags as i32),
@@ -90,8 +114,11 @@ impl Elsewhere {
         }
         // The program's mounts end with it, so the file is opened through ours.
         let file = at(&path).ok()?;
-        let meta = file.metadata().ok().filter(|meta| meta.is_file() && self.files.len() < MOST)?;
-        self.files.insert((meta.dev(), meta.ino()), file);
+        let meta = file.metadata().ok().filter(|meta| meta.is_file())?;
+        self.rescue.iter_mut().for_each(|rescue| rescue.opened(&meta));
+        if self.files.len() < MOST {
+            self.files.insert((meta.dev(), meta.ino()), file);
+        }
         Some(())
     }
 

@@ -38,6 +38,7 @@ impl Calls {
                 }
             })),
             libc::SYS_openat if thread.int(2) & libc::O_TRUNC == 0 => None,
+            libc::SYS_unlinkat => None,
             // The other calls truncate a file, which discards its dirty pages.
             _ => {
                 writeback.force();

@@ -96,7 +96,7 @@ impl Attributes<'_> {
 }
 
 /// Lets the owner change a file or directory, whatever its mode was. A plain directory may belong to another user.
-pub(super) fn unlock(path: &Path) -> io::Result<()> {
+pub(in crate::trace) fn unlock(path: &Path) -> io::Result<()> {
     if_possible(fs::set_permissions(path, Permissions::from_mode(UNLOCKED))).map(drop)
 }
 
