@@ -1,6 +1,7 @@
 //! Records the file operations of a running program, through FUSE or ptrace. `session` is the entry point.
 
 pub mod fuse;
+mod hold;
 pub mod power;
 pub mod ptrace;
 pub(crate) mod served;

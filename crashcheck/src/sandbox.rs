@@ -16,4 +16,5 @@ pub mod pipes;
 pub mod privileges;
 pub(crate) mod server;
 pub mod temp_dirs;
+pub(crate) mod threads;
 pub(crate) mod user_namespace;

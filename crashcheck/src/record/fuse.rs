@@ -24,9 +24,11 @@ use fuser::{
     KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
     ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
 };
+use nix::unistd::Pid;
 use rustix::fs::{AtFlags, FallocateFlags, Mode, OFlags, Timespec, Timestamps};
 use rustix::io::Errno;
 
+use crate::record::hold;
 use crate::record::power::Power;
 use crate::record::trace_writer::{SharedTrace, TraceWriter, Who};
 use crate::sandbox::multi_dir;
@@ -62,11 +64,6 @@ macro_rules! answer {
     };
 }
 
-/// How long the first syncs take while the client of a server runs. If the server replies before it syncs, the client
-/// needs this time to print its acknowledgement before the sync returns.
-pub(super) const SLOW_SYNC: Duration = Duration::from_millis(40);
-pub(super) const MOST_SLOW_SYNCS: u64 = 50;
-
 /// An error to inject into a call.
 #[derive(Clone, Debug)]
 pub struct Fault {
@@ -87,8 +84,6 @@ pub struct Recorder {
     nodes: Arc<Nodes>,
     fault: Option<Fault>,
     silence: Arc<Mutex<()>>,
-    /// Counts the syncs during a client's run.
-    slow_syncs: Arc<AtomicU64>,
     /// When a file last lost a name.
     last_removal: Arc<Mutex<Option<Instant>>>,
     pub(super) power: Option<Arc<Power>>,
@@ -108,7 +103,6 @@ impl Recorder {
             nodes: Arc::new(Nodes::new(root)?),
             fault,
             silence: Arc::default(),
-            slow_syncs: Arc::default(),
             last_removal: Arc::default(),
             power: None,
             drop_dir_syncs: false,
@@ -205,10 +199,10 @@ impl Recorder {
         let answer = move |recorder: &Self| {
             answer!(reply, recorder.sync(tid, ino, fh, call), _done => reply.ok());
         };
-        if !self.trace.writeback.is_needed() {
+        if !self.trace.writeback.is_needed() && !self.trace.has_server() {
             return answer(self);
         }
-        // The serving threads must stay free to receive the stores. If no thread starts, the dropped reply gives EIO.
+        // The serving threads must stay free to receive the stores, and while a sync is held. If no thread starts, the dropped reply gives EIO.
         let recorder = self.clone();
         let _ = thread::Builder::new().name("sync".to_owned()).spawn(move || {
             recorder.trace.writeback.force();
@@ -234,11 +228,7 @@ impl Recorder {
             Handle::File(file) => file.sync_all(),
             Handle::Dir(_) => node.open(0)?.sync_all(),
         });
-        if self.trace.lock().is_client_running()
-            && self.slow_syncs.fetch_add(1, Ordering::Relaxed) < MOST_SLOW_SYNCS
-        {
-            thread::sleep(SLOW_SYNC);
-        }
+        self.hold(Pid::from_raw(tid.cast_signed()));
         // An interrupted sync has lost no data, so a retry covers all of it.
         if done.as_ref().is_err_and(|e| e.kind() == io::ErrorKind::Interrupted) {
             return done;
@@ -248,6 +238,18 @@ impl Recorder {
             None => self.trace.lock().synced(who, &of, is_data, done.is_err()),
         }
         done
+    }
+
+    /// Keeps a sync from returning while the client of a server may still act on a reply.
+    fn hold(&self, thread: Pid) {
+        if !self.trace.lock().is_client_running() {
+            return;
+        }
+        let mut hold = self.trace.holds.begin(thread);
+        while !self.trace.may_return(&mut hold, &[]) {
+            thread::sleep(hold::PAUSE);
+        }
+        self.trace.holds.end(&hold);
     }
 
     fn read_dir(

@@ -214,3 +214,22 @@ impl Registers {
         bail!("ptrace recording is not supported on this architecture")
     }
 }
+
+/// Changes the result of the call from which a stopped thread is returning.
+pub(super) fn set_result(pid: Pid, result: i64) -> anyhow::Result<()> {
+    #[cfg(target_arch = "x86_64")]
+    ptrace::setregs(pid, libc::user_regs_struct { rax: result.cast_unsigned(), ..ptrace::getregs(pid)? })?;
+    #[cfg(target_arch = "aarch64")]
+    {
+        let mut all = ptrace::getregs(pid)?;
+        all.regs[0] = result.cast_unsigned();
+        ptrace::setregs(pid, all)?;
+    }
+    anyhow::ensure!(is_supported(), "thread {pid} cannot get the result {result} on this architecture");
+    Ok(())
+}
+
+/// Whether there is no ptrace at all, as when an emulator runs the programs of another processor.
+pub(super) fn is_missing() -> bool {
+    ptrace::getevent(Pid::this()) == Err(nix::Error::ENOSYS)
+}

@@ -22,7 +22,7 @@ use nix::sys::signal::Signal;
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use serde::{Deserialize, Serialize};
 
-use crate::record::trace_writer::notes::{CLIENT_EXITED, CLIENT_STARTS};
+use crate::record::trace_writer::notes::{CLIENT_EXITED, CLIENT_IS, CLIENT_STARTS};
 use crate::sandbox::pipes::wait;
 use crate::sandbox::server::{FOREGROUND, Log, Server, ServerOptions, TICK, signal_group};
 use crate::sandbox::{machine, namespaces, network, user_namespace};
@@ -106,22 +106,24 @@ pub(crate) fn serve(arguments: &[OsString]) -> anyhow::Result<i32> {
     let [plan, client @ ..] = arguments else { bail!("no server") };
     let plan: ServeArgs = serde_json::from_slice(plan.as_encoded_bytes()).context("how to run the server")?;
     let [output, phases, events] = plan.pipes.map(namespaces::inherited);
-    let (output, mut phases, mut events) = (output?, phases?, events?);
+    let (output, mut phases, events) = (output?, phases?, &events?);
     let mut enter = |phase| {
         match phase {
-            Phase::Writing => writeln!(events, "{CLIENT_STARTS}")?,
-            Phase::Stopping => writeln!(events, "{CLIENT_EXITED}")?,
+            Phase::Writing => writeln!(&*events, "{CLIENT_STARTS}")?,
+            Phase::Stopping => writeln!(&*events, "{CLIENT_EXITED}")?,
             _ => {}
         }
         anyhow::Ok(phases.write_all((serde_json::to_string(&phase)? + "\n").as_bytes())?)
     };
-    run(&plan, client, output, &mut enter).or_else(|e| enter(Phase::Failed(format!("{e:#}"))).map(|()| 1))
+    run(&plan, client, output, events, &mut enter)
+        .or_else(|e| enter(Phase::Failed(format!("{e:#}"))).map(|()| 1))
 }
 
 fn run(
     plan: &ServeArgs,
     client: &[OsString],
     output: File,
+    events: &File,
     enter: &mut dyn FnMut(Phase) -> anyhow::Result<()>,
 ) -> anyhow::Result<i32> {
     if plan.is_plain { plan.server.require_free_address(&plan.dir) } else { isolate(plan) }?;
@@ -132,7 +134,7 @@ fn run(
         bail!("{down}");
     }
     enter(Phase::Writing)?;
-    let code = write(plan, client, &mut server)?;
+    let code = write(plan, client, events, &mut server)?;
     enter(Phase::Stopping)?;
     server.signal(Signal::SIGTERM);
     let until = Instant::now() + plan.server.limit;
@@ -161,7 +163,12 @@ fn isolate(plan: &ServeArgs) -> anyhow::Result<()> {
 }
 
 /// Runs the client, and returns its exit code. The client may shut the server down, but the server must not fail.
-fn write(plan: &ServeArgs, client: &[OsString], server: &mut Server<'_>) -> anyhow::Result<i32> {
+fn write(
+    plan: &ServeArgs,
+    client: &[OsString],
+    mut events: &File,
+    server: &mut Server<'_>,
+) -> anyhow::Result<i32> {
     let (program, arguments) = client.split_first().context("no client")?;
     let mut command = Command::new(program);
     command.args(arguments).current_dir(names::name(&plan.server.cwd)).env("CRASHCHECK_DIR", &plan.dir);
@@ -171,6 +178,7 @@ fn write(plan: &ServeArgs, client: &[OsString], server: &mut Server<'_>) -> anyh
     }
     let spawned = command.process_group(0).spawn();
     let mut client = spawned.with_context(|| format!("cannot start {}", Path::new(program).display()))?;
+    writeln!(events, "{CLIENT_IS}{}", client.id())?;
     let status = loop {
         let done = wait(&mut client, &mut [], TICK).context("watching the client")?;
         if let Some(down) = server.died()? {

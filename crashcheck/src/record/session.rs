@@ -27,9 +27,11 @@ use crate::record::power::Power;
 use crate::record::ptrace::{self, Stops};
 use crate::record::stacks::Sites;
 use crate::record::stacks::walker::Walker;
+use crate::record::syscalls::beneath::Beneath;
+use crate::record::syscalls::crossing::Crossing;
 use crate::record::syscalls::rescue::{self, Rescue};
 use crate::record::trace_writer::{Onward, Pipe, SharedTrace, Start};
-use crate::record::tracer;
+use crate::record::tracer::{self, Border};
 use crate::sandbox::multi_dir::Part;
 use crate::sandbox::namespaces::{self, Supervised, Supervision};
 use crate::sandbox::privileges::{self, Rights};
@@ -160,20 +162,14 @@ pub(crate) fn record_in(
 ) -> anyhow::Result<Recorded> {
     raise_file_limit();
     let start = read_start(&dir, options.limit)?;
-    let beneath = || {
-        let parts =
-            options.parts.iter().map(|part| Ok((part.dir(), at(&dir.join(names::name(&part.name)))?)));
-        parts.chain([Ok((dir.clone(), under.try_clone()?))]).collect::<io::Result<Vec<_>>>()
-    };
-    let rescue = (backing == Backing::Temporary).then(beneath).transpose()?.map(Rescue::new);
-    let beneath = beneath()?;
-    let walker = options.stacks.then(|| Walker::start(Sites::new(beneath)));
+    let sites = options.stacks.then(|| beneath(options, &dir, under)).transpose()?.map(Sites::new);
+    let walker = sites.map(Walker::start);
     let trace = Arc::new(SharedTrace::new(start, options.limit, walker.transpose()?));
     if let Some(events) = events {
-        trace.listen(Pipe::new(events, Onward::Nowhere)?);
+        trace.listen_to_server(Pipe::new(events, Onward::Nowhere)?);
     }
     let (end, exit) = match options.calls() {
-        None => on_file_system(options, &dir, under, &trace, rescue, stop)?,
+        None => on_file_system(options, &dir, under, &trace, backing, stop)?,
         Some(stops) => run(options, &trace, stop, |prepare| {
             tracer::start(&options.command, stops, &dir, Arc::clone(&trace), None, prepare)
         })?,
@@ -184,6 +180,12 @@ pub(crate) fn record_in(
         recording.gaps.extend(differences(&recording.trace, &named(under))?);
     }
     Ok(Recorded { recording, end })
+}
+
+/// Each recorded directory, with a descriptor of its contents. The recorder must not be mounted yet.
+fn beneath(options: &Options, dir: &Path, under: &File) -> io::Result<Vec<(PathBuf, File)>> {
+    let parts = options.parts.iter().map(|part| Ok((part.dir(), at(&dir.join(names::name(&part.name)))?)));
+    parts.chain([Ok((dir.to_owned(), under.try_clone()?))]).collect()
 }
 
 /// Records a command on an in-memory copy of a state of another recording. The real directory is not modified.
@@ -255,7 +257,7 @@ fn on_file_system(
     dir: &Path,
     under: &File,
     trace: &Arc<SharedTrace>,
-    rescue: Option<Rescue>,
+    backing: Backing,
     stop: &AtomicBool,
 ) -> anyhow::Result<(End, i32)> {
     let how = Supervision {
@@ -271,8 +273,13 @@ fn on_file_system(
     for part in &options.parts {
         recorder.roots.push(fs::metadata(dir.join(names::name(&part.name)))?.ino());
     }
+    let beneath = Beneath(beneath(options, dir, under)?);
     // Several threads, so that a slow sync does not block the program's other calls.
     let session = mount(recorder, dir, 4)?;
+    let border = match backing {
+        Backing::Temporary => Border { rescue: Some(Rescue::new(beneath)), crossing: None },
+        Backing::Real => Border { rescue: None, crossing: Some(Crossing::new(beneath, session.notifier())) },
+    };
     let awake = stay_awake();
     let stops = options.stops.filter(|_| ptrace::is_supported());
     let writeback = trace.writeback.start(dir, stops.is_some()).inspect_err(|_| namespaces::unmount(dir))?;
@@ -285,7 +292,7 @@ fn on_file_system(
                 dir,
                 Arc::clone(trace),
                 options.power.clone(),
-                rescue,
+                border,
                 prepare,
             )
         }

@@ -15,12 +15,15 @@ use nix::unistd::Pid;
 use rustix::fs::{AtFlags, CWD, StatxFlags, makedev, statx};
 
 use crate::advice;
+use crate::record::hold::{Hold, SENDS};
 use crate::record::power::Power;
-use crate::record::ptrace::Stops;
+use crate::record::ptrace::{Stops, set_result};
 use crate::record::trace_writer::SharedTrace;
 
+pub(super) mod beneath;
 mod border;
 mod changes;
+pub(super) mod crossing;
 mod elsewhere;
 mod mapped;
 mod mounts;
@@ -30,9 +33,10 @@ mod with_fuse;
 
 use border::Outside;
 pub(super) use changes::Change;
+use crossing::Crossing;
 pub(super) use elsewhere::Elsewhere;
 use mapped::Mappings;
-use thread::Thread;
+use thread::{Thread, descriptor};
 
 /// The device of a file, without a request to its file system. That may be our own FUSE mount, and a process that is
 /// killed while waiting for its own reply never exits.
@@ -56,6 +60,8 @@ pub(super) struct Calls {
     files: HashMap<u64, Arc<fs::File>>,
     mappings: Mappings,
     outside: Outside,
+    /// Set if FUSE records the real directory.
+    crossing: Option<Crossing>,
 }
 
 /// How to resume a thread that is entering a call.
@@ -74,6 +80,7 @@ impl Calls {
         power: Option<Arc<Power>>,
         stops: Stops,
         dir: &Path,
+        crossing: Option<Crossing>,
     ) -> anyhow::Result<Self> {
         let device = device(dir).with_context(|| dir.display().to_string())?;
         Ok(Self {
@@ -87,6 +94,7 @@ impl Calls {
             files: HashMap::new(),
             mappings: Mappings::default(),
             outside: Outside::default(),
+            crossing,
         })
     }
 
@@ -97,7 +105,11 @@ impl Calls {
 
     /// A thread is about to make a call.
     pub(super) fn begins(&mut self, pid: Pid) -> anyhow::Result<Go> {
-        let Some(change) = self.change(Thread::stopped(pid)?) else { return Ok(Go::On) };
+        let thread = Thread::stopped(pid)?;
+        if self.trace.has_server() && SENDS.contains(&thread.call) {
+            self.trace.holds.writes(pid, &descriptor(pid, thread.int(0)));
+        }
+        let Some(change) = self.change(thread) else { return Ok(Go::On) };
         if change.is_sync && self.power.as_ref().is_some_and(|power| !power.count()) {
             // The power is off: the thread stays stopped until it is killed.
             return Ok(Go::Wait);
@@ -112,15 +124,34 @@ impl Calls {
         Ok(Go::ToReturn(change))
     }
 
-    /// Whether a call is a sync during the run of a server's client.
-    pub(super) fn syncs_for_client(&self, change: &Change) -> bool {
-        change.is_sync && self.trace.lock().is_client_running()
+    /// The calls that it must see in addition to those of its [`Stops`].
+    pub(super) fn further_calls(&self) -> Vec<i64> {
+        let sends = SENDS.iter().filter(|_| self.trace.has_server());
+        sends.chain(crossing::SYNCS.iter().filter(|_| self.crossing.is_some())).copied().collect()
+    }
+
+    /// Holds a call if it is a sync during the run of a server's client.
+    pub(super) fn hold(&self, pid: Pid, change: &Change) -> Option<Hold> {
+        (change.is_sync && self.trace.lock().is_client_running()).then(|| self.trace.holds.begin(pid))
+    }
+
+    /// Ends a hold if it is over, or if its thread has `ended`. Returns whether it did.
+    pub(super) fn release(&self, hold: &mut Hold, ended: bool) -> bool {
+        let is_over = ended || self.trace.may_return(hold, &Vec::from(self.waiting.clone()));
+        if is_over {
+            self.trace.holds.end(hold);
+        }
+        is_over
     }
 
     /// A call returned.
-    pub(super) fn returned(&mut self, pid: Pid, change: Change, result: i64) {
+    pub(super) fn returned(&mut self, pid: Pid, change: Change, result: i64) -> anyhow::Result<()> {
         self.note(pid, change, result);
         self.changing.take_if(|changing| *changing == pid);
+        match self.crossing.as_mut().map(Crossing::finish).transpose()?.flatten() {
+            Some(result) => set_result(pid, result),
+            None => Ok(()),
+        }
     }
 
     /// A thread ended, perhaps in a call.

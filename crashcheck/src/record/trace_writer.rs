@@ -8,10 +8,14 @@
 use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
+use nix::unistd::Pid;
+
 use crate::lock;
+use crate::record::hold::{Hold, Holds};
 use crate::record::stacks::walker::Walker;
 use crate::record::writeback::Writeback;
 use crate::sandbox::pipes::{Lines, read_present, unwaiting};
@@ -45,6 +49,9 @@ pub struct SharedTrace {
     walker: Option<Walker>,
     /// Brings stores to mappings into the trace, under FUSE.
     pub(super) writeback: Writeback,
+    pub(super) holds: Holds,
+    /// Whether the program is a server with its client.
+    has_server: AtomicBool,
 }
 
 /// Writes a trace; held under its lock.
@@ -70,6 +77,8 @@ pub struct TraceWriter {
     /// Whether the trace has ended at a call that cannot be modelled, although the program runs on.
     is_cut_short: bool,
     range_syncs: RangeSyncs,
+    /// The process ID of a server's client, in its own namespace.
+    client: Option<Pid>,
     started: Instant,
 }
 
@@ -165,10 +174,18 @@ impl SharedTrace {
             is_deaf: false,
             is_cut_short: false,
             range_syncs: RangeSyncs::default(),
+            client: None,
             started: Instant::now(),
         };
         writer.number_initial_dirs();
-        Self { inner: Mutex::new(writer), pipes: Mutex::default(), walker, writeback: Writeback::default() }
+        Self {
+            inner: Mutex::new(writer),
+            pipes: Mutex::default(),
+            walker,
+            writeback: Writeback::default(),
+            holds: Holds::default(),
+            has_server: AtomicBool::new(false),
+        }
     }
 
     /// The site of the call that a thread is blocked in, or 0. The trace lock must not be held.
@@ -189,6 +206,24 @@ impl SharedTrace {
     /// Adds a stream to scan for notes.
     pub fn listen(&self, pipe: Pipe) {
         lock(&self.pipes).push(pipe);
+    }
+
+    /// Adds the stream that tells when a server's client starts and exits.
+    pub(super) fn listen_to_server(&self, events: Pipe) {
+        self.has_server.store(true, Ordering::Relaxed);
+        self.listen(events);
+    }
+
+    pub(super) fn has_server(&self) -> bool {
+        self.has_server.load(Ordering::Relaxed)
+    }
+
+    /// Whether a held sync may return now. `queued` are the threads that wait for the recorder.
+    pub(super) fn may_return(&self, hold: &mut Hold, queued: &[Pid]) -> bool {
+        let writer = self.lock();
+        let (is_running, client) = (writer.is_client_running() && !writer.is_deaf, writer.client);
+        drop(writer);
+        !is_running || self.holds.may_return(hold, client, queued)
     }
 
     /// Locks the trace, and records all notes that the program has printed so far.

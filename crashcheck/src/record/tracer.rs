@@ -1,7 +1,7 @@
 //! The ptrace event loop. It follows forks, threads and execs, and reports the entry and exit of each filtered system
 //! call to `syscalls`. A thread resumes only after its call is recorded.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::Command;
@@ -19,9 +19,10 @@ use nix::unistd::Pid;
 use rustix::process::{WaitOptions, WaitStatus};
 
 use crate::advice;
-use crate::record::fuse::{MOST_SLOW_SYNCS, SLOW_SYNC};
+use crate::record::hold::{self, Hold};
 use crate::record::power::Power;
-use crate::record::ptrace::{Registers, Stops, TRACED};
+use crate::record::ptrace::{Registers, Stops, TRACED, is_missing};
+use crate::record::syscalls::crossing::Crossing;
 use crate::record::syscalls::rescue::Rescue;
 use crate::record::syscalls::{Calls, Change, Elsewhere, Go};
 use crate::record::trace_writer::SharedTrace;
@@ -41,23 +42,38 @@ pub fn start(
     power: Option<Arc<Power>>,
     prepare: impl FnOnce(&mut Command) + Send + 'static,
 ) -> anyhow::Result<Supervised> {
-    start_with(command, stops, dir, trace, power, None, prepare)
+    start_with(command, stops, dir, trace, power, Border::default(), prepare)
 }
 
-/// The same, for a command that may run on a temporary copy of `dir`.
+/// What the tracer does about the files that a program moves across the border of a FUSE mount.
+#[derive(Debug, Default)]
+pub(super) struct Border {
+    /// For a temporary copy of the directory.
+    pub(super) rescue: Option<Rescue>,
+    /// For the real one.
+    pub(super) crossing: Option<Crossing>,
+}
+
+/// The same, for a command that may run on a FUSE mount.
 pub(super) fn start_with(
     command: &[OsString],
     stops: Stops,
     dir: &Path,
     trace: Arc<SharedTrace>,
     power: Option<Arc<Power>>,
-    rescue: Option<Rescue>,
+    Border { rescue, crossing }: Border,
     prepare: impl FnOnce(&mut Command) + Send + 'static,
 ) -> anyhow::Result<Supervised> {
+    if stops != Stops::Syncs && is_missing() {
+        bail!(
+            "there is no ptrace here, as in a container that emulates another processor: use an image and a crashcheck for \
+             the host's own, such as `docker run --platform linux/arm64` on Apple silicon"
+        );
+    }
     let (command, threads) = (command.to_vec(), ProcessSet::default());
     power.iter().for_each(|power| power.supplies(&threads));
     let elsewhere = Elsewhere::new(dir, stops, power.clone(), rescue);
-    let calls = Calls::new(Arc::clone(&trace), power, stops, dir)?;
+    let calls = Calls::new(Arc::clone(&trace), power, stops, dir, crossing)?;
     // Only the thread that spawns a program can trace it.
     Supervised::by(threads.clone(), move || {
         if stops == Stops::Syncs {
@@ -96,9 +112,9 @@ struct Tracer {
     /// The live threads. The first is added at spawn, before it is traced.
     threads: ProcessSet,
     begun: HashMap<Pid, Change>,
-    /// The threads that are held in a slow sync, and since when.
-    delayed: VecDeque<(Pid, Instant)>,
-    slow_syncs: u64,
+    /// The syncs that wait for the client of a server, and when they were last looked at.
+    holds: Vec<Hold>,
+    looked: Instant,
     /// What its calls do.
     calls: Calls,
     elsewhere: Elsewhere,
@@ -121,7 +137,10 @@ impl Tracer {
         traced
             .arg(TRACED)
             .arg(starter()?)
-            .arg(serde_json::to_string(&(stops, elsewhere.further_calls()))?)
+            .arg(serde_json::to_string(&(
+                stops,
+                [elsewhere.further_calls(), calls.further_calls()].concat(),
+            ))?)
             .args(command);
         prepare(&mut traced);
         let child = Pid::from_raw(traced.spawn().context("starting")?.id().cast_signed());
@@ -131,8 +150,8 @@ impl Tracer {
             is_met: false,
             threads,
             begun: HashMap::new(),
-            delayed: VecDeque::new(),
-            slow_syncs: 0,
+            holds: Vec::new(),
+            looked: Instant::now(),
             calls,
             elsewhere,
         })
@@ -158,12 +177,14 @@ impl Tracer {
     /// # Errors
     /// As [`run`](Self::run).
     fn step(&mut self) -> anyhow::Result<Option<(Pid, WaitStatus)>> {
-        while let Some(&(pid, _)) = self.delayed.front().filter(|(_, since)| since.elapsed() >= SLOW_SYNC) {
-            self.delayed.pop_front();
-            unless_gone(ptrace::syscall(pid, None).map_err(Into::into))?;
+        if !self.holds.is_empty() && self.looked.elapsed() >= hold::PAUSE {
+            for hold in self.holds.extract_if(.., |hold| self.calls.release(hold, false)) {
+                unless_gone(ptrace::syscall(hold.thread, None).map_err(Into::into))?;
+            }
+            self.looked = Instant::now();
         }
         let mut how = WaitOptions::from_bits_retain(libc::__WALL.cast_unsigned());
-        how.set(WaitOptions::NOHANG, !self.delayed.is_empty());
+        how.set(WaitOptions::NOHANG, !self.holds.is_empty());
         let Some((pid, status)) = rustix::process::wait(how).context("waiting")? else {
             thread::sleep(Duration::from_micros(50));
             return Ok(None);
@@ -184,7 +205,7 @@ impl Tracer {
     fn forget(&mut self, pid: Pid) {
         self.threads.lock().remove(&pid);
         self.begun.remove(&pid);
-        self.delayed.retain(|(held, _)| *held != pid);
+        self.holds.retain_mut(|hold| hold.thread != pid || !self.calls.release(hold, true));
         self.calls.ended(pid);
     }
 
@@ -208,7 +229,7 @@ impl Tracer {
             let result = Registers::of(pid)?.result;
             self.elsewhere.returned(pid, result);
             if let Some(call) = self.begun.remove(&pid) {
-                self.calls.returned(pid, call, result);
+                self.calls.returned(pid, call, result)?;
             }
             return Ok(ptrace::cont(pid, None)?);
         }
@@ -246,15 +267,14 @@ impl Tracer {
         match self.calls.begins(pid)? {
             Go::On if is_watched => Ok(ptrace::syscall(pid, None)?),
             Go::On => Ok(ptrace::cont(pid, None)?),
-            Go::ToReturn(call) if self.slow_syncs < MOST_SLOW_SYNCS && self.calls.syncs_for_client(&call) => {
-                self.slow_syncs += 1;
-                self.begun.insert(pid, call);
-                self.delayed.push_back((pid, Instant::now()));
-                Ok(())
-            }
             Go::ToReturn(call) => {
+                let hold = self.calls.hold(pid, &call);
                 self.begun.insert(pid, call);
-                Ok(ptrace::syscall(pid, None)?)
+                match hold {
+                    Some(hold) => self.holds.push(hold),
+                    None => ptrace::syscall(pid, None)?,
+                }
+                Ok(())
             }
             Go::Wait => Ok(()),
         }

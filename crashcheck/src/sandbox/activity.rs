@@ -10,10 +10,9 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use nix::libc;
-
 use crate::sandbox::descendants;
 use crate::sandbox::server::{Server, TICK};
+use crate::sandbox::threads::{self, Wait};
 
 /// The shortest time for which a server is watched if nothing else vouches for it.
 const GRACE: Duration = Duration::from_millis(100);
@@ -114,32 +113,10 @@ fn has_backlog() -> bool {
 
 /// What the thread with this directory in `/proc` is doing.
 fn thread_sign(thread: &Path) -> Option<Sign> {
-    let stat = fs::read(thread.join("stat")).ok()?;
-    // The state follows the name, which may contain anything.
-    let state = stat.get(stat.iter().rposition(|byte| *byte == b')')? + 2)?;
-    // A thread whose calls are observed waits for crashcheck itself.
-    let is_observed = || fs::read(thread.join("wchan")).is_ok_and(|place| place.starts_with(b"seccomp"));
-    if matches!(state, b'R' | b'D' | b't') || is_observed() {
-        return Some(Sign::Running);
+    match threads::wait_of(thread) {
+        Wait::Running => Some(Sign::Running),
+        Wait::Sleep => Some(Sign::Sleeping),
+        Wait::Timer | Wait::Poll => Some(Sign::Timer),
+        Wait::Event => None,
     }
-    let call = fs::read_to_string(thread.join("syscall")).ok()?;
-    let mut words = call.split_whitespace();
-    let Ok(number) = words.next()?.parse::<libc::c_long>() else { return Some(Sign::Running) };
-    let arguments: Vec<u64> = words.filter_map(|word| u64::from_str_radix(word.get(2..)?, 16).ok()).collect();
-    // A timeout is either a pointer that may be null, or a 32-bit number of milliseconds that may be negative.
-    let points = |at: usize| arguments.get(at).is_some_and(|pointer| *pointer != 0);
-    let counts = |at: usize| arguments.get(at).is_some_and(|millis| millis & (1 << 31) == 0);
-    let has_timeout = match number {
-        libc::SYS_nanosleep | libc::SYS_clock_nanosleep => return Some(Sign::Sleeping),
-        libc::SYS_futex => points(3),
-        libc::SYS_ppoll => points(2),
-        libc::SYS_pselect6 => points(4),
-        libc::SYS_epoll_pwait => counts(3),
-        #[cfg(target_arch = "x86_64")]
-        libc::SYS_epoll_wait => counts(3),
-        #[cfg(target_arch = "x86_64")]
-        libc::SYS_poll => counts(2),
-        _ => false,
-    };
-    has_timeout.then_some(Sign::Timer)
 }

@@ -129,21 +129,23 @@ fn crossing(by: &[&str], script: &str) -> Ran {
 const STAGE: &str = "echo new >staging/conf; sync staging/conf";
 
 #[test]
-fn fuse_gives_no_verdict_after_a_move_or_link_across_the_border() {
+fn fuse_gives_no_verdict_after_a_move_that_it_cannot_follow() {
     require!();
     for call in
-        ["mv staging/conf data", "mv data/conf staging", "ln staging/conf data/new", "mv staging data"]
+        ["mv staging data", "mkdir data/d; mv data/d staging", "echo 2 >>staging/conf; mv staging/conf data"]
     {
         crossing(FUSE, &format!("{STAGE}; {call}")).ends(4).out_has("crosses the border");
     }
+    let still_open = format!("{STAGE}; exec 3>>staging/conf; mv staging/conf data; sync /dev/fd/3");
+    crossing(FUSE, &still_open).ends(4).out_has("synced from outside");
     // What happened before is still explored.
-    crossing(FUSE, "echo new >data/conf; mv data/f staging").ends(1);
+    crossing(FUSE, "echo new >data/conf; mv staging data").ends(1);
     // A move from another file system is a copy in any case.
     crossing(FUSE, "echo new >/dev/shm/conf; mv /dev/shm/conf data").ends(1);
 }
 
 #[test]
-fn ptrace_records_a_move_across_the_border_as_one_step() {
+fn both_record_a_move_across_the_border_as_one_step() {
     require!();
     let moved = "mv staging/conf data";
     for (script, code) in [
@@ -153,13 +155,27 @@ fn ptrace_records_a_move_across_the_border_as_one_step() {
         (format!("rm data/f; {STAGE}; {moved}"), 0),
         (format!("echo new >staging/conf; {moved}"), 1),
         (format!("{STAGE}; echo new >staging/conf; {moved}"), 4),
+        (format!("echo new >staging/conf; sync -f staging; {moved}"), 0),
+        (format!("cat data/conf; {STAGE}; {moved}; grep new data/conf"), 0),
+        (format!("wc data/f; mv data/f staging; test ! -e data/f; test -s staging/f; {STAGE}; {moved}"), 0),
         ("mv staging data".to_owned(), 4),
-        ("mkdir -p data/d/e; mv data/d staging; sync -f data; rm -r staging".to_owned(), 0),
-        ("mkdir -p data/d/e; mv data/d staging; sync data; rm -r staging".to_owned(), 0),
-        ("mkdir -p data/d/e; mv data/d staging; rm -r staging".to_owned(), 4),
     ] {
-        let ran = crossing(PTRACE, &script);
-        assert_eq!(ran.code, code, "{script}: {}{}", ran.out, ran.err);
-        assert!(!ran.out.contains("temporary file"), "{script}: {}", ran.out);
+        for by in [FUSE, PTRACE] {
+            let ran = crossing(by, &script);
+            assert_eq!(ran.code, code, "{by:?} {script}: {}{}", ran.out, ran.err);
+            assert!(!ran.out.contains("temporary file"), "{script}: {}", ran.out);
+        }
+    }
+}
+
+#[test]
+fn ptrace_records_a_directory_that_leaves() {
+    require!();
+    for (script, code) in [
+        ("mkdir -p data/d/e; mv data/d staging; sync -f data; rm -r staging", 0),
+        ("mkdir -p data/d/e; mv data/d staging; sync data; rm -r staging", 0),
+        ("mkdir -p data/d/e; mv data/d staging; rm -r staging", 4),
+    ] {
+        crossing(PTRACE, script).ends(code);
     }
 }

@@ -114,10 +114,6 @@ impl Program {
         };
         self.steps.iter().any(uses)
     }
-
-    pub(crate) fn crosses_border(&self) -> bool {
-        self.steps.iter().any(|step| matches!(step.call, Call::Enter { .. } | Call::Leave { .. }))
-    }
 }
 
 impl fmt::Display for Program {

@@ -37,7 +37,7 @@ impl Recorder {
     /// Whether it must record the program without a gap. Otherwise it must report one.
     pub(crate) fn can_follow(self, program: &Program) -> bool {
         match self {
-            Self::Fuse => !program.crosses_border(),
+            Self::Fuse => true,
             Self::Ptrace => !program.uses_rings(),
         }
     }
@@ -96,12 +96,7 @@ impl Prediction {
 
     /// It predicts the crashes at which fewer than this many steps have returned.
     pub(crate) fn judged(&self) -> usize {
-        match (&self.gap, self.recorder) {
-            (None, _) => STEPS + 1,
-            // The recording ends in the step that crosses the border.
-            (Some(_), Recorder::Fuse) => self.trace.cut(self.trace.steps.len()).marks,
-            (Some(_), Recorder::Ptrace) => 0,
-        }
+        if self.gap.is_none() { STEPS + 1 } else { 0 }
     }
 
     pub(crate) fn allows(&self, profile: Profile, done: usize, state: &Image) -> bool {

@@ -71,6 +71,19 @@ impl Change {
         Self { call: "", entered: 0, is_exclusive: false, is_sync: false, note: Box::new(note) }
     }
 
+    /// A call that becomes a step only if the mount refuses it.
+    pub(super) fn across_mounts(
+        call: &'static str,
+        note: impl FnOnce(&mut Calls, &mut TraceWriter, Who) + Send + 'static,
+    ) -> Self {
+        let note = move |calls: &mut Calls, writer: &mut TraceWriter, who: Who, result: i64| {
+            if result == -i64::from(libc::EXDEV) {
+                note(calls, writer, who);
+            }
+        };
+        Self { call, entered: 0, is_exclusive: false, is_sync: false, note: Box::new(note) }
+    }
+
     /// A sync. `note` receives whether it failed.
     fn sync(call: &'static str, note: impl FnOnce(&mut TraceWriter, Who, bool) + Send + 'static) -> Self {
         // At or below this value the kernel restarts the call, unseen by the program.
@@ -84,7 +97,7 @@ impl Change {
     }
 
     /// Also calls `then` once the call has succeeded.
-    fn then(self, then: impl FnOnce(&mut Calls, &mut TraceWriter) + Send + 'static) -> Self {
+    pub(super) fn then(self, then: impl FnOnce(&mut Calls, &mut TraceWriter) + Send + 'static) -> Self {
         let effect = self.note;
         let note = move |calls: &mut Calls, writer: &mut TraceWriter, who: Who, result: i64| {
             effect(calls, writer, who, result);
@@ -133,6 +146,15 @@ pub(super) struct Name {
 }
 
 impl Name {
+    /// The name at a path that leads into the recorded directory itself, and not into a mount over it.
+    pub(super) fn of(path: PathBuf) -> Option<Self> {
+        Some(Self {
+            dir: fs::metadata(path.parent()?).ok()?.ino(),
+            name: names::text(path.file_name()?),
+            path,
+        })
+    }
+
     pub(super) fn at(&self) -> At<'_> {
         At { dir: self.dir, name: &self.name }
     }
@@ -162,7 +184,9 @@ impl Calls {
     pub(super) fn note(&mut self, pid: Pid, change: Change, result: i64) {
         let trace = Arc::clone(&self.trace);
         let tid = pid.as_raw().cast_unsigned();
-        let site = if change.call.is_empty() { 0 } else { trace.site(tid) };
+        // Under FUSE, the recorder has already found the site of a rename or link that succeeded.
+        let is_recorded = self.stops == Stops::Syncs && !change.is_sync && result >= 0;
+        let site = if change.call.is_empty() || is_recorded { 0 } else { trace.site(tid) };
         let who = Who { call: change.call, tid, entered: change.entered, site };
         (change.note)(self, &mut trace.lock(), who, result);
     }

@@ -4,19 +4,16 @@
 //! later, and the original may be the user's only one. The tracer therefore keeps it just before it is removed.
 
 use std::collections::HashSet;
-use std::fs::{self, File};
+use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use anyhow::Context;
-use nix::libc;
 
-use super::device;
-use super::thread::{Thread, descriptor};
+use super::beneath::{Beneath, Place};
+use super::thread::Thread;
 use crate::console::complain;
-use crate::sandbox::links::resolve;
-use crate::sandbox::path_fd::named;
 use crate::trace::found;
 use crate::{escape, lock};
 
@@ -25,15 +22,14 @@ static FOUND: Mutex<Option<PathBuf>> = Mutex::new(None);
 
 #[derive(Debug)]
 pub(in crate::record) struct Rescue {
-    /// Each recorded directory, with a descriptor of its contents beneath the recorder.
-    dirs: Vec<(PathBuf, File)>,
+    beneath: Beneath,
     /// The device and inode numbers of the files that hold only what the program has written.
     scratch: HashSet<(u64, u64)>,
 }
 
 impl Rescue {
-    pub(in crate::record) fn new(dirs: Vec<(PathBuf, File)>) -> Self {
-        Self { dirs, scratch: HashSet::new() }
+    pub(in crate::record) fn new(beneath: Beneath) -> Self {
+        Self { beneath, scratch: HashSet::new() }
     }
 
     /// The program has opened a file outside for writing.
@@ -43,34 +39,13 @@ impl Rescue {
 
     /// A thread is about to call `unlinkat`. After an error, it must not go on.
     pub(super) fn unlinking(&mut self, thread: Thread) -> anyhow::Result<()> {
-        let Some(path) = self.outside_path(thread) else { return Ok(()) };
+        let Some(Place::Outside(path)) = self.beneath.place(thread, 0, 1) else { return Ok(()) };
         let Ok(meta) = fs::symlink_metadata(&path) else { return Ok(()) };
         if !meta.is_file() || self.scratch.remove(&(meta.dev(), meta.ino())) || meta.len() == 0 {
             return Ok(());
         }
-        keep(&self.dirs[0].0, path.strip_prefix("/")?, &path)
+        keep(&self.beneath.0[0].0, path.strip_prefix("/")?, &path)
             .with_context(|| format!("the command was killed before it removed {}", path.display()))
-    }
-
-    /// The path that the call removes, unless it is in a recorded or a private directory. The tracer must not send a
-    /// request to our own FUSE mount, so it follows the links itself.
-    fn outside_path(&self, thread: Thread) -> Option<PathBuf> {
-        let start = match thread.int(0) {
-            libc::AT_FDCWD => PathBuf::from(format!("/proc/{}/cwd", thread.pid)),
-            fd => descriptor(thread.pid, fd),
-        };
-        let given = fs::read_link(start).unwrap_or_default().join(thread.string(1)?);
-        let seen = |path: &Path| {
-            Some(Path::new(&format!("/proc/{}/root", thread.pid)).join(path.strip_prefix("/").ok()?))
-        };
-        let beneath = |path: &Path| {
-            self.dirs.iter().find_map(|(dir, under)| Some(named(under).join(path.strip_prefix(dir).ok()?)))
-        };
-        let parent =
-            resolve(given.parent()?, |path| fs::read_link(beneath(path).or_else(|| seen(path))?).ok());
-        let path = parent.join(given.file_name()?);
-        let is_real = beneath(&path).is_none() && device(&seen(&parent)?) == device(&parent);
-        is_real.then_some(path)
     }
 }
 

@@ -3,21 +3,29 @@
 //! The tracer must not send a request to the mount: if crashcheck is killed, it would wait for its own reply forever.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use nix::libc;
 
+use super::crossing::{Identity, identity};
 use super::mounts::Mounts;
 use super::thread::{Open, Thread, descriptor};
 use super::{Calls, Change, device};
 use crate::advice;
-use crate::record::trace_writer::TraceWriter;
+use crate::record::hold::SENDS;
+use crate::record::trace_writer::{TraceWriter, Who};
 
 impl Calls {
     /// Prepares for a call, and returns what to do when it returns.
-    pub(super) fn with_fuse(&self, thread: Thread) -> Option<Change> {
-        let (writeback, tid) = (&self.trace.writeback, thread.pid.as_raw().cast_unsigned());
+    pub(super) fn with_fuse(&mut self, thread: Thread) -> Option<Change> {
+        let trace = Arc::clone(&self.trace);
+        let (writeback, tid) = (&trace.writeback, thread.pid.as_raw().cast_unsigned());
         match thread.call {
-            libc::SYS_sync | libc::SYS_syncfs => self.syncing_all(thread).inspect(|_| writeback.force()),
+            libc::SYS_sync | libc::SYS_syncfs => {
+                let change = self.syncing_all(thread).inspect(|_| writeback.force())?;
+                Some(self.covering(change, None))
+            }
+            libc::SYS_fsync | libc::SYS_fdatasync => self.syncing_outside(thread),
             libc::SYS_msync => {
                 let ranges = thread.mapped_ranges()?;
                 self.trace.lock().expect_syncs(tid, ranges);
@@ -29,16 +37,22 @@ impl Calls {
                     && Open::of(thread.pid, fd)?.can_store()
                 {
                     writeback.saw_mapping(thread.int(2) & libc::PROT_WRITE != 0);
+                } else if let Some(file) = self.outside_file(thread, 4)
+                    && Open::of(thread.pid, fd)?.can_store()
+                {
+                    self.crossing.as_mut()?.mapped(file);
                 }
                 None
             }
-            libc::SYS_renameat2 | libc::SYS_linkat => Some(Change::watched(move |calls, writer, result| {
-                if result == -i64::from(libc::EXDEV) {
-                    calls.refused(writer, thread);
-                }
-            })),
-            libc::SYS_openat if thread.int(2) & libc::O_TRUNC == 0 => None,
-            libc::SYS_unlinkat => None,
+            libc::SYS_renameat2 | libc::SYS_linkat => {
+                let call = if thread.call == libc::SYS_linkat { "link" } else { "rename" };
+                Some(Change::across_mounts(call, move |calls, writer, who| {
+                    _ = calls.refused(writer, who, thread)
+                }))
+            }
+            libc::SYS_openat => self.opening_with_fuse(thread, thread.int(2)),
+            libc::SYS_openat2 => self.opening_with_fuse(thread, thread.word(thread.arguments[2])? as i32),
+            call if call == libc::SYS_unlinkat || SENDS.contains(&call) => None,
             // The other calls truncate a file, which discards its dirty pages.
             _ => {
                 writeback.force();
@@ -47,9 +61,55 @@ impl Calls {
         }
     }
 
-    /// Ends the trace if a rename or link failed only because the directory is a mount. What the program does next,
-    /// usually a copy, is not what it would do without crashcheck.
-    fn refused(&self, writer: &mut TraceWriter, thread: Thread) -> Option<()> {
+    fn opening_with_fuse(&self, thread: Thread, flags: i32) -> Option<Change> {
+        if flags & libc::O_TRUNC != 0 {
+            self.trace.writeback.force();
+        }
+        self.crossing.as_ref().filter(|_| flags & libc::O_ACCMODE != libc::O_RDONLY)?;
+        Some(Change::watched(move |calls, _, result| {
+            let Ok(fd @ 0..) = i32::try_from(result) else { return };
+            let link = descriptor(thread.pid, fd);
+            if let Some(crossing) = calls.crossing.as_mut().filter(|_| device(&link) != Ok(calls.device)) {
+                crossing.opened(&link, flags);
+            }
+        }))
+    }
+
+    /// The file of the descriptor in an argument, unless it is on the mount.
+    fn outside_file(&self, thread: Thread, argument: usize) -> Option<Identity> {
+        device(&descriptor(thread.pid, thread.int(argument))).ok().filter(|own| *own != self.device)?;
+        Some(identity(&thread.stat(argument)?))
+    }
+
+    fn syncing_outside(&self, thread: Thread) -> Option<Change> {
+        let file = self.outside_file(thread, 0)?;
+        if !self.crossing.as_ref()?.is_shared(file) {
+            return Some(self.covering(Change::watched(|_, _, _| ()), Some(file)));
+        }
+        let reason = format!(
+            "a file that was moved or linked into the directory is synced from outside, which FUSE does not see, so the \
+             recording ends there: record a directory that contains both places{}",
+            advice::with_ptrace(", or use --by ptrace")
+        );
+        self.trace.lock().cut_short(String::new(), &reason);
+        None
+    }
+
+    /// Makes a sync also cover one file outside, or all of them.
+    fn covering(&self, sync: Change, only: Option<Identity>) -> Change {
+        let Some(versions) = self.crossing.as_ref().map(|crossing| crossing.versions(only)) else {
+            return sync;
+        };
+        sync.then(|calls, _| {
+            if let Some(crossing) = &mut calls.crossing {
+                crossing.synced(versions);
+            }
+        })
+    }
+
+    /// Handles a rename or link that failed only because the directory is a mount. Unless it can be carried out, the trace
+    /// ends: what the program does next, usually a copy, is not what it would do without crashcheck.
+    fn refused(&mut self, writer: &mut TraceWriter, who: Who, thread: Thread) -> Option<()> {
         let (from, to) = (thread.path(0, 1)?, thread.path(2, 3)?);
         let is_link = thread.call == libc::SYS_linkat;
         let is_open = is_link && thread.int(4) & (libc::AT_SYMLINK_FOLLOW | libc::AT_EMPTY_PATH) != 0;
@@ -60,6 +120,7 @@ impl Calls {
         // The directories of a machine that loses power stand for separate mounts.
         if (inside == 1 || (inside == 2 && self.power.is_none()))
             && Mounts::of(thread.pid).share_mount(&ends[0], &ends[1])
+            && self.cross(writer, who, thread).is_none()
         {
             let (call, [from, to]) =
                 (if is_link { "link" } else { "rename" }, [thread.string(1)?, thread.string(3)?]);

@@ -1,5 +1,7 @@
 //! Interprets the lines that a recorded program prints, and keeps the context of its run.
 
+use nix::unistd::Pid;
+
 use super::{ACK, BEGIN, TraceWriter};
 use crate::sandbox::pipes::MOST_LINE;
 use crate::trace::recording::{Note, Recording};
@@ -7,6 +9,7 @@ use crashcheck_core::trace::Op;
 
 /// The lines with which the process that runs a server reports on its client.
 pub(crate) const CLIENT_STARTS: &str = "\0client starts";
+pub(crate) const CLIENT_IS: &str = "\0client is ";
 pub(crate) const CLIENT_EXITED: &str = "\0client exited";
 /// How many characters of a near miss are searched and quoted.
 const MOST_QUOTED: usize = 200;
@@ -21,6 +24,7 @@ pub(super) enum Line {
     Truncated,
     NearMiss(String),
     ClientStarts,
+    ClientIs(Pid),
     ClientExited,
 }
 
@@ -33,7 +37,10 @@ impl Line {
             Some(note) => Some(Self::Note(note)),
             None if line == CLIENT_STARTS => Some(Self::ClientStarts),
             None if line == CLIENT_EXITED => Some(Self::ClientExited),
-            None => near_miss(line).map(Self::NearMiss),
+            None => match line.strip_prefix(CLIENT_IS) {
+                Some(id) => id.parse().ok().map(Pid::from_raw).map(Self::ClientIs),
+                None => near_miss(line).map(Self::NearMiss),
+            },
         }
     }
 }
@@ -80,6 +87,7 @@ impl TraceWriter {
             ),
             Line::NearMiss(line) => _ = context.near_miss.get_or_insert(line),
             Line::ClientStarts => context.client = Some(steps..=RUNNING),
+            Line::ClientIs(id) => self.client = Some(id),
             Line::ClientExited => {
                 context.client = context.client.take().map(|client| *client.start()..=steps)
             }

@@ -1,0 +1,47 @@
+//! Resolves the paths of a call without a request to our own FUSE mount, by following the links in its backing directory.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use nix::libc;
+
+use super::device;
+use super::thread::{Thread, descriptor};
+use crate::sandbox::links::resolve;
+use crate::sandbox::path_fd::named;
+
+/// Each recorded directory, with a descriptor of its contents beneath the recorder.
+#[derive(Debug)]
+pub(in crate::record) struct Beneath(pub(in crate::record) Vec<(PathBuf, File)>);
+
+/// A name, under a path that the tracer can use.
+#[derive(Debug)]
+pub(super) enum Place {
+    Inside(PathBuf),
+    Outside(PathBuf),
+}
+
+impl Beneath {
+    /// The name in argument `text`, which is relative to the descriptor in argument `dir`. Returns `None` if it is in a
+    /// directory that is private to the program.
+    pub(super) fn place(&self, thread: Thread, dir: usize, text: usize) -> Option<Place> {
+        let start = match thread.int(dir) {
+            libc::AT_FDCWD => PathBuf::from(format!("/proc/{}/cwd", thread.pid)),
+            fd => descriptor(thread.pid, fd),
+        };
+        let given = fs::read_link(start).unwrap_or_default().join(thread.string(text)?);
+        let root = PathBuf::from(format!("/proc/{}/root", thread.pid));
+        let seen = |path: &Path| Some(root.join(path.strip_prefix("/").ok()?));
+        let read_link = |path: &Path| fs::read_link(self.backing(path).or_else(|| seen(path))?).ok();
+        let parent = resolve(given.parent()?, read_link);
+        let path = parent.join(given.file_name()?);
+        match self.backing(&path) {
+            Some(backing) => Some(Place::Inside(backing)),
+            None => (device(&seen(&parent)?) == device(&parent)).then_some(Place::Outside(path)),
+        }
+    }
+
+    fn backing(&self, path: &Path) -> Option<PathBuf> {
+        self.0.iter().find_map(|(dir, under)| Some(named(under).join(path.strip_prefix(dir).ok()?)))
+    }
+}
