@@ -65,8 +65,34 @@ See crashcheck test --help for the options, and crashcheck --help for the other 
 
 const EXAMPLES: &str = include_str!("cli/examples.txt");
 
+/// The headings of `--help`, each with its subcommands. The project's own tests, `subjects` and `calibrate`, are left out.
+const SECTIONS: [(&str, &[&str]); 5] = [
+    ("Commands", &["test", "init"]),
+    ("Recordings", &["record", "explore", "replay", "show"]),
+    ("Further tests", &["mutate-syncs", "fault", "corrupt", "fuzz"]),
+    ("Running systems and real file systems", &["mount", "cluster", "node", "block"]),
+    ("Setup", &["generate"]),
+];
+
+/// The template of `--help`. clap itself has only one heading for subcommands.
+fn overview() -> String {
+    let all = Command::augment_subcommands(clap::Command::new("crashcheck"));
+    let row = |name: &&str| {
+        let about = all.find_subcommand(name).and_then(clap::Command::get_about);
+        format!("  {name:13} {}\n", about.expect("each subcommand has a description"))
+    };
+    let section = |(heading, names): (&str, &[&str])| {
+        format!("{heading}:\n{}\n", String::from_iter(names.iter().map(row)))
+    };
+    let sections = SECTIONS.map(section).concat();
+    format!(
+        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{sections}Options:\n{{options}}{{after-help}}"
+    )
+}
+
 #[derive(Parser, Debug)]
 #[command(version, about = "Find crash-consistency bugs in an unmodified program", after_help = EXIT_CODES)]
+#[command(help_template = overview())]
 struct Cli {
     #[command(subcommand)]
     command: Command,

@@ -4,6 +4,7 @@ pub mod baseline;
 pub mod classes;
 pub(crate) mod coverage;
 mod finding;
+pub(crate) mod groups;
 pub mod html;
 mod junit;
 mod random_names;

@@ -31,6 +31,7 @@ mod program {
     pub(crate) mod interpreters;
     pub(crate) mod ipc;
     pub(crate) mod isolation;
+    pub(crate) mod judged;
     pub(crate) mod kills;
     pub(crate) mod metadata;
     pub(crate) mod mount;
@@ -105,7 +106,6 @@ const PARALLEL: &[Case] = cases![
     circumstances::sync_covers_no_other_file_system,
     circumstances::link_that_only_the_sandbox_refuses_is_no_finding,
     circumstances::control_can_be_overridden,
-    circumstances::rewrite_fails_and_update_in_place_is_listed,
     circumstances::pruning_misses_nothing_that_the_checker_sees,
     circumstances::spare_time_goes_to_pruned_states,
     circumstances::default_check_explains_what_it_finds_and_leaves_out,
@@ -147,6 +147,7 @@ const PARALLEL: &[Case] = cases![
     containers::recovery_that_writes_outside_is_not_accused,
     containers::failure_to_restore_is_no_pass,
     containers::shared_memory_of_others_is_no_write,
+    containers::emulation_is_named,
     controls::correct_stores_pass,
     controls::repair_of_a_torn_state_is_explored,
     corruption::checksums_pass_and_their_absence_is_found,
@@ -193,6 +194,12 @@ const PARALLEL: &[Case] = cases![
     isolation::mounts_in_temporary_directories_stay_visible,
     isolation::unrelated_mount_may_go_away,
     isolation::missing_overlay_is_reported,
+    judged::overwritten_data_needs_a_judge,
+    judged::pass_says_what_was_judged,
+    judged::each_update_is_judged_by_itself,
+    judged::guess_neither_accuses_nor_passes,
+    judged::database_is_recognised_by_its_contents,
+    judged::controls_run_without_a_home,
     kills::orphan_does_not_ask_to_be_traced,
     metadata::states_have_what_the_program_saw,
     metadata::changes_apply_from_their_crash_point,
@@ -225,6 +232,8 @@ const PARALLEL: &[Case] = cases![
     negative_controls::cluster_node_with_its_data_outside_does_not_pass,
     one_step::finds_a_bug_without_a_checker,
     one_step::checks_a_command_that_runs_only_once,
+    one_step::one_cause_in_several_files_is_explained_once,
+    one_step::temporary_file_may_be_in_tmpdir,
     one_step::matches_record_and_explore,
     one_step::failed_or_idle_command_does_not_pass,
     one_step::example_in_the_usage_finds_a_bug,
@@ -280,6 +289,7 @@ const PARALLEL: &[Case] = cases![
     unmapping::concurrent_unmapping_is_recorded,
     unmapping::endless_unmapping_times_out,
     usage::errors_suggest_a_fix,
+    usage::help_begins_with_what_a_first_run_needs,
     usage::show_and_replay_print_json,
     usage::progress_and_colours_need_a_terminal,
     verdicts::a_known_leftover_hides_no_fault,

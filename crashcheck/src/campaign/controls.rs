@@ -6,7 +6,7 @@
 //! distinguish the two.
 
 use std::collections::HashSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::advice;
 use crate::console::{count, names};
@@ -33,6 +33,14 @@ const IN_IGNORED: &str = "its data may be in the files given to --ignore";
 #[derive(Debug, thiserror::Error)]
 #[error("time ran out before the negative controls were checked")]
 struct Late;
+
+/// A control could not run.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the checker may depend on {0}, which is outside the directory, and an untrusted recording cannot test that: record and \
+     explore in one step, with `crashcheck test`"
+)]
+struct Untrusted(String);
 
 /// Like [`run`], with a worker of its own.
 pub(crate) fn of(recording: &Recording, checker: &CheckerOptions) -> anyhow::Result<Controls> {
@@ -88,6 +96,7 @@ pub(crate) fn run(
     result.objection = match objection {
         // The search cannot finish either, which is reported.
         Err(e) if e.is::<Late>() => None,
+        Err(e) if e.is::<Untrusted>() => Some(e.to_string()),
         objection => objection?,
     };
     result.notes.extend(near_miss.map(not_recognised));
@@ -335,10 +344,20 @@ impl Trial<'_> {
     /// Whether the final state fails once the files that were written outside the directory are empty.
     fn needs_outside(&mut self) -> anyhow::Result<bool> {
         let emptied = self.recording.metadata.context.outside.clone();
-        // The paths in a recording from elsewhere are not trusted.
+        self.require_trusted_paths()?;
         Ok(self.recording.origin.here
             && !emptied.is_empty()
             && self.rejects(Control { emptied, ..self.at(self.recording.trace.steps.len()) })?)
+    }
+
+    /// The paths in a recording from elsewhere are not emptied. If the checker can read one, a pass would rest on a control that
+    /// did not run.
+    fn require_trusted_paths(&self) -> Result<(), Untrusted> {
+        let mut outside = self.recording.metadata.context.outside.iter();
+        match outside.find(|file| !self.recording.origin.here && Path::new(&names::name(file)).is_file()) {
+            Some(file) => Err(Untrusted(file.clone())),
+            None => Ok(()),
+        }
     }
 
     /// Whether the checker rejects a variant of the final state.

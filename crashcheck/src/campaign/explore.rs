@@ -9,10 +9,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::campaign::controls;
-use crate::explain::classes;
+use crate::console::count;
 use crate::explain::coverage::Coverage;
 pub use crate::explain::summary::{Explored, Progress};
-use crate::explore::expect::files::{Files, Rules};
+use crate::explain::{classes, groups};
+use crate::explore::expect::files::Files;
 use crate::explore::expect::{Expect, sqlite};
 pub use crate::explore::options::{Failure, GRACE, Options, Tally};
 use crate::explore::rerun::Reruns;
@@ -20,6 +21,7 @@ use crate::explore::search::Space;
 use crate::explore::worker::WorkerPool;
 use crate::trace::crash_states::{Loss, MicroTrace};
 use crate::trace::file;
+use crate::trace::recording::Recording;
 use crashcheck_core::doubt::{Advance, Doubt};
 
 mod artifacts;
@@ -68,7 +70,7 @@ pub(crate) fn explore_within(
     let recording = file::read(&options.trace)?;
     let [cuts, first] = scope.cuts(&recording, options.from)?;
     scope.check_ignored(&recording, &options.checker)?;
-    let rules = Rules { is_default_check: scope.is_default_check, ignored: scope.ignored.texts() };
+    let rules = scope.rules();
     let mut workers = WorkerPool::start_with(&recording, options, &rules)?;
     let end = time.map(|time| begun + time + GRACE);
     workers.until(end);
@@ -103,16 +105,11 @@ pub(crate) fn explore_within(
     if !scope.without_controls && explored.idle.is_none() {
         coverage.controls = controls::run(&explored.recording, options, Some(&scope.ignored), &mut workers)?;
         reruns.flakes.add(coverage.controls.flakes.clone());
-        explored.idle = coverage
-            .controls
-            .objection
-            .clone()
-            .or_else(|| artifacts::shared_sync(&explored.recording, options));
+        let unjudged = judged_files(&explored.recording, &micro, scope, options, &mut coverage);
+        let objection = coverage.controls.objection.clone();
+        explored.idle =
+            objection.or_else(|| artifacts::shared_sync(&explored.recording, options)).or(unjudged);
         coverage.overridden = explored.idle.take_if(|_| scope.overrides_controls);
-        if options.checker.expect == Some(Expect::Files) {
-            coverage.unjudged_files = Files::with_rules(&explored.recording, &micro, &rules).unjudged(&micro);
-            coverage.unjudged_files.retain(|path| !scope.ignored.matches(path));
-        }
     }
     let kinds = classes::kinds(&explored.recording, &micro);
     let space = Space::within(&micro, &kinds, cuts, &first, options.reach);
@@ -128,9 +125,36 @@ pub(crate) fn explore_within(
         explored.first_failure = None;
     }
     descend(options, &micro, &tally, &mut explored, begun, stop)?;
+    groups::sort(&explored.recording, &mut explored.classes);
     explored.interrupted = stop.load(Ordering::Relaxed);
     explored.seconds = begun.elapsed().as_secs_f64();
     Ok((explored, coverage))
+}
+
+/// Lists what the built-in check of files judges. Returns the objection to a pass, if nothing judges replaced data.
+fn judged_files(
+    recording: &Recording,
+    micro: &MicroTrace,
+    scope: &Scope,
+    options: &Options,
+    coverage: &mut Coverage,
+) -> Option<String> {
+    let (checker, rules) = (&options.checker, scope.rules());
+    checker.expect.as_ref().filter(|expect| **expect == Expect::Files)?;
+    let files = Files::with_rules(recording, micro, &rules).judged(micro, &rules);
+    coverage.judged_files = Some(files.judged.into_iter().collect());
+    coverage.unjudged_files = files.unjudged.into_iter().collect();
+    // A rerun may succeed without reading the files, unlike a command that the user has chosen as a check.
+    let has_own_check = checker.then.is_some() || !(scope.is_default_check || checker.command.is_empty());
+    let (path, why) = files.at_risk.first_key_value().filter(|_| !has_own_check)?;
+    let others = match files.at_risk.len() - 1 {
+        0 => String::new(),
+        more => format!(", or in {}", count(more, "more file")),
+    };
+    Some(format!(
+        "no rule judges the replaced data in {path}, which {why}{others}: add --check COMMAND, or --ignore PATTERN if \
+         its loss is harmless"
+    ))
 }
 
 /// The largest number of unsynced micro-operations at any crash point.

@@ -22,19 +22,31 @@ pub(super) struct CheckArgs {
     #[arg(long, value_name = "WHAT", value_parser = Expect::parse)]
     pub(super) expect: Option<Expect>,
     /// A second command that must succeed after the check, such as one that writes
-    #[arg(long, value_name = "COMMAND")]
+    #[arg(long, value_name = "COMMAND", help_heading = "Checker")]
     pub(super) then: Option<String>,
     /// Start the checker once and send it every state
-    #[arg(long, requires = "check", conflicts_with_all = ["expect", "then", "server"])]
+    #[arg(long, requires = "check", conflicts_with_all = ["expect", "then", "server"], help_heading = "Checker")]
     pub(super) persistent: bool,
     /// Run commands as this unprivileged user, who also owns the files of each state
-    #[arg(long, value_name = "NAME", value_parser = Rights::of)]
+    #[arg(long, value_name = "NAME", value_parser = Rights::of, help_heading = "Checker")]
     pub(super) user: Option<Rights>,
     /// Time limit for checking one state; a plain number is milliseconds
-    #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = values::whole_millis)]
+    #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = check_limit, help_heading = "Checker")]
     pub(super) check_limit: u64,
     #[command(flatten)]
     pub(super) serving: ServerArgs,
+}
+
+/// Parses the time limit of a check. A small plain number is probably meant as seconds, which the other limits take.
+pub(super) fn check_limit(text: &str) -> Result<u64, String> {
+    let millis = values::whole_millis(text)?;
+    if text.parse::<f64>().is_ok() && millis < 1000 {
+        complain(&format!(
+            "--check-limit {text} means {text} milliseconds: write {text}s for seconds, or {text}ms"
+        ))
+        .map_err(|e| e.to_string())?;
+    }
+    Ok(millis)
 }
 
 impl CheckArgs {

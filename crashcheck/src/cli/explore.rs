@@ -52,7 +52,7 @@ pub(super) struct ExploreArgs {
     #[command(flatten)]
     search: SearchArgs,
     /// Skip this many states, already checked by an earlier run with the same seed and bounds
-    #[arg(long, default_value_t = 0, value_name = "STATES")]
+    #[arg(long, default_value_t = 0, value_name = "STATES", help_heading = "Search")]
     resume: u64,
 }
 
@@ -98,62 +98,62 @@ impl RecordingArgs {
 pub(super) struct SearchArgs {
     /// The ordering guarantees to assume: posix-strict, ext4, ext4-noauto_da_alloc, ext4-writeback, xfs, or btrfs
     /// (incomplete: real btrfs leaves further states)
-    #[arg(long, value_parser = profile, default_value = "posix-strict")]
+    #[arg(long, value_parser = profile, default_value = "posix-strict", help_heading = "Search")]
     profile: Profile,
     /// Try combinations of up to this many lost operations
-    #[arg(short, long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=4))]
+    #[arg(short, long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=4), help_heading = "Search")]
     k: u8,
     /// Torn writes within a sector: 1 counts their failures as findings, 0 skips them. By default they are reported
     /// separately and do not affect the verdict
-    #[arg(long, value_parser = clap::value_parser!(u8).range(0..=1))]
+    #[arg(long, value_parser = clap::value_parser!(u8).range(0..=1), help_heading = "Search")]
     tears: Option<u8>,
     /// Treat 4096-byte blocks as atomic, instead of 512-byte sectors
-    #[arg(long)]
+    #[arg(long, help_heading = "Search")]
     blocks: bool,
     /// Time budget, such as 90 or 10m, including the explanation of failures; spare time goes to random states
     #[arg(long, value_parser = budget)]
     pub(super) seconds: Option<Duration>,
     /// Budget in states; what the systematic search leaves over goes to random states
-    #[arg(long)]
+    #[arg(long, help_heading = "Search")]
     states: Option<u64>,
     /// Stop at the first state that fails, and explain it
     #[arg(long)]
     fail_fast: bool,
     /// Also crash during recovery, for this many passing states that the checker modifies
-    #[arg(long, default_value_t = 0, value_name = "STATES", conflicts_with_all = ["persistent", "server"])]
+    #[arg(long, default_value_t = 0, value_name = "STATES", conflicts_with_all = ["persistent", "server"], help_heading = "Search")]
     pub(super) nested: usize,
     /// With a server: crash only while its client runs, and not while the server starts or stops
-    #[arg(long)]
+    #[arg(long, help_heading = "Search")]
     pub(super) client_only: bool,
     /// Never lose changes to the files that match this shell pattern, such as '*.tmp'; may be repeated
     #[arg(long, value_name = "PATTERN")]
     ignore: Vec<String>,
     /// When to skip states that differ from a passing one only in what the checker did not read
-    #[arg(long, value_enum, default_value = "auto", value_name = "WHEN")]
+    #[arg(long, value_enum, default_value = "auto", value_name = "WHEN", help_heading = "Search")]
     prune: Prune,
     /// Allow a pass although the controls indicate that the test could not have failed; the report says so
-    #[arg(long)]
+    #[arg(long, help_heading = "Search")]
     override_controls: bool,
     /// Seed for the random states
-    #[arg(long, default_value_t = 1)]
+    #[arg(long, default_value_t = 1, help_heading = "Search")]
     seed: u64,
     /// Number of worker processes; the default is one per CPU
-    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=256))]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=256), help_heading = "Search")]
     jobs: Option<u16>,
     /// Write a self-contained HTML report
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", help_heading = "Reports")]
     html: Option<PathBuf>,
     /// Write a JUnit XML report
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", help_heading = "Reports")]
     junit: Option<PathBuf>,
     /// Baseline of known findings: only new ones fail the run. Created if it does not exist
-    #[arg(long, alias = "ratchet", value_name = "FILE")]
+    #[arg(long, alias = "ratchet", value_name = "FILE", help_heading = "Reports")]
     baseline: Option<PathBuf>,
     /// Also print the timeline of each finding, and how far each search stage got
-    #[arg(long)]
+    #[arg(long, help_heading = "Reports")]
     verbose: bool,
     /// Print a JSON summary as the last line
-    #[arg(long)]
+    #[arg(long, help_heading = "Reports")]
     pub(super) json: bool,
 }
 

@@ -67,7 +67,7 @@ pub(super) struct FuzzArgs {
     #[arg(long, default_value = "600", value_parser = super::explore::budget)]
     seconds: Duration,
     /// Time limit for one run of the adapter; a plain number is milliseconds
-    #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = values::whole_millis)]
+    #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = super::checker::check_limit)]
     check_limit: u64,
     /// The file system whose ordering guarantees to assume; the btrfs profile is incomplete
     #[arg(long, value_parser = super::explore::profile, default_value = "posix-strict")]

@@ -66,27 +66,27 @@ pub(super) struct WorkloadArgs {
     #[arg(long, required = true)]
     dir: Vec<PathBuf>,
     /// Size limit of the recording: DIR's initial data plus all writes, excluding holes; a plain number is MiB
-    #[arg(long, default_value = "1G", value_name = "SIZE", value_parser = values::mib_as_bytes)]
+    #[arg(long, default_value = "1G", value_name = "SIZE", value_parser = values::mib_as_bytes, help_heading = "Recording")]
     limit: u64,
     /// Kill the command after this time, and keep what was recorded; a plain number is seconds. With --server the
     /// default is 60
-    #[arg(long, value_name = "DURATION", value_parser = values::seconds)]
+    #[arg(long, value_name = "DURATION", value_parser = values::seconds, help_heading = "Recording")]
     pub(super) time_limit: Option<Duration>,
     /// How to record: with a FUSE file system over DIR, or with ptrace alone. The default is FUSE where it can be used
-    #[arg(long, value_enum)]
+    #[arg(long, value_enum, help_heading = "Recording")]
     by: Option<RecorderKind>,
     /// Do not attach ptrace to the command; sync, syncfs, the range of an msync, and moves and writes outside DIR
     /// are then not seen
-    #[arg(long)]
+    #[arg(long, help_heading = "Recording")]
     no_ptrace: bool,
     /// With --by ptrace: allow io_uring; its writes are not recorded, so a run that uses it cannot pass
-    #[arg(long)]
+    #[arg(long, help_heading = "Recording")]
     allow_rings: bool,
     /// Do not capture stack traces, which saves a few microseconds per call
-    #[arg(long)]
+    #[arg(long, help_heading = "Recording")]
     no_stacks: bool,
     /// Hide the command's output and the progress bar
-    #[arg(long)]
+    #[arg(long, help_heading = "Recording")]
     quiet: bool,
     /// The command to run, with its arguments
     #[arg(last = true, required = true)]

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use crate::campaign::explore::{Explored, Options};
 use crate::console::{Usage, names, print, values};
 use crate::escape;
+use crate::explain::groups;
 use crate::sandbox::privileges::Rights;
 use crate::sandbox::server::ServerOptions;
 
@@ -21,14 +22,14 @@ pub(super) const ERROR_LINES: usize = 50;
 pub(super) struct ServerArgs {
     /// A shell command that runs a server in the foreground, in a private loopback network. It is started on each state
     /// before the check; test and record also start it for the recorded command, its client
-    #[arg(long, value_name = "COMMAND", requires = "ready")]
+    #[arg(long, value_name = "COMMAND", requires = "ready", help_heading = "Server")]
     pub(super) server: Option<String>,
     /// A shell command that succeeds once the server is ready, or the TCP port on which it then listens
-    #[arg(long, value_name = "COMMAND|PORT", requires = "server")]
+    #[arg(long, value_name = "COMMAND|PORT", requires = "server", help_heading = "Server")]
     ready: Option<String>,
     /// Time limit for the server to become ready, and to exit after SIGTERM; a plain number is seconds
     #[arg(long, default_value = "20s", value_name = "DURATION", requires = "server")]
-    #[arg(value_parser = values::within(values::seconds, Duration::ZERO..=Duration::from_secs(86_400), "at most a day"))]
+    #[arg(value_parser = values::within(values::seconds, Duration::ZERO..=Duration::from_secs(86_400), "at most a day"), help_heading = "Server")]
     server_limit: Duration,
 }
 
@@ -67,9 +68,12 @@ pub(super) fn report(explored: &Explored, options: &Options, machine: &mut Value
         print(&(excerpt("server output", &output, ERROR_LINES) + "\n"))?;
         machine["server_output"] = json!(output);
     }
+    let leaders = groups::leaders(&explored.recording, &explored.classes);
     for (at, class) in explored.classes.iter().enumerate() {
         let Some(output) = serving.output(Some(&class.state.to_string()), &class.symptom)? else { continue };
-        print(&(excerpt(&format!("server output for class {}", at + 1), &output, FINDING_LINES) + "\n"))?;
+        if leaders[at] == at {
+            print(&(excerpt(&format!("server output for class {}", at + 1), &output, FINDING_LINES) + "\n"))?;
+        }
         machine["classes"][at]["server_output"] = json!(output);
     }
     Ok(())

@@ -21,11 +21,14 @@ use super::setup::{check_output_dirs, guard, resume, stop_flag};
 use crate::campaign::explore;
 use crate::console::{Exit, Usage, complain, names};
 use crate::explain::coverage::Coverage;
-use crate::explore::expect::Expect;
+use crate::explore::checker;
+use crate::explore::expect::files::Files;
+use crate::explore::expect::{Expect, sqlite};
 use crate::record::session::{End, Recorded};
 use crate::sandbox::confinement::{self, CONFINED, Confinement, Refused};
 use crate::sandbox::machine::Need;
 use crate::sandbox::{machine, multi_dir, privileges, temp_dirs};
+use crate::trace::crash_states::MicroTrace;
 use crate::trace::recording::{Origin, Recording};
 use crate::trace::{file, location};
 
@@ -39,7 +42,8 @@ pub(super) const TEST_HELP: &str = "\
 Without --check or --expect, four things must hold after each crash: a file that was written under a temporary name \
 and renamed is complete; a file that was rewritten or converted has left its old or its new data; \
 a line that the command wrote to a file and acknowledged (`durable-ack LINE` on stdout) is \
-still in a file; and the command succeeds when run again. See also `record --help` and `explore --help`.
+still in a file; and the command succeeds when run again. SQLite databases must pass their integrity check, and any other file \
+that is updated in place needs --check. See also `record --help` and `explore --help`.
 With --server and --ready, COMMAND is the server's client. The server is started for the recording and on each state, \
 where it must become ready and pass the check. After --time-limit or a signal, what was recorded is explored.
 Exit codes: 0 no state failed, or --baseline lists every finding; 1 a finding; 2 usage error; 3 recording is not \
@@ -58,7 +62,7 @@ pub(super) struct TestArgs {
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
     /// Without a checker: let the command's reruns reach the network and other files, and so repeat its effects
-    #[arg(long, conflicts_with_all = ["check", "expect", "server"])]
+    #[arg(long, conflicts_with_all = ["check", "expect", "server"], help_heading = "Checker")]
     unconfined_reruns: bool,
 }
 
@@ -120,7 +124,8 @@ pub(super) fn test(args: &TestArgs) -> anyhow::Result<Exit> {
         End::Ended => prepare_rerun(args, &recording, &dir)?,
         _ => Err("it was killed, and would not exit this time either".to_owned()),
     };
-    let explored = search_with_rerun(rerun, &scope, &mut options, &stop)?;
+    let scope = explore::Scope { databases: databases(&recording, &scope, &options), ..scope };
+    let explored = search_with_rerun(rerun, scope, &mut options, &stop)?;
     let asked = match explored.1.rerun_skipped {
         Some(_) => "the command is not run again",
         None => "the command must succeed when run again",
@@ -157,32 +162,48 @@ fn prepare_rerun(
     Ok(Ok(privileges::confined(args.checker.user, &[&prefix[..], command].concat())))
 }
 
-/// Searches with the rerun as the checker. If that fails for a reason other than a crash, searches again without it.
+/// The SQLite databases whose changes no other rule judges, if this machine can check them.
+fn databases(recording: &Recording, scope: &explore::Scope, options: &explore::Options) -> Vec<String> {
+    let (micro, rules) = (MicroTrace::new(&recording.trace, options.profile, options.unit), scope.rules());
+    let files = Files::with_rules(recording, &micro, &rules).judged(&micro, &rules);
+    let mut databases =
+        sqlite::databases_of(recording, &Vec::from_iter(files.at_risk.keys().map(String::as_str)));
+    databases.retain(|path| checker::sqlite(path).is_ok());
+    databases
+}
+
+/// Searches with the rerun as the checker. If that, or the check of a database, fails for a reason other than a crash,
+/// searches again without it.
 fn search_with_rerun(
     rerun: Result<Vec<String>, String>,
-    scope: &explore::Scope,
+    mut scope: explore::Scope,
     options: &mut explore::Options,
     stop: &AtomicBool,
 ) -> anyhow::Result<(explore::Explored, Coverage)> {
-    let begun = Instant::now();
-    let why = match rerun {
-        Err(why) => why,
-        Ok(command) => {
-            options.checker.command = command;
-            match search(scope, options, stop) {
-                Ok(explored) => match &explored.0.broken {
-                    None => return Ok(explored),
-                    Some(reason) => format!("it fails when run again, even without a crash: {reason}"),
-                },
-                Err(e) => format!("{}, which a rerun may not; {UNCONFINED}", e.downcast::<Refused>()?),
+    let (begun, time) = (Instant::now(), options.time);
+    let mut rerun_skipped = rerun.as_ref().err().cloned();
+    options.checker.command = rerun.unwrap_or_default();
+    loop {
+        options.time = time.map(|time| time.saturating_sub(begun.elapsed()));
+        let why = match search(&scope, options, stop) {
+            Ok((explored, coverage)) => {
+                let reason = explored.broken.as_deref().unwrap_or_default();
+                // A database may need an extension that only its program has. It then counts as not judged.
+                if let Some(at) = scope.databases.iter().position(|path| checker::is_about(reason, path)) {
+                    scope.databases.remove(at);
+                    continue;
+                }
+                if explored.broken.is_none() || rerun_skipped.is_some() {
+                    return Ok((explored, Coverage { rerun_skipped, ..coverage }));
+                }
+                format!("it fails when run again, even without a crash: {reason}")
             }
-        }
-    };
-    options.checker.command.clear();
-    confinement::set(None);
-    options.time = options.time.map(|time| time.saturating_sub(begun.elapsed()));
-    let (explored, coverage) = search(scope, options, stop)?;
-    Ok((explored, Coverage { rerun_skipped: Some(why), ..coverage }))
+            Err(e) => format!("{}, which a rerun may not; {UNCONFINED}", e.downcast::<Refused>()?),
+        };
+        rerun_skipped = Some(why);
+        options.checker.command.clear();
+        confinement::set(None);
+    }
 }
 
 /// Records the workload. A signal ends only the recording, which is how a command that never exits is stopped.

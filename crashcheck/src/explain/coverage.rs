@@ -6,7 +6,7 @@ use crate::console::count;
 use crate::escape;
 use crate::explore::rerun::Flakes;
 
-/// How many unjudged files the text lists. The JSON has all.
+/// How many files of each kind the text lists. The JSON has all.
 const MOST_NAMED: usize = 10;
 
 /// What a pass says about durability.
@@ -75,7 +75,9 @@ pub(crate) struct Coverage {
     pub(crate) runs_for_verdict: Option<u64>,
     /// How long that took.
     pub(crate) seconds_for_verdict: Option<f64>,
-    /// The changed files to which no rule of the built-in check of files applies.
+    /// With the built-in check of files, the changed files to which a rule applies.
+    pub(crate) judged_files: Option<Vec<String>>,
+    /// Those to which none applies.
     pub(crate) unjudged_files: Vec<String>,
     /// Why the default check went without running the command again, if it did.
     pub(crate) rerun_skipped: Option<String>,
@@ -95,14 +97,6 @@ impl Coverage {
         }
         let mut text =
             if is_pass { self.controls.text(&extent, self.acknowledgements) } else { String::new() };
-        if is_pass && !self.unjudged_files.is_empty() {
-            let (named, more) = self.unjudged_files.split_at(self.unjudged_files.len().min(MOST_NAMED));
-            let more = if more.is_empty() { String::new() } else { format!(" and {} more", more.len()) };
-            text += &format!(
-                "note: no rule judged the changes to {}{more}; --check can\n",
-                escape::word(&named.join(", "))
-            );
-        }
         text.extend(
             self.overridden
                 .iter()
@@ -118,6 +112,23 @@ impl Coverage {
         if !left_out.is_empty() {
             text += &format!("left out: {}\n", escape::word(&left_out.join("; ")));
         }
+        if let Some(judged) = self.judged_files.as_ref().filter(|_| is_pass) {
+            text +=
+                &format!("judged: {}", if judged.is_empty() { "no file".to_owned() } else { listed(judged) });
+            if !self.unjudged_files.is_empty() {
+                text += &format!(
+                    "; no rule judged the changes to {}, but --check can",
+                    listed(&self.unjudged_files)
+                );
+            }
+            text.push('\n');
+        }
         text
     }
+}
+
+fn listed(files: &[String]) -> String {
+    let (named, more) = files.split_at(files.len().min(MOST_NAMED));
+    let more = if more.is_empty() { String::new() } else { format!(" and {} more", more.len()) };
+    format!("{}{more}", escape::word(&named.join(", ")))
 }

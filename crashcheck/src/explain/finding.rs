@@ -57,6 +57,25 @@ pub(super) fn text(number: usize, class: &Class, detail: Detail) -> String {
     text
 }
 
+/// The lines for the classes that repeat the cause of another in further files.
+pub(super) fn repetitions(classes: &[&Class], detail: Detail) -> String {
+    match (classes, detail) {
+        ([], _) => String::new(),
+        ([first, more @ ..], Detail::Brief) => {
+            let more = match more.len() {
+                0 => String::new(),
+                more => format!(", and {more} more{}", advice::with("--verbose", " that --verbose lists")),
+            };
+            format!("  same cause: {}{more}\n", escape::word(&first.symptom))
+        }
+        (_, Detail::Full) => {
+            let line =
+                |class: &&Class| escape::word(&format!("{}; {}", class.symptom, class.cure())).into_owned();
+            classes.iter().map(|class| format!("  same cause: {}\n", line(class))).collect()
+        }
+    }
+}
+
 fn timeline(class: &Class) -> String {
     const CRASH: &str = "    ------ crash ------\n";
     let mut text = String::new();

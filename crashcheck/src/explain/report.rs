@@ -17,6 +17,7 @@ use crate::escape;
 use crate::explain::baseline::Compared;
 use crate::explain::classes::{Class, ONLY_TORN};
 use crate::explain::finding::{self, Detail};
+use crate::explain::groups;
 use crate::explain::junit::{case, document, explained};
 use crate::explain::summary::{Explored, Progress};
 use crate::explore::checker::Limit;
@@ -296,23 +297,28 @@ fn text_with(explored: &Explored, options: &Options, detail: Detail) -> String {
             None => format!("HARNESS-BROKEN: {fails}\n{next}\n"),
         };
     }
-    for (number, class) in explored.classes.iter().enumerate() {
+    let leaders = groups::leaders(&explored.recording, &explored.classes);
+    let shown = Vec::from_iter(explored.classes.iter().enumerate().filter(|(at, _)| leaders[*at] == *at));
+    for (number, class) in shown.iter().copied() {
         if number < MOST_SHOWN || detail == Detail::Full {
             text += &finding::text(number + 1, class, detail);
         } else {
             let (symptom, cure) = (escape::word(&class.symptom), class.cure());
             let _ = writeln!(text, "class {}: {symptom}\n  {}", number + 1, escape::word(&cure));
         }
+        let others =
+            explored.classes.iter().zip(&leaders).skip(number + 1).filter(|(_, leader)| **leader == number);
+        text += &finding::repetitions(&Vec::from_iter(others.map(|(other, _)| other)), detail);
         text += &finding::replay_line(number + 1, class, options);
     }
     for gap in &explored.recording.gaps {
         let _ = writeln!(text, "{}", self::gap(gap));
     }
-    let torn = explored.classes.iter().filter(|class| class.only_torn).count();
+    let torn = shown.iter().filter(|(_, class)| class.only_torn).count();
     let (failed, distinct, seconds) = (explored.failed, explored.distinct, explored.seconds);
     let _ = write!(text, "{}: {failed} of {} failed", verdict(explored).name(), count(distinct, "state"));
-    if explored.classes.len() > torn {
-        let _ = write!(text, ", in {}", count(explored.classes.len() - torn, "class"));
+    if shown.len() > torn {
+        let _ = write!(text, ", in {}", count(shown.len() - torn, "class"));
     }
     let _ = write!(text, "; {seconds:.1} s");
     if detail == Detail::Full {

@@ -46,6 +46,8 @@ const TAIL: usize = 64 << 10;
 const MOST_OUTPUT: usize = 64 << 20;
 /// How long an answer may be.
 const MOST_ANSWER: usize = 1 << 20;
+/// Follows the path of a database in the reason for its failure.
+const DAMAGED: &str = " is a damaged database: ";
 /// Markers of a sanitizer report, which may come with exit code 0.
 const SANITIZERS: [&str; 4] = [
     "SUMMARY: AddressSanitizer",
@@ -184,6 +186,11 @@ pub fn sqlite(path: &str) -> anyhow::Result<Vec<String>> {
     bail!("there is neither the sqlite3 command nor a python3 with its sqlite3 module: install one")
 }
 
+/// Whether a reason is the failure of a database from [`Checker::add_databases`].
+pub(crate) fn is_about(reason: &str, database: &str) -> bool {
+    reason.strip_prefix(database).is_some_and(|rest| rest.starts_with(DAMAGED))
+}
+
 /// Runs the checker command.
 #[derive(Debug)]
 pub struct Checker {
@@ -194,6 +201,8 @@ pub struct Checker {
     process: Option<CheckerProcess>,
     forked: Option<Forked>,
     host: Option<Host>,
+    /// The databases to check before the command runs, each with the command that checks it.
+    databases: Vec<(String, Vec<String>)>,
     /// How often the command was run.
     runs: u64,
     /// The limit that the last check has exceeded.
@@ -234,6 +243,7 @@ impl Checker {
             process: None,
             forked: None,
             host,
+            databases: Vec::new(),
             runs: 0,
             exceeded: None,
         })
@@ -269,6 +279,36 @@ impl Checker {
         outcome
     }
 
+    /// Adds SQLite's integrity check of these files to [`Expect::Files`].
+    pub(crate) fn add_databases(&mut self, paths: &[String]) -> anyhow::Result<()> {
+        for path in paths {
+            let file = names::text(self.file(path).as_os_str());
+            self.databases.push((path.clone(), privileges::confined(self.options.user, &sqlite(&file)?)));
+        }
+        Ok(())
+    }
+
+    /// Where a path of the recording is during a check.
+    fn file(&self, path: &str) -> PathBuf {
+        multi_dir::top(&self.options.parts).unwrap_or_else(|| self.dir.clone()).join(names::name(path))
+    }
+
+    fn check_databases(&mut self) -> anyhow::Result<Result<(), Reason>> {
+        for (path, command) in self.databases.clone() {
+            if !self.file(&path).exists() {
+                continue;
+            }
+            let result = match self.run(&command, Keep::First(MOST_OUTPUT))? {
+                Ok(printed) => Expect::Sqlite(path.clone()).judge(&[], &printed)?,
+                Err(reason) => Err(reason),
+            };
+            if let Err(reason) = result {
+                return Ok(Err(format!("{path}{DAMAGED}{reason}")));
+            }
+        }
+        Ok(Ok(()))
+    }
+
     pub(crate) fn take_exceeded_limit(&mut self) -> Option<Limit> {
         self.exceeded.take()
     }
@@ -302,8 +342,9 @@ impl Checker {
             return Ok(if acked { Err(format!("{path} is not there")) } else { Ok(()) });
         }
         if *expect == Expect::Files {
-            let runs = !self.options.command.is_empty();
-            return if runs { Ok(self.run_own(Keep::Last(0))?.map(drop)) } else { Ok(Ok(())) };
+            let intact = self.check_databases()?;
+            let runs = intact.is_ok() && !self.options.command.is_empty();
+            return if runs { Ok(self.run_own(Keep::Last(0))?.map(drop)) } else { Ok(intact) };
         }
         let printed = match self.run_own(Keep::First(MOST_OUTPUT))? {
             Ok(printed) => printed,
@@ -342,8 +383,10 @@ impl Checker {
     /// Runs the checker command: directly the first time, then through a fork server if possible.
     fn run_own(&mut self, keep: Keep) -> anyhow::Result<Result<String, Reason>> {
         self.runs += 1;
-        // After a `--then` command or a server, all processes are killed, which would include the fork server.
-        if self.runs == 2 && self.options.then.is_none() && self.options.server.is_none() {
+        // After another command or a server, all processes are killed, which would include the fork server.
+        let is_alone =
+            self.options.then.is_none() && self.options.server.is_none() && self.databases.is_empty();
+        if self.runs == 2 && is_alone {
             self.forked = Forked::start(self)?;
         }
         let limit = self.limit();

@@ -133,6 +133,7 @@ pub fn serve(arguments: &[OsString]) -> anyhow::Result<()> {
     if let Some(stash) = arguments.get(2) {
         worker.protect_files(stash.as_ref(), confinement.is_some())?;
     }
+    worker.checker.add_databases(&rules.databases)?;
     worker.stage.fill_from(&constant);
     let lines = io::stdin().lock().lines();
     let mut jobs = lines.map(|line| anyhow::Ok(serde_json::from_str::<Job>(&line?).context("a job")?));

@@ -13,6 +13,7 @@
 use std::io::Read;
 use std::ops::{Range, RangeInclusive};
 use std::path::Path;
+use std::sync::LazyLock;
 
 use anyhow::{Context, anyhow, bail, ensure};
 
@@ -174,7 +175,7 @@ pub fn read(path: &Path) -> anyhow::Result<Recording> {
     read.with_context(|| path.display().to_string())?;
     let mut recording = decode(&bytes, path)?;
     recording.origin.here = version(&bytes) != Some(format_2::VERSION)
-        && location::key(false).is_some_and(|key| bytes[SEAL_AT] == seal(&key, &bytes[HASH_AT]));
+        && key(false).is_some_and(|key| bytes[SEAL_AT] == seal(&key, &bytes[HASH_AT]));
     Ok(recording)
 }
 
@@ -188,10 +189,16 @@ pub fn write(recording: &Recording, path: &Path) -> anyhow::Result<u64> {
     Ok(bytes.len() as u64)
 }
 
+/// The user's key. Without one, a key for this process lets it trust the recordings that it has made itself.
+fn key(make: bool) -> Option<Key> {
+    static OWN: LazyLock<Option<Key>> = LazyLock::new(location::random_key);
+    location::key(make).or_else(|| *OWN)
+}
+
 fn sealed(recording: &Recording, path: &Path) -> anyhow::Result<Vec<u8>> {
     check(recording).with_context(|| format!("{}: cannot save an invalid recording", path.display()))?;
     let mut bytes = encode(recording);
-    if let Some(key) = location::key(true).filter(|_| recording.origin.here) {
+    if let Some(key) = key(true).filter(|_| recording.origin.here) {
         let seal = seal(&key, &bytes[HASH_AT]);
         bytes[SEAL_AT].copy_from_slice(&seal);
     }

@@ -97,13 +97,19 @@ pub fn key(make: bool) -> Option<Key> {
     if !make {
         return None;
     }
-    File::open("/dev/urandom").ok()?.read_exact(&mut key).ok()?;
+    let key = random_key()?;
     DirBuilder::new().recursive(true).mode(0o700).create(&dir).ok()?;
     match make_whole(&path, &key, false) {
         Ok(()) => Some(key),
         // Another recorder was first.
         Err(_) => self::key(false),
     }
+}
+
+pub(super) fn random_key() -> Option<Key> {
+    let mut key = Key::default();
+    File::open("/dev/urandom").ok()?.read_exact(&mut key).ok()?;
+    Some(key)
 }
 
 /// Chooses the directory over which the states of a recording are mounted.

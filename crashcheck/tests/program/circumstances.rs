@@ -2,8 +2,6 @@
 
 use std::fs;
 
-use serde_json::json;
-
 use crate::common::{Fixture, Ran, finish};
 
 const UNSAFE: &str = "cd data; echo new >tmp; mv tmp conf";
@@ -62,15 +60,6 @@ pub(crate) fn control_can_be_overridden() {
     // A check of lengths or of names opens no file either.
     test(&["--profile", "ext4", "--check", "test -s conf"], UNSAFE).ends(0);
     test(&["--check", "[ ! -e b ] || [ -e a ]"], "cd data; : >a; sync .; : >b").ends(0);
-}
-
-pub(crate) fn rewrite_fails_and_update_in_place_is_listed() {
-    let rewrite = "echo new >data/conf";
-    test(&[], rewrite).ends(1).out_has("neither the old data of conf nor the new");
-    for ran in [test(&["--expect", "files"], rewrite), test(&[], "printf n 1<>data/conf")] {
-        assert_eq!(ran.json()["coverage"]["unjudged_files"], json!(["conf"]));
-        ran.ends(0).out_has("no rule judged the changes to conf");
-    }
 }
 
 pub(crate) fn pruning_misses_nothing_that_the_checker_sees() {

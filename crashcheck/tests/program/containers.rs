@@ -223,3 +223,11 @@ pub(crate) fn shared_memory_of_others_is_no_write() {
         ! grep /dev/shm said"#,
     );
 }
+
+/// An emulator answers every ptrace request with ENOSYS.
+pub(crate) fn emulation_is_named() {
+    let filter =
+        tracer::filter(&[libc::SYS_ptrace], SeccompAction::Errno(libc::ENOSYS.cast_unsigned())).unwrap();
+    seccompiler::apply_filter(&filter).unwrap();
+    check("ends 3 $root test --dir data -- touch ran; test ! -e ran").err_has("emulates another processor");
+}

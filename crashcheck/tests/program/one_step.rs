@@ -82,3 +82,27 @@ pub(crate) fn example_in_the_usage_finds_a_bug() {
     let shown = finish(std::process::Command::new("/bin/sh").args(["-ec", &script]).current_dir(&home));
     shown.ends(1).out_has("conf is empty");
 }
+
+/// The report explains a loop once, but a baseline knows each of its files.
+pub(crate) fn one_cause_in_several_files_is_explained_once() {
+    let fixture = Fixture::new();
+    let save = |files: &str| {
+        let script = format!("for f in {files}; do echo new >data/$f.tmp; mv data/$f.tmp data/$f; done");
+        test(&fixture, &["--tears", "0", "--states", "150", "--baseline", "known.json"], &script)
+    };
+    let ran =
+        save("apple bread cheese").ends(1).out_has("in 1 class").out_has(", and 1 more that --verbose lists");
+    assert_eq!(ran.out.lines().filter(|line| line.starts_with("class")).count(), 1, "{}", ran.out);
+    save("apple bread dates").ends(1).out_has("2 classes known, 1 new");
+    // These files differ in their roles.
+    let script = "echo new >data/tmp; mv data/tmp data/conf; echo one >>data/apple; echo durable-ack one";
+    test(&fixture, &["--tears", "0"], script).ends(1).out_has("in 2 classes");
+}
+
+pub(crate) fn temporary_file_may_be_in_tmpdir() {
+    let fixture = Fixture::holding("conf", "old\n");
+    let save = |sync| format!(r#"t=$(mktemp -p .); echo new >$t; {sync} $t; mv $t data/conf"#);
+    test(&fixture, &["--tears", "0"], &save(":")).ends(1).finds("conf", "fsync of conf");
+    fixture.write("data/conf", "old\n");
+    test(&fixture, &["--tears", "0"], &save("sync")).ends(0).out_has("judged: conf");
+}

@@ -78,3 +78,14 @@ pub(crate) fn progress_and_colours_need_a_terminal() {
     assert!(!shown("NO_COLOR=1", "").1);
     assert_eq!(shown("", "2>&1 | cat"), (false, false));
 }
+
+pub(crate) fn help_begins_with_what_a_first_run_needs() {
+    let fixture = Fixture::new();
+    let help = fixture.run(&["--help"]).ends(0).out;
+    assert!(help.contains("Commands:\n  test ") && !help.contains("calibrate"), "{help}");
+    let help = fixture.run(&["test", "-h"]).ends(0).out;
+    let first = help.split("\n\n").find(|section| section.starts_with("Options:")).unwrap();
+    assert!(first.contains("--check <") && !first.contains("--prune") && help.contains("--prune"), "{help}");
+    let explore = |limit| fixture.run(&["explore", "nothing", "--check-limit", limit]).err;
+    assert!(explore("4").contains("means 4 milliseconds") && !explore("4ms").contains("milliseconds"));
+}

@@ -12,11 +12,13 @@ use super::fixture::{me, setting};
 use crate::common::{Fixture, Ran, finish};
 
 mod stores;
+mod variations;
 
 use stores::{FAULTY_ENDINGS, LOCKS, LOG, Line, PASSING_FAULTS, REPLACED, STORES, Store, UNSAFE_STORES};
 
 const PASS: &[i32] = &[0];
 const FAIL: &[i32] = &[1];
+const NO_VERDICT: &[i32] = &[4];
 const NO_PASS: &[i32] = &[1, 2, 3, 4];
 
 const BOUNDS: &[&str] = &["--tears", "0", "--states", "150", "--jobs", "1"];
@@ -31,6 +33,8 @@ struct Case {
     fixture: Fixture,
     options: Vec<&'static str>,
     is_in_container: bool,
+    /// The command that starts crashcheck, if any.
+    prefix: Vec<&'static str>,
     release: Option<String>,
 }
 
@@ -42,7 +46,7 @@ impl Case {
             rng.choice(CIRCUMSTANCES).filter(|_| release.is_none()).map_or(Vec::new(), |it| it.to_vec());
         // A second directory needs mounts.
         let is_in_container = seed.is_multiple_of(3) && !options.contains(&"--dir");
-        Self { rng, fixture: Fixture::new(), options, is_in_container, release }
+        Self { rng, fixture: Fixture::new(), options, is_in_container, prefix: Vec::new(), release }
     }
 
     fn shell(&self, script: &str) {
@@ -88,7 +92,8 @@ impl Case {
 
     fn expect_of(&self, arguments: &[&str], codes: &[i32], what: &str) -> Result<(), String> {
         let wrapper: &[&str] = if self.is_in_container { &[&me(), "container"] } else { &[] };
-        let Ran { code, out, err } = finish(&mut self.fixture.wrapped(wrapper, arguments));
+        let Ran { code, out, err } =
+            finish(&mut self.fixture.wrapped(&[&self.prefix, wrapper].concat(), arguments));
         if codes.contains(&code) {
             return Ok(());
         }
@@ -253,16 +258,18 @@ pub(crate) fn a_known_leftover_hides_no_fault() {
 pub(crate) fn generated_programs_get_their_verdicts() {
     let first = setting("VERDICT_SEED", 0);
     let mut wrong = Vec::new();
-    for seed in first..first + setting("VERDICT_PROGRAMS", 20) {
+    for seed in first..first + setting("VERDICT_PROGRAMS", 28) {
         let mut case = Case::new(seed);
-        let outcome = match seed % 10 {
-            0 => match seed / 10 % 3 {
+        let outcome = match seed % 14 {
+            0 => match seed / 14 % 3 {
                 0 => case.second_fault(),
                 1 => case.enclosed_fault(),
                 _ => case.fault_at_rename(),
             },
             1 | 2 => case.slip(),
             3 => case.unsafe_store(),
+            4..=6 => case.varied_save(),
+            7 => case.delayed_client(),
             _ => case.sound_test(),
         };
         if let Err(why) = outcome {

@@ -41,7 +41,7 @@ impl Trial<'_> {
     pub(super) fn finds_acks_outside(&mut self) -> anyhow::Result<bool> {
         let emptied = self.recording.metadata.context.outside.clone();
         let last = Loss { cut: self.end(), ..Loss::default() };
-        // The paths in a recording from elsewhere are not trusted.
+        self.require_trusted_paths()?;
         Ok(self.recording.origin.here
             && !emptied.is_empty()
             && self.rejects_for_acks(&last, Control { emptied, ..self.at(last.cut) })?)

@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::console::Usage;
 use crate::explore::checker::CheckerOptions;
 use crate::explore::expect::Expect;
+use crate::explore::expect::files::Rules;
 use crate::trace::ignored::Ignored;
 use crate::trace::recording::{Recording, is_sync};
 use crashcheck_core::trace::Op;
@@ -38,9 +39,17 @@ pub(crate) struct Scope {
     pub(crate) overrides_controls: bool,
     /// Whether the user has chosen no check.
     pub(crate) is_default_check: bool,
+    /// The SQLite databases that the default check tests too.
+    pub(crate) databases: Vec<String>,
 }
 
 impl Scope {
+    /// The rules for the built-in check of files.
+    pub(crate) fn rules(&self) -> Rules {
+        let databases = self.databases.clone();
+        Rules { is_default_check: self.is_default_check, ignored: self.ignored.texts(), databases }
+    }
+
     /// Why the crash points in scope cannot support a pass, if nothing changed among them.
     pub(super) fn idle(&self, recording: &Recording) -> Option<String> {
         let client = recording.metadata.context.client.as_ref().filter(|_| self.client_only)?;

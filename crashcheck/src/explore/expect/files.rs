@@ -4,6 +4,8 @@
 //! - An acknowledged text that is a line of some file is still one after a crash, unless the program itself removed it.
 //! - If the user has chosen no check, a rewritten or converted file keeps its old or its new data: see `superseded`.
 //!   A renamed directory then also has its files: see `staged`.
+//!
+//! There is no pass if the program replaces durable bytes to which no rule applies: see `overwritten` and `judged`.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -17,12 +19,16 @@ use crashcheck_core::body::{Body, Entry};
 use crashcheck_core::image::PAGE;
 use crashcheck_core::trace::Ino;
 
+mod judged;
 mod lives;
+mod overwritten;
 mod published;
 mod staged;
 mod superseded;
 
+use judged::Unjudged;
 use lives::Lives;
+use overwritten::Overwritten;
 use published::Published;
 use staged::Staged;
 use superseded::Superseded;
@@ -42,12 +48,16 @@ pub(crate) struct Rules {
     pub(crate) is_default_check: bool,
     /// The patterns of `--ignore`.
     pub(crate) ignored: Vec<String>,
+    /// The SQLite databases that must pass their integrity check.
+    pub(crate) databases: Vec<String>,
 }
 
 /// Checks the states of one recording.
 #[derive(Debug)]
 pub struct Files<'r> {
     recording: &'r Recording,
+    lives: Lives,
+    overwritten: Overwritten,
     published: Published,
     staged: Staged,
     superseded: Superseded,
@@ -67,8 +77,9 @@ impl<'r> Files<'r> {
     pub(crate) fn with_rules(recording: &'r Recording, micro: &'r MicroTrace, rules: &Rules) -> Self {
         let lives = Lives::of(recording);
         let ignored = Ignored::new(&rules.ignored).unwrap_or_default();
+        let overwritten = Overwritten::of(recording);
         let superseded = if rules.is_default_check {
-            Superseded::new(recording, micro, &lives, &ignored)
+            Superseded::new(recording, micro, &lives, &overwritten.in_place, &ignored)
         } else {
             Superseded::default()
         };
@@ -85,27 +96,11 @@ impl<'r> Files<'r> {
                 Staged::default()
             },
             superseded,
+            lives,
+            overwritten,
             texts,
             lines: HashMap::new(),
         }
-    }
-
-    /// The files that the program has changed or removed, and to which no rule applies.
-    pub(crate) fn unjudged(&self, micro: &MicroTrace) -> Vec<String> {
-        let cut = micro.steps.len();
-        let mut point = CrashPoint::at(micro, cut);
-        let state = point.state(&Loss { cut, ..Loss::default() });
-        let is_judged = |ino, body| {
-            self.published.covers(ino) || self.superseded.covers(ino) || has_any(body, &self.texts)
-        };
-        let unjudged =
-            files(&state).filter(|(_, ino, body)| state.changing.contains(ino) && !is_judged(*ino, *body));
-        let (paths, inos): (BTreeSet<&str>, BTreeSet<Ino>) =
-            files(&state).map(|(path, ino, _)| (path, ino)).unzip();
-        let removed = self.recording.trace.inos.iter().filter(|(path, ino)| {
-            !(paths.contains(path.as_str()) || inos.contains(ino) || self.superseded.covers_path(path))
-        });
-        unjudged.map(|(path, ..)| path.to_owned()).chain(removed.map(|(path, _)| path.clone())).collect()
     }
 
     /// Checks a state.

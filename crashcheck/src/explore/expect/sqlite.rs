@@ -1,4 +1,4 @@
-//! Finds out whether `--expect sqlite=PATH` names a database that the recorded program changed.
+//! Finds the SQLite databases that a recorded program changes, and whether `--expect sqlite=PATH` names one.
 //!
 //! The check accepts a database that does not exist yet, so with a wrong path it would accept every state.
 
@@ -18,8 +18,21 @@ use crashcheck_core::trace::Op;
 const MAGIC: &[u8] = b"SQLite format 3\0";
 /// The endings of the files through which SQLite changes a database.
 const COMPANIONS: [&str; 3] = ["", "-wal", "-journal"];
+/// The ending of its index of a write-ahead log, which it rebuilds after a crash.
+const INDEX: &str = "-shm";
 /// How many databases are suggested.
 const MOST_SUGGESTED: usize = 3;
+
+/// Whether a path is a database, or one of the files that SQLite keeps next to it.
+pub(crate) fn is_part_of(path: &str, database: &str) -> bool {
+    path.strip_prefix(database).is_some_and(|end| COMPANIONS.contains(&end) || end == INDEX)
+}
+
+/// The databases to which some of these paths belong, recognised by their headers.
+pub(crate) fn databases_of(recording: &Recording, paths: &[&str]) -> Vec<String> {
+    let databases = Files::of(recording).databases.into_iter();
+    databases.filter(|database| paths.iter().any(|path| is_part_of(path, database))).collect()
+}
 
 /// Why the checker cannot fail on this recording, if it is SQLite's integrity check on the wrong file.
 pub(crate) fn wrong_path(checker: &CheckerOptions, recording: &Recording) -> Option<String> {

@@ -1,14 +1,13 @@
 //! The rule that a crash leaves the old or the new data of a file that the program supersedes.
 //!
-//! It covers a file from before the run that is emptied or removed and then written again, or that is removed after a copy or a
-//! conversion. It also covers a version that the run has synced and acknowledged. Any file that the program touches may hold the data,
-//! so a backup counts. A file that is updated in place belongs to a store with its own
-//! recovery, and is not judged.
+//! It covers a path that has durable data, and that the program empties or removes and then fills again or converts. The data is
+//! durable if it is from before the run, or was synced and acknowledged. A copy of the old data counts wherever it is. The new data
+//! counts only in its own file or in a temporary one, so that an unrelated file with the same bytes hides nothing.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use super::lives::{Life, Lives};
-use super::{Bytes, agree_up_to, bodies_at, bytes, files};
+use super::lives::Lives;
+use super::{Bytes, Unjudged, agree_up_to, bytes, files};
 use crate::explore::expect::Reason;
 use crate::trace::crash_states::{MicroTrace, State};
 use crate::trace::ignored::Ignored;
@@ -16,90 +15,109 @@ use crate::trace::recording::Recording;
 use crashcheck_core::body::Body;
 use crashcheck_core::trace::Ino;
 
-mod heirs;
+mod update;
 
-use heirs::HeirSearch;
+use update::{Kind, Updates};
 
-/// One superseded file.
+/// One superseded path.
 #[derive(Debug)]
 struct Versions {
     path: String,
     /// The first crash point at which the rule applies.
     since: usize,
-    /// The files that hold its new data.
+    /// The files that have the path, and those to which it is converted.
     heirs: BTreeSet<Ino>,
-    /// The old data, and each complete form of the new.
+    /// Each complete form of their data.
     bodies: Vec<Body>,
+    /// The data that each update destroys, with the step at which that first happens.
+    destroyed: HashMap<Bytes, usize>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Superseded {
     files: Vec<Versions>,
-    /// The files that the program writes, moves or removes.
-    touched: HashSet<Ino>,
+    /// The files that the program writes, each with whether its last name is temporary.
+    written: HashMap<Ino, bool>,
+    /// The files that only keep earlier versions of others.
+    pub(super) backups: BTreeSet<Ino>,
+    /// The paths whose durable data is destroyed, but to which the rule may not apply.
+    pub(super) doubts: BTreeMap<String, Unjudged>,
 }
 
 impl Superseded {
-    pub(super) fn new(recording: &Recording, micro: &MicroTrace, lives: &Lives, ignored: &Ignored) -> Self {
-        let search = HeirSearch { recording, micro, lives };
-        let mut all = Vec::new();
-        for (path, ino) in recording.trace.inos.iter().filter(|(path, _)| !ignored.matches(path)) {
-            let Some(old) = micro.tree.bodies.get(ino).filter(|old| old.sum != 0) else { continue };
-            let heirs = search.heirs(path, &lives.files[ino], old);
-            if !heirs.is_empty() {
-                all.push(Versions { path: path.clone(), since: 0, heirs, bodies: vec![old.clone()] });
-            }
+    /// `in_place` are the files whose durable bytes are overwritten.
+    pub(super) fn new(
+        recording: &Recording,
+        micro: &MicroTrace,
+        lives: &Lives,
+        in_place: &BTreeSet<Ino>,
+        ignored: &Ignored,
+    ) -> Self {
+        let written = lives.files.iter().filter(|(_, life)| !life.changes.is_empty());
+        let is_temporary = |ino| lives.names.get(ino).is_none_or(|name| !lives.paths.contains_key(name));
+        let written = written.map(|(ino, _)| (*ino, is_temporary(ino))).collect();
+        let mut all = Self { written, ..Self::default() };
+        if !lives.gaps.is_empty() {
+            let updates = Updates::new(recording, micro, lives);
+            let paths = lives.gaps.keys().filter(|path| !ignored.matches(path));
+            paths.for_each(|path| all.add(path, &updates, in_place));
         }
-        all.extend(search.acknowledged_versions().filter(|versions| !ignored.matches(&versions.path)));
-        let moments = |ino: &Ino| {
-            let steps = complete_before(&lives.files[ino]).chain([micro.steps.len()]);
-            Vec::from_iter(steps.map(|step| (step, *ino)))
-        };
-        let bodies = bodies_at(micro, all.iter().flat_map(|it| &it.heirs).flat_map(moments));
-        for versions in &mut all {
-            let new = versions.heirs.iter().flat_map(moments).map(|moment| &bodies[&moment]);
-            versions.bodies.extend(new.filter(|body| body.len > 0).cloned());
+        all
+    }
+
+    fn add(&mut self, path: &str, updates: &Updates<'_>, in_place: &BTreeSet<Ino>) {
+        let mut own = updates.of(path);
+        let mut heirs: BTreeSet<Ino> = updates.lives.holders[path].iter().map(|holder| holder.ino).collect();
+        if !own.is_empty() && own.iter().all(|update| update.kind == Kind::Backup) {
+            return self.backups.extend(heirs);
         }
-        let is_touched = |life: &Life| {
-            !(life.changes.is_empty() && life.arrivals.is_empty() && life.departures.is_empty())
-        };
-        let touched = lives.files.iter().filter(|(_, life)| is_touched(life)).map(|(ino, _)| *ino).collect();
-        Self { files: all, touched }
+        own.retain(|update| update.kind != Kind::Removal);
+        let Some(since) = own.iter().filter_map(|update| update.durable_since).min() else { return };
+        heirs.extend(own.iter().flat_map(|update| &update.conversions));
+        let guess = own.iter().find_map(|update| match update.kind {
+            Kind::Unclear(guess) => Some(guess),
+            _ => None,
+        });
+        // A store that updates a file in place has its own recovery.
+        if let Some(why) = guess.or((!heirs.is_disjoint(in_place)).then_some(Unjudged::InPlace)) {
+            self.doubts.insert(path.to_owned(), why);
+            return;
+        }
+        let bodies = heirs.iter().flat_map(|ino| updates.forms(*ino)).cloned().collect();
+        let destroyed = own.iter().rev().map(|update| (update.old, update.step)).collect();
+        self.files.push(Versions { path: path.to_owned(), since, heirs, bodies, destroyed });
     }
 
     pub(super) fn covers(&self, ino: Ino) -> bool {
         self.files.iter().any(|versions| versions.heirs.contains(&ino))
     }
 
-    pub(super) fn covers_path(&self, path: &str) -> bool {
-        self.files.iter().any(|versions| versions.path == path)
+    pub(super) fn judge(&self, state: &State<'_>) -> Result<(), Reason> {
+        let is_kept = |versions: &Versions| {
+            files(state)
+                .any(|(_, ino, body)| body.is_some_and(|body| self.keeps(versions, ino, body, state.cut)))
+        };
+        match self.files.iter().find(|versions| versions.since <= state.cut && !is_kept(versions)) {
+            Some(Versions { path, .. }) => Err(format!("neither the old data of {path} nor the new is left")),
+            None => Ok(()),
+        }
     }
 
-    pub(super) fn judge(&self, state: &State<'_>) -> Result<(), Reason> {
-        if self.files.is_empty() {
-            return Ok(());
-        }
-        let touched = files(state).filter(|(_, ino, _)| self.touched.contains(ino));
-        let present: HashSet<Bytes> = touched.map(|(.., body)| bytes(body)).collect();
-        for Versions { path, heirs, bodies, .. } in self.files.iter().filter(|it| it.since <= state.cut) {
+    /// Whether a file holds one of the versions at a crash point.
+    fn keeps(&self, versions: &Versions, ino: Ino, body: &Body, cut: usize) -> bool {
+        if versions.heirs.contains(&ino) {
             // The program may have gone on to append.
-            let continues = |found: &Body| bodies.iter().any(|it| begins_with(found, it));
-            let is_kept = bodies.iter().any(|body| present.contains(&bytes(Some(body))))
-                || files(state).any(|(_, ino, body)| heirs.contains(&ino) && body.is_some_and(continues));
-            if !is_kept {
-                return Err(format!("neither the old data of {path} nor the new is left"));
-            }
+            return versions.bodies.iter().any(|version| begins_with(body, version));
         }
-        Ok(())
+        let own = bytes(Some(body));
+        match self.written.get(&ino) {
+            Some(true) => versions.bodies.iter().any(|version| bytes(Some(version)) == own),
+            Some(false) => versions.destroyed.get(&own).is_some_and(|step| *step < cut),
+            None => false,
+        }
     }
 }
 
 fn begins_with(body: &Body, start: &Body) -> bool {
     start.len <= body.len && agree_up_to(body, start, start.len)
-}
-
-/// The steps that show that the program has finished writing a file.
-fn complete_before(life: &Life) -> impl Iterator<Item = usize> {
-    let emptied = life.changes.iter().filter(|change| change.empties()).map(|change| change.step);
-    emptied.chain(life.syncs.iter().copied()).chain(life.arrivals.iter().map(|arrival| arrival.step))
 }
