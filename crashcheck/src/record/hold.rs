@@ -12,7 +12,8 @@
 //! | Neither | Either | Returns |
 //!
 //! A client that polls, or a thread that never rests, would hold a sync forever. Each hold therefore has a time limit, which
-//! is halved whenever it is reached.
+//! is halved whenever it is reached. A sync can thus return while the client still has a reply. If the client then
+//! acknowledges before anybody sends again, that reply may have come too early, and the recording cannot pass.
 
 use std::collections::HashMap;
 use std::fs;
@@ -23,7 +24,6 @@ use std::time::{Duration, Instant};
 use nix::libc;
 use nix::unistd::Pid;
 
-use crate::console::complain;
 use crate::lock;
 use crate::sandbox::threads::{self, Thread, Wait};
 
@@ -68,12 +68,25 @@ pub(super) struct Hold {
     sends: u64,
     /// The threads at the last look, if nothing was active then.
     resting: Option<Vec<Thread>>,
+    /// The number of sends at the last look, if the client had a reply then.
+    reply: Option<u64>,
+}
+
+/// Who is expected to send next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Turn {
+    /// The client has a reply, and has sent nothing since the sync began.
+    Client,
+    /// The last send was a request.
+    Server,
+    /// They use no sockets, or have gone on to talk during the sync.
+    Unknown,
 }
 
 /// Why a sync is held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Activity {
-    /// The client has a reply, and has sent nothing since the sync began.
+    /// The client works or sleeps after a reply.
     AfterReply,
     Other,
 }
@@ -86,27 +99,33 @@ impl Default for Holds {
 }
 
 impl Holds {
-    /// A thread is about to write to a descriptor.
-    pub(super) fn writes(&self, thread: Pid, descriptor: &Path) {
+    /// A thread is about to write to a descriptor. Returns whether that is a socket.
+    pub(super) fn writes(&self, thread: Pid, descriptor: &Path) -> bool {
         let target = fs::read_link(descriptor).ok();
         let Some(socket) = target.filter(|it| it.as_os_str().as_encoded_bytes().starts_with(b"socket:"))
         else {
-            return;
+            return false;
         };
         let mut shared = lock(&self.0);
         shared.sends += 1;
         let number = shared.sends;
         shared.last_sends.insert(thread, Send { number, socket });
+        true
     }
 
     pub(super) fn begin(&self, thread: Pid) -> Hold {
         let mut shared = lock(&self.0);
         shared.held.push(thread);
-        Hold { thread, begun: Instant::now(), sends: shared.sends, resting: None }
+        Hold { thread, begun: Instant::now(), sends: shared.sends, resting: None, reply: None }
     }
 
     pub(super) fn end(&self, hold: &Hold) {
         lock(&self.0).held.retain(|thread| *thread != hold.thread);
+    }
+
+    /// Whether the client had a reply at the last look, and nobody has sent anything since.
+    pub(super) fn leaves_reply(&self, hold: &Hold) -> bool {
+        hold.reply == Some(lock(&self.0).sends)
     }
 
     /// Looks at the threads once. `client` is the client's process ID in its own namespace, if that is known yet, and `queued`
@@ -115,7 +134,9 @@ impl Holds {
         let mut threads = threads::list(client);
         let mut shared = lock(&self.0);
         threads.retain(|thread| !shared.held.contains(&thread.id) && !queued.contains(&thread.id));
-        let activity = shared.activity(&threads, hold);
+        let turn = shared.turn(&threads, hold);
+        hold.reply = (turn == Turn::Client).then_some(shared.sends);
+        let activity = activity(&threads, turn);
         // One look is not atomic: a thread may wake another that was already seen, and then block.
         let resting = activity.is_none().then_some(threads);
         if resting.is_some() && resting == hold.resting {
@@ -127,36 +148,35 @@ impl Holds {
         if hold.begun.elapsed() < *limit {
             return false;
         }
-        if *limit == AFTER_REPLY {
-            // The recording goes on if nobody reads this.
-            let _ = complain(&format!(
-                "the client was still busy {limit:?} after a reply; if it acknowledges that late, a reply before the sync is missed"
-            ));
-        }
         *limit /= 2;
         true
     }
 }
 
 impl Shared {
-    fn activity(&self, threads: &[Thread], hold: &Hold) -> Option<Activity> {
-        let clients = || threads.iter().filter(|thread| thread.is_client);
+    fn turn(&self, threads: &[Thread], hold: &Hold) -> Turn {
         // A client that has closed its connection expects no reply to what it sent last.
         let open_send = |thread: &Thread| {
             let send = self.last_sends.get(&thread.id)?;
             let is_recent = send.number == self.sends || send.number > hold.sends;
             (is_recent && has_open(thread.id, &send.socket)).then_some(send.number)
         };
-        let request = clients().filter_map(open_send).max();
-        let awaits_reply = request == Some(self.sends);
-        let has_reply = self.sends > 0 && request.is_none();
-        let client_is = |waits: &[Wait]| clients().any(|thread| waits.contains(&thread.wait));
-        if has_reply && client_is(&[Wait::Running, Wait::Sleep]) {
-            return Some(Activity::AfterReply);
+        match threads.iter().filter(|thread| thread.is_client).filter_map(open_send).max() {
+            Some(request) if request == self.sends => Turn::Server,
+            None if self.sends > 0 => Turn::Client,
+            _ => Turn::Unknown,
         }
-        let is_running = threads.iter().any(|thread| thread.wait == Wait::Running);
-        (is_running || (!awaits_reply && client_is(&[Wait::Sleep, Wait::Timer]))).then_some(Activity::Other)
     }
+}
+
+fn activity(threads: &[Thread], turn: Turn) -> Option<Activity> {
+    let client_is = |waits: &[Wait]| threads.iter().any(|it| it.is_client && waits.contains(&it.wait));
+    if turn == Turn::Client && client_is(&[Wait::Running, Wait::Sleep]) {
+        return Some(Activity::AfterReply);
+    }
+    let is_running = threads.iter().any(|thread| thread.wait == Wait::Running);
+    let may_wake = turn != Turn::Server && client_is(&[Wait::Sleep, Wait::Timer]);
+    (is_running || may_wake).then_some(Activity::Other)
 }
 
 fn has_open(thread: Pid, socket: &Path) -> bool {

@@ -107,7 +107,7 @@ impl Calls {
     pub(super) fn begins(&mut self, pid: Pid) -> anyhow::Result<Go> {
         let thread = Thread::stopped(pid)?;
         if self.trace.has_server() && SENDS.contains(&thread.call) {
-            self.trace.holds.writes(pid, &descriptor(pid, thread.int(0)));
+            self.trace.writes(pid, &descriptor(pid, thread.int(0)));
         }
         let Some(change) = self.change(thread) else { return Ok(Go::On) };
         if change.is_sync && self.power.as_ref().is_some_and(|power| !power.count()) {

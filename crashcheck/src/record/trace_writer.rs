@@ -8,6 +8,7 @@
 use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
@@ -79,6 +80,8 @@ pub struct TraceWriter {
     range_syncs: RangeSyncs,
     /// The process ID of a server's client, in its own namespace.
     client: Option<Pid>,
+    /// Whether a sync has returned since that client got its last reply.
+    has_sync_after_reply: bool,
     started: Instant,
 }
 
@@ -175,6 +178,7 @@ impl SharedTrace {
             is_cut_short: false,
             range_syncs: RangeSyncs::default(),
             client: None,
+            has_sync_after_reply: false,
             started: Instant::now(),
         };
         writer.number_initial_dirs();
@@ -223,7 +227,22 @@ impl SharedTrace {
         let writer = self.lock();
         let (is_running, client) = (writer.is_client_running() && !writer.is_deaf, writer.client);
         drop(writer);
-        !is_running || self.holds.may_return(hold, client, queued)
+        if !is_running {
+            return true;
+        }
+        let may_return = self.holds.may_return(hold, client, queued);
+        if may_return {
+            let mut writer = self.lock();
+            writer.has_sync_after_reply |= self.holds.leaves_reply(hold);
+        }
+        may_return
+    }
+
+    /// A thread of a server or its client is about to write to a descriptor.
+    pub(super) fn writes(&self, thread: Pid, descriptor: &Path) {
+        if self.holds.writes(thread, descriptor) {
+            self.lock().has_sync_after_reply = false;
+        }
     }
 
     /// Locks the trace, and records all notes that the program has printed so far.

@@ -15,6 +15,7 @@ mod stores;
 mod variations;
 
 use stores::{FAULTY_ENDINGS, LOCKS, LOG, Line, PASSING_FAULTS, REPLACED, STORES, Store, UNSAFE_STORES};
+pub(crate) use variations::acknowledgement_after_a_released_sync_is_no_pass;
 
 const PASS: &[i32] = &[0];
 const FAIL: &[i32] = &[1];

@@ -13,6 +13,9 @@ pub(crate) const CLIENT_IS: &str = "\0client is ";
 pub(crate) const CLIENT_EXITED: &str = "\0client exited";
 /// How many characters of a near miss are searched and quoted.
 const MOST_QUOTED: usize = 200;
+/// Why there is no pass after a hold has ended too early.
+const LATE_ACK: &str = "the server synced between a reply and its acknowledgement, which came too late to show whether \
+    the reply needed that sync: let the client acknowledge as soon as it has the reply";
 /// The end of a client's crash points until it has exited.
 const RUNNING: usize = usize::MAX;
 
@@ -80,7 +83,12 @@ impl TraceWriter {
     pub(super) fn hear(&mut self, line: Line) {
         let (steps, context) = (self.steps(), &mut self.recording.metadata.context);
         match line {
-            Line::Note(note) => self.say(note),
+            Line::Note(note) => {
+                if self.has_sync_after_reply && note.ack().is_some() && !self.is_deaf {
+                    self.gap(String::new(), LATE_ACK);
+                }
+                self.say(note);
+            }
             Line::Truncated => self.gap(
                 String::new(),
                 &format!("an acknowledgement or announcement exceeds {MOST_LINE} bytes: shorten it"),

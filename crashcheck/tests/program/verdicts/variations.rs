@@ -101,6 +101,10 @@ impl Case {
     pub(super) fn delayed_client(&mut self) -> Result<(), String> {
         let (reply, verdict) = self.rng.choice([("early", FAIL), ("early", FAIL), ("late", PASS)]).unwrap();
         let delay = self.rng.choice(DELAYS).unwrap();
+        self.serve(reply, delay, verdict)
+    }
+
+    fn serve(&mut self, reply: &str, delay: &str, verdict: &[i32]) -> Result<(), String> {
         let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port().to_string();
         self.fixture.write("server", SERVER);
         self.fixture.write("store", CLIENT);
@@ -119,6 +123,16 @@ impl Case {
             &what,
         )
     }
+}
+
+/// The recorder cannot tell these waits from one for the server, so the sync returns before the acknowledgement.
+pub(crate) fn acknowledgement_after_a_released_sync_is_no_pass() {
+    let outwaits_the_limit = "threading.Event().wait(1.5)";
+    let polls = "select.select([connection], [], [], 0.3)";
+    for (seed, delay) in [(1, outwaits_the_limit), (2, polls), (3, polls)] {
+        Case::new(seed).serve("early", delay, &[1, 4]).unwrap_or_else(|why| panic!("{why}"));
+    }
+    Case::new(1).serve("late", polls, PASS).unwrap_or_else(|why| panic!("{why}"));
 }
 
 fn under_load<T>(threads: usize, run: impl FnOnce() -> T) -> T {
