@@ -140,8 +140,25 @@ fn fuse_gives_no_verdict_after_a_move_that_it_cannot_follow() {
     crossing(FUSE, &still_open).ends(4).out_has("synced from outside");
     // What happened before is still explored.
     crossing(FUSE, "echo new >data/conf; mv staging data").ends(1);
+    // Only a directory that leaves is recorded by ptrace.
+    assert!(!crossing(FUSE, "mv staging data").out.contains("--by ptrace"));
+    crossing(FUSE, "mkdir data/d; mv data/d staging").out_has("--by ptrace");
     // A move from another file system is a copy in any case.
     crossing(FUSE, "echo new >/dev/shm/conf; mv /dev/shm/conf data").ends(1);
+}
+
+/// The program's absolute path leads to its own file only inside its root.
+#[test]
+fn fuse_moves_no_namesake_from_outside_a_chroot() {
+    require!("python3");
+    let program = "import os; home = os.getcwd(); os.chroot(home); os.chdir('/data')
+try: os.rename(home + '/staging/conf', 'conf')
+except OSError: pass";
+    let script = format!(
+        r#"{STAGE}; mkdir -p ".$PWD"; cp -r staging ".$PWD"; mount --rbind "$PWD" "$PWD"
+        python3 -Sc "{program}"; test -e staging/conf; echo kept >&2"#
+    );
+    test(FUSE, "true", &["unshare", "-m", "sh", "-ec", &script]).ends(4).err_has("kept\n");
 }
 
 #[test]

@@ -4,8 +4,8 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use nix::libc;
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
-use super::device;
 use super::thread::{Thread, descriptor};
 use crate::sandbox::links::resolve;
 use crate::sandbox::path_fd::named;
@@ -37,11 +37,20 @@ impl Beneath {
         let path = parent.join(given.file_name()?);
         match self.backing(&path) {
             Some(backing) => Some(Place::Inside(backing)),
-            None => (device(&seen(&parent)?) == device(&parent)).then_some(Place::Outside(path)),
+            None => is_same(&seen(&parent)?, &parent).then_some(Place::Outside(path)),
         }
     }
 
     fn backing(&self, path: &Path) -> Option<PathBuf> {
         self.0.iter().find_map(|(dir, under)| Some(named(under).join(path.strip_prefix(dir).ok()?)))
     }
+}
+
+/// Whether two paths lead to one directory. After a `chroot`, a program's path may name another one for the tracer.
+fn is_same(one: &Path, other: &Path) -> bool {
+    let identity = |path: &Path| {
+        let stat = statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::INO).ok()?;
+        Some((stat.stx_dev_major, stat.stx_dev_minor, stat.stx_ino))
+    };
+    identity(one).is_some_and(|own| identity(other) == Some(own))
 }

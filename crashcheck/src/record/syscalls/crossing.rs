@@ -134,6 +134,12 @@ impl Crossing {
         self.shared.contains(&file)
     }
 
+    /// Whether the source of a thread's rename is a directory outside.
+    pub(super) fn brings_dir(&self, thread: Thread) -> bool {
+        let Some(Place::Outside(from)) = self.beneath.place(thread, 0, 1) else { return false };
+        fs::symlink_metadata(from).is_ok_and(|meta| meta.is_dir())
+    }
+
     /// How the program has written a file that is about to enter, if at all. Returns `None` if that is not known.
     fn touch(&self, file: &Metadata, pid: Pid) -> Option<Option<Touch>> {
         match self.written.get(&identity(file)).map(|(_, durable)| *durable) {

@@ -122,6 +122,9 @@ impl Calls {
             && Mounts::of(thread.pid).share_mount(&ends[0], &ends[1])
             && self.cross(writer, who, thread).is_none()
         {
+            // The ptrace recorder cannot follow a directory that enters either.
+            let is_entering_dir = self.crossing.as_ref().is_some_and(|crossing| crossing.brings_dir(thread));
+            let remedy = if is_entering_dir { "" } else { ", or use --by ptrace" };
             let (call, [from, to]) =
                 (if is_link { "link" } else { "rename" }, [thread.string(1)?, thread.string(3)?]);
             let reason = format!(
@@ -129,7 +132,7 @@ impl Calls {
                  the recording ends there: record a directory that contains both{}",
                 from.display(),
                 to.display(),
-                advice::with_ptrace(", or use --by ptrace")
+                advice::with_ptrace(remedy)
             );
             writer.cut_short(String::new(), &reason);
         }
