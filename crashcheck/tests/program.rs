@@ -233,6 +233,7 @@ const PARALLEL: &[Case] = cases![
     one_step::finds_a_bug_without_a_checker,
     one_step::checks_a_command_that_runs_only_once,
     one_step::one_cause_in_several_files_is_explained_once,
+    one_step::baseline_gives_no_pass_at_the_limit_of_classes,
     one_step::temporary_file_may_be_in_tmpdir,
     one_step::matches_record_and_explore,
     one_step::failed_or_idle_command_does_not_pass,
@@ -293,6 +294,7 @@ const PARALLEL: &[Case] = cases![
     usage::show_and_replay_print_json,
     usage::progress_and_colours_need_a_terminal,
     verdicts::a_known_leftover_hides_no_fault,
+    verdicts::acknowledgement_after_a_released_sync_is_no_pass,
     verdicts::generated_programs_get_their_verdicts,
 ];
 

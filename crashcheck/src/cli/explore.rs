@@ -14,6 +14,7 @@ use super::setup::{check_output_dirs, isolate_if_possible, recover};
 use crate::campaign::explore::{self, Prune, Scope};
 use crate::console::{Exit, Usage, bar, complain, names, print, print_json, values};
 use crate::escape;
+use crate::explain::classes::MOST_CLASSES;
 use crate::explain::coverage::Coverage;
 use crate::explain::{baseline, html, report};
 use crate::explore::search::{Reach, Tears};
@@ -294,8 +295,14 @@ pub(super) fn print_report(
     let is_known = compared.as_ref().is_some_and(|compared| {
         !compared.written && counted().all(|class| !class.has_cause() || compared.knows(class))
     });
-    if let Some(why) = report::unmeasured(explored).filter(|_| is_known) {
-        print(&format!("no verdict: {}\n", escape::word(&why)))?;
+    let is_full = explored.classes.len() >= MOST_CLASSES;
+    let unmeasured = report::unmeasured(explored).or_else(|| {
+        is_full.then(|| {
+            format!("a search tells only {MOST_CLASSES} causes apart, so a new one may be hidden: fix some")
+        })
+    });
+    if let Some(why) = unmeasured.as_ref().filter(|_| is_known) {
+        print(&format!("no verdict: {}\n", escape::word(why)))?;
     }
     write(args.html.as_ref(), || html::with_coverage(explored, options, compared.as_ref(), &covered))?;
     write(args.junit.as_ref(), || {
@@ -306,7 +313,7 @@ pub(super) fn print_report(
     super::server::report(explored, options, &mut machine)?;
     print_json(args.json, &machine)?;
     // Without its cause, a failure cannot be compared with the baseline.
-    let is_open = report::unmeasured(explored).is_some() || !counted().all(|class| class.has_cause());
+    let is_open = unmeasured.is_some() || !counted().all(|class| class.has_cause());
     Ok(match report::verdict(explored) {
         report::Verdict::Fail if is_known && is_open => Exit::NotMeasured,
         report::Verdict::Fail if is_known => Exit::Pass,

@@ -46,7 +46,7 @@ use spans::Span;
 use timeline::{Timeline, phrases};
 
 /// The maximum number of classes. Further failures are counted with the last one.
-const MOST_CLASSES: usize = 24;
+pub(crate) const MOST_CLASSES: usize = 24;
 /// How often a diagnosis is tried, if flakes mislead it.
 const MOST_ATTEMPTS: usize = 3;
 /// How many failures must be traced back to a write that tears, before similar ones join its class unchecked.
@@ -220,15 +220,16 @@ impl<'f> Sorter<'_, 'f, '_> {
     }
 
     /// Assigns failures to classes. To leave time for confirming them, no diagnosis starts after a third of the
-    /// remaining time. Returns the failures that were postponed.
+    /// remaining time. Returns the failures that were postponed, for that reason or until merging makes space for a class.
     fn take(&mut self, failures: Vec<&'f Failure>) -> anyhow::Result<Vec<&'f Failure>> {
         let now = Instant::now();
         let pause = self.answers.end().map(|end| now + end.saturating_duration_since(now) / 3);
-        let mut postponed = Vec::new();
+        let (mut postponed, was_full) = (Vec::new(), self.found.len() >= MOST_CLASSES);
         for (turn, failure) in failures.into_iter().enumerate() {
             let is_paused =
                 turn > 0 && pause.is_some_and(|pause| Instant::now() >= pause) && !self.answers.is_late();
-            if is_paused && self.known(failure).is_none() {
+            let has_filled_up = !was_full && self.found.len() >= MOST_CLASSES;
+            if (is_paused || has_filled_up) && self.known(failure).is_none() {
                 postponed.push(failure);
                 continue;
             }

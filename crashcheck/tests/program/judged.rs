@@ -40,6 +40,11 @@ pub(crate) fn each_update_is_judged_by_itself() {
     for first in [format!("{safe} other; sync ."), format!("{safe} conf; sync .")] {
         test(":", &[], &format!("{first}; echo new >conf; sync conf")).ends(1).out_has("old data of conf");
     }
+    test("cp conf log", &[], "echo new >conf; sync conf; echo line >>log")
+        .ends(1)
+        .out_has("old data of conf");
+    let refresh = "cp conf conf.bak; sync conf.bak; echo new >conf; sync conf";
+    test("cp conf conf.bak", &[], refresh).ends(0).out_has("judged: conf");
     let rotate = "rm -f conf.1; mv conf conf.1 || :; echo line >>conf";
     test("echo older >conf.1", &[], &format!("{rotate}; {rotate}")).ends(0);
 }
@@ -47,6 +52,8 @@ pub(crate) fn each_update_is_judged_by_itself() {
 pub(crate) fn guess_neither_accuses_nor_passes() {
     for (setup, script, guess) in [
         ("echo older >conf.bak", "cp conf conf.bak", "may be a backup"),
+        (":", "echo 1 >draft; cp draft conf; echo 2 >draft", "may be a backup"),
+        (":", "echo 1 >conf.new; cp conf.new conf; echo 2 >conf.new", "may be a backup"),
         (":", "echo 1 >>conf; sync conf; echo 2 >conf", "may be a log"),
         (r"printf '\177ELF1' >a.out", r"rm -f a.out; printf '\177ELF2' >a.out", "may be output"),
         ("echo one >COMMIT_EDITMSG", "echo two >COMMIT_EDITMSG", "may be output"),

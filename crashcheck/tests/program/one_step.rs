@@ -99,6 +99,22 @@ pub(crate) fn one_cause_in_several_files_is_explained_once() {
     test(&fixture, &["--tears", "0"], script).ends(1).out_has("in 2 classes");
 }
 
+/// The fault in the last file gets no class of its own, so the baseline cannot tell that it is new.
+pub(crate) fn baseline_gives_no_pass_at_the_limit_of_classes() {
+    let fixture = Fixture::new();
+    let rewrite = |last: char| {
+        let files = Vec::from_iter(('a'..=last).map(|name| format!("data/{name}")));
+        files.iter().for_each(|file| fixture.write(file, "old\n"));
+        let script = format!(
+            "test -z \"$CRASHCHECK_ACKS\" || exit 0; for f in {}; do echo $f >$f; sync $f; done",
+            files.join(" ")
+        );
+        test(&fixture, &["--tears", "0", "--baseline", "known.json"], &script)
+    };
+    rewrite('x').ends(1).out_has("24 classes written");
+    rewrite('y').ends(4).out_has("tells only 24 causes apart");
+}
+
 pub(crate) fn temporary_file_may_be_in_tmpdir() {
     let fixture = Fixture::holding("conf", "old\n");
     let save = |sync| format!(r#"t=$(mktemp -p .); echo new >$t; {sync} $t; mv $t data/conf"#);

@@ -1,8 +1,9 @@
 //! The rule that a crash leaves the old or the new data of a file that the program supersedes.
 //!
 //! It covers a path that has durable data, and that the program empties or removes and then fills again or converts. The data is
-//! durable if it is from before the run, or was synced and acknowledged. A copy of the old data counts wherever it is. The new data
-//! counts only in its own file or in a temporary one, so that an unrelated file with the same bytes hides nothing.
+//! durable if it is from before the run, or was synced and acknowledged. An unrelated file with the same bytes must hide nothing.
+//! The old data therefore counts only in a copy that the program has written, and the new data only in its own file or in a
+//! temporary one.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -38,6 +39,8 @@ pub(super) struct Superseded {
     files: Vec<Versions>,
     /// The files that the program writes, each with whether its last name is temporary.
     written: HashMap<Ino, bool>,
+    /// The data from before the run of those that do not get it again. It is no copy of another file's.
+    own_data: HashMap<Ino, Bytes>,
     /// The files that only keep earlier versions of others.
     pub(super) backups: BTreeSet<Ino>,
     /// The paths whose durable data is destroyed, but to which the rule may not apply.
@@ -59,6 +62,8 @@ impl Superseded {
         let mut all = Self { written, ..Self::default() };
         if !lives.gaps.is_empty() {
             let updates = Updates::new(recording, micro, lives);
+            all.own_data =
+                all.written.keys().filter_map(|ino| Some((*ino, updates.own_data(*ino)?))).collect();
             let paths = lives.gaps.keys().filter(|path| !ignored.matches(path));
             paths.for_each(|path| all.add(path, &updates, in_place));
         }
@@ -110,7 +115,7 @@ impl Superseded {
             return versions.bodies.iter().any(|version| begins_with(body, version));
         }
         let own = bytes(Some(body));
-        match self.written.get(&ino) {
+        match self.written.get(&ino).filter(|_| self.own_data.get(&ino) != Some(&own)) {
             Some(true) => versions.bodies.iter().any(|version| bytes(Some(version)) == own),
             Some(false) => versions.destroyed.get(&own).is_some_and(|step| *step < cut),
             None => false,

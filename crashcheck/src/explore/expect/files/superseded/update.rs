@@ -25,7 +25,7 @@ pub(super) enum Kind {
     Rewrite,
     /// The data is dropped, or moves to another lasting name as a rotated log does.
     Removal,
-    /// The path gets the data of another one, which then changes.
+    /// The path gets the data of another one after which it is named, and which then changes.
     Backup,
     Unclear(Unjudged),
 }
@@ -86,6 +86,14 @@ impl<'a> Updates<'a> {
         self.forms[&ino].values()
     }
 
+    /// A changed file's data from before the run, unless the program writes the same to it again.
+    pub(super) fn own_data(&self, ino: Ino) -> Option<Bytes> {
+        let initial = bytes(Some(self.forms[&ino].get(&0)?));
+        let first_change = self.lives.files[&ino].changes.first()?.step;
+        let mut written = self.forms[&ino].range(first_change + 1..);
+        written.all(|(_, body)| bytes(Some(body)) != initial).then_some(initial)
+    }
+
     /// The updates that take data from a path, in order.
     pub(super) fn of(&self, path: &str) -> Vec<Update> {
         self.lives.gaps[path].iter().filter_map(|gap| self.update(path, gap)).collect()
@@ -126,14 +134,14 @@ impl<'a> Updates<'a> {
         let (_, new) = self.forms[&refill.ino].range(refill.step + usize::from(refill.is_write)..).next()?;
         let sources = self.sources.get(&bytes(Some(new))).into_iter().flatten();
         let sources = Vec::from_iter(sources.filter(|it| it.path != path && it.written <= refill.step));
-        let is_named_after =
-            |source: &&Source<'_>| path.starts_with(source.path) || are_related(path, source.path);
+        let changes = |source: &Source<'_>| source.changed >= Some(refill.step);
         let is_compiled = |body: &Body| COMPILED.iter().any(|magic| body.bytes(0).starts_with(magic));
         let stays_empty = self.recording.acks_before(gap.step) < self.recording.acks_before(refill.step)
             || (refill.is_write && self.lives.files[&refill.ino].is_synced_in(gap.step..refill.step));
-        Some(if sources.iter().any(|source| source.changed >= Some(refill.step)) {
+        // Either sign alone also fits a file that is overwritten from a draft, or that has the same bytes by chance.
+        Some(if sources.iter().any(|source| changes(source) && is_named_after(path, source.path)) {
             Kind::Backup
-        } else if sources.iter().any(is_named_after) {
+        } else if sources.iter().any(|source| changes(source) || is_named_after(path, source.path)) {
             Kind::Unclear(Unjudged::Backup)
         } else if (is_compiled(old) && is_compiled(new)) || GIT_SCRATCH.iter().any(|end| path.ends_with(end))
         {
@@ -176,6 +184,12 @@ fn has_grown(life: &Life, step: usize) -> bool {
         [first, .., last] => life.is_synced_in(first.step..last.step),
         [_] => false,
     }
+}
+
+/// Whether a path is named like a copy of another: `conf.bak`, `conf~` or `old/conf` for `conf`, or `a.bak` for `a.json`.
+fn is_named_after(copy: &str, original: &str) -> bool {
+    let is_below = copy.strip_suffix(original).is_some_and(|dir| dir.ends_with('/'));
+    !original.starts_with(copy) && (is_below || copy.starts_with(original) || are_related(copy, original))
 }
 
 /// Whether two paths differ only in an extension.
