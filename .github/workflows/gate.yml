@@ -60,6 +60,35 @@ jobs:
       # The oldest Rust that is supported, and a dry run of publishing.
       - run: tools/scripts/check-crates
         if: github.ref_type != 'tag' # a release does this itself
+  # Containers on Apple silicon are aarch64, and cannot trace an emulated program. This does not hold up a release.
+  aarch64:
+    if: github.ref_type != 'tag'
+    runs-on: ubuntu-24.04-arm
+    timeout-minutes: 120
+    container:
+      image: rust:1.95-bookworm
+      # The packages are tried in a root directory of their own, with FUSE.
+      options: --privileged --init --volume /dev:/dev
+    steps:
+      - uses: actions/checkout@v7
+      - uses: mamba-org/setup-micromamba@v3
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - name: Allow user namespaces
+        run: echo 0 >/proc/sys/kernel/apparmor_restrict_unprivileged_userns
+      - run: apt-get update && apt-get install --yes --no-install-recommends musl-tools busybox-static zsh python3-wheel python3-venv
+      # This also runs both recorders, and the installed wheel.
+      - run: tools/scripts/build-packages
+      - uses: actions/upload-artifact@v7
+        with:
+          name: packages-aarch64
+          path: |
+            target/dist/*.deb
+            target/dist/*.tar.gz
+            target/dist/*.whl
+            target/dist/SHA256SUMS
   # These systems are for development, so they do not hold up a release.
   portable:
     if: github.ref_type != 'tag'
