@@ -68,13 +68,14 @@ const EXAMPLES: &str = include_str!("cli/examples.txt");
 /// The headings of `--help`, each with its subcommands. The project's own tests, `subjects` and `calibrate`, are left out.
 const SECTIONS: [(&str, &[&str]); 5] = [
     ("Commands", &["test", "init"]),
-    ("Recordings", &["record", "explore", "replay", "show"]),
-    ("Further tests", &["mutate-syncs", "fault", "corrupt", "fuzz"]),
-    ("Running systems and real file systems", &["mount", "cluster", "node", "block"]),
-    ("Setup", &["generate"]),
+    ("Commands for recordings", &["record", "explore", "replay", "show"]),
+    ("Commands for further tests", &["mutate-syncs", "fault", "corrupt", "fuzz"]),
+    ("Commands for running systems and real file systems", &["mount", "cluster", "node", "block"]),
+    ("Commands for packaging", &["generate"]),
 ];
 
-/// The template of `--help`. clap itself has only one heading for subcommands.
+/// The template of `--help`. clap itself has only one heading for subcommands. Programs that list them read up to the first
+/// empty line, so there is none between the sections.
 fn overview() -> String {
     let all = Command::augment_subcommands(clap::Command::new("crashcheck"));
     let row = |name: &&str| {
@@ -82,11 +83,11 @@ fn overview() -> String {
         format!("  {name:13} {}\n", about.expect("each subcommand has a description"))
     };
     let section = |(heading, names): (&str, &[&str])| {
-        format!("{heading}:\n{}\n", String::from_iter(names.iter().map(row)))
+        format!("{heading}:\n{}", String::from_iter(names.iter().map(row)))
     };
     let sections = SECTIONS.map(section).concat();
     format!(
-        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{sections}Options:\n{{options}}{{after-help}}"
+        "{{before-help}}{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{sections}\nOptions:\n{{options}}{{after-help}}"
     )
 }
 

@@ -83,6 +83,8 @@ pub(crate) fn help_begins_with_what_a_first_run_needs() {
     let fixture = Fixture::new();
     let help = fixture.run(&["--help"]).ends(0).out;
     assert!(help.contains("Commands:\n  test ") && !help.contains("calibrate"), "{help}");
+    let commands = help.split("\n\n").find(|section| section.starts_with("Commands:")).unwrap();
+    assert!(help.starts_with("Examples:") && commands.contains("\n  generate "), "{help}");
     let help = fixture.run(&["test", "-h"]).ends(0).out;
     let first = help.split("\n\n").find(|section| section.starts_with("Options:")).unwrap();
     assert!(first.contains("--check <") && !first.contains("--prune") && help.contains("--prune"), "{help}");
