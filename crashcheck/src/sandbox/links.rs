@@ -74,21 +74,23 @@ impl Links {
         (!is_inside(&place) && !is_kernel(&place) && holds_data()).then_some(place)
     }
 
-    /// The outside directories in which a program can change something through these links, or through further ones there.
-    pub(crate) fn reachable_dirs(&self) -> Vec<PathBuf> {
+    /// The outside places that a program can change through these links, or through further ones there.
+    pub(crate) fn reachable(&self) -> BTreeSet<PathBuf> {
         let mut waiting: Vec<PathBuf> = self.exits().into_iter().map(|(_, place)| place).collect();
-        let (mut seen, mut dirs) = (BTreeSet::new(), BTreeSet::new());
+        let mut seen = BTreeSet::new();
         while let Some(place) = waiting.pop() {
-            if !seen.insert(place.clone()) {
-                continue;
-            }
-            if place.is_dir() && seen.len() < MOST_LINKS {
+            if seen.insert(place.clone()) && place.is_dir() && seen.len() < MOST_LINKS {
                 let further = below(&place, MOST_ENTRIES);
                 waiting.extend(further.iter().filter_map(|link| self.exit(link, &BTreeMap::new())));
             }
-            dirs.extend(place.ancestors().find(|dir| dir.is_dir()).map(Path::to_owned));
         }
-        dirs.into_iter().collect()
+        seen
+    }
+
+    /// The directories that hold those places.
+    pub(crate) fn reachable_dirs(&self) -> Vec<PathBuf> {
+        let dir = |place: PathBuf| place.ancestors().find(|dir| dir.is_dir()).map(Path::to_owned);
+        Vec::from_iter(BTreeSet::from_iter(self.reachable().into_iter().filter_map(dir)))
     }
 }
 

@@ -103,11 +103,12 @@ pub(crate) fn recovery_cannot_harm_what_a_link_leads_to() {
     check(
         r#"fill; mount -t tmpfs none /mnt; mkdir /mnt/one /mnt/two /mnt/logs
         echo real >/mnt/one/file; echo real >/mnt/two/file; ln -s /mnt/one/file data/file; ln -s /mnt/two data/dir
+        mkdir /mnt/far; echo real >/mnt/far/file; ln -s /mnt/far/file /mnt/two/onward
         ln -s /mnt/one/absent data/absent; record
-        checker='grep real file dir/file && : >file && rm dir/file && : >absent && echo ran >>/mnt/logs/log && grep -aq . conf'
+        checker='grep real file dir/file && : >file && : >dir/onward && rm dir/file && : >absent && echo ran >>/mnt/logs/log && grep -aq . conf'
         for run in "./crashcheck explore" "./crashcheck explore --nested 1" "$root explore"; do
           $run run.trace --tears 0 --check "$checker"
-          [ "$(cat /mnt/one/* /mnt/two/file | xargs)" = 'real real' ]; test ! -e /mnt/one/absent; rm /mnt/logs/log; is_intact
+          [ "$(cat /mnt/one/* /mnt/two/file /mnt/far/file | xargs)" = 'real real real' ]; test ! -e /mnt/one/absent; rm /mnt/logs/log; is_intact
         done"#,
     );
 }

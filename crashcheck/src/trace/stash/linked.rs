@@ -25,6 +25,8 @@ pub(crate) struct Linked {
     root: PathBuf,
     /// The real place to which each link leads.
     places: BTreeMap<Link, PathBuf>,
+    /// The places that are copied, in order. They include those to which the links in a linked directory lead.
+    copied: Vec<PathBuf>,
     /// The copies as they were made.
     listing: Listing,
 }
@@ -36,9 +38,10 @@ impl Linked {
                 && !links.dirs.iter().any(|dir| dir.starts_with(place))
                 && !PROGRAMS.iter().any(|dir| place.starts_with(dir))
         };
-        let exits = links.exits().into_iter().filter(|(_, place)| is_copied(place));
-        let places = exits.map(|(link, place)| (link.clone(), place)).collect();
-        Self { root: stash.join(LINKED), places, listing: Listing::new() }
+        let places = links.exits().into_iter().map(|(link, place)| (link.clone(), place)).collect();
+        let mut copied = Vec::from_iter(links.reachable().into_iter().filter(|place| is_copied(place)));
+        copied.dedup_by(|later, earlier| later.starts_with(earlier));
+        Self { root: stash.join(LINKED), places, copied, listing: Listing::new() }
     }
 
     /// The target that a link gets in place of its own, if any.
@@ -48,20 +51,17 @@ impl Linked {
 
     /// The copy of a real file, if a link leads to it or to a directory above it.
     pub(crate) fn copy_of(&self, real: &Path) -> Option<PathBuf> {
-        self.places.values().find(|place| real.starts_with(place))?;
+        self.copied.iter().find(|place| real.starts_with(place))?;
         Some(self.root.join(real.strip_prefix("/").ok()?))
     }
 
     /// Makes the copies, again if a checker has changed them.
     pub(crate) fn renew(&mut self) -> io::Result<()> {
-        if self.places.is_empty() || list(&self.root).is_ok_and(|listing| listing == self.listing) {
+        if self.copied.is_empty() || list(&self.root).is_ok_and(|listing| listing == self.listing) {
             return Ok(());
         }
         remove_entries(&self.root)?;
-        let mut places: Vec<&PathBuf> = self.places.values().collect();
-        places.sort();
-        places.dedup_by(|later, earlier| later.starts_with(*earlier));
-        for place in places {
+        for place in &self.copied {
             let Some(copy) = self.copy_of(place) else { continue };
             if let Some(parent) = copy.parent().filter(|_| place.parent().is_some_and(Path::is_dir)) {
                 fs::create_dir_all(parent)?;
