@@ -40,6 +40,9 @@ pub(crate) fn each_update_is_judged_by_itself() {
     for first in [format!("{safe} other; sync ."), format!("{safe} conf; sync .")] {
         test(":", &[], &format!("{first}; echo new >conf; sync conf")).ends(1).out_has("old data of conf");
     }
+    // Both saves can leave the same state, and the other file is a copy for neither.
+    let save = |text: &str| format!("echo {text} >tmp; sync tmp; rm -f conf; mv tmp conf; sync .");
+    test(":", &[], &format!("{safe} other; sync .; {}; {}", save("new"), save("newer"))).ends(1);
     test("cp conf log", &[], "echo new >conf; sync conf; echo line >>log")
         .ends(1)
         .out_has("old data of conf");

@@ -2,7 +2,7 @@
 //!
 //! It covers a path that has durable data, and that the program empties or removes and then fills again or converts. The data is
 //! durable if it is from before the run, or was synced and acknowledged. An unrelated file with the same bytes must hide nothing.
-//! The old data therefore counts only in a copy that the program has written, and the new data only in its own file or in a
+//! The old data therefore counts only in a file that the program has written later, and the new data only in its own file or in a
 //! temporary one.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -30,17 +30,17 @@ struct Versions {
     heirs: BTreeSet<Ino>,
     /// Each complete form of their data.
     bodies: Vec<Body>,
-    /// The data that each update destroys, with the step at which that first happens.
-    destroyed: HashMap<Bytes, usize>,
+    /// The data that each update destroys, with the first step that has completed it, unless it is from before the run.
+    destroyed: HashMap<Bytes, Option<usize>>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Superseded {
     files: Vec<Versions>,
-    /// The files that the program writes, each with whether its last name is temporary.
-    written: HashMap<Ino, bool>,
-    /// The data from before the run of those that do not get it again. It is no copy of another file's.
-    own_data: HashMap<Ino, Bytes>,
+    /// The data that the program has written to each file, with the last step that has completed it.
+    written: HashMap<(Ino, Bytes), usize>,
+    /// The files whose last name does not last.
+    temporary: BTreeSet<Ino>,
     /// The files that only keep earlier versions of others.
     pub(super) backups: BTreeSet<Ino>,
     /// The paths whose durable data is destroyed, but to which the rule may not apply.
@@ -56,16 +56,16 @@ impl Superseded {
         in_place: &BTreeSet<Ino>,
         ignored: &Ignored,
     ) -> Self {
-        let written = lives.files.iter().filter(|(_, life)| !life.changes.is_empty());
-        let is_temporary = |ino| lives.names.get(ino).is_none_or(|name| !lives.paths.contains_key(name));
-        let written = written.map(|(ino, _)| (*ino, is_temporary(ino))).collect();
-        let mut all = Self { written, ..Self::default() };
-        if !lives.gaps.is_empty() {
-            let updates = Updates::new(recording, micro, lives);
-            all.own_data =
-                all.written.keys().filter_map(|ino| Some((*ino, updates.own_data(*ino)?))).collect();
-            let paths = lives.gaps.keys().filter(|path| !ignored.matches(path));
-            paths.for_each(|path| all.add(path, &updates, in_place));
+        if lives.gaps.is_empty() {
+            return Self::default();
+        }
+        let updates = Updates::new(recording, micro, lives);
+        let is_temporary =
+            |ino: &Ino| lives.names.get(ino).is_none_or(|name| !lives.paths.contains_key(name));
+        let temporary = lives.files.keys().copied().filter(is_temporary).collect();
+        let mut all = Self { written: updates.written(), temporary, ..Self::default() };
+        for path in lives.gaps.keys().filter(|path| !ignored.matches(path)) {
+            all.add(path, &updates, in_place);
         }
         all
     }
@@ -89,7 +89,7 @@ impl Superseded {
             return;
         }
         let bodies = heirs.iter().flat_map(|ino| updates.forms(*ino)).cloned().collect();
-        let destroyed = own.iter().rev().map(|update| (update.old, update.step)).collect();
+        let destroyed = own.iter().rev().map(|update| (update.old, update.written)).collect();
         self.files.push(Versions { path: path.to_owned(), since, heirs, bodies, destroyed });
     }
 
@@ -99,8 +99,7 @@ impl Superseded {
 
     pub(super) fn judge(&self, state: &State<'_>) -> Result<(), Reason> {
         let is_kept = |versions: &Versions| {
-            files(state)
-                .any(|(_, ino, body)| body.is_some_and(|body| self.keeps(versions, ino, body, state.cut)))
+            files(state).any(|(_, ino, body)| body.is_some_and(|body| self.keeps(versions, ino, body)))
         };
         match self.files.iter().find(|versions| versions.since <= state.cut && !is_kept(versions)) {
             Some(Versions { path, .. }) => Err(format!("neither the old data of {path} nor the new is left")),
@@ -108,18 +107,19 @@ impl Superseded {
         }
     }
 
-    /// Whether a file holds one of the versions at a crash point.
-    fn keeps(&self, versions: &Versions, ino: Ino, body: &Body, cut: usize) -> bool {
+    /// Whether a file holds one of the versions. This must not depend on the crash point, because a state that several of them
+    /// can leave is checked only once.
+    fn keeps(&self, versions: &Versions, ino: Ino, body: &Body) -> bool {
         if versions.heirs.contains(&ino) {
             // The program may have gone on to append.
             return versions.bodies.iter().any(|version| begins_with(body, version));
         }
         let own = bytes(Some(body));
-        match self.written.get(&ino).filter(|_| self.own_data.get(&ino) != Some(&own)) {
-            Some(true) => versions.bodies.iter().any(|version| bytes(Some(version)) == own),
-            Some(false) => versions.destroyed.get(&own).is_some_and(|step| *step < cut),
-            None => false,
+        let Some(written) = self.written.get(&(ino, own)) else { return false };
+        if self.temporary.contains(&ino) {
+            return versions.bodies.iter().any(|version| bytes(Some(version)) == own);
         }
+        versions.destroyed.get(&own).is_some_and(|original| *original < Some(*written))
     }
 }
 

@@ -33,8 +33,9 @@ pub(super) enum Kind {
 #[derive(Debug)]
 pub(super) struct Update {
     pub(super) kind: Kind,
-    pub(super) step: usize,
     pub(super) old: Bytes,
+    /// The step that has completed the old data, unless it is from before the run.
+    pub(super) written: Option<usize>,
     /// The first crash point at which the path is known to have durable data, if it is by this update.
     pub(super) durable_since: Option<usize>,
     pub(super) conversions: Vec<Ino>,
@@ -86,12 +87,19 @@ impl<'a> Updates<'a> {
         self.forms[&ino].values()
     }
 
-    /// A changed file's data from before the run, unless the program writes the same to it again.
-    pub(super) fn own_data(&self, ino: Ino) -> Option<Bytes> {
-        let initial = bytes(Some(self.forms[&ino].get(&0)?));
-        let first_change = self.lives.files[&ino].changes.first()?.step;
-        let mut written = self.forms[&ino].range(first_change + 1..);
-        written.all(|(_, body)| bytes(Some(body)) != initial).then_some(initial)
+    /// The complete data that the program has written to each file, with the last step that has completed it.
+    pub(super) fn written(&self) -> HashMap<(Ino, Bytes), usize> {
+        let mut all = HashMap::new();
+        for (ino, forms) in &self.forms {
+            for (step, body) in forms {
+                all.extend(self.last_change(*ino, *step).map(|change| ((*ino, bytes(Some(body))), change)));
+            }
+        }
+        all
+    }
+
+    fn last_change(&self, ino: Ino, before: usize) -> Option<usize> {
+        self.lives.files[&ino].changes_before(before).last().map(|change| change.step)
     }
 
     /// The updates that take data from a path, in order.
@@ -113,7 +121,8 @@ impl<'a> Updates<'a> {
         let was_there =
             self.recording.trace.inos.get(path).is_some_and(|ino| self.forms[ino].contains_key(&0));
         let durable_since = if was_there { Some(0) } else { self.is_acknowledged(gap).then_some(gap.step) };
-        Some(Update { kind, step: gap.step, old: bytes(Some(old)), durable_since, conversions })
+        let written = self.last_change(gap.ino, gap.step);
+        Some(Update { kind, old: bytes(Some(old)), written, durable_since, conversions })
     }
 
     fn final_body(&self, ino: Ino) -> Option<&Body> {
