@@ -48,6 +48,8 @@ struct Shared {
     sends: u64,
     /// The last such write of each thread.
     last_sends: HashMap<Pid, Send>,
+    /// Whether one of them was seen to be the client's. Otherwise no send is a reply.
+    has_request: bool,
     /// The time limit for each kind of [`Activity`].
     limits: [Duration; 2],
 }
@@ -94,7 +96,13 @@ enum Activity {
 impl Default for Holds {
     fn default() -> Self {
         let limits = [AFTER_REPLY, OTHERWISE];
-        Self(Mutex::new(Shared { held: Vec::new(), sends: 0, last_sends: HashMap::new(), limits }))
+        Self(Mutex::new(Shared {
+            held: Vec::new(),
+            sends: 0,
+            last_sends: HashMap::new(),
+            has_request: false,
+            limits,
+        }))
     }
 }
 
@@ -135,7 +143,8 @@ impl Holds {
         let mut shared = lock(&self.0);
         threads.retain(|thread| !shared.held.contains(&thread.id) && !queued.contains(&thread.id));
         let turn = shared.turn(&threads, hold);
-        hold.reply = (turn == Turn::Client).then_some(shared.sends);
+        shared.has_request |= threads.iter().any(|it| it.is_client && shared.last_sends.contains_key(&it.id));
+        hold.reply = (turn == Turn::Client && shared.has_request).then_some(shared.sends);
         let activity = activity(&threads, turn);
         // One look is not atomic: a thread may wake another that was already seen, and then block.
         let resting = activity.is_none().then_some(threads);
