@@ -42,6 +42,14 @@ struct Late;
 )]
 struct Untrusted(String);
 
+/// A control could not empty all the files that were written outside the directory.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the checker may depend on files outside the directory, and the program wrote too many there to test that: record a \
+     directory that contains them"
+)]
+struct TooManyOutside;
+
 /// Like [`run`], with a worker of its own.
 pub(crate) fn of(recording: &Recording, checker: &CheckerOptions) -> anyhow::Result<Controls> {
     let options = Options::new(PathBuf::new(), names::name(&recording.origin.dir).into(), checker.clone());
@@ -96,7 +104,7 @@ pub(crate) fn run(
     result.objection = match objection {
         // The search cannot finish either, which is reported.
         Err(e) if e.is::<Late>() => None,
-        Err(e) if e.is::<Untrusted>() => Some(e.to_string()),
+        Err(e) if e.is::<Untrusted>() || e.is::<TooManyOutside>() => Some(e.to_string()),
         objection => objection?,
     };
     result.notes.extend(near_miss.map(not_recognised));
@@ -345,9 +353,20 @@ impl Trial<'_> {
     fn needs_outside(&mut self) -> anyhow::Result<bool> {
         let emptied = self.recording.metadata.context.outside.clone();
         self.require_trusted_paths()?;
-        Ok(self.recording.origin.here
+        let is_rejected = self.recording.origin.here
             && !emptied.is_empty()
-            && self.rejects(Control { emptied, ..self.at(self.recording.trace.steps.len()) })?)
+            && self.rejects(Control { emptied, ..self.at(self.recording.trace.steps.len()) })?;
+        self.if_conclusive(is_rejected)
+    }
+
+    /// Returns the result of a control that empties the outside files. If the recorder could not follow all of them, the
+    /// checker may have accepted the control only because its log was among the others.
+    fn if_conclusive(&self, is_rejected: bool) -> anyhow::Result<bool> {
+        anyhow::ensure!(
+            is_rejected || !self.recording.metadata.context.is_outside_incomplete,
+            TooManyOutside
+        );
+        Ok(is_rejected)
     }
 
     /// The paths in a recording from elsewhere are not emptied. If the checker can read one, a pass would rest on a control that

@@ -99,7 +99,7 @@ pub(super) fn start_with(
             tracer.step()?;
         }
         tracer.calls.finish();
-        trace.lock().wrote_outside(tracer.elsewhere.paths());
+        trace.lock().wrote_outside(tracer.elsewhere.paths(), tracer.elsewhere.is_incomplete());
         Ok(code)
     })
 }

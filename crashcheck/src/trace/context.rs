@@ -14,6 +14,10 @@ pub(crate) struct Context {
     pub(crate) near_miss: Option<String>,
     /// Files outside the recorded directory that the command opened for writing, and left with data.
     pub(crate) outside: Vec<String>,
+    /// Whether it wrote more files there than the recorder could follow, so that the list may lack some.
+    /// The file stores it after the other fields.
+    #[serde(skip)]
+    pub(crate) is_outside_incomplete: bool,
 }
 
 impl Context {

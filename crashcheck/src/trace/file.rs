@@ -4,6 +4,7 @@
 //! bytes: a keyed hash of that hash under the user's key, or zeros), then the payload, a zstd frame with the recording
 //! in postcard encoding, followed by its metadata and its context. Format 7 is the same without the context and
 //! without [partial blocks](Step::with_partial_blocks), and format 6 also without the metadata.
+//! In format 8, a further byte of 1 says that the context's list of outside files is incomplete. Older releases ignore it.
 //! A recording is written in the oldest of these that holds it. Every released format can be read (see
 //! `format_2`); any other is reported as unsupported, not as damaged. Invalid traces are neither read nor written.
 //!
@@ -28,6 +29,8 @@ const MAGIC: [u8; 8] = *b"ccTRACE\n";
 const VERSION: u32 = 8;
 const WITHOUT_CONTEXT: u32 = 7;
 const WITHOUT_METADATA: u32 = 6;
+/// Follows a context whose list of outside files is incomplete.
+const OUTSIDE_INCOMPLETE: u8 = 1;
 const VERSION_AT: Range<usize> = MAGIC.len()..MAGIC.len() + 4;
 const HASH_AT: Range<usize> = VERSION_AT.end..VERSION_AT.end + 32;
 const SEAL_AT: Range<usize> = HASH_AT.end..HASH_AT.end + 32;
@@ -57,7 +60,8 @@ pub fn encode(recording: &Recording) -> Vec<u8> {
     } else {
         (WITHOUT_CONTEXT, postcard::to_allocvec(&(recording, metadata)))
     };
-    let bytes = bytes.expect("a recording can be serialised");
+    let mut bytes = bytes.expect("a recording can be serialised");
+    bytes.extend(metadata.context.is_outside_incomplete.then_some(OUTSIDE_INCOMPLETE));
     let mut packed = zstd::bulk::compress(&bytes, LEVEL).expect("in-memory compression cannot fail");
     let mut out = MAGIC.to_vec();
     let need = bytes.len().saturating_sub(FREE).div_ceil(UNPACKS);
@@ -134,7 +138,9 @@ fn unpack(version: u32, packed: &[u8], len: Option<usize>) -> anyhow::Result<Rec
         let (metadata, rest) = postcard::take_from_bytes(rest)?;
         recording.metadata = metadata;
         if version == VERSION {
-            recording.metadata.context = postcard::from_bytes(rest)?;
+            let (context, rest) = postcard::take_from_bytes(rest)?;
+            recording.metadata.context = context;
+            recording.metadata.context.is_outside_incomplete = rest.first() == Some(&OUTSIDE_INCOMPLETE);
         }
     }
     Ok(recording)

@@ -97,3 +97,14 @@ pub(crate) fn controls_run_without_a_home() {
         .out_has("written outside the directory");
     run(&["explore", "run.trace", "--at", "data", "--check", check]).ends(4).out_has("untrusted recording");
 }
+
+/// The unsynced log is written after more outside files than the recorder follows.
+pub(crate) fn many_outside_files_hide_no_log() {
+    let check =
+        r#"for n in $(cat "$CRASHCHECK_ACKS"); do test -e marker && grep -qx $n ../log || exit 1; done"#;
+    let script = "for n in $(seq 300); do echo 1 >cache$n; done
+        : >data/marker; sync data; echo 1 >>log; echo durable-ack 1";
+    let fixture = Fixture::new();
+    fixture.run(&["record", "-o", "run.trace", "--dir", "data", "--", "sh", "-ec", script]).ends(0);
+    fixture.run(&["explore", "run.trace", "--check", check]).ends(4).out_has("wrote too many there");
+}

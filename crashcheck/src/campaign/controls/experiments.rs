@@ -42,9 +42,10 @@ impl Trial<'_> {
         let emptied = self.recording.metadata.context.outside.clone();
         let last = Loss { cut: self.end(), ..Loss::default() };
         self.require_trusted_paths()?;
-        Ok(self.recording.origin.here
+        let is_rejected = self.recording.origin.here
             && !emptied.is_empty()
-            && self.rejects_for_acks(&last, Control { emptied, ..self.at(last.cut) })?)
+            && self.rejects_for_acks(&last, Control { emptied, ..self.at(last.cut) })?;
+        self.if_conclusive(is_rejected)
     }
 
     /// Whether it is missed once the ignored files are as at the start.

@@ -33,6 +33,8 @@ pub(in crate::record) struct Elsewhere {
     opening: HashMap<Pid, i32>,
     /// A handle of each file, by device and inode number. It follows the file through renames.
     files: BTreeMap<(u64, u64), File>,
+    /// Whether a file was left out because of [`MOST`].
+    is_incomplete: bool,
     /// Set if the program runs on a temporary copy of the directory.
     rescue: Option<Rescue>,
 }
@@ -52,6 +54,7 @@ impl Elsewhere {
             restarted,
             opening: HashMap::new(),
             files: BTreeMap::new(),
+            is_incomplete: false,
             rescue,
         }
     }
@@ -116,10 +119,18 @@ impl Elsewhere {
         let file = at(&path).ok()?;
         let meta = file.metadata().ok().filter(|meta| meta.is_file())?;
         self.rescue.iter_mut().for_each(|rescue| rescue.opened(&meta));
-        if self.files.len() < MOST {
-            self.files.insert((meta.dev(), meta.ino()), file);
+        let identity = (meta.dev(), meta.ino());
+        if self.files.len() < MOST || self.files.contains_key(&identity) {
+            self.files.insert(identity, file);
+        } else {
+            self.is_incomplete = true;
         }
         Some(())
+    }
+
+    /// Whether [`paths`](Self::paths) may lack some files.
+    pub(in crate::record) fn is_incomplete(&self) -> bool {
+        self.is_incomplete
     }
 
     /// The paths of the files that are left with data, sorted.

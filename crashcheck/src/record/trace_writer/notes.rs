@@ -71,8 +71,9 @@ pub(crate) fn meant_text(description: &str) -> Option<String> {
 
 impl TraceWriter {
     /// Records the files outside the directory that the program wrote.
-    pub(in crate::record) fn wrote_outside(&mut self, paths: Vec<String>) {
+    pub(in crate::record) fn wrote_outside(&mut self, paths: Vec<String>, is_incomplete: bool) {
         self.recording.metadata.context.outside = paths;
+        self.recording.metadata.context.is_outside_incomplete = is_incomplete;
     }
 
     /// Whether the client of a server has started and not exited.
