@@ -4,10 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 
+use crate::escape;
+
 /// The kernel's limit on symbolic links in a path.
 const MOST_LINKS: usize = 40;
-/// How many entries of a linked directory are searched for further links.
-const MOST_ENTRIES: usize = 10_000;
+/// How many entries of all linked directories together are searched for further links.
+const MOST_ENTRIES: usize = 100_000;
+/// The directories of installed programs, in `/`, `/usr` and `/usr/local`.
+const PROGRAMS: [&str; 6] = ["bin", "include", "lib", "lib64", "libexec", "sbin"];
 /// A link to these leads to no stored data.
 const KERNEL: [&str; 2] = ["/proc", "/sys"];
 
@@ -31,6 +35,30 @@ pub(crate) fn resolve(path: &Path, mut read_link: impl FnMut(&Path) -> Option<Pa
     here
 }
 
+/// Whether a place belongs to the installed programs. The rest of `/usr` may hold data, as `/usr/src/app` does in many containers.
+pub(crate) fn is_program(place: &Path) -> bool {
+    let mut relative =
+        ["/", "/usr", "/usr/local"].iter().filter_map(|prefix| place.strip_prefix(prefix).ok());
+    relative.any(|path| PROGRAMS.iter().any(|dir| path.starts_with(dir)))
+}
+
+/// The refusal to run a checker that could change real files through a link.
+pub(crate) fn unprotected(place: &Path, why: &str) -> anyhow::Error {
+    anyhow::anyhow!(
+        "a symbolic link in the directory leads to {}, which cannot be protected from the checker because {why}: remove the \
+         link, or point it at a smaller directory of its own",
+        escape::path(place)
+    )
+}
+
+/// What a search for linked places has found.
+#[derive(Default)]
+struct Search {
+    places: BTreeSet<PathBuf>,
+    /// The directory in which it reached [`MOST_ENTRIES`], if it did.
+    unfinished: Option<PathBuf>,
+}
+
 /// A symbolic link in a recorded directory.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Link {
@@ -50,7 +78,8 @@ pub(crate) struct Links {
 impl Links {
     /// The links that a directory has now.
     pub(crate) fn in_dir(dir: &Path) -> Self {
-        Self { dirs: vec![dir.to_owned()], links: below(dir, usize::MAX) }
+        let mut unlimited = usize::MAX;
+        Self { dirs: vec![dir.to_owned()], links: below(dir, &mut unlimited) }
     }
 
     /// Each link that leads to a file or directory outside, or to a missing one, with that place.
@@ -76,15 +105,39 @@ impl Links {
 
     /// The outside places that a program can change through these links, or through further ones there.
     pub(crate) fn reachable(&self) -> BTreeSet<PathBuf> {
+        self.search().places
+    }
+
+    /// Like [`reachable`](Self::reachable), but fails if those places cannot all be found and protected.
+    pub(crate) fn all_reachable(&self) -> anyhow::Result<BTreeSet<PathBuf>> {
+        let Search { places, unfinished } = self.search();
+        let root = Path::new("/");
+        // The root directory can get no overlay.
+        let is_in_root = |place: &Path| place == root || (place.parent() == Some(root) && place.is_file());
+        if let Some(place) = places.iter().find(|place| is_in_root(place)) {
+            return Err(unprotected(place, "the root directory cannot be made private"));
+        }
+        let too_large = format!("the linked directories have {MOST_ENTRIES} entries or more");
+        unfinished.map_or(Ok(places), |place| Err(unprotected(&place, &too_large)))
+    }
+
+    fn search(&self) -> Search {
         let mut waiting: Vec<PathBuf> = self.exits().into_iter().map(|(_, place)| place).collect();
-        let mut seen = BTreeSet::new();
+        let mut search = Search::default();
+        let mut entries_left = MOST_ENTRIES;
         while let Some(place) = waiting.pop() {
-            if seen.insert(place.clone()) && place.is_dir() && seen.len() < MOST_LINKS {
-                let further = below(&place, MOST_ENTRIES);
-                waiting.extend(further.iter().filter_map(|link| self.exit(link, &BTreeMap::new())));
+            let is_searched = place.ancestors().any(|dir| search.places.contains(dir));
+            search.places.insert(place.clone());
+            if is_searched || !place.is_dir() || is_program(&place) {
+                continue;
+            }
+            let further = below(&place, &mut entries_left);
+            waiting.extend(further.iter().filter_map(|link| self.exit(link, &BTreeMap::new())));
+            if entries_left == 0 {
+                search.unfinished.get_or_insert(place);
             }
         }
-        seen
+        search
     }
 
     /// The directories that hold those places.
@@ -94,13 +147,12 @@ impl Links {
     }
 }
 
-/// The links among the first entries below a directory.
-fn below(dir: &Path, most: usize) -> BTreeSet<Link> {
+/// The links among the first entries below a directory. Each entry is subtracted from `left`.
+fn below(dir: &Path, left: &mut usize) -> BTreeSet<Link> {
     let (mut waiting, mut links) = (vec![dir.to_owned()], BTreeSet::new());
-    let mut left = most;
     while let Some(dir) = waiting.pop() {
-        for entry in fs::read_dir(dir).into_iter().flatten().flatten().take(left) {
-            left -= 1;
+        for entry in fs::read_dir(dir).into_iter().flatten().flatten().take(*left) {
+            *left -= 1;
             let path = entry.path();
             match entry.file_type() {
                 Ok(kind) if kind.is_dir() => waiting.push(path),

@@ -112,3 +112,36 @@ pub(crate) fn recovery_cannot_harm_what_a_link_leads_to() {
         done"#,
     );
 }
+
+/// Many container images keep their application in `/usr/src/app`.
+pub(crate) fn linked_data_under_usr_is_protected() {
+    check(
+        r#"fill; mount -t tmpfs none /usr/src; echo real >/usr/src/file; ln -s /usr/src/file data/file; record
+        $root explore run.trace --tears 0 --check ': >file && grep -aq . conf'; grep real /usr/src/file"#,
+    );
+}
+
+pub(crate) fn further_link_is_protected_among_many() {
+    check(
+        r#"fill; mount -t tmpfs none /mnt; mkdir /mnt/near /mnt/far /mnt/many
+        echo real >/mnt/far/file; ln -s /mnt/far/file /mnt/near/onward; ln -s /mnt/near data/dir
+        for n in $(seq 50); do : >/mnt/many/$n; ln -s /mnt/many/$n data/link$n; done; record
+        for run in ./crashcheck "$root"; do
+          $run explore run.trace --tears 0 --check ': >dir/onward && grep -aq . conf'; grep real /mnt/far/file
+        done"#,
+    );
+}
+
+pub(crate) fn link_that_cannot_be_protected_is_refused() {
+    check(
+        r#"fill; mount -t tmpfs -o nr_inodes=0 none /mnt; (cd /mnt; seq 100000 | xargs touch)
+        refuses() {
+          ln -sfn "$2" data/link; record
+          ends 3 $1 explore run.trace --check 'grep -aq . conf' 2>said; grep "cannot be protected .* $3" said; is_intact
+          $1 test --tears 0 --dir data -- sh -c "$synced"
+        }
+        refuses "$root" .. 'contains the directory'
+        refuses ./crashcheck /mnt '100000 entries'
+        refuses ./crashcheck / 'root directory'"#,
+    );
+}

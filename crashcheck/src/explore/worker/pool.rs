@@ -24,6 +24,7 @@ use crate::sandbox::namespaces::{SUPERVISE, Supervised};
 use crate::trace::crash_states::Loss;
 use crate::trace::location::MemoryFile;
 use crate::trace::recording::Recording;
+use crate::trace::stash::Linked;
 use crate::trace::{file, shared};
 
 /// A job's number and its reply. The error is a harness failure.
@@ -68,6 +69,7 @@ impl WorkerPool {
         options: &Options,
         rules: &Rules,
     ) -> anyhow::Result<Self> {
+        require_protected_links(recording, options)?;
         // That check reads the files from the recording, so it needs all of their data.
         let whole = options.checker.expect == Some(Expect::Files);
         let shared = shared::share(recording, whole).context("sharing the recording with the workers")?;
@@ -283,6 +285,21 @@ impl WorkerPool {
         });
         workers
     }
+}
+
+/// Fails if the user's commands could change real files through a link in a state.
+fn require_protected_links(recording: &Recording, options: &Options) -> anyhow::Result<()> {
+    let checker = &options.checker;
+    let has_command = !checker.command.is_empty() || checker.server.is_some();
+    let is_unconfined = checker.then.is_some() || (has_command && confinement::current().is_none());
+    if !is_unconfined {
+        return Ok(());
+    }
+    let places = recording.links(&options.at, &checker.parts).all_reachable()?;
+    if machine::is_plain() {
+        places.iter().try_for_each(|place| Linked::require_copyable(&options.at, place))?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

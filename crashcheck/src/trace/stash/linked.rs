@@ -8,13 +8,10 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 
-use super::LINKED;
-use crate::sandbox::links::{Link, Links};
+use super::{LINKED, choose};
+use crate::sandbox::links::{Link, Links, is_program, unprotected};
 use crate::trace::state_dir::attributes::if_possible;
 use crate::trace::state_dir::remove_entries;
-
-/// Links to installed programs stay as they are, because a copy of an interpreter may not find its libraries.
-const PROGRAMS: [&str; 5] = ["/bin", "/lib", "/lib64", "/sbin", "/usr"];
 
 /// The path, length and change time of each entry of a tree.
 type Listing = Vec<(PathBuf, u64, (i64, i64))>;
@@ -32,11 +29,23 @@ pub(crate) struct Linked {
 }
 
 impl Linked {
+    /// Fails if a linked place cannot be copied, because it contains the user's directory or the copies themselves.
+    pub(crate) fn require_copyable(dir: &Path, place: &Path) -> anyhow::Result<()> {
+        if dir.starts_with(place) || choose(dir).is_ok_and(|stash| stash.starts_with(place)) {
+            return Err(unprotected(
+                place,
+                "it contains the directory or its backup, and there is no sandbox",
+            ));
+        }
+        Ok(())
+    }
+
     pub(crate) fn new(stash: &Path, links: &Links) -> Self {
+        // Links to installed programs stay as they are, because a copy of an interpreter may not find its libraries.
         let is_copied = |place: &Path| {
             !stash.starts_with(place)
                 && !links.dirs.iter().any(|dir| dir.starts_with(place))
-                && !PROGRAMS.iter().any(|dir| place.starts_with(dir))
+                && !is_program(place)
         };
         let places = links.exits().into_iter().map(|(link, place)| (link.clone(), place)).collect();
         let mut copied = Vec::from_iter(links.reachable().into_iter().filter(|place| is_copied(place)));
