@@ -183,6 +183,7 @@ const PARALLEL: &[Case] = cases![
     harmless::rerun_sends_no_signal,
     harmless::recovery_that_needs_the_network_is_not_accused,
     harmless::files_saved_during_the_search_are_kept,
+    harmless::file_moved_to_a_path_of_the_checker_is_kept,
     harmless::recovery_cannot_harm_what_a_link_leads_to,
     harmless::linked_data_under_usr_is_protected,
     harmless::further_link_is_protected_among_many,

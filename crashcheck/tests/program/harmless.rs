@@ -27,6 +27,8 @@ pub(crate) fn file_moved_into_a_copy_is_kept() {
         moves '(cd app/data; gzip <../../in/photo >photo.gz; rm ../../in/photo)' record -o run.trace $both
         moves 'mv app/data/in/photo app/data' fault --dir app/data --call fsync --error EIO
         moves 'mv in/photo app/data' mount app/data --losses 1
+        ln -s target in/link; ./crashcheck record -o run.trace $both -- mv in/link app/data || :
+        [ "$(readlink app/crashcheck-found-1/mnt/in/link)" = target ]; rm -r app/crashcheck-found-1
         ./crashcheck record -o run.trace $both -- sh -c 'echo 1 >in/scratch; rm in/scratch; echo 1 >app/data/a; rm app/data/a'
         [ "$(ls app | xargs)" = 'data log' ]"#,
     );
@@ -96,6 +98,17 @@ pub(crate) fn files_saved_during_the_search_are_kept() {
         $root test --tears 0 --dir data -- sh -c "$synced; echo 1 >>data/log"; ! ls -d crashcheck-found-*"#,
     )
     .err_has("what no state contains is now in");
+}
+
+pub(crate) fn file_moved_to_a_path_of_the_checker_is_kept() {
+    check(
+        r#"echo only copy >photo; [ "$(stat -c %W photo)" != 0 ] || exit 0; fill; record; mkfifo go
+        checker='echo own >scratch; echo . >>../runs; [ $(wc -l <../runs) != 5 ] || read _ <../go; grep -aq . conf'
+        $root explore run.trace --tears 0 --check "$checker" &
+        await '[ $(wc -l <runs) = 5 ]'
+        mv photo data/scratch; echo >go; wait $!; is_intact
+        [ "$(cat crashcheck-found-1/scratch)" = 'only copy' ]"#,
+    );
 }
 
 /// Every check finds the linked files as they really are, and changes them.

@@ -5,7 +5,7 @@
 
 use std::collections::HashSet;
 use std::fs;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
@@ -41,7 +41,8 @@ impl Rescue {
     pub(super) fn unlinking(&mut self, thread: Thread) -> anyhow::Result<()> {
         let Some(Place::Outside(path)) = self.beneath.place(thread, 0, 1) else { return Ok(()) };
         let Ok(meta) = fs::symlink_metadata(&path) else { return Ok(()) };
-        if !meta.is_file() || self.scratch.remove(&(meta.dev(), meta.ino())) || meta.len() == 0 {
+        let is_scratch = self.scratch.remove(&(meta.dev(), meta.ino()));
+        if !(meta.is_file() || meta.is_symlink()) || is_scratch || meta.len() == 0 {
             return Ok(());
         }
         keep(&self.beneath.0[0].0, path.strip_prefix("/")?, &path)
@@ -66,7 +67,10 @@ pub(in crate::record) fn keep(dir: &Path, name: &Path, file: &Path) -> anyhow::R
     let found = found.as_ref().context("no directory above the recorded one is writable")?;
     let place = found::place_for(found, name)?;
     if fs::hard_link(file, &place).is_err() {
-        fs::copy(file, &place)?;
+        match fs::read_link(file) {
+            Ok(target) => symlink(target, &place)?,
+            Err(_) => _ = fs::copy(file, &place)?,
+        }
     }
     Ok(())
 }

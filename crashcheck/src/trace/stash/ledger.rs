@@ -8,6 +8,7 @@ use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
@@ -45,6 +46,8 @@ struct Unclaimed {
 #[derive(Debug)]
 pub(crate) struct Ledger {
     file: File,
+    /// When the file was created, if the file system records that.
+    created: Option<SystemTime>,
     made: HashSet<Made>,
     found: PathBuf,
     unclaimed: Vec<Unclaimed>,
@@ -58,7 +61,8 @@ impl Ledger {
         let text = fs::read(path)?;
         let lines = text.split(|byte| *byte == b'\n');
         let made = lines.filter_map(|line| serde_json::from_slice(line).ok()).collect();
-        Ok(Self { file, made, found: stash.join(FOUND), unclaimed: Vec::new() })
+        let created = file.metadata()?.created().ok();
+        Ok(Self { file, created, made, found: stash.join(FOUND), unclaimed: Vec::new() })
     }
 
     pub(crate) fn add(&mut self, made: Made) -> io::Result<()> {
@@ -75,9 +79,14 @@ impl Ledger {
             || path.ancestors().any(|tree| self.made.contains(&Made::Tree(tree.to_owned())))
     }
 
+    /// Whether a file existed before the search. The user may have moved it to a path that the checker also writes.
+    fn is_older(&self, meta: &Metadata) -> bool {
+        !meta.is_dir() && meta.created().is_ok_and(|created| Some(created) < self.created)
+    }
+
     fn lists(&self, path: &Path, meta: &Metadata) -> bool {
         let own = if meta.is_dir() { Made::Dir(path.to_owned()) } else { Made::version(meta) };
-        self.made.contains(&own) || self.is_checkers(path)
+        self.made.contains(&own) || (self.is_checkers(path) && !self.is_older(meta))
     }
 
     /// Takes a file or a whole directory out of `root`. It need not exist.
@@ -95,7 +104,7 @@ impl Ledger {
         } else if self.lists(path, &meta) || !(meta.is_file() || meta.is_symlink()) {
             return fs::remove_file(at);
         }
-        fs::rename(at, self.place_for(path)?)
+        fs::rename(at, self.place_for(path, &meta)?)
     }
 
     /// Empties a directory in `root`, whatever its modes are. Returns the number of its entries.
@@ -109,16 +118,19 @@ impl Ledger {
     /// Copies a file aside that is about to be overwritten, if somebody else has changed it.
     pub(crate) fn keep_edit(&mut self, root: &Path, path: &Path) -> io::Result<()> {
         let at = root.join(path);
-        if !self.lists(path, &fs::symlink_metadata(&at)?) {
+        let meta = fs::symlink_metadata(&at)?;
+        if !self.lists(path, &meta) {
             unlock(&at)?;
-            fs::copy(at, self.place_for(path)?)?;
+            fs::copy(at, self.place_for(path, &meta)?)?;
         }
         Ok(())
     }
 
-    fn place_for(&mut self, path: &Path) -> io::Result<PathBuf> {
+    fn place_for(&mut self, path: &Path, meta: &Metadata) -> io::Result<PathBuf> {
         let kept_at = found::place_for(&self.found, path)?;
-        self.unclaimed.push(Unclaimed { path: path.to_owned(), kept_at: kept_at.clone() });
+        if !self.is_older(meta) {
+            self.unclaimed.push(Unclaimed { path: path.to_owned(), kept_at: kept_at.clone() });
+        }
         Ok(kept_at)
     }
 
