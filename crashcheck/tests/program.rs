@@ -205,6 +205,7 @@ const PARALLEL: &[Case] = cases![
     judged::database_is_recognised_by_its_contents,
     judged::controls_run_without_a_home,
     judged::many_outside_files_hide_no_log,
+    judged::long_log_with_acknowledged_lines_needs_a_judge,
     kills::orphan_does_not_ask_to_be_traced,
     metadata::states_have_what_the_program_saw,
     metadata::changes_apply_from_their_crash_point,

@@ -131,7 +131,8 @@ pub(crate) fn explore_within(
     Ok((explored, coverage))
 }
 
-/// Lists what the built-in check of files judges. Returns the objection to a pass, if nothing judges replaced data.
+/// Lists what the built-in check of files judges. Returns the objection to a pass, if nothing judges replaced data or an
+/// acknowledged line.
 fn judged_files(
     recording: &Recording,
     micro: &MicroTrace,
@@ -146,7 +147,15 @@ fn judged_files(
     coverage.unjudged_files = files.unjudged.into_iter().collect();
     // A rerun may succeed without reading the files, unlike a command that the user has chosen as a check.
     let has_own_check = checker.then.is_some() || !(scope.is_default_check || checker.command.is_empty());
-    let (path, why) = files.at_risk.first_key_value().filter(|_| !has_own_check)?;
+    if has_own_check {
+        return None;
+    }
+    if let Some(path) = files.too_long.first() {
+        return Some(format!(
+            "{path} is too long to be searched for its acknowledged lines: start from a shorter file, or add --check COMMAND"
+        ));
+    }
+    let (path, why) = files.at_risk.first_key_value()?;
     let others = match files.at_risk.len() - 1 {
         0 => String::new(),
         more => format!(", or in {}", count(more, "more file")),

@@ -108,3 +108,11 @@ pub(crate) fn many_outside_files_hide_no_log() {
     fixture.run(&["record", "-o", "run.trace", "--dir", "data", "--", "sh", "-ec", script]).ends(0);
     fixture.run(&["explore", "run.trace", "--check", check]).ends(4).out_has("wrote too many there");
 }
+
+pub(crate) fn long_log_with_acknowledged_lines_needs_a_judge() {
+    let setup = "truncate -s 17M log; echo >>log";
+    test(setup, &[], "echo one >>log; echo durable-ack one")
+        .ends(4)
+        .out_has("log is too long to be searched");
+    test(setup, &[], "echo one >>log").ends(0);
+}

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Files, Rules, files, has_any};
+use super::{Files, LONGEST, Rules, files, has_any};
 use crate::explore::expect::sqlite;
 use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace};
 use crate::trace::ignored::Ignored;
-use crashcheck_core::trace::Ino;
+use crashcheck_core::trace::{Ino, Op};
 
 /// Why no rule applies to a file whose durable data the program replaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
@@ -30,6 +30,8 @@ pub(crate) struct Judged {
     pub(crate) unjudged: BTreeSet<String>,
     /// Those of the unjudged ones that lose durable data.
     pub(crate) at_risk: BTreeMap<String, Unjudged>,
+    /// Those that get an acknowledged line, but are too long to be searched for it.
+    pub(crate) too_long: BTreeSet<String>,
 }
 
 impl Files<'_> {
@@ -48,6 +50,9 @@ impl Files<'_> {
         };
         for (path, ino, body) in files(&state).filter(|(_, ino, _)| state.changing.contains(ino)) {
             add(path, self.covers(ino) || has_any(body, &self.texts));
+            if body.is_some_and(|body| body.len > LONGEST) && self.gets_acknowledged_line(ino) {
+                all.too_long.insert(path.to_owned());
+            }
         }
         let lasting: BTreeSet<Ino> = self.lives.paths.values().copied().collect();
         for (path, ino) in initial.iter().filter(|(path, _)| !self.lives.paths.contains_key(*path)) {
@@ -60,7 +65,19 @@ impl Files<'_> {
         all.judged.retain(|path| !ignored.matches(path));
         all.unjudged.retain(|path| !ignored.matches(path));
         all.at_risk.retain(|path, _| all.unjudged.contains(path));
+        all.too_long.retain(|path| all.unjudged.contains(path));
         all
+    }
+
+    fn gets_acknowledged_line(&self, file: Ino) -> bool {
+        let is_acknowledged = |line: &[u8]| self.texts.contains_key(line);
+        let writes_one = |op: &Op| match op {
+            Op::Write { ino, data, .. } if *ino == file => {
+                data.split(|byte| *byte == b'\n').any(is_acknowledged)
+            }
+            _ => false,
+        };
+        !self.texts.is_empty() && self.recording.trace.steps.iter().any(|step| writes_one(&step.op))
     }
 
     fn covers(&self, ino: Ino) -> bool {
