@@ -19,7 +19,7 @@ use crate::types::options::Options;
 use crate::vfs::{Access, DynFile, DynVfs, File};
 
 /// seawall-monitor leaves this in the directory of a node that is killed.
-const MONITOR_SOCKET: &str = "monitor.sock";
+pub(crate) const MONITOR_SOCKET: &str = "monitor.sock";
 
 /// Checks that a directory is empty, or holds only what [`clear`] leaves. Returns whether it has the new identity file.
 pub(crate) fn check_unused(vfs: &DynVfs) -> Result<bool> {

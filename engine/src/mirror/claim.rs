@@ -10,6 +10,7 @@ use seawall_format::mirror::{Badge, Journal, NAME};
 use seawall_format::segment::{is_spare, parse_name};
 use seawall_format::snapshot::FileName;
 
+use crate::engine::directory::MONITOR_SOCKET;
 use crate::log::repair;
 use crate::metadata::audit_log;
 use crate::metadata::highwater;
@@ -21,9 +22,6 @@ use crate::recovery::facts::{BACKUP, LOST_AND_FOUND};
 use crate::snapshot;
 use crate::types::mirror::SideFault;
 use crate::vfs::{Access, DynFile, DynVfs, File, PAGE};
-
-/// The socket that `seawall-monitor` creates in the first directory, also while that is an empty mount point.
-const MONITOR_SOCKET: &str = "monitor.sock";
 
 /// A member's badge and its locked `MIRROR` file, or the reason that it has none.
 pub(super) type Claimed = Result<(Badge, DynFile), SideFault>;
