@@ -140,7 +140,8 @@ fn judged_files(
     options: &Options,
     coverage: &mut Coverage,
 ) -> Option<String> {
-    let (checker, rules) = (&options.checker, scope.rules());
+    let checker = &options.checker;
+    let rules = scope.rules();
     checker.expect.as_ref().filter(|expect| **expect == Expect::Files)?;
     let files = Files::with_rules(recording, micro, &rules).judged(micro, &rules);
     coverage.judged_files = Some(files.judged.into_iter().collect());

@@ -164,7 +164,8 @@ fn prepare_rerun(
 
 /// The SQLite databases whose changes no other rule judges, if this machine can check them.
 fn databases(recording: &Recording, scope: &explore::Scope, options: &explore::Options) -> Vec<String> {
-    let (micro, rules) = (MicroTrace::new(&recording.trace, options.profile, options.unit), scope.rules());
+    let micro = MicroTrace::new(&recording.trace, options.profile, options.unit);
+    let rules = scope.rules();
     let files = Files::with_rules(recording, &micro, &rules).judged(&micro, &rules);
     let mut databases =
         sqlite::databases_of(recording, &Vec::from_iter(files.at_risk.keys().map(String::as_str)));
@@ -180,7 +181,8 @@ fn search_with_rerun(
     options: &mut explore::Options,
     stop: &AtomicBool,
 ) -> anyhow::Result<(explore::Explored, Coverage)> {
-    let (begun, time) = (Instant::now(), options.time);
+    let begun = Instant::now();
+    let time = options.time;
     let mut rerun_skipped = rerun.as_ref().err().cloned();
     options.checker.command = rerun.unwrap_or_default();
     loop {

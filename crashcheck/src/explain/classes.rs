@@ -224,7 +224,8 @@ impl<'f> Sorter<'_, 'f, '_> {
     fn take(&mut self, failures: Vec<&'f Failure>) -> anyhow::Result<Vec<&'f Failure>> {
         let now = Instant::now();
         let pause = self.answers.end().map(|end| now + end.saturating_duration_since(now) / 3);
-        let (mut postponed, was_full) = (Vec::new(), self.found.len() >= MOST_CLASSES);
+        let mut postponed = Vec::new();
+        let was_full = self.found.len() >= MOST_CLASSES;
         for (turn, failure) in failures.into_iter().enumerate() {
             let is_paused =
                 turn > 0 && pause.is_some_and(|pause| Instant::now() >= pause) && !self.answers.is_late();

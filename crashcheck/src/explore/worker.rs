@@ -159,7 +159,8 @@ pub fn serve(arguments: &[OsString]) -> anyhow::Result<()> {
                 Err(_) if machine::is_plain() => plain::require_space(&options.at).map(|()| reply),
                 _ => Ok(reply),
             });
-            let (took, limit) = (begun.elapsed(), worker.checker.take_exceeded_limit());
+            let took = begun.elapsed();
+            let limit = worker.checker.take_exceeded_limit();
             let outcome = outcome.and_then(|reply| worker.sort_out_changes(&mut point, &job).map(|()| reply));
             let outcome = outcome.map(|reply| Reply { took, limit, ..reply });
             let mut out = io::stdout().lock();
@@ -341,7 +342,8 @@ fn isolate(
     if confinement.is_some() && options.checker.then.is_none() {
         let _ = network::enter();
     }
-    let (dir, parts) = (&options.at, &options.checker.parts);
+    let dir = &options.at;
+    let parts = &options.checker.parts;
     let places =
         TempDirs::of_checker(dir, parts, &recording.links(dir, parts).reachable_dirs(), confinement)?;
     for (place, why) in places.shared.iter().filter(|_| warns) {

@@ -106,7 +106,9 @@ pub(crate) fn serve(arguments: &[OsString]) -> anyhow::Result<i32> {
     let [plan, client @ ..] = arguments else { bail!("no server") };
     let plan: ServeArgs = serde_json::from_slice(plan.as_encoded_bytes()).context("how to run the server")?;
     let [output, phases, events] = plan.pipes.map(namespaces::inherited);
-    let (output, mut phases, events) = (output?, phases?, &events?);
+    let output = output?;
+    let mut phases = phases?;
+    let events = &events?;
     let mut enter = |phase| {
         match phase {
             Phase::Writing => writeln!(&*events, "{CLIENT_STARTS}")?,

@@ -225,7 +225,8 @@ impl SharedTrace {
     /// Whether a held sync may return now. `queued` are the threads that wait for the recorder.
     pub(super) fn may_return(&self, hold: &mut Hold, queued: &[Pid]) -> bool {
         let writer = self.lock();
-        let (is_running, client) = (writer.is_client_running() && !writer.is_deaf, writer.client);
+        let is_running = writer.is_client_running() && !writer.is_deaf;
+        let client = writer.client;
         drop(writer);
         if !is_running {
             return true;

@@ -17,7 +17,8 @@ const KERNEL: [&str; 2] = ["/proc", "/sys"];
 
 /// The path without links to which an absolute one leads. It need not exist. `read_link` returns the target of a link.
 pub(crate) fn resolve(path: &Path, mut read_link: impl FnMut(&Path) -> Option<PathBuf>) -> PathBuf {
-    let (mut here, mut rest) = (PathBuf::new(), path.to_owned());
+    let mut here = PathBuf::new();
+    let mut rest = path.to_owned();
     let mut followed = 0;
     while let Some(first) = rest.components().next() {
         match first {
@@ -149,7 +150,8 @@ impl Links {
 
 /// The links among the first entries below a directory. Each entry is subtracted from `left`.
 fn below(dir: &Path, left: &mut usize) -> BTreeSet<Link> {
-    let (mut waiting, mut links) = (vec![dir.to_owned()], BTreeSet::new());
+    let mut waiting = vec![dir.to_owned()];
+    let mut links = BTreeSet::new();
     while let Some(dir) = waiting.pop() {
         for entry in fs::read_dir(dir).into_iter().flatten().flatten().take(*left) {
             *left -= 1;

@@ -35,7 +35,8 @@ pub(crate) struct Thread {
 
 /// The threads of all descendants. `client` is the ID that a server's client has in its own PID namespace.
 pub(crate) fn list(client: Option<Pid>) -> Vec<Thread> {
-    let (mut threads, mut clients) = (Vec::new(), Vec::new());
+    let mut threads = Vec::new();
+    let mut clients = Vec::new();
     for process in descendants::list() {
         let own = status(format!("/proc/{process}").as_ref());
         let number = |name| field(&own, name)?.split_whitespace().last()?.parse().ok().map(Pid::from_raw);

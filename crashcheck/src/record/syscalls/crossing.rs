@@ -197,7 +197,8 @@ impl Calls {
                 (Place::Inside(from), Place::Outside(to)) => (from.clone(), to, from),
                 _ => return None,
             };
-        let (enters, name) = (inside == to, Name::of(inside)?);
+        let enters = inside == to;
+        let name = Name::of(inside)?;
         let moved = fs::symlink_metadata(&from).ok().filter(Metadata::is_file)?;
         let was = fs::symlink_metadata(&to).ok();
         let is_exchange = !is_link && thread.int(4).cast_unsigned() & libc::RENAME_EXCHANGE != 0;

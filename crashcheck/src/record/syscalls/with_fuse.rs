@@ -19,7 +19,8 @@ impl Calls {
     /// Prepares for a call, and returns what to do when it returns.
     pub(super) fn with_fuse(&mut self, thread: Thread) -> Option<Change> {
         let trace = Arc::clone(&self.trace);
-        let (writeback, tid) = (&trace.writeback, thread.pid.as_raw().cast_unsigned());
+        let writeback = &trace.writeback;
+        let tid = thread.pid.as_raw().cast_unsigned();
         match thread.call {
             libc::SYS_sync | libc::SYS_syncfs => {
                 let change = self.syncing_all(thread).inspect(|_| writeback.force())?;

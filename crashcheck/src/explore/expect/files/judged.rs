@@ -36,7 +36,8 @@ pub(crate) struct Judged {
 
 impl Files<'_> {
     pub(crate) fn judged(&self, micro: &MicroTrace, rules: &Rules) -> Judged {
-        let (cut, initial) = (micro.steps.len(), &self.recording.trace.inos);
+        let cut = micro.steps.len();
+        let initial = &self.recording.trace.inos;
         let mut point = CrashPoint::at(micro, cut);
         let state = point.state(&Loss { cut, ..Loss::default() });
         let mut all = Judged { at_risk: self.at_risk(), ..Judged::default() };

@@ -52,7 +52,8 @@ impl Overwritten {
         for step in &recording.trace.steps {
             match &step.op {
                 Op::Write { ino, offset, data } if !found.in_place.contains(ino) => {
-                    let (file, end) = (files.entry(*ino).or_default(), offset + data.len() as u64);
+                    let file = files.entry(*ino).or_default();
+                    let end = offset + data.len() as u64;
                     found.note(
                         *ino,
                         file,
