@@ -267,8 +267,12 @@ fn a_resync_keeps_the_later_log_of_a_member_that_was_unreadable_at_the_open() {
 fn a_resync_keeps_the_log_of_a_member_that_is_too_old_to_compare() {
     let disks = reverted(true, false);
     kill(&disks[1]);
+    // The store forgets an old open only if no segment of it is left.
     for _ in 0..40 {
-        append(&reopen(&disks, None).unwrap(), 30);
+        let engine = reopen(&disks, None).unwrap();
+        let last = append(&engine, 30);
+        staged(&engine, GROUP, LOG.entry(last).id, b"", b"the state").publish().unwrap();
+        engine.compact_prefix(GROUP, LOG.entry(last).id.index).and_then(|_| engine.maintain()).unwrap();
     }
     let engine = reopen(&disks, None).unwrap();
     disks[1].set_faults(None);
