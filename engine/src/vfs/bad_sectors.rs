@@ -16,8 +16,9 @@ use super::{Access, DynFile, DynVfs, File, read_exact_at};
 pub(crate) const SECTOR: u64 = super::PAGE;
 /// Stands in for unreadable bytes. Zeros would pass for padding or for unused space.
 const FILLER: u8 = 0xbd;
-/// The distances, in sectors, at which a readable one is looked for. The file's first and last are tried too.
-const NEIGHBOURS: [u64; 4] = [1, 4, 16, 64];
+/// The distances, in sectors, at which a readable one is looked for. The file's first and last are tried too. Bad sectors
+/// tend to be adjacent and slow to fail, so the distances grow before the gaps between them are tried.
+const NEIGHBOURS: [u64; 10] = [1, 4, 16, 64, 2, 3, 5, 6, 7, 8];
 /// The codes of a failed read: `ERROR_CRC` and `ERROR_IO_DEVICE` on Windows, and `EIO` elsewhere.
 const MEDIA_ERRORS: &[i32] = if cfg!(windows) { &[23, 1117] } else { &[5] };
 
