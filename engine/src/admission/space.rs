@@ -178,7 +178,6 @@ impl Admission {
     /// The shortest segment length that can hold the groups' state at its largest since the store was opened.
     pub(crate) fn shortest_segment(&self, segments: &Segments) -> u64 {
         let (shape, state) = (&segments.shape, self.peak_state_bytes.unwrap_or(0));
-        failpoint!(ShrunkBelowState, let state = 0);
         shape.shortest(|len| Space::of(shape, len, self.longest.frame).state() >= state)
     }
 

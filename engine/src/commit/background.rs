@@ -91,6 +91,8 @@ impl State {
     pub(crate) fn shortest_segment(&self, segments: &Segments) -> u64 {
         let for_records =
             len_for_overwrites(&segments.shape, self.groups.iter().map(|(_, group)| &group.state));
+        // The room for a log manifest includes the state, and would hide this bug.
+        failpoint!(ShrunkBelowState, return for_records);
         self.admission.shortest_segment(segments).max(for_records).max(segments.len_for_manifest())
     }
 

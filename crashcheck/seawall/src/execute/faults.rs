@@ -195,12 +195,13 @@ impl App {
         }
         // Votes must keep working between refused entries and after any number of restarts.
         for n in 0..FULL_DISK_RESTARTS {
-            self.votes_on_full_disk();
-            // If an entry is accepted, it must not use the space that votes need.
-            if self.works() {
-                self.planned(Step::new(Kind::AppendLarge, n));
+            // If an entry is accepted, it must not use the space that votes need. The small one fits a new segment.
+            for kind in [Kind::Append, Kind::AppendLarge] {
+                if self.works() {
+                    self.planned(Step::new(kind, n));
+                }
+                self.votes_on_full_disk();
             }
-            self.votes_on_full_disk();
             if salt & 2 != 0 && self.works() {
                 self.close(1);
             } else {
