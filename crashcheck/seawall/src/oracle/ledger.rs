@@ -152,7 +152,7 @@ pub struct Ledger {
     pub guarded_store: [u8; 16],
     /// Whether the guard file has had a media fault.
     pub is_guard_damaged: bool,
-    /// Whether no open has accepted it since.
+    /// Whether no open has written it anew since.
     pub may_refuse_guard: bool,
 }
 

@@ -1,13 +1,14 @@
 //! Tells which files are damaged now, and what must be readable in spite of them.
 
-use seawall::{Digest, Entry, GroupId, Side};
+use seawall::{Digest, Entry, GroupId, Position, Side};
 use seawall_format::mirror::Role;
-use seawall_format::segment::file_name;
+use seawall_format::segment::{file_name, parse_name};
 use seawall_format::snapshot::FileName;
 
 use super::{Census, Member};
-use crate::oracle::damage::OutdatedFile;
+use crate::oracle::damage::{DamagedFile, OutdatedFile};
 use crate::oracle::ledger::StoreRecord;
+use crate::oracle::segment::Remains;
 
 impl Member {
     /// The files that still show a fault, and the segments that have inherited its effect, as placeholders do.
@@ -70,7 +71,14 @@ impl Census {
             member.entry(group, entry).is_some()
                 && member.home_of(group, entry).is_some_and(|home| !store.was_damaged(&file_name(home.id)))
         };
-        self.in_service().next().is_some() && self.in_service().all(has_it)
+        // Placeholders can overlap the segment before them, so the copy that the engine reads need not be the only one.
+        let has_listed_it = |file: &DamagedFile| {
+            let Some((id, before)) = parse_name(&file.name).zip(file.before.as_ref()) else { return false };
+            Remains::of(&before.to_bytes(), id, store.id, store.unit).lists(group, entry, Position(u64::MAX))
+        };
+        self.in_service().next().is_some()
+            && self.in_service().all(has_it)
+            && !store.damaged.iter().any(has_listed_it)
     }
 
     /// The members that a running store reads from.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use seawall::vfs::mem::Content;
-use seawall::{Entry, GroupId, Position, Side, SnapshotOwner};
+use seawall::{GroupId, Position, Side, SnapshotOwner};
 use seawall_format::highwater;
 use seawall_format::mirror::{self, Role};
 use seawall_format::segment::{file_name, is_spare, parse_name};
@@ -27,21 +27,39 @@ impl Member {
         (0..=self.newest?.0).rev().map(SegmentId).find(|id| !is_unfinished(id))
     }
 
-    /// Whether an older segment has lost records together with their headers, or its trailer and whatever shows where it ends.
+    /// Whether an older segment has no footer that shows where it ends, or has one that ends before its successor begins.
     fn has_short_segment(&self) -> bool {
         let with_header = self.segments.values().filter_map(|it| Some((it, it.header?)));
-        with_header.clone().zip(with_header.skip(1)).any(|((segment, _), (_, next))| {
-            let has_footer =
-                segment.runs.is_some() && segment.trailer.is_some_and(|it| it.position >= next.cut);
-            let has_all =
-                |start: Position| (start.0 + 1..=next.cut.0).all(|at| segment.records.contains_key(&at));
-            let is_short = !has_footer && !segment.start.is_some_and(has_all);
-            match segment.trailer {
-                _ if segment.is_rewritten() => false,
-                None => next.is_merged() || is_short,
-                Some(_) => !next.is_merged() && next.previous == segment.id && is_short,
-            }
+        with_header.clone().zip(with_header.skip(1)).any(|((segment, header), (_, next))| {
+            let is_successor = next.previous == segment.id && !next.is_merged() && !header.is_merged();
+            let trailer = segment.trailer.filter(|_| segment.runs.is_some());
+            trailer.is_none_or(|trailer| is_successor && trailer.position < next.cut)
         })
+    }
+
+    /// Whether an older segment may lack records: it is short, or a fault has cost it its footer, or it was put back.
+    fn may_lack_records(&self, store: &StoreRecord) -> bool {
+        let newest = self.last_segments().next().map(|segment| segment.id);
+        let is_incomplete = |id| self.segments.get(&id).is_none_or(|segment| segment.runs.is_none());
+        let lacks_records = |name: String| {
+            parse_name(&name)
+                .is_some_and(|id| Some(id) < newest && (is_incomplete(id) || store.is_outdated(&name)))
+        };
+        self.has_short_segment() || self.damaged_files(store).any(lacks_records)
+    }
+
+    /// Whether its own log manifest lists every segment, and names each entry of these groups that an older one holds.
+    fn manifest_names<'a>(&self, mut groups: impl Iterator<Item = (&'a GroupId, &'a Group)>) -> bool {
+        let Some(newest) = self.last_segments().next() else { return false };
+        let Some(manifest) = &newest.manifest else { return false };
+        // A manifest omits only the oldest entries of a group. The lost records may have replaced those, in any group.
+        let is_named = |(id, group): (&GroupId, &Group)| {
+            group.entries.values().next().is_none_or(|first| {
+                manifest.entry(*id, first.id.index).is_some()
+                    || self.home_of(*id, first).is_some_and(|home| newest.id <= home.id)
+            })
+        };
+        manifest.lineage.first_segment() == SegmentId(0) && groups.all(is_named)
     }
 }
 
@@ -87,29 +105,19 @@ impl Census {
         if ledger.store.has_whole_manifest {
             return true;
         }
-        let manifests = || self.in_service().filter_map(|it| it.last_segments().next()?.manifest.as_ref());
-        // Without names, nothing vouches for the copy on another mirror member.
-        let has_home = |group, entry| self.in_service().all(|member| member.home_of(group, entry).is_some());
         // A destroyed tail may have had the compaction after which the segments of an earlier state were recycled.
         let end = self.intact_end().max(self.watermark());
         let survivor = ledger.past().find(|version| ledger.acked_at(*version).is_some_and(|at| at <= end));
         let versions = || ledger.allowed().chain(survivor.filter(|_| self.is_tail_gone(&ledger.store)));
         let groups = || versions().flat_map(|version| &ledger.state(version).groups);
-        let lacks_records = groups().any(|(id, group)| group.entries.values().any(|it| !has_home(*id, it)))
-            || self.has_unconfirmed_end();
-        // A manifest omits only the oldest entries of a group. The lost records may have replaced those, in any group.
-        let is_named = |(id, group): (&GroupId, &Group)| {
-            let is_in_newest = |member: &Member, entry: &Entry| {
-                let newest = member.last_segments().next().map(|it| it.id);
-                member.home_of(*id, entry).is_some_and(|home| newest.is_some_and(|newest| newest <= home.id))
+        // Without names of its own, nothing vouches for the copy on another mirror member.
+        self.in_service().all(|member| {
+            let lacks_entry = |(id, group): (&GroupId, &Group)| {
+                group.entries.values().any(|entry| member.home_of(*id, entry).is_none())
             };
-            group.entries.values().next().is_none_or(|first| {
-                manifests().any(|it| it.entry(*id, first.id.index).is_some())
-                    || self.in_service().any(|member| is_in_newest(member, first))
-            })
-        };
-        let lists_all_segments = manifests().any(|it| it.lineage.first_segment() == SegmentId(0));
-        !lacks_records || (lists_all_segments && groups().all(is_named))
+            let lacks_records = groups().any(lacks_entry) || member.may_lack_records(&ledger.store);
+            !(lacks_records || self.has_unconfirmed_end()) || member.manifest_names(groups())
+        })
     }
 
     /// Whether an older segment may have lost its last records, for all that the files show.
@@ -186,7 +194,7 @@ impl Census {
         if store.held[side].is_none() || (store.may_lack_rollback && member.role == Some(Role::Copy)) {
             return false;
         }
-        if !store.has_whole_manifest && member.has_short_segment() {
+        if !store.has_whole_manifest && member.may_lack_records(store) {
             return false;
         }
         if !self.has_damage_on(side, store) && member.role.is_some_and(|role| role != Role::Copy) {
@@ -200,14 +208,7 @@ impl Census {
         let end = of_segments.chain(member.high_water.map(|it| it.position)).max().unwrap_or_default();
         let lacks_dictionary =
             !member.has_dictionary && member.segments.values().any(|it| it.needs_dictionary);
-        let newest = member.last_segments().next().map(|segment| segment.id);
-        let is_incomplete = |id| member.segments.get(&id).is_none_or(|segment| segment.runs.is_none());
-        let lacks_records = |name: String| {
-            parse_name(&name)
-                .is_some_and(|id| Some(id) < newest && (is_incomplete(id) || store.is_outdated(&name)))
-        };
         member.identity.is_some()
-            && (store.has_whole_manifest || !member.damaged_files(store).any(lacks_records))
             && !lacks_dictionary
             && !member.directory.has_unreadable_file()
             && state_obstacle(&[member], end, store).is_none()
@@ -267,10 +268,10 @@ impl Census {
         use Role::{Alone, Awaited, Closed, Copy, Trailing};
         let [first, second] = &self.members[..] else { return Some(vec![self.members.iter().collect()]) };
         let sets = match (first.role, second.role) {
-            // The first open makes a mirror of a plain store.
+            // The first open makes a mirror of a plain store, but overwrites no directory that has other files (P33).
             (None, None | Some(Copy))
                 if second.generation == 0
-                    && second.directory.files.keys().all(|name| name.starts_with(mirror::NAME))
+                    && second.directory.files.keys().all(|name| name == mirror::NAME)
                     && !first.directory.files.contains_key(mirror::NAME) =>
             {
                 vec![vec![first]]
