@@ -36,7 +36,9 @@ pub struct Opened<'a> {
 }
 
 impl Opened<'_> {
-    fn in_service(&self) -> Side {
+    /// The member that the store runs on. Without a mirror, that is the first.
+    #[must_use]
+    pub fn in_service(&self) -> Side {
         self.report.side_out.as_ref().map_or(Side::First, |out| out.side.other())
     }
 }
