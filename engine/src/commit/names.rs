@@ -56,8 +56,10 @@ impl CommitQueue {
         let cause = match unwound(|| self.lost_name(is_named)).flatten() {
             Ok(None) => return Ok(()),
             Ok(Some(name)) => {
-                let cause =
-                    format!("{name} was deleted or replaced, or removed under the handle with its directory");
+                let cause = format!(
+                    "{name} was deleted or replaced, or removed under the handle with its directory. If a copy has taken the \
+                     directory's place, it lacks the later writes, so first move the original back"
+                );
                 // An application may exit on the first error of any call, which would interrupt the copy of a file that has no
                 // name. So the poison is set after it. Until then no frame is written, and each fsync's check waits here too.
                 let log = self.log();

@@ -13,6 +13,7 @@ use seawall_format::types::{Entry, GroupId, Index, SegmentId};
 
 use super::Shared;
 use crate::log::SegmentReader;
+use crate::log::other_past::copied_in;
 use crate::log::repair::Proof;
 use crate::log::rewrite::{Substitute, Substitutes};
 use crate::log::window::Window;
@@ -40,7 +41,6 @@ pub(crate) struct Rebuilt {
 }
 
 /// The entries in the frames of a damaged segment.
-#[derive(Default)]
 struct LocalCopies {
     places: BTreeMap<(GroupId, Index), (Name, EntryRef)>,
     /// Whether the file is a lost one that has come back, and another segment has placeholders for some of its entries.
@@ -52,14 +52,18 @@ impl Shared {
     pub(crate) fn rebuild(&self, id: SegmentId, offers: &Offers<'_>, proof: Proof) -> Result<Rebuilt> {
         // A rebuild drops stale frames, which may be the only copies of those entries that a crash would leave.
         self.queue.check_names()?;
-        self.segments.restore_name(id, &self.audit_log).inspect_err(|e| self.poison_on(e))?;
-        let (mut rebuilt, mut has_written) = (Rebuilt::default(), false);
+        self.restore_name(id).inspect_err(|e| self.poison_on(e))?;
+        let mut rebuilt = Rebuilt::default();
+        let mut must_poison = false;
         let mut plan = |reader: &SegmentReader, trailer: &Trailer, runs: &[Run]| {
             let damage = self.find_damage(reader, trailer)?;
             if damage.ranges.is_empty() {
                 return Ok(None);
             }
-            let local = self.local_copies(reader, trailer, &damage)?;
+            let Some(local) = self.local_copies(reader, trailer, &damage)? else {
+                must_poison = true;
+                return Err(copied_in(reader));
+            };
             if local.are_needed_elsewhere && offers.is_empty() {
                 tracing::warn!(
                     segment = id.0,
@@ -71,10 +75,7 @@ impl Shared {
                 self.substitutes(reader, runs, &damage, &local, (offers, proof), &mut rebuilt)?;
             // A mirror repairs the file from an intact member. A backup or the archive needs the segment's history more
             // than `verify` needs to pass.
-            let is_intact = |cached| {
-                let copy = SegmentReader::new(cached, reader.salt, Some(*trailer));
-                self.find_damage(&copy, trailer).is_ok_and(|damage| damage.ranges.is_empty())
-            };
+            let is_intact = |cached| self.is_intact(&SegmentReader::new(cached, reader.salt, Some(*trailer)));
             let is_cleanup = substitutes.is_empty()
                 && !self.segments.catalog().is_pinned(id)
                 && !reader.cached.copies().any(is_intact);
@@ -82,7 +83,7 @@ impl Shared {
                 return Ok(None);
             }
             let returned = self.returned_copies(reader, trailer)?;
-            has_written = true;
+            must_poison = true;
             returned.iter().try_for_each(|copy| self.retire(copy, &[quarantine::ALL]).map(drop))?;
             rebuilt.quarantined = self.record_rebuild(
                 reader,
@@ -93,7 +94,7 @@ impl Shared {
             Ok(Some(substitutes))
         };
         let replaced = self.background.rebuild(id, &mut plan);
-        if let (Err(e), true) = (&replaced, has_written) {
+        if let (Err(e), true) = (&replaced, must_poison) {
             self.poison_on(e);
         }
         rebuilt.is_replaced = replaced?;
@@ -112,12 +113,12 @@ impl Shared {
         let Some(reader) = self.segments.catalog().sealed.get(&id).cloned() else {
             return Ok(Rebuilt::default());
         };
-        let is_intact = |trailer| self.find_damage(&reader, &trailer).is_ok_and(|it| it.ranges.is_empty());
-        // A rewrite replaces intact files too, so those count only if they are deleted.
+        // A resync replaces intact files too, so in a mirror those count only if they are deleted.
         let is_displaced = |trailer: Trailer| {
-            reader.has_lost_its_name() && (trailer.lost > 0 || reader.cached.probe_name().is_err())
+            reader.has_lost_its_name()
+                && (trailer.lost > 0 || reader.cached.probe_name().is_err() || !reader.is_mirrored())
         };
-        if reader.trailer.is_none_or(|trailer| is_intact(trailer) && !is_displaced(trailer)) {
+        if reader.trailer.is_none_or(|trailer| self.is_intact(&reader) && !is_displaced(trailer)) {
             return Ok(Rebuilt::default());
         }
         match self.rebuild(id, offers, Proof::Checksum) {
@@ -150,23 +151,49 @@ impl Shared {
         matches!(hashes[..], [first, second] if first != second || first.is_none())
     }
 
+    /// Writes back the sealed segments that another program has deleted or replaced. Their cached handles are about to be closed.
+    pub(super) fn keep_displaced_segments(&self) {
+        let catalog = self.segments.catalog();
+        let live = catalog.sealed.iter().filter(|(id, _)| catalog.index.is_live(**id));
+        let live: Vec<_> = live.map(|(id, reader)| (*id, reader.clone())).collect();
+        drop(catalog);
+        for (id, reader) in live.iter().filter(|(_, reader)| reader.cached.is_open()) {
+            if !reader.is_mirrored()
+                && reader.has_lost_its_name()
+                && let Err(e) = self.restore_name(*id)
+            {
+                tracing::error!(%e, path = reader.path, "a deleted or replaced segment was not written back");
+            }
+        }
+    }
+
+    fn restore_name(&self, id: SegmentId) -> Result<()> {
+        self.segments.restore_name(id, &self.audit_log, &|reader| self.is_intact(reader))
+    }
+
+    /// Whether a sealed segment is known to have no damage.
+    fn is_intact(&self, reader: &SegmentReader) -> bool {
+        let damage = reader.trailer.map(|trailer| self.find_damage(reader, &trailer));
+        matches!(damage, Some(Ok(damage)) if damage.ranges.is_empty())
+    }
+
     fn find_damage(&self, reader: &SegmentReader, trailer: &Trailer) -> Result<SegmentDamage> {
         SegmentDamage::find(&*reader.file()?, trailer, &self.segments.shape, reader.cached.checksums())
     }
 
-    /// Finds the entries in a damaged segment's frames, also beyond the reach of a scan.
+    /// Finds the entries in a damaged segment's frames, also beyond the reach of a scan. `None` if it is of another past.
     fn local_copies(
         &self,
         reader: &SegmentReader,
         trailer: &Trailer,
         damage: &SegmentDamage,
-    ) -> Result<LocalCopies> {
+    ) -> Result<Option<LocalCopies>> {
         let shape = &self.segments.shape;
         let file = reader.file()?;
         let mut window = Window::up_to(&*file, shape.longest()).map_err(Error::io("read", &reader.path))?;
         let bytes = window.get(0, usize::MAX).map_err(Error::io("read", &reader.path))?;
-        if self.is_of_other_timeline(trailer.segment, bytes) {
-            return Ok(LocalCopies::default());
+        if self.segments.is_of_other_past(trailer.segment, bytes) {
+            return Ok(None);
         }
         let mut local = LocalCopies { places: damage.places(), are_needed_elsewhere: false };
         for copy in self.live_copies(bytes, trailer.segment).usable {
@@ -179,7 +206,7 @@ impl Shared {
                     damage.is_other_file && home.trailer.is_some_and(|it| it.lost > 0);
             }
         }
-        Ok(local)
+        Ok(Some(local))
     }
 
     /// Finds a substitute for each live entry that cannot be read: a local copy first, then an offer.

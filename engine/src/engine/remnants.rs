@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use seawall_format::record::{Name, Record};
-use seawall_format::segment::{Header, HeaderFact, parse_name};
-use seawall_format::timeline::{Comparison, id_of_segment};
+use seawall_format::segment::parse_name;
 use seawall_format::types::{Entry, GroupId, SegmentId};
 
 use super::Shared;
@@ -42,22 +41,6 @@ impl ReaderByName {
 }
 
 impl Shared {
-    /// Whether the stamp in these bytes of a segment is that of an abandoned past.
-    pub(crate) fn is_of_other_timeline(&self, id: SegmentId, bytes: &[u8]) -> bool {
-        let shape = &self.segments.shape;
-        let HeaderFact::Ours(header) =
-            Header::decode(&bytes[..bytes.len().min(shape.unit as usize)], id, &shape.identity)
-        else {
-            return false;
-        };
-        let timeline = id_of_segment(bytes, &header);
-        match self.segments.catalog().lineage.compare_open(header.epoch, timeline) {
-            Comparison::Forked | Comparison::Ahead => true,
-            // That does not make the copy usable: its trailer or its chain values must still match the store's.
-            Comparison::Same | Comparison::Behind | Comparison::Unknown => false,
-        }
-    }
-
     /// The intact copies of live entries in the bytes of a segment.
     pub(crate) fn live_copies(&self, bytes: &[u8], id: SegmentId) -> Found {
         let is_wanted = |name: &Name| {

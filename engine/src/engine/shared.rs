@@ -102,10 +102,14 @@ impl Shared {
         }
         self.background.join();
         // Even a poisoned handle checks, because it may have the last copy of the active segment.
-        if self.queue.check_names().is_ok()
-            && let Ok(Err(e)) = unwound(|| self.background.save_watermark())
-        {
-            tracing::error!(%e, "the durable watermark was not saved");
+        if self.queue.check_names().is_ok() {
+            if let Ok(Err(e)) = unwound(|| self.background.save_watermark()) {
+                tracing::error!(%e, "the durable watermark was not saved");
+            }
+            // After a failed rewrite, a segment's name may rightly refer to the output.
+            if self.queue.read(|state| state.poison.is_none()) {
+                drop(unwound(|| self.keep_displaced_segments()));
+            }
         }
         self.queue.end_delivery();
         drop(self.store_lock.guard_metadata());

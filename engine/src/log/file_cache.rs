@@ -175,6 +175,10 @@ impl CachedFile {
         self.mapping.get()?.as_deref()
     }
 
+    pub(crate) fn is_open(&self) -> bool {
+        lock(&self.file).is_some() || lock(&self.last_copy).is_some()
+    }
+
     /// Drops the handle, because the name now refers to a copy of the file.
     pub(crate) fn close(&self) {
         lock(&self.file).take();

@@ -239,18 +239,33 @@ impl Segments {
         Ok(true)
     }
 
-    /// Gives a sealed segment a file again if it was deleted from outside: a copy if it is still open, or else an empty one.
-    pub(crate) fn restore_name(&self, segment: SegmentId, audit_log: &AuditLog) -> Result<()> {
+    /// Gives a sealed segment its file again if that was deleted or replaced from outside: a copy if it is still open, or else an
+    /// empty one.
+    pub(crate) fn restore_name(
+        &self,
+        segment: SegmentId,
+        audit_log: &AuditLog,
+        is_intact: &dyn Fn(&SegmentReader) -> bool,
+    ) -> Result<()> {
         let _no_merge = self.exclude_merges()?;
         let _no_recycling = alone(&self.spares_lock)?;
         let Some(reader) = self.catalog().sealed.get(&segment).cloned() else { return Ok(()) };
         let path = &reader.path;
         if !reader.cached.probe_name().is_err_and(|e| e.kind() == ErrorKind::NotFound) {
-            // A lost segment may have been moved back over its placeholders.
-            if reader.trailer.is_some_and(|trailer| trailer.lost > 0) && reader.has_lost_its_name() {
-                reader.cached.close();
+            let has_placeholders = reader.trailer.is_some_and(|trailer| trailer.lost > 0);
+            if !reader.has_lost_its_name() || (reader.is_mirrored() && !has_placeholders) {
+                return Ok(());
             }
-            return Ok(());
+            // An operator has moved a lost segment back over its placeholders, or an intact copy over a damaged one.
+            let named = SegmentReader::new(self.cache.hold(path.clone()), reader.salt, reader.trailer);
+            if has_placeholders || is_intact(&named) {
+                reader.cached.close();
+                return Ok(());
+            }
+            // Otherwise an older copy may have been renamed over it, as rsync does.
+            if !is_intact(&reader) {
+                return Ok(());
+            }
         }
         if reader.file().is_err() {
             return self.vfs.create(path).map(drop).map_err(Error::space(DOING, path));

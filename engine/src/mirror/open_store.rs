@@ -38,7 +38,7 @@ impl OpenStore for StoreForResync {
     fn usable_part(&self, path: &str, bytes: &[u8]) -> Option<Take> {
         let shared = self.shared.upgrade()?;
         let is_current = if let Some(id) = parse_name(path) {
-            if shared.is_of_other_timeline(id, bytes) {
+            if shared.segments.is_of_other_past(id, bytes) {
                 return Some(Take::Nothing);
             }
             let catalog = shared.segments.catalog();

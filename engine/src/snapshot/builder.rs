@@ -159,6 +159,8 @@ impl SnapshotBuilder {
         let read = |vfs: &DynVfs| read_manifest(vfs, &identity, digest).map(drop);
         self.writer.in_batch(|batch| batch.place(FileName::Manifest(digest), || Ok(&bytes), read))?;
         self.writer.sync_names()?;
+        // A long snapshot may have lost its first chunks to a cleanup. Once it is published, the log is compacted on its account.
+        self.given.iter().try_for_each(|hash| self.writer.check_exists(FileName::Chunk(*hash)))?;
 
         lock(&self.known).sealed(digest, &manifest);
         self.spent = true;

@@ -12,8 +12,8 @@ use seawall::{
 };
 use seawall_testkit::faults::within;
 use seawall_testkit::fixtures::{
-    G, Log, OTHER, compact_to, corrupt, durably, edit, locate, names_ending, repair_lost, segments_of,
-    stored, with_group, without_threads, written_from,
+    G, Log, OTHER, compact_to, corrupt, durably, edit, locate, names_ending, noise, repair_lost, segments_of,
+    small_chunks, snapshot_content, staged, stored, with_group, without_threads, written_from,
 };
 
 const LOG: Log = Log::text(100);
@@ -248,6 +248,35 @@ fn an_active_segment_that_is_deleted_or_replaced_stops_the_store_and_is_written_
 }
 
 #[test]
+fn an_open_sealed_segment_that_is_deleted_or_replaced_is_written_back() {
+    type End = fn(Engine<MemVfs>);
+    let scrub_and_die: End = |engine| {
+        engine.scrub(u64::MAX).unwrap();
+        std::mem::forget(engine);
+    };
+    let ends: [End; 3] = [scrub_and_die, |engine| engine.close().unwrap(), drop];
+    for (end, is_replaced) in ends.into_iter().flat_map(|end| [(end, false), (end, true)]) {
+        let (vfs, engine) = with_group(&segments_of(64 << 10), without_threads());
+        vfs.track();
+        LOG.append(&engine, 1..=5);
+        let (name, _) = locate(&vfs.image(), &LOG.entry(1).data);
+        let older = vfs.read(&name).unwrap();
+        LOG.append(&engine, 6..=10);
+        engine.seal_now().unwrap();
+        engine.read(G, Index(1)..Index(2), 0).unwrap();
+        Vfs::remove(&vfs, &name).unwrap();
+        if is_replaced {
+            Vfs::create(&vfs, &name).unwrap().write_at(&older, 0).unwrap();
+        }
+        Vfs::sync_dir(&vfs, "").unwrap();
+        end(engine);
+        let engine = open(&MemVfs::from_image(vfs.durable_image()));
+        assert_eq!(engine.lost(), []);
+        assert!(stored(&engine, G) == LOG.entries(1..=10));
+    }
+}
+
+#[test]
 fn a_displaced_segment_is_written_back_by_a_close_or_a_drop() {
     for end in [|engine: Engine<MemVfs>| drop(engine.close().unwrap_err()), drop] {
         let (vfs, engine) = with_group(&segments_of(64 << 10), without_threads());
@@ -447,4 +476,18 @@ fn a_snapshot_can_be_saved_after_its_directory_was_deleted() {
     }
     engine.close().unwrap();
     assert_eq!(std::io::read_to_string(open().snapshot_reader(group).unwrap()).unwrap(), "state");
+}
+
+#[test]
+fn a_snapshot_whose_chunks_are_deleted_meanwhile_is_not_published() {
+    let (vfs, engine) = with_group(&segments_of(64 << 10), small_chunks());
+    LOG.append(&engine, 1..=1);
+    let write = || staged(&engine, G, LogId::new(1, 1), b"", &noise(1, 5000));
+    let writer = write();
+    Vfs::remove(&vfs, &names_ending(&vfs.image(), ".chunk")[0]).unwrap();
+    let error = writer.publish().unwrap_err().to_string();
+    assert!(error.contains("another program has deleted"), "{error}");
+    assert_eq!(engine.snapshot(G).unwrap(), None);
+    write().publish().unwrap();
+    assert!(snapshot_content(&engine, G) == noise(1, 5000));
 }

@@ -1,9 +1,9 @@
 //! Files are copied into a store from a checkpoint, or from a past that the store has abandoned.
 
 use seawall::backup::Purpose;
-use seawall::vfs::Vfs;
 use seawall::vfs::mem::{Image, MemVfs};
-use seawall::{Engine, Lost, Salvage};
+use seawall::vfs::{Access, File, Vfs};
+use seawall::{Engine, Lost, MergePolicy, Salvage};
 use seawall_testkit::fixtures::{
     G, Log, locate, newest_segment, open_intact, refusal, repair_lost, segments_of, stored, with_group,
     without_threads, written,
@@ -14,9 +14,13 @@ const ABANDONED: Log = Log::text(90);
 
 /// Two continuations of one store, whose entries 1 to 10 have the same ids and segment numbers.
 fn two_pasts() -> [Image; 2] {
+    two_pasts_of([LOG, ABANDONED])
+}
+
+fn two_pasts_of([current, abandoned]: [Log; 2]) -> [Image; 2] {
     let (vfs, engine) = with_group(&segments_of(64 << 10), without_threads());
     engine.close().unwrap();
-    [(LOG, 1), (ABANDONED, 2)].map(|(log, draws)| {
+    [(current, 1), (abandoned, 2)].map(|(log, draws)| {
         let vfs = MemVfs::from_image(vfs.image());
         // The simulated entropy is a counter.
         (0..draws).for_each(|_| drop(vfs.entropy()));
@@ -88,5 +92,26 @@ fn a_full_segment_that_was_replaced_by_its_beginning_is_repaired() {
     repair_lost(&engine, &LARGE.entries(1..=50));
     for engine in [engine, Engine::open_in(with_original, without_threads()).unwrap().0] {
         assert!(stored(&engine, G) == LARGE.entries(1..=50));
+    }
+}
+
+#[test]
+fn no_scrub_or_rewrite_adopts_a_foreign_segment_that_is_copied_over_an_open_one() {
+    type Step = fn(&Engine<MemVfs>) -> seawall::Result<()>;
+    let steps: [Step; 2] =
+        [|engine| engine.scrub(u64::MAX).map(drop), |engine| engine.merge(&MergePolicy::EAGER).map(drop)];
+    for (nth, step) in steps.into_iter().enumerate() {
+        // Entries of the same length have the same rows in the entry table.
+        let [current, abandoned] = two_pasts_of([LOG, Log::random(100)]);
+        let (name, _) = locate(&current, &LOG.entry(1).data);
+        let vfs = MemVfs::from_image(current);
+        let engine = open_intact(&vfs, without_threads());
+        let file = vfs.open(&name, Access::ReadWrite).unwrap();
+        file.write_at(&abandoned.read(&name).unwrap(), 0).unwrap();
+        let error = step(&engine).unwrap_err().to_string();
+        assert!(error.contains("take that file out"), "step {nth}: {error}");
+        assert!(engine.status().poison.is_some());
+        drop(engine);
+        assert!(refusal(Engine::open_in(vfs, without_threads())).contains(&Lost::File { name }));
     }
 }

@@ -16,6 +16,7 @@ use seawall_format::types::{GroupId, Position, SegmentId};
 
 use super::output::{DOING, Output};
 use super::{Attempt, Interruption, Merger, RewritePacer, SourceSegment, Substitute, Substitutes};
+use crate::log::other_past::copied_in;
 use crate::log::reader::{ReadBuffers, SegmentReader};
 use crate::log::segments::alone;
 use crate::state::index::Location;
@@ -69,6 +70,7 @@ impl Merger {
             .write(file, sources, &runs, rebuild.map(|(substitutes, _)| substitutes), pace)
             .and_then(|(trailer, runs)| {
                 pace.spent(0)?;
+                sources.iter().try_for_each(|source| self.check_past(source))?;
                 Ok(self.publish(sources, trailer, &runs, rebuild.is_some())?.then_some(trailer.cut.into()))
             });
         match merged {
@@ -76,6 +78,12 @@ impl Merger {
             _ => vfs.remove(NEW_NAME).map_err(Error::io("remove", NEW_NAME))?,
         }
         merged
+    }
+
+    /// Fails if the entries that were copied from a source may be those of an abandoned past.
+    fn check_past(&self, source: &SourceSegment) -> Attempt<()> {
+        let is_foreign = self.segments.reads_other_past(source.trailer.segment, &source.reader);
+        if is_foreign.map_err(source.unreadable())? { Err(copied_in(&source.reader).into()) } else { Ok(()) }
     }
 
     /// Writes and syncs the output, which takes the number and end position of the last source.
