@@ -5,6 +5,7 @@
 
 use seawall::Error::{Corrupt, Damaged, Snapshot};
 
+use crate::objects::StoredBlocks;
 use crate::point::{List, ListCache, Record};
 use crate::{Archive, Error, Result};
 
@@ -30,10 +31,15 @@ impl Archive {
         }
     }
 
-    /// The number of the newest point that was pushed without corruption.
-    pub(crate) fn last_without_loss(&self) -> Result<Option<u64>> {
+    /// The number of the newest point that was pushed without corruption, and whose blocks are all `stored`.
+    pub(crate) fn last_without_loss(&self, stored: &StoredBlocks) -> Result<Option<u64>> {
+        let mut lists = ListCache::new();
+        let mut lacks_anything = |record: &Record| -> Result<bool> {
+            let blocks = record.blocks(&self.files_of(record, &mut lists)?);
+            Ok(!blocks.iter().all(|block| stored.has(block)) || self.has_loss(record)?)
+        };
         for record in self.records()?.rev() {
-            match record.and_then(|record| Ok((record.number, self.has_loss(&record)?))) {
+            match record.and_then(|record| Ok((record.number, lacks_anything(&record)?))) {
                 Ok((number, false)) => return Ok(Some(number)),
                 Ok((_, true)) | Err(Error::Damaged { .. }) => {}
                 Err(e) => return Err(e),

@@ -14,7 +14,7 @@ use seawall::Digest;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 
-use crate::blocks::{BLOCK, Block};
+use crate::blocks::{BLOCK, BLOCKS, Block};
 use crate::{Error, Result};
 
 /// The maximum number of concurrent requests.
@@ -172,6 +172,20 @@ impl Objects {
         let listed = self.runtime().block_on(self.storage.0.list_with_delimiter(Some(&prefix.into())))?;
         let named = |object: ObjectMeta| Some((object.location.filename()?.to_owned(), object));
         Ok(listed.objects.into_iter().filter_map(named).collect())
+    }
+}
+
+/// The objects below [`BLOCKS`], by name.
+pub(crate) struct StoredBlocks(pub BTreeMap<String, ObjectMeta>);
+
+impl StoredBlocks {
+    pub(crate) fn of(objects: &Objects) -> Result<Self> {
+        objects.list(BLOCKS).map(Self)
+    }
+
+    /// Whether a block is there with its whole length. Its contents are not checked.
+    pub(crate) fn has(&self, block: &Block) -> bool {
+        self.0.get(&block.name()).is_some_and(|found| found.size == block.len as u64)
     }
 }
 

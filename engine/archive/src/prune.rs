@@ -18,8 +18,8 @@ use std::time::{Duration, SystemTime};
 use object_store::ObjectMeta;
 use serde::Serialize;
 
-use crate::blocks::{BLOCKS, Block};
-use crate::objects::{Requests, with_hash};
+use crate::blocks::Block;
+use crate::objects::{Requests, StoredBlocks, with_hash};
 use crate::point::{EXTENDED, LATEST, ListCache, POINTS, Record, name};
 use crate::{Archive, Error, Result};
 
@@ -197,7 +197,9 @@ impl Archive {
         let recent =
             stored.iter().find(|(number, point)| numbers.contains(*number) && retention.is_recent(point));
         let recent = recent.map_or(u64::MAX, |(number, _)| *number);
-        let intact = if newest.has_loss == Some(false) { Some(u64::MAX) } else { self.last_without_loss()? };
+        let there = StoredBlocks::of(&self.objects)?;
+        let intact =
+            if newest.has_loss == Some(false) { Some(u64::MAX) } else { self.last_without_loss(&there)? };
         // If no point is intact, each may have what the others lack.
         let recent = intact.map_or(0, |intact| intact.min(recent));
 
@@ -205,10 +207,7 @@ impl Archive {
         let mut first = newest.number;
         let mut lists = ListCache::new();
         let mut needed = self.blocks_of(&newest, &mut lists)?;
-        let there = self.objects.list(BLOCKS)?;
-        let is_there =
-            |block: &&Block| there.get(&block.name()).is_some_and(|found| found.size == block.len as u64);
-        if let Some(block) = needed.iter().find(|block| !is_there(block)) {
+        if let Some(block) = needed.iter().find(|block| !there.has(block)) {
             return Err(Error::damaged(&block.path(), "is missing or cut short"));
         }
         for &number in numbers.iter().rev() {
@@ -226,7 +225,7 @@ impl Archive {
         pruned.removed.reverse();
 
         let needed: BTreeSet<_> = needed.iter().map(Block::name).collect();
-        let unused = there.iter().filter(|(name, _)| !needed.contains(*name));
+        let unused = there.0.iter().filter(|(name, _)| !needed.contains(*name));
         let mut unused: Vec<_> =
             unused.filter_map(|(name, found)| Some((Block::parse(name, 0)?, found.size))).collect();
         if is_end_unknown {

@@ -13,8 +13,8 @@ use seawall::vfs::{Vfs, read_exact_at};
 use seawall::{Digest, Engine, Identity, Lost};
 use serde::Serialize;
 
-use crate::blocks::{BLOCKS, usual_len};
-use crate::objects::with_hash;
+use crate::blocks::usual_len;
+use crate::objects::{StoredBlocks, with_hash};
 use crate::point::{List, ListCache, Listed, OWNER, Record};
 use crate::send::Sender;
 use crate::{Archive, Error, Point, Result};
@@ -106,11 +106,10 @@ impl Archive {
         };
         // A new point must not refer to a missing or truncated block.
         let previous = last.as_ref().map_or_else(BTreeSet::new, |last| last.blocks(&known));
-        let (there, mut present) = (self.objects.list(BLOCKS)?, previous.clone());
+        let there = StoredBlocks::of(&self.objects)?;
+        let mut present = previous.clone();
         let is_trusted = has_list && !repairs;
-        present.retain(|block| {
-            is_trusted && there.get(&block.name()).is_some_and(|found| found.size == block.len as u64)
-        });
+        present.retain(|block| is_trusted && there.has(block));
         let is_whole = is_trusted && present.len() == previous.len();
         let sender = Sender::new(&self.objects, (incremental, generation), &previous, present);
         let mut attempt = |backup: &Backup| -> Result<(Record, bool)> {
@@ -223,10 +222,10 @@ impl Archive {
             known.insert(path.clone(), Listed { tag: tag(file).filter(|_| is_intact), blocks });
         }
         // An earlier push may have uploaded a segment while it was intact. A missing file is not listed at all.
-        let has_loss = backup
-            .lost()
-            .iter()
-            .any(|lost| has_corrupt_file || !matches!(lost, Lost::Entries { term: Some(_), .. }));
+        let is_in_point =
+            |lost: &Lost| has_corrupt_file || !matches!(lost, Lost::Entries { term: Some(_), .. });
+        // The point gets a new high-water file, so only this mark shows that the store had lost that.
+        let has_loss = backup.lost().iter().any(is_in_point) || backup.is_end_unknown();
         Ok((backup.files().keys().map(|path| (path.clone(), known[path].clone())).collect(), has_loss))
     }
 }

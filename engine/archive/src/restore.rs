@@ -14,8 +14,8 @@ use seawall::backup::{Backup, BackupFile, Purpose};
 use seawall::vfs::Vfs;
 
 use crate::blocks::Block;
-use crate::objects::Objects;
-use crate::point::{List, ListCache, Record};
+use crate::objects::{Objects, StoredBlocks};
+use crate::point::{List, ListCache, Listed, Record};
 use crate::{Archive, Error, Result};
 
 impl Archive {
@@ -83,15 +83,27 @@ impl Archive {
     fn completed(&self, record: &Record, fetcher: &Arc<Fetcher>) -> Result<Backup> {
         let mut lists = ListCache::new();
         let own = self.files_of(record, &mut lists)?;
+        let stored = StoredBlocks::of(&self.objects)?;
+        let has_blocks = |listed: &Listed| listed.blocks.0.iter().all(|block| stored.has(block));
+        let is_intact = record.has_loss == Some(false) && own.values().all(has_blocks);
         // A push gives a tag only to a file that it has verified.
-        let verified: BTreeSet<_> =
-            own.iter().filter(|(_, it)| it.tag.is_some()).map(|it| it.0.clone()).collect();
+        let verified = own.iter().filter(|(_, listed)| listed.tag.is_some() && has_blocks(listed));
+        let verified: BTreeSet<_> = verified.map(|(path, _)| path.clone()).collect();
         let is_whole = |backup: &Backup| {
             let mut others = backup.files().iter().filter(|(path, _)| !verified.contains(*path));
             backup.check_lost().is_ok() && others.all(|(path, file)| backup.check(path, file).is_ok())
         };
         let mut backup = fetcher.backup(record, own)?;
-        if record.has_loss == Some(false) || is_whole(&backup) {
+        if is_intact {
+            return Ok(backup);
+        }
+        if is_whole(&backup) {
+            if record.has_loss == Some(true) {
+                tracing::warn!(
+                    point = record.number,
+                    "the store was damaged at this push, so it may have lacked its last writes"
+                );
+            }
             return Ok(backup);
         }
         let mut tried = BTreeSet::new();

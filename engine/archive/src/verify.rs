@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use crate::blocks::Block;
 use crate::loss::has_suspect_file;
+use crate::objects::StoredBlocks;
 use crate::point::{LATEST, ListCache, OWNER, Record};
 use crate::{Archive, Error, Result};
 
@@ -79,7 +80,11 @@ impl Verifier<'_> {
         // `LATEST` may be missing if the first push, or a prune on a full disk, was interrupted.
         found.note(archive.objects.text(LATEST))?;
         let is_unmarked = |record: &Result<Record>| record.as_ref().is_ok_and(|it| it.has_loss.is_none());
-        let last_intact = if records.iter().any(is_unmarked) { archive.last_without_loss()? } else { None };
+        let last_intact = if records.iter().any(is_unmarked) {
+            archive.last_without_loss(&StoredBlocks::of(&archive.objects)?)?
+        } else {
+            None
+        };
         let points = records.len() as u64;
         for (done, record) in (0..).zip(records) {
             let Some(record) = found.note(record)? else { continue };

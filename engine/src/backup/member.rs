@@ -29,6 +29,13 @@ impl Backup {
     pub fn caveat(&self) -> Option<&'static str> {
         crate::types::caveat::join(self.caveat, self.view.report.doubt())
     }
+
+    /// Whether the store had lost its high-water file after a close, and possibly its newest segments with it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_end_unknown(&self) -> bool {
+        self.caveat.is_some_and(|caveat| caveat.contains(crate::types::report::END_UNCONFIRMED))
+    }
 }
 
 /// Why a directory may be behind the other member of its mirror. `None` if it is not, or is not a member.

@@ -155,6 +155,7 @@ pub(super) fn audit(loader: &Loader<'_>, report: &SalvageReport) -> Result<()> {
         others.iter().map(describe).chain(of_groups).chain(unconfirmed).chain(of_state.iter().map(describe));
     let (store, cluster) = (u128::from_be_bytes(report.source.store), report.source.cluster);
     let outcome = match losses.clone().count() {
+        0 if report.caveat.is_some() => "with a warning, but no known loss".into(),
         0 => "without loss".into(),
         count => format!("losses accepted: {count}"),
     };

@@ -496,3 +496,18 @@ fn a_comparison_reports_what_only_a_damaged_candidate_has_beyond_the_commit_inde
     assert_eq!(lost(&[1, 1, 1, 2, 2]), Some(Index(5)..=Index(5)));
     assert_eq!(lost(&[1, 1, 1, 3]), Some(Index(4)..=Index(4)));
 }
+
+#[test]
+fn a_last_write_that_is_left_out_is_mentioned() {
+    let (vfs, engine) = with_group(&small(), small_chunks());
+    LOG.append(&engine, 1..=1);
+    LOG.append(&engine, 2..=2);
+    let mut image = vfs.image();
+    corrupt_image(&mut image, &LOG.entry(2).data);
+    let new = MemVfs::new();
+    let salvage = Salvage::of_vfs(MemVfs::from_image(image)).unwrap().new_cluster(NEW_CLUSTER);
+    let report = salvage.write_in(&new, &|_, _| ()).unwrap();
+    assert!(report.caveat.is_some_and(|caveat| caveat.contains("last write")), "{report:?}");
+    let audit_log = new.read("EVIDENCE").unwrap();
+    assert!(String::from_utf8_lossy(&audit_log).contains("with a warning"));
+}

@@ -4,10 +4,10 @@ use seawall::backup::{Backup, Purpose};
 use seawall::vfs::Vfs;
 use seawall::vfs::mem::{Image, MemVfs};
 use seawall::{Engine, Index, LogId, Lost, MergePolicy, Position, Store};
-use seawall_archive::Archive;
+use seawall_archive::{Archive, Format, Retention};
 use seawall_testkit::fixtures::{
-    G, Log, OTHER, corrupt_image, edit, locate, names_ending, noise, open_intact, segments_of, small_chunks,
-    staged, verified, with_group,
+    G, Log, OTHER, corrupt_image, edit, locate, names_ending, noise, open_intact, read_tree, segments_of,
+    small_chunks, staged, verified, with_group,
 };
 
 use crate::empty;
@@ -163,4 +163,54 @@ fn a_segment_from_before_a_rewrite_costs_no_entry_of_the_rewritten_one() {
     push(&archive, &store);
     let (store, _) = Store::open_read_only_in(restored(&archive, None, Purpose::Original)).unwrap();
     assert!(store.read(G, Index(1)..Index(4), u64::MAX).unwrap() == LOG.entries(1..=3));
+}
+
+/// An archive whose second point lacks the block of a sealed segment. The first has that segment's start, with entries 1 to 3.
+fn with_a_missing_block() -> (Archive, Image, tempfile::TempDir) {
+    let home = tempfile::tempdir().unwrap();
+    let archive = Archive::create(&home).unwrap().with_format(Format::Compatible);
+    let (vfs, engine) = with_group(&segments_of(64 << 10), small_chunks());
+    LOG.append(&engine, 1..=3);
+    archive.push(&engine).unwrap();
+    LOG.append(&engine, 4..=4);
+    engine.seal_now().and_then(|_| engine.create_group(OTHER)).unwrap();
+    engine.close().unwrap();
+    push(&archive, &vfs.image());
+    let entry = LOG.entry(4).data;
+    for (name, bytes) in read_tree(&home.path().join("blocks")) {
+        if bytes.windows(entry.len()).any(|window| window == &*entry) {
+            std::fs::remove_file(home.path().join("blocks").join(name)).unwrap();
+        }
+    }
+    (archive, vfs.image(), home)
+}
+
+fn assert_restores_the_start(archive: &Archive) {
+    let (store, _) = Store::open_read_only_in(restored(archive, None, Purpose::Original)).unwrap();
+    assert!(store.read(G, Index(1)..Index(4), u64::MAX).unwrap() == LOG.entries(1..=3));
+}
+
+#[test]
+fn another_point_stands_in_for_a_missing_block() {
+    let (archive, _, _home) = with_a_missing_block();
+    assert_restores_the_start(&archive);
+}
+
+#[test]
+fn a_prune_does_not_take_a_point_with_a_missing_block_for_an_intact_one() {
+    let (archive, mut store, _home) = with_a_missing_block();
+    store.files.remove(&segment_of(&store, 1));
+    push(&archive, &store);
+    assert_eq!(archive.prune(&Retention::keep_last(1)).unwrap().removed, [0; 0]);
+    assert_restores_the_start(&archive);
+}
+
+#[test]
+fn a_point_of_a_store_that_may_have_lost_its_end_is_not_intact() {
+    let mut store = first_state();
+    store.files.remove("HIGHWATER");
+    let (archive, _) = empty();
+    push(&archive, &store);
+    assert_eq!(archive.verify().unwrap().corrupt, [1]);
+    assert_restores(&archive, None, 6);
 }

@@ -32,9 +32,13 @@ use crate::snapshot::DIR as SNAPSHOTS;
 use crate::snapshot::reader::RawSnapshotReader;
 use crate::state::index::{Index as EntryIndex, SealedRun};
 use crate::state::transition;
+use crate::types::caveat;
 use crate::types::error::{Error, Result};
-use crate::types::report::{Lost, MIXED_PASTS};
+use crate::types::report::{Lost, MIXED_PASTS, Tail};
 use crate::vfs::{Access, File};
+
+const TORN_TAIL: &str = "the last write is incomplete and was left out. A crash explains that, but so does corruption of a \
+                         write that was acknowledged";
 
 /// A segment, and an offset in it.
 pub(crate) type Place = (SegmentId, u32);
@@ -66,7 +70,7 @@ pub(crate) struct Remains {
     pub chunks: u64,
     /// The position of the last record that was applied to the state.
     pub position: Position,
-    /// The warning that nothing confirms some entries.
+    /// The warning that nothing confirms some entries, or the end of the log.
     pub doubt: Option<&'static str>,
 }
 
@@ -363,7 +367,8 @@ fn log_end(source: &Source, facts: &Facts) -> Result<LogEnd> {
             return Err(Error::Corrupt { report: verdict.report.into() });
         }
         Ok(verdict) => {
-            let doubt = verdict.report.doubt();
+            let is_torn = verdict.report.tail == Tail::Torn;
+            let doubt = caveat::join(verdict.report.doubt(), is_torn.then_some(TORN_TAIL));
             return Ok(LogEnd { segments: verdict.newest + 1, lost: verdict.report.lost, doubt });
         }
         Err(Error::Corrupt { mut report }) if ends_in_unknown_open(source, facts)? => {
