@@ -84,7 +84,11 @@ fn any_call_that_fails_once_changes_nothing() {
             }
         }
     }
-    assert_eq!(failed, 2 * (3 * 3 + 1), "create, write and sync of three files, and the directory");
+    assert_eq!(
+        failed,
+        2 * (3 * 3 + 1 + 3),
+        "create, write and sync three files, sync the directory, find the chunks"
+    );
 }
 
 #[test]
