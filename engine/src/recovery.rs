@@ -33,7 +33,7 @@ mod view;
 
 pub(crate) use accept::{Conditions, accept};
 pub(crate) use apply::Recovered;
-use apply::{add_placeholders, apply, trim_spares};
+use apply::{add_placeholders, apply, sync_last_footers, trim_spares};
 pub(crate) use catch_up::{HISTORY_KEY, survives_replacement};
 pub(crate) use damage::{SegmentDamage, has_damaged_frames};
 pub(crate) use decide::{decide, still_retained};
@@ -127,6 +127,7 @@ fn attempt(
     let owner = &found.shape.identity;
     let peer_files =
         if look.facts.has_peer_files { PeerFiles::read(vfs, owner)? } else { PeerFiles::empty(owner) };
+    sync_last_footers(&look, &plan.verdict)?;
     trim_spares(vfs, &mut look.facts, &found.shape)?;
     let is_unshared = preallocate::unshare(vfs, look.facts.preallocated.iter().map(|(name, _)| name.clone()));
     let marked =

@@ -123,6 +123,8 @@ the same directory is synced for the new segment, and after an earlier crash the
     recovery/apply/placeholders.rs add_placeholders sync_dir
 this matters only after three faults: a kill before a new segment is synced, a damaged older one, and a power loss
     recovery/apply/placeholders.rs sync_newest sync_data
+this needs a kill in a seal, a trimmed manifest and a later power loss, which the kept lives named unsynced-footer cover
+    recovery/apply/old_segments.rs sync_trailer sync_all
 the next open sweeps what is left
     snapshot/collect.rs remove remove";
 

@@ -51,6 +51,7 @@ use new_segment::{
     create_segment_file, initial_state, len_with_manifest, min_spare_len, new_timeline, reclaim_leftover,
     rewrite, room,
 };
+pub(crate) use old_segments::sync_last_footers;
 use old_segments::{
     NewFooter, Resealed, adopt, clear_unfinished, finish_merges, remove_sparse, repeat_renames, reseal,
 };

@@ -15,11 +15,12 @@ use crate::log::repair::{REPAIR_IS_DURABLE, replace_with_copy};
 use crate::log::{Log, SegmentReader, Segments};
 use crate::metadata::audit_log::{Act, Event};
 use crate::recovery::facts::{Facts, SegmentFact, StoreScan};
-use crate::recovery::verdict::Unsealed;
+use crate::recovery::scan::{RecordEvicted, Scan};
+use crate::recovery::verdict::{Unsealed, Verdict};
 use crate::types::error::{Error, Result};
 use crate::vfs::bad_sectors::remap;
 use crate::vfs::write::write_all_at;
-use crate::vfs::{Access, DynFile, DynVfs, File, read_or_fill};
+use crate::vfs::{Access, DynFile, DynVfs, File, forget_around, read_or_fill};
 
 /// The outcome of [`reseal`].
 pub(super) enum NewFooter {
@@ -32,6 +33,49 @@ pub(super) enum NewFooter {
 
 /// Keyed by index into `Facts::segments`.
 pub(super) type Resealed = BTreeMap<usize, NewFooter>;
+
+/// Syncs the footers that the last run may have written just before it was killed, or whose fsync may have failed. If a power
+/// loss took one after its successor is recycled, nothing would show where the segment ends.
+pub(crate) fn sync_last_footers(look: &StoreScan, verdict: &Verdict) -> Result<()> {
+    let newest = &look.facts.segments[verdict.newest];
+    // An open seals the older segments before its own takes a batch.
+    let is_open_finished = newest.footer.is_some() || newest.scan.as_ref().is_some_and(Scan::was_live);
+    let is_recent = |trailer: &Trailer| {
+        trailer.segment == newest.id
+            || (!is_open_finished && trailer.seal == Seal::Recovered && trailer.next == newest.id)
+    };
+    let mut evicted = None;
+    for (at, fact) in look.facts.segments.iter().enumerate() {
+        if !fact.footer.as_ref().is_some_and(|it| is_recent(&it.trailer)) || !verdict.index.is_live(fact.id) {
+            continue;
+        }
+        let path = file_name(fact.id);
+        // A file that a checkpoint shares cannot be opened for writing, and was durable when it was linked.
+        if !look.file(at)?.is_shared().map_err(Error::io("stat", &path))?
+            && !sync_trailer(&look.cache.vfs, &path, fact.len).map_err(Error::io("sync", &path))?
+        {
+            evicted = Some(path);
+        }
+    }
+    let retry = |path| Error::io("read", path)(io::Error::new(io::ErrorKind::InvalidData, RecordEvicted));
+    evicted.map_or(Ok(()), |path| Err(retry(path)))
+}
+
+/// Returns whether the disk has the trailer that was cached. A failed fsync may have left a clean page that it lacks.
+fn sync_trailer(vfs: &DynVfs, path: &str, len: u64) -> io::Result<bool> {
+    let file = vfs.open(path, Access::ReadWrite)?;
+    let offset = len - TrailerBytes::LEN as u64;
+    let read = || {
+        let mut raw = [0; TrailerBytes::LEN];
+        read_or_fill(&file, &mut raw, offset).map(|()| raw)
+    };
+    let cached = read()?;
+    // A close shortens the file, so the length matters too.
+    let synced = file.sync_all();
+    forget_around(&file, offset..len);
+    synced?;
+    Ok(read()? == cached)
+}
 
 /// Writes a segment's missing footer, which indexes the frames before the offset `ending.cut`, and truncates the file after
 /// it. The tables are synced before the trailer is written, so a valid trailer never describes torn tables.
