@@ -6,14 +6,14 @@ use std::collections::BTreeSet;
 
 use seawall_format::control::Groups;
 use seawall_format::frame::Frame;
-use seawall_format::record::{Item, Kind};
+use seawall_format::record::{Item, Kind, Name};
 use seawall_format::segment::{Ending, EntryRef, HeaderFact, Seal, file_name};
 use seawall_format::types::{LeaderTag, Position, SegmentId, Shape};
 
 use super::facts::{Facts, SegmentFact};
 use super::lineage::{Standing, beyond_the_log, end_of, is_from_checkpoint, is_high_water_foreign, standing};
 use super::lost;
-use super::missing::{Placeholders, missing, placeholders, unnamed, with_returned};
+use super::missing::{Placeholders, is_term_recorded, missing, placeholders, unnamed, with_returned};
 use super::repairs::{self, Repairable};
 use super::scan::{Scan, Stopped, items, replay, start_of};
 use super::verdict::{Unsealed, Verdict};
@@ -452,7 +452,8 @@ fn check_omissions(facts: &Facts, standings: &[Standing], verdict: &mut Verdict)
         .zip(standings)
         .any(|(fact, standing)| *standing == Standing::Unconfirmed && verdict.index.is_live(fact.id));
     // Without tags a term has one leader, and the terms that later segments record confirm the entries.
-    let doubtful: Vec<_> = unnamed(facts, verdict).filter(|name| name.leader != LeaderTag::NONE).collect();
+    let is_confirmed = |name: &Name| name.leader == LeaderTag::NONE && is_term_recorded(verdict, name);
+    let doubtful: Vec<_> = unnamed(facts, verdict).filter(|name| !is_confirmed(name)).collect();
     verdict.report.warn((has_unknown_past || !doubtful.is_empty()).then_some(UNCONFIRMED));
     // If the next manifest named them, a deposed leader's entries would count as proven from the second open on.
     doubtful.iter().for_each(|name| verdict.index.leave_unnamed(name.group, name.id.index));

@@ -7,9 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use seawall_format::log_manifest::LogManifest;
 use seawall_format::merged::{ENTRY_WEIGHT, Merged, NEW_NAME, RECOVERED_TO, RUN_WEIGHT};
 use seawall_format::record::{Item, Name, Record};
-use seawall_format::segment::{Header, HeaderFact, Seal, file_name};
+use seawall_format::segment::{Header, HeaderFact, Run, Seal, file_name};
 use seawall_format::timeline::Lineage;
 use seawall_format::types::{Epoch, GroupId, Index, Position, SegmentId, Shape};
 
@@ -75,7 +76,7 @@ pub(crate) fn add_placeholders(look: &StoreScan, plan: Plan, shape: &Shape) -> R
         let path = file_name(id);
         let fits = loop {
             remove_leftover(vfs, NEW_NAME)?;
-            match write(look, id, &items, &copies, lineage, shape) {
+            match write(look, id, &items, &copies, manifest, shape) {
                 Err(Error::NoSpace { .. }) => remove_leftover(vfs, NEW_NAME)?,
                 Ok(false) if leave_to_earlier(look, &verdict.ignored, id, &mut items) => continue,
                 written => break written?,
@@ -209,9 +210,10 @@ fn write(
     id: SegmentId,
     items: &[Item],
     copies: &Copies,
-    lineage: &Lineage,
+    manifest: &LogManifest,
     shape: &Shape,
 ) -> Result<bool> {
+    let lineage = &manifest.lineage;
     let epoch = lineage.epoch_of(id).expect("placeholders go into listed segments");
     let timeline = lineage.timeline(epoch).expect("a listed segment has a timeline");
     let (position, next) = ending_of(&look.facts, lineage, id);
@@ -239,5 +241,18 @@ fn write(
             output.put()?;
         }
     }
-    Ok(output.finish(Seal::Recovered, next, |_| 0)?.is_some())
+    Ok(output.finish(Seal::Recovered, next, |run| step_of(run, items, manifest))?.is_some())
+}
+
+/// The step of a run. The first of each group records the previous entry's term, which a later manifest may have to omit.
+fn step_of(run: &Run, items: &[Item], manifest: &LogManifest) -> u32 {
+    let Name { group, id, .. } = run.name;
+    let first = items.get(items.partition_point(|item| item.name.group < group));
+    let is_first = first.is_some_and(|item| item.name.id.index == id.index);
+    let previous = manifest.entry(group, Index(id.index.0.saturating_sub(1))).filter(|_| is_first);
+    let mut run = Run { step: 0, ..*run };
+    if let Some(previous) = previous {
+        run.set_term_before(previous.name.id.term);
+    }
+    run.step
 }
