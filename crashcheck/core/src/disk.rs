@@ -180,7 +180,7 @@ impl Disk {
     pub fn add_bad_sector(&self, path: &str, offset: u64) -> io::Result<()> {
         let mut inner = self.lock();
         let ino = inner.lookup(path)?;
-        inner.inode_mut(ino).bad_sectors.add(offset);
+        inner.inode_mut(ino).add_bad_sector(offset);
         Ok(())
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 
-const SECTOR: u64 = 4096;
+pub(super) const SECTOR: u64 = 4096;
 /// Windows calls it `ERROR_IO_DEVICE`.
 const EIO: i32 = if cfg!(windows) { 1117 } else { 5 };
 

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::bad_sectors::BadSectors;
+use super::bad_sectors::{BadSectors, SECTOR};
 use super::fault::{Fate, SyncFailure};
 use crate::image::{bytes_of, page_of, pages_of, Content, PAGE};
 
@@ -104,6 +104,13 @@ impl Inode {
 
     pub(super) fn has_hole(&self) -> bool {
         !self.holes.is_empty()
+    }
+
+    /// Makes a sector unreadable. It is allocated as a whole, or a full disk would cut short the write that remaps it.
+    pub(super) fn add_bad_sector(&mut self, offset: u64) {
+        let start = offset / SECTOR * SECTOR;
+        self.fill(&(page_at(start)..page_at(start + SECTOR)));
+        self.bad_sectors.add(offset);
     }
 
     /// Removes a range of pages from `holes`.
