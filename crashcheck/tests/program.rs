@@ -179,6 +179,8 @@ const PARALLEL: &[Case] = cases![
     hardening::root_commands_are_confined,
     hardening::states_are_written_as_the_checkers_user,
     harmless::file_moved_into_a_copy_is_kept,
+    harmless::original_that_is_emptied_after_a_copy_is_kept,
+    harmless::edit_at_a_path_of_the_checker_is_kept,
     harmless::rerun_repeats_no_effect,
     harmless::rerun_sends_no_signal,
     harmless::recovery_that_needs_the_network_is_not_accused,

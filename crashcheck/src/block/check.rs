@@ -51,13 +51,16 @@ impl Checker {
     /// If the checker cannot be run at all.
     pub fn judge(&self, presenter: &mut Presenter, acks: &[&str]) -> anyhow::Result<Verdict> {
         let Some(command) = &self.check else { return presenter.look() };
+        let Some(linked) = presenter.linked_dirs()? else {
+            return Ok(Verdict::Unfinished("the search for symbolic links took too long".to_owned()));
+        };
         let file = file("acks");
         fs::write(&file, acks.iter().flat_map(|ack| [ack, "\n"]).collect::<String>())?;
         let (words, writer) = io::pipe()?;
         let mut words = [Capture::new(words, Keep::Last(TAIL))?];
         let command = with_local_program(command);
         let shell = privileges::confined(None, &["/bin/sh", "-c", command.as_str()].map(OsString::from));
-        let ended = supervised::run(&shell, self.limit(), &mut words, |command| {
+        let ended = supervised::run_protecting(linked, &shell, self.limit(), &mut words, |command| {
             command.env(privileges::ACKS, file).stdout(Stdio::null()).stderr(writer);
         });
         Ok(match ended? {

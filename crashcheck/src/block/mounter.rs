@@ -18,8 +18,10 @@ use serde::{Deserialize, Serialize};
 use crate::block::mounts::{MOUNTED, Mounts, PATIENCE, is_free, unmount};
 use crate::block::probe::{self, Bounds};
 use crate::block::tools::reap;
+use crate::sandbox::links::{Links, holding_dirs};
 use crate::sandbox::namespaces::die_with_parent;
 use crate::sandbox::pipes::{Capture, Keep, ready};
+use crashcheck_console::names;
 
 /// The hidden subcommand that runs the helper.
 pub const MOUNTER: &str = "block-mounter";
@@ -43,6 +45,8 @@ pub enum Task {
     },
     /// Run the built-in probe within these bounds.
     Look(Bounds),
+    /// List the directories outside to which symbolic links lead.
+    FollowLinks,
     /// Unmount a device; wait for those that use it, and detach it if they stay.
     Unmount(PathBuf),
 }
@@ -151,6 +155,11 @@ fn work(task: &Task) -> serde_json::Result<String> {
         }
         Task::Look(bounds) => {
             serde_json::to_string(&probe::opens(MOUNTED.as_ref(), bounds).shortened(MOST_ANSWER / 8))
+        }
+        Task::FollowLinks => {
+            let dirs = Links::in_dir(MOUNTED.as_ref()).all_reachable().map(holding_dirs);
+            let texts = dirs.map(|dirs| Vec::from_iter(dirs.iter().map(|dir| names::text(dir.as_os_str()))));
+            serde_json::to_string(&texts.map_err(|e| e.to_string()))
         }
         Task::Unmount(device) => {
             // What was never mounted need not be unmounted.

@@ -104,6 +104,13 @@ impl Presenter {
         Ok(seen.unwrap_or_else(|| Verdict::Unfinished(self.too_long("to read all files"))))
     }
 
+    /// The directories outside that a checker can change through the links of the mounted state, or `None` after a timeout.
+    /// Fails if they cannot be protected.
+    pub(super) fn linked_dirs(&mut self) -> anyhow::Result<Option<Vec<String>>> {
+        let linked: Option<Result<Vec<String>, String>> = self.mounter.ask(&Task::FollowLinks)?;
+        linked.transpose().map_err(anyhow::Error::msg)
+    }
+
     /// What the device holds now that nothing is mounted.
     ///
     /// # Errors

@@ -35,10 +35,22 @@ pub fn run(
     captures: &mut [Capture],
     prepare: impl FnOnce(&mut Command) + Send + 'static,
 ) -> anyhow::Result<Option<ExitStatus>> {
+    run_protecting(Vec::new(), command, limit, captures, prepare)
+}
+
+/// The same, but the command's changes to the `linked` directories are discarded.
+pub(super) fn run_protecting(
+    linked: Vec<String>,
+    command: &[OsString],
+    limit: Duration,
+    captures: &mut [Capture],
+    prepare: impl FnOnce(&mut Command) + Send + 'static,
+) -> anyhow::Result<Option<ExitStatus>> {
     let how = Supervision {
         dir: MOUNTED.into(),
         parts: Vec::new(),
         own_temp_dirs: false,
+        linked,
         is_boot: false,
         cwd: Some(MOUNTED.to_owned()),
     };

@@ -150,6 +150,7 @@ fn start_harness(args: &ClusterArgs, dir: &Path, socket: &Path) -> anyhow::Resul
         dir: dir.to_owned(),
         parts: Vec::new(),
         own_temp_dirs: false,
+        linked: Vec::new(),
         is_boot: false,
         cwd: None,
     };

@@ -4,7 +4,7 @@
 //! the steps, and each file that differs becomes a gap. However the run ends, the program is killed, the directory is
 //! unmounted, and its contents stay.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -29,7 +29,7 @@ use crate::record::stacks::Sites;
 use crate::record::stacks::walker::Walker;
 use crate::record::syscalls::beneath::Beneath;
 use crate::record::syscalls::crossing::Crossing;
-use crate::record::syscalls::rescue::{self, Rescue};
+use crate::record::syscalls::rescue::{self, Harm, Rescue};
 use crate::record::trace_writer::{Onward, Pipe, SharedTrace, Start};
 use crate::record::tracer::{self, Border};
 use crate::sandbox::multi_dir::Part;
@@ -215,25 +215,40 @@ pub(super) fn on_copy(
     let states = namespaces::mount_states(&dir, owner)?;
     let laid_out = StateDir::new(&named(&states), recording)
         .and_then(|stage| stage.owned_by(owner, false).show(&CrashPoint::at(micro, loss.cut).state(loss)));
-    let recorded = laid_out
-        .context("materializing the initial state")
-        .and_then(|()| record_in(options, dir.clone(), &states, Backing::Temporary, events, stop));
+    // Without ptrace, nothing keeps the originals of the files that are moved into the copy.
+    let is_unwatched = options.stops.is_none() && !options.own_temp_dirs;
+    let recorded = laid_out.context("materializing the initial state").and_then(|()| {
+        let before = is_unwatched.then(|| file_versions(&named(&states))).transpose()?;
+        Ok((record_in(options, dir.clone(), &states, Backing::Temporary, events, stop), before))
+    });
     namespaces::unmount(&dir);
-    // Without ptrace, nothing has kept the originals of the files that were moved into the copy.
-    if options.stops.is_none() && !options.own_temp_dirs {
-        keep_new_files(&dir, &named(&states), &recording.trace)?;
+    let (recorded, before) = recorded?;
+    if let Some(before) = before {
+        for FileVersion { path, .. } in file_versions(&named(&states))?.difference(&before) {
+            let name = names::name(path);
+            rescue::keep(&dir, name.as_ref(), &named(&states).join(&name), Harm::Unlink)?;
+        }
     }
     recorded
 }
 
-/// Keeps the files that a temporary copy of `dir` has gained since the start of a trace.
-fn keep_new_files(dir: &Path, copy: &Path, start: &Trace) -> anyhow::Result<()> {
-    walk(copy, &mut |found| {
-        if found.meta.is_file() && !start.inos.contains_key(&found.path) {
-            rescue::keep(dir, names::name(&found.path).as_ref(), &found.at)?;
+/// A file under one name, until it is changed or replaced.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct FileVersion {
+    path: String,
+    ino: u64,
+    changed: (i64, i64),
+}
+
+fn file_versions(dir: &Path) -> anyhow::Result<BTreeSet<FileVersion>> {
+    let mut files = BTreeSet::new();
+    walk(dir, &mut |DirEntryInfo { path, meta, .. }| {
+        if meta.is_file() {
+            files.insert(FileVersion { path, ino: meta.ino(), changed: (meta.ctime(), meta.ctime_nsec()) });
         }
         Ok(())
-    })
+    })?;
+    Ok(files)
 }
 
 /// The canonical path of a directory to record.
@@ -264,6 +279,7 @@ fn on_file_system(
         dir: dir.to_owned(),
         parts: options.parts.clone(),
         own_temp_dirs: options.own_temp_dirs,
+        linked: Vec::new(),
         is_boot: options.power.is_some(),
         cwd: options.cwd.as_ref().map(|cwd| names::text(cwd.as_os_str())),
     };

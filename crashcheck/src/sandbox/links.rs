@@ -143,9 +143,14 @@ impl Links {
 
     /// The directories that hold those places.
     pub(crate) fn reachable_dirs(&self) -> Vec<PathBuf> {
-        let dir = |place: PathBuf| place.ancestors().find(|dir| dir.is_dir()).map(Path::to_owned);
-        Vec::from_iter(BTreeSet::from_iter(self.reachable().into_iter().filter_map(dir)))
+        holding_dirs(self.reachable())
     }
+}
+
+/// The directories that hold some places, in order.
+pub(crate) fn holding_dirs(places: BTreeSet<PathBuf>) -> Vec<PathBuf> {
+    let dir = |place: PathBuf| place.ancestors().find(|dir| dir.is_dir()).map(Path::to_owned);
+    Vec::from_iter(BTreeSet::from_iter(places.into_iter().filter_map(dir)))
 }
 
 /// The links among the first entries below a directory. Each entry is subtracted from `left`.

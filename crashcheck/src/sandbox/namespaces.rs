@@ -329,6 +329,7 @@ pub fn supervise(arguments: &[OsString]) -> anyhow::Result<i32> {
         TempDirs::of_checker(&how.dir, &how.parts, &linked, confinement.as_ref())
     };
     let _places = how.own_temp_dirs.then(private_dirs).transpose()?;
+    let _linked = TempDirs::of_links(how.linked.iter().map(|dir| names::name(dir).into()).collect())?;
     multi_dir::show(&how.parts, &how.dir)?;
     if let Some(cwd) = how.cwd.as_deref().map(names::name) {
         std::env::set_current_dir(&cwd).with_context(|| Path::new(&cwd).display().to_string())?;
@@ -378,6 +379,8 @@ pub struct Supervision {
     pub parts: Vec<Part>,
     /// Whether the command gets private temporary directories.
     pub own_temp_dirs: bool,
+    /// Further directories whose changes are discarded, in order.
+    pub linked: Vec<String>,
     /// Whether the command runs on a machine that was just powered on, and so finds no shared memory.
     pub is_boot: bool,
     /// The working directory, as an encoded name, if not ours. The supervisor changes into it, because a forked child

@@ -54,8 +54,13 @@ impl TempDirs {
     pub fn new(shown: &Path, more: Vec<PathBuf>) -> Self {
         // Best effort: few programs use System V IPC.
         let _ = ipc::new_namespace();
+        Self::over(wanted(shown, more))
+    }
+
+    /// Overlays some directories. Each must come before those below it.
+    fn over(wanted: Vec<PathBuf>) -> Self {
         let mut places = Self { layers: Vec::new(), shared: Vec::new() };
-        for place in wanted(shown, more) {
+        for place in wanted {
             let is_within = places.layers.iter().any(|layer| place.starts_with(&layer.place));
             if is_within {
                 continue;
@@ -88,17 +93,21 @@ impl TempDirs {
             return Ok(Self { shared: Vec::new(), ..Self::new(shown, confinement.writable().collect()) });
         }
         let more = [&multi_dir::above(parts), linked].concat();
-        let wanted = wanted(shown, more.clone());
-        // An overlay shows the mounts below it as they are.
-        let is_submount = |place: &&PathBuf| {
-            wanted.iter().any(|outer| place.starts_with(outer) && mount_of(place) != mount_of(outer))
-        };
-        linked.iter().filter(is_submount).try_for_each(|place| make_read_only(place))?;
+        protect_submounts(linked, &wanted(shown, more.clone()))?;
         let mut places = Self::new(shown, more);
         let is_unprotected = |(place, _): &mut (PathBuf, io::Error)| {
             linked.contains(place) && !self::wanted(shown, multi_dir::above(parts)).contains(place)
         };
         places.shared.extract_if(.., is_unprotected).try_for_each(|(place, _)| make_read_only(&place))?;
+        Ok(places)
+    }
+
+    /// Protects only the `linked` directories, which must be sorted. The temporary directories stay shared.
+    pub(crate) fn of_links(mut linked: Vec<PathBuf>) -> anyhow::Result<Self> {
+        linked.retain(|place| can_be_overlaid(place));
+        protect_submounts(&linked, &linked)?;
+        let mut places = Self::over(linked);
+        places.shared.drain(..).try_for_each(|(place, _)| make_read_only(&place))?;
         Ok(places)
     }
 
@@ -118,10 +127,22 @@ pub(crate) fn wanted(shown: &Path, more: Vec<PathBuf>) -> Vec<PathBuf> {
     let usual = USUAL.iter().map(PathBuf::from).chain(named).chain(shown.parent().map(Path::to_owned));
     let mut wanted: Vec<PathBuf> =
         usual.chain(more).filter_map(|place| fs::canonicalize(place).ok()).collect();
-    wanted.retain(|place| !place.starts_with(shown) && place != Path::new("/") && place != Path::new("/dev"));
+    wanted.retain(|place| !place.starts_with(shown) && can_be_overlaid(place));
     wanted.sort();
     wanted.dedup();
     wanted
+}
+
+fn can_be_overlaid(place: &Path) -> bool {
+    place != Path::new("/") && place != Path::new("/dev")
+}
+
+/// Protects the linked directories that are mounted below an overlaid one, because an overlay shows such mounts as they are.
+fn protect_submounts(linked: &[PathBuf], overlaid: &[PathBuf]) -> anyhow::Result<()> {
+    let is_submount = |place: &&PathBuf| {
+        overlaid.iter().any(|outer| place.starts_with(outer) && mount_of(place) != mount_of(outer))
+    };
+    linked.iter().filter(is_submount).try_for_each(|place| make_read_only(place))
 }
 
 /// Protects a directory that cannot get an overlay.

@@ -70,6 +70,22 @@ fn a_missing_sync_is_found_and_replayed_from_the_log() {
 }
 
 #[test]
+fn a_checker_cannot_harm_what_a_link_leads_to() {
+    require!("mkfs.ext4");
+    let home = Fixture::new();
+    home.write("data/file", "real\n");
+    let file = home.path("data/file").display().to_string();
+    let run = |workload: &str| {
+        let check = "[ ! -e link ] || { grep real link && : >link; }";
+        home.run(&["block", "--states", "10", "--check", check, "--", "sh", "-ec", workload])
+    };
+    let ran = run(&format!("ln -s {file} link; sync ."));
+    assert_eq!(home.read("data/file"), "real\n");
+    ran.ends(0);
+    run("ln -s / root; sync .; rm root; sync .").ends(3).prints("cannot be protected");
+}
+
+#[test]
 fn each_error_has_its_message_and_exit_code() {
     require!("mkfs.ext4");
     for (options, message) in [

@@ -26,11 +26,16 @@ struct Image {
 impl Image {
     /// `{outside}` in the script is a file outside the image, for links to point at.
     fn new(fs: &'static str, script: &str) -> Self {
+        Self::ending(fs, script, 0)
+    }
+
+    /// The same, if the run that saves the log ends with another exit code.
+    fn ending(fs: &'static str, script: &str, code: i32) -> Self {
         let fixture = Fixture::new();
         fixture.write("outside", "mine");
         let script = script.replace("{outside}", fixture.path("outside").to_str().expect("UTF-8"));
         let options = ["block", "--fs", fs, "--check", "true", "--states", "1", "--save", "log"];
-        fixture.run(&[&options[..], &["--", "sh", "-ec", &script]].concat()).ends(0);
+        fixture.run(&[&options[..], &["--", "sh", "-ec", &script]].concat()).ends(code);
         Self { fixture, fs }
     }
 
@@ -65,9 +70,11 @@ impl Image {
 #[test]
 fn links_out_of_an_image_are_not_followed() {
     require!("mkfs.ext4");
-    let image = Image::new(
+    // A checker is refused because of the link to the root directory. The probe follows no link.
+    let image = Image::ending(
         "ext4",
         "ln -s {outside} .crashcheck-probe; ln -s / everything; ln -s {outside} .crashcheck-probe-1; sync",
+        3,
     );
     image.check(&[], 0);
     assert_eq!(image.fixture.read("outside"), "mine");

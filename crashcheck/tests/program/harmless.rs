@@ -34,6 +34,28 @@ pub(crate) fn file_moved_into_a_copy_is_kept() {
     );
 }
 
+pub(crate) fn original_that_is_emptied_after_a_copy_is_kept() {
+    check(
+        r#"mount -t tmpfs none /mnt; cp crashcheck /mnt; cd /mnt; mkdir -p in app/data app/log; ln -s in/photo link
+        both='--dir app/data --dir app/log'; echo old >app/data/photo
+        destroys() {
+          echo only copy >in/photo; script=$1; shift
+          ./crashcheck "$@" -- sh -c "cp in/photo app/data; $script; sync app/data" || :
+          [ "$(cat in/photo)" != 'only copy' ]
+          [ "$(grep -r 'only copy' app/crashcheck-found-1 | wc -l)" = 1 ]; rm -r app/crashcheck-found-1
+        }
+        for script in ': >in/photo' ': >link' 'truncate -s 0 in/photo' 'shred -u in/photo' ': >in/new; mv in/new in/photo' \
+          'perl -e "truncate q(in/photo), 0"' 'perl -e "open F, q(>>in/photo); truncate F, 0"'; do
+          destroys "$script" record -o run.trace $both
+        done
+        destroys ': >in/photo' record -o run.trace $both --no-ptrace
+        destroys ': >in/photo' mount app/data --losses 1
+        echo earlier >in/log
+        ./crashcheck record -o run.trace $both -- sh -c 'echo 1 >>in/log; echo 1 >in/own; echo 2 >in/own; echo 1 >app/data/photo'
+        [ "$(ls app | xargs)" = 'data log' ]"#,
+    );
+}
+
 pub(crate) fn rerun_repeats_no_effect() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -108,6 +130,21 @@ pub(crate) fn file_moved_to_a_path_of_the_checker_is_kept() {
         await '[ $(wc -l <runs) = 5 ]'
         mv photo data/scratch; echo >go; wait $!; is_intact
         [ "$(cat crashcheck-found-1/scratch)" = 'only copy' ]"#,
+    );
+}
+
+/// The checker has written both paths before the user does, and waits meanwhile.
+pub(crate) fn edit_at_a_path_of_the_checker_is_kept() {
+    check(
+        r#"fill; echo old >data/log; record; mkfifo go
+        checker='echo own >scratch; echo recovered >>log; echo . >>../runs; [ $(wc -l <../runs) != $WAITS ] || read _ <../go; grep -aq . conf'
+        for run in 1 2 5; do
+          : >runs; WAITS=$run $root explore run.trace --tears 0 --check "$checker" &
+          await "[ \$(wc -l <runs) = $run ]"
+          echo notes >data/scratch; echo edit >>data/log; echo >go; wait $!; is_intact
+          [ "$(grep -rhx -e notes -e edit crashcheck-found-1 | sort | xargs)" = 'edit notes' ]; rm -r crashcheck-found-1
+        done
+        WAITS=0 $root explore run.trace --tears 0 --check "cat conf >copy; $checker"; [ -z "$(find . -name 'crashcheck-found-*')" ]"#,
     );
 }
 

@@ -128,8 +128,8 @@ impl Worker<'_> {
         Ok(())
     }
 
-    /// Undoes what a check has changed. If that moves anything aside, the check is repeated under observation, and what
-    /// it changes itself is deleted from then on. The rest may be the user's.
+    /// Undoes what a check has changed. If that moves anything aside, the check is repeated, and what it leaves both times is
+    /// deleted from then on. The rest may be the user's.
     pub(super) fn sort_out_changes(&mut self, point: &mut CrashPoint<'_>, job: &Job) -> anyhow::Result<()> {
         if !std::mem::take(&mut self.has_run) || self.stage.ledger.is_none() {
             return Ok(());
@@ -142,17 +142,34 @@ impl Worker<'_> {
             _ => &job.loss,
         };
         self.show(&point.state(loss), loss)?;
-        if !self.stage.ledger.as_ref().is_some_and(Ledger::has_unclaimed) {
-            return Ok(());
+        let first = self.ledger().take_unclaimed();
+        if self.ledger().is_worth_repeating(&first) {
+            let observes = !self.ledger().knows_paths(&first);
+            self.repeat(loss, observes)?;
+            self.show(&point.state(loss), loss)?;
         }
-        let (options, (acks, history)) = (self.options, self.promises(loss.cut));
+        let second = self.ledger().take_unclaimed();
+        Ok(self.ledger().claim(&first, &second)?)
+    }
+
+    /// Runs the checker on the state that is shown. With `observes`, the ledger learns which paths it writes.
+    fn repeat(&mut self, loss: &Loss, observes: bool) -> anyhow::Result<()> {
+        let options = self.options;
+        let (acks, history) = self.promises(loss.cut);
         let changes = self.with_users_umask(|checker| {
+            if !observes {
+                return checker.check(&acks, &history, "control").map(|_| Vec::new());
+            }
             let check = || drop(checker.check_afresh(&acks, &history, "control"));
             footprint::changes_in(&options.at, options.checker.user, check)
         })?;
         // The next job must not take this run's timeout for its own.
         self.checker.take_exceeded_limit();
-        Ok(self.stage.ledger.as_mut().map_or(Ok(()), |ledger| ledger.claim(changes))?)
+        Ok(changes.into_iter().try_for_each(|made| self.ledger().add(made))?)
+    }
+
+    fn ledger(&mut self) -> &mut Ledger {
+        self.stage.ledger.as_mut().expect("a worker in the user's directory has a ledger")
     }
 }
 

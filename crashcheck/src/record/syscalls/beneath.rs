@@ -25,25 +25,44 @@ impl Beneath {
     /// The name in argument `text`, which is relative to the descriptor in argument `dir`. Returns `None` if it is in a
     /// directory that is private to the program.
     pub(super) fn place(&self, thread: Thread, dir: usize, text: usize) -> Option<Place> {
-        let start = match thread.int(dir) {
+        let given = Self::given(thread, thread.int(dir), text)?;
+        self.locate(thread, self.resolve(thread, given.parent()?).join(given.file_name()?))
+    }
+
+    /// Like [`place`](Self::place), for the file to which an absolute path leads if its last link is followed too.
+    pub(super) fn target(&self, thread: Thread, given: &Path) -> Option<Place> {
+        self.locate(thread, self.resolve(thread, given))
+    }
+
+    /// The path in argument `text`, made absolute with the descriptor `dir`.
+    pub(super) fn given(thread: Thread, dir: i32, text: usize) -> Option<PathBuf> {
+        let start = match dir {
             libc::AT_FDCWD => PathBuf::from(format!("/proc/{}/cwd", thread.pid)),
             fd => descriptor(thread.pid, fd),
         };
-        let given = fs::read_link(start).unwrap_or_default().join(thread.string(text)?);
-        let root = PathBuf::from(format!("/proc/{}/root", thread.pid));
-        let seen = |path: &Path| Some(root.join(path.strip_prefix("/").ok()?));
-        let read_link = |path: &Path| fs::read_link(self.backing(path).or_else(|| seen(path))?).ok();
-        let parent = resolve(given.parent()?, read_link);
-        let path = parent.join(given.file_name()?);
+        Some(fs::read_link(start).unwrap_or_default().join(thread.string(text)?))
+    }
+
+    fn resolve(&self, thread: Thread, path: &Path) -> PathBuf {
+        resolve(path, |path| fs::read_link(self.backing(path).or_else(|| seen(thread, path))?).ok())
+    }
+
+    fn locate(&self, thread: Thread, path: PathBuf) -> Option<Place> {
+        let parent = path.parent()?;
         match self.backing(&path) {
             Some(backing) => Some(Place::Inside(backing)),
-            None => is_same(&seen(&parent)?, &parent).then_some(Place::Outside(path)),
+            None => is_same(&seen(thread, parent)?, parent).then_some(Place::Outside(path)),
         }
     }
 
     fn backing(&self, path: &Path) -> Option<PathBuf> {
         self.0.iter().find_map(|(dir, under)| Some(named(under).join(path.strip_prefix(dir).ok()?)))
     }
+}
+
+/// The tracer's path for an absolute one of a thread.
+fn seen(thread: Thread, path: &Path) -> Option<PathBuf> {
+    Some(Path::new(&format!("/proc/{}/root", thread.pid)).join(path.strip_prefix("/").ok()?))
 }
 
 /// Whether two paths lead to one directory. After a `chroot`, a program's path may name another one for the tracer.

@@ -73,14 +73,12 @@ impl Elsewhere {
     /// A thread is about to make a call. Returns whether it must stop again when that returns.
     pub(in crate::record) fn begins(&mut self, pid: Pid) -> anyhow::Result<bool> {
         let thread = Thread::stopped(pid)?;
-        if let Some(rescue) = self.rescue.as_mut().filter(|_| thread.call == libc::SYS_unlinkat) {
-            rescue.unlinking(thread)?;
-        }
         let flags = match thread.call {
             libc::SYS_openat => Some(thread.int(2)),
             libc::SYS_openat2 => thread.word(thread.arguments[2]).map(|flags| flags as i32),
             _ => None,
         };
+        self.rescue.iter().try_for_each(|rescue| rescue.begins(thread, flags))?;
         let flags = flags.filter(|flags| flags & libc::O_ACCMODE != libc::O_RDONLY || self.watches_reads());
         self.opening.remove(&pid);
         self.opening.extend(flags.map(|flags| (pid, flags)));
@@ -118,7 +116,9 @@ impl Elsewhere {
         // The program's mounts end with it, so the file is opened through ours.
         let file = at(&path).ok()?;
         let meta = file.metadata().ok().filter(|meta| meta.is_file())?;
-        self.rescue.iter_mut().for_each(|rescue| rescue.opened(&meta));
+        if self.rescue.is_some() {
+            Rescue::opened(&meta);
+        }
         let identity = (meta.dev(), meta.ino());
         if self.files.len() < MOST || self.files.contains_key(&identity) {
             self.files.insert(identity, file);

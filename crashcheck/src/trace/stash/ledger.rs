@@ -1,9 +1,12 @@
 //! Records what crashcheck and its checker have made in the user's directory, so that nothing else is deleted there.
 //!
 //! The user can save a file in the directory while it holds a state. Whatever the ledger does not list is moved aside
-//! instead of being removed. The worker appends to the ledger's file, and its supervisor reads that after killing it.
+//! instead of being removed. That the checker writes a path proves nothing about what is found there, so such a file is
+//! deleted only if two runs on one state have left the same contents, or if a copy is already kept.
+//!
+//! The worker appends to the ledger's file, and its supervisor reads that after killing it.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::MetadataExt;
@@ -17,6 +20,10 @@ use crate::trace::found;
 use crate::trace::state_dir::attributes::unlock;
 use crashcheck_console::names;
 
+/// Longer files are compared by their length alone. A server's logs and tables differ in every run, and a copy of them for
+/// each state would fill the disk.
+const LONGEST_COMPARED: u64 = 1 << 20;
+
 /// Something that may be deleted. Paths are relative to the user's directory.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) enum Made {
@@ -24,7 +31,9 @@ pub(crate) enum Made {
     Version { ino: u64, len: u64, modified: (i64, i64) },
     /// A directory of a state, once it is empty.
     Dir(#[serde(with = "names::as_text")] PathBuf),
-    /// A path that the checker creates or writes.
+    /// A file or link with these contents.
+    Contents(Contents),
+    /// A path that the checker creates or writes. This allows deleting only what holds no data.
     Path(#[serde(with = "names::as_text")] PathBuf),
     /// A path to which the checker renames something, and all below it.
     Tree(#[serde(with = "names::as_text")] PathBuf),
@@ -36,11 +45,42 @@ impl Made {
     }
 }
 
+/// What a path holds.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct Contents {
+    #[serde(with = "names::as_text")]
+    path: PathBuf,
+    len: u64,
+    /// `None` for a file that is longer than [`LONGEST_COMPARED`].
+    hash: Option<[u8; 32]>,
+}
+
+impl Contents {
+    /// Returns `None` for a directory, and for a file that cannot be read.
+    fn of(root: &Path, path: &Path, meta: &Metadata) -> Option<Self> {
+        let bytes = match meta.len() {
+            _ if meta.is_symlink() => {
+                Some(fs::read_link(root.join(path)).ok()?.into_os_string().into_encoded_bytes())
+            }
+            _ if !meta.is_file() => return None,
+            ..=LONGEST_COMPARED => Some(fs::read(root.join(path)).ok()?),
+            _ => None,
+        };
+        Some(Self {
+            path: path.to_owned(),
+            len: meta.len(),
+            hash: bytes.map(|bytes| blake3::hash(&bytes).into()),
+        })
+    }
+}
+
 /// An entry that was moved aside, and that may still turn out to be the checker's.
 #[derive(Debug)]
-struct Unclaimed {
+pub(crate) struct Unclaimed {
     path: PathBuf,
     kept_at: PathBuf,
+    is_empty: bool,
+    contents: Option<Contents>,
 }
 
 #[derive(Debug)]
@@ -51,6 +91,8 @@ pub(crate) struct Ledger {
     made: HashSet<Made>,
     found: PathBuf,
     unclaimed: Vec<Unclaimed>,
+    /// The checker's paths at which two runs on one state have left different contents.
+    varying: HashSet<PathBuf>,
 }
 
 impl Ledger {
@@ -62,7 +104,14 @@ impl Ledger {
         let lines = text.split(|byte| *byte == b'\n');
         let made = lines.filter_map(|line| serde_json::from_slice(line).ok()).collect();
         let created = file.metadata()?.created().ok();
-        Ok(Self { file, created, made, found: stash.join(FOUND), unclaimed: Vec::new() })
+        Ok(Self {
+            file,
+            created,
+            made,
+            found: stash.join(FOUND),
+            unclaimed: Vec::new(),
+            varying: HashSet::new(),
+        })
     }
 
     pub(crate) fn add(&mut self, made: Made) -> io::Result<()> {
@@ -84,9 +133,14 @@ impl Ledger {
         !meta.is_dir() && meta.created().is_ok_and(|created| Some(created) < self.created)
     }
 
-    fn lists(&self, path: &Path, meta: &Metadata) -> bool {
+    fn lists(&self, root: &Path, path: &Path, meta: &Metadata) -> bool {
         let own = if meta.is_dir() { Made::Dir(path.to_owned()) } else { Made::version(meta) };
-        self.made.contains(&own) || (self.is_checkers(path) && !self.is_older(meta))
+        if self.made.contains(&own) {
+            return true;
+        }
+        let is_known =
+            || Contents::of(root, path, meta).is_some_and(|it| self.made.contains(&Made::Contents(it)));
+        self.is_checkers(path) && !self.is_older(meta) && (is_empty(meta) || is_known())
     }
 
     /// Takes a file or a whole directory out of `root`. It need not exist.
@@ -98,13 +152,13 @@ impl Ledger {
         };
         if meta.is_dir() {
             // A directory that held anything is recreated around the entries that are moved aside.
-            if self.remove_entries(root, path)? > 0 || self.lists(path, &meta) {
+            if self.remove_entries(root, path)? > 0 || self.lists(root, path, &meta) {
                 return fs::remove_dir(at);
             }
-        } else if self.lists(path, &meta) || !(meta.is_file() || meta.is_symlink()) {
+        } else if self.lists(root, path, &meta) || !(meta.is_file() || meta.is_symlink()) {
             return fs::remove_file(at);
         }
-        fs::rename(at, self.place_for(path, &meta)?)
+        fs::rename(at, self.place_for(root, path, &meta)?)
     }
 
     /// Empties a directory in `root`, whatever its modes are. Returns the number of its entries.
@@ -119,37 +173,74 @@ impl Ledger {
     pub(crate) fn keep_edit(&mut self, root: &Path, path: &Path) -> io::Result<()> {
         let at = root.join(path);
         let meta = fs::symlink_metadata(&at)?;
-        if !self.lists(path, &meta) {
+        if !self.lists(root, path, &meta) {
             unlock(&at)?;
-            fs::copy(at, self.place_for(path, &meta)?)?;
+            fs::copy(at, self.place_for(root, path, &meta)?)?;
         }
         Ok(())
     }
 
-    fn place_for(&mut self, path: &Path, meta: &Metadata) -> io::Result<PathBuf> {
+    fn place_for(&mut self, root: &Path, path: &Path, meta: &Metadata) -> io::Result<PathBuf> {
         let kept_at = found::place_for(&self.found, path)?;
         if !self.is_older(meta) {
-            self.unclaimed.push(Unclaimed { path: path.to_owned(), kept_at: kept_at.clone() });
+            self.unclaimed.push(Unclaimed {
+                path: path.to_owned(),
+                kept_at: kept_at.clone(),
+                is_empty: is_empty(meta),
+                contents: Contents::of(root, path, meta),
+            });
         }
         Ok(kept_at)
     }
 
-    /// Whether anything was moved aside since the last [`claim`](Self::claim).
-    pub(crate) fn has_unclaimed(&self) -> bool {
-        !self.unclaimed.is_empty()
+    /// What was moved aside since the last call.
+    pub(crate) fn take_unclaimed(&mut self) -> Vec<Unclaimed> {
+        std::mem::take(&mut self.unclaimed)
     }
 
-    /// Adds what the checker was seen to change, and deletes those of the entries that were just moved aside.
-    pub(crate) fn claim(&mut self, changes: Vec<Made>) -> io::Result<()> {
-        changes.into_iter().try_for_each(|made| self.add(made))?;
-        for Unclaimed { path, kept_at } in std::mem::take(&mut self.unclaimed) {
-            if self.is_checkers(&path) {
-                fs::remove_file(&kept_at).or_else(|_| fs::remove_dir(&kept_at))?;
-                let mut above = kept_at.ancestors().skip(1).take_while(|dir| *dir != self.found);
-                // This stops at the first directory that holds anything else.
-                let _ = above.try_for_each(fs::remove_dir);
+    /// Whether a second run could show any of these entries to be the checker's.
+    pub(crate) fn is_worth_repeating(&self, entries: &[Unclaimed]) -> bool {
+        entries.iter().any(|entry| !self.varying.contains(&entry.path))
+    }
+
+    /// Whether the checker is known to write the paths of all these entries.
+    pub(crate) fn knows_paths(&self, entries: &[Unclaimed]) -> bool {
+        entries.iter().all(|entry| self.is_checkers(&entry.path))
+    }
+
+    /// Deletes the checker's own entries among those of a run and of its repetition. The others stay where they were moved.
+    pub(crate) fn claim(&mut self, first: &[Unclaimed], second: &[Unclaimed]) -> io::Result<()> {
+        for (entries, others) in [(first, second), (second, first)] {
+            let others: HashMap<&Path, &Unclaimed> =
+                others.iter().map(|other| (&*other.path, other)).collect();
+            for entry in entries {
+                if self.is_checkers(&entry.path) {
+                    self.claim_entry(entry, others.get(&*entry.path).copied())?;
+                }
             }
         }
         Ok(())
     }
+
+    /// `other` is what the other run has left at the same path.
+    fn claim_entry(&mut self, entry: &Unclaimed, other: Option<&Unclaimed>) -> io::Result<()> {
+        let is_repeated =
+            other.is_some_and(|other| other.contents.is_some() && other.contents == entry.contents);
+        if entry.is_empty || is_repeated {
+            fs::remove_file(&entry.kept_at).or_else(|_| fs::remove_dir(&entry.kept_at))?;
+            let mut above = entry.kept_at.ancestors().skip(1).take_while(|dir| *dir != self.found);
+            // This stops at the first directory that holds anything else.
+            let _ = above.try_for_each(fs::remove_dir);
+        } else if other.is_some() {
+            self.varying.insert(entry.path.clone());
+        }
+        // One copy of the same bytes is enough.
+        let known = entry.contents.clone().filter(|contents| is_repeated || contents.hash.is_some());
+        known.map_or(Ok(()), |contents| self.add(Made::Contents(contents)))
+    }
+}
+
+/// Whether an entry holds no data of its own.
+fn is_empty(meta: &Metadata) -> bool {
+    meta.is_dir() || meta.len() == 0
 }
