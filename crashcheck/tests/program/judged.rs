@@ -57,6 +57,7 @@ pub(crate) fn guess_neither_accuses_nor_passes() {
         ("echo older >conf.bak", "cp conf conf.bak", "may be a backup"),
         (":", "echo 1 >draft; cp draft conf; echo 2 >draft", "may be a backup"),
         (":", "echo 1 >conf.new; cp conf.new conf; echo 2 >conf.new", "may be a backup"),
+        ("echo 0 >a.json", "echo 1 >a.draft; cp a.draft a.json; echo 2 >a.draft", "may be a backup"),
         (":", "echo 1 >>conf; sync conf; echo 2 >conf", "may be a log"),
         (r"printf '\177ELF1' >a.out", r"rm -f a.out; printf '\177ELF2' >a.out", "may be output"),
         ("echo one >COMMIT_EDITMSG", "echo two >COMMIT_EDITMSG", "may be output"),

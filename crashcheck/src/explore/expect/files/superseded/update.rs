@@ -150,7 +150,7 @@ impl<'a> Updates<'a> {
         // Either sign alone also fits a file that is overwritten from a draft, or that has the same bytes by chance.
         Some(if sources.iter().any(|source| changes(source) && is_named_after(path, source.path)) {
             Kind::Backup
-        } else if sources.iter().any(|source| changes(source) || is_named_after(path, source.path)) {
+        } else if sources.iter().any(|source| changes(source) || may_be_named_after(path, source.path)) {
             Kind::Unclear(Unjudged::Backup)
         } else if (is_compiled(old) && is_compiled(new)) || GIT_SCRATCH.iter().any(|end| path.ends_with(end))
         {
@@ -195,10 +195,14 @@ fn has_grown(life: &Life, step: usize) -> bool {
     }
 }
 
-/// Whether a path is named like a copy of another: `conf.bak`, `conf~` or `old/conf` for `conf`, or `a.bak` for `a.json`.
+/// Whether a path extends another, as `conf.bak`, `conf~` and `old/conf` extend `conf`.
 fn is_named_after(copy: &str, original: &str) -> bool {
-    let is_below = copy.strip_suffix(original).is_some_and(|dir| dir.ends_with('/'));
-    !original.starts_with(copy) && (is_below || copy.starts_with(original) || are_related(copy, original))
+    copy.starts_with(original) || copy.strip_suffix(original).is_some_and(|dir| dir.ends_with('/'))
+}
+
+/// Also allows `a.bak` for `a.json`. Those names do not show which of the files is the copy.
+fn may_be_named_after(copy: &str, original: &str) -> bool {
+    is_named_after(copy, original) || (are_related(copy, original) && !original.starts_with(copy))
 }
 
 /// Whether two paths differ only in an extension.
