@@ -183,6 +183,16 @@ fn format_8_keeps_its_encoding_and_its_context() {
     ran.prints("left out: 4 crash points").prints("INFO durable-ack a").prints("/elsewhere");
 }
 
+/// Its program wrote more files outside the directory than the recorder follows.
+#[test]
+fn format_8_keeps_its_note_of_an_incomplete_list() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/format-8-incomplete.trace");
+    let golden = fs::read(path).unwrap();
+    let written = file::encode(&file::decode(&golden, Path::new(path)).unwrap());
+    let [golden, written] = [golden, written].map(|file| (file[8], zstd::decode_all(&file[76..]).unwrap()));
+    assert!(golden.0 == 8 && golden.1.ends_with(b"/mnt/c99\x01") && written == golden);
+}
+
 #[test]
 fn a_released_recording_of_a_server_keeps_its_context_and_matches_its_baseline() {
     let Some(home) = for_exploring() else { return };
