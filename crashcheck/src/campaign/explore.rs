@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 
 use crate::campaign::controls;
 use crate::console::count;
+use crate::explain::classes;
 use crate::explain::coverage::Coverage;
 pub use crate::explain::summary::{Explored, Progress};
-use crate::explain::{classes, groups};
 use crate::explore::expect::files::Files;
 use crate::explore::expect::{Expect, sqlite};
 pub use crate::explore::options::{Failure, GRACE, Options, Tally};
@@ -125,7 +125,7 @@ pub(crate) fn explore_within(
         explored.first_failure = None;
     }
     descend(options, &micro, &tally, &mut explored, begun, stop)?;
-    groups::sort(&explored.recording, &mut explored.classes);
+    classes::put_repetitions_last(&mut explored.classes);
     explored.interrupted = stop.load(Ordering::Relaxed);
     explored.seconds = begun.elapsed().as_secs_f64();
     Ok((explored, coverage))

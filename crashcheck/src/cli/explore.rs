@@ -337,7 +337,7 @@ fn compare_with_baseline(
         && explored.next.is_none()
         && !explored.interrupted
         && explored.classes.iter().all(|class| class.has_cause());
-    let compared = baseline::compare(path, &explored.classes, whole)?;
+    let compared = baseline::compare_in(&explored.recording.trace, path, &explored.classes, whole)?;
     print(&baseline::text(&compared, path))?;
     Ok(Some(compared))
 }

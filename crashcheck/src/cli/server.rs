@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::campaign::explore::{Explored, Options};
 use crate::console::{Usage, names, print, values};
 use crate::escape;
-use crate::explain::groups;
+use crate::explain::classes::leaders;
 use crate::sandbox::privileges::Rights;
 use crate::sandbox::server::ServerOptions;
 
@@ -68,7 +68,7 @@ pub(super) fn report(explored: &Explored, options: &Options, machine: &mut Value
         print(&(excerpt("server output", &output, ERROR_LINES) + "\n"))?;
         machine["server_output"] = json!(output);
     }
-    let leaders = groups::leaders(&explored.recording, &explored.classes);
+    let leaders = leaders(&explored.classes);
     for (at, class) in explored.classes.iter().enumerate() {
         let Some(output) = serving.output(Some(&class.state.to_string()), &class.symptom)? else { continue };
         if leaders[at] == at {

@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::console::count;
 use crate::escape;
-use crate::explain::classes::{Class, normalised};
-use crate::explain::random_names::may_be_same;
+use crate::explain::classes::{Class, NameNormalizer, normalised};
+use crashcheck_core::trace::Trace;
 
 mod by_symptom;
 
@@ -80,10 +80,10 @@ fn without(classes: &Known, others: &Known) -> Known {
 }
 
 /// Whether an entry that no class has by name is an earlier name of a new class.
-fn is_renamed(entry: &str, cause: &str) -> bool {
+fn is_renamed(names: &NameNormalizer, entry: &str, cause: &str) -> bool {
     // Release 7ededbd reported a torn write as a missing sync, unless its search reached the crash right after the write.
     let torn = cause.strip_suffix(" in place").zip(entry.split_once(" after "));
-    may_be_same(entry, cause) || torn.is_some_and(|(write, (_, after))| may_be_same(write, after))
+    names.is_renamed(entry, cause) || torn.is_some_and(|(write, (_, after))| names.is_renamed(after, write))
 }
 
 /// Compares findings with a baseline file, or creates it. A known finding counts as gone only if the search was
@@ -92,6 +92,16 @@ fn is_renamed(entry: &str, cause: &str) -> bool {
 /// # Errors
 /// If the file cannot be read or written, or is not such a file.
 pub fn compare(path: &Path, classes: &[Class], whole: bool) -> anyhow::Result<Compared> {
+    compare_in(&Trace::default(), path, classes, whole)
+}
+
+/// The same, but the trace of the findings also shows which of the known ones had random file names.
+pub(crate) fn compare_in(
+    trace: &Trace,
+    path: &Path,
+    classes: &[Class],
+    whole: bool,
+) -> anyhow::Result<Compared> {
     let found = classes
         .iter()
         .filter(|class| class.has_cause())
@@ -104,8 +114,9 @@ pub fn compare(path: &Path, classes: &[Class], whole: bool) -> anyhow::Result<Co
             let classes = parse(&text, path, classes)?;
             let (mut new, mut missed) = (without(&found, &classes), without(&classes, &found));
             let entries: Vec<String> = missed.keys().cloned().collect();
-            missed.retain(|entry, _| !new.keys().any(|cause| is_renamed(entry, cause)));
-            new.retain(|cause, _| !entries.iter().any(|entry| is_renamed(entry, cause)));
+            let names = NameNormalizer::new(trace);
+            missed.retain(|entry, _| !new.keys().any(|cause| is_renamed(&names, entry, cause)));
+            new.retain(|cause, _| !entries.iter().any(|entry| is_renamed(&names, entry, cause)));
             // The failures of such a class belong to other classes too, and earlier releases listed only those.
             new.retain(|cause, _| !behind.contains(&cause));
             let (gone, unseen) = if whole { (missed, Known::new()) } else { (Known::new(), missed) };

@@ -36,12 +36,14 @@ mod timeline;
 use answers::Answers;
 pub use answers::{AskAll, Checks};
 pub use cause::kinds;
-use cause::{Causes, Object, STORE};
+use cause::{Cause, Causes, Fault, Object, STORE};
 pub use class::{Class, Fate, Line};
+pub(crate) use class::{leaders, put_repetitions_last};
 pub use confirm::UNORDERED_STORES;
 use confirm::{BETWEEN_NOTES, NO_TIME, UNCLEAR, timed_out};
 use diagnose::Diagnosis;
 use enclosing::Enclosing;
+pub(super) use names::NameNormalizer;
 use spans::Span;
 use timeline::{Timeline, phrases};
 
@@ -51,8 +53,6 @@ pub(crate) const MOST_CLASSES: usize = 24;
 const MOST_ATTEMPTS: usize = 3;
 /// How many failures must be traced back to a write that tears, before similar ones join its class unchecked.
 const ENOUGH_TEARS: usize = 24;
-/// The name of the class of failures whose cause was not found.
-const UNKNOWN: &str = "unknown cause";
 /// The label of a class that only fails with a torn sector.
 pub const ONLY_TORN: &str = "only where a sector can be torn";
 /// How many additional checker messages a class lists.
@@ -153,8 +153,7 @@ enum Fix {
 
 /// A class under construction.
 struct ClassBuilder<'f> {
-    /// Its name, which is the same in every recording.
-    name: String,
+    cause: Cause,
     /// Its smallest state; `symptom` is the checker's message for it.
     state: Loss,
     symptom: Reason,
@@ -247,14 +246,14 @@ impl<'f> Sorter<'_, 'f, '_> {
     fn known(&self, failure: &Failure) -> Option<usize> {
         let message = normalised(&failure.reason);
         // A write that is known to tear with this message explains a state that keeps part of it.
-        let parts: Vec<String> =
+        let parts: Vec<Cause> =
             self.causes.partial(&failure.loss).into_iter().map(|step| self.causes.part(step)).collect();
         let torn = self.found.iter().position(|found| {
             let is_alike = found.messages.contains(&message) || self.answers.is_late();
-            matches!(found.cure, Fix::Other(_)) && parts.contains(&found.name) && is_alike
+            matches!(found.cure, Fix::Other(_)) && parts.contains(&found.cause) && is_alike
         });
-        let names = self.names(failure);
-        let named = (0..self.found.len()).filter(|at| names.contains(&self.found[*at].name));
+        let candidates = self.candidates(failure);
+        let named = (0..self.found.len()).filter(|at| candidates.contains(&self.found[*at].cause));
         // If several classes fit, prefer one with the same message.
         let named = named.min_by_key(|at| normalised(&self.found[*at].symptom) != message);
         // Other parts of the same write may be harmless until a later write, which a sync would order after them.
@@ -291,16 +290,16 @@ impl<'f> Sorter<'_, 'f, '_> {
             if let (Diagnosis::Span(span), Some(_)) = (&diagnosis, &self.answers.enclosing) {
                 self.enclosed.push(span.clone());
             }
-            let name = self.name(&diagnosis, &simplest.loss);
+            let cause = self.cause(&diagnosis, &simplest.loss);
             // The diagnosis may have led to a known cause.
-            if let Some(at) = self.found.iter().position(|known| known.name == name) {
+            if let Some(at) = self.found.iter().position(|known| known.cause == cause) {
                 self.found[at].messages.insert(normalised(&failure.reason));
                 self.found[at].diagnosed += 1;
                 return Ok(Some(at));
             }
             let rerun = self.answers.settle(&simplest.loss, &simplest.reason)?;
             if rerun != Rerun::Flake {
-                let mut found = self.found(name, diagnosis, simplest)?;
+                let mut found = self.found(cause, diagnosis, simplest)?;
                 found.messages.insert(normalised(&failure.reason));
                 found.unconfirmed = found.unconfirmed.or((rerun == Rerun::Untried).then_some(NO_TIME));
                 self.found.push(found);
@@ -310,12 +309,12 @@ impl<'f> Sorter<'_, 'f, '_> {
                 return Ok(None);
             }
         }
-        let name = self.name(&Diagnosis::Unknown, &failure.loss);
-        if self.found.iter().all(|known| known.name != name) {
-            let found = self.found(name.clone(), Diagnosis::Unknown, failure.clone())?;
+        let cause = self.cause(&Diagnosis::Unknown, &failure.loss);
+        if self.found.iter().all(|known| known.cause != cause) {
+            let found = self.found(cause.clone(), Diagnosis::Unknown, failure.clone())?;
             self.found.push(found);
         }
-        Ok(self.found.iter().position(|known| known.name == name))
+        Ok(self.found.iter().position(|known| known.cause == cause))
     }
 
     /// The non-atomic update that explains a failure, if any.
@@ -339,7 +338,7 @@ impl<'f> Sorter<'_, 'f, '_> {
     }
 
     /// The candidate causes of a failure.
-    fn names(&self, failure: &Failure) -> Vec<String> {
+    fn candidates(&self, failure: &Failure) -> Vec<Cause> {
         let enclosing = self.enclosing(failure);
         let span = match enclosing {
             Some(_) => self.enclosed.iter().find(|span| span.contains(failure.loss.cut)),
@@ -352,35 +351,32 @@ impl<'f> Sorter<'_, 'f, '_> {
         let lost = self.causes.lost(rest.as_ref().unwrap_or(&failure.loss));
         if lost.is_empty() {
             let part = self.causes.part(failure.loss.cut - 1);
-            let torn = failure.loss.torn.map(|_| self.torn(&part));
+            let torn = failure.loss.torn.map(|_| self.torn(part.clone()));
             return torn.into_iter().chain([part]).collect();
         }
-        lost.iter().map(|lost| self.causes.name(lost.change.cause).to_owned()).collect()
+        lost.iter().map(|lost| Cause::Unsynced(lost.change.action)).collect()
     }
 
-    /// The name of a cause that needs a torn unit.
-    fn torn(&self, name: &str) -> String {
-        match self.options.reach.tears {
-            Tears::Apart => format!("{name}, {ONLY_TORN}"),
-            Tears::None | Tears::Count => name.to_owned(),
-        }
+    /// A cause that needs a torn unit.
+    fn torn(&self, cause: Cause) -> Cause {
+        if self.options.reach.tears == Tears::Apart { Cause::Torn(Box::new(cause)) } else { cause }
     }
 
-    /// The name of the cause that a state shows.
-    fn name(&self, diagnosis: &Diagnosis, state: &Loss) -> String {
-        let name = match diagnosis {
-            Diagnosis::Sync(after) => return self.causes.after(*after).to_owned(),
+    /// The cause that a state shows.
+    fn cause(&self, diagnosis: &Diagnosis, state: &Loss) -> Cause {
+        let cause = match diagnosis {
+            Diagnosis::Sync(after) => return self.causes.after(*after),
             Diagnosis::Span(span) => return self.causes.between(span.ends()),
             Diagnosis::Part => self.causes.part(state.cut - 1),
-            Diagnosis::Notes | Diagnosis::Unknown => UNKNOWN.to_owned(),
+            Diagnosis::Notes | Diagnosis::Unknown => Cause::Unknown,
         };
-        if state.torn.is_some() { self.torn(&name) } else { name }
+        if state.torn.is_some() { self.torn(cause) } else { cause }
     }
 
     /// A new class.
     fn found(
         &mut self,
-        name: String,
+        cause: Cause,
         diagnosis: Diagnosis,
         simplest: Failure,
     ) -> anyhow::Result<ClassBuilder<'f>> {
@@ -414,7 +410,7 @@ impl<'f> Sorter<'_, 'f, '_> {
         };
         let unconfirmed = timed_out(&symptom).or(doubt).or(unconfirmed);
         Ok(ClassBuilder {
-            name,
+            cause,
             state: self.answers.actual(&state),
             symptom,
             cure,
@@ -527,7 +523,7 @@ impl<'f> Sorter<'_, 'f, '_> {
     /// Adds the place at which a class needs its sync to prevent a state, unless a known place does that.
     fn place(&mut self, at: usize, state: &Loss) {
         let (found, lost) = (&mut self.found[at], self.causes.lost(state));
-        let own = lost.iter().find(|lost| self.causes.name(lost.change.cause) == found.name);
+        let own = lost.iter().find(|lost| Cause::Unsynced(lost.change.action) == found.cause);
         if matches!(found.cure, Fix::After)
             && !found.after.iter().rev().any(|after| self.causes.saves(*after, &lost))
         {
@@ -581,7 +577,12 @@ impl<'f> Sorter<'_, 'f, '_> {
             class.narrow_race = is_race.then_some(race::RENAME_RACE);
         }
         classes.sort_by_key(|class| {
-            (class.only_torn, !class.has_cause(), Reverse((class.profiles.len(), class.states)))
+            (
+                class.only_torn,
+                !class.has_cause(),
+                !class.confirmed,
+                Reverse((class.profiles.len(), class.states)),
+            )
         });
         classes
     }
@@ -614,11 +615,14 @@ impl<'f> Sorter<'_, 'f, '_> {
         }
         let last = found.state.cut.checked_sub(1).filter(|_| instead.is_some());
         let step = found.after.first().copied().or(last);
+        let faulty_step =
+            step.or(found.state.cut.checked_sub(1)).filter(|_| !matches!(found.cure, Fix::Unknown));
         Class {
+            fault: faulty_step.and_then(|step| Fault::at(self.recording, step, missing_sync.is_some())),
             id: String::new(),
             symptom: found.symptom.clone(),
             also,
-            cause: found.name.clone(),
+            cause: self.causes.text(&found.cause),
             missing_sync,
             instead,
             confirmed: found.unconfirmed.is_none(),

@@ -15,9 +15,8 @@ use crate::console::Exit;
 pub use crate::console::count;
 use crate::escape;
 use crate::explain::baseline::Compared;
-use crate::explain::classes::{Class, ONLY_TORN};
+use crate::explain::classes::{Class, ONLY_TORN, leaders};
 use crate::explain::finding::{self, Detail};
-use crate::explain::groups;
 use crate::explain::junit::{case, document, explained};
 use crate::explain::summary::{Explored, Progress};
 use crate::explore::checker::Limit;
@@ -297,7 +296,7 @@ fn text_with(explored: &Explored, options: &Options, detail: Detail) -> String {
             None => format!("HARNESS-BROKEN: {fails}\n{next}\n"),
         };
     }
-    let leaders = groups::leaders(&explored.recording, &explored.classes);
+    let leaders = leaders(&explored.classes);
     let shown = Vec::from_iter(explored.classes.iter().enumerate().filter(|(at, _)| leaders[*at] == *at));
     for (number, class) in shown.iter().copied() {
         if number < MOST_SHOWN || detail == Detail::Full {

@@ -212,7 +212,6 @@ pub(crate) fn flaky_checker_is_its_own_verdict() {
 
 pub(crate) fn random_directories_match_the_baseline() {
     let fixture = Fixture::new();
-    // The last name is too much like a word to be masked.
     for (name, code) in [("x7Kq2Z", 1), ("pLm9wQ", 0), ("datqer", 0)] {
         fixture.clear_data();
         let script = format!(
@@ -222,7 +221,20 @@ pub(crate) fn random_directories_match_the_baseline() {
         let ran = fixture.check(&needs("*/log"), &["--baseline", "known.json"]).ends(code);
         assert_eq!(ran.json()["ratchet"]["gone"], json!({}));
     }
-    assert!(fixture.read("known.json").contains("fsync of job.*/log after write of job.*/log"));
+    // Earlier releases masked such a name by its spelling.
+    let masked = json!({ "classes": { "fsync of job.*/log after write of job.*/log": "gone" } });
+    fixture.write("known.json", masked.to_string());
+    fixture.check(&needs("*/log"), &["--baseline", "known.json"]).ends(0).out_has("1 class known");
+}
+
+/// The loop is one fault and the rewrite another, although the shell makes all writes from one call site.
+pub(crate) fn fault_in_many_files_is_explained_once() {
+    let script = "cd data; for f in apple bread cheese; do echo new >$f.tmp; mv $f.tmp $f; done; echo new >conf; sync conf";
+    let fixture = Fixture::holding("conf", "old\n");
+    let ran =
+        fixture.run(&["test", "--json", "--tears", "0", "--dir", "data", "--", "sh", "-ec", script]).ends(1);
+    assert_eq!(confirmed(&ran).len(), 4);
+    ran.out_has("failed, in 2 classes").out_has("same cause: ");
 }
 
 pub(crate) fn short_budget_is_announced() {

@@ -152,6 +152,8 @@ fn add(explored: &mut Explored, outer: &Loss, inner: Explored) {
     explored.states += inner.states;
     for mut class in inner.classes {
         class.id = format!("{outer}/{}", class.id);
+        // Its call site is a number in another recording.
+        class.fault = None;
         class.symptom = format!("after a crash within its own recovery: {}", class.symptom);
         class.cause = format!("within the checker's recovery: {}", class.cause);
         let known = explored.classes.iter_mut().find(|known| known.cause == class.cause);

@@ -1,13 +1,12 @@
-//! Determines which sync would have prevented a state, without running the checker.
+//! The causes of failures, and which sync would have prevented a state. None of this runs the checker.
 //!
 //! A sync prevents a state if it covers a lost operation, returns before the crash, and precedes any failed sync of the
-//! same object. A cause is named after the object to sync and the operation on it, so its name is stable across
-//! recordings.
+//! same object. A [`Cause`] refers to what steps do and not to their numbers, so its text is stable across recordings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::explain::classes::names::NameNormalizer;
-use crate::explain::classes::normalised;
+use crate::explain::classes::{ONLY_TORN, normalised};
 use crate::trace::crash_states::{Loss, MicroTrace};
 use crate::trace::recording::{Recording, names, parent};
 use crashcheck_core::replay::Paths;
@@ -30,18 +29,51 @@ pub(super) enum Object {
 pub(super) struct Change {
     /// An index into [`Causes::objects`].
     object: usize,
-    /// An index into [`Causes::names`].
-    pub(super) cause: usize,
+    pub(super) action: ActionId,
 }
 
-/// Normalized descriptions of a step and of the sync that is missing if it is lost.
+/// What a step does, with each file named by its role.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct StepDescription {
-    deed: String,
-    sync: String,
+struct Action {
+    call: String,
+    paths: Vec<String>,
+    /// The directories whose entries it changes. There are none if it changes a file.
+    dirs: Vec<String>,
 }
 
-/// The lost operations of a state that share an object and a cause.
+/// An index into [`Causes::actions`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ActionId(usize);
+
+/// Why states fail. It identifies their class. An action is `None` for a step that changes nothing, such as an acknowledgement.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Cause {
+    /// No sync follows the action in time.
+    Unsynced(ActionId),
+    /// The action is not atomic.
+    Partial(Option<ActionId>),
+    /// The checker fails from the first action until the second.
+    Between(Option<ActionId>, Option<ActionId>),
+    /// The checker fails from the start until the action.
+    Until(Option<ActionId>),
+    /// Another cause, which shows only with a torn sector.
+    Torn(Box<Cause>),
+    Unknown,
+}
+
+/// What the classes have in common that are one fault of the program in different files.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Fault {
+    needs_sync: bool,
+    /// The call and the call site of the step that the fix is about.
+    call: String,
+    site: u32,
+    /// The role of the file that this step writes: the calls that change or sync it, and whether it moves afterwards.
+    calls: BTreeSet<String>,
+    is_renamed: bool,
+}
+
+/// The lost operations of a state that share an object and an action.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Lost {
     pub(super) change: Change,
@@ -59,8 +91,7 @@ pub(super) struct Causes<'s> {
     objects: Vec<Object>,
     /// For each object, the first step that changes it.
     firsts: Vec<usize>,
-    /// What a step does, and the name of the cause if that is lost.
-    names: Vec<StepDescription>,
+    actions: Vec<Action>,
     /// The step and the object of each failed sync.
     failed: Vec<(usize, Object)>,
 }
@@ -69,27 +100,46 @@ impl<'s> Causes<'s> {
     pub(super) fn new(recording: &Recording, micro: &'s MicroTrace) -> Self {
         let alike = NameNormalizer::new(&recording.trace);
         let mut paths = recording.paths();
-        let (mut objects, mut names) = (BTreeMap::new(), BTreeMap::new());
+        let mut objects = BTreeMap::new();
+        let mut actions = BTreeMap::new();
         let (mut changes, mut firsts) = (Vec::new(), Vec::new());
         for (at, step) in micro.steps.iter().enumerate() {
             paths.pass(step);
             let change = object(&step.op).map(|object| {
-                let name = name(&object, &step.op, recording.call(at), &paths, &alike);
-                let (next_object, next_name) = (objects.len(), names.len());
+                let action = Action::new(&object, &step.op, recording.call(at), &paths, &alike);
+                let next_object = objects.len();
+                let next_action = actions.len();
                 let object = *objects.entry(object).or_insert(next_object);
                 firsts.extend((object == next_object).then_some(at));
-                Change { object, cause: *names.entry(name).or_insert(next_name) }
+                Change { object, action: ActionId(*actions.entry(action).or_insert(next_action)) }
             });
             changes.push(change);
         }
         let failed = micro.steps.iter().enumerate().filter(|(_, step)| step.failed);
         let failed = failed.filter_map(|(at, step)| Some((at, synced(&step.op)?))).collect();
-        Self { micro, changes, objects: in_order(objects), firsts, names: in_order(names), failed }
+        Self { micro, changes, objects: in_order(objects), firsts, actions: in_order(actions), failed }
     }
 
-    /// The name of a cause.
-    pub(super) fn name(&self, cause: usize) -> &str {
-        &self.names[cause].sync
+    /// A cause as reports and baselines name it.
+    pub(super) fn text(&self, cause: &Cause) -> String {
+        let action = |id: &ActionId| &self.actions[id.0];
+        let words = |id: &Option<ActionId>| {
+            id.as_ref().map_or("what the program says".to_owned(), |id| action(id).text())
+        };
+        match cause {
+            // Stores are only seen at writeback, so it is meaningless to name a particular one.
+            Cause::Unsynced(id) if action(id).call == STORE => action(id).sync(),
+            Cause::Unsynced(id) => format!("{} after {}", action(id).sync(), action(id).text()),
+            Cause::Partial(Some(id)) if action(id).dirs.is_empty() => {
+                format!("{} in place", action(id).text())
+            }
+            Cause::Partial(Some(id)) => format!("{} in part", action(id).text()),
+            Cause::Partial(None) => "a part of a step".to_owned(),
+            Cause::Between(first, second) => format!("{} before {}", words(first), words(second)),
+            Cause::Until(id) => format!("what was there before {}", words(id)),
+            Cause::Torn(cause) => format!("{}, {ONLY_TORN}", self.text(cause)),
+            Cause::Unknown => "unknown cause".to_owned(),
+        }
     }
 
     /// The losses of a state that a sync would have prevented.
@@ -103,7 +153,7 @@ impl<'s> Causes<'s> {
             }
             let Some(change) = self.changes[step] else { continue };
             let end = self.end(change.object, step, loss.cut);
-            if step < end && met.insert((change.object, change.cause)) {
+            if step < end && met.insert((change.object, change.action)) {
                 all.push(Lost { change, first: step, end });
             }
         }
@@ -123,9 +173,13 @@ impl<'s> Causes<'s> {
         self.changes[step].map_or(step, |change| self.firsts[change.object])
     }
 
-    /// The name of the cause when a sync is missing after a step.
-    pub(super) fn after(&self, step: usize) -> &str {
-        self.changes[step].map_or("", |change| self.name(change.cause))
+    fn action(&self, step: usize) -> Option<ActionId> {
+        self.changes[step].map(|change| change.action)
+    }
+
+    /// The cause when a sync is missing after a step.
+    pub(super) fn after(&self, step: usize) -> Cause {
+        self.action(step).map_or(Cause::Unknown, Cause::Unsynced)
     }
 
     /// The step before which `object` must be synced to protect `step`.
@@ -169,37 +223,84 @@ impl<'s> Causes<'s> {
 
     /// The sync of what a step changes, in words.
     pub(super) fn sync(&self, step: usize, recording: &Recording) -> String {
-        let (mut paths, call) = (recording.paths(), recording.call(step));
-        recording.trace.steps[..=step].iter().for_each(|step| paths.pass(step));
-        self.object(step).map_or(String::new(), |object| {
-            sync_text(object, call, &|object| match object {
-                Object::File(ino) => vec![paths.of(*ino).to_owned()],
-                Object::Dirs(dirs) => dirs.clone(),
-            })
-        })
-    }
-
-    /// The name of the cause when a step is only partly applied.
-    pub(super) fn part(&self, step: usize) -> String {
-        match self.changes[step].map(|change| (&self.names[change.cause], &self.objects[change.object])) {
-            Some((name, _)) if name.deed.starts_with(STORE) => name.sync.clone(),
-            Some((name, Object::File(_))) => format!("{} in place", name.deed),
-            Some((name, Object::Dirs(_))) => format!("{} in part", name.deed),
-            None => "a part of a step".to_owned(),
+        match self.object(step) {
+            Some(Object::File(ino)) => {
+                file_sync(recording.call(step), paths_after(recording, step + 1).of(*ino))
+            }
+            Some(Object::Dirs(dirs)) => dirs_sync(dirs),
+            None => String::new(),
         }
     }
 
-    /// The name of the cause when an update from `begin` to `end` is not atomic.
-    pub(super) fn between(&self, (begin, end): (Option<usize>, usize)) -> String {
-        let deed =
-            |step: usize| self.changes[step].map_or("what the program says", |of| &self.names[of.cause].deed);
+    fn is_store(&self, step: usize) -> bool {
+        self.action(step).is_some_and(|id| self.actions[id.0].call == STORE)
+    }
+
+    /// The cause when a step is only partly applied. One step may hold several stores, which a sync can separate.
+    pub(super) fn part(&self, step: usize) -> Cause {
+        if self.is_store(step) { self.after(step) } else { Cause::Partial(self.action(step)) }
+    }
+
+    /// The cause when an update from `begin` to `end` is not atomic.
+    pub(super) fn between(&self, (begin, end): (Option<usize>, usize)) -> Cause {
         match begin {
-            _ if deed(end).starts_with(STORE) => self.part(end),
+            _ if self.is_store(end) => self.part(end),
             Some(begin) if self.begins(begin, end) || self.is_same_file(begin, end) => self.part(end),
-            Some(begin) => format!("{} before {}", deed(begin), deed(end)),
-            None => format!("what was there before {}", deed(end)),
+            Some(begin) => Cause::Between(self.action(begin), self.action(end)),
+            None => Cause::Until(self.action(end)),
         }
     }
+}
+
+impl Action {
+    fn new(object: &Object, op: &Op, call: &str, paths: &Paths, alike: &NameNormalizer) -> Self {
+        let name = |path: &str| normalised(&alike.path(path));
+        let (paths, dirs) = match object {
+            Object::File(ino) => (vec![name(paths.of(*ino))], Vec::new()),
+            Object::Dirs(dirs) => {
+                (names(op).into_iter().map(name).collect(), dirs.iter().map(|dir| name(dir)).collect())
+            }
+        };
+        Self { call: normalised(call), paths, dirs }
+    }
+
+    fn text(&self) -> String {
+        format!("{} of {}", self.call, self.paths.join(" to "))
+    }
+
+    fn sync(&self) -> String {
+        if self.dirs.is_empty() { file_sync(&self.call, &self.paths[0]) } else { dirs_sync(&self.dirs) }
+    }
+}
+
+impl Fault {
+    /// The fault whose fix is about a step. Returns `None` if the step has no call site.
+    pub(super) fn at(recording: &Recording, step: usize, needs_sync: bool) -> Option<Self> {
+        let site = Some(recording.metas.get(step)?.site).filter(|site| *site != 0)?;
+        let steps = &recording.trace.steps;
+        let mut fault = Self {
+            needs_sync,
+            call: recording.call(step).to_owned(),
+            site,
+            calls: BTreeSet::new(),
+            is_renamed: false,
+        };
+        if let Some(file @ Object::File(ino)) = &object(&steps[step].op) {
+            let is_own =
+                |at: &usize| object(&steps[*at].op).or_else(|| synced(&steps[*at].op)).as_ref() == Some(file);
+            fault.calls = (0..steps.len()).filter(is_own).map(|at| recording.call(at).to_owned()).collect();
+            fault.is_renamed =
+                paths_after(recording, step).of(*ino) != paths_after(recording, steps.len()).of(*ino);
+        }
+        Some(fault)
+    }
+}
+
+/// The paths of the files after the first `steps`.
+fn paths_after(recording: &Recording, steps: usize) -> Paths {
+    let mut paths = recording.paths();
+    recording.trace.steps[..steps].iter().for_each(|step| paths.pass(step));
+    paths
 }
 
 /// A number for each step, equal for steps that make the same kind of change from the same call site.
@@ -208,7 +309,7 @@ pub fn kinds(recording: &Recording, micro: &MicroTrace) -> Vec<u32> {
     let causes = Causes::new(recording, micro);
     let mut numbers = BTreeMap::new();
     let kinds = causes.changes.iter().enumerate().map(|(step, change)| {
-        let what = change.map(|change| change.cause).ok_or_else(|| recording.call(step));
+        let what = change.map(|change| change.action).ok_or_else(|| recording.call(step));
         let next = u32::try_from(numbers.len()).expect("fewer than 2^32 steps");
         *numbers.entry((what, micro.sites.get(step))).or_insert(next)
     });
@@ -247,29 +348,12 @@ fn object(op: &Op) -> Option<Object> {
     (!dirs.is_empty()).then_some(Object::Dirs(dirs))
 }
 
-/// Describes the sync of an object. `named` gives the object's paths.
-pub(super) fn sync_text(object: &Object, call: &str, named: &dyn Fn(&Object) -> Vec<String>) -> String {
-    let names = named(object).into_iter().map(|name| match (object, name.is_empty()) {
-        (Object::File(_), _) => name,
-        (Object::Dirs(_), true) => "the directory itself".to_owned(),
-        (Object::Dirs(_), false) => format!("the directory {name}"),
-    });
-    let sync = if call == STORE { "msync" } else { "fsync" };
-    format!("{sync} of {}", names.collect::<Vec<_>>().join(" and of "))
+fn file_sync(call: &str, path: &str) -> String {
+    format!("{} of {path}", if call == STORE { "msync" } else { "fsync" })
 }
 
-/// What a step does, and the sync that saves it.
-fn name(object: &Object, op: &Op, call: &str, paths: &Paths, alike: &NameNormalizer) -> StepDescription {
-    let named = |object: &Object| match object {
-        Object::File(ino) => vec![alike.path(paths.of(*ino))],
-        Object::Dirs(dirs) => dirs.iter().map(|dir| alike.path(dir)).collect(),
-    };
-    let mut names: Vec<String> = names(op).into_iter().map(|name| alike.path(name)).collect();
-    if names.is_empty() {
-        names = named(object);
-    }
-    let (deed, sync) = (format!("{call} of {}", names.join(" to ")), sync_text(object, call, &named));
-    // Stores are only seen at writeback, so it is meaningless to name a particular one.
-    let sync = if call == STORE { sync } else { format!("{sync} after {deed}") };
-    StepDescription { deed: normalised(&deed), sync: normalised(&sync) }
+fn dirs_sync(dirs: &[String]) -> String {
+    let each =
+        dirs.iter().map(|dir| format!("of the directory {}", if dir.is_empty() { "itself" } else { dir }));
+    format!("fsync {}", Vec::from_iter(each).join(" and "))
 }

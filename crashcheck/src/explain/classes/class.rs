@@ -1,7 +1,10 @@
 //! A class of failures as the reports present it.
 
+use std::collections::HashMap;
+
 use serde::Serialize;
 
+use super::cause::Fault;
 use super::confirm::UNCLEAR;
 use crate::escape;
 use crate::trace::crash_states::Loss;
@@ -49,6 +52,29 @@ pub struct Class {
     /// The smallest state.
     #[serde(skip)]
     pub state: Loss,
+    /// What it shares with the classes that are the same fault in other files.
+    #[serde(skip)]
+    pub(crate) fault: Option<Fault>,
+}
+
+/// For each class, the position of the first one with the same fault, under which the text report lists it.
+///
+/// They stay separate in the other reports and in baselines. A shell makes all of its writes from one call site, so a known
+/// finding in one file could otherwise hide a new one in another.
+pub(crate) fn leaders(classes: &[Class]) -> Vec<usize> {
+    let mut firsts = HashMap::new();
+    let leaders = classes.iter().enumerate().map(|(at, class)| match &class.fault {
+        Some(fault) => *firsts.entry((fault, class.only_torn)).or_insert(at),
+        None => at,
+    });
+    leaders.collect()
+}
+
+/// Moves the classes that repeat a fault to the end, so that the others have the same numbers in every report.
+pub(crate) fn put_repetitions_last(classes: &mut Vec<Class>) {
+    let mut is_repetition = leaders(classes).into_iter().enumerate().map(|(at, leader)| leader != at);
+    let repetitions = Vec::from_iter(classes.extract_if(.., |_| is_repetition.next() == Some(true)));
+    classes.extend(repetitions);
 }
 
 impl Class {
