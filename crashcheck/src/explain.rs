@@ -3,7 +3,7 @@
 pub mod baseline;
 pub mod classes;
 pub(crate) mod coverage;
-mod finding;
+pub(crate) mod finding;
 pub mod html;
 mod junit;
 pub mod report;

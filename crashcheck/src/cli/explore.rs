@@ -16,6 +16,7 @@ use crate::console::{Exit, Usage, bar, complain, names, print, print_json, value
 use crate::escape;
 use crate::explain::classes::MOST_CLASSES;
 use crate::explain::coverage::Coverage;
+use crate::explain::finding::Detail;
 use crate::explain::{baseline, html, report};
 use crate::explore::search::{Reach, Tears};
 use crate::explore::worker::plain;
@@ -287,7 +288,7 @@ pub(super) fn print_report(
     (explored, coverage): &(explore::Explored, Coverage),
     options: &explore::Options,
 ) -> anyhow::Result<Exit> {
-    print(&if args.verbose { report::verbose(explored, options) } else { report::text(explored, options) })?;
+    print(&report::text_with(explored, options, if args.verbose { Detail::Full } else { Detail::Brief }))?;
     let covered = coverage.text(report::verdict(explored) == report::Verdict::Pass, explored.distinct);
     print(&covered)?;
     let compared = compare_with_baseline(args, explored, coverage, options)?;

@@ -14,7 +14,8 @@ use super::setup::{directory, isolate};
 use crate::campaign::faults::{self, Faultless, Run};
 use crate::console::{Exit, Usage, bar, count, print, print_json};
 use crate::escape;
-use crate::explain::report::{Verdict, class_text};
+use crate::explain::finding::{self, Detail};
+use crate::explain::report::Verdict;
 use crate::record::session;
 use crate::sandbox::machine::Need;
 use crate::trace::recording::Origin;
@@ -165,7 +166,8 @@ fn run_text(run: &Run, args: &FaultArgs) -> String {
     }
     text.push('\n');
     text.extend(run.left.iter().map(|left| format!("  with nothing lost: {}\n", escape::word(left))));
-    let classes: String = (1..).zip(&run.classes).map(|(number, class)| class_text(number, class)).collect();
+    let classes: String =
+        (1..).zip(&run.classes).map(|(number, class)| finding::text(number, class, Detail::Brief)).collect();
     text.extend(classes.lines().map(|line| format!("  {line}\n")));
     if run.verdict == Some(Verdict::Fail) {
         text += &format!("  replay: {}\n", escape::shell_of_names(&with_nth(run.nth)));

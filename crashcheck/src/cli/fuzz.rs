@@ -17,6 +17,7 @@ use super::setup::{check_output_dirs, directory, isolate};
 use crate::campaign::explore::{self, Explored};
 use crate::console::{Exit, Usage, bar, print, print_json};
 use crate::escape;
+use crate::explain::finding::{self, Detail};
 use crate::explain::report::{self, Verdict};
 use crate::explore::checker::CheckerOptions;
 use crate::explore::expect::Expect;
@@ -120,7 +121,7 @@ impl fmt::Display for FailedExploration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         (1..)
             .zip(&self.0.classes)
-            .try_for_each(|(number, class)| f.write_str(&report::class_text(number, class)))
+            .try_for_each(|(number, class)| f.write_str(&finding::text(number, class, Detail::Brief)))
     }
 }
 

@@ -24,7 +24,8 @@ use crate::console::{Exit, Missing, Usage, print, print_json};
 use crate::escape;
 use crate::explain::classes::Class;
 use crate::explain::coverage::Controls;
-use crate::explain::report::{class_text, count};
+use crate::explain::finding::{self, Detail};
+use crate::explain::report::count;
 use crate::explore::checker::CheckerOptions;
 use crate::explore::expect::{Expect, sqlite};
 use crate::explore::rerun::Flakes;
@@ -340,7 +341,8 @@ fn coverage(
 
 fn text(args: &MountArgs, summary: &MountSummary) -> String {
     let MountSummary { verdict, seed, losses, lossy, acks, state, reason, classes, .. } = summary;
-    let mut text: String = (1..).zip(classes).map(|(number, class)| class_text(number, class)).collect();
+    let mut text: String =
+        (1..).zip(classes).map(|(number, class)| finding::text(number, class, Detail::Brief)).collect();
     text.extend(reason.iter().map(|reason| format!("after power loss {losses}: {}\n", escape::word(reason))));
     if reason.as_ref().is_some_and(|reason| reason.ends_with(WITHOUT_LOSS)) {
         text += "if the program is correct, check the checker's paths: its working directory is the state\n";

@@ -22,16 +22,11 @@ mod by_symptom;
 /// The checker's message for each cause.
 pub type Known = BTreeMap<String, String>;
 
-#[derive(Serialize, Deserialize)]
-struct BaselineFile {
-    classes: Known,
-}
-
 /// A baseline file in any format that a release has written.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum AnyFormat {
-    ByCause(BaselineFile),
+    ByCause { classes: Known },
     BySymptom { classes: Vec<by_symptom::Entry> },
 }
 
@@ -41,7 +36,7 @@ fn parse(text: &str, path: &Path, found: &[Class]) -> anyhow::Result<Known> {
     let json: serde_json::Value = serde_json::from_str(text)
         .with_context(|| format!("{path} is not a baseline file (remove it to create a new one)"))?;
     match AnyFormat::deserialize(json) {
-        Ok(AnyFormat::ByCause(stored)) => Ok(stored.classes),
+        Ok(AnyFormat::ByCause { classes }) => Ok(classes),
         Ok(AnyFormat::BySymptom { classes }) => Ok(by_symptom::by_cause(&classes, found)),
         Err(_) => bail!(
             "{path} is not a baseline file in a format that this program reads: if a newer crashcheck wrote it, \
@@ -123,8 +118,7 @@ pub(crate) fn compare_in(
             Ok(Compared { written: false, known: found.len() - new.len(), new, gone, unseen })
         }
         Err(e) if e.kind() == io::ErrorKind::NotFound => {
-            let stored = BaselineFile { classes: found.clone() };
-            let text = escape::json_lines(&stored)? + "\n";
+            let text = escape::json_lines(&BTreeMap::from([("classes", &found)]))? + "\n";
             // A partial baseline would be rejected by every later run.
             let written = fs::write(path, text).inspect_err(|_| _ = fs::remove_file(path));
             written.with_context(|| path.display().to_string())?;

@@ -464,7 +464,7 @@ impl<'f> Sorter<'_, 'f, '_> {
             let before = begin.filter(|begin| self.recording.call(*begin) == STORE);
             let before =
                 before.map_or(String::new(), |begin| format!(", before those of {}", self.step_label(begin)));
-            return Ok(Fix::Stores(format!("{} after the stores of {last}{before}", self.sync(end))));
+            return Ok(Fix::Stores(format!("{} after the stores of {last}{before}", self.causes.sync(end))));
         }
         let Some(begin) = begin else {
             return Ok(Fix::Other(format!("what was there before fails the checker until {last}")));
@@ -503,7 +503,7 @@ impl<'f> Sorter<'_, 'f, '_> {
         if self.recording.call(step) == STORE {
             return Fix::Stores(format!(
                 "{} between the stores that are seen together in {label}",
-                self.sync(step)
+                self.causes.sync(step)
             ));
         }
         let is_write = matches!(self.causes.object(step), Some(Object::File(_)));
@@ -513,11 +513,6 @@ impl<'f> Sorter<'_, 'f, '_> {
 
     fn step_label(&self, step: usize) -> String {
         format!("step {step} ({})", phrases(self.recording, [step]).concat())
-    }
-
-    /// The sync of what a step changes.
-    fn sync(&self, step: usize) -> String {
-        self.causes.sync(step, self.recording)
     }
 
     /// Adds the place at which a class needs its sync to prevent a state, unless a known place does that.
@@ -596,7 +591,7 @@ impl<'f> Sorter<'_, 'f, '_> {
             Fix::Unknown => (None, None),
             Fix::After => {
                 let after = found.after[0];
-                (Some(format!("{} after {}", self.sync(after), self.step_label(after))), None)
+                (Some(format!("{} after {}", self.causes.sync(after), self.step_label(after))), None)
             }
         };
         let is_apart = |state: &Loss| state.torn.is_some() && self.options.reach.tears == Tears::Apart;

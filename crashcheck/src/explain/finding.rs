@@ -7,7 +7,7 @@ use std::path::Path;
 use crate::advice;
 use crate::console::count;
 use crate::escape;
-use crate::explain::classes::{Class, Fate, ONLY_TORN};
+use crate::explain::classes::{Class, Fate, Line, ONLY_TORN};
 use crate::explore::options::Options;
 use crate::trace::location::MemoryFile;
 use crashcheck_core::profile::{Profile, Unit};
@@ -23,7 +23,7 @@ pub(crate) enum Detail {
 }
 
 /// A class, without the command that replays it.
-pub(super) fn text(number: usize, class: &Class, detail: Detail) -> String {
+pub(crate) fn text(number: usize, class: &Class, detail: Detail) -> String {
     let class = &class.shown();
     let rows = |what: &str, texts: &[String]| -> String {
         texts.iter().map(|text| format!("  {what}: {text}\n")).collect()
@@ -77,25 +77,19 @@ pub(super) fn repetitions(classes: &[&Class], detail: Detail) -> String {
 }
 
 fn timeline(class: &Class) -> String {
-    const CRASH: &str = "    ------ crash ------\n";
-    let mut text = String::new();
-    for line in &class.timeline {
+    let row = |line: &Line| {
         let fate = match line.fate {
             Fate::Partly | Fate::Lost => line.fate.word().to_uppercase(),
             Fate::After => "not yet".to_owned(),
             fate => fate.word(),
         };
-        if line.fate == Fate::After {
-            text.push_str(CRASH);
-        }
         let site = line.site.as_ref().map_or(String::new(), |site| format!(" at {site}"));
-        let (step, call) = (line.step, &line.call);
-        let _ = writeln!(text, "    {step:5} {fate:8} {call:9} {} {}{site}", line.text, line.task);
-    }
-    if class.timeline.last().is_none_or(|line| line.fate != Fate::After) {
-        text.push_str(CRASH);
-    }
-    text
+        format!("    {:5} {fate:8} {:9} {} {}{site}\n", line.step, line.call, line.text, line.task)
+    };
+    let (before, after) =
+        class.timeline.split_at(class.timeline.partition_point(|it| it.fate != Fate::After));
+    let crash = "    ------ crash ------\n".to_owned();
+    before.iter().map(row).chain([crash]).chain(after.iter().map(row)).collect()
 }
 
 /// The line that says how to see the smallest state of a class.

@@ -275,12 +275,8 @@ pub fn text(explored: &Explored, options: &Options) -> String {
     text_with(explored, options, Detail::Brief)
 }
 
-/// The text report with a timeline for each class, and the [`certificate`].
-pub(crate) fn verbose(explored: &Explored, options: &Options) -> String {
-    text_with(explored, options, Detail::Full)
-}
-
-fn text_with(explored: &Explored, options: &Options, detail: Detail) -> String {
+/// With [`Detail::Full`], each class has a timeline, and the [`certificate`] follows.
+pub(crate) fn text_with(explored: &Explored, options: &Options, detail: Detail) -> String {
     let mut text = String::new();
     if let Some(reason) = &explored.broken {
         let next = Limit::exceeded(reason)
@@ -344,11 +340,6 @@ fn text_with(explored: &Explored, options: &Options, detail: Detail) -> String {
         Detail::Full => text += &format!("certificate: {}\n", certificate(explored, options)),
     }
     text
-}
-
-/// A class in brief, for the subcommands that have their own way to replay a finding.
-pub(crate) fn class_text(number: usize, class: &Class) -> String {
-    finding::text(number, class, Detail::Brief)
 }
 
 #[cfg(test)]

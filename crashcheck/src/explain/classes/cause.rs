@@ -3,7 +3,7 @@
 //! A sync prevents a state if it covers a lost operation, returns before the crash, and precedes any failed sync of the
 //! same object. A [`Cause`] refers to what steps do and not to their numbers, so its text is stable across recordings.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use crate::explain::classes::names::NameNormalizer;
 use crate::explain::classes::{ONLY_TORN, normalised};
@@ -27,7 +27,7 @@ pub(super) enum Object {
 /// A change that a sync can make durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Change {
-    /// An index into [`Causes::objects`].
+    /// The first step that changes its object.
     object: usize,
     pub(super) action: ActionId,
 }
@@ -41,7 +41,7 @@ struct Action {
     dirs: Vec<String>,
 }
 
-/// An index into [`Causes::actions`].
+/// The first step with an action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ActionId(usize);
 
@@ -86,43 +86,40 @@ pub(super) struct Lost {
 /// The causes that a recording can have.
 #[derive(Debug)]
 pub(super) struct Causes<'s> {
+    recording: &'s Recording,
     micro: &'s MicroTrace,
     changes: Vec<Option<Change>>,
-    objects: Vec<Object>,
-    /// For each object, the first step that changes it.
-    firsts: Vec<usize>,
-    actions: Vec<Action>,
+    objects: HashMap<usize, Object>,
+    actions: BTreeMap<ActionId, Action>,
     /// The step and the object of each failed sync.
     failed: Vec<(usize, Object)>,
 }
 
 impl<'s> Causes<'s> {
-    pub(super) fn new(recording: &Recording, micro: &'s MicroTrace) -> Self {
+    pub(super) fn new(recording: &'s Recording, micro: &'s MicroTrace) -> Self {
         let alike = NameNormalizer::new(&recording.trace);
         let mut paths = recording.paths();
         let mut objects = BTreeMap::new();
         let mut actions = BTreeMap::new();
-        let (mut changes, mut firsts) = (Vec::new(), Vec::new());
+        let mut changes = Vec::new();
         for (at, step) in micro.steps.iter().enumerate() {
             paths.pass(step);
-            let change = object(&step.op).map(|object| {
+            changes.push(object(&step.op).map(|object| {
                 let action = Action::new(&object, &step.op, recording.call(at), &paths, &alike);
-                let next_object = objects.len();
-                let next_action = actions.len();
-                let object = *objects.entry(object).or_insert(next_object);
-                firsts.extend((object == next_object).then_some(at));
-                Change { object, action: ActionId(*actions.entry(action).or_insert(next_action)) }
-            });
-            changes.push(change);
+                let action = *actions.entry(action).or_insert(ActionId(at));
+                Change { object: *objects.entry(object).or_insert(at), action }
+            }));
         }
         let failed = micro.steps.iter().enumerate().filter(|(_, step)| step.failed);
         let failed = failed.filter_map(|(at, step)| Some((at, synced(&step.op)?))).collect();
-        Self { micro, changes, objects: in_order(objects), firsts, actions: in_order(actions), failed }
+        let objects = objects.into_iter().map(|(object, first)| (first, object)).collect();
+        let actions = actions.into_iter().map(|(action, id)| (id, action)).collect();
+        Self { recording, micro, changes, objects, actions, failed }
     }
 
     /// A cause as reports and baselines name it.
     pub(super) fn text(&self, cause: &Cause) -> String {
-        let action = |id: &ActionId| &self.actions[id.0];
+        let action = |id: &ActionId| &self.actions[id];
         let words = |id: &Option<ActionId>| {
             id.as_ref().map_or("what the program says".to_owned(), |id| action(id).text())
         };
@@ -170,7 +167,7 @@ impl<'s> Causes<'s> {
 
     /// The first step that changes the same object as this one.
     pub(super) fn first_change(&self, step: usize) -> usize {
-        self.changes[step].map_or(step, |change| self.firsts[change.object])
+        self.changes[step].map_or(step, |change| change.object)
     }
 
     fn action(&self, step: usize) -> Option<ActionId> {
@@ -184,7 +181,7 @@ impl<'s> Causes<'s> {
 
     /// The step before which `object` must be synced to protect `step`.
     fn end(&self, object: usize, step: usize, cut: usize) -> usize {
-        let is_of = |of: &Object| covers(of, &self.objects[object]);
+        let is_of = |of: &Object| covers(of, &self.objects[&object]);
         let failed = self.failed.iter().find(|(at, of)| *at > step && *at < cut && is_of(of));
         failed.map_or(cut.saturating_sub(1), |(at, _)| *at)
     }
@@ -195,7 +192,7 @@ impl<'s> Causes<'s> {
         let saves = |lost: &Lost| {
             lost.first <= after
                 && after < lost.end
-                && covers(&self.objects[change.object], &self.objects[lost.change.object])
+                && covers(&self.objects[&change.object], &self.objects[&lost.change.object])
         };
         all.iter().any(saves)
     }
@@ -208,7 +205,7 @@ impl<'s> Causes<'s> {
 
     /// What a step changes.
     pub(super) fn object(&self, step: usize) -> Option<&Object> {
-        self.changes[step].map(|change| &self.objects[change.object])
+        self.changes[step].map(|change| &self.objects[&change.object])
     }
 
     /// Whether a step makes or empties the file that another writes.
@@ -217,35 +214,30 @@ impl<'s> Causes<'s> {
         matches!(&self.micro.steps[step].op, Op::Create { ino, .. } | Op::SetLen { ino, .. } if ino == written)
     }
 
-    fn is_same_file(&self, step: usize, other: usize) -> bool {
-        self.object(step) == self.object(other) && matches!(self.object(step), Some(Object::File(_)))
-    }
-
     /// The sync of what a step changes, in words.
-    pub(super) fn sync(&self, step: usize, recording: &Recording) -> String {
+    pub(super) fn sync(&self, step: usize) -> String {
         match self.object(step) {
             Some(Object::File(ino)) => {
-                file_sync(recording.call(step), paths_after(recording, step + 1).of(*ino))
+                file_sync(self.recording.call(step), paths_after(self.recording, step + 1).of(*ino))
             }
             Some(Object::Dirs(dirs)) => dirs_sync(dirs),
             None => String::new(),
         }
     }
 
-    fn is_store(&self, step: usize) -> bool {
-        self.action(step).is_some_and(|id| self.actions[id.0].call == STORE)
-    }
-
     /// The cause when a step is only partly applied. One step may hold several stores, which a sync can separate.
     pub(super) fn part(&self, step: usize) -> Cause {
-        if self.is_store(step) { self.after(step) } else { Cause::Partial(self.action(step)) }
+        if self.recording.call(step) == STORE { self.after(step) } else { Cause::Partial(self.action(step)) }
     }
 
     /// The cause when an update from `begin` to `end` is not atomic.
     pub(super) fn between(&self, (begin, end): (Option<usize>, usize)) -> Cause {
+        let is_file = matches!(self.object(end), Some(Object::File(_)));
         match begin {
-            _ if self.is_store(end) => self.part(end),
-            Some(begin) if self.begins(begin, end) || self.is_same_file(begin, end) => self.part(end),
+            _ if self.recording.call(end) == STORE => self.part(end),
+            Some(begin) if self.begins(begin, end) || (is_file && self.object(begin) == self.object(end)) => {
+                self.part(end)
+            }
             Some(begin) => Cause::Between(self.action(begin), self.action(end)),
             None => Cause::Until(self.action(end)),
         }
@@ -297,7 +289,7 @@ impl Fault {
 }
 
 /// The paths of the files after the first `steps`.
-fn paths_after(recording: &Recording, steps: usize) -> Paths {
+pub(super) fn paths_after(recording: &Recording, steps: usize) -> Paths {
     let mut paths = recording.paths();
     recording.trace.steps[..steps].iter().for_each(|step| paths.pass(step));
     paths
@@ -316,12 +308,6 @@ pub fn kinds(recording: &Recording, micro: &MicroTrace) -> Vec<u32> {
     kinds.collect()
 }
 
-fn in_order<T: Ord>(numbered: BTreeMap<T, usize>) -> Vec<T> {
-    let mut all: Vec<(usize, T)> = numbered.into_iter().map(|(thing, number)| (number, thing)).collect();
-    all.sort_by_key(|(number, _)| *number);
-    all.into_iter().map(|(_, thing)| thing).collect()
-}
-
 fn covers(sync: &Object, of: &Object) -> bool {
     match (sync, of) {
         (Object::Dirs(synced), Object::Dirs(dirs)) => dirs.iter().all(|dir| synced.contains(dir)),
@@ -329,7 +315,7 @@ fn covers(sync: &Object, of: &Object) -> bool {
     }
 }
 
-fn synced(op: &Op) -> Option<Object> {
+pub(super) fn synced(op: &Op) -> Option<Object> {
     match op {
         Op::SyncAll { ino } | Op::SyncData { ino } | Op::SyncRange { ino, .. } => Some(Object::File(*ino)),
         Op::SyncDir { path } => Some(Object::Dirs(vec![path.clone()])),
@@ -338,7 +324,7 @@ fn synced(op: &Op) -> Option<Object> {
 }
 
 /// What an operation changes.
-fn object(op: &Op) -> Option<Object> {
+pub(super) fn object(op: &Op) -> Option<Object> {
     if let Op::Write { ino, .. } | Op::SetLen { ino, .. } | Op::Zero { ino, .. } = op {
         return Some(Object::File(*ino));
     }

@@ -54,7 +54,7 @@ impl Span {
             if spans.last().is_none_or(|span| span.to <= *cut) {
                 let first = boundaries.range(..cut).rev().find(passes).map_or(0, |(cut, _)| cut + 1);
                 let end = boundaries.range(cut..).find(passes).map_or(micro.steps.len(), |(cut, _)| *cut);
-                let mut fails = |at: Option<usize>| {
+                let fails = |at: Option<usize>| {
                     let Some(cut) = at.filter(|at| (first..end).contains(at)) else { return Ok(None) };
                     if let Some(state) = boundaries.get(&cut) {
                         return Ok(failing.get(state).map(|message| (*message).clone()));
@@ -64,10 +64,8 @@ impl Span {
                         if asked > MOST_ASKED { None } else { ask(&Loss { cut, ..Loss::default() })? };
                     Ok(answer.and_then(Result::err))
                 };
-                let (before, symptom) = stretch(message, |far| fails(cut.checked_sub(far)))?;
-                let (after, last_symptom) = stretch(message, |far| fails(cut.checked_add(far)))?;
-                let to = (cut + after + 1).min(micro.steps.len());
-                spans.push(Self { from: cut - before, to, symptom, messages: BTreeSet::new(), last_symptom });
+                let span = Self::measure(*cut, message, fails)?;
+                spans.push(Self { to: span.to.min(micro.steps.len()), ..span });
             }
             spans.last_mut().expect("the list is not empty").messages.insert(normalised(message));
         }
@@ -83,22 +81,25 @@ impl Span {
         ask: &mut Ask<'_>,
     ) -> anyhow::Result<Option<Self>> {
         let mut is_answered = true;
-        let mut fails = |at: Option<usize>| {
+        let fails = |at: Option<usize>| {
             let Some(cut) = at.filter(|at| *at <= micro.steps.len()) else { return Ok(None) };
             let answer = ask(&Loss { cut, ..Loss::default() })?;
             is_answered &= answer.is_some();
             Ok(answer.and_then(Result::err))
         };
+        let span = Self::measure(cut, message, fails)?;
+        Ok((is_answered && span.to <= micro.steps.len()).then_some(span))
+    }
+
+    /// Extends a failing crash point in both directions, as far as `fails` returns a message.
+    fn measure(
+        cut: usize,
+        message: &str,
+        mut fails: impl FnMut(Option<usize>) -> anyhow::Result<Option<Reason>>,
+    ) -> anyhow::Result<Self> {
         let (before, symptom) = stretch(message, |far| fails(cut.checked_sub(far)))?;
         let (after, last_symptom) = stretch(message, |far| fails(cut.checked_add(far)))?;
-        let span = Self {
-            from: cut - before,
-            to: cut + after + 1,
-            symptom,
-            messages: BTreeSet::new(),
-            last_symptom,
-        };
-        Ok((is_answered && span.to <= micro.steps.len()).then_some(span))
+        Ok(Self { from: cut - before, to: cut + after + 1, symptom, messages: BTreeSet::new(), last_symptom })
     }
 
     /// The span that contains a crash point, or else the last one before it.

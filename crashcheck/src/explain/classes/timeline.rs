@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use crate::console::count;
-use crate::explain::classes::cause::STORE;
+use crate::explain::classes::cause::{Object, STORE, object, paths_after, synced};
 use crate::explain::classes::{Fate, Line};
 use crate::explain::symbols::Symbols;
 use crate::trace::crash_states::{CrashPoint, Loss, MicroTrace};
-use crate::trace::recording::{Recording, is_sync, names};
+use crate::trace::recording::{Recording, is_sync, parent};
 use crashcheck_core::replay::{Paths, step_text};
 use crashcheck_core::trace::Op;
 
@@ -54,8 +54,7 @@ impl<'s> Timeline<'s> {
         let first = state.lost.first().map_or(state.cut.saturating_sub(1), |op| self.micro.op(*op).step);
         let from = first.saturating_sub(BEFORE).max(state.cut.saturating_sub(MOST));
         let from = from.min(first);
-        let mut paths = self.recording.paths();
-        self.micro.steps[..from].iter().for_each(|step| paths.pass(step));
+        let mut paths = paths_after(self.recording, from);
         let mut lines = Vec::new();
         for at in from..(state.cut + 1).min(self.micro.steps.len()) {
             let step = &self.recording.trace.steps[at];
@@ -130,22 +129,12 @@ fn phrase(recording: &Recording, at: usize, paths: &Paths) -> String {
 
 /// The file, or the directory whose names change.
 fn about(op: &Op, paths: &Paths) -> String {
-    let names_in = |path: &str| match path.rsplit_once('/') {
-        Some((dir, _)) => format!("names in {dir}/"),
-        None => "names in the directory".to_owned(),
+    let dir = match (op, object(op).or_else(|| synced(op))) {
+        (_, Some(Object::File(ino))) => return paths.of(ino).to_owned(),
+        (Op::Exchange { one, .. }, _) => parent(one).to_owned(),
+        (_, Some(Object::Dirs(dirs))) => dirs[0].clone(),
+        (Op::Mark(_), None) => return "said".to_owned(),
+        (_, None) => return "files without a name".to_owned(),
     };
-    match op {
-        Op::Write { ino, .. }
-        | Op::SetLen { ino, .. }
-        | Op::Zero { ino, .. }
-        | Op::SyncData { ino }
-        | Op::SyncRange { ino, .. }
-        | Op::SyncAll { ino } => paths.of(*ino).to_owned(),
-        Op::CreateUnnamed { .. } => "files without a name".to_owned(),
-        Op::Mark(_) => "said".to_owned(),
-        Op::SyncDir { path } if path.is_empty() => "names in the directory".to_owned(),
-        Op::SyncDir { path } => format!("names in {path}/"),
-        Op::Exchange { one, .. } => names_in(one),
-        _ => names(op).last().map_or(String::new(), |name| names_in(name)),
-    }
+    if dir.is_empty() { "names in the directory".to_owned() } else { format!("names in {dir}/") }
 }
