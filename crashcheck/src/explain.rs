@@ -3,11 +3,9 @@
 pub mod baseline;
 pub mod classes;
 pub(crate) mod coverage;
-mod finding;
-pub(crate) mod groups;
+pub(crate) mod finding;
 pub mod html;
 mod junit;
-mod random_names;
 pub mod report;
 pub(crate) mod summary;
 pub mod symbols;

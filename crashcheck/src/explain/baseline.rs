@@ -14,24 +14,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::console::count;
 use crate::escape;
-use crate::explain::classes::{Class, normalised};
-use crate::explain::random_names::may_be_same;
+use crate::explain::classes::{Class, NameNormalizer, normalised};
+use crashcheck_core::trace::Trace;
 
 mod by_symptom;
 
 /// The checker's message for each cause.
 pub type Known = BTreeMap<String, String>;
 
-#[derive(Serialize, Deserialize)]
-struct BaselineFile {
-    classes: Known,
-}
-
 /// A baseline file in any format that a release has written.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum AnyFormat {
-    ByCause(BaselineFile),
+    ByCause { classes: Known },
     BySymptom { classes: Vec<by_symptom::Entry> },
 }
 
@@ -41,7 +36,7 @@ fn parse(text: &str, path: &Path, found: &[Class]) -> anyhow::Result<Known> {
     let json: serde_json::Value = serde_json::from_str(text)
         .with_context(|| format!("{path} is not a baseline file (remove it to create a new one)"))?;
     match AnyFormat::deserialize(json) {
-        Ok(AnyFormat::ByCause(stored)) => Ok(stored.classes),
+        Ok(AnyFormat::ByCause { classes }) => Ok(classes),
         Ok(AnyFormat::BySymptom { classes }) => Ok(by_symptom::by_cause(&classes, found)),
         Err(_) => bail!(
             "{path} is not a baseline file in a format that this program reads: if a newer crashcheck wrote it, \
@@ -80,10 +75,10 @@ fn without(classes: &Known, others: &Known) -> Known {
 }
 
 /// Whether an entry that no class has by name is an earlier name of a new class.
-fn is_renamed(entry: &str, cause: &str) -> bool {
+fn is_renamed(names: &NameNormalizer, entry: &str, cause: &str) -> bool {
     // Release 7ededbd reported a torn write as a missing sync, unless its search reached the crash right after the write.
     let torn = cause.strip_suffix(" in place").zip(entry.split_once(" after "));
-    may_be_same(entry, cause) || torn.is_some_and(|(write, (_, after))| may_be_same(write, after))
+    names.is_renamed(entry, cause) || torn.is_some_and(|(write, (_, after))| names.is_renamed(after, write))
 }
 
 /// Compares findings with a baseline file, or creates it. A known finding counts as gone only if the search was
@@ -92,6 +87,16 @@ fn is_renamed(entry: &str, cause: &str) -> bool {
 /// # Errors
 /// If the file cannot be read or written, or is not such a file.
 pub fn compare(path: &Path, classes: &[Class], whole: bool) -> anyhow::Result<Compared> {
+    compare_in(&Trace::default(), path, classes, whole)
+}
+
+/// The same, but the trace of the findings also shows which of the known ones had random file names.
+pub(crate) fn compare_in(
+    trace: &Trace,
+    path: &Path,
+    classes: &[Class],
+    whole: bool,
+) -> anyhow::Result<Compared> {
     let found = classes
         .iter()
         .filter(|class| class.has_cause())
@@ -104,16 +109,16 @@ pub fn compare(path: &Path, classes: &[Class], whole: bool) -> anyhow::Result<Co
             let classes = parse(&text, path, classes)?;
             let (mut new, mut missed) = (without(&found, &classes), without(&classes, &found));
             let entries: Vec<String> = missed.keys().cloned().collect();
-            missed.retain(|entry, _| !new.keys().any(|cause| is_renamed(entry, cause)));
-            new.retain(|cause, _| !entries.iter().any(|entry| is_renamed(entry, cause)));
+            let names = NameNormalizer::new(trace);
+            missed.retain(|entry, _| !new.keys().any(|cause| is_renamed(&names, entry, cause)));
+            new.retain(|cause, _| !entries.iter().any(|entry| is_renamed(&names, entry, cause)));
             // The failures of such a class belong to other classes too, and earlier releases listed only those.
             new.retain(|cause, _| !behind.contains(&cause));
             let (gone, unseen) = if whole { (missed, Known::new()) } else { (Known::new(), missed) };
             Ok(Compared { written: false, known: found.len() - new.len(), new, gone, unseen })
         }
         Err(e) if e.kind() == io::ErrorKind::NotFound => {
-            let stored = BaselineFile { classes: found.clone() };
-            let text = escape::json_lines(&stored)? + "\n";
+            let text = escape::json_lines(&BTreeMap::from([("classes", &found)]))? + "\n";
             // A partial baseline would be rejected by every later run.
             let written = fs::write(path, text).inspect_err(|_| _ = fs::remove_file(path));
             written.with_context(|| path.display().to_string())?;

@@ -15,9 +15,8 @@ use crate::console::Exit;
 pub use crate::console::count;
 use crate::escape;
 use crate::explain::baseline::Compared;
-use crate::explain::classes::{Class, ONLY_TORN};
+use crate::explain::classes::{Class, ONLY_TORN, leaders};
 use crate::explain::finding::{self, Detail};
-use crate::explain::groups;
 use crate::explain::junit::{case, document, explained};
 use crate::explain::summary::{Explored, Progress};
 use crate::explore::checker::Limit;
@@ -276,12 +275,8 @@ pub fn text(explored: &Explored, options: &Options) -> String {
     text_with(explored, options, Detail::Brief)
 }
 
-/// The text report with a timeline for each class, and the [`certificate`].
-pub(crate) fn verbose(explored: &Explored, options: &Options) -> String {
-    text_with(explored, options, Detail::Full)
-}
-
-fn text_with(explored: &Explored, options: &Options, detail: Detail) -> String {
+/// With [`Detail::Full`], each class has a timeline, and the [`certificate`] follows.
+pub(crate) fn text_with(explored: &Explored, options: &Options, detail: Detail) -> String {
     let mut text = String::new();
     if let Some(reason) = &explored.broken {
         let next = Limit::exceeded(reason)
@@ -297,7 +292,7 @@ fn text_with(explored: &Explored, options: &Options, detail: Detail) -> String {
             None => format!("HARNESS-BROKEN: {fails}\n{next}\n"),
         };
     }
-    let leaders = groups::leaders(&explored.recording, &explored.classes);
+    let leaders = leaders(&explored.classes);
     let shown = Vec::from_iter(explored.classes.iter().enumerate().filter(|(at, _)| leaders[*at] == *at));
     for (number, class) in shown.iter().copied() {
         if number < MOST_SHOWN || detail == Detail::Full {
@@ -345,11 +340,6 @@ fn text_with(explored: &Explored, options: &Options, detail: Detail) -> String {
         Detail::Full => text += &format!("certificate: {}\n", certificate(explored, options)),
     }
     text
-}
-
-/// A class in brief, for the subcommands that have their own way to replay a finding.
-pub(crate) fn class_text(number: usize, class: &Class) -> String {
-    finding::text(number, class, Detail::Brief)
 }
 
 #[cfg(test)]
