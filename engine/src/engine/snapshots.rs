@@ -141,7 +141,12 @@ impl Shared {
             let observer = move |fault: &SnapshotFault| {
                 shared.upgrade().inspect(|shared| shared.found_corrupt_snapshot(group, digest, fault));
             };
-            let opened = self.open_snapshot(group);
+            let mut opened = self.open_snapshot(group);
+            // A manifest that was corrupt at the open counts as missing until it is checked again. A resync may have repaired it.
+            if matches!(opened, Err(Error::Snapshot { fault: SnapshotFault::Missing { .. } })) {
+                self.try_recheck_snapshots();
+                opened = self.open_snapshot(group);
+            }
             if self.pointer(group)?.0.is_some_and(|pointer| pointer.digest != digest) {
                 // It was replaced meanwhile, and its files may be gone.
                 continue;
