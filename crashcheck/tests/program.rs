@@ -100,6 +100,7 @@ const PARALLEL: &[Case] = cases![
     causes::torn_write_does_not_hide_a_sync_with_the_same_message,
     causes::flaky_checker_is_its_own_verdict,
     causes::random_directories_match_the_baseline,
+    causes::random_name_in_a_baseline_hides_no_other_file,
     causes::fault_in_many_files_is_explained_once,
     causes::narrow_races_and_incomplete_profiles_are_labelled,
     circumstances::checker_has_the_users_umask,

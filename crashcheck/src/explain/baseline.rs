@@ -19,6 +19,9 @@ use crashcheck_core::trace::Trace;
 
 mod by_symptom;
 
+/// Ends the cause of a write that is not atomic.
+const IN_PLACE: &str = " in place";
+
 /// The checker's message for each cause.
 pub type Known = BTreeMap<String, String>;
 
@@ -74,11 +77,28 @@ fn without(classes: &Known, others: &Known) -> Known {
     own.map(|(cause, symptom)| (cause.clone(), symptom.clone())).collect()
 }
 
-/// Whether an entry that no class has by name is an earlier name of a new class.
-fn is_renamed(names: &NameNormalizer, entry: &str, cause: &str) -> bool {
+/// The pairs of an entry that no class has by name and a new cause of which it is an earlier name.
+fn renamed(names: &NameNormalizer, missed: &Known, new: &Known) -> Vec<(String, String)> {
+    let pairs = missed.keys().flat_map(|entry| new.keys().map(move |cause| (entry, cause)));
+    let possible = Vec::from_iter(
+        pairs.filter(|(entry, cause)| fits(entry, cause, |old, new| names.is_renamed(old, new))),
+    );
+    // `*.json` fits the known fault under its next random name, but also a new one in `accounts.json`. A name that reads
+    // like a word therefore matches only if there are enough entries for all causes that compete with it.
+    let is_match = |(entry, cause): &&(&String, &String)| {
+        let is_alike = |other: &str| other.ends_with(IN_PLACE) == cause.ends_with(IN_PLACE);
+        let causes = possible.iter().filter(|(own, other)| own == entry && is_alike(other)).count();
+        let entries = possible.iter().filter(|(_, own)| own == cause).count();
+        causes <= entries || fits(entry, cause, |old, new| names.is_clearly_renamed(old, new))
+    };
+    possible.iter().filter(is_match).map(|&(entry, cause)| (entry.clone(), cause.clone())).collect()
+}
+
+/// Whether an entry describes a cause, if `is_same` compares their texts.
+fn fits(entry: &str, cause: &str, is_same: impl Fn(&str, &str) -> bool) -> bool {
     // Release 7ededbd reported a torn write as a missing sync, unless its search reached the crash right after the write.
-    let torn = cause.strip_suffix(" in place").zip(entry.split_once(" after "));
-    names.is_renamed(entry, cause) || torn.is_some_and(|(write, (_, after))| names.is_renamed(after, write))
+    let torn = cause.strip_suffix(IN_PLACE).zip(entry.split_once(" after "));
+    is_same(entry, cause) || torn.is_some_and(|(write, (_, after))| is_same(after, write))
 }
 
 /// Compares findings with a baseline file, or creates it. A known finding counts as gone only if the search was
@@ -108,10 +128,10 @@ pub(crate) fn compare_in(
         Ok(text) => {
             let classes = parse(&text, path, classes)?;
             let (mut new, mut missed) = (without(&found, &classes), without(&classes, &found));
-            let entries: Vec<String> = missed.keys().cloned().collect();
-            let names = NameNormalizer::new(trace);
-            missed.retain(|entry, _| !new.keys().any(|cause| is_renamed(&names, entry, cause)));
-            new.retain(|cause, _| !entries.iter().any(|entry| is_renamed(&names, entry, cause)));
+            for (entry, cause) in renamed(&NameNormalizer::new(trace), &missed, &new) {
+                missed.remove(&entry);
+                new.remove(&cause);
+            }
             // The failures of such a class belong to other classes too, and earlier releases listed only those.
             new.retain(|cause, _| !behind.contains(&cause));
             let (gone, unseen) = if whole { (missed, Known::new()) } else { (Known::new(), missed) };

@@ -227,6 +227,22 @@ pub(crate) fn random_directories_match_the_baseline() {
     fixture.check(&needs("*/log"), &["--baseline", "known.json"]).ends(0).out_has("1 class known");
 }
 
+pub(crate) fn random_name_in_a_baseline_hides_no_other_file() {
+    let fixture = Fixture::new();
+    let cause = |name: &str| format!("fsync of {name} after write of {name}");
+    let check = |entry: &str, script: &str, new: &str| {
+        fixture.clear_data();
+        fixture.write("known.json", json!({ "classes": { cause(entry): "empty" } }).to_string());
+        fixture.record_shell(&[], &format!("cd data; {script}; sync .; echo durable-ack one")).ends(0);
+        let ran = fixture.check(&needs("*"), &["--baseline", "known.json"]).ends(1);
+        let ratchet = &ran.json()["ratchet"];
+        assert_eq!(Vec::from_iter(ratchet["new"].as_object().unwrap().keys()), [&cause(new)]);
+    };
+    check("conf*", "echo one >t.kLmNoP; mv t.kLmNoP users", "users*");
+    check("*.json", "echo one >x7KqZr.json; echo one >accounts.json", "accounts.json");
+    check("pLm#wQ.json", "echo one >x7KqZr.json; echo one >shard1.json", "shard#.json");
+}
+
 /// The loop is one fault and the rewrite another, although the shell makes all writes from one call site.
 pub(crate) fn fault_in_many_files_is_explained_once() {
     let script = "cd data; for f in apple bread cheese; do echo new >$f.tmp; mv $f.tmp $f; done; echo new >conf; sync conf";

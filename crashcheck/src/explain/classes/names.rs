@@ -79,11 +79,20 @@ impl NameNormalizer {
     /// Whether a cause of an earlier recording differs from one of this recording only in names that may be random. Each
     /// earlier name must be gone. Otherwise it was no random name, and its finding could hide one in another file.
     pub(in crate::explain) fn is_renamed(&self, earlier: &str, cause: &str) -> bool {
+        self.differs_only(earlier, cause, may_be_random)
+    }
+
+    /// The same, but no new name may read like a word.
+    pub(in crate::explain) fn is_clearly_renamed(&self, earlier: &str, cause: &str) -> bool {
+        self.differs_only(earlier, cause, |old, new| may_be_random(old, new) && !is_like_a_word(new))
+    }
+
+    fn differs_only(&self, earlier: &str, cause: &str, may_differ: fn(&str, &str) -> bool) -> bool {
         let is_separator = |c| !is_of_part(c) && !matches!(c, '#' | '*');
         let is_replaced = |old: &str, new: &str| {
             !self.components.contains(old)
                 && self.components.contains(new)
-                && agree(old, new, is_separator, may_be_random)
+                && agree(old, new, is_separator, may_differ)
         };
         agree(earlier, cause, |c| matches!(c, ' ' | '/'), is_replaced)
     }
@@ -120,10 +129,25 @@ impl NameNormalizer {
 
 /// Whether two normalized parts can come from one generator of random names. Two plain words cannot.
 fn may_be_random(one: &str, other: &str) -> bool {
+    // The temporary files of `conf` and `users` are `conf*` and `users*`. Their final names decide.
+    if let [Some(one), Some(other)] = [one, other].map(|part| part.strip_suffix('*'))
+        && !one.is_empty()
+        && !other.is_empty()
+    {
+        return may_be_random(one, other);
+    }
     let is_masked = |part: &str| part.contains(['#', '*']);
     let is_plain = |part: &str| !is_masked(part) && !part.bytes().skip(1).any(|b| b.is_ascii_uppercase());
     [one, other].iter().all(|part| is_masked(part) || part.len() >= RANDOM)
         && !(is_plain(one) && is_plain(other))
+}
+
+/// Whether a normalized part reads like `accounts`, `shard#` or `userData`, or is the temporary name of such a file.
+fn is_like_a_word(part: &str) -> bool {
+    let part = part.trim_end_matches(['#', '*']);
+    let breaks = |c: char| c.is_ascii_uppercase() || matches!(c, '#' | '*');
+    let rest = part.get(1..).unwrap_or_default();
+    !part.is_empty() && (!rest.contains(breaks) || rest.split(breaks).all(|piece| piece.len() >= 3))
 }
 
 /// Whether two texts have as many pieces, and each pair of them is equal or may differ.
