@@ -183,6 +183,7 @@ const PARALLEL: &[Case] = cases![
     harmless::file_moved_into_a_copy_is_kept,
     harmless::original_that_is_emptied_after_a_copy_is_kept,
     harmless::edit_at_a_path_of_the_checker_is_kept,
+    harmless::edit_in_a_large_file_of_the_checker_is_kept,
     harmless::rerun_repeats_no_effect,
     harmless::rerun_sends_no_signal,
     harmless::recovery_that_needs_the_network_is_not_accused,

@@ -148,6 +148,21 @@ pub(crate) fn edit_at_a_path_of_the_checker_is_kept() {
     );
 }
 
+/// The edit leaves the length as it is, like an update of a database.
+pub(crate) fn edit_in_a_large_file_of_the_checker_is_kept() {
+    check(
+        r#"fill; record; mkfifo go
+        checker='truncate -s 1100K db; echo . >>../runs; [ $(wc -l <../runs) != $WAITS ] || read _ <../go; grep -aq . conf'
+        for run in 1 2 4; do
+          : >runs; WAITS=$run $root explore run.trace --tears 0 --check "$checker" &
+          await "[ \$(wc -l <runs) = $run ]"
+          echo edit 1<>data/db; echo >go; wait $!; is_intact
+          grep -raq edit crashcheck-found-1; [ $(ls crashcheck-found-1 | wc -l) = 1 ]; rm -r crashcheck-found-1
+        done
+        WAITS=0 $root explore run.trace --tears 0 --check "date +%N >db; $checker"; [ -z "$(find . -name 'crashcheck-found-*')" ]"#,
+    );
+}
+
 /// Every check finds the linked files as they really are, and changes them.
 pub(crate) fn recovery_cannot_harm_what_a_link_leads_to() {
     check(

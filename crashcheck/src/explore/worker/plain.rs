@@ -142,14 +142,19 @@ impl Worker<'_> {
             _ => &job.loss,
         };
         self.show(&point.state(loss), loss)?;
-        let first = self.ledger().take_unclaimed();
-        if self.ledger().is_worth_repeating(&first) {
-            let observes = !self.ledger().knows_paths(&first);
+        let mut runs = vec![self.ledger().take_unclaimed()];
+        if self.ledger().is_worth_repeating(&runs[0]) {
+            let observes = !self.ledger().knows_paths(&runs[0]);
             self.repeat(loss, observes)?;
             self.show(&point.state(loss), loss)?;
+            runs.push(self.ledger().take_unclaimed());
+            if self.ledger().needs_third_run(&runs[0], &runs[1]) {
+                self.repeat(loss, false)?;
+                self.show(&point.state(loss), loss)?;
+                runs.push(self.ledger().take_unclaimed());
+            }
         }
-        let second = self.ledger().take_unclaimed();
-        Ok(self.ledger().claim(&first, &second)?)
+        Ok(self.ledger().claim(&runs)?)
     }
 
     /// Runs the checker on the state that is shown. With `observes`, the ledger learns which paths it writes.

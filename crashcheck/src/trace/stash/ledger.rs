@@ -20,9 +20,12 @@ use crate::trace::found;
 use crate::trace::state_dir::attributes::unlock;
 use crashcheck_console::names;
 
-/// Longer files are compared by their length alone. A server's logs and tables differ in every run, and a copy of them for
-/// each state would fill the disk.
-const LONGEST_COMPARED: u64 = 1 << 20;
+/// A longer file is known by its length alone once the checker is seen to change it in every run. A server's logs and tables
+/// do that, and a copy of them for each state would fill the disk.
+const LONGEST_SMALL: u64 = 1 << 20;
+/// How many versions of a large file are kept as edits. Further ones show that the checker changes it in some runs, as when it
+/// writes the time in seconds.
+const MOST_LARGE_EDITS: usize = 4;
 
 /// Something that may be deleted. Paths are relative to the user's directory.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -51,26 +54,26 @@ pub(crate) struct Contents {
     #[serde(with = "names::as_text")]
     path: PathBuf,
     len: u64,
-    /// `None` for a file that is longer than [`LONGEST_COMPARED`].
+    /// `None` stands for any bytes of this length.
     hash: Option<[u8; 32]>,
 }
 
 impl Contents {
     /// Returns `None` for a directory, and for a file that cannot be read.
     fn of(root: &Path, path: &Path, meta: &Metadata) -> Option<Self> {
-        let bytes = match meta.len() {
-            _ if meta.is_symlink() => {
-                Some(fs::read_link(root.join(path)).ok()?.into_os_string().into_encoded_bytes())
-            }
-            _ if !meta.is_file() => return None,
-            ..=LONGEST_COMPARED => Some(fs::read(root.join(path)).ok()?),
-            _ => None,
-        };
-        Some(Self {
-            path: path.to_owned(),
-            len: meta.len(),
-            hash: bytes.map(|bytes| blake3::hash(&bytes).into()),
-        })
+        let mut hasher = blake3::Hasher::new();
+        if meta.is_symlink() {
+            hasher.update(fs::read_link(root.join(path)).ok()?.as_os_str().as_encoded_bytes());
+        } else if meta.is_file() {
+            hasher.update_reader(File::open(root.join(path)).ok()?).ok()?;
+        } else {
+            return None;
+        }
+        Some(Self { path: path.to_owned(), len: meta.len(), hash: Some(hasher.finalize().into()) })
+    }
+
+    fn any(path: &Path, len: u64) -> Self {
+        Self { path: path.to_owned(), len, hash: None }
     }
 }
 
@@ -83,6 +86,21 @@ pub(crate) struct Unclaimed {
     contents: Option<Contents>,
 }
 
+impl Unclaimed {
+    fn is_same(&self, other: &Self) -> bool {
+        self.contents.is_some() && self.contents == other.contents
+    }
+
+    /// Its length, if it is a large file.
+    fn large_len(&self) -> Option<u64> {
+        self.contents.as_ref().map(|contents| contents.len).filter(|len| *len > LONGEST_SMALL)
+    }
+}
+
+fn by_path(entries: &[Unclaimed]) -> HashMap<&Path, &Unclaimed> {
+    entries.iter().map(|entry| (&*entry.path, entry)).collect()
+}
+
 #[derive(Debug)]
 pub(crate) struct Ledger {
     file: File,
@@ -93,6 +111,8 @@ pub(crate) struct Ledger {
     unclaimed: Vec<Unclaimed>,
     /// The checker's paths at which two runs on one state have left different contents.
     varying: HashSet<PathBuf>,
+    /// How many versions of each large file of the checker are kept as edits.
+    large_edits: HashMap<PathBuf, usize>,
 }
 
 impl Ledger {
@@ -111,6 +131,7 @@ impl Ledger {
             found: stash.join(FOUND),
             unclaimed: Vec::new(),
             varying: HashSet::new(),
+            large_edits: HashMap::new(),
         })
     }
 
@@ -138,8 +159,9 @@ impl Ledger {
         if self.made.contains(&own) {
             return true;
         }
+        let has = |contents| self.made.contains(&Made::Contents(contents));
         let is_known =
-            || Contents::of(root, path, meta).is_some_and(|it| self.made.contains(&Made::Contents(it)));
+            || has(Contents::any(path, meta.len())) || Contents::of(root, path, meta).is_some_and(has);
         self.is_checkers(path) && !self.is_older(meta) && (is_empty(meta) || is_known())
     }
 
@@ -208,35 +230,64 @@ impl Ledger {
         entries.iter().all(|entry| self.is_checkers(&entry.path))
     }
 
-    /// Deletes the checker's own entries among those of a run and of its repetition. The others stay where they were moved.
-    pub(crate) fn claim(&mut self, first: &[Unclaimed], second: &[Unclaimed]) -> io::Result<()> {
-        for (entries, others) in [(first, second), (second, first)] {
-            let others: HashMap<&Path, &Unclaimed> =
-                others.iter().map(|other| (&*other.path, other)).collect();
-            for entry in entries {
-                if self.is_checkers(&entry.path) {
-                    self.claim_entry(entry, others.get(&*entry.path).copied())?;
-                }
+    /// Whether two runs have left a large file of the checker with different bytes. Only a third can show whether the user
+    /// or the checker caused that.
+    pub(crate) fn needs_third_run(&self, first: &[Unclaimed], second: &[Unclaimed]) -> bool {
+        let second = by_path(second);
+        first.iter().any(|entry| {
+            entry.large_len().is_some()
+                && self.is_checkers(&entry.path)
+                && second.get(&*entry.path).is_some_and(|other| !entry.is_same(other))
+        })
+    }
+
+    /// Deletes the checker's own entries among those of some runs on one state. The others stay where they were moved.
+    pub(crate) fn claim(&mut self, runs: &[Vec<Unclaimed>]) -> io::Result<()> {
+        let runs = Vec::from_iter(runs.iter().map(|run| by_path(run)));
+        let paths: HashSet<&Path> = runs.iter().flat_map(HashMap::keys).copied().collect();
+        for path in paths {
+            if self.is_checkers(path) {
+                let versions = Vec::from_iter(runs.iter().filter_map(|run| run.get(path).copied()));
+                self.claim_path(path, &versions)?;
             }
         }
         Ok(())
     }
 
-    /// `other` is what the other run has left at the same path.
-    fn claim_entry(&mut self, entry: &Unclaimed, other: Option<&Unclaimed>) -> io::Result<()> {
+    /// `versions` are what the runs have left at one of the checker's paths.
+    fn claim_path(&mut self, path: &Path, versions: &[&Unclaimed]) -> io::Result<()> {
         let is_repeated =
-            other.is_some_and(|other| other.contents.is_some() && other.contents == entry.contents);
-        if entry.is_empty || is_repeated {
-            fs::remove_file(&entry.kept_at).or_else(|_| fs::remove_dir(&entry.kept_at))?;
-            let mut above = entry.kept_at.ancestors().skip(1).take_while(|dir| *dir != self.found);
-            // This stops at the first directory that holds anything else.
-            let _ = above.try_for_each(fs::remove_dir);
-        } else if other.is_some() {
-            self.varying.insert(entry.path.clone());
+            |entry: &Unclaimed| versions.iter().filter(|other| entry.is_same(other)).count() > 1;
+        let has_repeated = versions.iter().any(|entry| is_repeated(entry));
+        let common_len = versions[0]
+            .large_len()
+            .filter(|len| versions.len() > 2 && versions.iter().all(|entry| entry.large_len() == Some(*len)));
+        if let Some(len) = common_len.filter(|_| !versions.iter().all(|entry| is_repeated(entry))) {
+            let edits = self.large_edits.entry(path.to_owned()).or_default();
+            *edits += 1;
+            if !has_repeated || *edits > MOST_LARGE_EDITS {
+                versions.iter().try_for_each(|entry| self.delete(entry))?;
+                return self.add(Made::Contents(Contents::any(path, len)));
+            }
         }
-        // One copy of the same bytes is enough.
-        let known = entry.contents.clone().filter(|contents| is_repeated || contents.hash.is_some());
-        known.map_or(Ok(()), |contents| self.add(Made::Contents(contents)))
+        for entry in versions {
+            if entry.is_empty || is_repeated(entry) {
+                self.delete(entry)?;
+            } else if versions.len() > 1 && !has_repeated {
+                self.varying.insert(path.to_owned());
+            }
+            // One copy of the same bytes is enough.
+            entry.contents.iter().try_for_each(|contents| self.add(Made::Contents(contents.clone())))?;
+        }
+        Ok(())
+    }
+
+    fn delete(&self, entry: &Unclaimed) -> io::Result<()> {
+        fs::remove_file(&entry.kept_at).or_else(|_| fs::remove_dir(&entry.kept_at))?;
+        let mut above = entry.kept_at.ancestors().skip(1).take_while(|dir| *dir != self.found);
+        // This stops at the first directory that holds anything else.
+        let _ = above.try_for_each(fs::remove_dir);
+        Ok(())
     }
 }
 
