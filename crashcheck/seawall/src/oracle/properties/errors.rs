@@ -13,6 +13,10 @@ pub fn error(ledger: &Ledger, census: &Census, error: &Error) -> Option<Excuse> 
     let is_explained = match error {
         Error::Blocked { group, lost } => lost.group() == Some(*group) && is_harmed(ledger, census, lost),
         Error::Mirror { side, .. } if ledger.store.diverged[*side] => return Some(Excuse::MemberInDoubt),
+        // A role record that was put back calls the store a mirror, and a resync overwrites no directory that lacks one (P33).
+        Error::Mirror { .. } if ledger.store.has_old_role && !census.has_roles() => {
+            return Some(Excuse::MemberInDoubt);
+        }
         Error::Mirror { side, .. } if census.has_damage_on(*side, &ledger.store) => true,
         // A resync fails if the member in service lacks a file that it should have.
         Error::Mirror { side, .. } if census.lacks_file(side.other(), &ledger.store) => true,
