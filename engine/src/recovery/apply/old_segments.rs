@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use seawall_format::layout::Field;
@@ -20,7 +21,7 @@ use crate::recovery::verdict::{Unsealed, Verdict};
 use crate::types::error::{Error, Result};
 use crate::vfs::bad_sectors::remap;
 use crate::vfs::write::write_all_at;
-use crate::vfs::{Access, DynFile, DynVfs, File, forget_around, read_or_fill};
+use crate::vfs::{Access, DynFile, DynVfs, File, read_or_fill};
 
 /// The outcome of [`reseal`].
 pub(super) enum NewFooter {
@@ -46,13 +47,13 @@ pub(crate) fn sync_last_footers(look: &StoreScan, verdict: &Verdict) -> Result<(
     };
     let mut evicted = None;
     for (at, fact) in look.facts.segments.iter().enumerate() {
-        if !fact.footer.as_ref().is_some_and(|it| is_recent(&it.trailer)) || !verdict.index.is_live(fact.id) {
-            continue;
-        }
+        let trailer = fact.footer.as_ref().map(|footer| footer.trailer).filter(is_recent);
+        let Some(trailer) = trailer.filter(|_| verdict.index.is_live(fact.id)) else { continue };
+        let footer = u64::from(trailer.footer)..fact.len;
         let path = file_name(fact.id);
         // A file that a checkpoint shares cannot be opened for writing, and was durable when it was linked.
         if !look.file(at)?.is_shared().map_err(Error::io("stat", &path))?
-            && !sync_trailer(&look.cache.vfs, &path, fact.len).map_err(Error::io("sync", &path))?
+            && !sync_trailer(&look.cache.vfs, &path, footer).map_err(Error::io("sync", &path))?
         {
             evicted = Some(path);
         }
@@ -62,9 +63,9 @@ pub(crate) fn sync_last_footers(look: &StoreScan, verdict: &Verdict) -> Result<(
 }
 
 /// Returns whether the disk has the trailer that was cached. A failed fsync may have left a clean page that it lacks.
-fn sync_trailer(vfs: &DynVfs, path: &str, len: u64) -> io::Result<bool> {
+fn sync_trailer(vfs: &DynVfs, path: &str, footer: Range<u64>) -> io::Result<bool> {
     let file = vfs.open(path, Access::ReadWrite)?;
-    let offset = len - TrailerBytes::LEN as u64;
+    let offset = footer.end - TrailerBytes::LEN as u64;
     let read = || {
         let mut raw = [0; TrailerBytes::LEN];
         read_or_fill(&file, &mut raw, offset).map(|()| raw)
@@ -72,7 +73,7 @@ fn sync_trailer(vfs: &DynVfs, path: &str, len: u64) -> io::Result<bool> {
     let cached = read()?;
     // A close shortens the file, so the length matters too.
     let synced = file.sync_all();
-    forget_around(&file, offset..len);
+    file.forget(footer.start, footer.end - footer.start);
     synced?;
     Ok(read()? == cached)
 }
