@@ -176,7 +176,9 @@ fn find_version(
         // Two versions can have the same outline, but not the same position and entries.
         Some(census) => candidates.min_by_key(|version| {
             let is_elsewhere = ledger.acked_at(*version).is_some_and(|at| at != open.report.position);
-            (is_elsewhere, census.missing_entries(ledger.state(*version)))
+            // A snapshot that was never acknowledged has no digest in the ledger, so it matches any with its id.
+            let is_unacked = ledger.acked_at(*version).is_none();
+            (is_elsewhere, census.missing_entries(ledger.state(*version)), is_unacked)
         }),
         // The groups that were not cut may have lost their last batches.
         None if open.report.position < ledger.store.position && !seen.groups.is_empty() => {
