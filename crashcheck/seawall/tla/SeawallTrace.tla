@@ -89,7 +89,11 @@ Again == [i \in 1..(Len(res.hist) - res.mark) |->
             <<"frame", nx, Id, res.mark + i, res.mark, res.hist[res.mark + i].k, "r">>]
 Cut == Needed(F)
 One == FileOf(F, Max(Cut))
+(* An open first syncs the footers that the last run wrote last. The trace may show the end of that run only afterwards. *)
+OpenBegins == pc = "down" \/ (pc = "up" /\ Here[2] # ActFile /\ at < Len(T) /\ T[at + 1][1] = "die")
 TRecover ==
+  \/ /\ Is("sync") /\ OpenBegins /\ F' = [F EXCEPT ![Here[2]] = SyncFile(@)]
+     /\ OnlyF /\ Sees(<<Here>>)
   \/ RecPlace /\ Sees(<<<<"name", nx', Id>>>>)
   \/ RecWrite /\ Sees(<<<<"dir">>, <<"head", nx, Id, res.mark, Len(res.hist)>>>> \o Again)
   \/ RecSync /\ Sees(<<<<"sync", nx>>, High(hw')>>)
