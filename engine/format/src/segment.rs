@@ -432,7 +432,8 @@ impl Trailer {
     /// The epoch in an unverified trailer. Confirm it with [`Trailer::decode`].
     #[must_use]
     pub fn claimed_epoch(raw: &[u8; TrailerBytes::LEN]) -> Option<Epoch> {
-        TrailerBytes::take(&mut &raw[..]).map(|bytes| bytes.trailer.epoch).filter(|epoch| epoch.0 < END)
+        let bytes = TrailerBytes::take(&mut &raw[..]).filter(|bytes| bytes.magic == TRAILER_MAGIC)?;
+        Some(bytes.trailer.epoch).filter(|epoch| epoch.0 < END)
     }
 
     /// Whether `raw` is a valid trailer of the same segment with other runs, from before or after a rewrite.

@@ -10,10 +10,11 @@ use std::sync::Arc;
 
 use seawall_format::control::{self};
 use seawall_format::envelope::DictionaryTag;
+use seawall_format::layout::Field;
 use seawall_format::legacy::Checksums;
 use seawall_format::log_manifest::LogManifest;
 use seawall_format::record::Item;
-use seawall_format::segment::{Header, HeaderFact, file_name, is_spare, parse_name};
+use seawall_format::segment::{Header, HeaderFact, Trailer, TrailerBytes, file_name, is_spare, parse_name};
 use seawall_format::timeline::{Comparison, Stamp, UNKNOWN, compare_ids};
 use seawall_format::types::{Epoch, Position, SegmentId, Shape};
 
@@ -28,7 +29,7 @@ use crate::metadata::quarantine;
 use crate::snapshot::DIR as SNAPSHOTS;
 use crate::types::error::{Error, Result};
 use crate::types::report::Misread;
-use crate::vfs::{Access, DynFile, DynVfs, File, read_checked};
+use crate::vfs::{Access, DynFile, DynVfs, File, read_checked, read_or_fill};
 
 mod duplicates;
 pub(crate) mod junctions;
@@ -373,6 +374,14 @@ fn begin_scan(cache: &Arc<FileCache>, id: SegmentId, shape: &Shape) -> Result<Ar
     Ok(cached)
 }
 
+/// The epoch in what may be a trailer at the end of a file.
+fn claimed_epoch(file: &DynFile, name: &str, len: u64) -> Result<Option<Epoch>> {
+    let mut raw = [0; TrailerBytes::LEN];
+    let Some(at) = len.checked_sub(raw.len() as u64) else { return Ok(None) };
+    read_or_fill(file, &mut raw, at).map_err(Error::io("read", name))?;
+    Ok(Trailer::claimed_epoch(&raw))
+}
+
 /// Classifies a preallocated segment as usable, sparse or unusable.
 fn scan_spare(vfs: &DynVfs, name: String, shape: &Shape, facts: &mut Facts) -> Result<()> {
     let file = match vfs.open(&name, Access::Read) {
@@ -386,6 +395,11 @@ fn scan_spare(vfs: &DynVfs, name: String, shape: &Shape, facts: &mut Facts) -> R
     let len = file.len().map_err(Error::io("stat", &name))?;
     if let HeaderFact::Recycled(from) = read_header(&file, &name, len, SegmentId(0), shape)? {
         facts.stray = facts.stray.max(from);
+    } else if claimed_epoch(&file, &name, len)? > Some(facts.epoch) {
+        // Files were rolled back by hand, and this one has lost the header that would show it. If it became the same segment of
+        // the same epoch again, its old footer would be valid, and hide the new frames.
+        facts.stunted.push(name);
+        return Ok(());
     }
     let has_hole = file.has_hole().map_err(Error::io("stat", &name))?;
     match (shape.has_length(len), has_hole) {
