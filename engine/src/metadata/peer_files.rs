@@ -92,6 +92,10 @@ impl PeerFile {
     }
 
     fn write_slot(&mut self, vfs: &DynVfs, slot: u64, bytes: &[u8]) -> io::Result<()> {
+        // The next open would read only a part of this slot, and take the other one for the newest.
+        if 2 * bytes.len() as u64 > MAX_FILE_BYTES {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
         let file = match vfs.open(self.name, Access::ReadWrite) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
                 self.is_name_durable = false;
@@ -146,6 +150,13 @@ mod tests {
             vfs.open(STORES, Access::ReadWrite).unwrap().write_at(&[9; 8], page * PAGE as u64).unwrap();
             assert_eq!(reopen(&vfs).content, [3 - page as u8 % 2; 5000]);
         }
+    }
+
+    #[test]
+    fn content_that_an_open_would_not_read_is_refused() {
+        let vfs = written(&[b"first"]);
+        reopen(&vfs).write(&vfs.erased(), &vec![0; MAX_FILE_BYTES as usize / 2]).unwrap_err();
+        assert_eq!(reopen(&vfs).content, b"first");
     }
 
     #[test]
