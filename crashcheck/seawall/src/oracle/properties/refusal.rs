@@ -62,6 +62,13 @@ pub fn grounds(ledger: &Ledger, census: &Census, attempt: Attempt) -> Vec<Ground
             |_| true,
         );
     }
+    // A full disk can keep a segment of another past in the directory. Once entries are missing, it may be the wanted one.
+    let is_foreign = |file: &OutdatedFile| {
+        parse_name(&file.name).is_some() && census.has_file(file, chosen(attempt)) && contradicts(store, file)
+    };
+    let is_in_the_way = store.outdated.iter().filter(|file| file.is_accepted).any(is_foreign)
+        && census.missing_entries(ledger.acked()) > 0;
+    add(is_in_the_way, Excuse::OutdatedFile, is_about_a_file);
     if matches!(attempt, Attempt::Member(_)) {
         return grounds;
     }
@@ -148,6 +155,11 @@ fn has_other_dictionary(store: &StoreRecord, bytes: &[u8]) -> bool {
 
 fn is_by_guard(error: &Error) -> bool {
     matches!(error, Error::RolledBack { .. } | Error::Guard { .. })
+}
+
+fn is_about_a_file(error: &Error) -> bool {
+    let Error::Corrupt { report } = error else { return false };
+    report.lost.iter().any(|lost| matches!(lost, Lost::File { .. }))
 }
 
 /// Whether an error is about more than entries and snapshots, which a peer can supply.
