@@ -102,6 +102,7 @@ const OF_LIVES: &[Bug] = &[
     Bug::EarlierVoteReplacesLost,
     Bug::TwoLossesRefused,
     Bug::BlockSpreads,
+    Bug::RepairOverwritesCopy,
 ];
 
 /// How a bug was found.

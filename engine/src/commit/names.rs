@@ -101,7 +101,7 @@ impl CommitQueue {
         let active = self.segments.catalog().reader.clone();
         let mut copy = lock(&self.written_back);
         let is_back = copy.as_ref().is_some_and(|copy| matches!(copy.is_named(&active.path), Ok(true)));
-        if is_back || !active.has_lost_its_name() {
+        if is_back || active.file()?.is_named(&active.path).map_err(Error::io("stat", &active.path))? {
             return Ok(());
         }
         let has_lock = self.store_lock.has_name(File::is_named).map_err(Error::io("stat", identity::NAME))?;

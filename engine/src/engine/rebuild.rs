@@ -84,6 +84,7 @@ impl Shared {
             }
             let returned = self.returned_copies(reader, trailer)?;
             must_poison = true;
+            self.segments.keep_file_in_place_of(reader)?;
             returned.iter().try_for_each(|copy| self.retire(copy, &[quarantine::ALL]).map(drop))?;
             rebuilt.quarantined = self.record_rebuild(
                 reader,
@@ -115,7 +116,7 @@ impl Shared {
         };
         // A resync replaces intact files too, so in a mirror those count only if they are deleted.
         let is_displaced = |trailer: Trailer| {
-            reader.has_lost_its_name()
+            reader.may_have_lost_its_name()
                 && (trailer.lost > 0 || reader.cached.probe_name().is_err() || !reader.is_mirrored())
         };
         if reader.trailer.is_none_or(|trailer| self.is_intact(&reader) && !is_displaced(trailer)) {
@@ -159,7 +160,7 @@ impl Shared {
         drop(catalog);
         for (id, reader) in live.iter().filter(|(_, reader)| reader.cached.is_open()) {
             if !reader.is_mirrored()
-                && reader.has_lost_its_name()
+                && reader.may_have_lost_its_name()
                 && let Err(e) = self.restore_name(*id)
             {
                 tracing::error!(%e, path = reader.path, "a deleted or replaced segment was not written back");

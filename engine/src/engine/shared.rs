@@ -107,8 +107,10 @@ impl Shared {
                 tracing::error!(%e, "the durable watermark was not saved");
             }
             // After a failed rewrite, a segment's name may rightly refer to the output.
-            if self.queue.read(|state| state.poison.is_none()) {
-                drop(unwound(|| self.keep_displaced_segments()));
+            if self.queue.read(|state| state.poison.is_none())
+                && let Err(e) = unwound(|| self.keep_displaced_segments())
+            {
+                tracing::error!(%e, "deleted or replaced segments were not written back");
             }
         }
         self.queue.end_delivery();

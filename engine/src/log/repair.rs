@@ -176,6 +176,7 @@ impl Segments {
         let Some(reader) = self.catalog().sealed.get(&segment).cloned() else { return Ok(false) };
         let ranges: Vec<_> = patches.iter().map(Patch::bytes).collect();
         let retired = reader.file().and_then(|file| {
+            self.keep_file_in_place_of(&reader)?;
             quarantine::retire(&self.vfs, &reader.path, Step::Overwrite(&file, &ranges), Contents::Needed)
         });
         if retired.is_err() && !self.catalog().sealed.contains_key(&segment) {
@@ -253,12 +254,15 @@ impl Segments {
         let path = &reader.path;
         if !reader.cached.probe_name().is_err_and(|e| e.kind() == ErrorKind::NotFound) {
             let has_placeholders = reader.trailer.is_some_and(|trailer| trailer.lost > 0);
-            if !reader.has_lost_its_name() || (reader.is_mirrored() && !has_placeholders) {
+            if !reader.may_have_lost_its_name() || (reader.is_mirrored() && !has_placeholders) {
                 return Ok(());
             }
             // An operator has moved a lost segment back over its placeholders, or an intact copy over a damaged one.
-            let named = SegmentReader::new(self.cache.hold(path.clone()), reader.salt, reader.trailer);
-            if has_placeholders || is_intact(&named) {
+            // That file stays out of the cache, where it could evict the handle to a last copy.
+            let named = self.vfs.open(path, Access::Again).map(|file| {
+                SegmentReader::new(self.cache.pin(path.clone(), file.into()), reader.salt, reader.trailer)
+            });
+            if has_placeholders || named.is_ok_and(|named| is_intact(&named)) {
                 reader.cached.close();
                 return Ok(());
             }
@@ -274,6 +278,17 @@ impl Segments {
         self.write_back(&reader, NEW_NAME, |event| noted = audit_log.note(event))?;
         reader.cached.close();
         noted
+    }
+
+    /// Quarantines a file that has taken the name of an open segment, before a repaired copy of that segment replaces it.
+    ///
+    /// An operator may have moved a backup's copy over a damaged segment. It may have entries that the repair leaves corrupt.
+    pub(crate) fn keep_file_in_place_of(&self, segment: &SegmentReader) -> Result<()> {
+        failpoint!(RepairOverwritesCopy, return Ok(()));
+        if segment.may_have_lost_its_name() {
+            quarantine::retire(&self.vfs, &segment.path, Step::Replace, Contents::Needed)?;
+        }
+        Ok(())
     }
 
     /// Copies a segment from its open handle to its name, through a `temporary` file. Another file there is quarantined.

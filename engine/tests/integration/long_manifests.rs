@@ -180,6 +180,25 @@ fn entries_that_no_manifest_names_are_reported_as_unconfirmed() {
 }
 
 #[test]
+fn entries_are_unconfirmed_if_the_run_after_them_does_not_record_their_term() {
+    // A run cannot record so long a step, and the placeholders of release 61b2db10 record none.
+    const LATER_TERM: u64 = 1 << 33;
+    let vfs = empty_store(&fixed());
+    let write_untagged = |term, indexes: RangeInclusive<u64>, text| {
+        let engine = open_intact(&vfs, without_threads());
+        durably(&engine, WriteBatch::new().truncate_suffix(G, Index(*indexes.start())));
+        let untagged = |index| Entry { leader: LeaderTag::NONE, ..entry(index, term, 0, text) };
+        engine.append(G, &Vec::from_iter(indexes.map(untagged))).and_then(|()| engine.close()).unwrap();
+    };
+    write_untagged(1, 1..=20, "deposed");
+    write_untagged(2, 11..=20, "elected");
+    (21..=320).for_each(|index| write_untagged(LATER_TERM + index * index, index..=index, "later"));
+    let damaged = without_segment_of(with_broken_chain(&vfs), "elected 0020");
+    let (_, report) = Store::open_read_only_in(damaged).unwrap();
+    assert!(report.caveat.unwrap().contains("nothing confirms"));
+}
+
+#[test]
 fn an_open_with_room_for_the_manifest_does_not_confirm_entries() {
     let vfs = with_replaced_entries(&fixed());
     change_leaders_in_opens(&vfs, 150);

@@ -5,12 +5,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use seawall::backup::Purpose;
-use seawall::vfs::mem::{CallKind, Fault, Image, MemVfs};
+use seawall::vfs::mem::{CallKind, Image, MemVfs};
 use seawall::vfs::{File, Vfs};
 use seawall::{
     CreateOptions, Engine, GroupId, Index, LogId, Mirror, MirrorMode, Options, Store, Vote, WriteBatch,
 };
-use seawall_testkit::faults::within;
+use seawall_testkit::faults::{EIO, within};
 use seawall_testkit::fixtures::{
     G, Log, OTHER, compact_to, corrupt, durably, edit, locate, names_ending, noise, repair_lost, segments_of,
     small_chunks, snapshot_content, staged, stored, with_group, without_threads, written_from,
@@ -277,6 +277,21 @@ fn an_open_sealed_segment_that_is_deleted_or_replaced_is_written_back() {
 }
 
 #[test]
+fn a_sealed_segment_is_written_back_although_its_name_cannot_be_checked() {
+    let (vfs, engine) = with_group(&segments_of(64 << 10), without_threads());
+    LOG.append(&engine, 1..=10);
+    let (name, _) = locate(&vfs.image(), &LOG.entry(1).data);
+    engine.seal_now().unwrap();
+    engine.read(G, Index(1)..Index(2), 0).unwrap();
+    Vfs::remove(&vfs, &name).unwrap();
+    vfs.set_faults(Some(Arc::new(move |call| {
+        (call.kind == CallKind::IsNamed && call.path == name).then_some(EIO)
+    })));
+    drop(engine);
+    assert!(stored(&open(&MemVfs::from_image(vfs.image())), G) == LOG.entries(1..=10));
+}
+
+#[test]
 fn a_displaced_segment_is_written_back_by_a_close_or_a_drop() {
     for end in [|engine: Engine<MemVfs>| drop(engine.close().unwrap_err()), drop] {
         let (vfs, engine) = with_group(&segments_of(64 << 10), without_threads());
@@ -332,13 +347,12 @@ fn a_seal_that_finds_the_segment_deleted_completes_the_queued_batches() {
 
 #[test]
 fn the_write_back_survives_an_unreadable_replacement_and_a_failing_audit_log() {
-    const EIO: i32 = 5;
     for kind in [CallKind::Open, CallKind::Write] {
         let (vfs, engine) = with_group(&segments_of(64 << 10), without_threads());
         let name = displace_active(&vfs, &engine, true);
         let failing = if kind == CallKind::Open { name } else { "EVIDENCE".into() };
         vfs.set_faults(Some(Arc::new(move |call| {
-            (call.kind == kind && call.path == failing).then_some(Fault::Errno(EIO))
+            (call.kind == kind && call.path == failing).then_some(EIO)
         })));
         engine.maintain().unwrap_err();
         let image = vfs.durable_image();

@@ -42,7 +42,11 @@ fn with_file(mut store: Image, from: &Image, name: &str) -> MemVfs {
 fn a_peer_repairs_the_store_once_the_foreign_segment_is_taken_out() {
     let [current, abandoned] = two_pasts();
     let (name, _) = locate(&current, &LOG.entry(1).data);
-    let vfs = with_file(current, &abandoned, &name);
+    check_repair_without(with_file(current, &abandoned, &name), name);
+}
+
+/// Checks that the open is refused because of a file, and that a peer repairs the store once that is taken out.
+fn check_repair_without(vfs: MemVfs, name: String) {
     assert!(
         refusal(Engine::open_in(vfs.clone(), without_threads())).contains(&Lost::File { name: name.clone() })
     );
@@ -112,6 +116,6 @@ fn no_scrub_or_rewrite_adopts_a_foreign_segment_that_is_copied_over_an_open_one(
         assert!(error.contains("take that file out"), "step {nth}: {error}");
         assert!(engine.status().poison.is_some());
         drop(engine);
-        assert!(refusal(Engine::open_in(vfs, without_threads())).contains(&Lost::File { name }));
+        check_repair_without(vfs, name);
     }
 }

@@ -208,6 +208,7 @@ bugs! {
     EarlierVoteReplacesLost: "an earlier vote counts as replacing a destroyed one",
     TwoLossesRefused: "two repairable losses refuse the open instead of blocking their groups",
     BlockSpreads: "one blocked group blocks the votes and entries of all others",
+    RepairOverwritesCopy: "a repair overwrites a copy that has been moved over the damaged segment",
 }
 
 #[test]

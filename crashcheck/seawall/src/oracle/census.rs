@@ -282,6 +282,13 @@ impl Census {
         store.has_other_past && homes.all(|home| store.is_outdated(&file_name(home.id)))
     }
 
+    /// The segment in which an entry lives, if that has a footer.
+    #[must_use]
+    pub fn sealed_home_of(&self, group: GroupId, entry: &Entry) -> Option<SegmentId> {
+        let mut homes = self.counted().filter_map(|member| member.home_of(group, entry));
+        homes.find(|home| home.runs.is_some()).map(|home| home.id)
+    }
+
     /// The highest position at which a frame lists an entry.
     #[must_use]
     pub fn position_of(&self, group: GroupId, entry: &Entry) -> Option<Position> {
@@ -401,12 +408,6 @@ impl Census {
     #[must_use]
     pub fn has_bad_sector(&self) -> bool {
         self.directories().any(|directory| !directory.bad_sectors.is_empty())
-    }
-
-    /// Whether a mirror member's role file has an unreadable sector.
-    #[must_use]
-    pub fn has_bad_role_sector(&self) -> bool {
-        self.directories().any(|directory| directory.bad_sectors.contains_key(mirror::NAME))
     }
 
     /// The name of a segment that has frames of two pasts. A member in a resync is exempt, because its files are half copied.

@@ -87,7 +87,7 @@ pub fn weight(kind: Kind) -> usize {
         Install | CreateGroup | Read | ReadDuringWrites | Drop | Maintain | Scrub | PutBackFile
         | OnEachFile => 2,
         Burst | ElectAll | FillAuditLog | Invalid | RemoveGroup | Shrink | FillDisk | NewDisk | GoOnWith
-        | Restore | Salvage | PutBackDirectory | CopyFromCheckpoint | Mislay | Repeat => 1,
+        | Restore | Salvage | PutBackDirectory | CopyFromCheckpoint | Mislay | Displace | Repeat => 1,
     }
 }
 
@@ -118,7 +118,7 @@ impl Generator {
         let applies = |kind: &&Kind| match kind {
             Kind::Outage | Kind::Resync | Kind::NewDisk | Kind::GoOnWith => mirror > 0,
             Kind::Record => config.has(Setting::Records),
-            Kind::Probe | Kind::CopyFromCheckpoint | Kind::Mislay => weight(**kind) > 0,
+            Kind::Probe | Kind::CopyFromCheckpoint | Kind::Mislay | Kind::Displace => weight(**kind) > 0,
             _ => true,
         };
         let kinds: Vec<_> =
@@ -261,7 +261,17 @@ impl Generator {
                 comeback: self.any(),
                 disk_full: self.random.below(4) == 0,
             },
+            Kind::Displace => self.displace(),
             Kind::Repeat => Step::Repeat(self.any()),
+        }
+    }
+
+    fn displace(&mut self) -> Step {
+        Step::Displace {
+            nth: self.small(5),
+            open: if self.flag() { self.random.byte() } else { 0 },
+            by: (self.random.below(4) > 0).then(|| self.small(8)),
+            then: (self.random.below(3) > 0).then(|| self.any()),
         }
     }
 

@@ -112,6 +112,9 @@ pub enum Step {
     CopyFromCheckpoint { nth: u8 },
     /// On a copy of the machine, starts an intact store without some of its older segments, one for each bit.
     Mislay { segments: u8, comeback: Comeback, disk_full: bool },
+    /// On a copy of the machine, deletes or replaces the open segment of an intact store's `nth` sealed entry, and drops the handle.
+    /// Each bit of `open` first zeroes one of its last written units, and each bit of `by` does so in the copy that replaces it.
+    Displace { nth: u8, open: u8, by: Option<u8>, then: Option<Remedy> },
     /// Runs a command again although its target is in use.
     Repeat(Command),
 
@@ -150,6 +153,8 @@ choices! {
     Outage { Dead, Full, LosesWrites }
     /// How mislaid segments return. `Misnamed` never leaves, but has an unused number.
     Comeback { Stopped, Running, Misnamed }
+    /// What a store does with a damaged segment. `Repair` gets a peer's copy of one entry.
+    Remedy { Scrub, Repair }
     Command { Create, Open, Checkpoint, Restore, Salvage }
 }
 

@@ -34,7 +34,7 @@ fn percent_kept(step: &Step) -> u64 {
         | Restore | Salvage | Batch | Snapshot | Install => 100,
         Interrupt if matches!(step, Step::Interrupt { effect: Effect::PowerLossAtEach { .. }, .. }) => 5,
         Start | Kill | Close | Resync | CatchUp | Outage | FillDisk | Interrupt => 70,
-        Run | Read | Invalid | Repeat | Mislay | Overlap => 15,
+        Run | Read | Invalid | Repeat | Mislay | Displace | Overlap => 15,
         _ => 35,
     }
 }

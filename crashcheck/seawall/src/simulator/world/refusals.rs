@@ -91,8 +91,8 @@ impl World {
             })
         };
         let has_damage = self.is_damaged() && census.needs_space(&self.ledger);
-        // A mirror has to write role records before either member may run alone. Remapping a bad sector fills its holes.
-        let lacks_roles = self.dirs.len() == 2 && (!census.has_roles() || census.has_bad_role_sector());
+        // A mirror has to write role records before either member may run alone.
+        let lacks_roles = self.dirs.len() == 2 && !census.has_roles();
         let lacks_reserve = self.has_lost_reserve && !census.has_spares(&self.ledger.store);
         let needs_space = lacks_roles || has_damage || self.has_failed || lacks_reserve;
         self.has_lacked_descriptor
