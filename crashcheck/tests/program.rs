@@ -306,6 +306,7 @@ const PARALLEL: &[Case] = cases![
     usage::progress_and_colours_need_a_terminal,
     verdicts::a_known_leftover_hides_no_fault,
     verdicts::acknowledgement_after_a_released_sync_is_no_pass,
+    verdicts::slow_client_that_then_waits_briefly_reveals_an_early_reply,
     verdicts::generated_programs_get_their_verdicts,
 ];
 

@@ -65,7 +65,10 @@ struct Send {
 #[derive(Debug)]
 pub(super) struct Hold {
     pub(super) thread: Pid,
-    begun: Instant,
+    /// The time of the last look, or of its beginning.
+    looked: Instant,
+    /// How long it has been held for each kind of [`Activity`].
+    spent: [Duration; 2],
     /// The number of sends before it.
     sends: u64,
     /// The threads at the last look, if nothing was active then.
@@ -124,7 +127,14 @@ impl Holds {
     pub(super) fn begin(&self, thread: Pid) -> Hold {
         let mut shared = lock(&self.0);
         shared.held.push(thread);
-        Hold { thread, begun: Instant::now(), sends: shared.sends, resting: None, reply: None }
+        Hold {
+            thread,
+            looked: Instant::now(),
+            spent: [Duration::ZERO; 2],
+            sends: shared.sends,
+            resting: None,
+            reply: None,
+        }
     }
 
     pub(super) fn end(&self, hold: &Hold) {
@@ -153,8 +163,11 @@ impl Holds {
         }
         hold.resting = resting;
         let activity = activity.unwrap_or(Activity::Other);
+        // A slow client is briefly seen at rest when its child exits. The time before must not count against the shorter limit.
+        let spent = &mut hold.spent[activity as usize];
+        *spent += std::mem::replace(&mut hold.looked, Instant::now()).elapsed();
         let limit = &mut shared.limits[activity as usize];
-        if hold.begun.elapsed() < *limit {
+        if *spent < *limit {
             return false;
         }
         *limit /= 2;

@@ -15,7 +15,10 @@ mod stores;
 mod variations;
 
 use stores::{FAULTY_ENDINGS, LOCKS, LOG, Line, PASSING_FAULTS, REPLACED, STORES, Store, UNSAFE_STORES};
-pub(crate) use variations::acknowledgement_after_a_released_sync_is_no_pass;
+pub(crate) use variations::{
+    acknowledgement_after_a_released_sync_is_no_pass,
+    slow_client_that_then_waits_briefly_reveals_an_early_reply,
+};
 
 const PASS: &[i32] = &[0];
 const FAIL: &[i32] = &[1];

@@ -135,6 +135,11 @@ pub(crate) fn acknowledgement_after_a_released_sync_is_no_pass() {
     Case::new(1).serve("late", polls, PASS).unwrap_or_else(|why| panic!("{why}"));
 }
 
+pub(crate) fn slow_client_that_then_waits_briefly_reveals_an_early_reply() {
+    let delay = "time.sleep(1.1); threading.Event().wait(0.05)";
+    Case::new(1).serve("early", delay, FAIL).unwrap_or_else(|why| panic!("{why}"));
+}
+
 fn under_load<T>(threads: usize, run: impl FnOnce() -> T) -> T {
     let is_done = AtomicBool::new(false);
     thread::scope(|scope| {
