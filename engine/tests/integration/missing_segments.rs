@@ -284,8 +284,9 @@ fn a_sealed_segment_is_written_back_although_its_name_cannot_be_checked() {
     engine.seal_now().unwrap();
     engine.read(G, Index(1)..Index(2), 0).unwrap();
     Vfs::remove(&vfs, &name).unwrap();
+    let others = vfs.image().files;
     vfs.set_faults(Some(Arc::new(move |call| {
-        (call.kind == CallKind::IsNamed && call.path == name).then_some(EIO)
+        (call.kind == CallKind::IsNamed && !others.contains_key(&call.path)).then_some(EIO)
     })));
     drop(engine);
     assert!(stored(&open(&MemVfs::from_image(vfs.image())), G) == LOG.entries(1..=10));
