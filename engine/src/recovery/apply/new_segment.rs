@@ -81,10 +81,7 @@ pub(super) fn reclaim_leftover(
     shape: &Shape,
 ) -> Result<()> {
     for at in leftovers(&look.facts, verdict).into_iter().filter(|at| !set_aside.contains(at)) {
-        let SegmentFact { id, len, .. } = look.facts.segments[at];
-        // A checkpoint may hold a hard link to the file, and the new frames would overwrite its entries.
-        let is_shared = || look.file(at)?.is_shared().map_err(Error::io("stat", file_name(id)));
-        if len >= least && is_whole(look, at, shape)? && !is_shared()? {
+        if look.facts.segments[at].len >= least && is_reusable(look, at, shape)? {
             verdict.unsealed.retain(|old| old.at != at);
             verdict.unfinished.push(at);
             break;
@@ -93,11 +90,16 @@ pub(super) fn reclaim_leftover(
     Ok(())
 }
 
-/// Whether an unfinished segment can be reused as a preallocated one: it has a valid length and no holes.
-pub(super) fn is_whole(look: &StoreScan, at: usize, shape: &Shape) -> Result<bool> {
+/// Whether an unfinished segment can be reused as a preallocated one: it has a valid length, no holes and no other name.
+pub(super) fn is_reusable(look: &StoreScan, at: usize, shape: &Shape) -> Result<bool> {
     let SegmentFact { id, len, .. } = look.facts.segments[at];
-    let has_hole = || look.file(at)?.has_hole().map_err(Error::io("stat", file_name(id)));
-    Ok(shape.has_length(len) && !has_hole()?)
+    if !shape.has_length(len) {
+        return Ok(false);
+    }
+    let file = look.file(at)?;
+    // A sealed segment that has lost its header and footer counts as unfinished too, and a checkpoint may have a link to it.
+    let is_own = || Ok(!file.has_hole()? && !file.is_shared()?);
+    is_own().map_err(Error::io("stat", file_name(id)))
 }
 
 /// Creates the new segment by durably renaming a file of at least `least` bytes. In order of preference, that is an
@@ -115,7 +117,7 @@ pub(super) fn create_segment_file(
     assert!(facts.segments.last().is_none_or(|last| last.id < id), "segment ids are not reused");
     let mut whole = None;
     for &at in unfinished {
-        if facts.segments[at].len >= least && is_whole(look, at, shape)? {
+        if facts.segments[at].len >= least && is_reusable(look, at, shape)? {
             whole = Some(at);
             break;
         }

@@ -10,7 +10,7 @@ use seawall_format::segment::{Ending, EntryRef, Footer, HeaderFact, Seal, Traile
 use seawall_format::types::{Position, SegmentId};
 
 use super::audit::if_space;
-use super::new_segment::is_whole;
+use super::new_segment::is_reusable;
 use crate::log::preallocate::Preallocated;
 use crate::log::repair::{REPAIR_IS_DURABLE, replace_with_copy};
 use crate::log::{Log, SegmentReader, Segments};
@@ -272,7 +272,7 @@ pub(super) fn clear_unfinished(
         let path = file_name(look.facts.segments[*at].id);
         let len = look.facts.segments[*at].len;
         let keep = log.segments.wants(len, &renamed);
-        if keep && is_whole(look, *at, &log.shape)? {
+        if keep && is_reusable(look, *at, &log.shape)? {
             let spare = log.segments.catalog().reserve_name();
             vfs.rename(&path, &spare).map_err(Error::io("rename", &path))?;
             renamed.push(Preallocated::found(spare, len));
