@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use seawall_format::layout::Field;
 use seawall_format::segment::{Ending, EntryRef, Footer, HeaderFact, Seal, Trailer, TrailerBytes, file_name};
-use seawall_format::types::{Position, SegmentId};
+use seawall_format::types::{Position, SegmentId, Shape};
 
 use super::audit::if_space;
 use super::new_segment::is_reusable;
@@ -82,13 +82,13 @@ fn sync_trailer(vfs: &DynVfs, path: &str, footer: Range<u64>) -> io::Result<bool
 /// it. The tables are synced before the trailer is written, so a valid trailer never describes torn tables.
 pub(super) fn reseal(log: &Log, look: &StoreScan, old: &Unsealed, next: SegmentId) -> Result<NewFooter> {
     let fact = &look.facts.segments[old.at];
-    {
-        let mut catalog = log.segments.catalog();
-        if !catalog.index.is_live(fact.id) && !catalog.retained.holds(fact.id) {
-            catalog.dead.entry(fact.id).or_insert(old.ending.position);
-            return Ok(NewFooter::Unneeded);
-        }
+    let mut catalog = log.segments.catalog();
+    if !catalog.index.is_live(fact.id) && !catalog.retained.holds(fact.id) {
+        catalog.dead.entry(fact.id).or_insert(old.ending.position);
+        drop(catalog);
+        return remap_bad_end(look, old.at, &log.shape).map(|()| NewFooter::Unneeded);
     }
+    drop(catalog);
     assert!(fact.id < next, "a successor has a higher number");
     assert_eq!(old.ending.seal, Seal::Recovered, "the trailer records a seal by recovery");
     let path = file_name(fact.id);
@@ -139,6 +139,18 @@ pub(super) fn reseal(log: &Log, look: &StoreScan, old: &Unsealed, next: SegmentI
         }
         written => written.map(|()| NewFooter::Written(trailer)),
     }
+}
+
+/// Remaps the bad sectors of a dead segment that ends in one. An append may have failed there, and would fail again at the same
+/// offset once the file is reused, after each restart.
+fn remap_bad_end(look: &StoreScan, at: usize, shape: &Shape) -> Result<()> {
+    let fact = &look.facts.segments[at];
+    if fact.scan.as_ref().is_some_and(|scan| scan.ends_in_bad_sector) && is_reusable(look, at, shape)? {
+        let path = file_name(fact.id);
+        let file = look.cache.vfs.open(&path, Access::ReadWrite).map_err(Error::io("open", &path))?;
+        remap(&file, 0..fact.len).map_err(Error::io("write", &path))?;
+    }
+    Ok(())
 }
 
 /// Adds the old segments to the catalog as sealed, and marks those without live entries as dead.
