@@ -53,6 +53,13 @@ impl Directory {
         })
     }
 
+    /// Whether release 948f855 created the store, and its identity file is cut. Each open must write both copies of that.
+    fn must_extend_identity(&self) -> bool {
+        let [first, _] = self.slots::<{ identity::SECOND_COPY }>(identity::NAME);
+        let identity::Copy::Good { file, .. } = identity::decode(&first) else { return false };
+        identity::legacy_half(&file).is_some() && self.files[identity::NAME].len < identity::FILE_LEN as u64
+    }
+
     fn has_unreadable_file(&self) -> bool {
         // For a snapshot file, the identity file can show that the disk is online.
         let is_identity_bad = self.bad_sectors.contains_key(identity::NAME)

@@ -164,6 +164,7 @@ impl Census {
         is_cut
             || repairs_member
             || may_take_copies
+            || self.directories().any(Directory::must_extend_identity)
             || self.obstacle(ledger).is_some()
             || ledger.store.outdated.iter().any(|file| !file.is_accepted)
             || !ledger.acked().groups.iter().all(is_whole)
