@@ -26,7 +26,7 @@ use crate::independent::kill;
 use crate::inject::{Bug, Fault, Unchecked, with};
 use crate::panics::{quiet_result, within};
 use crate::sequence::Sequence;
-use crate::simulator::presets::{Preset, mirror};
+use crate::simulator::presets::{Preset, mirror, round_numbers};
 use crate::simulator::step::probe::Sample;
 use crate::simulator::{Life, check};
 use crate::sweeps::media::{Known, Outcome, damaged_files, damaged_sectors};
@@ -79,7 +79,7 @@ const OF_GAPS: &[Bug] = &[
     Bug::TailHeadersOverwritten,
 ];
 
-/// Bugs that the simulator's default lives must catch.
+/// Bugs that the simulator's random lives must catch.
 const OF_LIVES: &[Bug] = &[
     Bug::TimelineIgnored,
     Bug::SeveralHolesRefused,
@@ -243,7 +243,7 @@ impl BugSearch {
 
     fn search(&mut self, seed: u64) -> Option<Kill> {
         match self.fault {
-            Fault::Bug(bug) if OF_LIVES.contains(&bug) => return self.preset(Preset::All, seed),
+            Fault::Bug(bug) if OF_LIVES.contains(&bug) => return self.random_lives(seed),
             Fault::Bug(Bug::ResolvedAnew) => return self.moved(),
             Fault::Bug(Bug::GivenUpUnlocked) => return self.stalled(),
             Fault::Bug(Bug::TrailerWithTables) => return self.torn(),
@@ -316,6 +316,17 @@ impl BugSearch {
     fn preset(&mut self, preset: Preset, seed: u64) -> Option<Kill> {
         let end = self.end;
         self.lives((seed..).take_while(|_| Instant::now() <= end).map(|seed| preset.life(seed)))
+    }
+
+    /// Searches in the default lives and in those of single episodes, which get about the same time.
+    fn random_lives(&mut self, seed: u64) -> Option<Kill> {
+        const EPISODES_PER_LIFE: u64 = 8;
+        let end = self.end;
+        let round = |seed| {
+            let episodes = round_numbers(seed, EPISODES_PER_LIFE).map(|seed| Preset::Episodes.life(seed));
+            episodes.chain([Preset::All.life(seed)])
+        };
+        self.lives((seed..).take_while(|_| Instant::now() <= end).flat_map(round))
     }
 
     /// Searches in the transient read error test.

@@ -3,7 +3,7 @@
 //! Each life switches off a random part of the kinds of step, of file and of media fault, and favours some of the others.
 //! Rare combinations appear only when the common steps are absent (swarm testing: Groce et al., ISSTA 2012).
 
-mod episodes;
+pub(super) mod episodes;
 
 use strum::VariantArray;
 

@@ -10,6 +10,7 @@ pub(crate) mod backup;
 mod crashes;
 mod degraded;
 mod dense;
+mod episodes;
 pub(crate) mod mirror;
 mod scenarios;
 mod transfer;
@@ -27,6 +28,8 @@ pub enum Preset {
     All,
     /// Short lives with several media faults or slips
     Dense,
+    /// Short lives in which an intact store meets one episode of related steps
+    Episodes,
     /// Crashes and failed calls among batches in flight, and then one bad sector
     Crashes,
     /// Every crash state, failing call, corrupt sector and wrong member of a mirror, in rounds of 127 lives
@@ -48,6 +51,7 @@ impl Preset {
         match self {
             Self::All => generate::life(seed),
             Self::Dense => dense::life(seed),
+            Self::Episodes => episodes::life(seed),
             Self::Crashes => crashes::life(seed),
             Self::Degraded => degraded::life(seed),
             Self::Scenarios => scenarios::life(seed),

@@ -7,7 +7,7 @@ use crate::simulator::step::{
     Calls, Effect, Failure, FileKind, Harm, Job, Kind, Member, Place, Size, Spot, Step,
 };
 
-pub(super) fn draw(generator: &mut Generator) -> Vec<Step> {
+pub(in crate::simulator) fn draw(generator: &mut Generator) -> Vec<Step> {
     type Episode = fn(&mut Generator) -> Vec<Step>;
     let mut episodes: Vec<Episode> = vec![
         destroyed_tail,
